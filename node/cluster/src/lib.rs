@@ -49,6 +49,7 @@ mod invitations;
 mod joining;
 mod leaders;
 mod members;
+mod memory;
 mod migrations;
 mod options;
 mod own_address;
@@ -160,6 +161,7 @@ pub struct Cluster {
     /// The peers that were unreachable when the current round of pings began.
     unreachable: RefCell<Vec<RaftId>>,
     drain_state: drain::DrainState,
+    memory_capacities: memory::MemoryCapacities,
     redis_replicas: redis_replicas::RedisReplicaState,
     /// Failed peers, tracked for the event log.
     failed_peers: RefCell<events::FailedPeers>,
@@ -233,6 +235,7 @@ impl Cluster {
             address_searches: RefCell::default(),
             unreachable: RefCell::default(),
             drain_state: drain::DrainState::default(),
+            memory_capacities: memory::MemoryCapacities::default(),
             redis_replicas: redis_replicas::RedisReplicaState::default(),
             failed_peers: RefCell::default(),
             event_log: Rc::clone(&env.event_log),

@@ -58,6 +58,9 @@ struct PingPayload {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     moves: Vec<(JobId, MigrationProgress)>,
     quorum_loss: QuorumLoss,
+    /// The bytes of memory that the sender can use.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    memory_capacity: Option<u64>,
 }
 
 /// Background task that pings every peer once per ping interval.
@@ -169,6 +172,7 @@ impl Cluster {
             is_followed: self.redis_replicas.has_local.get(),
             moves,
             quorum_loss: self.quorum_loss(),
+            memory_capacity: self.memory_capacities.local.get(),
         };
         serde_json::to_vec(&payload).expect("all map keys are strings").into()
     }
@@ -193,6 +197,7 @@ impl Cluster {
             is_followed,
             moves,
             quorum_loss,
+            memory_capacity,
         } = payload;
         self.health.borrow_mut().set_quorum_loss(node, quorum_loss, self.now());
         self.set_peer_user_version(node, users);
@@ -210,6 +215,9 @@ impl Cluster {
         if shard == Some(self.bootstrap_config.shard().id) {
             self.learn_relayed_versions(shard_versions);
             self.on_peer_digest(node.raft_id(), verified);
+            if let Some(bytes) = memory_capacity {
+                self.set_peer_memory_capacity(node.raft_id(), bytes);
+            }
             if is_followed {
                 self.mark_redis_replicas_seen();
             }

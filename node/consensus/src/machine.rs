@@ -16,6 +16,9 @@ pub enum SnapshotProgress {
     Busy,
     /// The whole state was replaced, so this snapshot must be abandoned.
     Replaced,
+    /// The entries applied since the snapshot began needed too much memory for copy-on-write, so it
+    /// was abandoned. No entry is applied during the next attempt.
+    OutOfMemory,
 }
 
 /// A deterministic state machine behind one Raft group.
@@ -84,6 +87,10 @@ pub trait StateMachine: 'static {
 
     /// Creates an empty loader for a snapshot.
     fn loader(&self) -> Box<dyn SnapshotLoader>;
+
+    /// Called before a snapshot from the leader is loaded, so that the machine need not hold two
+    /// states at once. Either [`StateMachine::restore`] follows, or the group stops.
+    fn discard_state(&mut self) {}
 
     /// Replaces the state with the snapshot taken at `position`. `loaded` was created by
     /// [`StateMachine::loader`] and has been fed the whole snapshot.

@@ -13,6 +13,7 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use quoris_backoff::Backoff;
 use send_wrapper::SendWrapper;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::cache_retention::LogCacheRetention;
@@ -65,6 +66,26 @@ struct State {
     snapshots: SnapshotStore,
     snapshot_tracker: SnapshotTracker,
     snapshot_backoff: RefCell<Backoff>,
+    /// Whether an [`ApplyPause`] exists.
+    is_apply_paused: Cell<bool>,
+    apply_resumed: Notify,
+}
+
+/// Keeps entries from being applied until it is dropped. They are still replicated and committed.
+struct ApplyPause<'a>(&'a State);
+
+impl<'a> ApplyPause<'a> {
+    fn new(state: &'a State) -> Self {
+        state.is_apply_paused.set(true);
+        ApplyPause(state)
+    }
+}
+
+impl Drop for ApplyPause<'_> {
+    fn drop(&mut self) {
+        self.0.is_apply_paused.set(false);
+        self.0.apply_resumed.notify_one();
+    }
 }
 
 /// Why the state machine could not be restored at startup.
@@ -99,6 +120,8 @@ impl MachineAdapter {
             snapshots,
             snapshot_tracker: SnapshotTracker::default(),
             snapshot_backoff: RefCell::new(snapshot_backoff),
+            is_apply_paused: Cell::new(false),
+            apply_resumed: Notify::new(),
         };
         Self { state: SendWrapper::new(Rc::new(state)), tags, cache_retention, fault }
     }
@@ -233,7 +256,15 @@ impl RaftStateMachine<TypeConfig> for MachineAdapter {
         let mut slice_deadline = Instant::now() + APPLY_TIME_SLICE;
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
-            poll_fn(|cx| self.state.machine.borrow_mut().poll_ready(cx)).await;
+            loop {
+                poll_fn(|cx| self.state.machine.borrow_mut().poll_ready(cx)).await;
+                if !self.state.is_apply_paused.get() {
+                    break;
+                }
+                self.state.machine.borrow_mut().apply_done();
+                let resumed = self.state.apply_resumed.notified();
+                resumed.await;
+            }
             self.apply_entry(entry);
             let reason = self.state.machine.borrow().fatal_error();
             if let Some(reason) = reason {
@@ -263,6 +294,8 @@ impl RaftStateMachine<TypeConfig> for MachineAdapter {
     ) -> io::Result<()> {
         let persisted = self.state.snapshots.persist(meta, &data);
         persisted.map_err(|error| self.fault.raise("write the snapshot", error))?;
+        poll_fn(|cx| self.state.machine.borrow_mut().poll_ready(cx)).await;
+        self.state.machine.borrow_mut().discard_state();
         let result = self
             .load_snapshot(meta, &data, LoadProgress::default())
             .await
@@ -311,6 +344,8 @@ pub struct IncrementalSnapshotBuilder {
 enum SnapshotBuildError {
     /// The state was replaced during the snapshot, which must be restarted.
     Replaced,
+    /// See [`SnapshotProgress::OutOfMemory`].
+    OutOfMemory,
     /// The write or the verification failed.
     Failed(io::Error),
 }
@@ -321,11 +356,12 @@ impl RaftSnapshotBuilder<TypeConfig> for IncrementalSnapshotBuilder {
     /// Retries with backoff until a snapshot is written. A failure does not stop the group, because
     /// the log is still intact.
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
+        let mut pauses_apply = false;
         loop {
             let state = SendWrapper::new(self.state.upgrade().ok_or_else(group_stopped_error)?);
             let tracker = state.snapshot_tracker.clone();
             tracker.on_started();
-            let result = SendWrapper::new(write_snapshot(&state)).await;
+            let result = SendWrapper::new(write_snapshot(&state, pauses_apply)).await;
             let delay = state.snapshot_backoff.borrow_mut().next_delay();
             if !matches!(result, Err(SnapshotBuildError::Failed(_))) {
                 state.snapshot_backoff.borrow_mut().reset();
@@ -337,6 +373,13 @@ impl RaftSnapshotBuilder<TypeConfig> for IncrementalSnapshotBuilder {
                     return Ok(snapshot);
                 }
                 Err(SnapshotBuildError::Replaced) => tracker.on_abandoned(),
+                Err(SnapshotBuildError::OutOfMemory) => {
+                    tracing::warn!(
+                        "too little memory for copy-on-write: restarting the snapshot with writes paused"
+                    );
+                    tracker.on_abandoned();
+                    pauses_apply = true;
+                }
                 Err(SnapshotBuildError::Failed(error)) => {
                     tracing::warn!(%error, retry_in = ?delay, "failed to write a snapshot");
                     tracker.on_failed();
@@ -353,7 +396,7 @@ fn group_stopped_error() -> io::Error {
 
 /// Serializes the state machine in chunks and stores the snapshot. A chunk is written when it is
 /// full, or early when it completes an item that was split across chunks, as the verifier requires.
-async fn write_snapshot(state: &State) -> Result<Snapshot, SnapshotBuildError> {
+async fn write_snapshot(state: &State, pauses_apply: bool) -> Result<Snapshot, SnapshotBuildError> {
     if state.applied.get().is_none() {
         // The snapshot of an empty log is not stored.
         let meta = SnapshotMeta::default();
@@ -376,8 +419,14 @@ async fn write_snapshot(state: &State) -> Result<Snapshot, SnapshotBuildError> {
     let verifier = state.machine.borrow().verifier();
     let mut sink =
         state.snapshots.begin_write(&meta, verifier).map_err(SnapshotBuildError::Failed)?;
-    let mut is_record_split = false;
+    let (mut is_record_split, mut pause) = (false, None);
     loop {
+        // A machine that is busy may be waiting for an entry.
+        if !pauses_apply || progress != SnapshotProgress::More {
+            pause = None;
+        } else if pause.is_none() {
+            pause = Some(ApplyPause::new(state));
+        }
         let is_inside_record = state.machine.borrow().is_inside_record();
         let ends_split_record = is_record_split && !is_inside_record;
         match progress {
@@ -388,11 +437,14 @@ async fn write_snapshot(state: &State) -> Result<Snapshot, SnapshotBuildError> {
                     .await
                     .map_err(SnapshotBuildError::Failed)?;
                 is_record_split = is_inside_record;
-                // Leave the node thread and the CPU to other work.
-                tokio::time::sleep(CHUNK_PAUSE).await;
+                if pause.is_none() {
+                    // Leave the node thread and the CPU to other work.
+                    tokio::time::sleep(CHUNK_PAUSE).await;
+                }
             }
             SnapshotProgress::Busy => tokio::time::sleep(BUSY_POLL_INTERVAL).await,
             SnapshotProgress::Replaced => return Err(SnapshotBuildError::Replaced),
+            SnapshotProgress::OutOfMemory => return Err(SnapshotBuildError::OutOfMemory),
         }
         if progress == SnapshotProgress::Complete {
             break;

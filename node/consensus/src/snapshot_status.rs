@@ -46,7 +46,7 @@ impl SnapshotTracker {
         });
     }
 
-    /// Ends an attempt whose state was replaced. It counts as neither a success nor a failure.
+    /// Ends an attempt that must be restarted. It counts as neither a success nor a failure.
     pub(crate) fn on_abandoned(&self) {
         self.status.send_modify(|status| status.started_at = None);
     }

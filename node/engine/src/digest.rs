@@ -19,7 +19,8 @@ use quoris_types::Slot;
 
 use crate::engine::Engine;
 use crate::keyspace::Entry;
-use crate::snapshot::save_entry;
+use crate::rdb::{Dialect, IncrementalWriter, is_large, save_value};
+use crate::snapshot::save_entry_header;
 
 impl Engine {
     /// Computes the digest of the whole replicated state in one blocking pass.
@@ -81,10 +82,29 @@ fn finalize(sum: u128, metadata: &[u8]) -> u128 {
 pub(crate) fn entry_digest(db: u16, entry: &Entry, buffer: &mut Vec<u8>) -> u128 {
     buffer.clear();
     buffer.extend_from_slice(&db.to_le_bytes());
-    save_entry(entry, buffer);
-    let mut hasher = SipHasher13::new();
-    hasher.write(buffer);
-    hasher.finish128().as_u128()
+    save_entry_header(entry, Dialect::Newest, buffer);
+    hash_value(entry, buffer).0
+}
+
+/// Hashes the contents of `buffer` followed by the encoding of the entry's value, and returns the
+/// hash and the number of bytes. A large value is not held in memory as a whole.
+pub(crate) fn hash_value(entry: &Entry, buffer: &mut Vec<u8>) -> (u128, usize) {
+    let (mut hasher, mut total_bytes) = (SipHasher13::new(), 0);
+    let mut encoder = is_large(entry.value()).then(IncrementalWriter::default);
+    loop {
+        let is_complete = if let Some(encoder) = &mut encoder {
+            encoder.write(entry, buffer)
+        } else {
+            save_value(entry, buffer);
+            true
+        };
+        hasher.write(buffer);
+        total_bytes += buffer.len();
+        buffer.clear();
+        if is_complete {
+            return (hasher.finish128().as_u128(), total_bytes);
+        }
+    }
 }
 
 /// Accumulates entry digests while their records are serialized, possibly in chunks.

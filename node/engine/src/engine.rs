@@ -120,6 +120,18 @@ impl Engine {
         self.keyspace.into_garbage()
     }
 
+    /// Removes all keys to make room for a snapshot that will replace this engine, and ends any
+    /// snapshot, digest or export in progress. The engine must not serve or apply anything
+    /// afterwards.
+    pub fn discard_keys(&mut self) -> Garbage {
+        self.snapshot_writer = None;
+        self.exports.clear();
+        let hasher = KeyHasher::new(self.keyspace.hasher().seed());
+        let mut empty = Keyspace::new(self.keyspace.database_count(), hasher);
+        empty.set_slots(self.keyspace.slots().clone());
+        core::mem::replace(&mut self.keyspace, empty).into_garbage()
+    }
+
     /// Returns the table of commands that the engine implements.
     pub fn table(&self) -> &CommandTable {
         &self.table
@@ -359,7 +371,8 @@ pub struct EntryApplier<'e> {
 }
 
 impl EntryApplier<'_> {
-    /// Executes one write command and writes its reply.
+    /// Executes one write command and writes its reply. The limit of `reply` may differ between
+    /// replicas: it can truncate the reply, but never affects the state.
     ///
     /// # Errors
     /// Returns the command's error, which has also been written to `reply`.
@@ -371,6 +384,9 @@ impl EntryApplier<'_> {
         reply: &mut Writer<'_>,
     ) -> Result {
         self.engine.keyspace.ensure_database(db);
+        if self.engine.snapshot_writer.is_some() {
+            self.engine.reserve_for_rewrite(db, command, &args);
+        }
         let slot_check = self.engine.keyspace.slots().check(command, &args);
         let mut cx = self.cx(db);
         let mark = reply.mark();
@@ -474,6 +490,9 @@ impl EntryApplier<'_> {
     /// Completes the entry and returns its effects.
     pub fn finish(mut self) -> Effects {
         self.engine.charged_bytes += self.effects.charged;
+        if self.engine.snapshot_writer.is_some() {
+            self.engine.abandon_pass_over_limit();
+        }
         self.effects.garbage = self.engine.keyspace.take_garbage();
         let position = (self.engine.term, self.engine.last_stamp.seed);
         self.effects.replication.advance(&mut self.engine.replication_stream, position);

@@ -15,14 +15,17 @@
 
 use alloc::collections::BTreeSet;
 
+use quoris_resp::Writer;
+
 use crate::command::{Args, Command};
-use crate::context::WriteCx;
+use crate::context::{ReadCx, WriteCx};
 use crate::engine::Engine;
 use crate::error::{OUT_OF_MEMORY, OUT_OF_RANGE, Result};
 use crate::keyspace::{Entry, Keyspace, ValueRef};
 use crate::settings::Settings;
 use crate::spec::{Group, KeyAccess};
 use crate::types::{Element, Stream};
+use crate::version::WORKING_MEMORY_LIMITS;
 
 /// Approximate bytes that an element occupies in addition to its text.
 pub(crate) const LIST_OVERHEAD: usize = 4;
@@ -51,6 +54,8 @@ pub enum MemoryGrowth {
     Proportional,
     /// Extends the string at argument 1 to the length returned; `None` if the request is invalid.
     ExtendsString(fn(&Settings, &Args<'_>) -> Option<usize>),
+    /// Appends argument 2 to the string at argument 1. The command needs no budget.
+    AppendsToString,
     /// Stores a value as large as its largest source.
     CopiesSource,
     /// Stores or returns a selection from its sources.
@@ -62,6 +67,17 @@ pub enum MemoryGrowth {
     Unknown,
 }
 
+impl MemoryGrowth {
+    /// Whether the entry that contains this request must have a budget.
+    pub fn needs_budget(self, args: &Args<'_>) -> bool {
+        match self {
+            Self::Proportional | Self::AppendsToString => false,
+            Self::PoppedElementsInReply => args.len() > 2,
+            _ => true,
+        }
+    }
+}
+
 /// The bytes that a write is expected to allocate, judged by the applied state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Estimate {
@@ -69,6 +85,8 @@ pub struct Estimate {
     pub min: u64,
     /// Reserved while the write is in flight, to pace the writes that follow it.
     pub max: u64,
+    /// Needed only while the write runs. This must fit into the process, but not into `maxmemory`.
+    pub transient: u64,
 }
 
 impl Engine {
@@ -80,18 +98,27 @@ impl Engine {
     /// Estimates what a write would allocate beyond the size of its request.
     pub fn estimate_growth(&self, db: u16, command: &Command, args: &Args<'_>) -> Estimate {
         let entry_at_arg = |index| find_entry(&self.keyspace, db, args.get(index));
-        let exact = |bytes: usize| Estimate { min: bytes as u64, max: bytes as u64 };
+        let exact = |bytes: usize| Estimate { min: bytes as u64, max: bytes as u64, transient: 0 };
+        let string_len = || match entry_at_arg(1).map(Entry::value) {
+            None => Some(0),
+            Some(ValueRef::String(string)) => Some(string.len()),
+            Some(_) => None,
+        };
         match command.spec.growth {
             MemoryGrowth::Proportional
             | MemoryGrowth::PoppedElementsInReply
             | MemoryGrowth::Unknown => Estimate::default(),
             MemoryGrowth::ExtendsString(end_offset) => {
-                let len = match entry_at_arg(1).map(Entry::value) {
-                    None => 0,
-                    Some(ValueRef::String(string)) => string.len(),
-                    Some(_) => return Estimate::default(),
-                };
-                exact(end_offset(&self.settings, args).map_or(0, |end| end.saturating_sub(len)))
+                let Some(len) = string_len() else { return Estimate::default() };
+                match end_offset(&self.settings, args) {
+                    Some(end) if end > len => {
+                        Estimate { transient: reallocation_bytes(len), ..exact(end - len) }
+                    }
+                    _ => Estimate::default(),
+                }
+            }
+            MemoryGrowth::AppendsToString => {
+                Estimate { transient: string_len().map_or(0, reallocation_bytes), ..exact(0) }
             }
             MemoryGrowth::CopiesSource => {
                 let sizes =
@@ -112,10 +139,16 @@ impl Engine {
                     ValueRef::SortedSet(set) if set.len() > 4096 => set.len() * 128,
                     _ => crate::inspect::memory_bytes(source),
                 });
-                Estimate { min: 0, max: sizes.sum::<usize>() as u64 }
+                Estimate { max: sizes.sum::<usize>() as u64, ..Estimate::default() }
             }
         }
     }
+}
+
+/// The memory needed to move a growing string of `len` bytes to a larger allocation; 0 if that is
+/// negligible.
+fn reallocation_bytes(len: usize) -> u64 {
+    if len > 1 << 20 { (len + len / 8) as u64 } else { 0 }
 }
 
 fn find_entry<'k>(keyspace: &'k Keyspace, db: u16, name: &[u8]) -> Option<&'k Entry> {
@@ -194,7 +227,19 @@ impl SizeMeter {
     }
 }
 
+impl ReadCx<'_> {
+    /// Bytes that a read may allocate while it prepares its reply: as many as the reply may take.
+    pub(crate) fn working_memory(&self, reply: &Writer<'_>) -> usize {
+        if self.supports(WORKING_MEMORY_LIMITS) { reply.remaining() } else { usize::MAX }
+    }
+}
+
 impl WriteCx<'_> {
+    /// Bytes that a write may allocate while it runs.
+    pub(crate) fn working_memory(&self) -> usize {
+        if self.supports(WORKING_MEMORY_LIMITS) { self.memory_budget() } else { usize::MAX }
+    }
+
     /// Bytes left in the entry's budget; `usize::MAX` if it has none.
     pub(crate) fn memory_budget(&self) -> usize {
         self.effects

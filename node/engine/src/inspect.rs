@@ -1,13 +1,10 @@
 //! Per-key introspection for operators: encoding, memory usage and digest.
 
 use alloc::vec::Vec;
-use core::hash::Hasher as _;
 
-use siphasher::sip128::{Hasher128 as _, SipHasher13};
-
+use crate::digest::hash_value;
 use crate::engine::Engine;
 use crate::keyspace::{Entry, ValueRef, usage};
-use crate::rdb::save_value;
 
 /// Debugging information about one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,16 +29,13 @@ impl Engine {
         if entry.expire_at_ms().is_some_and(|expire_at_ms| expire_at_ms <= now_ms) {
             return None;
         }
-        let mut bytes = Vec::new();
-        save_value(entry, &mut bytes);
-        let mut hasher = SipHasher13::new();
-        hasher.write(&bytes);
+        let (digest, serialized_bytes) = hash_value(entry, &mut Vec::new());
         Some(KeyInfo {
             encoding: entry.encoding(),
-            serialized_bytes: bytes.len(),
+            serialized_bytes,
             memory_bytes: memory_bytes(entry),
             idle_seconds: usage::idle_seconds(entry.access(), now_ms),
-            digest: hasher.finish128().as_u128(),
+            digest,
         })
     }
 

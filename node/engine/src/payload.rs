@@ -45,7 +45,7 @@ impl EntryApplier<'_> {
             reader.prefetch(self.engine());
             for parsed_command in &reader.batch {
                 discarded_reply.clear();
-                let mut reply = Writer::new(&mut discarded_reply, Protocol::Resp2);
+                let mut reply = Writer::new(&mut discarded_reply, Protocol::Resp2).with_limit(0);
                 // A command that fails here failed on the leader in the same way.
                 let result = self.run(
                     parsed_command.db,

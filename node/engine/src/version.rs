@@ -35,7 +35,7 @@
 use crate::error::CommandError;
 
 /// The newest engine version that this release supports.
-pub const VERSION: u32 = 7;
+pub const VERSION: u32 = 8;
 
 /// The lowest version that new entries are stamped with.
 pub const STAMPED_VERSION_MIN: u32 = 6;
@@ -64,6 +64,9 @@ pub const RESOURCE_LIMITS: u32 = 7;
 pub const TIME_RESET: u32 = 7;
 /// `RESTORE-CHUNKS` and `quoris.config` exist.
 pub const BACKUP_COMMANDS: u32 = 7;
+
+/// The working memory of searches, samples and scans is limited like their replies.
+pub const WORKING_MEMORY_LIMITS: u32 = 8;
 
 /// The error for a request that needs a newer engine version than the shard has enabled.
 pub const UPGRADE_PENDING: CommandError = CommandError::fixed(

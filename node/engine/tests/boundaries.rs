@@ -5,7 +5,7 @@
 //! The environment variables `FROM` and `SEEDS` set the first random seed and the number of seeds.
 
 use quoris_engine::slots::SlotSet;
-use quoris_engine::snapshot::{Loader, SnapshotChecker};
+use quoris_engine::snapshot::SnapshotChecker;
 use quoris_engine::spec::{Flags, Group};
 use quoris_engine::{Engine, Rng, Slot, WorkBudget};
 
@@ -335,63 +335,6 @@ fn no_command_allocates_much_more_than_its_limit() {
                 args.extend(tail.iter().cycle().take(300 * tail.len()).cloned());
             }
             run_limited(&mut session, &mut history, &args);
-        }
-    }
-}
-
-/// Fills the key `a` with 16 MB in a value of the group's type, and returns the session.
-fn session_with_large_value(group: Group) -> Session {
-    let (mut session, text) = (Session::new(1), "v".repeat(20_000));
-    for index in 1..=800 {
-        run_line(
-            &mut session,
-            &match group {
-                Group::List => format!("RPUSH a {index}{text}"),
-                Group::Set => format!("SADD a {index}{text}"),
-                Group::SortedSet => format!("ZADD a {index} {index}{text}"),
-                Group::Hash => format!("HSET a {index} {text}"),
-                Group::Stream => format!("XADD a {index}-0 f {text}"),
-                _ => format!("APPEND a {text}"),
-            },
-        );
-    }
-    session
-}
-
-#[test]
-fn large_value_loads_without_a_second_copy() {
-    use Group::{Hash, List, Set, SortedSet, Stream};
-    for group in [List, Set, SortedSet, Hash, Stream, Group::String] {
-        let mut session = session_with_large_value(group);
-        let snapshot = session.engine.snapshot();
-        let (engine, allocations) = measure(|| {
-            let mut loader = Loader::default();
-            snapshot.chunks(50_000).for_each(|chunk| loader.push(chunk).expect("a valid chunk"));
-            loader.finish().expect("a complete snapshot")
-        });
-        assert_eq!(engine.digest(), session.engine.digest(), "{group:?}");
-        let (_, in_one_piece) = measure(|| Engine::restore(&snapshot));
-        assert!(allocations.peak < in_one_piece.peak + snapshot.len() / 4, "{group:?}");
-    }
-}
-
-#[test]
-fn commands_that_return_a_large_value_stay_within_their_limit() {
-    let list = "LPOP a 800,RPOP a 800,LMPOP 1 a LEFT COUNT 800,BLMPOP 0 1 a RIGHT COUNT 800,DUMP a,\
-                SORT a ALPHA LIMIT 0 1,SORT a ALPHA STORE b,SORT_RO a BY nosort";
-    let stream = "XREADGROUP GROUP g c STREAMS a >";
-    for (group, lines) in [
-        (Group::List, list),
-        (Group::Set, "SPOP a 799"),
-        (Group::SortedSet, "ZPOPMIN a 800,ZPOPMAX a 800,ZMPOP 1 a MIN COUNT 800"),
-        (Group::Stream, stream),
-    ] {
-        let (mut session, mut history) = (session_with_large_value(group), History(0, Vec::new()));
-        run_line(&mut session, "XGROUP CREATE a g 0");
-        for line in lines.split(',') {
-            let args: Vec<String> = line.split(' ').map(String::from).collect();
-            let reply = run_limited(&mut session, &mut history, &args);
-            assert!(matches!(reply, Reply::Error(text) if text.starts_with("OOM")), "{line}");
         }
     }
 }

@@ -8,6 +8,7 @@ mod files;
 mod growth_history;
 mod hyperloglog_limit;
 mod key_migration;
+mod large_values;
 mod lazy_free;
 mod oracle;
 mod propagation_size;

@@ -90,6 +90,8 @@ impl Gateway {
         let shard = &self.shard;
         let unavailable_reason = if shard.loading.status(shard).is_some() {
             Some("is loading its data, or needs a leader to commit its log")
+        } else if shard.is_installing_snapshot() {
+            Some("is loading a snapshot from the leader")
         } else if self.cluster().is_recovering() {
             Some("has lost state and is catching up")
         } else if self.cluster().awaits_join() {

@@ -38,7 +38,16 @@ pub(crate) fn apply_batch(
 ) -> (Effects, Writers) {
     let now = Instant::now();
     let (now_ms, timer) = (gateway.shard.time_ms_at(now), CommandTimer::new(gateway, now));
-    let mut runner = BatchRunner { gateway, batch, now_ms, timer, exec: None, internal_cursor: 0 };
+    let output_bytes_max = gateway.shard.output_bytes_max();
+    let mut runner = BatchRunner {
+        gateway,
+        batch,
+        now_ms,
+        output_bytes_max,
+        timer,
+        exec: None,
+        internal_cursor: 0,
+    };
     let mut engine = gateway.shard.engine.borrow_mut();
     let mut applier = engine.begin_entry(stamp, gateway.shard.interests.get());
     let (mut start, mut writers) = (0, Writers::new());
@@ -116,6 +125,8 @@ struct BatchRunner<'a> {
     gateway: &'a Rc<Gateway>,
     batch: &'a Batch,
     now_ms: u64,
+    /// The limit of a client's output buffer for the replies to writes.
+    output_bytes_max: usize,
     timer: CommandTimer<'a>,
     /// The transaction in progress, if any.
     exec: Option<ExecProgress<'a>>,
@@ -202,7 +213,12 @@ impl<'a> BatchRunner<'a> {
                     self.gateway.monitor_script(session, entry, args, item.db);
                     self.gateway.enter_script(session);
                 }
+                let mut reply = reply.with_limit(self.output_bytes_max);
                 let result = applier.run(item.db, entry.command, args, &mut reply);
+                if reply.is_truncated() {
+                    // The write has taken effect, so an error would mislead the client.
+                    self.gateway.evict_for_oversized_reply(session, reply_start);
+                }
                 if entry.read_variant.is_some() {
                     reply_info = Some(self.gateway.exit_script());
                     if applier.needs_node_state() {

@@ -99,6 +99,15 @@ impl Gateway {
         }
     }
 
+    /// Closes a client for which the reply to a write did not fit into memory. Its output buffer
+    /// already held `buffered_bytes`.
+    #[cold]
+    pub(crate) fn evict_for_oversized_reply(&self, client: &Session, buffered_bytes: usize) {
+        if client.close_state() != CloseState::Now {
+            self.evict_client(client, buffered_bytes);
+        }
+    }
+
     /// Counts an output buffer of `capacity` bytes that was appended to outside the client's own
     /// task. One command can copy its data to thousands of subscribers, monitors, blocked clients
     /// or replicas before any of it is sent.

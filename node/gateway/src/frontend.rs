@@ -39,8 +39,8 @@ impl Frontend for Gateway {
         self.instruments.process().allocated_bytes().saturating_sub(self.transient_bytes() as u64)
     }
 
-    fn available_bytes(&self) -> u64 {
-        self.instruments.process().available_bytes()
+    fn process_memory(&self) -> quoris_shard::ProcessMemory {
+        self.instruments.process().memory_share()
     }
 
     fn poll_ready(&self, cx: &mut Context<'_>) -> Poll<()> {

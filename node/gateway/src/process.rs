@@ -6,6 +6,8 @@
 use std::path::Path;
 use std::time::Duration;
 
+use quoris_shard::ProcessMemory;
+
 use quoris_config::LogLevel;
 
 use crate::observe::traces::Trace;
@@ -60,10 +62,9 @@ pub trait Process {
         self.memory().allocated
     }
 
-    /// Bytes that this node can still allocate before the process nears a limit of the operating
-    /// system; `u64::MAX` if none is known.
-    fn available_bytes(&self) -> u64 {
-        u64::MAX
+    /// Returns this node's share of the memory of the process.
+    fn memory_share(&self) -> ProcessMemory {
+        ProcessMemory { capacity_bytes: u64::MAX, used_bytes: 0 }
     }
 
     fn cpu(&self) -> CpuUse {

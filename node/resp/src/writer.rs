@@ -46,6 +46,11 @@ impl<'a> Writer<'a> {
         self
     }
 
+    /// Lifts the limit, for a caller that reads the reply back and bounds its size itself.
+    pub fn remove_limit(&mut self) {
+        self.limit = usize::MAX;
+    }
+
     /// Whether an element was dropped because of the limit. [`Writer::rewind`] resets it.
     #[inline]
     pub fn is_truncated(&self) -> bool {

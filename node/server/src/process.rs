@@ -113,7 +113,7 @@ impl Process for SystemProcess {
         }
     }
 
-    fn available_bytes(&self) -> u64 {
+    fn memory_share(&self) -> quoris_shard::ProcessMemory {
         use tikv_jemalloc_ctl::{epoch, stats};
         let _ = epoch::advance();
         let bytes = |read: Result<usize, _>| read.map_or(0, |bytes: usize| bytes as u64);
@@ -121,23 +121,26 @@ impl Process for SystemProcess {
         // jemalloc keeps the address space of freed memory. It is fragmented, so only half counts.
         let reusable =
             (bytes(stats::mapped::read()) + bytes(stats::retained::read())).saturating_sub(active);
-        let headroom_under = |resource, field| {
+        let capacity_under = |resource, field| {
             let limit = getrlimit(resource).current?;
             let mapped = read_kilobytes("/proc/self/status", field) * 1024;
             // The reserve is larger than for physical memory: one failed mapping aborts the
             // process.
-            Some((limit - limit / 4).saturating_sub(mapped.saturating_sub(reusable / 2)))
+            let overhead = mapped.saturating_sub(active + reusable / 2);
+            Some((limit - limit / 4).saturating_sub(overhead))
         };
         let machine_limit =
             Some(read_kilobytes("/proc/meminfo", "MemTotal:") * 1024).filter(|bytes| *bytes > 0);
         let cgroups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
         let container_limit = cgroup_limit(&cgroups, Path::new("/sys/fs/cgroup"));
-        let physical =
-            [machine_limit, container_limit].map(|limit| Some(physical_headroom(limit?, active)));
+        let physical = [machine_limit, container_limit].map(|limit| limit.map(physical_capacity));
         let mapped =
-            [headroom_under(Resource::As, "VmSize:"), headroom_under(Resource::Data, "VmData:")];
-        let headroom = physical.into_iter().chain(mapped).flatten().min();
-        headroom.map_or(u64::MAX, |headroom| headroom / self.nodes as u64)
+            [capacity_under(Resource::As, "VmSize:"), capacity_under(Resource::Data, "VmData:")];
+        let capacity = physical.into_iter().chain(mapped).flatten().min();
+        quoris_shard::ProcessMemory {
+            capacity_bytes: capacity.map_or(u64::MAX, |capacity| capacity / self.nodes as u64),
+            used_bytes: active / self.nodes as u64,
+        }
     }
 
     fn cpu(&self) -> CpuUse {
@@ -243,10 +246,10 @@ impl Process for SystemProcess {
     }
 }
 
-/// Bytes left below a limit on physical memory. An eighth is reserved for the log, snapshots and
+/// The usable bytes of a limit on physical memory. An eighth is reserved for the log, snapshots and
 /// fragmentation.
-fn physical_headroom(limit: u64, used: u64) -> u64 {
-    (limit - limit / 8).saturating_sub(used)
+fn physical_capacity(limit: u64) -> u64 {
+    limit - limit / 8
 }
 
 /// The lowest memory limit of the cgroups in `groups` (the text of `/proc/self/cgroup`) and of

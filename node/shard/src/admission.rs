@@ -8,13 +8,16 @@
 //! * The *headroom* of the process: what the operating system lets it allocate, less a reserve. A
 //!   write or a reply may use half of it, which leaves room for temporary copies.
 //!
-//! Both are local to the leader. Followers learn only the resulting *budget* (the bytes that an
-//! entry may allocate) from the entry; see [`quoris_engine::growth`].
+//! The leader enforces both. Followers learn only the resulting *budget* (the bytes that an entry
+//! may allocate) from the entry; see [`quoris_engine::growth`]. Every replica must be able to apply
+//! what the leader admits, so the headroom is reduced to that of the voter with the least memory.
 
 use std::cell::Cell;
+use std::time::Duration;
 
 use quoris_engine::error::OUT_OF_MEMORY;
 use quoris_engine::growth::Estimate;
+use tokio::time::Instant;
 
 use crate::Shard;
 use crate::frontend::MemoryLimit;
@@ -31,12 +34,17 @@ const TOPOLOGY_AMPLIFICATION: u64 = 24;
 /// passwords can still be changed on a full node.
 const SMALL_TOPOLOGY_BYTES: usize = 256 << 10;
 
-/// The last measurement of [`crate::Frontend::available_bytes`].
+/// While a snapshot is being written, its memory limit is renewed at this interval.
+const PRE_IMAGE_LIMIT_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The last measurement of [`crate::Frontend::process_memory`].
 #[derive(Default)]
 pub(crate) struct Headroom {
     bytes: Cell<Option<u64>>,
     /// Bytes that may be allocated before the measurement is repeated.
     bytes_until_remeasure: Cell<u64>,
+    /// When the memory limit for pre-images was last set.
+    pre_images_limited_at: Cell<Option<Instant>>,
 }
 
 impl Headroom {
@@ -61,6 +69,9 @@ impl Shard {
     /// `in_flight_bytes_max` is the sum of [`Estimate::max`] over the writes in flight.
     pub fn admit(&self, estimate: Estimate, in_flight_bytes_max: u64) -> Admission {
         let (writable, limit) = (self.writable_bytes(), self.frontend().options().memory);
+        if estimate.transient > 0 && estimate.transient + estimate.min > self.headroom() {
+            return Admission::Reject;
+        }
         if estimate.min > writable {
             let fits_after_eviction =
                 limit.is_some_and(|memory_limit| estimate.min <= overshoot_bytes_max(memory_limit));
@@ -130,6 +141,30 @@ impl Shard {
         (limit / 128).min(self.headroom() / 32).max(1 << 20) as usize
     }
 
+    /// Limits the memory that a snapshot in progress may use for the old values of the keys that
+    /// the next entries modify. Writes may use the other half of the available memory.
+    #[inline]
+    pub(crate) fn limit_pre_images(&self) {
+        let (mut engine, limited_at) =
+            (self.engine.borrow_mut(), &self.eviction.headroom.pre_images_limited_at);
+        if (engine.is_writing_snapshot() || engine.is_digesting())
+            && limited_at.get().is_none_or(|at| at.elapsed() >= PRE_IMAGE_LIMIT_INTERVAL)
+        {
+            limited_at.set(Some(Instant::now()));
+            let memory = self.frontend().process_memory();
+            engine.limit_pre_images(
+                (memory.capacity_bytes.saturating_sub(memory.used_bytes) / 2) as usize,
+            );
+        }
+    }
+
+    /// Admits `bytes` of writes that a Redis master has replicated. As on a Redis replica,
+    /// `maxmemory` does not apply to them.
+    pub(crate) fn admits_replicated_writes(&self, bytes: usize) -> bool {
+        self.note_allocation(bytes);
+        bytes as u64 <= self.headroom() / 2
+    }
+
     /// Notes that about `bytes` were allocated, so that the headroom is measured again in time.
     #[inline]
     pub fn note_allocation(&self, bytes: usize) {
@@ -147,8 +182,11 @@ impl Shard {
     }
 
     #[cold]
-    fn measure_headroom(&self) -> u64 {
-        let (headroom, bytes) = (&self.eviction.headroom, self.frontend().available_bytes());
+    pub(crate) fn measure_headroom(&self) -> u64 {
+        let (headroom, memory) = (&self.eviction.headroom, self.frontend().process_memory());
+        self.cluster().set_memory_capacity(memory.capacity_bytes);
+        let capacity_bytes = memory.capacity_bytes.min(self.cluster().voter_memory_capacity_min());
+        let bytes = capacity_bytes.saturating_sub(memory.used_bytes);
         headroom.bytes.set(Some(bytes));
         // Small keys occupy several times the bytes of their requests.
         headroom.bytes_until_remeasure.set((bytes / 32).max(256 << 10));

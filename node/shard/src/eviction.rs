@@ -208,10 +208,11 @@ impl Shard {
 /// dropped.
 pub(crate) async fn run(shard: Rc<Shard>) {
     for check in 0_u64.. {
-        sleep(CHECK_INTERVAL).await;
         if check.is_multiple_of(CHECKS_PER_MEASUREMENT) {
-            shard.eviction.headroom.invalidate();
+            // Followers measure too, because they report their capacity to the leader.
+            shard.measure_headroom();
         }
+        sleep(CHECK_INTERVAL).await;
         if !shard.is_leader() {
             shard.eviction.is_full.set(None);
             continue;

@@ -23,9 +23,9 @@ pub trait Frontend {
     /// Bytes of memory used by the data. Takes a few microseconds.
     fn data_bytes(&self) -> u64;
 
-    /// Bytes that the node can still allocate before the process nears a limit of the operating
-    /// system; `u64::MAX` if none is known. Reads a few files in `/proc` and `/sys`.
-    fn available_bytes(&self) -> u64;
+    /// Measures the node's share of the memory of the process. Reads a few files in `/proc` and
+    /// `/sys`.
+    fn process_memory(&self) -> ProcessMemory;
 
     /// Whether background tasks may change data now. False while writes are paused.
     fn allows_background_writes(&self) -> bool;
@@ -62,6 +62,16 @@ pub trait Frontend {
 
     /// Records a sample for the latency monitor.
     fn record_latency(&self, event: &'static str, elapsed: Duration);
+}
+
+/// One node's share of the memory of its process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ProcessMemory {
+    /// The value of `used_bytes` at which the process nears a limit of the operating system;
+    /// `u64::MAX` if none is known.
+    pub capacity_bytes: u64,
+    /// Bytes in the pages that the allocator has in use.
+    pub used_bytes: u64,
 }
 
 /// The configuration directives that affect a replica.

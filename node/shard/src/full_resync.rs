@@ -37,7 +37,7 @@ enum StepResult {
     Complete,
     /// The engine is borrowed. Retry later.
     Busy,
-    /// The whole state was replaced.
+    /// The whole state was replaced, or concurrent writes needed too much memory.
     Replaced,
 }
 
@@ -55,7 +55,7 @@ impl Shard {
             self.verifier.expedite();
             return false;
         }
-        if engine.is_writing_snapshot() || self.verifier.has_diverged() || self.is_recovering() {
+        if engine.is_writing_snapshot() || !self.has_valid_state() || self.is_recovering() {
             return false;
         }
         engine.begin_full_resync(self.frontend().options().compresses_snapshots);
@@ -67,7 +67,8 @@ impl Shard {
     /// completion, even if the result is no longer needed.
     ///
     /// # Errors
-    /// Returns an error if a write fails or the state is replaced meanwhile.
+    /// Returns an error if a write fails, the state is replaced meanwhile, or the old values of
+    /// the keys that are modified meanwhile do not fit into memory.
     pub async fn write_full_resync(&self) -> io::Result<ResyncSnapshot> {
         let mut writer = self.group().begin_export().await;
         let (mut chunk, mut trailing_commands) =
@@ -89,7 +90,9 @@ impl Shard {
                 StepResult::More => yield_now().await,
                 StepResult::Busy => sleep(CHUNK_PAUSE).await,
                 StepResult::Complete => break Ok(()),
-                StepResult::Replaced => break Err(io::Error::other("the state has been replaced")),
+                StepResult::Replaced => {
+                    break Err(io::Error::other("the state was replaced, or memory ran out"));
+                }
             }
         };
         self.is_writing_full_resync.set(false);

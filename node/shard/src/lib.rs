@@ -66,7 +66,7 @@ pub use self::admission::Admission;
 pub use self::budget::{BackgroundStats, BackgroundTask, StepStats};
 pub use self::eviction::Eviction;
 pub use self::expiry::Expiry;
-pub use self::frontend::{Frontend, MemoryLimit, ShardOptions};
+pub use self::frontend::{Frontend, MemoryLimit, ProcessMemory, ShardOptions};
 pub use self::full_resync::ResyncSnapshot;
 use self::functions::FunctionChanges;
 pub use self::import::{ImportError, RedisFiles, ReplicationImporter, import_redis_data};
@@ -116,6 +116,8 @@ pub struct Shard {
     migration: MigrationState,
     /// Whether a snapshot for the full resync of a Redis replica is being written.
     is_writing_full_resync: Cell<bool>,
+    /// Whether the keys have been discarded to make room for a snapshot from the leader.
+    is_installing_snapshot: Cell<bool>,
     time: ShardTime,
     /// The error of the last failed entry that a [`ReplicationImporter`] proposed.
     replay_error: Cell<Option<String>>,
@@ -199,6 +201,7 @@ impl Shard {
             frontend: RefCell::default(),
             function_changes: FunctionChanges::default(),
             is_writing_full_resync: Cell::new(false),
+            is_installing_snapshot: Cell::new(false),
             migration: MigrationState::default(),
             time: ShardTime::default(),
             replay_error: Cell::default(),
@@ -278,6 +281,18 @@ impl Shard {
     /// Whether this node has lost state and has not caught up yet.
     pub fn is_recovering(&self) -> bool {
         self.try_group().is_some_and(|group| group.is_recovering())
+    }
+
+    /// Whether this node has no keys because it is loading a snapshot from the leader.
+    pub fn is_installing_snapshot(&self) -> bool {
+        self.is_installing_snapshot.get()
+    }
+
+    /// Whether the engine holds the state that the applied log describes, so that it may be read
+    /// and saved.
+    #[inline]
+    pub fn has_valid_state(&self) -> bool {
+        !self.verifier.has_diverged() && !self.is_installing_snapshot.get()
     }
 
     /// Whether entries have to reach other nodes before they commit.

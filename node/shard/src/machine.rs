@@ -86,6 +86,7 @@ impl StateMachine for ShardMachine {
         let stamp = to_engine_stamp(entry.stamp);
         shard.time.observe_timestamp(stamp.now_ms);
         shard.engine.borrow_mut().set_term(entry.position.term);
+        shard.limit_pre_images();
         if entry
             .tag
             .is_some_and(|tag| shard.frontend().apply_client_batch(tag, stamp, entry.position))
@@ -126,7 +127,7 @@ impl StateMachine for ShardMachine {
 
     fn begin_snapshot(&mut self, out: &mut Vec<u8>) -> SnapshotProgress {
         let Some(shard) = self.running_shard() else { return SnapshotProgress::Replaced };
-        if shard.verifier.has_diverged() {
+        if !shard.has_valid_state() {
             return SnapshotProgress::Busy;
         }
         // A paused script borrows the engine.
@@ -148,10 +149,12 @@ impl StateMachine for ShardMachine {
 
     fn continue_snapshot(&mut self, out: &mut Vec<u8>) -> SnapshotProgress {
         let Some(shard) = self.running_shard() else { return SnapshotProgress::Replaced };
-        if shard.verifier.has_diverged() {
+        if !shard.has_valid_state() {
             return SnapshotProgress::Busy;
         }
         match shard.engine.try_borrow_mut() {
+            // A full resync may have started after this snapshot was abandoned.
+            Ok(_) if shard.is_writing_full_resync() => SnapshotProgress::Replaced,
             Ok(mut engine) if engine.is_writing_snapshot() => {
                 let start_len = out.len();
                 shard.step(&SNAPSHOT, |work| {
@@ -160,6 +163,7 @@ impl StateMachine for ShardMachine {
                     snapshot_progress(has_more)
                 })
             }
+            Ok(engine) if engine.last_pass_exceeded_limit() => SnapshotProgress::OutOfMemory,
             Ok(_) => SnapshotProgress::Replaced,
             Err(_) => SnapshotProgress::Busy,
         }
@@ -182,6 +186,13 @@ impl StateMachine for ShardMachine {
         Box::new(EngineLoader(Loader::headerless()))
     }
 
+    fn discard_state(&mut self) {
+        let shard = self.shard();
+        shard.is_installing_snapshot.set(true);
+        let keys = shard.engine.borrow_mut().discard_keys();
+        shard.lazy_free.free(vec![keys]);
+    }
+
     fn restore(
         &mut self,
         position: Option<LogPosition>,
@@ -196,6 +207,7 @@ impl StateMachine for ShardMachine {
         shard.time.reset(restored.last_stamp().now_ms);
         let old_engine = shard.engine.replace(restored);
         shard.lazy_free.free(vec![old_engine.into_garbage()]);
+        shard.is_installing_snapshot.set(false);
         shard.sync_settings();
         shard.function_changes.notify();
         shard.on_slots_changed();

@@ -148,7 +148,7 @@ fn step_digest(shard: &Shard, index: u64, buffer: &mut Vec<u8>) {
     // A paused script borrows the engine.
     let Ok(mut engine) = shard.engine.try_borrow_mut() else { return };
     if !engine.is_digesting() {
-        // The state has been replaced as a whole.
+        // The state has been replaced, or memory ran out. This replica skips the round.
         return shard.verifier.digest_index.set(None);
     }
     let digest = shard.step(&DIGEST_TASK, |work| {

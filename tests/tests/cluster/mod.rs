@@ -15,6 +15,7 @@ mod import;
 mod interop;
 mod lost_state;
 mod membership;
+mod memory_limits;
 mod power_loss;
 mod recovery;
 mod redirects;

@@ -9,7 +9,7 @@ use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::wait;
 
-const OOM: &str = "OOM command not allowed when used memory > 'maxmemory'.";
+pub const OOM: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 const MB: u64 = 1 << 20;
 
 /// A node whose address space is limited, so that a failure cannot exhaust the machine.

@@ -12,7 +12,7 @@ mod directives;
 mod functions;
 mod hostile;
 mod memory;
-mod memory_limits;
+pub mod memory_limits;
 mod migrate;
 mod notifications;
 mod out_of_memory;

@@ -48,6 +48,15 @@ pub fn sample_indexes(
         .collect()
 }
 
+/// Checks that a sample of `count` distinct indexes fits into `working_memory` bytes.
+///
+/// # Errors
+/// `REPLY_TOO_LARGE` if it does not.
+pub fn check_sample_size(count: usize, working_memory: usize) -> Result {
+    const BYTES_PER_INDEX: usize = 32;
+    if count > working_memory / BYTES_PER_INDEX { Err(REPLY_TOO_LARGE) } else { Ok(()) }
+}
+
 /// Returns the size limit of a reply that may repeat elements, which equals the maximum string
 /// length. Without it, a small request for many copies of a long element could exhaust the node's
 /// memory.

@@ -53,6 +53,7 @@ pub use value::{
 };
 pub use value_builder::ValueBuilder;
 
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use crate::slots::SlotStates;
@@ -94,6 +95,7 @@ pub struct Keyspace {
     slots: SlotStates,
     /// Number of database flushes and swaps so far.
     flush_epoch: u64,
+    pre_image_limit: Arc<saving::PreImageLimit>,
 }
 
 impl Keyspace {
@@ -101,7 +103,15 @@ impl Keyspace {
     pub fn new(databases: u16, hasher: KeyHasher) -> Self {
         let databases = (0..databases).map(|_| Database::default()).collect();
         let (garbage, flushed, slots) = (Vec::new(), Vec::new(), SlotStates::default());
-        Keyspace { hasher, databases, garbage, flushed, slots, flush_epoch: 0 }
+        Keyspace {
+            hasher,
+            databases,
+            garbage,
+            flushed,
+            slots,
+            flush_epoch: 0,
+            pre_image_limit: Arc::default(),
+        }
     }
 
     /// Computes slot and hash of a key.
@@ -238,13 +248,6 @@ impl Keyspace {
     pub(crate) fn into_garbage(mut self) -> Garbage {
         self.databases.append(&mut self.flushed);
         Garbage::from_databases(self.databases)
-    }
-
-    /// Starts a point-in-time snapshot of all databases; see [`saving`].
-    pub(crate) fn begin_saving(&mut self) {
-        for (number, database) in (0..).zip(&mut self.databases) {
-            database.begin_saving(number);
-        }
     }
 
     /// Returns the databases that the snapshot still has to save, including flushed ones, and the

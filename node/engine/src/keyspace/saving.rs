@@ -9,11 +9,18 @@
 //! is being deleted. Every entry is therefore saved exactly once, as it was at the start, and a
 //! write pays for at most one copy. Pre-images are saved before the walk continues.
 //!
+//! Pre-images can double the memory in use, so they have a [limit](PreImageLimit). A snapshot that
+//! would exceed it is abandoned.
+//!
 //! When the walk ends, all entries have the database's mark and the next snapshot can start.
 
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::ControlFlow;
+use core::sync::atomic::Ordering::Relaxed;
+use core::sync::atomic::{AtomicBool, AtomicUsize};
 
+use super::Keyspace;
 use super::database::Database;
 use super::key::{Key, KeyHasher};
 use super::layout::Entry;
@@ -39,6 +46,41 @@ pub(super) struct SaveProgress {
     /// The position (48 bits of the key hash) within `slot` from which to continue.
     position: u64,
     pub(super) pre_images: PreImages,
+    limit: Arc<PreImageLimit>,
+}
+
+/// The memory that all databases together may still use to copy pre-images. It is local to a
+/// replica. The fields are atomic only because a keyspace is loaded on another thread.
+#[derive(Debug)]
+pub(crate) struct PreImageLimit {
+    remaining_bytes: AtomicUsize,
+    /// The latest snapshot lacks a pre-image, or has used up the memory.
+    is_exceeded: AtomicBool,
+}
+
+impl Default for PreImageLimit {
+    fn default() -> Self {
+        Self { remaining_bytes: AtomicUsize::new(usize::MAX), is_exceeded: AtomicBool::new(false) }
+    }
+}
+
+impl PreImageLimit {
+    /// Sets the remaining bytes. Zero counts as exceeded, because a large collection that shares
+    /// its storage with a pre-image copies it gradually, without asking.
+    pub(crate) fn set(&self, bytes: usize) {
+        self.remaining_bytes.store(bytes, Relaxed);
+        self.is_exceeded.fetch_or(bytes == 0, Relaxed);
+    }
+
+    pub(crate) fn is_exceeded(&self) -> bool {
+        self.is_exceeded.load(Relaxed)
+    }
+
+    /// Subtracts the size of a copy, and returns whether it may be made.
+    pub(crate) fn try_reserve(&self, bytes: usize) -> bool {
+        self.set(self.remaining_bytes.load(Relaxed).saturating_sub(bytes));
+        !self.is_exceeded()
+    }
 }
 
 /// Old versions of entries that were modified or deleted before the snapshot saved them.
@@ -62,11 +104,15 @@ impl PreImages {
 }
 
 impl Entry {
-    /// Returns the memory cost of keeping this entry as a pre-image. A large collection counts as
-    /// zero, because it shares most of its storage with the live value.
+    /// Returns the memory cost of keeping this entry as a pre-image. A large collection shares its
+    /// elements with the live value, so they do not count.
     pub(crate) fn unshared_bytes(&self) -> usize {
-        let is_shared = !matches!(self.value(), ValueRef::String(_)) && is_large(self.value());
-        if is_shared { 0 } else { memory_bytes(self) }
+        match self.value() {
+            ValueRef::String(_) => memory_bytes(self),
+            value if !is_large(value) => memory_bytes(self),
+            ValueRef::Stream(stream) => stream.clone_bytes(),
+            _ => 0,
+        }
     }
 }
 
@@ -74,7 +120,9 @@ impl SaveProgress {
     /// Keeps a pre-image of an entry that is about to change, unless it is already saved.
     pub(super) fn keep_pre_image(&mut self, entry: &Entry, mark: bool) {
         if entry.snapshot_mark() != mark {
-            self.pre_images.push(entry.snapshot_copy());
+            if self.limit.try_reserve(entry.unshared_bytes()) {
+                self.pre_images.push(entry.snapshot_copy());
+            }
             entry.set_snapshot_mark(mark);
         }
     }
@@ -105,15 +153,50 @@ impl SaveProgress {
     }
 }
 
+impl Keyspace {
+    /// Starts a point-in-time snapshot of all databases.
+    pub(crate) fn begin_saving(&mut self) {
+        self.pre_image_limit.is_exceeded.store(false, Relaxed);
+        for (number, database) in (0..).zip(&mut self.databases) {
+            database.begin_saving(number, Arc::clone(&self.pre_image_limit));
+        }
+    }
+
+    pub(crate) fn pre_image_limit(&self) -> &PreImageLimit {
+        &self.pre_image_limit
+    }
+
+    /// Ends the snapshot in progress and frees its pre-images. Visits every entry, because the next
+    /// snapshot requires all of them to be marked as saved.
+    pub(crate) fn abandon_saving(&mut self) {
+        let mut pre_images = Vec::new();
+        for database in self.unsaved_databases().0 {
+            database.detached_tables.release_unsaved();
+            while database.save_part(&mut |_| ControlFlow::Continue(())).is_some() {}
+            if let Some(saving) = database.saving_mut() {
+                pre_images.append(&mut saving.pre_images.entries);
+            }
+            database.end_saving();
+        }
+        pre_images.into_iter().for_each(|entry| self.discard(entry));
+        self.release_flushed();
+    }
+}
+
 impl Database {
     /// Starts a snapshot. [`Database::save_part`] and [`Database::take_pre_images`] will yield
     /// every current entry in its current state.
-    pub(crate) fn begin_saving(&mut self, db: u16) {
+    fn begin_saving(&mut self, db: u16, limit: Arc<PreImageLimit>) {
         assert!(self.saving().is_none(), "one snapshot is taken at a time");
         self.snapshot_mark = !self.snapshot_mark;
         self.detached_tables.release_unsaved();
-        self.hooks_or_default().saving =
-            Some(SaveProgress { db, slot: 0, position: 0, pre_images: PreImages::default() });
+        self.hooks_or_default().saving = Some(SaveProgress {
+            db,
+            slot: 0,
+            position: 0,
+            pre_images: PreImages::default(),
+            limit,
+        });
     }
 
     /// Returns the database number recorded by the snapshot in progress, if any.

@@ -1,5 +1,5 @@
 //! Rewrites of list, set, sorted set and hash commands that cannot be propagated verbatim to Redis
-//! replicas. Each takes the command's arguments and its encoded reply.
+//! replicas.
 
 use alloc::vec::Vec;
 
@@ -13,10 +13,10 @@ use crate::types::{Hash, Set};
 use crate::version::PLAIN_REPLICATION_COMMANDS;
 
 /// Maximum number of elements per propagated command, far below any server's limit.
-const ARGS_MAX: usize = 1000;
+pub(super) const ARGS_MAX: usize = 1000;
 
 /// `BLPOP`, `BZPOPMIN` and similar: the non-blocking pop on the key that was served.
-pub(super) fn blocking_pop(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
+pub(super) fn blocking_pop(cx: &mut WriteCx<'_>, args: &Args<'_>) {
     let Some((_, key)) = cx.effects.notes.touched.pop() else { return };
     let name = &args.get(0)[1..];
     cx.propagate(&[name, &key]);
@@ -46,7 +46,7 @@ pub(super) fn multi_pop(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &[u8]) {
 }
 
 /// `BLMOVE`, `BRPOPLPUSH`: the non-blocking equivalent.
-pub(super) fn blocking_move(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
+pub(super) fn blocking_move(cx: &mut WriteCx<'_>, args: &Args<'_>) {
     let command = core::iter::once(&args.get(0)[1..]).chain(args.range(1..args.len() - 1));
     cx.propagate(&command.collect::<Vec<_>>());
 }
@@ -73,7 +73,7 @@ pub(super) fn spop(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &[u8]) {
 
 /// `ZREMRANGEBYSCORE`: normalizes the bounds, because servers differ in the number formats they
 /// accept.
-pub(super) fn zremrangebyscore(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
+pub(super) fn zremrangebyscore(cx: &mut WriteCx<'_>, args: &Args<'_>) {
     let normalize = |text: &[u8]| {
         let (sign, digits) = text.strip_prefix(b"(").map_or(("", text), |digits| ("(", digits));
         range_bound(digits).map(|score| [sign, &format_double(score)].concat().into_bytes())
@@ -92,7 +92,7 @@ pub(super) fn hincrbyfloat(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &[u8]) 
 }
 
 /// Commands with a `FIELDS` clause: the resulting values and TTLs of those fields.
-pub(super) fn hash_field_command(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
+pub(super) fn hash_field_command(cx: &mut WriteCx<'_>, args: &Args<'_>) {
     let is_hsetex = is(args.get(0), "hsetex");
     let fields = clause_names(args, "fields", if is_hsetex { 2 } else { 1 });
     let (mut present, mut absent) = (Vec::new(), Vec::new());
@@ -117,7 +117,7 @@ pub(super) fn hash_field_command(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]
 
 /// Commands with a `MEMBERS` clause. Redis replicas do not support member TTLs, so they keep a
 /// member until an `SREM` is propagated.
-pub(super) fn set_member_command(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
+pub(super) fn set_member_command(cx: &mut WriteCx<'_>, args: &Args<'_>) {
     let (key, now_ms) = (cx.key(args, 1), cx.now_ms());
     let set = cx.get::<Set>(&key).ok().flatten();
     let is_present = |member: &&[u8]| {

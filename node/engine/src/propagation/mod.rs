@@ -81,10 +81,14 @@ pub(crate) fn run(
     if strategy.needs_expired_deleted() {
         propagate_expired_keys(cx, command, &args);
     }
+    if matches!(strategy, Strategy::FromReply(_)) {
+        // Every replica must propagate the same bytes, whatever the limit of its writer.
+        reply.remove_limit();
+    }
     let (changes_before, mark) = (cx.effects.changes, reply.mark());
     let notes = &mut cx.effects.notes;
     notes.touched.clear();
-    notes.wants_touched = matches!(strategy, Strategy::Values | Strategy::Rewritten(_));
+    notes.wants_touched = matches!(strategy, Strategy::Values) || strategy.is_rewritten();
     notes.pending.clear();
     notes.trimmed.clear();
     notes.propagated_changes = 0;
@@ -103,7 +107,8 @@ pub(crate) fn run(
         }
         Strategy::Deferred => cx.effects.replication.propagate_deferred(cx.db, args.from(0)),
         Strategy::Values => values::propagate_modified(cx, command, &args),
-        Strategy::Rewritten(rewrite) => rewrite(cx, &args, reply.written(mark)),
+        Strategy::Rewritten(rewrite) => rewrite(cx, &args),
+        Strategy::FromReply(rewrite) => rewrite(cx, &args, reply.written(mark)),
     }
     if !cx.effects.replication.is_in_transaction() {
         flush_deferred(cx);

@@ -9,9 +9,6 @@ use crate::commands::options::is;
 use crate::context::WriteCx;
 use crate::spec::Group;
 
-/// Propagates a command's effect, given its arguments and its encoded reply.
-type Rewrite = fn(&mut WriteCx<'_>, &Args<'_>, &[u8]);
-
 /// How a command that changed data is propagated to Redis replicas.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Strategy {
@@ -23,8 +20,10 @@ pub(super) enum Strategy {
     BlindWrite,
     /// Unchanged, but after the enclosing transaction, because older servers reject it.
     Deferred,
-    /// As other commands, produced by this function.
-    Rewritten(Rewrite),
+    /// As other commands, which this function produces from the arguments.
+    Rewritten(fn(&mut WriteCx<'_>, &Args<'_>)),
+    /// As other commands, which this function produces from the arguments and the encoded reply.
+    FromReply(fn(&mut WriteCx<'_>, &Args<'_>, &[u8])),
     /// As the commands that the script calls, in one transaction.
     ScriptEffects,
     /// As the complete set of function libraries.
@@ -44,7 +43,11 @@ impl Strategy {
 
     /// Returns whether expired keys must be deleted on the Redis replica before the command.
     pub(super) fn needs_expired_deleted(self) -> bool {
-        matches!(self, Strategy::Verbatim | Strategy::Deferred | Strategy::Rewritten(_))
+        matches!(self, Strategy::Verbatim | Strategy::Deferred) || self.is_rewritten()
+    }
+
+    pub(super) fn is_rewritten(self) -> bool {
+        matches!(self, Strategy::Rewritten(_) | Strategy::FromReply(_))
     }
 }
 
@@ -68,11 +71,11 @@ fn for_data_command(name: &str, args: &Args<'_>) -> Strategy {
             Strategy::Rewritten(values::propagate_key_expiry)
         }
         "blpop" | "brpop" | "bzpopmax" | "bzpopmin" => Strategy::Rewritten(elements::blocking_pop),
-        "lmpop" | "zmpop" | "blmpop" | "bzmpop" => Strategy::Rewritten(elements::multi_pop),
+        "lmpop" | "zmpop" | "blmpop" | "bzmpop" => Strategy::FromReply(elements::multi_pop),
         "blmove" | "brpoplpush" => Strategy::Rewritten(elements::blocking_move),
-        "lmovem" | "blmovem" => Strategy::Rewritten(elements::lmovem),
-        "spop" => Strategy::Rewritten(elements::spop),
-        "hincrbyfloat" => Strategy::Rewritten(elements::hincrbyfloat),
+        "lmovem" | "blmovem" => Strategy::FromReply(elements::lmovem),
+        "spop" => Strategy::FromReply(elements::spop),
+        "hincrbyfloat" => Strategy::FromReply(elements::hincrbyfloat),
         "hsetex" | "hgetex" | "hgetdel" | "hexpire" | "hexpireat" | "hpexpire" | "hpexpireat"
         | "hpersist" => Strategy::Rewritten(elements::hash_field_command),
         "saddex" | "sexpire" | "sexpireat" | "spexpire" | "spexpireat" | "spersist" => {
@@ -84,7 +87,7 @@ fn for_data_command(name: &str, args: &Args<'_>) -> Strategy {
 
 fn for_stream_command(name: &str) -> Strategy {
     match name {
-        "xadd" => Strategy::Rewritten(streams::xadd),
+        "xadd" => Strategy::FromReply(streams::xadd),
         "xtrim" => Strategy::Rewritten(streams::xtrim),
         "xreadgroup" | "xclaim" | "xautoclaim" => Strategy::Rewritten(streams::pending_deliveries),
         "xdelex" | "xackdel" => Strategy::Rewritten(streams::entry_deletions),

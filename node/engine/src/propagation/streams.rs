@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use quoris_resp::parse_i64;
 
-use super::elements::{bulk_strings, propagate_chunked};
+use super::elements::{ARGS_MAX, bulk_strings, propagate_chunked};
 use super::values;
 use crate::command::Args;
 use crate::commands::options::is;
@@ -76,7 +76,7 @@ pub(super) fn xadd(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &[u8]) {
 }
 
 /// `XTRIM`: trims to the exact resulting length.
-pub(super) fn xtrim(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
+pub(super) fn xtrim(cx: &mut WriteCx<'_>, args: &Args<'_>) {
     let key = cx.key(args, 1);
     let (stream_length, mut len_digits) = (stream_len(cx, &key), itoa::Buffer::new());
     let trimmed = core::mem::take(&mut cx.effects.notes.trimmed);
@@ -102,15 +102,19 @@ fn propagate_trimmed(cx: &mut WriteCx<'_>, key: &Key<'_>, ids: &[StreamId], leav
     if ids.is_empty() {
         return;
     }
-    let ids: Vec<Vec<u8>> = ids.iter().map(id_text).collect();
-    let ids: Vec<&[u8]> = ids.iter().map(Vec::as_slice).collect();
+    let propagate_ids = |cx: &mut WriteCx<'_>, prefix: &[&[u8]]| {
+        for chunk in ids.chunks(ARGS_MAX) {
+            let texts: Vec<Vec<u8>> = chunk.iter().map(id_text).collect();
+            propagate_chunked(cx, prefix, &texts.iter().map(Vec::as_slice).collect::<Vec<_>>());
+        }
+    };
     if leaves_gaps {
-        return propagate_chunked(cx, &[b"XDEL", key.bytes], &ids);
+        return propagate_ids(cx, &[b"XDEL", key.bytes]);
     }
     let groups = cx.get::<Stream>(key).ok().flatten().into_iter().flat_map(Stream::groups);
     let groups: Vec<Vec<u8>> = groups.map(|(name, _)| name.to_vec()).collect();
     for group in groups {
-        propagate_chunked(cx, &[b"XACK", key.bytes, &group], &ids);
+        propagate_ids(cx, &[b"XACK", key.bytes, &group]);
     }
 }
 
@@ -120,7 +124,7 @@ fn stream_len(cx: &WriteCx<'_>, key: &Key<'_>) -> u64 {
 
 /// `XGROUP CREATE` and `SETID`: uses the stored `ENTRIESREAD` value, because not every server
 /// clamps it.
-pub(super) fn xgroup_position(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
+pub(super) fn xgroup_position(cx: &mut WriteCx<'_>, args: &Args<'_>) {
     let mut command: Vec<&[u8]> = args.from(0).collect();
     let (key, mut number) = (cx.key(args, 2), itoa::Buffer::new());
     if let Some(index) = (5..args.len()).find(|index| is(args.get(*index), "entriesread"))
@@ -135,7 +139,7 @@ pub(super) fn xgroup_position(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
 
 /// `XREADGROUP`, `XCLAIM`, `XAUTOCLAIM`: propagates the resulting owner, delivery time and count of
 /// each entry, and the group's position.
-pub(super) fn pending_deliveries(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
+pub(super) fn pending_deliveries(cx: &mut WriteCx<'_>, args: &Args<'_>) {
     let consumer = if is(args.get(0), "xreadgroup") {
         let group = args.from(1).position(|arg| is(arg, "group"));
         args.get(group.map_or(3, |index| index + 3))
@@ -190,7 +194,7 @@ pub(super) fn pending_deliveries(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]
 }
 
 /// `XDELEX`, `XACKDEL`: `XACK` for entries that are no longer pending, `XDEL` for deleted ones.
-pub(super) fn entry_deletions(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
+pub(super) fn entry_deletions(cx: &mut WriteCx<'_>, args: &Args<'_>) {
     let ids_index = (2..args.len()).find(|index| is(args.get(*index), "ids"));
     let Some(stream_length) = ids_index.and_then(|index| parse_i64(args.try_get(index + 1)?))
     else {

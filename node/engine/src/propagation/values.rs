@@ -61,7 +61,7 @@ pub(super) fn propagate_functions(cx: &mut WriteCx<'_>) {
 }
 
 /// Propagates a key's expiration time, for commands that change nothing else.
-pub(super) fn propagate_key_expiry(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
+pub(super) fn propagate_key_expiry(cx: &mut WriteCx<'_>, args: &Args<'_>) {
     let key = cx.key(args, 1);
     let Some(entry) = cx.entry(&key) else {
         return cx.propagate(&[b"DEL", key.bytes]);

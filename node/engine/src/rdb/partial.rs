@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 
 use super::input::{Input, LengthForm};
 use super::load::require_unique;
-use super::{RdbError, hash, kind, list, sorted_set, stream};
+use super::{RdbError, hash, kind, list, set_with_ttls, sorted_set, stream};
 use crate::keyspace::{StringValue, Value, ValueBuilder};
 use crate::types::{Encoding, Hash, List, Set, SortedSet, Stream};
 
@@ -32,6 +32,7 @@ enum Content {
     String(Vec<u8>),
     List(Box<List>),
     Set(Box<Set>),
+    SetWithTtls { set: Box<Set>, earliest_ms: u64 },
     Hash { hash: Box<Hash>, earliest_ms: u64 },
     SortedSet(Box<SortedSet>),
     Stream(Box<Stream>),
@@ -41,8 +42,11 @@ impl PartialValue {
     /// Reads the header of a value. Returns `None` if the value is small or its encoding cannot be
     /// resumed; the input is then in an unspecified position.
     pub(crate) fn begin(kind: u8, input: &mut Input<'_>, builder: &ValueBuilder) -> Option<Self> {
-        let earliest_ms =
-            if kind == kind::HASH_TTL { u64::from_le_bytes(input.array().ok()?) } else { 1 };
+        let earliest_ms = if matches!(kind, kind::HASH_TTL | kind::SET_TTL) {
+            u64::from_le_bytes(input.array().ok()?)
+        } else {
+            1
+        };
         let (remaining, form) = input.length_with_form().ok()?;
         if remaining < 2 || form != LengthForm::Plain {
             return None;
@@ -55,6 +59,10 @@ impl PartialValue {
             }
             kind::LIST => Content::List(Box::new(builder.new_list(Encoding::Quicklist))),
             kind::SET => Content::Set(Box::new(builder.new_set(Encoding::Hashtable))),
+            kind::SET_TTL => Content::SetWithTtls {
+                set: Box::new(builder.new_set(Encoding::Hashtable)),
+                earliest_ms,
+            },
             kind::HASH | kind::HASH_TTL => {
                 Content::Hash { hash: Box::new(builder.new_hash(Encoding::Hashtable)), earliest_ms }
             }
@@ -87,6 +95,9 @@ impl PartialValue {
             Content::Set(set) => {
                 require_unique(builder.set_insert(set, input.rdb_string()?.element()))?;
             }
+            Content::SetWithTtls { set, earliest_ms } => {
+                set_with_ttls::load_member(set, *earliest_ms, input, builder)?
+            }
             Content::Hash { hash, earliest_ms } => {
                 hash::load_fields(self.kind, *earliest_ms, 1, hash, input)?;
             }
@@ -110,7 +121,7 @@ impl PartialValue {
             Content::String(bytes) => Value::String(StringValue::Bytes(bytes)),
             Content::List(list) if list.is_empty() => return Err(RdbError::Empty),
             Content::List(list) => Value::List(list),
-            Content::Set(set) => Value::Set(set),
+            Content::Set(set) | Content::SetWithTtls { set, .. } => Value::Set(set),
             Content::Hash { hash, .. } => Value::Hash(hash),
             Content::SortedSet(set) => Value::SortedSet(set),
             Content::Stream(stream) => Value::Stream(stream),

@@ -66,14 +66,21 @@ pub(super) fn load_members(
     builder: &ValueBuilder,
 ) -> Result<(), RdbError> {
     let earliest_ms = u64::from_le_bytes(input.array()?);
-    for _ in 0..input.count()? {
-        let mut at_ms = None;
-        if let Some(delta) = input.length()?.checked_sub(1) {
-            at_ms = parse_expiry(earliest_ms.checked_add(delta).ok_or(BAD_EXPIRY)?)?;
-        }
-        insert_member(set, input.rdb_string()?.element(), at_ms, builder)?;
+    (0..input.count()?).try_for_each(|_| load_member(set, earliest_ms, input, builder))
+}
+
+/// Reads one member and its expiration time into `set`.
+pub(super) fn load_member(
+    set: &mut Set,
+    earliest_ms: u64,
+    input: &mut Input<'_>,
+    builder: &ValueBuilder,
+) -> Result<(), RdbError> {
+    let mut at_ms = None;
+    if let Some(delta) = input.length()?.checked_sub(1) {
+        at_ms = parse_expiry(earliest_ms.checked_add(delta).ok_or(BAD_EXPIRY)?)?;
     }
-    Ok(())
+    insert_member(set, input.rdb_string()?.element(), at_ms, builder)
 }
 
 fn insert_member(

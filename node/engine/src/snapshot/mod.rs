@@ -27,7 +27,7 @@ pub use checker::SnapshotChecker;
 pub use read::Loader;
 pub use skipped::Skipped;
 pub use to_commands::RdbToCommands;
-pub(crate) use write::{SnapshotWriter, save_entry};
+pub(crate) use write::{SnapshotWriter, save_entry, save_entry_header};
 
 // Names of the auxiliary fields.
 const HASH_SEED: &str = "quoris-hash-seed";

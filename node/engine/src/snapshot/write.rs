@@ -15,9 +15,10 @@ use super::{
     CHARGED_BYTES, HASH_SEED, LAST_NOW_MS, LAST_SEED, LAST_VERSION, REPLICATION_STREAM,
     SETTING_PREFIX, SLOTS,
 };
+use crate::command::{Args, Command};
 use crate::digest::DigestAccumulator;
 use crate::engine::{Engine, Stamp};
-use crate::keyspace::{Database, Entry, Keyspace};
+use crate::keyspace::{Database, Entry, Keyspace, ValueRef};
 use crate::propagation::ReplicationBuffer;
 use crate::rdb::{
     AUXILIARY, Compressor, DATABASE, Dialect, END, EXPIRY_MS, Format, IncrementalWriter, NO_EVICT,
@@ -198,6 +199,51 @@ impl Engine {
         databases.map(Database::pre_image_bytes).chain(large_bytes).sum()
     }
 
+    /// Limits the bytes that further pre-images may allocate. The snapshot or digest in progress is
+    /// abandoned when none are left. The replicated state is unaffected.
+    pub fn limit_pre_images(&mut self, bytes: usize) {
+        self.keyspace.pre_image_limit().set(bytes);
+        self.abandon_pass_over_limit();
+    }
+
+    /// Whether the latest snapshot or digest was abandoned; see [`Engine::limit_pre_images`].
+    pub fn last_pass_exceeded_limit(&self) -> bool {
+        self.keyspace.pre_image_limit().is_exceeded()
+    }
+
+    /// Counts a command that rewrites a whole collection against the limit for pre-images. It must
+    /// not start while a pre-image that does not fit still shares the elements.
+    #[cold]
+    pub(crate) fn reserve_for_rewrite(&mut self, db: u16, command: &Command, args: &Args<'_>) {
+        if command.spec.name != "lrem" {
+            return;
+        }
+        let (database, key) = (self.keyspace.database(db), self.keyspace.key(args.get(1)));
+        if let Some(ValueRef::List(list)) = database.get(&key).map(Entry::value) {
+            let is_unsaved = database.unsaved_entry(key.bytes, self.keyspace.hasher()).is_some();
+            let bytes = if is_unsaved { list.byte_len() } else { list.shared_bytes() };
+            if !self.keyspace.pre_image_limit().try_reserve(bytes) {
+                self.abandon_pass();
+            }
+        }
+    }
+
+    #[cold]
+    pub(crate) fn abandon_pass_over_limit(&mut self) {
+        if self.last_pass_exceeded_limit() {
+            self.abandon_pass();
+        }
+    }
+
+    fn abandon_pass(&mut self) {
+        let Some(writer) = self.snapshot_writer.take() else { return };
+        let current = writer.current_large_entry.and_then(|entry| entry.pre_image);
+        for entry in writer.waiting.into_iter().map(|(_, entry)| entry).chain(current) {
+            self.keyspace.discard(entry);
+        }
+        self.keyspace.abandon_saving();
+    }
+
     /// Appends the next chunk of the snapshot, excluding the file header and checksum. Returns
     /// false after the last chunk.
     ///
@@ -229,10 +275,7 @@ impl Engine {
     /// Returns a complete RDB file in one blocking call. Abandons any snapshot or digest in
     /// progress.
     pub fn snapshot(&mut self) -> Vec<u8> {
-        if let Some(mut abandoned) = self.snapshot_writer.take() {
-            // Finish the pass, because the next one requires every entry to be marked as saved.
-            while abandoned.step(&mut self.keyspace, &mut Vec::new()) {}
-        }
+        self.abandon_pass();
         let mut out = Format::HEADER.to_vec();
         self.begin_snapshot(false);
         while self.write_snapshot(&mut out) {}
@@ -274,6 +317,7 @@ impl Engine {
 impl SnapshotWriter {
     /// Runs one step. Returns false once everything has been written.
     fn step(&mut self, keyspace: &mut Keyspace, out: &mut Vec<u8>) -> bool {
+        assert!(!keyspace.pre_image_limit().is_exceeded(), "a pre-image is missing");
         out.append(&mut self.metadata);
         if self.current_large_entry.is_some() {
             self.continue_large_entry(keyspace, out);
@@ -486,7 +530,7 @@ pub(crate) fn save_entry(entry: &Entry, out: &mut Vec<u8>) {
     save_value(entry, out);
 }
 
-fn save_entry_header(entry: &Entry, dialect: Dialect, out: &mut Vec<u8>) {
+pub(crate) fn save_entry_header(entry: &Entry, dialect: Dialect, out: &mut Vec<u8>) {
     if let Some(at_ms) = entry.expire_at_ms() {
         out.push(EXPIRY_MS);
         out.extend_from_slice(&at_ms.to_le_bytes());

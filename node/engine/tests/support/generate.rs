@@ -28,21 +28,40 @@ const DOUBLES: [&str; 6] = ["0", "1", "-1.5", "2.25", "1e10", "(3"];
 
 /// Generates the arguments of a request for `command`. Most requests are valid.
 pub fn request(command: &Command, subcommand_of: Option<&str>, rng: &mut Rng) -> Vec<String> {
+    request_with(command, subcommand_of, rng, &|_, _| None)
+}
+
+/// Chooses the value of an argument, or returns `None` to leave it to the generator.
+pub type ChooseValue<'a> = &'a dyn Fn(&Arg, &mut Rng) -> Option<&'static str>;
+
+/// Like [`request`], with values from `choose`.
+pub fn request_with(
+    command: &Command,
+    subcommand_of: Option<&str>,
+    rng: &mut Rng,
+    choose: ChooseValue<'_>,
+) -> Vec<String> {
     let mut argv: Vec<String> = subcommand_of.into_iter().map(String::from).collect();
     argv.push(command.spec.name.into());
-    append_args(command.spec.args, rng, &mut argv);
+    append_args(command.spec.args, rng, choose, &mut argv);
     argv
 }
 
-fn append_args(declared: &[Arg], rng: &mut Rng, argv: &mut Vec<String>) {
+fn append_args(declared: &[Arg], rng: &mut Rng, choose: ChooseValue<'_>, argv: &mut Vec<String>) {
     let mut has_count = false;
     for arg in declared {
-        append_arg(arg, has_count, rng, argv);
+        append_arg(arg, has_count, rng, choose, argv);
         has_count = arg.name.starts_with("num");
     }
 }
 
-fn append_arg(arg: &Arg, has_count: bool, rng: &mut Rng, argv: &mut Vec<String>) {
+fn append_arg(
+    arg: &Arg,
+    has_count: bool,
+    rng: &mut Rng,
+    choose: ChooseValue<'_>,
+    argv: &mut Vec<String>,
+) {
     if arg.optional && rng.below(3) > 0 {
         return;
     }
@@ -56,6 +75,10 @@ fn append_arg(arg: &Arg, has_count: bool, rng: &mut Rng, argv: &mut Vec<String>)
         if let (Some(token), true) = (arg.token, arg.kind != ArgKind::Token) {
             argv.push(token.into());
         }
+        if let Some(value) = choose(arg, rng) {
+            argv.push(value.into());
+            continue;
+        }
         let pick = |candidates: &[&str], rng: &mut Rng| {
             candidates[rng.below(candidates.len())].to_string()
         };
@@ -68,9 +91,9 @@ fn append_arg(arg: &Arg, has_count: bool, rng: &mut Rng, argv: &mut Vec<String>)
             ArgKind::Pattern => argv.push(pick(&PATTERNS, rng)),
             ArgKind::Token => argv.push(arg.token.expect("a token argument has a token").into()),
             ArgKind::OneOf => {
-                append_arg(&arg.children[rng.below(arg.children.len())], false, rng, argv)
+                append_arg(&arg.children[rng.below(arg.children.len())], false, rng, choose, argv)
             }
-            ArgKind::Block => append_args(arg.children, rng, argv),
+            ArgKind::Block => append_args(arg.children, rng, choose, argv),
         }
     }
 }

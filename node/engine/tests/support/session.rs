@@ -2,6 +2,7 @@
 //! write as a Raft log entry of its own.
 
 use quoris_engine::effects::Effect;
+use quoris_engine::error::OUT_OF_MEMORY;
 use quoris_engine::{Args, Engine, Interests, ReadParams, Run, Seeds, Settings, Stamp, VERSION};
 use quoris_resp::{Protocol, Writer, split_words};
 use quoris_script::LuaHost;
@@ -10,6 +11,10 @@ use super::reply::{Reply, quote};
 
 /// The script step budget: enough for every test script, but quickly exhausted by an infinite loop.
 const INSTRUCTION_LIMIT: u32 = 100_000_000;
+
+/// Stands for the reply to a write that exceeds [`Session::limit`], for which a node disconnects the
+/// client.
+const DISCONNECTED: &str = "OOM the client is disconnected";
 
 /// The time at which every session begins, in milliseconds since the Unix epoch.
 pub const START_MS: u64 = 1_700_000_000_000;
@@ -32,9 +37,11 @@ pub struct Session {
     pub show_effects: bool,
     /// Number of values that the last write returned for lazy freeing.
     pub garbage: usize,
+    /// Number of changes that the last command made.
+    pub changes: u64,
     /// The accumulated replication stream for Redis replicas.
     pub propagated: Vec<u8>,
-    /// The memory budget of each write and the limit of each reply to a read, in bytes.
+    /// The memory budget of each write that gets one, and the limit of each reply, in bytes.
     pub limit: Option<usize>,
 }
 
@@ -53,6 +60,7 @@ impl Session {
             interests: Interests { touched: true, notifications: true, ..Interests::default() },
             show_effects: false,
             garbage: 0,
+            changes: 0,
             propagated: Vec::new(),
             limit: None,
         }
@@ -113,6 +121,7 @@ impl Session {
             self.db = u16::try_from(number).expect("the database number should fit in 16 bits");
             return (Reply::Simple("OK".into()), Vec::new());
         }
+        self.changes = 0;
         let mut out = Vec::new();
         let mut writer = Writer::new(&mut out, self.protocol);
         let mut effects = Vec::new();
@@ -135,7 +144,13 @@ impl Session {
                 Run::Write(_) => {
                     let Session { now_ms, seed, version: engine_version, .. } = *self;
                     let stamp = Stamp { now_ms, seed, engine_version };
-                    let total = self.limit.map(|limit| self.engine.charged_bytes() + limit as u64);
+                    let budget = self.limit.filter(|_| command.spec.growth.needs_budget(&args));
+                    let total = budget.map(|limit| self.engine.charged_bytes() + limit as u64);
+                    let estimate = self.engine.estimate_growth(self.db, command, &args);
+                    if self.limit.is_some_and(|limit| estimate.transient > limit as u64) {
+                        return (Reply::Error(OUT_OF_MEMORY.as_str().into()), Vec::new());
+                    }
+                    let mut writer = writer.with_limit(self.limit.unwrap_or(usize::MAX));
                     let mut applying = self.engine.begin_entry(stamp, self.interests);
                     if let Some(total) = total.map(|total| total.to_string()) {
                         let mut payload = Vec::new();
@@ -145,9 +160,14 @@ impl Session {
                     }
                     // The error has already been written as the reply.
                     let _ = applying.run(self.db, command, args, &mut writer);
+                    if writer.is_truncated() {
+                        writer.rewind(0);
+                        writer.error(DISCONNECTED);
+                    }
                     let mut finished = applying.finish();
                     self.propagated.append(&mut finished.replication.take());
                     self.garbage = finished.garbage.len();
+                    self.changes = finished.changes;
                     effects = finished.list;
                 }
                 Run::Container(_) | Run::Node => panic!("not a command of the engine"),

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use quoris_engine::growth::{Estimate, MemoryGrowth};
+use quoris_engine::growth::Estimate;
 use quoris_engine::spec::Flags;
 use quoris_engine::{Args, error, version};
 use quoris_resp::encode_command;
@@ -37,18 +37,17 @@ impl Runner<'_> {
         args: &Args<'_>,
         request_bytes: usize,
     ) -> RouteDecision {
-        let pops_one = matches!(entry.command.spec.growth, MemoryGrowth::PoppedElementsInReply)
-            && args.len() == 2;
-        if pops_one {
-            return RouteDecision::Execute;
-        }
         let engine = self.gateway.shard.engine.borrow();
         let mut estimate = engine.estimate_growth(self.session.db.get(), entry.command, args);
         drop(engine);
         if entry.has(Flags::DENYOOM) {
             include_request(&mut estimate, request_bytes);
         }
-        self.admit(estimate, entry.needs_budget)
+        let needs_budget = entry.command.spec.growth.needs_budget(args);
+        if !needs_budget && estimate == Estimate::default() {
+            return RouteDecision::Execute;
+        }
+        self.admit(estimate, needs_budget)
     }
 
     /// Decides about the session's transaction, which is admitted or rejected as a whole.
@@ -72,7 +71,9 @@ impl Runner<'_> {
         for (_, request) in transaction.requests().filter(|(kind, _)| *kind == ItemKind::Write) {
             let (command, args) =
                 (self.gateway.registry.entry(request.command_index).command, request.args);
-            let Estimate { min, max } = engine.estimate_growth(request.db, command, &args);
+            let Estimate { min, max, transient } =
+                engine.estimate_growth(request.db, command, &args);
+            total.transient = total.transient.max(transient);
             total.max = total.max.saturating_add(max);
             if min > 0
                 && let Some(index) = command.find_key(&args, |_, access| access.writes())

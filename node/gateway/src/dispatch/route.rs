@@ -152,9 +152,9 @@ impl Runner<'_> {
         needs_lease: bool,
         leader_state: LeaderState,
     ) -> RouteDecision {
-        // A learner has only part of the data, and a diverged replica has the wrong data.
+        // A learner has only part of the data.
         let shard = &self.gateway.shard;
-        let has_full_data = !shard.verifier.has_diverged() && shard.group().is_voter();
+        let has_full_data = shard.has_valid_state() && shard.group().is_voter();
         let may_read = self.session.readonly.get() && has_full_data;
         let readonly = may_read && !writes;
         let route = self.gateway.routes().route_slot(
@@ -193,6 +193,9 @@ impl Runner<'_> {
         }
         if leader_state.is_leader {
             return RouteDecision::Execute;
+        }
+        if self.gateway.shard.is_installing_snapshot() {
+            return RouteDecision::Reject(node_error::LOADING);
         }
         let group = self.gateway.shard.group();
         if group.is_leader() {

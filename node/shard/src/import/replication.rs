@@ -105,6 +105,9 @@ impl ReplicationImporter {
         if self.buffered_bytes() + requests.len() > WRITE_BYTES_MAX {
             return Err(format!("a write of more than {WRITE_BYTES_MAX} bytes"));
         }
+        if !self.shard.admits_replicated_writes(self.buffered_bytes() + requests.len()) {
+            return Err("the master's data does not fit into the memory of this process".to_owned());
+        }
         let start_offset = self.applied_offset();
         let payload = self.splitter.feed(requests, &self.shard.engine.borrow())?;
         if self.splitter.db_max >= self.shard.engine.borrow().settings().databases {

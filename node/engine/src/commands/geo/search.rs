@@ -14,7 +14,7 @@ use super::{write_distance, write_point};
 use crate::command::Args;
 use crate::context::{Expiry, ReadCx, WriteCx};
 use crate::effects::EventClass;
-use crate::error::Result;
+use crate::error::{OUT_OF_MEMORY, Result};
 use crate::growth::SORTED_SET_OVERHEAD;
 use crate::keyspace::Value;
 use crate::types::geohash::{BoundingBox, Point, Shape, cover};
@@ -42,6 +42,11 @@ struct Match {
 impl Results {
     fn name(&self, matched: &Match) -> &[u8] {
         &self.names[matched.name_start..matched.name_start + matched.name_len]
+    }
+
+    /// The approximate memory in use, including spare capacity. Equal on all replicas.
+    fn bytes(&self) -> usize {
+        2 * (self.names.len() + self.matches.len() * SORTED_SET_OVERHEAD)
     }
 
     fn push(&mut self, name: &[u8], score: f64, distance_m: f64) {
@@ -87,8 +92,7 @@ pub(super) fn run_read_only(
 ) -> Result {
     let set = cx.get::<SortedSet>(&cx.key(&args, 1))?;
     let query = Query::parse(&args, set, syntax)?;
-    write_results(set, &query, !cx.supports(REDIS_8_8_BEHAVIOR), reply);
-    Ok(())
+    write_results(set, &query, !cx.supports(REDIS_8_8_BEHAVIOR), cx.working_memory(reply), reply)
 }
 
 /// Runs a search that may store its results. `source_index` is the argument index of the sorted
@@ -103,13 +107,18 @@ pub(super) fn run_with_store(
     let set = cx.get::<SortedSet>(&cx.key(&args, source_index))?;
     let query = Query::parse(&args, set, syntax)?;
     let Some(destination) = query.destination else {
-        write_results(set, &query, !cx.supports(REDIS_8_8_BEHAVIOR), reply);
-        return Ok(());
+        return write_results(
+            set,
+            &query,
+            !cx.supports(REDIS_8_8_BEHAVIOR),
+            cx.working_memory(),
+            reply,
+        );
     };
     let limits = SortedSetLimits::new(cx.settings(), cx.hasher());
     let mut stored = SortedSet::default();
     if let (Some(set), Some(area)) = (set, query.area) {
-        let results = search(set, &area, &query);
+        let results = search(set, &area, &query, cx.working_memory())?;
         let sizes = results.matches.iter().map(|matched| matched.name_len + SORTED_SET_OVERHEAD);
         cx.charge(sizes.sum())?;
         for matched in &results.matches {
@@ -146,10 +155,14 @@ fn write_results(
     set: Option<&SortedSet>,
     query: &Query,
     is_legacy_format: bool,
+    working_memory: usize,
     reply: &mut Writer<'_>,
-) {
-    let (Some(set), Some(area)) = (set, query.area) else { return reply.array(0) };
-    let results = search(set, &area, query);
+) -> Result {
+    let (Some(set), Some(area)) = (set, query.area) else {
+        reply.array(0);
+        return Ok(());
+    };
+    let results = search(set, &area, query, working_memory)?;
     let enabled_details = [query.with_distance, query.with_hash, query.with_point]
         .into_iter()
         .filter(|enabled| *enabled);
@@ -170,10 +183,19 @@ fn write_results(
             write_point(reply, Point::from_score(matched.score), is_legacy_format);
         }
     }
+    Ok(())
 }
 
 /// Returns the matching members, sorted and limited as the query specifies.
-fn search(set: &SortedSet, area: &SearchArea, query: &Query) -> Results {
+///
+/// # Errors
+/// `-OOM` if the candidates take more than `working_memory` bytes.
+fn search(
+    set: &SortedSet,
+    area: &SearchArea,
+    query: &Query,
+    working_memory: usize,
+) -> Result<Results> {
     let count = query.count.unwrap_or(usize::MAX);
     // `COUNT` without `ANY` selects the nearest members.
     let nearest = (query.count.is_some() && !query.any).then_some(Order::Nearest);
@@ -183,11 +205,11 @@ fn search(set: &SortedSet, area: &SearchArea, query: &Query) -> Results {
         Some(Order::Nearest) => CollectLimit::Nearest(count),
         _ => CollectLimit::All,
     };
-    let mut results = Collector::new(area, limit).collect(set);
+    let mut results = Collector::new(area, limit).collect(set, working_memory)?;
     if let Some(order) = order {
         results.sort(order, count);
     }
-    results
+    Ok(results)
 }
 
 /// How many of the members within the shape must be collected.
@@ -218,7 +240,7 @@ impl<'t> Collector<'t> {
         Collector { area, limit, bounds, results: Results::default() }
     }
 
-    fn collect(mut self, set: &SortedSet) -> Results {
+    fn collect(mut self, set: &SortedSet, working_memory: usize) -> Result<Results> {
         // The first span is the cell around the center, which holds the nearest members.
         for span in cover(&self.area.shape, self.area.center) {
             if self.bounds.excludes_all(&span) {
@@ -230,9 +252,12 @@ impl<'t> Collector<'t> {
                 && let Some(element) = elements.next().filter(|element| element.score < span.to)
             {
                 self.visit(&element);
+                if self.results.bytes() > working_memory {
+                    return Err(OUT_OF_MEMORY);
+                }
             }
         }
-        self.results
+        Ok(self.results)
     }
 
     fn is_done(&self) -> bool {

@@ -117,6 +117,7 @@ fn scan(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
         }
         _ => return Err(SYNTAX),
     };
+    let count = super::scan::page_size(cx, count, reply);
     let (mut keys, mut next_cursor) = (Vec::new(), 0);
     if cx.database().blessed_len() > 0 {
         next_cursor =

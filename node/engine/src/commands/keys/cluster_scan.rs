@@ -82,7 +82,7 @@ fn parse_cursor(cursor: &[u8]) -> Option<(&str, u64)> {
 
 fn cluster_scan(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let mut slot_option = None;
-    let filter = ScanFilter::parse(&args, |arg, value| {
+    let mut filter = ScanFilter::parse(&args, |arg, value| {
         if !is(arg, "slot") {
             return Err(SYNTAX);
         }
@@ -93,6 +93,7 @@ fn cluster_scan(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
         slot_option = Some(slot.and_then(Slot::new).ok_or(BAD_SLOT)?.number());
         Ok(())
     })?;
+    filter.count = super::scan::page_size(cx, filter.count, reply);
     let mut keys = Vec::new();
     let next = scan_step(cx, args.get(1), &filter, slot_option, &mut keys)?;
     reply.array(2);

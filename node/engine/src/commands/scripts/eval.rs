@@ -163,6 +163,8 @@ pub(in crate::commands) fn run_as_write(
     }
     with_host(cx, |cx, host| {
         let mut dispatcher = WriteDispatcher::new(cx, &parameters, script.flags);
+        // The script's memory limit bounds its result, and is enforced by measuring the reply.
+        reply.remove_limit();
         host.run(script, parameters, &mut dispatcher, reply)
     })
 }

@@ -5,6 +5,7 @@
 
 use alloc::vec::Vec;
 
+use crate::error::Result;
 use crate::growth::{SET_OVERHEAD, SizeMeter, text_len};
 use crate::types::{Element, Members, Set, SetLimits};
 
@@ -18,49 +19,62 @@ pub(super) enum Operation {
 
 impl Operation {
     /// Calls `visit` for every member of the result. A missing set is treated as empty.
+    ///
+    /// # Errors
+    /// `-OOM` if detecting duplicates takes more than `working_memory` bytes.
     pub fn for_each<'a>(
         self,
         sets: &[Option<Members<'a>>],
         limits: &SetLimits,
+        working_memory: usize,
         visit: impl FnMut(Element<'a>),
-    ) {
-        match self {
-            Operation::Intersection => intersection(sets).for_each(visit),
-            Operation::Union => union(sets, *limits).for_each(visit),
-            Operation::Difference => difference(sets, limits).for_each(visit),
-        }
+    ) -> Result {
+        self.for_first(usize::MAX, sets, limits, working_memory, visit)
     }
 
-    /// Counts the members of the result, stopping at `limit`.
-    pub fn count(self, sets: &[Option<Members<'_>>], limits: &SetLimits, limit: usize) -> usize {
+    /// Like [`Operation::for_each`], for the first `count` members.
+    pub fn for_first<'a>(
+        self,
+        count: usize,
+        sets: &[Option<Members<'a>>],
+        limits: &SetLimits,
+        working_memory: usize,
+        visit: impl FnMut(Element<'a>),
+    ) -> Result {
+        let mut meter = SizeMeter::new(working_memory);
         match self {
-            Operation::Intersection => intersection(sets).take(limit).count(),
-            Operation::Union => union(sets, *limits).take(limit).count(),
-            Operation::Difference => difference(sets, limits).take(limit).count(),
+            Operation::Intersection => intersection(sets).take(count).for_each(visit),
+            Operation::Union => union(sets, *limits, &mut meter).take(count).for_each(visit),
+            Operation::Difference => difference(sets, limits, meter).take(count).for_each(visit),
         }
+        meter.total().map(drop)
     }
 
     /// Builds the result as a set. Members keep their expiration times. If a member has several, an
     /// intersection takes the earliest and other operations the latest.
     ///
-    /// The result is incomplete if `meter`, which sums its size in bytes, exceeds its limit.
+    /// Also returns the size of the result in bytes.
+    ///
+    /// # Errors
+    /// `-OOM` if that exceeds `bytes_max`.
     pub fn collect(
         self,
         sets: &[Option<Members<'_>>],
         limits: &SetLimits,
         hash_seed: [u8; 16],
-        meter: &mut SizeMeter,
-    ) -> Set {
-        let mut result = Set::default();
-        self.for_each(sets, limits, |member| {
+        bytes_max: usize,
+    ) -> Result<(Set, usize)> {
+        let (mut result, mut meter) = (Set::default(), SizeMeter::new(bytes_max));
+        self.for_each(sets, limits, bytes_max, |member| {
             if meter.add(text_len(member) + SET_OVERHEAD) {
                 result.insert(member, limits);
             }
-        });
+        })?;
+        let bytes = meter.total()?;
         let sets_with_ttls: Vec<_> =
             sets.iter().flatten().filter(|set| set.set().is_timed()).collect();
         if sets_with_ttls.is_empty() {
-            return result;
+            return Ok((result, bytes));
         }
         let expire_at_ms = |member: Element<'_>| {
             let expire_times =
@@ -72,7 +86,7 @@ impl Operation {
         for (member, at_ms) in expiring.collect::<Vec<_>>() {
             result.set_expire_time(&member, Some(at_ms), hash_seed);
         }
-        result
+        Ok((result, bytes))
     }
 }
 
@@ -92,33 +106,46 @@ fn intersection<'a>(sets: &[Option<Members<'a>>]) -> impl Iterator<Item = Elemen
         .filter(move |&member| present[1..].iter().all(|set| set.contains_element(member)))
 }
 
-/// Yields each member at its first occurrence.
-fn union<'a>(sets: &[Option<Members<'a>>], limits: SetLimits) -> impl Iterator<Item = Element<'a>> {
+/// Yields each member at its first occurrence. Ends early if the members that it must remember
+/// exceed the limit of `meter`.
+fn union<'a>(
+    sets: &[Option<Members<'a>>],
+    limits: SetLimits,
+    meter: &mut SizeMeter,
+) -> impl Iterator<Item = Element<'a>> {
     let mut seen = Set::default();
     let present: Vec<Members<'_>> = sets.iter().copied().flatten().collect();
     let last_index = present.len().wrapping_sub(1);
     let indexed_sets = present.into_iter().enumerate();
     let members = indexed_sets
         .flat_map(move |(index, set)| set.iter().map(move |member| (index == last_index, member)));
-    members.filter_map(move |(is_last_set, member)| {
+    let members = members.map_while(move |(is_last_set, member)| {
         // Members of the last set cannot recur, so they need not be recorded.
         let is_new =
             if is_last_set { !seen.contains_element(member) } else { seen.insert(member, &limits) };
-        is_new.then_some(member)
-    })
+        let fits = is_last_set || !is_new || meter.add(text_len(member) + SET_OVERHEAD);
+        fits.then_some(is_new.then_some(member))
+    });
+    members.flatten()
 }
 
 /// The members of the first set that are in none of the others.
 fn difference<'a>(
     sets: &[Option<Members<'a>>],
     limits: &SetLimits,
+    mut meter: SizeMeter,
 ) -> impl Iterator<Item = Element<'a>> {
     let (first, others) = sets.split_first().map_or((None, &[][..]), |(head, tail)| (*head, tail));
     let others: Vec<Members<'_>> = others.iter().copied().flatten().collect();
     let others_len = others.iter().map(|set| set.len()).sum::<usize>();
     let mut removed = Set::default();
     // Merging many small sets once is cheaper than probing each of them for every member.
-    let first_if_merging = first.filter(|first| others.len() > 1 && others_len < first.len());
+    let first_if_merging = first.filter(|first| {
+        let mut other_members = others.iter().flat_map(|set| set.iter());
+        others.len() > 1
+            && others_len < first.len()
+            && other_members.all(|member| meter.add(text_len(member) + SET_OVERHEAD))
+    });
     if let Some(first) = first_if_merging {
         for member in others.iter().flat_map(|set| set.iter()) {
             if first.contains_element(member) {
@@ -156,10 +183,11 @@ mod tests {
 
     fn evaluate(operation: Operation, sets: &[Option<Members<'_>>]) -> Vec<Element<'static>> {
         let mut members = Vec::new();
-        operation.for_each(sets, &limits(), |member| match member {
+        let result = operation.for_each(sets, &limits(), usize::MAX, |member| match member {
             Element::Integer(value) => members.push(Element::Integer(value)),
             Element::Bytes(_) => unreachable!("only integers were added"),
         });
+        assert!(result.is_ok());
         members
     }
 
@@ -191,10 +219,11 @@ mod tests {
             (Operation::Difference, 1, 1),
             (Operation::Intersection, 1, 0),
         ] {
-            assert_eq!(operation.count(&all, &limits(), limit), expected, "{operation:?}");
+            let mut count = 0;
+            let result = operation.for_first(limit, &all, &limits(), usize::MAX, |_| count += 1);
+            assert_eq!(result.map(|()| count).ok(), Some(expected), "{operation:?}");
         }
-        let collected =
-            Operation::Union.collect(&all, &limits(), [1; 16], &mut SizeMeter::new(usize::MAX));
-        assert_eq!(collected.len(), 7);
+        let collected = Operation::Union.collect(&all, &limits(), [1; 16], usize::MAX);
+        assert_eq!(collected.map(|(set, _)| set.len()).ok(), Some(7));
     }
 }

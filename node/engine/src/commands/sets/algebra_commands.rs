@@ -12,7 +12,7 @@ use crate::commands::elements;
 use crate::context::{Expiry, ReadCx, WriteCx};
 use crate::effects::EventClass;
 use crate::error::Result;
-use crate::growth::{MemoryGrowth, SizeMeter};
+use crate::growth::MemoryGrowth;
 use crate::keyspace::Value;
 use crate::spec::{Flags, Group, KeyAccess, Spec, key};
 use crate::types::SetLimits;
@@ -115,10 +115,10 @@ fn combine_and_reply(
     let sets = sets.collect::<Result<Vec<_>>>()?;
     let limits = SetLimits::new(cx.settings(), cx.keyspace().hasher());
     let (array, mut len) = (reply.open(), 0);
-    operation.for_each(&sets, &limits, |member| {
+    operation.for_each(&sets, &limits, cx.working_memory(reply), |member| {
         elements::write(reply, member);
         len += 1;
-    });
+    })?;
     reply.close_set(array, len);
     Ok(())
 }
@@ -144,9 +144,9 @@ fn combine_and_store(
 ) -> Result {
     let sets = (2..args.len()).map(|index| cx.members(&cx.key(args, index)));
     let sets = sets.collect::<Result<Vec<_>>>()?;
-    let mut meter = SizeMeter::new(cx.memory_budget());
-    let result = operation.collect(&sets, &limits(cx), cx.hasher().seed(), &mut meter);
-    cx.charge(meter.total()?)?;
+    let (result, bytes) =
+        operation.collect(&sets, &limits(cx), cx.hasher().seed(), cx.memory_budget())?;
+    cx.charge(bytes)?;
     let destination = cx.key(args, 1);
     reply.count(result.len());
     if result.is_empty() {

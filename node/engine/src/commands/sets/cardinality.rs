@@ -78,12 +78,17 @@ fn reply_cardinality(
     let options = Options::parse(args, 2 + numkeys, operation == Operation::Union)?;
     let sets = (2..2 + numkeys).map(|key_index| cx.members(&cx.key(args, key_index)));
     let sets = sets.collect::<Result<Vec<_>>>()?;
-    reply.count(if options.is_approximate {
+    let count = if options.is_approximate {
         estimate_union(&sets)?.min(options.max_count)
     } else {
         let limits = SetLimits::new(cx.settings(), cx.keyspace().hasher());
-        operation.count(&sets, &limits, options.max_count)
-    });
+        let mut count = 0;
+        operation.for_first(options.max_count, &sets, &limits, cx.working_memory(reply), |_| {
+            count += 1
+        })?;
+        count
+    };
+    reply.count(count);
     Ok(())
 }
 

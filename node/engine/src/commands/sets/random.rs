@@ -118,8 +118,10 @@ fn srandmember(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
         max_bytes = elements::repeating_reply_bytes_max(cx.settings());
         (0..count).map(|_| cx.random_below(set.len())).collect::<Vec<_>>()
     } else if count < set.len() as i64 {
+        elements::check_sample_size(count as usize, cx.working_memory(reply))?;
         elements::sample_indexes(set.len(), count as usize, |bound| cx.random_below(bound))
     } else {
+        elements::check_sample_size(set.len() / 4, cx.working_memory(reply))?;
         (0..set.len()).collect()
     };
     let start = reply.mark();

@@ -9,7 +9,8 @@ use super::{write_members_header, write_scored_member};
 use crate::command::{Args, Command, Run};
 use crate::commands::{elements, options, scanning};
 use crate::context::ReadCx;
-use crate::error::{OUT_OF_RANGE, Result, SYNTAX};
+use crate::error::{OUT_OF_RANGE, REPLY_TOO_LARGE, Result, SYNTAX};
+use crate::growth::{SORTED_SET_OVERHEAD, SizeMeter};
 use crate::spec::{Group, Spec, block, integer, key, token};
 use crate::types::{Element, SortedSet};
 
@@ -86,7 +87,9 @@ fn zrandmember(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
         }
         return Ok(());
     }
-    let ranks = sample_ranks(cx, (count as usize).min(set.len()), set.len());
+    let count = (count as usize).min(set.len());
+    elements::check_sample_size(count, cx.working_memory(reply))?;
+    let ranks = sample_ranks(cx, count, set.len());
     write_members_header(reply, ranks.len(), with_scores);
     for rank in ranks {
         let (member, score) = member_at(set, rank);
@@ -125,12 +128,13 @@ fn zscan(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
         with_scores &= !noscores;
         noscores
     })?;
-    let mut found = Vec::new();
+    let (mut found, mut meter) = (Vec::new(), SizeMeter::new(cx.working_memory(reply)));
     let next_cursor = set.scan(cursor, scan.count, cx.keyspace().hasher(), |member, score| {
-        if scan.matches(member) {
+        if scan.matches(member) && meter.add(member.len() + 2 * SORTED_SET_OVERHEAD) {
             found.push((member.to_vec(), format_double(score)));
         }
     });
+    meter.total().map_err(|_| REPLY_TOO_LARGE)?;
     let found = found.iter().map(|(member, score)| {
         let score = Element::Bytes(score.as_bytes());
         (Element::Bytes(member), with_scores.then_some(score))

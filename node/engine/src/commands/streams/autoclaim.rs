@@ -10,7 +10,7 @@ use super::no_such_key_or_group;
 use crate::command::{Args, Command, Run};
 use crate::commands::options;
 use crate::context::WriteCx;
-use crate::error::{CommandError, Result, SYNTAX};
+use crate::error::{CommandError, OUT_OF_MEMORY, Result, SYNTAX};
 use crate::growth::MemoryGrowth;
 use crate::spec::{Flags, Group as CommandGroup, KeyAccess, Spec, integer, key, string, token};
 use crate::types::Stream;
@@ -79,12 +79,18 @@ impl Options {
     }
 }
 
+/// Approximate working memory for each claimed or deleted entry, in bytes.
+const BYTES_PER_ID: usize = 64;
+
 fn xautoclaim(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let options = Options::parse(&args)?;
     let (key, group_name, consumer) = (cx.key(&args, 1), args.get(2), args.get(3));
     let found = cx.get::<Stream>(&key)?.and_then(|it| Some((it, it.group(group_name)?)));
     let (stream, group) = found.ok_or_else(|| no_such_key_or_group(key.bytes, group_name))?;
     let now_ms = cx.entry_time_ms() as i64;
+    if (options.count as usize).min(group.pending().len()) > cx.working_memory() / BYTES_PER_ID {
+        return Err(OUT_OF_MEMORY);
+    }
     if !options.just_id {
         let attempts = (options.count * ATTEMPTS_FACTOR) as usize;
         let idle = group.pending().range(options.start..).take(attempts).filter(|(_, pending)| {

@@ -1,5 +1,6 @@
 //! `LCS`: the longest common subsequence of two strings.
 
+use alloc::borrow::Cow;
 use alloc::vec;
 use alloc::vec::Vec;
 
@@ -101,10 +102,11 @@ fn lcs(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     Ok(())
 }
 
-fn string_at(cx: &ReadCx<'_>, args: &Args<'_>, index: usize) -> Result<Vec<u8>> {
+fn string_at<'e>(cx: &ReadCx<'e>, args: &Args<'_>, index: usize) -> Result<Cow<'e, [u8]>> {
     match cx.value(&cx.key(args, index)) {
-        None => Ok(Vec::new()),
-        Some(ValueRef::String(string)) => Ok(StringRef::to_vec(string)),
+        None => Ok(Cow::default()),
+        Some(ValueRef::String(StringRef::Bytes(bytes))) => Ok(bytes.into()),
+        Some(ValueRef::String(integer)) => Ok(integer.to_vec().into()),
         Some(_) => Err(NOT_STRINGS),
     }
 }

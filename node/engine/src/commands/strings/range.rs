@@ -17,7 +17,8 @@ use crate::spec::{Flags, Group, KeyAccess, Spec, integer, key, string};
 pub(super) const APPEND: Command = Command {
     spec: Spec::new("append", Group::String, "2.0.0", "Appends to the string at a key.")
         .args(&[key("key").access(KeyAccess::INSERT), string("value")])
-        .flags(Flags::DENYOOM.or(Flags::FAST)),
+        .flags(Flags::DENYOOM.or(Flags::FAST))
+        .growth(MemoryGrowth::AppendsToString),
     run: Run::Write(append),
 };
 

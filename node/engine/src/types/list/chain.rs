@@ -53,6 +53,10 @@ impl Chain {
         self.chunks.len()
     }
 
+    pub fn shared_bytes(&self) -> usize {
+        self.chunks.shared_bytes()
+    }
+
     /// The chunks in order.
     pub fn chunks(&self) -> impl DoubleEndedIterator<Item = &Chunk> {
         self.chunks.iter()

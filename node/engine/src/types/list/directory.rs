@@ -102,6 +102,12 @@ impl Directory {
         self.blocks.iter().flatten().map(|chunk| &**chunk)
     }
 
+    /// Returns the bytes of the chunks that are shared with a clone.
+    pub fn shared_bytes(&self) -> usize {
+        let shared = self.blocks.iter().flatten().filter(|chunk| !chunk.is_unique());
+        shared.map(|chunk| chunk.heap_bytes()).sum()
+    }
+
     /// Returns the heap memory used, in bytes.
     pub fn heap_bytes(&self) -> usize {
         let blocks = self.blocks.capacity() * size_of::<VecDeque<Arc<Chunk>>>();

@@ -301,6 +301,14 @@ impl List {
         }
     }
 
+    /// Returns the bytes that are shared with a clone, and that a rewrite of the list would copy.
+    pub fn shared_bytes(&self) -> usize {
+        match &self.repr {
+            Repr::Listpack(_) => 0,
+            Repr::Quicklist(chain) => chain.shared_bytes(),
+        }
+    }
+
     /// Returns the encoded size of all elements, including their trailing sizes.
     pub fn byte_len(&self) -> usize {
         match &self.repr {

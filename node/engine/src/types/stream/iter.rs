@@ -2,13 +2,15 @@
 
 use alloc::collections::btree_map::{BTreeMap, Range};
 
+use triomphe::Arc;
+
 use super::StreamId;
 use super::node::{Entry, Node};
 
 /// The entries of a range that were not deleted, in ascending order of their ids.
 #[derive(Clone, Debug)]
 pub struct Forwards<'a> {
-    nodes: Range<'a, StreamId, Node>,
+    nodes: Range<'a, StreamId, Arc<Node>>,
     /// The current node's master ID (its key in the map), the node, and the offset of its next
     /// entry.
     current: Option<(StreamId, &'a Node, usize)>,
@@ -19,7 +21,7 @@ pub struct Forwards<'a> {
 /// The entries of a range that were not deleted, in descending order of their ids.
 #[derive(Clone, Debug)]
 pub struct Backwards<'a> {
-    nodes: Range<'a, StreamId, Node>,
+    nodes: Range<'a, StreamId, Arc<Node>>,
     /// The current node's master ID, the node, and the end offset of its next entry.
     current: Option<(StreamId, &'a Node, usize)>,
     start: StreamId,
@@ -28,23 +30,31 @@ pub struct Backwards<'a> {
 
 /// The nodes that can hold entries of a range, both ends included.
 fn nodes_in_range(
-    nodes: &BTreeMap<StreamId, Node>,
+    nodes: &BTreeMap<StreamId, Arc<Node>>,
     start: StreamId,
     end: StreamId,
-) -> Range<'_, StreamId, Node> {
+) -> Range<'_, StreamId, Arc<Node>> {
     let from = nodes.range(..=start).next_back().map_or(start, |(&master, _)| master);
     // `BTreeMap::range` panics if the end precedes the start.
     nodes.range(from..=end.max(from))
 }
 
 impl<'a> Forwards<'a> {
-    pub(super) fn new(nodes: &'a BTreeMap<StreamId, Node>, start: StreamId, end: StreamId) -> Self {
+    pub(super) fn new(
+        nodes: &'a BTreeMap<StreamId, Arc<Node>>,
+        start: StreamId,
+        end: StreamId,
+    ) -> Self {
         Forwards { nodes: nodes_in_range(nodes, start, end), current: None, start, end }
     }
 }
 
 impl<'a> Backwards<'a> {
-    pub(super) fn new(nodes: &'a BTreeMap<StreamId, Node>, start: StreamId, end: StreamId) -> Self {
+    pub(super) fn new(
+        nodes: &'a BTreeMap<StreamId, Arc<Node>>,
+        start: StreamId,
+        end: StreamId,
+    ) -> Self {
         Backwards { nodes: nodes_in_range(nodes, start, end), current: None, start, end }
     }
 }

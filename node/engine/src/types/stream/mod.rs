@@ -45,6 +45,8 @@ use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use core::ops::Bound;
 
+use triomphe::Arc;
+
 use self::groups::Groups;
 use super::packed::Element;
 use crate::settings::Settings;
@@ -82,7 +84,8 @@ impl StreamLimits {
 /// A stream value.
 #[derive(Clone, Debug, Default)]
 pub struct Stream {
-    nodes: BTreeMap<StreamId, Node>,
+    /// Clones share the nodes copy-on-write.
+    nodes: BTreeMap<StreamId, Arc<Node>>,
     len: u64,
     last_id: StreamId,
     first_id: StreamId,
@@ -137,6 +140,11 @@ impl Stream {
         let map = self.nodes.len() * size_of::<(StreamId, Node)>() * 3 / 2;
         let producers = self.producers.as_ref().map_or(0, |all| all.memory_bytes());
         self.node_bytes + map + self.groups.memory_bytes() + producers
+    }
+
+    /// Estimates the memory that a clone allocates, in bytes.
+    pub fn clone_bytes(&self) -> usize {
+        self.memory_bytes() - self.node_bytes
     }
 
     /// Estimates the number of allocations.
@@ -214,8 +222,8 @@ impl Stream {
         }
         if let Some(mut last) = self.nodes.last_entry() {
             let master = *last.key();
-            let node = last.get_mut();
-            let old_bytes = node.heap_bytes();
+            let old_bytes = last.get().heap_bytes();
+            let node = Arc::make_mut(last.get_mut());
             let is_full = limits.are_reached_by(node, bytes);
             if is_full {
                 node.shrink_to_fit();
@@ -230,12 +238,12 @@ impl Stream {
         let mut node = Node::new(pairs.clone().map(|(field, _)| field));
         node.push(id, id, pairs);
         self.node_bytes += node.heap_bytes();
-        self.nodes.insert(id, node);
+        self.nodes.insert(id, Arc::new(node));
     }
 
     /// Iterates over the nodes with their master IDs.
     pub(crate) fn nodes(&self) -> impl ExactSizeIterator<Item = (StreamId, &Node)> {
-        self.nodes.iter().map(|(&master, node)| (master, node))
+        self.nodes.iter().map(|(&master, node)| (master, &**node))
     }
 
     /// Iterates over the nodes after the one with this master ID, or over all nodes.
@@ -244,7 +252,7 @@ impl Stream {
         master: Option<StreamId>,
     ) -> impl Iterator<Item = (StreamId, &Node)> {
         let from = master.map_or(Bound::Unbounded, Bound::Excluded);
-        self.nodes.range((from, Bound::Unbounded)).map(|(&master, node)| (master, node))
+        self.nodes.range((from, Bound::Unbounded)).map(|(&master, node)| (master, &**node))
     }
 
     /// Returns whether the stream has a node without live entries, a deleted entry that is out of
@@ -270,7 +278,7 @@ impl Stream {
         let is_first = self.len == 0;
         self.len += node.live_count();
         self.node_bytes += node.heap_bytes();
-        self.nodes.insert(master, node);
+        self.nodes.insert(master, Arc::new(node));
         self.refresh_first_id(is_first);
         self.last_id = self.last_entry_id().unwrap_or(StreamId::MIN);
         true
@@ -317,7 +325,7 @@ impl Stream {
     fn delete_entry(&mut self, id: StreamId) -> bool {
         let Some((&master, node)) = self.nodes.range_mut(..=id).next_back() else { return false };
         let Some(offset) = node.find(master, id) else { return false };
-        node.delete(offset);
+        Arc::make_mut(node).delete(offset);
         if node.live_count() == 0 {
             self.node_bytes -= node.heap_bytes();
             self.nodes.remove(&master);

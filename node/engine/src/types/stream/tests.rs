@@ -64,7 +64,7 @@ impl Model {
         for (id, expected) in &self.entries {
             assert_eq!(&fields_of(&stream.get(*id).expect("the entry was added")), expected);
         }
-        let node_bytes: usize = stream.nodes.values().map(Node::heap_bytes).sum();
+        let node_bytes: usize = stream.nodes.values().map(|node| node.heap_bytes()).sum();
         assert_eq!(stream.node_bytes, node_bytes, "node_bytes is tracked exactly");
     }
 
@@ -302,8 +302,8 @@ fn node_is_smaller_than_listpack() {
         }
         // The last node has room to grow.
         let full = || stream.nodes.values().rev().skip(1);
-        let listpacks: u64 = full().map(Node::listpack_bytes).sum();
-        let ratio = full().map(Node::heap_bytes).sum::<usize>() as f64 / listpacks as f64;
+        let listpacks: u64 = full().map(|node| node.listpack_bytes()).sum();
+        let ratio = full().map(|node| node.heap_bytes()).sum::<usize>() as f64 / listpacks as f64;
         assert!(ratio < max_ratio, "{ratio} of the bytes for {} fields", entry.len());
     }
 }

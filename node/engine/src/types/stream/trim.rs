@@ -3,6 +3,8 @@
 
 use alloc::vec::Vec;
 
+use triomphe::Arc;
+
 use super::{Node, ReferencePolicy, Stream, StreamId};
 use crate::types::LazyFreeable;
 
@@ -33,7 +35,7 @@ pub struct TrimOptions {
 pub struct RemovedEntries {
     len: u64,
     /// The nodes that were removed whole.
-    nodes: Vec<Node>,
+    nodes: Vec<Arc<Node>>,
     /// The removed IDs, collected only for `DELREF` and `ACKED`.
     ids: Vec<StreamId>,
 }
@@ -100,7 +102,7 @@ impl Stream {
         trimmed
     }
 
-    fn take_node(&mut self, master: StreamId) -> Node {
+    fn take_node(&mut self, master: StreamId) -> Arc<Node> {
         let node = self.nodes.remove(&master).expect("the node exists");
         self.node_bytes -= node.heap_bytes();
         node
@@ -132,7 +134,7 @@ impl Stream {
         removed_ids: &mut Vec<StreamId>,
     ) -> u64 {
         let mut trimmed = 0;
-        let node = self.nodes.get_mut(&master).expect("the node exists");
+        let node = Arc::make_mut(self.nodes.get_mut(&master).expect("the node exists"));
         let mut offset = node.start_offset();
         let first = removed_ids.len();
         while offset < node.end_offset() {

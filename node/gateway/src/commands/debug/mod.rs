@@ -181,6 +181,10 @@ fn reload(cx: &NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
         let is_known = known.iter().any(|arg| option.eq_ignore_ascii_case(arg));
         return Err(if is_known { UNSUPPORTED_RELOAD_OPTION } else { UNKNOWN_RELOAD_OPTION });
     }
+    // The snapshot, with spare capacity, and the second engine exist next to the first.
+    if 3 * cx.gateway.instruments.process().allocated_bytes() > cx.gateway.shard.headroom() {
+        return Err(quoris_engine::error::OUT_OF_MEMORY);
+    }
     // The engine is borrowed if a script called this command, and cannot be replaced then.
     let mut engine =
         cx.gateway.shard.engine.try_borrow_mut().map_err(|_| node_error::NOT_IN_EXEC)?;

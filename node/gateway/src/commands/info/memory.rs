@@ -78,6 +78,7 @@ fields! { FIELDS:
     "active_defrag_running" => |cx| cx.gateway.defrag.is_running.get(),
     "lazyfree_pending_objects" => |cx| cx.gateway.shard.lazy_free.pending(),
     "lazyfreed_objects" => |cx| cx.gateway.shard.lazy_free.freed(),
+    "quoris_available_memory" => |cx| cx.gateway.shard.headroom().min(i64::MAX as u64),
     "quoris_entry_bytes" => |cx| cx.gateway.shard.engine.borrow().keyspace().used_bytes(),
 }
 

@@ -1,0 +1,38 @@
+//! Tracks how much memory the members of this shard can use. The leader must not admit more data
+//! than a follower can hold.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+
+use quoris_consensus::RaftId;
+
+use super::Cluster;
+
+/// The memory capacities, in bytes, that are exchanged in pings.
+#[derive(Debug, Default)]
+pub(super) struct MemoryCapacities {
+    /// `None` until it has been measured.
+    pub(super) local: Cell<Option<u64>>,
+    /// The last report of each other member of this shard.
+    by_peer: RefCell<BTreeMap<RaftId, u64>>,
+}
+
+impl Cluster {
+    /// Records how many bytes this node can use.
+    pub fn set_memory_capacity(&self, bytes: u64) {
+        self.memory_capacities.local.set(Some(bytes));
+    }
+
+    pub(super) fn set_peer_memory_capacity(&self, node: RaftId, bytes: u64) {
+        self.memory_capacities.by_peer.borrow_mut().insert(node, bytes);
+    }
+
+    /// Returns the lowest capacity in bytes that another voter of this shard has reported, or
+    /// `u64::MAX`. Learners do not count, so adding a node that is too small cannot stop writes.
+    pub fn voter_memory_capacity_min(&self) -> u64 {
+        let Some(group) = self.shard_group() else { return u64::MAX };
+        let (state, by_peer) = (group.watch(), self.memory_capacities.by_peer.borrow());
+        let lowest = state.borrow().voters.iter().filter_map(|id| by_peer.get(id)).min().copied();
+        lowest.unwrap_or(u64::MAX)
+    }
+}

@@ -1,0 +1,122 @@
+//! Every replica survives what its leader admits, including when the shard is full.
+
+use quoris_tests::client::{RespConnection, info, query_text, text};
+use quoris_tests::cluster::Cluster;
+use quoris_tests::node::Node;
+use quoris_tests::wait;
+
+use super::snapshot::{newest_segment_start, oldest_segment_start};
+use crate::single_node::memory_limits::{OOM, pipeline, start_with_memory_limit};
+
+/// Short logs, and a timeout that a slow machine does not reach.
+const ARGUMENTS: [&str; 10] = [
+    "--appendfsync",
+    "no",
+    "--cluster-node-timeout",
+    "10000",
+    "--aof-segment-size",
+    "1mb",
+    "--repl-backlog-size",
+    "0",
+    "--snapshot-log-bytes",
+    "100gb",
+];
+const LIMIT_MEGABYTES: u64 = 800;
+
+fn start_limited_node() -> Node {
+    start_with_memory_limit(LIMIT_MEGABYTES, &ARGUMENTS)
+}
+
+/// Creates strings of 10 MB until the leader rejects one, and returns their number.
+fn fill(leader: &Node) -> usize {
+    let is_rejected = |number: &usize| {
+        let reply = query_text(leader.address(), &format!("SETRANGE {{k}}{number} 10000000 x"));
+        assert!(reply == "10000001" || reply.contains(OOM), "{reply}");
+        reply.contains(OOM)
+    };
+    (0..LIMIT_MEGABYTES as usize / 10).find(is_rejected).expect("the limit is enforced")
+}
+
+fn wait_for_key_count(cluster: &Cluster, count: usize) {
+    for node in &cluster.nodes {
+        wait::until("the replica has all keys", || {
+            (query_text(node.address(), "DBSIZE") == count.to_string()).then_some(())
+        });
+    }
+}
+
+#[test]
+fn leader_admits_only_what_the_smallest_voter_can_hold() {
+    let nodes = vec![Node::start(&ARGUMENTS), Node::start(&ARGUMENTS), start_limited_node()];
+    let cluster = Cluster::bootstrap(1, nodes);
+    assert_ne!(cluster.leader_of("k"), 2);
+    let leader = &cluster.nodes[cluster.leader_of("k")];
+    wait::until("the leader knows the capacity of its followers", || {
+        let available = info::<u64>(leader.address(), "quoris_available_memory")?;
+        (available < LIMIT_MEGABYTES << 20).then_some(())
+    });
+    wait_for_key_count(&cluster, fill(leader));
+}
+
+#[test]
+fn snapshot_of_a_full_shard_completes_while_every_key_changes() {
+    let cluster = Cluster::bootstrap(1, (0..3).map(|_| start_limited_node()).collect());
+    let leader = &cluster.nodes[cluster.leader_of("k")];
+    let count = fill(leader);
+    wait_for_key_count(&cluster, count);
+    let save_count = |node: &Node| info::<u64>(node.address(), "rdb_saves").expect("it is running");
+    let expected: Vec<u64> = cluster.nodes.iter().map(|node| save_count(node) + 1).collect();
+    cluster.nodes.iter().for_each(|node| drop(query_text(node.address(), "BGSAVE")));
+    wait::until("all snapshots are complete", || {
+        pipeline(leader, (0..count).map(|number| format!("EXPIRE {{k}}{number} 9999")));
+        cluster
+            .nodes
+            .iter()
+            .map(save_count)
+            .zip(&expected)
+            .all(|(now, due)| now >= *due)
+            .then_some(())
+    });
+    assert!(cluster.nodes.iter().any(|node| node.log().contains("copy-on-write")));
+    wait_for_key_count(&cluster, count);
+}
+
+#[test]
+fn full_follower_installs_a_snapshot() {
+    let mut cluster = Cluster::bootstrap(1, (0..3).map(|_| start_limited_node()).collect());
+    let (leader, follower) = (cluster.leader_of("k"), cluster.followers_of("k")[0]);
+    let count = fill(&cluster.nodes[leader]) - 2;
+    let address = cluster.nodes[leader].address();
+    query_text(address, &format!("DEL {{k}}{count} {{k}}{}", count + 1));
+    wait_for_key_count(&cluster, count);
+    assert_eq!(query_text(cluster.nodes[follower].address(), "SAVE"), "OK");
+    cluster.nodes[follower].kill();
+    let last_seen = newest_segment_start(&cluster.nodes[follower]);
+    let mut conn = RespConnection::connect(address).unwrap();
+    wait::until("the log no longer reaches back to what the follower has", || {
+        for _ in 0..300 {
+            conn.call(&["DEL", &"n".repeat(10_000)]).unwrap();
+        }
+        assert_eq!(text(&conn.call(&["SAVE"]).unwrap()), "OK");
+        (oldest_segment_start(&cluster.nodes[leader]) > last_seen + 200).then_some(())
+    });
+    query_text(address, "DEL {k}0");
+    cluster.nodes[follower].restart();
+    wait_for_key_count(&cluster, count - 1);
+}
+
+#[test]
+fn writes_that_return_or_grow_a_large_string_take_no_replica_down() {
+    let cluster = Cluster::bootstrap(1, (0..3).map(|_| start_limited_node()).collect());
+    let leader = &cluster.nodes[cluster.leader_of("k")];
+    let (mut conn, tail) =
+        (RespConnection::connect(leader.address()).unwrap(), "x".repeat(900_000));
+    let mut is_rejected = |_| text(&conn.call(&["APPEND", "k", &tail]).unwrap()).contains(OOM);
+    assert!((0..LIMIT_MEGABYTES).any(&mut is_rejected));
+    let count = fill(leader);
+    for command in ["GETEX", "GETDEL"] {
+        let reply = RespConnection::connect(leader.address()).unwrap().call(&[command, "k"]);
+        assert!(reply.is_err(), "{command}: the client is disconnected");
+    }
+    wait_for_key_count(&cluster, count);
+}
