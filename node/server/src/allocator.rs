@@ -13,7 +13,11 @@
 #![expect(unsafe_code, reason = "GlobalAlloc is an unsafe trait")]
 
 use std::alloc::{GlobalAlloc, Layout};
+use std::env;
+use std::os::unix::process::CommandExt as _;
+use std::process::Command;
 
+use rustix::process::{Resource, getrlimit};
 use tikv_jemallocator::Jemalloc;
 
 /// Options that jemalloc reads from this symbol at startup. They enlarge the thread cache, because
@@ -32,6 +36,26 @@ pub fn limit_libc_arenas() {
     // SAFETY: the call only sets a parameter, and the caller has not started any thread yet.
     unsafe {
         libc::mallopt(libc::M_ARENA_MAX, 1);
+    }
+}
+
+/// Re-executes the process with jemalloc's `retain` option off if `ulimit -v` or `ulimit -d` is set.
+///
+/// By default jemalloc never unmaps freed memory, and cannot always reuse it for a larger block. A
+/// growing value would then exhaust the limit while most of the mapped memory is unused. The option
+/// is read before `main` starts.
+pub fn release_address_space_if_limited() {
+    const VARIABLE: &str = "_RJEM_MALLOC_CONF";
+    let is_limited = |resource| getrlimit(resource).current.is_some();
+    if (is_limited(Resource::As) || is_limited(Resource::Data))
+        && env::var_os(VARIABLE).is_none()
+        && let Ok(program) = env::current_exe()
+    {
+        let mut arguments = env::args_os();
+        let name = arguments.next().unwrap_or_default();
+        // If this fails, the node runs with the default.
+        let _ =
+            Command::new(program).arg0(name).args(arguments).env(VARIABLE, "retain:false").exec();
     }
 }
 

@@ -20,6 +20,7 @@ use rustix::fs::Mode;
 static ALLOCATOR: allocator::Allocator = allocator::Allocator;
 
 fn main() -> ExitCode {
+    allocator::release_address_space_if_limited();
     allocator::limit_libc_arenas();
     install_panic_isolation_hook();
     // Everything the process creates holds data or secrets.

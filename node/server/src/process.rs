@@ -118,7 +118,7 @@ impl Process for SystemProcess {
         let _ = epoch::advance();
         let bytes = |read: Result<usize, _>| read.map_or(0, |bytes: usize| bytes as u64);
         let active = bytes(stats::active::read());
-        // jemalloc keeps the address space of freed memory. It is fragmented, so only half counts.
+        // Freed memory stays mapped for a while. It is fragmented, so only half counts.
         let reusable =
             (bytes(stats::mapped::read()) + bytes(stats::retained::read())).saturating_sub(active);
         let capacity_under = |resource, field| {

@@ -188,6 +188,7 @@ impl StateMachine for ShardMachine {
 
     fn discard_state(&mut self) {
         let shard = self.shard();
+        tracing::info!("installing a snapshot from the leader");
         shard.is_installing_snapshot.set(true);
         let keys = shard.engine.borrow_mut().discard_keys();
         shard.lazy_free.free(vec![keys]);

@@ -5,7 +5,6 @@ use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::wait;
 
-use super::snapshot::{newest_segment_start, oldest_segment_start};
 use crate::single_node::memory_limits::{OOM, pipeline, start_with_memory_limit};
 
 /// Short logs, and a timeout that a slow machine does not reach.
@@ -21,7 +20,7 @@ const ARGUMENTS: [&str; 10] = [
     "--snapshot-log-bytes",
     "100gb",
 ];
-const LIMIT_MEGABYTES: u64 = 800;
+const LIMIT_MEGABYTES: u64 = 600;
 
 fn start_limited_node() -> Node {
     start_with_memory_limit(LIMIT_MEGABYTES, &ARGUMENTS)
@@ -91,18 +90,13 @@ fn full_follower_installs_a_snapshot() {
     wait_for_key_count(&cluster, count);
     assert_eq!(query_text(cluster.nodes[follower].address(), "SAVE"), "OK");
     cluster.nodes[follower].kill();
-    let last_seen = newest_segment_start(&cluster.nodes[follower]);
-    let mut conn = RespConnection::connect(address).unwrap();
-    wait::until("the log no longer reaches back to what the follower has", || {
-        for _ in 0..300 {
-            conn.call(&["DEL", &"n".repeat(10_000)]).unwrap();
-        }
-        assert_eq!(text(&conn.call(&["SAVE"]).unwrap()), "OK");
-        (oldest_segment_start(&cluster.nodes[leader]) > last_seen + 200).then_some(())
-    });
-    query_text(address, "DEL {k}0");
+    // The second snapshot purges the log even though the follower still needs it.
+    for request in ["DEL {k}0", "SAVE", "DEL {k}1", "SAVE"] {
+        query_text(address, request);
+    }
     cluster.nodes[follower].restart();
-    wait_for_key_count(&cluster, count - 1);
+    wait_for_key_count(&cluster, count - 2);
+    assert!(cluster.nodes[follower].log().contains("installing a snapshot"));
 }
 
 #[test]

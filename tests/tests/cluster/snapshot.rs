@@ -46,11 +46,11 @@ fn file_indexes(directory: &Path) -> Vec<u64> {
     names.filter_map(|name| digits(name.into_string().ok()?)).collect()
 }
 
-pub fn newest_segment_start(node: &Node) -> u64 {
+fn newest_segment_start(node: &Node) -> u64 {
     file_indexes(&node.data_dir().join("aof")).into_iter().max().unwrap_or_default()
 }
 
-pub fn oldest_segment_start(node: &Node) -> u64 {
+fn oldest_segment_start(node: &Node) -> u64 {
     file_indexes(&node.data_dir().join("aof")).into_iter().min().unwrap_or_default()
 }
 
