@@ -83,9 +83,8 @@ pub fn warnings(plan: &Plan) -> BTreeSet<String> {
 
 fn error_with_hint(error: &PlanError) -> String {
     match error {
-        PlanError::TooFewNodes { .. } | PlanError::UnevenNodes { .. } => {
-            format!("{error}, or change --replicas")
-        }
+        PlanError::TooFewNodes { .. } => format!("{error}: add nodes, or change --replicas"),
+        PlanError::UnevenNodes { .. } => format!("{error}, or change --replicas"),
         _ => error.to_string(),
     }
 }

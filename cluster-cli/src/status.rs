@@ -63,12 +63,16 @@ pub fn format_status(status: &ClusterStatus, jobs: &[MigrationJob]) -> String {
 
 /// Formats the one-line summary: state, shards, nodes, keys and epoch.
 pub fn summary_line(status: &ClusterStatus, findings: &[Finding]) -> String {
+    let responding_leaders =
+        status.nodes.iter().filter(|node| node.member.role == Role::Leader && node.report.is_ok());
+    let is_count_complete = responding_leaders.count() >= status.view.shards.len();
+    let keys = pluralize(total_keys(status), "key");
     format!(
         "{}: {}, {}, {}, epoch {}",
         worst_severity(findings).map_or("healthy", Severity::name),
         pluralize(status.view.shards.len() as u64, "shard"),
         pluralize(status.nodes.len() as u64, "node"),
-        pluralize(total_keys(status), "key"),
+        if is_count_complete { keys.as_str() } else { "key count unknown" },
         status.epoch()
     )
 }

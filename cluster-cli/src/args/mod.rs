@@ -412,7 +412,7 @@ pub struct Demo {
 fn seconds(text: &str) -> Result<Duration, String> {
     match text.parse::<u32>() {
         Ok(seconds) if seconds > 0 => Ok(Duration::from_secs(seconds.into())),
-        _ => Err("expected a whole number of seconds, at least 1".into()),
+        _ => Err(format!("expected a whole number of seconds from 1 to {}", u32::MAX)),
     }
 }
 

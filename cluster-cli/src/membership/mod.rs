@@ -266,11 +266,13 @@ impl ChangePlan {
     /// indexes and node counts.
     fn note_even_sizes(&mut self, sizes: &[(usize, usize)]) {
         for (shard_index, size) in sizes.iter().filter(|(_, size)| size.is_multiple_of(2)) {
-            let (letter, tolerated_failures) =
-                (shard_letter(*shard_index), size.saturating_sub(1) / 2);
+            let (letter, tolerated_failures) = (
+                shard_letter(*shard_index),
+                pluralize((size.saturating_sub(1) / 2) as u64, "failure"),
+            );
             self.notes.push(format!(
-                "shard {letter} will have {size} nodes and tolerate the loss of \
-                 {tolerated_failures}; use an odd number of nodes"
+                "shard {letter} will have {size} nodes and tolerate {tolerated_failures}; \
+                 use an odd number of nodes"
             ));
         }
     }

@@ -111,7 +111,7 @@ async fn nodes_join_are_replaced_and_leave() {
     let [first, second, third] = [2, 3, 4].map(|index| nodes.address(index));
     let output = run_ok(&nodes, &["add-node", "--yes", &first, "--shard", "A"]).await;
     assert!(output.contains(&format!("{first} joins shard A")), "{output}");
-    assert!(output.contains("tolerate the loss of 0"), "{output}");
+    assert!(output.contains("tolerate 0 failures"), "{output}");
     // The smaller shard comes first.
     let output = run_ok(&nodes, &["add-node", "--yes", &second]).await;
     assert!(output.contains(&format!("{second} joins shard B")), "{output}");

@@ -61,6 +61,7 @@ impl Cluster {
         let me = self.bootstrap_config.node_id();
         let address = self.address();
         let last_contact = group.last_leader_contact();
+        tracing::info!(group = %group.group(), term, "elected leader");
         self.event_log.record(Event::LeaderElected {
             node: EventNode {
                 id: me.to_string(),
@@ -70,6 +71,24 @@ impl Cluster {
             term,
             leaderless_ms: last_contact.map(|at| (Instant::now() - at).as_millis() as u64),
         });
+    }
+
+    /// Logs when this node loses or regains the quorum of a group that it leads. Called once per
+    /// ping round.
+    pub(super) fn log_quorum_changes(&self) {
+        let groups = [self.shard_group(), self.topology_group()];
+        for (group, was_lost) in groups.iter().flatten().zip(&self.was_quorum_lost) {
+            let is_lost = group.is_leader() && !group.has_quorum();
+            match (was_lost.replace(is_lost), is_lost) {
+                (false, true) => {
+                    tracing::warn!(group = %group.group(), "quorum lost: too few voters respond to this leader")
+                }
+                (true, false) if group.is_leader() => {
+                    tracing::info!(group = %group.group(), "quorum restored")
+                }
+                _ => {}
+            }
+        }
     }
 
     /// Logs the peers that have failed or recovered. Called once per ping round.

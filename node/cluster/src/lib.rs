@@ -165,6 +165,9 @@ pub struct Cluster {
     redis_replicas: redis_replicas::RedisReplicaState,
     /// Failed peers, tracked for the event log.
     failed_peers: RefCell<events::FailedPeers>,
+    /// Whether the last ping round found this node leading its shard, and the topology group,
+    /// without a quorum.
+    was_quorum_lost: [Cell<bool>; 2],
     event_log: Rc<dyn EventLog>,
     pending_proposals: PendingProposals,
     peers: consensus::Peers,
@@ -235,6 +238,7 @@ impl Cluster {
             address_searches: RefCell::default(),
             unreachable: RefCell::default(),
             drain_state: drain::DrainState::default(),
+            was_quorum_lost: Default::default(),
             memory_capacities: memory::MemoryCapacities::default(),
             redis_replicas: redis_replicas::RedisReplicaState::default(),
             failed_peers: RefCell::default(),

@@ -70,6 +70,7 @@ pub(super) async fn ping_loop(cluster: Rc<Cluster>) {
     loop {
         rounds.tick().await;
         cluster.record_liveness_changes();
+        cluster.log_quorum_changes();
         cluster.unreachable.replace(cluster.unreachable_peers());
         for node in cluster.unlisted_members() {
             cluster.tasks.spawn(ping_unlisted(Rc::clone(&cluster), node));

@@ -23,7 +23,7 @@ another file at that position, and `include conf.d/*.conf` reads all matching fi
 units `kb`, `mb`, `gb` (powers of 1024) and `k`, `m`, `g` (powers of 1000). A later line overrides an
 earlier one. An unknown directive is an error.
 
-Directives marked *running* can be changed at run time with `CONFIG SET`. Those marked *starting*
+Directives marked *runtime* can be changed with `CONFIG SET`. Those marked *restart*
 require a restart. `CONFIG REWRITE` saves the current values to the file, preserving its order and
 comments.
 
@@ -180,9 +180,9 @@ fn default_text(directive: &Directive) -> String {
 
 fn mutability_label(mutability: Mutability) -> &'static str {
     match mutability {
-        Mutability::Runtime => "running",
-        Mutability::Immutable => "starting",
-        Mutability::Protected => "running, if `enable-protected-configs` allows it",
+        Mutability::Runtime => "runtime",
+        Mutability::Immutable => "restart",
+        Mutability::Protected => "runtime, if `enable-protected-configs` allows it",
     }
 }
 

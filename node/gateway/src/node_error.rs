@@ -33,9 +33,9 @@ errors! {
     CLUSTER_DOWN = "CLUSTERDOWN The cluster is down";
     /// Replica verification found that this node's state differs from its shard's.
     DIVERGED = "CLUSTERDOWN This node has diverged from its shard and is being rebuilt";
-    /// Leadership was lost before the write reached any log, and the new leader is not known yet.
-    /// Nothing was executed: retry.
-    TRY_AGAIN = "TRYAGAIN The write was not accepted because the leader is changing";
+    /// Leadership or the quorum was lost before the request reached any log, and no new leader is
+    /// known. Nothing was executed: retry.
+    TRY_AGAIN = "TRYAGAIN The request was not executed: the shard has no quorum or is electing a leader";
     /// Leadership or the quorum was lost while the write was in flight. It may have been executed
     /// or may still be, so a client that retries must tolerate executing it twice.
     OUTCOME_UNKNOWN = "ERR outcome unknown: leadership or quorum was lost while this write was being replicated";
@@ -131,6 +131,6 @@ pub fn busy(is_function: bool) -> CommandError {
 }
 
 /// `MOVED slot host:port`.
-pub fn moved(slot: u16, host: &str, port: u16) -> CommandError {
+pub fn moved(slot: quoris_engine::Slot, host: &str, port: u16) -> CommandError {
     CommandError::text(format!("MOVED {slot} {host}:{port}"))
 }

@@ -110,7 +110,7 @@ impl Replay {
         };
         ensure!(
             state.time_ms() <= self.until_ms,
-            "{}: contains writes of {}, after the requested time: take an older backup",
+            "{}: contains writes up to {}, after the requested time: take an older backup",
             self.backup.display(),
             utc::format(state.time_ms())
         );

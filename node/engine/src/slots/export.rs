@@ -80,7 +80,7 @@ pub(crate) struct Export {
 #[derive(Clone, Copy, Debug, Default)]
 struct ExportCursor {
     db: u16,
-    /// All earlier slots have been sent.
+    /// All slots with a lower number have been sent. It can be one past the last slot.
     slot: u16,
     /// The position (48 bits of the key hash) within the slot from which to continue.
     from: u64,

@@ -129,7 +129,7 @@ impl Failure {
             (Failure::NotAppended(_), Some((host, port))) => {
                 match key_index.and_then(|index| args.try_get(index)) {
                     Some(key) => {
-                        let slot = quoris_engine::Slot::of_key(key).number();
+                        let slot = quoris_engine::Slot::of_key(key);
                         crate::node_error::moved(slot, host, *port)
                     }
                     None => crate::node_error::TRY_AGAIN,
@@ -158,7 +158,7 @@ mod tests {
             failure.error_reply(item.kind, &batch.args(item), Some(1), leader)
         };
         let moved = Failure::NotAppended(Some(2));
-        let slot = Slot::of_key(b"a").number();
+        let slot = Slot::of_key(b"a");
         assert_eq!(reply(&Failure::Unknown, write), node_error::OUTCOME_UNKNOWN);
         assert_eq!(reply(&Failure::Unknown, read), node_error::TRY_AGAIN);
         assert_eq!(reply(&Failure::NotAppended(None), write), node_error::TRY_AGAIN);

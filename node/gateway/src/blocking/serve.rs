@@ -155,7 +155,7 @@ impl Gateway {
             match route {
                 Route::Local | Route::LeaderUnknown => None,
                 Route::Moved { host, port } => {
-                    Some(UnblockReason::Error(node_error::moved(slot.number(), &host, port)))
+                    Some(UnblockReason::Error(node_error::moved(slot, &host, port)))
                 }
                 Route::Down(reason) => Some(UnblockReason::Error(CommandError::text(reason))),
             }

@@ -174,7 +174,7 @@ impl Runner<'_> {
             }
             Route::Local => self.wait(ParkReason::Lease),
             Route::Moved { host, port } => {
-                RouteDecision::Reject(node_error::moved(slot.number(), &host, port))
+                RouteDecision::Reject(node_error::moved(slot, &host, port))
             }
             Route::LeaderUnknown => self.wait(ParkReason::Leader),
             Route::Down(reason) => RouteDecision::Reject(CommandError::text(reason)),
@@ -234,7 +234,7 @@ impl Runner<'_> {
         ) {
             Route::Local => RouteDecision::Execute,
             Route::Moved { host, port } => {
-                RouteDecision::Reject(node_error::moved(slot.number(), &host, port))
+                RouteDecision::Reject(node_error::moved(slot, &host, port))
             }
             Route::LeaderUnknown => self.wait(ParkReason::Leader),
             Route::Down(reason) => RouteDecision::Reject(CommandError::text(reason)),

@@ -140,9 +140,7 @@ impl fmt::Display for PlanWarning {
         match self {
             Self::EvenShard { shard, members } => write!(
                 f,
-                "shard {shard} has {members} members and survives the loss of {}, no more \
-                 than with {}",
-                (members - 1) / 2,
+                "shard {shard} has {members} members, but tolerates no more failures than with {}",
                 members - 1
             ),
             Self::HostHoldsMajority { shard, host } => {

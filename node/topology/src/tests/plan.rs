@@ -133,7 +133,7 @@ fn a_shard_of_two_is_accepted_with_a_warning() {
     let warnings = plan.validate().expect("two members are allowed");
     assert_eq!(
         warnings[0].to_string(),
-        format!("shard {} has 2 members and survives the loss of 0, no more than with 1", shard(1))
+        format!("shard {} has 2 members, but tolerates no more failures than with 1", shard(1))
     );
 }
 

@@ -64,12 +64,12 @@ const TAG_XOR_MASKS: [u32; 14] = [
 ];
 
 /// Returns a number whose six octal digits form a hash tag for `slot`.
-fn hash_tag_for_slot(slot: u16) -> u32 {
-    let bits = TAG_XOR_MASKS.iter().enumerate().filter(|(bit, _)| slot >> bit & 1 == 1);
+fn hash_tag_for_slot(slot: Slot) -> u32 {
+    let bits = TAG_XOR_MASKS.iter().enumerate().filter(|(bit, _)| slot.number() >> bit & 1 == 1);
     bits.fold(SLOT_0_TAG, |tag, (_, mask)| tag ^ mask)
 }
 
-fn slot_start_cursor(slot: u16) -> String {
+fn slot_start_cursor(slot: Slot) -> String {
     format!("0-{{{:06o}}}-0", hash_tag_for_slot(slot))
 }
 
@@ -90,7 +90,7 @@ fn cluster_scan(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
             return Err(REPEATED_SLOT_OPTION);
         }
         let slot = parse_integer(value).ok().and_then(|number| u16::try_from(number).ok());
-        slot_option = Some(slot.and_then(Slot::new).ok_or(BAD_SLOT)?.number());
+        slot_option = Some(slot.and_then(Slot::new).ok_or(BAD_SLOT)?);
         Ok(())
     })?;
     filter.count = super::scan::page_size(cx, filter.count, reply);
@@ -109,29 +109,30 @@ fn scan_step<'e>(
     cx: &ReadCx<'e>,
     cursor: &[u8],
     filter: &ScanFilter<'_>,
-    slot_option: Option<u16>,
+    slot_option: Option<Slot>,
     keys: &mut Vec<&'e [u8]>,
 ) -> Result<Option<String>> {
-    let pattern_slot = filter.pattern.and_then(slot_of_pattern).map(Slot::number);
+    let pattern_slot = filter.pattern.and_then(slot_of_pattern);
     // Both `SLOT` and a hash tag in the pattern narrow the range. It is empty if they disagree.
-    let first_slot = slot_option.max(pattern_slot).unwrap_or(0);
+    let slot_at = |number| Slot::new(number).expect("the number is below the slot count");
+    let first_slot = slot_option.max(pattern_slot).unwrap_or(slot_at(0));
     let last_slot =
-        slot_option.into_iter().chain(pattern_slot).min().unwrap_or(SLOT_COUNT as u16 - 1);
+        slot_option.into_iter().chain(pattern_slot).min().unwrap_or(slot_at(SLOT_COUNT as u16 - 1));
     if cursor == b"0" {
         return Ok((first_slot <= last_slot).then(|| slot_start_cursor(first_slot)));
     }
     let (seed_id, position) = parse_cursor(cursor).ok_or(INVALID_CURSOR)?;
     let slot = Slot::of_key(cursor);
-    if slot_option.is_some_and(|slot_option| slot_option != slot.number()) {
+    if slot_option.is_some_and(|slot_option| slot_option != slot) {
         return Err(SLOT_MISMATCH);
     }
     if !cx.keyspace().slots().serves(slot) {
         return Err(SLOT_MIGRATING);
     }
-    if first_slot > last_slot || slot.number() > last_slot {
+    if first_slot > last_slot || slot > last_slot {
         return Ok(None);
     }
-    if slot.number() < first_slot {
+    if slot < first_slot {
         return Ok(Some(slot_start_cursor(first_slot)));
     }
     // Positions are key hashes, so they are valid on every node with the same hash seed.
@@ -152,10 +153,10 @@ fn scan_step<'e>(
     );
     Ok(match next {
         Some(position) => {
-            Some(format!("{local_seed_id}-{{{:06o}}}-{position}", hash_tag_for_slot(slot.number())))
+            Some(format!("{local_seed_id}-{{{:06o}}}-{position}", hash_tag_for_slot(slot)))
         }
-        None if slot.number() == last_slot => None,
-        None => Some(slot_start_cursor(slot.number() + 1)),
+        None if slot == last_slot => None,
+        None => Some(slot_start_cursor(slot_at(slot.number() + 1))),
     })
 }
 
@@ -165,9 +166,9 @@ mod tests {
 
     #[test]
     fn tag_maps_to_its_slot() {
-        for slot in 0..SLOT_COUNT as u16 {
+        for slot in Slot::all() {
             let cursor = slot_start_cursor(slot);
-            assert_eq!(Slot::of_key(cursor.as_bytes()).number(), slot, "{cursor}");
+            assert_eq!(Slot::of_key(cursor.as_bytes()), slot, "{cursor}");
         }
     }
 }

@@ -105,7 +105,7 @@ fn flush_slot(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result
             let command = [b"quoris.flushslot".to_vec(), slot.number().to_string().into_bytes()];
             Ok(Outcome::Write(command.into()))
         }
-        Route::Moved { host, port } => Err(node_error::moved(slot.number(), &host, port)),
+        Route::Moved { host, port } => Err(node_error::moved(slot, &host, port)),
         Route::Down(reason) => Err(CommandError::text(reason)),
         Route::Local | Route::LeaderUnknown => Err(node_error::CLUSTER_DOWN),
     }
