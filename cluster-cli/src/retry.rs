@@ -14,9 +14,9 @@ pub fn backoff() -> Backoff {
     backoff_with_initial_delay(INITIAL_DELAY)
 }
 
-/// Like [`backoff`], with another initial delay.
+/// Like [`backoff`], with a custom initial delay.
 pub fn backoff_with_initial_delay(initial: Duration) -> Backoff {
-    // Without entropy the delays still grow; they are only predictable.
+    // If no random seed is available, the delays still grow, but the jitter is predictable.
     let seed = random_bytes().map_or(0, u64::from_le_bytes);
     Backoff::new(initial, MAX_DELAY, seed)
 }

@@ -83,7 +83,7 @@ impl Copier<'_> {
             return Ok(Err(reason));
         }
         let is_intact = self.is_full_copy_done()
-            && self.reports.changes.borrow().slots_with_deletions.is_empty();
+            && self.reports.changes.borrow().slots_to_check_for_deletions.is_empty();
         if !is_intact || self.source.layout.ownership() != ownership {
             return Ok(Err("the topology has changed during the final check".to_owned()));
         }
@@ -97,8 +97,8 @@ impl Copier<'_> {
         let target = &self.target.layout;
         // A migration in the target only matters while the target is being scanned for deleted
         // keys.
-        let needs_target =
-            !target.is_served() || !self.reports.changes.borrow().slots_with_deletions.is_empty();
+        let needs_target = !target.is_served()
+            || !self.reports.changes.borrow().slots_to_check_for_deletions.is_empty();
         let error = self
             .source
             .layout

@@ -19,7 +19,7 @@ use crate::{connection::ReplyExt, selection::DbKey};
 /// starve the others.
 const LARGE_VALUE_BYTES: usize = 256 << 10;
 /// The cooldown of a large value is one millisecond per this many bytes.
-const BYTES_PER_MS: usize = 10 << 10;
+const BYTES_PER_COOLDOWN_MS: usize = 10 << 10;
 
 /// The keys and slots whose copy at the target may be outdated.
 #[derive(Debug, Default)]
@@ -33,10 +33,10 @@ pub struct Changes {
     /// Function libraries may have changed.
     pub functions_changed: bool,
     /// Slots in which unknown keys may have been created or changed. The source must be scanned.
-    pub slots_with_writes: SlotSet,
+    pub slots_to_rescan: SlotSet,
     /// Slots in which unknown keys may have been deleted. Their copies must be checked against the
     /// source.
-    pub slots_with_deletions: SlotSet,
+    pub slots_to_check_for_deletions: SlotSet,
 }
 
 impl Changes {
@@ -47,16 +47,16 @@ impl Changes {
 
     /// Marks all keys of these slots, and the functions, as possibly changed.
     pub fn invalidate(&mut self, slots: &SlotSet) {
-        self.slots_with_writes.insert_all(slots);
-        self.slots_with_deletions.insert_all(slots);
+        self.slots_to_rescan.insert_all(slots);
+        self.slots_to_check_for_deletions.insert_all(slots);
         self.functions_changed = true;
     }
 
     /// Whether nothing is known to be outdated.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
-            && self.slots_with_writes.is_empty()
-            && self.slots_with_deletions.is_empty()
+            && self.slots_to_rescan.is_empty()
+            && self.slots_to_check_for_deletions.is_empty()
             && !self.functions_changed
     }
 
@@ -92,14 +92,14 @@ impl Changes {
     /// Starts the cooldown of a key that was just copied, if its value is large.
     pub fn start_cooldown(&mut self, db_key: &DbKey, bytes: usize) {
         if bytes >= LARGE_VALUE_BYTES {
-            let cooldown = Duration::from_millis((bytes / BYTES_PER_MS) as u64);
+            let cooldown = Duration::from_millis((bytes / BYTES_PER_COOLDOWN_MS) as u64);
             self.cooldowns.insert(db_key.clone(), Instant::now() + cooldown);
         }
     }
 
     /// Records what a propagated command may have changed on a server that owns `slots`. `db` is
-    /// the database selected in its stream. Returns false if `table` cannot determine the
-    /// command's keys.
+    /// the database selected in its stream, which `SELECT` updates. Returns false if `table` cannot
+    /// determine the command's keys.
     pub fn record_write(
         &mut self,
         args: &[&[u8]],
@@ -113,10 +113,10 @@ impl Changes {
             |name: &[u8]| args.get(1).is_some_and(|arg| arg.eq_ignore_ascii_case(name));
         match &name[..] {
             b"select" => *db = number(1).unwrap_or(0),
-            b"flushall" | b"flushdb" => self.slots_with_deletions.insert_all(slots),
+            b"flushall" | b"flushdb" => self.slots_to_check_for_deletions.insert_all(slots),
             b"cluster" if is_subcommand(b"flushslot") => {
                 if let Some(slot) = number(2).and_then(Slot::new) {
-                    self.slots_with_deletions.insert(slot);
+                    self.slots_to_check_for_deletions.insert(slot);
                 }
             }
             // TRIMSLOTS RANGES count first last [first last ...]
@@ -125,10 +125,11 @@ impl Changes {
                     .step_by(2)
                     .filter_map(|index| number(index).zip(number(index + 1)));
                 let trimmed = ranges.flat_map(|(first, last)| first..=last);
-                self.slots_with_deletions.insert_all(&trimmed.filter_map(Slot::new).collect());
+                self.slots_to_check_for_deletions
+                    .insert_all(&trimmed.filter_map(Slot::new).collect());
             }
-            // Redis before 7.0 can propagate a script itself, which may write keys that it does not
-            // name.
+            // `SWAPDB` changes every key of two databases. Redis before 7.0 can propagate a script
+            // itself, which may write keys that it does not name.
             b"swapdb" | b"eval" | b"evalsha" => self.invalidate(slots),
             b"function" => self.functions_changed = true,
             b"cluster" if is_subcommand(b"syncslots") => {}
@@ -187,7 +188,8 @@ impl CommandTable {
         };
         let name = name.as_bytes().unwrap_or_default().to_ascii_lowercase();
         self.0.insert(name, spec);
-        // Since Redis 7.0, subcommands have their own entries, such as `xgroup|create`.
+        // Since Redis 7.0, subcommands have their own entries, such as `xgroup|create`. They are
+        // listed in the tenth element.
         let subcommands = rest.get(3).map(ReplyExt::items).unwrap_or_default();
         subcommands.iter().for_each(|command| self.add(command));
     }
@@ -282,8 +284,8 @@ mod tests {
             let mut changes = Changes::default();
             let args: Vec<_> = write.split(' ').map(str::as_bytes).collect();
             assert!(changes.record_write(&args, &mut 0, &set(&[7]), &table()), "{write}");
-            assert_eq!(changes.slots_with_writes, set(with_writes), "{write}");
-            assert_eq!(changes.slots_with_deletions, set(with_deletions), "{write}");
+            assert_eq!(changes.slots_to_rescan, set(with_writes), "{write}");
+            assert_eq!(changes.slots_to_check_for_deletions, set(with_deletions), "{write}");
         }
     }
 

@@ -266,8 +266,8 @@ impl<'a> Copier<'a> {
     /// Describes the data known to be missing at the target, for an error message.
     pub fn describe_missing(&self) -> String {
         let changes = self.reports.changes.borrow();
-        let mut slots = changes.slots_with_writes.clone();
-        slots.insert_all(&changes.slots_with_deletions);
+        let mut slots = changes.slots_to_rescan.clone();
+        slots.insert_all(&changes.slots_to_check_for_deletions);
         for SourceReader { source, .. } in self.readers.values() {
             if !source.is_detecting_changes()
                 || !matches!(*source.snapshot.borrow(), Snapshot::Unused)
@@ -291,7 +291,7 @@ impl<'a> Copier<'a> {
         let mut sources = self.readers.values().map(|reader| &reader.source);
         !self.is_loading()
             && sources.all(|source| source.is_detecting_changes())
-            && self.reports.changes.borrow().slots_with_writes.is_empty()
+            && self.reports.changes.borrow().slots_to_rescan.is_empty()
     }
 
     fn is_loading(&self) -> bool {
@@ -470,10 +470,10 @@ impl<'a> Copier<'a> {
         }
         // Each set is taken before its scan, so that a change during the scan causes another one.
         if self.written_keys.is_some() || self.target.layout.instability.is_none() {
-            let slots = take(&mut reports.changes.borrow_mut().slots_with_deletions);
+            let slots = take(&mut reports.changes.borrow_mut().slots_to_check_for_deletions);
             let result = self.find_deleted_keys(&slots).await;
             if !matches!(result, Ok(true)) {
-                reports.changes.borrow_mut().slots_with_deletions.insert_all(&slots);
+                reports.changes.borrow_mut().slots_to_check_for_deletions.insert_all(&slots);
             }
             result?;
         }
@@ -481,7 +481,7 @@ impl<'a> Copier<'a> {
             let slots: SlotSet = reports
                 .changes
                 .borrow()
-                .slots_with_writes
+                .slots_to_rescan
                 .iter()
                 .filter(|slot| source.slots.borrow().contains(*slot))
                 .collect();
@@ -489,12 +489,11 @@ impl<'a> Copier<'a> {
                 continue;
             }
             for slot in slots.iter() {
-                reports.changes.borrow_mut().slots_with_writes.remove(slot);
+                reports.changes.borrow_mut().slots_to_rescan.remove(slot);
             }
             let scanned = self.copy_slots(&source, &slots).await;
-            scanned.inspect_err(|_| {
-                reports.changes.borrow_mut().slots_with_writes.insert_all(&slots)
-            })?;
+            scanned
+                .inspect_err(|_| reports.changes.borrow_mut().slots_to_rescan.insert_all(&slots))?;
         }
         if replace(&mut reports.changes.borrow_mut().functions_changed, false) {
             let copied = self.functions.copy(&self.source, &self.target).await;

@@ -195,7 +195,7 @@ async fn track(source: &Source) -> CliResult<Infallible> {
                     let mut changes = source.reports.changes.borrow_mut();
                     match &parts[..] {
                         [_, Reply::Null] => {
-                            changes.slots_with_deletions.insert_all(&source.slots.borrow())
+                            changes.slots_to_check_for_deletions.insert_all(&source.slots.borrow())
                         }
                         [_, keys] => {
                             for key in keys.items().iter().filter_map(Reply::as_bytes) {

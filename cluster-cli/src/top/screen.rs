@@ -1,4 +1,5 @@
-//! Renders the `top` screen, for terminals of 80 by 24 characters and larger.
+//! Renders the `top` screen. It is designed for at least 80×24 characters, and is clipped on
+//! smaller terminals.
 //!
 //! Color never carries information on its own, so nothing is lost with `NO_COLOR`.
 

@@ -66,7 +66,7 @@ impl KeyspaceEvents {
     /// `A`: the classes `g$lshzxetda`.
     pub const ALL: Self = Self(0b11_0111_1111_1100);
     /// `o`, `c` and the subkey channels `STIV`: accepted, but never published.
-    pub const UNPUBLISHED: Self = Self(0b11_1111 << 15);
+    pub const UNSUPPORTED: Self = Self(0b11_1111 << 15);
 
     /// Returns whether the set contains any class in `events`.
     pub fn contains_any(self, events: KeyspaceEvents) -> bool {

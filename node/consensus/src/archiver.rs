@@ -1,4 +1,4 @@
-//! Archives a group's log for point-in-time recovery.
+//! Archives a shard's Raft log for point-in-time recovery.
 //!
 //! Every member with a configured archive directory takes part, and several may share one
 //! directory. A member reads the end of the archive from the directory before it writes, so it
@@ -6,8 +6,9 @@
 //! *rank*: the followers come first, in ID order, and the leader last, so normally one follower
 //! does all the work.
 //!
-//! Entries are archived when they fill a segment or when the oldest has waited for the maximum
-//! delay. File I/O runs off the node thread and reads the segment files without locking the log.
+//! A member archives entries when they fill a segment or when the oldest has waited for the base
+//! delay. It multiplies both thresholds by one plus its rank. File I/O runs off the node thread
+//! (the thread that executes commands) and reads the segment files without locking the log.
 
 use std::io;
 use std::path::PathBuf;
@@ -33,16 +34,16 @@ const RETRY_DELAY_MAX: Duration = Duration::from_mins(1);
 /// another member to archive them, before it leaves a gap.
 const GAP_DELAY_FACTOR: u32 = 10;
 
-/// Where and how a group's log is archived.
+/// Where and how a shard's log is archived.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ArchiveOptions {
     /// Root directory for the archives of all groups. It must exist.
     pub dir: PathBuf,
     /// How long an entry may remain unarchived. Each member multiplies it by one plus its rank.
-    pub max_delay: Duration,
+    pub base_delay: Duration,
     /// Maximum bytes of unarchived log to retain. Beyond that, the log is purged anyway, which may
     /// leave a gap in the archive.
-    pub backlog_bytes: u64,
+    pub backlog_bytes_max: u64,
 }
 
 /// Progress of log archiving, as known to this member.
@@ -87,8 +88,9 @@ impl ArchiveHandle {
             .await;
     }
 
-    /// Stores this node's watermarks, which prove how far the archive is complete while the shard
-    /// is idle.
+    /// Stores this node's archive watermarks. Each states that all writes acknowledged before some
+    /// time are at or below some log index, so that a restore can tell an idle shard from missing
+    /// segments.
     pub(crate) async fn write_watermarks(
         &self,
         offload: Offload,
@@ -143,9 +145,9 @@ type PendingSince = Option<Instant>;
 
 impl Archiver {
     /// Runs until the group stops.
-    pub(crate) async fn run(self, seed: u64) {
+    pub(crate) async fn run(self, jitter_seed: u64) {
         let (mut pending_since, mut backoff) =
-            (None, Backoff::new(POLL_INTERVAL * 2, RETRY_DELAY_MAX, seed));
+            (None, Backoff::new(POLL_INTERVAL * 2, RETRY_DELAY_MAX, jitter_seed));
         while self.raft.metrics().borrow_watched().running_state.is_ok() {
             let result = self.archive_due_entries(&mut pending_since).await;
             self.handle.record_attempt(result.is_err());
@@ -168,13 +170,13 @@ impl Archiver {
     /// size threshold is reached.
     async fn archive_due_entries(&self, pending_since: &mut PendingSince) -> io::Result<()> {
         let (applied, rank) = self.applied_and_rank();
-        let last_known = self.handle.status().last;
-        if applied <= last_known {
+        let cached_last = self.handle.status().last;
+        if applied <= cached_last {
             *pending_since = None;
             return Ok(());
         }
         let since = *pending_since.get_or_insert_with(Instant::now);
-        let delay = self.options.max_delay * (1 + rank);
+        let delay = self.options.base_delay * (1 + rank);
         let flush_index = *self.handle.flush_index.borrow();
         let is_due = |last| {
             let bytes_threshold = self.segment_bytes * u64::from(1 + rank);
@@ -182,11 +184,11 @@ impl Archiver {
                 || since.elapsed() >= delay
                 || self.store.bytes_after(last) >= bytes_threshold
         };
-        if last_known.is_some() && !is_due(last_known) {
+        if cached_last.is_some() && !is_due(cached_last) {
             return Ok(());
         }
         let mut last = self.read_last_archived().await?;
-        if last > last_known && last >= flush_index {
+        if last > cached_last && last >= flush_index {
             // Another member has archived in the meantime.
             *pending_since = None;
             return Ok(());

@@ -13,9 +13,9 @@ use crate::common::cluster::Cluster;
 use crate::common::{ClusterSetup, TIMEOUT, run};
 
 /// Nodes on real disks that share one archive under `dir`.
-fn setup(dir: &TempDir, backlog_bytes: u64) -> ClusterSetup {
-    let max_delay = Duration::from_millis(100);
-    let archive = ArchiveOptions { dir: dir.path().join("archive"), max_delay, backlog_bytes };
+fn setup(dir: &TempDir, backlog_bytes_max: u64) -> ClusterSetup {
+    let base_delay = Duration::from_millis(100);
+    let archive = ArchiveOptions { dir: dir.path().join("archive"), base_delay, backlog_bytes_max };
     ClusterSetup { uses_real_disk: true, archive: Some(archive), ..ClusterSetup::default() }
 }
 

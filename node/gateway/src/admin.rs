@@ -54,7 +54,7 @@ impl Gateway {
                 .users
                 .get(name.as_bytes())
                 .filter(|user| user.accepts_password(password.as_bytes())),
-            None => Some(self.users.default()).filter(|user| user.is_passwordless()),
+            None => Some(self.users.default_user()).filter(|user| user.is_passwordless()),
         };
         user.is_some_and(|user| self.may_run_info(&user)) && !self.protected_mode_denies(peer)
     }

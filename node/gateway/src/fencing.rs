@@ -45,7 +45,7 @@ impl Gateway {
         if args.len() < 4 || entry.full_name() != "cluster|claim" {
             return false;
         }
-        let user = self.users.default();
+        let user = self.users.default_user();
         let ports = [self.ports.get().plain, self.config.borrow().announced_port()];
         let mut proofs =
             ports.into_iter().flat_map(|port| user.password_proofs(&proof_context(&args[2], port)));
@@ -105,7 +105,7 @@ fn proofs_for(gateway: &Gateway, member: &Node) -> Vec<String> {
         return Vec::new();
     }
     let context = proof_context(gateway.identity.cluster_id.as_bytes(), member.port);
-    gateway.users.default().password_proofs(&context)
+    gateway.users.default_user().password_proofs(&context)
 }
 
 /// Binds a proof to its purpose, so that a listener cannot replay it for another cluster or port.

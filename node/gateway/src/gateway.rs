@@ -37,7 +37,7 @@ use crate::stats::Stats;
 use crate::tracking::Tracking;
 use crate::transactions::WatchTable;
 use crate::upstream::Upstream;
-use crate::users::{AclConfigError, Users};
+use crate::users::{AclConfigError, AclState};
 
 /// Size of the read buffer that all connections share.
 pub(crate) const READ_BUFFER_BYTES: usize = 64 * 1024;
@@ -57,7 +57,7 @@ pub struct Gateway {
     pub shard: Rc<Shard>,
     pub sessions: Sessions,
     /// ACL users and roles.
-    pub(crate) users: Users,
+    pub(crate) users: AclState,
     pub stats: Stats,
     /// Slow log, latency monitor, `MONITOR`, traces and similar instrumentation.
     pub instruments: Instruments,
@@ -157,7 +157,7 @@ impl Gateway {
             .map_err(AclConfigError)?;
         let scripts = Scripts::new(Rc::downgrade(&shard));
         scripts.attach(&mut shard.engine.borrow_mut(), registry.catalog());
-        let users = Users::new(&config, &registry)?;
+        let users = AclState::new(&config, &registry)?;
         let routes: Rc<dyn Routes> = shard.cluster().clone();
         let limits = Limits { bulk_bytes_max: config.proto_max_bulk_len(), ..Limits::default() };
         let stats = Stats::new(registry.entries().len());
@@ -210,7 +210,7 @@ impl Gateway {
         let frontend = Rc::downgrade(&gateway);
         gateway.shard.set_frontend(frontend);
         gateway.configure_notifications();
-        gateway.sync_users();
+        gateway.apply_replicated_acl();
         Ok(gateway)
     }
 
@@ -277,7 +277,7 @@ impl Gateway {
         *self.routes.borrow_mut() = routes;
         self.pubsub.unsubscribe_migrated(self);
         self.refresh_owned_slots();
-        self.sync_users();
+        self.apply_replicated_acl();
     }
 
     /// Recomputes the slots that both the topology and the shard's log assign to this shard. Then

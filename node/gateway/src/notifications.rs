@@ -23,7 +23,7 @@ const NO_KEYMISS_COMMANDS: [&str; 2] = ["object", "memory"];
 #[derive(Default)]
 pub(crate) struct Notifications {
     events: Cell<KeyspaceEvents>,
-    /// The directive's last value, so that a warning about it is logged once.
+    /// The last value of `notify-keyspace-events`, so that a warning about it is logged once.
     configured: Cell<KeyspaceEvents>,
     channel: RefCell<Vec<u8>>,
 }
@@ -56,7 +56,7 @@ impl Gateway {
     /// Applies `notify-keyspace-events`.
     pub(crate) fn configure_notifications(&self) {
         let requested = self.config.borrow().notify_keyspace_events();
-        if requested.contains_any(KeyspaceEvents::UNPUBLISHED)
+        if requested.contains_any(KeyspaceEvents::UNSUPPORTED)
             && self.notifications.configured.get() != requested
         {
             tracing::warn!("notify-keyspace-events: o, c, S, T, I and V publish no events");
@@ -94,20 +94,22 @@ impl Gateway {
         }
     }
 
-    /// Publishes `keymiss` for each missing key that a read command accessed.
+    /// Publishes `keymiss` for each missing key that a read command accessed, unless the read ran
+    /// while a log entry was being applied.
     #[cold]
     pub(crate) fn notify_misses(&self, executed: &ExecutedCommand<'_>) {
-        let name = executed.entry.container.unwrap_or(executed.entry.command.spec.name);
-        if !matches!(executed.entry.command.run, Run::Read(_))
-            || NO_KEYMISS_COMMANDS.contains(&name)
-        {
+        let definition = &executed.entry;
+        let name = definition.container.unwrap_or(definition.command.spec.name);
+        if !matches!(definition.command.run, Run::Read(_)) || NO_KEYMISS_COMMANDS.contains(&name) {
             return;
         }
-        // The engine is borrowed while an entry is applied, so the keys cannot be checked.
+        // If a log entry is being applied, the engine is already borrowed and the keys cannot be
+        // checked.
         let Ok(engine) = self.shard.engine.try_borrow() else { return };
         let now_ms = self.expiry_ms(self.shard.now_ms()).max(engine.last_stamp().now_ms);
         let keyspace = engine.keyspace();
-        executed.entry.any_key(&executed.args, |index| {
+        // The closure always returns false, so that every key is visited.
+        definition.any_key(&executed.args, |index| {
             let key = executed.args.get(index);
             let found = keyspace.database(executed.db).get(&keyspace.key(key));
             let is_live = |expire_at_ms: u64| expire_at_ms > now_ms;

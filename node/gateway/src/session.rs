@@ -125,8 +125,9 @@ pub struct Session {
     pub(crate) acl_unrestricted: Cell<bool>,
     /// Present until the client authenticates for the first time.
     pub(crate) auth_guard: RefCell<Option<UnauthenticatedGuard>>,
-    /// Its user was deleted. The connection closes after the current command's reply.
-    pub(crate) user_deleted: Cell<bool>,
+    /// An ACL change has revoked its access. The connection closes after the current command's
+    /// reply.
+    pub(crate) access_revoked: Cell<bool>,
     /// `None` until the connection has been set up.
     user: RefCell<Option<Rc<User>>>,
     /// `READONLY`.
@@ -229,7 +230,7 @@ impl Session {
             authenticated: Cell::new(false),
             acl_unrestricted: Cell::new(false),
             auth_guard: RefCell::default(),
-            user_deleted: Cell::new(false),
+            access_revoked: Cell::new(false),
             user: RefCell::default(),
             readonly: Cell::new(false),
             asking: Cell::new(false),

@@ -35,8 +35,8 @@ pub fn compaction_limits(config: &Config) -> CompactionLimits {
 pub fn archive_options(config: &Config) -> Option<ArchiveOptions> {
     Some(ArchiveOptions {
         dir: config.archive_dir()?.to_owned(),
-        max_delay: config.archive_timeout(),
-        backlog_bytes: config.archive_backlog_size(),
+        base_delay: config.archive_timeout(),
+        backlog_bytes_max: config.archive_backlog_size(),
     })
 }
 

@@ -1,4 +1,4 @@
-//! A Lua pattern matcher that charges its work to the script's budget.
+//! A Lua pattern matcher that charges its work to the script's step budget ([`Meter`]).
 //!
 //! A pattern such as `.-.-.-b` takes time polynomial in the subject's length, and Lua's own matcher
 //! recurses for every optional item until the stack overflows. Neither executes Lua instructions,
@@ -14,9 +14,10 @@ const CAPTURES_MAX: usize = 32;
 /// The maximum recursion depth. Lua 5.2 introduced the same limit.
 const DEPTH_MAX: usize = 200;
 /// The number of matcher steps between budget checks.
-const CHARGE_PERIOD: u32 = 1024;
+const STEPS_PER_CHARGE: u32 = 1024;
 
-/// The error is Lua's message for an invalid pattern, or `budget` if the script was aborted.
+/// The error is Lua's message for an invalid pattern, or the string "budget" if the script was
+/// aborted, for example because it has exhausted its step budget.
 pub(crate) type MatchResult<T> = Result<T, &'static str>;
 
 /// The state of a capture: unfinished, a position capture `()`, or closed with this length.
@@ -44,7 +45,7 @@ pub(crate) struct Matcher<'a> {
     pattern: &'a [u8],
     /// The start offset in the subject and the state of each capture.
     captures: [(usize, CaptureState); CAPTURES_MAX],
-    capture_level: usize,
+    capture_count: usize,
     depth: usize,
     steps: u32,
 }
@@ -57,7 +58,7 @@ impl<'a> Matcher<'a> {
             subject,
             pattern: &pattern[..end],
             captures: [(0, CaptureState::Open); CAPTURES_MAX],
-            capture_level: 0,
+            capture_count: 0,
             depth: 0,
             steps: 0,
         }
@@ -71,7 +72,7 @@ impl<'a> Matcher<'a> {
         is_anchored: bool,
     ) -> MatchResult<Option<(usize, usize)>> {
         for start in from..=self.subject.len() {
-            self.capture_level = 0;
+            self.capture_count = 0;
             self.depth = 0;
             if let Some(end) = self.match_at(start, 0)? {
                 self.flush_steps()?;
@@ -87,18 +88,18 @@ impl<'a> Matcher<'a> {
 
     /// Returns the number of explicit captures in the last match.
     pub(crate) fn capture_count(&self) -> usize {
-        self.capture_level
+        self.capture_count
     }
 
     /// Returns the number of values that the last match yields. Without captures, the whole match
     /// is the only value.
     pub(crate) fn value_count(&self) -> usize {
-        self.capture_level.max(1)
+        self.capture_count.max(1)
     }
 
     /// Returns capture `index` (0-based) of the last match, which spans `bounds`.
     pub(crate) fn capture(&self, index: usize, bounds: (usize, usize)) -> MatchResult<Capture> {
-        if index >= self.capture_level {
+        if index >= self.capture_count {
             return if index == 0 {
                 Ok(Capture::Text(bounds.0, bounds.1))
             } else {
@@ -115,13 +116,14 @@ impl<'a> Matcher<'a> {
 
     fn step(&mut self) -> MatchResult<()> {
         self.steps += 1;
-        if self.steps < CHARGE_PERIOD { Ok(()) } else { self.flush_steps() }
+        if self.steps < STEPS_PER_CHARGE { Ok(()) } else { self.flush_steps() }
     }
 
     /// Charges the accumulated steps to the budget.
     fn flush_steps(&mut self) -> MatchResult<()> {
         let steps = std::mem::take(&mut self.steps);
-        if self.meter.charge(steps.into()) { Err("budget") } else { Ok(()) }
+        let must_abort = self.meter.charge(steps.into());
+        if must_abort { Err("budget") } else { Ok(()) }
     }
 
     /// Returns the pattern byte at `offset`, or NUL past the end.
@@ -172,7 +174,7 @@ impl<'a> Matcher<'a> {
                 }
                 _ => {}
             }
-            let end = self.class_end(p)?;
+            let end = self.item_end(p)?;
             match self.pattern_byte(end) {
                 b'?' => {
                     if self.matches_single(s, p, end)?
@@ -194,7 +196,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// Returns the offset after the single-character item that starts at `p`.
-    fn class_end(&self, p: usize) -> MatchResult<usize> {
+    fn item_end(&self, p: usize) -> MatchResult<usize> {
         match self.pattern_byte(p) {
             b'%' if self.pattern_byte(p + 1) == 0 => Err("malformed pattern (ends with '%')"),
             b'%' => Ok(p + 2),
@@ -290,20 +292,20 @@ impl<'a> Matcher<'a> {
         p: usize,
         state: CaptureState,
     ) -> MatchResult<Option<usize>> {
-        if self.capture_level >= CAPTURES_MAX {
+        if self.capture_count >= CAPTURES_MAX {
             return Err("too many captures");
         }
-        self.captures[self.capture_level] = (s, state);
-        self.capture_level += 1;
+        self.captures[self.capture_count] = (s, state);
+        self.capture_count += 1;
         let found = self.match_at(s, p)?;
         if found.is_none() {
-            self.capture_level -= 1;
+            self.capture_count -= 1;
         }
         Ok(found)
     }
 
     fn close_capture(&mut self, s: usize, p: usize) -> MatchResult<Option<usize>> {
-        let open = (0..self.capture_level)
+        let open = (0..self.capture_count)
             .rev()
             .find(|index| self.captures[*index].1 == CaptureState::Open);
         let index = open.ok_or("invalid pattern capture")?;
@@ -346,7 +348,7 @@ impl<'a> Matcher<'a> {
         if self.pattern_byte(p) != b'[' {
             return Err("missing '[' after '%f' in pattern");
         }
-        let end = self.class_end(p)?;
+        let end = self.item_end(p)?;
         let previous = if s == 0 { 0 } else { self.subject[s - 1] };
         let current = self.subject.get(s).copied().unwrap_or(0);
         let is_frontier =
@@ -357,10 +359,11 @@ impl<'a> Matcher<'a> {
     /// Matches a back reference such as `%1`. Returns the subject offset after it.
     fn match_back_reference(&mut self, s: usize, digit: u8) -> MatchResult<Option<usize>> {
         let index = usize::from(digit).wrapping_sub(usize::from(b'1'));
-        if index >= self.capture_level || self.captures[index].1 == CaptureState::Open {
+        if index >= self.capture_count || self.captures[index].1 == CaptureState::Open {
             return Err("invalid capture index");
         }
         let (start, CaptureState::Closed(len)) = self.captures[index] else { return Ok(None) };
+        // Comparing eight bytes costs one step.
         self.steps += (len / 8) as u32;
         let is_match = self.subject[s..].starts_with(&self.subject[start..start + len]);
         Ok(is_match.then_some(s + len))

@@ -30,6 +30,11 @@ async fn blocked_client(gateway: &Gateway, line: &str, count: usize) -> Client {
     client
 }
 
+/// Reads the reply to `HELLO`, which ends with an empty list of modules.
+async fn skip_hello_reply(client: &mut Client) {
+    while client.read_line().await != "*0" {}
+}
+
 const OK: &str = "+OK\r\n";
 const NO_GROUP: &str =
     "-NOGROUP No such key 's' or consumer group 'g' in XREADGROUP with GROUP option\r\n";
@@ -87,7 +92,7 @@ fn timeouts_and_errors_match_redis() {
             )
             .await;
         client.send(b"HELLO 3\r\n").await;
-        while client.read_line().await != "*0" {}
+        skip_hello_reply(&mut client).await;
         client.assert_reply("XREAD BLOCK 1 STREAMS s $", "_\r\n").await;
         client.assert_reply("XREADGROUP GROUP g c BLOCK 1 STREAMS s >", "_\r\n").await;
         assert!(
@@ -110,7 +115,7 @@ fn entry_reaches_all_readers_and_one_consumer_per_group() {
             blocked_client(&gateway, "XREADGROUP GROUP g two BLOCK 0 STREAMS s >", 3).await;
         let mut other =
             blocked_client(&gateway, "XREADGROUP GROUP h one BLOCK 0 STREAMS s >", 4).await;
-        let mut late = blocked_client(&gateway, "XREAD BLOCK 0 STREAMS s 7-0", 5).await;
+        let mut reader_after_7_0 = blocked_client(&gateway, "XREAD BLOCK 0 STREAMS s 7-0", 5).await;
         let before = gateway.shard.stats.entries_proposed.get();
         producer.assert_reply("XADD s 2-0 f new", "$3\r\n2-0\r\n").await;
         let new_entry = xread_reply("s", &[("2-0", "new")]);
@@ -127,7 +132,7 @@ fn entry_reaches_all_readers_and_one_consumer_per_group() {
         producer.assert_reply("XADD s 9-0 f last", "$3\r\n9-0\r\n").await;
         let last_entry = xread_reply("s", &[("9-0", "last")]);
         consumer_two.expect(&last_entry).await;
-        late.expect(&last_entry).await;
+        reader_after_7_0.expect(&last_entry).await;
         let pending = "*4\r\n:2\r\n$3\r\n2-0\r\n$3\r\n9-0\r\n*2\r\n*2\r\n$3\r\none\r\n$1\r\n1\r\n*2\r\n$3\r\ntwo\r\n$1\r\n1\r\n";
         producer.assert_reply("XPENDING s g", pending).await;
     });
@@ -184,7 +189,7 @@ fn blocked_read_returns_new_entries_of_all_streams() {
     with_node(&[], async |gateway| {
         let mut client =
             blocked_client(&gateway, "HELLO 3\r\nXREAD BLOCK 0 STREAMS a b c 0 0 0", 1).await;
-        while client.read_line().await != "*0" {}
+        skip_hello_reply(&mut client).await;
         let mut producer = Client::connect(&gateway).await;
         producer.send(b"MULTI\r\nXADD c 1-0 f v\r\nXADD a 2-0 f v\r\nEXEC\r\n").await;
         let list = |id: &str| format!("*1\r\n*2\r\n$3\r\n{id}\r\n*2\r\n$1\r\nf\r\n$1\r\nv\r\n");
@@ -253,7 +258,7 @@ fn consumers_get_error_when_group_disappears() {
 }
 
 #[test]
-fn unrelated_writes_propose_no_wakeup_entries() {
+fn unrelated_writes_do_not_retry_blocked_clients() {
     with_node(&[], async |gateway| {
         let mut popper = blocked_client(&gateway, "BLPOP s 0", 1).await;
         let mut other = Client::connect(&gateway).await;
@@ -271,6 +276,7 @@ fn unrelated_writes_propose_no_wakeup_entries() {
         other.assert_reply("XGROUP DESTROY s h", ":1\r\n").await;
         other.assert_reply("XADD s 0-1 f v", "-ERR The ID specified in XADD is equal or smaller than the target stream top item\r\n").await;
         other.assert_reply("PING", "+PONG\r\n").await;
+        // One log entry for each of the four writes, and none to serve the blocked clients.
         assert_eq!(gateway.shard.stats.entries_proposed.get() - before, 4);
         wait_until_blocked(&gateway, 3).await;
         other.send(b"DEL s\r\nRPUSH s v\r\n").await;
@@ -280,7 +286,7 @@ fn unrelated_writes_propose_no_wakeup_entries() {
 }
 
 #[test]
-fn disconnected_client_receives_no_entries() {
+fn disconnected_killed_or_unblocked_clients_receive_no_entries() {
     with_node(&[], async |gateway| {
         let mut producer = Client::connect(&gateway).await;
         producer.assert_reply("XGROUP CREATE s g $ MKSTREAM", OK).await;
@@ -290,6 +296,7 @@ fn disconnected_client_receives_no_entries() {
         let killed = blocked_client(&gateway, line, 1).await;
         let unblocked = blocked_client(&gateway, line, 2).await;
         let reader = blocked_client(&gateway, "XREAD BLOCK 0 STREAMS s $", 3).await;
+        // IDs follow the order of connection: `killed` is 3, `unblocked` is 4 and `reader` is 5.
         producer.send(b"CLIENT KILL ID 3\r\nCLIENT UNBLOCK 4 ERROR\r\nCLIENT UNBLOCK 5\r\n").await;
         producer.send(b"XADD s 1-0 f v\r\nXPENDING s g\r\n").await;
         producer.expect(":1\r\n:1\r\n:1\r\n$3\r\n1-0\r\n*4\r\n:0\r\n$-1\r\n$-1\r\n*-1\r\n").await;
@@ -334,7 +341,7 @@ fn reads_do_not_block_in_transaction_or_script() {
 }
 
 #[test]
-fn blocked_client_is_redirected_when_slot_migrates() {
+fn blocked_client_is_redirected_when_slot_changes_owner() {
     with_node(&[], async |gateway| {
         // foo is in slot 12182, bar in 5061.
         let mut other = Client::connect(&gateway).await;
@@ -343,6 +350,7 @@ fn blocked_client_is_redirected_when_slot_migrates() {
         let mut consumer =
             blocked_client(&gateway, "XREADGROUP GROUP g c BLOCK 0 STREAMS foo >", 2).await;
         let mut unaffected = blocked_client(&gateway, "XREAD BLOCK 0 STREAMS bar $", 3).await;
+        // Slots from 8192 on now belong to another node.
         gateway.set_routes(Rc::new(SplitRoutes(8192)));
         reader.expect("-MOVED 12182 10.0.0.9:7009\r\n").await;
         consumer.expect("-MOVED 12182 10.0.0.9:7009\r\n").await;

@@ -1,4 +1,4 @@
-//! Integration tests: the log, snapshots and metadata, on the simulated and the real disk.
+//! Integration tests of the storage crate, on the simulated and the real disk.
 
 mod archive;
 mod disk;

@@ -20,8 +20,8 @@ use quoris_gateway::observe::traces::{Trace, TraceStage};
 use super::{ExporterContext, LogRecord};
 
 /// Builds the body of `POST /v1/logs`.
-pub(super) fn logs(context: &ExporterContext, lines: Vec<LogRecord>) -> ExportLogsServiceRequest {
-    let log_records = lines.into_iter().map(|record| logs::LogRecord {
+pub(super) fn logs(context: &ExporterContext, records: Vec<LogRecord>) -> ExportLogsServiceRequest {
+    let log_records = records.into_iter().map(|record| logs::LogRecord {
         time_unix_nano: record.time_ns,
         severity_number: severity(record.level).into(),
         severity_text: record.level.to_owned(),
@@ -68,9 +68,9 @@ fn spans(context: &ExporterContext, trace: Trace) -> Vec<Span> {
         ("db.operation.name", name.clone()),
         ("server.port", trace.port.to_string()),
     ];
-    if let Some((index, commands)) = trace.entry {
+    if let Some((index, command_count)) = trace.entry {
         attrs.push(("quoris.entry.index", index.to_string()));
-        attrs.push(("quoris.entry.commands", commands.to_string()));
+        attrs.push(("quoris.entry.commands", command_count.to_string()));
     }
     let span = |parent: &[u8], name: &str, kind: SpanKind, (start, end), attributes| Span {
         trace_id: trace_id.clone(),
@@ -92,7 +92,8 @@ fn spans(context: &ExporterContext, trace: Trace) -> Vec<Span> {
     spans
 }
 
-/// Builds the body of `POST /v1/metrics`. Counters and histograms accumulate from `started_ns`.
+/// Builds the body of `POST /v1/metrics`. `nodes` pairs each node's port with its samples. Counters
+/// and histograms accumulate from `started_ns`.
 pub(super) fn metrics(
     context: &ExporterContext,
     started_ns: u64,
@@ -145,7 +146,8 @@ pub(super) fn metrics(
     ExportMetricsServiceRequest { resource_metrics }
 }
 
-/// Converts pairs of upper bound and count. OTLP always has a last bucket without a bound.
+/// Converts pairs of upper bound and non-cumulative count. OTLP always has a last bucket without a
+/// bound.
 fn histogram_buckets(buckets: &[(f64, u64)]) -> HistogramDataPoint {
     let (bounded, overflow): (Vec<_>, Vec<_>) =
         buckets.iter().copied().partition(|(bound, _)| *bound < f64::MAX);
@@ -198,7 +200,7 @@ mod tests {
 
     #[test]
     fn command_span_joins_client_trace_and_has_child_spans() {
-        let step = TraceStage { name: "replicate", peer: Some("b:1".to_owned()), time_ns: (2, 3) };
+        let stage = TraceStage { name: "replicate", peer: Some("b:1".to_owned()), time_ns: (2, 3) };
         let trace = Trace {
             parent: Some(TraceParent { trace_id: [1; 16], span_id: [2; 8] }),
             command: "config|get".to_owned(),
@@ -206,7 +208,7 @@ mod tests {
             port: 7000,
             entry: Some((9, 2)),
             time_ns: (1, 4),
-            stages: vec![step],
+            stages: vec![stage],
         };
         let request = traces(&context(), vec![trace]);
         let spans = &request.resource_spans[0].scope_spans[0].spans;

@@ -2,7 +2,7 @@
 //!
 //! openraft fills internal histograms even without its `runtime-stats` feature, which is the only
 //! way to read them. Creating the first one allocates tables for sixteen precisions, 29 MB in
-//! total, which is more than the rest of an empty node. This crate provides only the items that
+//! total, which is more than an empty node otherwise uses. This crate provides only the items that
 //! openraft uses, so an openraft release that needs more fails to compile. Remove it once either
 //! crate allocates only what is used.
 
@@ -43,7 +43,7 @@ pub struct PercentileStats {
 
 impl fmt::Display for PercentileStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("not counted")
+        f.write_str("not recorded")
     }
 }
 

@@ -86,7 +86,7 @@ pub(super) fn start_archiver(
     let hold = ArchiveHold {
         store: store.clone(),
         handle: handle.clone(),
-        backlog_bytes_max: archive.backlog_bytes,
+        backlog_bytes_max: archive.backlog_bytes_max,
     };
     let archiver = Archiver {
         me: options.raft_id,

@@ -1,4 +1,5 @@
-//! Runs openraft's storage test suite and additional tests against both log stores.
+//! Tests of `SegmentStore` (a shard's log) and `MetaLogStore` (the topology group's log), including
+//! openraft's storage test suite.
 
 use std::cell::RefCell;
 use std::path::Path;
@@ -137,9 +138,9 @@ impl StoreBuilder<TypeConfig, SegmentStore, MachineAdapter> for SegmentStoreBuil
     }
 }
 
-struct MetaStoreBuilder;
+struct MetaLogStoreBuilder;
 
-impl StoreBuilder<TypeConfig, MetaLogStore, MachineAdapter> for MetaStoreBuilder {
+impl StoreBuilder<TypeConfig, MetaLogStore, MachineAdapter> for MetaLogStoreBuilder {
     async fn build(&self) -> Result<((), MetaLogStore, MachineAdapter), StorageError<TypeConfig>> {
         let parts = StoreParts::open(&MemoryDisk::new());
         let machine =
@@ -155,7 +156,7 @@ async fn segment_store_passes_openraft_suite() {
 
 #[tokio::test]
 async fn meta_store_passes_openraft_suite() {
-    Suite::test_all(MetaStoreBuilder).await.unwrap();
+    Suite::test_all(MetaLogStoreBuilder).await.unwrap();
 }
 
 fn entry(term: u64, index: u64, len: usize) -> Entry {
@@ -180,7 +181,8 @@ where
     // Let the background task make the purge durable.
     tokio::task::yield_now().await;
 
-    disk.crash(11);
+    let crash_seed = 11;
+    disk.crash(crash_seed);
     let mut store = open(&StoreParts::open(&disk));
     assert_eq!(store.read_vote().await.unwrap(), Some(vote));
     let state = store.get_log_state().await.unwrap();
@@ -210,7 +212,7 @@ async fn reads_are_chunked_without_splitting_entries() {
 }
 
 #[tokio::test]
-async fn sync_failure_raises_a_fault() {
+async fn sync_failure_is_reported_and_stops_further_appends() {
     let disk = MemoryDisk::new();
     let parts = StoreParts::open(&disk);
     let mut store = parts.segment_store();

@@ -399,7 +399,7 @@ impl Database {
 
     /// Returns the slot that holds the key at `index`, counting slot by slot. `index` must be below
     /// [`Database::len`].
-    pub(super) fn slot_of_nth(&self, mut index: usize) -> Option<usize> {
+    pub(super) fn slot_of_nth_key(&self, mut index: usize) -> Option<usize> {
         if self.unserved.as_ref().is_some_and(|unserved| !unserved.staged.is_empty()) {
             let mut visible = self.occupied_tables().filter(|(slot, _)| !self.is_staged(*slot));
             let found = visible.find(|(_, table)| consume_index(&mut index, table.len()));

@@ -1,9 +1,10 @@
 //! Deterministic selection of a random key.
 //!
 //! All replicas must select the same key whatever their table layout, so the selection follows the
-//! order of *positions* (48 bits of the key hash). Sorting all keys of a large slot would take
-//! linear time. The hash space is instead split into equal ranges; one range is picked at random,
-//! then one key within it. Hashes are uniform enough that the bias is a few percent at most.
+//! order of *positions* (48 bits of the key's hash, unrelated to where the key is stored). Sorting
+//! all keys of a large slot would take linear time. The hash space is instead split into equal
+//! ranges; one range is picked at random, then one key within it. Hashes are uniform enough that
+//! the bias is a few percent at most.
 
 use alloc::vec::Vec;
 
@@ -13,19 +14,20 @@ use super::layout::Entry;
 use super::table::{POSITION_BITS, SlotTable, position};
 
 /// A hash range holds between this many and twice this many keys on average.
-const RANGE_LEN: usize = 256;
+const KEYS_PER_RANGE: usize = 256;
 
 impl Database {
-    /// Picks a random hash range, then a random key in it that satisfies `filter`. Returns `None`
-    /// if the range has no such key. `random_below(n)` must return a random number in `0..n`.
+    /// Picks a slot, weighted by its number of keys, then a hash range in the slot, then a key in
+    /// the range that satisfies `filter`. Returns `None` if the range has no such key.
+    /// `random_below(n)` must return a random number in `0..n`.
     pub fn random_entry(
         &self,
         hasher: &KeyHasher,
         random_below: &mut dyn FnMut(usize) -> usize,
         filter: &mut dyn FnMut(&Entry) -> bool,
     ) -> Option<&Entry> {
-        let table = &self.slots[self.slot_of_nth(random_below(self.len()))?];
-        let range_count_bits = (table.len() / RANGE_LEN).checked_ilog2().unwrap_or(0);
+        let table = &self.slots[self.slot_of_nth_key(random_below(self.len()))?];
+        let range_count_bits = (table.len() / KEYS_PER_RANGE).checked_ilog2().unwrap_or(0);
         let range_index = random_below(1 << range_count_bits) as u64;
         let range_width_bits = POSITION_BITS - range_count_bits;
         let mut keys = table.entries_in_range(

@@ -28,7 +28,9 @@ impl Database {
         visit: &mut dyn FnMut(&'a Entry),
     ) -> usize {
         let is_sparse = volatile_only && self.expiring_len() < self.len() / SPARSE_TTL_RATIO;
-        let Some(first_slot) = self.slot_of_nth(random_below(self.len().max(1))) else { return 0 };
+        let Some(first_slot) = self.slot_of_nth_key(random_below(self.len().max(1))) else {
+            return 0;
+        };
         let (mut found, mut visited) = (0, 0);
         // Visit consecutive slots from a random one, wrapping around at most once. `next` is not
         // reduced modulo the slot count, so that it can be compared with `end`.

@@ -13,6 +13,7 @@ const LINEAR_SEARCH_MAX: usize = 64;
 
 /// Remembers fingerprints of the elements seen so far.
 pub(super) struct DuplicateFilter<'a> {
+    /// Supplies the hash function.
     builder: &'a ValueBuilder,
     seen: Seen,
 }
@@ -29,6 +30,7 @@ enum Seen {
 }
 
 impl<'a> DuplicateFilter<'a> {
+    /// If `expected_len` is given, the caller must not insert more elements than that.
     pub(super) fn new(expected_len: Option<usize>, builder: &'a ValueBuilder) -> Self {
         let seen = match expected_len {
             Some(0..=LINEAR_SEARCH_MAX) => {
@@ -39,9 +41,10 @@ impl<'a> DuplicateFilter<'a> {
         DuplicateFilter { builder, seen }
     }
 
-    /// Returns true if the element is certainly new. False means that it may be a duplicate.
+    /// Records the element and returns true if it is certainly new. False means that its
+    /// fingerprint has been seen, so it may be a duplicate.
     #[inline]
-    pub(super) fn is_new(&mut self, element: Element<'_>) -> bool {
+    pub(super) fn insert_if_certainly_new(&mut self, element: Element<'_>) -> bool {
         match &mut self.seen {
             Seen::Few { fingerprints, len } => {
                 let fingerprint = fingerprint_of(element);

@@ -140,7 +140,7 @@ fn load_listpack<'a>(
     let mut filter = DuplicateFilter::new(len.map(|len| len / 2), builder);
     for pair in pairs {
         let [field, value] = pair?;
-        require_unique(filter.is_new(field) || !contains(&hash, field))?;
+        require_unique(filter.insert_if_certainly_new(field) || !contains(&hash, field))?;
         hash.append_unchecked(field, value, None);
     }
     Ok(hash)
@@ -156,7 +156,7 @@ fn load_listpack_with_ttls(bytes: &[u8], builder: &ValueBuilder) -> Result<Hash,
         let [field, value, at_ms] = record?;
         let Element::Integer(at_ms) = at_ms else { return Err(BAD_EXPIRY) };
         let at_ms = parse_expiry(u64::try_from(at_ms).map_err(|_| BAD_EXPIRY)?)?;
-        require_unique(filter.is_new(field) || !contains(&hash, field))?;
+        require_unique(filter.insert_if_certainly_new(field) || !contains(&hash, field))?;
         if at_ms.unwrap_or(u64::MAX) >= latest_ms {
             latest_ms = at_ms.unwrap_or(u64::MAX);
             hash.append_unchecked(field, value, at_ms);

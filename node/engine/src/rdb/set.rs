@@ -120,7 +120,9 @@ fn insert_unique(
     builder: &ValueBuilder,
 ) -> Result<(), RdbError> {
     let is_new = match set.encoding() {
-        Encoding::Listpack if filter.is_new(member) => builder.set_append_unchecked(set, member),
+        Encoding::Listpack if filter.insert_if_certainly_new(member) => {
+            builder.set_append_unchecked(set, member)
+        }
         Encoding::Intset if matches!(member, Element::Bytes(_)) => {
             return Err(RdbError::Corrupt("set of integers"));
         }

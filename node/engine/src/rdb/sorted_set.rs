@@ -93,7 +93,7 @@ fn load_listpack<'a>(
     for pair in pairs {
         let [member, score] = pair?;
         let score = score_of(score)?;
-        let is_new = filter.is_new(member);
+        let is_new = filter.insert_if_certainly_new(member);
         require_unique(member.with_bytes(|bytes| {
             if is_new && last.is_none_or(|last| precedes(last, (score, member))) {
                 last = Some((score, member));

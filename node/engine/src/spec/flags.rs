@@ -1,4 +1,4 @@
-//! Groups, flags and ACL categories of commands.
+//! Command flags, ACL categories, and the command groups of `COMMAND DOCS`.
 
 macro_rules! bit_set {
     ($(#[$doc:meta])* $name:ident: $repr:ty { $($(#[$item_doc:meta])* $item:ident = $bit:literal => $text:literal;)* }) => {
@@ -42,7 +42,8 @@ macro_rules! bit_set {
 
 bit_set! {
     /// Command flags, as in `COMMAND INFO`. `write` and `readonly` are not included, because they
-    /// derive from the kind of handler.
+    /// derive from the kind of handler. Flags are printed in the order of declaration, whatever
+    /// their bit numbers.
     Flags: u32 {
         /// Rejected when `maxmemory` is reached.
         DENYOOM = 0 => "denyoom";
@@ -62,7 +63,8 @@ bit_set! {
         SKIP_MONITOR = 7 => "skip_monitor";
         /// Not in the slow log.
         SKIP_SLOWLOG = 8 => "skip_slowlog";
-        /// Serves a slot that is being imported.
+        /// In Redis, the command implies `ASKING`. Reported for compatibility only, because Quoris
+        /// sends no `ASK` redirections.
         ASKING = 9 => "asking";
         /// Constant or logarithmic cost.
         FAST = 10 => "fast";
@@ -88,47 +90,26 @@ bit_set! {
 bit_set! {
     /// ACL categories.
     Categories: u32 {
-        /// `@keyspace`
         KEYSPACE = 0 => "keyspace";
-        /// `@read`
         READ = 1 => "read";
-        /// `@write`
         WRITE = 2 => "write";
-        /// `@set`
         SET = 3 => "set";
-        /// `@sortedset`
         SORTED_SET = 4 => "sortedset";
-        /// `@list`
         LIST = 5 => "list";
-        /// `@hash`
         HASH = 6 => "hash";
-        /// `@string`
         STRING = 7 => "string";
-        /// `@bitmap`
         BITMAP = 8 => "bitmap";
-        /// `@hyperloglog`
         HYPERLOGLOG = 9 => "hyperloglog";
-        /// `@geo`
         GEO = 10 => "geo";
-        /// `@stream`
         STREAM = 11 => "stream";
-        /// `@pubsub`
         PUBSUB = 12 => "pubsub";
-        /// `@admin`
         ADMIN = 13 => "admin";
-        /// `@fast`
         FAST = 14 => "fast";
-        /// `@slow`
         SLOW = 15 => "slow";
-        /// `@blocking`
         BLOCKING = 16 => "blocking";
-        /// `@dangerous`
         DANGEROUS = 17 => "dangerous";
-        /// `@connection`
         CONNECTION = 18 => "connection";
-        /// `@transaction`
         TRANSACTION = 19 => "transaction";
-        /// `@scripting`
         SCRIPTING = 20 => "scripting";
     }
 }
@@ -138,35 +119,21 @@ bit_set! {
 pub enum Group {
     /// Keys of any type.
     Generic,
-    /// Strings.
     String,
-    /// Bitmaps.
     Bitmap,
-    /// Hashes.
     Hash,
-    /// Lists.
     List,
-    /// Sets.
     Set,
-    /// Sorted sets.
     SortedSet,
-    /// Geographic indexes.
     Geo,
-    /// `HyperLogLog`.
     HyperLogLog,
-    /// Streams.
     Stream,
-    /// Publish and subscribe.
     PubSub,
-    /// Transactions.
     Transactions,
     /// Scripts and functions.
     Scripting,
-    /// The connection itself.
     Connection,
-    /// The server.
     Server,
-    /// The cluster.
     Cluster,
 }
 

@@ -27,7 +27,7 @@ const AUTH: NodeCommand = NodeCommand::new(
 
 fn auth(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let (user, password) = match args.len() {
-        2 if cx.gateway.users.default().nopass => return Err(node_error::NO_PASSWORD_SET),
+        2 if cx.gateway.users.default_user().nopass => return Err(node_error::NO_PASSWORD_SET),
         2 => (DEFAULT_USER, &args[1]),
         3 => (&args[1], &args[2]),
         _ => return Err(error::SYNTAX),

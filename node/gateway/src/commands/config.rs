@@ -276,7 +276,7 @@ fn set_password(cx: &NodeCx<'_>, change: Change) -> Outcome {
     Outcome::Async(Box::pin(async move {
         let commit_result = users::commit_change(&gateway, |gateway| {
             let rules = [b"resetpass", password.as_deref().unwrap_or(b"nopass")];
-            let current_user = gateway.users.default();
+            let current_user = gateway.users.default_user();
             let user = current_user
                 .with_rules(rules, gateway.rule_context())
                 .expect("every password is valid");

@@ -1,4 +1,8 @@
 //! `WAIT`, `WAITAOF` and `ROLE`: replication progress of the shard's log.
+//!
+//! `ROLE` normally reports the Raft leader as `master` and a follower as `slave`, with log indexes
+//! as offsets. While the node replicates from a Redis master (`REPLICAOF`, see [`crate::upstream`]),
+//! it reports `slave` although it is the Raft leader, with that master's address and offset.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -22,6 +26,9 @@ pub(super) const COMMANDS: &[NodeCommand] = &[WAIT, WAITAOF, ROLE];
 
 /// How often `WAIT` checks the followers' progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// Longer timeouts are capped, so that the deadline does not overflow an `Instant`.
+const TIMEOUT_MS_MAX: u64 = u64::MAX >> 12;
 
 /// WAIT numreplicas timeout
 const WAIT: NodeCommand = NodeCommand::new(
@@ -67,15 +74,16 @@ const ROLE: NodeCommand = NodeCommand::new(
 fn wait(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let numreplicas = parse_i64(&args[1]).ok_or(error::NOT_INTEGER)?;
     let deadline = parse_deadline(&args[2])?;
-    if cx.session.in_exec.get() || caught_up_followers(cx.gateway, cx.session) >= numreplicas {
-        reply.integer(caught_up_followers(cx.gateway, cx.session));
+    if cx.session.in_exec.get() || followers_with_last_write(cx.gateway, cx.session) >= numreplicas
+    {
+        reply.integer(followers_with_last_write(cx.gateway, cx.session));
         return Ok(Outcome::Done);
     }
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
     Ok(Outcome::Async(Box::pin(async move {
         unless_unblocked(&session, wait_for_followers(&gateway, &session, numreplicas, deadline))
             .await?;
-        let acked = caught_up_followers(&gateway, &session);
+        let acked = followers_with_last_write(&gateway, &session);
         gateway.reply(&session, |reply| reply.integer(acked));
         Ok(())
     })))
@@ -89,10 +97,10 @@ fn waitaof(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     let deadline = parse_deadline(&args[3])?;
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
     if session.in_exec.get() {
-        let is_synced = gateway.config.borrow().appendfsync() == AppendFsync::Always;
+        let fsync_always = gateway.config.borrow().appendfsync() == AppendFsync::Always;
         reply.array(2);
-        reply.integer(i64::from(is_synced));
-        reply.integer(if is_synced { caught_up_followers(&gateway, &session) } else { 0 });
+        reply.integer(i64::from(fsync_always));
+        reply.integer(if fsync_always { followers_with_last_write(&gateway, &session) } else { 0 });
         return Ok(Outcome::Done);
     }
     Ok(Outcome::Async(Box::pin(async move {
@@ -105,6 +113,8 @@ fn waitaof(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
                 return wait_for_followers(&gateway, &session, numreplicas, deadline).await;
             }
             is_synced.set(numlocal > 0 && sync_log(&gateway, deadline).await);
+            // No follower is ever counted, so `numreplicas > 0` waits for the whole timeout, or
+            // forever if there is none.
             if numreplicas > 0 || numlocal > 0 && !is_synced.get() {
                 sleep_until_deadline(deadline).await;
             }
@@ -113,7 +123,11 @@ fn waitaof(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
         gateway.reply(&session, |reply| {
             reply.array(2);
             reply.integer(i64::from(is_synced.get()));
-            reply.integer(if fsync_always { caught_up_followers(&gateway, &session) } else { 0 });
+            reply.integer(if fsync_always {
+                followers_with_last_write(&gateway, &session)
+            } else {
+                0
+            });
         });
         Ok(())
     })))
@@ -123,7 +137,7 @@ fn waitaof(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
 fn parse_deadline(arg: &[u8]) -> Result<Option<Instant>> {
     let millis = parse_i64(arg).ok_or(node_error::BAD_TIMEOUT)?;
     let millis = u64::try_from(millis).map_err(|_| node_error::NEGATIVE_TIMEOUT)?;
-    Ok((millis > 0).then(|| Instant::now() + Duration::from_millis(millis.min(u64::MAX >> 12))))
+    Ok((millis > 0).then(|| Instant::now() + Duration::from_millis(millis.min(TIMEOUT_MS_MAX))))
 }
 
 /// Syncs the log. Returns `false` on failure or if the deadline passes first.
@@ -150,7 +164,7 @@ async fn wait_for_followers(
     numreplicas: i64,
     deadline: Option<Instant>,
 ) {
-    while caught_up_followers(gateway, session) < numreplicas
+    while followers_with_last_write(gateway, session) < numreplicas
         && deadline.is_none_or(|deadline| Instant::now() < deadline)
     {
         sleep(POLL_INTERVAL).await;
@@ -170,7 +184,7 @@ async fn unless_unblocked(session: &Session, wait: impl Future<Output = ()>) -> 
 }
 
 /// How many followers have the client's last write.
-fn caught_up_followers(gateway: &Gateway, session: &Session) -> i64 {
+fn followers_with_last_write(gateway: &Gateway, session: &Session) -> i64 {
     let replicated = gateway.shard.group().status().replicated;
     let index = session.last_write_index.get().unwrap_or(0);
     let has_write = |position: &LogPosition| position.index >= index;
@@ -182,7 +196,8 @@ fn role(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outc
     let (routes, tls) = (cx.gateway.routes(), cx.session.is_encrypted.get());
     let applied = status.applied.map_or(0, |position| position.index as i64);
     let upstream = &cx.gateway.upstream;
-    if cx.gateway.shard.is_leader() && !upstream.is_replica() {
+    let follows_redis_master = upstream.is_replica();
+    if cx.gateway.shard.is_leader() && !follows_redis_master {
         let followers: Vec<_> = status
             .replicated
             .iter()
@@ -212,6 +227,6 @@ fn role(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outc
     reply.bulk(host.as_bytes());
     reply.integer(i64::from(port));
     reply.bulk(state);
-    reply.integer(if upstream.is_replica() { upstream.offset.get() as i64 } else { applied });
+    reply.integer(if follows_redis_master { upstream.offset.get() as i64 } else { applied });
     Ok(Outcome::Done)
 }

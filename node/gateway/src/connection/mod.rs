@@ -250,7 +250,7 @@ impl Connection<'_> {
                 self.gateway.count_error(&error);
                 self.gateway.reply(session, |reply| reply.error(error.as_str()));
             }
-            if session.user_deleted.get() {
+            if session.access_revoked.get() {
                 session.close_after_reply();
             }
             return Poll::Ready(Ok(()));

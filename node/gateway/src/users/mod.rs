@@ -1,13 +1,15 @@
 //! ACL users and roles: authentication, permissions, and their cluster-wide replication.
 //!
 //! ```text
-//! user lines, aclfile, requirepass    this node's configuration            local
-//! the topology's user record          changes by ACL SETUSER and others    cluster-wide
+//! source                                            scope
+//! `user` directives, `aclfile`, `requirepass`       this node
+//! `ACL SETUSER` and the other ACL commands          the cluster
 //! ```
 //!
-//! A cluster has one set of users. A change made on any node is stored in the topology's *user
-//! record*, a versioned map from names to rules, and takes effect on each node when it applies that
-//! change, including for connected clients. A node's own configuration adds the users that the
+//! A cluster has one set of users. A change made on any node is stored in the topology, the cluster
+//! metadata that has its own Raft group. There, the *user record* is one versioned map from the
+//! names of all users and roles to their rules. A change takes effect on each node when the node
+//! applies it, including for connected clients. A node's own configuration adds the users that the
 //! topology does not mention.
 //!
 //! | module | purpose |
@@ -48,8 +50,8 @@ use crate::pubsub::Hub;
 use crate::registry::Registry;
 use crate::session::{ParkReason, Session};
 
-/// The ACL state of this node.
-pub(crate) struct Users {
+/// The users, roles and `ACL LOG` of this node.
+pub(crate) struct AclState {
     /// `local`, overridden by `replicated`.
     effective: RefCell<AclTable>,
     /// From this node's configuration.
@@ -61,13 +63,13 @@ pub(crate) struct Users {
     pub(crate) log: Log,
 }
 
-impl Users {
+impl AclState {
     /// Loads the users from the node's configuration.
     ///
     /// # Errors
     /// Fails if the configuration or the ACL file is invalid.
     pub(crate) fn new(config: &Config, registry: &Registry) -> Result<Self, AclConfigError> {
-        let users = Users {
+        let users = AclState {
             effective: RefCell::default(),
             local: local::load_configured(config, registry.catalog())?,
             replicated: RefCell::default(),
@@ -83,7 +85,7 @@ impl Users {
     }
 
     /// Returns the `default` user, which new connections start as.
-    pub(crate) fn default(&self) -> Rc<User> {
+    pub(crate) fn default_user(&self) -> Rc<User> {
         self.get(DEFAULT_USER).expect("the default user cannot be removed")
     }
 
@@ -103,8 +105,8 @@ impl Users {
     }
 
     /// Parses the entries that changed in the topology's user record.
-    fn apply_record(&self, record: &Arc<quoris_topology::Users>, context: RuleContext<'_>) {
-        let context = RuleContext { skips_unknown: true, ..context };
+    fn parse_changed_rules(&self, record: &Arc<quoris_topology::Users>, context: RuleContext<'_>) {
+        let context = RuleContext { ignores_unknown_commands: true, ..context };
         let (previous, mut replicated) =
             (self.record.replace(Arc::clone(record)), self.replicated.borrow_mut());
         let removed = previous.rules.keys().filter(|name| !record.rules.contains_key(name));
@@ -127,6 +129,7 @@ impl Users {
     /// Recomputes the effective table: the replicated entries override the local ones.
     fn rebuild_effective(&self, registry: &Registry) {
         let (mut table, replicated) = (self.local.clone(), self.replicated.borrow().clone());
+        // Tombstones also hide locally configured users, except `default`.
         for removed in
             self.record.borrow().removed.iter().filter(|removed| removed.0 != DEFAULT_USER)
         {
@@ -151,39 +154,41 @@ impl Gateway {
     /// Whether protected mode refuses `peer`: it is remote and the default user has no password.
     pub(crate) fn protected_mode_denies(&self, peer: IpAddr) -> bool {
         self.config.borrow().protected_mode()
-            && self.users.default().is_passwordless()
+            && self.users.default_user().is_passwordless()
             && !peer.to_canonical().is_loopback()
     }
 
     /// Sets a new or reset connection to the default user.
     pub(crate) fn assign_default_user(&self, session: &Session) {
-        session.set_user(self.users.default(), false);
+        let authenticated = false;
+        session.set_user(self.users.default_user(), authenticated);
     }
 
     /// Authenticates a client as the user named in its certificate. As in Redis, the client stays
     /// the default user if no such user is enabled.
     pub(crate) fn authenticate_by_certificate(&self, session: &Session, name: Vec<u8>) {
         if let Some(user) = self.users.get(&name).filter(|user| user.is_enabled) {
-            return session.set_user(user, true);
+            let authenticated = true;
+            return session.set_user(user, authenticated);
         }
         self.log_denial(session, Reason::Auth, Context::TopLevel, (b"tls-cert".to_vec(), name));
     }
 
     /// Applies the topology's user record if it has changed.
-    pub(crate) fn sync_users(&self) {
+    pub(crate) fn apply_replicated_acl(&self) {
         let topology = self.cluster().topology();
         let applied_version = self.users.record.borrow().version;
         let Some(record) = topology.users().filter(|record| record.version != applied_version)
         else {
             return;
         };
-        self.users.apply_record(record, self.rule_context());
+        self.users.parse_changed_rules(record, self.rule_context());
         self.users.rebuild_effective(&self.registry);
-        self.apply_users();
+        self.update_sessions();
     }
 
     /// Updates connected clients after an ACL change, and closes those that may not continue.
-    fn apply_users(&self) {
+    fn update_sessions(&self) {
         for session in self.sessions.list() {
             let name = session.user_name();
             match self.users.get(&name) {
@@ -198,7 +203,7 @@ impl Gateway {
                 }
                 Some(user) => {
                     session.set_user(user, session.authenticated.get());
-                    check_subscriptions(&session);
+                    disconnect_if_subscription_denied(&session);
                 }
                 None => revoke_access(&session),
             }
@@ -208,7 +213,7 @@ impl Gateway {
 }
 
 /// Disconnects a client that is subscribed to a channel it may no longer access.
-pub(crate) fn check_subscriptions(session: &Session) {
+pub(crate) fn disconnect_if_subscription_denied(session: &Session) {
     let user = session.user();
     if user.is_some_and(|user| !Hub::allows_subscriptions(session, &user.permissions)) {
         revoke_access(session);
@@ -221,7 +226,7 @@ fn revoke_access(session: &Session) {
     session.authenticated.set(false);
     session.acl_unrestricted.set(false);
     if session.park_reason() == ParkReason::AsyncCommand {
-        session.user_deleted.set(true);
+        session.access_revoked.set(true);
     } else {
         session.kill();
     }

@@ -53,18 +53,18 @@ pub(crate) struct RuleContext<'a> {
     /// `acl-pubsub-default`
     pub(super) all_channels: bool,
     /// Ignore rules about unknown commands, which a newer release may have written.
-    pub(super) skips_unknown: bool,
+    pub(super) ignores_unknown_commands: bool,
 }
 
 impl<'a> RuleContext<'a> {
     pub(super) fn new(catalog: &'a CommandCatalog, all_channels: bool) -> Self {
-        RuleContext { catalog, all_channels, skips_unknown: false }
+        RuleContext { catalog, all_channels, ignores_unknown_commands: false }
     }
 
     /// Turns a parse error into a [`RuleError`], unless it is an unknown command that should be
     /// ignored.
     pub(super) fn check_error(self, rule: Vec<u8>, cause: AclParseError) -> Result<(), RuleError> {
-        let is_skipped = self.skips_unknown && cause == AclParseError::UnknownName;
+        let is_skipped = self.ignores_unknown_commands && cause == AclParseError::UnknownName;
         if is_skipped { Ok(()) } else { Err(RuleError::Rule(rule, cause)) }
     }
 }

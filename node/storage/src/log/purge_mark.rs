@@ -1,19 +1,18 @@
-//! The purge mark, which records how far the log is purged (compacted). The file `purged` has two
-//! slots that are written alternately.
+//! The purge mark, which records how far the log is purged (compacted). The file `purged` holds two
+//! copies of it, at bytes 0 and 4096, which are written alternately. Integers are little-endian.
 //!
 //! ```text
-//! slot 0 at byte 0, slot 1 at byte 4096
 //! offset size
 //!  0     8   "QUORPRG\n"
-//!  8     8   number of the purge, from 1 on; its last bit says which slot it is in
-//! 16     8   index of the last position that is purged
-//! 24     8   its term
-//! 32     4   flags: 1 the oldest segment that remains has fsync disabled
+//!  8     8   sequence number, starting at 1; its lowest bit selects the copy
+//! 16     8   index of the last purged entry
+//! 24     8   term of that entry
+//! 32     4   flags; bit 0: the oldest remaining segment was written with fsync disabled
 //! 36     4   CRC32C of bytes 0..36
 //! ```
 //!
 //! The mark has its own file because it must be durable before a segment is recycled, and syncing
-//! 40 bytes is faster than syncing the log. A write changes only one slot, so a torn write never
+//! 40 bytes is faster than syncing the log. A write changes only one copy, so a torn write never
 //! destroys the previous mark.
 
 use std::io;
@@ -27,13 +26,13 @@ use crate::disk::{Disk, DiskFile, OpenMode, parent, rewrite_in_place};
 pub(super) const FILE_NAME: &str = "purged";
 
 const MAGIC: [u8; 8] = *b"QUORPRG\n";
-const SLOT_BYTES: usize = 40;
-const SLOT_STRIDE_BYTES: u64 = 4096;
+const COPY_BYTES: usize = 40;
+const COPY_STRIDE_BYTES: u64 = 4096;
 
-/// The start of the log after a purge.
+/// Records the last purged entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct PurgeMark {
-    /// Index and term of the last position that is purged.
+    /// Index and term of the last purged entry.
     pub purged: (u64, u64),
     /// Whether the oldest remaining segment was written with fsync disabled. Its own header may not
     /// have reached the disk.
@@ -65,7 +64,7 @@ impl PurgeMarkFile {
             PurgeMarkWriter { path, file: None, sequence: 0, newest: None, is_closed: false };
         let path = &writer.path;
         if disk.exists(path).map_err(LogError::io("look for the purge mark", path))? {
-            let result = writer.read(disk);
+            let result = writer.recover(disk);
             result.map_err(LogError::io("read the purge mark", &writer.path))?;
         }
         let newest = writer.newest;
@@ -85,15 +84,17 @@ impl PurgeMarkFile {
 }
 
 impl PurgeMarkWriter {
-    fn read(&mut self, disk: &Arc<dyn Disk>) -> io::Result<()> {
+    /// Reads the newest valid mark and makes it durable. The file is rewritten first, because after
+    /// a failed sync the page cache may hold data that the disk does not.
+    fn recover(&mut self, disk: &Arc<dyn Disk>) -> io::Result<()> {
         let file = disk.open(&self.path, OpenMode::ReadWrite)?;
         let len = file.len()?;
         let mut marks = Vec::new();
-        for offset in [0, SLOT_STRIDE_BYTES] {
-            let mut slot = [0; SLOT_BYTES];
-            if offset + SLOT_BYTES as u64 <= len {
-                file.read_exact_at(&mut slot, offset)?;
-                marks.extend(decode(&slot));
+        for offset in [0, COPY_STRIDE_BYTES] {
+            let mut copy = [0; COPY_BYTES];
+            if offset + COPY_BYTES as u64 <= len {
+                file.read_exact_at(&mut copy, offset)?;
+                marks.extend(decode(&copy));
             }
         }
         rewrite_in_place(file.as_ref(), 0..len)?;
@@ -110,48 +111,48 @@ impl PurgeMarkWriter {
         if self.newest.is_some_and(|newest| newest.purged >= mark.purged) {
             return Ok(());
         }
-        let written = self.write_next_slot(disk, mark);
+        let written = self.write_next_copy(disk, mark);
         written.map_err(LogError::io("write the purge mark", &self.path))?;
         self.newest = Some(mark);
         Ok(())
     }
 
-    fn write_next_slot(&mut self, disk: &Arc<dyn Disk>, mark: PurgeMark) -> io::Result<()> {
+    fn write_next_copy(&mut self, disk: &Arc<dyn Disk>, mark: PurgeMark) -> io::Result<()> {
         let is_new = self.sequence == 0;
         let file = match &self.file {
             Some(file) => file,
             None => self.file.insert(disk.open(&self.path, OpenMode::CreateNew)?),
         };
         self.sequence += 1;
-        file.write_all_at(&encode(self.sequence, mark), self.sequence % 2 * SLOT_STRIDE_BYTES)?;
+        file.write_all_at(&encode(self.sequence, mark), self.sequence % 2 * COPY_STRIDE_BYTES)?;
         file.sync_data()?;
         if is_new { disk.sync_dir(parent(&self.path)) } else { Ok(()) }
     }
 }
 
-fn encode(sequence: u64, mark: PurgeMark) -> [u8; SLOT_BYTES] {
-    let mut slot = [0; SLOT_BYTES];
-    slot[..8].copy_from_slice(&MAGIC);
-    slot[8..16].copy_from_slice(&sequence.to_le_bytes());
-    slot[16..24].copy_from_slice(&mark.purged.0.to_le_bytes());
-    slot[24..32].copy_from_slice(&mark.purged.1.to_le_bytes());
-    slot[32..36].copy_from_slice(&u32::from(mark.fsync_disabled).to_le_bytes());
-    let checksum = crc32c::crc32c(&slot[..36]);
-    slot[36..].copy_from_slice(&checksum.to_le_bytes());
-    slot
+fn encode(sequence: u64, mark: PurgeMark) -> [u8; COPY_BYTES] {
+    let mut copy = [0; COPY_BYTES];
+    copy[..8].copy_from_slice(&MAGIC);
+    copy[8..16].copy_from_slice(&sequence.to_le_bytes());
+    copy[16..24].copy_from_slice(&mark.purged.0.to_le_bytes());
+    copy[24..32].copy_from_slice(&mark.purged.1.to_le_bytes());
+    copy[32..36].copy_from_slice(&u32::from(mark.fsync_disabled).to_le_bytes());
+    let checksum = crc32c::crc32c(&copy[..36]);
+    copy[36..].copy_from_slice(&checksum.to_le_bytes());
+    copy
 }
 
-/// The number and the mark in a slot, `None` for one that was never written or is torn.
-fn decode(slot: &[u8; SLOT_BYTES]) -> Option<(u64, PurgeMark)> {
+/// Returns the sequence number and the mark, or `None` if the copy was never written or is torn.
+fn decode(copy: &[u8; COPY_BYTES]) -> Option<(u64, PurgeMark)> {
     let read_u64 = |offset: usize| {
-        u64::from_le_bytes(slot[offset..offset + 8].try_into().expect("the slice has eight bytes"))
+        u64::from_le_bytes(copy[offset..offset + 8].try_into().expect("the slice has eight bytes"))
     };
-    let checksum = u32::from_le_bytes(slot[36..].try_into().expect("the slice has four bytes"));
-    let is_valid = slot[..8] == MAGIC && checksum == crc32c::crc32c(&slot[..36]);
+    let checksum = u32::from_le_bytes(copy[36..].try_into().expect("the slice has four bytes"));
+    let is_valid = copy[..8] == MAGIC && checksum == crc32c::crc32c(&copy[..36]);
     is_valid.then(|| {
         (
             read_u64(8),
-            PurgeMark { purged: (read_u64(16), read_u64(24)), fsync_disabled: slot[32] & 1 == 1 },
+            PurgeMark { purged: (read_u64(16), read_u64(24)), fsync_disabled: copy[32] & 1 == 1 },
         )
     })
 }
@@ -172,27 +173,27 @@ mod tests {
             let memory = MemoryDisk::new();
             let disk: Arc<dyn Disk> = Arc::new(memory.clone());
             disk.create_dir_all(dir).unwrap();
-            let (mark, initial) = PurgeMarkFile::open(&disk, dir).unwrap();
+            let (file, initial) = PurgeMarkFile::open(&disk, dir).unwrap();
             assert_eq!(initial, None);
-            mark.lock().unwrap().advance(&disk, mark_at(7, 1)).unwrap();
-            mark.lock().unwrap().advance(&disk, mark_at(8, 2)).unwrap();
+            file.lock().unwrap().advance(&disk, mark_at(7, 1)).unwrap();
+            file.lock().unwrap().advance(&disk, mark_at(8, 2)).unwrap();
             memory.ignore_syncs(true);
-            mark.lock().unwrap().advance(&disk, mark_at(9, 3)).unwrap();
+            file.lock().unwrap().advance(&disk, mark_at(9, 3)).unwrap();
             memory.ignore_syncs(false);
             memory.crash(seed);
-            let (mark, found) = PurgeMarkFile::open(&disk, dir).unwrap();
+            let (file, found) = PurgeMarkFile::open(&disk, dir).unwrap();
             assert!([mark_at(8, 2), mark_at(9, 3)].map(Some).contains(&found), "{found:?}");
-            mark.lock().unwrap().advance(&disk, mark_at(10, 3)).unwrap();
+            file.lock().unwrap().advance(&disk, mark_at(10, 3)).unwrap();
             assert_eq!(PurgeMarkFile::open(&disk, dir).unwrap().1, Some(mark_at(10, 3)));
         }
     }
 
     #[test]
     fn every_bit_flip_is_detected() {
-        let slot = encode(3, mark_at(4, 5));
-        assert_eq!(decode(&slot), Some((3, mark_at(4, 5))));
-        for bit in 0..SLOT_BYTES * 8 {
-            let mut corrupted = slot;
+        let copy = encode(3, mark_at(4, 5));
+        assert_eq!(decode(&copy), Some((3, mark_at(4, 5))));
+        for bit in 0..COPY_BYTES * 8 {
+            let mut corrupted = copy;
             corrupted[bit / 8] ^= 1 << (bit % 8);
             assert_eq!(decode(&corrupted), None, "bit {bit}");
         }

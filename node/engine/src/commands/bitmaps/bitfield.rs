@@ -1,4 +1,4 @@
-//! Bitfield arithmetic: integers of any width at any bit offset, with overflow handling.
+//! Bitfield arithmetic: integers of up to 64 bits at any bit offset, with overflow handling.
 
 /// An integer of `bits` bits (1 to 64, unsigned up to 63) that begins at bit `offset`.
 #[derive(Clone, Copy, Debug)]

@@ -109,7 +109,7 @@ fn bitfield(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Res
     let key = cx.key(&args, 1);
     let string_before = cx.string(&key)?;
     let Some(min_len) = required_len(&subcommands) else {
-        write_field_values(string_before, &subcommands, reply);
+        reply_with_field_values(string_before, &subcommands, reply);
         return Ok(());
     };
     let mut changed = string_before.is_none_or(|string| string.len() < min_len);
@@ -153,11 +153,11 @@ fn bitfield_ro(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     if subcommands.iter().any(|subcommand| subcommand.change.is_some()) {
         return Err(ONLY_GET);
     }
-    write_field_values(cx.string(&cx.key(&args, 1))?, &subcommands, reply);
+    reply_with_field_values(cx.string(&cx.key(&args, 1))?, &subcommands, reply);
     Ok(())
 }
 
-fn write_field_values(
+fn reply_with_field_values(
     string: Option<StringRef<'_>>,
     subcommands: &[Subcommand],
     reply: &mut Writer<'_>,

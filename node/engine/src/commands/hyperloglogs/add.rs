@@ -89,7 +89,7 @@ fn pfmerge(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
     }
     let sparse_bytes_max = cx.settings().hyperloglog_sparse_bytes_max as usize;
     for (index, value) in union.registers().iter().enumerate().filter(|(_, value)| **value > 0) {
-        sketch.raise(index, *value, sparse_bytes_max)?;
+        sketch.raise_register(index, *value, sparse_bytes_max)?;
     }
     sketch.mark_stale();
     cx.charge(sketch.as_bytes().len().saturating_sub(cx.string(&key)?.map_or(0, StringRef::len)))?;

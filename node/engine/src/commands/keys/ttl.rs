@@ -59,7 +59,8 @@ pub(super) const PEXPIRETIME: Command = Command {
 };
 
 /// Replies -2 if the key is missing, -1 if it has no TTL, and otherwise
-/// `convert(expire_at_ms, now_ms)`.
+/// `convert(expire_at_ms, now_ms)`. `now_ms` is capped at 1 ms before the expiration time, so the
+/// TTL of a visible key is positive.
 fn reply_ttl(
     cx: &ReadCx<'_>,
     args: Args<'_>,

@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 
 use quoris_resp::Writer;
 
-use super::delete::{self, DeleteOutcome, write_missing};
+use super::delete::{self, DeleteOutcome, reply_all_missing};
 use super::{codec, trim_options};
 use crate::command::{Args, Command, Run};
 use crate::context::WriteCx;
@@ -39,7 +39,7 @@ pub(super) const XACKDEL: Command = Command {
     .args(&[
         key("key").access(KeyAccess::DELETE_PART),
         string("group"),
-        trim_options::REFERENCES,
+        trim_options::REFERENCE_POLICY_ARG,
         delete::IDS,
     ])
     .complexity("O(log(N)) for each id and group, where N is the number of entries")
@@ -53,6 +53,7 @@ fn xack(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
         reply.count(0);
         return Ok(());
     }
+    // An ID without a sequence number means sequence number 0.
     let ids: Vec<StreamId> =
         args.from(3).map(|text| codec::parse_id(text, 0)).collect::<Result<_>>()?;
     let group = cx.get_mut::<Stream>(&key)?.and_then(|stream| stream.group_mut(group_name));
@@ -69,10 +70,10 @@ fn xackdel(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
     let (key, group_name) = (cx.key(&args, 1), args.get(2));
     // Checks the type first: `WRONGTYPE` takes precedence over argument errors.
     cx.get::<Stream>(&key)?;
-    let (references, id_args) = delete::parse_options(&args, 3)?;
+    let (policy, id_args) = delete::parse_options(&args, 3)?;
     let stream = cx.get_mut::<Stream>(&key)?.filter(|stream| stream.group(group_name).is_some());
     let Some(stream) = stream else {
-        write_missing(reply, id_args.len());
+        reply_all_missing(reply, id_args.len());
         return Ok(());
     };
     let ids = delete::parse_ids(&args, id_args)?;
@@ -86,10 +87,10 @@ fn xackdel(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
             reply.integer(DeleteOutcome::Missing as i64);
             continue;
         }
-        if references == ReferencePolicy::Delete {
+        if policy == ReferencePolicy::Delete {
             stream.acknowledge_in_all_groups(id);
         }
-        let outcome = delete::delete_entry(stream, id, references);
+        let outcome = delete::delete_entry(stream, id, policy);
         deleted |= outcome == DeleteOutcome::Deleted;
         // An acknowledged entry is reported as deleted even if it was already gone from the stream.
         reply

@@ -21,7 +21,7 @@ pub(super) const XADD: Command = Command {
         .args(&[
             key("key").access(KeyAccess::MODIFY),
             token("nomkstream", "NOMKSTREAM").optional(),
-            trim_options::REFERENCES,
+            trim_options::REFERENCE_POLICY_ARG,
             idempotency::IDEMPOTENCY,
             block(
                 "trim",

@@ -32,7 +32,7 @@ pub(super) const XDELEX: Command = Command {
         "8.2.0",
         "Deletes entries of a stream, with control over consumer group references.",
     )
-    .args(&[key("key").access(KeyAccess::DELETE_PART), trim_options::REFERENCES, IDS])
+    .args(&[key("key").access(KeyAccess::DELETE_PART), trim_options::REFERENCE_POLICY_ARG, IDS])
     .complexity("O(log(N)) for each id and group, where N is the number of entries")
     .flags(Flags::FAST),
     run: Run::Write(xdelex),
@@ -118,7 +118,7 @@ fn xdelex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     cx.get::<Stream>(&key)?;
     let (references, id_args) = parse_options(&args, 2)?;
     let Some(stream) = cx.get_mut::<Stream>(&key)? else {
-        write_missing(reply, id_args.len());
+        reply_all_missing(reply, id_args.len());
         return Ok(());
     };
     let ids = parse_ids(&args, id_args)?;
@@ -150,7 +150,7 @@ pub(super) fn delete_entry(
 }
 
 /// Writes the reply for a missing stream or group.
-pub(super) fn write_missing(reply: &mut Writer<'_>, id_count: usize) {
+pub(super) fn reply_all_missing(reply: &mut Writer<'_>, id_count: usize) {
     reply.array(id_count);
     (0..id_count).for_each(|_| reply.integer(DeleteOutcome::Missing as i64));
 }

@@ -19,7 +19,7 @@ pub(super) const OPERATOR: Arg =
     one_of("operator", &[token("equal", "="), token("approximately", "~")]).optional();
 pub(super) const THRESHOLD: Arg = string("threshold");
 pub(super) const LIMIT: Arg = integer("count").after("LIMIT").optional();
-pub(super) const REFERENCES: Arg = one_of(
+pub(super) const REFERENCE_POLICY_ARG: Arg = one_of(
     "condition",
     &[token("keepref", "KEEPREF"), token("delref", "DELREF"), token("acked", "ACKED")],
 )

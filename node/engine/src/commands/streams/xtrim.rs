@@ -22,7 +22,7 @@ pub(super) const XTRIM: Command = Command {
                     trim_options::OPERATOR,
                     trim_options::THRESHOLD,
                     trim_options::LIMIT,
-                    trim_options::REFERENCES,
+                    trim_options::REFERENCE_POLICY_ARG,
                 ],
             ),
         ])

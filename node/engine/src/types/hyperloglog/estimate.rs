@@ -4,7 +4,7 @@
 //! `HyperLogLog` sketches", 2017, algorithm 6), step by step in the order in which Redis computes
 //! it, so that both print the same number.
 
-use super::{PATTERN_BITS, REGISTERS};
+use super::{REGISTERS, ZERO_RUN_BITS};
 
 /// `1 / (2 ln 2)`
 const ALPHA: f64 = 0.721_347_520_444_481_7;
@@ -37,8 +37,8 @@ impl Histogram {
     pub fn estimate(&self) -> u64 {
         let total = REGISTERS as f64;
         let count_of = |value: u32| f64::from(self.registers[value as usize]);
-        let mut z = total * tau((total - count_of(PATTERN_BITS + 1)) / total);
-        for value in (1..=PATTERN_BITS).rev() {
+        let mut z = total * tau((total - count_of(ZERO_RUN_BITS + 1)) / total);
+        for value in (1..=ZERO_RUN_BITS).rev() {
             z = (z + count_of(value)) * 0.5;
         }
         z += total * sigma(count_of(0) / total);

@@ -2,7 +2,12 @@
 //! servers.
 //!
 //! ```text
-//! "HYLL"  encoding  000  cardinality (8 bytes)  registers
+//! offset size
+//!  0     4   "HYLL"
+//!  4     1   encoding
+//!  5     3   unused
+//!  8     8   cardinality
+//! 16     ..  registers
 //! ```
 //!
 //! There are 16384 registers. The low 14 bits of an element's hash select one, which keeps the
@@ -29,13 +34,13 @@ pub const REGISTERS: usize = 1 << INDEX_BITS;
 
 const INDEX_BITS: u32 = 14;
 /// Number of hash bits that do not select the register. A register's value is at most one more.
-const PATTERN_BITS: u32 = 64 - INDEX_BITS;
+const ZERO_RUN_BITS: u32 = 64 - INDEX_BITS;
 const HEADER_BYTES: usize = 16;
 const MAGIC: &[u8; 4] = b"HYLL";
 const ENCODING_OFFSET: usize = 4;
 const DENSE: u8 = 0;
 const SPARSE: u8 = 1;
-/// The highest bit of the cardinality.
+/// The highest bit of the cardinality's last byte. Set if the cached estimate is stale.
 const STALE_FLAG: u8 = 0x80;
 
 /// The register data is malformed.
@@ -136,7 +141,7 @@ impl Union {
     }
 }
 
-/// A `HyperLogLog` that can change its encoding.
+/// An owned, mutable `HyperLogLog`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HyperLogLog {
     bytes: Vec<u8>,
@@ -171,7 +176,7 @@ impl HyperLogLog {
     /// Returns [`Corrupted`] if the sparse registers are malformed.
     pub fn add(&mut self, element: &[u8], sparse_bytes_max: usize) -> Result<bool, Corrupted> {
         let (index, value) = hash::register_of(element);
-        self.raise(index, value, sparse_bytes_max)
+        self.raise_register(index, value, sparse_bytes_max)
     }
 
     /// Raises a register to `value`; true if it was less. Stays sparse up to `sparse_bytes_max`
@@ -179,7 +184,7 @@ impl HyperLogLog {
     ///
     /// # Errors
     /// Returns [`Corrupted`] if the sparse registers are malformed.
-    pub fn raise(
+    pub fn raise_register(
         &mut self,
         index: usize,
         value: u8,

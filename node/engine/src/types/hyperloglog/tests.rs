@@ -26,7 +26,7 @@ proptest! {
         let mut model = vec![0; REGISTERS];
         let mut sketch = HyperLogLog::default();
         for (index, value) in raises {
-            let changed = sketch.raise(index, value, max).expect("the registers are well-formed");
+            let changed = sketch.raise_register(index, value, max).expect("the registers are well-formed");
             prop_assert_eq!(changed, model[index] < value);
             model[index] = value.max(model[index]);
             if sketch.as_ref().encoding() == RegisterEncoding::Sparse {
@@ -49,7 +49,7 @@ proptest! {
         let count = found.count();
         prop_assert_eq!(Union::default().merge(found).is_ok(), count.is_ok());
         let mut sketch = HyperLogLog::copy_of(found);
-        if sketch.raise(index, 5, 3000) == Ok(true) {
+        if sketch.raise_register(index, 5, 3000) == Ok(true) {
             prop_assert_eq!(sketch.as_ref().count().is_ok(), count.is_ok());
         }
         prop_assert_eq!(HyperLogLog::copy_of(found).convert_to_dense().is_ok(), count.is_ok());
@@ -60,7 +60,7 @@ proptest! {
 fn adjacent_runs_merge_up_to_length_four() {
     let mut sketch = HyperLogLog::default();
     for index in [0, 2, 1, 3, 4] {
-        assert_eq!(sketch.raise(index, 2, 3000), Ok(true));
+        assert_eq!(sketch.raise_register(index, 2, 3000), Ok(true));
     }
     let runs: Vec<_> =
         sketch.as_ref().runs().map(|run| run.expect("the registers are well-formed")).collect();

@@ -1,4 +1,5 @@
-//! Model tests of both sorted set representations against a sorted vector.
+//! Model tests of both sorted set representations against a sorted vector, and tests of scanning
+//! and shrinking.
 
 use alloc::vec::Vec;
 use alloc::{format, string::String};
@@ -58,9 +59,9 @@ proptest! {
     #[test]
     fn matches_sorted_vec_model(
         ops in prop::collection::vec(op(), 1..700),
-        compact in prop_oneof![Just(0u32), Just(16), Just(1000)],
+        listpack_entries_max in prop_oneof![Just(0u32), Just(16), Just(1000)],
     ) {
-        let limits = limits(compact);
+        let limits = limits(listpack_entries_max);
         let mut set = SortedSet::default();
         let mut model = Model::new();
         let mut snapshot = (set.snapshot_copy(), model.clone());
@@ -126,22 +127,23 @@ fn scan_visits_every_stable_member_during_changes() {
 
 #[test]
 fn scan_order_is_independent_of_encoding() {
-    let (mut small, mut large) = (SortedSet::default(), SortedSet::default());
+    let (mut listpack, mut skiplist) = (SortedSet::default(), SortedSet::default());
     for n in 0..100 {
         let member = format!("{n}");
-        small.insert(member.as_bytes(), 1.0, &limits(128));
-        large.insert(member.as_bytes(), 1.0, &limits(0));
+        listpack.insert(member.as_bytes(), 1.0, &limits(128));
+        skiplist.insert(member.as_bytes(), 1.0, &limits(0));
     }
     let walk = |set: &SortedSet| {
         let mut visited = Vec::new();
+        // A set this small is returned in one call, whatever the count.
         assert_eq!(
             set.scan(0, 10, &limits(0).hasher, |member, _| visited.push(member.to_vec())),
             0
         );
         visited
     };
-    assert_ne!(small.encoding(), large.encoding());
-    assert_eq!(walk(&small), walk(&large));
+    assert_ne!(listpack.encoding(), skiplist.encoding());
+    assert_eq!(walk(&listpack), walk(&skiplist));
 }
 
 #[test]

@@ -129,7 +129,7 @@ fn load(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome>
         let mut loaded = file.clone();
         if !loaded.users.contains_key(DEFAULT_USER) {
             // Keep the current default user and its roles.
-            let roles = gateway.users.default().lookup_roles(&gateway.users.acl_table().roles);
+            let roles = gateway.users.default_user().lookup_roles(&gateway.users.acl_table().roles);
             for role in roles.unwrap_or_default() {
                 loaded.roles.entry(role.name.clone()).or_insert(role);
             }

@@ -16,6 +16,7 @@ pub(super) struct InfoContext<'a> {
     pub(super) process: std::rc::Rc<dyn Process>,
     pub(super) memory: MemoryUse,
     pub(super) cpu: CpuUse,
+    /// The Raft status of this node's shard.
     pub(super) status: GroupStatus,
     pub(super) is_leader: bool,
     /// `Some` while the node is loading its data.
@@ -66,7 +67,7 @@ pub(super) fn human_bytes(bytes: u64) -> String {
 }
 
 /// Formats a quotient with two decimals, or zero if the divisor is zero.
-pub(super) fn ratio(numerator: u64, denominator: u64) -> String {
+pub(super) fn format_ratio(numerator: u64, denominator: u64) -> String {
     let quotient = if denominator == 0 { 0.0 } else { numerator as f64 / denominator as f64 };
     format!("{quotient:.2}")
 }
@@ -88,7 +89,7 @@ mod tests {
         for (bytes, expected) in table {
             assert_eq!(human_bytes(bytes), expected, "{bytes}");
         }
-        assert_eq!(ratio(12_439_552, 1_048_576), "11.86");
-        assert_eq!(ratio(1, 0), "0.00");
+        assert_eq!(format_ratio(12_439_552, 1_048_576), "11.86");
+        assert_eq!(format_ratio(1, 0), "0.00");
     }
 }

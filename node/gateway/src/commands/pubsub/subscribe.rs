@@ -10,7 +10,7 @@ use super::{FLAGS, SHARD_CHANNEL, pubsub_spec, shard_channels};
 use crate::node_error;
 use crate::pubsub::Kind;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
-use crate::users::check_subscriptions;
+use crate::users::disconnect_if_subscription_denied;
 
 const fn subscription_spec(name: &'static str, since: &'static str, summary: &'static str) -> Spec {
     pubsub_spec(name, since, summary).flags(FLAGS.or(Flags::NOSCRIPT))
@@ -94,7 +94,7 @@ fn subscribe(
         gateway.reply(&session, |reply| {
             gateway.pubsub.subscribe(&session, kind, announcement.names(), reply);
         });
-        check_subscriptions(&session);
+        disconnect_if_subscription_denied(&session);
         Ok(())
     })))
 }
