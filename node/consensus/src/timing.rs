@@ -40,7 +40,8 @@ pub struct Timing {
 }
 
 impl Default for Timing {
-    /// 50 ms, 200–400 ms: a dead leader is replaced in about 0.7 s.
+    /// A heartbeat every 50 ms and election timeouts of 200 to 400 ms. A leader whose port refuses
+    /// connections is replaced in about 0.4 s, and an unresponsive one in up to 0.8 s.
     fn default() -> Self {
         Self {
             heartbeat: Duration::from_millis(50),
