@@ -17,7 +17,7 @@ pub(crate) struct Connections {
     authenticated: Arc<Semaphore>,
 }
 
-/// A registered connection. Dropping it frees its slot.
+/// A registered connection. It counts against the limit until it is dropped.
 pub(crate) struct Connection {
     connections: Arc<Connections>,
     id: u64,

@@ -95,7 +95,7 @@ pub(crate) enum NodeStatus<T> {
 #[derive(Clone, Default)]
 pub struct NodeRegistry(Arc<Mutex<Nodes>>);
 
-/// By port; `None` while the node is not running.
+/// The nodes by port; `None` while the node is not running.
 type Nodes = BTreeMap<u16, Option<RunningNode>>;
 
 #[derive(Clone)]

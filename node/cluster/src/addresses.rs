@@ -46,7 +46,7 @@ const RELAYED_MAX: usize = 4;
 #[derive(Clone, Debug, Default)]
 pub struct Addresses(Arc<Mutex<BTreeMap<RaftId, Entry>>>);
 
-/// All addresses are `host:port`.
+/// The known bus addresses of one node, each as `host:port`.
 #[derive(Clone, Debug, Default)]
 struct Entry {
     /// The address in the topology.

@@ -62,7 +62,7 @@ pub fn sync_inline(durability: Durability) -> io::Result<Syncer> {
     })
 }
 
-/// Where blocking work runs.
+/// Runs blocking work, such as file I/O, on another thread, or inline in simulation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Offload {
     /// On tokio's blocking thread pool.

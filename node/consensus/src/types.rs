@@ -79,7 +79,8 @@ pub struct Committed<'a> {
     pub payload: &'a Bytes,
 }
 
-/// The payload of a normal log entry: a batch of commands and its stamp.
+/// The payload of a normal log entry: a batch of commands, and the time, random seed and engine
+/// version with which they run (the stamp).
 #[derive(Clone, Debug, PartialEq)]
 pub struct Batch {
     pub(crate) stamp: Stamp,

@@ -21,10 +21,11 @@
 //!
 //! # Versions below [`STAMPED_VERSION_MIN`]
 //!
-//! A leader never stamps less than [`STAMPED_VERSION_MIN`], the version of commit `ae33105`, which
-//! is the oldest supported build. Earlier supported builds did: they stamped 1 until the leader had
-//! heard from every replica or applied an entry with a higher version, as on a new shard or right
-//! after a restart. Such entries remain in logs and archives and must replay with the same results.
+//! A leader never writes a version below [`STAMPED_VERSION_MIN`], that of commit `ae33105`, which
+//! is the oldest supported build. Some supported builds did: they wrote version 1 until the leader
+//! had heard from every replica or applied an entry with a higher version, as on a new shard or
+//! right after a restart. Such entries remain in logs and archives and must replay with the same
+//! results.
 //!
 //! | Stamp | Treatment |
 //! |---|---|

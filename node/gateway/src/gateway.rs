@@ -1,5 +1,6 @@
-//! Per-node state shared by all client connections. It is confined to the node thread, so it uses
-//! `Cell` and `RefCell` instead of locks.
+//! Per-node state shared by all client connections. The *gateway* is the part of a node that
+//! handles clients; it is not a proxy. It is confined to the node thread, the one thread that
+//! executes commands, so it uses `Cell` and `RefCell` instead of locks.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;

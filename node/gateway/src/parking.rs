@@ -69,7 +69,7 @@ impl ParkedClients {
     }
 }
 
-/// See [`Gateway::pause_writes`].
+/// Keeps client writes paused until it is dropped; see [`Gateway::pause_writes`].
 #[must_use = "writes resume when it is dropped"]
 pub(crate) struct WritePauseGuard<'a>(&'a ParkedClients);
 

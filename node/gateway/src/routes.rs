@@ -1,6 +1,7 @@
 //! Slot routing as the dispatcher sees it.
 //!
-//! The implementation is backed by the topology: see [`quoris_cluster`].
+//! The implementation is backed by the topology, this node's copy of the cluster metadata: see
+//! [`quoris_cluster`].
 
 use quoris_cluster::{Cluster, Route};
 use quoris_consensus::RaftId;

@@ -37,7 +37,8 @@ const SMALL_TOPOLOGY_BYTES: usize = 256 << 10;
 /// While a snapshot is being written, its memory limit is renewed at this interval.
 const PRE_IMAGE_LIMIT_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The last measurement of [`crate::Frontend::process_memory`].
+/// The memory that the process can still allocate, from the last call of
+/// [`crate::Frontend::process_memory`].
 #[derive(Default)]
 pub(crate) struct Headroom {
     bytes: Cell<Option<u64>>,

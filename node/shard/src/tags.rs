@@ -1,9 +1,9 @@
 //! Proposal IDs. A proposal's `tag` is a node-local ID by which the proposing node recognizes the
 //! log entry when it is applied. It is unrelated to Redis hash tags.
 //!
-//! Client batches are numbered from 1. Entries for slot migration and upstream replication are
-//! numbered within [`MIGRATION_AND_UPSTREAM_RANGE`]. Every other kind of internal entry has one
-//! fixed ID. A new kind takes the next free number counting down from `u64::MAX`.
+//! Client batches are numbered from 1. Entries for slot migration and for replication from Redis
+//! (`REPLICAOF`) are numbered within [`MIGRATION_AND_UPSTREAM_RANGE`]. Every other kind of internal
+//! entry has one fixed ID. A new kind takes the next free number counting down from `u64::MAX`.
 
 use std::ops::Range;
 

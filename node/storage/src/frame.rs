@@ -8,9 +8,10 @@
 //!  8     ..  body
 //! ```
 //!
-//! The checksum covers the frame's position, so a frame is valid in only one place. This detects
-//! misdirected writes. It also keeps recovery from mistaking the inside of a torn record for a
-//! record, even if a client has stored a copy of a log file as a value.
+//! A log segment's file number is its sequence number. The checksum covers the frame's position, so
+//! a frame is valid in only one place. This detects misdirected writes. It also keeps recovery from
+//! mistaking the inside of a torn record for a record, even if a client has stored a copy of a log
+//! file as a value.
 
 use std::io;
 

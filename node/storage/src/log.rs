@@ -5,20 +5,29 @@
 //! Integers are little-endian.
 //!
 //! ```text
-//! header                                   record
-//! offset size                              offset size
-//!  0     8   "QUORAOF\n"                    0     4   length of all after byte 8
-//!  8     4   format version, 2              4     4   CRC32C, see below
-//! 12     8   first index, as in the name    8     1   kind
-//! 20     8   sequence, as in the name       9     8   term
-//! 28     8   previous segment's sequence,  17     8   index
-//!            0 if that was purged, 2^64-1  25     8   stamp: now, ms since 1970
-//!            if there was none             33     8   stamp: seed
-//! 36     8   its final length              41     4   stamp: engine version
-//! 44     4   flags: 1 no fsync, 2 recycled 45     4   unsynced bytes before the record
-//! 48     4   CRC32C of bytes 0..48                    when it was written, at most
-//!                                                     2^32-1
-//!                                          49     ..  payload: commands as RESP
+//! header
+//! offset size
+//!  0     8   "QUORAOF\n"
+//!  8     4   format version, 2
+//! 12     8   first index, as in the file name
+//! 20     8   sequence number, as in the file name
+//! 28     8   previous segment's sequence number; 0 if it was purged, 2^64-1 if there was none
+//! 36     8   previous segment's final length
+//! 44     4   flags; bit 0: written with fsync disabled; bit 1: the file is recycled
+//! 48     4   CRC32C of bytes 0..48
+//!
+//! record
+//! offset size
+//!  0     4   length of the record, without its first 8 bytes
+//!  4     4   CRC32C, see below
+//!  8     1   kind
+//!  9     8   term
+//! 17     8   index
+//! 25     8   stamp: time in Unix milliseconds
+//! 33     8   stamp: random seed
+//! 41     4   stamp: engine version
+//! 45     4   bytes before the record that were unsynced when it was written, at most 2^32-1
+//! 49     ..  payload: commands as RESP
 //! ```
 //!
 //! A record's CRC32C covers, in this order: its segment's sequence number (8 bytes), its offset in

@@ -6,16 +6,16 @@
 //! ```text
 //! offset size
 //!  0     9   "REDIS0010"
-//!  9     1   0xFA, an auxiliary field
-//! 10     ..  its name, "quoris-snapshot", preceded by a length byte
-//! 26     5   0x80 and the length of its value, big-endian
-//! 31     4   format version, 1; from here on little-endian
-//! 35     8   index of the last log entry in it
+//!  9     1   0xFA, the opcode of an auxiliary field
+//! 10    16   the field's name: a length byte and "quoris-snapshot"
+//! 26     5   the length of the field's value: 0x80 and a big-endian u32
+//! 31     4   format version, 1; this and the following integers are little-endian
+//! 35     8   index of the last log entry that the snapshot includes
 //! 43     8   term of that entry
-//!  ..    4   length of the group's name, then the name
-//!  ..    4   length of the membership, then the membership, opaque here
-//!  ..    ..  the state, opaque here
-//! last   8   CRC-64 of all bytes before
+//! 51    4+n  the Raft group's name: its length n, then the name
+//! ..    4+n  the Raft membership: its length n, then bytes that this crate does not interpret
+//! ..    ..   the state machine's data, as RDB records
+//! last   8   CRC-64 of all preceding bytes
 //! ```
 //!
 //! A snapshot is written under a temporary name, synced and renamed, and then its directory is

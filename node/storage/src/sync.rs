@@ -130,7 +130,8 @@ impl SyncState {
     }
 }
 
-/// Covers everything that had been appended when [`Log::sync_ticket`] made it.
+/// A request to sync the log, which can run on any thread. It covers everything that had been
+/// appended when [`Log::sync_ticket`] created it.
 ///
 /// [`Log::sync_ticket`]: crate::Log::sync_ticket
 #[derive(Clone, Debug)]

@@ -1,23 +1,29 @@
-//! Records how far a Raft group's log and vote had advanced, separately from both, so that a log or
-//! metadata file that is missing, truncated or restored from an older copy can be detected.
+//! The group watermark: a file that records how far a Raft group's log and vote had advanced. It is
+//! stored separately from both, so that a log or metadata file that is missing, truncated or
+//! restored from an older backup can be detected.
+//!
+//! The file holds three copies of this record, at bytes 0, 4096 and 8192. The valid copy with the
+//! highest sequence number is current. Integers are little-endian.
 //!
 //! ```text
-//! slots at bytes 0, 4096 and 8192; integers are little-endian
 //! offset size
 //!  0     8   "QUORWMK\n"
-//!  8     8   sequence number; the valid slot with the highest one counts
-//! 16     8   flags: 1 has a vote, 2 the vote is committed, 4 has `durable`, 8 has `committed`,
-//!            16 fsync disabled, 32 recovering, 64 accepts loss
-//! 24    16   vote: term, node
-//! 40    16   durable: term, index
-//! 56    16   committed: term, index
+//!  8     8   sequence number
+//! 16     8   flags, see `WatermarkContents`
+//!              bit 0: has a vote           bit 4: fsync is disabled
+//!              bit 1: vote is committed    bit 5: the node is recovering lost state
+//!              bit 2: has `durable`        bit 6: an operator has accepted a loss
+//!              bit 3: has `committed`
+//! 24    16   last synced vote: term, node
+//! 40    16   `durable`, the last synced log position: term, index
+//! 56    16   `committed`, a position known to be committed: term, index
 //! 72     4   CRC32C of bytes 0..72
 //! ```
 //!
 //! The watermark never claims more than is durable: it is raised after the log or vote has been
-//! synced, and lowered, durably, before the log is truncated. Raising it is one write to slot 0
+//! synced, and lowered, durably, before the log is truncated. Raising it is one write to copy 0
 //! without a sync, so it is exact after a process crash and may lag after a power failure. Synced
-//! writes alternate between the other two slots, so a torn write never destroys the last of them.
+//! writes alternate between the other two copies, so a torn write never destroys the last of them.
 
 use std::io;
 use std::path::Path;
@@ -27,9 +33,9 @@ use crate::disk::{Disk, DiskFile, OpenMode, parent, rewrite_in_place};
 
 const MAGIC: [u8; 8] = *b"QUORWMK\n";
 const BODY_BYTES: usize = 72;
-const SLOT_BYTES: usize = BODY_BYTES + 4;
-const SLOT_STRIDE_BYTES: u64 = 4096;
-const UNSYNCED_SLOT: u64 = 0;
+const COPY_BYTES: usize = BODY_BYTES + 4;
+const COPY_STRIDE_BYTES: u64 = 4096;
+const UNSYNCED_COPY: u64 = 0;
 
 /// A log position, ordered as Raft orders logs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -90,10 +96,10 @@ struct State {
     is_closed: bool,
 }
 
-/// The slot and sequence number of the last synced write.
+/// The copy and sequence number of the last synced write.
 #[derive(Debug)]
 struct LastSync {
-    slot: u64,
+    copy: u64,
     sequence: u64,
 }
 
@@ -103,7 +109,7 @@ impl GroupWatermark {
     /// The file name for the topology group.
     pub const TOPOLOGY: &str = "topology.watermark";
 
-    /// Opens or creates the file. Without a valid slot, the contents are the default, with sequence
+    /// Opens or creates the file. Without a valid copy, the contents are the default, with sequence
     /// 0.
     ///
     /// # Errors
@@ -112,24 +118,24 @@ impl GroupWatermark {
         let mode = if disk.exists(path)? { OpenMode::ReadWrite } else { OpenMode::CreateNew };
         let file = disk.open(path, mode)?;
         let len = file.len()?;
-        let mut slots = Vec::new();
-        for slot in (0..3).filter(|slot| slot * SLOT_STRIDE_BYTES + SLOT_BYTES as u64 <= len) {
-            let mut bytes = [0; SLOT_BYTES];
-            file.read_exact_at(&mut bytes, slot * SLOT_STRIDE_BYTES)?;
-            slots.extend(decode(&bytes).map(|marks| (slot, marks)));
+        let mut copies = Vec::new();
+        for copy in (0..3).filter(|copy| copy * COPY_STRIDE_BYTES + COPY_BYTES as u64 <= len) {
+            let mut bytes = [0; COPY_BYTES];
+            file.read_exact_at(&mut bytes, copy * COPY_STRIDE_BYTES)?;
+            copies.extend(decode(&bytes).map(|marks| (copy, marks)));
         }
         if len > 0 {
             rewrite_in_place(file.as_ref(), 0..len)?;
             file.sync_data()?;
         }
         disk.sync_dir(parent(path))?;
-        slots.sort_by_key(|(_, marks)| marks.sequence);
-        let marks = slots.last().map(|(_, marks)| *marks).unwrap_or_default();
-        let slot = slots.iter().map(|(slot, _)| *slot).rfind(|slot| *slot != UNSYNCED_SLOT);
+        copies.sort_by_key(|(_, marks)| marks.sequence);
+        let marks = copies.last().map(|(_, marks)| *marks).unwrap_or_default();
+        let copy = copies.iter().map(|(copy, _)| *copy).rfind(|copy| *copy != UNSYNCED_COPY);
         Ok(Self(Arc::new(Inner {
             file,
             state: Mutex::new(State { marks, generation: Generation(0), is_closed: false }),
-            synced: Mutex::new(LastSync { slot: slot.unwrap_or(1), sequence: 0 }),
+            synced: Mutex::new(LastSync { copy: copy.unwrap_or(1), sequence: 0 }),
         })))
     }
 
@@ -177,11 +183,11 @@ impl GroupWatermark {
             return Ok(());
         }
         drop(state);
-        // Alternates between slots 1 and 2.
-        let slot = 3 - synced.slot;
-        self.0.file.write_all_at(&encode(&marks), slot * SLOT_STRIDE_BYTES)?;
+        // Alternates between copies 1 and 2.
+        let copy = 3 - synced.copy;
+        self.0.file.write_all_at(&encode(&marks), copy * COPY_STRIDE_BYTES)?;
         self.0.file.sync_data()?;
-        *synced = LastSync { slot, sequence: marks.sequence };
+        *synced = LastSync { copy, sequence: marks.sequence };
         on_synced(marks.sequence)
     }
 
@@ -217,7 +223,7 @@ impl GroupWatermark {
         if state.marks != before && !state.is_closed {
             state.marks.sequence += 1;
             let _ =
-                self.0.file.write_all_at(&encode(&state.marks), UNSYNCED_SLOT * SLOT_STRIDE_BYTES);
+                self.0.file.write_all_at(&encode(&state.marks), UNSYNCED_COPY * COPY_STRIDE_BYTES);
         }
     }
 
@@ -230,7 +236,7 @@ impl GroupWatermark {
     }
 }
 
-fn encode(marks: &WatermarkContents) -> [u8; SLOT_BYTES] {
+fn encode(marks: &WatermarkContents) -> [u8; COPY_BYTES] {
     let flags = [
         marks.vote.is_some(),
         marks.vote.is_some_and(|vote| vote.is_committed),
@@ -248,24 +254,24 @@ fn encode(marks: &WatermarkContents) -> [u8; SLOT_BYTES] {
         pair(marks.durable),
         pair(marks.committed),
     ];
-    let mut slot = [0; SLOT_BYTES];
-    slot[..8].copy_from_slice(&MAGIC);
-    for (bytes, word) in slot[8..].chunks_exact_mut(8).zip(words.as_flattened()) {
+    let mut copy = [0; COPY_BYTES];
+    copy[..8].copy_from_slice(&MAGIC);
+    for (bytes, word) in copy[8..].chunks_exact_mut(8).zip(words.as_flattened()) {
         bytes.copy_from_slice(&word.to_le_bytes());
     }
-    let checksum = crc32c::crc32c(&slot[..BODY_BYTES]);
-    slot[BODY_BYTES..].copy_from_slice(&checksum.to_le_bytes());
-    slot
+    let checksum = crc32c::crc32c(&copy[..BODY_BYTES]);
+    copy[BODY_BYTES..].copy_from_slice(&checksum.to_le_bytes());
+    copy
 }
 
-fn decode(slot: &[u8; SLOT_BYTES]) -> Option<WatermarkContents> {
-    let checksum = crc32c::crc32c(&slot[..BODY_BYTES]).to_le_bytes();
+fn decode(copy: &[u8; COPY_BYTES]) -> Option<WatermarkContents> {
+    let checksum = crc32c::crc32c(&copy[..BODY_BYTES]).to_le_bytes();
     let word = |offset: usize| {
-        u64::from_le_bytes(slot[offset..offset + 8].try_into().expect("the slice has eight bytes"))
+        u64::from_le_bytes(copy[offset..offset + 8].try_into().expect("the slice has eight bytes"))
     };
     let flag = |bit: u64| word(16) & bit != 0;
     let position = |offset: usize| Position { term: word(offset), index: word(offset + 8) };
-    (slot[..8] == MAGIC && slot[BODY_BYTES..] == checksum).then(|| WatermarkContents {
+    (copy[..8] == MAGIC && copy[BODY_BYTES..] == checksum).then(|| WatermarkContents {
         sequence: word(8),
         vote: flag(1).then(|| SavedVote { term: word(24), node: word(32), is_committed: flag(2) }),
         durable: flag(4).then(|| position(40)),

@@ -1,7 +1,7 @@
 //! The accept loop of a bus listener, which enforces the limits of [`super::admission`].
 //!
 //! Until it has authenticated, each connection holds a [`Ticket`]: one of a limited number of
-//! slots, with a deadline.
+//! permits, with a deadline.
 
 use std::convert::Infallible;
 use std::future::{poll_fn, ready};

@@ -133,7 +133,7 @@ impl Caller {
     }
 }
 
-/// The slot of an unauthenticated connection. Dropping it frees the slot.
+/// The permit of an unauthenticated connection. Dropping it releases the permit.
 pub(super) struct Ticket {
     caller: Arc<Caller>,
     deadline: Pin<Box<Sleep>>,

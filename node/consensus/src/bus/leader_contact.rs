@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio::time::Instant;
 
-/// Clones share the timestamp.
+/// The time of the last contact with the leader. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LeaderContact(Arc<Mutex<Option<Instant>>>);
 

@@ -1,4 +1,4 @@
-//! [`GroupHandle`], the server's interface to one Raft group.
+//! [`GroupHandle`], the server's interface to one Raft group: a shard or the topology group.
 
 mod bootstrap;
 pub(crate) mod compaction;

@@ -64,7 +64,7 @@ pub enum IntegrityEvent {
     },
 }
 
-/// Guards one group on one node against lost state.
+/// Detects that this node has lost a Raft group's log or vote, and tracks its recovery.
 pub(crate) struct Integrity {
     pub(crate) group: GroupId,
     pub(crate) raft: Raft,

@@ -68,7 +68,8 @@ impl AckRecorder {
     }
 }
 
-/// The follower sends the response headers only after it has received the first request.
+/// The reply stream, which may not be open yet: the follower sends the response headers only after
+/// it has received the first request.
 enum Replies {
     Pending(BoxFuture<'static, Result<Response<Streaming<wire::AppendReply>>, Status>>),
     Open(Pin<Box<Streaming<wire::AppendReply>>>),

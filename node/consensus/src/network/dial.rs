@@ -21,7 +21,7 @@ use crate::transport::Transport;
 /// many pub/sub connections of a large cluster cannot delay replication.
 const HANDSHAKES_MAX: usize = 8;
 
-/// [`Dialer`] without its type parameter.
+/// A [`Dialer`] as a trait object, which hides its transport type.
 pub(super) trait Dial: Send + Sync {
     fn dial<'a>(
         &'a self,

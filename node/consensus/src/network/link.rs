@@ -27,7 +27,7 @@ use super::peers::{Peers, TrafficClass};
 use crate::bus::responder;
 use crate::types::RaftId;
 
-/// The error is shared by all RPCs that waited for the attempt.
+/// The result of a connection attempt. The error is shared by all RPCs that waited for the attempt.
 type ConnectResult = Result<Connection, Arc<io::Error>>;
 
 #[derive(Clone)]

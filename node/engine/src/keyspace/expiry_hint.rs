@@ -1,8 +1,10 @@
 //! An approximate expiration time, stored in the 16 spare bits of an entry's pointer.
 //!
 //! ```text
-//! 0                                        never expires
-//! 1 │ far 1 │ ticks modulo 2^14, 14 bits   a tick is 128 ms, or 65.5 s if far is set
+//! all bits 0   the entry never expires
+//! bit 15       1
+//! bit 14       far: a tick is 65.5 s instead of 128 ms
+//! bits 0-13    the expiration time in ticks, modulo 2^14
 //! ```
 //!
 //! Active expiration scans the contiguous pointers of a table and reads an entry only if its hint

@@ -1,14 +1,15 @@
 //! The memory layout of an entry: key, expiration time and value in one allocation.
 //!
 //! ```text
-//!  0      header word
-//! (8)     expiry, milliseconds since the Unix epoch; all ones for none   only if it ever had one
-//! (8)     length of the key                                             only from 256 bytes on
-//! (8)     integer, or pointer to a collection or to a big string         unless the value is inline
-//!  …      key
-//!  …      inline value, then spare capacity up to a multiple of eight bytes
+//! size  field                                                   present
+//! 8     header word                                             always
+//! 8     expiration time in Unix milliseconds, or u64::MAX       if the key has ever had one
+//! 8     key length                                              if it is at least 256 bytes
+//! 8     an integer, or a pointer to a collection or big string  unless the value is inline
+//! ..    key                                                     always
+//! ..    inline value, then spare capacity (8-byte aligned end)  if the value is inline
 //!
-//! header, from the lowest bit:
+//! header fields and their widths in bits, from the lowest bit:
 //!   kind 3 │ blessed 1 │ has expiry 1 │ long key 1 │ raw 1 │ mark 1 │ access 24 │ key length 8
 //!   │ length of the inline value 12 │ inline capacity 12
 //! ```

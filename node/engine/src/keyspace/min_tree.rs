@@ -1,9 +1,9 @@
 //! A tree of minimums over an array of timestamps.
 //!
 //! ```text
-//! top     ── the minimum of each 32 nodes below
-//!  …
-//! times   ── one per index
+//! top level      one minimum per 32 nodes of the level below
+//! …
+//! bottom level   one time per index
 //! ```
 //!
 //! Lowering a time costs one comparison unless it becomes the minimum of its group. Finding the

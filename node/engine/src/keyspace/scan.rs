@@ -1,7 +1,8 @@
 //! `SCAN`: cursor-based iteration over a database that may change between calls.
 //!
 //! ```text
-//! cursor, from the lowest bit: slot 14 │ high bits of the position 24
+//! cursor bits 0-13    the slot
+//! cursor bits 14-37   the highest 24 bits of the position
 //! ```
 //!
 //! A key's *position* is 48 bits of its hash, and a slot is scanned in position order. The slot is

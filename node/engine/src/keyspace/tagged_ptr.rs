@@ -2,7 +2,9 @@
 //! on the entry.
 //!
 //! ```text
-//! expiry hint 16 │ address, a multiple of eight: 45 │ eviction rank 3
+//! bits 48-63   expiry hint
+//! bits 3-47    address of the entry, a multiple of eight
+//! bits 0-2     eviction rank
 //! ```
 //!
 //! User-space addresses on 64-bit CPUs have 47 or 48 bits. Larger addresses are handed out only on

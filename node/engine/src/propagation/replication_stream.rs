@@ -13,11 +13,11 @@
 //! name         term     nonce   since
 //! ```
 //!
-//! The ID changes with every leader, as it does in Redis when a replica is promoted. If a Redis
-//! replica's offset lies beyond the end of its term, it has read data that was lost in a power
-//! failure of all nodes or is missing from a restored backup. `nonce` distinguishes terms with the
-//! same number. Offsets below `since` are not valid for a partial resync, because they count the
-//! extra bytes sent after a full resync.
+//! `name` identifies the stream and `term` is the Raft term. The ID changes with every leader, as
+//! it does in Redis when a replica is promoted. If a Redis replica's offset lies beyond the end of
+//! its term, it has read data that was lost in a power failure of all nodes or is missing from a
+//! restored backup. `nonce` distinguishes terms with the same number. Offsets below `since` are not
+//! valid for a partial resync, because they count the extra bytes sent after a full resync.
 
 use alloc::format;
 use alloc::string::{String, ToString as _};

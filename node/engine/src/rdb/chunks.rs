@@ -2,15 +2,15 @@
 //!
 //! ```text
 //! string       total length │ chunk length │ bytes
-//! list         number of nodes │ nodes as in a file
+//! list         node count │ nodes, encoded as in an RDB file (type 18)
 //! set          1 if all are integers, else 0 │ [earliest expiration] │ member count │ members
 //! hash         [earliest expiration] │ field count │ fields and values
 //! sorted set   member count │ members and scores, in descending order
 //! stream       see `stream/chunks.rs`
 //! ```
 //!
-//! A value is the concatenation of its chunks. Every prefix is itself a valid value, so a snapshot
-//! can contain a partly loaded one.
+//! Slot migration uses this format; it is not part of RDB. A value is the concatenation of its
+//! chunks. Every prefix is itself a valid value, so a snapshot can contain a partly loaded one.
 
 use alloc::borrow::Cow;
 use alloc::boxed::Box;

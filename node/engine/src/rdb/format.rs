@@ -1,11 +1,12 @@
 //! RDB format versions and their differences.
 //!
-//! ```text
-//! file      "REDIS" and four digits │ "VALKEY" and three digits
-//! payload   only the number, after the value
+//! A file starts with "REDIS" and its version in four digits, or with "VALKEY" and three digits. A
+//! `DUMP` payload stores only the version number, after the value.
 //!
-//!  1 … 17   Redis up to 8.12, and Valkey up to 8
-//! 80 … 82   Valkey from 9 on
+//! ```text
+//! version    written by
+//!  1 to 17   Redis up to 8.12, and Valkey up to 8
+//! 80 to 82   Valkey from 9 on
 //! ```
 //!
 //! Redis and Valkey agree on value types below 22 and on opcodes from 244 on. The numbers in

@@ -1,12 +1,13 @@
 //! Listpacks: Redis's compact sequence of elements in one buffer.
 //!
 //! ```text
-//! total bytes u32 │ elements u16, 65535 if more │ element, its size backwards │ … │ 0xFF
+//! listpack   total bytes (u32) │ element count (u16) │ (element │ element size) … │ 0xFF
 //! ```
 //!
-//! The header is little-endian. The size of an element is written so that it can be read from its
-//! end: groups of seven bits, the most significant first, all but the first with the high bit set.
-//! Source: <https://github.com/antirez/listpack/blob/master/listpack.md>.
+//! The header is little-endian. A count of 65535 means that the elements must be counted. The size
+//! of an element is written so that it can be read from its end: groups of seven bits, the most
+//! significant first, all but the first with the high bit set. Source:
+//! <https://github.com/antirez/listpack/blob/master/listpack.md>.
 
 use alloc::vec::Vec;
 

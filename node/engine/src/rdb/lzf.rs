@@ -1,9 +1,12 @@
 //! LZF compression and decompression (the `LibLZF` format).
 //!
+//! Compressed data is a sequence of these instructions. Each letter is one bit of `n` or `d`, and a
+//! copy repeats earlier output.
+//!
 //! ```text
-//! 000nnnnn, n + 1 bytes                 literal run
-//! nnnddddd dddddddd                     copy n + 2 bytes from distance d + 1
-//! 111ddddd nnnnnnnn dddddddd            copy n + 9 bytes from distance d + 1
+//! 000nnnnn                      a literal: the next n + 1 bytes
+//! nnnddddd dddddddd             copy n + 2 bytes, starting d + 1 bytes back (n is 1 to 6)
+//! 111ddddd nnnnnnnn dddddddd    copy n + 9 bytes, starting d + 1 bytes back
 //! ```
 
 use alloc::boxed::Box;

@@ -1,27 +1,43 @@
 //! The RDB encoding of values, as Redis and Valkey use it in `dump.rdb` and in `DUMP` payloads.
 //!
+//! Most integers are *length-encoded*, in the first format below, whether or not they are lengths.
+//! A value's type byte selects its format. In the diagrams of these modules, `│` separates
+//! consecutive fields, `…` repeats the preceding item, and brackets enclose optional fields.
+//!
 //! ```text
-//! length   00xxxxxx │ 01xxxxxx x8 │ 0x80 u32 big-endian │ 0x81 u64 big-endian
-//! string   length, bytes │ 0xC0 i8 │ 0xC1 i16 │ 0xC2 i32 │ 0xC3 compressed by LZF
-//! value    by its type byte:
-//!    0 string
-//!    2 set           11 set of sorted integers    20 set as a listpack
-//!    4 hash          16 hash as a listpack        13 as a ziplist, 9 as a zipmap
-//!   24 hash with TTLs: earliest expiration in ms as u64, field count, then for each field
-//!      (expiration - earliest + 1) or 0 for none, field, value
-//!   25 hash with TTLs: earliest or 0, a listpack of field, value, expiration in ms or 0
-//!   35 set with TTLs: like 24, without values
-//!   34 set with TTLs: earliest or 0, a listpack of member, expiration in ms or 0
-//!    5 sorted set    17 sorted set as a listpack  12 as a ziplist, 3 with scores as text
-//!   18 list of nodes: 1 and a plain element, or 2 and a listpack
-//!    1 list of elements, 10 one ziplist, 14 several of them
-//!   19 stream, others for earlier and later versions: see `stream`
+//! length   00xxxxxx               6 bits
+//!          01xxxxxx xxxxxxxx      14 bits, big-endian
+//!          0x80 u32, 0x81 u64     the 32-bit and 64-bit forms, big-endian
+//!
+//! string   length │ bytes
+//!          0xC0 i8, 0xC1 i16, 0xC2 i32      an integer, little-endian
+//!          0xC3 │ compressed length │ original length │ LZF data
+//!
+//! value    types that are read and written:
+//!           0  string
+//!           2  set
+//!           4  hash
+//!           5  sorted set
+//!          18  list as nodes, each either 1 │ one element, or 2 │ listpack
+//!          19  stream; module `stream` describes it and types 15, 21, 26 and 27
+//!          24  hash with TTLs: earliest expiration │ field count │ (TTL │ field │ value) …
+//!          25  hash with TTLs: earliest expiration or 0 │ listpack of (field, value, expiration)
+//!          34  set with TTLs: earliest expiration or 0 │ listpack of (member, expiration)
+//!          35  set with TTLs: earliest expiration │ member count │ (TTL │ member) …
+//!
+//!          types that are only read:
+//!          set          11 intset, 20 listpack
+//!          hash         9 zipmap, 13 ziplist, 16 listpack
+//!          sorted set   3 scores as text, 12 ziplist, 17 listpack
+//!          list         1 plain elements, 10 one ziplist, 14 several ziplists
 //! ```
 //!
-//! All of these types are read, and those in the first column are written. Redis 7.0 can load the
-//! output, with these exceptions: hashes with field TTLs (types 24 and 25) need Redis 7.4 and
-//! cannot be loaded by Valkey; sets with member TTLs need Redis 8.12; streams with idempotent
-//! producers need Redis 8.6, and those with entries released by `XNACK` need 8.8.
+//! Expiration times are Unix milliseconds, and the earliest is a u64. "TTL" is the expiration time
+//! minus the earliest, plus 1. In both forms, 0 means that the element does not expire.
+//!
+//! Redis 7.0 can load the output, with these exceptions: hashes with field TTLs (types 24 and 25)
+//! need Redis 7.4 and cannot be loaded by Valkey; sets with member TTLs need Redis 8.12; streams
+//! with idempotent producers need Redis 8.6, and those with entries released by `XNACK` need 8.8.
 //!
 //! A snapshot must preserve more than Redis does: element order and everything that
 //! `OBJECT ENCODING` reveals. Where the format has no field for this, a length is written in a

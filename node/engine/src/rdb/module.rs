@@ -1,8 +1,15 @@
 //! Redis module data: identified by name and skipped.
 //!
+//! A module type ID has 64 bits: a name of nine 6-bit characters, then a 10-bit version. A module's
+//! data is a sequence of values, each a length-encoded opcode followed by its operand:
+//!
 //! ```text
-//! module type ID      nine 6-bit characters, then a 10-bit version
-//! values, ended by 0  1 or 2 and a length │ 3 and a float │ 4 and a double │ 5 and a string
+//! opcode   operand
+//! 0        none; ends the values
+//! 1, 2     length-encoded integer, signed or unsigned
+//! 3        4-byte float
+//! 4        8-byte double
+//! 5        string
 //! ```
 
 use core::fmt;

@@ -1,22 +1,24 @@
 //! Parses the records of an RDB file one at a time.
 //!
 //! ```text
-//! 0xFF                                  end of file
-//! 0xFE number                           selects the database
-//! 0xFB keys expiring                    database size hint
-//! 0xFA name value                       auxiliary field: two strings
-//! 0xF7 module 2 when values … 0         module auxiliary data
-//! 0xF5 source                           function library
-//! 0xF4 slot keys expiring               slot size hint
-//! type key value                        an entry, preceded in any order by:
-//!    0xFD u32 │ 0xFC u64                   expiration time in seconds or milliseconds
-//!    0xF8 seconds │ 0xF9 u8                LRU idle time or LFU counter
-//!    0xF3 number, for each u32 values … 0  module key metadata (since Redis 8.6)
-//!    0xF1                                  exempt from eviction (since Redis 8.12)
+//! 0xFF                                          end of file
+//! 0xFE │ database number                        selects the database
+//! 0xFB │ key count │ count of keys with TTL     database size hint
+//! 0xFA │ name │ value                           auxiliary field: two strings
+//! 0xF7 │ module ID │ 2 │ load phase │ values    module auxiliary data
+//! 0xF5 │ source code                            function library
+//! 0xF4 │ slot │ key count │ count with TTL      slot size hint
+//! type │ key │ value                            an entry, preceded in any order by:
+//!    0xFD │ i32                                    expiration time in Unix seconds
+//!    0xFC │ i64                                    expiration time in Unix milliseconds
+//!    0xF8 │ seconds                                LRU idle time
+//!    0xF9 │ u8                                     LFU counter
+//!    0xF3 │ count │ (u32 class │ values) …         module key metadata (since Redis 8.6)
+//!    0xF1                                          exempt from eviction (since Redis 8.12)
 //! ```
 //!
-//! Numbers without a width are length-encoded. These are all the records that Redis since 2.6 and
-//! Valkey write, apart from those rejected by name below.
+//! Numbers without a width are length-encoded, and [`super::module`] describes "values". These are
+//! all the records that Redis since 2.6 and Valkey write, apart from those rejected by name below.
 
 use alloc::borrow::Cow;
 

@@ -1,13 +1,17 @@
 //! Ziplists, in which Redis kept short collections before 7.0.
 //!
-//! ```text
-//! total bytes u32 │ offset of the last element u32 │ elements u16, 65535 if more │ element │ … │ 0xFF
+//! Integers are little-endian unless noted. A count of 65535 means that the elements must be
+//! counted.
 //!
-//! element   size of the one before, u8 │ 0xFE u32       0 for the first
-//!    00xxxxxx │ 01xxxxxx xxxxxxxx │ 0x80 u32            so many bytes follow; these lengths are
-//!                                                       big-endian, everything else little-endian
-//!    0xC0 i16 │ 0xD0 i32 │ 0xE0 i64 │ 0xF0 i24 │ 0xFE i8
-//!    0xF1 … 0xFD                                        the integers 0 to 12
+//! ```text
+//! ziplist   total bytes (u32) │ offset of the last element (u32) │ element count (u16) │
+//!           element … │ 0xFF
+//! element   size of the previous element │ content
+//!
+//! size      u8, or 0xFE and a u32; 0 in the first element
+//! content   00xxxxxx, 01xxxxxx xxxxxxxx or 0x80 u32           a big-endian length, then a string
+//!           0xFE i8, 0xC0 i16, 0xF0 i24, 0xD0 i32, 0xE0 i64   an integer
+//!           0xF1 to 0xFD                                      the integers 0 to 12
 //! ```
 //!
 //! Source: <https://github.com/redis/redis/blob/6.2/src/ziplist.c>.

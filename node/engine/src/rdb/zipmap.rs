@@ -1,10 +1,9 @@
 //! Zipmaps, in which Redis kept short hashes before 2.6.
 //!
 //! ```text
-//! fields u8, 254 or more if unknown │ field │ value │ … │ 0xFF
-//!
-//! field   length u8 │ 0xFE u32, bytes
-//! value   the same, with a byte after the length that counts the padding after the value
+//! zipmap   pair count (u8; 254 or more if unknown) │ pair … │ 0xFF
+//! pair     field length │ field │ value length │ padding length (u8) │ value │ padding
+//! length   u8 below 254, or 0xFE and a little-endian u32
 //! ```
 //!
 //! Source: <https://github.com/redis/redis/blob/2.6/src/zipmap.c>.

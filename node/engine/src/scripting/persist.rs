@@ -1,8 +1,8 @@
 //! Snapshot format of the script cache: one auxiliary field per script, in cache order.
 //!
 //! ```text
-//! quoris-script-loaded      source
-//! quoris-script-evaluated   number of its last use in 8 bytes, source
+//! quoris-script-loaded      added by SCRIPT LOAD: the source
+//! quoris-script-evaluated   added by EVAL: the use counter at its last use (8 bytes), the source
 //! ```
 //!
 //! Libraries of functions have records of their own: see [`crate::functions`].

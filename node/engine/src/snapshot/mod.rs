@@ -5,8 +5,9 @@
 //! 0xFA name value        metadata: hash seed, time and seed of the last entry, settings, scripts
 //! 0xF5 source            a function library
 //! 0xFE number            selects the database
-//! 0xFB keys expiring     database size hint
+//! 0xFB count count       database size hint: all keys, and keys with a TTL
 //! [0xFC ms u64] [0xF1] type key value
+//!                        a key, with its expiration time and its exemption from eviction
 //! …
 //! 0xFF, CRC-64 of everything before
 //! ```

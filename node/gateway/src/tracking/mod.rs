@@ -49,8 +49,8 @@ pub(crate) struct Tracking {
     entry_reads: RefCell<VecDeque<(usize, Vec<u8>, u64)>>,
 }
 
-/// The clients that caused an entry's effects, in order: the end of each one's effect range, and
-/// its ID.
+/// Which client caused which effects of a log entry. Each pair is the end of a range of effects and
+/// the client's ID.
 pub(crate) type Writers = Vec<(usize, u64)>;
 
 impl Tracking {

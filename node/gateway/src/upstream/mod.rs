@@ -21,7 +21,7 @@ use crate::blocking::UnblockReason;
 use crate::gateway::Gateway;
 use crate::node_error;
 
-/// The upstream master and the progress of replication.
+/// The Redis or Valkey master named by `REPLICAOF`, if any, and the progress of replication.
 #[derive(Default)]
 pub(crate) struct Upstream {
     /// The host and port set by `REPLICAOF`.

@@ -1,5 +1,5 @@
-//! A table of users and roles, and their representation in ACL files and in the topology's user
-//! record.
+//! A table of users and roles, and their representation in ACL files and in the user record, the
+//! cluster's replicated map from names to ACL rules.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

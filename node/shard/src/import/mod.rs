@@ -6,7 +6,7 @@
 //! state, or belongs to a cluster of several nodes, ignores them.
 //!
 //! [`ReplicationImporter`] imports the same formats, an RDB file followed by writes, from a running
-//! upstream master.
+//! Redis or Valkey master (`REPLICAOF`).
 
 mod aof;
 mod files;

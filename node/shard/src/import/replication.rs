@@ -1,4 +1,5 @@
-//! Converts the replication stream of an upstream master into entries of the shard's log.
+//! Converts the replication stream of a Redis or Valkey master (`REPLICAOF`) into entries of the
+//! shard's log.
 //!
 //! Each entry is a [replay](quoris_engine::REPLAY), so only the master's deletions remove a key or
 //! a field. Reads use the clock and do not see an expired key, as on a Redis replica.

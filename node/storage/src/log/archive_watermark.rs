@@ -1,6 +1,7 @@
-//! Archive watermarks prove that an archive is complete up to a time at which the shard was idle.
+//! An archive watermark states that all writes acknowledged before some time are at or below some
+//! log index.
 //!
-//! Without them, the archive of an idle shard looks the same as one whose last segments are
+//! Without watermarks, the archive of an idle shard looks the same as one whose last segments are
 //! missing. The leader of a shard rewrites a small text file next to the segments:
 //!
 //! ```text

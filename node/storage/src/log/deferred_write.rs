@@ -1,4 +1,5 @@
-//! Deferred writes: records that are written by a sync ticket instead of by the append.
+//! Deferred writes: records that are written by the next sync (a [`SyncTicket`](crate::SyncTicket))
+//! instead of by the append.
 //!
 //! Checksumming and writing hundreds of megabytes takes a large fraction of a second. The append of
 //! a large record therefore only reserves its space in the segment and keeps the record in memory,

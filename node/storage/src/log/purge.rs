@@ -26,7 +26,7 @@ pub struct Purge {
     pub(super) emptied_at: Option<u64>,
 }
 
-/// The files of a completed purge.
+/// The segment files that a completed purge has freed.
 #[derive(Debug, Default)]
 #[must_use = "pass it to `Log::end_purge` to recycle the files"]
 pub struct Purged {

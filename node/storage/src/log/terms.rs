@@ -1,4 +1,5 @@
-//! The terms of a log in compact form, for comparing it with the log of another node.
+//! The index at which each Raft term begins in a log, for comparing it with the log of another
+//! node.
 
 use super::Log;
 use crate::watermark::Position;

@@ -1,12 +1,19 @@
 //! Metadata in one small append-only file over [`Disk`].
 //!
+//! The file is a header followed by one checksummed frame per change (module `frame`, with file
+//! number 0).
+//!
 //! ```text
-//! header: "QUORMET\n", format version (4 bytes, 1)
-//! then frames (length, CRC32C, body; the file's number in the checksum is 0):
+//! header
 //! offset size
-//!  0     1   1 put, 2 delete
+//!  0     8   "QUORMET\n"
+//!  8     4   format version, 1
+//!
+//! frame body
+//! offset size
+//!  0     1   operation: 1 is put, 2 is delete
 //!  1     4   length of the key
-//!  5     ..  key, then for a put the value
+//!  5     ..  the key, followed by the value in a put
 //! ```
 //!
 //! The live pairs are held in memory. When the file is large and mostly garbage, they are written

@@ -1,13 +1,14 @@
-//! The chunked encoding of a large stream.
+//! Splits a large stream into chunks, for slot migration. The first byte of a chunk is its kind.
+//! [`super`] defines nodes, IDs, times and producers.
 //!
 //! ```text
-//! 0 │ number of nodes, and the nodes as in a file
-//! 1 │ last id │ greatest deleted id │ entries ever added
-//!   │ number of groups, for each: name │ last id │ entries read
-//!   │    number of consumers, for each: name │ i64 seen at │ i64 active at
-//!   │ producers, as in type 26
-//! 2 │ group │ consumer │ number of its pending entries, for each: 16 bytes id │ i64 at │ deliveries
-//! 3 │ group │ number of released entries, for each: 16 bytes id │ deliveries
+//! 0 nodes      node count │ node …
+//! 1 metadata   last ID │ greatest deleted ID │ entries ever added │ group count │ group … │
+//!              producers
+//!     group      name │ last delivered ID │ entries read │ consumer count │ consumer …
+//!     consumer   name │ seen time │ active time
+//! 2 pending    group name │ consumer name │ count │ (raw ID │ delivery time │ delivery count) …
+//! 3 released   group name │ count │ (raw ID │ delivery count) …
 //! ```
 //!
 //! Any number of chunks of kind 0 come first, then one of kind 1, then any number of the others. A

@@ -5,9 +5,10 @@
 //!       start
 //! ```
 //!
-//! An element is followed by its own size in a form that can be read backwards (seven bits a byte,
-//! the lowest last, the high bit set in all bytes but the first), so that a chunk can be walked
-//! from either end. The gap makes pushing and popping at the front as cheap as at the back.
+//! An element is followed by its own size in a form that can be read backwards (seven bits per
+//! byte, most significant first, with the high bit set in all bytes but the first), so that a chunk
+//! can be walked from either end. The gap, free space before the first element, makes pushing and
+//! popping at the front as cheap as at the back.
 
 use alloc::vec::Vec;
 use core::ops::Range;

@@ -1,18 +1,18 @@
 //! A stream node: consecutive entries packed into one buffer.
 //!
 //! ```text
-//! node    number of master fields │ master field │ … │ entry │ entry │ …
-//! entry   size │ flags u8 │ ms delta to the master │ seq delta to the master │ …
-//!         … │ value │ …                                    if its fields are the master fields
-//!         … │ number of pairs │ field │ value │ …          otherwise
-//!         … │ the size, its bytes in reverse
+//! node      master field count │ master field … │ entry …
+//! entry     size │ flags (u8) │ milliseconds - master's │ sequence - master's │ content │
+//!           size, with its bytes reversed
+//! content   value …                           if the entry's field names are the master fields
+//!           pair count │ (field │ value) …    otherwise
 //! ```
 //!
-//! The master is the first entry added to the node. Its ID is the node's key, and entries with the
-//! same field names do not repeat them. Numbers are varints ([`super::varint`]); fields and values
-//! are listpack elements. The size appears on both sides of an entry, so a node can be traversed in
-//! either direction. As in Redis, a deleted entry is only flagged and stays until its node is
-//! removed.
+//! The *master entry* is the first entry added to the node. Its ID is the node's key, and entries
+//! with the same field names do not repeat them. Numbers are varints ([`super::varint`]); fields
+//! and values are listpack elements. The size appears on both sides of an entry, so a node can be
+//! traversed in either direction. As in Redis, a deleted entry is only flagged and stays until its
+//! node is removed.
 //!
 //! Redis stores the same data in a listpack with a few more numbers. The size of that listpack
 //! decides when a node is full, which approximate trimming exposes, so the node tracks it.
