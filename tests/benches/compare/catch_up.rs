@@ -17,7 +17,7 @@ use crate::servers::{Durability, quoris_arguments};
 use crate::steady::{SteadyLoad, percentile};
 
 const VALUE_BYTES: usize = 100;
-/// Each connection writes 1,000 times per second.
+/// The number of writers. Each sends 1,000 writes per second.
 const CONNECTIONS: usize = 5;
 
 /// Writes every key once, using several connections.
@@ -49,7 +49,7 @@ pub fn run(options: BenchOptions) -> Result<()> {
     let fill_started_at = Instant::now();
     fill(address, keys)?;
     let load_seconds = fill_started_at.elapsed().as_secs_f64();
-    println!("### A follower that missed {keys} keys of {VALUE_BYTES} bytes\n");
+    println!("### Catch-up of a follower that missed {keys} keys of {VALUE_BYTES} bytes\n");
     println!("Loading them through the other two nodes took {load_seconds:.1} s.\n");
     wait::until("the other nodes have written their snapshots", || {
         let is_idle = |node: &Node| {
@@ -75,14 +75,14 @@ pub fn run(options: BenchOptions) -> Result<()> {
     let samples = load.finish()?;
     let latency_ms = |range, quantile| percentile(&samples, range, quantile).as_secs_f64() * 1000.0;
     println!(
-        "| caught up after | writes | p50 | p99 | p99.9 | slowest |\n|---|---|---|---|---|---|"
+        "| catch-up time | write latency | p50 | p99 | p99.9 | max |\n|---|---|---|---|---|---|"
     );
     for (name, range) in
-        [("before", [baseline_start, restarted_at]), ("meanwhile", [restarted_at, caught_up_at])]
+        [("before", [baseline_start, restarted_at]), ("during", [restarted_at, caught_up_at])]
     {
         let elapsed = (range[1] - range[0]).as_secs_f64();
         let elapsed = if name == "before" { String::new() } else { format!("{elapsed:.1} s") };
-        let cells = [0.5, 0.99, 0.999, 0.999_999]
+        let cells = [0.5, 0.99, 0.999, 1.0]
             .map(|quantile| format!("{:.2} ms", latency_ms(range, quantile)));
         println!("| {elapsed} | {name} | {} |", cells.join(" | "));
     }

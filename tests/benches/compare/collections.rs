@@ -52,7 +52,7 @@ const READS: &[Case] = &[
         encode: |out, random| request!(out, "SISMEMBER", "set", member(random)),
     },
     Case {
-        name: "GEOSEARCH, 10 of 10 k points",
+        name: "GEOSEARCH, nearest 10 of 10 k points",
         reply_lines: 21,
         encode: |out, random| {
             let (x, y) = geo_point(random % GEO_POINTS);
@@ -122,7 +122,7 @@ const WRITES: &[Case] = &[
         encode: |out, random| request!(out, "INCR", small_key("counter:", random)),
     },
     Case {
-        name: "MSET of ten",
+        name: "MSET of ten keys",
         reply_lines: 1,
         encode: |out, random| {
             append_array_header(out, 21);
@@ -166,7 +166,7 @@ pub fn run(options: BenchOptions) -> Result<()> {
             value_bytes: 0,
             keys: KEYS,
         };
-        // Skip commands that this build does not support.
+        // If Quoris rejects the command, print its error instead of a measurement.
         match load::probe(quoris.address, case)?.as_error() {
             Some(error) => table::skipped_row(case.name, error),
             None => table::row(case.name, &table::compare(&quoris, &redis, &load, options)?),

@@ -80,7 +80,7 @@ fn throughput(options: BenchOptions) -> Result<()> {
         }
     }
     servers::unpin_load();
-    println!("\n| peak memory, relative to the limit | data | resident |\n|---|---|---|");
+    println!("\n| peak memory, relative to the limit | used | resident |\n|---|---|---|");
     println!("{}\n", peaks.join("\n"));
     Ok(())
 }

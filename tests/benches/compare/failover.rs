@@ -25,7 +25,7 @@ pub fn run(options: BenchOptions) -> Result<()> {
     println!("Writes rejected with an error other than `MOVED`: {rejected}\n");
     let kill_outages: Result<Vec<_>> =
         (0..rounds).map(|_| kill_leader(&mut cluster, &mut writer)).collect();
-    report("`kill -9` of a leader", kill_outages?, &writer)
+    report("`kill -9` of the leader", kill_outages?, &writer)
 }
 
 /// Runs `CLUSTER FAILOVER` on a follower and returns the longest gap between successful writes.
@@ -66,8 +66,11 @@ fn report(title: &str, mut outages: Vec<Duration>, writer: &Writer) -> Result<()
     ensure!(missing == 0, "{missing} acknowledged writes are missing");
     outages.sort_unstable();
     let rounds = outages.len();
-    println!("### {title}, {rounds} times, {} writes acknowledged\n", writer.written);
-    println!("| min | median | max | acknowledged writes missing |\n|---|---|---|---|");
+    println!(
+        "### Write outage after {title}: {rounds} rounds, {} writes acknowledged\n",
+        writer.written
+    );
+    println!("| min | median | max | acknowledged writes lost |\n|---|---|---|---|");
     println!(
         "| {} ms | **{} ms** | {} ms | {missing} |\n",
         outages[0].as_millis(),

@@ -24,7 +24,7 @@ const TWENTY_ACL_RULES: &str = "resetkeys resetchannels -@all +@read +@write +@c
 pub fn run(options: BenchOptions) -> Result<()> {
     servers::pin_load();
     compare_tls(options)?;
-    table::header_against("With a feature and without, at pipeline 16", "without");
+    table::header_against("Overhead of optional features at pipeline 16", ["with", "without"]);
     let [with_feature, without_feature] = [(); 2].map(|()| servers::quoris(Durability::Memory));
     let compare = |case, kind| {
         let load = Load { kind, connections: 50, pipeline: 16, value_bytes: 3, keys: KEYS };
@@ -34,7 +34,7 @@ pub fn run(options: BenchOptions) -> Result<()> {
     populate(with_feature.address, KEYS, 3)?;
     populate(without_feature.address, KEYS, 3)?;
     expect_ok(&with_feature, &format!("ACL SETUSER default {TWENTY_ACL_RULES}"))?;
-    compare("GET by a user with 20 rules", RequestKind::Get)?;
+    compare("GET as a user with 20 ACL rules", RequestKind::Get)?;
     expect_ok(&with_feature, "ACL SETUSER default allkeys allchannels +@all")?;
     // The replica shares a core with the load generator, so only the CPU time is meaningful.
     let replica =

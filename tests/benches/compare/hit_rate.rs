@@ -32,8 +32,9 @@ const POLICIES: [&str; 3] = ["allkeys-lru", "allkeys-lfu", "allkeys-lrm"];
 
 /// Runs the benchmark and prints its table.
 pub fn run(options: BenchOptions) -> Result<()> {
-    println!("### Hit ratios at `maxmemory`, the same requests to both\n");
-    println!("| requests | policy | Quoris | Redis | difference |\n|---|---|---|---|---|");
+    println!("### Cache hit rate at `maxmemory` for identical request sequences\n");
+    println!("| workload | policy | Quoris | Redis | difference (percentage points) |");
+    println!("|---|---|---|---|---|");
     let traces = Traces::new();
     let seconds = if options.quick { 10 } else { 30 };
     for trace in traces.all() {
@@ -41,7 +42,7 @@ pub fn run(options: BenchOptions) -> Result<()> {
         for policy in POLICIES {
             for server in [servers::quoris_unpinned(), servers::redis_unpinned()?] {
                 let maxmemory = set_maxmemory(server.address, DATA_BYTES, policy);
-                // Skip policies that this build does not support.
+                // If a server rejects the policy, its error is printed instead of a result.
                 clients.push(maxmemory.and_then(|_| Client::connect(server.address)));
                 servers.push(server);
             }
@@ -95,8 +96,11 @@ fn sleep_until_next_batch(started: Instant, number: usize) {
 
 /// Kills the leader of a three-node shard and compares the hit ratio before and after.
 pub fn across_failover(options: BenchOptions) -> Result<()> {
-    println!("### Hit ratio over a failover: three nodes, their leader is killed\n");
-    println!("| policy | before | the second after | the ten seconds after | difference |");
+    println!("### Cache hit rate when the leader of three nodes is killed\n");
+    println!(
+        "| policy | before | first second after | first ten seconds after | \
+         change over ten seconds (percentage points) |"
+    );
     println!("|---|---|---|---|---|");
     let traces = Traces::new();
     for policy in &POLICIES[..2] {

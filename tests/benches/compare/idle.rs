@@ -21,14 +21,14 @@ struct Case {
 }
 
 const CASES: [Case; 3] = [
-    Case { name: "plain", request: |_| "PING\r\n".into(), reply_len: |_| "+PONG\r\n".len() },
+    Case { name: "idle", request: |_| "PING\r\n".into(), reply_len: |_| "+PONG\r\n".len() },
     Case {
-        name: "subscribed to a channel of its own",
+        name: "subscribed to its own channel",
         request: |number| format!("SUBSCRIBE channel:{number:05}\r\n"),
         reply_len: |_| "*3\r\n$9\r\nsubscribe\r\n$13\r\nchannel:00000\r\n:1\r\n".len(),
     },
     Case {
-        name: "waiting in BLPOP for a key of its own",
+        name: "blocked in BLPOP on its own key",
         request: |number| format!("BLPOP queue:{number:05} 0\r\n"),
         reply_len: |_| 0,
     },
@@ -36,8 +36,8 @@ const CASES: [Case; 3] = [
 
 /// Runs the benchmark and prints its table.
 pub fn run() -> Result<()> {
-    println!("### Memory of {CONNECTIONS} idle connections: growth of the resident set\n");
-    println!("| bytes for a connection | Quoris | Redis | ratio |\n|---|---|---|---|");
+    println!("### Resident bytes per connection, with {CONNECTIONS} idle connections\n");
+    println!("| connection state | Quoris | Redis | ratio |\n|---|---|---|---|");
     for case in &CASES {
         let quoris = bytes_per_connection(&servers::quoris(Durability::Memory), case)?;
         let redis = bytes_per_connection(&servers::redis(Durability::Memory)?, case)?;

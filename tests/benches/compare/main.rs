@@ -86,6 +86,7 @@ fn main() -> Result<()> {
         servers::describe_machine(),
         servers::baseline_version()?
     );
+    println!("P is the pipeline depth, and conn. the number of client connections.\n");
     for suite in suites {
         match suite.as_str() {
             "single" => single::run(options)?,

@@ -10,12 +10,13 @@ use crate::BenchOptions;
 use crate::load;
 use crate::servers::{self, Durability, Server};
 
-const KEYS: u64 = 1_000_000;
+const ITEMS: u64 = 1_000_000;
 
-/// A data type whose memory per element is measured.
+/// One row of the table.
 struct Case {
     name: &'static str,
-    /// The number of requests before the first measurement. Each adds one counted element.
+    /// The number of requests before the first measurement. Each adds one item: a key, an element
+    /// or a small hash.
     requests: u64,
     /// Returns the arguments of the request with the given number.
     args: fn(u64) -> Vec<String>,
@@ -25,45 +26,45 @@ fn to_args<const N: usize>(argv: [&dyn ToString; N]) -> Vec<String> {
     argv.iter().map(|arg| arg.to_string()).collect()
 }
 
-const PLAIN: Case = Case {
-    name: "a key of 16 bytes with a value of 32",
-    requests: KEYS,
+const STRING_WITHOUT_TTL: Case = Case {
+    name: "16-byte key, 32-byte value",
+    requests: ITEMS,
     args: |n| to_args([&"SET", &format!("key:{n:012}"), &"x".repeat(32)]),
 };
 
 const CASES: &[Case] = &[
     Case {
-        name: "a key of 16 bytes with a value of 32 and a TTL",
-        requests: KEYS,
+        name: "16-byte key, 32-byte value, with a TTL",
+        requests: ITEMS,
         args: |n| to_args([&"SET", &format!("key:{n:012}"), &"x".repeat(32), &"EX", &100_000]),
     },
     Case {
-        name: "a member of a sorted set of 1 M",
-        requests: KEYS,
+        name: "sorted set member (1 M members)",
+        requests: ITEMS,
         args: |n| to_args([&"ZADD", &"zset", &n, &format!("member:{n:09}")]),
     },
     Case {
-        name: "a field of a hash of 1 M",
-        requests: KEYS,
+        name: "hash field (1 M fields)",
+        requests: ITEMS,
         args: |n| to_args([&"HSET", &"hash", &format!("field:{n:010}"), &format!("value:{n:010}")]),
     },
     Case {
-        name: "a member of a set of 1 M",
-        requests: KEYS,
+        name: "set member (1 M members)",
+        requests: ITEMS,
         args: |n| to_args([&"SADD", &"set", &format!("member:{n:09}")]),
     },
     Case {
-        name: "an element of a list of 1 M",
-        requests: KEYS,
+        name: "list element (1 M elements)",
+        requests: ITEMS,
         args: |n| to_args([&"RPUSH", &"list", &format!("element:{n:08}")]),
     },
     Case {
-        name: "an entry of a stream of 1 M",
-        requests: KEYS,
+        name: "stream entry (1 M entries)",
+        requests: ITEMS,
         args: |n| to_args([&"XADD", &"stream", &format!("{}-0", n + 1), &"field", &n]),
     },
     Case {
-        name: "a hash of 10 fields, of 100 k",
+        name: "hash with 10 fields (100 k hashes)",
         requests: 100_000,
         args: |n| {
             let mut argv = to_args([&"HSET", &format!("hash:{n:011}")]);
@@ -77,9 +78,9 @@ const CASES: &[Case] = &[
 
 /// Runs the benchmark and prints its table.
 pub fn run(options: BenchOptions) -> Result<()> {
-    println!("### Memory: growth of the resident set from 1 M to 2 M\n");
-    println!("| bytes for | Quoris | Redis | ratio |\n|---|---|---|---|");
-    measure_case(&PLAIN)?;
+    println!("### Memory: growth of the resident set when the data set doubles\n");
+    println!("| bytes per item | Quoris | Redis | ratio |\n|---|---|---|---|");
+    measure_case(&STRING_WITHOUT_TTL)?;
     if !options.quick {
         CASES.iter().try_for_each(measure_case)?;
     }
@@ -89,19 +90,19 @@ pub fn run(options: BenchOptions) -> Result<()> {
 
 fn measure_case(case: &Case) -> Result<()> {
     let name = case.name;
-    let quoris = bytes_per_element(&servers::quoris(Durability::Memory), case);
-    let redis = bytes_per_element(&servers::redis(Durability::Memory)?, case)?;
+    let quoris = bytes_per_item(&servers::quoris(Durability::Memory), case);
+    let redis = bytes_per_item(&servers::redis(Durability::Memory)?, case)?;
     match quoris {
         Ok(quoris) => {
             println!("| {name} | {quoris:.1} | {redis:.1} | **{:.2}×** |", quoris / redis)
         }
-        // Skip commands that this build does not support.
+        // Print a Quoris error, such as an unsupported command, in its cell and continue.
         Err(error) => println!("| {name} | {error} | {redis:.1} | |"),
     }
     Ok(())
 }
 
-fn bytes_per_element(server: &Server, case: &Case) -> Result<f64> {
+fn bytes_per_item(server: &Server, case: &Case) -> Result<f64> {
     fill(server, case, 0)?;
     let before = server.resident_bytes()?;
     fill(server, case, case.requests)?;

@@ -86,7 +86,7 @@ const CASES: &[Case] = &[
 
 /// Runs the benchmarks and prints their table.
 pub fn run(options: BenchOptions) -> Result<()> {
-    table::header("Scripts, transactions and messages, `appendfsync no`");
+    table::header("Scripts, transactions and pub/sub, `appendfsync no`");
     servers::pin_load();
     let quoris = servers::quoris(Durability::Memory);
     let redis = servers::redis(Durability::Memory)?;
@@ -111,13 +111,13 @@ pub fn run(options: BenchOptions) -> Result<()> {
     let summaries = table::compare_with(&quoris, &redis, options, |address| {
         blocking_latency::run(address, round)
     })?;
-    table::row("LPUSH to a blocked BLPOP", &summaries);
+    table::row("LPUSH to a client blocked in BLPOP", &summaries);
     servers::unpin_load();
     println!();
     Ok(())
 }
 
-/// Loads the scripts and creates the locks for the failing-check case.
+/// Loads the scripts and creates the locks for the mismatch case.
 fn prepare(server: &Server) -> Result<()> {
     for (script, digest) in [(RELEASE_SCRIPT, RELEASE_DIGEST), (SESSION_SCRIPT, SESSION_DIGEST)] {
         let reply = quoris_tests::client::RespConnection::connect(server.address)?

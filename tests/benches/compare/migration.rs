@@ -34,7 +34,8 @@ pub fn run(options: BenchOptions) -> Result<()> {
     let keys = if options.quick { 1 << 14 } else { 1 << 16 };
     let megabytes = (keys as usize * VALUE_BYTES) >> 20;
     println!("### Migrating a quarter of {megabytes} MB between two shards under write load\n");
-    println!("| cluster | MB/s | p50 | p99 | slowest write | errors |\n|---|---|---|---|---|---|");
+    println!("Write latencies are before → during the migration.\n");
+    println!("| server | MB/s | p50 | p99 | max | errors |\n|---|---|---|---|---|---|");
     let quoris = Cluster::start(3, 1, &quoris_arguments(Durability::Memory));
     let addresses = quoris.addresses();
     measure_reshard("Quoris", &addresses, keys, &|| {
@@ -111,7 +112,7 @@ fn measure_reshard(
         megabytes / (finished_at - started).as_secs_f64(),
         cell(0.5),
         cell(0.99),
-        cell(0.999_999)
+        cell(1.0)
     );
     Ok(())
 }

@@ -14,11 +14,11 @@ pub fn run(options: BenchOptions) -> Result<()> {
     for (durability, title) in [
         (
             Durability::Memory,
-            "Three nodes, `appendfsync no`, beside Redis without persistence + 2 replicas",
+            "Three nodes, `appendfsync no`, against Redis with two replicas and no persistence",
         ),
         (
             Durability::Always,
-            "Three nodes, `appendfsync always`, beside Redis `always` + 2 replicas",
+            "Three nodes, `appendfsync always`, against Redis with two replicas and the same policy",
         ),
     ] {
         table::header(title);

@@ -30,7 +30,7 @@ pub fn run() -> Result<()> {
     let started = Instant::now();
     let output = cli(&create);
     ensure!(output.code == Some(0), "create failed: {}", output.stderr);
-    println!("| `create` | {:.1?} |", started.elapsed());
+    println!("| `cluster-cli create` returns | {:.1?} |", started.elapsed());
     on_every_key(&nodes, "SET {} before", "OK")?;
     println!("| every shard has accepted a write | {:.1?} |", started.elapsed());
     println!("| CPU of all nodes when idle | {:.2} cores |", idle_cores(&nodes));
@@ -50,7 +50,7 @@ pub fn run() -> Result<()> {
         ensure!(checked.code == Some(0), "{}{}", checked.stdout, checked.stderr);
         Ok(())
     })?;
-    println!("| `check` passes after the restart | {:.1?} |\n", started.elapsed());
+    println!("| `cluster-cli check` passes after the restart | {:.1?} |\n", started.elapsed());
     Ok(())
 }
 

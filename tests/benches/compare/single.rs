@@ -8,7 +8,7 @@ use crate::{BenchOptions, table};
 
 /// Runs the benchmark and prints its table.
 pub fn run(options: BenchOptions) -> Result<()> {
-    table::header("One node, `appendfsync no`, beside redis-server without persistence");
+    table::header("One node, `appendfsync no`, against redis-server without persistence");
     servers::pin_load();
     let sizes: &[usize] = if options.quick { &[3] } else { &[3, 1024] };
     let key_counts: &[u64] = if options.quick { &[100_000] } else { &[100_000, 1_000_000] };
@@ -22,8 +22,9 @@ pub fn run(options: BenchOptions) -> Result<()> {
                 for (pipeline, connections) in [(1, 50), (16, 50), (64, 50), (1, 1), (1, 500)] {
                     let load = Load { kind, connections, pipeline, value_bytes, keys };
                     let summaries = table::compare(&quoris, &redis, &load, options)?;
+                    let command = format!("{kind:?}").to_uppercase();
                     let case = format!(
-                        "{kind:?} P{pipeline}, {connections} conn., {value_bytes} B, {} k keys",
+                        "{command} P{pipeline}, {connections} conn., {value_bytes} B, {} k keys",
                         keys / 1000
                     );
                     table::row(&case, &summaries);
@@ -38,7 +39,7 @@ pub fn run(options: BenchOptions) -> Result<()> {
 
 /// Writes 1 KiB values for long enough to include snapshots in the measurement.
 pub fn sustained(options: BenchOptions) -> Result<()> {
-    table::header("SET of 1 KiB for a minute in all, beside redis-server without persistence");
+    table::header("Sustained SET with 1 KiB values, against redis-server without persistence");
     servers::pin_load();
     let (quoris, redis) =
         (servers::quoris(Durability::Memory), servers::redis(Durability::Memory)?);
@@ -51,7 +52,7 @@ pub fn sustained(options: BenchOptions) -> Result<()> {
             keys: 100_000,
         };
         let options = BenchOptions { rounds: 3, round_ms: 4 * options.round_ms, ..options };
-        table::row(&format!("P{pipeline}"), &table::compare(&quoris, &redis, &load, options)?);
+        table::row(&format!("SET P{pipeline}"), &table::compare(&quoris, &redis, &load, options)?);
     }
     servers::unpin_load();
     println!();

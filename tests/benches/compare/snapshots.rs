@@ -13,15 +13,18 @@ use crate::load;
 use crate::servers::{self, Server};
 use crate::steady::{SteadyLoad, percentile};
 
-/// Each connection writes 1,000 times per second.
+/// The number of writers. Each sends 1,000 writes per second.
 const CONNECTIONS: usize = 20;
+const VALUE_BYTES: usize = 32;
 
 /// Runs the benchmark and prints its table.
 pub fn run(options: BenchOptions) -> Result<()> {
     let keys = if options.quick { 1_000_000 } else { 5_000_000 };
-    println!("### A snapshot of {keys} keys under {CONNECTIONS},000 writes a second\n");
+    println!("### Snapshot of {keys} keys under {CONNECTIONS},000 writes per second\n");
+    println!("Write latencies are before → during the snapshot.\n");
     println!(
-        "| server | takes | memory | p50 | p99 | p99.9 | slowest |\n|---|---|---|---|---|---|---|"
+        "| server | duration | memory, relative to before | p50 | p99 | p99.9 | max |\n\
+         |---|---|---|---|---|---|---|"
     );
     for _ in 0..options.rounds.div_ceil(2) {
         measure_snapshot("Quoris", &servers::quoris_unpinned(), keys)?;
@@ -33,7 +36,7 @@ pub fn run(options: BenchOptions) -> Result<()> {
 
 /// Fills a server, takes a snapshot under write load, and prints the table row.
 fn measure_snapshot(name: &str, server: &Server, keys: u64) -> Result<()> {
-    load::populate(server.address, keys, 32)?;
+    load::populate(server.address, keys, VALUE_BYTES)?;
     wait::until("no snapshot is in progress", || (!is_saving(server)).then_some(()));
     let resident = server.resident_bytes()? as f64;
     let load = SteadyLoad::start(server.address, CONNECTIONS, keys);
@@ -64,7 +67,7 @@ fn measure_snapshot(name: &str, server: &Server, keys: u64) -> Result<()> {
         cell(0.5),
         cell(0.99),
         cell(0.999),
-        cell(0.999_999),
+        cell(1.0),
     );
     Ok(())
 }

@@ -132,5 +132,6 @@ pub fn percentile(samples: &[Sample], [from, to]: [Instant; 2], quantile: f64) -
     let within = samples.iter().filter(|(due, _)| (from..to).contains(due));
     let mut latencies: Vec<Duration> = within.map(|(_, latencies)| *latencies).collect();
     latencies.sort_unstable();
-    latencies.get((latencies.len() as f64 * quantile) as usize).copied().unwrap_or_default()
+    let index = (latencies.len() as f64 * quantile) as usize;
+    latencies.get(index).or(latencies.last()).copied().unwrap_or_default()
 }

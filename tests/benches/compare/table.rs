@@ -70,15 +70,15 @@ fn median<T: PartialOrd + Copy>(mut values: Vec<T>) -> T {
 
 /// Prints the table header for a comparison with Redis.
 pub fn header(title: &str) {
-    header_against(title, "Redis");
+    header_against(title, ["Quoris", "Redis"]);
 }
 
-/// Prints the table header for a comparison with `baseline_name`.
-pub fn header_against(title: &str, baseline_name: &str) {
+/// Prints the table header with custom names for the two servers.
+pub fn header_against(title: &str, [subject, baseline]: [&str; 2]) {
     println!("### {title}\n");
     println!(
-        "| case | Quoris req/s | {baseline_name} req/s | ratio | CPU/req Quoris | {baseline_name} | ratio | \
-         p50 Quoris / {baseline_name} | p99 Quoris / {baseline_name} |"
+        "| case | {subject} req/s | {baseline} req/s | ratio | CPU/req {subject} | \
+         CPU/req {baseline} | CPU ratio | p50 {subject} / {baseline} | p99 {subject} / {baseline} |"
     );
     println!("|---|---|---|---|---|---|---|---|---|");
 }

@@ -68,7 +68,7 @@ impl Traces {
         let plain = self.zipf();
         [
             plain,
-            Trace { name: "zipf with scans in between", has_scans: true, ..plain },
+            Trace { name: "zipf with interleaved scans", has_scans: true, ..plain },
             Trace { name: "shifting popularity", shifts_popularity: true, ..plain },
         ]
     }
