@@ -72,7 +72,7 @@ fn build_screen(model: &Model) -> Option<Screen> {
         summary: summary_line(&status, &findings),
         is_unhealthy: worst_severity(&findings).is_some(),
         totals: model.totals(),
-        history: model.history.iter().copied().collect(),
+        operations_history: model.operations_history.iter().copied().collect(),
         rows: model.rows(&status),
         hot_slots: model.hot_slots(&status),
         big_keys,

@@ -66,9 +66,9 @@ pub struct Totals {
     /// 99th percentile command latency in microseconds.
     pub p99_us: Option<u64>,
     /// Network input in bytes per second.
-    pub bytes_in: u64,
+    pub bytes_in_per_second: u64,
     /// Network output in bytes per second.
-    pub bytes_out: u64,
+    pub bytes_out_per_second: u64,
     /// The number of client connections.
     pub clients: u64,
 }
@@ -80,7 +80,7 @@ pub struct Model {
     /// By shard ID.
     scans: BTreeMap<String, BigKeyScan>,
     /// Commands per second in the cluster, the newest last.
-    pub history: VecDeque<u64>,
+    pub operations_history: VecDeque<u64>,
 }
 
 /// A node's last two samples. `current` holds the error if the node is unreachable.
@@ -108,9 +108,9 @@ impl Model {
 
     /// Ends an interval and appends its throughput to the history.
     pub fn end_interval(&mut self) {
-        self.history.push_back(self.totals().operations);
-        let excess = self.history.len().saturating_sub(HISTORY_LEN);
-        self.history.drain(..excess);
+        self.operations_history.push_back(self.totals().operations);
+        let excess = self.operations_history.len().saturating_sub(HISTORY_LEN);
+        self.operations_history.drain(..excess);
     }
 
     /// Whether every node has two samples or is unreachable.
@@ -180,8 +180,8 @@ impl Model {
                 info_number(&current.report.server_info, "connected_clients").unwrap_or(0);
             let Some(previous) = &node.previous else { continue };
             totals.operations += rate(previous, current, "total_commands_processed") as u64;
-            totals.bytes_in += rate(previous, current, "total_net_input_bytes") as u64;
-            totals.bytes_out += rate(previous, current, "total_net_output_bytes") as u64;
+            totals.bytes_in_per_second += rate(previous, current, "total_net_input_bytes") as u64;
+            totals.bytes_out_per_second += rate(previous, current, "total_net_output_bytes") as u64;
             distribution.add(&current.latency.since(&previous.latency));
         }
         totals.p50_us = distribution.percentile(0.5);
@@ -303,7 +303,7 @@ mod tests {
         assert_eq!((rows[5].reachable, rows[5].shard), (false, 'B'));
         let totals = model.totals();
         assert_eq!((totals.operations, totals.clients), (400_000, 250));
-        assert_eq!(model.history, [0, 400_000]);
+        assert_eq!(model.operations_history, [0, 400_000]);
         assert!(model.has_rates());
     }
 

@@ -74,7 +74,7 @@ pub struct Screen {
     pub is_unhealthy: bool,
     pub totals: Totals,
     /// Operations per second, the newest last.
-    pub history: Vec<u64>,
+    pub operations_history: Vec<u64>,
     pub rows: Vec<Row>,
     /// `None` if the nodes collect no slot statistics.
     pub hot_slots: Option<Vec<HotSlot>>,
@@ -131,18 +131,18 @@ impl Screen {
             ),
             format!(
                 "{}/s in, {}/s out, {} clients",
-                format_bytes(totals.bytes_in),
-                format_bytes(totals.bytes_out),
+                format_bytes(totals.bytes_in_per_second),
+                format_bytes(totals.bytes_out_per_second),
                 format_count(totals.clients)
             ),
         ];
         for (line, row) in lines.into_iter().zip(text.rows()) {
             Line::from(line).render(row, buffer);
         }
-        let first = self.history.len().saturating_sub(usize::from(sparkline_area.width));
+        let first = self.operations_history.len().saturating_sub(usize::from(sparkline_area.width));
         let sparkline_style = Style::new().fg(Color::Cyan);
         Sparkline::default()
-            .data(&self.history[first..])
+            .data(&self.operations_history[first..])
             .style(sparkline_style)
             .render(sparkline_area, buffer);
     }

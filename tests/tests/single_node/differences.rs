@@ -23,7 +23,7 @@ const SKIPPED_DIRECTIVES: [&str; 10] = [
     "oom-score-adj-values",
 ];
 
-/// The names in backticks under a heading of the manual page.
+/// The names in backticks under a heading of the manual page. They are exempt from comparison.
 fn listed_names(heading: &str) -> BTreeSet<String> {
     let page = fs::read_to_string(root().join("docs/reference/compatibility.md")).unwrap();
     let section = page.split("\n## ").find(|section| section.starts_with(heading));

@@ -7,7 +7,7 @@
 //! 8     key length                                              if it is at least 256 bytes
 //! 8     an integer, or a pointer to a collection or big string  unless the value is inline
 //! ..    key                                                     always
-//! ..    inline value, then spare capacity (8-byte aligned end)  if the value is inline
+//! ..    inline value, padded to a multiple of eight bytes       if the value is inline
 //!
 //! header fields and their widths in bits, from the lowest bit:
 //!   kind 3 │ blessed 1 │ has expiry 1 │ long key 1 │ raw 1 │ mark 1 │ access 24 │ key length 8

@@ -15,20 +15,20 @@
 //!
 //! value    types that are read and written:
 //!           0  string
-//!           2  set
-//!           4  hash
-//!           5  sorted set
+//!           2  set           20  set as a listpack
+//!           4  hash          16  hash as a listpack
+//!           5  sorted set    17  sorted set as a listpack
 //!          18  list as nodes, each either 1 │ one element, or 2 │ listpack
 //!          19  stream; module `stream` describes it and types 15, 21, 26 and 27
 //!          24  hash with TTLs: earliest expiration │ field count │ (TTL │ field │ value) …
 //!          25  hash with TTLs: earliest expiration or 0 │ listpack of (field, value, expiration)
-//!          34  set with TTLs: earliest expiration or 0 │ listpack of (member, expiration)
 //!          35  set with TTLs: earliest expiration │ member count │ (TTL │ member) …
 //!
 //!          types that are only read:
-//!          set          11 intset, 20 listpack
-//!          hash         9 zipmap, 13 ziplist, 16 listpack
-//!          sorted set   3 scores as text, 12 ziplist, 17 listpack
+//!          set          11 intset
+//!                       34 with TTLs: earliest expiration or 0 │ listpack of (member, expiration)
+//!          hash         9 zipmap, 13 ziplist, 22 and 23 earlier or Valkey formats with TTLs
+//!          sorted set   3 scores as text, 12 ziplist
 //!          list         1 plain elements, 10 one ziplist, 14 several ziplists
 //! ```
 //!

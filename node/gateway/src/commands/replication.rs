@@ -1,8 +1,9 @@
 //! `WAIT`, `WAITAOF` and `ROLE`: replication progress of the shard's log.
 //!
 //! `ROLE` normally reports the Raft leader as `master` and a follower as `slave`, with log indexes
-//! as offsets. While the node replicates from a Redis master (`REPLICAOF`, see [`crate::upstream`]),
-//! it reports `slave` although it is the Raft leader, with that master's address and offset.
+//! as offsets. While the node replicates from a Redis master (`REPLICAOF`, see
+//! [`crate::upstream`]), it reports `slave` although it is the Raft leader, with that master's
+//! address and offset.
 
 use std::cell::Cell;
 use std::rc::Rc;

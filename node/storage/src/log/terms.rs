@@ -1,5 +1,5 @@
-//! The index at which each Raft term begins in a log, for comparing it with the log of another
-//! node.
+//! The index at which each recent Raft term begins in a log, for comparing it with the log of
+//! another node.
 
 use super::Log;
 use crate::watermark::Position;

@@ -1,6 +1,6 @@
 //! An established TLS connection.
 //!
-//! It follows the rules of the data path: one `recv` and one `send` per readiness event, and has no
+//! Like a plaintext connection, it makes one `recv` and one `send` per readiness event, and has no
 //! buffer of its own while idle. Ciphertext is read into the shared read buffer at an offset of one
 //! record, and decrypted to the start of that buffer:
 //!
