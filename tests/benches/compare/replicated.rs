@@ -18,7 +18,7 @@ pub fn run(options: BenchOptions) -> Result<()> {
         ),
         (
             Durability::Always,
-            "Three nodes, `appendfsync always`, against Redis with two replicas and the same policy",
+            "Three nodes, `appendfsync always`, against Redis with two replicas and `always`",
         ),
     ] {
         table::header(title);

@@ -26,7 +26,8 @@ proptest! {
         let mut model = vec![0; REGISTERS];
         let mut sketch = HyperLogLog::default();
         for (index, value) in raises {
-            let changed = sketch.raise_register(index, value, max).expect("the registers are well-formed");
+            let changed =
+                sketch.raise_register(index, value, max).expect("the registers are well-formed");
             prop_assert_eq!(changed, model[index] < value);
             model[index] = value.max(model[index]);
             if sketch.as_ref().encoding() == RegisterEncoding::Sparse {
