@@ -53,6 +53,8 @@ pub struct NewNode {
     /// `cluster-zone`; empty if it is not set.
     pub zone: String,
     key_count: u64,
+    /// The bytes of memory that the node can use, if it reports them.
+    pub memory_capacity: Option<u64>,
     /// The topology as this node sees it.
     view: View,
     join_state: JoinState,
@@ -294,13 +296,18 @@ pub async fn inspect_node(address: &Endpoint, password: Option<&str>) -> CliResu
     let view = node.view().await?;
     let info = parse_info(&node.call(&["CLUSTER", "INFO"]).await?);
     let join_state = JoinState::from_info(&info);
-    let key_count = key_count(&parse_info(&node.call(&["INFO", "keyspace"]).await?));
+    let server_info = parse_info(&node.call(&["INFO", "keyspace", "memory"]).await?);
+    let memory_capacity = ["quoris_available_memory", "used_memory"]
+        .iter()
+        .map(|name| quoris_diagnostics::status::info_number::<u64>(&server_info, name))
+        .sum();
     let settings = address_settings(&mut node).await?;
     Ok(NewNode {
         address: address.address().clone(),
         candidate: Candidate { id, address: announced_address(address, &settings)? },
         zone: settings.get("cluster-zone").cloned().unwrap_or_default(),
-        key_count,
+        key_count: key_count(&server_info),
+        memory_capacity,
         view,
         join_state,
     })
@@ -375,7 +382,15 @@ mod tests {
         let announced = announced_address(&address, &BTreeMap::new())
             .expect("the default bus port is in range");
         let (candidate, zone) = (Candidate { id, address: announced }, String::new());
-        NewNode { address, candidate, zone, key_count: 0, view, join_state: JoinState::Standalone }
+        NewNode {
+            address,
+            candidate,
+            zone,
+            key_count: 0,
+            memory_capacity: None,
+            view,
+            join_state: JoinState::Standalone,
+        }
     }
 
     /// Nodes that see each other as one cluster.

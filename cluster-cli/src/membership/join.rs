@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
+use quoris_diagnostics::table::format_bytes;
+
 use crate::{
     candidate::NewNode,
     client::Client,
@@ -34,6 +36,33 @@ pub enum JoinTarget<'a> {
     Shard(&'a str),
     /// A new shard, with this node as its first member.
     NewShard,
+}
+
+/// Checks that a node that has not joined yet can hold the data of a shard.
+///
+/// # Errors
+/// Fails if every member that responds uses more memory for data than the node has.
+pub async fn require_memory_for_shard(
+    client: &mut Client,
+    node: &NewNode,
+    shard: &crate::view::Shard,
+) -> CliResult {
+    let Some(capacity) = node.memory_capacity.filter(|_| !node.has_joined()) else { return Ok(()) };
+    let status = client.cluster_status().await?;
+    let reports = shard.members.iter().filter_map(|member| status.report(&member.id));
+    let data_bytes = reports.filter(|report| report.key_count > 0).map(|report| {
+        let transient = info_number(&report.server_info, "mem_not_counted_for_evict");
+        report.memory_bytes.saturating_sub(transient.unwrap_or(0))
+    });
+    match data_bytes.min() {
+        Some(needed) if needed > capacity => Err(CliError::aborted(format!(
+            "{} can use {} of memory, but the shard's data takes {}; raise its memory limit",
+            node.address,
+            format_bytes(capacity),
+            format_bytes(needed)
+        ))),
+        _ => Ok(()),
+    }
 }
 
 /// Invites one node, which then starts to catch up.

@@ -29,10 +29,18 @@ impl Cluster {
 
     /// Returns the lowest capacity in bytes that another voter of this shard has reported, or
     /// `u64::MAX`. Learners do not count, so adding a node that is too small cannot stop writes.
-    pub fn voter_memory_capacity_min(&self) -> u64 {
+    /// Neither does a voter that is far too small for the `used_bytes` that are already stored.
+    pub fn voter_memory_capacity_min(&self, used_bytes: u64) -> u64 {
         let Some(group) = self.shard_group() else { return u64::MAX };
         let (state, by_peer) = (group.watch(), self.memory_capacities.by_peer.borrow());
-        let lowest = state.borrow().voters.iter().filter_map(|id| by_peer.get(id)).min().copied();
+        let lowest = state
+            .borrow()
+            .voters
+            .iter()
+            .filter_map(|id| by_peer.get(id))
+            .filter(|bytes| bytes.saturating_add(**bytes / 4) >= used_bytes)
+            .min()
+            .copied();
         lowest.unwrap_or(u64::MAX)
     }
 }

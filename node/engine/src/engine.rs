@@ -494,6 +494,9 @@ impl EntryApplier<'_> {
             self.engine.abandon_pass_over_limit();
         }
         self.effects.garbage = self.engine.keyspace.take_garbage();
+        if self.effects.replication.has_overflowed() {
+            self.effects.list.push(crate::effects::Effect::ReplicationStream);
+        }
         let position = (self.engine.term, self.engine.last_stamp.seed);
         self.effects.replication.advance(&mut self.engine.replication_stream, position);
         if let Some(now_ms) = self.effects.time_reset_ms {

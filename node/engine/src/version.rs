@@ -66,7 +66,8 @@ pub const TIME_RESET: u32 = 7;
 /// `RESTORE-CHUNKS` and `quoris.config` exist.
 pub const BACKUP_COMMANDS: u32 = 7;
 
-/// The working memory of searches, samples and scans is limited like their replies.
+/// The working memory of searches, samples and scans is limited like their replies, and so is
+/// what one entry adds to the replication stream for Redis replicas.
 pub const WORKING_MEMORY_LIMITS: u32 = 8;
 
 /// The error for a request that needs a newer engine version than the shard has enabled.

@@ -213,6 +213,72 @@ fn commands_on_many_keys() {
     }
 }
 
+/// With a Redis replica, a short request can propagate its key once per element, or a whole value.
+#[test]
+fn entry_that_propagates_too_much_ends_the_replication_stream() {
+    let key = "k".repeat(100_000);
+    let fields: String = (0..2000).map(|index| format!(" {index} v")).collect();
+    let script = "for\ni=1,100\ndo\nredis.call('set','c',('x'):rep(3e5))end";
+    for line in [format!("HSETEX {key} EX 9999 FIELDS 2000{fields}"), format!("EVAL {script} 0")] {
+        let mut session = Session::new(1);
+        run_line(&mut session, &format!("quoris.feed {}", "ab".repeat(20)));
+        let (reply, allocations) = measure(|| run_line(&mut session, &line));
+        assert!(!matches!(reply, Reply::Error(_)), "{reply:?}");
+        assert!(allocations.largest < 20 << 20, "{line:.20}: {allocations:?}");
+        assert!(session.engine.replication_stream().is_none() && session.propagated.is_empty());
+    }
+}
+
+/// `maxmemory` does not stop these commands, so they must not let a full shard grow.
+#[test]
+fn commands_without_denyoom_keep_no_memory_at_the_hard_limit() {
+    let numbers = |count: usize| (0..count).map(|index| format!(" {index}")).collect::<String>();
+    let mut failures = Vec::new();
+    for (group, setup) in [
+        (Group::Set, format!("SADD a{}", numbers(512))),
+        (Group::Set, format!("SADD a y{}", numbers(127))),
+        (Group::SortedSet, format!("ZADD a 0 x{}", numbers(254))),
+        (Group::Hash, format!("HSET a x 1{}", numbers(254))),
+        (Group::List, format!("RPUSH a x{}", numbers(127))),
+    ] {
+        let (mut session, mut rng) = (Session::new(1), Rng::new(1));
+        for (container, command) in commands(&session.engine) {
+            if !applies_to(command, group)
+                || !command.is_write()
+                || command.spec.flags.has(Flags::DENYOOM)
+            {
+                continue;
+            }
+            for index in 0..REQUESTS_PER_COMMAND {
+                session.limit = None;
+                ["DEL a b", &setup, "SADD b x 0"]
+                    .iter()
+                    .for_each(|line| drop(run_line(&mut session, line)));
+                let choose = |arg: &Arg, rng: &mut Rng| match (arg.kind, arg.name) {
+                    (ArgKind::Key, "source") => Some("b"),
+                    (ArgKind::Key, _) => Some("a"),
+                    (_, "db") => Some("0"),
+                    (_, "member") => Some(["x", "0"][index % 2]),
+                    _ => choose_value(group, index % 3, arg, rng),
+                };
+                let line = request_with(command, container, &mut rng, &choose).join(" ");
+                let size = |session: &Session| {
+                    session.engine.inspect(0, b"a", 0).map_or(0, |key| key.memory_bytes)
+                };
+                let bytes_before = size(&session);
+                session.limit = Some(0);
+                run_line(&mut session, &line);
+                // A buffer may grow by a fraction of its size.
+                if size(&session) > 2 * bytes_before {
+                    failures.push(format!("{bytes_before} to {} bytes: {line}", size(&session)));
+                    break;
+                }
+            }
+        }
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
 const TYPES: [Group; 6] =
     [Group::String, Group::List, Group::Set, Group::SortedSet, Group::Hash, Group::Stream];
 
@@ -249,6 +315,7 @@ fn pop_that_does_not_fit_changes_nothing() {
         (Group::Set, "SPOP template 399"),
         (Group::SortedSet, "ZPOPMAX template 400"),
         (Group::Stream, "XREADGROUP GROUP h c STREAMS template >"),
+        (Group::Stream, "XREADGROUP GROUP g c CLAIM 0 STREAMS template >"),
     ] {
         let mut session = session_with_template(group, LONG_ELEMENTS);
         let digest = session.engine.content_digest();

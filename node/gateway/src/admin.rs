@@ -114,7 +114,7 @@ impl Gateway {
         } else if self.is_client_paused(/* pauses_as_write */ true) {
             Some("is paused by CLIENT PAUSE")
         } else if shard.is_out_of_memory() {
-            Some("has reached maxmemory and cannot evict")
+            Some(shard.out_of_memory_reason())
         } else {
             None
         };

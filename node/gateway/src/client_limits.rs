@@ -24,7 +24,7 @@ const LOW_MEMORY_CLIENT_BYTES_MAX: usize = 16 << 20;
 pub(crate) const LARGE_OUTPUT_BYTES: usize = 16 << 10;
 
 /// Writes never wait while at most this many bytes of requests are in flight.
-const BACKLOG_BYTES_MIN: u64 = 4 << 20;
+const BACKLOG_BYTES_MIN: u64 = 2 << 20;
 
 impl Gateway {
     /// Records the client's current memory usage and evicts the largest clients if the total

@@ -44,6 +44,8 @@ pub(crate) struct Headroom {
     bytes: Cell<Option<u64>>,
     /// Bytes that may be allocated before the measurement is repeated.
     bytes_until_remeasure: Cell<u64>,
+    /// Whether another voter has much less memory than this node.
+    is_limited_by_voter: Cell<bool>,
     /// When the memory limit for pre-images was last set.
     pre_images_limited_at: Cell<Option<Instant>>,
 }
@@ -166,6 +168,18 @@ impl Shard {
         bytes as u64 <= self.headroom() / 2
     }
 
+    /// Says which limit rejects writes while [`Shard::is_out_of_memory`], as the rest of a sentence
+    /// about this node.
+    pub fn out_of_memory_reason(&self) -> &'static str {
+        match (self.headroom(), self.eviction.headroom.is_limited_by_voter.get()) {
+            (0, true) => {
+                "has reached the memory limit of the voter in its shard with the least memory"
+            }
+            (0, false) => "has reached the memory limit of its process",
+            _ => "has reached maxmemory and cannot evict",
+        }
+    }
+
     /// Notes that about `bytes` were allocated, so that the headroom is measured again in time.
     #[inline]
     pub fn note_allocation(&self, bytes: usize) {
@@ -186,8 +200,9 @@ impl Shard {
     pub(crate) fn measure_headroom(&self) -> u64 {
         let (headroom, memory) = (&self.eviction.headroom, self.frontend().process_memory());
         self.cluster().set_memory_capacity(memory.capacity_bytes);
-        let capacity_bytes = memory.capacity_bytes.min(self.cluster().voter_memory_capacity_min());
-        let bytes = capacity_bytes.saturating_sub(memory.used_bytes);
+        let voter_capacity = self.cluster().voter_memory_capacity_min(memory.used_bytes);
+        headroom.is_limited_by_voter.set(voter_capacity < memory.capacity_bytes / 8 * 7);
+        let bytes = memory.capacity_bytes.min(voter_capacity).saturating_sub(memory.used_bytes);
         headroom.bytes.set(Some(bytes));
         // Small keys occupy several times the bytes of their requests.
         headroom.bytes_until_remeasure.set((bytes / 32).max(256 << 10));

@@ -42,6 +42,10 @@ const SLACK_DIVISOR: u64 = 1024;
 /// An entry that allocates more bytes than this forces a new measurement.
 const REMEASURE_THRESHOLD_BYTES: u64 = 64 << 10;
 
+/// What a small write is assumed to allocate when deciding to measure the free memory again. One
+/// that converts a compact collection allocates a few times as much.
+const COMMAND_BYTES: usize = 1 << 10;
+
 /// Keys examined by one background step.
 const STEP_KEYS: usize = 10_000;
 /// Additional keys examined for each command of the batch that triggers the eviction.
@@ -86,7 +90,7 @@ impl Shard {
     /// proposed.
     #[inline]
     pub fn evict_for_batch(&self, bytes: usize, commands: usize) {
-        self.note_allocation(bytes);
+        self.note_allocation(bytes + commands * COMMAND_BYTES);
         if let Some(limit) = self.frontend().options().memory {
             self.eviction
                 .used_bytes_estimate

@@ -58,7 +58,10 @@ impl Shard {
         if engine.is_writing_snapshot() || !self.has_valid_state() || self.is_recovering() {
             return false;
         }
-        engine.begin_full_resync(self.frontend().options().compresses_snapshots);
+        engine.begin_full_resync(
+            self.frontend().options().compresses_snapshots,
+            self.request_bytes_max(),
+        );
         self.is_writing_full_resync.set(true);
         true
     }

@@ -58,6 +58,53 @@ fn leader_admits_only_what_the_smallest_voter_can_hold() {
 }
 
 #[test]
+fn node_that_is_too_small_is_refused_and_does_not_stop_writes() {
+    let mut cluster = Cluster::start(1, 3, &ARGUMENTS);
+    let (leader, follower) = (cluster.leader_of("k"), cluster.followers_of("k")[0]);
+    let address = cluster.nodes[leader].address();
+    pipeline(&cluster.nodes[leader], (0..25).map(|number| format!("SETRANGE {number} 10000000 x")));
+    wait_for_key_count(&cluster, 25);
+    let small = start_with_memory_limit(350, &ARGUMENTS);
+    let mut add_node = std::process::Command::new(quoris_tests::binaries::cli());
+    add_node.args([
+        "add-node",
+        &small.address().to_string(),
+        "--yes",
+        "--node",
+        &address.to_string(),
+    ]);
+    let output = add_node.output().unwrap();
+    assert!(
+        String::from_utf8_lossy(&output.stderr).contains("raise its memory limit"),
+        "{output:?}"
+    );
+
+    cluster.nodes[follower].kill();
+    cluster.nodes[follower].set_launcher(&["prlimit", "--as=350000000"]);
+    cluster.nodes[follower].run_until_exit();
+    assert_eq!(query_text(address, "SETRANGE k 10000000 x"), "10000001");
+}
+
+#[test]
+fn conversions_of_compact_sets_stay_within_the_limit() {
+    let node = start_with_memory_limit(400, &ARGUMENTS);
+    let members: String = (0..512).map(|number| format!(" {number}")).collect();
+    pipeline(&node, [format!("SADD template{members}")]);
+    for command in ["SADD <n> m", "SMOVE source <n> m<n>"] {
+        pipeline(&node, (0..40_000).map(|number| format!("DEL {number}")));
+        wait::until("the sets exist", || {
+            let copies = (0..40_000).map(|number| format!("COPY template {number} REPLACE"));
+            let sources = (0..40_000).map(|number| format!("SADD source m{number}"));
+            let replies = pipeline(&node, copies.chain(sources));
+            replies.iter().all(|reply| reply.as_error().is_none()).then_some(())
+        });
+        let replies =
+            pipeline(&node, (0..40_000).map(|number| command.replace("<n>", &number.to_string())));
+        assert!(replies.iter().any(|reply| text(reply).contains(OOM)), "{command}");
+    }
+}
+
+#[test]
 fn snapshot_of_a_full_shard_completes_while_every_key_changes() {
     let cluster = Cluster::bootstrap(1, (0..3).map(|_| start_limited_node()).collect());
     let leader = &cluster.nodes[cluster.leader_of("k")];

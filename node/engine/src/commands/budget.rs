@@ -38,6 +38,7 @@ fn budget(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     let script_memory_limit = args.try_get(2).map(options::integer).transpose()?;
     cx.effects.script_memory_limit =
         script_memory_limit.and_then(|bytes| usize::try_from(bytes).ok());
+    cx.effects.replication.allow_for_budget(cx.effects.script_memory_limit.unwrap_or(0));
     let charged_bytes = cx.effects.charged_before + cx.effects.charged;
     let remaining_bytes = total_bytes_max.saturating_sub(charged_bytes);
     cx.effects.budget = Some(remaining_bytes.max(BUDGET_MIN));

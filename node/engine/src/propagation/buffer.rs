@@ -7,10 +7,16 @@ use quoris_resp::encode_command;
 
 use super::ReplicationStream;
 use crate::command::Args;
-use crate::version::PLAIN_REPLICATION_COMMANDS;
+use crate::version::{PLAIN_REPLICATION_COMMANDS, WORKING_MEMORY_LIMITS};
 
 const MULTI: &[u8] = b"*1\r\n$5\r\nMULTI\r\n";
 const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
+
+/// The bytes that an entry may add to the stream beyond what its requests account for, unless its
+/// memory budget allows more.
+const ENTRY_BYTES_MIN: usize = 8 << 20;
+/// Approximate bytes that frame an argument, or that keep it in a queue.
+const ARG_OVERHEAD_BYTES: usize = 32;
 
 /// The RESP commands for Redis replicas produced by one log entry. Inserts `SELECT`, `MULTI` and
 /// `EXEC` as needed.
@@ -32,6 +38,11 @@ pub struct ReplicationBuffer {
     depth: u32,
     /// Offset of the outermost `MULTI`, and the number of commands after it.
     multi: Option<(usize, usize)>,
+    /// The bytes that may be reserved in total, if there is a limit, and those reserved so far.
+    limit: Option<usize>,
+    reserved: usize,
+    /// Whether the limit has been raised according to the entry's memory budget.
+    has_budget: bool,
 }
 
 #[derive(Debug)]
@@ -53,8 +64,47 @@ impl ReplicationBuffer {
             is_enabled: stream.is_some(),
             selected_db,
             selects_before_multi,
+            limit: (version >= WORKING_MEMORY_LIMITS).then_some(ENTRY_BYTES_MIN),
             ..ReplicationBuffer::default()
         }
+    }
+
+    /// Creates a buffer outside any stream that accepts about `bytes` in total.
+    pub(crate) fn with_limit(bytes: usize) -> ReplicationBuffer {
+        ReplicationBuffer { limit: Some(bytes), ..ReplicationBuffer::default() }
+    }
+
+    /// Raises the limit by what a request may propagate in proportion to its size.
+    pub(crate) fn allow_for_request(&mut self, args: &Args<'_>) {
+        let bytes: usize = args.from(0).map(|arg| arg.len() + ARG_OVERHEAD_BYTES).sum();
+        self.limit = self.limit.map(|limit| limit + 2 * bytes + 8 * ARG_OVERHEAD_BYTES);
+    }
+
+    /// Raises the limit once per entry, by the memory that the leader has found to be free.
+    pub(crate) fn allow_for_budget(&mut self, bytes: usize) {
+        if !core::mem::replace(&mut self.has_budget, true) {
+            self.limit = self.limit.map(|limit| limit.saturating_add(bytes));
+        }
+    }
+
+    /// Counts arguments against the limit, and returns whether they may be stored.
+    pub(crate) fn try_reserve<'a>(&mut self, args: impl Iterator<Item = &'a [u8]>) -> bool {
+        self.try_reserve_bytes(args.map(|arg| arg.len() + ARG_OVERHEAD_BYTES).sum())
+    }
+
+    pub(crate) fn try_reserve_bytes(&mut self, bytes: usize) -> bool {
+        self.reserved = self.reserved.saturating_add(bytes);
+        if self.limit.is_some_and(|limit| self.reserved > limit) {
+            (self.reserved, self.multi) = (usize::MAX, None);
+            (self.bytes, self.deferred) = (Vec::new(), Vec::new());
+        }
+        !self.has_overflowed()
+    }
+
+    /// Whether the limit was exceeded. The commands are then discarded, and the stream ends with
+    /// the entry.
+    pub(crate) fn has_overflowed(&self) -> bool {
+        self.reserved == usize::MAX
     }
 
     /// Returns whether writes must be propagated.
@@ -80,6 +130,7 @@ impl ReplicationBuffer {
                 *stream = Some(ReplicationStream::new(name, term, seed))
             }
             Some(StreamSwitch::End) => *stream = None,
+            None if self.has_overflowed() => *stream = None,
             None => {
                 if let Some(stream) = stream {
                     stream.end_offset += self.bytes.len() as u64;
@@ -96,12 +147,18 @@ impl ReplicationBuffer {
 
     /// Appends a command for database `db`.
     pub(crate) fn propagate(&mut self, db: u16, args: &[&[u8]]) {
+        if !self.try_reserve(args.iter().copied()) {
+            return;
+        }
         self.begin_command(db);
         encode_command(&mut self.bytes, args.iter().copied());
     }
 
     /// Appends a request unchanged.
     pub(crate) fn propagate_verbatim(&mut self, db: u16, args: &Args<'_>) {
+        if !self.try_reserve(args.from(0)) {
+            return;
+        }
         self.begin_command(db);
         match args.encoded() {
             Some(request) => self.bytes.extend_from_slice(request),
@@ -126,7 +183,11 @@ impl ReplicationBuffer {
 
     /// Appends a command that is independent of the selected database.
     pub(crate) fn propagate_global<'a>(&mut self, args: impl ExactSizeIterator<Item = &'a [u8]>) {
-        encode_command(&mut self.bytes, args);
+        let mut command = Vec::new();
+        encode_command(&mut command, args);
+        if self.try_reserve_bytes(command.len()) {
+            self.bytes.append(&mut command);
+        }
     }
 
     /// Queues a command until after the current transaction.
@@ -137,7 +198,9 @@ impl ReplicationBuffer {
     ) {
         let mut command = Vec::new();
         encode_command(&mut command, args);
-        self.deferred.push((db, command));
+        if self.try_reserve_bytes(command.len()) {
+            self.deferred.push((db, command));
+        }
     }
 
     /// Appends `HPEXPIREAT` commands for hash fields, given with their expiration times in
@@ -149,6 +212,9 @@ impl ReplicationBuffer {
             args.extend([&b"HPEXPIREAT"[..], key, at_ms.format(run[0].1).as_bytes()]);
             args.extend([&b"FIELDS"[..], count.format(run.len()).as_bytes()]);
             args.extend(run.iter().map(|(field, _)| field.as_slice()));
+            if !self.try_reserve(args.iter().copied()) {
+                return;
+            }
             self.select(db);
             encode_command(&mut self.bytes, args.into_iter());
         }
@@ -156,9 +222,11 @@ impl ReplicationBuffer {
 
     /// Appends `HPERSIST` for a hash field.
     pub(crate) fn persist_field(&mut self, db: u16, key: &[u8], field: &[u8]) {
-        self.select(db);
         let args: [&[u8]; 5] = [b"HPERSIST", key, b"FIELDS", b"1", field];
-        encode_command(&mut self.bytes, args.into_iter());
+        if self.try_reserve(args.into_iter()) {
+            self.select(db);
+            encode_command(&mut self.bytes, args.into_iter());
+        }
     }
 
     fn select(&mut self, db: u16) {

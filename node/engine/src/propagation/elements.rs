@@ -137,8 +137,7 @@ fn defer_field_ttls(cx: &mut WriteCx<'_>, args: &Args<'_>, fields: &[&[u8]]) {
     let may_have_ttls = cx.get::<Hash>(&cx.key(args, 1)).ok().flatten().is_some_and(Hash::is_timed);
     // `HSET` clears the TTL on the replica, so a hash without TTLs needs nothing more.
     if may_have_ttls || !is(args.get(0), "hsetex") && !is(args.get(0), "hincrbyfloat") {
-        let entries = fields.iter().map(|field| (db, key.to_vec(), field.to_vec()));
-        cx.effects.notes.field_ttls.extend(entries);
+        fields.iter().for_each(|field| cx.defer_field_ttl(db, key, field));
     }
 }
 

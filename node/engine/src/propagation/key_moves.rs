@@ -58,12 +58,10 @@ fn parse_db(text: &[u8]) -> Option<u16> {
 fn move_field_ttls(cx: &mut WriteCx<'_>, from: (u16, &[u8]), to: (u16, &[u8]), keep_source: bool) {
     let field_ttls = &mut cx.effects.notes.field_ttls;
     let is_source = |(db, key, _): &(u16, Vec<u8>, Vec<u8>)| (*db, key.as_slice()) == from;
-    let mut moved: Vec<_> = field_ttls.iter().filter(|ttl| is_source(ttl)).cloned().collect();
+    let moved: Vec<_> =
+        field_ttls.iter().filter(|ttl| is_source(ttl)).map(|(.., field)| field.clone()).collect();
     if !keep_source {
         field_ttls.retain(|ttl| !is_source(ttl));
     }
-    for (db, key, _) in &mut moved {
-        (*db, *key) = (to.0, to.1.to_vec());
-    }
-    field_ttls.append(&mut moved);
+    moved.iter().for_each(|field| cx.defer_field_ttl(to.0, to.1, field));
 }

@@ -15,6 +15,10 @@
 //! older server rejects those commands, which would abort an enclosing transaction. They are
 //! therefore sent after the transaction, with the fields' final TTLs.
 //!
+//! The commands for one log entry can be far larger than its requests, so they have a size limit
+//! that is the same on every replica. An entry that exceeds it ends the stream, and the Redis
+//! replicas make a full resync.
+//!
 //! A Redis replica never expires keys itself. If a command names an expired key, a `DEL` is sent
 //! before it.
 
@@ -71,6 +75,9 @@ pub(crate) fn run(
     let Run::Write(handler) = command.run else {
         unreachable!("only write commands are propagated")
     };
+    if !cx.in_script {
+        cx.effects.replication.allow_for_request(&args);
+    }
     let strategy = Strategy::for_command(command, &args);
     if matches!(strategy, Strategy::ScriptEffects) {
         cx.effects.replication.begin_transaction();
@@ -182,6 +189,13 @@ impl WriteCx<'_> {
     /// Appends a command for the selected database to the replication stream.
     fn propagate(&mut self, args: &[&[u8]]) {
         self.effects.replication.propagate(self.db, args);
+    }
+
+    /// Schedules the TTL of a hash field for propagation after the transaction.
+    fn defer_field_ttl(&mut self, db: u16, key: &[u8], field: &[u8]) {
+        if self.effects.replication.try_reserve([key, field].into_iter()) {
+            self.effects.notes.field_ttls.push((db, key.to_vec(), field.to_vec()));
+        }
     }
 
     /// Records a modified key if the propagation strategy needs it.

@@ -42,12 +42,14 @@ pub(super) fn propagate_key(cx: &mut WriteCx<'_>, key: &Key<'_>) {
             buffer.propagate(db, if has_ttl { &command } else { &command[..3] });
         });
     }
+    if !cx.effects.replication.try_reserve_bytes(crate::growth::logical_bytes(entry.value())) {
+        return;
+    }
     let mut field_ttls = Vec::new();
     let payload = rdb::dump_compatible(entry, &mut field_ttls);
     let command: [&[u8]; 6] = [b"RESTORE", key.bytes, at_ms, &payload, b"REPLACE", b"ABSTTL"];
     cx.effects.replication.propagate(db, &command);
-    let fields = field_ttls.into_iter().map(|(field, _)| (db, key.bytes.to_vec(), field));
-    cx.effects.notes.field_ttls.extend(fields);
+    field_ttls.iter().for_each(|(field, _)| cx.defer_field_ttl(db, key.bytes, field));
 }
 
 /// Propagates all function libraries, replacing those on the Redis replica.

@@ -60,7 +60,7 @@ enum RecordSink {
 }
 
 /// Extra state for the full resync of a Redis replica.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct FullResync {
     /// The slots to include, or `None` if all slots are served.
     served: Option<SlotSet>,
@@ -94,14 +94,19 @@ impl Engine {
     }
 
     /// Starts a snapshot for the full resync of a Redis replica, in a format that Redis 7.0 can
-    /// load. Continue with [`Engine::write_full_resync`].
+    /// load. Continue with [`Engine::write_full_resync`]. It is abandoned if the commands that follow
+    /// the file exceed `trailer_bytes_max`.
     ///
     /// # Panics
     /// Panics if a snapshot or digest is in progress.
-    pub fn begin_full_resync(&mut self, compress: bool) {
+    pub fn begin_full_resync(&mut self, compress: bool, trailer_bytes_max: usize) {
         let served = self.keyspace.slots().slots_in_state(SlotState::Served);
         let served = (served.len() < SLOT_COUNT).then_some(served);
-        let full_resync = FullResync { served, ..FullResync::default() };
+        let full_resync = FullResync {
+            served,
+            field_ttls: Vec::new(),
+            trailer: ReplicationBuffer::with_limit(trailer_bytes_max),
+        };
         self.begin_saving(Vec::new(), compress, Some(full_resync));
     }
 
@@ -263,6 +268,10 @@ impl Engine {
         let writer = self.snapshot_writer.as_mut().expect("a snapshot must be in progress");
         let has_more = writer.step(&mut self.keyspace, out);
         if let RecordSink::Snapshot { full_resync: Some(full_resync), .. } = &mut writer.sink {
+            if full_resync.trailer.has_overflowed() {
+                self.abandon_pass();
+                return true;
+            }
             trailer.append(&mut full_resync.trailer.take());
         }
         if !has_more {

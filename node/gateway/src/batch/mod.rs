@@ -39,6 +39,11 @@ pub(crate) const LARGE_BATCH_BYTES: usize = 1 << 20;
 
 /// A batch above this size accepts no more commands. A single command may be larger.
 const BATCH_BYTES_MAX: usize = 16 << 20;
+/// A batch is also full at this many commands. Even a short write can allocate several KiB, by
+/// converting a compact collection, and memory is measured only between batches.
+const BATCH_COMMANDS_MAX: usize = 4096;
+/// What each command adds to [`Batch::request_bytes`].
+const COMMAND_OVERHEAD_BYTES: usize = 512;
 
 // A batch that is not yet full plus the largest request still fits into an entry, and offsets into
 // it fit into 32 bits.
@@ -141,11 +146,12 @@ impl Batch {
     #[inline]
     pub(crate) fn is_full(&self) -> bool {
         self.payload.len() + self.pipelined_reads.len() > BATCH_BYTES_MAX
+            || self.items.len() >= BATCH_COMMANDS_MAX
     }
 
-    /// The size of a proposed batch's writes and pipelined reads.
+    /// The size of a proposed batch's writes and pipelined reads, with an overhead for each.
     fn request_bytes(&self) -> usize {
-        self.proposed.len() + self.pipelined_reads.len()
+        self.proposed.len() + self.pipelined_reads.len() + self.items.len() * COMMAND_OVERHEAD_BYTES
     }
 
     pub(crate) fn payload_bytes(&self) -> usize {

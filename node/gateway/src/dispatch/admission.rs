@@ -24,6 +24,9 @@ use crate::transactions::Transaction;
 /// A request or transaction of more bytes than this is admitted by its size.
 pub(super) const LARGE_REQUEST_BYTES: usize = 1 << 20;
 
+/// Approximate bytes that an argument takes in a collection, in addition to its text.
+const ARGUMENT_OVERHEAD_BYTES: usize = 32;
+
 const BUDGET_COMMAND: &[u8] = b"quoris.budget";
 /// A batch gets another budget only if the available memory has grown by more bytes than this.
 const BUDGET_STEP_BYTES: u64 = 1 << 20;
@@ -41,7 +44,7 @@ impl Runner<'_> {
         let mut estimate = engine.estimate_growth(self.session.db.get(), entry.command, args);
         drop(engine);
         if entry.has(Flags::DENYOOM) {
-            include_request(&mut estimate, request_bytes);
+            include_request(&mut estimate, request_bytes + args.len() * ARGUMENT_OVERHEAD_BYTES);
         }
         let needs_budget = entry.command.spec.growth.needs_budget(args);
         if !needs_budget && estimate == Estimate::default() {

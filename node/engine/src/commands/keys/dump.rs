@@ -173,7 +173,12 @@ fn restore_chunks(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) 
     }
     let ttl = u64::try_from(parse_integer(args.get(2))?).map_err(|_| INVALID_TTL)?;
     let chunks = cx.get::<Hash>(&chunks_key)?.ok_or(MISSING_CHUNKS)?.at(cx.now_ms());
-    let mut payload = Vec::new();
+    let payload_bytes = chunks.iter().map(|(_, chunk)| chunk.len()).sum();
+    // The decoded value is about as large again, and the budget leaves room for one copy.
+    if payload_bytes > cx.working_memory() {
+        return Err(OUT_OF_MEMORY);
+    }
+    let mut payload = Vec::with_capacity(payload_bytes);
     for number in 0..chunks.len() {
         let chunk = chunks.get(itoa::Buffer::new().format(number).as_bytes());
         chunk.ok_or(MISSING_CHUNKS)?.with_bytes(|bytes| payload.extend_from_slice(bytes));

@@ -192,6 +192,17 @@ impl Reader<'_> {
             }
             let reads_new_entries = matches!(from, ReadFrom::New);
             // The first entry is not counted, so that a consumer can drain a full shard.
+            if let Some(idle_ms) =
+                self.claim_idle_ms.filter(|_| reads_new_entries && cx.working_memory() < usize::MAX)
+            {
+                // Other entries may be claimed first, so this sample stands in for them.
+                let idle = group.pending().iter().take(self.count.saturating_mul(16)).filter(
+                    |(_, pending)| pending.delivered_at_ms <= self.now_ms.saturating_sub(idle_ms),
+                );
+                for entry in idle.take(self.count).skip(1).filter_map(|(id, _)| stream.get(*id)) {
+                    meter.add(codec::entry_reply_bytes(&entry));
+                }
+            }
             if !reads_new_entries && let Some(consumer) = group.consumer(self.consumer) {
                 let pending = consumer.pending().iter().take(self.count).skip(1);
                 for entry in pending.filter_map(|id| stream.get(*id)) {

@@ -407,6 +407,20 @@ impl Set {
         }
     }
 
+    /// Whether adding a new `member` would change the encoding, which can multiply the size.
+    pub fn would_convert(&self, member: Element<'_>, limits: &SetLimits) -> bool {
+        let len = self.len() + 1;
+        match self.encoding() {
+            Encoding::Intset => {
+                !matches!(member, Element::Integer(_))
+                    || len > limits.integers_max
+                    || len == LINEAR_SEARCH_MAX + 1
+            }
+            Encoding::Listpack => len > limits.entries_max || member.len() > limits.value_bytes_max,
+            _ => false,
+        }
+    }
+
     /// The length of the longest member of an integer set in decimal digits.
     fn longest_member_len(&self) -> usize {
         self.iter().map(Element::len).max().unwrap_or(0)
