@@ -3,6 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use quoris_storage::{Disk, Meta, Syncer};
 
 use crate::bus::Registry;
@@ -34,8 +35,42 @@ pub struct GroupEnv {
     pub clock: NodeClock,
     /// The node's seeded source of randomness, within which all calls into openraft must run.
     pub scope: RngScope,
-    /// Sends heartbeats while the node thread is stalled. `None` in simulation.
+    /// Sends heartbeats while the node thread is stalled.
     pub watchdog: Option<StallWatchdog>,
+    pub limits: ReplicationLimits,
+}
+
+/// The sizes of the pieces in which entries and snapshots are sent and written. None may be zero.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReplicationLimits {
+    /// Maximum number of entries in one append request.
+    pub entries_per_append: u64,
+    /// Size of the messages that carry a snapshot, or an entry of more than twice this size. Many
+    /// should fit into the window of a stream.
+    pub message_bytes: usize,
+    /// Approximate size of the chunks that are passed to the snapshot writer.
+    pub snapshot_chunk_bytes: usize,
+}
+
+impl Default for ReplicationLimits {
+    fn default() -> Self {
+        Self { entries_per_append: 64, message_bytes: 256 << 10, snapshot_chunk_bytes: 256 << 10 }
+    }
+}
+
+/// Runs a task to completion on a new thread with its own runtime. The first argument is the
+/// thread's name.
+pub type ThreadSpawner = Arc<dyn Fn(&str, BoxFuture<'static, ()>) -> io::Result<()> + Send + Sync>;
+
+/// The [`ThreadSpawner`] for production.
+///
+/// # Errors
+/// If the operating system cannot start a thread.
+#[expect(clippy::disallowed_methods, reason = "the task must run outside the node thread")]
+pub fn spawn_thread(name: &str, task: BoxFuture<'static, ()>) -> io::Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    std::thread::Builder::new().name(name.to_owned()).spawn(move || runtime.block_on(task))?;
+    Ok(())
 }
 
 /// Creates a syncer with its own thread, for production.

@@ -140,7 +140,10 @@ pub use bus::{
     UNAUTHENTICATED_MAX,
 };
 pub use clock::{CLOCK_SKEW_MAX_MS, Clock, ClockSkew, NodeClock};
-pub use env::{GroupEnv, Offload, SyncerFactory, sync_inline, sync_on_threads};
+pub use env::{
+    GroupEnv, Offload, ReplicationLimits, SyncerFactory, ThreadSpawner, spawn_thread, sync_inline,
+    sync_on_threads,
+};
 pub use group::{
     DesiredMembership, ExportWriter, GroupError, GroupHandle, GroupOptions, GroupStatus, LogKind,
     MembershipStep, NotLeader, RaftState, Role,

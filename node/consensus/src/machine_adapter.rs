@@ -32,10 +32,7 @@ type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotData>;
 /// interrupted.
 const APPLY_TIME_SLICE: Duration = Duration::from_millis(1);
 
-/// Approximate size of the chunks passed to the snapshot writer.
-const CHUNK_BYTES: usize = 1 << 18;
-
-/// Pause after each chunk, which leaves the node thread to other work.
+/// Pause after each chunk of a snapshot, which leaves the node thread to other work.
 const CHUNK_PAUSE: Duration = Duration::from_millis(1);
 
 /// Poll interval while the state machine reports [`SnapshotProgress::Busy`].
@@ -44,6 +41,13 @@ const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Delays between attempts to write a snapshot.
 pub(crate) fn snapshot_backoff(seed: u64) -> Backoff {
     Backoff::new(Duration::from_secs(1), Duration::from_mins(1), seed)
+}
+
+/// How fast snapshots are written and retried.
+pub(crate) struct SnapshotPacing {
+    /// Approximate size of the chunks passed to the snapshot writer.
+    pub(crate) chunk_bytes: usize,
+    pub(crate) backoff: Backoff,
 }
 
 /// Applies the log to a state machine. openraft requires `Send`; `SendWrapper` checks that it is
@@ -66,6 +70,7 @@ struct State {
     snapshots: SnapshotStore,
     snapshot_tracker: SnapshotTracker,
     snapshot_backoff: RefCell<Backoff>,
+    snapshot_chunk_bytes: usize,
     /// Whether an [`ApplyPause`] exists.
     is_apply_paused: Cell<bool>,
     apply_resumed: Notify,
@@ -110,7 +115,7 @@ impl MachineAdapter {
         snapshots: SnapshotStore,
         cache_retention: LogCacheRetention,
         fault: GroupFault,
-        snapshot_backoff: Backoff,
+        pacing: SnapshotPacing,
     ) -> Self {
         let state = State {
             machine,
@@ -119,7 +124,8 @@ impl MachineAdapter {
             log_size: RefCell::new(log_size),
             snapshots,
             snapshot_tracker: SnapshotTracker::default(),
-            snapshot_backoff: RefCell::new(snapshot_backoff),
+            snapshot_backoff: RefCell::new(pacing.backoff),
+            snapshot_chunk_bytes: pacing.chunk_bytes,
             is_apply_paused: Cell::new(false),
             apply_resumed: Notify::new(),
         };
@@ -402,7 +408,7 @@ async fn write_snapshot(state: &State, pauses_apply: bool) -> Result<Snapshot, S
         let meta = SnapshotMeta::default();
         return Ok(Snapshot { meta, snapshot: SnapshotData::Bytes(Bytes::new()) });
     }
-    let mut chunk = Vec::with_capacity(CHUNK_BYTES * 5 / 4);
+    let mut chunk = Vec::with_capacity(state.snapshot_chunk_bytes * 5 / 4);
     let mut progress = state.machine.borrow_mut().begin_snapshot(&mut chunk);
     while progress == SnapshotProgress::Busy {
         tokio::time::sleep(BUSY_POLL_INTERVAL).await;
@@ -430,7 +436,8 @@ async fn write_snapshot(state: &State, pauses_apply: bool) -> Result<Snapshot, S
         let is_inside_record = state.machine.borrow().is_inside_record();
         let ends_split_record = is_record_split && !is_inside_record;
         match progress {
-            SnapshotProgress::More if chunk.len() < CHUNK_BYTES && !ends_split_record => {}
+            SnapshotProgress::More
+                if chunk.len() < state.snapshot_chunk_bytes && !ends_split_record => {}
             SnapshotProgress::More | SnapshotProgress::Complete => {
                 state.snapshot_tracker.on_written(chunk.len());
                 sink.write(&mut chunk, is_inside_record)

@@ -26,6 +26,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
 use crate::election_gate::ElectionGate;
+use crate::env::ThreadSpawner;
 use crate::network::peers::{Peers, TrafficClass};
 use crate::timing::Timing;
 use crate::types::{GroupId, Raft, RaftId};
@@ -51,12 +52,12 @@ pub struct StallWatchdog(Arc<Shared>);
 struct ThreadArgs {
     peers: Peers,
     interval: Duration,
+    spawner: ThreadSpawner,
 }
 
 struct Shared {
-    created_at: Instant,
-    /// Time of the last tick, in nanoseconds since `created_at`.
-    last_tick: AtomicU64,
+    /// Whether the node thread has ticked since the watchdog last checked.
+    has_ticked: AtomicBool,
     stall_max_ms: AtomicU64,
     is_stopped: AtomicBool,
     groups: Mutex<BTreeMap<GroupId, WatchedGroup>>,
@@ -77,14 +78,13 @@ pub(crate) struct Heartbeat {
 }
 
 impl StallWatchdog {
-    /// Creates a watchdog without starting its thread. Not used in simulation.
-    pub fn new(peers: &Peers, timing: Timing, stall_max: Duration) -> Self {
+    /// Creates a watchdog without starting its thread, which `spawner` creates later.
+    pub fn new(peers: &Peers, timing: Timing, stall_max: Duration, spawner: ThreadSpawner) -> Self {
         // Followers may have shorter timeouts than this node.
         let interval = timing.heartbeat.min(Timing::default().heartbeat);
-        let args = ThreadArgs { peers: peers.clone(), interval };
+        let args = ThreadArgs { peers: peers.clone(), interval, spawner };
         Self(Arc::new(Shared {
-            created_at: Instant::now(),
-            last_tick: AtomicU64::new(0),
+            has_ticked: AtomicBool::new(false),
             stall_max_ms: AtomicU64::new(stall_max.as_millis() as u64),
             is_stopped: AtomicBool::new(false),
             groups: Mutex::default(),
@@ -108,14 +108,10 @@ impl StallWatchdog {
         }
     }
 
-    #[expect(clippy::disallowed_methods, reason = "the watchdog must run outside the node thread")]
     fn start(&self, args: &ThreadArgs) -> io::Result<()> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let peers = args.peers.with_new_connections();
         let task = watchdog_loop(Arc::clone(&self.0), peers, args.interval);
-        std::thread::Builder::new()
-            .name("quoris-pulse".to_owned())
-            .spawn(move || runtime.block_on(task))?;
+        (args.spawner)("quoris-pulse", Box::pin(task))?;
         tokio::spawn(tick_loop(StopGuard(Arc::clone(&self.0))));
         Ok(())
     }
@@ -143,16 +139,6 @@ impl Shared {
         self.groups.lock().expect("the mutex is not poisoned")
     }
 
-    fn tick(&self) {
-        let now = self.created_at.elapsed().as_nanos() as u64;
-        self.last_tick.store(now, Ordering::Relaxed);
-    }
-
-    fn since_last_tick(&self) -> Duration {
-        let tick = Duration::from_nanos(self.last_tick.load(Ordering::Relaxed));
-        self.created_at.elapsed().saturating_sub(tick)
-    }
-
     fn set_campaigns_allowed(&self, allowed: bool) {
         for watched in self.groups().values() {
             let allowed = allowed && watched.election_gate.may_campaign();
@@ -175,7 +161,7 @@ async fn tick_loop(guard: StopGuard) {
     let mut paused_until = None;
     loop {
         let tick_started_at = Instant::now();
-        guard.0.tick();
+        guard.0.has_ticked.store(true, Ordering::Relaxed);
         tokio::time::sleep(TICK_INTERVAL).await;
         let now = Instant::now();
         if now - tick_started_at > CAMPAIGN_STALL_THRESHOLD {
@@ -190,11 +176,14 @@ async fn tick_loop(guard: StopGuard) {
 
 /// Runs on the watchdog thread: sends heartbeats every `interval` during a stall.
 async fn watchdog_loop(shared: Arc<Shared>, peers: Peers, interval: Duration) {
-    let mut last_sent = Instant::now();
+    let (mut last_sent, mut tick_seen_at) = (Instant::now(), Instant::now());
     let mut in_flight = BTreeMap::<RaftId, Arc<Semaphore>>::new();
     while !shared.is_stopped.load(Ordering::Relaxed) {
         tokio::time::sleep(TICK_INTERVAL).await;
-        let stall = shared.since_last_tick();
+        if shared.has_ticked.swap(false, Ordering::Relaxed) {
+            tick_seen_at = Instant::now();
+        }
+        let stall = tick_seen_at.elapsed();
         let stall_max = Duration::from_millis(shared.stall_max_ms.load(Ordering::Relaxed));
         if stall < STALL_THRESHOLD || stall > stall_max || last_sent.elapsed() < interval {
             continue;

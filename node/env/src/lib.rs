@@ -11,8 +11,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 pub use quoris_consensus::Clock;
-use quoris_consensus::{Offload, SyncerFactory, Transport};
-use quoris_storage::{DataDir, Disk, Meta};
+use quoris_consensus::{Offload, ReplicationLimits, SyncerFactory, ThreadSpawner, Transport};
+use quoris_storage::{DataDir, Disk, LogOptions, Meta};
 use tokio::sync::watch;
 
 use self::event_log::EventLog;
@@ -60,6 +60,38 @@ pub struct Env<T: Transport> {
     /// The highest engine version that the node supports. The simulation lowers it to model older
     /// releases.
     pub engine_version: u32,
+    /// Starts the thread that sends heartbeats while the node thread is stalled. With `None`, a
+    /// stalled leader sends none.
+    pub watchdog_spawner: Option<ThreadSpawner>,
+    pub limits: SizeLimits,
+}
+
+/// Buffer, chunk and batch sizes that no directive sets. The simulation lowers them, so that little
+/// data reaches the code for large data.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SizeLimits {
+    /// `aof-segment-size` overrides the segment size.
+    pub log: LogOptions,
+    pub replication: ReplicationLimits,
+    pub migration: MigrationLimits,
+}
+
+/// The sizes with which the source shard of a slot migration sends its keys. None may be zero.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MigrationLimits {
+    /// Units of work (elements, or 64 bytes) per chunk. The target applies a chunk without
+    /// yielding.
+    pub chunk_work: usize,
+    /// Maximum bytes of unacknowledged chunks.
+    pub window_bytes: usize,
+    /// Slots are sealed when about this many bytes remain unsent or unacknowledged.
+    pub tail_bytes: u64,
+}
+
+impl Default for MigrationLimits {
+    fn default() -> Self {
+        MigrationLimits { chunk_work: 2000, window_bytes: 2 << 20, tail_bytes: 256 << 10 }
+    }
 }
 
 /// Why a node stops.

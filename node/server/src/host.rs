@@ -21,7 +21,7 @@ use std::sync::Arc;
 use anyhow::Context as _;
 use quoris_admin::{NodeRegistry, telemetry};
 use quoris_config::Config;
-use quoris_consensus::{Offload, Tcp, sync_on_threads};
+use quoris_consensus::{Offload, Tcp, spawn_thread, sync_on_threads};
 use quoris_env::event_log::EventLogWriter;
 use quoris_env::{Clock, Entropy as _, Env, Exit};
 use quoris_gateway::Ports;
@@ -170,6 +170,8 @@ fn open_env(config: &Config) -> Result<Env<Tcp>, StartError> {
         syncers: Arc::new(sync_on_threads),
         offload: Offload::Threads,
         engine_version: ENGINE_VERSION,
+        watchdog_spawner: Some(Arc::new(spawn_thread)),
+        limits: quoris_env::SizeLimits::default(),
     })
 }
 

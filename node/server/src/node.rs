@@ -16,8 +16,8 @@ use quoris_cluster::{
 use quoris_config::Config;
 use quoris_consensus as consensus;
 use quoris_consensus::{
-    Admission, Bus, BusTls, GroupError, GroupHandle, GroupOptions, LogKind, Offload, Peers,
-    Registry, RngScope, Secret, StallWatchdog, Transport,
+    Admission, Bus, BusTls, GroupError, GroupHandle, GroupOptions, LogKind, Peers, Registry,
+    RngScope, Secret, StallWatchdog, ThreadSpawner, Transport,
 };
 use quoris_engine::Seeds;
 use quoris_env::event_log::Event;
@@ -92,6 +92,7 @@ impl Node {
             entropy: Rc::clone(&env.entropy),
             event_log: Rc::clone(&env.event_log),
             stop: stop.clone(),
+            migration_limits: env.limits.migration,
         });
         let gateway_parts = GatewayParts {
             config,
@@ -109,7 +110,8 @@ impl Node {
         }
 
         // Open the cluster bus, over which the Raft groups reach their peers.
-        let watchdog = stall_watchdog(&gateway, &peers, env.offload);
+        let watchdog =
+            env.watchdog_spawner.clone().map(|spawner| stall_watchdog(&gateway, &peers, spawner));
         let group_env = consensus::GroupEnv {
             disk: Arc::clone(&env.disk),
             meta: Arc::clone(&env.meta),
@@ -120,6 +122,7 @@ impl Node {
             clock: consensus::NodeClock::new(Rc::clone(&env.clock)),
             scope: RngScope::new(env.entropy.next_u64()),
             watchdog,
+            limits: env.limits.replication,
         };
         let admission = Admission::with_limit(timing, unauthenticated_max);
         let bus = BusListeners::open(&env.transport, &bind_addrs, bus_port, || Bus {
@@ -143,7 +146,7 @@ impl Node {
         if accept_while_loading {
             gateway.accept(std::mem::take(&mut bound_listeners));
         }
-        let group = match start_shard(&gateway, &group_env).await {
+        let group = match start_shard(&gateway, &group_env, env.limits.log).await {
             Ok(group) => group,
             Err(error) => {
                 tasks.shutdown().await;
@@ -267,12 +270,10 @@ fn load_cluster<T: Transport>(
 }
 
 /// Creates the background heartbeat sender, which preserves leadership while the node thread is
-/// busy. Returns `None` in the simulation, which has no threads.
-fn stall_watchdog(gateway: &Gateway, peers: &Peers, offload: Offload) -> Option<StallWatchdog> {
+/// busy.
+fn stall_watchdog(gateway: &Gateway, peers: &Peers, spawner: ThreadSpawner) -> StallWatchdog {
     let config = gateway.config.borrow();
-    let watchdog =
-        || StallWatchdog::new(peers, raft_timing(&config), config.engine_stall_timeout());
-    (offload == Offload::Threads).then(watchdog)
+    StallWatchdog::new(peers, raft_timing(&config), config.engine_stall_timeout(), spawner)
 }
 
 /// Reads `cluster-secret-file`, if configured, and trims surrounding whitespace.
@@ -304,11 +305,12 @@ fn data_paths(gateway: &Gateway) -> (PathBuf, RedisFiles) {
 async fn start_shard(
     gateway: &Rc<Gateway>,
     env: &consensus::GroupEnv,
+    log_options: LogOptions,
 ) -> Result<GroupHandle, StartError> {
     let (dir, redis_files) = data_paths(gateway);
     let state_machine = Rc::new(RefCell::new(ShardMachine::new(&gateway.shard)));
     let (options, on_proposal_failure) =
-        (group_options(gateway), gateway.proposal_failure_handler());
+        (group_options(gateway, log_options), gateway.proposal_failure_handler());
     let seeds = Seeds { hash: gateway.identity.hash_seed };
     let start = async {
         let imported =
@@ -357,7 +359,7 @@ fn recovery_instructions(gateway: &Gateway, dir: &Path) -> String {
     )
 }
 
-fn group_options(gateway: &Gateway) -> GroupOptions {
+fn group_options(gateway: &Gateway, log_options: LogOptions) -> GroupOptions {
     let (config, cluster) = (gateway.config.borrow(), gateway.cluster());
     let topology = cluster.topology();
     let shard = topology.shard(cluster.bootstrap_config().shard().id);
@@ -372,10 +374,7 @@ fn group_options(gateway: &Gateway) -> GroupOptions {
         log: LogKind::Segments {
             log_dir: config.dir().join("aof"),
             snapshot_dir: config.dir().join("snapshots"),
-            options: LogOptions {
-                segment_bytes: config.aof_segment_size(),
-                ..LogOptions::default()
-            },
+            options: LogOptions { segment_bytes: config.aof_segment_size(), ..log_options },
             archive: archive_options(&config),
         },
         compaction: compaction_limits(&config),

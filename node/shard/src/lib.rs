@@ -58,7 +58,7 @@ use quoris_consensus::{GroupHandle, GroupStatus, Proposal};
 pub use quoris_engine::VERSION as ENGINE_VERSION;
 use quoris_engine::{Engine, Interests, Rng};
 use quoris_env::event_log::EventLog;
-use quoris_env::{Clock, Entropy, StopHandle};
+use quoris_env::{Clock, Entropy, MigrationLimits, StopHandle};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -144,6 +144,7 @@ pub struct ShardParts {
     pub event_log: Rc<dyn EventLog>,
     /// Stops the node.
     pub stop: StopHandle,
+    pub migration_limits: MigrationLimits,
 }
 
 /// Statistics of a replica.
@@ -180,6 +181,7 @@ impl Shard {
             entropy,
             event_log,
             stop,
+            migration_limits,
         } = parts;
         let now_ms = clock.unix_ms();
         Rc::new(Shard {
@@ -202,7 +204,7 @@ impl Shard {
             function_changes: FunctionChanges::default(),
             is_writing_full_resync: Cell::new(false),
             is_installing_snapshot: Cell::new(false),
-            migration: MigrationState::default(),
+            migration: MigrationState::new(migration_limits),
             time: ShardTime::default(),
             replay_error: Cell::default(),
             rng: RefCell::new(Rng::new(entropy.next_u64())),

@@ -174,7 +174,9 @@ impl Raft for RaftService {
         let header = snapshot::build_header(route.unwrap_or_default(), None, &newest);
         let header = header.map_err(|error| Status::internal(error.to_string()))?;
         let offload = member.snapshot_receiver.store().offload();
-        let chunks = snapshot::chunk_stream(header, newest.snapshot, offload).map(Ok);
+        let message_bytes = member.snapshot_receiver.message_bytes;
+        let chunks =
+            snapshot::chunk_stream(header, newest.snapshot, offload, message_bytes).map(Ok);
         Ok(Response::new(Box::pin(chunks.take_until(wait_until_true(member.unregistered)))))
     }
 }

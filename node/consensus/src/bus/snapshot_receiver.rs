@@ -16,13 +16,15 @@ use crate::snapshot_store::{SnapshotData, SnapshotStore};
 /// Size limit for a snapshot that is held in memory.
 const IN_MEMORY_BYTES_MAX: u64 = 64 << 20;
 
-/// Size of one write to the disk.
-const WRITE_BYTES: usize = 1 << 20;
+/// Size of one write to the disk, in full messages.
+const MESSAGES_PER_WRITE: usize = 4;
 
 /// Receives one snapshot at a time. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct SnapshotReceiver {
     snapshots: SnapshotStore,
+    /// The size of the snapshot messages that this node sends.
+    pub(super) message_bytes: usize,
     partial: Arc<Mutex<Option<PartialTransfer>>>,
 }
 
@@ -66,8 +68,8 @@ impl SnapshotId {
 }
 
 impl SnapshotReceiver {
-    pub(crate) fn new(snapshots: SnapshotStore) -> Self {
-        Self { snapshots, partial: Arc::default() }
+    pub(crate) fn new(snapshots: SnapshotStore, message_bytes: usize) -> Self {
+        Self { snapshots, message_bytes, partial: Arc::default() }
     }
 
     pub(super) fn store(&self) -> &SnapshotStore {
@@ -89,8 +91,9 @@ impl SnapshotReceiver {
         header: &wire::SnapshotHeader,
         inbound: &mut Streaming<wire::SnapshotChunk>,
     ) -> Result<SnapshotData, Status> {
+        let write_bytes = MESSAGES_PER_WRITE * self.message_bytes;
         let SnapshotStore::Files { snapshots, offload, .. } = &self.snapshots else {
-            return receive_in_memory(header, inbound).await;
+            return receive_in_memory(header, inbound, write_bytes).await;
         };
         let mut current = self.partial.lock().await;
         let id = SnapshotId::from_header(header);
@@ -107,7 +110,7 @@ impl SnapshotReceiver {
         let mut received = header.offset;
         tracing::info!(total_bytes = id.total_bytes, offset = received, "receiving a snapshot");
         loop {
-            let data = read_buffered(inbound).await?;
+            let data = read_buffered(inbound, write_bytes).await?;
             if data.is_empty() {
                 break;
             }
@@ -136,10 +139,13 @@ impl SnapshotReceiver {
     }
 }
 
-/// Reads chunks until at least [`WRITE_BYTES`] have arrived or the stream ends. Empty at the end.
-async fn read_buffered(inbound: &mut Streaming<wire::SnapshotChunk>) -> Result<Vec<u8>, Status> {
+/// Reads chunks until at least `bytes_min` have arrived or the stream ends. Empty at the end.
+async fn read_buffered(
+    inbound: &mut Streaming<wire::SnapshotChunk>,
+    bytes_min: usize,
+) -> Result<Vec<u8>, Status> {
     let mut bytes = Vec::new();
-    while bytes.len() < WRITE_BYTES
+    while bytes.len() < bytes_min
         && let Some(chunk) = inbound.message().await?
     {
         let Some(Part::Data(data)) = chunk.part else {
@@ -153,13 +159,14 @@ async fn read_buffered(inbound: &mut Streaming<wire::SnapshotChunk>) -> Result<V
 async fn receive_in_memory(
     header: &wire::SnapshotHeader,
     inbound: &mut Streaming<wire::SnapshotChunk>,
+    buffer_bytes: usize,
 ) -> Result<SnapshotData, Status> {
     if header.total_bytes > IN_MEMORY_BYTES_MAX {
         return Err(Status::invalid_argument("the snapshot exceeds the size limit"));
     }
     let mut bytes = Vec::new();
     loop {
-        let data = read_buffered(inbound).await?;
+        let data = read_buffered(inbound, buffer_bytes).await?;
         if data.is_empty() {
             break;
         }

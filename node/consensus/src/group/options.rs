@@ -32,7 +32,7 @@ use crate::lease::Lease;
 use crate::log::{AsyncMeta, MetaLogStore, SegmentStore, VoteStore};
 use crate::log_size::{CompactionLimits, LogSizeTracker};
 use crate::machine::StateMachine;
-use crate::machine_adapter::{MachineAdapter, RestoreError, snapshot_backoff};
+use crate::machine_adapter::{MachineAdapter, RestoreError, SnapshotPacing, snapshot_backoff};
 use crate::network::{AckRecorder, NetworkFactory};
 use crate::outcome::{CommittedTags, OutcomeCallback};
 use crate::snapshot_store::SnapshotStore;
@@ -185,7 +185,10 @@ impl GroupHandle {
             snapshot_store.clone(),
             cache_retention,
             fault.clone(),
-            snapshot_backoff(env.scope.next_seed()),
+            SnapshotPacing {
+                chunk_bytes: env.limits.snapshot_chunk_bytes,
+                backoff: snapshot_backoff(env.scope.next_seed()),
+            },
         );
         adapter.recover(store.purged(), |index| store.bytes_after(index)).await?;
         let startup_check =
@@ -224,7 +227,7 @@ impl GroupHandle {
         let fetcher = SnapshotFetcher {
             cluster_id: options.cluster_id.clone(),
             peers: env.peers.clone(),
-            receiver: SnapshotReceiver::new(snapshot_store),
+            receiver: SnapshotReceiver::new(snapshot_store, env.limits.message_bytes),
         };
         let registration = env.registry.register(options.group.clone(), |unregistered| Member {
             cluster_id: options.cluster_id.clone(),
@@ -386,6 +389,7 @@ async fn start_raft(
         lease: acks.lease.clone(),
         acks,
         offload: env.offload,
+        message_bytes: env.limits.message_bytes,
         cutoff: cutoff.clone(),
         timeline: store.timeline(),
         log_bounds: match store {
@@ -393,7 +397,7 @@ async fn start_raft(
             LogStore::Meta(log) => log.bounds(),
         },
     };
-    let config = Arc::new(raft_config(options)?);
+    let config = Arc::new(raft_config(options, env.limits.entries_per_append)?);
     let raft = match store {
         LogStore::Segments(log) => {
             build_raft(options.raft_id, config, network, log.clone(), adapter).await
@@ -434,7 +438,7 @@ async fn build_raft<L: RaftLogStorage<TypeConfig>>(
         .map_err(|fatal| storage_error("recover the group")(io::Error::other(fatal.to_string())))
 }
 
-fn raft_config(options: &GroupOptions) -> Result<Config, GroupError> {
+fn raft_config(options: &GroupOptions, entries_per_append: u64) -> Result<Config, GroupError> {
     let millis = |duration: std::time::Duration| duration.as_millis() as u64;
     let config = Config {
         cluster_name: options.group.0.clone(),
@@ -446,7 +450,7 @@ fn raft_config(options: &GroupOptions) -> Result<Config, GroupError> {
         heartbeat_min_interval: Some(
             millis(options.timing.heartbeat.min(Timing::default().heartbeat)) / 2,
         ),
-        max_payload_entries: 64,
+        max_payload_entries: entries_per_append,
         snapshot_policy: SnapshotPolicy::Never,
         // Retention is measured in bytes; see `log_size`.
         max_in_snapshot_log_to_keep: u64::MAX,

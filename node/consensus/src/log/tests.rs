@@ -21,7 +21,7 @@ use crate::fault::GroupFault;
 use crate::lease::Lease;
 use crate::log_size::{CompactionLimits, LogSizeTracker};
 use crate::machine::{SnapshotProgress, StateMachine};
-use crate::machine_adapter::MachineAdapter;
+use crate::machine_adapter::{MachineAdapter, SnapshotPacing, snapshot_backoff};
 use crate::outcome::CommittedTags;
 use crate::snapshot_store::{BufferLoader, SnapshotLoader, SnapshotStore};
 use crate::types::{Batch, Committed, Entry, GroupId, LogId, LogPosition, TypeConfig, Vote};
@@ -117,7 +117,7 @@ impl StoreParts {
             snapshots,
             LogCacheRetention::default(),
             self.fault.clone(),
-            crate::machine_adapter::snapshot_backoff(0),
+            SnapshotPacing { chunk_bytes: 1024, backoff: snapshot_backoff(0) },
         )
     }
 }

@@ -64,6 +64,7 @@ impl AckRecorder {
         }
         let unix_ms = reply.unix_ms;
         let received_at = self.clock.boot_time();
+        debug_assert!(sent_at <= received_at, "the boot clock, which times leases, went backward");
         self.follower_clocks.record(follower, ClockSample { unix_ms, sent_at, received_at });
     }
 }
@@ -89,9 +90,11 @@ impl AppendStream {
         mut client: RaftClient<AuthChannel>,
         follower: RaftId,
         acks: AckRecorder,
+        message_bytes: usize,
     ) -> Self {
         let (requests, outbound) = mpsc::channel(WINDOW_REQUESTS);
-        let outbound = ReceiverStream::new(outbound).flat_map(chunking::split);
+        let outbound = ReceiverStream::new(outbound)
+            .flat_map(move |request| chunking::split(request, message_bytes));
         let call = async move { client.append_stream(outbound).await };
         Self {
             requests,

@@ -19,15 +19,15 @@ use tonic::Status;
 
 use crate::types::ENTRY_BYTES_MAX;
 
-/// Payloads up to this size are sent inside their request.
-const INLINE_BYTES_MAX: usize = 512 << 10;
-const CHUNK_BYTES: usize = 256 << 10;
-
-/// Splits a request into the messages to send.
-pub(super) fn split(mut request: wire::AppendRequest) -> impl Stream<Item = wire::AppendRequest> {
-    let large = request.entries.iter_mut().filter(|entry| entry.payload.len() > INLINE_BYTES_MAX);
+/// Splits a request into the messages to send. A payload of up to two chunks stays in the request.
+pub(super) fn split(
+    mut request: wire::AppendRequest,
+    chunk_bytes: usize,
+) -> impl Stream<Item = wire::AppendRequest> {
+    let large = request.entries.iter_mut().filter(|entry| entry.payload.len() > 2 * chunk_bytes);
     let payloads: Vec<_> = large.map(detach_payload).collect();
-    stream::iter(std::iter::once(request).chain(payloads.into_iter().flat_map(chunk_messages)))
+    let chunks = payloads.into_iter().flat_map(move |payload| chunk_messages(payload, chunk_bytes));
+    stream::iter(std::iter::once(request).chain(chunks))
 }
 
 fn detach_payload(entry: &mut wire::Entry) -> Bytes {
@@ -37,9 +37,12 @@ fn detach_payload(entry: &mut wire::Entry) -> Bytes {
     payload
 }
 
-fn chunk_messages(mut payload: Bytes) -> impl Iterator<Item = wire::AppendRequest> {
+fn chunk_messages(
+    mut payload: Bytes,
+    chunk_bytes: usize,
+) -> impl Iterator<Item = wire::AppendRequest> {
     let chunks = std::iter::from_fn(move || {
-        let chunk = payload.split_to(CHUNK_BYTES.min(payload.len()));
+        let chunk = payload.split_to(chunk_bytes.min(payload.len()));
         (!chunk.is_empty()).then_some(chunk)
     });
     chunks.map(|chunk| wire::AppendRequest { chunk, ..Default::default() })
@@ -101,6 +104,13 @@ async fn read_payload(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const CHUNK_BYTES: usize = 256 << 10;
+    const INLINE_BYTES_MAX: usize = 2 * CHUNK_BYTES;
+
+    fn split(request: wire::AppendRequest) -> impl Stream<Item = wire::AppendRequest> {
+        super::split(request, CHUNK_BYTES)
+    }
 
     fn entry(index: u64, len: usize) -> wire::Entry {
         let payload: Vec<u8> = (0..len).map(|offset| (offset * 31 + offset / 7919) as u8).collect();

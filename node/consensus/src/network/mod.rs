@@ -58,6 +58,8 @@ pub(crate) struct NetworkFactory {
     pub(crate) acks: AckRecorder,
     /// Where snapshot files are read.
     pub(crate) offload: Offload,
+    /// See [`ReplicationLimits::message_bytes`](crate::ReplicationLimits::message_bytes).
+    pub(crate) message_bytes: usize,
     pub(crate) log_bounds: LogBounds,
     pub(crate) timeline: EntryTimeline,
     pub(crate) cutoff: ReplicationCutoff,
@@ -113,8 +115,12 @@ impl Network {
             self.stream.get_mut().expect("the mutex is never locked, so it is not poisoned");
         if append_stream.is_none() || self.class != class {
             let client = self.factory.peers.raft_client(self.target, class).map_err(unreachable)?;
-            *append_stream =
-                Some(AppendStream::open(client, self.target, self.factory.acks.clone()));
+            *append_stream = Some(AppendStream::open(
+                client,
+                self.target,
+                self.factory.acks.clone(),
+                self.factory.message_bytes,
+            ));
             self.class = class;
         }
         Ok(append_stream.as_mut().expect("the stream was opened above"))
@@ -375,11 +381,13 @@ impl RaftNetworkV2<TypeConfig> for Network {
             .map_err(read_error)?;
         header.view = self.factory.leader_view(&vote, self.target);
         let data = snapshot.snapshot;
-        let offload = self.factory.offload;
+        let NetworkFactory { offload, message_bytes, .. } = self.factory;
         let send = async {
             let progress = client.find_snapshot(header.clone()).await?;
             header.offset = progress.into_inner().received;
-            client.install_snapshot(snapshot::chunk_stream(header, data, offload)).await
+            client
+                .install_snapshot(snapshot::chunk_stream(header, data, offload, message_bytes))
+                .await
         };
         let reply = tokio::select! {
             reply = send => reply,

@@ -13,9 +13,6 @@ use crate::env::Offload;
 use crate::snapshot_store::SnapshotData;
 use crate::types::Vote;
 
-/// Size of one message. Small enough for many to fit the stream's window.
-const CHUNK_BYTES: usize = 256 << 10;
-
 /// Builds the header of a transfer. `vote` is the leader's vote, or `None` if the receiver is
 /// fetching the snapshot.
 pub(crate) fn build_header(
@@ -43,13 +40,14 @@ pub(crate) fn chunk_stream(
     header: wire::SnapshotHeader,
     snapshot: SnapshotData,
     offload: Offload,
+    message_bytes: usize,
 ) -> impl Stream<Item = wire::SnapshotChunk> + Send + 'static {
     let reads = stream::unfold((snapshot, header.offset), move |(snapshot, offset)| async move {
         let result = offload.run(move || (snapshot.read_chunk(offset), snapshot)).await;
         match result {
             Ok((Ok(bytes), snapshot)) if !bytes.is_empty() => {
                 let offset = offset + bytes.len() as u64;
-                Some((split_chunks(bytes), (snapshot, offset)))
+                Some((split_chunks(bytes, message_bytes), (snapshot, offset)))
             }
             Ok((Ok(_), _)) => None,
             Ok((Err(error), _)) | Err(error) => {
@@ -63,10 +61,10 @@ pub(crate) fn chunk_stream(
     parts.map(|part| wire::SnapshotChunk { part: Some(part) })
 }
 
-fn split_chunks(mut bytes: Bytes) -> Vec<Bytes> {
-    let mut chunks = Vec::with_capacity(bytes.len().div_ceil(CHUNK_BYTES));
+fn split_chunks(mut bytes: Bytes, chunk_bytes: usize) -> Vec<Bytes> {
+    let mut chunks = Vec::with_capacity(bytes.len().div_ceil(chunk_bytes));
     while !bytes.is_empty() {
-        chunks.push(bytes.split_to(CHUNK_BYTES.min(bytes.len())));
+        chunks.push(bytes.split_to(chunk_bytes.min(bytes.len())));
     }
     chunks
 }

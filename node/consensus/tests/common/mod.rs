@@ -18,8 +18,9 @@ use quoris_consensus::{
     AddressBook, Admin, Admission, Announcement, ArchiveOptions, BufferLoader, Bus, BusTls, Clock,
     Committed, CompactionLimits, Durability, Encryption, GroupEnv, GroupHandle, GroupId,
     GroupOptions, LogKind, LogPosition, NodeClock, Offload, Outcome, Peers, Proposal, ProposeError,
-    RaftId, RaftState, Registry, RngScope, Secret, SnapshotLoader, SnapshotProgress, StallWatchdog,
-    Stamp, StateMachine, Tcp, Timing, Transport, sync_inline, sync_on_threads,
+    RaftId, RaftState, Registry, ReplicationLimits, RngScope, Secret, SnapshotLoader,
+    SnapshotProgress, StallWatchdog, Stamp, StateMachine, Tcp, Timing, Transport, spawn_thread,
+    sync_inline, sync_on_threads,
 };
 use quoris_storage::{Compaction, Disk, DiskMeta, LogOptions, MemoryDisk, Meta, RealDisk};
 use tokio::net::TcpListener;
@@ -344,10 +345,14 @@ impl NodeConfig {
         let address_book = Arc::new(self.address_book.clone());
         let peers =
             Peers::new(transport.clone(), address_book, secret, tls, self.setup.timing, self.id);
-        let watchdog = self
-            .setup
-            .has_watchdog
-            .then(|| StallWatchdog::new(&peers, self.setup.timing, Duration::from_secs(5)));
+        let watchdog = self.setup.has_watchdog.then(|| {
+            StallWatchdog::new(
+                &peers,
+                self.setup.timing,
+                Duration::from_secs(5),
+                Arc::new(spawn_thread),
+            )
+        });
         // `Meta` is the metadata store, which holds votes and membership.
         let (disk, meta): (Arc<dyn Disk>, Arc<dyn Meta>) = if self.setup.uses_real_disk {
             let disk: Arc<dyn Disk> = Arc::new(RealDisk);
@@ -370,6 +375,7 @@ impl NodeConfig {
             clock: NodeClock::new(Rc::new(TestClock(tokio::time::Instant::now()))),
             scope: RngScope::new(self.id),
             watchdog,
+            limits: ReplicationLimits::default(),
         }
     }
 

@@ -170,6 +170,8 @@ async fn run_node(
         syncers: Arc::new(sync_inline),
         offload: Offload::Inline,
         engine_version: quoris_shard::ENGINE_VERSION,
+        watchdog_spawner: None,
+        limits: quoris_env::SizeLimits::default(),
     };
     loop {
         let node = Node::start(config.clone(), &env).await.expect("the node starts");

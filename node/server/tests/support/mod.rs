@@ -59,6 +59,8 @@ pub fn test_env_on(memory: &MemoryDisk) -> Env<Tcp> {
         syncers: Arc::new(sync_inline),
         offload: Offload::Inline,
         engine_version: quoris_shard::ENGINE_VERSION,
+        watchdog_spawner: None,
+        limits: quoris_env::SizeLimits::default(),
     }
 }
 

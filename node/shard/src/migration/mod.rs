@@ -47,6 +47,7 @@ use std::time::Duration;
 
 use quoris_consensus::Backoff;
 use quoris_engine::{SlotSet, SlotState};
+use quoris_env::MigrationLimits;
 use quoris_topology::migration::{LocalSlotState, Side};
 use quoris_topology::{JobId, Migration};
 use tokio::sync::{mpsc, watch};
@@ -69,6 +70,7 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// In-memory state of the migration jobs that this node takes part in.
 pub(crate) struct MigrationState {
+    limits: MigrationLimits,
     proposals: PendingProposals,
     /// Slots whose seal entry is in flight. No write to them may follow it in the log.
     sealing: RefCell<SlotSet>,
@@ -82,10 +84,11 @@ pub(crate) struct MigrationState {
     stream_receiver: RefCell<Option<mpsc::UnboundedReceiver<receiver::IncomingStream>>>,
 }
 
-impl Default for MigrationState {
-    fn default() -> Self {
+impl MigrationState {
+    pub(crate) fn new(limits: MigrationLimits) -> Self {
         let (stream_sender, stream_receiver) = mpsc::unbounded_channel();
         MigrationState {
+            limits,
             proposals: PendingProposals::default(),
             sealing: RefCell::default(),
             released: RefCell::default(),
@@ -96,9 +99,7 @@ impl Default for MigrationState {
             stream_receiver: RefCell::new(Some(stream_receiver)),
         }
     }
-}
 
-impl MigrationState {
     /// Wakes all tasks that wait for a job to become unblocked.
     pub(crate) fn notify(&self) {
         self.signal.send_replace(());

@@ -10,9 +10,6 @@ use std::task::{Context, Poll, Waker};
 use bytes::Bytes;
 use quoris_proto::migration::MigrationChunk;
 
-/// Maximum bytes of unacknowledged chunks.
-const WINDOW_BYTES: usize = 2 << 20;
-
 /// The unacknowledged chunks of one transfer attempt. Chunks are numbered from 1.
 #[derive(Default)]
 pub(super) struct Outbox {
@@ -49,9 +46,9 @@ impl Outbox {
         state.wake();
     }
 
-    /// Whether the window has room for another chunk.
-    pub(super) fn has_room(&self) -> bool {
-        self.state.borrow().bytes < WINDOW_BYTES
+    /// Whether a window of `window_bytes` has room for another chunk.
+    pub(super) fn has_room(&self, window_bytes: usize) -> bool {
+        self.state.borrow().bytes < window_bytes
     }
 
     /// Whether all chunks are acknowledged.
@@ -141,7 +138,7 @@ mod tests {
         );
         assert!(outbox.ack(4));
         assert_eq!((outbox.bytes(), next_chunk_number(&outbox, new)), (0, Some(0)));
-        outbox.push(vec![0; WINDOW_BYTES]);
-        assert_eq!((outbox.has_room(), next_chunk_number(&outbox, new)), (false, Some(5)));
+        outbox.push(vec![0; 100]);
+        assert_eq!((outbox.has_room(100), next_chunk_number(&outbox, new)), (false, Some(5)));
     }
 }

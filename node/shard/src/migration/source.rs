@@ -32,13 +32,8 @@ use super::{ChangeSignal, LeaderJobContext, PAUSE};
 use crate::Shard;
 use crate::budget::BackgroundTask;
 
-/// One step of exporting keys into a chunk. The target applies a chunk without yielding, so its
-/// size is limited to one step.
-const EXPORT_TASK: BackgroundTask = BackgroundTask::new("slot-export", 2000);
-/// Slots are sealed when about this many bytes remain unsent or unacknowledged.
-const TAIL_BYTES: u64 = 256 << 10;
-/// [`TAIL_BYTES`] doubles after each such interval, so that a migration ends even under heavy
-/// writes.
+/// The amount of remaining data at which slots are sealed doubles after each such interval, so that
+/// a migration ends even under heavy writes.
 const TAIL_DOUBLING_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum wait for the target to report that it serves the slots, and for a new attempt to appear
 /// in the topology.
@@ -210,10 +205,10 @@ impl LeaderJobContext {
                 "timed out waiting for the target to acknowledge the last chunks".to_owned()
             );
         }
-        let outbox = &active.channel.outbox;
+        let (outbox, limits) = (&active.channel.outbox, self.shard.migration.limits);
         // Wait for the target to stage the slots. Empty slots produce no chunk whose ack would
         // prove that.
-        let can_send = active.channel.is_staged.get() && outbox.has_room();
+        let can_send = active.channel.is_staged.get() && outbox.has_room(limits.window_bytes);
         if !can_send || job.is_paused && !is_sealed {
             signal.wait().await;
             return Ok(());
@@ -241,7 +236,7 @@ impl LeaderJobContext {
             signal.wait().await;
             return Ok(());
         }
-        if !is_sealed && active.is_ready_to_seal() {
+        if !is_sealed && active.is_ready_to_seal(limits.tail_bytes) {
             return self.seal(job, active.attempt).await;
         }
         // Let clients run.
@@ -253,7 +248,8 @@ impl LeaderJobContext {
     /// engine is borrowed.
     fn export(&self, active: &mut ActiveAttempt) -> Result<Option<ExportProgress>, String> {
         let (shard, mut chunk) = (&self.shard, Vec::new());
-        let exported = shard.step(&EXPORT_TASK, |work| {
+        let task = BackgroundTask::new("slot-export", shard.migration.limits.chunk_work);
+        let exported = shard.step(&task, |work| {
             let Ok(mut engine) = shard.engine.try_borrow_mut() else { return Some(None) };
             engine.export(*self.id.as_bytes(), &mut chunk, work).map(Some)
         });
@@ -337,13 +333,13 @@ impl LeaderJobContext {
 
 impl ActiveAttempt {
     /// Whether little enough data remains to seal the slots.
-    fn is_ready_to_seal(&self) -> bool {
+    fn is_ready_to_seal(&self, tail_bytes: u64) -> bool {
         let Some(scanned_at) = self.scanned_at else { return false };
         let ExportProgress { bytes_left, bytes_held, .. } = self.exported;
         let remaining_bytes =
             bytes_left.saturating_sub(bytes_held) + self.channel.outbox.bytes() as u64;
         let doublings = scanned_at.elapsed().as_millis() / TAIL_DOUBLING_INTERVAL.as_millis();
-        remaining_bytes <= TAIL_BYTES << doublings.min(16)
+        remaining_bytes <= tail_bytes << doublings.min(16)
     }
 }
 
