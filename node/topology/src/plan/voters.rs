@@ -14,8 +14,8 @@ use super::TOPOLOGY_VOTERS_MAX;
 use crate::id::NodeId;
 use crate::node::Node;
 
-/// Chooses the voters of a new cluster: the first node, then repeatedly a node from the zone, shard
-/// and host with the fewest voters so far.
+/// Chooses the voters of a new cluster: the first node, then repeatedly a node from the zone, host
+/// and shard with the fewest voters so far.
 pub fn choose_voters(nodes: &[Node]) -> Vec<NodeId> {
     let nodes: Vec<&Node> = nodes.iter().collect();
     let mut chosen = Vec::new();
@@ -71,8 +71,8 @@ fn add_missing_voters<'a>(
             (
                 !is_alive(node.id),
                 count_sharing(|one, candidate| one.zone == candidate.zone),
-                count_sharing(|one, candidate| one.shard == candidate.shard),
                 count_sharing(|one, candidate| one.host == candidate.host),
+                count_sharing(|one, candidate| one.shard == candidate.shard),
             )
         };
         let candidates = nodes.iter().filter(|node| is_non_voter(chosen, node));
@@ -183,6 +183,14 @@ mod tests {
             1
         );
         assert!(revise_voters(&[], &node_ids(&[1]), |_| true).is_empty());
+    }
+
+    #[test]
+    fn new_cluster_spreads_voters_over_hosts_before_shards() {
+        let nodes = [node(1, 0, 0, 0), node(2, 0, 0, 1), node(3, 0, 1, 0), node(4, 0, 2, 0)];
+        let chosen = choose_voters(&nodes);
+        assert_eq!(node_numbers(&chosen), [1, 3, 4]);
+        assert_eq!(revise_voters(&nodes, &chosen, |_| true), chosen);
     }
 
     proptest! {
