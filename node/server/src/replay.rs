@@ -117,6 +117,8 @@ impl Replay {
         let archive = Archive::new(Arc::clone(disk), &self.archive, &state.meta.group);
         let mut report = ReplayReport::default();
         let result = self.apply_archive(&mut state, &archive, disk, &mut report);
+        // An error after the target time only cuts the lookahead short. Slots whose handover it
+        // would have proved count as uncovered, and the state itself is complete.
         if report.next_ms.is_none() {
             report.error = result.err().map(|error| format!("{error:#}"));
         }
