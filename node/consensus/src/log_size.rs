@@ -134,6 +134,7 @@ impl LogSizeTracker {
                 .map(|(entry_index, _)| entry_index);
         }
         if let Some(upto) = upto {
+            assert!(upto <= index, "only entries that a snapshot covers are purged");
             // The channel has capacity for all tasks that can be pending.
             let _ = self.tasks.try_send(CompactionTask::Purge { upto, snapshot: index });
         }

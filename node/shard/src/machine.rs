@@ -41,6 +41,18 @@ impl ShardMachine {
         self.shard.upgrade().expect("the node stops its group before it is dropped")
     }
 
+    /// Records the next position of the log as applied.
+    fn advance_to(&mut self, position: LogPosition) {
+        debug_assert!(
+            self.applied.is_none_or(|applied| {
+                position.index == applied.index + 1 && position.term >= applied.term
+            }),
+            "entry {position} does not follow {:?}",
+            self.applied
+        );
+        self.applied = Some(position);
+    }
+
     /// Returns the shard unless the node has stopped, which the snapshot builder may notice late.
     fn running_shard(&self) -> Option<Rc<Shard>> {
         self.shard.upgrade().filter(|shard| shard.has_frontend())
@@ -80,7 +92,7 @@ impl StateMachine for ShardMachine {
         if self.fatal_error.is_some() {
             return;
         }
-        self.applied = Some(entry.position);
+        self.advance_to(entry.position);
         shard.expiry.on_proposal_done(entry.tag);
         shard.eviction.on_proposal_done(entry.tag);
         let stamp = to_engine_stamp(entry.stamp);
@@ -122,7 +134,7 @@ impl StateMachine for ShardMachine {
     }
 
     fn skip(&mut self, position: LogPosition) {
-        self.applied = Some(position);
+        self.advance_to(position);
     }
 
     fn begin_snapshot(&mut self, out: &mut Vec<u8>) -> SnapshotProgress {
@@ -199,6 +211,10 @@ impl StateMachine for ShardMachine {
         position: Option<LogPosition>,
         loaded: Box<dyn SnapshotLoader>,
     ) -> anyhow::Result<()> {
+        debug_assert!(
+            position.map(|position| position.index) >= self.applied.map(|applied| applied.index),
+            "the snapshot at {position:?} is older than the applied state"
+        );
         let loaded: Box<dyn Any> = loaded;
         let loaded =
             loaded.downcast::<EngineLoader>().expect("the loader was created by this machine");

@@ -382,6 +382,7 @@ impl Log {
             self.cache.push(record.clone(), written_below);
             self.last = Some((index, term));
         }
+        debug_assert_eq!(offset, self.newest().len, "the index ends where the segment does");
         if was_empty && self.fsync_disabled && self.sync.watermark.get().is_some() {
             // Even if nothing else is ever synced, the watermark then shows that there was a log.
             self.sync_now()?;

@@ -177,6 +177,7 @@ impl SyncTicket {
         self.write_deferred()?;
         match self.state.sync_dirty().and_then(|()| file.sync()) {
             Ok(()) => {
+                debug_assert!(self.is_written(), "a record is written before it counts as synced");
                 if let Some(watermark) = self.state.watermark.get()
                     && let Some(((index, term), generation)) = self.last
                 {

@@ -253,7 +253,15 @@ impl RaftLogStorage<TypeConfig> for SegmentStore {
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
         let mut log = self.log();
-        let truncated = log.truncate_after(last.map(|id| id.index));
+        // A snapshot that supersedes the log discards all of it, applied or not.
+        let kept = last.map(|id| id.index);
+        debug_assert!(
+            kept == log.purged().map(|(index, _)| index)
+                || kept >= log.last().map(|(index, _)| index)
+                || !self.0.cache_retention.has_applied(kept.map_or(0, |index| index + 1)),
+            "truncating the log after {kept:?} discards an applied entry"
+        );
+        let truncated = log.truncate_after(kept);
         self.0.bounds.set_last(log.last().map(|(index, _)| index));
         truncated.map_err(|error| self.0.fault.raise("truncate the log", error))
     }

@@ -72,6 +72,16 @@ impl VoteStore {
     /// Stores a vote and updates the lease. The vote is synced regardless of the durability of
     /// entries, because a node that forgets it could vote twice in a term.
     pub(crate) async fn save(&self, vote: &Vote) -> io::Result<()> {
+        if let Ok(Some(saved)) = self.read() {
+            // A committed vote names the elected leader, for which this node need not have voted.
+            let is_same_or_elected =
+                vote.committed || vote.leader_id.voted_for == saved.leader_id.voted_for;
+            let (term, saved_term) = (vote.leader_id.term, saved.leader_id.term);
+            debug_assert!(
+                term > saved_term || term == saved_term && is_same_or_elected,
+                "vote {vote} contradicts the saved vote {saved}"
+            );
+        }
         self.lease.on_save_vote(vote);
         self.persist(vote).await
     }

@@ -71,6 +71,7 @@ impl Outbox {
             return false;
         }
         state.bytes -= state.chunks.drain(..count).map(|chunk| chunk.len()).sum::<usize>();
+        assert!(state.bytes == 0 || !state.chunks.is_empty(), "an empty window has no bytes");
         state.acked = number;
         state.sent = state.sent.saturating_sub(count);
         true

@@ -168,6 +168,7 @@ pub(super) async fn receive(shard: Weak<Shard>, incoming: IncomingStream) {
 /// Builds the acknowledgment for the current state.
 fn current_ack(ctx: &LeaderJobContext, job: &Migration, progress: &ImportProgress) -> ChunkAck {
     let number = progress.applied.get();
+    assert!(number <= progress.proposed.get(), "only proposed chunks are acknowledged");
     let has_ended = job.attempt != progress.attempt || job.phase == Phase::Cancelled;
     if has_ended || progress.is_broken.get() {
         return new_ack(Status::Lost, number, "the target failed to import all chunks");

@@ -232,6 +232,11 @@ impl LeaderJobContext {
                 return Ok(());
             }
             let (keys, bytes) = (progress.keys_sent, progress.bytes_sent);
+            debug_assert!(
+                self.local_slot_state(job)
+                    == (LocalSlotState::Sealed(active.attempt), job.slots().collect()),
+                "this attempt has sealed all slots before they change owner"
+            );
             self.propose_step(Step::Move { attempt: active.attempt, keys, bytes }).await;
             signal.wait().await;
             return Ok(());

@@ -31,7 +31,13 @@ pub(super) async fn run(ctx: &LeaderJobContext) {
                 signal.wait().await;
                 continue;
             }
-            TargetAction::Serve => SlotTransition::Serve,
+            TargetAction::Serve => {
+                debug_assert_eq!(
+                    attempt, job.attempt,
+                    "the staged keys are of the decided attempt"
+                );
+                SlotTransition::Serve
+            }
             TargetAction::Discard => SlotTransition::Drop,
             TargetAction::Settle => {
                 ctx.shard.cluster().settle_migration(ctx.id, Side::Target).await;

@@ -25,6 +25,8 @@ impl Cache {
     /// Adds a record, and evicts the oldest records while the rest still fill the cache. Records
     /// from index `written_below` on are not in their files yet and are never evicted.
     pub fn push(&mut self, record: Record, written_below: u64) {
+        let next = self.records.back().map(|last| last.index + 1);
+        assert!(next.is_none_or(|next| next == record.index), "the cache has no gaps");
         self.bytes += memory_bytes(&record);
         self.records.push_back(record);
         while let Some(oldest) = self.records.front()

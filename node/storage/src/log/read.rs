@@ -29,6 +29,10 @@ impl Log {
             return Ok(batch.records);
         }
         let first_cached = self.cache.first_index().unwrap_or(u64::MAX);
+        debug_assert!(
+            from >= first_cached || to.min(first_cached) <= self.sync.written_below(),
+            "a deferred record stays cached until it is written"
+        );
         self.read_segments(from, to.min(first_cached), &mut batch)?;
         for record in
             self.cache.iter_from(from.max(first_cached)).take_while(|record| record.index < to)
@@ -37,6 +41,11 @@ impl Log {
                 break;
             }
         }
+        debug_assert!(
+            !batch.records.is_empty()
+                && (from..to).zip(&batch.records).all(|(index, record)| record.index == index),
+            "a read from {from} returns consecutive records"
+        );
         Ok(batch.records)
     }
 
