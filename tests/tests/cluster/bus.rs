@@ -83,6 +83,25 @@ fn reconnects_back_off_when_a_peer_closes_every_connection() {
     assert!(started.elapsed() >= Duration::from_millis(2400), "{:?}", started.elapsed());
 }
 
+/// Heartbeats and log replication retry far more often than pings do.
+#[test]
+fn a_leader_backs_off_when_its_follower_closes_every_connection() {
+    let mut cluster = Cluster::start(1, 2, &["--cluster-node-timeout", "1000"]);
+    let follower = 1 - cluster.leader_of("key");
+    cluster.nodes[follower].kill();
+    let started = Instant::now();
+    let peer = TcpListener::bind(bus_address(&cluster.nodes[follower])).expect("the port is free");
+    peer.set_nonblocking(true).expect("failed to set the blocking mode");
+    let mut attempts = 0;
+    while started.elapsed() < Duration::from_secs(5) {
+        accept(&peer);
+        attempts += 1;
+    }
+    // Five traffic classes, each with six short delays and then at least 500 ms between attempts.
+    let limit = 5 * (7 + started.elapsed().as_millis() / 500);
+    assert!(attempts <= limit, "{attempts} attempts in {:?}", started.elapsed());
+}
+
 #[test]
 fn concurrent_handshakes_are_limited() {
     let node = Node::start(&["--tls-cluster", "yes", "--cluster-node-timeout", "6000"]);

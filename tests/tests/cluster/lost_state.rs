@@ -4,6 +4,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use quoris_tests::client::{RespConnection, query, query_text, text};
 use quoris_tests::cluster::Cluster;
@@ -95,14 +96,15 @@ fn assert_no_lost_write(cluster: &mut Cluster, value: &str, damage: impl Fn(&Nod
     cluster.nodes[b].kill();
     cluster.nodes[b].restart();
     cluster.nodes[c].restart();
-    // A request waits for several election timeouts before it gets this reply.
+    // Long enough for the old leader's lease to expire and for several elections.
+    std::thread::sleep(Duration::from_secs(5));
+    assert!(cluster.leaders().is_empty(), "a leader without the write was elected");
     let reply = query_text(cluster.nodes[c].address(), "SET key overwritten");
     assert!(reply.starts_with("CLUSTERDOWN") || reply.starts_with("MOVED"), "{reply}");
     assert!(
         query_text(cluster.nodes[b].address(), "INFO replication")
             .contains("quoris_role:recovering")
     );
-    assert!(cluster.leaders().is_empty());
 
     cluster.nodes[a].restart();
     wait_for_value(&cluster.nodes[b], value);

@@ -142,6 +142,14 @@ fn add_shard(cluster: &mut Cluster, node: Node) {
     cluster.nodes.push(node);
 }
 
+/// Waits until the source of a migration has deleted its copies of the moved keys. Until then, it
+/// alone holds all `count` keys, which would hide a shard that is missing from a restore.
+fn wait_for_cleanup(cluster: &Cluster, count: usize) {
+    wait::until("each key is on one shard", || {
+        (key_count(&cluster.nodes) == count as i64).then_some(())
+    });
+}
+
 fn assert_refused(result: &ProcessOutput, expected: &str, target: &Node) {
     assert!(result.code == Some(4) && result.stderr.contains(expected), "{expected}: {result:#?}");
     assert_eq!(read_contents(target), Model::new());
@@ -167,6 +175,7 @@ fn point_in_time_recovery_follows_added_and_removed_shards() {
     let first = fill_keys(&cluster.nodes, 1000, "first");
     backup_dir.backup("backup", &cluster.nodes[0]);
     add_shard(&mut cluster, backup_dir.archiving_node());
+    wait_for_cleanup(&cluster, first.len());
     let after_add_ms = point_in_time(&cluster);
     let second = fill_keys(&cluster.nodes, 1000, "second");
     cluster.nodes.iter().for_each(wait_until_archived);
@@ -286,6 +295,7 @@ fn backup_restarts_if_migration_finishes_before_snapshots() {
     let backup = thread::spawn(move || cli(&["backup", &dir, &seed]));
     let resume = wait::until("the backup asks for a snapshot", || pauses.try_recv().ok());
     add_shard(&mut cluster, Node::start(&[]));
+    wait_for_cleanup(&cluster, model.len());
     drop((pauses, resume));
     backup.join().unwrap().success();
 

@@ -51,6 +51,9 @@ fn multi_key_commands_require_one_slot() {
     for node in 0..9 {
         assert_eq!(raw_reply(cluster, node, "MGET foo bar"), crossslot);
         assert_eq!(raw_reply(cluster, node, "MSET {a}1 x {b}1 y"), crossslot);
+        // The last `STORE` names the destination.
+        let store_twice = "GEORADIUS {a}g 1 1 10 km STORE {a}x STORE {b}x";
+        assert_eq!(raw_reply(cluster, node, store_twice), crossslot);
     }
     let leader = cluster.leader_of("{tag}");
     assert_eq!(raw_reply(cluster, leader, "MSET {tag}a 1 {tag}b 2"), "+OK\r\n");
