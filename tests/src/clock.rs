@@ -2,7 +2,6 @@
 
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
-use std::process::Command;
 
 use crate::node::Node;
 
@@ -15,15 +14,10 @@ impl FakeClock {
     /// Starts an empty node whose clocks are correct until they are moved. Needs a C compiler.
     pub fn start_node(arguments: &[&str]) -> (Node, FakeClock) {
         let mut node = Node::prepare(&[], arguments);
-        let [source, library, offsets] =
-            ["fake_clock.c", "fake_clock.so", "offsets"].map(|name| node.dir().join(name));
-        std::fs::write(&source, include_str!("fake_clock.c")).expect("the directory is writable");
-        let mut compile = Command::new("cc");
-        compile.args(["-shared", "-fPIC", "-o"]).args([&library, &source]);
-        assert!(compile.status().expect("cc is installed").success(), "{compile:?}");
+        let offsets = node.dir().join("offsets");
         let file = File::create(&offsets).expect("the directory is writable");
         file.set_len(16).expect("the file can grow");
-        let preload = format!("LD_PRELOAD={}", library.display());
+        let preload = node.compile_preload(include_str!("fake_clock.c"));
         node.set_launcher(&["env", &preload, &format!("FAKE_CLOCK_FILE={}", offsets.display())]);
         node.restart();
         (node, FakeClock(file))

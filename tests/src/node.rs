@@ -95,6 +95,17 @@ impl Node {
         self.launcher = launcher.iter().map(ToString::to_string).collect();
     }
 
+    /// Compiles C code to a shared library, and returns the `LD_PRELOAD=…` argument with which
+    /// `env` loads it. Needs a C compiler.
+    pub fn compile_preload(&self, code: &str) -> String {
+        let [source, library] = ["preload.c", "preload.so"].map(|name| self.dir().join(name));
+        std::fs::write(&source, code).expect("the directory is writable");
+        let mut compile = Command::new("cc");
+        compile.args(["-shared", "-fPIC", "-o"]).args([&library, &source]);
+        assert!(compile.status().expect("cc is installed").success(), "{compile:?}");
+        format!("LD_PRELOAD={}", library.display())
+    }
+
     /// Sets the arguments for the next start.
     pub fn set_arguments(&mut self, arguments: &[&str]) {
         self.arguments = arguments.iter().map(ToString::to_string).collect();

@@ -2,7 +2,9 @@
 //!
 //! Exit code of `cluster-cli` checked here: 4 (rejected, nothing changed).
 
-use quoris_tests::client::{query, text};
+use quoris_tests::client::{info, query, query_text, text};
+use quoris_tests::cluster::Cluster;
+use quoris_tests::node::Node;
 use quoris_tests::subprocess::cli;
 use quoris_tests::wait;
 
@@ -92,4 +94,25 @@ fn failover_to_current_leader_is_rejected() {
     let result = cli(&["failover", "--yes", &leader.to_string()]);
     assert_eq!(result.code, Some(4), "{result:#?}");
     assert!(result.stderr.contains("is already the leader"), "{result:#?}");
+}
+
+#[test]
+fn failover_accepts_a_follower_that_is_still_recorded_as_the_leader() {
+    let mut cluster = Cluster::start(1, 3, &["--cluster-node-timeout", "2000"]);
+    // A leader restarts as a follower, and without its peers no election can update the record.
+    let former_leader = wait::until("a follower is recorded as the leader", || {
+        let leader = cluster.leader_of("key");
+        cluster.nodes.iter_mut().for_each(Node::kill);
+        cluster.nodes[leader].restart();
+        let address = cluster.nodes[leader].address();
+        if query_text(address, "CLUSTER NODES").contains("myself,master") {
+            return Some(address);
+        }
+        // The node was killed before its election was recorded.
+        cluster.nodes.iter_mut().filter(|node| node.pid().is_none()).for_each(Node::restart);
+        None
+    });
+    assert_eq!(info(former_leader, "role"), Some("slave".to_owned()));
+    let output = cli(&["failover", "--dry-run", &former_leader.to_string()]).success();
+    assert!(output.contains("would transfer leadership"), "{output}");
 }

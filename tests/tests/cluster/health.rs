@@ -319,6 +319,34 @@ fn a_leader_that_rejects_writes_is_not_healthy() {
 }
 
 #[test]
+fn a_node_that_is_busy_with_a_script_is_neither_ready_nor_healthy() {
+    let start = |_| start_with_admin(&["--busy-reply-threshold", "1"]);
+    let (nodes, admin_ports): (Vec<Node>, Vec<u16>) = (0..2).map(start).unzip();
+    let cluster = Cluster::bootstrap(2, nodes);
+    let (other, busy) = (&cluster.nodes[0], &cluster.nodes[1]);
+    wait_until_healthy(other);
+    wait_for_readiness(admin_ports[1], "/readyz", 200);
+    let mut client = RespConnection::connect(busy.address()).expect("failed to connect");
+    client.send(b"EVAL_RO \"while true do end\" 0\r\n").expect("failed to send");
+    wait::until("the node is busy", || {
+        query_text(busy.address(), "PING").starts_with("BUSY").then_some(())
+    });
+    let readiness = http::get(admin_ports[1], "/readyz", "");
+    assert!(readiness.starts_with("HTTP/1.1 503"), "{readiness}");
+    assert!(readiness.contains("is busy running a script"), "{readiness}");
+    let check = cli_on("check", other);
+    assert_eq!(check.code, Some(1), "{check:#?}");
+    assert!(check.stdout.contains(&busy.address().to_string()), "{check:#?}");
+    // The busy node rejects the commands that list the other nodes.
+    let check = cli_on("check", busy);
+    assert!(check.code != Some(0) && check.stderr.contains("BUSY"), "{check:#?}");
+
+    assert_eq!(query_text(busy.address(), "SCRIPT KILL"), "OK");
+    wait_for_readiness(admin_ports[1], "/readyz", 200);
+    wait_until_healthy(other);
+}
+
+#[test]
 fn events_name_no_address_without_a_host() {
     let node = Node::start(&[]);
     let event = wait::until("the election is recorded", || {

@@ -130,6 +130,26 @@ fn node_of_five_voter_shard_can_be_replaced() {
     });
 }
 
+/// The new node gets the vote after three node timeouts. Thirty would exceed the time that `cli`
+/// waits for the command.
+#[test]
+fn dead_voter_is_replaced_promptly_with_a_long_node_timeout() {
+    let arguments = ["--cluster-node-timeout", "5000"];
+    let (mut cluster, new) = (Cluster::start(1, 3, &arguments), Node::start(&arguments));
+    let leader = cluster.leader_of("key");
+    let dead = (leader + 1) % 3;
+    cluster.nodes[dead].kill();
+    let [seed, from, to] =
+        [&cluster.nodes[leader], &cluster.nodes[dead], &new].map(|node| node.address().to_string());
+    cli(&["replace-node", "--yes", "--node", &seed, &from, &to]).success();
+    // The shard has a quorum without its third original member only if the new node votes.
+    cluster.nodes[(leader + 2) % 3].kill();
+    wait::until("a write commits", || {
+        let nodes = [cluster.nodes[leader].address(), new.address()];
+        nodes.into_iter().find(|node| query_text(*node, "SET key value") == "OK")
+    });
+}
+
 #[test]
 fn membership_changes_survive_full_restart() {
     let mut cluster = Cluster::from_nodes(1, vec![Node::start(&[])]);

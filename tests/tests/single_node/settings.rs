@@ -123,3 +123,41 @@ fn weaker_durability_is_logged_as_a_warning() {
         (is_logged("everysec") && is_logged("no")).then_some(())
     });
 }
+
+#[test]
+fn a_failed_config_set_changes_no_directive() {
+    // `CONFIG GET` does not show which mode the log uses, so the node prints a line for each sync.
+    const PRINT_SYNCS: &str = r#"
+        #include <sys/syscall.h>
+        #include <unistd.h>
+        int fdatasync(int file) {
+            return write(2, "fdatasync\n", 10) < 0 ? -1 : syscall(SYS_fdatasync, file);
+        }"#;
+    const WRITES: usize = 50;
+    let mut node = Node::prepare(&[], &[]);
+    node.set_launcher(&["env", &node.compile_preload(PRINT_SYNCS)]);
+    node.restart();
+    let syncs_every_write = || {
+        let syncs = || node.log().matches("fdatasync\n").count();
+        let before = syncs();
+        (0..WRITES).for_each(|_| assert_eq!(call(&node, "SET key value"), "OK"));
+        syncs() - before >= WRITES
+    };
+    let directives = || query(node.address(), "CONFIG GET *").expect("the server replies");
+    assert!(syncs_every_write());
+    let original = directives();
+    // Each of these fails at a later stage than the one before it.
+    for invalid in [
+        "timeout nonsense",
+        "hash-max-listpack-entries 1 requirepass secret",
+        "maxclients 4000000000",
+        &format!("port {}", node.bus_port()),
+    ] {
+        let reply = call(&node, &format!("CONFIG SET appendfsync no maxmemory 1 {invalid}"));
+        assert!(reply.starts_with("ERR CONFIG SET"), "{invalid}: {reply}");
+        assert!(directives() == original, "{invalid}");
+        assert!(syncs_every_write(), "{invalid}");
+    }
+    assert_eq!(call(&node, "CONFIG SET appendfsync no"), "OK");
+    assert!(!syncs_every_write());
+}
