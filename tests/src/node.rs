@@ -17,9 +17,8 @@ use crate::{binaries, wait};
 #[derive(Debug)]
 pub struct Node {
     dir: TempDir,
+    /// The loopback address of the client, bus and admin listeners.
     ip: Ipv4Addr,
-    /// Whether `ip` is passed as `--bind`.
-    has_bind_flag: bool,
     port: u16,
     bus_port: u16,
     arguments: Vec<String>,
@@ -48,7 +47,6 @@ impl Node {
         Node {
             dir,
             ip: Ipv4Addr::LOCALHOST,
-            has_bind_flag: false,
             port: free_port(),
             bus_port: free_port(),
             arguments: arguments.iter().map(ToString::to_string).collect(),
@@ -60,10 +58,8 @@ impl Node {
     /// Like [`Node::prepare`], for a process that runs `nodes` nodes on consecutive ports starting
     /// at `ports`, bound to `127.0.0.<host>`.
     pub fn prepare_host(host: u8, ports: [u16; 2], nodes: u16, arguments: &[&str]) -> Node {
-        let (ip, count) = (Ipv4Addr::new(127, 0, 0, host), nodes.to_string());
-        let host_args = ["--bind", &ip.to_string(), "--nodes", &count];
-        let mut node = Node::prepare(&[], &[&host_args[..], arguments].concat());
-        (node.ip, [node.port, node.bus_port]) = (ip, ports);
+        let mut node = Node::prepare(&[], &[&["--nodes", &nodes.to_string()], arguments].concat());
+        (node.ip, [node.port, node.bus_port]) = (Ipv4Addr::new(127, 0, 0, host), ports);
         node
     }
 
@@ -111,9 +107,9 @@ impl Node {
         self.arguments = arguments.iter().map(ToString::to_string).collect();
     }
 
-    /// Binds the node to `ip` from its next start on. Its arguments must not contain `--bind`.
+    /// Binds the node to `ip` from its next start on. `--bind` in its arguments takes precedence.
     pub fn set_bind(&mut self, ip: Ipv4Addr) {
-        (self.ip, self.has_bind_flag) = (ip, true);
+        self.ip = ip;
     }
 
     /// Sets the client port and the bus port for the next start.
@@ -138,9 +134,7 @@ impl Node {
         };
         command.args(["--port", &self.port.to_string()]);
         command.args(["--cluster-port", &self.bus_port.to_string()]);
-        if self.has_bind_flag {
-            command.args(["--bind", &self.ip.to_string()]);
-        }
+        command.args(["--bind", &self.ip.to_string()]);
         command.arg("--dir").arg(self.data_dir()).args(&self.arguments);
         command
     }

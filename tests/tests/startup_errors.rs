@@ -177,7 +177,7 @@ fn port_in_use_is_reported() {
 #[test]
 fn bus_port_in_use_is_reported() {
     let node = Node::prepare(&[], &[]);
-    let _listener = occupy(([0, 0, 0, 0], node.bus_port()).into());
+    let _listener = occupy(([127, 0, 0, 1], node.bus_port()).into());
     assert_start_fails(&node, &[&node.bus_port().to_string(), "cluster-port"]);
 }
 

@@ -340,7 +340,7 @@ fn node_without_valid_certificate_fails_to_start() {
     fixture.write_tls_file("node.key", &fixture.authority.issue("other").key);
     run_local(async {
         let env = test_env_on(&fixture.memory);
-        let flags = ["--port", "0", "--tls-port", "1", "--dir", "/node"];
+        let flags = ["--port", "0", "--tls-port", "1", "--bind", "127.0.0.1", "--dir", "/node"];
         let start_error = async |flags: &[&str]| {
             let config = Config::from_flags(flags).expect("the flags are valid");
             Node::start(config, &env).await.err().expect("the node fails to start").to_string()

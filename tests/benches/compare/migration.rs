@@ -210,6 +210,7 @@ impl RedisCluster {
             let (dir, port, bus) = (TempDir::new()?, free_port(), free_port());
             let mut command = Command::new(servers::redis_program());
             command.args(["--port", &port.to_string(), "--cluster-port", &bus.to_string()]);
+            command.args(["--bind", "127.0.0.1"]);
             command.args(["--save", "", "--appendonly", "no", "--cluster-enabled", "yes"]);
             command.arg("--dir").arg(dir.path()).stdout(Stdio::null());
             masters.processes.push(command.spawn().context("start redis-server")?);

@@ -127,6 +127,7 @@ fn redis_process(
     let mut command = Command::new(&args[0]);
     command.args(&args[1..]);
     command.args(["--port", &port.to_string(), "--dir", dir, "--save", "", "--daemonize", "no"]);
+    command.args(["--bind", "127.0.0.1"]);
     match durability {
         Durability::Memory => command.args(["--appendonly", "no"]),
         Durability::Always => command.args(["--appendonly", "yes", "--appendfsync", "always"]),

@@ -204,19 +204,20 @@ fn redis_cli_adds_and_deletes_node() {
     assert_eq!(nodes.lines().count(), 1, "{nodes}");
 }
 
-/// The node is recorded at 127.0.0.2 while it listens on all addresses, and then binds only
-/// 127.0.0.1.
+/// The node is recorded at 127.0.0.2 while it also listens on 127.0.0.1, and then binds only the
+/// latter.
 #[test]
 fn peers_discover_unannounced_address_change() {
     let mut cluster = Cluster::from_nodes(1, vec![Node::start(ARGUMENTS)]);
+    let on_both_addresses = [ARGUMENTS, &["--bind", "127.0.0.1", "127.0.0.2"]].concat();
     for _ in 0..2 {
-        cluster.invite_at("127.0.0.2", Node::start(ARGUMENTS), "");
+        cluster.invite_at("127.0.0.2", Node::start(&on_both_addresses), "");
     }
     cluster.wait_until_healthy();
     let moved = (cluster.leaders()[0] + 1) % 3;
     let moved = if moved == 0 { 1 } else { moved };
     cluster.nodes[moved].kill();
-    cluster.nodes[moved].set_arguments(&[ARGUMENTS, &["--bind", "127.0.0.1"]].concat());
+    cluster.nodes[moved].set_arguments(ARGUMENTS);
     cluster.nodes[moved].restart();
     let new_address = cluster.nodes[moved].address().to_string();
     for node in &cluster.nodes {
