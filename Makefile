@@ -3,12 +3,13 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help verify fix test test-all test-clients test-deploy tools dashboard docs run bench sim mutants oracle differential sanitize
+.PHONY: help verify fix test test-all test-clients test-deploy tools dashboard docs run bench sim mutants oracle differential operator sanitize
 
 CARGO ?= cargo
 PORT ?= 7000
 SEEDS ?= 20
 FROM ?= 1
+STEPS ?= 44
 FAMILY ?=
 SERVER ?= Redis8
 PROFILE ?=
@@ -78,6 +79,11 @@ oracle: tools ## Test the engine against real servers with random commands; SEED
 
 differential: tools ## Run multi-connection differential tests against redis-server; SEEDS=200 FROM=7
 	SEEDS=$(SEEDS) FROM=$(FROM) $(CARGO) test --locked -p quoris-tests --test integration -- differential::
+
+# The test holds a socket for each port that it has reserved.
+operator: tools ## Run random cluster-cli operations and faults on real processes; SEEDS=50 FROM=7 STEPS=44
+	ulimit -n "$$(ulimit -Hn)"; SEEDS=$(SEEDS) FROM=$(FROM) STEPS=$(STEPS) QUORIS_BIN_DIR=target/debug \
+	    $(CARGO) test --workspace --locked --test integration -- operator::cluster_recovers --nocapture
 
 bench: tools ## Benchmark against redis-server; BENCH='single --quick' runs a subset
 	$(CARGO) build --release --locked -p quoris-server -p quoris-cluster-cli

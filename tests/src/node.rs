@@ -122,6 +122,11 @@ impl Node {
         self.process.as_ref().map(Child::id)
     }
 
+    /// Whether the process has exited although the node was not stopped.
+    pub fn has_exited(&mut self) -> bool {
+        self.process.as_mut().is_some_and(|process| matches!(process.try_wait(), Ok(Some(_))))
+    }
+
     /// Builds the command line that starts the node.
     pub fn command(&self) -> Command {
         let mut command = match &self.launcher[..] {
@@ -149,9 +154,7 @@ impl Node {
         self.process = Some(command.spawn().expect("failed to start quoris-node"));
         let address = self.address();
         wait::until("the node replies to PING", || {
-            let exit_status =
-                self.process.as_mut().and_then(|process| process.try_wait().ok().flatten());
-            assert!(exit_status.is_none(), "the node exited: {}", self.log());
+            assert!(!self.has_exited(), "the node exited: {}", self.log());
             let reply = query(address, "PING").ok()?;
             (text(&reply) == "PONG" || text(&reply).starts_with("NOAUTH ")).then_some(())
         });

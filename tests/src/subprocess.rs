@@ -1,4 +1,4 @@
-//! Runs a subprocess to completion and captures its output.
+//! Runs a subprocess and captures its output.
 
 use std::fs::File;
 use std::io::{Read as _, Seek as _, Write as _};
@@ -40,36 +40,52 @@ pub fn cli(arguments: &[&str]) -> ProcessOutput {
 }
 
 /// Runs `command` with `input` as its stdin. Panics if it does not exit in time.
-pub fn run_command(mut command: Command, input: &str) -> ProcessOutput {
-    let program = format!("{command:?}");
-    let (stdin, stdout, stderr) = (file_with(input), file_with(""), file_with(""));
-    let clone_handle = |file: &File| file.try_clone().expect("failed to clone the file handle");
-    command.stdin(stdin).stdout(clone_handle(&stdout)).stderr(clone_handle(&stderr));
-    let result = command.spawn();
-    let process = result.unwrap_or_else(|error| panic!("{program}: {error}: run make tools"));
-    let mut process = KillOnDrop(process);
-    let status =
-        wait::try_until(|| process.0.try_wait().expect("failed to poll the child process"));
-    let Some(status) = status else {
-        let (out, err) = (read_all(stdout), read_all(stderr));
-        panic!("{program} did not exit\nstdout: {out}\nstderr: {err}");
-    };
-    ProcessOutput {
-        program,
-        code: status.code(),
-        stdout: read_all(stdout),
-        stderr: read_all(stderr),
+pub fn run_command(command: Command, input: &str) -> ProcessOutput {
+    let mut process = Process::spawn(command, input);
+    wait::try_until(|| process.try_finish()).unwrap_or_else(|| {
+        let (out, err) = (read_all(&process.stdout), read_all(&process.stderr));
+        panic!("{} did not exit\nstdout: {out}\nstderr: {err}", process.program);
+    })
+}
+
+/// A running process whose output is captured. Dropping it kills the process with SIGKILL.
+#[derive(Debug)]
+pub struct Process {
+    program: String,
+    child: Child,
+    stdout: File,
+    stderr: File,
+}
+
+impl Process {
+    /// Starts `command` with `input` as its stdin.
+    pub fn spawn(mut command: Command, input: &str) -> Process {
+        let program = format!("{command:?}");
+        let (stdin, stdout, stderr) = (file_with(input), file_with(""), file_with(""));
+        let clone_handle = |file: &File| file.try_clone().expect("failed to clone the file handle");
+        command.stdin(stdin).stdout(clone_handle(&stdout)).stderr(clone_handle(&stderr));
+        let result = command.spawn();
+        let child = result.unwrap_or_else(|error| panic!("{program}: {error}: run make tools"));
+        Process { program, child, stdout, stderr }
+    }
+
+    /// Returns the output if the process has exited.
+    pub fn try_finish(&mut self) -> Option<ProcessOutput> {
+        let status = self.child.try_wait().expect("failed to poll the child process")?;
+        Some(ProcessOutput {
+            program: self.program.clone(),
+            code: status.code(),
+            stdout: read_all(&self.stdout),
+            stderr: read_all(&self.stderr),
+        })
     }
 }
 
-/// Kills the child process when dropped.
-struct KillOnDrop(Child);
-
-impl Drop for KillOnDrop {
+impl Drop for Process {
     fn drop(&mut self) {
-        // The process is still running only after a timeout.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
+        // The process may have exited already.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
     }
 }
 
@@ -80,7 +96,7 @@ fn file_with(text: &str) -> File {
     file
 }
 
-fn read_all(mut file: File) -> String {
+fn read_all(mut file: &File) -> String {
     let mut bytes = Vec::new();
     file.rewind().expect("failed to rewind the file");
     file.read_to_end(&mut bytes).expect("failed to read the file");

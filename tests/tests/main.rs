@@ -9,6 +9,7 @@ mod differential;
 mod examples;
 mod failover_clients;
 mod manual;
+mod operator;
 mod single_node;
 mod startup_errors;
 mod tls;

@@ -1,7 +1,7 @@
 //! End-to-end cluster tests with real node processes.
 
 mod addresses;
-mod backup;
+pub mod backup;
 mod blocking;
 mod bus;
 mod clocks;
@@ -31,7 +31,7 @@ mod telemetry;
 mod users;
 mod versions;
 mod views;
-mod wiped;
+pub mod wiped;
 mod writer;
 
 use quoris_tests::cluster::Cluster;

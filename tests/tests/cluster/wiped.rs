@@ -18,7 +18,7 @@ const TIMEOUT_FLAGS: [&str; 2] = ["--cluster-node-timeout", "1000"];
 const NOT_JOINED: &str = "CLUSTERDOWN This node has not joined its cluster yet";
 
 /// Kills the node and empties its data directory.
-pub(super) fn wipe(node: &mut Node) {
+pub fn wipe(node: &mut Node) {
     node.kill();
     fs::remove_dir_all(node.data_dir()).expect("the node has stopped");
     fs::create_dir(node.data_dir()).expect("the path is free");
