@@ -31,7 +31,7 @@ const TOLERANCE: f64 = 0.0;
 /// Runs `add-shard`.
 pub async fn add_shard(args: &AddShard) -> CliResult {
     let options = &args.options;
-    let PlanningState { mut client, view, owners } =
+    let PlanningState { mut client, view, owners, .. } =
         PlanningState::fetch(connect(options).await?).await?;
     if !matches!(args.nodes.len(), 1 | 3 | 5) {
         return Err(CliError::aborted("a shard must have 1, 3 or 5 nodes"));
@@ -149,7 +149,7 @@ fn planned_shard(nodes: &[NewNode]) -> Shard {
 /// Runs `remove-shard`.
 pub async fn remove_shard(args: &RemoveShard) -> CliResult {
     let options = &args.options;
-    let PlanningState { mut client, view, owners } =
+    let PlanningState { mut client, view, owners, .. } =
         PlanningState::fetch(connect(options).await?).await?;
     let departures = Departures::fetch(&mut client).await?;
     let id = shard_to_remove(&args.shard, &view, &departures)?;

@@ -10,7 +10,10 @@ use crate::{
     args::{BalanceMetric, ChangeOptions, Rebalance, Reshard},
     client::Client,
     error::{CliError, CliResult},
-    jobs::job::list_jobs,
+    jobs::{
+        job::{MigrationJob, list_jobs},
+        watch::{require_success, watch},
+    },
     naming::{ResolveName, shard_letter},
     output::print_line,
     view::{Owners, View, format_slots, slots_in},
@@ -18,10 +21,14 @@ use crate::{
 
 /// Runs `reshard`.
 pub async fn reshard(args: &Reshard) -> CliResult {
-    let PlanningState { mut client, view, owners } = PlanningState::open(&args.options).await?;
+    let PlanningState { mut client, view, owners, mut active_jobs } =
+        PlanningState::open(&args.options).await?;
     let to = view.resolve_shard(&args.to)?;
+    let mut relies_on_jobs = false;
     let moves = if let Some(slots) = &args.slots {
-        balance::move_slots(&owners, &slots.0, to)
+        let moves = balance::move_slots(&owners, &slots.0, to);
+        relies_on_jobs = moves != balance::move_slots(&view.owners(), &slots.0, to);
+        moves
     } else {
         let count = args.count.expect("clap requires --count or --slots");
         let from = source_shards(&view, &args.from, to)?;
@@ -34,12 +41,15 @@ pub async fn reshard(args: &Reshard) -> CliResult {
         balance::move_count(&owners, view.shards.len(), &from, to, count)
     };
     let nothing_to_do = "the target already owns these slots, or they are migrating to it";
-    execute_or_report(&mut client, &view, &moves, &args.options, nothing_to_do).await
+    execute_or_report(&mut client, &view, &moves, &args.options, nothing_to_do).await?;
+    active_jobs.retain(|job| relies_on_jobs && job.dest == view.shards[to].id);
+    wait_for_jobs(&mut client, &active_jobs, &args.options).await
 }
 
 /// Runs `rebalance`.
 pub async fn rebalance(args: &Rebalance) -> CliResult {
-    let PlanningState { mut client, view, owners } = PlanningState::open(&args.options).await?;
+    let PlanningState { mut client, view, owners, active_jobs } =
+        PlanningState::open(&args.options).await?;
     let mut weights = vec![1.0; view.shards.len()];
     for weight in &args.weights {
         weights[view.resolve_shard(&weight.shard)?] = weight.weight;
@@ -56,7 +66,21 @@ pub async fn rebalance(args: &Rebalance) -> CliResult {
         }
         _ => "no slot migration would improve the balance",
     };
-    execute_or_report(&mut client, &view, &moves, &args.options, balanced_message).await
+    execute_or_report(&mut client, &view, &moves, &args.options, balanced_message).await?;
+    wait_for_jobs(&mut client, &active_jobs, &args.options).await
+}
+
+/// Waits for migrations that the plan has counted as done, such as those of an interrupted run.
+async fn wait_for_jobs(
+    client: &mut Client,
+    jobs: &[MigrationJob],
+    options: &ChangeOptions,
+) -> CliResult {
+    if jobs.is_empty() || options.detach || options.confirmation.dry_run {
+        return Ok(());
+    }
+    let ids: Vec<String> = jobs.iter().map(|job| job.id.clone()).collect();
+    require_success(&watch(client, &ids, options.output.json).await?)
 }
 
 /// Runs the moves, or prints `nothing_to_do` if there are none.
@@ -84,6 +108,7 @@ pub struct PlanningState {
     pub view: View,
     /// The owner of each slot. A migrating slot counts as owned by its target.
     pub owners: Owners,
+    pub active_jobs: Vec<MigrationJob>,
 }
 
 impl PlanningState {
@@ -94,6 +119,9 @@ impl PlanningState {
 
     /// Fetches the topology and the active jobs. Fails if any slot has no owner.
     pub async fn fetch(mut client: Client) -> CliResult<Self> {
+        // In the other order, a job that ends in between would be missing from both.
+        let mut active_jobs = list_jobs(&mut client).await?;
+        active_jobs.retain(|job| !job.has_ended());
         let view = client.view().await?;
         let gaps = view.unowned_slots();
         if !gaps.is_empty() {
@@ -102,13 +130,12 @@ impl PlanningState {
                 "no shard owns slots {gaps}; see `cluster-cli doctor`"
             )));
         }
-        let jobs = list_jobs(&mut client).await?;
         let mut owners = view.owners();
-        for job in jobs.iter().filter(|job| !job.has_ended()) {
+        for job in &active_jobs {
             let target = view.shards.iter().position(|shard| shard.id == job.dest);
             slots_in(&job.slots).for_each(|slot| owners[slot.index()] = target);
         }
-        Ok(Self { client, view, owners })
+        Ok(Self { client, view, owners, active_jobs })
     }
 }
 

@@ -106,6 +106,18 @@ async fn detached_jobs_can_be_watched_and_cancelled() {
 }
 
 #[tokio::test]
+async fn rerun_waits_for_the_migrations_of_the_first_run() {
+    let nodes = start_two_shards(0).await;
+    let reshard = ["reshard", "--yes", "--to", "B", "--slots", "0-999"];
+    for (command, expected) in [(&reshard[..], [7192, 9192]), (&["rebalance", "--yes"], [8192; 2])]
+    {
+        run_ok(&nodes, &[command, &["--detach"]].concat()).await;
+        run_ok(&nodes, command).await;
+        assert_eq!(slot_counts(&shards(&nodes).await), expected, "{command:?}");
+    }
+}
+
+#[tokio::test]
 async fn nodes_join_are_replaced_and_leave() {
     let nodes = start_two_shards(3).await;
     let [first, second, third] = [2, 3, 4].map(|index| nodes.address(index));
