@@ -138,13 +138,38 @@ pub async fn wait_until_joined(
     timeout: Duration,
     progress: &mut Progress,
 ) -> CliResult<View> {
+    wait_until(client, nodes, timeout, progress, is_fully_joined).await
+}
+
+/// Waits until `new` can take over from the member with the ID `old`. While that member is down,
+/// the shard does not promote an additional voter, so a learner that has caught up is enough.
+pub async fn wait_until_ready_to_replace(
+    client: &mut Client,
+    old: &str,
+    new: &NewNode,
+    timeout: Duration,
+    progress: &mut Progress,
+) -> CliResult<View> {
+    let is_ready = |status: &ClusterStatus, id: &str| {
+        is_fully_joined(status, id) || (status.report(old).is_none() && status.is_replicating(id))
+    };
+    wait_until(client, std::slice::from_ref(new), timeout, progress, is_ready).await
+}
+
+/// Waits until `is_ready` holds for the ID of each node.
+async fn wait_until(
+    client: &mut Client,
+    nodes: &[NewNode],
+    timeout: Duration,
+    progress: &mut Progress,
+    is_ready: impl Fn(&ClusterStatus, &str) -> bool,
+) -> CliResult<View> {
     let deadline = Instant::now() + timeout;
     let ids: Vec<String> = nodes.iter().map(NewNode::id).collect();
     loop {
         let reason = match client.cluster_status().await {
             Ok(status) => {
-                let pending =
-                    nodes.iter().zip(&ids).filter(|(_, id)| !is_fully_joined(&status, id));
+                let pending = nodes.iter().zip(&ids).filter(|(_, id)| !is_ready(&status, id));
                 let Some((node, id)) = pending.clone().next() else { return Ok(status.view) };
                 let (synced_keys, total) = key_progress(&status, id);
                 let done = (nodes.len() - pending.count()) as f64

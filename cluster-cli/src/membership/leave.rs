@@ -7,6 +7,7 @@ use tokio::time::{Instant, sleep};
 use super::departures::{self, DepartingNode, Departures};
 use crate::{
     args::ChangeOptions,
+    candidate::JoinState,
     client::Client,
     connection::Connection,
     diagnostics::{info_number, parse_info},
@@ -119,5 +120,10 @@ async fn is_fully_removed(client: &mut Client, node: &DepartingNode) -> CliResul
 async fn is_released(client: &Client, node: &DepartingNode) -> CliResult<bool> {
     let mut connection = Connection::open(&node.endpoint(), client.password()).await?;
     let info = parse_info(&connection.call(&["CLUSTER", "INFO"]).await?);
-    Ok(info_number(&info, "cluster_node_released") != Some(0))
+    let is_released = info_number(&info, "cluster_node_released") != Some(0);
+    if !is_released && JoinState::from_info(&info) != JoinState::Joined {
+        // A node that has not accepted its invitation never learns of its removal.
+        return Err(CliError::unfinished(format!("{} has not joined", node.address)));
+    }
+    Ok(is_released)
 }

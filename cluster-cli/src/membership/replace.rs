@@ -7,8 +7,9 @@
 use quoris_topology::SHARD_MEMBERS_MAX;
 
 use super::{
-    ChangePlan, DepartingNode, Departures, JoinTarget, connect, forget_nodes, invite, print_done,
-    require_not_in_other_shard, resolve_departing, wait_unless_detached,
+    ChangePlan, DepartingNode, Departures, JoinTarget, connect, forget_nodes, invite,
+    join::wait_until_ready_to_replace, print_done, require_not_in_other_shard, resolve_departing,
+    wait_unless_detached,
 };
 use crate::{
     args::ReplaceNode,
@@ -16,6 +17,7 @@ use crate::{
     client::Client,
     error::{CliError, CliResult},
     naming::{matches_node, shard_letter},
+    progress::Progress,
     view::View,
 };
 
@@ -71,7 +73,11 @@ pub async fn replace_node(args: &ReplaceNode) -> CliResult {
         return Ok(());
     }
     if keeps_old {
-        wait_unless_detached(&mut client, &nodes, timeout, options).await?;
+        let mut progress = Progress::new(options.output.json);
+        let result =
+            wait_until_ready_to_replace(&mut client, &old.id, new, timeout, &mut progress).await;
+        progress.finish();
+        result?;
     }
     forget_nodes(&mut client, leaving, timeout, options).await?;
     wait_unless_detached(&mut client, &nodes, timeout, options).await?;

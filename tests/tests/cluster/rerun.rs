@@ -69,6 +69,21 @@ fn replacing_a_node_by_itself_can_be_resumed() {
 }
 
 #[test]
+fn node_that_never_accepted_its_invitation_can_be_replaced() {
+    let cluster = Cluster::start(1, 3, ARGUMENTS);
+    let (invited, new) = (Node::start(ARGUMENTS), Node::start(ARGUMENTS));
+    let (id, port, bus_port) = (node_id(&invited), invited.address().port(), invited.bus_port());
+    let invite = format!("CLUSTER INVITE {id} 127.0.0.1 {port} {bus_port}");
+    let seed = &cluster.nodes[0];
+    wait::until("the node is listed as a member", || {
+        query_text(seed.address(), &invite);
+        query_text(seed.address(), "CLUSTER NODES").contains(&id).then_some(())
+    });
+    cli(&["replace-node", "--yes", "--node", &address(seed), &id, &address(&new)]).success();
+    assert_members(seed, &cluster.nodes.iter().chain([&new]).collect::<Vec<_>>());
+}
+
+#[test]
 fn unresponsive_leaving_node_is_not_assumed_dead() {
     let mut cluster = Cluster::start(1, 3, ARGUMENTS);
     let leader = cluster.leader_of("key");
