@@ -178,12 +178,12 @@ fn scale_in(
         let shard = view.shards.iter().max_by_key(|shard| undesired_count(shard))?;
         return Some(Step::RemoveShard(shard.id.clone()));
     }
-    if let Some(node) = empty.first() {
-        return Some(Step::Replace(undesired.id.clone(), node.address.clone()));
-    }
     let own_shard = &view.shards[view.shard_index_of(&undesired.id)?];
     if own_shard.members.len() > shard_size {
         return Some(Step::Remove(undesired.id.clone()));
+    }
+    if let Some(node) = empty.first() {
+        return Some(Step::Replace(undesired.id.clone(), node.address.clone()));
     }
     Some(Step::Wait(format!("no empty node is available to replace {}", undesired.address)))
 }
@@ -307,6 +307,16 @@ mod tests {
             matches!(step, Step::Wait(_)),
             "{step:?}: the unreachable address may belong to a member"
         );
+    }
+
+    #[test]
+    fn a_surplus_member_is_not_replaced_by_a_node_that_another_shard_needs() {
+        let mut view = healthy_view();
+        let nodes = observed_nodes(&view, "mmmmme");
+        let mut surplus = view.shards[1].members.pop().expect("the shard has three members");
+        surplus.address.port = 8000;
+        view.shards[0].members.push(surplus.clone());
+        assert_eq!(next_step(&nodes, Some(&view), 3, true), Step::Remove(surplus.id));
     }
 
     #[test]
