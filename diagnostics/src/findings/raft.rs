@@ -15,9 +15,10 @@ use crate::{
 const LISTED_MAX: usize = 5;
 
 const BUS_HINT: &str = "Check that the announced bus ports are open between the nodes, and that all \
-                        nodes have the same cluster secret and tls-cluster setting. If all nodes have \
-                        changed their addresses, send one of them CLUSTER MEET with the new address of \
-                        each other node.";
+                        nodes have the same cluster secret and tls-cluster setting.";
+
+const MEET_HINT: &str = "If all nodes have changed their addresses, send one of them CLUSTER MEET \
+                         with the new address of each other node.";
 
 /// Evaluates the shards, the topology group and the bus.
 pub fn check(status: &ClusterStatus) -> Vec<Finding> {
@@ -104,7 +105,7 @@ fn cannot_commit_finding(
             format!(
                 "{effect} {restart}No node can be added, removed or replaced until the quorum is back. \
                  If the directories are lost, keep those that remain, create a new cluster and restore \
-                 the latest backup into it."
+                 the latest backup into it. {MEET_HINT}"
             ),
         );
     }
@@ -120,7 +121,7 @@ fn cannot_commit_finding(
     };
     let advice = "After a failure, an election takes about twice cluster-node-timeout. If this \
                   persists, a quorum of the voters cannot communicate or cannot write to disk.";
-    Finding::broken(text, format!("{effect} {advice} {restart}{BUS_HINT}"))
+    Finding::broken(text, format!("{effect} {advice} {restart}{BUS_HINT} {MEET_HINT}"))
 }
 
 fn reconfiguring_finding(name: &str) -> Finding {
@@ -155,9 +156,19 @@ fn check_member(
                 let advice = "Restart it with its data directory.";
                 return Some(Finding::degraded(text, format!("{advice} Error: {error}")));
             }
-            let advice = "Restart it, or replace it with an empty node if it is permanently lost.";
-            let command =
-                format!("replace-node {address} NEW:PORT --node {}", status.suggested_seed());
+            // After an interrupted replacement in place, two members have this address.
+            let seed = status.suggested_seed();
+            let other = status.view.members().find(|it| it.address == *address && it.id != *id);
+            let replace = "Restart it, or replace it with an empty node if it is permanently lost.";
+            let (advice, command) = match other {
+                Some(other) if shard.replicates_to(&other.id) => (
+                    "Another member of its shard has taken over its address. Remove it if it is \
+                     permanently lost.",
+                    format!("remove-node {id} --node {seed}"),
+                ),
+                Some(_) => (replace, format!("replace-node {id} NEW:PORT --node {seed}")),
+                None => (replace, format!("replace-node {address} NEW:PORT --node {seed}")),
+            };
             let finding = Finding::degraded(text, format!("{advice} Error: {error}"));
             return Some(finding.with_fix(command));
         }
@@ -192,7 +203,7 @@ fn check_member(
         format!("{name} is not replicating {log}"),
         format!(
             "It did not acknowledge a new entry in time, so it does not count as a copy of recent \
-             writes. A node that was just started or added catches up by itself. {BUS_HINT}"
+             writes. A node that was just started or added catches up by itself. {BUS_HINT} {MEET_HINT}"
         ),
     ))
 }
@@ -215,7 +226,9 @@ fn check_bus(status: &ClusterStatus) -> Vec<Finding> {
         let (sources, targets) = (format_addresses(status, &sources), targets.join(", "));
         Finding::degraded(
             format!("the cluster bus at {targets} is unreachable from {sources}"),
-            format!("Elections and topology changes need connections both ways. {BUS_HINT}"),
+            format!(
+                "Elections and topology changes need connections both ways. {BUS_HINT} {MEET_HINT}"
+            ),
         )
     };
     targets_by_sources.into_iter().map(finding).collect()
@@ -269,6 +282,20 @@ mod tests {
     }
 
     #[test]
+    fn members_that_share_an_address_are_named_by_id() {
+        let command = |successor: &str| {
+            let mut view = healthy_view();
+            let members = &mut view.shards[1].members;
+            members[2].id = "silent".into();
+            members.push(Member { id: successor.into(), ..members[2].clone() });
+            members.push(Member { id: "fifth".into(), ..members[1].clone() });
+            check(&status_from_view(view)).swap_remove(0).command.expect("a fix is suggested")
+        };
+        assert!(command("running").starts_with("cluster-cli remove-node silent "));
+        assert!(command("silent too").starts_with("cluster-cli replace-node silent NEW:PORT "));
+    }
+
+    #[test]
     fn without_a_topology_quorum_no_command_is_recommended() {
         let mut view = healthy_view();
         view.shards[0].members[1].id = "silent 1".into();
@@ -280,6 +307,7 @@ mod tests {
             ["shard A", "the topology group"].map(|group| format!("broken: {group} {lost}"));
         assert_eq!(finding_lines(&findings)[..2], expected);
         assert!(findings[1].explanation.contains("127.0.0.1:7001, 127.0.0.1:7002."));
+        assert!(findings[1].explanation.contains("CLUSTER MEET"), "the nodes may have moved");
         assert!(findings.iter().all(|finding| finding.command.is_none()), "{findings:?}");
     }
 
