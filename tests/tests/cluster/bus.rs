@@ -86,8 +86,10 @@ fn reconnects_back_off_when_a_peer_closes_every_connection() {
 /// Heartbeats and log replication retry far more often than pings do.
 #[test]
 fn a_leader_backs_off_when_its_follower_closes_every_connection() {
-    let mut cluster = Cluster::start(1, 2, &["--cluster-node-timeout", "1000"]);
-    let follower = 1 - cluster.leader_of("key");
+    let mut cluster = Cluster::start(1, 3, &["--cluster-node-timeout", "1000"]);
+    let leader = cluster.leader_of("key");
+    let [follower, other] = [1, 2].map(|step| (leader + step) % 3);
+    cluster.nodes[other].kill();
     cluster.nodes[follower].kill();
     let started = Instant::now();
     let peer = TcpListener::bind(bus_address(&cluster.nodes[follower])).expect("the port is free");

@@ -1,5 +1,7 @@
 //! Membership changes under write load: adding, replacing and removing nodes.
 
+use std::time::Duration;
+
 use quoris_tests::client::{query, query_text, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
@@ -130,15 +132,17 @@ fn node_of_five_voter_shard_can_be_replaced() {
     });
 }
 
-/// The new node gets the vote after three node timeouts. Thirty would exceed the time that `cli`
+/// The dead node loses its vote after three node timeouts. Thirty would exceed the time that `cli`
 /// waits for the command.
 #[test]
 fn dead_voter_is_replaced_promptly_with_a_long_node_timeout() {
-    let arguments = ["--cluster-node-timeout", "5000"];
+    let arguments = ["--cluster-node-timeout", "6000"];
     let (mut cluster, new) = (Cluster::start(1, 3, &arguments), Node::start(&arguments));
     let leader = cluster.leader_of("key");
     let dead = (leader + 1) % 3;
     cluster.nodes[dead].kill();
+    // For three node timeouts the leader still counts on the node, and would add a fourth voter.
+    std::thread::sleep(Duration::from_secs(19));
     let [seed, from, to] =
         [&cluster.nodes[leader], &cluster.nodes[dead], &new].map(|node| node.address().to_string());
     cli(&["replace-node", "--yes", "--node", &seed, &from, &to]).success();

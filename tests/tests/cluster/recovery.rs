@@ -142,14 +142,6 @@ fn add_shard(cluster: &mut Cluster, node: Node) {
     cluster.nodes.push(node);
 }
 
-/// Waits until the source of a migration has deleted its copies of the moved keys. Until then, it
-/// alone holds all `count` keys, which would hide a shard that is missing from a restore.
-fn wait_for_cleanup(cluster: &Cluster, count: usize) {
-    wait::until("each key is on one shard", || {
-        (key_count(&cluster.nodes) == count as i64).then_some(())
-    });
-}
-
 fn assert_refused(result: &ProcessOutput, expected: &str, target: &Node) {
     assert!(result.code == Some(4) && result.stderr.contains(expected), "{expected}: {result:#?}");
     assert_eq!(read_contents(target), Model::new());
@@ -175,23 +167,27 @@ fn point_in_time_recovery_follows_added_and_removed_shards() {
     let first = fill_keys(&cluster.nodes, 1000, "first");
     backup_dir.backup("backup", &cluster.nodes[0]);
     add_shard(&mut cluster, backup_dir.archiving_node());
-    wait_for_cleanup(&cluster, first.len());
     let after_add_ms = point_in_time(&cluster);
+    // The first shard keeps copies of the moved keys for a while, but never has these values.
     let second = fill_keys(&cluster.nodes, 1000, "second");
+    let after_write_ms = point_in_time(&cluster);
+    let third = fill_keys(&cluster.nodes, 1000, "third");
     cluster.nodes.iter().for_each(wait_until_archived);
     let target = Node::start(&[]);
-    backup_dir.restore("backup", &target, Some(after_add_ms), &[]).success();
-    assert_eq!(read_contents(&target).len(), 1000);
-    assert!(read_contents(&target) == first);
+    for (until, expected) in [(after_add_ms, first), (after_write_ms, second)] {
+        backup_dir.restore("backup", &target, Some(until), &[]).success();
+        assert_eq!(read_contents(&target).len(), 1000);
+        assert!(read_contents(&target) == expected);
+        assert_eq!(query_text(target.address(), "FLUSHALL"), "OK");
+    }
 
     // The only shard of the backup leaves and is stopped at once.
     cluster.nodes.swap(0, 1);
     change_topology(&cluster, &["remove-shard", &address(&cluster.nodes[1])]).success();
     cluster.nodes.pop();
-    assert_eq!(query_text(target.address(), "FLUSHALL"), "OK");
     let (backup, archive) = (backup_dir.path("backup"), backup_dir.path("archive"));
     cli(&["restore", &backup, &address(&target), "--until", "0s", "--archive", &archive]).success();
-    assert!(read_contents(&target) == second);
+    assert!(read_contents(&target) == third);
 }
 
 #[test]
@@ -290,18 +286,20 @@ fn backup_restarts_if_migration_finishes_before_snapshots() {
     let mut cluster =
         Cluster::from_nodes(1, vec![Node::start(&["--cluster-announce-port", &port])]);
     let pauses = start_pausing_proxy(listener, cluster.nodes[0].address(), b"\r\nBACKUP\r\n");
-    let model = fill_keys(&cluster.nodes, 1000, "value");
+    fill_keys(&cluster.nodes, 1000, "before");
     let (dir, seed) = (backup_dir.path("backup"), address(&cluster.nodes[0]));
     let backup = thread::spawn(move || cli(&["backup", &dir, &seed]));
     let resume = wait::until("the backup asks for a snapshot", || pauses.try_recv().ok());
     add_shard(&mut cluster, Node::start(&[]));
-    wait_for_cleanup(&cluster, model.len());
+    // The first shard keeps copies of the moved keys for a while, but never has these values.
+    let model = fill_keys(&cluster.nodes, 1000, "after");
     drop((pauses, resume));
     backup.join().unwrap().success();
 
     let target = Node::start(&[]);
     backup_dir.restore("backup", &target, None, &[]).success();
     assert_eq!(read_contents(&target).len(), model.len());
+    assert!(read_contents(&target) == model);
     cli(&["backup", "verify", &backup_dir.path("backup")]).success();
 }
 
