@@ -26,8 +26,9 @@ pub async fn run(args: &Failover) -> CliResult {
     let report = fetch_report(&args.node, password).await?;
     let target = Endpoint::member(args.node.address().clone(), report.identity());
     let shard = shard_of(&report, &args.node)?;
-    let old_leader = shard.leader().map(|leader| leader.address.clone());
     // The topology's record of the leader may be out of date.
+    let old_leader =
+        shard.leader().filter(|leader| leader.id != report.id).map(|leader| leader.address.clone());
     if report.health.as_ref().is_ok_and(|health| health.shard.leader.as_ref() == Some(&report.id)) {
         return Err(CliError::aborted(format!(
             "{} is already the leader of its shard; specify one of its followers",

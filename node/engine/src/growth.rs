@@ -21,7 +21,7 @@ use crate::command::{Args, Command};
 use crate::context::{ReadCx, WriteCx};
 use crate::engine::Engine;
 use crate::error::{OUT_OF_MEMORY, OUT_OF_RANGE, Result};
-use crate::keyspace::{Entry, Keyspace, ValueRef};
+use crate::keyspace::{Entry, Keyspace, Value, ValueRef};
 use crate::settings::Settings;
 use crate::spec::{Group, KeyAccess};
 use crate::types::{Element, Stream};
@@ -235,6 +235,16 @@ impl ReadCx<'_> {
 }
 
 impl WriteCx<'_> {
+    /// The maximum size in bytes of an element that a payload restores. It is the script memory
+    /// limit, unless that is at its maximum, which means that memory is plentiful.
+    pub(crate) fn element_bytes_max(&self) -> usize {
+        let limit = self
+            .effects
+            .script_memory_limit
+            .filter(|bytes| *bytes < crate::scripting::MEMORY_LIMIT_MAX);
+        limit.filter(|_| self.supports(WORKING_MEMORY_LIMITS)).unwrap_or(usize::MAX)
+    }
+
     /// Bytes that a write may allocate while it runs.
     pub(crate) fn working_memory(&self) -> usize {
         if self.supports(WORKING_MEMORY_LIMITS) { self.memory_budget() } else { usize::MAX }
@@ -348,6 +358,25 @@ pub(crate) fn logical_bytes(value: ValueRef<'_>) -> usize {
             bytes
         }
         ValueRef::Stream(stream) => stream_bytes(stream),
+    }
+}
+
+/// Whether a collection has an element, or a stream a node, of more than `bytes`.
+pub(crate) fn has_longer_element(value: &Value, bytes: usize) -> bool {
+    let is_longer = |element| text_len(element) > bytes;
+    match value {
+        Value::String(_) => false,
+        Value::List(list) => list.iter().any(is_longer),
+        Value::Set(set) => set.iter().any(is_longer),
+        Value::Hash(hash) => {
+            hash.at(0).iter().any(|(field, value)| is_longer(field) || is_longer(value))
+        }
+        Value::SortedSet(set) => {
+            set.iter_ranks(0, set.len()).any(|element| element.member().len() > bytes)
+        }
+        Value::Stream(stream) => {
+            stream.nodes().any(|(_, node)| node.listpack_bytes() as usize > bytes)
+        }
     }
 }
 

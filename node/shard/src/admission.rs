@@ -44,6 +44,8 @@ pub(crate) struct Headroom {
     bytes: Cell<Option<u64>>,
     /// Bytes that may be allocated before the measurement is repeated.
     bytes_until_remeasure: Cell<u64>,
+    /// The lowest capacity among this node and the other voters.
+    capacity_bytes: Cell<u64>,
     /// Whether another voter has much less memory than this node.
     is_limited_by_voter: Cell<bool>,
     /// When the memory limit for pre-images was last set.
@@ -132,6 +134,21 @@ impl Shard {
         (self.headroom() / 4).max(BUFFER_BYTES_MIN) as usize
     }
 
+    /// Notes that `received_bytes` of an RDB file have been buffered, and returns the memory that
+    /// their conversion into commands may use.
+    pub fn conversion_bytes_max(&self, received_bytes: usize) -> usize {
+        self.note_allocation(received_bytes);
+        self.headroom().max(4 * BUFFER_BYTES_MIN) as usize
+    }
+
+    /// The maximum size in bytes of a key name or of an element of a collection. A snapshot holds
+    /// up to three copies of it, which must fit into the reserve of a full process.
+    pub fn element_bytes_max(&self) -> usize {
+        // The capacity is measured together with the headroom.
+        self.headroom();
+        (self.eviction.headroom.capacity_bytes.get() / 24).max(BUFFER_BYTES_MIN) as usize
+    }
+
     /// The memory limit for a script that starts now, in bytes.
     pub fn script_memory_limit(&self) -> usize {
         quoris_engine::scripting::memory_limit(self.headroom())
@@ -202,7 +219,8 @@ impl Shard {
         self.cluster().set_memory_capacity(memory.capacity_bytes);
         let voter_capacity = self.cluster().voter_memory_capacity_min(memory.used_bytes);
         headroom.is_limited_by_voter.set(voter_capacity < memory.capacity_bytes / 8 * 7);
-        let bytes = memory.capacity_bytes.min(voter_capacity).saturating_sub(memory.used_bytes);
+        headroom.capacity_bytes.set(memory.capacity_bytes.min(voter_capacity));
+        let bytes = headroom.capacity_bytes.get().saturating_sub(memory.used_bytes);
         headroom.bytes.set(Some(bytes));
         // Small keys occupy several times the bytes of their requests.
         headroom.bytes_until_remeasure.set((bytes / 32).max(256 << 10));

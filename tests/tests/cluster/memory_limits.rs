@@ -98,8 +98,12 @@ fn conversions_of_compact_sets_stay_within_the_limit() {
             let replies = pipeline(&node, copies.chain(sources));
             replies.iter().all(|reply| reply.as_error().is_none()).then_some(())
         });
-        let replies =
-            pipeline(&node, (0..40_000).map(|number| command.replace("<n>", &number.to_string())));
+        let requests = || (0..40_000).map(|number| command.replace("<n>", &number.to_string()));
+        if command.starts_with("SADD") {
+            let transaction = ["MULTI".into()].into_iter().chain(requests()).chain(["EXEC".into()]);
+            assert!(text(&pipeline(&node, transaction)[40_001]).contains(OOM));
+        }
+        let replies = pipeline(&node, requests());
         assert!(replies.iter().any(|reply| text(reply).contains(OOM)), "{command}");
     }
 }

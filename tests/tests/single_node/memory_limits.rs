@@ -373,6 +373,36 @@ fn snapshot_of_large_metadata_stays_within_memory_limit() {
 }
 
 #[test]
+fn element_that_a_snapshot_could_not_hold_is_rejected() {
+    let node = start_with_memory_limit(400, &["--appendfsync", "no"]);
+    let mut conn = RespConnection::connect(node.address()).unwrap();
+    let large = "x".repeat(15_000_000);
+    for request in [["RPUSH", "list", &large], ["SET", &large, "v"]] {
+        assert!(text(&conn.call(&request).unwrap()).contains(OOM), "{}", request[0]);
+    }
+    assert_eq!(text(&conn.call(&["SET", "k", &large]).unwrap()), "OK");
+}
+
+#[test]
+fn restore_of_a_value_that_does_not_fit_fails_without_a_crash() {
+    let (source, target) = (
+        Node::start(&["--appendfsync", "no"]),
+        start_with_memory_limit(400, &["--appendfsync", "no"]),
+    );
+    query_text(source.address(), "CONFIG SET rdbcompression no");
+    query_text(source.address(), "SETRANGE k 100000000 x");
+    let backup = source.dir().join("backup");
+    let run = |command: &str, node: &Node| {
+        let mut cli = std::process::Command::new(quoris_tests::binaries::cli());
+        cli.arg(command).arg(&backup).arg(node.address().to_string()).output().unwrap()
+    };
+    assert!(run("backup", &source).status.success());
+    let output = run("restore", &target);
+    assert!(String::from_utf8_lossy(&output.stderr).contains("memory"), "{output:?}");
+    assert_eq!(query_text(target.address(), "DBSIZE"), "0");
+}
+
+#[test]
 fn repeated_command_names_get_an_error_instead_of_an_oversized_reply() {
     let node = start_with_memory_limit(400, &[]);
     for subcommand in ["DOCS", "INFO"] {

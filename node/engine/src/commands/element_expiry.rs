@@ -18,7 +18,7 @@ use crate::context::{HasElementTtls, ReadCx, WriteCx};
 use crate::error::{CommandError, Result};
 use crate::spec::{Arg, one_of, token};
 use crate::types::{Hash, Set};
-use crate::version::{REDIS_8_8_BEHAVIOR, UPGRADE_PENDING};
+use crate::version::{REDIS_8_8_BEHAVIOR, UPGRADE_PENDING, WORKING_MEMORY_LIMITS};
 
 /// `NX`, `XX`, `GT` or `LT`.
 pub const CONDITION: Arg = one_of(
@@ -246,6 +246,9 @@ pub fn expire<T: ElementSyntax>(
         return Err(UPGRADE_PENDING);
     }
     let element_args = args.range(element_args);
+    if at_ms > cutoff_ms && cx.supports(WORKING_MEMORY_LIMITS) {
+        cx.charge_retained(element_args.len(), 0)?;
+    }
     reply.array(element_args.len());
     let hash_seed = cx.hasher().seed();
     let Some(collection) = cx.get_mut_for_elements::<T>(&key, element_args.clone())? else {

@@ -21,7 +21,8 @@ pub struct Downgraded {
 /// # Errors
 /// If the payload is invalid, or [`RdbError::Unsupported`] if the conversion would lose data.
 pub fn downgrade(payload: &[u8], limit: usize) -> Result<Downgraded, RdbError> {
-    let (loaded, _) = restore(payload, &ValueBuilder::new(&KeyHasher::new([0; 16])), limit)?;
+    let (loaded, _) =
+        restore(payload, &ValueBuilder::new(&KeyHasher::new([0; 16])), limit, usize::MAX)?;
     let entry = Entry::new(b"", Content::Owned(loaded.value), None);
     let had_producers = match entry.value() {
         ValueRef::Set(set) if set.earliest_ms().is_some() => {

@@ -11,6 +11,8 @@ pub(crate) struct Input<'a> {
     rest: &'a [u8],
     /// Bytes that compressed strings may still expand to.
     pub(crate) decompression_budget: usize,
+    /// Bytes that one compressed string may expand to.
+    pub(crate) expanded_bytes_max: usize,
 }
 
 /// How a length was written. Quoris pads a length to mark a value's encoding; see [`super`].
@@ -66,7 +68,7 @@ enum Length {
 
 impl<'a> Input<'a> {
     pub(crate) fn new(bytes: &'a [u8]) -> Self {
-        Input { rest: bytes, decompression_budget: usize::MAX }
+        Input { rest: bytes, decompression_budget: usize::MAX, expanded_bytes_max: usize::MAX }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -202,6 +204,9 @@ impl<'a> Input<'a> {
         let expanded_len = usize::try_from(expanded_len).map_err(|_| CORRUPT)?;
         if expanded_len > compressed.len().saturating_mul(lzf::RATIO_MAX) {
             return Err(CORRUPT);
+        }
+        if expanded_len > self.expanded_bytes_max {
+            return Err(RdbError::TooLarge);
         }
         self.decompression_budget =
             self.decompression_budget.checked_sub(expanded_len).ok_or(RdbError::TooLarge)?;

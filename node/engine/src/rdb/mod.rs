@@ -196,7 +196,7 @@ impl fmt::Display for RdbError {
             Self::Unsupported(what) => write!(f, "{what}, which is not supported"),
             Self::Module(name) => write!(f, "a value of the module {name}, which is not supported"),
             Self::Version(version) => write!(f, "unknown RDB version {version}"),
-            Self::TooLarge => f.write_str("the decompressed value exceeds the memory limit"),
+            Self::TooLarge => f.write_str("the value exceeds the memory limit"),
             Self::Checksum => f.write_str("the checksum does not match"),
         }
     }
@@ -271,11 +271,15 @@ pub(crate) fn restore(
     payload: &[u8],
     builder: &ValueBuilder,
     limit: usize,
+    element_bytes_max: usize,
 ) -> Result<(LoadedValue, usize), RdbError> {
     let (format, body) = parse_footer(payload)?;
     let mut input = Input::new(body);
     input.decompression_budget = limit;
     let kind = format.kind(input.byte()?)?;
+    if kind != kind::STRING {
+        input.expanded_bytes_max = element_bytes_max;
+    }
     let loaded = load_value(kind, &mut input, builder)?;
     let decompressed_bytes = limit - input.decompression_budget;
     if input.is_empty() {

@@ -24,7 +24,8 @@ fn entry(value: Value) -> Entry {
 /// restored entry.
 fn round_trip(entry: &Entry) -> Entry {
     let payload = dump(entry);
-    let (loaded, _) = restore(&payload, &builder(), usize::MAX).expect("a dumped payload restores");
+    let (loaded, _) =
+        restore(&payload, &builder(), usize::MAX, usize::MAX).expect("a dumped payload restores");
     let mut restored = Entry::new(b"k", Content::Owned(loaded.value), None);
     restored.set_raw(loaded.raw);
     assert_eq!(dump(&restored), payload);
@@ -179,8 +180,8 @@ fn loads_payloads_from_redis() {
         (b"\x13\x00\x00\x03\x00\x00\x00\x03\x00\x01\x00\x0a\x00G#\x17\x8f\x9aO\x82$", "stream: "),
     ];
     for (payload, expected) in table {
-        let (loaded, _) =
-            restore(payload, &builder(), usize::MAX).expect("a payload from Redis restores");
+        let (loaded, _) = restore(payload, &builder(), usize::MAX, usize::MAX)
+            .expect("a payload from Redis restores");
         assert_eq!(&describe(&loaded.value), expected);
     }
 }
@@ -272,7 +273,7 @@ proptest! {
     ) {
         let mut input = Input::new(&bytes);
         let _ = load_value(kind, &mut input, &builder());
-        let _ = restore(&bytes, &builder(), usize::MAX);
+        let _ = restore(&bytes, &builder(), usize::MAX, usize::MAX);
         let _ = crate::Engine::restore(&bytes);
     }
 
@@ -281,7 +282,7 @@ proptest! {
         let value = Value::String(StringValue::Bytes(vec![b'v'; 60]));
         let mut payload = dump(&entry(value));
         payload[index] ^= 1 << bit;
-        prop_assert!(restore(&payload, &builder(), usize::MAX).is_err());
+        prop_assert!(restore(&payload, &builder(), usize::MAX, usize::MAX).is_err());
     }
 
     #[test]

@@ -10,6 +10,8 @@ use crate::keyspace::{KeyHasher, ValueBuilder};
 use crate::rdb::{Format, Input, RdbError, Record, append_footer, crc64, load_value};
 use crate::slots::{SlotSet, SlotState, SlotStates};
 
+const LARGE_PAYLOAD_BYTES: usize = 1 << 20;
+
 /// Incrementally converts an RDB file from any server into commands: `SELECT` when the database
 /// changes, `RESTORE` (and `BLESS`) per key, and `FUNCTION LOAD` per library. The commands are
 /// idempotent.
@@ -35,8 +37,8 @@ pub struct RdbToCommands {
     stream_db: u16,
     /// Requests that the last record produced in addition to its first one.
     extra_requests: usize,
-    /// The most bytes that decompression may produce in one call.
-    expansion_max: usize,
+    /// The memory that one call may allocate, in bytes.
+    memory_limit: usize,
 }
 
 impl Default for RdbToCommands {
@@ -57,16 +59,16 @@ impl Default for RdbToCommands {
             skipped: Skipped::default(),
             stream_db: 0,
             extra_requests: 0,
-            expansion_max: usize::MAX,
+            memory_limit: usize::MAX,
         }
     }
 }
 
 impl RdbToCommands {
-    /// Makes later calls fail with [`RdbError::TooLarge`] if they would decompress more than
-    /// `bytes`.
-    pub fn limit_expansion(&mut self, bytes: usize) {
-        self.expansion_max = bytes;
+    /// Makes later calls fail with [`RdbError::TooLarge`] if they could allocate more than
+    /// `bytes`. A value is buffered, decoded, and copied twice.
+    pub fn limit_memory(&mut self, bytes: usize) {
+        self.memory_limit = bytes;
     }
 
     /// Parses the next chunk, appends the completed commands to `requests` and returns their
@@ -75,6 +77,17 @@ impl RdbToCommands {
     /// # Errors
     /// Fails if the data is malformed or unsupported.
     pub fn push(&mut self, bytes: &[u8], requests: &mut Vec<u8>) -> Result<usize, RdbError> {
+        if self.buffer.len() > self.memory_limit / 3 {
+            // The buffer may hold complete records that were not parsed yet.
+            let count = self.convert_buffered(requests)?;
+            if self.buffer.len() > self.memory_limit / 3 {
+                return Err(RdbError::TooLarge);
+            }
+            return Ok(count + self.push(bytes, requests)?);
+        }
+        if self.buffer.capacity() - self.buffer.len() < bytes.len() {
+            self.buffer.reserve_exact(bytes.len().max(self.buffer.len() / 4));
+        }
         self.buffer.extend_from_slice(bytes);
         if self.buffer.len() < self.retry_len {
             return Ok(0);
@@ -109,8 +122,8 @@ impl RdbToCommands {
     }
 
     fn convert_buffered(&mut self, requests: &mut Vec<u8>) -> Result<usize, RdbError> {
-        let buffer = core::mem::take(&mut self.buffer);
-        let (mut consumed, mut count, mut decompression_budget) = (0, 0, self.expansion_max);
+        let mut buffer = core::mem::take(&mut self.buffer);
+        let (mut consumed, mut count, mut decompression_budget) = (0, 0, self.memory_limit / 4);
         while !self.is_complete {
             let mut input = Input::new(&buffer[consumed..]);
             input.decompression_budget = decompression_budget;
@@ -127,9 +140,12 @@ impl RdbToCommands {
             (consumed, decompression_budget) = (end, input.decompression_budget);
         }
         if !self.is_complete {
-            self.buffer.extend_from_slice(&buffer[consumed..]);
+            if consumed > 0 {
+                buffer = buffer[consumed..].to_vec();
+            }
+            self.buffer = buffer;
         }
-        self.retry_len = 2 * self.buffer.len();
+        self.retry_len = self.buffer.len() + self.buffer.len() / 2;
         Ok(count)
     }
 
@@ -181,6 +197,10 @@ impl RdbToCommands {
                 // Zero would mean that it never expires.
                 let at_ms = metadata.expire_at_ms.map_or(0, |at_ms| at_ms.max(1));
                 let at_ms = itoa::Buffer::new().format(at_ms).as_bytes().to_vec();
+                if payload.len() > LARGE_PAYLOAD_BYTES {
+                    // Doubling would allocate twice as much.
+                    requests.reserve_exact(payload.len() + key.len() + LARGE_PAYLOAD_BYTES);
+                }
                 let command = [&b"RESTORE"[..], &key, &at_ms, &payload, b"REPLACE", b"ABSTTL"];
                 encode_command(requests, command.into_iter());
                 if metadata.blessed {

@@ -41,7 +41,7 @@ pub(crate) const LARGE_BATCH_BYTES: usize = 1 << 20;
 const BATCH_BYTES_MAX: usize = 16 << 20;
 /// A batch is also full at this many commands. Even a short write can allocate several KiB, by
 /// converting a compact collection, and memory is measured only between batches.
-const BATCH_COMMANDS_MAX: usize = 4096;
+pub(crate) const BATCH_COMMANDS_MAX: usize = 4096;
 /// What each command adds to [`Batch::request_bytes`].
 const COMMAND_OVERHEAD_BYTES: usize = 512;
 

@@ -9,13 +9,13 @@
 use std::collections::BTreeMap;
 
 use quoris_engine::growth::Estimate;
-use quoris_engine::spec::Flags;
+use quoris_engine::spec::{Flags, Group};
 use quoris_engine::{Args, error, version};
 use quoris_resp::encode_command;
 use quoris_shard::Admission;
 
 use super::run::{RouteDecision, Runner};
-use crate::batch::ItemKind;
+use crate::batch::{BATCH_COMMANDS_MAX, ItemKind};
 use crate::gateway::Gateway;
 use crate::registry::CommandEntry;
 use crate::session::ParkReason;
@@ -26,6 +26,9 @@ pub(super) const LARGE_REQUEST_BYTES: usize = 1 << 20;
 
 /// Approximate bytes that an argument takes in a collection, in addition to its text.
 const ARGUMENT_OVERHEAD_BYTES: usize = 32;
+
+/// Approximate bytes that a compact collection gains when it is converted.
+const CONVERSION_BYTES: u64 = 4 << 10;
 
 const BUDGET_COMMAND: &[u8] = b"quoris.budget";
 /// A batch gets another budget only if the available memory has grown by more bytes than this.
@@ -40,6 +43,9 @@ impl Runner<'_> {
         args: &Args<'_>,
         request_bytes: usize,
     ) -> RouteDecision {
+        if request_bytes > LARGE_REQUEST_BYTES && self.has_oversized_element(entry, args) {
+            return RouteDecision::Reject(error::OUT_OF_MEMORY);
+        }
         let engine = self.gateway.shard.engine.borrow();
         let mut estimate = engine.estimate_growth(self.session.db.get(), entry.command, args);
         drop(engine);
@@ -53,11 +59,39 @@ impl Runner<'_> {
         self.admit(estimate, needs_budget)
     }
 
+    /// Whether a write may store a key name or an element that a snapshot could not hold.
+    fn has_oversized_element(&self, entry: &CommandEntry, args: &Args<'_>) -> bool {
+        let (spec, bytes_max) = (&entry.command.spec, self.gateway.shard.element_bytes_max());
+        let is_oversized = |index| args.get(index).len() > bytes_max;
+        // The other arguments of these commands are strings, payloads or scripts.
+        if matches!(spec.group, Group::String | Group::Generic | Group::Scripting) {
+            entry
+                .command
+                .find_key(args, |index, access| access.writes() && is_oversized(index))
+                .is_some()
+        } else {
+            (1..args.len()).any(is_oversized)
+        }
+    }
+
     /// Decides about the session's transaction, which is admitted or rejected as a whole.
     pub(super) fn admit_transaction(&self) -> RouteDecision {
         match &*self.session.transaction.borrow() {
             Some(transaction)
+                if transaction.bytes() > LARGE_REQUEST_BYTES
+                    && transaction.requests().any(|(kind, request)| {
+                        kind == ItemKind::Write
+                            && self.has_oversized_element(
+                                self.gateway.registry.entry(request.command_index),
+                                &request.args,
+                            )
+                    }) =>
+            {
+                RouteDecision::Reject(error::OUT_OF_MEMORY)
+            }
+            Some(transaction)
                 if transaction.needs_budget
+                    || transaction.len() > BATCH_COMMANDS_MAX
                     || transaction.is_denyoom && transaction.bytes() > LARGE_REQUEST_BYTES =>
             {
                 self.admit(self.estimate(transaction), transaction.needs_budget)
@@ -86,6 +120,11 @@ impl Runner<'_> {
             }
         }
         total.min = by_key.values().sum();
+        if transaction.is_denyoom && transaction.len() > BATCH_COMMANDS_MAX {
+            // Each command may convert a compact collection, which multiplies its size.
+            let converted_bytes = 4 * self.gateway.instruments.process().allocated_bytes();
+            total.transient += converted_bytes.min(transaction.len() as u64 * CONVERSION_BYTES);
+        }
         if transaction.is_denyoom {
             include_request(&mut total, transaction.bytes());
         }

@@ -63,6 +63,7 @@ impl ReplicationImporter {
         let Some(converter) = &mut self.rdb_converter else {
             return self.apply_requests(bytes).await;
         };
+        converter.limit_memory(self.shard.conversion_bytes_max(bytes.len()));
         let mut requests = Vec::new();
         converter
             .push(bytes, &mut requests)

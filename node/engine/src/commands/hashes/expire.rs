@@ -4,6 +4,7 @@ use super::FIELDS;
 use crate::command::{Command, Run};
 use crate::commands::element_expiry::{CONDITION, expire, persist};
 use crate::commands::expiry_options::TimeUnit;
+use crate::growth::MemoryGrowth;
 use crate::spec::{Arg, Flags, Group, KeyAccess, Spec, integer, key, unix_time};
 use crate::types::Hash;
 
@@ -16,7 +17,8 @@ pub(super) const HEXPIRE: Command = Command {
     spec: Spec::new("hexpire", Group::Hash, "7.4.0", "Sets the TTL of hash fields in seconds.")
         .args(&[KEY, integer("seconds"), CONDITION, FIELDS])
         .complexity(COMPLEXITY)
-        .flags(FLAGS),
+        .flags(FLAGS)
+        .growth(MemoryGrowth::Unknown),
     run: Run::Write(|cx, args, reply| {
         expire::<Hash>(cx, args, reply, TimeUnit::Seconds, "hexpire")
     }),
@@ -32,7 +34,8 @@ pub(super) const HPEXPIRE: Command = Command {
     )
     .args(&[KEY, integer("milliseconds"), CONDITION, FIELDS])
     .complexity(COMPLEXITY)
-    .flags(FLAGS),
+    .flags(FLAGS)
+    .growth(MemoryGrowth::Unknown),
     run: Run::Write(|cx, args, reply| {
         expire::<Hash>(cx, args, reply, TimeUnit::Milliseconds, "hpexpire")
     }),
@@ -48,7 +51,8 @@ pub(super) const HEXPIREAT: Command = Command {
     )
     .args(&[KEY, unix_time("unix-time-seconds"), CONDITION, FIELDS])
     .complexity(COMPLEXITY)
-    .flags(FLAGS),
+    .flags(FLAGS)
+    .growth(MemoryGrowth::Unknown),
     run: Run::Write(|cx, args, reply| {
         expire::<Hash>(cx, args, reply, TimeUnit::UnixSeconds, "hexpireat")
     }),
@@ -64,7 +68,8 @@ pub(super) const HPEXPIREAT: Command = Command {
     )
     .args(&[KEY, unix_time("unix-time-milliseconds"), CONDITION, FIELDS])
     .complexity(COMPLEXITY)
-    .flags(FLAGS),
+    .flags(FLAGS)
+    .growth(MemoryGrowth::Unknown),
     run: Run::Write(|cx, args, reply| {
         expire::<Hash>(cx, args, reply, TimeUnit::UnixMilliseconds, "hpexpireat")
     }),

@@ -9,7 +9,7 @@ use crate::commands::options::{integer as parse_integer, is};
 use crate::context::{Expiry, ReadCx, WriteCx};
 use crate::effects::EventClass;
 use crate::error::{CommandError, OUT_OF_MEMORY, Result, SYNTAX};
-use crate::growth::{MemoryGrowth, logical_bytes};
+use crate::growth::{MemoryGrowth, has_longer_element, logical_bytes};
 use crate::keyspace::{Key, Value, ValueBuilder};
 use crate::rdb::{self, RdbError};
 use crate::spec::{Categories, Flags, Group, KeyAccess, Spec, integer, key, string, token};
@@ -194,7 +194,7 @@ fn restore_chunks(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) 
 /// Decodes a `DUMP` payload and charges its decoded size to the log entry's memory budget.
 fn decode_payload(cx: &mut WriteCx<'_>, payload: &[u8]) -> Result<rdb::LoadedValue> {
     let builder = ValueBuilder::new(cx.hasher());
-    let loaded = rdb::restore(payload, &builder, cx.memory_budget());
+    let loaded = rdb::restore(payload, &builder, cx.memory_budget(), cx.element_bytes_max());
     let (loaded, expanded_bytes) = loaded.map_err(|error| match error {
         RdbError::TooLarge => OUT_OF_MEMORY,
         RdbError::Version(_) | RdbError::Checksum => BAD_VERSION_OR_CHECKSUM,
@@ -204,6 +204,10 @@ fn decode_payload(cx: &mut WriteCx<'_>, payload: &[u8]) -> Result<rdb::LoadedVal
     if matches!(&loaded.value, Value::Stream(stream) if !cx.supports(RESOURCE_LIMITS) && stream.needs_lenient_restore())
     {
         return Err(BAD_DATA);
+    }
+    let bytes_max = cx.element_bytes_max();
+    if payload.len() > bytes_max && has_longer_element(&loaded.value, bytes_max) {
+        return Err(OUT_OF_MEMORY);
     }
     cx.charge(expanded_bytes)?;
     Ok(loaded)

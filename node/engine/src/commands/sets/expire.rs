@@ -4,6 +4,7 @@ use super::MEMBERS;
 use crate::command::{Command, Run};
 use crate::commands::element_expiry::{CONDITION, expire, persist};
 use crate::commands::expiry_options::TimeUnit;
+use crate::growth::MemoryGrowth;
 use crate::spec::{Arg, Flags, Group, KeyAccess, Spec, integer, key, unix_time};
 use crate::types::Set;
 
@@ -15,7 +16,8 @@ pub(super) const SEXPIRE: Command = Command {
     spec: Spec::new("sexpire", Group::Set, "8.12.0", "Sets the TTL of set members in seconds.")
         .args(&[KEY, integer("seconds"), CONDITION, MEMBERS])
         .complexity(COMPLEXITY)
-        .flags(Flags::FAST),
+        .flags(Flags::FAST)
+        .growth(MemoryGrowth::Unknown),
     run: Run::Write(|cx, args, reply| expire::<Set>(cx, args, reply, TimeUnit::Seconds, "sexpire")),
 };
 
@@ -29,7 +31,8 @@ pub(super) const SPEXPIRE: Command = Command {
     )
     .args(&[KEY, integer("milliseconds"), CONDITION, MEMBERS])
     .complexity(COMPLEXITY)
-    .flags(Flags::FAST),
+    .flags(Flags::FAST)
+    .growth(MemoryGrowth::Unknown),
     run: Run::Write(|cx, args, reply| {
         expire::<Set>(cx, args, reply, TimeUnit::Milliseconds, "spexpire")
     }),
@@ -45,7 +48,8 @@ pub(super) const SEXPIREAT: Command = Command {
     )
     .args(&[KEY, unix_time("unix-time-seconds"), CONDITION, MEMBERS])
     .complexity(COMPLEXITY)
-    .flags(Flags::FAST),
+    .flags(Flags::FAST)
+    .growth(MemoryGrowth::Unknown),
     run: Run::Write(|cx, args, reply| {
         expire::<Set>(cx, args, reply, TimeUnit::UnixSeconds, "sexpireat")
     }),
@@ -61,7 +65,8 @@ pub(super) const SPEXPIREAT: Command = Command {
     )
     .args(&[KEY, unix_time("unix-time-milliseconds"), CONDITION, MEMBERS])
     .complexity(COMPLEXITY)
-    .flags(Flags::FAST),
+    .flags(Flags::FAST)
+    .growth(MemoryGrowth::Unknown),
     run: Run::Write(|cx, args, reply| {
         expire::<Set>(cx, args, reply, TimeUnit::UnixMilliseconds, "spexpireat")
     }),

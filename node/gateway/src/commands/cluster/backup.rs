@@ -194,7 +194,7 @@ fn unpack(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
         Some(BackupTransfer::Upload(converter)) => converter,
         _ => Box::default(),
     };
-    converter.limit_expansion(cx.gateway.shard.request_bytes_max());
+    converter.limit_memory(cx.gateway.shard.conversion_bytes_max(args[2].len()));
     let (chunk, mut requests) = (&args[2], Vec::new());
     let result = if chunk.is_empty() {
         converter.finish(&mut requests)
