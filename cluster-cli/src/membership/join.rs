@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use quoris_diagnostics::table::format_bytes;
 
+use super::Departures;
 use crate::{
     candidate::NewNode,
     client::Client,
@@ -171,6 +172,12 @@ async fn wait_until(
             Ok(status) => {
                 let pending = nodes.iter().zip(&ids).filter(|(_, id)| !is_ready(&status, id));
                 let Some((node, id)) = pending.clone().next() else { return Ok(status.view) };
+                if status.view.shard_index_of(id).is_none() && was_removed(client, id).await {
+                    return Err(CliError::unfinished(format!(
+                        "{} was removed by another command while it was joining",
+                        node.address
+                    )));
+                }
                 let (synced_keys, total) = key_progress(&status, id);
                 let done = (nodes.len() - pending.count()) as f64
                     + synced_keys as f64 / total.max(1) as f64;
@@ -193,6 +200,11 @@ async fn wait_until(
         }
         sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Whether a node that a view does not list has been removed. The view may instead be out of date.
+async fn was_removed(client: &mut Client, id: &str) -> bool {
+    Departures::fetch(client).await.is_ok_and(|departures| departures.get(id).is_some())
 }
 
 /// Whether a node sees itself in the shard it was invited to, votes there and receives the log.

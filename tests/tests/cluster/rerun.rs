@@ -4,11 +4,13 @@
 
 use std::collections::BTreeSet;
 use std::process::{Command, Stdio};
+use std::thread;
 use std::time::Duration;
 
-use quoris_tests::client::{RespConnection, query_text, text};
+use quoris_tests::client::{RespConnection, query, query_text, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
+use quoris_tests::ports::free_port;
 use quoris_tests::subprocess::cli;
 use quoris_tests::{binaries, wait};
 
@@ -84,6 +86,25 @@ fn node_that_never_accepted_its_invitation_can_be_replaced() {
 }
 
 #[test]
+fn add_node_fails_if_another_command_removes_the_node() {
+    let cluster = Cluster::start(1, 3, ARGUMENTS);
+    // The members cannot reach the node, so it never catches up.
+    let new = Node::start(&["--cluster-announce-bus-port", &free_port().to_string()]);
+    let (seed, id, new_address) = (address(&cluster.nodes[0]), node_id(&new), address(&new));
+    let add_node =
+        thread::spawn(move || cli(&["add-node", "--yes", "--node", &seed, &new_address]));
+    wait::until("the node has accepted its invitation", || {
+        text(&query(new.address(), "CLUSTER INFO").ok()?).contains("state:joined").then_some(())
+    });
+    wait::until("the node is removed", || {
+        (query_text(cluster.nodes[0].address(), &format!("CLUSTER FORGET {id}")) == "OK")
+            .then_some(())
+    });
+    let result = add_node.join().expect("the command exits");
+    assert!(result.code == Some(5) && result.stderr.contains("was removed"), "{result:#?}");
+}
+
+#[test]
 fn unresponsive_leaving_node_is_not_assumed_dead() {
     let mut cluster = Cluster::start(1, 3, ARGUMENTS);
     let leader = cluster.leader_of("key");
@@ -136,7 +157,7 @@ impl Interrupter {
             let mut command = Command::new(binaries::cli());
             command.args(&args).stdout(Stdio::null()).stderr(Stdio::null());
             let mut child = command.spawn().expect("failed to start cluster-cli");
-            std::thread::sleep(delay);
+            thread::sleep(delay);
             child.kill().expect("failed to kill the process");
             child.wait().expect("failed to wait for the process");
         }
