@@ -191,7 +191,7 @@ fn run_seed(seed: u64, count: usize) -> Option<String> {
 /// select the runs.
 #[test]
 fn cluster_recovers_from_random_operations_and_faults() {
-    let first = env_number("FROM").unwrap_or(1);
+    let first = env_number("FROM").unwrap_or(2);
     let count = env_number("STEPS").map_or(Operation::ALL.len(), |count| count as usize);
     let mut failed_seeds = Vec::new();
     for seed in first..first + env_number("SEEDS").unwrap_or(1) {

@@ -181,7 +181,8 @@ impl<'a> Planner<'a> {
                 // A shard of even size always gets advice.
                 None => return Ok(Plan::Requires(Operation::RemoveNode)),
             },
-            Operation::PauseJobs => self.control_jobs("pause", "paused", &["paused"])?,
+            // A pause does not stop a handover that has begun.
+            Operation::PauseJobs => self.control_jobs("pause", "paused", &["paused", "moved"])?,
             Operation::ResumeJobs => {
                 self.control_jobs("resume", "resumed", &["streaming", "sealed", "moved"])?
             }
