@@ -3,7 +3,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help verify fix test test-all test-clients test-deploy tools dashboard docs run bench sim mutants oracle differential operator sanitize
+.PHONY: help verify fix test test-all test-clients test-deploy tools dashboard docs run bench sim mutants oracle differential operator sanitize fuzz
 
 CARGO ?= cargo
 PORT ?= 7000
@@ -14,6 +14,8 @@ FAMILY ?=
 SERVER ?= Redis8
 PROFILE ?=
 TESTS ?=
+TARGET ?=
+SECONDS ?= 60
 
 # The reference servers and the test runner, from `make tools`.
 export PATH := $(CURDIR)/target/tools/bin:$(PATH)
@@ -58,8 +60,12 @@ test-deploy: tools dashboard ## Test the container image, the Compose files and 
 
 test-all: test test-clients test-deploy ## Run all tests
 
-sanitize: ## Run the engine and scripting unit tests under AddressSanitizer (nightly)
-	RUSTFLAGS='-Zsanitizer=address --cfg tokio_unstable' $(CARGO) +nightly test -p quoris-engine -p quoris-script --lib --target x86_64-unknown-linux-gnu --target-dir target/sanitize
+# RUSTC_BOOTSTRAP enables -Zsanitizer on the stable toolchain.
+sanitize: ## Run the engine and scripting unit tests under AddressSanitizer
+	RUSTC_BOOTSTRAP=1 RUSTFLAGS='-Zsanitizer=address --cfg tokio_unstable' $(CARGO) test --locked -p quoris-engine -p quoris-script --lib --target "$$(rustc --print host-tuple)" --target-dir target/sanitize
+
+fuzz: ## Run the fuzz targets under libFuzzer and AddressSanitizer; TARGET=name SECONDS=60 (per target)
+	tests/fuzz/run $(SECONDS) $(TARGET)
 
 tools: ## Install the test dependencies: test runner, reference servers, Python and Node.js clients
 	.ci/tools
