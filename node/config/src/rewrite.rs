@@ -97,8 +97,18 @@ pub(super) fn format_for_file(directive: &Directive, value: &Value) -> String {
         (_, Value::Text(text)) => quoted(text),
         (Kind::KeyspaceEvents, _) => quoted(&directive.format_value(value)),
         (_, Value::List(args)) if args.is_empty() => quoted(""),
+        (_, Value::List(args)) => format_args_for_file(args),
         _ => directive.format_value(value),
     }
+}
+
+/// Joins the arguments of a line, and quotes those that would not be read back unchanged.
+pub(super) fn format_args_for_file<'a>(args: impl IntoIterator<Item = &'a String>) -> String {
+    let is_special = |character: char| character.is_ascii_control() || "\"'\\ ".contains(character);
+    let format = |arg: &String| {
+        if arg.is_empty() || arg.contains(is_special) { quoted(arg) } else { arg.clone() }
+    };
+    args.into_iter().map(format).collect::<Vec<_>>().join(" ")
 }
 
 /// Quotes and escapes a string so that the file parser reads it back unchanged.

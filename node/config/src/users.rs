@@ -5,7 +5,7 @@ use std::io;
 
 use super::error::Origin;
 use super::load::fail;
-use super::rewrite::{quoted, replace_file};
+use super::rewrite::{format_args_for_file, replace_file};
 use super::{Config, ConfigError};
 
 pub(super) const RENAME_COMMAND: &str = "rename-command";
@@ -106,11 +106,7 @@ impl Config {
     pub(super) fn user_lines(&self) -> impl Iterator<Item = String> {
         self.users.iter().map(|user| {
             let args = std::iter::once(&user.name).chain(&user.rules);
-            let args = args.map(|arg| {
-                let is_plain = !arg.is_empty() && !arg.contains(['"', '\'', '\\', ' ']);
-                if is_plain { arg.clone() } else { quoted(arg) }
-            });
-            format!("{} {}", user.principal_kind.keyword(), args.collect::<Vec<_>>().join(" "))
+            format!("{} {}", user.principal_kind.keyword(), format_args_for_file(args))
         })
     }
 }
