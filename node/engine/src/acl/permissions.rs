@@ -7,7 +7,7 @@ use quoris_resp::split_words;
 
 use super::catalog::CommandCatalog;
 use super::selector::Selector;
-use super::{AclParseError, Denial, RuleFormat};
+use super::{AclParseError, Denial, RuleFormat, has_whitespace};
 use crate::command::{Args, Command};
 use crate::error::Result;
 
@@ -56,7 +56,9 @@ impl Permissions {
             self.additional.clear();
             return Ok(());
         }
-        let [b'(', rules @ .., b')'] = rule else { return self.root.apply_rule(rule, catalog) };
+        let [b'(', rules @ .., b')'] = rule else {
+            return apply_to_selector(&mut self.root, rule, catalog);
+        };
         let mut selector = Selector::new(all_channels);
         let (mut spans, mut unquoted) = (Vec::new(), Vec::new());
         // As in Redis, unbalanced quotes yield an empty selector.
@@ -64,7 +66,7 @@ impl Permissions {
             spans.clear();
         }
         for span in &spans {
-            selector.apply_rule(span.of(&unquoted), catalog)?;
+            apply_to_selector(&mut selector, span.of(&unquoted), catalog)?;
         }
         self.additional.push(selector);
         Ok(())
@@ -88,7 +90,11 @@ impl Permissions {
         let mut text = self.root.describe(rule_format);
         for selector in &self.additional {
             text.extend_from_slice(b" (");
-            text.extend(selector.describe(rule_format));
+            let rules = selector.describe(rule_format);
+            text.extend(match rule_format {
+                RuleFormat::Display => rules,
+                RuleFormat::Exact => quote_selector_rules(&rules),
+            });
             text.push(b')');
         }
         text
@@ -153,4 +159,39 @@ impl Permissions {
         let root = selectors.next().unwrap_or_else(|| Selector::new(false));
         Permissions { root, additional: selectors.collect() }
     }
+}
+
+/// Rejects whitespace in the first argument of `+command|argument`. Rules are replicated and saved
+/// with spaces between them, so the rest of the argument would become a rule of its own.
+///
+/// [`Permissions::decode`] omits this check, because a log entry must always apply in the same way.
+fn apply_to_selector(
+    selector: &mut Selector,
+    rule: &[u8],
+    catalog: &CommandCatalog,
+) -> Result<(), AclParseError> {
+    if rule.starts_with(b"+") && rule.contains(&b'|') && has_whitespace(rule) {
+        return Err(AclParseError::Syntax);
+    }
+    selector.apply_rule(rule, catalog)
+}
+
+/// Quotes the rules that have a special meaning between the parentheses of a selector, where quotes
+/// are interpreted and a final parenthesis ends the selector.
+fn quote_selector_rules(rules: &[u8]) -> Vec<u8> {
+    let quote = |rule: &[u8]| {
+        if !rule.ends_with(b")") && !rule.contains(&b'"') && !rule.contains(&b'\'') {
+            return rule.to_vec();
+        }
+        let mut quoted = vec![b'"'];
+        for byte in rule {
+            if matches!(byte, b'"' | b'\\') {
+                quoted.push(b'\\');
+            }
+            quoted.push(*byte);
+        }
+        quoted.push(b'"');
+        quoted
+    };
+    rules.split(|byte| *byte == b' ').map(quote).collect::<Vec<_>>().join(&b' ')
 }
