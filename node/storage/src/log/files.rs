@@ -90,7 +90,11 @@ impl Log {
         let start_offset = newest.map_or(0, Segment::end_offset);
         self.next_sequence += 1;
         let segment = Segment::create(&self.disk, &self.dir, header, start_offset, spare.as_ref())?;
-        if self.fsync_disabled && newest.is_none_or(|newest| !newest.fsync_disabled) {
+        // Recovery skips all predecessors of a segment that directly follows the purge mark. They
+        // exist if a truncation has emptied them.
+        let follows_purge_mark = self.purged.is_some_and(|(purged, _)| first == purged + 1);
+        let predecessor = newest.filter(|_| !follows_purge_mark);
+        if self.fsync_disabled && predecessor.is_none_or(|segment| !segment.fsync_disabled) {
             // Sync the header, because no predecessor with fsync disabled shows that this segment
             // may be torn.
             segment.file.sync().map_err(LogError::io("sync the segment", segment.path()))?;
