@@ -67,7 +67,7 @@ fn encode_as(version: u8, stream: &Stream) -> Vec<u8> {
 fn loads_stream_from_redis() {
     let builder = ValueBuilder::new(&KeyHasher::new([3; 16]));
     let Ok(Value::Stream(stream)) =
-        restore(REDIS_PAYLOAD, &builder, usize::MAX).map(|(loaded, _)| loaded.value)
+        restore(REDIS_PAYLOAD, &builder, usize::MAX, usize::MAX).map(|(loaded, _)| loaded.value)
     else {
         panic!("expected a stream");
     };
