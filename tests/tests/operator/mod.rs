@@ -160,10 +160,9 @@ fn with_cluster(seed: u64, shards: usize, body: impl FnOnce(&mut Run) -> Result<
         });
         deployment = run.deployment;
     }
-    result.map_err(|error| {
-        deployment.save(dir.path());
-        anyhow!("{error:#}\nThe {TRANSCRIPT} and the nodes are in {}", dir.keep().display())
-    })
+    let Err(error) = result else { return Ok(()) };
+    deployment.save(dir.path());
+    bail!("{error:#}\nThe {TRANSCRIPT} and the nodes are in {}", dir.keep().display())
 }
 
 /// Runs the first `count` steps of a seed. Returns the report if they fail.
