@@ -13,7 +13,7 @@ use std::time::Duration;
 use quoris_config::Config;
 use quoris_consensus::{Durability, Offload, SyncerFactory};
 use quoris_env::event_log::NoopEventLog;
-use quoris_env::{Clock, Entropy, Env, Exit};
+use quoris_env::{Clock, Entropy, Env, Exit, SizeLimits};
 use quoris_gateway::Gateway;
 use quoris_server::Node;
 use quoris_storage::{Compaction, DataDir, MemoryDisk, PendingSync, Syncer, open_meta};
@@ -129,6 +129,8 @@ impl Machine {
             syncers,
             offload: Offload::Inline,
             engine_version: self.engine_version.get(),
+            watchdog_spawner: None,
+            limits: SizeLimits::default(),
         })
     }
 }
