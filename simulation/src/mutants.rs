@@ -38,8 +38,8 @@ const MUTANTS: &[Mutant] = &[
         description: "the migration source hands over empty slots that the target has not staged",
         profile: "migrations",
         file: "node/shard/src/migration/source.rs",
-        original: "active.channel.is_staged.get() && outbox.has_room()",
-        replacement: "outbox.has_room()",
+        original: "active.channel.is_staged.get() && outbox.has_room(limits.window_bytes)",
+        replacement: "outbox.has_room(limits.window_bytes)",
     },
     Mutant {
         description: "the migration source misses a key that changed after it was sent",

@@ -66,7 +66,7 @@ pub struct Env<T: Transport> {
     pub limits: SizeLimits,
 }
 
-/// Buffer, chunk and batch sizes that no directive sets. The simulation lowers them, so that little
+/// Buffer, chunk and batch sizes that no directive sets. A test can lower them, so that little
 /// data reaches the code for large data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SizeLimits {

@@ -189,8 +189,9 @@ mod tests {
     fn new_cluster_spreads_voters_over_hosts_before_shards() {
         let nodes = [node(1, 0, 0, 0), node(2, 0, 0, 1), node(3, 0, 1, 0), node(4, 0, 2, 0)];
         let chosen = choose_voters(&nodes);
-        assert_eq!(node_numbers(&chosen), [2, 3, 4]);
-        assert_eq!(revise_voters(&nodes, &chosen, |_| true), chosen);
+        assert_eq!(node_numbers(&chosen), [1, 3, 4]);
+        // The running cluster then spreads them over shards too, and keeps one per host.
+        assert_eq!(node_numbers(&revise_voters(&nodes, &chosen, |_| true)), [2, 3, 4]);
     }
 
     proptest! {
