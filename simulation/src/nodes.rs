@@ -342,7 +342,7 @@ impl Nodes {
     }
 
     /// Starts every node that is down.
-    pub fn restart_all(&mut self, sim: &mut Sim<'static>) {
+    pub fn restart_stopped(&mut self, sim: &mut Sim<'static>) {
         (0..self.machines.len()).for_each(|node_index| self.restart(sim, node_index));
     }
 

@@ -173,14 +173,14 @@ impl Run {
         self.compare_replicas()
     }
 
-    /// Upgrades and restarts all nodes, then waits for admin tasks and migrations to finish.
+    /// Upgrades all nodes, starts the stopped ones, and waits for admin tasks and migrations to finish.
     fn recover(&mut self) -> Result<(), String> {
         for node in 0..self.harness.nodes.names().len() {
             if self.harness.nodes.upgrade(&mut self.harness.sim, node) {
                 self.advance_time(UPGRADE_INTERVAL)?;
             }
         }
-        self.harness.nodes.restart_all(&mut self.harness.sim);
+        self.harness.nodes.restart_stopped(&mut self.harness.sim);
         self.auto_restart = true;
         self.advance_time(RECOVERY_TIME)?;
         self.step_until("all admin tasks have finished", |run| run.harness.admin_tasks_done())?;
@@ -279,7 +279,7 @@ impl Run {
         let exited = self.harness.nodes.reap_exited(&mut self.harness.sim);
         exited.iter().for_each(|reason| self.harness.log(reason));
         if self.auto_restart && !exited.is_empty() {
-            self.harness.nodes.restart_all(&mut self.harness.sim);
+            self.harness.nodes.restart_stopped(&mut self.harness.sim);
         }
         let Some(owners) = &mut self.owners else { return Ok(()) };
         self.harness.nodes.report_ownership(owners)

@@ -38,7 +38,7 @@ enum StepResult {
     /// The engine is borrowed. Retry later.
     Busy,
     /// The whole state was replaced, or concurrent writes needed too much memory.
-    Replaced,
+    Aborted,
 }
 
 impl Shard {
@@ -78,7 +78,7 @@ impl Shard {
             (Vec::with_capacity(CHUNK_BYTES * 5 / 4), Vec::new());
         let result = loop {
             let step = self.step_full_resync(&mut chunk, &mut trailing_commands);
-            let is_done = matches!(step, StepResult::Complete | StepResult::Replaced);
+            let is_done = matches!(step, StepResult::Complete | StepResult::Aborted);
             if is_done || chunk.len() >= CHUNK_BYTES {
                 // The traversal must run to its end even after a write error.
                 if let Ok(file_writer) = &mut writer
@@ -93,7 +93,7 @@ impl Shard {
                 StepResult::More => yield_now().await,
                 StepResult::Busy => sleep(CHUNK_PAUSE).await,
                 StepResult::Complete => break Ok(()),
-                StepResult::Replaced => {
+                StepResult::Aborted => {
                     break Err(io::Error::other("the state was replaced, or memory ran out"));
                 }
             }
@@ -106,7 +106,7 @@ impl Shard {
     fn step_full_resync(&self, chunk: &mut Vec<u8>, trailing_commands: &mut Vec<u8>) -> StepResult {
         let Ok(mut engine) = self.engine.try_borrow_mut() else { return StepResult::Busy };
         if !engine.is_writing_snapshot() {
-            return StepResult::Replaced;
+            return StepResult::Aborted;
         }
         let start_len = chunk.len();
         self.step(&RESYNC_TASK, |work| {

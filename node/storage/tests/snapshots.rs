@@ -174,7 +174,7 @@ fn leftovers_are_removed_and_a_full_disk_is_an_error() {
 }
 
 #[test]
-fn obsolete_snapshot_is_refused_and_kept() {
+fn snapshot_in_an_old_format_is_refused_and_kept() {
     let disk = MemoryDisk::new();
     drop(open(&disk));
     let path = Path::new(DIR).join("00000000000000000008-00000000000000000000.snapshot");

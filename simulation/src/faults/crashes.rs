@@ -54,7 +54,7 @@ impl Fault for Crash {
     }
 
     fn end(&self, harness: &mut Harness) {
-        harness.nodes.restart_all(&mut harness.sim);
+        harness.nodes.restart_stopped(&mut harness.sim);
     }
 }
 
@@ -67,7 +67,7 @@ impl Fault for CrashLeader {
     }
 
     fn end(&self, harness: &mut Harness) {
-        harness.nodes.restart_all(&mut harness.sim);
+        harness.nodes.restart_stopped(&mut harness.sim);
     }
 }
 
@@ -79,7 +79,7 @@ impl Fault for CrashFollower {
     }
 
     fn end(&self, harness: &mut Harness) {
-        harness.nodes.restart_all(&mut harness.sim);
+        harness.nodes.restart_stopped(&mut harness.sim);
     }
 }
 
@@ -89,6 +89,6 @@ impl Fault for Kill {
     }
 
     fn end(&self, harness: &mut Harness) {
-        harness.nodes.restart_all(&mut harness.sim);
+        harness.nodes.restart_stopped(&mut harness.sim);
     }
 }

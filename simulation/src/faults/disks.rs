@@ -91,7 +91,7 @@ impl Fault for IoErrors {
 
     fn end(&self, harness: &mut Harness) {
         harness.nodes.disk(self.node).clear_faults();
-        harness.nodes.restart_all(&mut harness.sim);
+        harness.nodes.restart_stopped(&mut harness.sim);
     }
 }
 
@@ -102,7 +102,7 @@ impl Fault for DiskFull {
 
     fn end(&self, harness: &mut Harness) {
         self.0.iter().for_each(|node| harness.nodes.disk(*node).clear_faults());
-        harness.nodes.restart_all(&mut harness.sim);
+        harness.nodes.restart_stopped(&mut harness.sim);
     }
 }
 
@@ -124,11 +124,11 @@ impl Fault for BitFlip {
         if let Some(description) = harness.nodes.corrupt(self.node, &mut Random::new(self.seed)) {
             harness.log(&description);
         }
-        harness.nodes.restart_all(&mut harness.sim);
+        harness.nodes.restart_stopped(&mut harness.sim);
     }
 
     fn end(&self, harness: &mut Harness) {
         harness.nodes.undo_corruption(self.node);
-        harness.nodes.restart_all(&mut harness.sim);
+        harness.nodes.restart_stopped(&mut harness.sim);
     }
 }

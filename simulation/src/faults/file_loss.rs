@@ -113,7 +113,7 @@ impl FileLoss {
         let Some(node_id) =
             node_id.filter(|_| harness.admin_tasks_done() && harness.nodes.all_are_voters())
         else {
-            return harness.nodes.restart_all(&mut harness.sim);
+            return harness.nodes.restart_stopped(&mut harness.sim);
         };
         let files = read_all_files(harness.nodes.disk(self.victim));
         *self.initial_state.borrow_mut() = Some(VictimState { node_id, files });
@@ -128,7 +128,7 @@ impl FileLoss {
         harness.nodes.kill(&mut harness.sim, victim);
         self.damage_files(harness.nodes.disk(victim), &files);
         harness.nodes.wipe_if_start_fails(victim);
-        harness.nodes.restart_all(&mut harness.sim);
+        harness.nodes.restart_stopped(&mut harness.sim);
         harness.nodes.crash(&mut harness.sim, self.intact_node());
         harness
             .spawn_admin_task(async move |admin| replace_if_wiped(&admin, victim, &node_id).await);

@@ -2,8 +2,8 @@
 //! of the two ways in which they are replicated: as the description in the user record and the ACL
 //! file, and as the encoding that precedes a script in a log entry.
 //!
-//! An input has one rule per line. The first line is instead the key, channel and first argument of
-//! the requests on which the decisions are compared.
+//! An input has one rule per line. The first line is instead one string that serves as the key,
+//! the channel and the first argument of the requests on which the decisions are compared.
 
 use std::sync::LazyLock;
 

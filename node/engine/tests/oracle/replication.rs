@@ -31,7 +31,7 @@ const NEWER_COMMANDS: [&str; 4] = ["hpexpireat", "hpersist", "xcfgset", "xidmpre
 /// `XIDMPRECORD` depends on earlier commands.
 const MAY_FAIL: [&str; 3] = ["bless clear", "bless set", "xidmprecord"];
 
-/// Skipped because its effect is lost when a whole stream is propagated.
+/// Skipped because its effect is lost when an entire stream key is propagated.
 const SKIPPED: &str = "xnack";
 
 /// Runs `requests` on an empty engine and replays the replication stream on the real server. Adds

@@ -29,8 +29,8 @@ pub enum Outcome {
     /// The connection is parked until the future completes. The future sends the reply itself with
     /// [`Gateway::reply`]; if it fails, the error is the reply.
     Async(LocalBoxFuture<'static, Result>),
-    /// This internal engine write joins the open batch, and its reply becomes the command's. Only
-    /// valid on the leader.
+    /// This internal engine write joins the writes that are being collected for the next log entry,
+    /// and its reply becomes the command's. Only valid on the leader.
     Write(Vec<Vec<u8>>),
 }
 
@@ -64,7 +64,7 @@ impl NodeCommand {
     pub const fn container(spec: Spec, subs: Subcommands) -> Self {
         NodeCommand {
             command: Command { spec, run: Run::Container(subs.commands) },
-            handlers: Handlers::Container(subs.nodes, None),
+            handlers: Handlers::Container(subs.node_commands, None),
         }
     }
 
@@ -86,18 +86,18 @@ impl NodeCommand {
 /// The subcommands of a container, made by [`subcommands!`](crate::subcommands).
 #[derive(Clone, Copy)]
 pub struct Subcommands {
-    /// Their declarations, in the order of `nodes`.
+    /// Their declarations, in the order of `node_commands`.
     pub commands: &'static [Command],
     /// Their declarations and handlers.
-    pub nodes: &'static [NodeCommand],
+    pub node_commands: &'static [NodeCommand],
 }
 
 /// Extracts the engine-level declarations from node commands.
-pub const fn declarations<const N: usize>(nodes: &[NodeCommand; N]) -> [Command; N] {
-    let mut commands = [nodes[0].command; N];
+pub const fn declarations<const N: usize>(node_commands: &[NodeCommand; N]) -> [Command; N] {
+    let mut commands = [node_commands[0].command; N];
     let mut index = 0;
     while index < N {
-        commands[index] = nodes[index].command;
+        commands[index] = node_commands[index].command;
         index += 1;
     }
     commands
@@ -108,10 +108,10 @@ pub const fn declarations<const N: usize>(nodes: &[NodeCommand; N]) -> [Command;
 macro_rules! subcommands {
     ($name:ident: $count:literal = [$($sub:expr),+ $(,)?]) => {
         const $name: $crate::registry::Subcommands = {
-            static NODES: [$crate::registry::NodeCommand; $count] = [$($sub),+];
+            static NODE_COMMANDS: [$crate::registry::NodeCommand; $count] = [$($sub),+];
             static COMMANDS: [::quoris_engine::Command; $count] =
-                $crate::registry::declarations(&NODES);
-            $crate::registry::Subcommands { commands: &COMMANDS, nodes: &NODES }
+                $crate::registry::declarations(&NODE_COMMANDS);
+            $crate::registry::Subcommands { commands: &COMMANDS, node_commands: &NODE_COMMANDS }
         };
     };
 }

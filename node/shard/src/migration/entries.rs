@@ -1,4 +1,5 @@
-//! Builds and proposes the log entries of a slot migration, and tracks their outcomes.
+//! Builds and proposes the log entries of a slot migration and other internal entries, such as the
+//! cluster configuration, and tracks their outcomes.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -147,7 +148,7 @@ pub(crate) fn on_entry_applied(shard: &Shard, tag: Option<u64>, failed_commands:
     }
 }
 
-/// Completes the proposal with `tag`, which was rejected or whose outcome is unknown.
+/// Reports an unknown outcome for the proposal with `tag`, which Raft refused or lost track of.
 pub(crate) fn on_proposal_lost(shard: &Shard, tag: u64) {
     if shard.migration.proposals.complete(Some(tag), ProposalOutcome::Unknown) {
         shard.migration.notify();

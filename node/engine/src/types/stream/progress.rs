@@ -51,7 +51,7 @@ impl Stream {
         Some((self.entries_added as i64).wrapping_sub(entries_read))
     }
 
-    /// Advances a group's position to the entry it reads next.
+    /// Records `id` as the group's last delivered entry, and updates its `entries-read`.
     pub fn advance_group(&mut self, group_name: &[u8], id: StreamId) {
         let Some(group) = self.group(group_name) else { return };
         if id <= group.last_id {
