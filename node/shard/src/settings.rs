@@ -24,7 +24,7 @@ use bytes::Bytes;
 use quoris_engine::Settings;
 use quoris_resp::encode_command;
 use tokio::sync::Notify;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::Shard;
 use crate::tags::SETTINGS;
@@ -32,6 +32,8 @@ use crate::tags::SETTINGS;
 /// Interval at which the proposal is repeated. It may have been lost if this node lost and regained
 /// leadership.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval at which a leader that has no quorum tries again to confirm its leadership.
+const LEASE_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Shard settings from this node's configuration that have not been replicated yet.
 ///
@@ -101,7 +103,9 @@ pub(crate) async fn run(shard: Rc<Shard>) {
         while shard.group().is_leader() && !shard.pending_settings.is_empty() {
             // The shard's current settings are known only after the log has been applied.
             if shard.group().renew_lease().await.is_err() {
-                break;
+                // The quorum may return in the same term, without a change of the Raft state.
+                sleep(LEASE_RETRY_INTERVAL).await;
+                continue;
             }
             let payload = build_payload(
                 &shard.pending_settings.values.borrow(),
