@@ -17,7 +17,7 @@ use crate::support::session::Session;
 
 /// The budget, the reply limit and the pre-image limit, in bytes.
 const LIMIT_BYTES: usize = 256 << 10;
-/// What a request may allocate, including the decoded copy of its reply that the test makes.
+/// The most bytes that a request may allocate, including the test's decoded copy of its reply.
 const PEAK_BYTES_MAX: usize = 8 * LIMIT_BYTES;
 /// Requests generated per command, value and mode. Duplicates run once.
 const REQUESTS_PER_COMMAND: usize = 24;
@@ -32,7 +32,7 @@ struct Shape {
 const LONG_ELEMENTS: Shape = Shape { count: 400, element_bytes: 20_000 };
 const MANY_ELEMENTS: Shape = Shape { count: 100_000, element_bytes: 40 };
 
-/// What else is going on while a command runs.
+/// The background activity during a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Mode {
     Idle,

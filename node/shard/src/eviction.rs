@@ -42,8 +42,8 @@ const SLACK_DIVISOR: u64 = 1024;
 /// An entry that allocates more bytes than this forces a new measurement.
 const REMEASURE_THRESHOLD_BYTES: u64 = 64 << 10;
 
-/// What a small write is assumed to allocate when deciding to measure the free memory again. One
-/// that converts a compact collection allocates a few times as much.
+/// The bytes counted per write when deciding to measure the free memory again. A write that
+/// converts a compact collection allocates a few times as much.
 const COMMAND_BYTES: usize = 1 << 10;
 
 /// Keys examined by one background step.

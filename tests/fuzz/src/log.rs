@@ -17,7 +17,7 @@ const OPTIONS: LogOptions =
     LogOptions { segment_bytes: 400, spare_bytes: 1500, cache_bytes: 300, deferred_bytes: 100 };
 const OPERATIONS_MAX: usize = 64;
 
-/// What has been written to a log. A record's seed is its unique serial number.
+/// A model of the records written to a log. A record's seed is its unique serial number.
 #[derive(Default)]
 pub struct History {
     /// By serial number: the record, and the serial number of the record that it was appended to,

@@ -16,7 +16,7 @@ use crate::{with_memory_limit, words};
 pub const DATABASES: u16 = 4;
 /// The allocation budget of a write, and the limit of a reply or a string.
 const BUDGET_BYTES: usize = 256 << 10;
-/// What a request may allocate: a multiple of its budget, and the slot tables of all databases.
+/// The allocation limit of a request: a multiple of its budget, plus all slot tables.
 const REQUEST_BYTES_MAX: usize = 8 << 20;
 const SCRIPT_BYTES_MAX: usize = 2 << 20;
 const SCRIPT_STEPS_MAX: u32 = 30_000;
@@ -39,7 +39,7 @@ impl Default for Client {
 pub struct Replica {
     pub engine: Engine,
     pub client: Client,
-    /// What has been propagated to Redis replicas.
+    /// The replication stream for Redis replicas.
     pub propagated: Vec<u8>,
 }
 

@@ -15,8 +15,8 @@ use crate::payload::{FOOTER_BYTES, with_footer};
 use crate::replica::{Client, DATABASES, Replica, assert_same_state, escape, parse};
 use crate::{commands, read_ends, read_files, with_memory_limit, words};
 
-/// What loading a file of a few kilobytes may allocate. Most of it is for empty databases, of which
-/// a file can declare 65,535.
+/// The allocation limit for loading a small file. Most of it is for empty databases, of which a
+/// file can declare 65,535.
 const FILE_BYTES_MAX: usize = 32 << 20;
 /// The newest RDB version of Redis, which has all value types.
 const RDB_VERSION: u16 = 17;

@@ -1,4 +1,4 @@
-//! What must be true after a command has exited with code 0.
+//! The conditions that must hold after a command has exited with code 0.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

@@ -7,7 +7,7 @@ use fastrand::Rng;
 use super::faults::Fault;
 use super::operations::Operation;
 
-/// What a second operator does at the same time.
+/// The concurrent action of a second operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Concurrent {
     /// Runs the same command with the same arguments.

@@ -42,7 +42,7 @@ const BATCH_BYTES_MAX: usize = 16 << 20;
 /// A batch is also full at this many commands. Even a short write can allocate several KiB, by
 /// converting a compact collection, and memory is measured only between batches.
 pub(crate) const BATCH_COMMANDS_MAX: usize = 4096;
-/// What each command adds to [`Batch::request_bytes`].
+/// The bytes that each command adds to [`Batch::request_bytes`].
 const COMMAND_OVERHEAD_BYTES: usize = 512;
 
 // A batch that is not yet full plus the largest request still fits into an entry, and offsets into
