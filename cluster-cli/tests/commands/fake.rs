@@ -73,6 +73,14 @@ impl FakeNodes {
         format!("127.0.0.1:{}", self.ports[index])
     }
 
+    /// Starts a cluster of one shard with three nodes.
+    pub async fn start_cluster() -> Self {
+        let nodes = Self::start(&[PlanBehavior::Accept; 3]).await;
+        let output = nodes.create(&[]).await;
+        assert_eq!(output.status.code(), Some(0), "{}", output_text(&output));
+        nodes
+    }
+
     /// Runs `create --yes` with all nodes.
     pub async fn create(&self, options: &[&str]) -> Output {
         self.create_with_first(self.ports.len(), options).await
@@ -216,6 +224,11 @@ impl State {
             ["CLUSTER", "UNDRAIN"] => {
                 self.drained = None;
                 "+OK\r\n".into()
+            }
+            // The default, the client port plus 10,000, can be out of range for a port that the
+            // kernel chose. Nothing connects to the bus port.
+            ["CONFIG", "GET", name @ "cluster-port"] => {
+                format!("*2\r\n{}{}", bulk(name), bulk(&id.as_bytes()[0].to_string()))
             }
             ["CONFIG", "GET", name] => format!("*2\r\n{}{}", bulk(name), bulk("")),
             ["INFO", ..] => bulk(&format!(

@@ -91,8 +91,7 @@ async fn create_needs_confirmation_and_dry_run_changes_nothing() {
 
 #[tokio::test]
 async fn check_distinguishes_degraded_from_broken() {
-    let mut nodes = FakeNodes::start(&[PlanBehavior::Accept; 3]).await;
-    nodes.create(&[]).await;
+    let mut nodes = FakeNodes::start_cluster().await;
     let check = async |seed: &str| cluster_cli(&["check", seed]).await;
     assert_eq!(check(&nodes.address(0)).await.status.code(), Some(0));
     nodes.kill(2).await;
@@ -108,8 +107,7 @@ async fn check_distinguishes_degraded_from_broken() {
 
 #[tokio::test]
 async fn failover_promotes_follower_and_rejects_leader() {
-    let nodes = FakeNodes::start(&[PlanBehavior::Accept; 3]).await;
-    nodes.create(&[]).await;
+    let nodes = FakeNodes::start_cluster().await;
     let failover = cluster_cli(&["failover", "--yes", "--json", &nodes.address(1)]).await;
     assert_eq!(failover.status.code(), Some(0), "{}", output_text(&failover));
     assert_eq!(stdout_json(&failover)["previous_leader"], nodes.address(0));
@@ -119,8 +117,7 @@ async fn failover_promotes_follower_and_rejects_leader() {
 
 #[tokio::test]
 async fn log_events_merges_and_deduplicates() {
-    let mut nodes = FakeNodes::start(&[PlanBehavior::Accept; 3]).await;
-    nodes.create(&[]).await;
+    let mut nodes = FakeNodes::start_cluster().await;
     let events = async |options: &[&str]| {
         cluster_cli(&[&["log", "events", &nodes.address(0)], options].concat()).await
     };

@@ -148,8 +148,7 @@ async fn add_and_remove_shard_migrate_slots() {
 
 #[tokio::test]
 async fn doctor_reports_drained_node() {
-    let nodes = FakeNodes::start(&[PlanBehavior::Accept; 3]).await;
-    nodes.create(&[]).await;
+    let nodes = FakeNodes::start_cluster().await;
     let leader = nodes.address(0);
     let output = cluster_cli(&["drain", "--yes", &leader]).await;
     assert_eq!(output.status.code(), Some(0), "{}", output_text(&output));
