@@ -87,7 +87,11 @@ impl AsyncRuntime for YieldingRuntime {
     }
 
     fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
-        Self::sleep(deadline.saturating_duration_since(TokioInstant::now()))
+        // Must not end early: openraft's tick loop would sleep until the same deadline again.
+        if deadline <= TokioInstant::now() {
+            return Sleep::Yield { polled: false };
+        }
+        Sleep::Timer(Box::pin(TokioRuntime::sleep_until(deadline)))
     }
 
     fn timeout<R, F: Future<Output = R> + OptionalSend>(
@@ -164,6 +168,13 @@ mod tests {
         assert_eq!(started_at.elapsed(), Duration::ZERO);
         YieldingRuntime::sleep(Duration::from_millis(2)).await;
         assert!(started_at.elapsed() >= Duration::from_millis(2));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn sleep_until_a_close_deadline_does_not_end_early() {
+        let deadline = TokioInstant::now() + Duration::from_micros(1);
+        YieldingRuntime::sleep_until(deadline).await;
+        assert!(TokioInstant::now() >= deadline);
     }
 
     #[test]
