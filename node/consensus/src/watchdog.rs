@@ -16,13 +16,12 @@
 //! started when a group first has a second member.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use quoris_proto::raft as wire;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
 use crate::election_gate::ElectionGate;
@@ -48,20 +47,13 @@ const IN_FLIGHT_MAX: usize = 8;
 #[derive(Clone)]
 pub struct StallWatchdog(Arc<Shared>);
 
-/// Arguments for the watchdog thread, consumed when it starts.
-struct ThreadArgs {
-    peers: Peers,
-    interval: Duration,
-    spawner: ThreadSpawner,
-}
-
 struct Shared {
     /// Whether the node thread has ticked since the watchdog last checked.
     has_ticked: AtomicBool,
     stall_max_ms: AtomicU64,
     is_stopped: AtomicBool,
     groups: Mutex<BTreeMap<GroupId, WatchedGroup>>,
-    thread_args: Mutex<Option<ThreadArgs>>,
+    is_needed: Notify,
 }
 
 struct WatchedGroup {
@@ -78,17 +70,14 @@ pub(crate) struct Heartbeat {
 }
 
 impl StallWatchdog {
-    /// Creates a watchdog without starting its thread, which `spawner` creates later.
-    pub fn new(peers: &Peers, timing: Timing, stall_max: Duration, spawner: ThreadSpawner) -> Self {
-        // Followers may have shorter timeouts than this node.
-        let interval = timing.heartbeat.min(Timing::default().heartbeat);
-        let args = ThreadArgs { peers: peers.clone(), interval, spawner };
+    /// Creates a watchdog, which does nothing until [`StallWatchdog::run`] is polled.
+    pub fn new(stall_max: Duration) -> Self {
         Self(Arc::new(Shared {
             has_ticked: AtomicBool::new(false),
             stall_max_ms: AtomicU64::new(stall_max.as_millis() as u64),
             is_stopped: AtomicBool::new(false),
             groups: Mutex::default(),
-            thread_args: Mutex::new(Some(args)),
+            is_needed: Notify::new(),
         }))
     }
 
@@ -96,24 +85,22 @@ impl StallWatchdog {
         self.0.stall_max_ms.store(stall_max.as_millis() as u64, Ordering::Relaxed);
     }
 
-    /// Starts the watchdog thread unless it is running. Must be called on the node thread. The
-    /// watchdog stops when the calling runtime is dropped.
-    pub(crate) fn ensure_started(&self) {
-        let Some(args) = self.0.thread_args.lock().expect("the mutex is not poisoned").take()
-        else {
-            return;
-        };
-        if let Err(error) = self.start(&args) {
-            tracing::error!(%error, "failed to start the heartbeat watchdog thread");
+    /// Starts the watchdog thread when it is first needed, and then ticks. Must run on the node
+    /// thread. Dropping the future stops the watchdog thread.
+    pub async fn run(self, peers: Peers, timing: Timing, spawner: ThreadSpawner) {
+        self.0.is_needed.notified().await;
+        // Followers may have shorter timeouts than this node.
+        let interval = timing.heartbeat.min(Timing::default().heartbeat);
+        let task = watchdog_loop(Arc::clone(&self.0), peers.with_new_connections(), interval);
+        match spawner("quoris-pulse", Box::pin(task)) {
+            Ok(()) => tick_loop(StopGuard(self.0)).await,
+            Err(error) => tracing::error!(%error, "failed to start the heartbeat watchdog thread"),
         }
     }
 
-    fn start(&self, args: &ThreadArgs) -> io::Result<()> {
-        let peers = args.peers.with_new_connections();
-        let task = watchdog_loop(Arc::clone(&self.0), peers, args.interval);
-        (args.spawner)("quoris-pulse", Box::pin(task))?;
-        tokio::spawn(tick_loop(StopGuard(Arc::clone(&self.0))));
-        Ok(())
+    /// Makes [`StallWatchdog::run`] start the watchdog thread, unless it is running.
+    pub(crate) fn ensure_started(&self) {
+        self.0.is_needed.notify_one();
     }
 
     pub(crate) fn register(&self, group: &GroupId, raft: Raft, election_gate: ElectionGate) {
@@ -147,7 +134,7 @@ impl Shared {
     }
 }
 
-/// Stops the watchdog thread when the node thread's runtime is dropped.
+/// Stops the watchdog thread when it is dropped.
 struct StopGuard(Arc<Shared>);
 
 impl Drop for StopGuard {

@@ -17,7 +17,7 @@ use quoris_config::Config;
 use quoris_consensus as consensus;
 use quoris_consensus::{
     Admission, Bus, BusTls, GroupError, GroupHandle, GroupOptions, LogKind, Peers, Registry,
-    RngScope, Secret, StallWatchdog, ThreadSpawner, Transport,
+    RngScope, Secret, StallWatchdog, Transport,
 };
 use quoris_engine::Seeds;
 use quoris_env::event_log::Event;
@@ -110,8 +110,12 @@ impl Node {
         }
 
         // Open the cluster bus, over which the Raft groups reach their peers.
-        let watchdog =
-            env.watchdog_spawner.clone().map(|spawner| stall_watchdog(&gateway, &peers, spawner));
+        let mut tasks = JoinSet::new();
+        let watchdog = env.watchdog_spawner.clone().map(|spawner| {
+            let watchdog = StallWatchdog::new(gateway.config.borrow().engine_stall_timeout());
+            tasks.spawn_local(watchdog.clone().run(peers.clone(), timing, spawner));
+            watchdog
+        });
         let group_env = consensus::GroupEnv {
             disk: Arc::clone(&env.disk),
             meta: Arc::clone(&env.meta),
@@ -137,7 +141,6 @@ impl Node {
         let bus = bus.await.map_err(|(address, source)| StartError::Bus { address, source })?;
 
         // Load the data and start the shard's Raft group, then the cluster layer.
-        let mut tasks = JoinSet::new();
         gateway.start_client_tasks(&mut tasks);
         tasks.spawn_local(Loading::run(Rc::clone(&shard)));
         let (dir, redis_files) = data_paths(&gateway);
@@ -267,13 +270,6 @@ fn load_cluster<T: Transport>(
         env,
     )?;
     Ok((cluster, peers))
-}
-
-/// Creates the background heartbeat sender, which preserves leadership while the node thread is
-/// busy.
-fn stall_watchdog(gateway: &Gateway, peers: &Peers, spawner: ThreadSpawner) -> StallWatchdog {
-    let config = gateway.config.borrow();
-    StallWatchdog::new(peers, raft_timing(&config), config.engine_stall_timeout(), spawner)
 }
 
 /// Reads `cluster-secret-file`, if configured, and trims surrounding whitespace.

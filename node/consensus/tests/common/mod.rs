@@ -346,12 +346,10 @@ impl NodeConfig {
         let peers =
             Peers::new(transport.clone(), address_book, secret, tls, self.setup.timing, self.id);
         let watchdog = self.setup.has_watchdog.then(|| {
-            StallWatchdog::new(
-                &peers,
-                self.setup.timing,
-                Duration::from_secs(5),
-                Arc::new(spawn_thread),
-            )
+            let watchdog = StallWatchdog::new(Duration::from_secs(5));
+            let (peers, timing) = (peers.clone(), self.setup.timing);
+            tokio::spawn(watchdog.clone().run(peers, timing, Arc::new(spawn_thread)));
+            watchdog
         });
         // `Meta` is the metadata store, which holds votes and membership.
         let (disk, meta): (Arc<dyn Disk>, Arc<dyn Meta>) = if self.setup.uses_real_disk {
