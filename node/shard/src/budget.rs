@@ -14,8 +14,8 @@
 //! nothing new once the quota is used up. The duration of a step depends on the machine and is
 //! reported to the operator: `LATENCY` records it under the task's name if it reaches
 //! `latency-monitor-threshold`, and `INFO stats` shows the maximum. The amount of work depends only
-//! on the data and is checked by tests: with debug assertions, a step that does more than twice its
-//! quota panics. The factor of two leaves room to finish an item that was started.
+//! on the data and is checked by tests: with debug assertions, a step panics if it exceeds its
+//! quota by more than the quota and by more than one item, which it may have had to finish.
 //!
 //! Client commands are not subject to this limit.
 
@@ -27,6 +27,9 @@ use quoris_engine::WorkBudget;
 use tokio::time::Instant;
 
 use crate::Shard;
+
+/// The work of the largest item that a step cannot split, such as a compact collection.
+const ITEM_UNITS_MAX: usize = 2000;
 
 /// A kind of background work that runs in bounded steps.
 #[derive(Clone, Copy, Debug)]
@@ -73,7 +76,7 @@ impl BackgroundStats {
         stats.units += units as u64;
         stats.units_max = stats.units_max.max(units as u64);
         debug_assert!(
-            units <= task.quota * 2,
+            units <= task.quota + task.quota.max(ITEM_UNITS_MAX),
             "a step of {} did {units} units of work; its quota is {}",
             task.name,
             task.quota

@@ -216,6 +216,7 @@ impl LeaderJobContext {
         if !is_sealed && !active.rate_limiter.wait_for_capacity(&self.shard, signal).await {
             return Ok(());
         }
+        let unacknowledged_bytes = outbox.bytes();
         let Some(progress) = self.export(active)? else {
             // A paused script borrows the engine.
             sleep(PAUSE).await;
@@ -244,8 +245,14 @@ impl LeaderJobContext {
         if !is_sealed && active.is_ready_to_seal(limits.tail_bytes) {
             return self.seal(job, active.attempt).await;
         }
-        // Let clients run.
-        yield_now().await;
+        let has_sent_chunk = active.channel.outbox.bytes() > unacknowledged_bytes;
+        if progress.is_first_pass_done && !has_sent_chunk && unacknowledged_bytes > 0 {
+            // Only acknowledgments can bring the remaining data below the limit for sealing.
+            signal.wait().await;
+        } else {
+            // Let clients run.
+            yield_now().await;
+        }
         Ok(())
     }
 
