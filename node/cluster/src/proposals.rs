@@ -1,18 +1,37 @@
 //! Proposes topology changes, forwarding them to the topology group's leader if necessary.
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 use quoris_consensus::{GroupId, Proposal, ProposeError, RaftId, Stamp};
 use quoris_topology::{Change, ChangeOutcome};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::Cluster;
 
 /// The engine version in the header of every topology entry.
 const ENGINE_VERSION: u32 = 1;
 
+/// The versions of the user record and of the function libraries in a topology.
+struct RecordVersions {
+    users: u64,
+    functions: u64,
+}
+
+impl RecordVersions {
+    /// Encodes both versions as big-endian integers.
+    fn encode(&self) -> Bytes {
+        [self.users, self.functions].map(u64::to_be_bytes).concat().into()
+    }
+
+    /// Earlier releases send an empty reply, which counts as version 0.
+    fn decode(mut bytes: &[u8]) -> Self {
+        let mut next = || bytes.try_get_u64().unwrap_or(0);
+        RecordVersions { users: next(), functions: next() }
+    }
+}
+
 impl Cluster {
     /// Proposes an encoded change on the topology group's leader, which must be this node, and
-    /// waits until it is applied. The reply is empty.
+    /// waits until it is applied. The reply is the encoded [`RecordVersions`] after the change.
     ///
     /// # Errors
     /// Fails if the change is malformed or rejected, if this node is not the leader, or if the
@@ -30,7 +49,9 @@ impl Cluster {
         let stamp = Stamp { now_ms, seed: 0, engine_version: ENGINE_VERSION };
         group.propose(Proposal { tag, stamp, payload });
         match result.await {
-            Ok(Ok(ChangeOutcome::Applied { .. } | ChangeOutcome::Unchanged)) => Ok(Bytes::new()),
+            Ok(Ok(ChangeOutcome::Applied { .. } | ChangeOutcome::Unchanged)) => {
+                Ok(self.record_versions().encode())
+            }
             Ok(Ok(ChangeOutcome::Rejected(rejection))) => {
                 Err(ProposeError::Refused(rejection.to_string().into()))
             }
@@ -47,6 +68,39 @@ impl Cluster {
     /// Returns [`ProposeError::NotAppended`] if there is no leader, [`ProposeError::Unknown`] after
     /// the quorum timeout, or the topology's rejection.
     pub async fn propose(&self, change: &Change) -> Result<(), ProposeError> {
+        self.propose_for_reply(change).await.map(drop)
+    }
+
+    /// Waits until this node has every change of users and function libraries that was committed
+    /// before the call. Returns false if that cannot be confirmed by `deadline`.
+    ///
+    /// A request that would change nothing according to the local topology must call this before
+    /// it is acknowledged, because the local topology may be stale.
+    pub async fn catch_up_on_records(&self, deadline: Instant) -> bool {
+        let no_op = Change::FollowFunctions { shard: self.bootstrap_config.shard().id, version: 0 };
+        let (mut backoff, mut changes) = (self.retry_backoff(), self.changes());
+        let catch_up = async {
+            let leader = loop {
+                match self.propose_for_reply(&no_op).await {
+                    Ok(reply) => break RecordVersions::decode(&reply),
+                    Err(_) => sleep(backoff.next_delay()).await,
+                }
+            };
+            let is_current = |(): &()| {
+                let local = self.record_versions();
+                local.users >= leader.users && local.functions >= leader.functions
+            };
+            changes.wait_for(is_current).await.is_ok()
+        };
+        self.is_single_node() || timeout_at(deadline, catch_up).await == Ok(true)
+    }
+
+    fn record_versions(&self) -> RecordVersions {
+        let topology = self.topology();
+        RecordVersions { users: topology.user_version(), functions: topology.function_version() }
+    }
+
+    async fn propose_for_reply(&self, change: &Change) -> Result<Bytes, ProposeError> {
         let payload = Bytes::from(change.encode());
         let group = self.topology_group();
         let Some(leader) = group.and_then(|group| group.leader()) else {
@@ -58,7 +112,7 @@ impl Cluster {
         } else {
             timeout(time_limit, self.forward(leader, payload)).await
         };
-        result.unwrap_or(Err(ProposeError::Unknown)).map(drop)
+        result.unwrap_or(Err(ProposeError::Unknown))
     }
 
     async fn forward(&self, leader: RaftId, payload: Bytes) -> Result<Bytes, ProposeError> {

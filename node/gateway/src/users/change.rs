@@ -2,8 +2,9 @@
 //!
 //! A node computes the result of a request from the users that it knows, and proposes that as the
 //! next version of the user record, the topology's map from names to ACL rules. If another change
-//! commits first, it starts over. The client gets its reply once all reachable nodes have the
-//! change, so it can continue on any node.
+//! commits first, it starts over. A request that seems to change nothing is evaluated again after
+//! the node has caught up with the topology group. The client gets its reply once all reachable
+//! nodes have the change, so it can continue on any node.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -50,9 +51,19 @@ pub(crate) async fn commit_change(
     let cluster = gateway.cluster();
     let timing = cluster.timing();
     let deadline = Instant::now() + timing.quorum_timeout();
+    let mut has_caught_up = false;
     loop {
         let (version, edit) = (cluster.topology().user_version() + 1, edit(gateway)?);
-        let Some(proposal) = diff_record(gateway, version, &edit) else { return Ok(edit) };
+        let Some(proposal) = diff_record(gateway, version, &edit) else {
+            if has_caught_up {
+                return Ok(edit);
+            }
+            has_caught_up = cluster.catch_up_on_records(deadline).await;
+            if !has_caught_up {
+                return Err(node_error::ACL_NOT_COMMITTED);
+            }
+            continue;
+        };
         if cluster.awaits_join() {
             gateway.check_membership()?;
         }

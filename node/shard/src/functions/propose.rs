@@ -34,6 +34,10 @@ pub async fn change_functions(
 ) -> Result<FunctionDryRun> {
     let timing = shard.cluster().timing();
     let deadline = Instant::now() + timing.quorum_timeout();
+    // Otherwise a stale node could acknowledge a request that only seems to change nothing.
+    if !shard.cluster().catch_up_on_records(deadline).await {
+        return Err(TOPOLOGY_UNAVAILABLE);
+    }
     loop {
         let caught_up = wait_until(shard, deadline, has_latest_version);
         if !caught_up.await {
