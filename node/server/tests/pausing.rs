@@ -124,3 +124,22 @@ fn active_expiry_stops_during_write_pause() {
         }
     });
 }
+
+#[test]
+fn suspended_blocking_pop_is_dropped_when_its_client_disconnects() {
+    with_node(&[], async |gateway| {
+        let mut operator = Client::connect(&gateway).await;
+        operator.assert_reply("RPUSH queue job", ":1\r\n").await;
+        operator.assert_reply("CLIENT PAUSE 1000000 WRITE", OK).await;
+        let consumer = send_on_new_connection(&gateway, "BLPOP queue 0").await;
+        wait_for_paused(&gateway, 1).await;
+        drop(consumer);
+        // Each round trip lets the node poll all of its sockets.
+        for _ in 0..20 {
+            operator.assert_reply("PING", "+PONG\r\n").await;
+        }
+        operator.assert_reply("CLIENT UNPAUSE", OK).await;
+        operator.assert_reply("RPUSH queue other", ":2\r\n").await;
+        operator.assert_reply("LLEN queue", ":2\r\n").await;
+    });
+}

@@ -103,7 +103,7 @@ impl Connection<'_> {
                     ready!(self.poll_async_command(cx))?;
                     continue;
                 }
-                ParkReason::Blocked => {
+                _ if self.is_reading_while_parked() => {
                     ready!(self.poll_blocked(cx))?;
                     continue;
                 }
@@ -122,16 +122,13 @@ impl Connection<'_> {
                     continue;
                 }
                 session.mark_stalled();
-                if !matches!(session.park_reason(), ParkReason::AsyncCommand | ParkReason::Blocked)
-                {
+                if !self.is_reading_while_parked() {
                     return Poll::Pending;
                 }
                 continue;
             }
             let filled_buffer = ready!(self.poll_receive(cx))?;
-            let keeps_reading =
-                matches!(session.park_reason(), ParkReason::AsyncCommand | ParkReason::Blocked);
-            if session.close_state() != CloseState::Open || keeps_reading {
+            if session.close_state() != CloseState::Open || self.is_reading_while_parked() {
                 continue;
             }
             let is_waiting = session.park_reason() != ParkReason::NotParked || session.dirty.get();
@@ -146,6 +143,17 @@ impl Connection<'_> {
             if is_waiting {
                 return self.poll_while_waiting(cx);
             }
+        }
+    }
+
+    /// Whether the session is parked for a command that must be abandoned if its client disconnects.
+    /// A blocking pop that ran afterwards would remove an element that no client receives.
+    #[inline]
+    fn is_reading_while_parked(&self) -> bool {
+        match self.session.park_reason() {
+            ParkReason::AsyncCommand | ParkReason::Blocked => true,
+            ParkReason::Leader | ParkReason::Paused => self.session.is_retry_blocking.get(),
+            _ => false,
         }
     }
 
@@ -267,7 +275,7 @@ impl Connection<'_> {
         Poll::Pending
     }
 
-    /// Buffers input and detects a disconnect while the client is blocked on keys.
+    /// Buffers input and detects a disconnect while the client waits in a blocking command.
     fn poll_blocked(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let session = self.session;
         session.mark_stalled();
