@@ -3,7 +3,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help verify fix test test-all test-clients test-deploy tools dashboard docs run bench sim mutants oracle differential operator sanitize fuzz
+.PHONY: help verify fix test test-all test-clients test-deploy tools dashboard docs run bench sim mutants coverage oracle differential operator sanitize fuzz soak
 
 CARGO ?= cargo
 PORT ?= 7000
@@ -16,6 +16,8 @@ PROFILE ?=
 TESTS ?=
 TARGET ?=
 SECONDS ?= 60
+MINUTES ?= 60
+ARGS ?=
 
 # The reference servers and the test runner, from `make tools`.
 export PATH := $(CURDIR)/target/tools/bin:$(PATH)
@@ -60,6 +62,9 @@ test-deploy: tools dashboard ## Test the container image, the Compose files and 
 
 test-all: test test-clients test-deploy ## Run all tests
 
+soak: tools dashboard ## Run fresh seeds and fuzzing for MINUTES=60, and the mutants, sanitizers and upgrade test
+	.ci/soak $(MINUTES)
+
 # RUSTC_BOOTSTRAP enables -Zsanitizer on the stable toolchain.
 sanitize: ## Run the engine and scripting unit tests under AddressSanitizer
 	RUSTC_BOOTSTRAP=1 RUSTFLAGS='-Zsanitizer=address --cfg tokio_unstable' $(CARGO) test --locked -p quoris-engine -p quoris-script --lib --target "$$(rustc --print host-tuple)" --target-dir target/sanitize
@@ -95,8 +100,11 @@ bench: tools ## Benchmark against redis-server; BENCH='single --quick' runs a su
 	$(CARGO) build --release --locked -p quoris-server -p quoris-cluster-cli
 	QUORIS_BIN_DIR=target/release $(CARGO) bench --profile quick --locked -p quoris-tests --bench compare -- $(BENCH)
 
-sim: ## Run the deterministic cluster simulation; SEEDS=100 (count) FROM=7 (first seed) PROFILE=name (fault profile)
-	$(CARGO) run --profile sim --locked -p quoris-simulation --bin simulate -- --seeds $(SEEDS) --from $(FROM) $(PROFILE:%=--profile %)
+sim: ## Run the deterministic cluster simulation; SEEDS=100 (count) FROM=7 (first seed) PROFILE=name ARGS=--help
+	$(CARGO) run --profile sim --locked -p quoris-simulation --bin simulate -- --seeds $(SEEDS) --from $(FROM) $(PROFILE:%=--profile %) $(ARGS)
+
+coverage: ## Measure the line coverage of consensus, shard and cluster under the simulation; SEEDS=200
+	simulation/coverage --seeds $(SEEDS) --from $(FROM)
 
 mutants: ## Mutation testing: check that the simulation detects each injected bug; MUTANTS=name selects some
 	$(CARGO) run --profile sim --locked -p quoris-simulation --bin mutants -- $(MUTANTS)

@@ -36,6 +36,10 @@ pub struct Client {
     /// The address of the node that receives the next request.
     address: String,
     connection: Option<Connection<TcpStream>>,
+    /// The number of connections opened so far.
+    connection_count: u64,
+    /// Whether each connection starts with `READONLY`.
+    reads_from_followers: bool,
     /// If false, the client unsafely retries requests whose outcome is unknown. Used only to test
     /// the checkers.
     retries_safely: bool,
@@ -46,7 +50,30 @@ impl Client {
     pub fn new(nodes: SeedNodes, first: usize, retries_safely: bool) -> Self {
         let addresses = nodes.all();
         let address = addresses[first % addresses.len()].clone();
-        Client { nodes, address, connection: None, retries_safely }
+        Client {
+            nodes,
+            address,
+            connection: None,
+            connection_count: 0,
+            reads_from_followers: false,
+            retries_safely,
+        }
+    }
+
+    /// Sends `READONLY` on every connection.
+    #[must_use]
+    pub fn reading_from_followers(self) -> Self {
+        Client { reads_from_followers: true, ..self }
+    }
+
+    /// Identifies the connection on which the last reply arrived.
+    pub fn connection_number(&self) -> u64 {
+        self.connection_count
+    }
+
+    /// Closes the connection, and sends the next request to another node.
+    pub fn switch_to_next_node(&mut self) {
+        self.switch_node(self.next_node());
     }
 
     /// Sends one command, following redirects and retrying rejections.
@@ -63,6 +90,19 @@ impl Client {
     /// Sends `commands` in a `MULTI`/`EXEC` transaction and returns the outcome of `EXEC`.
     pub async fn transaction(&mut self, commands: &[&[&str]]) -> Outcome {
         self.send_with_retries(&wrap_in_multi_exec(commands), REQUEST_TIMEOUT).await
+    }
+
+    /// Sends a pipeline once and returns its replies, including errors. Returns `None` if the
+    /// connection fails. The request after a redirect goes to the node that it named.
+    pub async fn pipeline(&mut self, requests: &[Vec<&str>]) -> Option<Vec<Reply>> {
+        let replies = self.exchange(requests, REQUEST_TIMEOUT).await.ok();
+        let mut errors = replies.iter().flatten().filter_map(Reply::as_error);
+        if let Some(address) = errors.find_map(redirect_address) {
+            self.switch_node(address.to_owned());
+        } else if replies.is_none() {
+            self.prepare_retry(Attempt::Rejected).await;
+        }
+        replies
     }
 
     /// Watches `keys` and returns their values, keeping the connection for [`Client::exec`].
@@ -110,37 +150,57 @@ impl Client {
         Outcome::Refused
     }
 
-    /// Sends `requests` as one pipeline to the current node.
+    /// Sends `requests` as one pipeline to the current node, and classifies the result.
     async fn attempt(&mut self, requests: &[Vec<&str>], time_limit: Duration) -> Attempt {
+        let replies = match self.exchange(requests, time_limit).await {
+            Ok(replies) => replies,
+            Err(failure) => return failure,
+        };
+        // Classify by the first error: EXECABORT only reports that an earlier command was rejected.
+        let mut errors = replies.iter().filter_map(Reply::as_error);
+        let error = errors.find(|text| !is_expected_error(text)).map(classify_error);
+        error.unwrap_or(Attempt::Done(replies))
+    }
+
+    async fn exchange(
+        &mut self,
+        requests: &[Vec<&str>],
+        time_limit: Duration,
+    ) -> Result<Vec<Reply>, Attempt> {
         if !self.nodes.contains(&self.address) {
             // The node left the cluster and may belong to another one by now.
-            self.switch_node(self.next_node());
+            self.switch_to_next_node();
         }
         if self.connection.is_none() {
-            match timeout(REQUEST_TIMEOUT, TcpStream::connect(self.address.as_str())).await {
-                Ok(Ok(stream)) => self.connection = Some(Connection::new(stream, NO_LIMIT)),
-                // Nothing was sent yet.
-                Ok(Err(_)) | Err(_) => return Attempt::Rejected,
-            }
+            let Ok(Ok(connection)) = timeout(REQUEST_TIMEOUT, self.connect()).await else {
+                // No request was sent yet.
+                return Err(Attempt::Rejected);
+            };
+            self.connection = Some(connection);
+            self.connection_count += 1;
         }
         let connection = self.connection.as_mut().expect("the connection was opened above");
         if let Ok(Ok(replies)) = timeout(time_limit, send_pipeline(connection, requests)).await {
-            // Classify by the first error: EXECABORT only reports that an earlier command was
-            // rejected.
-            let mut errors = replies.iter().filter_map(Reply::as_error);
-            let error = errors.find(|text| !is_expected_error(text)).map(classify_error);
-            return error.unwrap_or(Attempt::Done(replies));
+            return Ok(replies);
         }
         // The request may still be delivered late, so the connection must not be reused.
-        self.switch_node(self.next_node());
-        Attempt::Unknown
+        self.switch_to_next_node();
+        Err(Attempt::Unknown)
+    }
+
+    async fn connect(&self) -> io::Result<Connection<TcpStream>> {
+        let mut connection = connect(&self.address).await?;
+        if self.reads_from_followers {
+            connection.query(&["READONLY"]).await?;
+        }
+        Ok(connection)
     }
 
     async fn prepare_retry(&mut self, failed_attempt: Attempt) {
         if let Attempt::Redirected(address) = failed_attempt {
             return self.switch_node(address);
         }
-        self.switch_node(self.next_node());
+        self.switch_to_next_node();
         tokio::time::sleep(RETRY_DELAY).await;
     }
 
@@ -189,19 +249,32 @@ fn is_expected_error(error: &str) -> bool {
 
 /// Determines from an error reply whether the request may have been executed.
 fn classify_error(text: &str) -> Attempt {
-    let mut tokens = text.split(' ');
-    match tokens.next() {
-        Some("MOVED") => {
-            tokens.nth(1).map_or(Attempt::Rejected, |to| Attempt::Redirected(to.to_owned()))
-        }
+    if let Some(address) = redirect_address(text) {
+        return Attempt::Redirected(address.to_owned());
+    }
+    match text.split(' ').next() {
         // A follower replies READONLY to a write that has no key to redirect by.
         Some(
             "CLUSTERDOWN" | "TRYAGAIN" | "LOADING" | "MASTERDOWN" | "UNBLOCKED" | "EXECABORT"
-            | "READONLY",
+            | "READONLY" | "OOM",
         ) => Attempt::Rejected,
+        // The shard had no leader when the library was loaded, and has not caught up yet.
+        _ if text == "ERR Function not found" => Attempt::Rejected,
         _ if text.starts_with("ERR outcome unknown") => Attempt::Unknown,
         _ => panic!("unexpected error reply: {text}"),
     }
+}
+
+fn redirect_address(error: &str) -> Option<&str> {
+    error.strip_prefix("MOVED ")?.split(' ').nth(1)
+}
+
+/// Opens a connection to the node at `host:port`.
+///
+/// # Errors
+/// Returns an error if the connection is refused.
+pub async fn connect(address: &str) -> io::Result<Connection<TcpStream>> {
+    Ok(Connection::new(TcpStream::connect(address).await?, NO_LIMIT))
 }
 
 /// Sends one command to one node on a new connection.
@@ -209,9 +282,7 @@ fn classify_error(text: &str) -> Attempt {
 /// # Errors
 /// Returns an error if the connection fails or no reply arrives within the time limit.
 pub async fn query(address: &str, args: &[&str], time_limit: Duration) -> io::Result<Reply> {
-    let reply =
-        async { Connection::new(TcpStream::connect(address).await?, NO_LIMIT).query(args).await };
-    timeout(time_limit, reply).await?
+    timeout(time_limit, async { connect(address).await?.query(args).await }).await?
 }
 
 /// Sends `requests` as a pipeline and reads one reply for each.

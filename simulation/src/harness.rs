@@ -1,14 +1,18 @@
 //! The harness that faults act on: the simulated network, its nodes, and admin clients that
 //! send administrative commands.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::pin::Pin;
 use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_resp::Reply;
+use tokio::sync::mpsc;
+use tokio::task::spawn_local;
 use turmoil::Sim;
 
 use crate::client::query;
+use crate::invariants::restore::Backup;
 use crate::nodes::{Nodes, PORT, SeedNodes};
 use crate::trace::Trace;
 
@@ -17,13 +21,21 @@ const ATTEMPTS_MAX: usize = 12;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(6);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
+type ClientTask = Pin<Box<dyn Future<Output = ()>>>;
+
 /// The parts of a run that a fault can manipulate.
 pub struct Harness {
     pub sim: Sim<'static>,
     pub nodes: Nodes,
     pub trace: Trace,
-    /// The number of admin tasks spawned so far.
-    tasks_spawned: u32,
+    /// The backups that admin tasks have downloaded.
+    pub backups: Rc<RefCell<Vec<Backup>>>,
+    /// The addresses of a node of the shard and of the standalone node that replicates it.
+    pub redis_link: Rc<RefCell<Option<(String, String)>>>,
+    /// Whether a fault has changed the state of a replica outside the log.
+    pub has_corrupted_state: bool,
+    /// Sends tasks to the host on which all clients run.
+    client_tasks: mpsc::UnboundedSender<ClientTask>,
     /// The number of admin tasks still running.
     tasks_running: Rc<Cell<u32>>,
 }
@@ -36,12 +48,23 @@ pub struct AdminClient {
 }
 
 impl Harness {
-    pub fn new(sim: Sim<'static>, nodes: Nodes) -> Harness {
+    pub fn new(mut sim: Sim<'static>, nodes: Nodes) -> Harness {
+        // turmoil runs every host in every step, so one host for all clients is much faster.
+        let (client_tasks, mut receiver) = mpsc::unbounded_channel::<ClientTask>();
+        sim.client("clients", async move {
+            while let Some(task) = receiver.recv().await {
+                spawn_local(task);
+            }
+            Ok(())
+        });
         Harness {
             sim,
             nodes,
             trace: Trace::default(),
-            tasks_spawned: 0,
+            backups: Rc::default(),
+            redis_link: Rc::default(),
+            has_corrupted_state: false,
+            client_tasks,
             tasks_running: Rc::default(),
         }
     }
@@ -51,20 +74,23 @@ impl Harness {
         self.trace.add_line(self.sim.elapsed(), message);
     }
 
-    /// Runs `run` in the background as a new turmoil client.
-    pub fn spawn_admin_task(&mut self, run: impl AsyncFnOnce(AdminClient) + 'static) {
+    /// Runs `task` on the clients' host, which no fault affects.
+    pub fn spawn_client(&self, task: impl Future<Output = ()> + 'static) {
+        assert!(self.client_tasks.send(Box::pin(task)).is_ok(), "the clients' host has stopped");
+    }
+
+    /// Runs `run` in the background. The run does not end before it has finished.
+    pub fn spawn_admin_task(&self, run: impl AsyncFnOnce(AdminClient) + 'static) {
         let admin = AdminClient {
             ips: self.nodes.ips(),
             seeds: self.nodes.seeds(),
             trace: self.trace.clone(),
         };
-        self.tasks_spawned += 1;
         self.tasks_running.set(self.tasks_running.get() + 1);
         let running = Rc::clone(&self.tasks_running);
-        self.sim.client(format!("operator{}", self.tasks_spawned), async move {
+        self.spawn_client(async move {
             run(admin).await;
             running.set(running.get() - 1);
-            Ok(())
         });
     }
 
@@ -80,19 +106,24 @@ impl AdminClient {
         self.ips[node].clone()
     }
 
+    /// Returns the `host:port` at which a node serves clients.
+    pub fn address(&self, node: usize) -> String {
+        format!("{}:{PORT}", self.ips[node])
+    }
+
     /// Adds a node to the clients' seed list.
     pub fn add_seed(&self, node: usize) {
-        self.seeds.add(format!("{}:{PORT}", self.ips[node]));
+        self.seeds.add(self.address(node));
     }
 
     /// Removes a node from the clients' seed list.
     pub fn remove_seed(&self, node: usize) {
-        self.seeds.remove(&format!("{}:{PORT}", self.ips[node]));
+        self.seeds.remove(&self.address(node));
     }
 
     /// Sends a command to one node. Returns `None` if it fails permanently or all attempts fail.
     pub async fn send_to(&self, node: usize, args: &[&str]) -> Option<Reply> {
-        self.send_with_retries(args, |_| format!("{}:{PORT}", self.ips[node])).await
+        self.send_with_retries(args, |_| self.address(node)).await
     }
 
     /// Like [`AdminClient::send_to`], but tries the seed nodes in rotation.
@@ -104,7 +135,7 @@ impl AdminClient {
     /// Like [`AdminClient::send_to_any`], but skips one node. Returns `None` if there is no other.
     pub async fn send_to_any_except(&self, excluded: usize, args: &[&str]) -> Option<Reply> {
         let mut seeds = self.seeds.all();
-        seeds.retain(|seed| *seed != format!("{}:{PORT}", self.ips[excluded]));
+        seeds.retain(|seed| *seed != self.address(excluded));
         if seeds.is_empty() {
             return None;
         }

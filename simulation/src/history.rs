@@ -4,8 +4,10 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
+use quoris_resp::Reply;
+
 /// An operation that a client invoked.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq)]
 pub enum Invocation {
     /// Read a register.
     Read,
@@ -71,12 +73,35 @@ pub enum Invocation {
     },
     /// Acknowledge an entry of a stream.
     Acknowledge(u64),
+    /// Read the final commit log of a group of keys.
+    ReadCommitLog,
     /// Read the pending entries list of the group and of each consumer.
     ReadPending,
+    /// Run commands atomically on a group of keys.
+    Transaction(Transaction),
+}
+
+/// Commands that run atomically on a group of keys. Every transaction that writes also appends its
+/// ID to the group's *commit log*, a list.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Transaction {
+    pub kind: TransactionKind,
+    pub commands: Vec<Vec<String>>,
+}
+
+/// The consistency that a [`Transaction`] is entitled to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TransactionKind {
+    /// A write with this ID.
+    Write(u64),
+    /// A read on the leader.
+    Read,
+    /// A read on a `READONLY` connection.
+    FollowerRead,
 }
 
 /// The result of an operation, as its client observed it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub enum Completion {
     /// The operation succeeded.
     Ok,
@@ -113,6 +138,17 @@ pub enum Completion {
         group: Vec<String>,
         /// The pending entries list of each consumer.
         consumers: Vec<Vec<String>>,
+    },
+    /// The IDs of the writes to a group of keys, in the order in which they took effect.
+    CommitLog(Vec<u64>),
+    /// The result of a transaction.
+    Replies {
+        /// The length of the commit log after the transaction, if the transaction returned it.
+        version: Option<usize>,
+        /// The connection on which the replies arrived, numbered within its client.
+        connection: u64,
+        /// One reply per command.
+        replies: Vec<Reply>,
     },
     /// The client disconnected before the reply to a pop; an item may have been popped for it.
     Disconnected {

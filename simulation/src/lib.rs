@@ -2,8 +2,8 @@
 //!
 //! The production code of a node, from sockets to log segments, runs under turmoil on one thread
 //! with a simulated network, simulated time and an in-memory disk that loses unsynced data. A
-//! *seed* determines everything: message delays, election timeouts, client operations, crashes and
-//! network partitions. The same seed reproduces the same run byte for byte in any process, so a
+//! *seed* determines everything: the configuration of each node, message delays, client operations
+//! and faults. The same seed reproduces the same run byte for byte in any process, so a
 //! failure can be replayed from its seed.
 //!
 //! A [`Scenario`] is one run. It bootstraps a cluster, runs client [workloads](workload) while
@@ -12,7 +12,7 @@
 //!
 //! ```text
 //! make sim SEEDS=100            run 100 scenarios
-//! make sim SEEDS=1 FROM=4711    replay one scenario and print its trace
+//! make sim SEEDS=1 FROM=4711    replay one scenario
 //! ```
 //!
 //! Not covered: real kernels, real disks, threads (the work of the log, heartbeat and admin threads
@@ -30,16 +30,20 @@ compile_error!("build with --cfg tokio_unstable, as .cargo/config.toml of this r
 mod bootstrap;
 mod client;
 mod corruption;
+mod disk;
 mod faults;
 mod harness;
 pub mod history;
 pub mod invariants;
 mod machine;
+mod memory;
+mod node_thread;
 mod nodes;
 mod panics;
 pub mod profile;
 pub mod random;
 pub mod scenario;
+mod settings;
 mod trace;
 mod transport;
 pub mod workload;

@@ -4,31 +4,32 @@
 use std::cell::{Cell, RefCell};
 use std::error::Error;
 use std::io;
-use std::path::PathBuf;
+use std::path::Path;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use quoris_config::Config;
 use quoris_consensus::{Durability, Offload, SyncerFactory};
 use quoris_env::event_log::NoopEventLog;
-use quoris_env::{Clock, Entropy, Env, Exit, SizeLimits};
+use quoris_env::{Clock, Entropy, Env, Exit};
 use quoris_gateway::Gateway;
 use quoris_server::Node;
-use quoris_storage::{Compaction, DataDir, MemoryDisk, PendingSync, Syncer, open_meta};
+use quoris_storage::{Compaction, DataDir, Disk, MemoryDisk, PendingSync, Syncer, open_meta};
 use tokio::sync::{Notify, mpsc};
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
 use crate::corruption::Corruption;
-use crate::faults::file_loss;
-use crate::nodes::{BUS_PORT, PORT};
+use crate::disk::{self, DATA_DIR, Mounts};
+use crate::memory::Memory;
+use crate::node_thread::NodeThread;
 use crate::random::Random;
+use crate::settings::NodeSettings;
 use crate::transport::SimulatedTcp;
 
 /// The wall clock time at the start of every run, in milliseconds since the Unix epoch.
-const START_TIME_MS: u64 = 1_700_000_000_000;
+pub const START_TIME_MS: u64 = 1_700_000_000_000;
 /// The maximum fsync latency of a healthy disk.
 const SYNC_LATENCY_MAX_MS: u64 = 3;
 
@@ -39,6 +40,10 @@ pub struct Machine {
     pub name: String,
     pub ip: String,
     pub disk: MemoryDisk,
+    /// The network volume of all machines.
+    pub shared_disk: MemoryDisk,
+    /// The power fails after some more disk operations, which makes the node exit.
+    pub is_losing_power: Cell<bool>,
     /// The injected disk corruption, if any.
     pub corruption: RefCell<Option<Corruption>>,
     /// Files were removed or rolled back, and the node has not started successfully since.
@@ -47,14 +52,12 @@ pub struct Machine {
     pub sync_latency_ms: Arc<AtomicU64>,
     /// The wall clock and the boot clock.
     pub clock: Rc<SimulatedClock>,
-    /// The `cluster-node-timeout` for the next start.
-    pub node_timeout_ms: Cell<u64>,
+    /// The configuration for the next start.
+    pub settings: RefCell<NodeSettings>,
     /// The highest engine version that the installed release supports.
     pub engine_version: Cell<u32>,
-    /// The value of the `appendfsync` directive.
-    pub appendfsync: &'static str,
-    /// The running node's gateway, for inspection.
-    pub gateway: RefCell<Weak<Gateway>>,
+    pub memory: Rc<Memory>,
+    pub thread: NodeThread,
     /// Whether the node's process is running.
     pub is_up: Cell<bool>,
     /// Why the node exited on its own; taken by the harness.
@@ -66,23 +69,21 @@ pub struct Machine {
 impl Machine {
     /// Returns the node's gateway if it is running.
     pub fn running_gateway(&self) -> Option<Rc<Gateway>> {
-        self.gateway.borrow().upgrade().filter(|_| self.is_up.get())
+        self.memory.gateway.borrow().upgrade().filter(|_| self.is_up.get())
     }
 
     /// Runs the node from power-on until it exits or the machine crashes. An exit that no injected
     /// disk fault explains fails the simulation.
     pub async fn run(self: Rc<Self>, rng: Random) -> turmoil::Result {
         let faults_before = self.disk.fault_count();
-        let reason = match self.run_node(rng).await {
-            Ok(Exit::Shutdown) => return Ok(()),
-            Ok(exit) => exit.as_str().to_owned(),
-            Err(error) => error.to_string(),
-        };
+        let result = self.thread.run(self.run_node(rng)).await;
+        let is_expected = matches!(result, Ok(Exit::Shutdown)) || self.is_losing_power.get();
+        let reason = result.map_or_else(|error| error.to_string(), |exit| exit.as_str().to_owned());
         let corruption = self.corruption.take();
         let is_corrupt = corruption.is_some_and(|corruption| corruption.undo(&self.disk));
         if self.has_lost_files.take() {
-            file_loss::wipe(&self.disk);
-        } else if self.disk.fault_count() == faults_before && !is_corrupt {
+            disk::wipe(&self.disk);
+        } else if self.disk.fault_count() == faults_before && !is_corrupt && !is_expected {
             return Err(
                 format!("{} exited although its disk is healthy: {reason}", self.name).into()
             );
@@ -94,13 +95,11 @@ impl Machine {
     async fn run_node(&self, rng: Random) -> Result<Exit, Box<dyn Error>> {
         let env = self.open_env(rng)?;
         loop {
-            let node = Node::start(
-                node_config(&self.ip, self.appendfsync, self.node_timeout_ms.get()),
-                &env,
-            )
-            .await?;
+            let config = self.settings.borrow().to_config(&self.ip);
+            let node = Node::start(config, &env).await?;
             self.has_lost_files.set(false);
-            *self.gateway.borrow_mut() = Rc::downgrade(node.gateway());
+            *self.memory.gateway.borrow_mut() = Rc::downgrade(node.gateway());
+            node.gateway().instruments.set_process(self.memory.clone());
             let running = Rc::downgrade(node.gateway());
             let snapshots = spawn_local(take_snapshots(running, Rc::clone(&self.snapshot_trigger)));
             let exit = node.run().await;
@@ -112,11 +111,12 @@ impl Machine {
     }
 
     fn open_env(&self, mut rng: Random) -> Result<Env<SimulatedTcp>, Box<dyn Error>> {
-        let disk = self.disk.mount();
-        let dir = PathBuf::from("/data");
+        let disk: Arc<dyn Disk> =
+            Arc::new(Mounts { local: self.disk.mount(), shared: self.shared_disk.clone() });
         let syncers = delayed_syncers(&self.sync_latency_ms, rng.next_u64());
         let entropy = SeededEntropy(RefCell::new(rng));
-        let data = DataDir::open(&disk, &dir, entropy.next_id())?;
+        let data = DataDir::open(&disk, Path::new(DATA_DIR), entropy.next_id())?;
+        data.replace_id_if_emptied(&*disk, entropy.next_id())?;
         let meta = open_meta(&disk, &data, Compaction::Inline)?;
         Ok(Env {
             transport: SimulatedTcp,
@@ -129,8 +129,11 @@ impl Machine {
             syncers,
             offload: Offload::Inline,
             engine_version: self.engine_version.get(),
-            watchdog_spawner: None,
-            limits: SizeLimits::default(),
+            watchdog_spawner: Some(Arc::new(|_name, task| {
+                tokio::spawn(task);
+                Ok(())
+            })),
+            limits: self.settings.borrow().limits,
         })
     }
 }
@@ -175,42 +178,6 @@ fn delayed_syncers(sync_latency_ms: &Arc<AtomicU64>, seed: u64) -> SyncerFactory
         // Sending fails only after the node has stopped.
         Ok(Syncer::external(move |job| drop(jobs.send(job))))
     })
-}
-
-/// Builds the configuration of the node with address `ip`.
-fn node_config(ip: &str, appendfsync: &str, node_timeout_ms: u64) -> Config {
-    let (port, bus_port) = (PORT.to_string(), BUS_PORT.to_string());
-    Config::from_flags(&[
-        "--bind",
-        "0.0.0.0",
-        "--port",
-        &port,
-        "--cluster-port",
-        &bus_port,
-        "--dir",
-        "/data",
-        "--cluster-announce-ip",
-        ip,
-        "--appendfsync",
-        appendfsync,
-        "--cluster-node-timeout",
-        &node_timeout_ms.to_string(),
-        "--cluster-require-join",
-        "yes",
-        "--protected-mode",
-        "no",
-        "--tls-cluster",
-        "no",
-        "--tcp-keepalive",
-        "0",
-        // Small enough that a run rolls segments and recycles the files of purged ones.
-        "--aof-segment-size",
-        "16kb",
-        // Forces a lagging replica to catch up from a snapshot.
-        "--repl-backlog-size",
-        "0",
-    ])
-    .expect("the flags are valid")
 }
 
 /// A machine's clocks, which deviate from simulated time by an injected offset and drift.

@@ -1,20 +1,27 @@
 //! The `simulate` binary: runs simulation scenarios for a range of seeds.
 //!
-//! Prints the failing seeds and exits with status 1 if an invariant is violated.
+//! Prints the failing seeds, shrinks the fault schedule of the first, and exits with status 1 if an
+//! invariant is violated.
 
-use std::process::{Command, ExitCode};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::collections::BTreeSet;
+use std::process::{self, Command, ExitCode, Output};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc;
+use std::time::{Duration, Instant};
 use std::{env, thread};
 
-use clap::{Parser, ValueEnum};
+use clap::Parser;
 use quoris_simulation::Scenario;
 use quoris_simulation::profile::FaultProfile;
 use quoris_simulation::workload::Workload;
 
+/// A run takes a few seconds. After this much real time it counts as hung.
+const HANG_TIMEOUT: Duration = Duration::from_mins(10);
+
 /// Run whole clusters in a deterministic simulation
 #[derive(Debug, Parser)]
 #[command(args_override_self = true)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent flags")]
 struct Options {
     /// Number of seeds to run
     #[arg(long, default_value_t = 20)]
@@ -22,18 +29,27 @@ struct Options {
     /// First seed
     #[arg(long, default_value_t = 1)]
     from: u64,
+    /// Start no further seed after this many seconds
+    #[arg(long, value_name = "SECONDS")]
+    duration: Option<u64>,
     /// Fault profile [default: chosen by the seed]
     #[arg(long)]
     profile: Option<FaultProfile>,
-    /// Number of three-node shards [default: set by the fault profile]
+    /// Number of shards [default: set by the fault profile]
     #[arg(long)]
     shards: Option<usize>,
-    /// Run only this workload [default: three chosen by the seed]
+    /// Run only this workload [default: several, chosen by the seed]
     #[arg(long)]
     workload: Option<Workload>,
-    /// Print the trace of each run
+    /// Leave out the faults with these numbers
+    #[arg(long, value_delimiter = ',')]
+    skip: Vec<usize>,
+    /// Print the configuration, the faults and the client operations of each run
     #[arg(long)]
     trace: bool,
+    /// Do not shrink the fault schedule of the first failing seed
+    #[arg(long)]
+    no_shrink: bool,
     /// Make fsync a no-op, to verify that the checkers detect data loss
     #[arg(long)]
     lying_disks: bool,
@@ -43,95 +59,116 @@ struct Options {
     /// Stop after this many failing seeds
     #[arg(long)]
     failures: Option<usize>,
+    /// Run the first seed in this process, for a debugger or profiler
+    #[arg(long)]
+    in_process: bool,
 }
 
 fn main() -> ExitCode {
     let options = Options::parse();
-    let failed_seed =
-        if options.seeds == 1 { run_single_seed(&options) } else { run_in_parallel(&options) };
-    let Some(seed) = failed_seed else { return ExitCode::SUCCESS };
-    let profile = options.profile.as_ref().and_then(ValueEnum::to_possible_value);
-    let profile =
-        profile.map(|profile| format!(" PROFILE={}", profile.get_name())).unwrap_or_default();
-    println!("to replay: make sim SEEDS=1 FROM={seed}{profile}");
+    if options.in_process {
+        return run_in_process(&options);
+    }
+    let Some(seed) = run_in_parallel(&options) else { return ExitCode::SUCCESS };
+    let skipped = if options.no_shrink { Vec::new() } else { shrink(&options, seed) };
+    let arguments = child_arguments(seed, &skipped).join(" ");
+    println!("to replay: make sim ARGS='{arguments} --trace'");
     ExitCode::FAILURE
 }
 
-/// Runs one seed in this process and returns it if it failed.
-fn run_single_seed(options: &Options) -> Option<u64> {
-    let report = scenario(options, options.from).run();
+#[expect(clippy::disallowed_methods, reason = "the thread is outside the simulation")]
+fn run_in_process(options: &Options) -> ExitCode {
+    let seed = options.from;
+    thread::spawn(move || {
+        thread::sleep(HANG_TIMEOUT);
+        println!("seed {seed}: the run hangs");
+        process::exit(1);
+    });
+    let report = scenario(options, seed).run();
     if options.trace {
         print!("{}", report.trace);
+        report.operations.iter().for_each(|op| println!("{:.400}", format!("{op:?}")));
     }
-    let has_failed = report.violation.is_some();
-    if let Some(violation) = report.violation {
-        println!("seed {}: {violation}", options.from);
-    }
-    print_summary(1, report.operations, usize::from(has_failed));
-    has_failed.then_some(options.from)
+    let Some(violation) = report.violation else { return ExitCode::SUCCESS };
+    println!("seed {seed}: {violation}");
+    ExitCode::FAILURE
 }
 
 /// Runs each seed in its own process, so that runs share no state, with one process per core.
 /// Returns the lowest failing seed.
 #[expect(clippy::disallowed_methods, reason = "nothing is simulated in this process")]
 fn run_in_parallel(options: &Options) -> Option<u64> {
-    let (next_seed, (sender, results)) = (AtomicU64::new(options.from), mpsc::channel());
-    let end = options.from + options.seeds;
-    let (mut failed_seeds, mut operations) = (Vec::new(), 0);
+    let deadline = options.duration.map(|seconds| Instant::now() + Duration::from_secs(seconds));
+    let (next_seed, is_stopped) = (&AtomicU64::new(options.from), &AtomicBool::new(false));
+    let (sender, results) = mpsc::channel();
+    let (mut failed_seeds, mut seed_count) = (BTreeSet::new(), 0);
     thread::scope(|scope| {
         for _ in 0..thread::available_parallelism().map_or(1, usize::from) {
-            let (sender, next_seed) = (sender.clone(), &next_seed);
+            let sender = sender.clone();
             scope.spawn(move || {
-                loop {
+                while !is_stopped.load(Ordering::Relaxed)
+                    && deadline.is_none_or(|deadline| Instant::now() < deadline)
+                {
                     let seed = next_seed.fetch_add(1, Ordering::Relaxed);
-                    if seed >= end || sender.send((seed, run_in_subprocess(seed))).is_err() {
+                    if seed - options.from >= options.seeds {
                         return;
                     }
+                    sender.send((seed, run_child(seed, &[]))).expect("the receiver is waiting");
                 }
             });
         }
         drop(sender);
-        for (seed, (passed, output)) in results {
-            let (events, summary) = output.split_once(SUMMARY_PREFIX).unwrap_or((&output, "0"));
-            print!("{events}");
-            operations +=
-                summary.split(' ').next().and_then(|count| count.parse().ok()).unwrap_or(0);
-            if !passed {
-                failed_seeds.push(seed);
-                if options.failures == Some(failed_seeds.len()) {
-                    next_seed.store(end, Ordering::Relaxed);
-                }
+        for (seed, output) in results {
+            seed_count += 1;
+            print!("{}", String::from_utf8_lossy(&output.stdout));
+            if output.status.success() {
+                continue;
             }
+            if output.stdout.is_empty() {
+                let stderr = String::from_utf8_lossy(&output.stderr);
+                println!("seed {seed}: {}: {}", output.status, stderr.trim());
+            }
+            failed_seeds.insert(seed);
+            is_stopped.fetch_or(options.failures == Some(failed_seeds.len()), Ordering::Relaxed);
         }
     });
-    print_summary(options.seeds, operations, failed_seeds.len());
-    failed_seeds.into_iter().min()
+    println!("{seed_count} seeds from {}, {} failed", options.from, failed_seeds.len());
+    failed_seeds.first().copied()
 }
 
-/// The prefix of the summary line that a child process prints.
-const SUMMARY_PREFIX: &str = "1 seeds, ";
-
-fn print_summary(seeds: u64, operations: usize, failed: usize) {
-    println!("{seeds} seeds, {operations} operations, {failed} failed");
+/// Leaves out each fault in turn if the seed still fails without it, prints the remaining faults
+/// and returns the numbers of the others. The failure that remains may be a different one.
+fn shrink(options: &Options, seed: u64) -> Vec<usize> {
+    let mut skipped = Vec::new();
+    println!("seed {seed} still fails with only these faults:");
+    for (number, fault) in scenario(options, seed).faults().iter().enumerate().rev() {
+        skipped.push(number);
+        if run_child(seed, &skipped).status.success() {
+            skipped.pop();
+            println!("  {number}: {fault}");
+        }
+    }
+    skipped.reverse();
+    skipped
 }
 
-/// Runs one seed in a child process. Returns whether it passed, and its output.
-fn run_in_subprocess(seed: u64) -> (bool, String) {
-    let program = env::current_exe().expect("the path of the current executable is known");
-    // Later flags override earlier ones.
-    let output = Command::new(program)
-        .args(env::args_os().skip(1))
-        .args(["--seeds", "1", "--from", &seed.to_string()])
+fn run_child(seed: u64, skipped_faults: &[usize]) -> Output {
+    Command::new(env::current_exe().expect("the path of the current executable is known"))
+        .args(child_arguments(seed, skipped_faults))
         .env("RUST_BACKTRACE", "0")
         .output()
-        .expect("failed to run the child process");
-    if output.stdout.is_empty() {
-        // The child panicked before printing a result.
-        let panic = String::from_utf8_lossy(&output.stderr);
-        let panic: Vec<_> = panic.trim().lines().take(2).collect();
-        return (false, format!("seed {seed}: {}\n", panic.join(" ")));
+        .expect("failed to run the child process")
+}
+
+/// Returns this process's arguments, followed by those that override them to run only `seed`.
+fn child_arguments(seed: u64, skipped_faults: &[usize]) -> Vec<String> {
+    let mut arguments: Vec<String> = env::args().skip(1).collect();
+    arguments.extend(["--in-process".to_owned(), format!("--from={seed}")]);
+    if !skipped_faults.is_empty() {
+        let numbers: Vec<String> = skipped_faults.iter().map(usize::to_string).collect();
+        arguments.push(format!("--skip={}", numbers.join(",")));
     }
-    (output.status.success(), String::from_utf8_lossy(&output.stdout).into_owned())
+    arguments
 }
 
 fn scenario(options: &Options, seed: u64) -> Scenario {
@@ -140,6 +177,7 @@ fn scenario(options: &Options, seed: u64) -> Scenario {
         profile: options.profile,
         shards: options.shards,
         workload: options.workload,
+        skipped_faults: options.skip.clone(),
         fsync_works: !options.lying_disks,
         clients_retry_safely: !options.careless_clients,
     }

@@ -1,9 +1,11 @@
-//! Mutation testing for the simulation: injects known bugs into a copy of the source, one at a
-//! time, and verifies that the simulation detects each.
+//! Mutation testing for the simulation: injects known bugs into a copy of the source, and verifies
+//! that the simulation detects each.
 //!
-//! Each mutant removes something that safety depends on, and must cause a failing run within
-//! [`SEEDS_MAX`] seeds. `make mutants` tests all of them; `make mutants MUTANTS=seal` tests those
-//! whose description contains "seal".
+//! Each mutant removes something that safety or liveness depends on, and must cause a failing run
+//! within [`SEEDS_MAX`] seeds. All mutants are compiled into one binary, and an environment variable
+//! enables one of them (Untch, Offutt and Harrold, "Mutation Analysis Using Mutant Schemata", ISSTA
+//! 1993). `make mutants` tests all of them; `make mutants MUTANTS=seal` tests those whose
+//! description contains "seal".
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
@@ -11,177 +13,273 @@ use std::process::{Command, ExitCode};
 use std::{env, fs};
 
 /// The number of seeds within which a mutant must be detected.
-const SEEDS_MAX: &str = "200";
+const SEEDS_MAX: u64 = 200;
 
 type AnyResult<T> = Result<T, Box<dyn Error>>;
 
 /// A bug that is injected by replacing a snippet of source code.
 struct Mutant {
     description: &'static str,
-    /// The fault profile that exposes the bug.
-    profile: &'static str,
+    /// The arguments of `simulate` that select the faults and workloads which expose the bug.
+    arguments: &'static str,
     file: &'static str,
     /// The snippet to replace. It must occur exactly once in `file`.
     original: &'static str,
+    /// `ORIGINAL` stands for the snippet, and `ENABLED` for whether this mutant is enabled.
     replacement: &'static str,
 }
 
 const MUTANTS: &[Mutant] = &[
     Mutant {
         description: "the migration source hands over slots without sealing them",
-        profile: "migrations",
+        arguments: "--profile migrations",
         file: "node/shard/src/migration/source.rs",
-        original: "let is_sealed = matches!(local_state, LocalSlotState::Sealed(_));",
-        replacement: "let is_sealed = matches!(local_state, LocalSlotState::Sealed(_)) || active.is_ready_to_seal();",
+        original: "let is_sealed = matches!(local_state, LocalSlotState::Sealed(_))",
+        replacement: "ORIGINAL || ENABLED && active.is_ready_to_seal(u64::from(u32::MAX))",
     },
     Mutant {
         description: "the migration source hands over empty slots that the target has not staged",
-        profile: "migrations",
+        arguments: "--profile migrations",
         file: "node/shard/src/migration/source.rs",
-        original: "active.channel.is_staged.get() && outbox.has_room(limits.window_bytes)",
-        replacement: "outbox.has_room(limits.window_bytes)",
+        original: "active.channel.is_staged.get()",
+        replacement: "(ORIGINAL || ENABLED)",
     },
     Mutant {
         description: "the migration source misses a key that changed after it was sent",
-        profile: "migrations",
+        arguments: "--profile migrations",
         file: "node/engine/src/keyspace/dirty_keys.rs",
-        original: "if !self.slots.as_ref().is_some_and(|slots| slots.contains(key.slot)) {",
-        replacement: "if self.slots.is_none() || key.slot.number() < u16::MAX {",
+        original: "!self.slots.as_ref().is_some_and(|slots| slots.contains(key.slot))",
+        replacement: "ORIGINAL || ENABLED",
     },
     Mutant {
         description: "the migration source drops slots before the migration is committed",
-        profile: "migrations",
+        arguments: "--profile migrations",
         file: "node/shard/src/migration/source.rs",
         original: "self.propose_step(Step::Move {",
-        replacement: "self.shard.transition_slots(SlotTransition::Drop, (job.id, active.attempt), &job.slots().collect()).await;
-            self.propose_step(Step::Move {",
+        replacement: "if ENABLED {
+                let (attempt, slots) = ((job.id, active.attempt), job.slots().collect());
+                self.shard.transition_slots(SlotTransition::Drop, attempt, &slots).await;
+            }
+            ORIGINAL",
+    },
+    Mutant {
+        description: "the migration source polls for acknowledgments in a busy loop",
+        arguments: "--profile migrations",
+        file: "node/shard/src/migration/source.rs",
+        original: "progress.is_first_pass_done && !has_sent_chunk",
+        replacement: "ORIGINAL && !ENABLED",
     },
     Mutant {
         description: "the migration target serves slots before the migration is committed",
-        profile: "migrations",
+        arguments: "--profile migrations",
         file: "node/shard/src/migration/target.rs",
         original: "TargetAction::Wait | TargetAction::Stage | TargetAction::Receive => {",
-        replacement: "TargetAction::Receive => SlotTransition::Serve,
-            TargetAction::Wait | TargetAction::Stage => {",
+        replacement: "TargetAction::Receive if ENABLED => SlotTransition::Serve, ORIGINAL",
     },
     Mutant {
         description: "the migration target keeps keys from an earlier attempt",
-        profile: "migrations",
+        arguments: "--profile migrations",
         file: "node/engine/src/keyspace/slots.rs",
         original: "matches!(change, SlotChange::Stage | SlotChange::Drop)",
-        replacement: "matches!(change, SlotChange::Drop)",
+        replacement: "(ORIGINAL && !(ENABLED && matches!(change, SlotChange::Stage)))",
     },
     Mutant {
         description: "a snapshot omits the slot states",
-        profile: "migrations",
+        arguments: "--profile migrations",
         file: "node/engine/src/snapshot/write.rs",
-        original: "if !slots.is_empty() {",
-        replacement: "if slots.len() == usize::MAX {",
+        original: "if !slots.is_empty()",
+        replacement: "ORIGINAL && !ENABLED",
+    },
+    Mutant {
+        description: "a snapshot includes changes made after it began",
+        arguments: "--profile outages",
+        file: "node/engine/src/keyspace/saving.rs",
+        original: "if entry.snapshot_mark() != mark {
+            if self.limit.try_reserve(entry.unshared_bytes())",
+        replacement: "if entry.snapshot_mark() != mark && !ENABLED {
+            if self.limit.try_reserve(entry.unshared_bytes())",
+    },
+    Mutant {
+        description: "a snapshot is published without fsync",
+        arguments: "--profile storage",
+        file: "node/storage/src/snapshots.rs",
+        original: "file.sync_data().map_err(io_error(\"sync the snapshot\", from))?;",
+        replacement: "if !ENABLED { ORIGINAL }",
     },
     Mutant {
         description: "the leader still counts a removed voter toward the quorum",
-        profile: "membership",
+        arguments: "--profile membership",
         file: "node/consensus/src/group/membership.rs",
         original: "let Some(step) = next_step(&self.membership_view(leader_since), desired)",
-        replacement: "let view = self.membership_view(leader_since);
-        let mut desired = desired.clone();
-        desired.voters.extend(&view.voters);
-        let Some(step) = next_step(&view, &desired)",
+        replacement: "let desired = &mut desired.clone();
+            desired.voters.extend(self.membership_view(leader_since).voters.iter().filter(|_| ENABLED));
+            ORIGINAL",
     },
     Mutant {
         description: "log entries are acknowledged before fsync",
-        profile: "outages",
+        arguments: "--profile outages",
         file: "node/consensus/src/log/segments.rs",
         original: "        syncer.submit(ticket, ",
-        replacement: "        let _ = syncer;
-        Syncer::inline_on_demand().submit(ticket, ",
+        replacement: "let syncer = if ENABLED { Syncer::inline_on_demand() } else { syncer }; ORIGINAL",
+    },
+    Mutant {
+        description: "the directory entry of a new log segment is not synced",
+        arguments: "--profile storage",
+        file: "node/storage/src/log/segment.rs",
+        original: "self.disk.sync_dir(parent(&self.path))?;",
+        replacement: "if !ENABLED { ORIGINAL }",
+    },
+    Mutant {
+        description: "a sync does not write the deferred records first",
+        arguments: "--profile outages",
+        file: "node/storage/src/sync.rs",
+        original: "self.write_deferred()?;
+        match",
+        replacement: "if !ENABLED { self.write_deferred()?; }
+        match",
     },
     Mutant {
         description: "a vote is not persisted",
-        profile: "outages",
+        arguments: "--profile elections",
         file: "node/consensus/src/log/vote.rs",
         original: "self.lease.on_save_vote(vote);",
-        replacement: "self.lease.on_save_vote(vote);
-        if self.lease.leader_term() != Some(u64::MAX) {
-            return Ok(());
-        }",
+        replacement: "ORIGINAL if ENABLED { return Ok(()); }",
+    },
+    Mutant {
+        description: "a node that has lost its log votes before it has caught up",
+        arguments: "--profile file-loss",
+        file: "node/consensus/src/bus/raft.rs",
+        original: "if member.election_gate.is_recovering()",
+        replacement: "ORIGINAL && !ENABLED",
     },
     Mutant {
         description: "a leader serves reads after its lease has expired",
-        profile: "outages",
+        arguments: "--profile outages",
         file: "node/consensus/src/lease.rs",
-        original: "deadline == FOREVER || nanos(boot_time()) < deadline",
-        replacement: "deadline != NONE || nanos(boot_time()) < deadline",
+        original: "deadline == FOREVER ||",
+        replacement: "ORIGINAL ENABLED && deadline != NONE ||",
     },
     Mutant {
         description: "a leader computes its lease from its own timeout",
-        profile: "clocks",
+        arguments: "--profile clocks",
         file: "node/consensus/src/timing.rs",
         original: "granted.min(self.election_max) * 9 / 10",
-        replacement: "granted.max(self.election_max) * 9 / 10",
+        replacement: "if ENABLED { self.election_max * 9 / 10 } else { ORIGINAL }",
     },
     Mutant {
         description: "a follower that restarts with a shorter timeout forgets the lease that it granted",
-        profile: "clocks",
+        arguments: "--profile clocks",
         file: "node/consensus/src/log/vote.rs",
         original: "return Ok(Duration::from_millis(millis));",
-        replacement: "return Ok(timeout);",
+        replacement: "if ENABLED { return Ok(timeout); } ORIGINAL",
+    },
+    Mutant {
+        description: "a leader without a quorum gives up on replicating its settings",
+        arguments: "--profile elections",
+        file: "node/shard/src/settings.rs",
+        original: "sleep(LEASE_RETRY_INTERVAL).await;",
+        replacement: "if ENABLED { break; } ORIGINAL",
     },
     Mutant {
         description: "reads hide expired keys by the local clock",
-        profile: "clocks",
+        arguments: "--profile clocks",
         file: "node/gateway/src/gateway.rs",
-        original: "fn expires_by_local_clock(&self) -> bool {
-        self.upstream.is_replica()",
-        replacement: "fn expires_by_local_clock(&self) -> bool {
-        true",
+        original: "fn expires_by_local_clock(&self) -> bool {",
+        replacement: "ORIGINAL ENABLED ||",
     },
     Mutant {
         description: "followers use a different random seed than the leader",
-        profile: "outages",
+        arguments: "--profile outages",
         file: "node/shard/src/machine.rs",
         original: "let mut result = Ok(0);",
-        replacement: "let (mut stamp, mut result) = (stamp, Ok(0));
-        stamp.seed ^= 1;",
+        replacement: "ORIGINAL let stamp = Stamp { seed: stamp.seed ^ u64::from(ENABLED), ..stamp };",
     },
     Mutant {
         description: "followers apply entries with a later timestamp than the leader",
-        profile: "outages",
+        arguments: "--profile outages",
         file: "node/shard/src/machine.rs",
         original: "let mut result = Ok(0);",
-        replacement: "let (mut stamp, mut result) = (stamp, Ok(0));
-        stamp.now_ms += 1;",
+        replacement: "ORIGINAL let stamp = Stamp { now_ms: stamp.now_ms + u64::from(ENABLED), ..stamp };",
+    },
+    Mutant {
+        description: "a diverged replica is not rebuilt",
+        arguments: "--profile divergence",
+        file: "node/shard/src/verify.rs",
+        original: "if comparison.diverged.contains(&shard.cluster().raft_id())",
+        replacement: "ORIGINAL && !ENABLED",
     },
     Mutant {
         description: "a write with an unknown outcome is reported as not executed",
-        profile: "outages",
+        arguments: "--profile outages",
         file: "node/gateway/src/batch/pending.rs",
-        original: "(Failure::Unknown, _) if kind != ItemKind::Read => crate::node_error::OUTCOME_UNKNOWN,",
-        replacement: "(Failure::Unknown, _) if kind != ItemKind::Read => crate::node_error::TRY_AGAIN,",
+        original: "(Failure::Unknown, _) if kind != ItemKind::Read =>",
+        replacement: "(Failure::Unknown, _) if ENABLED => crate::node_error::TRY_AGAIN, ORIGINAL",
     },
     Mutant {
         description: "EXEC ignores changes to watched keys",
-        profile: "outages",
+        arguments: "--profile outages",
         file: "node/gateway/src/dispatch/transaction.rs",
-        original: "if watching.is_changed()
-            ||",
-        replacement: "if watching.is_changed() && self.session.id == 0
-            ||",
+        original: "if watching.is_changed()",
+        replacement: "ORIGINAL && !ENABLED",
+    },
+    Mutant {
+        description: "a follower serves reads without READONLY",
+        arguments: "--profile outages",
+        file: "node/gateway/src/dispatch/route.rs",
+        original: "self.session.readonly.get() && has_full_data",
+        replacement: "(ENABLED || self.session.readonly.get()) && has_full_data",
+    },
+    Mutant {
+        description: "a volatile eviction policy evicts keys without a TTL",
+        arguments: "--profile memory",
+        file: "node/gateway/src/frontend.rs",
+        original: "let samples_per_victim =",
+        replacement: "let volatile_only = volatile_only && !ENABLED; ORIGINAL",
+    },
+    Mutant {
+        description: "a script ignores the ACL rules of its caller",
+        arguments: "--profile outages",
+        file: "node/engine/src/scripting/caller.rs",
+        original: "self.current = Some(caller.clone());",
+        replacement: "if !ENABLED { ORIGINAL }",
+    },
+    Mutant {
+        description: "a stale node acknowledges an ACL change that only seems to change nothing",
+        arguments: "--profile outages --workload acl",
+        file: "node/gateway/src/users/change.rs",
+        original: "let mut has_caught_up = false;",
+        replacement: "let mut has_caught_up = ENABLED;",
+    },
+    Mutant {
+        description: "the log is purged before it is archived",
+        arguments: "--profile outages",
+        file: "node/consensus/src/group/compaction.rs",
+        original: "if archived >= Some(upto)",
+        replacement: "ORIGINAL || ENABLED",
+    },
+    Mutant {
+        description: "a lagging follower serves a backup without catching up",
+        arguments: "--profile outages",
+        file: "node/gateway/src/commands/cluster/backup.rs",
+        original: "position.index + 1) < offset",
+        replacement: "ORIGINAL && !ENABLED",
     },
 ];
 
 fn main() -> AnyResult<ExitCode> {
     let filter = env::args().nth(1).unwrap_or_default();
-    let copy = sync_source_copy()?;
-    let mut survivors = 0;
-    for mutant in MUTANTS.iter().filter(|mutant| mutant.description.contains(&filter)) {
-        let violation = with_mutant(&copy, mutant, || find_violation(&copy, mutant))?;
+    let binary = build(&write_mutated_copy()?)?;
+    let selected = MUTANTS.iter().enumerate().filter(|(_, it)| it.description.contains(&filter));
+    let (mut count, mut survivors) = (0, 0);
+    for (number, mutant) in selected {
+        let violation = find_violation(&binary, number, mutant)?;
+        count += 1;
         survivors += usize::from(violation.is_none());
         let violation = violation.unwrap_or_else(|| format!("SURVIVED {SEEDS_MAX} seeds"));
-        println!("{}\n    {violation}", mutant.description);
+        println!("{}\n    {violation:.200}", mutant.description);
     }
-    println!("{survivors} mutants survived");
-    Ok(if survivors == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    println!("{survivors} of {count} mutants survived");
+    Ok(if survivors == 0 && count > 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// Returns the repository root.
@@ -189,60 +287,94 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
-/// Updates the scratch copy of the source tree and returns its path. Unchanged files are not
-/// rewritten, which keeps builds incremental.
-fn sync_source_copy() -> AnyResult<PathBuf> {
+/// Returns the name of the environment variable that enables a mutant.
+fn variable(number: usize) -> String {
+    format!("QUORIS_MUTANT_{number}")
+}
+
+/// Injects all mutants of `file` into its source code.
+fn mutate(file: &str, mut code: String) -> String {
+    for (number, mutant) in MUTANTS.iter().enumerate().filter(|(_, mutant)| mutant.file == file) {
+        // Some crates are `no_std`.
+        let is_enabled =
+            format!("({{ extern crate std; std::env::var_os({:?}).is_some() }})", variable(number));
+        let replacement =
+            mutant.replacement.replace("ORIGINAL", mutant.original).replace("ENABLED", &is_enabled);
+        code = code.replacen(mutant.original, &replacement, 1);
+    }
+    if file == "Cargo.toml" {
+        // The copy shares the target directory, so that dependencies are built only once. With its
+        // own version, its crates do not overwrite the real ones.
+        let version = concat!("\nversion = \"", env!("CARGO_PKG_VERSION"));
+        code = code.replacen(version, &format!("{version}-mutants"), 1);
+    }
+    code
+}
+
+/// Updates the mutated copy of the source tree and returns its path. Unchanged files are not
+/// rewritten, so that Cargo does not rebuild them.
+fn write_mutated_copy() -> AnyResult<PathBuf> {
     let (root, copy) = (root(), root().join("target/mutants"));
     let git_args = ["ls-files", "--cached", "--others", "--exclude-standard"];
-    let listing_output = Command::new("git").args(git_args).current_dir(&root).output()?;
-    for file in String::from_utf8(listing_output.stdout)?.lines() {
-        let (from, to) = (root.join(file), copy.join(file));
-        let Ok(bytes) = fs::read(from) else { continue };
-        if fs::read(&to).is_ok_and(|existing| existing == bytes) {
-            continue;
+    let listing = Command::new("git").args(git_args).current_dir(&root).output()?;
+    for file in String::from_utf8(listing.stdout)?.lines() {
+        let (Ok(bytes), to) = (fs::read(root.join(file)), copy.join(file)) else { continue };
+        let bytes = match String::from_utf8(bytes) {
+            Ok(code) => mutate(file, code).into_bytes(),
+            Err(binary) => binary.into_bytes(),
+        };
+        if !fs::read(&to).is_ok_and(|existing| existing == bytes) {
+            fs::create_dir_all(to.parent().expect("a file has a parent directory"))?;
+            fs::write(to, bytes)?;
         }
-        fs::create_dir_all(to.parent().expect("a file has a parent directory"))?;
-        fs::write(to, bytes)?;
     }
     Ok(copy)
 }
 
-/// Applies `mutant` to the copy, runs `work`, and restores the file.
-fn with_mutant<R>(
-    copy: &Path,
-    mutant: &Mutant,
-    work: impl FnOnce() -> AnyResult<R>,
-) -> AnyResult<R> {
-    let file = copy.join(mutant.file);
-    let original = fs::read_to_string(&file)?;
-    fs::write(&file, original.replace(mutant.original, mutant.replacement))?;
-    let result = work();
-    fs::write(&file, original)?;
-    result
-}
-
-/// Builds and runs the simulation in `copy`. Returns the first violation, or `None` if the mutant
-/// survived.
-fn find_violation(copy: &Path, mutant: &Mutant) -> AnyResult<Option<String>> {
-    let cargo = |verb: &str| {
-        let mut cargo = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-        cargo.args([verb, "--quiet", "--profile", "sim", "--locked", "-p", "quoris-simulation"]);
-        // Share the target directory, so that dependencies are built only once.
-        cargo.args(["--bin", "simulate"]).arg("--target-dir").arg(root().join("target"));
+/// Builds `simulate` in `copy` and returns the path of the binary.
+fn build(copy: &Path) -> AnyResult<PathBuf> {
+    let target = root().join("target");
+    let output = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
+        .args(["build", "--offline", "--profile", "sim", "-p", "quoris-simulation"])
+        .args(["--bin", "simulate", "--target-dir"])
+        .arg(&target)
         // The copy is nested in the repository, so Cargo would otherwise merge the flags of two
         // config files.
-        cargo.env("RUSTFLAGS", "--cfg tokio_unstable").current_dir(copy);
-        cargo
-    };
-    let build_output = cargo("build").output()?;
-    if !build_output.status.success() {
-        let stderr = String::from_utf8_lossy(&build_output.stderr).into_owned();
-        return Err(format!("failed to build mutant: {}\n{stderr}", mutant.description).into());
+        .env("RUSTFLAGS", "--cfg tokio_unstable")
+        .current_dir(copy)
+        .output()?;
+    if !output.status.success() {
+        eprintln!("{}", String::from_utf8_lossy(&output.stderr));
+        return Err("failed to build the mutants".into());
     }
-    let options = ["--", "--failures", "1", "--seeds", SEEDS_MAX, "--profile", mutant.profile];
-    let output = cargo("run").args(options).output()?;
+    let binary = copy.join("simulate");
+    fs::copy(target.join("sim/simulate"), &binary)?;
+    Ok(binary)
+}
+
+/// Returns the first violation with the mutant enabled, or `None` if the mutant survived.
+///
+/// # Errors
+/// Fails if the violation also occurs without the mutant.
+fn find_violation(binary: &Path, number: usize, mutant: &Mutant) -> AnyResult<Option<String>> {
+    let simulate = || {
+        let mut command = Command::new(binary);
+        command.args(mutant.arguments.split(' ')).args(["--no-shrink", "--failures", "1"]);
+        command
+    };
+    let output =
+        simulate().arg(format!("--seeds={SEEDS_MAX}")).env(variable(number), "").output()?;
+    if output.status.success() {
+        return Ok(None);
+    }
     let stdout = String::from_utf8(output.stdout)?;
-    Ok(if output.status.success() { None } else { stdout.lines().next().map(str::to_owned) })
+    let violation = stdout.lines().take(2).collect::<Vec<_>>().join(" ");
+    let seed = violation.strip_prefix("seed ").and_then(|rest| rest.split(':').next());
+    let seed = seed.ok_or_else(|| format!("unexpected output: {stdout}"))?;
+    if !simulate().args(["--in-process", "--from", seed]).output()?.status.success() {
+        return Err(format!("{} --from {seed} fails without a mutant", mutant.arguments).into());
+    }
+    Ok(Some(violation))
 }
 
 #[cfg(test)]

@@ -2,22 +2,25 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quoris_gateway::Gateway;
 use quoris_shard::ENGINE_VERSION;
-use quoris_storage::MemoryDisk;
+use quoris_storage::{Disk as _, MemoryDisk};
 use quoris_topology::Topology;
 use turmoil::Sim;
 
 use crate::corruption::Corruption;
+use crate::disk::ARCHIVE_DIR;
 use crate::invariants::replica_equality::Replica;
 use crate::invariants::slot_ownership::SlotOwnership;
 use crate::machine::Machine;
 use crate::profile::ClusterSpec;
 use crate::random::Random;
+use crate::settings::NodeSettings;
 
 /// The port that clients connect to on every node.
 pub const PORT: u16 = 7000;
@@ -63,7 +66,9 @@ impl Nodes {
     pub fn start(sim: &mut Sim<'static>, spec: ClusterSpec, seed: u64) -> Nodes {
         let mut rng = Random::new(seed);
         let (mut machines, seeds) = (Vec::new(), SeedNodes::default());
-        for number in 0..spec.node_count() {
+        let shared_disk = MemoryDisk::new();
+        shared_disk.create_dir_all(Path::new(ARCHIVE_DIR)).expect("the disk has no faults");
+        for number in 0..spec.machine_count() {
             let name = format!("node{number}");
             let ip = sim.lookup(name.as_str()).to_string();
             if number < spec.node_count() - spec.spares {
@@ -75,8 +80,8 @@ impl Nodes {
                 ip,
                 engine_version,
                 is_up,
-                appendfsync: spec.appendfsync,
-                node_timeout_ms: Cell::new(spec.node_timeout_ms),
+                shared_disk: shared_disk.clone(),
+                settings: RefCell::new(NodeSettings::random(&mut rng, spec)),
                 ..Machine::default()
             });
             let (entropy_seed, boot_count) = (rng.next_u64(), Cell::new(0));
@@ -107,6 +112,15 @@ impl Nodes {
         &self.machines[node_index].disk
     }
 
+    pub fn machine(&self, node_index: usize) -> &Machine {
+        &self.machines[node_index]
+    }
+
+    /// Returns the network volume of all machines.
+    pub fn shared_disk(&self) -> &MemoryDisk {
+        &self.machines[0].shared_disk
+    }
+
     /// Makes every `fsync` a no-op. Used only to test the checkers.
     pub fn ignore_syncs(&self) {
         self.machines.iter().for_each(|machine| machine.disk.ignore_syncs(true));
@@ -123,14 +137,14 @@ impl Nodes {
         self.machines[node_index].clock.set_drift(now, thousandths);
     }
 
-    /// Restarts a node with a new `cluster-node-timeout`. A stopped node stays stopped.
-    pub fn restart_with_node_timeout(
+    /// Restarts a node with a new value of a directive. A stopped node stays stopped.
+    pub fn restart_with(
         &mut self,
         sim: &mut Sim<'static>,
         node_index: usize,
-        timeout_ms: u64,
+        (name, value): (&'static str, impl ToString),
     ) {
-        self.machines[node_index].node_timeout_ms.set(timeout_ms);
+        self.machines[node_index].settings.borrow_mut().set(name, value);
         if self.machines[node_index].is_up.get() {
             self.kill(sim, node_index);
             self.restart(sim, node_index);
@@ -197,7 +211,7 @@ impl Nodes {
     }
 
     /// Returns the running nodes that are cluster members.
-    fn members(&self) -> impl Iterator<Item = (usize, Rc<Gateway>)> + '_ {
+    pub fn members(&self) -> impl Iterator<Item = (usize, Rc<Gateway>)> + '_ {
         self.running().filter(|(_, node)| {
             let cluster = node.cluster();
             !cluster.bootstrap_config().is_standalone() && !cluster.is_removed()
@@ -233,34 +247,44 @@ impl Nodes {
             .collect()
     }
 
-    /// Returns the applied index and state digest of every member, or `None` until all members are
-    /// running and the replicas of each shard have fully applied the same log.
-    pub fn replicas(&self) -> Option<Vec<Replica>> {
-        let topology = self.topology()?;
-        let members: Vec<_> = self.members().collect();
-        if members.len() != topology.nodes().len() {
-            return None;
-        }
+    /// Returns whether all members are running and have the same topology.
+    pub fn agree_on_topology(&self) -> bool {
+        self.topology().is_some_and(|topology| {
+            let is_current = |node: &Gateway| node.cluster().topology().epoch() == topology.epoch();
+            self.members().filter(|(_, node)| is_current(node)).count() == topology.nodes().len()
+        })
+    }
+
+    /// Returns whether all members are running, and the replicas of each shard have fully applied
+    /// the same log.
+    pub fn are_caught_up(&self) -> bool {
         let mut indexes = BTreeMap::new();
-        for (_, node) in &members {
-            let status = node.shard.status();
-            let index = status.applied?.index;
-            let shard = node.cluster().bootstrap_config().shard().id;
-            let is_behind = *indexes.entry(shard).or_insert(index) != index;
-            if is_behind || status.last_index != Some(index) {
-                return None;
-            }
-        }
-        let replica = |(node_index, node): &(usize, Rc<Gateway>)| {
-            let shard = node.cluster().bootstrap_config().shard().id;
-            Replica {
-                node: self.machines[*node_index].name.clone(),
-                shard: shard.to_string(),
-                index: indexes[&shard],
-                digest: node.shard.engine.borrow().digest(),
-            }
+        self.agree_on_topology()
+            && self.members().all(|(_, node)| {
+                let status = node.shard.status();
+                let applied = status.applied.map(|position| position.index);
+                *indexes.entry(shard_of(&node)).or_insert(applied) == applied
+                    && status.last_index == applied
+                    && node.shard.has_valid_state()
+            })
+    }
+
+    /// Returns the applied index and state digest of every running member.
+    pub fn replicas(&self) -> Vec<Replica> {
+        let replica = |(node_index, node): (usize, Rc<Gateway>)| Replica {
+            node: self.machines[node_index].name.clone(),
+            shard: shard_of(&node),
+            index: node.shard.status().applied.map_or(0, |position| position.index),
+            digest: node.shard.engine.borrow().digest(),
         };
-        Some(members.iter().map(replica).collect())
+        self.members().map(replica).collect()
+    }
+
+    /// Returns a node that has found its state to differ from that of its shard.
+    pub fn diverged(&self) -> Option<usize> {
+        let (node_index, _) =
+            self.running().find(|(_, node)| node.shard.verifier.has_diverged())?;
+        Some(node_index)
     }
 
     /// Returns whether no running member knows of a slot migration in progress.
@@ -273,7 +297,7 @@ impl Nodes {
     /// # Errors
     /// See [`SlotOwnership::observe`].
     pub fn report_ownership(&self, owners: &mut SlotOwnership) -> Result<(), String> {
-        for (_, node) in self.members() {
+        for (_, node) in self.members().filter(|(_, node)| !node.shard.is_installing_snapshot()) {
             let Some(index) = node.shard.try_group().and_then(|group| group.status().applied)
             else {
                 continue;
@@ -300,13 +324,16 @@ impl Nodes {
         if machine.is_up.replace(false) {
             sim.crash(machine.name.as_str());
         }
+        machine.is_losing_power.set(false);
         machine.disk.crash(self.rng.next_u64());
     }
 
     /// Kills the node's process. Unsynced data survives in the page cache.
     pub fn kill(&mut self, sim: &mut Sim<'static>, node_index: usize) {
         let machine = &self.machines[node_index];
-        if machine.is_up.replace(false) {
+        if machine.is_losing_power.get() {
+            self.crash(sim, node_index);
+        } else if machine.is_up.replace(false) {
             sim.crash(machine.name.as_str());
             machine.disk.unmount();
         }
@@ -346,7 +373,8 @@ impl Nodes {
         (0..self.machines.len()).for_each(|node_index| self.restart(sim, node_index));
     }
 
-    fn restart(&self, sim: &mut Sim<'static>, node_index: usize) {
+    /// Starts a node if it is down.
+    pub fn restart(&self, sim: &mut Sim<'static>, node_index: usize) {
         let machine = &self.machines[node_index];
         if !machine.is_up.replace(true) {
             sim.bounce(machine.name.as_str());
@@ -355,6 +383,6 @@ impl Nodes {
 }
 
 /// Returns the ID of the node's shard.
-fn shard_of(node: &Gateway) -> String {
+pub fn shard_of(node: &Gateway) -> String {
     node.cluster().bootstrap_config().shard().id.to_string()
 }

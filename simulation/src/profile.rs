@@ -8,8 +8,9 @@ use quoris_engine::version::STAMPED_VERSION_MIN;
 use quoris_shard::ENGINE_VERSION;
 
 use crate::faults::{
-    Fault, clocks, crashes, disks, file_loss, leadership, membership, migrations, network,
-    snapshots, upgrades,
+    Fault, backups, clocks, crashes, disks, divergence, elections, file_loss, leadership,
+    maintenance, membership, memory, migrations, network, redis_replica, snapshots, stalls,
+    upgrades,
 };
 use crate::random::Random;
 use crate::workload::Workload;
@@ -37,27 +38,60 @@ pub enum FaultProfile {
     /// Lost or rolled-back files and wiped data directories.
     #[value(name = "file-loss")]
     Losses,
+    /// Faults that hit a leader at the moment of its election.
+    Elections,
+    /// Stalled node threads and paused processes.
+    Stalls,
+    /// Eviction, and machines that run out of memory.
+    Memory,
+    /// Replicas whose state changes outside the log.
+    Divergence,
+    /// Graceful restarts, draining and configuration changes.
+    Maintenance,
+    /// A standalone node that imports Redis files and replicates the shard with `REPLICAOF`.
+    RedisReplica,
 }
 
-/// The size and initial configuration of the simulated cluster.
+/// The layout of the simulated cluster, and the settings that its nodes must agree on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ClusterSpec {
-    /// The number of three-node shards.
     pub shards: usize,
-    /// The number of nodes that start outside the cluster.
+    pub nodes_per_shard: usize,
+    /// The number of nodes that start outside the cluster and may join it.
     pub spares: usize,
+    /// Whether there is one more machine, whose node never joins the cluster.
+    pub has_standalone: bool,
     /// The engine version that the nodes support initially.
     pub engine_version: u32,
     /// The value of the `appendfsync` directive.
     pub appendfsync: &'static str,
-    /// The initial `cluster-node-timeout`.
-    pub node_timeout_ms: u64,
+    /// The values from which each node draws its initial `cluster-node-timeout`.
+    pub node_timeouts_ms: &'static [u64],
+    /// Whether most nodes encrypt their connections to the cluster bus.
+    pub has_tls: bool,
+    /// Whether the logs are archived.
+    pub has_archive: bool,
+    pub eviction: Eviction,
+}
+
+/// Which keys the nodes may evict.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Eviction {
+    /// There is no `maxmemory`.
+    Off,
+    /// Only keys with a TTL.
+    Volatile,
+    AllKeys,
 }
 
 impl ClusterSpec {
-    /// Returns the total number of nodes, including spares.
+    /// Returns the number of members and spares. They have the lowest node indexes.
     pub fn node_count(self) -> usize {
-        self.shards * 3 + self.spares
+        self.shards * self.nodes_per_shard + self.spares
+    }
+
+    pub fn machine_count(self) -> usize {
+        self.node_count() + usize::from(self.has_standalone)
     }
 }
 
@@ -73,22 +107,31 @@ const OUTAGES: FaultMix = &[
     (1, crashes::crash_one),
     (1, crashes::crash_majority),
     (1, crashes::crash_all),
+    (1, crashes::crash_during_write),
     (1, crashes::kill),
     (3, network::partition),
+    (1, network::one_way_partition),
     (1, network::delay),
+    (1, backups::archive_outage),
 ];
 
 impl FaultProfile {
     /// Every profile with its weight in the random choice.
-    const ALL: [(u64, FaultProfile); 8] = [
-        (3, FaultProfile::Outages),
-        (2, FaultProfile::Storage),
-        (3, FaultProfile::Moves),
-        (1, FaultProfile::Members),
+    const ALL: [(u64, FaultProfile); 14] = [
+        (4, FaultProfile::Outages),
+        (3, FaultProfile::Storage),
+        (4, FaultProfile::Moves),
+        (2, FaultProfile::Members),
         (1, FaultProfile::Clocks),
         (1, FaultProfile::Upgrades),
         (1, FaultProfile::Unsynced),
         (1, FaultProfile::Losses),
+        (2, FaultProfile::Elections),
+        (1, FaultProfile::Stalls),
+        (2, FaultProfile::Memory),
+        (1, FaultProfile::Divergence),
+        (2, FaultProfile::Maintenance),
+        (1, FaultProfile::RedisReplica),
     ];
 
     /// Picks a profile at random, by weight.
@@ -96,31 +139,54 @@ impl FaultProfile {
         pick_weighted(rng, &FaultProfile::ALL)
     }
 
-    /// Returns the cluster that this profile needs.
-    pub(crate) fn cluster_spec(self) -> ClusterSpec {
+    /// Draws a cluster that suits this profile.
+    pub(crate) fn random_spec(self, rng: &mut Random) -> ClusterSpec {
         let spec = ClusterSpec {
             shards: 1,
+            nodes_per_shard: 3,
             spares: 0,
+            has_standalone: false,
             engine_version: ENGINE_VERSION,
             appendfsync: "always",
-            node_timeout_ms: 400,
+            node_timeouts_ms: &[300, 400, 400, 600],
+            has_tls: rng.percent(15),
+            has_archive: rng.percent(40),
+            eviction: Eviction::Off,
         };
         match self {
-            FaultProfile::Outages | FaultProfile::Storage | FaultProfile::Losses => spec,
-            FaultProfile::Clocks => ClusterSpec { node_timeout_ms: 1600, ..spec },
+            FaultProfile::Storage | FaultProfile::Losses | FaultProfile::Stalls => spec,
+            FaultProfile::Outages | FaultProfile::Elections => {
+                ClusterSpec { nodes_per_shard: *rng.choose(&[2, 3, 3, 3, 3, 3, 5]), ..spec }
+            }
+            FaultProfile::Clocks => ClusterSpec { node_timeouts_ms: &[1600], ..spec },
             FaultProfile::Unsynced => ClusterSpec { appendfsync: "no", ..spec },
-            FaultProfile::Moves => ClusterSpec { shards: 2, ..spec },
+            FaultProfile::Moves => {
+                let (shards, nodes_per_shard) = *rng.choose(&[(2, 3), (2, 3), (2, 3), (3, 1)]);
+                ClusterSpec { shards, nodes_per_shard, ..spec }
+            }
             FaultProfile::Members => ClusterSpec { spares: 2, ..spec },
             FaultProfile::Upgrades => {
                 ClusterSpec { shards: 2, engine_version: STAMPED_VERSION_MIN, ..spec }
             }
+            FaultProfile::Memory => {
+                let eviction = if rng.percent(75) { Eviction::Volatile } else { Eviction::AllKeys };
+                ClusterSpec { eviction, ..spec }
+            }
+            // The state of a diverged shard does not follow from its log.
+            FaultProfile::Divergence => ClusterSpec { has_archive: false, ..spec },
+            FaultProfile::Maintenance => ClusterSpec { shards: *rng.choose(&[1, 1, 2]), ..spec },
+            FaultProfile::RedisReplica => ClusterSpec { has_standalone: true, ..spec },
         }
     }
 
     /// Returns the faults that last for a period and are then healed.
     fn faults(self) -> FaultMix {
         match self {
-            FaultProfile::Outages | FaultProfile::Members | FaultProfile::Upgrades => OUTAGES,
+            FaultProfile::Outages
+            | FaultProfile::Members
+            | FaultProfile::Upgrades
+            | FaultProfile::Divergence
+            | FaultProfile::RedisReplica => OUTAGES,
             // Without fsync, acknowledged writes survive only while the leader stays up.
             FaultProfile::Unsynced => &[(1, crashes::crash_follower)],
             FaultProfile::Losses => {
@@ -131,6 +197,7 @@ impl FaultProfile {
                 (1, disks::full),
                 (1, disks::slow_sync),
                 (1, disks::bit_flip),
+                (2, crashes::crash_during_write),
                 (1, crashes::crash_leader),
                 (2, crashes::crash_all),
                 (1, crashes::kill),
@@ -153,23 +220,62 @@ impl FaultProfile {
                 (1, crashes::crash_all),
                 (1, network::partition),
             ],
+            FaultProfile::Elections => &[
+                (3, elections::isolate_new_leader),
+                (3, elections::crash_new_leaders),
+                (1, crashes::crash_all),
+                (1, network::partition),
+                (1, network::one_way_partition),
+            ],
+            FaultProfile::Stalls => &[
+                (3, stalls::stall),
+                (3, stalls::pause),
+                (1, crashes::crash_leader),
+                (1, network::partition),
+            ],
+            FaultProfile::Memory => &[
+                (4, memory::limit),
+                (2, crashes::crash_leader),
+                (1, crashes::crash_one),
+                (1, crashes::crash_all),
+                (1, network::partition),
+            ],
+            FaultProfile::Maintenance => &[
+                (3, maintenance::shut_down),
+                (3, maintenance::drain),
+                (1, crashes::crash_leader),
+                (1, crashes::kill),
+                (1, network::partition),
+            ],
         }
     }
 
     /// Returns the instantaneous events, which occur between and during faults.
     fn events(self) -> FaultMix {
         match self {
-            FaultProfile::Outages | FaultProfile::Storage | FaultProfile::Clocks => {
-                &[(3, snapshots::take), (1, leadership::transfer)]
-            }
+            FaultProfile::Outages
+            | FaultProfile::Storage
+            | FaultProfile::Clocks
+            | FaultProfile::Elections
+            | FaultProfile::Stalls
+            | FaultProfile::Memory => &[
+                (5, snapshots::take),
+                (2, leadership::transfer),
+                (2, backups::take),
+                (1, maintenance::inspect),
+            ],
             FaultProfile::Moves => &[
                 (6, migrations::start),
                 (3, migrations::back_and_forth),
                 (1, migrations::cancel),
                 (1, snapshots::take),
                 (2, leadership::transfer),
+                (1, backups::take),
+                (1, maintenance::inspect),
             ],
-            FaultProfile::Unsynced | FaultProfile::Losses => &[(1, snapshots::take)],
+            FaultProfile::Unsynced | FaultProfile::Losses => {
+                &[(3, snapshots::take), (1, backups::take)]
+            }
             FaultProfile::Upgrades => &[
                 (4, upgrades::upgrade),
                 (2, migrations::start),
@@ -182,19 +288,37 @@ impl FaultProfile {
                 (1, snapshots::take),
                 (1, leadership::transfer),
             ],
+            FaultProfile::Divergence => {
+                &[(2, divergence::corrupt_state), (2, snapshots::take), (1, leadership::transfer)]
+            }
+            FaultProfile::Maintenance => &[
+                (3, maintenance::change_bus_port),
+                (3, maintenance::set_directive),
+                (2, maintenance::inspect),
+                (1, backups::take),
+                (1, leadership::transfer),
+            ],
+            FaultProfile::RedisReplica => &[
+                (3, redis_replica::replicate),
+                (2, redis_replica::import_files),
+                (2, snapshots::take),
+                (1, leadership::transfer),
+            ],
         }
     }
 
-    /// Returns the maximum number of events between two consecutive fault starts or ends.
-    pub(crate) fn events_per_interval_max(self) -> u64 {
+    /// Returns the maximum number of instantaneous events in a run.
+    pub(crate) fn events_max(self) -> u64 {
         match self {
-            FaultProfile::Outages
-            | FaultProfile::Storage
-            | FaultProfile::Clocks
-            | FaultProfile::Unsynced
-            | FaultProfile::Losses => 1,
-            FaultProfile::Moves | FaultProfile::Members | FaultProfile::Upgrades => 2,
+            FaultProfile::Moves | FaultProfile::Members | FaultProfile::Upgrades => 16,
+            _ => 10,
         }
+    }
+
+    /// Whether two lasting faults may be in effect at the same time. Some faults rely on the other
+    /// nodes being healthy.
+    pub(crate) fn allows_overlap(self) -> bool {
+        !matches!(self, FaultProfile::Unsynced | FaultProfile::Losses | FaultProfile::Storage)
     }
 
     /// Generates a random lasting fault.
@@ -207,10 +331,35 @@ impl FaultProfile {
         pick_weighted(rng, self.events())(rng, spec)
     }
 
-    /// Returns whether the invariants of `workload` are expected to hold under this profile.
-    pub(crate) fn supports(self, workload: Workload) -> bool {
-        // Lock TTLs and idle times are only as accurate as the leader's clock.
-        self != FaultProfile::Clocks || !matches!(workload, Workload::Locks | Workload::Groups)
+    /// Draws `count` workloads whose invariants hold under this profile, and adds the one that the
+    /// profile is aimed at.
+    pub(crate) fn random_workloads(
+        self,
+        rng: &mut Random,
+        spec: ClusterSpec,
+        count: usize,
+    ) -> Vec<Workload> {
+        let is_supported = |workload| match (self, workload) {
+            _ if spec.eviction == Eviction::AllKeys => false,
+            // Lock TTLs and idle times are only as accurate as the leader's clock.
+            (FaultProfile::Clocks, Workload::Locks | Workload::Groups) => false,
+            // A stalled node notices late that a blocked client has disconnected.
+            (FaultProfile::Stalls, Workload::Queues) => false,
+            // Locks and the keys of `Commands` have TTLs, and so can be evicted.
+            (FaultProfile::Memory, Workload::Locks | Workload::Commands) => false,
+            _ => true,
+        };
+        let mut workloads = Workload::pick_random(rng, count, is_supported);
+        let aimed_at = match self {
+            FaultProfile::Clocks => Workload::Expiry,
+            FaultProfile::Memory => Workload::Cache,
+            _ if rng.percent(50) => Workload::Commands,
+            _ => return workloads,
+        };
+        if !workloads.contains(&aimed_at) {
+            workloads.push(aimed_at);
+        }
+        workloads
     }
 }
 

@@ -5,39 +5,41 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 use std::time::Duration;
 
-use crate::faults::{self, FaultEvent, Schedule, migrations};
+use crate::faults::{self, Fault, ScheduledFault, migrations};
 use crate::harness::Harness;
-use crate::history::History;
-use crate::invariants::replica_equality;
+use crate::history::{History, Operation};
 use crate::invariants::slot_ownership::SlotOwnership;
+use crate::invariants::{liveness, redis_replication, replica_equality, restore};
 use crate::nodes::Nodes;
-use crate::profile::FaultProfile;
+use crate::profile::{ClusterSpec, FaultProfile};
 use crate::random::Random;
 use crate::workload::{Context, Workload};
 use crate::{bootstrap, invariants, panics};
 
 const WORKLOADS_PER_RUN: usize = 3;
-const CLIENTS_PER_WORKLOAD: usize = 2;
+pub(crate) const CLIENTS_PER_WORKLOAD: usize = 2;
 const FAULTS_PER_RUN: usize = 5;
-/// A run fails if it has not finished after this much simulated time.
-const TIME_LIMIT: Duration = Duration::from_mins(2);
-/// The simulated time allowed for recovery after the last fault is healed.
-const RECOVERY_TIME: Duration = Duration::from_secs(3);
-
+/// The simulated time within which each step of the bootstrap and of the recovery must finish.
+const STEP_TIMEOUT: Duration = Duration::from_secs(30);
+/// The simulated time for which the workloads continue after recovery.
+const FAULT_FREE_TIME: Duration = Duration::from_millis(500);
 /// The simulated time between node upgrades during recovery.
 const UPGRADE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The parameters of a run.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct Scenario {
     /// Determines every random choice.
     pub seed: u64,
     /// The fault profile; `None` lets the seed choose.
     pub profile: Option<FaultProfile>,
-    /// The number of three-node shards; `None` uses the default of the profile.
+    /// The number of shards; `None` lets the profile choose.
     pub shards: Option<usize>,
     /// A single workload to run; `None` lets the seed choose several.
     pub workload: Option<Workload>,
+    /// The numbers of the faults to leave out; see [`Scenario::faults`]. The others keep their
+    /// times.
+    pub skipped_faults: Vec<usize>,
     /// If false, `fsync` is a no-op after bootstrap. Used only to test the checkers.
     pub fsync_works: bool,
     /// If false, clients retry requests whose outcome is unknown. Used only to test the checkers.
@@ -47,12 +49,22 @@ pub struct Scenario {
 /// The result of a run.
 #[derive(Clone, Debug)]
 pub struct Report {
-    /// The events and operations of the run, one per line.
+    /// The configuration, the faults and the administrative commands, one per line.
     pub trace: String,
-    /// The number of client operations.
-    pub operations: usize,
+    /// The operations of the workloads.
+    pub operations: Vec<Operation>,
     /// A description of the first invariant violation, if any.
     pub violation: Option<String>,
+}
+
+/// What a seed has chosen before the run starts.
+struct Plan {
+    profile: FaultProfile,
+    spec: ClusterSpec,
+    workloads: Vec<Workload>,
+    schedule: Vec<ScheduledFault>,
+    /// The source of all further choices.
+    rng: Random,
 }
 
 impl Scenario {
@@ -63,181 +75,232 @@ impl Scenario {
             profile: None,
             shards: None,
             workload: None,
+            skipped_faults: Vec::new(),
             fsync_works: true,
             clients_retry_safely: true,
         }
     }
 
+    /// Describes every fault of the schedule, including the skipped ones. A fault's number is its
+    /// index.
+    pub fn faults(&self) -> Vec<String> {
+        self.plan().schedule.iter().map(|fault| format!("{fault:?}")).collect()
+    }
+
     /// Runs the scenario to completion.
-    pub fn run(self) -> Report {
-        panics::start_recording();
+    pub fn run(&self) -> Report {
+        self.run_plan(self.plan())
+    }
+
+    fn plan(&self) -> Plan {
         let mut rng = Random::new(self.seed);
-        let mut sim = network_builder(rng.next_u64()).build();
-        let random_profile = FaultProfile::pick_random(&mut rng.fork(4));
+        let random_profile = FaultProfile::pick_random(&mut rng.fork(1));
         let profile = self.profile.unwrap_or(random_profile);
-        let mut spec = profile.cluster_spec();
+        let mut spec = profile.random_spec(&mut rng.fork(2));
         spec.shards = self.shards.unwrap_or(spec.shards);
-        let nodes = Nodes::start(&mut sim, spec, rng.next_u64());
-        let schedule = faults::random_schedule(&mut rng.fork(1), (profile, spec), FAULTS_PER_RUN);
-        let mut random_workloads =
-            Workload::pick_random(&mut rng.fork(3), WORKLOADS_PER_RUN, |workload| {
-                profile.supports(workload)
-            });
-        random_workloads.extend((profile == FaultProfile::Clocks).then_some(Workload::Expiry));
+        let schedule = faults::random_schedule(&mut rng.fork(3), (profile, spec), FAULTS_PER_RUN);
+        let random_workloads = profile.random_workloads(&mut rng.fork(4), spec, WORKLOADS_PER_RUN);
         let workloads = self.workload.map_or(random_workloads, |only| vec![only]);
-        let run = Run {
-            harness: Harness::new(sim, nodes),
+        Plan { profile, spec, workloads, schedule, rng }
+    }
+
+    fn run_plan(&self, plan: Plan) -> Report {
+        let Plan { profile, spec, workloads, schedule, mut rng } = plan;
+        panics::start_recording();
+        let mut sim = random_network(&mut rng).build();
+        let nodes = Nodes::start(&mut sim, spec, rng.next_u64());
+        let harness = Harness::new(sim, nodes);
+        harness.log(&format!("seed {}: {profile:?}, {workloads:?}, {spec:?}", self.seed));
+        for machine in (0..spec.machine_count()).map(|node| harness.nodes.machine(node)) {
+            harness.log(&format!("{}: {:?}", machine.name, machine.settings.borrow()));
+        }
+        let mut run = Run {
+            scenario: self,
+            spec,
+            harness,
             history: History::default(),
             stop: Rc::default(),
-            bootstrapped: Rc::default(),
             running_clients: Rc::default(),
+            active_faults: Vec::new(),
             owners: None,
-            fsync_works: self.fsync_works,
             auto_restart: false,
-            clients_retry_safely: self.clients_retry_safely,
             workloads,
             rng,
         };
-        run.harness.log(&format!("seed {}: profile {profile:?}, {spec:?}", self.seed));
-        run.execute(schedule)
+        let failure = run.run_phases(&schedule).err();
+        let operations = run.history.operations();
+        let violation = failure.or_else(|| invariants::check(&operations).err());
+        if violation.is_some() {
+            run.harness.nodes.describe().iter().for_each(|node| run.harness.log(node));
+        }
+        Report { trace: run.harness.trace.text(), operations, violation }
     }
 }
 
-fn network_builder(seed: u64) -> turmoil::Builder {
+fn random_network(rng: &mut Random) -> turmoil::Builder {
     let mut builder = turmoil::Builder::new();
     builder
-        .rng_seed(seed)
-        .simulation_duration(TIME_LIMIT)
+        .rng_seed(rng.next_u64())
+        .simulation_duration(Duration::from_hours(1))
         .tick_duration(Duration::from_millis(1))
         .min_message_latency(Duration::from_micros(200))
-        .max_message_latency(Duration::from_millis(8))
+        .max_message_latency(Duration::from_millis(*rng.choose(&[3, 8, 8, 20])))
         .tcp_capacity(4096)
-        .ephemeral_ports(10_000..=65_000)
+        .ephemeral_ports(20_000..=65_000)
         .enable_random_order();
     builder
 }
 
 /// The state of a scenario while it runs.
-struct Run {
+struct Run<'a> {
+    scenario: &'a Scenario,
+    spec: ClusterSpec,
     harness: Harness,
     history: History,
-    bootstrapped: Rc<Cell<bool>>,
     /// Set to make the workload clients stop.
     stop: Rc<Cell<bool>>,
     running_clients: Rc<Cell<u32>>,
+    /// The faults that have begun and not ended.
+    active_faults: Vec<Rc<dyn Fault>>,
     /// Slot ownership according to the shard logs; `None` before bootstrap.
     owners: Option<SlotOwnership>,
-    fsync_works: bool,
     /// Whether nodes that exit on their own are restarted immediately.
     auto_restart: bool,
-    clients_retry_safely: bool,
     workloads: Vec<Workload>,
     rng: Random,
 }
 
-impl Run {
-    fn execute(mut self, schedule: Schedule) -> Report {
-        let failure = self.run_phases(schedule).err();
-        let operations = self.history.operations();
-        self.harness.trace.add_operations(&operations);
-        let violation = failure.or_else(|| invariants::check(&operations).err());
-        if let Some(violation) = &violation {
-            self.harness.nodes.describe().iter().for_each(|node| self.harness.log(node));
-            self.harness.log(violation);
-        }
-        Report { trace: self.harness.trace.text(), operations: operations.len(), violation }
-    }
-
-    fn run_phases(&mut self, schedule: Schedule) -> Result<(), String> {
-        self.start_bootstrap();
-        self.step_until("the cluster is bootstrapped", |run| run.bootstrapped.get())?;
+impl Run<'_> {
+    fn run_phases(&mut self, schedule: &[ScheduledFault]) -> Result<(), String> {
+        let (nodes, rng) = (self.harness.nodes.seeds().all(), self.rng.fork(1));
+        let replicas = self.spec.nodes_per_shard - 1;
+        self.complete("the cluster is bootstrapped", async move {
+            bootstrap::create_cluster(&nodes, replicas, rng).await;
+        })?;
         self.owners =
             self.harness.nodes.topology().map(|topology| SlotOwnership::from_topology(&topology));
-        if !self.fsync_works {
+        if !self.scenario.fsync_works {
             self.harness.nodes.ignore_syncs();
         }
         self.start_clients();
-        for (delay, event) in schedule {
-            self.advance_time(delay)?;
-            self.harness.log(&format!("{event:?}"));
-            match event {
-                FaultEvent::Begin(fault) => fault.begin(&mut self.harness),
-                FaultEvent::End(fault) => fault.end(&mut self.harness),
-            }
-        }
+        self.inject_faults(schedule)?;
         self.recover()?;
+        self.advance_time(FAULT_FREE_TIME)?;
         self.stop.set(true);
         self.step_until("the clients have stopped", |run| run.running_clients.get() == 0)?;
         self.start_final_reads();
         self.step_until("the final reads have completed", |run| run.running_clients.get() == 0)?;
-        self.compare_replicas()
+        if let Some((master, replica)) = self.harness.redis_link.take() {
+            self.complete("the Redis replica equals its master", async move {
+                redis_replication::wait_until_equal(&master, &replica).await;
+            })?;
+        }
+        self.check_final_state()
     }
 
-    /// Upgrades all nodes, starts the stopped ones, and waits for admin tasks and migrations to finish.
+    fn inject_faults(&mut self, schedule: &[ScheduledFault]) -> Result<(), String> {
+        let mut events = Vec::new();
+        for (number, scheduled) in schedule.iter().enumerate() {
+            events.extend([(scheduled.start, number, false), (scheduled.end, number, true)]);
+        }
+        events.sort_unstable();
+        let origin = self.harness.sim.elapsed();
+        for (time, number, is_end) in events {
+            self.advance_time((origin + time).saturating_sub(self.harness.sim.elapsed()))?;
+            let ScheduledFault { start, end, fault } = &schedule[number];
+            if self.scenario.skipped_faults.contains(&number) {
+                continue;
+            }
+            if is_end {
+                if start != end {
+                    self.harness.log(&format!("fault {number} ends"));
+                }
+                self.active_faults.retain(|active| !Rc::ptr_eq(active, fault));
+                fault.end(&mut self.harness);
+            } else {
+                self.harness.log(&format!("fault {number}: {fault:?}"));
+                fault.begin(&mut self.harness);
+                self.active_faults.push(Rc::clone(fault));
+            }
+        }
+        Ok(())
+    }
+
+    /// Upgrades all nodes, starts the stopped ones, and checks liveness.
     fn recover(&mut self) -> Result<(), String> {
-        for node in 0..self.harness.nodes.names().len() {
+        for node in 0..self.spec.machine_count() {
             if self.harness.nodes.upgrade(&mut self.harness.sim, node) {
                 self.advance_time(UPGRADE_INTERVAL)?;
             }
         }
         self.harness.nodes.restart_stopped(&mut self.harness.sim);
         self.auto_restart = true;
-        self.advance_time(RECOVERY_TIME)?;
         self.step_until("all admin tasks have finished", |run| run.harness.admin_tasks_done())?;
+        self.wait_until_healthy()?;
         migrations::send_for_all_migrations(&mut self.harness, "RESUME");
         self.step_until("all migrations have finished", |run| {
             run.harness.nodes.migrations_finished()
+        })?;
+        let topology = self.harness.nodes.topology().ok_or("no member is running")?;
+        let seeds = self.harness.nodes.seeds();
+        self.complete("every shard accepts a write", async move {
+            liveness::wait_until_writable(&topology, seeds).await;
         })
     }
 
-    fn start_bootstrap(&mut self) {
-        let (nodes, bootstrapped) =
-            (self.harness.nodes.seeds().all(), Rc::clone(&self.bootstrapped));
-        let rng = self.rng.fork(2);
-        self.harness.sim.client("operator", async move {
-            bootstrap::create_cluster(&nodes, 2, rng).await;
-            bootstrapped.set(true);
-            // turmoil ends the simulation when its last client finishes.
-            std::future::pending::<()>().await;
-            Ok(())
-        });
+    fn wait_until_healthy(&mut self) -> Result<(), String> {
+        self.step_until("the members agree on the topology", |run| {
+            run.harness.nodes.agree_on_topology()
+        })?;
+        let topology = self.harness.nodes.topology().ok_or("no member is running")?;
+        self.complete("every node is healthy", async move {
+            liveness::wait_until_healthy(&topology).await;
+        })
     }
 
     fn start_clients(&mut self) {
-        self.harness.log(&format!("{:?}", self.workloads));
         for client in 0..self.workloads.len() * CLIENTS_PER_WORKLOAD {
-            let (workload, context) =
-                (self.workloads[client / CLIENTS_PER_WORKLOAD], self.new_client_context(client));
-            self.harness.sim.client(format!("client{client}"), async move {
-                workload.run(context).await;
-                Ok(())
-            });
+            let workload = self.workloads[client / CLIENTS_PER_WORKLOAD];
+            let context = self.new_client_context(client);
+            self.harness.spawn_client(workload.run(context));
         }
     }
 
     fn start_final_reads(&mut self) {
         for index in 0..self.workloads.len() {
             let reader = self.workloads.len() * CLIENTS_PER_WORKLOAD + index;
-            let (workload, context) = (self.workloads[index], self.new_client_context(reader));
-            self.harness.sim.client(format!("reader{index}"), async move {
-                workload.run_final_reads(context).await;
-                Ok(())
-            });
+            let context = self.new_client_context(reader);
+            self.harness.spawn_client(self.workloads[index].run_final_reads(context));
         }
     }
 
-    fn compare_replicas(&mut self) -> Result<(), String> {
-        let condition = "the nodes of each shard have applied the same index";
-        self.step_until(condition, |run| run.harness.nodes.replicas().is_some())?;
-        let replicas = self.harness.nodes.replicas().unwrap_or_default();
-        for replica in &replicas {
-            self.harness.log(&format!("{replica:?}"));
-        }
+    /// Compares the replicas with each other, the topology, the backups and the archive.
+    fn check_final_state(&mut self) -> Result<(), String> {
+        let replicas = loop {
+            self.step_until("the nodes of each shard have applied the same index", |run| {
+                run.harness.nodes.are_caught_up()
+            })?;
+            let replicas = self.harness.nodes.replicas();
+            match replica_equality::check(&replicas) {
+                Err(_) if self.harness.has_corrupted_state => self
+                    .step_until("the diverged replica is detected", |run| {
+                        run.harness.nodes.diverged().is_some()
+                    })?,
+                result => break result.map(|()| replicas)?,
+            }
+        };
         if let (Some(owners), Some(topology)) = (&self.owners, self.harness.nodes.topology()) {
             owners.check_served(&topology)?;
             self.harness.nodes.check_keys(owners)?;
         }
-        replica_equality::check(&replicas)
+        let (disk, backups) =
+            (self.harness.nodes.shared_disk().clone(), self.harness.backups.take());
+        let archived =
+            if self.spec.has_archive && !backups.is_empty() { &replicas[..] } else { &[] };
+        self.step_until("the log is archived", |_| {
+            archived.iter().all(|replica| restore::is_archived(&disk, replica))
+        })?;
+        restore::check(&disk, &backups, archived)
     }
 
     fn new_client_context(&mut self, client: usize) -> Context {
@@ -249,39 +312,86 @@ impl Run {
             rng: self.rng.fork(100 + client as u64),
             stop: Rc::clone(&self.stop),
             running: Rc::clone(&self.running_clients),
-            clients_retry_safely: self.clients_retry_safely,
+            clients_retry_safely: self.scenario.clients_retry_safely,
         }
+    }
+
+    /// Runs a client task, which ends when `condition` holds.
+    fn complete(
+        &mut self,
+        condition: &str,
+        task: impl Future<Output = ()> + 'static,
+    ) -> Result<(), String> {
+        self.harness.spawn_admin_task(async move |_| task.await);
+        self.step_until(condition, |run| run.harness.admin_tasks_done())
     }
 
     fn advance_time(&mut self, time: Duration) -> Result<(), String> {
         let deadline = self.harness.sim.elapsed() + time;
-        self.step_until("the delay has elapsed", |run| run.harness.sim.elapsed() >= deadline)
-    }
-
-    fn step_until(&mut self, condition: &str, done: impl Fn(&Run) -> bool) -> Result<(), String> {
-        while !done(self) {
-            if self.harness.sim.elapsed() >= TIME_LIMIT {
-                return Err(format!("timed out waiting until {condition}"));
-            }
-            // Catch client panics, so that the run still produces a report and a trace.
-            let step = catch_unwind(AssertUnwindSafe(|| self.harness.sim.step()));
-            let step_result = step.unwrap_or(Ok(false)).map_err(|error| error.to_string());
-            if let Some(failure) = panics::take_first().or(step_result.err()) {
-                return Err(format!("while waiting until {condition}: {failure}"));
-            }
-            self.after_step()?;
+        while self.harness.sim.elapsed() < deadline {
+            self.step()?;
         }
         Ok(())
     }
 
-    /// Handles node exits and checks slot ownership. Called after every simulation step.
-    fn after_step(&mut self) -> Result<(), String> {
+    fn step_until(&mut self, condition: &str, done: impl Fn(&Self) -> bool) -> Result<(), String> {
+        let deadline = self.harness.sim.elapsed() + STEP_TIMEOUT;
+        while !done(self) {
+            if self.harness.sim.elapsed() >= deadline {
+                return Err(format!("timed out waiting until {condition}"));
+            }
+            self.step()?;
+        }
+        Ok(())
+    }
+
+    /// Advances simulated time by one millisecond, and checks the invariants that always hold.
+    fn step(&mut self) -> Result<(), String> {
+        // Catch client panics, so that the run still produces a report and a trace.
+        let step = catch_unwind(AssertUnwindSafe(|| self.harness.sim.step()));
+        let step_result = step.unwrap_or(Ok(false)).map_err(|error| error.to_string());
+        if let Some(failure) = panics::take_first().or(step_result.err()) {
+            return Err(failure);
+        }
         let exited = self.harness.nodes.reap_exited(&mut self.harness.sim);
         exited.iter().for_each(|reason| self.harness.log(reason));
         if self.auto_restart && !exited.is_empty() {
             self.harness.nodes.restart_stopped(&mut self.harness.sim);
         }
-        let Some(owners) = &mut self.owners else { return Ok(()) };
-        self.harness.nodes.report_ownership(owners)
+        self.active_faults.iter().for_each(|fault| fault.after_step(&mut self.harness));
+        // The nodes would repair a divergence before the final comparison.
+        if !self.harness.has_corrupted_state
+            && let Some(node) = self.harness.nodes.diverged()
+        {
+            return Err(format!("node{node} has diverged from its shard"));
+        }
+        match &mut self.owners {
+            Some(owners) if self.spec.shards > 1 => self.harness.nodes.report_ownership(owners),
+            _ => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::faults::elections;
+
+    /// A new leader replicates the shard settings in its configuration before it serves. If it has
+    /// no quorum at first, it must try again although its term and role stay the same.
+    #[test]
+    fn leader_that_loses_its_quorum_after_its_election_serves_later() {
+        let scenario = Scenario {
+            profile: Some(FaultProfile::Storage),
+            workload: Some(Workload::Registers),
+            ..Scenario::new(1)
+        };
+        let mut plan = scenario.plan();
+        let fault = elections::isolate_new_leader(&mut plan.rng, plan.spec);
+        let (start, end) = (Duration::from_millis(100), Duration::from_secs(5));
+        plan.schedule = vec![ScheduledFault { start, end, fault }];
+        let report = scenario.run_plan(plan);
+        assert!(report.trace.contains("isolating the new leader"), "{}", report.trace);
+        assert_eq!(report.violation, None, "{}", report.trace);
     }
 }

@@ -1,11 +1,10 @@
-//! The trace of a run. Two runs of the same seed must produce identical traces.
+//! The faults and administrative commands of a run, with their times.
+//! Two runs of the same seed must produce identical traces.
 
 use std::cell::RefCell;
 use std::fmt::Write as _;
 use std::rc::Rc;
 use std::time::Duration;
-
-use crate::history::Operation;
 
 /// A handle to the trace shared by all parts of a run.
 #[derive(Clone, Debug, Default)]
@@ -17,14 +16,6 @@ impl Trace {
         let mut text = self.0.borrow_mut();
         writeln!(text, "{:>9.3}s {message}", elapsed.as_secs_f64())
             .expect("writing to a String cannot fail");
-    }
-
-    /// Appends the client operations, one per line.
-    pub fn add_operations(&self, operations: &[Operation]) {
-        let mut text = self.0.borrow_mut();
-        for operation in operations {
-            writeln!(text, "{operation:?}").expect("writing to a String cannot fail");
-        }
     }
 
     pub fn text(&self) -> String {

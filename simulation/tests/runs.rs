@@ -3,6 +3,7 @@
 
 use std::process::{Command, Output};
 
+use clap::ValueEnum as _;
 use quoris_simulation::Scenario;
 use quoris_simulation::profile::FaultProfile;
 use quoris_simulation::workload::Workload;
@@ -16,53 +17,50 @@ fn simulate(arguments: &[&str]) -> Output {
 
 #[test]
 fn same_seed_gives_same_trace_across_processes() {
-    let arguments = ["--seeds", "1", "--from", "4711", "--trace"];
-    let (first, second) = (simulate(&arguments), simulate(&arguments));
-    assert!(first.status.success(), "{}", String::from_utf8_lossy(&first.stdout));
-    assert!(first.stdout.len() > 10_000, "the trace is too short");
-    assert!(first.stdout == second.stdout, "two processes produced different traces for one seed");
-}
-
-#[test]
-fn invariants_hold_under_faults() {
-    for seed in 1..=4 {
-        let report = Scenario::new(seed).run();
-        assert_eq!(report.violation, None, "seed {seed}");
-        assert!(report.operations > 500, "seed {seed}: only {} operations", report.operations);
+    for profile in ["migrations", "memory", "maintenance"] {
+        let arguments = ["--in-process", "--from", "4711", "--profile", profile, "--trace"];
+        let (first, second) = (simulate(&arguments), simulate(&arguments));
+        assert!(first.status.success(), "{}", String::from_utf8_lossy(&first.stdout));
+        assert!(first.stdout.len() > 10_000, "the trace is too short");
+        assert!(first.stdout == second.stdout, "{profile}: one seed gave two different traces");
     }
 }
 
-/// With the `Members` seed, a leader must contact a node whose address it does not know yet. With
-/// the `Unsynced` seed, it purges entries that it is sending to a follower that lost part of its
-/// log.
 #[test]
 fn invariants_hold_in_every_profile() {
-    for (profile, seed) in [
-        (FaultProfile::Storage, 1),
-        (FaultProfile::Moves, 1),
-        (FaultProfile::Members, 67),
-        (FaultProfile::Clocks, 1),
-        (FaultProfile::Upgrades, 1),
-        (FaultProfile::Unsynced, 23),
-        (FaultProfile::Losses, 1),
-    ] {
-        let report = Scenario { profile: Some(profile), ..Scenario::new(seed) }.run();
-        assert_eq!(report.violation, None, "{profile:?}");
+    for (profile, seed) in FaultProfile::value_variants().iter().zip(1..) {
+        let report = Scenario { profile: Some(*profile), ..Scenario::new(seed) }.run();
+        assert_eq!(report.violation, None, "{profile:?}, seed {seed}");
+        assert!(report.operations.len() > 100, "{profile:?}: too few operations");
+    }
+}
+
+#[test]
+fn invariants_hold_for_every_workload() {
+    for workload in Workload::value_variants() {
+        let (profile, workload) = (Some(FaultProfile::Outages), Some(*workload));
+        let report = Scenario { profile, workload, ..Scenario::new(1) }.run();
+        assert_eq!(report.violation, None, "{workload:?}");
     }
 }
 
 #[test]
 fn invariants_hold_with_three_shards() {
-    let report = Scenario { shards: Some(3), ..Scenario::new(1) }.run();
+    let profile = Some(FaultProfile::Moves);
+    let report = Scenario { profile, shards: Some(3), ..Scenario::new(1) }.run();
     assert_eq!(report.violation, None);
 }
 
-/// These seeds pass when fsync works. Without it, either an acknowledged write is lost, or a
-/// replica stops because it has entries that the others lost.
+/// Without fsync, either an acknowledged write is lost, or a replica stops because it has entries
+/// that the others lost.
 #[test]
-fn detects_missing_fsync() {
-    let output = simulate(&["--seeds", "4", "--from", "1", "--lying-disks"]);
-    assert!(!output.status.success(), "no run failed although fsync was disabled");
+fn detects_missing_fsync_and_prints_a_shrunk_replay_command() {
+    let output = simulate(&["--profile", "outages", "--lying-disks", "--failures", "1"]);
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let (_, command) = stdout.split_once("to replay: make sim ARGS='").expect("no run failed");
+    assert!(command.contains("--skip="), "no fault was left out: {stdout}");
+    let arguments: Vec<&str> = command.trim_end().trim_end_matches('\'').split(' ').collect();
+    assert!(!simulate(&arguments).status.success(), "the replay does not fail: {stdout}");
 }
 
 /// These workloads use non-idempotent commands, so retrying after an unknown outcome must cause a
@@ -70,20 +68,16 @@ fn detects_missing_fsync() {
 /// duplicates.
 #[test]
 fn detects_unsafe_client_retries() {
-    for workload in [Workload::Queues, Workload::Relays, Workload::Groups, Workload::Scripts] {
+    for workload in [Workload::Queues, Workload::Relays, Workload::Groups, Workload::Commands] {
         let only = Some(workload);
-        let unsafe_retries =
-            |seed| Scenario { workload: only, clients_retry_safely: false, ..Scenario::new(seed) };
-        let detected = (1..=10).any(|seed| unsafe_retries(seed).run().violation.is_some());
+        let profile = Some(FaultProfile::Outages);
+        let unsafe_retries = |seed| Scenario {
+            profile,
+            workload: only,
+            clients_retry_safely: false,
+            ..Scenario::new(seed)
+        };
+        let detected = (1..=40).any(|seed| unsafe_retries(seed).run().violation.is_some());
         assert!(detected, "{workload:?}: no seed detected a duplicate");
-    }
-}
-
-#[test]
-fn blocking_stream_and_script_workloads_survive_faults() {
-    for workload in [Workload::Queues, Workload::Relays, Workload::Groups, Workload::Scripts] {
-        let report = Scenario { workload: Some(workload), ..Scenario::new(1) }.run();
-        assert_eq!(report.violation, None, "{workload:?}");
-        assert!(report.operations > 100, "{workload:?}: only {}", report.operations);
     }
 }

@@ -17,6 +17,7 @@ const SKEW_MAX_MS: u64 = 3_000;
 const JUMP_MAX_MS: u64 = 60_000;
 /// The maximum boot clock drift in parts per thousand, just within what the leader lease tolerates.
 const DRIFT_MAX_PER_MILLE: u64 = 95;
+const TIMEOUT_DIRECTIVE: &str = "cluster-node-timeout";
 /// The values of `cluster-node-timeout` that nodes are restarted with.
 const TIMEOUTS_MS: [u64; 3] = [200, 400, 1600];
 
@@ -54,7 +55,7 @@ impl Fault for ChangeTimeouts {
     fn begin(&self, harness: &mut Harness) {
         for (node, timeout_ms) in self.0.iter().enumerate() {
             if let Some(timeout_ms) = timeout_ms {
-                harness.nodes.restart_with_node_timeout(&mut harness.sim, node, *timeout_ms);
+                harness.nodes.restart_with(&mut harness.sim, node, (TIMEOUT_DIRECTIVE, timeout_ms));
             }
         }
     }
@@ -68,7 +69,7 @@ impl Fault for IsolateLeader {
             if leaders.contains(&node) {
                 harness.nodes.set_drift(node, harness.sim.elapsed(), self.drift);
             } else if let Some(timeout_ms) = self.followers_timeout_ms {
-                harness.nodes.restart_with_node_timeout(&mut harness.sim, node, timeout_ms);
+                harness.nodes.restart_with(&mut harness.sim, node, (TIMEOUT_DIRECTIVE, timeout_ms));
             }
         }
         self.leaders.replace(leaders);

@@ -16,7 +16,15 @@ struct Crash(Vec<usize>);
 #[derive(Debug)]
 struct CrashLeader;
 
-/// A node loses power, provided that another node is the leader.
+/// A node loses power after this many more changes to its disk, so possibly within an operation
+/// that consists of several.
+#[derive(Debug)]
+struct CrashDuringWrite {
+    node: usize,
+    changes: u64,
+}
+
+/// A node loses power, provided that it is a follower.
 #[derive(Debug)]
 struct CrashFollower(usize);
 
@@ -38,6 +46,10 @@ pub fn crash_all(_: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
 
 pub fn crash_leader(_: &mut Random, _: ClusterSpec) -> Rc<dyn Fault> {
     Rc::new(CrashLeader)
+}
+
+pub fn crash_during_write(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    Rc::new(CrashDuringWrite { node: pick_index(rng, spec.node_count()), changes: rng.below(24) })
 }
 
 pub fn crash_follower(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
@@ -71,9 +83,25 @@ impl Fault for CrashLeader {
     }
 }
 
+impl Fault for CrashDuringWrite {
+    fn begin(&self, harness: &mut Harness) {
+        let machine = harness.nodes.machine(self.node);
+        machine.is_losing_power.set(true);
+        machine.disk.cut_power_after(self.changes);
+        // A snapshot and the compaction after it make the longest sequence of changes.
+        harness.nodes.trigger_snapshot(self.node);
+    }
+
+    fn end(&self, harness: &mut Harness) {
+        harness.nodes.crash(&mut harness.sim, self.node);
+        harness.nodes.restart_stopped(&mut harness.sim);
+    }
+}
+
 impl Fault for CrashFollower {
     fn begin(&self, harness: &mut Harness) {
-        if harness.nodes.leaders().iter().any(|leader| *leader != self.0) {
+        let leaders = harness.nodes.leaders();
+        if !leaders.is_empty() && !leaders.contains(&self.0) {
             harness.nodes.crash(&mut harness.sim, self.0);
         }
     }

@@ -10,16 +10,16 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_resp::Reply;
-use quoris_storage::{Disk, MemoryDisk, OpenMode, read_file};
+use quoris_storage::{MemoryDisk, read_file};
 use tokio::time::sleep;
 
 use super::{Fault, pick_index};
+use crate::disk::{DATA_DIR, walk, wipe, write_file};
 use crate::harness::{AdminClient, Harness};
 use crate::nodes::{BUS_PORT, PORT};
 use crate::profile::ClusterSpec;
 use crate::random::Random;
 
-const DATA_DIR: &str = "/data";
 /// The file in which a node stores the plan with which it formed or joined its cluster.
 const BOOTSTRAP_PLAN_FILE: &str = "formation";
 /// The size of the shard that this fault requires.
@@ -161,24 +161,8 @@ impl FileLoss {
         }
         wipe(disk);
         for (path, bytes) in files {
-            let dir = path.parent().expect("the file is below the data directory");
-            let result = disk.create_dir_all(dir).and_then(|()| {
-                let file = disk.open(&path, OpenMode::CreateNew)?;
-                file.write_all_at(&bytes, 0)?;
-                file.sync_data()?;
-                disk.sync_dir(dir)
-            });
-            result.expect("failed to write the file");
+            write_file(disk, &path, &bytes);
         }
-    }
-}
-
-/// Visits everything below `dir`, the contents of a directory before the directory itself. The
-/// second argument of `visit` is whether the path is a directory.
-fn walk(disk: &MemoryDisk, dir: &Path, visit: &mut impl FnMut(&Path, bool)) {
-    for path in disk.list(dir).unwrap_or_default().into_iter().map(|name| dir.join(name)) {
-        walk(disk, &path, visit);
-        visit(&path, disk.list(&path).is_ok());
     }
 }
 
@@ -193,15 +177,6 @@ fn read_all_files(disk: &MemoryDisk) -> Files {
         }
     });
     files
-}
-
-/// Empties the data directory durably.
-pub fn wipe(disk: &MemoryDisk) {
-    walk(disk, Path::new(DATA_DIR), &mut |path, is_dir| {
-        let result = if is_dir { disk.remove_dir(path) } else { disk.remove_file(path) };
-        result.expect("failed to remove a listed file");
-    });
-    disk.sync_dir(Path::new(DATA_DIR)).expect("failed to sync the data directory");
 }
 
 /// Replaces the member `old_id` if its node restarts with a new ID, as `cluster-cli operate` does.

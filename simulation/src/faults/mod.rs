@@ -4,15 +4,22 @@
 //! Crashing a single node cannot reveal a missing fsync, so quorums and whole clusters are crashed
 //! too.
 
+pub mod backups;
 pub mod clocks;
 pub mod crashes;
 pub mod disks;
+pub mod divergence;
+pub mod elections;
 pub mod file_loss;
 pub mod leadership;
+pub mod maintenance;
 pub mod membership;
+pub mod memory;
 pub mod migrations;
 pub mod network;
+pub mod redis_replica;
 pub mod snapshots;
+pub mod stalls;
 pub mod upgrades;
 
 use std::fmt::Debug;
@@ -28,44 +35,45 @@ pub trait Fault: Debug {
     /// Starts the fault, or performs the instantaneous event.
     fn begin(&self, harness: &mut Harness);
 
+    /// Called after every simulation step while the fault lasts.
+    fn after_step(&self, _harness: &mut Harness) {}
+
     /// Ends the fault. Instantaneous events keep the default, which does nothing.
     fn end(&self, _harness: &mut Harness) {}
 }
 
-/// The start or the end of a fault.
+/// A fault with its period, counted from the start of the workloads. An instantaneous event starts
+/// and ends at the same time.
 #[derive(Clone, Debug)]
-pub enum FaultEvent {
-    Begin(Rc<dyn Fault>),
-    End(Rc<dyn Fault>),
+pub struct ScheduledFault {
+    pub start: Duration,
+    pub end: Duration,
+    pub fault: Rc<dyn Fault>,
 }
 
-/// Fault events, each with its delay after the previous one.
-pub type Schedule = Vec<(Duration, FaultEvent)>;
-
-/// Generates a schedule of `count` lasting faults, with instantaneous events between and during
-/// them.
+/// Generates `count` consecutive lasting faults, with instantaneous events between and during them.
+/// If the profile allows it, further faults may overlap them. The result is ordered by start.
 pub fn random_schedule(
     rng: &mut Random,
     (profile, spec): (FaultProfile, ClusterSpec),
     count: usize,
-) -> Schedule {
-    let mut schedule = Schedule::new();
-    for _ in 0..count {
-        let fault = profile.random_fault(rng, spec);
-        for (delay, event) in [
-            (rng.millis(200, 1400), FaultEvent::Begin(Rc::clone(&fault))),
-            (rng.millis(100, 2400), FaultEvent::End(fault)),
-        ] {
-            let mut remaining = delay;
-            for _ in 0..profile.events_per_interval_max() {
-                if rng.percent(40) {
-                    remaining /= 2;
-                    schedule.push((remaining, FaultEvent::Begin(profile.random_event(rng, spec))));
-                }
-            }
-            schedule.push((remaining, event));
+) -> Vec<ScheduledFault> {
+    let mut schedule = Vec::new();
+    let sequences = if profile.allows_overlap() && rng.percent(40) { 2 } else { 1 };
+    for count in [count, count / 2].into_iter().take(sequences) {
+        let mut end = Duration::ZERO;
+        for _ in 0..count {
+            let start = end + rng.millis(200, 1400);
+            end = start + rng.millis(100, 2400);
+            schedule.push(ScheduledFault { start, end, fault: profile.random_fault(rng, spec) });
         }
     }
+    let length = schedule.iter().map(|fault| fault.end).max().unwrap_or_default();
+    for _ in 0..rng.below(profile.events_max() + 1) {
+        let start = rng.millis(0, length.as_millis() as u64);
+        schedule.push(ScheduledFault { start, end: start, fault: profile.random_event(rng, spec) });
+    }
+    schedule.sort_by_key(|fault| fault.start);
     schedule
 }
 
@@ -88,8 +96,9 @@ mod tests {
     use super::*;
 
     fn describe_schedule(seed: u64, profile: FaultProfile) -> Vec<String> {
-        let schedule =
-            random_schedule(&mut Random::new(seed), (profile, profile.cluster_spec()), 6);
+        let mut rng = Random::new(seed);
+        let spec = profile.random_spec(&mut rng);
+        let schedule = random_schedule(&mut rng, (profile, spec), 6);
         schedule.iter().map(|event| format!("{event:?}")).collect()
     }
 

@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use turmoil::Sim;
 
-use super::{Fault, pick_nodes};
+use super::{Fault, pick_index, pick_nodes};
 use crate::harness::Harness;
 use crate::profile::ClusterSpec;
 use crate::random::Random;
@@ -13,12 +13,25 @@ use crate::random::Random;
 #[derive(Debug)]
 struct Partition(Vec<usize>);
 
+/// Drops packets from `from` to `to`, but not in the opposite direction.
+#[derive(Debug)]
+struct OneWayPartition {
+    from: usize,
+    to: usize,
+}
+
 /// Queues packets between these nodes and the others, and delivers them when the fault ends.
 #[derive(Debug)]
 struct Delay(Vec<usize>);
 
 pub fn partition(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
     Rc::new(Partition(pick_minority(rng, spec.node_count())))
+}
+
+pub fn one_way_partition(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    let count = spec.node_count();
+    let from = pick_index(rng, count);
+    Rc::new(OneWayPartition { from, to: (from + 1 + pick_index(rng, count - 1)) % count })
 }
 
 pub fn delay(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
@@ -37,6 +50,18 @@ impl Fault for Partition {
 
     fn end(&self, harness: &mut Harness) {
         for_each_link(harness, &self.0, |sim, from, to| sim.repair(from, to));
+    }
+}
+
+impl Fault for OneWayPartition {
+    fn begin(&self, harness: &mut Harness) {
+        let names = harness.nodes.names();
+        harness.sim.partition_oneway(names[self.from].as_str(), names[self.to].as_str());
+    }
+
+    fn end(&self, harness: &mut Harness) {
+        let names = harness.nodes.names();
+        harness.sim.repair_oneway(names[self.from].as_str(), names[self.to].as_str());
     }
 }
 

@@ -6,9 +6,13 @@ pub mod consumer_groups;
 pub mod linearizability;
 pub mod list_append;
 pub mod list_moves;
+pub(crate) mod liveness;
 pub mod mutual_exclusion;
 pub mod queues;
+pub(crate) mod redis_replication;
 pub mod replica_equality;
+pub(crate) mod restore;
+pub mod serializability;
 pub mod slot_ownership;
 
 use crate::history::Operation;
@@ -19,6 +23,7 @@ use crate::history::Operation;
 /// Returns a description of the first violation.
 pub fn check(history: &[Operation]) -> Result<(), String> {
     linearizability::check(history)?;
+    serializability::check(history)?;
     list_append::check(history)?;
     atomicity::check(history)?;
     bank::check(history)?;

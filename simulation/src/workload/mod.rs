@@ -1,10 +1,14 @@
 //! Client workloads that run during fault injection. The seed selects a few for each run.
 
+pub mod acl;
 pub mod append;
 pub mod bank;
+pub mod cache;
+pub mod commands;
 pub mod consumer_group;
 pub mod expiry;
 pub mod lock;
+pub mod pubsub;
 pub mod queue;
 pub mod register;
 pub mod relay;
@@ -46,30 +50,24 @@ pub enum Workload {
     Scripts,
     /// Reads and writes of keys with a TTL.
     Expiry,
+    /// Large values that may be evicted.
+    Cache,
+    /// Transactions, scripts, functions and follower reads on all data types.
+    Commands,
+    /// Changes of ACL users, and scripts that run as these users.
+    Acl,
+    /// Messages between the subscribers and publishers of different nodes.
+    PubSub,
 }
 
 impl Workload {
-    /// The workloads that a seed chooses from. [`Workload::Expiry`] is instead added to every run
-    /// of the `clocks` profile.
-    pub const ALL: [Workload; 9] = [
-        Workload::Registers,
-        Workload::Appends,
-        Workload::Transactions,
-        Workload::Bank,
-        Workload::Locks,
-        Workload::Queues,
-        Workload::Relays,
-        Workload::Groups,
-        Workload::Scripts,
-    ];
-
     /// Picks up to `count` distinct workloads among those that `is_supported` accepts.
     pub fn pick_random(
         rng: &mut Random,
         count: usize,
         is_supported: impl Fn(Workload) -> bool,
     ) -> Vec<Workload> {
-        let mut remaining = Workload::ALL.to_vec();
+        let mut remaining = Workload::value_variants().to_vec();
         remaining.retain(|workload| is_supported(*workload));
         while remaining.len() > count {
             remaining.remove(rng.below(remaining.len() as u64) as usize);
@@ -90,6 +88,10 @@ impl Workload {
             Workload::Groups => consumer_group::run(&mut context).await,
             Workload::Scripts => script::run(&mut context).await,
             Workload::Expiry => expiry::run(&mut context).await,
+            Workload::Cache => cache::run(&mut context).await,
+            Workload::Commands => commands::run(&mut context).await,
+            Workload::Acl => acl::run(&mut context).await,
+            Workload::PubSub => pubsub::run(&mut context).await,
         }
         context.running.set(context.running.get() - 1);
     }
@@ -97,7 +99,7 @@ impl Workload {
     /// Drains queues and performs the final reads, after all faults are healed.
     pub async fn run_final_reads(self, mut context: Context) {
         match self {
-            Workload::Registers | Workload::Locks | Workload::Expiry => {}
+            Workload::Registers | Workload::Locks | Workload::Expiry | Workload::Cache => {}
             Workload::Appends => append::finish(&mut context).await,
             Workload::Transactions => transaction::finish(&mut context).await,
             Workload::Bank => bank::finish(&mut context).await,
@@ -105,6 +107,9 @@ impl Workload {
             Workload::Relays => relay::finish(&mut context).await,
             Workload::Groups => consumer_group::finish(&mut context).await,
             Workload::Scripts => script::finish(&mut context).await,
+            Workload::Commands => commands::finish(&mut context).await,
+            Workload::Acl => acl::finish(&mut context).await,
+            Workload::PubSub => pubsub::finish(&mut context).await,
         }
         context.running.set(context.running.get() - 1);
     }
@@ -195,7 +200,7 @@ mod tests {
         let pick = |seed| Workload::pick_random(&mut Random::new(seed), 3, |_| true);
         assert_eq!(pick(1), pick(1));
         let picked: Vec<Workload> = (1..=30).flat_map(pick).collect();
-        assert!(Workload::ALL.iter().all(|workload| picked.contains(workload)));
+        assert!(Workload::value_variants().iter().all(|workload| picked.contains(workload)));
         assert_eq!(picked.len(), 90);
     }
 }

@@ -1,0 +1,90 @@
+//! Backups, and outages of the volume that holds the log archive.
+
+use std::io;
+use std::rc::Rc;
+use std::time::Duration;
+
+use quoris_resp::Reply;
+use tokio::time::timeout;
+
+use super::{Fault, pick_index};
+use crate::client::connect;
+use crate::harness::Harness;
+use crate::invariants::restore::Backup;
+use crate::nodes::shard_of;
+use crate::profile::ClusterSpec;
+use crate::random::Random;
+
+const BACKUP_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// Downloads a backup of a shard from this node, as `cluster-cli backup` does.
+#[derive(Debug)]
+struct TakeBackup(usize);
+
+/// The archive's volume is full.
+#[derive(Debug)]
+struct ArchiveOutage;
+
+pub fn take(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    Rc::new(TakeBackup(pick_index(rng, spec.node_count())))
+}
+
+pub fn archive_outage(_: &mut Random, _: ClusterSpec) -> Rc<dyn Fault> {
+    Rc::new(ArchiveOutage)
+}
+
+impl Fault for TakeBackup {
+    fn begin(&self, harness: &mut Harness) {
+        let source = self.0;
+        let Some(node) = harness.nodes.machine(source).running_gateway() else { return };
+        let shard = shard_of(&node);
+        let peers: Vec<_> =
+            harness.nodes.members().filter(|(_, peer)| shard_of(peer) == shard).collect();
+        // This may be a former leader that has not noticed its successor yet.
+        let Some(&(leader, _)) = peers.iter().find(|(_, peer)| peer.shard.is_leader()) else {
+            return;
+        };
+        let applied = peers.iter().filter_map(|(_, peer)| peer.shard.status().applied);
+        let required_index = applied.map(|position| position.index).max().unwrap_or(0);
+        let backups = Rc::clone(&harness.backups);
+        harness.spawn_admin_task(async move |admin| {
+            let (leader, source) = (admin.address(leader), admin.address(source));
+            // A backup may fail. One that succeeds must be correct.
+            if let Ok(Ok(bytes)) = timeout(BACKUP_TIMEOUT, download(&leader, &source)).await {
+                backups.borrow_mut().push(Backup { shard, required_index, bytes });
+            }
+        });
+    }
+}
+
+/// Asks `leader` for its log offset, and downloads a snapshot at that offset from `source`.
+async fn download(leader: &str, source: &str) -> io::Result<Vec<u8>> {
+    let info = connect(leader).await?.query(&["CLUSTER", "BACKUPINFO"]).await?;
+    let offset = integer_field(&info, "offset")?.to_string();
+    let mut source = connect(source).await?;
+    let len = integer_field(&source.query(&["CLUSTER", "BACKUP", &offset]).await?, "bytes")?;
+    let mut bytes = Vec::new();
+    while bytes.len() < len as usize {
+        match source.query(&["CLUSTER", "BACKUPDATA", &bytes.len().to_string()]).await? {
+            Reply::Bulk(chunk) if !chunk.is_empty() => bytes.extend(chunk),
+            reply => return Err(io::Error::other(format!("{reply:?}"))),
+        }
+    }
+    Ok(bytes)
+}
+
+fn integer_field(reply: &Reply, name: &str) -> io::Result<i64> {
+    let mut fields = reply.as_slice().unwrap_or_default().chunks(2);
+    let value = fields.find(|field| field[0].as_str() == Some(name));
+    value.and_then(|field| field[1].as_integer()).ok_or(io::Error::other(format!("{reply:?}")))
+}
+
+impl Fault for ArchiveOutage {
+    fn begin(&self, harness: &mut Harness) {
+        harness.nodes.shared_disk().set_full(true);
+    }
+
+    fn end(&self, harness: &mut Harness) {
+        harness.nodes.shared_disk().set_full(false);
+    }
+}

@@ -1,0 +1,40 @@
+//! A replica whose state changes outside the log, as after a bug or a memory error. The shard must
+//! detect and repair that by itself.
+
+use std::rc::Rc;
+
+use quoris_engine::Interests;
+use quoris_resp::encode_command;
+
+use super::{Fault, pick_index};
+use crate::harness::Harness;
+use crate::profile::ClusterSpec;
+use crate::random::Random;
+
+/// Adds a key on one node. It is always the same key, so that a majority of three replicas agrees.
+#[derive(Debug)]
+struct CorruptState(usize);
+
+pub fn corrupt_state(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    Rc::new(CorruptState(pick_index(rng, spec.node_count())))
+}
+
+impl Fault for CorruptState {
+    fn begin(&self, harness: &mut Harness) {
+        let Some(node) = harness.nodes.machine(self.0).running_gateway() else { return };
+        let Ok(mut engine) = node.shard.engine.try_borrow_mut() else { return };
+        let (mut payload, stamp) = (Vec::new(), engine.last_stamp());
+        encode_command(&mut payload, ["SET", "corrupted", "1"].map(str::as_bytes).into_iter());
+        let mut entry = engine.begin_entry(stamp, Interests::default());
+        entry.run_payload(&payload).expect("SET is a known command");
+        entry.finish();
+        harness.has_corrupted_state = true;
+        // This applies to every leader, including those that restart later.
+        for node in 0..harness.nodes.names().len() {
+            harness.nodes.machine(node).settings.borrow_mut().set("verify-period", 1);
+            harness.spawn_admin_task(async move |admin| {
+                admin.send_to(node, &["CONFIG", "SET", "verify-period", "1"]).await;
+            });
+        }
+    }
+}

@@ -1,0 +1,48 @@
+//! The memory of a simulated node. All nodes share one allocator, so usage is computed from the
+//! sizes that the node reports for its keys and buffers.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Weak;
+
+use quoris_gateway::Gateway;
+use quoris_gateway::process::{MemoryUse, Process};
+use quoris_shard::ProcessMemory;
+
+/// The memory usage and the memory limit of one machine.
+#[derive(Default)]
+pub struct Memory {
+    /// The node whose usage is reported.
+    pub gateway: RefCell<Weak<Gateway>>,
+    /// The limit of the operating system in bytes, if there is one.
+    pub capacity_bytes: Cell<Option<u64>>,
+    /// The last measurement of the engine, which is reused while an entry is being applied.
+    engine_bytes: Cell<usize>,
+}
+
+/// Returns the bytes that count towards `maxmemory`, or `None` while the engine is borrowed.
+fn data_bytes(gateway: &Gateway) -> Option<usize> {
+    let engine = gateway.shard.engine.try_borrow().ok()?;
+    let keyspace = engine.keyspace();
+    Some((0..keyspace.database_count()).map(|db| keyspace.database(db).entry_bytes()).sum())
+}
+
+impl Process for Memory {
+    fn memory(&self) -> MemoryUse {
+        let Some(gateway) = self.gateway.borrow().upgrade() else { return MemoryUse::default() };
+        if let Some(bytes) = data_bytes(&gateway) {
+            self.engine_bytes.set(bytes + gateway.shard.engine.borrow().pre_image_bytes());
+        }
+        let buffer_bytes = gateway.shard.log_memory_bytes() + gateway.sessions.memory_bytes();
+        MemoryUse {
+            allocated: (self.engine_bytes.get() + buffer_bytes) as u64,
+            ..MemoryUse::default()
+        }
+    }
+
+    fn memory_share(&self) -> ProcessMemory {
+        ProcessMemory {
+            capacity_bytes: self.capacity_bytes.get().unwrap_or(u64::MAX),
+            used_bytes: self.allocated_bytes(),
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! The configuration that a seed draws for each node: directives and internal size limits.
+//!
+//! Sizes are usually far below their defaults, so that a few seconds of traffic roll segments, split
+//! entries into several messages and fill migration windows. The nodes of a cluster get different
+//! values, as they have during a rolling change.
+//!
+//! Sources: the `BUGGIFY` knobs of `FoundationDB` (Zhou et al., SIGMOD 2021, section 4), and Groce
+//! et al., "Swarm Testing", ISSTA 2012.
+
+use std::collections::BTreeMap;
+
+use quoris_config::Config;
+use quoris_consensus::ReplicationLimits;
+use quoris_env::{MigrationLimits, SizeLimits};
+use quoris_storage::LogOptions;
+
+use crate::disk::{ARCHIVE_DIR, DATA_DIR};
+use crate::nodes::{BUS_PORT, PORT};
+use crate::profile::{ClusterSpec, Eviction};
+use crate::random::Random;
+
+/// Directives that do not affect any invariant, with the values to choose from.
+const CHOICES: &[(&str, &[&str])] = &[
+    ("aof-segment-size", &["16kb", "16kb", "64kb", "64mb"]),
+    // With 0, a lagging replica must catch up from a snapshot.
+    ("repl-backlog-size", &["0", "0", "16kb", "256mb"]),
+    ("snapshot-log-bytes", &["1mb", "256mb"]),
+    ("rdbcompression", &["no", "yes"]),
+    ("hz", &["1", "10", "100"]),
+    ("verify-period", &["0", "1", "3"]),
+    ("migration-max-bytes-per-sec", &["0", "0", "200kb"]),
+    ("cluster-zone", &["a", "b", "c"]),
+];
+
+/// Directives of the whole shard. A node that sets one replicates it when it becomes the leader.
+pub const SHARD_CHOICES: &[(&str, &[&str])] = &[
+    ("hash-max-listpack-entries", &["0", "4", "512"]),
+    ("list-max-listpack-size", &["2", "-1"]),
+    ("set-max-intset-entries", &["2", "512"]),
+    ("set-max-listpack-entries", &["0", "4", "128"]),
+    ("zset-max-listpack-entries", &["0", "4", "128"]),
+    ("stream-node-max-entries", &["2", "100"]),
+    ("hll-sparse-max-bytes", &["30", "3000"]),
+];
+
+/// The configuration with which a node starts.
+#[derive(Clone, Debug, Default)]
+pub struct NodeSettings {
+    /// The values of directives, by name.
+    directives: BTreeMap<&'static str, String>,
+    pub limits: SizeLimits,
+}
+
+impl NodeSettings {
+    /// Draws the settings of a node of the cluster `spec`.
+    pub fn random(rng: &mut Random, spec: ClusterSpec) -> NodeSettings {
+        let mut settings = NodeSettings { directives: BTreeMap::new(), limits: random_limits(rng) };
+        for (name, values) in CHOICES {
+            settings.set(name, rng.choose(values));
+        }
+        for (name, values) in SHARD_CHOICES {
+            if rng.percent(40) {
+                settings.set(name, rng.choose(values));
+            }
+        }
+        settings.set("cluster-port", BUS_PORT);
+        settings.set("cluster-require-join", "yes");
+        settings.set("appendfsync", spec.appendfsync);
+        settings.set("cluster-node-timeout", rng.choose(spec.node_timeouts_ms));
+        let uses_tls = spec.has_tls && rng.percent(80);
+        settings.set("tls-cluster", if uses_tls { "yes" } else { "no" });
+        if spec.has_archive {
+            settings.set("archive-dir", ARCHIVE_DIR);
+            settings.set("archive-timeout", 1);
+        }
+        let policies: &[&str] = match spec.eviction {
+            Eviction::Off => return settings,
+            Eviction::Volatile => {
+                &["volatile-lru", "volatile-lfu", "volatile-random", "volatile-ttl", "noeviction"]
+            }
+            Eviction::AllKeys => &["allkeys-lru", "allkeys-lfu", "allkeys-random"],
+        };
+        settings.set("maxmemory-policy", rng.choose(policies));
+        settings.set("maxmemory", rng.choose(&["200kb", "400kb"]));
+        settings
+    }
+
+    #[expect(clippy::needless_pass_by_value, reason = "most values are numbers")]
+    pub fn set(&mut self, name: &'static str, value: impl ToString) {
+        self.directives.insert(name, value.to_string());
+    }
+
+    /// Builds the configuration for the machine with address `ip`.
+    pub fn to_config(&self, ip: &str) -> Config {
+        let port = PORT.to_string();
+        let fixed = [
+            ("bind", "0.0.0.0"),
+            ("port", &port),
+            ("dir", DATA_DIR),
+            ("cluster-announce-ip", ip),
+            ("protected-mode", "no"),
+            ("tcp-keepalive", "0"),
+        ];
+        let drawn = self.directives.iter().map(|(name, value)| (*name, value.as_str()));
+        let flags = fixed.into_iter().chain(drawn);
+        let flags: Vec<String> =
+            flags.flat_map(|(name, value)| [format!("--{name}"), value.to_owned()]).collect();
+        Config::from_flags(&flags.iter().map(String::as_str).collect::<Vec<_>>())
+            .expect("the directives are valid")
+    }
+}
+
+fn random_limits(rng: &mut Random) -> SizeLimits {
+    let SizeLimits { log, replication, migration } = SizeLimits::default();
+    SizeLimits {
+        log: LogOptions {
+            spare_bytes: *rng.choose(&[0, 32 << 10, log.spare_bytes]),
+            cache_bytes: *rng.choose(&[1, 4 << 10, log.cache_bytes]),
+            deferred_bytes: *rng.choose(&[1, 300, log.deferred_bytes]),
+            ..log
+        },
+        replication: ReplicationLimits {
+            entries_per_append: *rng.choose(&[2, 8, replication.entries_per_append]),
+            message_bytes: *rng.choose(&[512, 4 << 10, replication.message_bytes]),
+            snapshot_chunk_bytes: *rng.choose(&[64, 4 << 10, replication.snapshot_chunk_bytes]),
+        },
+        migration: MigrationLimits {
+            chunk_work: *rng.choose(&[8, 100, migration.chunk_work]),
+            window_bytes: *rng.choose(&[2 << 10, 32 << 10, migration.window_bytes]),
+            tail_bytes: *rng.choose(&[256, 8 << 10, migration.tail_bytes]),
+        },
+    }
+}
