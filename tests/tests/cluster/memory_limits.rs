@@ -3,6 +3,7 @@
 use quoris_tests::client::{RespConnection, info, query_text, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
+use quoris_tests::subprocess::cli;
 use quoris_tests::wait;
 
 use crate::single_node::memory_limits::{OOM, pipeline, start_with_memory_limit};
@@ -164,4 +165,24 @@ fn writes_that_return_or_grow_a_large_string_take_no_replica_down() {
         assert!(reply.is_err(), "{command}: the client is disconnected");
     }
     wait_for_key_count(&cluster, count);
+}
+
+#[test]
+fn migration_of_a_value_that_the_target_cannot_hold_is_canceled() {
+    let (source, mut target) = (Node::start(&ARGUMENTS), start_with_memory_limit(300, &ARGUMENTS));
+    let [from, to] = [&source, &target].map(|node| node.address().to_string());
+    cli(&["add-shard", "--yes", "--empty", "--node", &from, &to]).success();
+    // A string is sent in parts, and an element of a collection in one chunk.
+    for script in [
+        "redis.call('SETRANGE', KEYS[1], 250e6, 'x')",
+        "redis.call('HSET', KEYS[1], 'field', string.rep('x', 80e6))",
+    ] {
+        let mut connection = RespConnection::connect(source.address()).expect("the source is up");
+        let reply = connection.call(&["EVAL", &format!("{script} return 1"), "1", "b"]);
+        assert_eq!(text(&reply.expect("the source replies")), "1");
+        let result = cli(&["reshard", "--yes", "--node", &from, "--to", &to, "--slots", "3300"]);
+        assert!(result.stderr.contains("the target has reached its memory limit"), "{result:?}");
+        assert!(!target.has_exited(), "{}", target.log());
+        assert_eq!(query_text(source.address(), "DEL b"), "1");
+    }
 }

@@ -113,13 +113,12 @@ fn write_elements(
 ) -> (usize, usize) {
     let mut elements = Vec::new();
     let mut next = from;
-    // In small steps, because elements may be long.
+    // One at a time, because elements may be long.
     while next < len.min(from + CHUNK_ELEMENTS_MAX)
         && (elements.len() < CHUNK_BYTES_MAX || next == from)
     {
-        let end = len.min(next + 8);
-        save(next..end, &mut Output::new(&mut elements, None));
-        next = end;
+        save(next..next + 1, &mut Output::new(&mut elements, None));
+        next += 1;
     }
     out.length((next - from) as u64);
     out.bytes.extend_from_slice(&elements);

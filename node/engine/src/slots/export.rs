@@ -36,6 +36,9 @@ pub struct ExportProgress {
     pub keys_sent: u64,
     /// Total size of the chunks produced.
     pub bytes_sent: u64,
+    /// Total length of the large strings whose first part has been sent. The target allocates each
+    /// in full when it applies that part.
+    pub bytes_reserved: u64,
     /// Keys currently waiting to be sent. At 0, the target has all data once it has applied all
     /// chunks.
     pub keys_left: u64,
@@ -289,6 +292,11 @@ impl Export {
         let Some(entry) = database.get(&key).filter(|_| !database.is_dirty(&key)) else {
             return;
         };
+        if let ValueRef::String(StringRef::Bytes(string)) = entry.value()
+            && writer.is_at_start()
+        {
+            self.sent.bytes_reserved += string.len() as u64;
+        }
         let len_before = chunk.bytes.len();
         let (elements, is_last_part) = chunk.push_part(db_key.0, entry, &mut writer);
         work.charge(1 + elements);

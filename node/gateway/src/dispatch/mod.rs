@@ -29,7 +29,6 @@ mod transaction;
 use std::rc::Rc;
 
 use quoris_engine::PREFETCH_BATCH;
-use quoris_engine::spec::Flags;
 use quoris_resp::{RequestParser, Writer};
 use tokio::time::Instant;
 
@@ -132,9 +131,6 @@ fn dispatch_commands(
                 }
                 StepResult::Next => {}
                 StepResult::ParkAndRetry(park_reason) => {
-                    let entry = parsed.command_index.map(|index| gateway.registry.entry(index));
-                    let is_blocking = entry.is_some_and(|entry| entry.has(Flags::BLOCKING));
-                    session.is_retry_blocking.set(is_blocking);
                     state.parser = RequestParser::default();
                     return (Progress { consumed: parsed.start, needs_input: false }, park_reason);
                 }

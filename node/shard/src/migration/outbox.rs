@@ -7,7 +7,6 @@ use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::task::{Context, Poll, Waker};
 
-use bytes::Bytes;
 use quoris_proto::migration::MigrationChunk;
 
 /// The unacknowledged chunks of one transfer attempt. Chunks are numbered from 1.
@@ -19,7 +18,7 @@ pub(super) struct Outbox {
 #[derive(Default)]
 struct State {
     /// Oldest first.
-    chunks: VecDeque<Bytes>,
+    chunks: VecDeque<MigrationChunk>,
     bytes: usize,
     /// Number of the last acknowledged chunk.
     acked: u64,
@@ -39,10 +38,12 @@ impl State {
 }
 
 impl Outbox {
-    pub(super) fn push(&self, records: Vec<u8>) {
+    /// Adds a chunk. See [`MigrationChunk::reserved_bytes`].
+    pub(super) fn push(&self, records: Vec<u8>, reserved_bytes: u64) {
         let state = &mut *self.state.borrow_mut();
         state.bytes += records.len();
-        state.chunks.push_back(records.into());
+        let records = records.into();
+        state.chunks.push_back(MigrationChunk { records, reserved_bytes, ..Default::default() });
         state.wake();
     }
 
@@ -70,7 +71,7 @@ impl Outbox {
         if count > state.chunks.len() {
             return false;
         }
-        state.bytes -= state.chunks.drain(..count).map(|chunk| chunk.len()).sum::<usize>();
+        state.bytes -= state.chunks.drain(..count).map(|chunk| chunk.records.len()).sum::<usize>();
         assert!(state.bytes == 0 || !state.chunks.is_empty(), "an empty window has no bytes");
         state.acked = number;
         state.sent = state.sent.saturating_sub(count);
@@ -97,14 +98,13 @@ impl Outbox {
         if state.stream != stream {
             return Poll::Ready(None);
         }
-        let Some(records) = state.chunks.get(state.sent) else {
+        let Some(chunk) = state.chunks.get(state.sent).cloned() else {
             state.waker = Some(cx.waker().clone());
             return Poll::Pending;
         };
-        let records = records.clone();
         state.sent += 1;
         let number = state.acked + state.sent as u64;
-        Poll::Ready(Some(MigrationChunk { number, records, ..MigrationChunk::default() }))
+        Poll::Ready(Some(MigrationChunk { number, ..chunk }))
     }
 }
 
@@ -124,7 +124,7 @@ mod tests {
     #[test]
     fn new_stream_resumes_after_the_last_ack() {
         let outbox = Outbox::default();
-        (0..4).for_each(|_| outbox.push(vec![0; 10]));
+        (0..4).for_each(|_| outbox.push(vec![0; 10], 0));
         let old = outbox.begin_stream();
         assert_eq!(
             [next_chunk_number(&outbox, old), next_chunk_number(&outbox, old)],
@@ -139,7 +139,7 @@ mod tests {
         );
         assert!(outbox.ack(4));
         assert_eq!((outbox.bytes(), next_chunk_number(&outbox, new)), (0, Some(0)));
-        outbox.push(vec![0; 100]);
+        outbox.push(vec![0; 100], 0);
         assert_eq!((outbox.has_room(100), next_chunk_number(&outbox, new)), (false, Some(5)));
     }
 }

@@ -12,16 +12,17 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::stream;
 use quoris_consensus::{ChunkAckStream, MigrationChunkStream, MigrationHandler};
+use quoris_engine::growth::Estimate;
 use quoris_proto::migration::chunk_ack::Status;
 use quoris_proto::migration::{ChunkAck, MigrationChunk, MigrationHeader};
 use quoris_topology::migration::{LocalSlotState, Phase, Step};
 use quoris_topology::{JobId, Migration};
 use tokio::sync::mpsc::UnboundedSender;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::entries::{ProposalOutcome, SlotTransition, import_entry};
-use super::{ChangeSignal, LeaderJobContext};
-use crate::Shard;
+use super::{ChangeSignal, LeaderJobContext, PAUSE};
+use crate::{Admission, Shard};
 
 /// How long a new stream waits for its attempt to appear in this node's copy of the topology.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -63,7 +64,7 @@ impl ImportProgress {
     }
 
     /// Proposes a chunk, unless it is a duplicate.
-    fn propose_chunk(self: &Rc<Self>, shard: &Shard, id: JobId, chunk: &MigrationChunk) {
+    fn propose_chunk(self: &Rc<Self>, shard: &Rc<Shard>, id: JobId, chunk: &MigrationChunk) {
         if chunk.number <= self.proposed.get() {
             return;
         }
@@ -74,13 +75,17 @@ impl ImportProgress {
         self.proposed.set(chunk.number);
         let (progress, bytes, number) = (Rc::clone(self), chunk.records.len(), chunk.number);
         self.in_flight_bytes.set(self.in_flight_bytes.get() + bytes);
-        shard.evict_for_batch(bytes, 1);
+        let (reserved_bytes, weak_shard) = (chunk.reserved_bytes, Rc::downgrade(shard));
+        shard.evict_for_batch(bytes + reserved_bytes as usize, 1);
         let payload = match bytes {
             0 => bytes::Bytes::new(),
             _ => import_entry((id, self.attempt), &chunk.records),
         };
         shard.propose_with_callback(payload, move |outcome| {
             progress.in_flight_bytes.set(progress.in_flight_bytes.get() - bytes);
+            if let Some(shard) = weak_shard.upgrade() {
+                shard.note_allocation(bytes + reserved_bytes as usize);
+            }
             if outcome == ProposalOutcome::Applied && number == progress.applied.get() + 1 {
                 progress.applied.set(number);
             } else {
@@ -108,7 +113,7 @@ impl MigrationHandler for ShardMigrationHandler {
 }
 
 fn new_ack(status: Status, number: u64, reason: &str) -> ChunkAck {
-    ChunkAck { status: status.into(), number, reason: reason.to_owned() }
+    ChunkAck { status: status.into(), number, reason: reason.to_owned(), chunk_bytes_max: 0 }
 }
 
 /// Serves a stream until it ends.
@@ -128,11 +133,11 @@ pub(super) async fn receive(shard: Weak<Shard>, incoming: IncomingStream) {
         }
     };
     let mut signal = ChangeSignal::subscribe(&ctx.shard);
-    let mut last_sent = None;
+    let (mut last_sent, chunk_bytes_max) = (None, ctx.shard.request_bytes_max() as u64);
     loop {
         signal.mark_seen();
         let Some(job) = ctx.job() else { return };
-        let ack = current_ack(&ctx, &job, &progress);
+        let ack = ChunkAck { chunk_bytes_max, ..current_ack(&ctx, &job, &progress) };
         if last_sent.as_ref() != Some(&ack) {
             if acks.send(ack.clone()).is_err() {
                 return;
@@ -143,18 +148,7 @@ pub(super) async fn receive(shard: Weak<Shard>, incoming: IncomingStream) {
             () = signal.wait() => if acks.is_closed() { return },
             chunk = chunks.next(), if progress.in_flight_bytes.get() < IN_FLIGHT_BYTES_MAX => match chunk {
                 Some(chunk) => {
-                    // A source that is shutting down sends no time.
-                    if chunk.now_ms > 0
-                        && let Err(reason) = ctx.shard.adopt_time(chunk.now_ms)
-                    {
-                        return ctx.propose_step(Step::Cancel { reason }).await;
-                    }
-                    let databases = ctx.shard.engine.borrow().settings().databases;
-                    if chunk.databases > u32::from(databases) {
-                        let reason = format!(
-                            "the source has keys in database {}, but the target has 'databases {databases}'",
-                            chunk.databases - 1
-                        );
+                    if let Err(reason) = admit(&ctx.shard, &chunk).await {
                         return ctx.propose_step(Step::Cancel { reason }).await;
                     }
                     progress.propose_chunk(&ctx.shard, id, &chunk);
@@ -163,6 +157,40 @@ pub(super) async fn receive(shard: Weak<Shard>, incoming: IncomingStream) {
             },
         }
     }
+}
+
+/// Checks that the shard can store a chunk, by the rules for a client's write.
+///
+/// # Errors
+/// Returns the reason for canceling the job.
+async fn admit(shard: &Shard, chunk: &MigrationChunk) -> Result<(), String> {
+    // A source that is shutting down sends no time.
+    if chunk.now_ms > 0 {
+        shard.adopt_time(chunk.now_ms)?;
+    }
+    let databases = shard.engine.borrow().settings().databases;
+    if chunk.databases > u32::from(databases) {
+        return Err(format!(
+            "the source has keys in database {}, but the target has 'databases {databases}'",
+            chunk.databases - 1
+        ));
+    }
+    let bytes = chunk.records.len() as u64;
+    let stored = bytes.max(chunk.reserved_bytes);
+    // The records are copied into the entry and into the log.
+    let estimate = Estimate { min: stored, max: stored, transient: 2 * bytes };
+    loop {
+        match shard.admit(estimate, 0) {
+            Admission::Admit => return Ok(()),
+            Admission::Wait => sleep(PAUSE).await,
+            Admission::Reject => return Err(no_memory_reason(stored)),
+        }
+    }
+}
+
+/// Returns the reason for canceling a job whose next `bytes` do not fit into the target.
+pub(super) fn no_memory_reason(bytes: u64) -> String {
+    format!("the target has reached its memory limit and cannot store {bytes} more bytes")
 }
 
 /// Builds the acknowledgment for the current state.

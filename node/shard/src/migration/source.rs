@@ -28,6 +28,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::entries::{ProposalOutcome, SlotTransition};
 use super::outbox::Outbox;
+use super::receiver::no_memory_reason;
 use super::{ChangeSignal, LeaderJobContext, PAUSE};
 use crate::Shard;
 use crate::budget::BackgroundTask;
@@ -72,6 +73,8 @@ struct TransferChannel {
     is_staged: Cell<bool>,
     /// The target serves the slots.
     is_served: Cell<bool>,
+    /// See [`ChunkAck::chunk_bytes_max`].
+    chunk_bytes_max: Cell<u64>,
     /// Why the stream is not making progress. Empty if it is.
     last_error: RefCell<String>,
 }
@@ -217,7 +220,7 @@ impl LeaderJobContext {
             return Ok(());
         }
         let unacknowledged_bytes = outbox.bytes();
-        let Some(progress) = self.export(active)? else {
+        let Some(progress) = self.export(active).await? else {
             // A paused script borrows the engine.
             sleep(PAUSE).await;
             return Ok(());
@@ -226,7 +229,7 @@ impl LeaderJobContext {
             if !std::mem::replace(&mut active.has_sent_seal_time, true) {
                 // Keys that were sent earlier may have expired here since. An empty chunk carries
                 // the current time to the target.
-                active.channel.outbox.push(Vec::new());
+                active.channel.outbox.push(Vec::new(), 0);
             }
             if !active.channel.outbox.is_empty() {
                 signal.wait().await;
@@ -257,8 +260,8 @@ impl LeaderJobContext {
     }
 
     /// Exports the next keys into the outbox. Returns the export's progress, or `None` if the
-    /// engine is borrowed.
-    fn export(&self, active: &mut ActiveAttempt) -> Result<Option<ExportProgress>, String> {
+    /// engine is borrowed. Cancels the job if the target cannot even receive the chunk.
+    async fn export(&self, active: &mut ActiveAttempt) -> Result<Option<ExportProgress>, String> {
         let (shard, mut chunk) = (&self.shard, Vec::new());
         let task = BackgroundTask::new("slot-export", shard.migration.limits.chunk_work);
         let exported = shard.step(&task, |work| {
@@ -267,10 +270,18 @@ impl LeaderJobContext {
         });
         let replaced_error = || "the state of the source was replaced".to_owned();
         let Some(exported) = exported.ok_or_else(replaced_error)? else { return Ok(None) };
+        let reserved_bytes = exported.bytes_reserved - active.exported.bytes_reserved;
         active.exported = exported;
+        let limit = active.channel.chunk_bytes_max.get();
+        if limit > 0 && chunk.len() as u64 > limit {
+            let reason = no_memory_reason(chunk.len() as u64);
+            drop(chunk);
+            self.propose_step(Step::Cancel { reason: reason.clone() }).await;
+            return Err(reason);
+        }
         if !chunk.is_empty() {
             active.rate_limiter.record_chunk(chunk.len(), shard);
-            active.channel.outbox.push(chunk);
+            active.channel.outbox.push(chunk, reserved_bytes);
         }
         if active.exported.is_first_pass_done && active.scanned_at.is_none() {
             active.scanned_at = Some(Instant::now());
@@ -493,6 +504,7 @@ impl TransferChannel {
             return Err(ack.reason);
         }
         self.is_staged.set(true);
+        self.chunk_bytes_max.set(ack.chunk_bytes_max);
         self.is_served.set(status == Status::Serving);
         self.last_error.borrow_mut().clear();
         Ok(())

@@ -21,7 +21,7 @@ pub(super) async fn run(ctx: &LeaderJobContext) {
         };
         let transition = match job.target_action(local_state) {
             TargetAction::Receive if ctx.shard.is_out_of_memory() => {
-                let reason = "the target has reached its maxmemory".to_owned();
+                let reason = format!("the target {}", ctx.shard.out_of_memory_reason());
                 ctx.propose_step(Step::Cancel { reason }).await;
                 signal.wait().await;
                 continue;
