@@ -115,3 +115,18 @@ fn restarted_node_catches_up_on_acl_changes() {
         assert!(login(node, "app", "old").1.starts_with("WRONGPASS "));
     }
 }
+
+#[test]
+fn setting_the_password_that_only_this_node_has_applies_it_to_all() {
+    let mut cluster = start_cluster();
+    cluster.nodes[0].set_arguments(&["--cluster-node-timeout", "2000", "--requirepass", "secret"]);
+    cluster.nodes[0].restart();
+    wait::until("the password is set", || {
+        let (mut conn, _) = login(cluster.nodes[0].address(), "default", "secret");
+        (call(&mut conn, "CONFIG SET requirepass secret") == "OK").then_some(())
+    });
+    wait::until("another node requires the password", || {
+        let reply = query(cluster.nodes[1].address(), "DBSIZE").ok()?;
+        text(&reply).starts_with("NOAUTH").then_some(())
+    });
+}

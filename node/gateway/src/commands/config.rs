@@ -280,9 +280,10 @@ fn set_password(cx: &NodeCx<'_>, change: Change) -> Outcome {
             let user = current_user
                 .with_rules(rules, gateway.rule_context())
                 .expect("every password is valid");
-            // Propose nothing if the password is unchanged.
+            // In a cluster, the current password may be known only to this node.
+            let is_single_node = gateway.cluster().is_single_node();
             let set = users::AclTable::from_entries(
-                Some(user).filter(|user| !user.has_same_rules(&current_user)),
+                Some(user).filter(|user| !(is_single_node && user.has_same_rules(&current_user))),
                 Vec::new(),
             );
             Ok(Edit { set, ..Edit::default() })
