@@ -179,8 +179,8 @@ pub struct Session {
     pub(crate) in_exec: Cell<bool>,
     /// When its next command started waiting for a leader.
     pub(crate) leaderless_since: Cell<Option<Instant>>,
-    /// Whether the last command that had to wait before it could run is a blocking one.
-    pub(crate) is_retry_blocking: Cell<bool>,
+    /// Whether the client closed its side of the connection while a command waited to run.
+    pub(crate) has_input_ended: Cell<bool>,
     /// A `ReadIndex` round confirmed leadership after this input arrived, so its reads are
     /// linearizable without a lease.
     pub(crate) read_index_confirmed: Cell<bool>,
@@ -260,7 +260,7 @@ impl Session {
             block_state: RefCell::default(),
             in_exec: Cell::new(false),
             leaderless_since: Cell::new(None),
-            is_retry_blocking: Cell::new(false),
+            has_input_ended: Cell::new(false),
             read_index_confirmed: Cell::new(false),
             time_committed: Cell::new(false),
             input: RefCell::default(),

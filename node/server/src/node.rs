@@ -17,7 +17,7 @@ use quoris_config::Config;
 use quoris_consensus as consensus;
 use quoris_consensus::{
     Admission, Bus, BusTls, GroupError, GroupHandle, GroupOptions, LogKind, Peers, Registry,
-    RngScope, Secret, StallWatchdog, Transport,
+    RngScope, Secret, StallWatchdog, ThreadSpawner, Transport,
 };
 use quoris_engine::Seeds;
 use quoris_env::event_log::Event;
@@ -111,11 +111,8 @@ impl Node {
 
         // Open the cluster bus, over which the Raft groups reach their peers.
         let mut tasks = JoinSet::new();
-        let watchdog = env.watchdog_spawner.clone().map(|spawner| {
-            let watchdog = StallWatchdog::new(gateway.config.borrow().engine_stall_timeout());
-            tasks.spawn_local(watchdog.clone().run(peers.clone(), timing, spawner));
-            watchdog
-        });
+        let spawner = env.watchdog_spawner.clone();
+        let watchdog = spawner.map(|spawner| start_watchdog(&gateway, &peers, spawner, &mut tasks));
         let group_env = consensus::GroupEnv {
             disk: Arc::clone(&env.disk),
             meta: Arc::clone(&env.meta),
@@ -270,6 +267,19 @@ fn load_cluster<T: Transport>(
         env,
     )?;
     Ok((cluster, peers))
+}
+
+/// Starts the background heartbeat sender, which preserves leadership while the node thread is busy.
+fn start_watchdog(
+    gateway: &Gateway,
+    peers: &Peers,
+    spawner: ThreadSpawner,
+    tasks: &mut JoinSet<()>,
+) -> StallWatchdog {
+    let config = gateway.config.borrow();
+    let watchdog = StallWatchdog::new(config.engine_stall_timeout());
+    tasks.spawn_local(watchdog.clone().run(peers.clone(), raft_timing(&config), spawner));
+    watchdog
 }
 
 /// Reads `cluster-secret-file`, if configured, and trims surrounding whitespace.

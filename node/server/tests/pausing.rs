@@ -131,7 +131,7 @@ fn suspended_blocking_pop_is_dropped_when_its_client_disconnects() {
         let mut operator = Client::connect(&gateway).await;
         operator.assert_reply("RPUSH queue job", ":1\r\n").await;
         operator.assert_reply("CLIENT PAUSE 1000000 WRITE", OK).await;
-        let consumer = send_on_new_connection(&gateway, "BLPOP queue 0").await;
+        let consumer = send_on_new_connection(&gateway, "SET a 1\r\nBLPOP queue 0").await;
         wait_for_paused(&gateway, 1).await;
         drop(consumer);
         // Each round trip lets the node poll all of its sockets.
@@ -141,5 +141,14 @@ fn suspended_blocking_pop_is_dropped_when_its_client_disconnects() {
         operator.assert_reply("CLIENT UNPAUSE", OK).await;
         operator.assert_reply("RPUSH queue other", ":2\r\n").await;
         operator.assert_reply("LLEN queue", ":2\r\n").await;
+    });
+}
+
+#[test]
+fn half_closed_client_gets_the_replies_before_its_blocking_command() {
+    with_node(&[], async |gateway| {
+        let mut client = send_on_new_connection(&gateway, "INCR a\r\nBLPOP none 0").await;
+        client.shutdown_write().await;
+        assert_eq!(client.read_to_end().await, ":1\r\n");
     });
 }

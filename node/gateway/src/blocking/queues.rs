@@ -266,6 +266,7 @@ impl Gateway {
         }
         self.reply(session, |reply| match &reason {
             UnblockReason::Timeout => reply.null_array(),
+            UnblockReason::Disconnected => {}
             UnblockReason::Error(error) | UnblockReason::ErrorAndClose(error) => {
                 reply.error(error.as_str())
             }
@@ -273,7 +274,7 @@ impl Gateway {
         if let UnblockReason::Error(error) | UnblockReason::ErrorAndClose(error) = &reason {
             self.count_error(error);
         }
-        if matches!(reason, UnblockReason::ErrorAndClose(_)) {
+        if matches!(reason, UnblockReason::ErrorAndClose(_) | UnblockReason::Disconnected) {
             session.close_after_reply();
         }
         self.resume_blocked_client(session);

@@ -22,6 +22,8 @@ pub(crate) enum UnblockReason {
     Error(CommandError),
     /// Reply with this error and close the connection, so that the client looks for the new leader.
     ErrorAndClose(CommandError),
+    /// The client has closed its side. Send only the replies to its earlier commands, and close.
+    Disconnected,
 }
 
 /// Whether a session is blocked on keys.

@@ -32,6 +32,7 @@ pub use self::tls::{Tls, TlsError};
 pub(crate) use self::unauthenticated::{
     Unauthenticated, UnauthenticatedGuard, enforce_authentication_timeout,
 };
+use crate::blocking::UnblockReason;
 use crate::dispatch::process_input;
 use crate::gateway::{Gateway, READ_BUFFER_BYTES};
 use crate::session::{CloseState, ParkReason, Session};
@@ -103,9 +104,19 @@ impl Connection<'_> {
                     ready!(self.poll_async_command(cx))?;
                     continue;
                 }
-                _ if self.is_reading_while_parked() => {
-                    ready!(self.poll_blocked(cx))?;
+                ParkReason::Blocked => {
+                    ready!(self.poll_eof(cx))?;
+                    self.gateway.unblock_client(session, UnblockReason::Disconnected);
+                    if session.park_reason() == ParkReason::Blocked {
+                        // The command is in a batch, and may still get a reply.
+                        return Poll::Pending;
+                    }
                     continue;
+                }
+                ParkReason::Leader | ParkReason::Paused => {
+                    ready!(self.poll_eof(cx))?;
+                    session.has_input_ended.set(true);
+                    return Poll::Pending;
                 }
                 _ => {
                     session.mark_stalled();
@@ -146,15 +157,12 @@ impl Connection<'_> {
         }
     }
 
-    /// Whether the session is parked for a command that must be abandoned if its client disconnects.
-    /// A blocking pop that ran afterwards would remove an element that no client receives.
+    /// Whether the session is parked for a time that depends on other nodes or clients, during which
+    /// a disconnect must be detected.
     #[inline]
     fn is_reading_while_parked(&self) -> bool {
-        match self.session.park_reason() {
-            ParkReason::AsyncCommand | ParkReason::Blocked => true,
-            ParkReason::Leader | ParkReason::Paused => self.session.is_retry_blocking.get(),
-            _ => false,
-        }
+        use ParkReason::{AsyncCommand, Blocked, Leader, Paused};
+        matches!(self.session.park_reason(), AsyncCommand | Blocked | Leader | Paused)
     }
 
     /// Reads once and executes the input. Returns `true` if the read filled the buffer, so more may
@@ -275,16 +283,13 @@ impl Connection<'_> {
         Poll::Pending
     }
 
-    /// Buffers input and detects a disconnect while the client waits in a blocking command.
-    fn poll_blocked(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    /// Buffers the input of a parked session. Ready once the client has closed its side.
+    fn poll_eof(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let session = self.session;
         session.mark_stalled();
         while session.input_bytes() < READ_AHEAD_BYTES {
             match ready!(self.poll_append(cx))? {
-                Received::Eof => {
-                    session.kill();
-                    return Poll::Ready(Ok(()));
-                }
+                Received::Eof => return Poll::Ready(Ok(())),
                 Received::Bytes(count) => self.record_input(count),
             };
         }

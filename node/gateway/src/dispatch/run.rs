@@ -175,6 +175,14 @@ impl<'a> Runner<'a> {
         {
             return StepResult::ParkAndRetry(reason);
         }
+        if entry.has(Flags::BLOCKING) && writes && self.session.has_input_ended.get() {
+            // It could remove an element that was pushed after its client had left.
+            return if self.has_joined_batch {
+                StepResult::ParkAndRetry(ParkReason::Batch)
+            } else {
+                StepResult::Close
+            };
+        }
         let request_bytes = parsed.end - parsed.start;
         if writes && (entry.needs_budget || request_bytes > LARGE_REQUEST_BYTES) {
             match self.admit_command(entry, &args, request_bytes) {
@@ -198,19 +206,31 @@ impl<'a> Runner<'a> {
             db: self.session.db.get(),
             prepared: parsed.prepared,
         };
+        self.add_to_batch(entry, &request, writes)
+    }
+
+    /// Adds a command to the open batch.
+    #[inline(always)]
+    #[expect(clippy::inline_always, reason = "it runs for every write")]
+    fn add_to_batch(
+        &mut self,
+        entry: &CommandEntry,
+        request: &Request<'_>,
+        writes: bool,
+    ) -> StepResult {
         if writes && entry.read_variant.is_some() {
             self.set_script_caller();
         }
         let mut open_batch = self.gateway.open_batch.borrow_mut();
         let push = if writes { Batch::push_write } else { Batch::push_read };
         let first_item = open_batch.items.len();
-        push(&mut open_batch, self.session, &request);
+        push(&mut open_batch, self.session, request);
         drop(open_batch);
         self.has_joined_batch = true;
         if writes {
             self.gateway.enqueue_wakeups(first_item);
         }
-        if may_block(entry, &args) {
+        if may_block(entry, &request.args) {
             self.gateway.mark_first_attempt(self.session);
             return StepResult::ParkAfter(ParkReason::Batch);
         }
