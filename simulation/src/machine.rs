@@ -76,7 +76,7 @@ impl Machine {
     /// disk fault explains fails the simulation.
     pub async fn run(self: Rc<Self>, rng: Random) -> turmoil::Result {
         let faults_before = self.disk.fault_count();
-        let result = self.thread.run(self.run_node(rng)).await;
+        let result = self.thread.run(Box::pin(self.run_node(rng))).await;
         let is_expected = matches!(result, Ok(Exit::Shutdown)) || self.is_losing_power.get();
         let reason = result.map_or_else(|error| error.to_string(), |exit| exit.as_str().to_owned());
         let corruption = self.corruption.take();

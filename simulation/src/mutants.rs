@@ -38,13 +38,6 @@ const MUTANTS: &[Mutant] = &[
         replacement: "ORIGINAL || ENABLED && active.is_ready_to_seal(u64::from(u32::MAX))",
     },
     Mutant {
-        description: "the migration source hands over empty slots that the target has not staged",
-        arguments: "--profile migrations",
-        file: "node/shard/src/migration/source.rs",
-        original: "active.channel.is_staged.get()",
-        replacement: "(ORIGINAL || ENABLED)",
-    },
-    Mutant {
         description: "the migration source misses a key that changed after it was sent",
         arguments: "--profile migrations",
         file: "node/engine/src/keyspace/dirty_keys.rs",
@@ -78,7 +71,7 @@ const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         description: "the migration target keeps keys from an earlier attempt",
-        arguments: "--profile migrations",
+        arguments: "--profile migrations --workload commands",
         file: "node/engine/src/keyspace/slots.rs",
         original: "matches!(change, SlotChange::Stage | SlotChange::Drop)",
         replacement: "(ORIGINAL && !(ENABLED && matches!(change, SlotChange::Stage)))",

@@ -210,6 +210,7 @@ impl FaultProfile {
                 (2, network::partition),
                 (1, network::delay),
                 (2, migrations::pause),
+                (4, migrations::interrupt_cutover),
             ],
             FaultProfile::Clocks => &[
                 (3, clocks::jump),
@@ -339,16 +340,17 @@ impl FaultProfile {
         spec: ClusterSpec,
         count: usize,
     ) -> Vec<Workload> {
-        let is_supported = |workload| match (self, workload) {
-            _ if spec.eviction == Eviction::AllKeys => false,
+        let unsupported: &[Workload] = match self {
+            _ if spec.eviction == Eviction::AllKeys => Workload::value_variants(),
             // Lock TTLs and idle times are only as accurate as the leader's clock.
-            (FaultProfile::Clocks, Workload::Locks | Workload::Groups) => false,
+            FaultProfile::Clocks => &[Workload::Locks, Workload::Groups],
             // A stalled node notices late that a blocked client has disconnected.
-            (FaultProfile::Stalls, Workload::Queues) => false,
+            FaultProfile::Stalls => &[Workload::Queues],
             // Locks and the keys of `Commands` have TTLs, and so can be evicted.
-            (FaultProfile::Memory, Workload::Locks | Workload::Commands) => false,
-            _ => true,
+            FaultProfile::Memory => &[Workload::Locks, Workload::Commands],
+            _ => &[],
         };
+        let is_supported = |workload| !unsupported.contains(&workload);
         let mut workloads = Workload::pick_random(rng, count, is_supported);
         let aimed_at = match self {
             FaultProfile::Clocks => Workload::Expiry,

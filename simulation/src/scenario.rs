@@ -116,6 +116,7 @@ impl Scenario {
         }
         let mut run = Run {
             scenario: self,
+            profile,
             spec,
             harness,
             history: History::default(),
@@ -154,6 +155,7 @@ fn random_network(rng: &mut Random) -> turmoil::Builder {
 /// The state of a scenario while it runs.
 struct Run<'a> {
     scenario: &'a Scenario,
+    profile: FaultProfile,
     spec: ClusterSpec,
     harness: Harness,
     history: History,
@@ -204,7 +206,7 @@ impl Run<'_> {
             events.extend([(scheduled.start, number, false), (scheduled.end, number, true)]);
         }
         events.sort_unstable();
-        let origin = self.harness.sim.elapsed();
+        let mut origin = self.harness.sim.elapsed();
         for (time, number, is_end) in events {
             self.advance_time((origin + time).saturating_sub(self.harness.sim.elapsed()))?;
             let ScheduledFault { start, end, fault } = &schedule[number];
@@ -217,6 +219,14 @@ impl Run<'_> {
                 }
                 self.active_faults.retain(|active| !Rc::ptr_eq(active, fault));
                 fault.end(&mut self.harness);
+                // Otherwise the next fault could end an outage that would have been permanent.
+                if self.profile == FaultProfile::Elections
+                    && start != end
+                    && self.active_faults.is_empty()
+                {
+                    self.wait_until_writable()?;
+                    origin = self.harness.sim.elapsed().saturating_sub(time);
+                }
             } else {
                 self.harness.log(&format!("fault {number}: {fault:?}"));
                 fault.begin(&mut self.harness);
@@ -241,6 +251,11 @@ impl Run<'_> {
         self.step_until("all migrations have finished", |run| {
             run.harness.nodes.migrations_finished()
         })?;
+        self.wait_until_writable()
+    }
+
+    fn wait_until_writable(&mut self) -> Result<(), String> {
+        self.step_until("a member is running", |run| run.harness.nodes.topology().is_some())?;
         let topology = self.harness.nodes.topology().ok_or("no member is running")?;
         let seeds = self.harness.nodes.seeds();
         self.complete("every shard accepts a write", async move {
@@ -381,17 +396,16 @@ mod tests {
     /// no quorum at first, it must try again although its term and role stay the same.
     #[test]
     fn leader_that_loses_its_quorum_after_its_election_serves_later() {
-        let scenario = Scenario {
-            profile: Some(FaultProfile::Storage),
-            workload: Some(Workload::Registers),
-            ..Scenario::new(1)
-        };
-        let mut plan = scenario.plan();
-        let fault = elections::isolate_new_leader(&mut plan.rng, plan.spec);
-        let (start, end) = (Duration::from_millis(100), Duration::from_secs(5));
-        plan.schedule = vec![ScheduledFault { start, end, fault }];
-        let report = scenario.run_plan(plan);
-        assert!(report.trace.contains("isolating the new leader"), "{}", report.trace);
-        assert_eq!(report.violation, None, "{}", report.trace);
+        for seed in 1..=4 {
+            let (profile, workload) = (Some(FaultProfile::Storage), Some(Workload::Registers));
+            let scenario = Scenario { profile, workload, ..Scenario::new(seed) };
+            let mut plan = scenario.plan();
+            let fault = elections::isolate_new_leader(&mut plan.rng, plan.spec);
+            let (start, end) = (Duration::from_millis(100), Duration::from_secs(5));
+            plan.schedule = vec![ScheduledFault { start, end, fault }];
+            let Report { trace, violation, .. } = scenario.run_plan(plan);
+            assert_eq!(trace.matches("isolating the new leader").count(), 2, "{trace}");
+            assert_eq!(violation, None, "{trace}");
+        }
     }
 }

@@ -60,6 +60,14 @@ pub fn kill(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
     Rc::new(Kill(pick_index(rng, spec.node_count())))
 }
 
+/// Cuts the power of every node that considers itself a shard leader.
+pub(super) fn crash_leaders(harness: &mut Harness) {
+    for node in harness.nodes.leaders() {
+        harness.log(&format!("crashing leader node{node}"));
+        harness.nodes.crash(&mut harness.sim, node);
+    }
+}
+
 impl Fault for Crash {
     fn begin(&self, harness: &mut Harness) {
         self.0.iter().for_each(|node| harness.nodes.crash(&mut harness.sim, *node));
@@ -72,10 +80,7 @@ impl Fault for Crash {
 
 impl Fault for CrashLeader {
     fn begin(&self, harness: &mut Harness) {
-        for node in harness.nodes.leaders() {
-            harness.log(&format!("crashing leader node{node}"));
-            harness.nodes.crash(&mut harness.sim, node);
-        }
+        crash_leaders(harness);
     }
 
     fn end(&self, harness: &mut Harness) {

@@ -1,10 +1,14 @@
 //! Slot migrations: an admin client starts, cancels, pauses and resumes them.
 
+use std::cell::Cell;
 use std::rc::Rc;
 
+use quoris_engine::SlotState;
+use quoris_gateway::Gateway;
 use quoris_topology::{SLOT_COUNT, Slot, Topology};
 
 use super::Fault;
+use super::crashes::crash_leaders;
 use crate::harness::Harness;
 use crate::profile::ClusterSpec;
 use crate::random::Random;
@@ -24,6 +28,25 @@ struct CancelMigrations;
 /// Pauses all migrations, and resumes them when the fault ends.
 #[derive(Debug)]
 struct PauseMigrations;
+
+/// Starts a migration. `steps` simulation steps after its slots are sealed, cancels it or crashes
+/// every leader.
+#[derive(Debug)]
+struct InterruptCutover {
+    start: Rc<dyn Fault>,
+    cancels: bool,
+    steps: u64,
+    steps_since_seal: Cell<u64>,
+}
+
+pub fn interrupt_cutover(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    Rc::new(InterruptCutover {
+        start: start(rng, spec),
+        cancels: rng.percent(50),
+        steps: 1 + rng.below(25),
+        steps_since_seal: Cell::new(0),
+    })
+}
 
 pub fn start(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
     let [start, end] = [(); 2].map(|()| rng.below(SLOT_COUNT as u64) as u16);
@@ -79,6 +102,34 @@ impl StartMigration {
         args.extend(["NODE".to_owned(), target.members.first()?.to_string()]);
         (!eligible.is_empty()).then_some(args)
     }
+}
+
+impl Fault for InterruptCutover {
+    fn begin(&self, harness: &mut Harness) {
+        self.start.begin(harness);
+    }
+
+    fn after_step(&self, harness: &mut Harness) {
+        let steps = self.steps_since_seal.get();
+        if steps == 0 && !harness.nodes.members().any(|(_, node)| has_sealed_slots(&node)) {
+            return;
+        }
+        self.steps_since_seal.set(steps + 1);
+        if steps + 1 != self.steps {
+            return;
+        }
+        if self.cancels { CancelMigrations.begin(harness) } else { crash_leaders(harness) }
+    }
+
+    fn end(&self, harness: &mut Harness) {
+        harness.nodes.restart_stopped(&mut harness.sim);
+    }
+}
+
+fn has_sealed_slots(node: &Gateway) -> bool {
+    let (topology, engine) = (node.cluster().topology(), node.shard.engine.borrow());
+    let mut first_slots = topology.migrations().iter().filter_map(|job| job.slots().next());
+    first_slots.any(|slot| engine.keyspace().slots().state(slot) == SlotState::Sealed)
 }
 
 impl Fault for CancelMigrations {

@@ -229,7 +229,7 @@ impl Group {
         rng: &mut Random,
     ) -> Vec<Vec<String>> {
         let count = 1 + rng.below(count_max);
-        (0..count).map(|_| self.expand(*rng.choose(templates), rng)).collect()
+        (0..count).map(|_| self.expand(rng.choose::<&str>(templates), rng)).collect()
     }
 
     fn expand(&self, template: &str, rng: &mut Random) -> Vec<String> {
