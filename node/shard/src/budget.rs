@@ -133,8 +133,8 @@ mod tests {
 
     #[test]
     #[cfg(debug_assertions)]
-    #[should_panic(expected = "a step of sweeping did 21 units of work; its quota is 10")]
-    fn step_above_twice_its_quota_panics() {
-        BackgroundStats::default().record(&SWEEPING, Duration::ZERO, 21);
+    #[should_panic(expected = "a step of sweeping did 2011 units of work; its quota is 10")]
+    fn step_more_than_one_item_above_its_quota_panics() {
+        BackgroundStats::default().record(&SWEEPING, Duration::ZERO, 2011);
     }
 }

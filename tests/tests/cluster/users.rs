@@ -119,6 +119,7 @@ fn restarted_node_catches_up_on_acl_changes() {
 #[test]
 fn setting_the_password_that_only_this_node_has_applies_it_to_all() {
     let mut cluster = start_cluster();
+    cluster.nodes[0].kill();
     cluster.nodes[0].set_arguments(&["--cluster-node-timeout", "2000", "--requirepass", "secret"]);
     cluster.nodes[0].restart();
     wait::until("the password is set", || {
