@@ -28,6 +28,8 @@ use crate::{Admission, Shard};
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum bytes of chunks that are proposed but not yet applied.
 const IN_FLIGHT_BYTES_MAX: usize = 1 << 20;
+/// An upper bound for the bytes of a chunk without its last element.
+const SMALL_RECORDS_BYTES_MAX: usize = 1 << 20;
 
 /// An incoming migration stream.
 pub(super) struct IncomingStream {
@@ -133,7 +135,11 @@ pub(super) async fn receive(shard: Weak<Shard>, incoming: IncomingStream) {
         }
     };
     let mut signal = ChangeSignal::subscribe(&ctx.shard);
-    let (mut last_sent, chunk_bytes_max) = (None, ctx.shard.request_bytes_max() as u64);
+    let mut last_sent = None;
+    // A chunk is larger than usual only if it ends with a large element, which snapshots could not
+    // split either.
+    let element_bytes_max = ctx.shard.element_bytes_max() + SMALL_RECORDS_BYTES_MAX;
+    let chunk_bytes_max = ctx.shard.request_bytes_max().min(element_bytes_max) as u64;
     loop {
         signal.mark_seen();
         let Some(job) = ctx.job() else { return };
