@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use quoris_gateway::{Gateway, ParkReason, Session};
 
-use crate::support::{Client, with_node};
+use crate::support::{Client, wait_until_blocked, with_node};
 
 const OK: &str = "+OK\r\n";
 
@@ -150,5 +150,16 @@ fn half_closed_client_gets_the_replies_before_its_blocking_command() {
         let mut client = send_on_new_connection(&gateway, "INCR a\r\nBLPOP none 0").await;
         client.shutdown_write().await;
         assert_eq!(client.read_to_end().await, ":1\r\n");
+    });
+}
+
+#[test]
+fn disconnect_of_a_blocked_client_is_detected_behind_a_large_backlog() {
+    with_node(&[], async |gateway| {
+        let mut consumer = send_on_new_connection(&gateway, "BLPOP queue 0").await;
+        wait_until_blocked(&gateway, 1).await;
+        consumer.send("PING\r\n".repeat(500_000).as_bytes()).await;
+        drop(consumer);
+        wait_until_blocked(&gateway, 0).await;
     });
 }

@@ -380,6 +380,9 @@ fn element_that_a_snapshot_could_not_hold_is_rejected() {
     for request in [["RPUSH", "list", &large], ["SET", &large, "v"]] {
         assert!(text(&conn.call(&request).unwrap()).contains(OOM), "{}", request[0]);
     }
+    let field = &large[..5_000_000];
+    let entry = ["XADD", "stream", "*", "a", field, "b", field, "c", field];
+    assert!(text(&conn.call(&entry).unwrap()).contains(OOM));
     assert_eq!(text(&conn.call(&["SET", "k", &large]).unwrap()), "OK");
 }
 

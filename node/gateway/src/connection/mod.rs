@@ -37,7 +37,7 @@ use crate::dispatch::process_input;
 use crate::gateway::{Gateway, READ_BUFFER_BYTES};
 use crate::session::{CloseState, ParkReason, Session};
 
-/// Limit on input buffered while a command is blocked or running asynchronously.
+/// Limit on input buffered while a command waits to run or runs asynchronously.
 const READ_AHEAD_BYTES: usize = 1 << 20;
 
 /// Serves a connection until it ends.
@@ -105,7 +105,15 @@ impl Connection<'_> {
                     continue;
                 }
                 ParkReason::Blocked => {
-                    ready!(self.poll_eof(cx))?;
+                    // The wait has no time limit, so a disconnect must be seen behind any backlog.
+                    let input_bytes_max = self.gateway.query_bytes_max();
+                    if self.poll_eof(cx, input_bytes_max)?.is_pending() {
+                        if session.input_bytes() <= input_bytes_max {
+                            return Poll::Pending;
+                        }
+                        self.gateway.close_on_query_buffer_limit(session);
+                        return Poll::Ready(Ok(()));
+                    }
                     self.gateway.unblock_client(session, UnblockReason::Disconnected);
                     if session.park_reason() == ParkReason::Blocked {
                         // The command is in a batch, and may still get a reply.
@@ -114,7 +122,7 @@ impl Connection<'_> {
                     continue;
                 }
                 ParkReason::Leader | ParkReason::Paused => {
-                    ready!(self.poll_eof(cx))?;
+                    ready!(self.poll_eof(cx, READ_AHEAD_BYTES))?;
                     session.has_input_ended.set(true);
                     return Poll::Pending;
                 }
@@ -283,15 +291,17 @@ impl Connection<'_> {
         Poll::Pending
     }
 
-    /// Buffers the input of a parked session. Ready once the client has closed its side.
-    fn poll_eof(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    /// Buffers the input of a parked session until it exceeds `bytes_max`. Ready once the client has
+    /// closed its side.
+    fn poll_eof(&self, cx: &mut Context<'_>, bytes_max: usize) -> Poll<io::Result<()>> {
         let session = self.session;
         session.mark_stalled();
-        while session.input_bytes() < READ_AHEAD_BYTES {
-            match ready!(self.poll_append(cx))? {
-                Received::Eof => return Poll::Ready(Ok(())),
-                Received::Bytes(count) => self.record_input(count),
+        while session.input_bytes() <= bytes_max {
+            let Received::Bytes(count) = ready!(self.poll_append(cx))? else {
+                return Poll::Ready(Ok(()));
             };
+            self.record_input(count);
+            self.gateway.shard.note_allocation(count);
         }
         Poll::Pending
     }

@@ -69,6 +69,9 @@ impl Runner<'_> {
                 .command
                 .find_key(args, |index, access| access.writes() && is_oversized(index))
                 .is_some()
+        } else if spec.name == "xadd" {
+            // All fields and values form one element.
+            args.from(1).map(<[u8]>::len).sum::<usize>() > bytes_max
         } else {
             (1..args.len()).any(is_oversized)
         }
