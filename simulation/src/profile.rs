@@ -222,7 +222,7 @@ impl FaultProfile {
                 (1, network::partition),
             ],
             FaultProfile::Elections => &[
-                (3, elections::isolate_new_leader),
+                (3, elections::slow_new_leader),
                 (3, elections::crash_new_leaders),
                 (1, crashes::crash_all),
                 (1, network::partition),

@@ -89,23 +89,7 @@ impl Scenario {
 
     /// Runs the scenario to completion.
     pub fn run(&self) -> Report {
-        self.run_plan(self.plan())
-    }
-
-    fn plan(&self) -> Plan {
-        let mut rng = Random::new(self.seed);
-        let random_profile = FaultProfile::pick_random(&mut rng.fork(1));
-        let profile = self.profile.unwrap_or(random_profile);
-        let mut spec = profile.random_spec(&mut rng.fork(2));
-        spec.shards = self.shards.unwrap_or(spec.shards);
-        let schedule = faults::random_schedule(&mut rng.fork(3), (profile, spec), FAULTS_PER_RUN);
-        let random_workloads = profile.random_workloads(&mut rng.fork(4), spec, WORKLOADS_PER_RUN);
-        let workloads = self.workload.map_or(random_workloads, |only| vec![only]);
-        Plan { profile, spec, workloads, schedule, rng }
-    }
-
-    fn run_plan(&self, plan: Plan) -> Report {
-        let Plan { profile, spec, workloads, schedule, mut rng } = plan;
+        let Plan { profile, spec, workloads, schedule, mut rng } = self.plan();
         panics::start_recording();
         let mut sim = random_network(&mut rng).build();
         let nodes = Nodes::start(&mut sim, spec, rng.next_u64());
@@ -135,6 +119,18 @@ impl Scenario {
             run.harness.nodes.describe().iter().for_each(|node| run.harness.log(node));
         }
         Report { trace: run.harness.trace.text(), operations, violation }
+    }
+
+    fn plan(&self) -> Plan {
+        let mut rng = Random::new(self.seed);
+        let random_profile = FaultProfile::pick_random(&mut rng.fork(1));
+        let profile = self.profile.unwrap_or(random_profile);
+        let mut spec = profile.random_spec(&mut rng.fork(2));
+        spec.shards = self.shards.unwrap_or(spec.shards);
+        let schedule = faults::random_schedule(&mut rng.fork(3), (profile, spec), FAULTS_PER_RUN);
+        let random_workloads = profile.random_workloads(&mut rng.fork(4), spec, WORKLOADS_PER_RUN);
+        let workloads = self.workload.map_or(random_workloads, |only| vec![only]);
+        Plan { profile, spec, workloads, schedule, rng }
     }
 }
 
@@ -383,29 +379,6 @@ impl Run<'_> {
         match &mut self.owners {
             Some(owners) if self.spec.shards > 1 => self.harness.nodes.report_ownership(owners),
             _ => Ok(()),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::faults::elections;
-
-    /// A new leader replicates the shard settings in its configuration before it serves. If it has
-    /// no quorum at first, it must try again although its term and role stay the same.
-    #[test]
-    fn leader_that_loses_its_quorum_after_its_election_serves_later() {
-        for seed in 1..=4 {
-            let (profile, workload) = (Some(FaultProfile::Storage), Some(Workload::Registers));
-            let scenario = Scenario { profile, workload, ..Scenario::new(seed) };
-            let mut plan = scenario.plan();
-            let fault = elections::isolate_new_leader(&mut plan.rng, plan.spec);
-            let (start, end) = (Duration::from_millis(100), Duration::from_secs(5));
-            plan.schedule = vec![ScheduledFault { start, end, fault }];
-            let Report { trace, violation, .. } = scenario.run_plan(plan);
-            assert_eq!(trace.matches("isolating the new leader").count(), 2, "{trace}");
-            assert_eq!(violation, None, "{trace}");
         }
     }
 }

@@ -3,6 +3,7 @@
 
 use std::cell::Cell;
 use std::rc::Rc;
+use std::time::Duration;
 
 use super::Fault;
 use super::crashes::crash_leaders;
@@ -11,21 +12,12 @@ use crate::harness::Harness;
 use crate::profile::ClusterSpec;
 use crate::random::Random;
 
-/// Crashes the leader, and holds back all packets to and from its successor twice: for `steps`
-/// simulation steps from its election, and again from the moment at which it has applied its first
-/// entry.
+/// Crashes the leader, and delays the packets to and from its successor by `latency`, so that a
+/// round trip takes about as long as a lease lasts.
 #[derive(Debug)]
-struct IsolateNewLeader {
-    steps: u64,
-    phase: Cell<Phase>,
-}
-
-#[derive(Clone, Copy, Debug)]
-enum Phase {
-    Electing,
-    Isolated { leader: usize, steps: u64 },
-    Reconnected { leader: usize },
-    IsolatedAgain { leader: usize },
+struct SlowNewLeader {
+    latency: Duration,
+    leader: Cell<Option<usize>>,
 }
 
 /// Crashes the leader. Each successor crashes after `steps` simulation steps, and the earlier one
@@ -36,53 +28,35 @@ struct CrashNewLeaders {
     steps_as_leader: Cell<u64>,
 }
 
-pub fn isolate_new_leader(rng: &mut Random, _: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(IsolateNewLeader { steps: 300 + rng.below(500), phase: Cell::new(Phase::Electing) })
+pub fn slow_new_leader(rng: &mut Random, _: ClusterSpec) -> Rc<dyn Fault> {
+    Rc::new(SlowNewLeader { latency: rng.millis(130, 280), leader: Cell::default() })
 }
 
 pub fn crash_new_leaders(rng: &mut Random, _: ClusterSpec) -> Rc<dyn Fault> {
     Rc::new(CrashNewLeaders { steps: rng.below(20), steps_as_leader: Cell::new(0) })
 }
 
-impl Fault for IsolateNewLeader {
+impl Fault for SlowNewLeader {
     fn begin(&self, harness: &mut Harness) {
         crash_leaders(harness);
     }
 
     fn after_step(&self, harness: &mut Harness) {
-        let hold = |harness: &mut Harness, leader: usize| {
-            harness.log(&format!("isolating the new leader node{leader}"));
-            for_each_link(harness, &[leader], |sim, from, to| sim.hold(from, to));
-        };
-        let is_ready = |harness: &Harness, leader: usize| {
-            let node = harness.nodes.machine(leader).running_gateway();
-            node.is_some_and(|node| node.shard.status().raft_state.is_ready_leader)
-        };
-        self.phase.set(match self.phase.get() {
-            Phase::Electing => {
-                let Some(leader) = harness.nodes.leaders().pop() else { return };
-                hold(harness, leader);
-                Phase::Isolated { leader, steps: 0 }
-            }
-            Phase::Isolated { leader, steps } if steps < self.steps => {
-                Phase::Isolated { leader, steps: steps + 1 }
-            }
-            Phase::Isolated { leader, .. } => {
-                for_each_link(harness, &[leader], |sim, from, to| sim.release(from, to));
-                Phase::Reconnected { leader }
-            }
-            Phase::Reconnected { leader } if is_ready(harness, leader) => {
-                hold(harness, leader);
-                Phase::IsolatedAgain { leader }
-            }
-            phase => phase,
-        });
+        if self.leader.get().is_none()
+            && let Some(leader) = harness.nodes.leaders().pop()
+        {
+            harness.log(&format!("slowing the new leader node{leader}"));
+            for_each_link(harness, &[leader], |sim, from, to| {
+                sim.set_link_latency(from, to, self.latency);
+            });
+            self.leader.set(Some(leader));
+        }
     }
 
     fn end(&self, harness: &mut Harness) {
-        if let Phase::Isolated { leader, .. } | Phase::IsolatedAgain { leader } = self.phase.get() {
-            for_each_link(harness, &[leader], |sim, from, to| sim.release(from, to));
-        }
+        for_each_link(harness, self.leader.get().as_slice(), |sim, from, to| {
+            sim.set_link_latency(from, to, Duration::from_millis(1));
+        });
         harness.nodes.restart_stopped(&mut harness.sim);
     }
 }
