@@ -57,7 +57,7 @@ pub struct Report {
     pub violation: Option<String>,
 }
 
-/// What a seed has chosen before the run starts.
+/// The choices that a seed makes before the run starts.
 struct Plan {
     profile: FaultProfile,
     spec: ClusterSpec,
