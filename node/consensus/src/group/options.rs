@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 
+use futures::future::LocalBoxFuture;
 use openraft::storage::RaftLogStorage;
 use openraft::{Config, SnapshotPolicy};
 use quoris_storage::{Disk, GroupWatermark, Log, LogOptions, LostWrites, Snapshots};
@@ -157,10 +158,21 @@ impl GroupHandle {
     /// [`GroupError::Storage`] if the stored state cannot be read. [`GroupError::Gap`] or
     /// [`GroupError::LostState`] if it is incomplete. [`GroupError::Refused`] if the machine is not
     /// empty or the group is already running on this node.
-    #[expect(clippy::too_many_lines, reason = "it only connects the parts of a group")]
-    pub async fn start<M: StateMachine>(
+    // With a boxed future, openraft is compiled once here instead of in every crate that calls this.
+    #[inline(never)]
+    pub fn start(
         options: GroupOptions,
-        machine: Rc<RefCell<M>>,
+        machine: Rc<RefCell<dyn StateMachine>>,
+        on_outcome: OutcomeCallback,
+        env: &GroupEnv,
+    ) -> LocalBoxFuture<'_, Result<Self, GroupError>> {
+        Box::pin(Self::restore_and_start(options, machine, on_outcome, env))
+    }
+
+    #[expect(clippy::too_many_lines, reason = "it only connects the parts of a group")]
+    async fn restore_and_start(
+        options: GroupOptions,
+        machine: Rc<RefCell<dyn StateMachine>>,
         on_outcome: OutcomeCallback,
         env: &GroupEnv,
     ) -> Result<Self, GroupError> {

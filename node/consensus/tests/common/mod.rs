@@ -298,7 +298,7 @@ impl NodeConfig {
                 }
             })
         };
-        let group = GroupHandle::start(self.options(), Rc::clone(&machine), on_outcome, &env);
+        let group = GroupHandle::start(self.options(), machine.clone(), on_outcome, &env);
         let group = group.await.unwrap();
 
         let announcements = Rc::default();
