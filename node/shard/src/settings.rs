@@ -90,6 +90,26 @@ impl PendingSettings {
         build_payload(&self.values.borrow(), settings)
     }
 
+    /// Calls `propose` until no settings are pending or `is_leader` returns false.
+    async fn replicate(
+        &self,
+        is_leader: impl Fn() -> bool,
+        renew_lease: impl AsyncFn() -> bool,
+        propose: impl Fn(),
+    ) {
+        while is_leader() && !self.is_empty() {
+            // The shard's current settings are known only after the log has been applied.
+            if renew_lease().await {
+                propose();
+                // The loop condition checks the result.
+                let _ = timeout(RETRY_INTERVAL, self.cleared.notified()).await;
+            } else {
+                // The quorum may return in the same term, without a change of the Raft state.
+                sleep(LEASE_RETRY_INTERVAL).await;
+            }
+        }
+    }
+
     fn clear(&self) {
         self.values.borrow_mut().clear();
         self.cleared.notify_one();
@@ -99,25 +119,17 @@ impl PendingSettings {
 /// Proposes the pending settings once this node is the leader. Runs until dropped.
 pub(crate) async fn run(shard: Rc<Shard>) {
     let mut raft_state = shard.group().watch();
-    loop {
-        while shard.group().is_leader() && !shard.pending_settings.is_empty() {
-            // The shard's current settings are known only after the log has been applied.
-            if shard.group().renew_lease().await.is_err() {
-                // The quorum may return in the same term, without a change of the Raft state.
-                sleep(LEASE_RETRY_INTERVAL).await;
-                continue;
-            }
-            let payload = build_payload(
-                &shard.pending_settings.values.borrow(),
-                shard.engine.borrow().settings(),
-            );
-            match payload {
-                Some(payload) => shard.propose(SETTINGS, payload),
-                None => shard.pending_settings.clear(),
-            }
-            // The loop condition checks the result.
-            let _ = timeout(RETRY_INTERVAL, shard.pending_settings.cleared.notified()).await;
+    let (group, pending) = (shard.group(), &shard.pending_settings);
+    let propose = || {
+        let payload = pending.payload_for(shard.engine.borrow().settings());
+        match payload {
+            Some(payload) => shard.propose(SETTINGS, payload),
+            None => pending.clear(),
         }
+    };
+    loop {
+        let renew_lease = async || group.renew_lease().await.is_ok();
+        pending.replicate(|| group.is_leader(), renew_lease, propose).await;
         if shard.group().is_leader() {
             shard.frontend().retry_parked();
         } else if !shard.cluster().is_single_node() {
@@ -191,6 +203,8 @@ fn build_payload(pending: &[(&'static str, String)], settings: &Settings) -> Opt
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
+
     use super::*;
 
     fn pending_for(
@@ -211,6 +225,21 @@ mod tests {
             pending_for(&[("maxclients", "77")], true).is_empty(),
             "maxclients is not a shard setting"
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn leader_retries_after_failed_lease_renewals_and_a_lost_proposal() {
+        let pending = PendingSettings::new(|_| None, false);
+        let (renewals, proposals) = (Cell::new(0), Cell::new(0));
+        let renew_lease = async || renewals.replace(renewals.get() + 1) >= 3;
+        let propose = || {
+            if proposals.replace(proposals.get() + 1) == 1 {
+                pending.clear();
+            }
+        };
+        pending.replicate(|| true, renew_lease, propose).await;
+        assert!(pending.is_empty());
+        assert_eq!((renewals.get(), proposals.get()), (5, 2));
     }
 
     #[test]
