@@ -19,6 +19,8 @@ pub enum SnapshotProgress {
     /// The entries applied since the snapshot began needed too much memory for copy-on-write, so it
     /// was abandoned. No entry is applied during the next attempt.
     OutOfMemory,
+    /// Too little memory is free to encode one record, so the snapshot has failed.
+    RecordTooLarge,
 }
 
 /// A deterministic state machine behind one Raft group.

@@ -452,6 +452,11 @@ async fn write_snapshot(state: &State, pauses_apply: bool) -> Result<Snapshot, S
             SnapshotProgress::Busy => tokio::time::sleep(BUSY_POLL_INTERVAL).await,
             SnapshotProgress::Replaced => return Err(SnapshotBuildError::Replaced),
             SnapshotProgress::OutOfMemory => return Err(SnapshotBuildError::OutOfMemory),
+            SnapshotProgress::RecordTooLarge => {
+                let message = "too little free memory to encode a large key name or element";
+                let error = io::Error::new(io::ErrorKind::OutOfMemory, message);
+                return Err(SnapshotBuildError::Failed(error));
+            }
         }
         if progress == SnapshotProgress::Complete {
             break;

@@ -63,6 +63,10 @@ pub struct Engine {
     pub(crate) lookups: LookupStats,
     /// The snapshot in progress.
     pub(crate) snapshot_writer: Option<SnapshotWriter>,
+    /// See [`Engine::limit_step_bytes`].
+    pub(crate) step_bytes_max: usize,
+    /// Whether that limit ended the latest snapshot or digest.
+    pub(crate) last_pass_had_oversized_element: bool,
     /// State of the replication stream for Redis replicas, if it is enabled.
     pub(crate) replication_stream: Option<ReplicationStream>,
     /// Raft term of the entries being applied.
@@ -83,6 +87,8 @@ impl Engine {
             table: CommandTable::new(FAMILIES),
             lookups: LookupStats::default(),
             snapshot_writer: None,
+            step_bytes_max: usize::MAX,
+            last_pass_had_oversized_element: false,
             replication_stream: None,
             term: 0,
             exports: BTreeMap::new(),

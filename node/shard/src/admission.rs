@@ -34,6 +34,9 @@ const TOPOLOGY_AMPLIFICATION: u64 = 24;
 /// passwords can still be changed on a full node.
 const SMALL_TOPOLOGY_BYTES: usize = 256 << 10;
 
+/// An upper bound for the bytes that a step produces before its last element.
+const STEP_BYTES_TYPICAL: usize = 1 << 20;
+
 /// While a snapshot is being written, its memory limit is renewed at this interval.
 const PRE_IMAGE_LIMIT_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -147,6 +150,18 @@ impl Shard {
         // The capacity is measured together with the headroom.
         self.headroom();
         (self.eviction.headroom.capacity_bytes.get() / 24).max(BUFFER_BYTES_MIN) as usize
+    }
+
+    /// Limits the next step of a snapshot, digest or export to a third of the free memory and the
+    /// reserve. Scripts, `SORT`, `RESTORE` and `REPLICAOF` can store more than
+    /// [`Shard::element_bytes_max`] in one piece, and the process limit can be lowered later.
+    ///
+    /// A snapshot that completes within this limit leaves enough memory to load it again.
+    pub(crate) fn limit_step_bytes(&self) {
+        let bytes = self.element_bytes_max() + (self.headroom() / 3) as usize + STEP_BYTES_TYPICAL;
+        if let Ok(mut engine) = self.engine.try_borrow_mut() {
+            engine.limit_step_bytes(bytes);
+        }
     }
 
     /// The memory limit for a script that starts now, in bytes.

@@ -15,7 +15,7 @@
 //! reported to the operator: `LATENCY` records it under the task's name if it reaches
 //! `latency-monitor-threshold`, and `INFO stats` shows the maximum. The amount of work depends only
 //! on the data and is checked by tests: with debug assertions, a step panics if it exceeds its
-//! quota by more than the quota and by more than one item, which it may have had to finish.
+//! quota by more than the quota, or by more than [one item](BackgroundTask::with_item_units).
 //!
 //! Client commands are not subject to this limit.
 
@@ -28,9 +28,6 @@ use tokio::time::Instant;
 
 use crate::Shard;
 
-/// The work of the largest item that a step cannot split, such as a compact collection.
-const ITEM_UNITS_MAX: usize = 2000;
-
 /// A kind of background work that runs in bounded steps.
 #[derive(Clone, Copy, Debug)]
 pub struct BackgroundTask {
@@ -38,11 +35,19 @@ pub struct BackgroundTask {
     name: &'static str,
     /// Units of [`WorkBudget`] per step. About 10,000 take a millisecond.
     quota: usize,
+    /// The units by which a step may exceed the quota to finish an item.
+    excess_max: usize,
 }
 
 impl BackgroundTask {
     pub const fn new(name: &'static str, quota: usize) -> Self {
-        BackgroundTask { name, quota }
+        BackgroundTask { name, quota, excess_max: quota }
+    }
+
+    /// Declares that one item can take `units`, which may be more than the quota.
+    #[must_use]
+    pub fn with_item_units(self, units: usize) -> Self {
+        BackgroundTask { excess_max: self.quota.max(units), ..self }
     }
 }
 
@@ -76,7 +81,7 @@ impl BackgroundStats {
         stats.units += units as u64;
         stats.units_max = stats.units_max.max(units as u64);
         debug_assert!(
-            units <= task.quota + task.quota.max(ITEM_UNITS_MAX),
+            units <= task.quota + task.excess_max,
             "a step of {} did {units} units of work; its quota is {}",
             task.name,
             task.quota
@@ -133,8 +138,8 @@ mod tests {
 
     #[test]
     #[cfg(debug_assertions)]
-    #[should_panic(expected = "a step of sweeping did 2011 units of work; its quota is 10")]
-    fn step_more_than_one_item_above_its_quota_panics() {
-        BackgroundStats::default().record(&SWEEPING, Duration::ZERO, 2011);
+    #[should_panic(expected = "a step of sweeping did 21 units of work; its quota is 10")]
+    fn step_of_more_than_twice_its_quota_panics() {
+        BackgroundStats::default().record(&SWEEPING, Duration::ZERO, 21);
     }
 }

@@ -142,6 +142,7 @@ impl StateMachine for ShardMachine {
         if !shard.has_valid_state() {
             return SnapshotProgress::Busy;
         }
+        shard.limit_step_bytes();
         // A paused script borrows the engine.
         let Ok(mut engine) = shard.engine.try_borrow_mut() else { return SnapshotProgress::Busy };
         if engine.is_digesting() {
@@ -164,6 +165,7 @@ impl StateMachine for ShardMachine {
         if !shard.has_valid_state() {
             return SnapshotProgress::Busy;
         }
+        shard.limit_step_bytes();
         match shard.engine.try_borrow_mut() {
             // A full resync may have started after this snapshot was abandoned.
             Ok(_) if shard.is_writing_full_resync() => SnapshotProgress::Replaced,
@@ -174,6 +176,9 @@ impl StateMachine for ShardMachine {
                     work.charge_bytes(out.len() - start_len);
                     snapshot_progress(has_more)
                 })
+            }
+            Ok(engine) if engine.last_pass_had_oversized_element() => {
+                SnapshotProgress::RecordTooLarge
             }
             Ok(engine) if engine.last_pass_exceeded_limit() => SnapshotProgress::OutOfMemory,
             Ok(_) => SnapshotProgress::Replaced,

@@ -145,6 +145,7 @@ pub(crate) async fn compute_digests(shard: Rc<Shard>) {
 }
 
 fn step_digest(shard: &Shard, index: u64, buffer: &mut Vec<u8>) {
+    shard.limit_step_bytes();
     // A paused script borrows the engine.
     let Ok(mut engine) = shard.engine.try_borrow_mut() else { return };
     if !engine.is_digesting() {

@@ -176,8 +176,6 @@ fn migration_of_a_value_that_the_target_cannot_hold_is_canceled() {
     for script in [
         "redis.call('SETRANGE', KEYS[1], 250e6, 'x')",
         "redis.call('HSET', KEYS[1], 'field', string.rep('x', 80e6))",
-        // This would fit, but a snapshot of the full target could not hold it.
-        "redis.call('HSET', KEYS[1], 'field', string.rep('x', 20e6))",
     ] {
         let mut connection = RespConnection::connect(source.address()).expect("the source is up");
         let reply = connection.call(&["EVAL", &format!("{script} return 1"), "1", "b"]);

@@ -130,7 +130,7 @@ fn migration_aborts_when_target_hits_maxmemory() {
         query_text(source, &format!("SETRANGE {{b}}{number} 1000000 x"));
     }
     let result = cli(&["reshard", "--yes", "--node", &from, "--to", &to, "--slots", "3300"]);
-    assert!(result.stderr.contains("the target has reached"), "{result:?}");
+    assert!(result.stderr.contains("the target has reached maxmemory"), "{result:?}");
     assert_eq!(query_text(source, "STRLEN {b}0"), "1000001");
 }
 

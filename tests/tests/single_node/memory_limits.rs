@@ -386,6 +386,37 @@ fn element_that_a_snapshot_could_not_hold_is_rejected() {
     assert_eq!(text(&conn.call(&["SET", "k", &large]).unwrap()), "OK");
 }
 
+/// These writes store more in one piece than a request may.
+#[test]
+fn snapshot_of_an_oversized_element_fails_on_a_full_node_until_memory_is_freed() {
+    let large_nodes = "CONFIG SET stream-node-max-bytes 0 stream-node-max-entries 0";
+    let large_listpacks = "CONFIG SET hash-max-listpack-value 2000000";
+    let megabyte = "string.rep('x', 1e6)";
+    let repeat =
+        |call: &str| (0..60).map(|n| format!("EVAL \"redis.call({call})\" 0 {n}")).collect();
+    let sort = ["RPUSH l a", "SETRANGE a 60000000 x", "SORT l BY nosort GET * STORE k"];
+    let cases: [(&str, Vec<String>); 3] = [
+        ("PING", sort.map(str::to_owned).to_vec()),
+        (large_nodes, repeat(&format!("'XADD', 'k', '*', 'f', {megabyte}"))),
+        (large_listpacks, repeat(&format!("'HSET', 'k', ARGV[1], {megabyte}"))),
+    ];
+    for (setting, writes) in cases {
+        let mut node = start_with_memory_limit(600, &["--appendfsync", "no"]);
+        for request in [setting.to_owned()].into_iter().chain(writes) {
+            assert_eq!(pipeline(&node, [request.clone()])[0].as_error(), None, "{request}");
+        }
+        let fill = |n| query_text(node.address(), &format!("SETRANGE filler:{n} 1000000 x"));
+        let count = (0..600).position(|n| fill(n).contains(OOM)).expect("the node fills up");
+        assert!(query_text(node.address(), "SAVE").contains("ERR"), "{setting}");
+        assert!(node.log().contains("too little free memory to encode"), "{}", node.log());
+        restart_and_check_key_count(&mut node);
+        pipeline(&node, (0..count).map(|n| format!("DEL filler:{n}")));
+        wait::until("a snapshot succeeds", || {
+            (query_text(node.address(), "SAVE") == "OK").then_some(())
+        });
+    }
+}
+
 #[test]
 fn restore_of_a_value_that_does_not_fit_fails_without_a_crash() {
     let (source, target) = (

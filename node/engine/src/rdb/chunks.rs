@@ -18,7 +18,7 @@ use alloc::vec::Vec;
 
 use super::input::Input;
 use super::load::require_non_empty;
-use super::output::Output;
+use super::output::{Output, StepLimit};
 use super::stream::StreamChunkCursor;
 use super::{RdbError, hash, kind, list, set, set_with_ttls, sorted_set, stream, type_of};
 use crate::keyspace::{Entry, StringRef, StringValue, Value, ValueBuilder, ValueRef};
@@ -57,9 +57,14 @@ impl ChunkWriter {
 
     /// Appends the next chunk. The value must satisfy [`needs_chunks`] and must not change between
     /// calls. Returns the number of elements written and whether this was the last chunk.
-    pub(crate) fn write(&mut self, entry: &Entry, out: &mut Vec<u8>) -> (usize, bool) {
+    pub(crate) fn write(
+        &mut self,
+        entry: &Entry,
+        limit: &StepLimit,
+        out: &mut Vec<u8>,
+    ) -> (usize, bool) {
         save_header(entry, out);
-        let (out, from) = (&mut Output::new(out, None), self.offset);
+        let (out, from) = (&mut Output::with_limit(out, limit), self.offset);
         let (end, len) = match entry.value() {
             ValueRef::String(StringRef::Integer(_)) => unreachable!("integers are never chunked"),
             ValueRef::String(StringRef::Bytes(bytes)) => {
@@ -74,23 +79,25 @@ impl ChunkWriter {
                 out.length(nodes);
                 (list::save_nodes(list, from, CHUNK_BYTES_MAX, out), list.len())
             }
-            ValueRef::Set(set) => write_elements(set.len(), from, out, |indexes, out| {
+            ValueRef::Set(set) => write_elements(set.len(), from, limit, out, |indexes, out| {
                 if set.is_timed() {
                     set_with_ttls::save_members(set, indexes, out);
                 } else {
                     indexes.for_each(|index| out.element(set.member(index)));
                 }
             }),
-            ValueRef::Hash(hash) => write_elements(hash.len(), from, out, |indexes, out| {
+            ValueRef::Hash(hash) => write_elements(hash.len(), from, limit, out, |indexes, out| {
                 hash::save_records(hash, indexes, out);
             }),
-            ValueRef::SortedSet(set) => write_elements(set.len(), from, out, |indexes, out| {
-                let len = set.len();
-                set.descend(len - indexes.end, len - indexes.start, |member, score| {
-                    out.string(member);
-                    out.bytes.extend_from_slice(&score.to_le_bytes());
-                });
-            }),
+            ValueRef::SortedSet(set) => {
+                write_elements(set.len(), from, limit, out, |indexes, out| {
+                    let len = set.len();
+                    set.descend(len - indexes.end, len - indexes.start, |member, score| {
+                        out.string(member);
+                        out.bytes.extend_from_slice(&score.to_le_bytes());
+                    });
+                })
+            }
             ValueRef::Stream(stream) => {
                 let count = stream::save_chunk(stream, &mut self.stream, CHUNK_BYTES_MAX, out);
                 return (count, matches!(self.stream, StreamChunkCursor::Start));
@@ -108,6 +115,7 @@ type IndexRange = core::ops::Range<usize>;
 fn write_elements(
     len: usize,
     from: usize,
+    limit: &StepLimit,
     out: &mut Output<'_>,
     mut save: impl FnMut(IndexRange, &mut Output<'_>),
 ) -> (usize, usize) {
@@ -117,7 +125,7 @@ fn write_elements(
     while next < len.min(from + CHUNK_ELEMENTS_MAX)
         && (elements.len() < CHUNK_BYTES_MAX || next == from)
     {
-        save(next..next + 1, &mut Output::new(&mut elements, None));
+        save(next..next + 1, &mut Output::with_limit(&mut elements, limit));
         next += 1;
     }
     out.length((next - from) as u64);

@@ -93,7 +93,7 @@ pub(crate) use input::Input;
 pub(crate) use load::{load_entry, load_value};
 pub(crate) use lzf::Compressor;
 pub use module::ModuleName;
-pub(crate) use output::{Dialect, SaveOptions, save_length, save_string};
+pub(crate) use output::{Dialect, SaveOptions, StepLimit, save_length, save_string};
 pub(crate) use partial::PartialValue;
 pub(crate) use quoris_types::crc64;
 pub(crate) use record::{
@@ -225,7 +225,7 @@ pub(crate) fn dump_compatible(entry: &Entry, field_ttls: &mut Vec<(Vec<u8>, u64)
     let mut out = Vec::new();
     out.push(type_in_dialect(Dialect::Redis7, entry));
     let field_ttls = Some(field_ttls);
-    let options = SaveOptions { dialect: Dialect::Redis7, compressor: None, field_ttls };
+    let options = SaveOptions { dialect: Dialect::Redis7, field_ttls, ..SaveOptions::default() };
     save_value_with(entry, options, &mut out);
     append_footer(&mut out, min_version_for(kind::STREAM_7_0));
     out

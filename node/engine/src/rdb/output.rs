@@ -1,6 +1,7 @@
 //! Encodes RDB lengths and strings.
 
 use alloc::vec::Vec;
+use core::cell::Cell;
 
 use super::lzf::Compressor;
 use crate::types::Element;
@@ -47,6 +48,33 @@ pub(crate) enum Dialect {
     Redis7,
 }
 
+/// Limits the output of one step of a snapshot, digest or export.
+///
+/// A step cannot split a key name, an element or a stream node. Data that would exceed the limit is
+/// left out before it is copied, and the caller must then discard the output.
+#[derive(Debug)]
+pub(crate) struct StepLimit {
+    bytes_max: usize,
+    is_exceeded: Cell<bool>,
+}
+
+impl StepLimit {
+    pub(crate) fn new(bytes_max: usize) -> Self {
+        StepLimit { bytes_max, is_exceeded: Cell::new(false) }
+    }
+
+    /// Returns whether the output may grow to `bytes`. After one refusal, it always returns false.
+    #[inline]
+    pub(crate) fn admits(&self, bytes: usize) -> bool {
+        self.is_exceeded.set(self.is_exceeded() || bytes > self.bytes_max);
+        !self.is_exceeded()
+    }
+
+    pub(crate) fn is_exceeded(&self) -> bool {
+        self.is_exceeded.get()
+    }
+}
+
 /// Options for encoding values.
 #[derive(Debug, Default)]
 pub(crate) struct SaveOptions<'a> {
@@ -55,6 +83,7 @@ pub(crate) struct SaveOptions<'a> {
     pub(crate) dialect: Dialect,
     /// Collects the field TTLs that the dialect omits: field and expiration time in milliseconds.
     pub(crate) field_ttls: Option<&'a mut Vec<(Vec<u8>, u64)>>,
+    pub(crate) limit: Option<&'a StepLimit>,
 }
 
 /// An RDB output buffer with its options.
@@ -64,6 +93,7 @@ pub(super) struct Output<'a> {
     compressor: Option<&'a mut Compressor>,
     pub(super) dialect: Dialect,
     field_ttls: Option<&'a mut Vec<(Vec<u8>, u64)>>,
+    limit: Option<&'a StepLimit>,
 }
 
 impl<'a> Output<'a> {
@@ -72,13 +102,25 @@ impl<'a> Output<'a> {
     }
 
     pub(super) fn with_options(bytes: &'a mut Vec<u8>, options: SaveOptions<'a>) -> Self {
-        let SaveOptions { compressor, dialect, field_ttls } = options;
-        Output { bytes, compressor, dialect, field_ttls }
+        let SaveOptions { compressor, dialect, field_ttls, limit } = options;
+        Output { bytes, compressor, dialect, field_ttls, limit }
+    }
+
+    pub(super) fn with_limit(bytes: &'a mut Vec<u8>, limit: &'a StepLimit) -> Self {
+        Self::with_options(bytes, SaveOptions { limit: Some(limit), ..SaveOptions::default() })
+    }
+
+    /// Returns whether `bytes` more may be appended; see [`StepLimit`].
+    #[inline]
+    pub(super) fn admits(&self, bytes: usize) -> bool {
+        self.limit.is_none_or(|limit| limit.admits(self.bytes.len() + bytes))
     }
 
     /// Records a field TTL that the dialect omits.
     pub(super) fn record_omitted_ttl(&mut self, field: Element<'_>, expire_at_ms: Option<u64>) {
-        if let (Some(field_ttls), Some(at_ms)) = (&mut self.field_ttls, expire_at_ms) {
+        if self.admits(0)
+            && let (Some(field_ttls), Some(at_ms)) = (&mut self.field_ttls, expire_at_ms)
+        {
             field_ttls.push((field.to_vec(), at_ms));
         }
     }
@@ -118,6 +160,9 @@ impl<'a> Output<'a> {
     /// Appends a string that is not the text of a small integer.
     #[inline]
     pub(super) fn plain(&mut self, bytes: &[u8]) {
+        if !self.admits(bytes.len()) {
+            return;
+        }
         if bytes.len() >= COMPRESS_LEN_MIN
             && let Some(compressor) = &mut self.compressor
             && let Some(compressed) = compressor.compress(bytes)

@@ -18,11 +18,12 @@
 
 use alloc::vec::Vec;
 
+use crate::inspect::memory_bytes;
 use crate::keyspace::Entry;
 use crate::keyspace::usage::{self, AccessClock};
 use crate::rdb::{
-    ChunkWriter, DATABASE, EXPIRY_MS, FREQUENCY, IDLE, NO_EVICT, chunk_type, save_length,
-    save_string,
+    ChunkWriter, DATABASE, EXPIRY_MS, FREQUENCY, IDLE, NO_EVICT, StepLimit, chunk_type,
+    save_length, save_string,
 };
 use crate::snapshot::save_entry;
 
@@ -40,11 +41,12 @@ pub(super) struct ChunkBuilder<'p> {
     /// The database selected by the last records.
     db: Option<u16>,
     clock: AccessClock,
+    pub(super) limit: StepLimit,
 }
 
 impl<'p> ChunkBuilder<'p> {
-    pub(super) fn new(bytes: &'p mut Vec<u8>, clock: AccessClock) -> Self {
-        ChunkBuilder { bytes, db: None, clock }
+    pub(super) fn new(bytes: &'p mut Vec<u8>, clock: AccessClock, bytes_max: usize) -> Self {
+        ChunkBuilder { bytes, db: None, clock, limit: StepLimit::new(bytes_max) }
     }
 
     /// Returns the time of the last applied entry.
@@ -69,6 +71,9 @@ impl<'p> ChunkBuilder<'p> {
 
     /// Appends a key with its value and returns the size in bytes.
     pub(super) fn push_entry(&mut self, db: u16, entry: &Entry) -> usize {
+        if !self.limit.admits(memory_bytes(entry)) {
+            return 0;
+        }
         self.select(db);
         let start = self.bytes.len();
         self.push_access_metadata(entry);
@@ -84,6 +89,9 @@ impl<'p> ChunkBuilder<'p> {
         entry: &Entry,
         writer: &mut ChunkWriter,
     ) -> (usize, bool) {
+        if !self.limit.admits(entry.key().len()) {
+            return (0, true);
+        }
         self.select(db);
         if writer.is_at_start() {
             self.bytes.push(FIRST_PART);
@@ -100,7 +108,7 @@ impl<'p> ChunkBuilder<'p> {
         }
         self.bytes.push(chunk_type(entry));
         save_string(entry.key(), self.bytes);
-        writer.write(entry, self.bytes)
+        writer.write(entry, &self.limit, self.bytes)
     }
 
     fn push_access_metadata(&mut self, entry: &Entry) {

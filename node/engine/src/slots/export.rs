@@ -49,6 +49,9 @@ pub struct ExportProgress {
     pub bytes_held: u64,
     /// The initial pass is complete, and only modified keys remain.
     pub is_first_pass_done: bool,
+    /// A key name or an element exceeded [`Engine::limit_step_bytes`]. The chunk is invalid, and
+    /// the export cannot continue.
+    pub has_oversized_element: bool,
 }
 
 /// A key with the number of its database.
@@ -113,7 +116,9 @@ impl Engine {
         };
         let export = self.exports.get_mut(&job)?;
         let len_before = chunk.len();
-        export.step(&mut self.keyspace, &mut ChunkBuilder::new(chunk, clock), work);
+        let mut builder = ChunkBuilder::new(chunk, clock, self.step_bytes_max);
+        export.step(&mut self.keyspace, &mut builder, work);
+        export.sent.has_oversized_element |= builder.limit.is_exceeded();
         export.sent.bytes_sent += (chunk.len() - len_before) as u64;
         Some(export.progress(&self.keyspace))
     }
@@ -160,7 +165,7 @@ impl Export {
         if self.flush_epoch != keyspace.flush_epoch() {
             self.restart(keyspace, chunk);
         }
-        while !work.is_exhausted() {
+        while !work.is_exhausted() && !chunk.limit.is_exceeded() {
             if let Some((db_key, writer)) = self.current.take() {
                 self.send_part(keyspace, db_key, writer, chunk, work);
             } else if let Some((db, key)) = self.waiting.pop_front() {

@@ -18,12 +18,13 @@ use super::{
 use crate::command::{Args, Command};
 use crate::digest::DigestAccumulator;
 use crate::engine::{Engine, Stamp};
+use crate::inspect::memory_bytes;
 use crate::keyspace::{Database, Entry, Keyspace, ValueRef};
 use crate::propagation::ReplicationBuffer;
 use crate::rdb::{
     AUXILIARY, Compressor, DATABASE, Dialect, END, EXPIRY_MS, Format, IncrementalWriter, NO_EVICT,
-    SIZES, SaveOptions, crc64, is_large, save_length, save_string, save_value, save_value_with,
-    type_in_dialect,
+    SIZES, SaveOptions, StepLimit, crc64, is_large, save_length, save_string, save_value,
+    save_value_with, type_in_dialect,
 };
 use crate::slots::{SlotSet, SlotState};
 
@@ -42,6 +43,8 @@ pub(crate) struct SnapshotWriter {
     current_large_entry: Option<LargeEntry>,
     /// Number of keys whose records have been started, and the total number of keys.
     key_progress: (u64, u64),
+    /// The limit of the current step.
+    limit: StepLimit,
 }
 
 /// Where the records go.
@@ -132,6 +135,7 @@ impl Engine {
 
     fn begin_walk(&mut self, metadata: Vec<u8>, sink: RecordSink) {
         self.keyspace.begin_saving();
+        self.last_pass_had_oversized_element = false;
         let databases = (0..self.keyspace.database_count()).map(|db| self.keyspace.database(db));
         let key_progress = (0, databases.map(|database| database.len_with_staged() as u64).sum());
         let writer = SnapshotWriter {
@@ -140,6 +144,7 @@ impl Engine {
             waiting: VecDeque::new(),
             current_large_entry: None,
             key_progress,
+            limit: StepLimit::new(self.step_bytes_max),
         };
         assert!(
             self.snapshot_writer.replace(writer).is_none(),
@@ -179,9 +184,9 @@ impl Engine {
     /// Panics if no digest is in progress.
     pub fn continue_digest(&mut self, buffer: &mut Vec<u8>) -> Option<u128> {
         assert!(self.is_digesting(), "no digest is in progress");
-        let mut writer = self.snapshot_writer.take()?;
         buffer.clear();
-        let has_more = writer.step(&mut self.keyspace, buffer);
+        let has_more = self.step_pass(buffer)?;
+        let mut writer = self.snapshot_writer.take()?;
         let RecordSink::Digest(accumulator) = &mut writer.sink else { return None };
         accumulator.flush(buffer);
         if !has_more {
@@ -189,6 +194,32 @@ impl Engine {
         }
         self.snapshot_writer = Some(writer);
         None
+    }
+
+    /// Runs one step of the snapshot or digest. Returns whether more steps follow, or `None` if the
+    /// pass was abandoned.
+    fn step_pass(&mut self, out: &mut Vec<u8>) -> Option<bool> {
+        let writer = self.snapshot_writer.as_mut().expect("a pass must be in progress");
+        writer.limit = StepLimit::new(out.len().saturating_add(self.step_bytes_max));
+        let has_more = writer.step(&mut self.keyspace, out);
+        if writer.limit.is_exceeded() {
+            self.last_pass_had_oversized_element = true;
+            self.abandon_pass();
+            return None;
+        }
+        Some(has_more)
+    }
+
+    /// Limits the bytes that one step of a snapshot, digest or export may produce. A key name or an
+    /// element above the limit ends the pass before it is copied. The replicated state is
+    /// unaffected.
+    pub fn limit_step_bytes(&mut self, bytes: usize) {
+        self.step_bytes_max = bytes;
+    }
+
+    /// Whether the latest snapshot or digest was abandoned; see [`Engine::limit_step_bytes`].
+    pub fn last_pass_had_oversized_element(&self) -> bool {
+        self.last_pass_had_oversized_element
     }
 
     /// Returns the number of keys written and the total, for the snapshot in progress.
@@ -265,8 +296,8 @@ impl Engine {
     /// Panics if no snapshot is in progress.
     pub fn write_full_resync(&mut self, out: &mut Vec<u8>, trailer: &mut Vec<u8>) -> bool {
         assert!(!self.is_digesting(), "a digest is in progress, not a snapshot");
-        let writer = self.snapshot_writer.as_mut().expect("a snapshot must be in progress");
-        let has_more = writer.step(&mut self.keyspace, out);
+        let Some(has_more) = self.step_pass(out) else { return true };
+        let writer = self.snapshot_writer.as_mut().expect("the pass was not abandoned");
         if let RecordSink::Snapshot { full_resync: Some(full_resync), .. } = &mut writer.sink {
             if full_resync.trailer.has_overflowed() {
                 self.abandon_pass();
@@ -282,9 +313,10 @@ impl Engine {
     }
 
     /// Returns a complete RDB file in one blocking call. Abandons any snapshot or digest in
-    /// progress.
+    /// progress, and lifts [`Engine::limit_step_bytes`].
     pub fn snapshot(&mut self) -> Vec<u8> {
         self.abandon_pass();
+        self.step_bytes_max = usize::MAX;
         let mut out = Format::HEADER.to_vec();
         self.begin_snapshot(false);
         while self.write_snapshot(&mut out) {}
@@ -333,7 +365,7 @@ impl SnapshotWriter {
             return true;
         }
         if let Some((db, entry)) = self.waiting.pop_front() {
-            let current = begin_large_entry(db, &entry, &mut self.sink, out);
+            let current = begin_large_entry(db, &entry, &mut self.sink, &self.limit, out);
             self.key_progress.0 += 1;
             self.current_large_entry = Some(LargeEntry { pre_image: Some(entry), ..current });
             return true;
@@ -366,7 +398,7 @@ impl SnapshotWriter {
                 self.waiting.push_back((db, entry));
             } else {
                 self.key_progress.0 += 1;
-                self.sink.write(db, &entry, out);
+                self.sink.write(db, &entry, &self.limit, out);
             }
         }
     }
@@ -374,7 +406,7 @@ impl SnapshotWriter {
     /// Writes one table part (a slot, or a piece of a large slot). Returns the number of entries
     /// visited, or `None` if no parts remain.
     fn write_part(&mut self, keyspace: &mut Keyspace, out: &mut Vec<u8>) -> Option<usize> {
-        let SnapshotWriter { sink, current_large_entry: current, key_progress, .. } = self;
+        let SnapshotWriter { sink, current_large_entry: current, key_progress, limit, .. } = self;
         let (mut databases, _) = keyspace.unsaved_databases();
         let visited = databases.find_map(|database| {
             let db = database.snapshot_db_number().expect("the database is being saved");
@@ -384,10 +416,10 @@ impl SnapshotWriter {
                     return ControlFlow::Continue(());
                 }
                 if is_large(entry.value()) {
-                    *current = Some(begin_large_entry(db, entry, sink, out));
+                    *current = Some(begin_large_entry(db, entry, sink, limit, out));
                     return ControlFlow::Break(());
                 }
-                sink.write(db, entry, out);
+                sink.write(db, entry, limit, out);
                 ControlFlow::Continue(())
             });
             if visited.is_none() {
@@ -416,7 +448,8 @@ impl SnapshotWriter {
             && let Some(database) = database
         {
             if let Some(entry) = database.unsaved_entry(&current.key, hasher) {
-                is_complete = current.encoder.write_with(entry, self.sink.options(), out);
+                is_complete =
+                    current.encoder.write_with(entry, self.sink.options(&self.limit), out);
                 if is_complete {
                     database.mark_saved(&current.key, hasher);
                 }
@@ -430,7 +463,7 @@ impl SnapshotWriter {
         }
         drop(databases);
         if let Some(entry) = &current.pre_image {
-            is_complete = current.encoder.write_with(entry, self.sink.options(), out);
+            is_complete = current.encoder.write_with(entry, self.sink.options(&self.limit), out);
         }
         self.sink.flush_field_ttls(current.db, &current.key);
         if !is_complete {
@@ -445,10 +478,13 @@ impl SnapshotWriter {
 
 impl RecordSink {
     /// Writes a whole record.
-    fn write(&mut self, db: u16, entry: &Entry, out: &mut Vec<u8>) {
+    fn write(&mut self, db: u16, entry: &Entry, limit: &StepLimit, out: &mut Vec<u8>) {
+        if !limit.admits(out.len() + memory_bytes(entry)) {
+            return;
+        }
         self.begin_record(db, out);
         save_entry_header(entry, self.dialect(), out);
-        save_value_with(entry, self.options(), out);
+        save_value_with(entry, self.options(limit), out);
         self.flush_field_ttls(db, entry.key());
         self.end_record(out);
     }
@@ -496,14 +532,14 @@ impl RecordSink {
         }
     }
 
-    fn options(&mut self) -> SaveOptions<'_> {
-        let dialect = self.dialect();
+    fn options<'a>(&'a mut self, limit: &'a StepLimit) -> SaveOptions<'a> {
+        let (dialect, limit) = (self.dialect(), Some(limit));
         match self {
             Self::Snapshot { compressor, full_resync: resync, .. } => {
                 let field_ttls = resync.as_mut().map(|full_resync| &mut full_resync.field_ttls);
-                SaveOptions { compressor: compressor.as_mut(), dialect, field_ttls }
+                SaveOptions { compressor: compressor.as_mut(), dialect, field_ttls, limit }
             }
-            Self::Digest(_) => SaveOptions::default(),
+            Self::Digest(_) => SaveOptions { limit, ..SaveOptions::default() },
         }
     }
 }
@@ -513,16 +549,16 @@ fn begin_large_entry(
     db: u16,
     entry: &Entry,
     sink: &mut RecordSink,
+    limit: &StepLimit,
     out: &mut Vec<u8>,
 ) -> LargeEntry {
-    sink.begin_record(db, out);
-    save_entry_header(entry, sink.dialect(), out);
-    LargeEntry {
-        db,
-        key: entry.key().to_vec(),
-        encoder: IncrementalWriter::default(),
-        pre_image: None,
+    let mut key = Vec::new();
+    if limit.admits(out.len() + entry.key().len()) {
+        sink.begin_record(db, out);
+        save_entry_header(entry, sink.dialect(), out);
+        key = entry.key().to_vec();
     }
+    LargeEntry { db, key, encoder: IncrementalWriter::default(), pre_image: None }
 }
 
 /// Emits a database selector if `db` is not the selected one.

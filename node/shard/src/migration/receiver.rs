@@ -28,8 +28,6 @@ use crate::{Admission, Shard};
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum bytes of chunks that are proposed but not yet applied.
 const IN_FLIGHT_BYTES_MAX: usize = 1 << 20;
-/// An upper bound for the bytes of a chunk without its last element.
-const SMALL_RECORDS_BYTES_MAX: usize = 1 << 20;
 
 /// An incoming migration stream.
 pub(super) struct IncomingStream {
@@ -136,10 +134,7 @@ pub(super) async fn receive(shard: Weak<Shard>, incoming: IncomingStream) {
     };
     let mut signal = ChangeSignal::subscribe(&ctx.shard);
     let mut last_sent = None;
-    // A chunk is larger than usual only if it ends with a large element, which snapshots could not
-    // split either.
-    let element_bytes_max = ctx.shard.element_bytes_max() + SMALL_RECORDS_BYTES_MAX;
-    let chunk_bytes_max = ctx.shard.request_bytes_max().min(element_bytes_max) as u64;
+    let chunk_bytes_max = ctx.shard.request_bytes_max() as u64;
     loop {
         signal.mark_seen();
         let Some(job) = ctx.job() else { return };
@@ -189,12 +184,17 @@ async fn admit(shard: &Shard, chunk: &MigrationChunk) -> Result<(), String> {
         match shard.admit(estimate, 0) {
             Admission::Admit => return Ok(()),
             Admission::Wait => sleep(PAUSE).await,
+            Admission::Reject if stored + estimate.transient <= shard.headroom() / 2 => {
+                return Err(format!(
+                    "the target has reached maxmemory and cannot store {stored} more bytes"
+                ));
+            }
             Admission::Reject => return Err(no_memory_reason(stored)),
         }
     }
 }
 
-/// Returns the reason for canceling a job whose next `bytes` do not fit into the target.
+/// Returns the reason for canceling a job whose next `bytes` do not fit into the target's process.
 pub(super) fn no_memory_reason(bytes: u64) -> String {
     format!("the target has reached its memory limit and cannot store {bytes} more bytes")
 }

@@ -43,6 +43,8 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 const SEAL_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Initial backoff before a repeated attempt starts sending.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(500);
+/// The most work in a value, or a part of one, that an export step cannot split.
+const VALUE_PART_UNITS_MAX: usize = 2000;
 
 /// State of the attempt that this leader is running.
 struct ActiveAttempt {
@@ -260,10 +262,12 @@ impl LeaderJobContext {
     }
 
     /// Exports the next keys into the outbox. Returns the export's progress, or `None` if the
-    /// engine is borrowed. Cancels the job if the target cannot even receive the chunk.
+    /// engine is borrowed. Cancels the job if either side cannot hold the chunk.
     async fn export(&self, active: &mut ActiveAttempt) -> Result<Option<ExportProgress>, String> {
         let (shard, mut chunk) = (&self.shard, Vec::new());
-        let task = BackgroundTask::new("slot-export", shard.migration.limits.chunk_work);
+        let task = BackgroundTask::new("slot-export", shard.migration.limits.chunk_work)
+            .with_item_units(VALUE_PART_UNITS_MAX);
+        shard.limit_step_bytes();
         let exported = shard.step(&task, |work| {
             let Ok(mut engine) = shard.engine.try_borrow_mut() else { return Some(None) };
             engine.export(*self.id.as_bytes(), &mut chunk, work).map(Some)
@@ -273,8 +277,12 @@ impl LeaderJobContext {
         let reserved_bytes = exported.bytes_reserved - active.exported.bytes_reserved;
         active.exported = exported;
         let limit = active.channel.chunk_bytes_max.get();
-        if limit > 0 && chunk.len() as u64 > limit {
-            let reason = no_memory_reason(chunk.len() as u64);
+        let cancel_reason = if exported.has_oversized_element {
+            Some("the source has too little free memory to send a large element".to_owned())
+        } else {
+            (limit > 0 && chunk.len() as u64 > limit).then(|| no_memory_reason(chunk.len() as u64))
+        };
+        if let Some(reason) = cancel_reason {
             drop(chunk);
             self.propose_step(Step::Cancel { reason: reason.clone() }).await;
             return Err(reason);

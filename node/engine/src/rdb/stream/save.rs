@@ -13,6 +13,9 @@ use crate::types::stream::{
     Consumer, Group, Node, Pending, Producers, Stream, StreamId, listpack_element_count,
 };
 
+/// The least size of a pending entry: its ID twice, its delivery time and its delivery count.
+const PENDING_ENTRY_BYTES: usize = 2 * 16 + 8 + 1;
+
 /// Returns the oldest type that can represent the stream, given that active times can follow in an
 /// auxiliary field.
 pub(in crate::rdb) fn type_of(stream: &Stream) -> u8 {
@@ -40,6 +43,9 @@ pub(in crate::rdb) fn save(stream: &Stream, version: u8, out: &mut Output<'_>) {
 
 /// Appends one node.
 pub(in crate::rdb) fn save_node(master: StreamId, node: &Node, out: &mut Output<'_>) {
+    if !out.admits(node.listpack_bytes() as usize) {
+        return;
+    }
     out.plain(&master.to_bytes());
     out.string_with(|bytes| {
         let start = bytes.len();
@@ -134,6 +140,9 @@ fn write_node_listpack(master: StreamId, node: &Node, out: &mut Vec<u8>) {
 }
 
 fn save_group(group: &Group, version: u8, out: &mut Output<'_>) {
+    if !out.admits(group.pending().len() * PENDING_ENTRY_BYTES) {
+        return;
+    }
     save_id(group.last_id, out);
     out.length(group.entries_read.unwrap_or(-1) as u64);
     // Only the newest format can hold pending entries without an owner.
