@@ -86,7 +86,7 @@ pub(crate) async fn watch_leadership(gateway: Rc<Gateway>) {
         if leader_term.is_some() && leader_term != term {
             gateway.invalidate_all_watchers();
             gateway.invalidate_all();
-            tokio::task::spawn_local(redirect_blocked_to_new_leader(Rc::clone(&gateway)));
+            gateway.spawn(redirect_blocked_to_new_leader(Rc::clone(&gateway)));
         }
         if term.is_some() && leader_term != term {
             gateway.shard.engine.borrow().clear_local_scripts();

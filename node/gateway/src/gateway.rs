@@ -14,6 +14,7 @@ use quoris_env::{Clock, Entropy, Env, Exit, StopHandle};
 use quoris_resp::{Limits, Writer};
 use quoris_shard::Shard;
 use tokio::sync::watch;
+use tokio::task::JoinSet;
 
 use crate::batch::{Batch, PendingBatches};
 use crate::blocking::BlockedClients;
@@ -71,6 +72,8 @@ pub struct Gateway {
     key_event_consumers: Cell<u8>,
     /// Clients that wait for a leader, a lease or the end of a pause.
     pub(crate) parked: ParkedClients,
+    /// The tasks from [`Gateway::spawn`]; `None` once the gateway is closed.
+    pub(crate) tasks: RefCell<Option<JoinSet<()>>>,
     /// The keys that clients `WATCH`.
     pub(crate) watches: WatchTable,
     pub(crate) blocked_clients: BlockedClients,
@@ -186,6 +189,7 @@ impl Gateway {
             entropy: Rc::clone(&env.entropy),
             key_event_consumers: Cell::new(0),
             parked: ParkedClients::default(),
+            tasks: RefCell::new(Some(JoinSet::new())),
             watches: WatchTable::default(),
             blocked_clients: BlockedClients::default(),
             notifications: Notifications::default(),

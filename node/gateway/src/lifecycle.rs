@@ -119,6 +119,17 @@ impl Gateway {
             self.sessions.list().iter().for_each(|session| session.kill());
             sleep(POLL_INTERVAL).await;
         }
+        // Dropping the set aborts its tasks.
+        self.tasks.take();
+    }
+
+    /// Spawns a task that does not outlive [`Gateway::close`], and may therefore use the shard's
+    /// Raft group.
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + 'static) {
+        if let Some(tasks) = &mut *self.tasks.borrow_mut() {
+            while tasks.try_join_next().is_some() {}
+            tasks.spawn_local(task);
+        }
     }
 
     /// Returns the handler for pub/sub messages from other nodes.

@@ -97,19 +97,19 @@ impl Gateway {
             ParkReason::Lease => {
                 self.parked.lease.borrow_mut().push(parked_session);
                 if !self.parked.is_renewing_lease.replace(true) {
-                    tokio::task::spawn_local(renew_lease(Rc::clone(self)));
+                    self.spawn(renew_lease(Rc::clone(self)));
                 }
             }
             ParkReason::Expiry => {
                 self.parked.expiry.borrow_mut().push(parked_session);
                 if !self.parked.is_committing_time.replace(true) {
-                    tokio::task::spawn_local(commit_current_time(Rc::clone(self)));
+                    self.spawn(commit_current_time(Rc::clone(self)));
                 }
             }
             ParkReason::Leader => {
                 self.parked.leaderless.borrow_mut().push(parked_session);
                 if !self.parked.is_polling_leader.replace(true) {
-                    tokio::task::spawn_local(poll_for_leader(Rc::clone(self)));
+                    self.spawn(poll_for_leader(Rc::clone(self)));
                 }
             }
             ParkReason::Paused => self.parked.paused.borrow_mut().push(parked_session),

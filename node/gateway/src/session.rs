@@ -179,7 +179,10 @@ pub struct Session {
     pub(crate) in_exec: Cell<bool>,
     /// When its next command started waiting for a leader.
     pub(crate) leaderless_since: Cell<Option<Instant>>,
-    /// Whether the client closed its side of the connection while a command waited to run.
+    /// Whether the asynchronous command completes after the client has closed its side, as a
+    /// command does that Redis runs synchronously.
+    pub(crate) completes_after_eof: Cell<bool>,
+    /// Whether the client closed its side of the connection while a command was waiting.
     pub(crate) has_input_ended: Cell<bool>,
     /// A `ReadIndex` round confirmed leadership after this input arrived, so its reads are
     /// linearizable without a lease.
@@ -260,6 +263,7 @@ impl Session {
             block_state: RefCell::default(),
             in_exec: Cell::new(false),
             leaderless_since: Cell::new(None),
+            completes_after_eof: Cell::new(false),
             has_input_ended: Cell::new(false),
             read_index_confirmed: Cell::new(false),
             time_committed: Cell::new(false),

@@ -154,6 +154,16 @@ fn half_closed_client_gets_the_replies_before_its_blocking_command() {
 }
 
 #[test]
+fn half_closed_client_gets_the_replies_of_asynchronous_commands() {
+    with_node(&[], async |gateway| {
+        let requests = "ACL SETUSER new\r\nSAVE\r\nCONFIG SET maxmemory-policy allkeys-lru\r\nPING";
+        let mut client = send_on_new_connection(&gateway, requests).await;
+        client.shutdown_write().await;
+        assert_eq!(client.read_to_end().await, "+OK\r\n+OK\r\n+OK\r\n+PONG\r\n");
+    });
+}
+
+#[test]
 fn disconnect_of_a_blocked_client_is_detected_behind_a_large_backlog() {
     with_node(&[], async |gateway| {
         let mut consumer = send_on_new_connection(&gateway, "BLPOP queue 0").await;

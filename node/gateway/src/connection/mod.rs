@@ -268,6 +268,7 @@ impl Connection<'_> {
         if let Poll::Ready(result) = future.as_mut().poll(cx) {
             *async_command = None;
             drop(async_command);
+            session.completes_after_eof.set(false);
             session.park_reason.set(ParkReason::NotParked);
             session.has_pending_commands.set(session.input_bytes() > 0);
             if let Err(error) = result {
@@ -280,13 +281,15 @@ impl Connection<'_> {
             return Poll::Ready(Ok(()));
         }
         while session.input_bytes() < READ_AHEAD_BYTES {
-            match ready!(self.poll_append(cx))? {
-                Received::Eof => {
-                    session.kill();
-                    return Poll::Ready(Ok(()));
+            let Received::Bytes(count) = ready!(self.poll_append(cx))? else {
+                if session.completes_after_eof.get() && session.replica_link.borrow().is_none() {
+                    session.has_input_ended.set(true);
+                    return Poll::Pending;
                 }
-                Received::Bytes(count) => self.record_input(count),
+                session.kill();
+                return Poll::Ready(Ok(()));
             };
+            self.record_input(count);
         }
         Poll::Pending
     }

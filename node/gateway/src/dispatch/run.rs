@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_engine::scripting::ReadOnlyReason;
-use quoris_engine::spec::Flags;
+use quoris_engine::spec::{Flags, Group};
 use quoris_engine::{Args, Command, CommandError, Run, error};
 use quoris_resp::{Writer, encode_command};
 use tokio::time::Instant;
@@ -484,6 +484,11 @@ impl<'a> Runner<'a> {
             Ok(Outcome::Close) => StepResult::Close,
             Ok(Outcome::Async(future)) => {
                 *self.session.async_command.borrow_mut() = Some(future);
+                // The others can wait without a time limit, as `WAIT` does.
+                self.session.completes_after_eof.set(matches!(
+                    entry.command.spec.group,
+                    Group::Server | Group::Scripting | Group::PubSub
+                ));
                 StepResult::ParkAfter(ParkReason::AsyncCommand)
             }
             Ok(Outcome::Write(command)) => {

@@ -97,7 +97,7 @@ fn migrate(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Ou
     };
     // Spawn a task, so that transferred keys are deleted even if the client disconnects.
     let (sender, receiver) = oneshot::channel();
-    tokio::task::spawn_local(async move {
+    cx.gateway.spawn(async move {
         let _ = sender.send(task.run().await);
     });
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));

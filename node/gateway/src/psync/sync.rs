@@ -123,7 +123,7 @@ pub(super) async fn full_resync(gateway: Rc<Gateway>, session: Rc<Session>) -> R
         .borrow_mut()
         .push(PendingSync { session: Rc::downgrade(&session), snapshot_tx: sender });
     if !gateway.psync.is_snapshotting.replace(true) {
-        tokio::task::spawn_local(take_snapshots(Rc::clone(&gateway)));
+        gateway.spawn(take_snapshots(Rc::clone(&gateway)));
     }
     let snapshot = loop {
         match timeout(KEEPALIVE_INTERVAL, &mut receiver).await {

@@ -142,3 +142,14 @@ fn concurrent_library_changes_converge() {
     assert_eq!(conns[2].query(&["FUNCTION", "LOAD", &conflicting_library("third")]), error);
     assert!(conns[2].query(&["EXEC"]).starts_with("-EXECABORT"));
 }
+
+/// The node's copy of the libraries may be stale, so the flush may not be a no-op.
+#[test]
+fn flush_of_no_libraries_is_not_acknowledged_without_the_topology_quorum() {
+    let mut cluster = TestCluster::bootstrapped(3, 0);
+    assert_eq!(query_leader(&cluster, 0, &["FUNCTION", "FLUSH"]), "OK");
+    cluster.machines[1].crash();
+    cluster.machines[2].crash();
+    let reply = cluster.machines[0].query(&["FUNCTION", "FLUSH"]);
+    assert!(reply.starts_with('-'), "{reply}");
+}

@@ -134,8 +134,10 @@ fn followers_send_notifications_and_invalidations() {
     let mut reader = follower.connect();
     reader.query(&["HELLO", "3"]);
     assert_eq!(reader.query(&["READONLY"]), "OK");
-    assert_eq!(reader.query(&["CLIENT", "TRACKING", "ON"]), "OK");
+    // With tracking, the arrival of the key would send an invalidation.
     wait_until("the follower has the key", || (reader.query(&["GET", "a"]) == "1").then_some(()));
+    assert_eq!(reader.query(&["CLIENT", "TRACKING", "ON"]), "OK");
+    assert_eq!(reader.query(&["GET", "a"]), "1");
     let mut listener = follower.connect();
     let channel = "__keyevent@0__:*";
     assert_eq!(listener.query(&["PSUBSCRIBE", channel]), format!("[psubscribe {channel} 1]"));
