@@ -152,8 +152,9 @@ impl AdminClient {
             match query(&address_for(attempt), args, REQUEST_TIMEOUT).await {
                 Ok(Reply::Error(error_text)) => {
                     // An ERR reply is permanent, unless it reports an unknown outcome, which must
-                    // be retried until it is settled.
+                    // be retried until it is settled, or a disk error.
                     let is_final = error_text.starts_with("ERR")
+                        && !error_text.starts_with("ERR failed to store")
                         && !error_text.ends_with("may still be applied");
                     last_error = error_text;
                     if is_final {

@@ -24,7 +24,7 @@ const HANG_TIMEOUT: Duration = Duration::from_mins(10);
 #[expect(clippy::struct_excessive_bools, reason = "they are independent flags")]
 struct Options {
     /// Number of seeds to run
-    #[arg(long, default_value_t = 20)]
+    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..))]
     seeds: u64,
     /// First seed
     #[arg(long, default_value_t = 1)]

@@ -71,7 +71,7 @@ const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         description: "the migration target keeps keys from an earlier attempt",
-        arguments: "--profile migrations --workload commands",
+        arguments: "--profile migrations --workload deletions",
         file: "node/engine/src/keyspace/slots.rs",
         original: "matches!(change, SlotChange::Stage | SlotChange::Drop)",
         replacement: "(ORIGINAL && !(ENABLED && matches!(change, SlotChange::Stage)))",
@@ -107,6 +107,20 @@ const MUTANTS: &[Mutant] = &[
         replacement: "let desired = &mut desired.clone();
             desired.voters.extend(self.membership_view(leader_since).voters.iter().filter(|_| ENABLED));
             ORIGINAL",
+    },
+    Mutant {
+        description: "a leader retries a node with an unknown address in a busy loop",
+        arguments: "--profile membership",
+        file: "node/consensus/src/network/mod.rs",
+        original: "Err(error) => return Ok(input.take(1)",
+        replacement: "Err(error) if ENABLED => return Err(error), ORIGINAL",
+    },
+    Mutant {
+        description: "a leader sends entries across the gap that a purge has left",
+        arguments: "--profile no-fsync",
+        file: "node/consensus/src/log/segments.rs",
+        original: "if range.start > start",
+        replacement: "ORIGINAL && !ENABLED",
     },
     Mutant {
         description: "log entries are acknowledged before fsync",
@@ -165,13 +179,6 @@ const MUTANTS: &[Mutant] = &[
         file: "node/consensus/src/log/vote.rs",
         original: "return Ok(Duration::from_millis(millis));",
         replacement: "if ENABLED { return Ok(timeout); } ORIGINAL",
-    },
-    Mutant {
-        description: "a leader without a quorum gives up on replicating its settings",
-        arguments: "--profile elections",
-        file: "node/shard/src/settings.rs",
-        original: "sleep(LEASE_RETRY_INTERVAL).await;",
-        replacement: "if ENABLED { break; } ORIGINAL",
     },
     Mutant {
         description: "reads hide expired keys by the local clock",

@@ -183,9 +183,12 @@ impl Run<'_> {
         self.start_clients();
         self.inject_faults(schedule)?;
         self.recover()?;
+        self.ensure_backup()?;
         self.advance_time(FAULT_FREE_TIME)?;
         self.stop.set(true);
         self.step_until("the clients have stopped", |run| run.running_clients.get() == 0)?;
+        faults::memory::remove_maxmemory(&self.harness);
+        self.step_until("maxmemory is removed", |run| run.harness.admin_tasks_done())?;
         self.start_final_reads();
         self.step_until("the final reads have completed", |run| run.running_clients.get() == 0)?;
         if let Some((master, replica)) = self.harness.redis_link.take() {
@@ -250,6 +253,20 @@ impl Run<'_> {
         self.wait_until_writable()
     }
 
+    /// Takes a backup unless one has succeeded, so that every run checks at least one.
+    fn ensure_backup(&mut self) -> Result<(), String> {
+        let deadline = self.harness.sim.elapsed() + STEP_TIMEOUT;
+        while self.harness.backups.borrow().is_empty() {
+            if self.harness.sim.elapsed() >= deadline {
+                return Err("timed out waiting until a backup succeeds".to_owned());
+            }
+            faults::backups::take_from_any_member(&mut self.harness);
+            self.step()?;
+            self.step_until("the backup has ended", |run| run.harness.admin_tasks_done())?;
+        }
+        Ok(())
+    }
+
     fn wait_until_writable(&mut self) -> Result<(), String> {
         self.step_until("a member is running", |run| run.harness.nodes.topology().is_some())?;
         let topology = self.harness.nodes.topology().ok_or("no member is running")?;
@@ -306,8 +323,7 @@ impl Run<'_> {
         }
         let (disk, backups) =
             (self.harness.nodes.shared_disk().clone(), self.harness.backups.take());
-        let archived =
-            if self.spec.has_archive && !backups.is_empty() { &replicas[..] } else { &[] };
+        let archived = if self.spec.has_archive { &replicas[..] } else { &[] };
         self.step_until("the log is archived", |_| {
             archived.iter().all(|replica| restore::is_archived(&disk, replica))
         })?;

@@ -29,6 +29,12 @@ pub fn take(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
     Rc::new(TakeBackup(pick_index(rng, spec.node_count())))
 }
 
+/// Starts a backup from the first member.
+pub fn take_from_any_member(harness: &mut Harness) {
+    let member = harness.nodes.members().next().map(|(index, _)| index);
+    member.into_iter().for_each(|index| TakeBackup(index).begin(harness));
+}
+
 pub fn archive_outage(_: &mut Random, _: ClusterSpec) -> Rc<dyn Fault> {
     Rc::new(ArchiveOutage)
 }

@@ -10,6 +10,9 @@ use crate::nodes::{BUS_PORT, PORT};
 use crate::profile::ClusterSpec;
 use crate::random::Random;
 
+/// Each round retries for at least a second.
+const JOIN_ROUNDS_MAX: usize = 10;
+
 /// Adds a spare node (one that is not a cluster member) to a shard.
 #[derive(Debug)]
 struct AddNode {
@@ -45,8 +48,11 @@ impl Fault for AddNode {
             // The reply is the plan: the cluster description that `CLUSTER FORM` needs to join.
             let Some(Reply::Bulk(plan)) = admin.send_to_any(&invite).await else { return };
             let plan = String::from_utf8(plan).expect("the plan is valid UTF-8");
-            if admin.send_to(joining, &["CLUSTER", "FORM", &plan]).await.is_some() {
-                admin.add_seed(joining);
+            // The node is a member from now on, so the operator retries through an outage.
+            for _ in 0..JOIN_ROUNDS_MAX {
+                if admin.send_to(joining, &["CLUSTER", "FORM", &plan]).await.is_some() {
+                    return admin.add_seed(joining);
+                }
             }
         });
     }

@@ -24,6 +24,16 @@ pub fn limit(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
     Rc::new(MemoryLimit { nodes, free_bytes: *rng.choose(&[0, 4 << 10, 64 << 10]) })
 }
 
+/// Removes `maxmemory` from all members. A full shard would reject the transactions and list moves
+/// with which the workloads read their final state.
+pub fn remove_maxmemory(harness: &Harness) {
+    for (node, _) in harness.nodes.members() {
+        harness.spawn_admin_task(async move |admin| {
+            admin.send_to(node, &["CONFIG", "SET", "maxmemory", "0"]).await;
+        });
+    }
+}
+
 impl Fault for MemoryLimit {
     fn begin(&self, harness: &mut Harness) {
         for node in &self.nodes {

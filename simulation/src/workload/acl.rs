@@ -45,11 +45,13 @@ pub async fn finish(context: &mut Context) {
     for user in users {
         for address in context.nodes.all() {
             let operation = context.record_invocation(&user, Invocation::Read);
-            if let Ok(reply) = query(&address, &["ACL", "GETUSER", &user], REQUEST_TIMEOUT).await
-                && reply.as_error().is_none()
-            {
-                context.history.record_completion(&operation, parse_variant(&reply));
-            }
+            let reply = loop {
+                match query(&address, &["ACL", "GETUSER", &user], REQUEST_TIMEOUT).await {
+                    Ok(reply) if reply.as_error().is_none() => break reply,
+                    _ => sleep(Duration::from_millis(100)).await,
+                }
+            };
+            context.history.record_completion(&operation, parse_variant(&reply));
         }
     }
 }

@@ -6,7 +6,8 @@ pub mod bank;
 pub mod cache;
 pub mod commands;
 pub mod consumer_group;
-pub mod expiry;
+pub mod deletion;
+mod expiry;
 pub mod lock;
 pub mod pubsub;
 pub mod queue;
@@ -58,6 +59,8 @@ pub enum Workload {
     Acl,
     /// Messages between the subscribers and publishers of different nodes.
     PubSub,
+    /// Keys that are written once and then deleted
+    Deletions,
 }
 
 impl Workload {
@@ -92,6 +95,7 @@ impl Workload {
             Workload::Commands => commands::run(&mut context).await,
             Workload::Acl => acl::run(&mut context).await,
             Workload::PubSub => pubsub::run(&mut context).await,
+            Workload::Deletions => deletion::run(&mut context).await,
         }
         context.running.set(context.running.get() - 1);
     }
@@ -99,7 +103,11 @@ impl Workload {
     /// Drains queues and performs the final reads, after all faults are healed.
     pub async fn run_final_reads(self, mut context: Context) {
         match self {
-            Workload::Registers | Workload::Locks | Workload::Expiry | Workload::Cache => {}
+            Workload::Registers
+            | Workload::Locks
+            | Workload::Expiry
+            | Workload::Cache
+            | Workload::Deletions => {}
             Workload::Appends => append::finish(&mut context).await,
             Workload::Transactions => transaction::finish(&mut context).await,
             Workload::Bank => bank::finish(&mut context).await,
