@@ -55,7 +55,8 @@ fn check_last_snapshot(member: &Member, report: &NodeReport) -> Option<Finding> 
         return Some(Finding::degraded(
             format!("{address} could not write its last snapshot"),
             "Its log keeps growing until a snapshot succeeds; the node retries automatically. \
-             The usual cause is a full disk. See the node's log for the error.",
+             The usual causes are a full disk and too little free memory. See the node's log for \
+             the error.",
         ));
     }
     None

@@ -23,11 +23,11 @@ use crate::keyspace::{DefragCursor, Entry, Garbage, Key, KeyHasher, Keyspace, Va
 use crate::propagation::{self, ReplicationBuffer, ReplicationStream};
 use crate::rng::Rng;
 use crate::scripting::{Caller, ReadOnlyReason, ScriptHooks, ScriptHost, Scripting};
-use crate::settings::Settings;
+use crate::settings::{PACKED_BYTES_MAX, Settings};
 use crate::slots::Export;
 use crate::snapshot::SnapshotWriter;
 use crate::spec::Group;
-use crate::version::VERSION;
+use crate::version::{PACKED_SIZE_LIMIT, VERSION};
 use crate::work::WorkBudget;
 
 /// The nondeterministic inputs of a log entry. The leader chooses them, so every replica uses the
@@ -270,6 +270,8 @@ impl Engine {
     pub fn begin_entry(&mut self, stamp: Stamp, interests: Interests) -> EntryApplier<'_> {
         self.scripting.callers.clear();
         self.last_stamp = Stamp { now_ms: stamp.now_ms.max(self.last_stamp.now_ms), ..stamp };
+        self.settings.packed_bytes_max =
+            if stamp.engine_version >= PACKED_SIZE_LIMIT { PACKED_BYTES_MAX } else { usize::MAX };
         if let Some(stream) = &mut self.replication_stream {
             stream.enter_term(self.term, stamp.seed);
         }

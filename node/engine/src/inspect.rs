@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 
-use crate::digest::hash_value;
+use crate::digest::{hash_value, limited_entry_digest};
 use crate::engine::Engine;
 use crate::keyspace::{Entry, ValueRef, usage};
 
@@ -11,14 +11,13 @@ use crate::keyspace::{Entry, ValueRef, usage};
 pub struct KeyInfo {
     /// The reply of `OBJECT ENCODING`.
     pub encoding: &'static str,
-    /// Size of the value in a snapshot.
-    pub serialized_bytes: usize,
+    /// The hash of the serialized value, which is independent of the key, and its size in bytes.
+    /// `None` if an element exceeds [`Engine::limit_step_bytes`].
+    pub serialized: Option<(u128, usize)>,
     /// Memory used by the key and its value, including all elements.
     pub memory_bytes: usize,
     /// Seconds since the last access. Not meaningful under an LFU policy.
     pub idle_seconds: u32,
-    /// Hash of the serialized value, independent of the key.
-    pub digest: u128,
 }
 
 impl Engine {
@@ -29,20 +28,25 @@ impl Engine {
         if entry.expire_at_ms().is_some_and(|expire_at_ms| expire_at_ms <= now_ms) {
             return None;
         }
-        let (digest, serialized_bytes) = hash_value(entry, &mut Vec::new());
         Some(KeyInfo {
             encoding: entry.encoding(),
-            serialized_bytes,
+            serialized: hash_value(entry, self.step_bytes_max, &mut Vec::new()),
             memory_bytes: memory_bytes(entry),
             idle_seconds: usage::idle_seconds(entry.access(), now_ms),
-            digest,
         })
     }
 
     /// Returns the sum of all slot digests. Unlike [`Engine::digest`], it covers only the keys.
-    pub fn content_digest(&self) -> u128 {
-        let slots = crate::Slot::all();
-        slots.fold(0, |sum, slot| sum.wrapping_add(self.slot_digest(slot)))
+    /// Returns `None` if an element exceeds [`Engine::limit_step_bytes`].
+    pub fn content_digest(&self) -> Option<u128> {
+        let (mut sum, mut buffer) = (0_u128, Vec::new());
+        for db in 0..self.keyspace.database_count() {
+            for entry in self.keyspace.database(db).entries_with_staged() {
+                let digest = limited_entry_digest(db, entry, self.step_bytes_max, &mut buffer)?;
+                sum = sum.wrapping_add(digest);
+            }
+        }
+        Some(sum)
     }
 }
 

@@ -51,7 +51,14 @@ pub struct Settings {
     pub allow_denied_script_commands: bool,
     /// A full sync from an upstream master has begun and not finished, so the data is incomplete.
     pub sync_incomplete: bool,
+    /// The most bytes in a listpack, or in a stream node with several entries. They are copied
+    /// whole when they grow or are converted, which memory admission does not account for. Not
+    /// configurable or saved: it follows from the version of the entry that is being applied.
+    pub packed_bytes_max: usize,
 }
+
+/// See [`Settings::packed_bytes_max`].
+pub(crate) const PACKED_BYTES_MAX: usize = 1 << 20;
 
 impl Default for Settings {
     fn default() -> Self {
@@ -75,6 +82,7 @@ impl Default for Settings {
             out_of_memory: false,
             allow_denied_script_commands: false,
             sync_incomplete: false,
+            packed_bytes_max: PACKED_BYTES_MAX,
         }
     }
 }

@@ -36,7 +36,7 @@
 use crate::error::CommandError;
 
 /// The newest engine version that this release supports.
-pub const VERSION: u32 = 8;
+pub const VERSION: u32 = 9;
 
 /// The lowest version that new entries are stamped with.
 pub const STAMPED_VERSION_MIN: u32 = 6;
@@ -69,6 +69,10 @@ pub const BACKUP_COMMANDS: u32 = 7;
 /// The working memory of searches, samples and scans is limited like their replies, and so is
 /// what one entry adds to the replication stream for Redis replicas.
 pub const WORKING_MEMORY_LIMITS: u32 = 8;
+
+/// Listpacks and stream nodes have a size limit that the settings cannot raise; see
+/// [`Settings::packed_bytes_max`](crate::Settings::packed_bytes_max).
+pub const PACKED_SIZE_LIMIT: u32 = 9;
 
 /// The error for a request that needs a newer engine version than the shard has enabled.
 pub const UPGRADE_PENDING: CommandError = CommandError::fixed(

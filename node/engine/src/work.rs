@@ -34,7 +34,13 @@ impl WorkBudget {
     /// and it cannot be split, so a large one does not count as an overrun.
     #[inline]
     pub fn charge_bytes(&mut self, bytes: usize) {
-        self.used += (bytes / BYTES_PER_UNIT).min(self.limit.saturating_sub(self.used));
+        self.charge_indivisible(bytes / BYTES_PER_UNIT);
+    }
+
+    /// Charges work that could not be split, capped at the remaining budget.
+    #[inline]
+    pub(crate) fn charge_indivisible(&mut self, units: usize) {
+        self.used += units.min(self.limit.saturating_sub(self.used));
     }
 
     #[inline]

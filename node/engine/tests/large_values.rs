@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use quoris_engine::snapshot::Loader;
 use quoris_engine::spec::{Arg, ArgKind, Flags, Group};
+use quoris_engine::version::PACKED_SIZE_LIMIT;
 use quoris_engine::{Command, Engine, Rng};
 
 use crate::support::allocator::measure;
@@ -341,4 +342,33 @@ fn snapshot_after_an_abandoned_one_is_complete() {
     assert!(!session.engine.is_writing_snapshot() && session.engine.last_pass_exceeded_limit());
     session.restart();
     assert_eq!(run_line(&mut session, "DBSIZE"), Reply::Integer(2000));
+}
+
+#[test]
+fn oversized_listpack_is_converted_by_a_write_and_by_restore() {
+    let long = "x".repeat(250);
+    for (prefix, command, table) in [
+        ("hash", "HSET k f", "hashtable"),
+        ("set", "SADD k ", "hashtable"),
+        ("zset", "ZADD k 1 ", "skiplist"),
+    ] {
+        let mut session = Session::new(1);
+        session.version = PACKED_SIZE_LIMIT - 1;
+        let mut settings = session.engine.settings().clone();
+        for limit in ["entries", "value"] {
+            assert!(settings.set(&format!("{prefix}-max-listpack-{limit}"), "100000"));
+        }
+        session.engine = Engine::new(settings, quoris_engine::Seeds { hash: [4; 16] });
+        let separator = if prefix == "hash" { " " } else { "" };
+        let write = |number: usize| format!("{command}{number}{separator}{long}");
+        (0..9000).for_each(|number| drop(run_line(&mut session, &write(number))));
+        let encoding =
+            |session: &Session, key: &[u8]| session.engine.inspect(0, key, 0).unwrap().encoding;
+        assert_eq!(encoding(&session, b"k"), "listpack", "older entries have no limit");
+        session.version = PACKED_SIZE_LIMIT;
+        let Reply::Bulk(payload) = run_line(&mut session, "DUMP k") else { panic!("no payload") };
+        session.call(&[b"RESTORE", b"copy", b"0", &payload]);
+        run_line(&mut session, &write(9000));
+        assert_eq!([b"k", &b"copy"[..]].map(|key| encoding(&session, key)), [table; 2]);
+    }
 }

@@ -315,6 +315,7 @@ fn large_values_migrate_in_bounded_steps() {
             .expect("the export has started");
         assert!(matches!(import(&mut migration.target, 1, &chunk), Reply::Integer(_)));
         (steps, max_work) = (steps + 1, max_work.max(work.used()));
+        assert!(chunk.len() < 256 << 10, "a chunk has {} bytes", chunk.len());
         // A snapshot may contain a partially imported value.
         if steps % 50 == 0 {
             migration.target.restart();
@@ -325,7 +326,7 @@ fn large_values_migrate_in_bounded_steps() {
     }
     assert!(steps > 200, "{steps} steps");
     assert!(
-        max_work < WORK_PER_STEP + 2600,
+        max_work < WORK_PER_STEP + 10,
         "a step did {max_work} units of work, too far over the limit"
     );
     for slot in slots.iter() {

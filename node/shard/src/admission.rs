@@ -157,7 +157,7 @@ impl Shard {
     /// [`Shard::element_bytes_max`] in one piece, and the process limit can be lowered later.
     ///
     /// A snapshot that completes within this limit leaves enough memory to load it again.
-    pub(crate) fn limit_step_bytes(&self) {
+    pub fn limit_step_bytes(&self) {
         let bytes = self.element_bytes_max() + (self.headroom() / 3) as usize + STEP_BYTES_TYPICAL;
         if let Ok(mut engine) = self.engine.try_borrow_mut() {
             engine.limit_step_bytes(bytes);

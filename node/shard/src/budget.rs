@@ -14,8 +14,8 @@
 //! nothing new once the quota is used up. The duration of a step depends on the machine and is
 //! reported to the operator: `LATENCY` records it under the task's name if it reaches
 //! `latency-monitor-threshold`, and `INFO stats` shows the maximum. The amount of work depends only
-//! on the data and is checked by tests: with debug assertions, a step panics if it exceeds its
-//! quota by more than the quota, or by more than [one item](BackgroundTask::with_item_units).
+//! on the data and is checked by tests: with debug assertions, a step panics if it does more
+//! than twice its quota.
 //!
 //! Client commands are not subject to this limit.
 
@@ -35,19 +35,11 @@ pub struct BackgroundTask {
     name: &'static str,
     /// Units of [`WorkBudget`] per step. About 10,000 take a millisecond.
     quota: usize,
-    /// The units by which a step may exceed the quota to finish an item.
-    excess_max: usize,
 }
 
 impl BackgroundTask {
     pub const fn new(name: &'static str, quota: usize) -> Self {
-        BackgroundTask { name, quota, excess_max: quota }
-    }
-
-    /// Declares that one item can take `units`, which may be more than the quota.
-    #[must_use]
-    pub fn with_item_units(self, units: usize) -> Self {
-        BackgroundTask { excess_max: self.quota.max(units), ..self }
+        BackgroundTask { name, quota }
     }
 }
 
@@ -81,7 +73,7 @@ impl BackgroundStats {
         stats.units += units as u64;
         stats.units_max = stats.units_max.max(units as u64);
         debug_assert!(
-            units <= task.quota + task.excess_max,
+            units <= 2 * task.quota,
             "a step of {} did {units} units of work; its quota is {}",
             task.name,
             task.quota

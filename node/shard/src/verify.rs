@@ -150,6 +150,12 @@ fn step_digest(shard: &Shard, index: u64, buffer: &mut Vec<u8>) {
     let Ok(mut engine) = shard.engine.try_borrow_mut() else { return };
     if !engine.is_digesting() {
         // The state has been replaced, or memory ran out. This replica skips the round.
+        if engine.last_pass_had_oversized_element() {
+            tracing::warn!(
+                index,
+                "skipped a state digest: too little free memory for a large element"
+            );
+        }
         return shard.verifier.digest_index.set(None);
     }
     let digest = shard.step(&DIGEST_TASK, |work| {

@@ -135,6 +135,16 @@ fn migration_aborts_when_target_hits_maxmemory() {
 }
 
 #[test]
+fn values_with_many_short_elements_are_migrated() {
+    let (source, target) = (Node::start(&[]), Node::start(&[]));
+    let [from, to] = [&source, &target].map(|node| node.address().to_string());
+    cli(&["add-shard", "--yes", "--empty", "--node", &from, &to]).success();
+    query_text(source.address(), &format!("RPUSH b{}", " 1".repeat(20_000)));
+    cli(&["reshard", "--yes", "--node", &from, "--to", &to, "--slots", "3300"]).success();
+    assert_eq!(query_text(target.address(), "LLEN b"), "20000");
+}
+
+#[test]
 fn migration_aborts_when_target_lacks_a_database() {
     let nodes = ["32", "4"].map(|count| Node::start(&["--databases", count]));
     let [from, to] = [&nodes[0], &nodes[1]].map(|node| node.address().to_string());

@@ -34,6 +34,7 @@ impl ValueBuilder {
             set_listpack_value: u32::MAX,
             zset_listpack_entries: u32::MAX,
             zset_listpack_value: u32::MAX,
+            packed_bytes_max: usize::MAX,
             ..Settings::default()
         };
         let never_listpack = Settings { zset_listpack_entries: 0, ..Settings::default() };

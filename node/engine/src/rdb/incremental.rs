@@ -80,11 +80,6 @@ struct NodeCount {
 
 impl IncrementalWriter {
     /// Appends the next part of an entry's value. Returns true when the value is complete.
-    pub(crate) fn write(&mut self, entry: &Entry, out: &mut Vec<u8>) -> bool {
-        self.write_with(entry, SaveOptions::default(), out)
-    }
-
-    /// Like [`IncrementalWriter::write`], with explicit options.
     pub(crate) fn write_with(
         &mut self,
         entry: &Entry,
@@ -226,7 +221,7 @@ mod tests {
         let (mut whole, mut incremental, mut steps) = (Vec::new(), Vec::new(), 1);
         save_value(&entry, &mut whole);
         let mut writer = IncrementalWriter::default();
-        while !writer.write(&entry, &mut incremental) {
+        while !writer.write_with(&entry, SaveOptions::default(), &mut incremental) {
             steps += 1;
         }
         assert!(steps > 2, "a large value takes several steps");

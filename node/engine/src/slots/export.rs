@@ -304,7 +304,8 @@ impl Export {
         }
         let len_before = chunk.bytes.len();
         let (elements, is_last_part) = chunk.push_part(db_key.0, entry, &mut writer);
-        work.charge(1 + elements);
+        // A part has a bounded size, but can hold thousands of short elements.
+        work.charge_indivisible(1 + elements);
         work.charge_bytes(chunk.bytes.len() - len_before);
         if is_last_part {
             self.sent.keys_sent += 1;

@@ -43,8 +43,6 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 const SEAL_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Initial backoff before a repeated attempt starts sending.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(500);
-/// The most work in a value, or a part of one, that an export step cannot split.
-const VALUE_PART_UNITS_MAX: usize = 2000;
 
 /// State of the attempt that this leader is running.
 struct ActiveAttempt {
@@ -265,8 +263,7 @@ impl LeaderJobContext {
     /// engine is borrowed. Cancels the job if either side cannot hold the chunk.
     async fn export(&self, active: &mut ActiveAttempt) -> Result<Option<ExportProgress>, String> {
         let (shard, mut chunk) = (&self.shard, Vec::new());
-        let task = BackgroundTask::new("slot-export", shard.migration.limits.chunk_work)
-            .with_item_units(VALUE_PART_UNITS_MAX);
+        let task = BackgroundTask::new("slot-export", shard.migration.limits.chunk_work);
         shard.limit_step_bytes();
         let exported = shard.step(&task, |work| {
             let Ok(mut engine) = shard.engine.try_borrow_mut() else { return Some(None) };

@@ -10,10 +10,10 @@ use crate::context::{Expiry, ReadCx, WriteCx};
 use crate::effects::EventClass;
 use crate::error::{CommandError, OUT_OF_MEMORY, Result, SYNTAX};
 use crate::growth::{MemoryGrowth, has_longer_element, logical_bytes};
-use crate::keyspace::{Key, Value, ValueBuilder};
+use crate::keyspace::{Key, Value, ValueBuilder, ValueRef};
 use crate::rdb::{self, RdbError};
 use crate::spec::{Categories, Flags, Group, KeyAccess, Spec, integer, key, string, token};
-use crate::types::Hash;
+use crate::types::{Encoding, Hash, HashLimits, SetLimits, SortedSetLimits};
 use crate::version::{BACKUP_COMMANDS, RESOURCE_LIMITS, UPGRADE_PENDING};
 
 /// DUMP key
@@ -195,7 +195,7 @@ fn restore_chunks(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) 
 fn decode_payload(cx: &mut WriteCx<'_>, payload: &[u8]) -> Result<rdb::LoadedValue> {
     let builder = ValueBuilder::new(cx.hasher());
     let loaded = rdb::restore(payload, &builder, cx.memory_budget(), cx.element_bytes_max());
-    let (loaded, expanded_bytes) = loaded.map_err(|error| match error {
+    let (mut loaded, expanded_bytes) = loaded.map_err(|error| match error {
         RdbError::TooLarge => OUT_OF_MEMORY,
         RdbError::Version(_) | RdbError::Checksum => BAD_VERSION_OR_CHECKSUM,
         _ => BAD_DATA,
@@ -210,7 +210,32 @@ fn decode_payload(cx: &mut WriteCx<'_>, payload: &[u8]) -> Result<rdb::LoadedVal
         return Err(OUT_OF_MEMORY);
     }
     cx.charge(expanded_bytes)?;
+    convert_oversized_listpack(cx, &mut loaded.value)?;
     Ok(loaded)
+}
+
+/// Converts a listpack that no command could have built. The next write would otherwise convert
+/// it, without a memory budget.
+fn convert_oversized_listpack(cx: &mut WriteCx<'_>, value: &mut Value) -> Result {
+    let (packed_bytes, value_ref) = match &*value {
+        Value::Hash(hash) => (hash.packed_bytes(), ValueRef::Hash(hash)),
+        Value::Set(set) => (set.packed_bytes(), ValueRef::Set(set)),
+        Value::SortedSet(set) => (set.packed_bytes(), ValueRef::SortedSet(set)),
+        _ => return Ok(()),
+    };
+    // The last element and its header may exceed the limit slightly.
+    if packed_bytes / 2 <= cx.settings().packed_bytes_max {
+        return Ok(());
+    }
+    cx.charge(logical_bytes(value_ref))?;
+    let (settings, hasher) = (cx.settings(), cx.hasher());
+    match value {
+        Value::Hash(hash) => hash.convert_to_hashtable(&HashLimits::new(settings, hasher)),
+        Value::Set(set) => set.convert_to(Encoding::Hashtable, &SetLimits::new(settings, hasher)),
+        Value::SortedSet(set) => set.convert_to_large(&SortedSetLimits::new(settings, hasher)),
+        _ => {}
+    }
+    Ok(())
 }
 
 /// Stores the value. `ttl` is in milliseconds, a Unix time with `ABSTTL`, or 0 for no expiration. A

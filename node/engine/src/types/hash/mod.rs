@@ -34,6 +34,7 @@ pub use fields::{Fields, Record, Records};
 pub struct HashLimits {
     entries_max: usize,
     value_bytes_max: usize,
+    packed_bytes_max: usize,
     seed: [u8; 16],
 }
 
@@ -42,6 +43,7 @@ impl HashLimits {
         HashLimits {
             entries_max: settings.hash_listpack_entries as usize,
             value_bytes_max: settings.hash_listpack_value as usize,
+            packed_bytes_max: settings.packed_bytes_max,
             seed: hasher.seed(),
         }
     }
@@ -120,6 +122,19 @@ impl Hash {
         }
     }
 
+    /// Returns the size of the listpack in bytes, or 0 for a table.
+    #[inline]
+    pub fn packed_bytes(&self) -> usize {
+        match &self.repr {
+            Repr::Listpack(entries) => entries.byte_len(),
+            Repr::Table(_) => 0,
+            Repr::Timed(timed) => match &**timed {
+                TimedHash::Listpack(entries) => entries.byte_len(),
+                TimedHash::Table(_) => 0,
+            },
+        }
+    }
+
     /// Converts to a table up front if a request sets more fields than a listpack may hold.
     pub fn convert_for_field_count(&mut self, fields: usize, limits: &HashLimits) {
         if fields > limits.entries_max {
@@ -158,7 +173,9 @@ impl Hash {
         expiry: Expiry,
         limits: &HashLimits,
     ) -> bool {
-        if field.len().max(value.len()) > limits.value_bytes_max {
+        if field.len().max(value.len()) > limits.value_bytes_max
+            || self.packed_bytes() + field.len() + value.len() > limits.packed_bytes_max
+        {
             self.convert_to_hashtable(limits);
         }
         if matches!(expiry, Expiry::At(_)) {

@@ -9,7 +9,7 @@ use super::*;
 use crate::types::Element;
 
 fn limits(entries_max: usize) -> HashLimits {
-    HashLimits { entries_max, value_bytes_max: 64, seed: [3; 16] }
+    HashLimits { entries_max, value_bytes_max: 64, packed_bytes_max: usize::MAX, seed: [3; 16] }
 }
 
 #[derive(Clone, Debug)]

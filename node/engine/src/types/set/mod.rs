@@ -39,6 +39,7 @@ pub struct SetLimits {
     integers_max: usize,
     entries_max: usize,
     value_bytes_max: usize,
+    packed_bytes_max: usize,
     seed: [u8; 16],
 }
 
@@ -48,6 +49,7 @@ impl SetLimits {
             integers_max: settings.set_intset_entries as usize,
             entries_max: settings.set_listpack_entries as usize,
             value_bytes_max: settings.set_listpack_value as usize,
+            packed_bytes_max: settings.packed_bytes_max,
             seed: hasher.seed(),
         }
     }
@@ -324,6 +326,8 @@ impl Set {
             && !self.is_timed()
             && self.len() <= limits.entries_max
             && self.iter().all(fits)
+            && self.iter().map(|member| Encoded::new(member).len()).sum::<usize>()
+                <= limits.packed_bytes_max
         {
             self.convert_to_listpack();
         }
@@ -388,7 +392,7 @@ impl Set {
     fn convert_for_member(&mut self, member: Element<'_>, limits: &SetLimits) {
         let len = self.len() + 1;
         let is_integer = matches!(member, Element::Integer(_));
-        let fits_listpack = len <= limits.entries_max && member.len() <= limits.value_bytes_max;
+        let fits_listpack = self.fits_listpack(member, limits);
         match self.encoding() {
             Encoding::Intset if is_integer => {
                 if len > limits.integers_max {
@@ -416,9 +420,21 @@ impl Set {
                     || len > limits.integers_max
                     || len == LINEAR_SEARCH_MAX + 1
             }
-            Encoding::Listpack => len > limits.entries_max || member.len() > limits.value_bytes_max,
+            Encoding::Listpack => !self.fits_listpack(member, limits),
             _ => false,
         }
+    }
+
+    /// Whether a listpack may hold this set and a new `member`.
+    fn fits_listpack(&self, member: Element<'_>, limits: &SetLimits) -> bool {
+        self.len() < limits.entries_max
+            && member.len() <= limits.value_bytes_max
+            && self.packed_bytes() + member.len() <= limits.packed_bytes_max
+    }
+
+    /// Returns the size of the listpack in bytes, or 0 for another encoding.
+    pub fn packed_bytes(&self) -> usize {
+        if let Repr::Listpack(entries) = &self.repr { entries.byte_len() } else { 0 }
     }
 
     /// The length of the longest member of an integer set in decimal digits.

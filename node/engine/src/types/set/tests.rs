@@ -8,7 +8,13 @@ use proptest::prelude::*;
 use super::*;
 
 fn limits() -> SetLimits {
-    SetLimits { integers_max: 64, entries_max: 32, value_bytes_max: 16, seed: [3; 16] }
+    SetLimits {
+        integers_max: 64,
+        entries_max: 32,
+        value_bytes_max: 16,
+        packed_bytes_max: usize::MAX,
+        seed: [3; 16],
+    }
 }
 
 #[derive(Clone, Debug)]

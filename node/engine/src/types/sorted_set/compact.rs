@@ -109,6 +109,10 @@ impl Compact {
         self.len -= end - first;
     }
 
+    pub fn byte_len(&self) -> usize {
+        self.bytes.len()
+    }
+
     /// Approximate size in bytes.
     pub fn memory_bytes(&self) -> usize {
         size_of::<Compact>() + self.bytes.capacity()

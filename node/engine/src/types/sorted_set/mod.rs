@@ -39,6 +39,8 @@ pub struct SortedSetLimits {
     pub entries_max: u32,
     /// `zset-max-listpack-value`, in bytes.
     pub value_bytes_max: u32,
+    /// See [`Settings::packed_bytes_max`].
+    pub packed_bytes_max: usize,
 }
 
 impl SortedSetLimits {
@@ -47,6 +49,7 @@ impl SortedSetLimits {
             hasher: hasher.clone(),
             entries_max: settings.zset_listpack_entries,
             value_bytes_max: settings.zset_listpack_value,
+            packed_bytes_max: settings.packed_bytes_max,
         }
     }
 }
@@ -384,10 +387,20 @@ impl SortedSet {
     fn convert_for_member(&mut self, member: &[u8], limits: &SortedSetLimits) {
         let Repr::Compact(compact) = &self.repr else { return };
         let member_bytes_max = (limits.value_bytes_max as usize).min(MEMBER_BYTES_MAX);
-        let is_full = compact.len() >= limits.entries_max as usize;
-        if member.len() <= member_bytes_max && (!is_full || compact.score(member).is_some()) {
-            return;
+        let is_full = compact.len() >= limits.entries_max as usize
+            || compact.byte_len() + member.len() > limits.packed_bytes_max;
+        if member.len() > member_bytes_max || is_full && compact.score(member).is_none() {
+            self.convert_to_large(limits);
         }
+    }
+
+    /// Returns the size of the compact representation in bytes, or 0 for the large one.
+    pub fn packed_bytes(&self) -> usize {
+        if let Repr::Compact(compact) = &self.repr { compact.byte_len() } else { 0 }
+    }
+
+    pub fn convert_to_large(&mut self, limits: &SortedSetLimits) {
+        let Repr::Compact(compact) = &self.repr else { return };
         let mut large = LargeSortedSet::new(limits.hasher.clone());
         for (member, score) in compact.iter() {
             large.insert(&SortKey { score, member });

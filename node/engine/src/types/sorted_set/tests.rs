@@ -10,7 +10,12 @@ use super::{SortedSet, SortedSetLimits};
 use crate::keyspace::KeyHasher;
 
 fn limits(entries_max: u32) -> SortedSetLimits {
-    SortedSetLimits { hasher: KeyHasher::new([7; 16]), entries_max, value_bytes_max: 64 }
+    SortedSetLimits {
+        hasher: KeyHasher::new([7; 16]),
+        entries_max,
+        packed_bytes_max: usize::MAX,
+        value_bytes_max: 64,
+    }
 }
 
 #[derive(Clone, Debug)]

@@ -64,9 +64,10 @@ pub struct StreamLimits {
 impl StreamLimits {
     /// Reads the limits from the settings, where 0 means unlimited.
     pub fn new(settings: &Settings) -> Self {
+        let bytes_max = ENTRY_BYTES_MAX.min(settings.packed_bytes_max as u64);
         let bytes = match settings.stream_node_bytes {
-            0 => ENTRY_BYTES_MAX,
-            bytes => bytes.min(ENTRY_BYTES_MAX),
+            0 => bytes_max,
+            bytes => bytes.min(bytes_max),
         };
         let entries = match settings.stream_node_entries {
             0 => u64::MAX,

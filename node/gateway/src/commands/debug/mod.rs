@@ -97,8 +97,8 @@ fn debug(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
             reply.ok();
         }
         (b"object", 3) => inspect::object(cx, &args[2], reply)?,
-        (b"digest", 2) => inspect::digest(cx, reply),
-        (b"digest-value", 2..) => inspect::digest_values(cx, args, reply),
+        (b"digest", 2) => inspect::digest(cx, reply)?,
+        (b"digest-value", 2..) => inspect::digest_values(cx, args, reply)?,
         (b"protocol", 3) => protocol::write_sample(&args[2], reply)?,
         (b"loadaof", 2) | (b"reload", _) => reload(cx, args, reply)?,
         (b"log", 3) => {
