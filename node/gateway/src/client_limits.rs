@@ -75,6 +75,8 @@ impl Gateway {
         }
         self.stats.evicted_clients.set(self.stats.evicted_clients.get() + 1);
         client.kill();
+        // Other clients may run before its task does, so the memory must be free now.
+        client.discard_input();
         client.discard_output();
         self.sessions.set_memory_usage(client, 0);
     }

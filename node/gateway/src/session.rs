@@ -333,6 +333,13 @@ impl Session {
         size_of::<Self>() + buffers + queued + names + blocked
     }
 
+    /// Frees the buffered input of a killed connection.
+    pub(crate) fn discard_input(&self) {
+        if let Ok(mut input) = self.input.try_borrow_mut() {
+            input.bytes = Vec::new();
+        }
+    }
+
     /// Bytes allocated for the input buffer.
     pub(crate) fn input_capacity(&self) -> usize {
         self.input.try_borrow().map_or(0, |input| input.bytes.capacity())

@@ -3,6 +3,9 @@
 //! In request templates, `<n>` is replaced with a counter and `<large>` with a unique string of at
 //! least 1 MiB.
 
+use std::io::{ErrorKind, Write as _};
+use std::net::TcpStream;
+
 use quoris_resp::{Reply, encode_command};
 use quoris_tests::client::{RespConnection, info, query_text, text};
 use quoris_tests::cluster::Cluster;
@@ -326,6 +329,27 @@ fn requests_of_many_clients_cannot_exhaust_memory() {
     }
 }
 
+/// All sockets are readable at once, so the node reads from many before it closes any.
+#[test]
+fn backlogs_of_many_blocked_clients_cannot_exhaust_memory() {
+    let node = start_with_memory_limit(300, &["--appendfsync", "no"]);
+    let connect = |_| {
+        let mut socket = TcpStream::connect(node.address()).expect("the node is running");
+        socket.write_all(b"BLPOP list 0\r\n").expect("the node is running");
+        socket.set_nonblocking(true).expect("the socket is open");
+        socket
+    };
+    let mut clients: Vec<TcpStream> = (0..900).map(connect).collect();
+    // Any prefix of these empty lines is valid input.
+    let backlog = vec![b'\n'; 280_000];
+    while clients.len() > 50 {
+        clients.retain_mut(|socket| {
+            socket.write(&backlog).err().is_none_or(|error| error.kind() == ErrorKind::WouldBlock)
+        });
+    }
+    assert_eq!(query_text(node.address(), "PING"), "PONG");
+}
+
 #[test]
 fn one_command_with_many_recipients_cannot_exhaust_memory() {
     let value = "v".repeat(3_000_000);
@@ -389,31 +413,47 @@ fn element_that_a_snapshot_could_not_hold_is_rejected() {
 /// These writes store more in one piece than a request may.
 #[test]
 fn snapshot_of_an_oversized_element_fails_on_a_full_node_until_memory_is_freed() {
-    let large_nodes = "CONFIG SET stream-node-max-bytes 0 stream-node-max-entries 0";
-    let large_listpacks = "CONFIG SET hash-max-listpack-value 2000000";
-    let megabyte = "string.rep('x', 1e6)";
-    let repeat =
-        |call: &str| (0..60).map(|n| format!("EVAL \"redis.call({call})\" 0 {n}")).collect();
     let sort = ["RPUSH l a", "SETRANGE a 60000000 x", "SORT l BY nosort GET * STORE k"];
-    let cases: [(&str, Vec<String>); 3] = [
-        ("PING", sort.map(str::to_owned).to_vec()),
-        (large_nodes, repeat(&format!("'XADD', 'k', '*', 'f', {megabyte}"))),
-        (large_listpacks, repeat(&format!("'HSET', 'k', ARGV[1], {megabyte}"))),
-    ];
-    for (setting, writes) in cases {
-        let mut node = start_with_memory_limit(600, &["--appendfsync", "no"]);
-        for request in [setting.to_owned()].into_iter().chain(writes) {
+    let script =
+        "local v = string.rep('x', 1e7) redis.call('XADD', 'k', '*', 1, v, 2, v, 3, v, 4, v)";
+    for writes in [sort.map(str::to_owned).to_vec(), vec![format!("EVAL \"{script}\" 0")]] {
+        let arguments = ["--appendfsync", "no", "--enable-debug-command", "yes"];
+        let mut node = start_with_memory_limit(600, &arguments);
+        for request in writes {
             assert_eq!(pipeline(&node, [request.clone()])[0].as_error(), None, "{request}");
         }
         let fill = |n| query_text(node.address(), &format!("SETRANGE filler:{n} 1000000 x"));
         let count = (0..600).position(|n| fill(n).contains(OOM)).expect("the node fills up");
-        assert!(query_text(node.address(), "SAVE").contains("ERR"), "{setting}");
+        assert!(query_text(node.address(), "SAVE").contains("ERR"));
+        for request in ["DEBUG DIGEST", "DEBUG DIGEST-VALUE k", "DEBUG OBJECT k"] {
+            assert!(query_text(node.address(), request).contains(OOM), "{request}");
+        }
         assert!(node.log().contains("too little free memory to encode"), "{}", node.log());
         restart_and_check_key_count(&mut node);
         pipeline(&node, (0..count).map(|n| format!("DEL filler:{n}")));
         wait::until("a snapshot succeeds", || {
             (query_text(node.address(), "SAVE") == "OK").then_some(())
         });
+    }
+}
+
+#[test]
+fn value_grows_to_the_memory_limit_with_raised_encoding_limits() {
+    for (directive, limit, template) in [
+        ("--stream-node-max-bytes", "0", "XADD k * f <large>"),
+        ("--hash-max-listpack-value", "1gb", "HSET k <n> <large>"),
+        ("--set-max-listpack-value", "1gb", "SADD k <large>"),
+    ] {
+        let mut node = start_with_memory_limit(400, &["--appendfsync", "no", directive, limit]);
+        let mut conn = RespConnection::connect(node.address()).unwrap();
+        let is_rejected = |number: usize| {
+            let large = format!("{number}{}", "x".repeat(3 << 20));
+            let request = template.replace("<n>", &number.to_string()).replace("<large>", &large);
+            text(&conn.call(&request.split(' ').collect::<Vec<_>>()).unwrap()).contains(OOM)
+        };
+        assert!((0..200).any(is_rejected), "{template}");
+        assert_eq!(query_text(node.address(), "SAVE"), "OK", "{template}");
+        restart_and_check_key_count(&mut node);
     }
 }
 
