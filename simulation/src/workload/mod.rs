@@ -207,8 +207,8 @@ mod tests {
     fn seeds_cover_all_workloads() {
         let pick = |seed| Workload::pick_random(&mut Random::new(seed), 3, |_| true);
         assert_eq!(pick(1), pick(1));
-        let picked: Vec<Workload> = (1..=30).flat_map(pick).collect();
+        let picked: Vec<Workload> = (1..=100).flat_map(pick).collect();
         assert!(Workload::value_variants().iter().all(|workload| picked.contains(workload)));
-        assert_eq!(picked.len(), 90);
+        assert_eq!(picked.len(), 300);
     }
 }

@@ -414,8 +414,7 @@ fn element_that_a_snapshot_could_not_hold_is_rejected() {
 #[test]
 fn snapshot_of_an_oversized_element_fails_on_a_full_node_until_memory_is_freed() {
     let sort = ["RPUSH l a", "SETRANGE a 60000000 x", "SORT l BY nosort GET * STORE k"];
-    let script =
-        "local v = string.rep('x', 1e7) redis.call('XADD', 'k', '*', 1, v, 2, v, 3, v, 4, v)";
+    let script = "local v = string.rep('x', 9e6) redis.call('XADD', 'k', '*', 1, v, 2, v, 3, v)";
     for writes in [sort.map(str::to_owned).to_vec(), vec![format!("EVAL \"{script}\" 0")]] {
         let arguments = ["--appendfsync", "no", "--enable-debug-command", "yes"];
         let mut node = start_with_memory_limit(600, &arguments);
@@ -447,11 +446,11 @@ fn value_grows_to_the_memory_limit_with_raised_encoding_limits() {
         let mut node = start_with_memory_limit(400, &["--appendfsync", "no", directive, limit]);
         let mut conn = RespConnection::connect(node.address()).unwrap();
         let is_rejected = |number: usize| {
-            let large = format!("{number}{}", "x".repeat(3 << 20));
+            let large = format!("{number}{}", "x".repeat(3 << 19));
             let request = template.replace("<n>", &number.to_string()).replace("<large>", &large);
             text(&conn.call(&request.split(' ').collect::<Vec<_>>()).unwrap()).contains(OOM)
         };
-        assert!((0..200).any(is_rejected), "{template}");
+        assert!((0..400).any(is_rejected), "{template}");
         assert_eq!(query_text(node.address(), "SAVE"), "OK", "{template}");
         restart_and_check_key_count(&mut node);
     }
