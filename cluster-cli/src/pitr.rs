@@ -7,7 +7,8 @@
 //! A shard's archive is *complete* if it has every write up to the target time: the replay reached
 //! either an entry with a later timestamp, or the index of a later watermark. A *watermark* is a
 //! record that the leader periodically writes to the archive, stating that the log up to an index
-//! contains all writes before a given time.
+//! contains all writes before a given time. Neither proves anything if shard time was ahead then,
+//! which a later reset reveals.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -53,6 +54,7 @@ struct ReplayReport {
     index: u64,
     time_ms: u64,
     next_ms: Option<u64>,
+    reset_ms: Option<u64>,
     error: Option<String>,
     transitions: Vec<Transition>,
     staged_later: Vec<String>,
@@ -219,8 +221,10 @@ impl Recovery<'_> {
             }
             report.staged_later.iter().for_each(|attempt| history.record_later_staging(attempt));
             history.index = report.index;
-            history.is_complete = shard.needed_index.is_some_and(|needed| needed <= report.index)
-                || report.next_ms.is_some_and(|next_ms| !is_in_future(next_ms));
+            let has_reached_target =
+                shard.needed_index.is_some_and(|needed| needed <= report.index)
+                    || report.next_ms.is_some_and(|next_ms| !is_in_future(next_ms));
+            history.is_complete = has_reached_target && report.reset_ms.is_none();
             build_histories.push(history);
         }
         // Archives of earlier releases have no watermarks that name the cluster.
@@ -256,6 +260,7 @@ impl Recovery<'_> {
             let is_recent = |time_ms: u64| time_ms.abs_diff(local_time_ms()) < CLOCK_SKEW_MAX_MS;
             if !histories[position].is_complete
                 && shard.replayed().error.is_none()
+                && shard.replayed().next_ms.is_none()
                 && newest_ms.is_some_and(is_recent)
                 && !is_in_future(self.until_ms)
             {

@@ -28,6 +28,9 @@ const CHUNK_BYTES: usize = 1 << 20;
 /// How much log after the target time is searched for migrations; bounds the tolerated clock skew.
 const LOOKAHEAD_MS: u64 = 60_000;
 
+/// The start of the entry that `CLUSTER RESETTIME` commits.
+const RESET_TIME_PREFIX: &[u8] = b"*2\r\n$16\r\nquoris.resettime\r\n";
+
 /// The arguments of `--replay`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replay {
@@ -57,6 +60,9 @@ pub struct ReplayReport {
     pub time_ms: u64,
     /// The time of the first batch after the target time, if the replay reached one.
     pub next_ms: Option<u64>,
+    /// The time to which a later `CLUSTER RESETTIME` set the shard back, if that is before
+    /// `next_ms`. That batch was then written earlier than its timestamp says.
+    pub reset_ms: Option<u64>,
     /// The gap or corruption that stopped the replay.
     pub error: Option<String>,
     /// The applied entries that changed the migration state of slots.
@@ -128,7 +134,7 @@ impl Replay {
     }
 
     /// Applies the archived entries up to the target time, then scans the next `LOOKAHEAD_MS` of
-    /// log for staged migrations.
+    /// log for staged migrations, and the rest of it for a reset of shard time.
     fn apply_archive(
         &self,
         state: &mut ReplayState,
@@ -139,13 +145,18 @@ impl Replay {
         let end = archive.segments()?.iter().map(|segment| segment.last).max();
         let archived_end = end.map(|end| end.min(self.last_index.unwrap_or(u64::MAX)));
         let Some(end) = archived_end.filter(|end| *end >= state.next_index) else { return Ok(()) };
-        let mut result = Ok(());
+        let (mut result, mut is_in_lookahead) = (Ok(()), true);
         let mut log = LogTail::starting_at(Arc::clone(disk), archive.dir(), state.next_index);
         log.read_while(|item| {
             let LogItem::Record(record) = item else { return true };
             if let Some(next_ms) = report.next_ms {
-                report.staged_later.extend(staged_attempt(&record.payload));
-                return record.stamp.now_ms <= next_ms.saturating_add(LOOKAHEAD_MS);
+                if is_in_lookahead {
+                    report.staged_later.extend(staged_attempt(&record.payload));
+                }
+                is_in_lookahead &= record.stamp.now_ms <= next_ms.saturating_add(LOOKAHEAD_MS);
+                let is_reset = record.payload.starts_with(RESET_TIME_PREFIX);
+                report.reset_ms = Some(record.stamp.now_ms).filter(|ms| is_reset && *ms < next_ms);
+                return report.reset_ms.is_none();
             }
             if self.last_index.is_some_and(|last| record.index > last) {
                 return false;

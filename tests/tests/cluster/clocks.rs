@@ -292,6 +292,32 @@ fn an_operator_resets_shard_time_without_reviving_expired_keys() {
     }
 }
 
+/// The node's true time is two hours ago, so that the wrong timestamps are in the past by now.
+#[test]
+fn recovery_to_a_time_that_wrong_timestamps_skip_is_rejected() {
+    let dir = tempfile::tempdir().expect("failed to create a directory");
+    let [archive, backup] =
+        ["archive", "backup"].map(|name| dir.path().join(name).display().to_string());
+    std::fs::create_dir(&archive).expect("failed to create a directory");
+    let (mut node, clock) = FakeClock::start_node(&["--archive-dir", &archive]);
+    let address = write_to_any(std::slice::from_ref(&node), "SET elected v");
+    let write_at = |offset_ms, request| {
+        set_clock(&node, &clock, offset_ms);
+        query_text(address, "CLUSTER RESETTIME");
+        assert_eq!(query_text(address, request), "OK");
+    };
+    write_at(-2 * HOUR_MS, "SET first v");
+    cli(&["backup", &backup, &address.to_string()]).success();
+    write_at(-HOUR_MS, "SET ahead v");
+    write_at(-2 * HOUR_MS, "SET corrected v");
+    // The node completes its archive.
+    send_signal(&node, "-TERM");
+    wait::until("the node has stopped", || node.has_exited().then_some(()));
+    let result = cli(&["backup", "verify", &backup, "--until", "90m", "--archive", &archive]);
+    assert_ne!(result.code, Some(0), "{result:#?}");
+    assert!(result.stderr.contains("the leader's clock was wrong"), "{result:#?}");
+}
+
 #[test]
 fn slots_do_not_move_to_a_shard_whose_time_would_expire_their_keys() {
     let (cluster, clocks) = cluster_with_fake_clocks(2, 2, "2000");
