@@ -54,7 +54,7 @@ use crate::{
     credentials::Credentials,
     diagnostics,
     endpoint::Endpoint,
-    error::{CliError, CliResult},
+    error::{CliError, CliResult, ErrorCode},
     output::print_line,
     progress::Progress,
     restore,
@@ -163,7 +163,12 @@ async fn copy(
                     "{error}; the copy is incomplete and may lack {}",
                     copier.describe_missing()
                 );
-                Err(CliError::new(error.code, text))
+                // The target may have been written to.
+                let is_aborted = error.code == ErrorCode::Aborted;
+                Err(CliError::new(
+                    if is_aborted { ErrorCode::Unfinished } else { error.code },
+                    text,
+                ))
             }
         }
     };
