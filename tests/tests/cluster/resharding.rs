@@ -139,9 +139,9 @@ fn values_with_many_short_elements_are_migrated() {
     let (source, target) = (Node::start(&[]), Node::start(&[]));
     let [from, to] = [&source, &target].map(|node| node.address().to_string());
     cli(&["add-shard", "--yes", "--empty", "--node", &from, &to]).success();
-    query_text(source.address(), &format!("RPUSH b{}", " 1".repeat(20_000)));
+    query_text(source.address(), &format!("RPUSH b{}", " 1".repeat(200_000)));
     cli(&["reshard", "--yes", "--node", &from, "--to", &to, "--slots", "3300"]).success();
-    assert_eq!(query_text(target.address(), "LLEN b"), "20000");
+    assert_eq!(query_text(target.address(), "LLEN b"), "200000");
 }
 
 #[test]
