@@ -109,13 +109,6 @@ const MUTANTS: &[Mutant] = &[
             ORIGINAL",
     },
     Mutant {
-        description: "a leader retries a node with an unknown address in a busy loop",
-        arguments: "--profile membership",
-        file: "node/consensus/src/network/mod.rs",
-        original: "Err(error) => return Ok(input.take(1)",
-        replacement: "Err(error) if ENABLED => return Err(error), ORIGINAL",
-    },
-    Mutant {
         description: "a leader sends entries across the gap that a purge has left",
         arguments: "--profile no-fsync",
         file: "node/consensus/src/log/segments.rs",

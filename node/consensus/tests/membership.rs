@@ -67,3 +67,18 @@ fn membership_can_grow_replace_a_dead_node_and_shrink_under_writes() {
         assert!(entries.iter().zip(expected).all(|(entry, number)| *entry == number));
     });
 }
+
+/// A leader can learn of a member before it learns its address. A retry without a delay would
+/// never let another task run.
+#[test]
+fn learner_with_an_unknown_address_catches_up_once_it_is_known() {
+    run(async {
+        let setup = ClusterSetup::default();
+        let mut cluster = Cluster::start(1, setup.clone()).await;
+        cluster.nodes[&1].group.add_learner(2).await.unwrap();
+        cluster.write_many("before", 10).await;
+        cluster.configs.insert(2, NodeConfig::new(2, &cluster.address_book, &setup));
+        cluster.restart(2).await;
+        cluster.nodes[&2].wait_for_applied(10).await;
+    });
+}
