@@ -89,7 +89,9 @@ use tokio::time::Instant;
 pub use self::accept_plan::{AcceptPlanError, PlanCheckResult};
 pub use self::addresses::Addresses;
 pub use self::admin::ClusterAdmin;
-pub use self::bootstrap_config::{BootstrapConfig, BootstrapConfigError};
+pub use self::bootstrap_config::{
+    BootstrapConfig, BootstrapConfigError, RotationError, RotationStep,
+};
 pub use self::bus::BusListeners;
 pub use self::digests::DigestComparison;
 use self::digests::DigestReports;

@@ -73,7 +73,6 @@ impl Node {
         let (cluster, peers) = load_cluster(&config, options, env)?;
         // The persistent record of the node's cluster, its shard and the bus secret.
         let bootstrap_config = cluster.bootstrap_config();
-        let secret = bootstrap_config.secret().clone();
         let identity = Identity::load(bootstrap_config, &*env.meta, &*env.entropy)?;
         let (bus_port, timing) = (cluster_bus_port(&config, ports), raft_timing(&config));
 
@@ -127,7 +126,6 @@ impl Node {
         };
         let admission = Admission::with_limit(timing, unauthenticated_max);
         let bus = BusListeners::open(&env.transport, &bind_addrs, bus_port, || Bus {
-            secret: Some(secret.clone()),
             groups: group_env.registry.clone(),
             admin: Rc::new(ClusterAdmin(Rc::clone(&cluster))),
             pubsub: Some(gateway.pubsub_handler()),
@@ -249,16 +247,9 @@ fn load_cluster<T: Transport>(
     let addresses = Addresses::default();
     let address_book = Arc::new(addresses.clone());
     let encryption = bus_encryption(config, bootstrap_config.is_bus_encrypted());
-    let tls = BusTls::new(Some(bootstrap_config.secret()), encryption, env.offload);
+    let tls = BusTls::new(&bootstrap_config.secrets(), encryption, env.offload);
     let (transport, seed) = (env.transport.clone(), env.entropy.next_u64());
-    let peers = Peers::new(
-        transport,
-        address_book,
-        Some(bootstrap_config.secret()),
-        tls,
-        raft_timing(config),
-        seed,
-    );
+    let peers = Peers::new(transport, address_book, tls, raft_timing(config), seed);
     let cluster = Cluster::new(
         bootstrap_config,
         options,

@@ -32,8 +32,10 @@
 //! (no file)   Standalone again.
 //! ```
 
+mod keyring;
 mod standalone_writes;
 
+use std::cell::RefCell;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
@@ -49,6 +51,9 @@ use quoris_topology::{
 };
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
+
+use self::keyring::Keyring;
+pub use self::keyring::{RotationError, RotationStep};
 
 const FILE_NAME: &str = "formation";
 const FORMAT_VERSION: u32 = 1;
@@ -114,14 +119,14 @@ pub struct BootstrapConfig {
     node_id: NodeId,
     plan: Plan,
     is_standalone: bool,
-    secret: Secret,
+    keyring: RefCell<Keyring>,
     preserved_writes: Option<PathBuf>,
 }
 
 impl BootstrapConfig {
     /// Loads the bootstrap configuration and completes any interrupted transition. Must be called
     /// before any Raft group starts. `address` is the node's configured address. `secret`, if
-    /// given, overrides the plan's or the node's own bus secret.
+    /// given, overrides the plan's or the node's own bus secret, but not a stored [`keyring`].
     ///
     /// # Errors
     /// Returns a [`BootstrapConfigError`], whose message names the file and the remedy.
@@ -136,6 +141,11 @@ impl BootstrapConfig {
         let disk = &**shared_disk;
         let node_id_of = |data: &DataDir| {
             NodeId::from_str(&data.node_id()).expect("a stored node ID has 40 hex digits")
+        };
+        let has_secret_file = secret.is_some();
+        let load_keyring = |initial: Option<Secret>| {
+            let initial = initial.map_or_else(|| own_secret(meta, entropy), Ok)?;
+            Keyring::load(meta, data, &initial, has_secret_file).map(RefCell::new)
         };
         let path = data.path().join(FILE_NAME);
         let exists = disk.exists(&path).map_err(io_error("look for the file", &path))?;
@@ -153,8 +163,14 @@ impl BootstrapConfig {
                     format!("missing, although this node is a member of cluster {cluster}");
                 return Err(BootstrapConfigError::Corrupt { path, reason });
             }
-            let secret = secret.map_or_else(|| own_secret(meta, entropy), Ok)?;
-            return Ok(Self { node_id, plan, is_standalone: true, secret, preserved_writes: None });
+            let keyring = load_keyring(secret)?;
+            return Ok(Self {
+                node_id,
+                plan,
+                is_standalone: true,
+                keyring,
+                preserved_writes: None,
+            });
         };
         let node_id = node_id_of(data);
         let mut preserved_writes = None;
@@ -169,14 +185,14 @@ impl BootstrapConfig {
             wipe_standalone_groups(disk, meta, data)?;
             // The plan's entry for this node corresponds to the current configured address.
             store_local_address(meta, address)?;
+            Keyring::reset(meta, &record.plan, secret.as_ref())?;
             meta.flush()?;
             record.stage = Stage::Formed;
             write_bootstrap_file(disk, &path, &record)?;
         }
         let plan_secret = || record.plan.secret.as_ref().and_then(|secret| Secret::new(&*secret.0));
-        let secret = secret.or_else(plan_secret);
-        let secret = secret.map_or_else(|| own_secret(meta, entropy), Ok)?;
-        Ok(Self { node_id, plan: record.plan, is_standalone: false, secret, preserved_writes })
+        let keyring = load_keyring(secret.or_else(plan_secret))?;
+        Ok(Self { node_id, plan: record.plan, is_standalone: false, keyring, preserved_writes })
     }
 
     /// Returns this node's ID.
@@ -234,10 +250,15 @@ impl BootstrapConfig {
         self.node_id.raft_id()
     }
 
-    /// Returns the secret that authenticates nodes on the cluster bus. A standalone node has a
-    /// random one.
-    pub fn secret(&self) -> &Secret {
-        &self.secret
+    /// Returns the secret that this node currently presents on the cluster bus. A standalone node
+    /// has a random one.
+    pub fn secret(&self) -> Secret {
+        self.secrets().swap_remove(0)
+    }
+
+    /// Returns the secrets that this node accepts, starting with [`Self::secret`].
+    pub fn secrets(&self) -> Vec<Secret> {
+        self.keyring.borrow().secrets()
     }
 
     /// Whether the cluster bus uses TLS unless configured otherwise.

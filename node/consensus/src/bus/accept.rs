@@ -16,17 +16,16 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::transport::server::Connected;
 
 use super::admission::{Admission, Caller, Ticket};
+use super::auth::read_limit;
 use crate::tls::{BusStream, BusTls, Stream};
 use crate::transport::Transport;
 
 /// Yields connections that are ready for HTTP/2. Never ends: accept errors, such as a lack of file
-/// descriptors, are retried after `backoff`. An unauthenticated connection may send `read_limit`
-/// bytes.
+/// descriptors, are retried after `backoff`.
 pub(super) fn connections<T: Transport>(
     listener: T::Listener,
     tls: BusTls,
     admission: Admission,
-    read_limit: usize,
     backoff: Backoff,
 ) -> impl futures::Stream<Item = Result<AcceptedConnection<T::Stream>, Infallible>> {
     let admitted = stream::unfold((listener, backoff), move |(mut listener, mut backoff)| {
@@ -46,8 +45,7 @@ pub(super) fn connections<T: Transport>(
             Some(((stream, ticket), (listener, backoff)))
         }
     });
-    let handshakes =
-        admitted.map(move |(stream, ticket)| handshake(stream, ticket, tls.clone(), read_limit));
+    let handshakes = admitted.map(move |(stream, ticket)| handshake(stream, ticket, tls.clone()));
     // The tickets limit the concurrency.
     handshakes.buffer_unordered(usize::MAX).filter_map(|accepted| ready(accepted.map(Ok)))
 }
@@ -57,17 +55,17 @@ async fn handshake<S: Stream>(
     stream: S,
     mut ticket: Ticket,
     tls: BusTls,
-    read_limit: usize,
 ) -> Option<AcceptedConnection<S>> {
     let caller = ticket.caller();
+    let close_signal = Arc::clone(&caller.close_signal);
     let bus_stream = tokio::select! {
         biased;
-        bus_stream = tls.accept(stream, caller.source) => bus_stream?,
+        bus_stream = tls.accept(stream, caller.source, close_signal) => bus_stream?,
         _ = poll_fn(|cx| ticket.poll_authenticated(cx)) => return None,
     };
     // The TLS handshake has proved that the peer knows the secret.
     let ticket = (!bus_stream.is_encrypted()).then_some(ticket);
-    Some(AcceptedConnection { stream: bus_stream, caller, ticket, read_limit })
+    Some(AcceptedConnection { stream: bus_stream, caller, ticket, read_limit: read_limit(&tls) })
 }
 
 /// An accepted connection, whose I/O is limited until it authenticates.

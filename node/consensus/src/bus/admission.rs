@@ -25,6 +25,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, Sleep, sleep, timeout_at};
 
 use crate::timing::Timing;
+use crate::tls::{CloseSignal, Credential};
 
 /// Unauthenticated bus connections per node. Each listener may hold one more that waits for a slot.
 pub const UNAUTHENTICATED_MAX: usize = 128;
@@ -87,6 +88,7 @@ impl Admission {
         let slot = self.acquire_slot().await;
         let caller = Arc::new(Caller {
             source,
+            close_signal: Arc::default(),
             accepted_at: Instant::now(),
             is_authenticated: AtomicBool::new(false),
             is_evicted: AtomicBool::new(false),
@@ -118,6 +120,7 @@ impl Admission {
 #[derive(Debug)]
 pub(super) struct Caller {
     pub(super) source: IpAddr,
+    pub(super) close_signal: Arc<CloseSignal>,
     accepted_at: Instant,
     is_authenticated: AtomicBool,
     is_evicted: AtomicBool,
@@ -125,9 +128,10 @@ pub(super) struct Caller {
 }
 
 impl Caller {
-    /// Lifts the limits from the connection.
-    pub(super) fn set_authenticated(&self) {
+    /// Lifts the limits from the connection, which then lasts until `credential` is retired.
+    pub(super) fn set_authenticated(&self, credential: &Credential) {
         if !self.is_authenticated.swap(true, Ordering::Relaxed) {
+            credential.register(&self.close_signal);
             self.waker.wake();
         }
     }

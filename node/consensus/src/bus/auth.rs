@@ -5,11 +5,12 @@ use std::fmt;
 use std::sync::Arc;
 
 use subtle::ConstantTimeEq;
-use tonic::metadata::{Ascii, MetadataValue};
+use tonic::codegen::http::{HeaderMap, HeaderValue};
 use tonic::service::Interceptor;
 use tonic::{Request, Status};
 
 use super::admission::Caller;
+use crate::tls::BusTls;
 
 const SECRET_HEADER: &str = "quoris-secret";
 
@@ -29,6 +30,13 @@ impl Secret {
     pub fn reveal(&self) -> &str {
         &self.0
     }
+
+    /// Adds the secret to the headers of an outgoing call.
+    pub(crate) fn add_to(&self, headers: &mut HeaderMap) {
+        let mut value = HeaderValue::from_str(&self.0).expect("a secret is graphic ASCII");
+        value.set_sensitive(true);
+        headers.insert(SECRET_HEADER, value);
+    }
 }
 
 impl fmt::Debug for Secret {
@@ -37,71 +45,49 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// Client interceptor that adds the secret to every call.
+/// Bytes that suffice for the HTTP/2 preface and the headers of a request with an accepted secret.
+pub(super) fn read_limit(tls: &BusTls) -> usize {
+    let longest = tls.accepted().iter().map(|credential| credential.secret.0.len()).max();
+    // HPACK's Huffman code has up to 19 bits for a printable character.
+    2048 + longest.unwrap_or(0) * 3
+}
+
+/// Server interceptor that rejects calls without an accepted secret.
 #[derive(Clone)]
-pub(crate) struct Credentials(Option<MetadataValue<Ascii>>);
-
-impl Credentials {
-    pub(crate) fn new(secret: Option<&Secret>) -> Self {
-        Self(secret.map(|secret| {
-            let mut value: MetadataValue<Ascii> =
-                secret.0.parse().expect("a secret is graphic ASCII");
-            value.set_sensitive(true);
-            value
-        }))
-    }
-}
-
-impl Interceptor for Credentials {
-    fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        if let Some(secret) = &self.0 {
-            request.metadata_mut().insert(SECRET_HEADER, secret.clone());
-        }
-        Ok(request)
-    }
-}
-
-/// Server interceptor that rejects calls without the correct secret.
-#[derive(Clone)]
-pub(super) struct Authenticator(Option<Secret>);
-
-impl Authenticator {
-    pub(super) fn new(secret: Option<Secret>) -> Self {
-        Self(secret)
-    }
-
-    /// Bytes that suffice for the HTTP/2 preface and the headers of a request with the secret.
-    pub(super) fn read_limit(&self) -> usize {
-        // HPACK's Huffman code has up to 19 bits for a printable character.
-        2048 + self.0.as_ref().map_or(0, |secret| secret.0.len() * 3)
-    }
-}
+pub(super) struct Authenticator(pub(super) BusTls);
 
 impl Interceptor for Authenticator {
     fn call(&mut self, request: Request<()>) -> Result<Request<()>, Status> {
-        let Some(expected) = &self.0 else {
+        let accepted = self.0.accepted();
+        if accepted.is_empty() {
             return Err(Status::unauthenticated(
                 "this node has no cluster secret: it has no peers",
             ));
-        };
+        }
         let Some(presented) = request.metadata().get(SECRET_HEADER) else {
             return Err(Status::unauthenticated("the cluster secret is missing"));
         };
-        if bool::from(presented.as_bytes().ct_eq(expected.0.as_bytes())) {
-            if let Some(caller) = request.extensions().get::<Arc<Caller>>() {
-                caller.set_authenticated();
-            }
-            return Ok(request);
+        let is_match =
+            |secret: &Secret| bool::from(presented.as_bytes().ct_eq(secret.0.as_bytes()));
+        let Some(credential) = accepted.iter().find(|credential| is_match(&credential.secret))
+        else {
+            return Err(Status::unauthenticated("the cluster secret is wrong"));
+        };
+        if let Some(caller) = request.extensions().get::<Arc<Caller>>() {
+            caller.set_authenticated(credential);
         }
-        Err(Status::unauthenticated("the cluster secret is wrong"))
+        Ok(request)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use tonic::Code;
+    use tonic::metadata::MetadataMap;
 
     use super::*;
+    use crate::env::Offload;
+    use crate::tls::Encryption;
 
     #[test]
     fn only_the_right_secret_passes() {
@@ -115,8 +101,14 @@ mod tests {
             (None, None, false),
         ];
         for (server_secret, client_secret, is_accepted) in table {
-            let request = Credentials::new(client_secret.as_ref()).call(Request::new(())).unwrap();
-            let result = Authenticator::new(server_secret.clone()).call(request);
+            let mut headers = HeaderMap::new();
+            if let Some(secret) = &client_secret {
+                secret.add_to(&mut headers);
+            }
+            let mut request = Request::new(());
+            *request.metadata_mut() = MetadataMap::from_headers(headers);
+            let tls = BusTls::new(server_secret.as_slice(), Encryption::Off, Offload::Inline);
+            let result = Authenticator(tls).call(request);
             assert_eq!(result.is_ok(), is_accepted, "{server_secret:?} {client_secret:?}");
             if let Err(status) = result {
                 assert_eq!(status.code(), Code::Unauthenticated);

@@ -31,7 +31,6 @@ use tower::util::MapResponseLayer;
 pub(crate) use self::admin::decode_propose_result;
 pub use self::admin::{Admin, Announcement, ProposeError};
 pub use self::admission::{Admission, UNAUTHENTICATED_MAX};
-pub(crate) use self::auth::Credentials;
 pub use self::auth::Secret;
 pub(crate) use self::leader_contact::LeaderContact;
 pub use self::migration::{ChunkAckStream, MigrationChunkStream, MigrationHandler};
@@ -50,8 +49,6 @@ const RESPONDER_HEADER: &str = "quoris-node";
 
 /// The services of the cluster bus. Run them with [`Bus::serve`].
 pub struct Bus {
-    /// The cluster secret. Without one the node is standalone and rejects all calls.
-    pub secret: Option<Secret>,
     /// The groups that peers can call. Groups may be added and removed while serving.
     pub groups: Registry,
     /// Handles the RPCs other than replication.
@@ -60,7 +57,7 @@ pub struct Bus {
     pub pubsub: Option<Rc<dyn PubSubHandler>>,
     /// Receives slots that migrate to this node's shard. If `None`, such streams are rejected.
     pub migrations: Option<Rc<dyn MigrationHandler>>,
-    /// Supplies the TLS settings and timeouts, which are the same in both directions.
+    /// Supplies the secrets, TLS settings and timeouts, which are the same in both directions.
     pub peers: Peers,
     /// Limits unauthenticated connections. Shared by all listeners of the node.
     pub admission: Admission,
@@ -77,12 +74,11 @@ impl Bus {
         shutdown: impl Future<Output = ()> + 'static,
     ) -> io::Result<()> {
         let (close, closed) = watch::channel(false);
-        let authenticator = auth::Authenticator::new(self.secret);
+        let authenticator = auth::Authenticator(self.peers.tls().clone());
         let connections = accept::connections::<T>(
             listener,
             self.peers.tls().clone(),
             self.admission,
-            authenticator.read_limit(),
             self.peers.retry_backoff(),
         );
         let me = HeaderValue::from(self.admin.raft_id());

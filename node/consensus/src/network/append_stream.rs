@@ -21,7 +21,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status, Streaming};
 
 use super::chunking;
-use super::peers::AuthChannel;
+use super::link::Channel;
 use crate::clock::{ClockSample, FollowerClocks, NodeClock};
 use crate::codec::{self, MalformedMessage};
 use crate::lease::{Grant, Lease};
@@ -87,7 +87,7 @@ struct InFlight {
 
 impl AppendStream {
     pub(super) fn open(
-        mut client: RaftClient<AuthChannel>,
+        mut client: RaftClient<Channel>,
         follower: RaftId,
         acks: AckRecorder,
         message_bytes: usize,

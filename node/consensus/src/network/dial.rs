@@ -14,7 +14,7 @@ use tonic::body::Body;
 
 use super::peers::{CONNECTION_WINDOW, STREAM_WINDOW, TrafficClass};
 use crate::timing::Timing;
-use crate::tls::BusTls;
+use crate::tls::{BusTls, Credential};
 use crate::transport::Transport;
 
 /// Concurrent outgoing handshakes per traffic class. Classes do not share the limit, so that the
@@ -27,6 +27,7 @@ pub(super) trait Dial: Send + Sync {
         &'a self,
         address: &'a str,
         class: TrafficClass,
+        credential: Option<&'a Credential>,
     ) -> BoxFuture<'a, io::Result<SendRequest<Body>>>;
 
     /// Opens a TCP connection and closes it again.
@@ -46,7 +47,12 @@ impl<T: Transport> Dialer<T> {
         Self { transport, tls, timing, handshakes }
     }
 
-    async fn connect(&self, address: &str, class: TrafficClass) -> io::Result<SendRequest<Body>> {
+    async fn connect(
+        &self,
+        address: &str,
+        class: TrafficClass,
+        credential: Option<&Credential>,
+    ) -> io::Result<SendRequest<Body>> {
         let timing = self.timing;
         // Name resolution can take much longer than a TCP handshake.
         let is_hostname = address.parse::<SocketAddr>().is_err();
@@ -54,8 +60,10 @@ impl<T: Transport> Dialer<T> {
         let stream = with_timeout(limit, self.transport.connect(address)).await?;
 
         let permit = self.handshakes[class as usize].acquire().await.map_err(io::Error::other)?;
-        let mut handshake =
-            pin!(with_timeout(timing.handshake_timeout(), self.tls.connect(stream, address)));
+        let mut handshake = pin!(with_timeout(
+            timing.handshake_timeout(),
+            self.tls.connect(stream, address, credential)
+        ));
         // A frozen peer accepts TCP connections but never replies. Its handshake continues without
         // the permit, so that it does not keep this node from reaching healthy peers.
         let result_with_permit = timeout(timing.handshake_slot_timeout(), &mut handshake).await;
@@ -93,8 +101,9 @@ impl<T: Transport> Dial for Dialer<T> {
         &'a self,
         address: &'a str,
         class: TrafficClass,
+        credential: Option<&'a Credential>,
     ) -> BoxFuture<'a, io::Result<SendRequest<Body>>> {
-        Box::pin(self.connect(address, class))
+        Box::pin(self.connect(address, class, credential))
     }
 
     fn probe<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<()>> {

@@ -8,6 +8,8 @@
 //! - [`Link::retry_now`] skips the current delay when there is evidence that the peer is back.
 //! - Every response names the node that sent it. A connection that reaches another node is
 //!   discarded, so the next attempt resolves the address again.
+//! - Every call carries the secret with which its connection was opened. When the node starts to
+//!   present another secret, new calls use a new connection.
 
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -25,6 +27,7 @@ use tonic::codegen::http::{Request, Response};
 
 use super::peers::{Peers, TrafficClass};
 use crate::bus::responder;
+use crate::tls::Credential;
 use crate::types::RaftId;
 
 /// The result of a connection attempt. The error is shared by all RPCs that waited for the attempt.
@@ -33,7 +36,15 @@ type ConnectResult = Result<Connection, Arc<io::Error>>;
 #[derive(Clone)]
 struct Connection {
     sender: SendRequest<Body>,
+    credential: Option<Arc<Credential>>,
     established_at: Instant,
+}
+
+impl Connection {
+    fn has_presented_secret(&self, peers: &Peers) -> bool {
+        let presented = peers.tls().presented();
+        self.credential.as_ref().map(Arc::as_ptr) == presented.as_ref().map(Arc::as_ptr)
+    }
 }
 
 /// The connection to one peer for one traffic class.
@@ -95,11 +106,12 @@ impl Link {
                 state.set_address(&address);
             }
             if let Some(connection) = state.connection.clone() {
-                if !connection.sender.is_closed() {
+                let is_current = connection.has_presented_secret(peers);
+                if is_current && !connection.sender.is_closed() {
                     return Ok(connection);
                 }
                 state.connection = None;
-                if connection.established_at.elapsed() >= state.backoff.max_delay() {
+                if !is_current || connection.established_at.elapsed() >= state.backoff.max_delay() {
                     state.reset_backoff();
                 }
             }
@@ -115,7 +127,6 @@ impl Link {
 
     async fn reconnect(self: Arc<Self>, peers: Peers) -> ConnectResult {
         let result = self.dial_after_backoff(&peers).await;
-        let result = result.map(|sender| Connection { sender, established_at: Instant::now() });
         {
             let mut state = self.state();
             state.attempt = None;
@@ -127,7 +138,7 @@ impl Link {
         Ok(result?)
     }
 
-    async fn dial_after_backoff(&self, peers: &Peers) -> io::Result<SendRequest<Body>> {
+    async fn dial_after_backoff(&self, peers: &Peers) -> io::Result<Connection> {
         loop {
             let retry_now = self.retry_now.notified();
             let address = peers.address(self.target)?;
@@ -144,11 +155,13 @@ impl Link {
                 let _ = timeout_at(deadline, retry_now).await;
                 continue;
             }
-            tokio::select! {
+            let credential = peers.tls().presented();
+            let sender = tokio::select! {
                 biased;
-                result = peers.dial(&address, self.class) => return result,
-                () = self.wait_for_new_address(&address, peers) => {}
-            }
+                result = peers.dial(&address, self.class, credential.as_deref()) => result?,
+                () = self.wait_for_new_address(&address, peers) => continue,
+            };
+            return Ok(Connection { sender, credential, established_at: Instant::now() });
         }
     }
 
@@ -186,12 +199,15 @@ impl tower::Service<Request<Body>> for Channel {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, request: Request<Body>) -> Self::Future {
+    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         let Self { link, peers } = self.clone();
         Box::pin(async move {
             let connection = link.connection(&peers).await;
             let mut connection =
                 connection.map_err(|error| tonic::Status::unavailable(error.to_string()))?;
+            if let Some(credential) = &connection.credential {
+                credential.secret.add_to(request.headers_mut());
+            }
             let response = connection.sender.send_request(request).await?;
             if responder(response.headers()).is_some_and(|node| node != link.target) {
                 link.discard(&connection);

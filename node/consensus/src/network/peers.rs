@@ -16,14 +16,12 @@ use quoris_proto::pubsub::pub_sub_client::PubSubClient;
 use quoris_proto::raft::raft_client::RaftClient;
 use tonic::body::Body;
 use tonic::codegen::http::Uri;
-use tonic::service::interceptor::InterceptedService;
 
 use super::dial::{Dial, Dialer};
 use super::link::{Channel, Link};
-use crate::bus::{Credentials, Secret};
 use crate::runtime::RngScope;
 use crate::timing::Timing;
-use crate::tls::BusTls;
+use crate::tls::{BusTls, Credential};
 use crate::transport::{AddressBook, Transport};
 use crate::types::RaftId;
 
@@ -52,16 +50,12 @@ impl TrafficClass {
     pub(super) const COUNT: usize = Self::Migration as usize + 1;
 }
 
-/// A channel to a peer that adds this node's credentials to every call.
-pub(crate) type AuthChannel = InterceptedService<Channel, Credentials>;
-
 /// Client for calls to the other nodes. Cheap to clone.
 #[derive(Clone)]
 pub struct Peers(Arc<Inner>);
 
 struct Inner {
     tls: BusTls,
-    credentials: Credentials,
     address_book: Arc<dyn AddressBook>,
     /// See [`Peers::at_address`].
     is_candidate_address: bool,
@@ -74,12 +68,10 @@ struct Inner {
 
 impl Peers {
     /// Creates a client that connects over `transport` and `tls` to the addresses in
-    /// `address_book`, and authenticates with the cluster `secret`. `seed` must come from the
-    /// node's entropy; it seeds the jitter of retries.
+    /// `address_book`. `seed` must come from the node's entropy; it seeds the jitter of retries.
     pub fn new<T: Transport>(
         transport: T,
         address_book: Arc<dyn AddressBook>,
-        secret: Option<&Secret>,
         tls: BusTls,
         timing: Timing,
         seed: u64,
@@ -87,7 +79,6 @@ impl Peers {
         Self(Arc::new(Inner {
             dialer: Arc::new(Dialer::new(transport, tls.clone(), timing)),
             tls,
-            credentials: Credentials::new(secret),
             address_book,
             is_candidate_address: false,
             timing,
@@ -115,7 +106,6 @@ impl Peers {
     ) -> Self {
         Self(Arc::new(Inner {
             tls: self.0.tls.clone(),
-            credentials: self.0.credentials.clone(),
             address_book,
             is_candidate_address,
             dialer: Arc::clone(&self.0.dialer),
@@ -184,28 +174,25 @@ impl Peers {
         &self,
         target: RaftId,
         class: TrafficClass,
-    ) -> io::Result<RaftClient<AuthChannel>> {
+    ) -> io::Result<RaftClient<Channel>> {
         Ok(RaftClient::with_origin(self.channel(target, class)?, origin())
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX))
     }
 
-    pub(crate) fn admin_client(&self, target: RaftId) -> io::Result<AdminClient<AuthChannel>> {
+    pub(crate) fn admin_client(&self, target: RaftId) -> io::Result<AdminClient<Channel>> {
         Ok(AdminClient::with_origin(self.channel(target, TrafficClass::Control)?, origin())
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX))
     }
 
-    pub(super) fn pubsub_client(&self, target: RaftId) -> io::Result<PubSubClient<AuthChannel>> {
+    pub(super) fn pubsub_client(&self, target: RaftId) -> io::Result<PubSubClient<Channel>> {
         let client =
             PubSubClient::with_origin(self.channel(target, TrafficClass::PubSub)?, origin());
         Ok(client.max_decoding_message_size(MESSAGE_BYTES_MAX))
     }
 
-    pub(super) fn migration_client(
-        &self,
-        target: RaftId,
-    ) -> io::Result<MigrationClient<AuthChannel>> {
+    pub(super) fn migration_client(&self, target: RaftId) -> io::Result<MigrationClient<Channel>> {
         Ok(MigrationClient::with_origin(self.channel(target, TrafficClass::Migration)?, origin())
             .max_encoding_message_size(MESSAGE_BYTES_MAX))
     }
@@ -221,18 +208,18 @@ impl Peers {
         &self,
         address: &str,
         class: TrafficClass,
+        credential: Option<&Credential>,
     ) -> io::Result<SendRequest<Body>> {
-        self.0.dialer.dial(address, class).await
+        self.0.dialer.dial(address, class, credential).await
     }
 
-    fn channel(&self, target: RaftId, class: TrafficClass) -> io::Result<AuthChannel> {
+    fn channel(&self, target: RaftId, class: TrafficClass) -> io::Result<Channel> {
         self.address(target)?;
         let mut links = self.0.links.lock().expect("the mutex is not poisoned");
         let new_link = || Arc::new(Link::new(target, class, self.background_backoff()));
         let link =
             Arc::clone(links.entry(target).or_default().entry(class).or_insert_with(new_link));
-        let channel = Channel { link, peers: self.clone() };
-        Ok(InterceptedService::new(channel, self.0.credentials.clone()))
+        Ok(Channel { link, peers: self.clone() })
     }
 }
 

@@ -20,7 +20,7 @@ use rustls::version::TLS13;
 use rustls::{
     ClientConfig, DigitallySignedStruct, DistinguishedName, Error, ServerConfig, SignatureScheme,
 };
-use sha2::Sha256;
+use sha2::{Digest as _, Sha256};
 
 use crate::bus::Secret;
 
@@ -35,6 +35,9 @@ const PKCS8_PREFIX: [u8; 16] =
 /// Mutual TLS configurations for both ends of a connection.
 #[derive(Clone)]
 pub struct BusKeys {
+    /// Derived from the public key. A client sends it as the server name (SNI), by which a server
+    /// with several secrets selects the key.
+    pub name: String,
     /// For outgoing connections.
     pub client: Arc<ClientConfig>,
     /// For incoming connections.
@@ -47,6 +50,9 @@ impl BusKeys {
         let provider = Arc::new(provider());
         let key = shared_key(secret);
         let public_key = key.cert[0].clone();
+        let digest = Sha256::digest(public_key.as_ref());
+        let name =
+            format!("key-{:02x}{:02x}{:02x}{:02x}", digest[0], digest[1], digest[2], digest[3]);
         let verifier = Arc::new(PinnedKeyVerifier { public_key, provider: Arc::clone(&provider) });
         let client = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&TLS13])
@@ -59,7 +65,6 @@ impl BusKeys {
             )));
         // A full handshake takes only a fraction of a millisecond, on another thread.
         client.resumption = Resumption::disabled();
-        client.enable_sni = false;
         let server = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])
             .expect("the provider supports TLS 1.3");
@@ -68,7 +73,7 @@ impl BusKeys {
             .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(key)));
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
-        Self { client: Arc::new(client), server: Arc::new(server) }
+        Self { name, client: Arc::new(client), server: Arc::new(server) }
     }
 }
 

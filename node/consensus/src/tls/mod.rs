@@ -9,6 +9,7 @@
 //! neither reconnects after a network partition nor unauthenticated clients block the node thread.
 //! In simulation they run inline.
 
+mod credential;
 mod keys;
 mod stream;
 
@@ -18,15 +19,16 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, OnceLock, RwLock, Weak};
 
 use rustls::pki_types::ServerName;
+use rustls::server::Acceptor;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
-use tokio_rustls::{TlsAcceptor, TlsConnector};
+use tokio_rustls::{LazyConfigAcceptor, TlsConnector};
 
-pub(crate) use self::keys::BusKeys;
-pub(crate) use self::stream::BusStream;
-use self::stream::{CloseSignal, Peeked};
+pub(crate) use self::credential::Credential;
+use self::stream::Peeked;
+pub(crate) use self::stream::{BusStream, CloseSignal};
 use crate::bus::Secret;
 use crate::env::Offload;
 
@@ -46,13 +48,14 @@ pub enum Encryption {
     Required,
 }
 
-/// The TLS configuration of a node's cluster bus. Clones share it.
+/// The secrets and TLS configuration of a node's cluster bus. Clones share them.
 #[derive(Clone)]
 pub struct BusTls(Arc<Inner>);
 
 struct Inner {
-    /// `None` for a node without a cluster secret, which has no peers.
-    keys: Option<BusKeys>,
+    /// The accepted secrets, starting with the one that outgoing connections present. Empty for a
+    /// node without a cluster secret, which has no peers.
+    credentials: RwLock<Arc<[Arc<Credential>]>>,
     encryption: RwLock<Encryption>,
     /// Handles that close the outgoing connections when `encryption` changes.
     outgoing: Mutex<Vec<Weak<CloseSignal>>>,
@@ -63,16 +66,37 @@ struct Inner {
 }
 
 impl BusTls {
-    /// Derives the keys from the cluster `secret`.
-    pub fn new(secret: Option<&Secret>, encryption: Encryption, offload: Offload) -> Self {
+    /// Accepts all of `secrets`, and presents the first.
+    pub fn new(secrets: &[Secret], encryption: Encryption, offload: Offload) -> Self {
         Self(Arc::new(Inner {
-            keys: secret.map(BusKeys::from_secret),
+            credentials: RwLock::new(secrets.iter().map(Credential::new).collect()),
             encryption: RwLock::new(encryption),
             outgoing: Mutex::default(),
             offload,
             thread: OnceLock::new(),
             warned_peers: Mutex::default(),
         }))
+    }
+
+    /// Accepts all of `secrets`, and presents the first in new calls. Closes the connections, in
+    /// both directions, that were authenticated with any other secret.
+    pub fn set_secrets(&self, secrets: &[Secret]) {
+        let mut current = self.0.credentials.write().expect("the mutex is not poisoned");
+        let retired = current.iter().filter(|credential| !secrets.contains(&credential.secret));
+        retired.for_each(|credential| credential.retire());
+        let credentials = secrets.iter().map(|secret| {
+            let existing = current.iter().find(|credential| credential.secret == *secret).cloned();
+            existing.unwrap_or_else(|| Credential::new(secret))
+        });
+        *current = credentials.collect();
+    }
+
+    pub(crate) fn accepted(&self) -> Arc<[Arc<Credential>]> {
+        Arc::clone(&self.0.credentials.read().expect("the mutex is not poisoned"))
+    }
+
+    pub(crate) fn presented(&self) -> Option<Arc<Credential>> {
+        self.accepted().first().cloned()
     }
 
     /// Changes the mode. A change closes all outgoing connections, so that they reconnect in the
@@ -97,28 +121,38 @@ impl BusTls {
         &self,
         stream: S,
         address: &str,
+        credential: Option<&Credential>,
     ) -> io::Result<BusStream<S>> {
-        let result = self.try_connect(stream).await;
+        let result = self.try_connect(stream, credential).await;
         self.log_handshake_result(address, result.as_ref().err(), "connect with TLS");
         result
     }
 
-    async fn try_connect<S: Stream>(&self, stream: S) -> io::Result<BusStream<S>> {
+    async fn try_connect<S: Stream>(
+        &self,
+        stream: S,
+        credential: Option<&Credential>,
+    ) -> io::Result<BusStream<S>> {
         let close_signal = Arc::new(CloseSignal::default());
         {
             let mut outgoing = self.0.outgoing.lock().expect("the mutex is not poisoned");
             outgoing.retain(|connection| connection.strong_count() > 0);
             outgoing.push(Arc::downgrade(&close_signal));
         }
+        if let Some(credential) = credential {
+            credential.register(&close_signal);
+        }
         let peeked = Peeked::new(stream, None);
-        let keys = self.0.keys.as_ref().filter(|_| self.encryption() != Encryption::Off);
+        let keys = credential.map(|credential| &credential.keys);
+        let keys = keys.filter(|_| self.encryption() != Encryption::Off);
         let bus_stream = match keys {
             None => BusStream::plain(peeked),
             Some(keys) => {
                 let connector = TlsConnector::from(Arc::clone(&keys.client));
-                // The name is not checked: the key proves cluster membership, and each call names
-                // its target.
-                let name = ServerName::try_from("node").expect("the server name is valid");
+                // The name only selects the server's key. The key proves cluster membership, and
+                // each call names its target.
+                let name =
+                    ServerName::try_from(keys.name.clone()).expect("the server name is valid");
                 BusStream::encrypted(
                     self.run_handshake(connector.connect(name, peeked)).await?.into(),
                 )
@@ -129,10 +163,15 @@ impl BusTls {
 
     /// Accepts a TLS or plaintext connection. Returns `None` if it is rejected. The accept loop
     /// enforces the timeout.
-    pub(crate) async fn accept<S: Stream>(&self, stream: S, from: IpAddr) -> Option<BusStream<S>> {
-        let result = self.try_accept(stream).await;
+    pub(crate) async fn accept<S: Stream>(
+        &self,
+        stream: S,
+        from: IpAddr,
+        close_signal: Arc<CloseSignal>,
+    ) -> Option<BusStream<S>> {
+        let result = self.try_accept(stream, &close_signal).await;
         self.log_handshake_result(&from.to_string(), result.as_ref().err(), "accept");
-        result.ok()
+        Some(result.ok()?.with_close_signal(close_signal))
     }
 
     /// Logs a handshake failure once per peer, until a handshake with it succeeds. Broken
@@ -152,7 +191,11 @@ impl BusTls {
         }
     }
 
-    async fn try_accept<S: Stream>(&self, mut stream: S) -> io::Result<BusStream<S>> {
+    async fn try_accept<S: Stream>(
+        &self,
+        mut stream: S,
+        close_signal: &Arc<CloseSignal>,
+    ) -> io::Result<BusStream<S>> {
         let first_byte = stream.read_u8().await?;
         let peeked = Peeked::new(stream, Some(first_byte));
         if first_byte != TLS_HANDSHAKE_BYTE {
@@ -161,10 +204,22 @@ impl BusTls {
             let plaintext_error = || io::Error::new(io::ErrorKind::InvalidData, message);
             return if is_refused { Err(plaintext_error()) } else { Ok(BusStream::plain(peeked)) };
         }
-        let keys = self.0.keys.as_ref();
-        let keys = keys.ok_or_else(|| io::Error::other("this node has no cluster secret"))?;
-        let acceptor = TlsAcceptor::from(Arc::clone(&keys.server));
-        Ok(BusStream::encrypted(self.run_handshake(acceptor.accept(peeked)).await?.into()))
+        let accepted = self.accepted();
+        let presented = accepted.first().cloned();
+        let presented =
+            presented.ok_or_else(|| io::Error::other("this node has no cluster secret"))?;
+        let close_signal = Arc::clone(close_signal);
+        let handshake = async move {
+            let start = LazyConfigAcceptor::new(Acceptor::default(), peeked).await?;
+            let name = start.client_hello().server_name().unwrap_or_default().to_owned();
+            // A client that names an unknown key rejects the fallback and logs the reason.
+            let named = accepted.iter().find(|credential| credential.keys.name == name);
+            let credential = named.cloned().unwrap_or(presented);
+            let stream = start.into_stream(Arc::clone(&credential.keys.server)).await?;
+            credential.register(&close_signal);
+            Ok(stream)
+        };
+        Ok(BusStream::encrypted(self.run_handshake(handshake).await?.into()))
     }
 
     /// Runs a handshake on the handshake thread, which is started on first use.

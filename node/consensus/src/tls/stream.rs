@@ -12,9 +12,9 @@ use tokio_rustls::TlsStream;
 
 use super::Stream;
 
-/// Lets another task close an outgoing connection.
-#[derive(Default)]
-pub(super) struct CloseSignal {
+/// Lets another task close a connection.
+#[derive(Debug, Default)]
+pub(crate) struct CloseSignal {
     is_closed: AtomicBool,
     read_waker: AtomicWaker,
 }

@@ -304,10 +304,10 @@ impl NodeConfig {
         let announcements = Rc::default();
         let admin = Rc::new(EchoAdmin { me: self.id, announcements: Rc::clone(&announcements) });
         let (stop, stopped) = oneshot::channel::<()>();
-        let (secret, groups) = (self.setup.secret.clone(), env.registry.clone());
+        let groups = env.registry.clone();
         // `Admission` limits incoming bus connections.
         let (peers, admission) = (env.peers.clone(), Admission::new(self.setup.timing));
-        let bus = Bus { secret, groups, admin, pubsub: None, migrations: None, peers, admission };
+        let bus = Bus { groups, admin, pubsub: None, migrations: None, peers, admission };
         let serving = bus.serve::<T>(listener, async { drop(stopped.await) });
         Node {
             id: self.id,
@@ -340,11 +340,10 @@ impl NodeConfig {
     }
 
     fn env_with_transport<T: Transport>(&self, transport: &T) -> GroupEnv {
-        let secret = self.setup.secret.as_ref();
-        let tls = BusTls::new(secret, self.setup.encryption, Offload::Threads);
+        let tls =
+            BusTls::new(self.setup.secret.as_slice(), self.setup.encryption, Offload::Threads);
         let address_book = Arc::new(self.address_book.clone());
-        let peers =
-            Peers::new(transport.clone(), address_book, secret, tls, self.setup.timing, self.id);
+        let peers = Peers::new(transport.clone(), address_book, tls, self.setup.timing, self.id);
         let watchdog = self.setup.has_watchdog.then(|| {
             let watchdog = StallWatchdog::new(Duration::from_secs(5));
             let (peers, timing) = (peers.clone(), self.setup.timing);

@@ -40,6 +40,9 @@ fn secret_indexes(args: &[&[u8]]) -> Vec<usize> {
     {
         return (2..args.len()).collect();
     }
+    if is_keyword(0, "cluster") && is_keyword(1, "secret") {
+        return (4..args.len()).collect();
+    }
     if is_keyword(0, "config") && is_keyword(1, "set") {
         let values = (3..args.len()).step_by(2);
         return values.filter(|index| is_sensitive(args[index - 1])).collect();
@@ -71,6 +74,7 @@ mod tests {
             ("config set requirepass", &[]),
             ("ACL SETUSER al on >secret", &[2, 3, 4]),
             ("acl deluser al", &[2]),
+            ("cluster secret accept 1 sealed", &[4]),
             ("acl cat read", &[]),
             ("set auth secret", &[]),
         ];

@@ -15,6 +15,7 @@ mod keys;
 mod membership;
 mod migrate;
 mod migrations;
+mod secret;
 mod slot_stats;
 mod time;
 mod unsupported;
@@ -41,7 +42,7 @@ const CLUSTER: NodeCommand = NodeCommand::container(
     SUBCOMMANDS,
 );
 
-subcommands!(SUBCOMMANDS: 52 = [
+subcommands!(SUBCOMMANDS: 53 = [
     views::SLOTS,
     views::SHARDS,
     views::NODES,
@@ -66,6 +67,7 @@ subcommands!(SUBCOMMANDS: 52 = [
     form::FORM,
     form::PLANKEY,
     form::SAVECONFIG,
+    secret::SECRET,
     backup::BACKUP,
     backup::BACKUPDATA,
     backup::BACKUPINFO,
@@ -197,6 +199,9 @@ const HELP_LINES: &[&str] = &[
     "    Return the main metrics of this node over the last week.",
     "SAVECONFIG",
     "    Do nothing: the cluster state is always persisted.",
+    "SECRET STATUS | ACCEPT <version> <sealed-secret> | PRESENT <version> | RETIRE <version>",
+    "    Return the versions of the cluster secret, or perform one phase of its rotation.",
+    "    RETIRE forgets all lower versions. Sent by cluster-cli rotate-secret.",
     "SHARDS",
     "    Return the shards with their slots and nodes.",
     "SLOT-STATS SLOTSRANGE <start-slot> <end-slot> |",
