@@ -42,6 +42,7 @@ mod reshard;
 mod restore;
 mod restore_plan;
 mod retry;
+mod rotate_secret;
 mod selection;
 mod siblings;
 mod signals;
@@ -103,6 +104,7 @@ async fn run(command: &Command) -> CliResult {
         Command::Jobs(args) => jobs::run(args).await,
         Command::Drain(args) => drain::run(args).await,
         Command::Config { command } => config::run(command).await,
+        Command::RotateSecret(args) => rotate_secret::run(args).await,
         Command::Failover(args) => failover::run(args).await,
         Command::Backup(args) => backup::run(args).await,
         Command::Restore(args) => restore::run(args).await,

@@ -1,8 +1,8 @@
 //! Arguments of the commands that change a running cluster.
 
-use std::{str::FromStr, time::Duration};
+use std::{path::PathBuf, str::FromStr, time::Duration};
 
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{Args, Subcommand, ValueEnum, ValueHint};
 
 use super::{AuthOptions, Output, seconds};
 use crate::{address::Address, endpoint::Endpoint, view::SlotRange};
@@ -259,6 +259,35 @@ pub struct Drain {
     pub auth: AuthOptions,
     #[command(flatten)]
     pub output: Output,
+}
+
+/// `rotate-secret`.
+#[derive(Debug, Args)]
+pub struct RotateSecret {
+    /// Read the new secret from this file instead of generating it
+    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
+    pub secret_file: Option<PathBuf>,
+    /// How long to wait for nodes that restart or join during the rotation
+    #[arg(long, value_name = "SECONDS", default_value = "60", value_parser = seconds)]
+    pub timeout: Duration,
+    /// Exit after this phase, to test an interrupted rotation
+    #[arg(long, value_name = "PHASE", hide = true)]
+    pub stop_after: Option<RotationPhase>,
+    #[command(flatten)]
+    pub confirmation: ConfirmOptions,
+    #[command(flatten)]
+    pub target: ClusterTarget,
+}
+
+/// The phases of `rotate-secret`, in order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum RotationPhase {
+    /// All nodes accept the new secret in addition to the old one
+    Accept,
+    /// All nodes authenticate with the new secret
+    Present,
+    /// All nodes forget the old secret
+    Retire,
 }
 
 /// The subcommands of `config`.

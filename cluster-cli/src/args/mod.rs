@@ -13,7 +13,7 @@ use clap_complete::Shell;
 pub use self::change::{
     AddNode, AddShard, BalanceMetric, ChangeOptions, ClusterTarget, ConfigCommand, ConfigGet,
     ConfigSet, ConfirmOptions, Drain, JobSelection, Jobs, JobsCommand, Operate, Rebalance,
-    RemoveNode, RemoveShard, ReplaceNode, Reshard,
+    RemoveNode, RemoveShard, ReplaceNode, Reshard, RotateSecret, RotationPhase,
 };
 pub use self::copy::{Compare, Export, Import};
 pub use self::inspect::{InspectArgs, PingArgs, Top};
@@ -123,6 +123,8 @@ pub enum Command {
         #[command(subcommand)]
         command: ConfigCommand,
     },
+    /// Replace the cluster secret on all nodes without downtime
+    RotateSecret(RotateSecret),
     /// Take an online backup of all shards as RDB files
     Backup(Backup),
     /// Restore a backup, or a Redis or Valkey RDB file, into a cluster

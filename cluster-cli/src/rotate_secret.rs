@@ -1,0 +1,163 @@
+//! `cluster-cli rotate-secret`: replaces the cluster secret without downtime.
+//!
+//! Each [`RotationPhase`] completes on all nodes before the next begins. The command is stateless:
+//! every run introduces a secret with a higher version, which supersedes an interrupted rotation.
+//!
+//! An invitation carries only the secret that the inviting node presents, and that node lists the
+//! invitee from then on. The members are therefore read from all nodes between the phases, and the
+//! phases are repeated if a node has joined.
+
+use std::{collections::BTreeMap, path::Path};
+
+use quoris_resp::Reply;
+use quoris_topology::Secret;
+use serde_json::json;
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    args::{ClusterTarget, RotateSecret, RotationPhase},
+    confirm::confirm,
+    connection::{Connection, ReplyExt},
+    error::{CliError, CliResult, ErrorCode},
+    output::print_line,
+    plan::random_bytes,
+    progress::Progress,
+    retry::backoff,
+    table::pluralize,
+};
+
+/// A member of the cluster.
+struct Node {
+    connection: Connection,
+    /// The versions of the secrets that the node accepted when the connection was opened.
+    versions: Vec<i64>,
+}
+
+/// All members, by node ID. Concurrent runs visit them in the same order, so the first node decides
+/// which run gets a version.
+type Nodes = BTreeMap<String, Node>;
+
+pub async fn run(args: &RotateSecret) -> CliResult {
+    let secret = match &args.secret_file {
+        Some(path) => read_secret(path)?,
+        None => Secret::from_random(random_bytes()?),
+    };
+    let mut nodes = connect_all(&args.target).await.map_err(|error| {
+        let code =
+            if error.code == ErrorCode::Unfinished { ErrorCode::Aborted } else { error.code };
+        CliError::new(code, format!("{error}; a rotation needs all nodes, so nothing was changed"))
+    })?;
+    let newest = nodes.values().flat_map(|node| &node.versions).max();
+    let version = newest.map_or(1, |newest| newest.saturating_add(1));
+    let was_unfinished = nodes.values().any(|node| node.versions.len() > 1);
+    let scope = format!(
+        "the cluster secret on {}{}",
+        pluralize(nodes.len() as u64, "node"),
+        if was_unfinished { ", superseding an unfinished rotation" } else { "" }
+    );
+    let is_dry_run = args.confirmation.dry_run;
+    if !is_dry_run {
+        confirm(&format!("Rotate {scope}?"), args.confirmation.yes)?;
+        nodes = rotate_with_retry(args, version, &secret).await.map_err(|error| {
+            CliError::unfinished(format!("{error}; run the command again to finish the rotation"))
+        })?;
+    }
+    if args.target.output.json {
+        let nodes: Vec<_> = nodes.values().map(|node| node.connection.endpoint()).collect();
+        print_line(json!({
+            "rotated": !is_dry_run,
+            "version": version,
+            "nodes": nodes,
+            "was_unfinished": was_unfinished,
+        }));
+    } else {
+        print_line(format_args!("{} {scope}", if is_dry_run { "would rotate" } else { "rotated" }));
+    }
+    Ok(())
+}
+
+fn read_secret(path: &Path) -> CliResult<Secret> {
+    let text = std::fs::read_to_string(path)
+        .map_err(|error| CliError::aborted(format!("cannot read {}: {error}", path.display())))?;
+    Some(Secret(text.trim().to_owned())).filter(Secret::is_valid_for_rotation).ok_or_else(|| {
+        let path = path.display();
+        CliError::aborted(format!("{path} must contain 16 to 1024 visible ASCII characters"))
+    })
+}
+
+/// Connects to every node that any member lists, because a member's topology may be stale.
+async fn connect_all(target: &ClusterTarget) -> CliResult<Nodes> {
+    let password = target.auth.password.as_deref();
+    let view = Connection::open(&target.node, password).await?.view().await?;
+    let mut pending: Vec<_> = view.members().cloned().collect();
+    let mut nodes = Nodes::new();
+    while let Some(member) = pending.pop() {
+        let mut connection = Connection::open(&member.endpoint(), password).await?;
+        let status = connection.call(&["CLUSTER", "SECRET", "STATUS"]).await?;
+        let versions = status.field("accepted").map(ReplyExt::items).unwrap_or_default();
+        let versions = versions.iter().filter_map(Reply::as_integer).collect();
+        let view = connection.view().await?;
+        nodes.insert(member.id, Node { connection, versions });
+        for other in view.members().filter(|other| !nodes.contains_key(&other.id)) {
+            if pending.iter().all(|known| known.id != other.id) {
+                pending.push(other.clone());
+            }
+        }
+    }
+    Ok(nodes)
+}
+
+/// Repeats all phases, which are idempotent, while a node is joining or restarting.
+async fn rotate_with_retry(args: &RotateSecret, version: i64, secret: &Secret) -> CliResult<Nodes> {
+    let (deadline, mut backoff) = (Instant::now() + args.timeout, backoff());
+    loop {
+        match rotate(args, version, secret).await {
+            Err(error) if error.code != ErrorCode::Aborted && Instant::now() < deadline => {
+                sleep(backoff.next_delay()).await;
+            }
+            result => return result,
+        }
+    }
+}
+
+async fn rotate(args: &RotateSecret, version: i64, secret: &Secret) -> CliResult<Nodes> {
+    let mut progress = Progress::new(args.target.output.json);
+    let mut nodes = connect_all(&args.target).await?;
+    let version_text = version.to_string();
+    for (phase, action, description) in [
+        (RotationPhase::Accept, "ACCEPT", "distributing the new secret"),
+        (RotationPhase::Present, "PRESENT", "switching to the new secret"),
+        (RotationPhase::Retire, "RETIRE", "retiring the old secret"),
+    ] {
+        progress.step(description);
+        for Node { connection, .. } in nodes.values_mut() {
+            let sealed = match phase {
+                RotationPhase::Accept => Some(seal(secret, connection).await?),
+                RotationPhase::Present | RotationPhase::Retire => None,
+            };
+            let mut command = vec!["CLUSTER", "SECRET", action, &version_text];
+            command.extend(sealed.as_deref());
+            // The node replies after the change is durable.
+            connection.call_with_timeout(&command, args.timeout).await?;
+        }
+        if args.stop_after == Some(phase) {
+            return Err(CliError::aborted(format!("stopped after {description}")));
+        }
+        let previous = std::mem::replace(&mut nodes, connect_all(&args.target).await?);
+        if nodes.keys().any(|id| !previous.contains_key(id)) {
+            return Err(CliError::unfinished("a node has joined the cluster"));
+        }
+    }
+    if nodes.values().any(|node| node.versions != [version]) {
+        return Err(CliError::aborted("another rotation has started"));
+    }
+    Ok(nodes)
+}
+
+/// Encrypts `secret` for the node at the other end of `connection`.
+async fn seal(secret: &Secret, connection: &mut Connection) -> CliResult<String> {
+    let key = connection.call(&["CLUSTER", "PLANKEY"]).await?.text().unwrap_or_default();
+    secret.seal_for(&key, random_bytes()?).ok_or_else(|| {
+        CliError::aborted(format!("{} returned an invalid plan key: {key}", connection.endpoint()))
+    })
+}
