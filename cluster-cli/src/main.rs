@@ -37,6 +37,7 @@ mod ping;
 mod pitr;
 mod plan;
 mod progress;
+mod recover;
 mod repair;
 mod reshard;
 mod restore;
@@ -111,6 +112,7 @@ async fn run(command: &Command) -> CliResult {
         Command::Import(args) => import::import(args).await,
         Command::Export(args) => import::export(args).await,
         Command::Compare(args) => import::compare_command::run(args).await,
+        Command::Recover(args) => recover::run(args).await,
         Command::Repair(args) => repair::run(args).await,
         Command::Log { command } => log::run(command).await,
         Command::Ping(args) => ping::run(&args.node, args.auth.password.as_deref()).await,

@@ -35,7 +35,7 @@ use crate::{
     ownership::{SlotHistory, SlotSource, resolve_sources},
     progress::Progress,
     restore_plan::{RestoreFile, RestorePlan, VerifiedBackup, fill_uncovered, slots_from},
-    view::{SlotRange, format_slots, slots_in},
+    view::{SlotRange, SlotSet, format_slots, slots_in, to_ranges},
 };
 
 /// A leader that has written no watermark for this long is taken to be stopped.
@@ -89,6 +89,8 @@ struct Recovery<'a> {
     backup: &'a VerifiedBackup,
     archive: &'a Path,
     until_ms: u64,
+    /// The only slots of interest. If set, the archive is used as it is, without waiting.
+    wanted: Option<&'a SlotSet>,
     scratch: TempDir,
 }
 
@@ -110,12 +112,33 @@ pub async fn plan(
     let (Some(until), Some(archive)) = (point.until, &point.archive_dir) else {
         return Ok(backup.plan());
     };
-    let program = node_binary(point.node_binary.as_deref())?;
-    let scratch = TempDir::new().map_err(|error| {
-        CliError::aborted(format!("cannot create a temporary directory: {error}; see TMPDIR"))
-    })?;
+    let (program, scratch) = (node_binary(point.node_binary.as_deref())?, scratch_dir()?);
     let until_ms = until.unix_ms(now_ms);
-    Recovery { program, backup, archive, until_ms, scratch }.plan(progress).await
+    Recovery { program, backup, archive, until_ms, wanted: None, scratch }.plan(progress).await
+}
+
+/// Plans the restore of the newest state of `slots` in `backup` and `archive`. The plan's
+/// `incomplete_reason` says where their archive ends.
+pub async fn plan_latest(
+    backup: &VerifiedBackup,
+    archive: &Path,
+    program: Option<&Path>,
+    slots: &SlotSet,
+    progress: &mut Progress,
+) -> CliResult<RestorePlan> {
+    if !archive.is_dir() {
+        return Err(CliError::aborted(format!("{}: no such directory", archive.display())));
+    }
+    let (program, scratch, until_ms) = (node_binary(program)?, scratch_dir()?, local_time_ms());
+    Recovery { program, backup, archive, until_ms, wanted: Some(slots), scratch }
+        .plan(progress)
+        .await
+}
+
+fn scratch_dir() -> CliResult<TempDir> {
+    TempDir::new().map_err(|error| {
+        CliError::aborted(format!("cannot create a temporary directory: {error}; see TMPDIR"))
+    })
 }
 
 impl Recovery<'_> {
@@ -139,12 +162,15 @@ impl Recovery<'_> {
                 break (sources, histories);
             }
             if !self.add_new_shards(&mut shards)?
-                && !self.wait_for_archive(&mut shards, &histories, deadline, progress).await
+                && (self.wanted.is_some()
+                    || !self.wait_for_archive(&mut shards, &histories, deadline, progress).await)
             {
                 break (sources, histories);
             }
         };
         let uncovered = fill_uncovered(&mut sources, &histories);
+        let is_wanted = |slot: &_| self.wanted.is_none_or(|wanted| wanted.contains(*slot));
+        let uncovered = to_ranges(slots_in(&uncovered).filter(is_wanted));
         let incomplete_reason = (!uncovered.is_empty())
             .then(|| self.explain_uncovered(&uncovered, &shards, &histories));
         let (mut parts, mut configs) = (Vec::new(), Vec::new());

@@ -64,7 +64,8 @@ pub async fn run(args: &Restore) -> CliResult {
 
     let mut writer =
         Writer::new(&args.node, Credentials::for_cluster(password), initial_status.view.clone());
-    let key_count = load_files(&plan.parts, &args.selection, &mut writer, &mut progress).await?;
+    let key_count =
+        load_files(&plan.parts, &args.selection, true, &mut writer, &mut progress).await?;
     let eviction_check = check_evictions(&initial_status, &mut writer).await;
     progress.finish();
     let (mut changed_settings, mut changed_users) = (Ok(0), 0);
@@ -163,15 +164,28 @@ async fn check_evictions(before: &ClusterStatus, writer: &mut Writer) -> CliResu
     }
 }
 
+/// Loads only the keys of `files`, and returns their number. `before` is the status of the target.
+pub async fn load_keys(
+    files: &[RestoreFile],
+    before: &ClusterStatus,
+    writer: &mut Writer,
+    progress: &mut Progress,
+) -> CliResult<u64> {
+    let key_count = load_files(files, &Selection::default(), false, writer, progress).await?;
+    check_evictions(before, writer).await.map(|()| key_count)
+}
+
 /// Loads all files of the plan into the target, and returns the number of restored keys.
 async fn load_files(
     files: &[RestoreFile],
     selection: &Selection,
+    loads_functions: bool,
     writer: &mut Writer,
     progress: &mut Progress,
 ) -> CliResult<u64> {
     // Every shard has a copy of the function libraries, and some copies may be outdated.
-    let newest = files.iter().max_by_key(|file| file.preamble.functions_version);
+    let newest =
+        files.iter().max_by_key(|file| file.preamble.functions_version).filter(|_| loads_functions);
     let (mut key_count, source_keys) = (0, SourceKeys::default());
     for file in files {
         let name = file.path.display().to_string();

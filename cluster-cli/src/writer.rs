@@ -14,7 +14,7 @@ use std::{
 
 use futures::future::join_all;
 use quoris_resp::{Reply, encode_command};
-use quoris_types::{Slot, SlotRange};
+use quoris_types::{Slot, SlotRange, SlotSet};
 use tokio::time::{Instant, sleep};
 
 use crate::{
@@ -117,6 +117,16 @@ pub struct Writer {
     connections: BTreeMap<Endpoint, LeaderConnection>,
     /// Rotates the node that is asked first, so that one with a stale view cannot stall the writer.
     seed_rotation: usize,
+    recovery_targets: Vec<RecoveryTarget>,
+}
+
+/// A shard that restores slots in a disaster recovery, before it owns them.
+pub struct RecoveryTarget {
+    /// The shard's ID.
+    pub shard: String,
+    pub slots: SlotSet,
+    /// For each member's ID, the argument of `CLUSTER RECOVER` that gives a connection access.
+    pub requests: BTreeMap<String, String>,
 }
 
 /// A connection to a leader, and the database that it has selected.
@@ -125,6 +135,21 @@ struct LeaderConnection {
     db: u16,
     /// The databases that the server is known to have.
     databases: BTreeSet<u16>,
+}
+
+impl LeaderConnection {
+    async fn open(
+        leader: &Endpoint,
+        credentials: &Credentials,
+        recovery_targets: &[RecoveryTarget],
+    ) -> CliResult<Self> {
+        let mut node = Connection::open_as(leader, credentials).await?;
+        let id = node.identity().node.clone();
+        if let Some(request) = recovery_targets.iter().find_map(|target| target.requests.get(&id)) {
+            node.call(&["CLUSTER", "RECOVER", request]).await?;
+        }
+        Ok(LeaderConnection { node, db: 0, databases: BTreeSet::from([0]) })
+    }
 }
 
 /// A request or reply with its index in the batch.
@@ -139,7 +164,13 @@ impl Writer {
             view,
             connections: BTreeMap::new(),
             seed_rotation: 0,
+            recovery_targets: Vec::new(),
         }
+    }
+
+    /// Routes the slots of `targets` to them instead of to their owners.
+    pub fn set_recovery_targets(&mut self, targets: Vec<RecoveryTarget>) {
+        self.recovery_targets = targets;
     }
 
     /// Opens a separate connection to any reachable node.
@@ -247,7 +278,13 @@ impl Writer {
             }
             let sends = by_leader.into_iter().map(|(address, batch)| {
                 let connection = self.connections.remove(&address);
-                send_to_leader(address, connection, batch, &self.credentials)
+                send_to_leader(
+                    address,
+                    connection,
+                    batch,
+                    &self.credentials,
+                    &self.recovery_targets,
+                )
             });
             let (mut remaining, mut reason) = (Vec::new(), None);
             for send_result in join_all(sends).await {
@@ -276,7 +313,9 @@ impl Writer {
     }
 
     fn leader_of(&self, slot: Slot) -> Endpoint {
-        let shard = self.view.shards.iter().find(|shard| shard.owns(slot));
+        let target = self.recovery_targets.iter().find(|target| target.slots.contains(slot));
+        let is_owner = |shard: &&Shard| target.map_or(shard.owns(slot), |it| it.shard == shard.id);
+        let shard = self.view.shards.iter().find(is_owner);
         let leader: Option<&Member> = shard.and_then(Shard::leader);
         // Without a known leader, the seed returns a transient error, which triggers a refresh.
         leader.map_or(self.seed.clone(), Member::endpoint)
@@ -292,7 +331,11 @@ impl Writer {
             let node = Connection::open_as(&address, &self.credentials).await;
             let Ok(mut node) = node else { continue };
             let Ok(view) = node.view().await else { continue };
-            let has_leader = |shard: &Shard| shard.slots.is_empty() || shard.leader().is_some();
+            let is_needed = |shard: &Shard| match &self.recovery_targets[..] {
+                [] => !shard.slots.is_empty(),
+                targets => targets.iter().any(|target| target.shard == shard.id),
+            };
+            let has_leader = |shard: &Shard| !is_needed(shard) || shard.leader().is_some();
             if view.shards.iter().all(has_leader) {
                 self.view = view;
                 return;
@@ -331,12 +374,12 @@ async fn send_to_leader(
     connection: Option<LeaderConnection>,
     batch: Vec<Indexed<Request>>,
     credentials: &Credentials,
+    recovery_targets: &[RecoveryTarget],
 ) -> CliResult<SendResult> {
     let connection = if let Some(connection) = connection {
         Ok(connection)
     } else {
-        let node = Connection::open_as(&leader, credentials).await;
-        node.map(|node| LeaderConnection { node, db: 0, databases: BTreeSet::from([0]) })
+        LeaderConnection::open(&leader, credentials, recovery_targets).await
     };
     let retry_all = |leader, to_retry, failure: CliError| {
         let last_error = Some(failure.to_string());

@@ -61,6 +61,11 @@ impl<'a> GroupStatus<'a> {
         members.is_some_and(|members| members.iter().any(|member| member == id))
     }
 
+    /// Whether the member reports that it has lost part of its state.
+    pub fn has_lost_state(&self, id: &str) -> bool {
+        self.reports.iter().any(|(member, state)| member.id == id && state.has_lost_state)
+    }
+
     /// The IDs of the voters, according to the leader or else the most advanced member.
     pub fn voters(&self) -> &'a [String] {
         let newest = self.reports.iter().max_by_key(|(member, state)| {

@@ -34,6 +34,8 @@ pub struct Harness {
     pub redis_link: Rc<RefCell<Option<(String, String)>>>,
     /// Whether a fault has changed the state of a replica outside the log.
     pub has_corrupted_state: bool,
+    /// Whether an admin task is running a disaster recovery.
+    pub is_recovering: Rc<Cell<bool>>,
     /// Sends tasks to the host on which all clients run.
     client_tasks: mpsc::UnboundedSender<ClientTask>,
     /// The number of admin tasks still running.
@@ -64,6 +66,7 @@ impl Harness {
             backups: Rc::default(),
             redis_link: Rc::default(),
             has_corrupted_state: false,
+            is_recovering: Rc::default(),
             client_tasks,
             tasks_running: Rc::default(),
         }

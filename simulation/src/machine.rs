@@ -60,6 +60,8 @@ pub struct Machine {
     pub thread: NodeThread,
     /// Whether the node's process is running.
     pub is_up: Cell<bool>,
+    /// Whether the machine stays off until the end of the run.
+    pub is_lost: Cell<bool>,
     /// Why the node exited on its own; taken by the harness.
     pub exit_reason: RefCell<Option<String>>,
     /// Triggers a snapshot on the running node.

@@ -328,6 +328,20 @@ impl Nodes {
         machine.disk.crash(self.rng.next_u64());
     }
 
+    /// Powers a machine off until [`Nodes::return_lost`].
+    pub fn lose(&mut self, sim: &mut Sim<'static>, node_index: usize) {
+        self.machines[node_index].is_lost.set(true);
+        self.crash(sim, node_index);
+    }
+
+    /// Starts all lost machines at once, and returns their indexes.
+    pub fn return_lost(&mut self, sim: &mut Sim<'static>) -> Vec<usize> {
+        let lost = (0..self.machines.len()).filter(|node| self.machines[*node].is_lost.take());
+        let lost = lost.collect();
+        self.restart_stopped(sim);
+        lost
+    }
+
     /// Kills the node's process. Unsynced data survives in the page cache.
     pub fn kill(&mut self, sim: &mut Sim<'static>, node_index: usize) {
         let machine = &self.machines[node_index];
@@ -373,10 +387,10 @@ impl Nodes {
         (0..self.machines.len()).for_each(|node_index| self.restart(sim, node_index));
     }
 
-    /// Starts a node if it is down.
+    /// Starts a node if it is down and not lost.
     pub fn restart(&self, sim: &mut Sim<'static>, node_index: usize) {
         let machine = &self.machines[node_index];
-        if !machine.is_up.replace(true) {
+        if !machine.is_lost.get() && !machine.is_up.replace(true) {
             sim.bounce(machine.name.as_str());
         }
     }

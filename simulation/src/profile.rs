@@ -8,9 +8,9 @@ use quoris_engine::version::STAMPED_VERSION_MIN;
 use quoris_shard::ENGINE_VERSION;
 
 use crate::faults::{
-    Fault, backups, clocks, crashes, disks, divergence, elections, file_loss, leadership,
-    maintenance, membership, memory, migrations, network, redis_replica, snapshots, stalls,
-    upgrades,
+    Fault, backups, clocks, crashes, disasters, disks, divergence, elections, file_loss,
+    leadership, maintenance, membership, memory, migrations, network, redis_replica, snapshots,
+    stalls, upgrades,
 };
 use crate::random::Random;
 use crate::workload::Workload;
@@ -50,6 +50,8 @@ pub enum FaultProfile {
     Maintenance,
     /// A standalone node that imports Redis files and replicates the shard with `REPLICAOF`.
     RedisReplica,
+    /// The permanent loss of quorums during slot migrations, and `cluster-cli recover`.
+    Disasters,
 }
 
 /// The layout of the simulated cluster, and the settings that its nodes must agree on.
@@ -117,7 +119,7 @@ const OUTAGES: FaultMix = &[
 
 impl FaultProfile {
     /// Every profile with its weight in the random choice.
-    const ALL: [(u64, FaultProfile); 14] = [
+    const ALL: [(u64, FaultProfile); 15] = [
         (4, FaultProfile::Outages),
         (3, FaultProfile::Storage),
         (4, FaultProfile::Moves),
@@ -132,6 +134,7 @@ impl FaultProfile {
         (1, FaultProfile::Divergence),
         (2, FaultProfile::Maintenance),
         (1, FaultProfile::RedisReplica),
+        (2, FaultProfile::Disasters),
     ];
 
     /// Picks a profile at random, by weight.
@@ -176,6 +179,10 @@ impl FaultProfile {
             FaultProfile::Divergence => ClusterSpec { has_archive: false, ..spec },
             FaultProfile::Maintenance => ClusterSpec { shards: *rng.choose(&[1, 1, 2]), ..spec },
             FaultProfile::RedisReplica => ClusterSpec { has_standalone: true, ..spec },
+            FaultProfile::Disasters => {
+                let (shards, nodes_per_shard) = *rng.choose(&[(1, 3), (1, 5), (2, 3), (2, 3)]);
+                ClusterSpec { shards, nodes_per_shard, ..spec }
+            }
         }
     }
 
@@ -211,6 +218,13 @@ impl FaultProfile {
                 (1, network::delay),
                 (2, migrations::pause),
                 (4, migrations::interrupt_cutover),
+            ],
+            FaultProfile::Disasters => &[
+                (4, disasters::lose_majority),
+                (1, crashes::crash_leader),
+                (1, crashes::crash_all),
+                (1, network::partition),
+                (1, network::delay),
             ],
             FaultProfile::Clocks => &[
                 (3, clocks::jump),
@@ -265,7 +279,7 @@ impl FaultProfile {
                 (2, backups::take),
                 (1, maintenance::inspect),
             ],
-            FaultProfile::Moves => &[
+            FaultProfile::Moves | FaultProfile::Disasters => &[
                 (6, migrations::start),
                 (3, migrations::back_and_forth),
                 (1, migrations::cancel),
@@ -344,6 +358,8 @@ impl FaultProfile {
             _ if spec.eviction == Eviction::AllKeys => Workload::value_variants(),
             // Lock TTLs and idle times are only as accurate as the leader's clock.
             FaultProfile::Clocks => &[Workload::Locks, Workload::Groups],
+            // Users are stored in the topology, which may lose its latest changes.
+            FaultProfile::Disasters => &[Workload::Acl],
             // A stalled node notices late that a blocked client has disconnected.
             FaultProfile::Stalls => &[Workload::Queues],
             // Locks and the keys of `Commands` have TTLs, and so can be evicted.

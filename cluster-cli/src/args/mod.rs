@@ -4,6 +4,7 @@ mod change;
 mod copy;
 mod inspect;
 mod password;
+mod recover;
 
 use std::{path::PathBuf, time::Duration};
 
@@ -18,6 +19,7 @@ pub use self::change::{
 pub use self::copy::{Compare, Export, Import};
 pub use self::inspect::{InspectArgs, PingArgs, Top};
 use self::password::{CLUSTER, Password};
+pub use self::recover::Recover;
 use crate::{endpoint::Endpoint, log::TimeSpec, selection::Selection};
 
 const EXIT_CODES: &str = "\
@@ -135,6 +137,8 @@ pub enum Command {
     Export(Export),
     /// Compare sampled keys between the cluster and Redis or Valkey during replication
     Compare(Compare),
+    /// Recover from lost quorums, a lost shard, changed addresses or a command that crashes nodes
+    Recover(Recover),
     /// Repair a stopped node's data directory from the other replicas of its shard
     Repair(Repair),
     /// Inspect cluster events and AOF segments

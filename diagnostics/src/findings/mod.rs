@@ -5,6 +5,7 @@ mod consistency;
 mod jobs;
 mod nodes;
 mod raft;
+mod recovery;
 mod shards;
 mod slots;
 
@@ -83,6 +84,7 @@ pub fn worst_severity(findings: &[Finding]) -> Option<Severity> {
 pub fn diagnose(status: &ClusterStatus) -> Vec<Finding> {
     let mut findings = Vec::new();
     findings.extend(raft::check(status));
+    findings.extend(recovery::check(status));
     findings.extend(slots::check(status));
     findings.extend(shards::check(status));
     findings.extend(consistency::check(status));

@@ -17,8 +17,8 @@ const LISTED_MAX: usize = 5;
 const BUS_HINT: &str = "Check that the announced bus ports are open between the nodes, and that all \
                         nodes have the same cluster secret and tls-cluster setting.";
 
-const MEET_HINT: &str = "If all nodes have changed their addresses, send one of them CLUSTER MEET \
-                         with the new address of each other node.";
+const MOVED_HINT: &str = "If nodes have changed their addresses, run `cluster-cli recover` with \
+                          the current addresses of all nodes.";
 
 /// Evaluates the shards, the topology group and the bus.
 pub fn check(status: &ClusterStatus) -> Vec<Finding> {
@@ -92,6 +92,8 @@ fn cannot_commit_finding(
 ) -> Finding {
     let is_unreachable = |id: &&str| status.report(id).is_none();
     let unreachable: Vec<&str> = voters.iter().copied().filter(is_unreachable).collect();
+    let has_lost_state = |id: &&&str| group.has_lost_state(id);
+    let damaged = voters.iter().filter(has_lost_state).count();
     let (size, reachable) = (voters.len(), voters.len() - unreachable.len());
     let restart = if unreachable.is_empty() {
         String::new()
@@ -99,15 +101,24 @@ fn cannot_commit_finding(
         let nodes = format_addresses(status, &unreachable);
         format!("Restart these nodes with their data directories: {nodes}. ")
     };
-    if size > 0 && reachable * 2 <= size {
-        return Finding::broken(
-            format!("{name} has lost its quorum: {reachable} of {size} voters are reachable"),
+    if size > 0 && (reachable - damaged) * 2 <= size {
+        let damage = if damaged > 0 {
+            format!(", and {damaged} of those have lost state")
+        } else {
+            String::new()
+        };
+        let finding = Finding::broken(
+            format!(
+                "{name} has lost its quorum: {reachable} of {size} voters are reachable{damage}"
+            ),
             format!(
                 "{effect} {restart}No node can be added, removed or replaced until the quorum is back. \
-                 If the directories are lost, keep those that remain, create a new cluster and restore \
-                 the latest backup into it. {MEET_HINT}"
+                 {MOVED_HINT} Only if the directories are lost for good, continue from the \
+                 survivors, which can lose the latest writes."
             ),
         );
+        let source = if reachable == 0 { " --backup DIR" } else { "" };
+        return finding.with_fix(format_args!("{}{source}", super::recovery::command(status)));
     }
     let text = match group.leader() {
         None if !group.is_known() => format!("no node of {name} reports its Raft state"),
@@ -121,7 +132,7 @@ fn cannot_commit_finding(
     };
     let advice = "After a failure, an election takes about twice cluster-node-timeout. If this \
                   persists, a quorum of the voters cannot communicate or cannot write to disk.";
-    Finding::broken(text, format!("{effect} {advice} {restart}{BUS_HINT} {MEET_HINT}"))
+    Finding::broken(text, format!("{effect} {advice} {restart}{BUS_HINT} {MOVED_HINT}"))
 }
 
 fn reconfiguring_finding(name: &str) -> Finding {
@@ -185,6 +196,10 @@ fn check_member(
             ));
         }
     };
+    // `recovery::check` reports safe mode.
+    if health.poison.is_some() {
+        return None;
+    }
     if let Some(reason) = local_fault(health) {
         return Some(Finding::degraded(
             format!("{name} {reason}"),
@@ -203,7 +218,7 @@ fn check_member(
         format!("{name} is not replicating {log}"),
         format!(
             "It did not acknowledge a new entry in time, so it does not count as a copy of recent \
-             writes. A node that was just started or added catches up by itself. {BUS_HINT} {MEET_HINT}"
+             writes. A node that was just started or added catches up by itself. {BUS_HINT} {MOVED_HINT}"
         ),
     ))
 }
@@ -227,7 +242,7 @@ fn check_bus(status: &ClusterStatus) -> Vec<Finding> {
         Finding::degraded(
             format!("the cluster bus at {targets} is unreachable from {sources}"),
             format!(
-                "Elections and topology changes need connections both ways. {BUS_HINT} {MEET_HINT}"
+                "Elections and topology changes need connections both ways. {BUS_HINT} {MOVED_HINT}"
             ),
         )
     };
@@ -296,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_topology_quorum_no_command_is_recommended() {
+    fn without_a_quorum_only_a_recovery_is_recommended() {
         let mut view = healthy_view();
         view.shards[0].members[1].id = "silent 1".into();
         view.shards[0].members[2].id = "silent 2".into();
@@ -307,8 +322,10 @@ mod tests {
             ["shard A", "the topology group"].map(|group| format!("broken: {group} {lost}"));
         assert_eq!(finding_lines(&findings)[..2], expected);
         assert!(findings[1].explanation.contains("127.0.0.1:7001, 127.0.0.1:7002."));
-        assert!(findings[1].explanation.contains("CLUSTER MEET"), "the nodes may have moved");
-        assert!(findings.iter().all(|finding| finding.command.is_none()), "{findings:?}");
+        assert!(findings[1].explanation.contains("changed their addresses"));
+        let recover = "cluster-cli recover 127.0.0.1:7000 127.0.0.1:7003 127.0.0.1:7004";
+        let commands: Vec<_> = findings.iter().filter_map(|it| it.command.as_deref()).collect();
+        assert_eq!(commands, [recover; 2]);
     }
 
     #[test]

@@ -14,11 +14,11 @@ use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures::future::select_ok;
+use futures::future::{join_all, select_ok};
 use quoris_consensus::{AddressBook as _, Backoff, RaftId};
 use quoris_topology::{Address, NodeId};
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::Cluster;
 
@@ -38,6 +38,30 @@ pub(super) struct Discovery {
     /// In a reply: where the sender reaches those nodes.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     relayed: Vec<(RaftId, String)>,
+}
+
+impl Discovery {
+    /// Whether the ping was meant for `node`. A test of a candidate address is meant for no node.
+    pub(super) fn is_for(&self, node: RaftId) -> bool {
+        self.dialed.as_ref().is_some_and(|(dialed, _)| *dialed == node)
+    }
+}
+
+/// Background task that pings the `cluster-seeds` while a peer is unreachable. A seed learns this
+/// node's address from the ping, and relays it to the others.
+pub(super) async fn contact_seeds(cluster: Rc<Cluster>) {
+    let timing = cluster.timing();
+    let mut backoff = cluster.backoff(timing.ping_interval(), timing.ping_interval() * 4);
+    loop {
+        sleep(backoff.next_delay()).await;
+        if cluster.unreachable.borrow().is_empty() {
+            backoff.reset();
+            continue;
+        }
+        let (seeds, me) = (cluster.options().seeds.clone(), cluster.raft_id());
+        let ping = |seed| cluster.test_address(me, seed, timing.handshake_timeout());
+        join_all(seeds.into_iter().map(ping)).await;
+    }
 }
 
 /// Rate limits for testing candidates, per node.
@@ -156,7 +180,7 @@ impl Cluster {
     /// for it if so. Returns whether any peer is now reached there. This restores contact when all
     /// nodes have changed their addresses at once.
     pub async fn reconnect_at(&self, address: SocketAddr) -> bool {
-        let (address, time_limit) = (address.to_string(), self.timing().handshake_timeout());
+        let address = address.to_string();
         let peers = self.peer_ids().iter().map(NodeId::raft_id).collect::<Vec<_>>();
         let (reachable, unreachable): (Vec<_>, Vec<_>) =
             peers.into_iter().partition(|node| self.addresses.is_reachable(*node) == Some(true));
@@ -165,13 +189,21 @@ impl Cluster {
             return true;
         }
         for node in unreachable {
-            if let Ok(address) = self.test_address(node, address.clone(), time_limit).await {
-                self.addresses.switch_to(node, address);
-                self.peers().retry_now(node);
+            if self.try_address(node, address.clone()).await {
                 return true;
             }
         }
         false
+    }
+
+    /// Sends the traffic for `node` to `address` if the node answers there, and returns whether it
+    /// does.
+    pub(super) async fn try_address(&self, node: RaftId, address: String) -> bool {
+        let time_limit = self.timing().handshake_timeout();
+        let Ok(address) = self.test_address(node, address, time_limit).await else { return false };
+        self.addresses.switch_to(node, address);
+        self.peers().retry_now(node);
+        true
     }
 
     /// Starts testing the candidates of `node`, if it has any and the backoff allows it.
@@ -230,7 +262,7 @@ impl Cluster {
     }
 
     /// Returns `address`, as `Ok` if `node` answers there.
-    async fn test_address(
+    pub(super) async fn test_address(
         &self,
         node: RaftId,
         address: String,
@@ -238,7 +270,7 @@ impl Cluster {
     ) -> Result<String, String> {
         let peers = self.peers().at_address(address.clone());
         let (cluster_id, payload) =
-            (self.cluster_id(), self.encode_ping(None, Discovery::default()));
+            (self.cluster_id(), self.encode_ping(node, None, Discovery::default()));
         let reply =
             timeout(time_limit, peers.exchange_status(self.raft_id(), node, &cluster_id, payload))
                 .await;

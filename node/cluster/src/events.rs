@@ -144,6 +144,18 @@ fn diff_topology(before: &Topology, after: &Topology) -> Vec<Event> {
     let moved = moved_slots(before, after).into_iter();
     events.extend(moved.map(|(to, slots)| Event::SlotsMoved { slots: slots.to_string(), to }));
     events.extend(after.migrations().iter().filter_map(|job| migration_event(before, job)));
+    let generation = after.fence().generation;
+    events.extend(
+        (generation > before.fence().generation).then_some(Event::Recovered { generation }),
+    );
+    let skipped = after.skipped_commands().iter();
+    events.extend(skipped.filter(|command| !before.skipped_commands().contains(command)).map(
+        |command| Event::CommandSkipped {
+            shard: command.shard,
+            index: command.index,
+            command: command.text.clone(),
+        },
+    ));
     events
 }
 

@@ -184,7 +184,7 @@ impl Cluster {
     }
 
     /// Commits an idempotent change, retrying until the quorum timeout.
-    async fn commit_change(&self, change: &Change) -> Result<(), String> {
+    pub(super) async fn commit_change(&self, change: &Change) -> Result<(), String> {
         let commit = async {
             let mut backoff = self.retry_backoff();
             loop {

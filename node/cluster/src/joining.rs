@@ -20,6 +20,9 @@ use quoris_topology::{Change, ClusterId, Node, NodeId, Topology};
 use super::{Cluster, RoutingChange, bootstrap_config};
 
 const NOT_JOINED: &str = "CLUSTERDOWN This node has not joined its cluster yet";
+const FENCED: &str = "CLUSTERDOWN This node was removed from its cluster by a disaster recovery";
+const SAFE_MODE: &str =
+    "CLUSTERDOWN This node is in safe mode because a log entry crashes it, see cluster-cli doctor";
 const REMOVED: &str = "CLUSTERDOWN This node was removed from its cluster";
 
 /// Whether a node belongs to a cluster.
@@ -68,13 +71,15 @@ impl Cluster {
     }
 
     /// The error for every data command while this node is outside its cluster: before it has
-    /// joined, or after it was removed.
+    /// joined, after it was removed, or in safe mode.
     #[inline]
     pub fn membership_error(&self) -> Option<&'static str> {
         if self.is_removed() {
-            Some(REMOVED)
+            Some(if self.is_fenced() { FENCED } else { REMOVED })
         } else if self.awaits_join() {
             Some(NOT_JOINED)
+        } else if self.is_in_safe_mode() {
+            Some(SAFE_MODE)
         } else {
             None
         }

@@ -11,7 +11,8 @@
 //!
 //! Later, nodes join by invitation and are removed permanently (`invitations`). Both only change
 //! the topology. The group leaders then reconcile their Raft configurations with it (`members`),
-//! and a removed node learns of its removal (`removal`).
+//! and a removed node learns of its removal (`removal`). If a group has lost its quorum for good, an
+//! operator declares the missing nodes lost (`recovery`).
 //!
 //! # Sources of cluster state
 //!
@@ -37,6 +38,7 @@ mod balance;
 mod bootstrap;
 mod bootstrap_config;
 mod bus;
+mod copies;
 mod digests;
 mod discovery;
 mod drain;
@@ -57,6 +59,7 @@ mod pings;
 mod probe;
 mod proposals;
 mod pubsub;
+mod recovery;
 mod redis_replicas;
 mod removal;
 mod routes;
@@ -78,7 +81,7 @@ use quoris_consensus::{
     LogKind, RaftId, Timing, Transport,
 };
 use quoris_env::event_log::{Event, EventLog};
-use quoris_env::{Clock, Env};
+use quoris_env::{Clock, Env, StopHandle};
 use quoris_storage::{Disk, Meta, MetaError};
 use quoris_topology::{
     ClusterId, Epoch, JobId, LeaderHints, NodeId, Plan, PlanKey, ShardId, Topology,
@@ -102,6 +105,7 @@ pub use self::joining::JoinState;
 pub use self::migrations::MigrationProgress;
 pub use self::options::{ClusterOptions, LocalAddress};
 use self::own_address::OwnAddress;
+pub use self::recovery::RecoveryError;
 use self::removal::Removal;
 pub use self::routes::Route;
 use self::state_machine::{PendingProposals, TopologyMachine};
@@ -140,6 +144,8 @@ pub struct Cluster {
     /// Whether all commands get `CLUSTERDOWN`; see [`Cluster::update_coverage`].
     is_down: Cell<bool>,
     removal: Removal,
+    recovery: recovery::RecoveryState,
+    copies: copies::CopyDetector,
     /// The cluster that expects a member at this node's address; see [`joining`].
     claimed_by: Cell<Option<ClusterId>>,
     /// Derived from [`Cluster::join_state`], because every batch of commands checks it.
@@ -173,6 +179,8 @@ pub struct Cluster {
     event_log: Rc<dyn EventLog>,
     pending_proposals: PendingProposals,
     peers: consensus::Peers,
+    registry: consensus::Registry,
+    stop: StopHandle,
     groups: RefCell<Option<Groups>>,
     /// Signals changes of the topology or the cluster configuration.
     changes: watch::Sender<()>,
@@ -189,8 +197,7 @@ struct Groups {
 
 impl Cluster {
     /// Builds the initial state from the data directory, without contacting any peer. `addresses`
-    /// is the address book that `peers` uses, and `engine_version` is the newest engine version
-    /// that this node supports.
+    /// is the address book that `peers` uses.
     ///
     /// # Errors
     /// Returns an error if the metadata cannot be read or written.
@@ -198,7 +205,7 @@ impl Cluster {
         bootstrap_config: BootstrapConfig,
         options: ClusterOptions,
         (addresses, peers): (Addresses, consensus::Peers),
-        engine_version: u32,
+        stop: StopHandle,
         env: &Env<T>,
     ) -> Result<Rc<Self>, MetaError> {
         let meta = Arc::clone(&env.meta);
@@ -206,8 +213,9 @@ impl Cluster {
         let own_address = OwnAddress::load(&*meta, &options.address)?;
         let removal = Removal::new(bootstrap_config::was_removed(&*meta)?);
         addresses.record(&topology);
-        let versions = Versions::load(engine_version, &*meta)?;
+        let versions = Versions::load(env.engine_version, &*meta)?;
         versions.negotiate(bootstrap_config.node_id(), &topology);
+        let recovery = recovery::RecoveryState::load(&*meta)?;
         let claimed_by = bootstrap_config::stored_claim(&*meta)?;
         if let Some(path) = bootstrap_config.preserved_writes() {
             env.event_log.record(Event::WritesLost { path: path.display().to_string() });
@@ -225,6 +233,8 @@ impl Cluster {
             is_formed: Cell::new(false),
             is_down: Cell::new(false),
             removal,
+            recovery,
+            copies: copies::CopyDetector::new(env.entropy.next_u64()),
             claimed_by: Cell::new(claimed_by),
             awaits_join: Cell::new(false),
             own_address: RefCell::new(own_address),
@@ -247,12 +257,18 @@ impl Cluster {
             event_log: Rc::clone(&env.event_log),
             pending_proposals: PendingProposals::default(),
             peers,
+            registry: consensus::Registry::new(),
+            stop,
             groups: RefCell::new(None),
             changes: watch::channel(()).0,
             on_routing_change: OnceCell::new(),
             tasks: Tasks::default(),
         });
         cluster.refresh_join_state();
+        cluster.enforce_fence();
+        if cluster.is_fenced() {
+            cluster.on_removed();
+        }
         Ok(cluster)
     }
 
@@ -284,6 +300,7 @@ impl Cluster {
         let options = self.group_options(timing);
         let topology = GroupHandle::start(options, machine, outcomes, env).await?;
         *self.groups.borrow_mut() = Some(Groups { shard: shard.clone(), topology });
+        self.update_suspension();
         self.bootstrap_groups(&shard).await?;
         if self.is_removed() {
             self.stop_campaigning();
@@ -298,6 +315,7 @@ impl Cluster {
             self.tasks.spawn(drain::enforce_drain(Rc::clone(self), group));
         }
         self.tasks.spawn(own_address::sync_recorded_address(Rc::clone(self)));
+        self.tasks.spawn(discovery::contact_seeds(Rc::clone(self)));
         self.tasks.spawn(pings::ping_loop(Rc::clone(self)));
         Ok(())
     }
@@ -327,6 +345,11 @@ impl Cluster {
         if let Some(groups) = groups {
             groups.topology.shutdown().await;
         }
+    }
+
+    /// Returns the registry through which the cluster bus finds this node's Raft groups.
+    pub fn registry(&self) -> consensus::Registry {
+        self.registry.clone()
     }
 
     /// Returns the key that decrypts plans sent to this node.
@@ -492,6 +515,7 @@ impl Cluster {
             self.record_topology_changes(&previous, topology);
         }
         self.update_coverage();
+        self.learn_fence(topology.fence());
         if topology.was_removed(self.raft_id()) {
             self.on_removed();
         }

@@ -31,7 +31,7 @@ pub(super) async fn reconcile_shard_members(cluster: Rc<Cluster>, group: GroupHa
     reconcile(&cluster, &group, |cluster| {
         let topology = cluster.topology();
         let shard = topology.shard(cluster.bootstrap_config().shard().id)?;
-        let voters = shard.members.iter().map(NodeId::raft_id).collect();
+        let voters = cluster.without_lost(&shard.members);
         Some(DesiredMembership {
             voters,
             never_seen: cluster.never_seen_peers(),
@@ -46,9 +46,8 @@ pub(super) async fn reconcile_topology_members(cluster: Rc<Cluster>) {
     let Some(group) = cluster.topology_group() else { return };
     reconcile(&cluster, &group, |cluster| {
         let topology = cluster.topology();
-        let voters: BTreeSet<_> = topology.voters().iter().map(NodeId::raft_id).collect();
-        let all_nodes = topology.nodes().map(|node| node.id.raft_id());
-        let learners = all_nodes.filter(|node| !voters.contains(node)).collect();
+        let voters = cluster.without_lost(topology.voters());
+        let learners = &cluster.without_lost(topology.nodes().map(|node| &node.id)) - &voters;
         cluster.is_formed().then(|| DesiredMembership {
             voters,
             learners,
@@ -169,6 +168,12 @@ impl Cluster {
         }
         self.voters_checked_epoch.set(Some(topology.epoch()));
         None
+    }
+
+    /// Returns the Raft IDs of those `nodes` that no recovery has declared lost. The topology lists
+    /// lost nodes until the recovery is complete.
+    fn without_lost<'a>(&self, nodes: impl IntoIterator<Item = &'a NodeId>) -> BTreeSet<RaftId> {
+        nodes.into_iter().map(NodeId::raft_id).filter(|node| !self.is_lost(*node)).collect()
     }
 
     /// Returns the peers that this node has never seen, such as nodes that were added to the

@@ -21,6 +21,8 @@ pub struct ClusterOptions {
     pub require_full_coverage: bool,
     /// `cluster-balance-leaders`.
     pub balances_leaders: bool,
+    /// `cluster-seeds`: bus addresses, as `host:port`.
+    pub seeds: Vec<String>,
 }
 
 /// The node's configured address: the `cluster-announce-*` values, or else its listening ports.

@@ -11,10 +11,12 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use quoris_consensus::{GroupHandle, RaftId};
+use quoris_topology::recovery::Fence;
 use quoris_topology::{Address, JobId, NodeId, ShardId, Term};
 use serde::{Deserialize, Serialize};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
+use super::copies::CopyCheck;
 use super::digests::DigestReport;
 use super::discovery::Discovery;
 use super::probe::QuorumLoss;
@@ -61,6 +63,11 @@ struct PingPayload {
     /// The bytes of memory that the sender can use.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     memory_capacity: Option<u64>,
+    /// The sender's fence, if the recipient was declared lost.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    fence: Option<Fence>,
+    #[serde(default)]
+    copy_check: CopyCheck,
 }
 
 /// Background task that pings every peer once per ping interval.
@@ -111,19 +118,27 @@ impl Cluster {
     /// Sends a ping. The reply is `None` if this release cannot parse it.
     async fn exchange_ping(self: &Rc<Self>, node: RaftId) -> io::Result<Option<PingPayload>> {
         let (cluster_id, payload) =
-            (self.cluster_id(), self.encode_ping(None, self.discovery_for(node)));
+            (self.cluster_id(), self.encode_ping(node, None, self.discovery_for(node)));
         let reply = self.peers().exchange_status(self.raft_id(), node, &cluster_id, payload);
         let reply = timeout(self.timing().rpc_timeout(), reply).await??;
         let payload: Option<PingPayload> = serde_json::from_slice(&reply).ok();
         if let Some(payload) = &payload {
             self.on_reply_addresses(node, &payload.address, &payload.discovery);
+            self.on_copy_check(node, &payload.copy_check, true);
         }
         Ok(payload)
     }
 
     /// Handles an incoming ping and returns the encoded reply.
-    pub(super) fn on_ping(&self, from: RaftId, source: IpAddr, payload: &[u8]) -> Bytes {
+    pub(super) fn on_ping(self: &Rc<Self>, from: RaftId, source: IpAddr, payload: &[u8]) -> Bytes {
         let payload: Option<PingPayload> = serde_json::from_slice(payload).ok();
+        if let Some(payload) = &payload {
+            self.on_copy_check(from, &payload.copy_check, payload.discovery.is_for(self.raft_id()));
+        }
+        // This node may be one of its own seeds, or have a clone.
+        if from == self.raft_id() {
+            return Bytes::new();
+        }
         let discovery = payload.as_ref().map_or_else(Discovery::default, |payload| {
             self.on_ping_addresses(from, source, &payload.address, &payload.discovery)
         });
@@ -134,7 +149,7 @@ impl Cluster {
         }
         let notice =
             self.topology().was_removed(from).then(|| self.removal_notice_for(from, shard));
-        self.encode_ping(notice, discovery)
+        self.encode_ping(from, notice, discovery)
     }
 
     fn on_ping_failed(&self, node: NodeId, now: Timestamp) {
@@ -144,6 +159,7 @@ impl Cluster {
 
     pub(super) fn encode_ping(
         &self,
+        to: RaftId,
         removed: Option<RemovalNotice>,
         discovery: Discovery,
     ) -> Bytes {
@@ -174,6 +190,8 @@ impl Cluster {
             moves,
             quorum_loss: self.quorum_loss(),
             memory_capacity: self.memory_capacities.local.get(),
+            fence: self.fence_for(to),
+            copy_check: self.copy_check_for(to),
         };
         serde_json::to_vec(&payload).expect("all map keys are strings").into()
     }
@@ -199,7 +217,15 @@ impl Cluster {
             moves,
             quorum_loss,
             memory_capacity,
+            fence,
+            copy_check: _,
         } = payload;
+        if let Some(fence) = fence.filter(|fence| fence.excludes(self.raft_id())) {
+            self.learn_fence(&fence);
+        }
+        if self.is_lost(node.raft_id()) {
+            return 0;
+        }
         self.health.borrow_mut().set_quorum_loss(node, quorum_loss, self.now());
         self.set_peer_user_version(node, users);
         self.merge_progress(moves);

@@ -41,6 +41,9 @@ impl Cluster {
                 &topology_voters.collect(),
                 |loss| loss.topology,
             ),
+            poison: self.poison(),
+            is_recovery_pending: self.is_recovery_pending() && !self.is_fenced(),
+            duplicates: self.cloned_peers(),
             ..NodeHealth::default()
         }
     }
@@ -91,6 +94,7 @@ impl Cluster {
             voters: raft_state.voters.iter().map(|voter| self.member_name(*voter)).collect(),
             is_reconfiguring: raft_state.is_joint || raft_state.voters != *desired_voters,
             lag_entries: group.lag_entries(),
+            has_lost_state: group.is_recovering(),
             fault: raft_state.fault,
             probe: None,
         }

@@ -62,7 +62,8 @@ impl Cluster {
             .any(|(node, notice)| notice.is_counted && !(is_shard_removed && is_shard_peer(node)));
         let has_peers = self.shard_group().is_some_and(|group| group.has_other_voters());
         let is_confirmed = is_shard_removed || !has_peers || notices.keys().any(is_shard_peer);
-        self.is_removed() && !notices.is_empty() && !is_still_member && is_confirmed
+        self.is_fenced()
+            || self.is_removed() && !notices.is_empty() && !is_still_member && is_confirmed
     }
 
     /// Marks the node to be wiped and given a new ID at its next start.

@@ -84,6 +84,8 @@ getters! {
     cluster_enabled -> bool = flag("cluster-enabled");
     cluster_require_join -> bool = flag("cluster-require-join");
     cluster_secret_file -> Option<&Path> = text("cluster-secret-file") => path;
+    /// Bus addresses, separated by spaces.
+    cluster_seeds -> &str = text("cluster-seeds");
     cluster_node_timeout -> Duration = number("cluster-node-timeout") => milliseconds;
     /// Interval between replica consistency checks; `None` disables them.
     verify_period -> Option<Duration> = number("verify-period") => seconds;

@@ -29,6 +29,17 @@ pub(super) fn zone(text: &str) -> Result<(), String> {
     }
 }
 
+/// Validates `cluster-seeds`: a space-separated list of `host:port`.
+pub(super) fn seeds(text: &str) -> Result<(), String> {
+    let is_valid = |seed: &&str| {
+        seed.rsplit_once(':').is_some_and(|(host, port)| {
+            !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0)
+        })
+    };
+    let invalid = text.split_ascii_whitespace().find(|seed| !is_valid(seed));
+    invalid.map_or(Ok(()), |seed| Err(format!("{seed:?} is not of the form host:port")))
+}
+
 /// Validates `tls-protocols`: a space-separated list of TLS versions.
 pub(super) fn tls_protocols(text: &str) -> Result<(), String> {
     let mut protocols = text.split_ascii_whitespace();

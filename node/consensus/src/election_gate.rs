@@ -21,6 +21,7 @@ pub(crate) struct ElectionGate(Arc<Inner>);
 struct Inner {
     is_quarantined: AtomicBool,
     campaign_disabled: AtomicBool,
+    is_suspended: AtomicBool,
     is_recovering: AtomicBool,
 }
 
@@ -30,6 +31,7 @@ impl ElectionGate {
         Self(Arc::new(Inner {
             is_quarantined,
             campaign_disabled: AtomicBool::new(false),
+            is_suspended: AtomicBool::new(false),
             is_recovering: AtomicBool::new(false),
         }))
     }
@@ -46,6 +48,10 @@ impl ElectionGate {
         self.0.campaign_disabled.store(disabled, Ordering::Relaxed);
     }
 
+    pub(crate) fn set_suspended(&self, is_suspended: bool) {
+        self.0.is_suspended.store(is_suspended, Ordering::Relaxed);
+    }
+
     /// Whether the node has lost or discarded part of its Raft state and has not caught up yet: see
     /// [`crate::integrity`].
     pub(crate) fn is_recovering(&self) -> bool {
@@ -59,6 +65,7 @@ impl ElectionGate {
     pub(crate) fn may_campaign(&self) -> bool {
         !self.is_recovering()
             && !self.is_quarantined()
+            && !self.0.is_suspended.load(Ordering::Relaxed)
             && !self.0.campaign_disabled.load(Ordering::Relaxed)
     }
 }

@@ -112,7 +112,7 @@ impl Offload {
     /// # Errors
     /// If the runtime is shutting down, or the work panicked.
     #[expect(clippy::disallowed_methods, reason = "the one place that offloads work to threads")]
-    pub(crate) async fn run<T: Send + 'static>(
+    pub async fn run<T: Send + 'static>(
         self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> io::Result<T> {

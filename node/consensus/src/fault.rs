@@ -7,6 +7,7 @@
 use std::fmt;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::watch;
 
@@ -17,15 +18,25 @@ use crate::lease::Lease;
 pub(crate) struct GroupFault {
     lease: Lease,
     first_error: Arc<watch::Sender<Option<String>>>,
+    /// Whether any of the errors was caused by a full disk.
+    is_out_of_space: Arc<AtomicBool>,
 }
 
 impl GroupFault {
     pub(crate) fn new(lease: Lease) -> Self {
-        Self { lease, first_error: Arc::new(watch::channel(None).0) }
+        Self {
+            lease,
+            first_error: Arc::new(watch::channel(None).0),
+            is_out_of_space: Arc::default(),
+        }
     }
 
     pub(crate) fn watch(&self) -> watch::Receiver<Option<String>> {
         self.first_error.subscribe()
+    }
+
+    pub(crate) fn is_out_of_space(&self) -> bool {
+        self.is_out_of_space.load(Ordering::Relaxed)
     }
 
     /// Ends the leader lease permanently, records the error if it is the first, and returns it as
@@ -37,6 +48,9 @@ impl GroupFault {
     ) -> io::Error {
         self.lease.poison();
         let message = format!("{operation}: {error}");
+        let error = error.into();
+        self.is_out_of_space
+            .fetch_or(quoris_storage::disk::is_out_of_space(&error), Ordering::Relaxed);
         self.first_error.send_if_modified(|first| {
             let is_first = first.is_none();
             if is_first {
@@ -45,6 +59,6 @@ impl GroupFault {
             }
             is_first
         });
-        error.into()
+        error
     }
 }

@@ -38,12 +38,28 @@ impl EntryApplier<'_> {
     /// # Panics
     /// Panics if the payload is not a sequence of complete RESP commands.
     pub fn run_payload(&mut self, payload: &[u8]) -> Result<usize, UnknownCommand> {
+        self.run_payload_filtered(payload, |_, _| true)
+    }
+
+    /// Like [`EntryApplier::run_payload`], but first calls `should_run` with each command's byte
+    /// offset in the payload and its arguments.
+    ///
+    /// # Errors
+    /// As [`EntryApplier::run_payload`].
+    pub fn run_payload_filtered(
+        &mut self,
+        payload: &[u8],
+        mut should_run: impl FnMut(usize, Args<'_>) -> bool,
+    ) -> Result<usize, UnknownCommand> {
         let mut reader = PayloadReader::new(payload);
         let (mut discarded_reply, mut failure_count) = (Vec::new(), 0);
         let (mut is_replay, mut in_transaction) = (false, false);
         while reader.read_batch(self.engine())? {
             reader.prefetch(self.engine());
             for parsed_command in &reader.batch {
+                if !should_run(parsed_command.start, reader.args(parsed_command)) {
+                    continue;
+                }
                 discarded_reply.clear();
                 let mut reply = Writer::new(&mut discarded_reply, Protocol::Resp2).with_limit(0);
                 // A command that fails here failed on the leader in the same way.

@@ -88,7 +88,11 @@ impl Gateway {
     /// Adds the application-level conditions that keep this node from serving.
     pub(crate) fn with_service_state(&self, health: NodeHealth) -> NodeHealth {
         let shard = &self.shard;
-        let unavailable_reason = if shard.loading.status(shard).is_some() {
+        let unavailable_reason = if self.cluster().is_fenced() {
+            Some("was declared lost by a disaster recovery")
+        } else if self.cluster().is_in_safe_mode() {
+            Some("is in safe mode")
+        } else if shard.loading.status(shard).is_some() {
             Some("is loading its data, or needs a leader to commit its log")
         } else if shard.is_installing_snapshot() {
             Some("is loading a snapshot from the leader")

@@ -133,6 +133,10 @@ impl Gateway {
         let Some(index) = self.read_index().await else { return Ok(()) };
         // The new watermark is useless until its index is archived, so keep the newest usable one.
         let archived = group.archive_status().and_then(|status| status.last);
+        // After a disaster recovery, the archive may hold entries that this log never had.
+        if archived > group.status().last_index {
+            return Ok(());
+        }
         let usable = watermarks
             .iter()
             .rfind(|watermark| watermark.index < index && Some(watermark.index) <= archived);

@@ -3,7 +3,6 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use quoris_env::Exit;
 use quoris_env::event_log::Event;
 use tokio::time::{Instant, sleep};
 
@@ -64,7 +63,7 @@ fn close_idle_clients(gateway: &Gateway) {
     }
 }
 
-/// Reacts to leadership changes, and stops the node if its Raft group fails.
+/// Reacts to leadership changes.
 pub(crate) async fn watch_leadership(gateway: Rc<Gateway>) {
     let mut raft_state = gateway.shard.group().watch();
     let current_leader_term =
@@ -72,13 +71,7 @@ pub(crate) async fn watch_leadership(gateway: Rc<Gateway>) {
     let mut leader_term = current_leader_term();
     gateway.is_leader_confirmed.set(raft_state.borrow().is_ready_leader);
     while raft_state.changed().await.is_ok() {
-        let fault = raft_state.borrow_and_update().fault.clone();
-        gateway.is_leader_confirmed.set(raft_state.borrow().is_ready_leader);
-        if let Some(fault) = fault {
-            tracing::error!(error = %fault, "the shard has stopped");
-            gateway.stop(Exit::Failed);
-            return;
-        }
+        gateway.is_leader_confirmed.set(raft_state.borrow_and_update().is_ready_leader);
         let term = current_leader_term();
         if leader_term != term {
             gateway.scripts.abort_for_leadership_change();

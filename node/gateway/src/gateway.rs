@@ -4,6 +4,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
+use std::sync::Arc;
 
 use quoris_cluster::{Cluster, Identity};
 use quoris_config::{AppendFsync, Config};
@@ -36,6 +37,7 @@ use crate::scripts::Scripts;
 use crate::session::Session;
 use crate::sessions::Sessions;
 use crate::stats::Stats;
+use crate::storage_faults::Storage;
 use crate::tracking::Tracking;
 use crate::transactions::WatchTable;
 use crate::upstream::Upstream;
@@ -61,6 +63,7 @@ pub struct Gateway {
     /// ACL users and roles.
     pub(crate) users: AclState,
     pub stats: Stats,
+    pub(crate) storage: Storage,
     /// Slow log, latency monitor, `MONITOR`, traces and similar instrumentation.
     pub instruments: Instruments,
     pub event_log: Rc<dyn EventLog>,
@@ -170,6 +173,11 @@ impl Gateway {
             shard,
             stop,
             stats,
+            storage: Storage {
+                disk: Arc::clone(&env.disk),
+                meta: Arc::clone(&env.meta),
+                offload: env.offload,
+            },
             read_seed: Cell::new(env.entropy.next_u64()),
             assigned_slots: RefCell::new(routes.owned_slots()),
             owned_slots: RefCell::new(routes.owned_slots()),

@@ -77,6 +77,7 @@ mod session;
 mod sessions;
 pub mod settings;
 mod stats;
+mod storage_faults;
 mod tracking;
 mod transactions;
 mod upstream;

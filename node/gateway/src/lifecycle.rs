@@ -50,6 +50,7 @@ impl Gateway {
         tasks.spawn_local(fencing::claim_loop(Rc::clone(self)));
         tasks.spawn_local(proposal_timeout::run(Rc::clone(self)));
         tasks.spawn_local(cron::watch_leadership(Rc::clone(self)));
+        tasks.spawn_local(crate::storage_faults::run(Rc::clone(self)));
         tasks.spawn_local(defrag::run(Rc::clone(self)));
         tasks.spawn_local(upstream::run(Rc::clone(self)));
         tasks.spawn_local(samples::run(Rc::clone(self)));

@@ -134,6 +134,8 @@ pub struct Session {
     pub readonly: Cell<bool>,
     /// `ASKING`, which applies to the next command.
     pub asking: Cell<bool>,
+    /// The connection may access the slots that a disaster recovery is restoring.
+    pub(crate) restores_slots: Cell<bool>,
     /// `CLIENT NO-EVICT`.
     pub no_evict: Cell<bool>,
     /// `CLIENT NO-TOUCH`.
@@ -239,6 +241,7 @@ impl Session {
             user: RefCell::default(),
             readonly: Cell::new(false),
             asking: Cell::new(false),
+            restores_slots: Cell::new(false),
             no_evict: Cell::new(false),
             no_touch: Cell::new(false),
             reply_mode: Cell::default(),
@@ -535,7 +538,9 @@ impl Session {
         self.db.set(0);
         self.protocol.set(Protocol::Resp2);
         self.name.borrow_mut().clear();
-        for flag in [&self.readonly, &self.asking, &self.no_evict, &self.no_touch] {
+        for flag in
+            [&self.readonly, &self.asking, &self.restores_slots, &self.no_evict, &self.no_touch]
+        {
             flag.set(false);
         }
         self.reply_mode.set(ReplyMode::On);

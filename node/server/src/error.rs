@@ -34,6 +34,13 @@ pub enum StartError {
     /// The node's cluster membership record could not be loaded.
     #[error(transparent)]
     Formation(#[from] BootstrapConfigError),
+    /// Another process runs with this node's ID.
+    #[error("{dir}: a node with this ID is running at {address}; the directory is a copy of its data directory, so start this node with an empty one", dir = dir.display())]
+    Cloned {
+        dir: PathBuf,
+        /// The bus address of the other process.
+        address: String,
+    },
     /// The cluster bus secret is unreadable or malformed.
     #[error("cluster-secret-file {path}: {reason}", path = path.display())]
     Secret { path: PathBuf, reason: String },

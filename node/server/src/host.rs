@@ -17,6 +17,7 @@ mod nodes;
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::Context as _;
 use quoris_admin::{NodeRegistry, telemetry};
@@ -28,7 +29,7 @@ use quoris_gateway::Ports;
 use quoris_gateway::process::Process;
 use quoris_gateway::settings::bind_addresses;
 use quoris_shard::ENGINE_VERSION;
-use quoris_storage::{Compaction, DataDir, Disk, RealDisk, open_meta};
+use quoris_storage::{Compaction, DataDir, Disk, RealDisk, disk, open_meta};
 
 use self::nodes::Supervisor;
 use crate::descriptors::DescriptorBudget;
@@ -120,12 +121,22 @@ fn run_node<S: Future<Output = ()> + 'static>(
     let process: Rc<dyn Process> = Rc::new(process);
     let mut config = config.clone();
     runtime.block_on(async {
+        let mut has_run = false;
         loop {
             let node = match Node::start_with_bus_limit(config.clone(), &env, bus_limit).await {
                 Ok(node) => node,
                 Err(StartError::Stopped) => return Ok(Exit::Shutdown),
+                // The disk has filled up again during a restart.
+                Err(error) if has_run && disk::is_full(&*env.disk, env.data.path()) => {
+                    tracing::error!(%error, "the disk is full; this node resumes when space is freed");
+                    tokio::select! {
+                        () = wait_for_space(&env) => continue,
+                        () = stop() => return Ok(Exit::Shutdown),
+                    }
+                }
                 Err(error) => return Err(error.into()),
             };
+            has_run = true;
             let gateway = Rc::clone(node.gateway());
             gateway.instruments.set_process(Rc::clone(&process));
             gateway.init_tracing();
@@ -150,6 +161,12 @@ fn run_node<S: Future<Output = ()> + 'static>(
             config.clone_from(&gateway.config.borrow());
         }
     })
+}
+
+async fn wait_for_space(env: &Env<Tcp>) {
+    while disk::is_full(&*env.disk, env.data.path()) || env.meta.resume().is_err() {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
 }
 
 fn open_env(config: &Config) -> Result<Env<Tcp>, StartError> {

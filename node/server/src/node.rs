@@ -16,8 +16,8 @@ use quoris_cluster::{
 use quoris_config::Config;
 use quoris_consensus as consensus;
 use quoris_consensus::{
-    Admission, Bus, BusTls, GroupError, GroupHandle, GroupOptions, LogKind, Peers, Registry,
-    RngScope, Secret, StallWatchdog, ThreadSpawner, Transport,
+    Admission, Bus, BusTls, GroupError, GroupHandle, GroupOptions, LogKind, Peers, RngScope,
+    Secret, StallWatchdog, ThreadSpawner, Transport,
 };
 use quoris_engine::Seeds;
 use quoris_env::event_log::Event;
@@ -28,7 +28,7 @@ use quoris_gateway::settings::{
 };
 use quoris_gateway::{Gateway, GatewayParts, Listeners, Ports, Tls};
 use quoris_shard::{
-    ImportError, LazyFree, Loading, PendingSettings, RedisFiles, Shard, ShardMachine,
+    ApplyMonitor, ImportError, LazyFree, Loading, PendingSettings, RedisFiles, Shard, ShardMachine,
     ShardMigrationHandler, bytes_on_disk, empty_engine, import_redis_data,
 };
 use quoris_storage::{Disk, LogOptions, LostWrites, read_file};
@@ -70,7 +70,11 @@ impl Node {
         let addresses: Vec<_> = bound_listeners.iter().map(|listener| listener.address).collect();
 
         let options = cluster_options(&config, ports);
-        let (cluster, peers) = load_cluster(&config, options, env)?;
+        let stop = StopHandle::default();
+        let (cluster, peers) = load_cluster(&config, options, stop.clone(), env)?;
+        if let Some(address) = cluster.find_running_original().await {
+            return Err(StartError::Cloned { dir: config.dir().to_owned(), address });
+        }
         // The persistent record of the node's cluster, its shard and the bus secret.
         let bootstrap_config = cluster.bootstrap_config();
         let identity = Identity::load(bootstrap_config, &*env.meta, &*env.entropy)?;
@@ -81,7 +85,8 @@ impl Node {
             let operation = "start the thread that frees memory";
             StartError::System { operation, source }
         })?;
-        let stop = StopHandle::default();
+        let apply_monitor = ApplyMonitor::open(&*env.disk, env.data.path())
+            .map_err(|source| StartError::System { operation: "open apply.marker", source })?;
         let shard = Shard::new(quoris_shard::ShardParts {
             engine: empty_engine(identity.hash_seed),
             cluster: Rc::clone(&cluster),
@@ -92,6 +97,7 @@ impl Node {
             event_log: Rc::clone(&env.event_log),
             stop: stop.clone(),
             migration_limits: env.limits.migration,
+            apply_monitor,
         });
         let gateway_parts = GatewayParts {
             config,
@@ -118,7 +124,7 @@ impl Node {
             syncers: Arc::clone(&env.syncers),
             offload: env.offload,
             peers,
-            registry: Registry::new(),
+            registry: cluster.registry(),
             clock: consensus::NodeClock::new(Rc::clone(&env.clock)),
             scope: RngScope::new(env.entropy.next_u64()),
             watchdog,
@@ -238,6 +244,7 @@ fn warn_of_lost_writes<T: Transport>(env: &Env<T>) {
 fn load_cluster<T: Transport>(
     config: &Config,
     options: ClusterOptions,
+    stop: StopHandle,
     env: &Env<T>,
 ) -> Result<(Rc<Cluster>, Peers), StartError> {
     let secret = configured_secret(config, &*env.disk)?;
@@ -250,13 +257,7 @@ fn load_cluster<T: Transport>(
     let tls = BusTls::new(&bootstrap_config.secrets(), encryption, env.offload);
     let (transport, seed) = (env.transport.clone(), env.entropy.next_u64());
     let peers = Peers::new(transport, address_book, tls, raft_timing(config), seed);
-    let cluster = Cluster::new(
-        bootstrap_config,
-        options,
-        (addresses, peers.clone()),
-        env.engine_version,
-        env,
-    )?;
+    let cluster = Cluster::new(bootstrap_config, options, (addresses, peers.clone()), stop, env)?;
     Ok((cluster, peers))
 }
 

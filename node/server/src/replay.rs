@@ -20,6 +20,7 @@ use quoris_shard::{ENGINE_VERSION, empty_engine};
 use quoris_storage::{
     Archive, Disk, LogItem, LogTail, Record, RecordKind, SnapshotFile, SnapshotMeta, Snapshots, utc,
 };
+use quoris_topology::recovery::TERMS_PER_GENERATION;
 use serde::Serialize;
 
 /// The size at which buffered snapshot data is written out.
@@ -198,6 +199,15 @@ impl Replay {
         }
         // Continuity comes first: an entry after a gap says nothing about the target time.
         ensure!(index == next, "entries {next} to {} are missing", index - 1);
+        // A recovered log continues with a membership entry in the first term of a generation. If
+        // the archive has another entry at that index, it came from a node that was declared lost.
+        let is_first_of_generation = term.is_multiple_of(TERMS_PER_GENERATION);
+        ensure!(
+            term / TERMS_PER_GENERATION == state.meta.term / TERMS_PER_GENERATION
+                || is_first_of_generation,
+            "entry {index} follows a disaster recovery that discarded archived entries: use a \
+             later backup"
+        );
         if record.kind == RecordKind::Batch {
             if stamp.now_ms > self.until_ms {
                 report.next_ms = Some(stamp.now_ms);

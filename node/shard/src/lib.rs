@@ -13,7 +13,8 @@
 //! - `settings` and [`functions`] replicate the leader's configuration and the cluster's function
 //!   libraries;
 //! - `migration` migrates slots to other shards;
-//! - `time` monitors clock skew.
+//! - `time` monitors clock skew;
+//! - `poison` ends safe mode.
 //!
 //! # Changing the state
 //!
@@ -43,6 +44,7 @@ mod lazy_free;
 mod loading;
 mod machine;
 mod migration;
+mod poison;
 mod saves;
 mod settings;
 pub mod tags;
@@ -74,7 +76,8 @@ pub use self::lazy_free::LazyFree;
 pub use self::loading::{Loading, LoadingStatus, bytes_on_disk};
 pub use self::machine::{ShardMachine, empty_engine};
 use self::migration::MigrationState;
-pub use self::migration::ShardMigrationHandler;
+pub use self::migration::{ShardMigrationHandler, SlotRecoveryError};
+pub use self::poison::ApplyMonitor;
 pub use self::saves::{SaveJob, SaveKind, SaveState, SaveStats};
 pub use self::settings::PendingSettings;
 pub use self::time::ResetTimeError;
@@ -114,6 +117,7 @@ pub struct Shard {
     frontend: RefCell<Option<Weak<dyn Frontend>>>,
     function_changes: FunctionChanges,
     migration: MigrationState,
+    apply_monitor: ApplyMonitor,
     /// Whether a snapshot for the full resync of a Redis replica is being written.
     is_writing_full_resync: Cell<bool>,
     /// Whether the keys have been discarded to make room for a snapshot from the leader.
@@ -145,6 +149,7 @@ pub struct ShardParts {
     /// Stops the node.
     pub stop: StopHandle,
     pub migration_limits: MigrationLimits,
+    pub apply_monitor: ApplyMonitor,
 }
 
 /// Statistics of a replica.
@@ -182,6 +187,7 @@ impl Shard {
             event_log,
             stop,
             migration_limits,
+            apply_monitor,
         } = parts;
         let now_ms = clock.unix_ms();
         Rc::new(Shard {
@@ -205,6 +211,7 @@ impl Shard {
             is_writing_full_resync: Cell::new(false),
             is_installing_snapshot: Cell::new(false),
             migration: MigrationState::new(migration_limits),
+            apply_monitor,
             time: ShardTime::default(),
             replay_error: Cell::default(),
             rng: RefCell::new(Rng::new(entropy.next_u64())),
@@ -224,6 +231,7 @@ impl Shard {
     pub fn set_group(&self, group: GroupHandle) {
         *self.group.borrow_mut() = Some(group);
         loading::on_snapshot_loaded(self);
+        self.check_for_poison();
     }
 
     /// Detaches the group, so that the caller can shut it down.
@@ -240,6 +248,7 @@ impl Shard {
         tasks.spawn_local(functions::run(Rc::clone(self)));
         tasks.spawn_local(migration::run(Rc::clone(self)));
         tasks.spawn_local(migration::purge_dropped_slots(Rc::clone(self)));
+        tasks.spawn_local(poison::run(Rc::clone(self)));
         tasks.spawn_local(saves::run(Rc::clone(self)));
         tasks.spawn_local(verify::compute_digests(Rc::clone(self)));
         tasks.spawn_local(verify::run(Rc::clone(self)));

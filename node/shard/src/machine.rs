@@ -69,7 +69,9 @@ impl StateMachine for ShardMachine {
     }
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        self.shard().frontend().poll_ready(cx)
+        let shard = self.shard();
+        std::task::ready!(shard.poll_past_poison(self.applied, cx));
+        shard.frontend().poll_ready(cx)
     }
 
     fn fatal_error(&self) -> Option<String> {
@@ -105,11 +107,23 @@ impl StateMachine for ShardMachine {
         {
             return;
         }
+        let is_suspect = shard.apply_monitor.begin_entry(entry.position);
+        let skipped = shard.skipped_offsets(entry.position);
         let mut result = Ok(0);
         let mut effects = expiry::apply_entry(&shard, entry.tag, || {
             let mut engine = shard.engine.borrow_mut();
             let mut entry_cx = engine.begin_entry(stamp, shard.interests.get());
-            result = entry_cx.run_payload(entry.payload);
+            result = if is_suspect || !skipped.is_empty() {
+                entry_cx.run_payload_filtered(entry.payload, |offset, args| {
+                    let should_run = !skipped.contains(&offset);
+                    if should_run {
+                        shard.apply_monitor.begin_command(entry.position, offset, &args);
+                    }
+                    should_run
+                })
+            } else {
+                entry_cx.run_payload(entry.payload)
+            };
             entry_cx.finish()
         });
         let failed_commands = match result {
@@ -135,6 +149,12 @@ impl StateMachine for ShardMachine {
 
     fn skip(&mut self, position: LogPosition) {
         self.advance_to(position);
+    }
+
+    fn apply_done(&mut self) {
+        if let Some(shard) = self.shard.upgrade() {
+            shard.apply_monitor.clear();
+        }
     }
 
     fn begin_snapshot(&mut self, out: &mut Vec<u8>) -> SnapshotProgress {

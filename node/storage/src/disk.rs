@@ -138,6 +138,27 @@ fn replace_with_mode(disk: &dyn Disk, path: &Path, bytes: &[u8], mode: OpenMode)
     disk.sync_dir(parent(path))
 }
 
+/// Whether a test write of a few megabytes to `dir` fails for lack of space or quota.
+pub fn is_full(disk: &dyn Disk, dir: &Path) -> bool {
+    const PROBE_BYTES: usize = 4 << 20;
+    let path = dir.join("space.tmp");
+    let written = disk.open(&path, OpenMode::Truncate).and_then(|file| {
+        // Incompressible, because some file systems do not store zeros.
+        let bytes = (0..PROBE_BYTES as u32 / 4)
+            .flat_map(|word| crc32c::crc32c(&word.to_le_bytes()).to_le_bytes());
+        file.write_all_at(&bytes.collect::<Vec<u8>>(), 0)?;
+        file.sync_data()
+    });
+    // The file may not have been created.
+    let _ = disk.remove_file(&path);
+    written.is_err_and(|error| is_out_of_space(&error))
+}
+
+/// Whether the error means that the disk is full or a quota is exhausted.
+pub fn is_out_of_space(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
+
 /// Reads a whole file.
 ///
 /// # Errors

@@ -13,14 +13,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::disk::{Disk, OpenMode, replace_file};
+use crate::disk::{Disk, replace_file};
 use crate::log::{Log, LogOptions, Record};
 use crate::snapshots::SnapshotFile;
 
 const DIR_NAME: &str = "lost-writes";
 const README_FILE: &str = "README";
 const SNAPSHOT_FILE: &str = "snapshot.rdb";
-const CHUNK_BYTES: usize = 1 << 20;
 
 /// The `lost-writes` directory of one node.
 #[derive(Clone, Debug)]
@@ -99,7 +98,7 @@ impl LostWrites {
             dir.display()
         );
         if let Some(snapshot) = &discarded.snapshot {
-            self.copy_snapshot(snapshot, &dir.join(SNAPSHOT_FILE))?;
+            snapshot.copy_to(&*self.disk, &dir.join(SNAPSHOT_FILE))?;
             let index = snapshot.meta().index;
             let line =
                 format!("{SNAPSHOT_FILE} holds the data as of entry {index}, in RDB format.\n");
@@ -140,13 +139,5 @@ impl LostWrites {
             }
         }
         Ok(())
-    }
-
-    fn copy_snapshot(&self, snapshot: &SnapshotFile, to: &Path) -> io::Result<()> {
-        let file = self.disk.open(to, OpenMode::Truncate)?;
-        for offset in (0..snapshot.file_bytes()).step_by(CHUNK_BYTES) {
-            file.write_all_at(&snapshot.read_chunk(offset, CHUNK_BYTES)?, offset)?;
-        }
-        file.sync_data()
     }
 }

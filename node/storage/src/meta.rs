@@ -134,6 +134,13 @@ pub trait Meta: Send + Sync + 'static {
     /// As [`Meta::put`].
     fn flush(&self) -> Result<(), MetaError>;
 
+    /// After a failed write, replaces the file with the contents in memory, so that changes succeed
+    /// again. Does nothing if no write has failed.
+    ///
+    /// # Errors
+    /// [`MetaError::Io`] or [`MetaError::Failed`]. The call can be repeated.
+    fn resume(&self) -> Result<(), MetaError>;
+
     /// Sets the value of `key`, durable on return.
     ///
     /// # Errors

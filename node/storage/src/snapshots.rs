@@ -319,6 +319,20 @@ pub struct SnapshotFile {
 }
 
 impl SnapshotFile {
+    /// Writes a durable copy of the file to `path`.
+    ///
+    /// # Errors
+    /// Returns the I/O error.
+    pub fn copy_to(&self, disk: &dyn Disk, path: &Path) -> std::io::Result<()> {
+        const COPY_CHUNK_BYTES: usize = 1 << 20;
+        let file = disk.open(path, OpenMode::Truncate)?;
+        for offset in (0..self.file_bytes()).step_by(COPY_CHUNK_BYTES) {
+            file.write_all_at(&self.read_chunk(offset, COPY_CHUNK_BYTES)?, offset)?;
+        }
+        file.sync_data()?;
+        disk.sync_dir(crate::disk::parent(path))
+    }
+
     /// Opens a snapshot of any group and with any file name, such as one from a backup.
     ///
     /// # Errors

@@ -21,6 +21,7 @@ use crate::id::{Epoch, JobId, NodeId, ShardId, Term};
 use crate::migration::{Migration, MigrationSpec, Phase, Side, Step};
 use crate::node::{Address, Node};
 use crate::plan::{Plan, SHARD_MEMBERS_MAX, check_voters, revise_voters};
+use crate::recovery::{Completion, PoisonCommand, SKIPPED_COMMANDS_MAX};
 use crate::slot_map::SlotMap;
 use crate::topology::{FINISHED_JOBS_MAX, Shard, Topology};
 use crate::users::{USERS_BYTES_MAX, UserChange, Users};
@@ -59,6 +60,8 @@ impl Topology {
             Change::StartMigrations { specs, at_ms } => self.start_migrations(&specs, at_ms),
             Change::AdvanceMigration { id, step, at_ms } => self.advance_migration(id, step, at_ms),
             Change::SettleMigration { id, side } => self.settle_migration(id, side),
+            Change::Recover { completion, at_ms } => self.recover(&completion, at_ms),
+            Change::SkipCommand(command) => self.skip_command(command),
         };
         match effect {
             Ok(NoChange) => ChangeOutcome::Unchanged,
@@ -378,6 +381,49 @@ impl Topology {
         }
         self.archive_settled();
         Ok(Internal)
+    }
+
+    fn recover(&mut self, completion: &Completion, at_ms: u64) -> Result<Effect, ChangeError> {
+        let generation = self.fence.generation;
+        if completion.fence.generation == generation {
+            return Ok(NoChange);
+        }
+        if completion.fence.generation < generation {
+            return Err(ChangeError::GenerationConflict { generation });
+        }
+        // Later steps can fail, so all of them modify a copy.
+        let mut next = self.clone();
+        next.fence.merge(&completion.fence);
+        for (shard, slots) in &completion.owners {
+            let position = next.shard_position(*shard)?;
+            next.epoch = next.epoch.max(completion.epoch).next();
+            next.set_slot_owner(slots, Some(position));
+        }
+        for mut job in core::mem::take(&mut next.migrations) {
+            let owner = job.slots().next().and_then(|slot| next.shard_of(slot));
+            job.end_by_recovery(owner.is_some_and(|shard| shard.id == job.to), at_ms);
+            next.migrations.push(job);
+        }
+        next.archive_settled();
+        for node in next.fence.lost.clone() {
+            next.remove_node(node)?;
+            next.removed.insert(node);
+        }
+        next.voters = revise_voters(next.nodes.values(), &next.voters, |_| true);
+        next.epoch = next.epoch.max(completion.epoch);
+        *self = next;
+        Ok(ClientVisible)
+    }
+
+    fn skip_command(&mut self, command: PoisonCommand) -> Result<Effect, ChangeError> {
+        self.shard_position(command.shard)?;
+        if self.skipped.contains(&command) {
+            return Ok(NoChange);
+        }
+        self.skipped.push(command);
+        self.skipped.drain(..self.skipped.len().saturating_sub(SKIPPED_COMMANDS_MAX));
+        // The epoch advances so that a node which replays the topology's log keeps its newer copy.
+        Ok(ClientVisible)
     }
 
     /// Marks a removed shard's side of its migrations as settled, since it has nothing left to

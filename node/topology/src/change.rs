@@ -14,6 +14,7 @@ use crate::id::{Epoch, JobId, NodeId, ShardId, Term};
 use crate::migration::{InvalidTransition, MigrationSpec, Side, Step};
 use crate::node::{Address, AddressError, Node};
 use crate::plan::Plan;
+use crate::recovery::{Completion, PoisonCommand};
 use crate::users::{USERS_BYTES_MAX, UserChange};
 
 /// One entry of the topology group's log.
@@ -81,6 +82,14 @@ pub enum Change {
     /// Records that the source or target shard has cleaned up after a migration completed or was
     /// cancelled.
     SettleMigration { id: JobId, side: Side },
+    /// Completes a disaster recovery.
+    Recover {
+        completion: Completion,
+        /// Unix time in milliseconds.
+        at_ms: u64,
+    },
+    /// Makes all replicas of a shard skip a command in its log.
+    SkipCommand(PoisonCommand),
 }
 
 impl Change {
@@ -141,6 +150,7 @@ pub enum ChangeError {
     FunctionVersionConflict { version: u64 },
     UserVersionConflict { version: u64 },
     UsersTooLarge,
+    GenerationConflict { generation: u64 },
 }
 
 impl fmt::Display for ChangeError {
@@ -217,6 +227,9 @@ impl fmt::Display for ChangeError {
                     f,
                     "the names and rules of all users exceed the limit of {USERS_BYTES_MAX} bytes"
                 )
+            }
+            Self::GenerationConflict { generation } => {
+                write!(f, "another recovery has completed generation {generation}")
             }
             Self::UndecidedJob(job) => write!(f, "migration {job} has no outcome yet"),
         }

@@ -11,6 +11,7 @@
 //! | 2 | slot migrations |
 //! | 3 | ACL users |
 //! | 4 | departures (recently removed or replaced nodes) |
+//! | 5 | disaster recovery |
 //!
 //! The encoder writes the oldest format that can represent the value. A release can therefore share
 //! a cluster with its predecessor until a new feature is used.
@@ -28,8 +29,8 @@ use alloc::{format, vec};
 use core::fmt;
 
 use quoris_types::{SLOT_COUNT, SlotRange};
-use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
+use serde::de::{DeserializeOwned, Error as _};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::change::Change;
 use crate::departure::Departure;
@@ -37,15 +38,17 @@ use crate::functions::Functions;
 use crate::id::{ClusterId, Epoch, NodeId};
 use crate::migration::Migration;
 use crate::node::Node;
+use crate::recovery::{Fence, PoisonCommand};
 use crate::slot_map::SlotMap;
 use crate::topology::{FINISHED_JOBS_MAX, Shard, Topology};
 use crate::users::Users;
 
 /// The newest format that this release can read.
-pub const FORMAT_VERSION: u8 = 4;
+pub const FORMAT_VERSION: u8 = 5;
 const FORMAT_WITH_MIGRATIONS: u8 = 2;
 const FORMAT_WITH_USERS: u8 = 3;
 const FORMAT_WITH_DEPARTURES: u8 = 4;
+const FORMAT_WITH_RECOVERY: u8 = 5;
 
 /// The maximum size of an encoded change that the decoder accepts.
 pub const CHANGE_BYTES_MAX: usize = 4 << 20;
@@ -122,6 +125,7 @@ impl Change {
             | Self::SettleMigration { .. } => FORMAT_WITH_MIGRATIONS,
             Self::SetUsers(_) => FORMAT_WITH_USERS,
             Self::SetSuccessor { .. } => FORMAT_WITH_DEPARTURES,
+            Self::Recover { .. } | Self::SkipCommand(_) => FORMAT_WITH_RECOVERY,
             _ => 1,
         }
     }
@@ -158,6 +162,23 @@ struct TopologySnapshot {
     functions: Option<Functions>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     users: Option<Users>,
+    #[serde(default, skip_serializing_if = "Fence::is_initial")]
+    fence: Fence,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    skipped: Vec<PoisonCommand>,
+}
+
+/// Serializes a topology as a string that holds its [snapshot](Topology::snapshot).
+impl Serialize for Topology {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&String::from_utf8_lossy(&self.snapshot()))
+    }
+}
+
+impl<'de> Deserialize<'de> for Topology {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Self::restore(String::deserialize(deserializer)?.as_bytes()).map_err(D::Error::custom)
+    }
 }
 
 impl Topology {
@@ -177,8 +198,11 @@ impl Topology {
             finished: self.finished.clone(),
             functions: self.functions().cloned(),
             users: self.users().map(|users| Users::clone(users)),
+            fence: self.fence.clone(),
+            skipped: self.skipped.clone(),
         };
         let format = match (&snapshot.users, has_migrations) {
+            _ if !(self.fence.is_initial() && self.skipped.is_empty()) => FORMAT_WITH_RECOVERY,
             _ if !snapshot.departures.is_empty() => FORMAT_WITH_DEPARTURES,
             (Some(_), _) => FORMAT_WITH_USERS,
             (None, true) => FORMAT_WITH_MIGRATIONS,
@@ -209,6 +233,8 @@ impl Topology {
             finished: snapshot.finished,
             functions: snapshot.functions.map(Arc::new),
             users: snapshot.users.map(Arc::new),
+            fence: snapshot.fence,
+            skipped: snapshot.skipped,
         };
         topology.check_invariants()?;
         Ok(topology)

@@ -9,6 +9,8 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
+use crate::recovery::PoisonCommand;
+
 /// A node's state in its two Raft groups.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -23,6 +25,12 @@ pub struct NodeHealth {
     pub topology: GroupHealth,
     /// The peers to which this node cannot open a bus connection.
     pub unreachable: Vec<UnreachablePeer>,
+    /// The command at which the node has stopped in safe mode.
+    pub poison: Option<PoisonCommand>,
+    /// Whether the node takes part in a disaster recovery that has not been completed.
+    pub is_recovery_pending: bool,
+    /// The IDs under which two processes have recently pinged this node.
+    pub duplicates: Vec<String>,
 }
 
 /// A node's state in one Raft group.
@@ -42,6 +50,8 @@ pub struct GroupHealth {
     pub is_reconfiguring: bool,
     /// Entries that the leader has announced as committed and the node has not applied.
     pub lag_entries: u64,
+    /// Whether the node has lost part of its state, and does not vote.
+    pub has_lost_state: bool,
     /// The error that stopped the group on this node.
     pub fault: Option<String>,
     /// The result of a write probe. Present if the node has just committed and applied a no-op

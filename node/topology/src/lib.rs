@@ -74,6 +74,7 @@ mod leaders;
 pub mod migration;
 mod node;
 mod plan;
+pub mod recovery;
 mod routing;
 mod slot_map;
 #[cfg(test)]

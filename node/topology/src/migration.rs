@@ -317,6 +317,16 @@ impl Migration {
         Ok(true)
     }
 
+    /// Ends the job after a disaster recovery has cleaned up both shards.
+    pub(crate) fn end_by_recovery(&mut self, has_moved: bool, at_ms: u64) {
+        let phase = if has_moved { Phase::Moved } else { Phase::Cancelled };
+        if self.phase != phase {
+            self.reason = "ended by a disaster recovery".into();
+            self.decide(phase, at_ms);
+        }
+        (self.source_settled, self.target_settled) = (true, true);
+    }
+
     fn decide(&mut self, phase: Phase, at_ms: u64) {
         self.phase = phase;
         self.ended_ms = at_ms;

@@ -23,6 +23,7 @@ use crate::id::{ClusterId, Epoch, JobId, NodeId, ShardId, Term};
 use crate::migration::Migration;
 use crate::node::Node;
 use crate::plan::Plan;
+use crate::recovery::{Fence, PoisonCommand};
 use crate::slot_map::SlotMap;
 use crate::users::Users;
 
@@ -89,6 +90,8 @@ pub struct Topology {
     pub(crate) finished: Vec<Migration>,
     pub(crate) functions: Option<Arc<Functions>>,
     pub(crate) users: Option<Arc<Users>>,
+    pub(crate) fence: Fence,
+    pub(crate) skipped: Vec<PoisonCommand>,
 }
 
 impl Default for Topology {
@@ -113,6 +116,8 @@ impl Topology {
             finished: Vec::new(),
             functions: None,
             users: None,
+            fence: Fence::default(),
+            skipped: Vec::new(),
         }
     }
 
@@ -251,6 +256,16 @@ impl Topology {
     pub fn migration_of(&self, slot: Slot) -> Option<&Migration> {
         let mut active = self.migrations.iter().filter(|job| job.locks_slots());
         active.find(|job| job.slots.iter().any(|range| range.contains(slot)))
+    }
+
+    /// Returns the fence of the last completed recovery.
+    pub fn fence(&self) -> &Fence {
+        &self.fence
+    }
+
+    /// Returns the commands that replicas must not apply, oldest first.
+    pub fn skipped_commands(&self) -> &[PoisonCommand] {
+        &self.skipped
     }
 
     /// Looks up an active or finished job.

@@ -7,6 +7,7 @@
 pub mod backups;
 pub mod clocks;
 pub mod crashes;
+pub mod disasters;
 pub mod disks;
 pub mod divergence;
 pub mod elections;

@@ -7,6 +7,7 @@ mod bus;
 mod clocks;
 mod controller;
 mod crashes;
+mod disasters;
 mod events;
 mod failover;
 mod health;

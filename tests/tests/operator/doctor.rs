@@ -1,13 +1,13 @@
 //! Recovers a cluster by doing what `cluster-cli doctor` advises, and nothing else.
 //!
 //! Suggested commands run as printed, with `--yes` for the prompt and a node in place of
-//! `NEW:PORT`. Two kinds of advice are prose: to restart nodes, and to send `CLUSTER MEET`.
+//! `NEW:PORT`. Two kinds of advice are prose: to restart nodes, and to run `recover` with the new
+//! addresses of all nodes.
 
 use std::net::SocketAddr;
 
 use anyhow::Result;
 use fastrand::Rng;
-use quoris_tests::client::query;
 
 use super::cli::Cli;
 use super::deployment::{Deployment, State};
@@ -106,9 +106,10 @@ impl Recovery<'_> {
                 }
             }
         }
-        if self.damage.has_moved_all && problems().any(|it| it.explanation.contains("CLUSTER MEET"))
+        if self.damage.has_moved_all
+            && problems().any(|it| it.explanation.contains("changed their addresses"))
         {
-            self.introduce_nodes();
+            self.reconnect_nodes()?;
         }
         for finding in problems() {
             let is_subject = |address: &&SocketAddr| finding.text.starts_with(&address.to_string());
@@ -141,15 +142,15 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    /// Sends one node `CLUSTER MEET` with the address of each other node.
-    fn introduce_nodes(&mut self) {
-        let Some(seed) = self.deployment.seed() else { return };
-        self.cli.note(format_args!("{seed} is sent CLUSTER MEET for the other nodes"));
-        for other in self.deployment.addresses(State::InUse).into_iter().filter(|it| *it != seed) {
-            let bus_port = self.deployment.node(other).bus_port();
-            // If this fails, `doctor` repeats its advice.
-            let _ =
-                query(seed, &format!("CLUSTER MEET {} {} {bus_port}", other.ip(), other.port()));
+    /// Runs `recover` with the current address of every running member.
+    fn reconnect_nodes(&mut self) -> Result<()> {
+        // A member that is not named would be declared lost.
+        if !self.deployment.addresses(State::Crashed).is_empty() {
+            return Ok(());
         }
+        let topology = self.deployment.topology()?;
+        let members = topology.members().filter_map(|it| self.deployment.find_running(&it.id));
+        let addresses: Vec<String> = members.map(|address| address.to_string()).collect();
+        self.run_advised(&format!("recover {} --yes", addresses.join(" ")))
     }
 }

@@ -48,6 +48,14 @@ const DIRECTIVES: &[Directive] = &[
          not set, the node uses the secret that it received when the cluster was created.",
     )
     .immutable(),
+    text(
+        "cluster-seeds",
+        "",
+        "Cluster bus addresses of some members, as `host:port` separated by spaces. While a \
+         peer is unreachable, the node contacts them, so that the cluster reconnects after all \
+         IP addresses have changed. Use DNS names or other addresses that remain valid.",
+    )
+    .validated_by(validators::seeds),
     integer(
         "cluster-node-timeout",
         (100, 60_000),

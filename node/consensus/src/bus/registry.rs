@@ -1,6 +1,6 @@
 //! Routes cluster bus calls to the groups that this node is a member of.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -20,11 +20,14 @@ use crate::types::{GroupId, Raft, RaftId};
 
 /// The running groups of a node. Clones share the registry.
 #[derive(Clone, Default)]
-pub struct Registry(Arc<Mutex<BTreeMap<GroupId, Member>>>);
+pub struct Registry {
+    groups: Arc<Mutex<BTreeMap<GroupId, Member>>>,
+    fenced: Arc<Mutex<BTreeSet<RaftId>>>,
+}
 
 impl fmt::Debug for Registry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let groups = self.0.lock().expect("the mutex is not poisoned");
+        let groups = self.groups.lock().expect("the mutex is not poisoned");
         f.debug_set().entries(groups.keys()).finish()
     }
 }
@@ -62,13 +65,18 @@ impl Registry {
         Self::default()
     }
 
+    /// Rejects all further Raft calls from or to these nodes.
+    pub fn fence(&self, nodes: impl IntoIterator<Item = RaftId>) {
+        self.fenced.lock().expect("the mutex is not poisoned").extend(nodes);
+    }
+
     /// Registers a group. Returns `None` if it is already registered.
     pub(crate) fn register(
         &self,
         group: GroupId,
         make_member: impl FnOnce(watch::Receiver<bool>) -> Member,
     ) -> Option<Registration> {
-        let mut groups = self.0.lock().expect("the mutex is not poisoned");
+        let mut groups = self.groups.lock().expect("the mutex is not poisoned");
         if groups.contains_key(&group) {
             return None;
         }
@@ -81,8 +89,12 @@ impl Registry {
     /// or an unknown group.
     pub(super) fn find(&self, route: Option<Route>) -> Result<Member, Status> {
         let route = route.ok_or_else(|| Status::invalid_argument("route is missing"))?;
+        let fenced = self.fenced.lock().expect("the mutex is not poisoned");
+        if let Some(node) = [route.from, route.to].iter().find(|node| fenced.contains(node)) {
+            return Err(Status::permission_denied(format!("node {node:016x} was declared lost")));
+        }
         let group = GroupId(route.group_id);
-        let groups = self.0.lock().expect("the mutex is not poisoned");
+        let groups = self.groups.lock().expect("the mutex is not poisoned");
         let Some(member) = groups.get(&group) else {
             return Err(Status::not_found(format!("group {group} is not on this node")));
         };
@@ -99,7 +111,7 @@ impl Registry {
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        self.registry.0.lock().expect("the mutex is not poisoned").remove(&self.group);
+        self.registry.groups.lock().expect("the mutex is not poisoned").remove(&self.group);
         let _ = self.unregister.send(true);
     }
 }

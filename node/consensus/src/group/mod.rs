@@ -5,6 +5,7 @@ pub(crate) mod compaction;
 mod election;
 mod export;
 mod fetch_snapshot;
+mod force;
 mod health;
 mod heartbeats;
 mod leader_probe;
@@ -45,7 +46,7 @@ use crate::runtime::RngScope;
 use crate::snapshot_status::{SnapshotStatus, SnapshotTracker};
 use crate::timeline::EntryTimeline;
 use crate::timing::{Durability, Timing};
-use crate::types::{GroupId, Proposal, Raft, RaftId, TypeConfig};
+use crate::types::{GroupId, LogPosition, Proposal, Raft, RaftId, TypeConfig};
 
 /// This node does not lead the group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
@@ -155,6 +156,11 @@ impl GroupHandle {
         self.0.election_gate.is_recovering()
     }
 
+    /// Whether [`RaftState::fault`] was caused by a full disk.
+    pub fn is_out_of_space(&self) -> bool {
+        self.0.integrity.fault.is_out_of_space()
+    }
+
     /// Subscribes to the list of state losses and recoveries since the group started. It only
     /// grows.
     pub fn integrity_events(&self) -> watch::Receiver<Vec<IntegrityEvent>> {
@@ -178,6 +184,29 @@ impl GroupHandle {
     pub fn set_campaign_disabled(&self, disabled: bool) {
         self.0.election_gate.set_campaign_disabled(disabled);
         self.0.raft.runtime_config().elect(self.0.election_gate.may_campaign());
+    }
+
+    /// Like [`GroupHandle::set_campaign_disabled`], for a node that must not lead even if no other
+    /// member can. The two settings are independent.
+    pub fn set_suspended(&self, is_suspended: bool) {
+        self.0.election_gate.set_suspended(is_suspended);
+        self.0.raft.runtime_config().elect(self.0.election_gate.may_campaign());
+    }
+
+    /// A committed position that this node has synced. Its log never ends before it, unless the
+    /// data directory is rolled back.
+    pub fn durable_commit(&self) -> Option<LogPosition> {
+        let marks = self.0.integrity.watermark.marks();
+        let quoris_storage::Position { term, index } = marks.durable.min(marks.committed)?;
+        Some(LogPosition { term, index })
+    }
+
+    /// Enters recovery if the log ends before `position`, which a peer remembers as this node's
+    /// [`GroupHandle::durable_commit`].
+    pub async fn check_for_rollback(&self, position: LogPosition) {
+        if self.has_other_voters() && !self.is_leader() {
+            self.0.scope.run(self.0.integrity.check_for_rollback(position.into())).await;
+        }
     }
 
     /// Starts an election now, if this node may campaign. Voters reject it while the leader's lease

@@ -7,12 +7,14 @@
 //! known to have had before. The flag is stored in the [`GroupWatermark`], so it survives restarts.
 //! That *watermark* is a separate file that records how far the log and the vote had advanced.
 //!
-//! A loss is detected in two ways:
+//! A loss is detected in three ways:
 //!
 //! - At startup, by comparing the log, the vote and the watermark with each other ([`startup`]).
 //! - By the leader, which opens every stream with a summary of its log ([`wire::LeaderView`], the
 //!   *view*): the last entry that this node has acknowledged to it, and the first index of each
 //!   term. That catches a consistent rollback of the whole directory, until the leader changes.
+//! - By any peer that remembers a position which this node had synced. That catches such a rollback
+//!   for as long as one of those peers keeps running.
 //!
 //! The opposite case is a node that has entries which a majority has lost ([`discarded`]).
 
@@ -88,6 +90,8 @@ pub(crate) struct IntegrityState {
     compared_term: tokio::sync::Mutex<Option<u64>>,
     /// The end of the log at startup. Entries up to here may have been committed by then.
     last_at_startup: Option<Position>,
+    /// An operator has allowed this start to continue with the remaining state.
+    accepts_loss: bool,
     events: watch::Sender<Vec<IntegrityEvent>>,
 }
 
@@ -107,6 +111,7 @@ impl IntegrityState {
             recovery_started: Notify::new(),
             compared_term: tokio::sync::Mutex::default(),
             last_at_startup: startup.last,
+            accepts_loss: startup.accepts_loss,
             events: watch::Sender::new(loss_event.into_iter().collect()),
         }
     }
@@ -162,6 +167,15 @@ impl Integrity {
             *compared_term = Some(term);
         }
         Ok(())
+    }
+
+    /// Starts recovery if the log ends before a position that this node once had.
+    pub(crate) async fn check_for_rollback(&self, had: LogId) {
+        let last = self.raft.with_raft_state(|state| state.log_ids.last().copied()).await;
+        if !self.state.accepts_loss && last.is_ok_and(|last| last < Some(had)) {
+            // A failure is reported through the group's fault.
+            let _ = self.begin_recovery(to_position(had)).await;
+        }
     }
 
     /// Records the commit index in a request from a leader.
@@ -241,7 +255,7 @@ impl Integrity {
         target.committed.is_some() && self.applied() >= target.committed.max(target.last_known)
     }
 
-    async fn end_recovery(&self) -> io::Result<()> {
+    pub(crate) async fn end_recovery(&self) -> io::Result<()> {
         if let LogStore::Segments(log) = &self.store {
             log.sync().await?;
         }

@@ -20,6 +20,7 @@ pub(crate) struct StartupCheck {
     pub(super) last_known: Option<Position>,
     /// The last entry that the node has now.
     pub(super) last: Option<Position>,
+    pub(super) accepts_loss: bool,
 }
 
 /// The on-disk state of one group.
@@ -142,6 +143,7 @@ pub(crate) async fn check_at_startup(
     Ok(StartupCheck {
         last_known: stored.marks.durable.filter(|_| is_recovering),
         last: stored.last(),
+        accepts_loss: stored.marks.accepts_loss,
         loss,
     })
 }

@@ -8,6 +8,7 @@
 //! Write handlers run on every replica when a Raft log entry, which holds a batch of commands, is
 //! applied. Internal commands (`quoris.*`) are proposed by the shard leader itself.
 
+mod abort;
 mod bitmaps;
 pub mod blocking;
 mod budget;
@@ -63,4 +64,5 @@ pub static FAMILIES: &[&[Command]] = &[
     strings::COMMANDS,
     time::COMMANDS,
     verify::COMMANDS,
+    abort::COMMANDS,
 ];

@@ -157,6 +157,27 @@ pub enum Event {
         /// `topology`, or the ID of the shard.
         group: String,
     },
+    /// A disaster recovery was completed.
+    Recovered { generation: u64 },
+    /// This node was declared lost by a disaster recovery, and stopped serving.
+    Fenced { generation: u64 },
+    /// This node does not apply its log beyond a command that has crashed it repeatedly.
+    SafeMode {
+        index: u64,
+        /// The command's name and first argument.
+        command: String,
+    },
+    /// An operator has made all replicas of a shard skip a command.
+    CommandSkipped {
+        shard: ShardId,
+        index: u64,
+        /// The command's name and first argument.
+        command: String,
+    },
+    /// Two processes run with the same node ID.
+    DuplicateNode { node: EventNode },
+    /// This node stopped replicating because its disk was full, and has resumed.
+    DiskFull { duration_ms: u64 },
     /// Events were dropped because the queue was full.
     EventsLost { count: u64 },
 }
@@ -195,6 +216,9 @@ impl Event {
             | Event::MigrationStarted { .. }
             | Event::MigrationRepeated { .. }
             | Event::MigrationCancelled { .. }
+            | Event::Recovered { .. }
+            | Event::CommandSkipped { .. }
+            | Event::DuplicateNode { .. }
             | Event::ReplicaDivergence { .. } => true,
             Event::Started { .. }
             | Event::Stopped { .. }
@@ -207,6 +231,9 @@ impl Event {
             | Event::EntriesDiscarded { .. }
             | Event::StateLost { .. }
             | Event::CaughtUp { .. }
+            | Event::Fenced { .. }
+            | Event::SafeMode { .. }
+            | Event::DiskFull { .. }
             | Event::EventsLost { .. } => false,
         }
     }
@@ -220,6 +247,7 @@ impl fmt::Display for EventNode {
 
 /// Formats the event as one human-readable line.
 impl fmt::Display for Event {
+    #[expect(clippy::too_many_lines, reason = "one arm per event")]
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Event::Started { version } => write!(f, "started, version {version}"),
@@ -300,6 +328,24 @@ impl fmt::Display for Event {
                 write!(f, "stopped voting in group {group:.8} after losing state: {reason}")
             }
             Event::CaughtUp { group } => write!(f, "caught up; voting in group {group:.8} again"),
+            Event::Recovered { generation } => {
+                write!(f, "disaster recovery completed; the cluster is in generation {generation}")
+            }
+            Event::Fenced { generation } => {
+                write!(f, "stopped serving: declared lost in generation {generation}")
+            }
+            Event::SafeMode { index, command } => {
+                write!(f, "entered safe mode: `{command}` in log entry {index} crashes this node")
+            }
+            Event::CommandSkipped { shard, index, command } => {
+                write!(f, "shard {} skips `{command}` in log entry {index}", short_id(*shard))
+            }
+            Event::DuplicateNode { node } => {
+                write!(f, "a second process runs with a copy of the data directory of {node}")
+            }
+            Event::DiskFull { duration_ms } => {
+                write!(f, "resumed after the disk was full for {duration_ms} ms")
+            }
             Event::EventsLost { count } => write!(f, "{count} events were dropped"),
         }
     }

@@ -152,8 +152,11 @@ impl Runner<'_> {
         needs_lease: bool,
         leader_state: LeaderState,
     ) -> RouteDecision {
-        // A learner has only part of the data.
         let shard = &self.gateway.shard;
+        if self.session.restores_slots.get() && leader_state.is_leader && shard.is_restoring(slot) {
+            return RouteDecision::Execute;
+        }
+        // A learner has only part of the data.
         let has_full_data = shard.has_valid_state() && shard.group().is_voter();
         let may_read = self.session.readonly.get() && has_full_data;
         let readonly = may_read && !writes;

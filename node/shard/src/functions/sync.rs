@@ -24,9 +24,9 @@ enum SyncAction {
     Install,
     /// The shard has this version, but the topology does not record that yet.
     Report(u64),
-    /// The shard has functions from before the cluster had several shards, and there is no record
-    /// yet.
-    Publish,
+    /// The shard's functions are to become this version of the record. They date from before the
+    /// cluster had several shards, or a disaster recovery has lost their record.
+    Publish(u64),
 }
 
 /// Runs until dropped.
@@ -41,7 +41,7 @@ pub(crate) async fn run(shard: Rc<Shard>) {
             SyncAction::None => backoff.reset(),
             SyncAction::Install => install(&shard).await,
             SyncAction::Report(version) => report(&shard, version).await,
-            SyncAction::Publish => publish(&shard).await,
+            SyncAction::Publish(version) => publish(&shard, version).await,
         }
         let delay = if action == SyncAction::None { RETRY_INTERVAL } else { backoff.next_delay() };
         tokio::select! {
@@ -64,6 +64,10 @@ fn next_action(shard: &Shard) -> SyncAction {
     if newest > installed {
         return SyncAction::Install;
     }
+    // If this node's topology is merely behind, the topology group rejects the version.
+    if installed > newest && topology.fence().generation > 0 {
+        return SyncAction::Publish(newest + 1);
+    }
     let reported =
         topology.shard(cluster.bootstrap_config().shard().id).map(|shard| shard.function_version);
     match reported {
@@ -75,7 +79,7 @@ fn next_action(shard: &Shard) -> SyncAction {
             if engine.function_sources().is_empty() {
                 SyncAction::None
             } else {
-                SyncAction::Publish
+                SyncAction::Publish(1)
             }
         }
         _ => SyncAction::None,
@@ -117,13 +121,14 @@ async fn report(shard: &Shard, version: u64) {
     }
 }
 
-/// Publishes this shard's libraries as the cluster's first record.
-async fn publish(shard: &Shard) {
+/// Publishes this shard's libraries as a version of the cluster's record.
+async fn publish(shard: &Shard, version: u64) {
     if shard.group().renew_lease().await.is_err() {
         return;
     }
     let sources = shard.engine.borrow().function_sources();
-    if let Err(error) = propose_libraries(shard, 1, sources, Instant::now() + RETRY_INTERVAL).await
+    if let Err(error) =
+        propose_libraries(shard, version, sources, Instant::now() + RETRY_INTERVAL).await
     {
         tracing::warn!(%error, "failed to publish this shard's functions to the cluster");
     }

@@ -71,7 +71,7 @@ impl SlotTransition {
 }
 
 /// Builds the entry for a slot transition.
-fn transition_entry(
+pub(super) fn transition_entry(
     transition: SlotTransition,
     (job, attempt): (JobId, u32),
     slots: &SlotSet,

@@ -37,6 +37,7 @@ mod entries;
 mod holds;
 mod outbox;
 mod receiver;
+mod recovery;
 mod source;
 mod target;
 
@@ -58,6 +59,7 @@ use self::entries::PendingProposals;
 pub(crate) use self::entries::{ProposalOutcome, on_entry_applied, on_proposal_lost};
 use self::receiver::ImportProgress;
 pub use self::receiver::ShardMigrationHandler;
+pub use self::recovery::SlotRecoveryError;
 use crate::Shard;
 use crate::budget::BackgroundTask;
 
@@ -80,6 +82,8 @@ pub(crate) struct MigrationState {
     signal: watch::Sender<()>,
     /// Whether dropped slots may have keys left to free.
     has_garbage: Cell<bool>,
+    /// Whether a task is driving a job.
+    has_running_jobs: Cell<bool>,
     stream_sender: mpsc::UnboundedSender<receiver::IncomingStream>,
     stream_receiver: RefCell<Option<mpsc::UnboundedReceiver<receiver::IncomingStream>>>,
 }
@@ -95,6 +99,7 @@ impl MigrationState {
             imports: RefCell::default(),
             signal: watch::channel(()).0,
             has_garbage: Cell::new(false),
+            has_running_jobs: Cell::new(false),
             stream_sender,
             stream_receiver: RefCell::new(Some(stream_receiver)),
         }
@@ -148,6 +153,7 @@ pub(crate) async fn run(shard: Rc<Shard>) {
                 tasks.spawn_local(run_job(Rc::clone(&shard), id, side));
             }
         }
+        shard.migration.has_running_jobs.set(!running.is_empty());
         tokio::select! {
             result = raft_state.changed() => if result.is_err() { return },
             result = topology.changed() => if result.is_err() { return },
@@ -167,9 +173,10 @@ pub(crate) async fn run(shard: Rc<Shard>) {
     }
 }
 
-/// Returns the unsettled job sides of this shard, if this node is its leader.
+/// Returns the unsettled job sides of this shard, if this node is its leader and no disaster
+/// recovery is pending.
 fn unsettled_jobs(shard: &Shard) -> Vec<(JobId, Side)> {
-    if !shard.group().is_leader() {
+    if !shard.group().is_leader() || shard.cluster().is_recovery_pending() {
         return Vec::new();
     }
     let cluster = shard.cluster();
@@ -218,12 +225,14 @@ impl LeaderJobContext {
         sleep(delay).await;
     }
 
-    /// Returns the job's record, or `None` if it is gone or this node no longer leads in the same
-    /// term.
+    /// Returns the job's record, or `None` if it is gone, a disaster recovery is pending, or this
+    /// node no longer leads in the same term.
     fn job(&self) -> Option<Migration> {
         let group = self.shard.group();
         let is_leader = group.is_leader() && group.term() == self.term;
-        is_leader.then(|| self.shard.cluster().topology().migration(self.id).cloned()).flatten()
+        let cluster = self.shard.cluster();
+        let is_active = is_leader && !cluster.is_recovery_pending();
+        is_active.then(|| cluster.topology().migration(self.id).cloned()).flatten()
     }
 
     /// Returns the job's state according to this shard's log, and the slots that are in that state.

@@ -216,6 +216,24 @@ impl Meta for DiskMeta {
     fn flush(&self) -> Result<(), MetaError> {
         self.inner.flush()
     }
+
+    fn resume(&self) -> Result<(), MetaError> {
+        let Inner { disk, path, syncing, .. } = &*self.inner;
+        let _syncing = syncing.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.inner.state();
+        let Some(detail) = state.failure.clone() else { return Ok(()) };
+        // A compaction that has not noticed the failure yet uses the same temporary file.
+        if state.compaction_backlog.is_some() {
+            return Err(MetaError::Failed { path: path.clone(), detail });
+        }
+        let bytes = encode_pairs(&state.pairs);
+        let file = replace_file(&**disk, path, &bytes)
+            .and_then(|()| disk.open(path, OpenMode::ReadWrite))
+            .map_err(io_error("rewrite the file", path))?;
+        (state.file, state.len) = (Arc::from(file), bytes.len() as u64);
+        (state.synced_count, state.failure) = (state.change_count, None);
+        Ok(())
+    }
 }
 
 impl State {

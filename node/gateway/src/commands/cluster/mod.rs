@@ -15,6 +15,7 @@ mod keys;
 mod membership;
 mod migrate;
 mod migrations;
+mod recover;
 mod secret;
 mod slot_stats;
 mod time;
@@ -42,7 +43,7 @@ const CLUSTER: NodeCommand = NodeCommand::container(
     SUBCOMMANDS,
 );
 
-subcommands!(SUBCOMMANDS: 53 = [
+subcommands!(SUBCOMMANDS: 54 = [
     views::SLOTS,
     views::SHARDS,
     views::NODES,
@@ -79,6 +80,7 @@ subcommands!(SUBCOMMANDS: 53 = [
     membership::CLAIM,
     membership::SUCCESSOR,
     membership::DEPARTURES,
+    recover::RECOVER,
     time::RESETTIME,
     unsupported::ADDSLOTS,
     unsupported::ADDSLOTSRANGE,
@@ -189,6 +191,8 @@ const HELP_LINES: &[&str] = &[
     "NODES",
     "    Return the cluster as seen by this node. Output format:",
     "    <id> <ip:port> <flags> <master> <pings> <pongs> <epoch> <link> <slot> ...",
+    "RECOVER <request>",
+    "    Perform one step of a disaster recovery. Sent by cluster-cli recover.",
     "REPLICAS <node-id>",
     "    Return <node-id> replicas.",
     "RESET [HARD|SOFT]",

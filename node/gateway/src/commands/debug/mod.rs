@@ -42,6 +42,8 @@ const BAD_THRESHOLD: CommandError =
     CommandError::fixed("ERR argument must be a memory value bigger than 1 and smaller than 4gb");
 
 const HELP_LINES: &[&str] = &[
+    "ABORT-ON-APPLY",
+    "    Append a log entry that crashes every replica, until cluster-cli recover skips it.",
     "CHANGE-REPL-ID",
     "    Change the replication IDs of the instance.",
     "    Has no effect in Quoris.",
@@ -122,6 +124,10 @@ fn debug(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
                 [b"quoris.setting", Settings::ALLOW_DENIED_SCRIPT_COMMANDS.as_bytes(), value];
             return Ok(Outcome::Write(command.map(<[u8]>::to_vec).into()));
         }
+        (b"abort-on-apply", 2) if cx.gateway.shard.is_leader() => {
+            return Ok(Outcome::Write(vec![b"quoris.abort".to_vec()]));
+        }
+        (b"abort-on-apply", 2) => return Err(node_error::DEBUG_ON_LEADER),
         (b"pause-cron", 3) => {
             cx.gateway.instruments.cron_paused.set(is_on(&args[2]));
             reply.ok();

@@ -1,0 +1,337 @@
+//! `cluster-cli recover`: repairs a cluster after a disaster.
+//!
+//! [`quoris_recovery`] has the procedure. This module adds the connections, the confirmation, and
+//! the restore of slots that no surviving shard has.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+
+use quoris_recovery::{Error, Ownership, Recovery, Transport};
+use quoris_topology::{Node, ShardId};
+use serde_json::json;
+
+use crate::{
+    address::Address,
+    args::Recover,
+    candidate::{NewNode, inspect_all, inspect_joining},
+    client::Client,
+    confirm::confirm,
+    connection::Connection,
+    credentials::Credentials,
+    diagnostics,
+    endpoint::Endpoint,
+    error::{CliError, CliResult, ErrorCode},
+    membership::join::{JoinTarget, invite, wait_until_joined},
+    output::{eprint_line, print_line},
+    pitr,
+    plan::random_bytes,
+    progress::Progress,
+    restore,
+    restore_plan::{RestorePlan, VerifiedBackup},
+    siblings,
+    table::pluralize,
+    tls,
+    view::{SlotSet, format_slots, slots_in},
+    writer::{RecoveryTarget, Writer},
+};
+
+/// Sends each request on a new connection, because nodes may restart during a recovery.
+struct Connections<'a> {
+    args: &'a Recover,
+    progress: &'a RefCell<Progress>,
+}
+
+impl Transport for Connections<'_> {
+    async fn call(&self, address: &str, request: &str) -> Result<Vec<u8>, String> {
+        let endpoint: Endpoint = address.parse()?;
+        let call = async {
+            let mut node = Connection::open(&endpoint, self.args.auth.password.as_deref()).await?;
+            node.call_with_timeout(&["CLUSTER", "RECOVER", request], self.args.timeout).await
+        };
+        let reply = call.await.map_err(|error| error.to_string())?;
+        Ok(reply.as_bytes().unwrap_or_default().to_vec())
+    }
+
+    fn address_of(&self, node: &Node) -> String {
+        Address::new(&node.host, node.client_port(tls::is_enabled())).to_string()
+    }
+
+    fn report(&self, step: &str) {
+        self.progress.borrow_mut().step(step);
+    }
+}
+
+impl From<Error> for CliError {
+    fn from(error: Error) -> Self {
+        let code = match error {
+            Error::Unreachable(_) => ErrorCode::Unreachable,
+            Error::NothingToRecover | Error::Refused(_) => ErrorCode::Aborted,
+            Error::Unfinished(_) => ErrorCode::Unfinished,
+        };
+        CliError::new(code, error.to_string())
+    }
+}
+
+pub async fn run(args: &Recover) -> CliResult {
+    let password = args.auth.password.as_deref();
+    let mut survivors = siblings::expand(&args.nodes, password).await?;
+    // An interrupted run may have added the new nodes already.
+    let joined = inspect_all(&args.new_shard, password).await?.into_iter();
+    let joined = joined.filter(NewNode::has_joined).map(|node| Endpoint::seed(node.address));
+    survivors.extend(joined.filter(|node| !args.nodes.contains(node)));
+    let addresses: Vec<String> = survivors.iter().map(ToString::to_string).collect();
+
+    let progress = RefCell::new(Progress::Quiet);
+    let (transport, run) = (Connections { args, progress: &progress }, random_bytes()?);
+    let mut recovery =
+        Recovery::diagnose(transport, &addresses, u64::from_le_bytes(run), args.timeout).await?;
+    let (mut steps, mut risks) = (recovery.plan().steps.clone(), recovery.plan().risks.clone());
+    let lost_slots = recovery.plan().lost_slots.clone();
+    let mut source = None;
+    if !lost_slots.is_empty() {
+        source = Some(SlotSource::open(args, &recovery, &lost_slots).await?);
+    }
+    let new_nodes = inspect_new_shard(args, !lost_slots.is_empty()).await?;
+    if let Some(source) = &source {
+        steps.push(source.describe(args, &lost_slots));
+        risks.push(source.risk.clone());
+    }
+    if !show_plan(args, &steps, &risks)? {
+        return Ok(());
+    }
+
+    progress.replace(Progress::new(args.output.json));
+    let result = execute(args, &mut recovery, source, &new_nodes).await;
+    progress.replace(Progress::Quiet);
+    let (restored_keys, warnings) =
+        result.map_err(|error| CliError::unfinished(error.to_string()))?;
+    risks.extend(warnings.iter().cloned());
+    let generation = recovery.topology().fence().generation;
+    if args.output.json {
+        print_line(json!({
+            "steps": steps, "may_be_lost": risks, "generation": generation, "restored_keys": restored_keys
+        }));
+        return Ok(());
+    }
+    warnings.iter().for_each(|warning| print_line(format_args!("may be lost: {warning}")));
+    if let Some(count) = restored_keys {
+        print_line(format_args!("restored {}", pluralize(count, "key")));
+    }
+    print_line("recovery complete: every shard and the topology group have a leader");
+    if recovery.plan().fence.is_some() {
+        print_line("next, replace the lost nodes with `cluster-cli add-node` and take a backup");
+    }
+    Ok(())
+}
+
+/// Prints the plan and asks for confirmation. Returns `false` for `--dry-run`.
+fn show_plan(args: &Recover, steps: &[String], risks: &[String]) -> CliResult<bool> {
+    let risk_lines = risks.iter().map(|risk| format!("may be lost: {risk}"));
+    let lines = steps.iter().cloned().chain(risk_lines);
+    match (args.confirmation.dry_run, args.output.json) {
+        (true, true) => print_line(json!({ "steps": steps, "may_be_lost": risks })),
+        (true, false) => lines.for_each(print_line),
+        (false, true) if args.confirmation.yes => {}
+        (false, _) => lines.for_each(eprint_line),
+    }
+    if args.confirmation.dry_run {
+        return Ok(false);
+    }
+    confirm("This cannot be undone. Proceed?", args.confirmation.yes).map(|()| true)
+}
+
+/// Returns the number of restored keys, and the risks that only showed during the recovery.
+async fn execute(
+    args: &Recover,
+    recovery: &mut Recovery<Connections<'_>>,
+    source: Option<SlotSource>,
+    new_nodes: &[NewNode],
+) -> CliResult<(Option<u64>, Vec<String>)> {
+    recovery.restore_quorums().await?;
+    let new_shard = form_shard(args, recovery, new_nodes).await?;
+    let mut ownership = recovery.reconcile_slots().await?;
+    let (mut restored_keys, mut warnings) = (None, Vec::new());
+    if let Some(ownership) = &mut ownership {
+        if !ownership.outdated.is_empty() {
+            warnings.push(format!(
+                "keys in slots {}, whose current copy was lost during a migration",
+                format_set(&ownership.outdated)
+            ));
+        }
+        if !ownership.missing.is_empty() {
+            let is_planned = |slot| recovery.plan().lost_slots.contains(slot);
+            let source = match source.filter(|_| ownership.missing.iter().all(is_planned)) {
+                Some(source) => source,
+                None => {
+                    let source = SlotSource::open(args, recovery, &ownership.missing).await?;
+                    warnings.push(source.risk.clone());
+                    source
+                }
+            };
+            let shards = new_shard.map_or_else(|| recovery.surviving_shards(), |shard| vec![shard]);
+            restored_keys = restore_missing(args, recovery, ownership, &shards, source).await?;
+        }
+    }
+    recovery.complete(ownership).await?;
+    Ok((restored_keys, warnings))
+}
+
+/// Where the keys of slots without a copy come from.
+struct SlotSource {
+    /// `None` for `--empty`.
+    plan: Option<RestorePlan>,
+    /// What the source lacks.
+    risk: String,
+}
+
+impl SlotSource {
+    /// Verifies that the backup is of this cluster and covers `slots`.
+    async fn open(
+        args: &Recover,
+        recovery: &Recovery<Connections<'_>>,
+        slots: &SlotSet,
+    ) -> CliResult<Self> {
+        let names = format_set(slots);
+        if args.empty {
+            return Ok(SlotSource { plan: None, risk: format!("all keys in slots {names}") });
+        }
+        let Some(dir) = &args.backup else {
+            return Err(CliError::aborted(format!(
+                "no survivor has slots {names}; restore them with --backup, or give up their keys \
+                 with --empty"
+            )));
+        };
+        let mut progress = Progress::new(args.output.json);
+        let backup = VerifiedBackup::open(dir, &mut progress)?;
+        let cluster = recovery.topology().cluster_id().map(|id| id.to_string());
+        if Some(&backup.manifest.cluster) != cluster.as_ref() {
+            return Err(CliError::aborted(format!(
+                "{}: this is a backup of another cluster",
+                dir.display()
+            )));
+        }
+        let (plan, extent) = match &args.archive {
+            Some(archive) => {
+                let program = args.node_binary.as_deref();
+                let plan =
+                    pitr::plan_latest(&backup, archive, program, slots, &mut progress).await?;
+                let extent = plan.incomplete_reason.clone().unwrap_or_default();
+                (plan, format!("that are not in the archive ({extent})"))
+            }
+            None => {
+                let files = backup.manifest.shards.iter();
+                let files =
+                    files.filter(|file| slots_in(&file.slots).any(|slot| slots.contains(slot)));
+                let taken_ms = files.map(|file| file.taken_ms).min().unwrap_or(0);
+                (
+                    backup.plan(),
+                    format!("since the backup of {}", quoris_storage::utc::format(taken_ms)),
+                )
+            }
+        };
+        let covered: SlotSet = plan.parts.iter().flat_map(|part| slots_in(&part.slots)).collect();
+        let uncovered: SlotSet = slots.iter().filter(|slot| !covered.contains(*slot)).collect();
+        if !uncovered.is_empty() {
+            let (dir, uncovered) = (dir.display(), format_set(&uncovered));
+            return Err(CliError::aborted(format!(
+                "{dir}: the backup does not cover slots {uncovered}"
+            )));
+        }
+        Ok(SlotSource { plan: Some(plan), risk: format!("writes to slots {names} {extent}") })
+    }
+
+    fn describe(&self, args: &Recover, slots: &SlotSet) -> String {
+        let action =
+            if self.plan.is_some() { "restored from the backup" } else { "assigned empty" };
+        let new_nodes: Vec<String> = args.new_shard.iter().map(ToString::to_string).collect();
+        let target = match &new_nodes[..] {
+            [] => "the surviving shards".to_owned(),
+            nodes => format!("a new shard of {}", nodes.join(" ")),
+        };
+        format!("slots {} are {action} to {target}", format_set(slots))
+    }
+}
+
+/// Checks the nodes of `--new-shard` without changing them.
+async fn inspect_new_shard(args: &Recover, has_lost_slots: bool) -> CliResult<Vec<NewNode>> {
+    match args.new_shard.len() {
+        0 => return Ok(Vec::new()),
+        1 | 3 | 5 if has_lost_slots => {}
+        1 | 3 | 5 => return Err(CliError::aborted("--new-shard was given, but no shard is lost")),
+        _ => return Err(CliError::aborted("a shard must have 1, 3 or 5 nodes")),
+    }
+    let password = args.auth.password.as_deref();
+    let view = Connection::open(&args.nodes[0], password).await?.view().await?;
+    let nodes = inspect_joining(&args.new_shard, password, &view).await?;
+    let owns_slots = |node: &&NewNode| {
+        view.shard_index_of(&node.id()).is_some_and(|index| !view.shards[index].slots.is_empty())
+    };
+    match nodes.iter().find(owns_slots) {
+        Some(node) => Err(CliError::aborted(format!(
+            "{} is a member already; specify empty nodes",
+            node.address
+        ))),
+        None => Ok(nodes),
+    }
+}
+
+/// Makes `nodes` a shard without slots, and returns its ID.
+async fn form_shard(
+    args: &Recover,
+    recovery: &mut Recovery<Connections<'_>>,
+    nodes: &[NewNode],
+) -> CliResult<Option<ShardId>> {
+    let Some((first, others)) = nodes.split_first() else { return Ok(None) };
+    let mut client = Client::open(&args.nodes[0], args.auth.password.as_deref()).await?;
+    invite(&mut client, first, JoinTarget::NewShard).await?;
+    let view =
+        wait_until_joined(&mut client, &nodes[..1], args.timeout, &mut Progress::Quiet).await?;
+    let index = view.shard_index_of(&first.id()).expect("the node has joined");
+    for node in others {
+        invite(&mut client, node, JoinTarget::Shard(&view.shards[index].id)).await?;
+    }
+    wait_until_joined(&mut client, nodes, args.timeout, &mut Progress::Quiet).await?;
+    let addresses: Vec<String> = nodes.iter().map(|node| node.address.to_string()).collect();
+    recovery.add_nodes(&addresses).await?;
+    Ok(recovery.topology().node(first.candidate.id).map(|node| node.shard))
+}
+
+/// Divides the missing slots among `shards` and restores their keys. Returns the number of keys, or
+/// `None` for `--empty`.
+async fn restore_missing(
+    args: &Recover,
+    recovery: &Recovery<Connections<'_>>,
+    ownership: &mut Ownership,
+    shards: &[ShardId],
+    source: SlotSource,
+) -> CliResult<Option<u64>> {
+    let missing = ownership.missing.clone();
+    let slots: Vec<_> = missing.iter().collect();
+    let mut targets = Vec::new();
+    for (shard, share) in shards.iter().zip(slots.chunks(slots.len().div_ceil(shards.len()))) {
+        let slots: SlotSet = share.iter().copied().collect();
+        recovery.assign_missing(ownership, *shard, &slots).await?;
+        let members =
+            recovery.topology().shard(*shard).into_iter().flat_map(|shard| &shard.members);
+        let requests: BTreeMap<_, _> =
+            members.map(|node| (node.to_string(), recovery.begin_restore_request(*node))).collect();
+        targets.push(RecoveryTarget { shard: shard.to_string(), slots, requests });
+    }
+    let Some(mut plan) = source.plan else { return Ok(None) };
+    for part in &mut plan.parts {
+        let slots: SlotSet = slots_in(&part.slots).filter(|slot| missing.contains(*slot)).collect();
+        part.slots = slots.ranges().collect();
+    }
+    plan.parts.retain(|part| !part.slots.is_empty());
+    let password = args.auth.password.as_deref();
+    let status = diagnostics::collect(&args.nodes[0], password).await?;
+    let mut writer =
+        Writer::new(&args.nodes[0], Credentials::for_cluster(password), status.view.clone());
+    writer.set_recovery_targets(targets);
+    let mut progress = Progress::new(args.output.json);
+    restore::load_keys(&plan.parts, &status, &mut writer, &mut progress).await.map(Some)
+}
+
+fn format_set(slots: &SlotSet) -> String {
+    format_slots(&slots.ranges().collect::<Vec<_>>())
+}

@@ -1,0 +1,87 @@
+//! Forces a new membership on a group that has lost its quorum for good, like etcd's
+//! `--force-new-cluster`.
+//!
+//! The node hands openraft the request that a leader of a much higher term would send: one entry
+//! that makes this node the only voter. A membership takes effect as soon as it is in the log, so
+//! the node then elects itself and commits its whole log. It does not have to restart.
+//!
+//! This breaks Raft's guarantees. Entries that only the lost members had are gone, and the caller
+//! must ensure that those members never take part again.
+
+use std::collections::BTreeSet;
+
+use openraft::EntryPayload;
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+
+use super::{GroupError, GroupHandle, stopped_error};
+use crate::types::{Entry, LogId, LogPosition, Membership, RaftId, Vote};
+
+/// The leader of a forced term. No node has this ID.
+const NO_LEADER: RaftId = 0;
+
+impl GroupHandle {
+    /// Returns the last position in this node's log, and the voter sets of its latest membership.
+    ///
+    /// # Errors
+    /// [`GroupError::Stopped`].
+    pub async fn log_end_and_voters(
+        &self,
+    ) -> Result<(Option<LogPosition>, Vec<BTreeSet<RaftId>>), GroupError> {
+        let read = self.0.raft.with_raft_state(|state| {
+            let membership = state.membership_state.effective().membership();
+            (state.log_ids.last().copied().map(Into::into), membership.get_joint_config().clone())
+        });
+        self.0.scope.run(read).await.map_err(stopped_error)
+    }
+
+    /// Makes this node the only voter as of `term`, and starts an election. A node that has lost
+    /// state continues with what is left. Idempotent for the same `term`.
+    ///
+    /// # Errors
+    /// [`GroupError::Refused`] if the node has seen a later term, [`GroupError::Storage`] or
+    /// [`GroupError::Stopped`].
+    pub async fn force_membership(
+        &self,
+        term: u64,
+        learners: BTreeSet<RaftId>,
+    ) -> Result<(), GroupError> {
+        if self.log_end_and_voters().await?.0.is_none_or(|last| last.term < term) {
+            // An empty request deposes any leader, so that the log stops growing.
+            self.append_in_term(term, None, Vec::new()).await?;
+            let last = self.log_end_and_voters().await?.0;
+            let voters = vec![BTreeSet::from([self.0.me])];
+            let entry = Entry {
+                log_id: LogId::new_term_index(term, last.map_or(0, |last| last.index + 1)),
+                payload: EntryPayload::Membership(Membership::new_with_defaults(voters, learners)),
+            };
+            self.append_in_term(term, last, vec![entry]).await?;
+        }
+        let storage_error = |source| GroupError::Storage { operation: "sync the log", source };
+        self.sync().await.map_err(storage_error)?;
+        if self.is_recovering() {
+            self.0.integrity.end_recovery().await.map_err(storage_error)?;
+        }
+        if !self.is_leader() && self.0.election_gate.may_campaign() {
+            self.0.scope.run(self.0.raft.trigger().elect(false)).await.map_err(stopped_error)?;
+        }
+        Ok(())
+    }
+
+    async fn append_in_term(
+        &self,
+        term: u64,
+        previous: Option<LogPosition>,
+        entries: Vec<Entry>,
+    ) -> Result<(), GroupError> {
+        let request = AppendEntriesRequest {
+            vote: Vote::new_committed(term, NO_LEADER),
+            prev_log_id: previous.map(Into::into),
+            leader_commit: None,
+            entries,
+        };
+        match self.0.scope.run(self.0.raft.append_entries(request)).await.map_err(stopped_error)? {
+            AppendEntriesResponse::Success => Ok(()),
+            response => Err(GroupError::Refused(format!("term {term} was rejected: {response}"))),
+        }
+    }
+}

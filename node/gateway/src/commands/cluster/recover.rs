@@ -1,0 +1,131 @@
+//! `CLUSTER RECOVER`: one step of `cluster-cli recover` on this node; see
+//! [`quoris_topology::recovery::protocol`].
+
+use std::fmt::Display;
+use std::io;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use quoris_cluster::RecoveryError;
+use quoris_engine::spec::{Flags, string};
+use quoris_engine::{Args, CommandError, Result, SlotSet};
+use quoris_resp::Writer;
+use quoris_topology::recovery::protocol::{Envelope, Request, SlotAction, Step};
+use serde::Serialize;
+
+use super::admin_spec;
+use crate::gateway::Gateway;
+use crate::registry::{NodeCommand, NodeCx, Outcome};
+use crate::session::Session;
+
+const WRONG_NODE: CommandError = CommandError::fixed("ERR The request is for another node");
+const NOT_PENDING: CommandError = CommandError::fixed("ERR No recovery is in progress");
+
+/// CLUSTER RECOVER request
+pub(super) const RECOVER: NodeCommand = NodeCommand::new(
+    admin_spec("recover", "7.2.0", "Performs one step of a disaster recovery.")
+        .flags(Flags::ADMIN.or(Flags::STALE).or(Flags::LOADING).or(Flags::NOSCRIPT))
+        .redis_difference("Not in Redis: `cluster-cli recover` sends it.")
+        .sub_args(&[string("request")])
+        .complexity("O(N) where N is the number of nodes and slots"),
+    recover,
+);
+
+/// Available with `cluster-enabled no` too, because a standalone node can be in safe mode.
+fn recover(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
+    let Envelope { to, request } = serde_json::from_slice(&args[2])
+        .map_err(|error| CommandError::text(format!("ERR Invalid request: {error}")))?;
+    let me = cx.gateway.cluster().bootstrap_config().node_id();
+    if to.map_or(request != Request::Status, |to| to != me) {
+        return Err(WRONG_NODE);
+    }
+    let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
+    Ok(Outcome::Async(Box::pin(async move {
+        let json = handle_request(&gateway, &session, request).await?;
+        gateway.reply(&session, |reply| reply.bulk(&json));
+        Ok(())
+    })))
+}
+
+async fn handle_request(gateway: &Gateway, session: &Session, request: Request) -> Result<Vec<u8>> {
+    let cluster = gateway.cluster();
+    if cluster.topology_group().is_none() {
+        return Err(failure(RecoveryError::Starting));
+    }
+    let local_host = session.local.ip().to_canonical().to_string();
+    match request {
+        Request::Status => encode(cluster.recovery_status(local_host).await),
+        _ if cluster.is_removed() || cluster.awaits_join() => {
+            gateway.check_membership().map(|()| Vec::new())
+        }
+        Request::Probe => encode(Ok::<_, RecoveryError>(cluster.answering_peers().await)),
+        Request::Reconnect(addresses) => {
+            cluster.reconnect(addresses).await;
+            Ok(DONE.to_vec())
+        }
+        Request::Prepare { fence, run } => {
+            cluster.prepare_recovery(&fence, run).await.map_err(failure)?;
+            encode(cluster.recovery_status(local_host).await)
+        }
+        Request::Skip(command) => encode(cluster.skip_command(command).await),
+        Request::InGeneration { generation, .. } if generation != cluster.generation() => {
+            Err(failure(RecoveryError::Superseded(cluster.generation())))
+        }
+        Request::InGeneration { step: Step::Complete(_), .. } if !cluster.is_recovery_pending() => {
+            Ok(DONE.to_vec())
+        }
+        Request::InGeneration { .. } if !cluster.is_recovery_pending() => Err(NOT_PENDING),
+        Request::InGeneration { step, .. } => handle_step(gateway, session, step).await,
+    }
+}
+
+/// The reply to a step without a result.
+const DONE: &[u8] = b"null";
+
+async fn handle_step(gateway: &Gateway, session: &Session, step: Step) -> Result<Vec<u8>> {
+    let (cluster, shard) = (gateway.cluster(), &gateway.shard);
+    match step {
+        Step::Force { group, learners } => encode(cluster.force_membership(group, &learners).await),
+        Step::ReportSlots => encode(shard.report_slots().await),
+        Step::ChangeSlots { action, slots } => {
+            let slots: SlotSet = slots.iter().flat_map(|range| range.slots()).collect();
+            if action != SlotAction::Serve && shard.serves_keys_in(&slots).await.map_err(failure)? {
+                save_snapshot(gateway)
+                    .await
+                    .map_err(|error| failure(RecoveryError::Copy(error)))?;
+            }
+            encode(shard.change_slots(action, &slots).await)
+        }
+        Step::BeginRestore => {
+            session.restores_slots.set(true);
+            Ok(DONE.to_vec())
+        }
+        Step::Complete(completion) if completion.fence.generation != cluster.generation() => {
+            Err(failure(RecoveryError::Superseded(cluster.generation())))
+        }
+        Step::Complete(completion) => encode(cluster.complete_recovery(completion).await),
+    }
+}
+
+/// Saves the shard's current state in the directory of the recovery.
+async fn save_snapshot(gateway: &Gateway) -> io::Result<()> {
+    let failed = || io::Error::other("the snapshot could not be written");
+    if !gateway.shard.take_snapshot().await {
+        return Err(failed());
+    }
+    let snapshot = gateway.shard.group().newest_snapshot().await.map_err(io::Error::other)?;
+    let (snapshot, cluster) = (snapshot.ok_or_else(failed)?, gateway.cluster());
+    let name = format!("shard-index-{}.rdb", snapshot.meta().index);
+    let path = cluster.recovery_dir(cluster.generation()).join(name);
+    tracing::warn!(path = %path.display(), "saving outdated keys before they are deleted");
+    let disk = Arc::clone(&gateway.storage.disk);
+    gateway.storage.offload.run(move || snapshot.copy_to(&*disk, &path)).await?
+}
+
+fn encode(result: std::result::Result<impl Serialize, impl Display>) -> Result<Vec<u8>> {
+    Ok(serde_json::to_vec(&result.map_err(failure)?).expect("a reply serializes as JSON"))
+}
+
+fn failure(error: impl Display) -> CommandError {
+    CommandError::text(format!("ERR {error}"))
+}

@@ -1,0 +1,78 @@
+//! Reacts to a Raft group that has stopped because its storage failed.
+//!
+//! The contents of a file are undefined after a failed write, so the group cannot simply continue.
+//! If the disk is full, the node stays up without the group: it redirects clients and reports the
+//! fault. Once there is space again, it reloads its data in the same process. Any other failure of
+//! the shard's group stops the node.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quoris_consensus::{GroupHandle, Offload};
+use quoris_env::Exit;
+use quoris_env::event_log::Event;
+use quoris_storage::{Disk, Meta, disk};
+use tokio::time::{Instant, sleep};
+
+use crate::gateway::Gateway;
+
+const SPACE_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The node's storage.
+pub(crate) struct Storage {
+    pub(crate) disk: Arc<dyn Disk>,
+    pub(crate) meta: Arc<dyn Meta>,
+    pub(crate) offload: Offload,
+}
+
+/// Watches both groups until one of them fails.
+pub(crate) async fn run(gateway: Rc<Gateway>) {
+    let topology = gateway.cluster().topology_group().expect("the group has started");
+    let shard = gateway.shard.group();
+    let topology_out_of_space = async {
+        wait_for_fault(&topology).await;
+        if !topology.is_out_of_space() {
+            std::future::pending::<()>().await;
+        }
+    };
+    tokio::select! {
+        () = topology_out_of_space => {}
+        fault = wait_for_fault(&shard) => {
+            // The metadata store rejects all writes after one has failed for the other group.
+            if !shard.is_out_of_space() && !is_disk_full(&gateway).await {
+                tracing::error!(error = %fault, "the shard has stopped");
+                return gateway.stop(Exit::Failed);
+            }
+        }
+    }
+    tracing::error!("the disk is full; this node resumes when space is freed");
+    let full_since = Instant::now();
+    gateway.cluster().transfer_all_leadership().await;
+    loop {
+        sleep(SPACE_POLL_INTERVAL).await;
+        if !is_disk_full(&gateway).await && gateway.storage.meta.resume().is_ok() {
+            break;
+        }
+    }
+    tracing::warn!("the disk has free space again; reloading");
+    let duration_ms = full_since.elapsed().as_millis() as u64;
+    gateway.event_log.record(Event::DiskFull { duration_ms });
+    gateway.stop(Exit::Restart);
+}
+
+/// Returns the error that stopped the group. Never completes after a regular shutdown.
+async fn wait_for_fault(group: &GroupHandle) -> String {
+    let mut raft_state = group.watch();
+    let stopped = raft_state.wait_for(|state| state.fault.is_some()).await;
+    match stopped.ok().and_then(|state| state.fault.clone()) {
+        Some(fault) => fault,
+        None => std::future::pending().await,
+    }
+}
+
+async fn is_disk_full(gateway: &Gateway) -> bool {
+    let (disk, dir) = (Arc::clone(&gateway.storage.disk), gateway.config.borrow().dir().to_owned());
+    let probe = gateway.storage.offload.run(move || disk::is_full(&*disk, &dir));
+    probe.await.unwrap_or(false)
+}

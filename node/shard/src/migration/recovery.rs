@@ -1,0 +1,149 @@
+//! Reports and changes slot states for a disaster recovery. Migration jobs are suspended meanwhile,
+//! because the logs of the shards and the topology may contradict each other.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use quoris_engine::{Engine, Slot, SlotSet, SlotState};
+use quoris_topology::JobId;
+use quoris_topology::recovery::protocol::{self, ChangedSlots, SlotAction, SlotReport};
+
+use super::entries::{ProposalOutcome, SlotTransition, transition_entry};
+use crate::Shard;
+
+/// Why slots could not be reported or changed. The request can be repeated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SlotRecoveryError {
+    #[error("this node is not the confirmed leader of its shard")]
+    NotLeader,
+    #[error("a migration or a script is still running")]
+    Busy,
+    #[error("the change of slots was not applied")]
+    NotApplied,
+}
+
+impl Shard {
+    /// Returns the slot states as of the end of the log.
+    ///
+    /// # Errors
+    /// Fails unless this node is the leader and its migration jobs have stopped.
+    pub async fn report_slots(&self) -> Result<SlotReport, SlotRecoveryError> {
+        let term = self.group().term();
+        self.read_settled_engine(|engine| {
+            let changed = engine.keyspace().slots().groups().map(|(state, attempt, slots)| {
+                let state = match state {
+                    SlotState::Served => protocol::SlotState::Served,
+                    SlotState::Sealed => protocol::SlotState::Sealed,
+                    SlotState::Staged => protocol::SlotState::Staged,
+                    SlotState::Dropped => protocol::SlotState::Dropped,
+                };
+                let (job, slots) = (JobId::new(attempt.job), slots.ranges().collect());
+                ChangedSlots { state, job, attempt: attempt.number, slots }
+            });
+            let occupied: SlotSet = Slot::all().filter(|slot| has_keys(engine, *slot)).collect();
+            SlotReport { term, changed: changed.collect(), occupied: occupied.ranges().collect() }
+        })
+        .await
+    }
+
+    /// Whether dropping `slots` would delete keys that this shard has served, as opposed to the
+    /// remains of a migration or of an interrupted restore.
+    ///
+    /// # Errors
+    /// As [`Shard::report_slots`].
+    pub async fn serves_keys_in(&self, slots: &SlotSet) -> Result<bool, SlotRecoveryError> {
+        self.read_settled_engine(|engine| {
+            let is_served =
+                |slot| engine.keyspace().slots().serves(slot) && !self.is_restoring(slot);
+            slots.iter().any(|slot| is_served(slot) && has_keys(engine, slot))
+        })
+        .await
+    }
+
+    /// Brings `slots` into the state that `action` names, from any state and in one log entry.
+    ///
+    /// # Errors
+    /// As [`Shard::report_slots`], or [`SlotRecoveryError::NotApplied`].
+    pub async fn change_slots(
+        &self,
+        action: SlotAction,
+        slots: &SlotSet,
+    ) -> Result<(), SlotRecoveryError> {
+        let job = JobId::for_recovery(self.cluster.generation());
+        let payload = self.read_settled_engine(|engine| transitions(engine, job, action, slots));
+        match self.propose_and_wait(payload.await?).await {
+            ProposalOutcome::Applied => Ok(()),
+            ProposalOutcome::Rejected | ProposalOutcome::Unknown => {
+                Err(SlotRecoveryError::NotApplied)
+            }
+        }
+    }
+
+    /// Whether a recovery that has not been completed has emptied the slot in order to restore it.
+    pub fn is_restoring(&self, slot: Slot) -> bool {
+        let completed = self.cluster.topology().fence().generation;
+        let engine = self.engine.borrow();
+        let slots = engine.keyspace().slots();
+        let job = slots.attempt(slot).map(|attempt| JobId::new(attempt.job));
+        slots.serves(slot) && job.and_then(|job| job.recovery_generation()) > Some(completed)
+    }
+
+    async fn read_settled_engine<R>(
+        &self,
+        read: impl FnOnce(&Engine) -> R,
+    ) -> Result<R, SlotRecoveryError> {
+        if self.migration.has_running_jobs.get() {
+            return Err(SlotRecoveryError::Busy);
+        }
+        self.group().renew_lease().await.map_err(|_| SlotRecoveryError::NotLeader)?;
+        let engine = self.engine.try_borrow().map_err(|_| SlotRecoveryError::Busy)?;
+        Ok(read(&engine))
+    }
+}
+
+fn has_keys(engine: &Engine, slot: Slot) -> bool {
+    let keyspace = engine.keyspace();
+    (0..keyspace.database_count()).any(|db| keyspace.database(db).slot_len(slot) > 0)
+}
+
+/// Encodes the slot transitions for `action`. A sealed or staged slot can only be served or dropped
+/// by the attempt that put it in that state. All other transitions use new attempts of `job`.
+fn transitions(engine: &Engine, job: JobId, action: SlotAction, slots: &SlotSet) -> Bytes {
+    let states = engine.keyspace().slots();
+    let own = states.groups().filter(|(_, attempt, _)| attempt.job == *job.as_bytes());
+    let next = own.map(|(_, attempt, _)| attempt.number as u32).max().unwrap_or(0) + 1;
+    let (mut served, mut in_transit) = (SlotSet::default(), BTreeMap::<_, SlotSet>::new());
+    for slot in slots.iter() {
+        match (states.state(slot), states.attempt(slot)) {
+            (SlotState::Served, _) => _ = served.insert(slot),
+            (SlotState::Sealed | SlotState::Staged, Some(attempt)) => {
+                let attempt = (JobId::new(attempt.job), attempt.number as u32);
+                in_transit.entry(attempt).or_default().insert(slot);
+            }
+            _ => {}
+        }
+    }
+    let mut payload = Vec::new();
+    let mut push = |transition, attempt, slots: &SlotSet| {
+        if !slots.is_empty() {
+            payload.extend_from_slice(&transition_entry(transition, attempt, slots));
+        }
+    };
+    let keeps_keys = action == SlotAction::Serve;
+    for (attempt, slots) in &in_transit {
+        push(
+            if keeps_keys { SlotTransition::Serve } else { SlotTransition::Drop },
+            *attempt,
+            slots,
+        );
+    }
+    if !keeps_keys {
+        push(SlotTransition::Seal, (job, next), &served);
+        push(SlotTransition::Drop, (job, next), &served);
+    }
+    if action == SlotAction::Reset {
+        push(SlotTransition::Stage, (job, next + 1), slots);
+        push(SlotTransition::Serve, (job, next + 1), slots);
+    }
+    payload.into()
+}

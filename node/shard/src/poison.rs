@@ -1,0 +1,226 @@
+//! Finds a command that crashes this replica whenever it is applied, and stops in front of it.
+//!
+//! Such an entry is in the log at the next start, so only the replay at startup is watched. The file
+//! `apply.marker` names what is being applied. It is not synced, because it only has to survive a
+//! crash of the process.
+//!
+//! | marker at startup | behavior |
+//! |---|---|
+//! | none | The marker names each entry while it is applied. |
+//! | an entry | The marker names each command of that entry. |
+//! | a command | *Safe mode*: the node applies the log up to that entry and serves no data. |
+//!
+//! A node in safe mode still votes and stores entries. It resumes when the topology says that all
+//! replicas must skip the command, which `cluster-cli recover` arranges.
+
+use std::cell::{Cell, RefCell};
+use std::io;
+use std::path::Path;
+use std::rc::Rc;
+use std::task::{Context, Poll, Waker};
+
+use quoris_consensus::LogPosition;
+use quoris_engine::Args;
+use quoris_storage::{Disk, DiskFile, OpenMode, read_file};
+use quoris_topology::recovery::PoisonCommand;
+
+use crate::Shard;
+
+const FILE_NAME: &str = "apply.marker";
+
+/// The file is one line, `<index> <term> [<offset> <command>]`, padded with spaces to this length.
+const MARKER_BYTES: usize = 256;
+
+/// Characters of a command's name and of its first argument that the marker keeps.
+const ARGUMENT_CHARS_MAX: usize = 64;
+
+/// What was being applied.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Marker {
+    position: LogPosition,
+    /// The command's offset in the payload, and its text.
+    command: Option<(usize, String)>,
+}
+
+impl Marker {
+    fn parse(bytes: &[u8]) -> Option<Marker> {
+        let mut fields = str::from_utf8(bytes).ok()?.trim_end().splitn(4, ' ');
+        let (index, term) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
+        let command = match fields.next() {
+            Some(offset) => Some((offset.parse().ok()?, fields.next()?.to_owned())),
+            None => None,
+        };
+        Some(Marker { position: LogPosition { term, index }, command })
+    }
+}
+
+/// Tracks the entry that is being applied, across crashes.
+pub struct ApplyMonitor {
+    file: Box<dyn DiskFile>,
+    /// The marker found at startup, until the log has been applied beyond it.
+    suspect: RefCell<Option<Marker>>,
+    /// The last index of the log at startup.
+    replay_end: Cell<u64>,
+    /// Whether the file names an entry that this process has started to apply.
+    is_marked: Cell<bool>,
+    /// Resumes the apply loop when safe mode ends.
+    waker: Cell<Option<Waker>>,
+}
+
+impl ApplyMonitor {
+    /// Opens or creates the marker in the data directory.
+    ///
+    /// # Errors
+    /// Returns the I/O error.
+    pub fn open(disk: &dyn Disk, dir: &Path) -> io::Result<Self> {
+        let path = dir.join(FILE_NAME);
+        let mode = if disk.exists(&path)? { OpenMode::ReadWrite } else { OpenMode::CreateNew };
+        let file = disk.open(&path, mode)?;
+        Ok(Self {
+            file,
+            suspect: RefCell::new(Marker::parse(&read_file(disk, &path)?)),
+            replay_end: Cell::new(u64::MAX),
+            is_marked: Cell::new(false),
+            waker: Cell::default(),
+        })
+    }
+
+    /// Called before an entry is applied. Returns whether it has crashed this node before.
+    #[inline]
+    pub(crate) fn begin_entry(&self, position: LogPosition) -> bool {
+        position.index <= self.replay_end.get() && self.begin_replayed_entry(position)
+    }
+
+    #[cold]
+    fn begin_replayed_entry(&self, position: LogPosition) -> bool {
+        // The marker of an earlier crash stays in the file until its entry is reached.
+        let mut suspect = self.suspect.borrow_mut();
+        if suspect.as_ref().is_some_and(|marker| position.index < marker.position.index) {
+            return false;
+        }
+        self.write(&format!("{} {}", position.index, position.term));
+        suspect.take().is_some_and(|marker| marker.position == position)
+    }
+
+    /// Called before each command of an entry that has crashed this node before.
+    pub(crate) fn begin_command(&self, position: LogPosition, offset: usize, args: &Args<'_>) {
+        let words = (0..args.len().min(2)).map(|index| {
+            args[index].escape_ascii().take(ARGUMENT_CHARS_MAX).map(char::from).collect::<String>()
+        });
+        let text = words.collect::<Vec<_>>().join(" ");
+        self.write(&format!("{} {} {offset} {text}", position.index, position.term));
+    }
+
+    /// Called when no entry is being applied.
+    #[inline]
+    pub(crate) fn clear(&self) {
+        if self.is_marked.get() {
+            self.write("");
+            self.is_marked.set(false);
+        }
+    }
+
+    fn write(&self, line: &str) {
+        self.is_marked.set(true);
+        // Without the marker the node works as usual, but cannot find a poison command.
+        let _ = self.file.write_all_at(format!("{line:MARKER_BYTES$}").as_bytes(), 0);
+    }
+}
+
+impl Shard {
+    /// Enters safe mode if the marker names a command that is still to be applied. Called once the
+    /// snapshot is loaded.
+    pub(crate) fn check_for_poison(&self) {
+        let (status, monitor) = (self.status(), &self.apply_monitor);
+        monitor.replay_end.set(status.last_index.unwrap_or(0));
+        let applied = status.applied.map(|applied| applied.index);
+        // `cluster-cli repair` may have installed a later snapshot, or the node may have been reset.
+        let is_obsolete = |marker: &mut Marker| {
+            let index = Some(marker.position.index);
+            index <= applied || index > status.last_index
+        };
+        if monitor.suspect.borrow_mut().take_if(is_obsolete).is_some() {
+            monitor.is_marked.set(true);
+            monitor.clear();
+        }
+        if let Some(poison) = self.unskipped_poison() {
+            self.cluster.set_poison(Some(poison));
+        }
+    }
+
+    /// `Pending` while the entry after `applied` has a poison command.
+    #[inline]
+    pub(crate) fn poll_past_poison(
+        &self,
+        applied: Option<LogPosition>,
+        cx: &mut Context<'_>,
+    ) -> Poll<()> {
+        if self.apply_monitor.suspect.borrow().is_none() {
+            return Poll::Ready(());
+        }
+        let next = applied.map_or(0, |applied| applied.index + 1);
+        if self.unskipped_poison().is_none_or(|poison| poison.index != next) {
+            return Poll::Ready(());
+        }
+        self.apply_monitor.waker.set(Some(cx.waker().clone()));
+        Poll::Pending
+    }
+
+    /// The payload offsets of the commands that must be skipped in the entry at `position`.
+    #[inline]
+    pub(crate) fn skipped_offsets(&self, position: LogPosition) -> Vec<usize> {
+        let topology = self.cluster.topology();
+        let skipped = topology.skipped_commands().iter().filter(|command| {
+            (command.index, command.term) == (position.index, position.term)
+                && command.shard == self.cluster.bootstrap_config().shard().id
+        });
+        skipped.map(|command| command.offset).collect()
+    }
+
+    fn unskipped_poison(&self) -> Option<PoisonCommand> {
+        let Marker { position, command } = self.apply_monitor.suspect.borrow().clone()?;
+        let (offset, text) = command?;
+        let LogPosition { term, index } = position;
+        let shard = self.cluster.bootstrap_config().shard().id;
+        let is_skipped = self.skipped_offsets(position).contains(&offset);
+        (!is_skipped).then_some(PoisonCommand { shard, index, term, offset, text })
+    }
+}
+
+/// Ends safe mode once the topology skips the command.
+pub(crate) async fn run(shard: Rc<Shard>) {
+    let mut changes = shard.cluster.changes();
+    let is_skipped = |(): &()| shard.unskipped_poison().is_none();
+    if shard.cluster.is_in_safe_mode() && changes.wait_for(is_skipped).await.is_ok() {
+        tracing::warn!("leaving safe mode; the command is skipped");
+        shard.cluster.set_poison(None);
+        shard.apply_monitor.waker.take().into_iter().for_each(Waker::wake);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quoris_storage::MemoryDisk;
+
+    use super::*;
+
+    const AT: LogPosition = LogPosition { term: 2, index: 7 };
+
+    #[test]
+    fn only_a_crash_inside_an_entry_makes_it_a_suspect() {
+        let (disk, dir) = (MemoryDisk::default(), Path::new("/data"));
+        disk.create_dir_all(dir).expect("the disk works");
+        let start = || ApplyMonitor::open(&disk, dir).expect("the disk works");
+
+        let completed = start();
+        assert!(!completed.begin_entry(AT));
+        completed.clear();
+        assert!(!start().begin_entry(AT), "the previous start completed the entry");
+
+        let interrupted = start();
+        assert!(!interrupted.begin_entry(LogPosition { index: 6, ..AT }));
+        interrupted.clear();
+        assert!(start().begin_entry(AT), "earlier entries do not erase the marker");
+        assert!(!start().begin_entry(LogPosition { term: 3, ..AT }), "the entry was replaced");
+    }
+}

@@ -1,0 +1,577 @@
+//! `cluster-cli recover`, fencing, copies of data directories, poison commands and full disks.
+//!
+//! Exit codes of `cluster-cli` checked here: 1 (unavailable), 4 (rejected, nothing changed) and 5
+//! (incomplete).
+
+use std::fs;
+use std::net::Ipv4Addr;
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use quoris_resp::Reply;
+use quoris_tests::client::{RespConnection, query, query_text, text};
+use quoris_tests::cluster::Cluster;
+use quoris_tests::migration::{jobs, start_migration, wait_until_moved};
+use quoris_tests::node::Node;
+use quoris_tests::ports::free_port;
+use quoris_tests::subprocess::{Process, ProcessOutput, cli};
+use quoris_tests::{binaries, wait};
+use tempfile::TempDir;
+
+/// The long node timeout avoids spurious elections on a loaded machine.
+const ARGUMENTS: [&str; 4] = ["--cluster-node-timeout", "2000", "--enable-debug-command", "yes"];
+const KEYS: usize = 200;
+
+/// Keys with these hash tags are in the first and the last of two or three shards.
+const FIRST: &str = "{b}";
+const LAST: &str = "{a}";
+
+fn start(shards: usize, nodes_per_shard: usize) -> Cluster {
+    Cluster::start(shards, nodes_per_shard, &ARGUMENTS)
+}
+
+fn running_addresses(cluster: &Cluster) -> Vec<String> {
+    let running = cluster.nodes.iter().filter(|node| node.pid().is_some());
+    running.map(|node| node.address().to_string()).collect()
+}
+
+/// Runs `recover --yes` with all running nodes.
+fn recover(cluster: &Cluster, options: &[&str]) -> ProcessOutput {
+    let addresses = running_addresses(cluster);
+    let addresses: Vec<&str> = addresses.iter().map(String::as_str).collect();
+    cli(&[&["recover", "--yes"], options, &addresses].concat())
+}
+
+fn assert_refused(output: &ProcessOutput, reason: &str) {
+    assert!(output.code == Some(4) && output.stderr.contains(reason), "{output:#?}");
+}
+
+fn wait_until_check_passes(cluster: &Cluster) {
+    let seed = running_addresses(cluster).remove(0);
+    if wait::try_until(|| (cli(&["check", &seed]).code == Some(0)).then_some(())).is_none() {
+        cli(&["check", &seed]).success();
+    }
+}
+
+fn wait_for_finding(cluster: &Cluster, finding: &str) -> String {
+    let seed = running_addresses(cluster).remove(0);
+    wait::until(finding, || Some(cli(&["doctor", &seed]).stdout).filter(|it| it.contains(finding)))
+}
+
+/// Sends a command to the leader for its key, which is its second word.
+fn send(cluster: &Cluster, line: &str) -> String {
+    let key = line.split(' ').nth(1).expect("the command has a key");
+    query_text(cluster.nodes[cluster.leader_of(key)].address(), line)
+}
+
+/// Sets keys in all shards to `value`.
+fn fill(cluster: &Cluster, value: &str) {
+    (0..KEYS).for_each(|key| assert_eq!(send(cluster, &format!("SET key:{key} {value}")), "OK"));
+}
+
+fn assert_filled(cluster: &Cluster, value: &str) {
+    (0..KEYS).for_each(|key| assert_eq!(send(cluster, &format!("GET key:{key}")), value, "{key}"));
+}
+
+fn total_keys(cluster: &Cluster) -> usize {
+    let size =
+        |leader: usize| query_text(cluster.nodes[leader].address(), "DBSIZE").parse::<usize>();
+    cluster.leaders().into_iter().map(|leader| size(leader).expect("DBSIZE is a number")).sum()
+}
+
+fn kill(cluster: &mut Cluster, nodes: &[usize]) {
+    nodes.iter().for_each(|node| cluster.nodes[*node].kill());
+}
+
+/// Waits until a follower has applied `key`.
+fn wait_until_replicated(node: &Node, key: &str, value: &str) {
+    wait::until("the follower has the value", || {
+        let mut conn = RespConnection::connect(node.address()).ok()?;
+        conn.call(&["READONLY"]).ok()?;
+        (text(&conn.call(&["GET", key]).ok()?) == value).then_some(())
+    });
+}
+
+fn copy_data_dir(from: &Node, to: &std::path::Path) {
+    let _ = fs::remove_dir_all(to);
+    let status = Command::new("cp").arg("-r").arg(from.data_dir()).arg(to).status();
+    assert!(status.expect("failed to run cp").success());
+}
+
+/// Runs `disaster` while a client increments a counter on the leader for `key`, and checks that the
+/// client sees no error.
+fn with_undisturbed_client(cluster: &mut Cluster, key: &str, disaster: impl FnOnce(&mut Cluster)) {
+    let address = cluster.nodes[cluster.leader_of(key)].address();
+    let is_done = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            let mut conn = RespConnection::connect(address).expect("failed to connect");
+            let mut count = 0;
+            while !is_done.load(Ordering::Relaxed) {
+                count += 1;
+                assert_eq!(conn.call(&["INCR", key]).ok(), Some(Reply::Integer(count)));
+                std::thread::sleep(Duration::from_millis(5));
+            }
+        });
+        let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| disaster(cluster)));
+        is_done.store(true, Ordering::Relaxed);
+        result.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+    });
+}
+
+#[test]
+fn a_shard_continues_from_its_last_node_and_fences_the_others() {
+    let mut cluster = start(2, 3);
+    fill(&cluster, "before");
+    let members = cluster.members_of(FIRST);
+    let (lost, survivor) = (&members[..2], members[2]);
+    assert_eq!(send(&cluster, &format!("SET {FIRST} last")), "OK");
+    wait_until_replicated(&cluster.nodes[survivor], FIRST, "last");
+
+    with_undisturbed_client(&mut cluster, LAST, |cluster| {
+        kill(cluster, lost);
+        assert!(wait_for_finding(cluster, "lost its quorum").contains("$ cluster-cli recover "));
+        let plan = recover(cluster, &["--dry-run"]).success();
+        assert!(plan.contains("may be lost: acknowledged writes to shard A"), "{plan}");
+        assert_eq!(cli(&["check", &running_addresses(cluster)[0]]).code, Some(1));
+        recover(cluster, &[]).success();
+    });
+    assert_filled(&cluster, "before");
+    assert_eq!(send(&cluster, &format!("SET {FIRST} after")), "OK");
+    wait_until_check_passes(&cluster);
+    assert!(
+        cluster.nodes[survivor].data_dir().join("recovery/generation-1/topology.json").exists()
+    );
+    assert_refused(&recover(&cluster, &[]), "nothing to recover");
+
+    // The lost nodes have a quorum of the old membership.
+    for node in lost {
+        cluster.nodes[*node].restart();
+    }
+    for node in lost {
+        wait::until("the node is fenced", || {
+            let reply = text(&query(cluster.nodes[*node].address(), &format!("GET {FIRST}")).ok()?);
+            reply.contains("by a disaster recovery").then_some(())
+        });
+        let dir = cluster.nodes[*node].data_dir();
+        assert!(cli(&["log", "print", &dir.to_string_lossy()]).success().contains("last"));
+    }
+    assert_refused(&recover(&cluster, &[]), "declared lost");
+    // They stay fenced without any member, and the result survives a restart.
+    kill(&mut cluster, &[0, 1, 2, 3, 4, 5]);
+    lost.iter().for_each(|node| cluster.nodes[*node].restart());
+    let reply = query_text(cluster.nodes[lost[0]].address(), &format!("SET {FIRST} split"));
+    assert!(reply.contains("by a disaster recovery"), "{reply}");
+    kill(&mut cluster, lost);
+    (0..6).filter(|node| !lost.contains(node)).for_each(|node| cluster.nodes[node].restart());
+    assert_eq!(send(&cluster, &format!("GET {FIRST}")), "after");
+
+    let new_nodes = [Node::start(&ARGUMENTS), Node::start(&ARGUMENTS)];
+    let [one, two] = new_nodes.each_ref().map(|node| node.address().to_string());
+    wait_until_check_passes(&cluster);
+    let seed = running_addresses(&cluster).remove(0);
+    cli(&["add-node", "--yes", &one, &two, "--node", &seed]).success();
+    wait_until_replicated(&new_nodes[1], FIRST, "after");
+}
+
+#[test]
+fn the_survivor_with_the_most_recent_log_is_chosen() {
+    let mut cluster = start(1, 5);
+    let members = cluster.members_of(FIRST);
+    let (behind, ahead) = (members[3], members[4]);
+    cluster.nodes[behind].kill();
+    fill(&cluster, "value");
+    wait_until_replicated(&cluster.nodes[ahead], &format!("key:{}", KEYS - 1), "value");
+    kill(&mut cluster, &members[..3]);
+    cluster.nodes[behind].restart();
+
+    let only_behind = cli(&["recover", "--yes", &cluster.nodes[behind].address().to_string()]);
+    assert_refused(&only_behind, &format!("name them too: {}", cluster.nodes[ahead].address()));
+    let stranger = Node::start(&[]);
+    assert_refused(&recover(&cluster, &[&stranger.address().to_string()]), "different clusters");
+
+    recover(&cluster, &[]).success();
+    assert_filled(&cluster, "value");
+    wait_until_replicated(&cluster.nodes[behind], &format!("key:{}", KEYS - 1), "value");
+    wait_until_check_passes(&cluster);
+}
+
+#[test]
+fn the_topology_is_rebuilt_while_all_shards_keep_serving() {
+    let mut cluster = start(3, 3);
+    fill(&cluster, "value");
+    let health = query_text(cluster.nodes[0].address(), "CLUSTER HEALTH");
+    let health: serde_json::Value = serde_json::from_str(&health).expect("the reply is JSON");
+    let voters = health["topology"]["voters"].to_string();
+    let is_voter =
+        |node: &usize| voters.contains(&query_text(cluster.nodes[*node].address(), "CLUSTER MYID"));
+    let voter_of =
+        |key| cluster.members_of(key).into_iter().rfind(is_voter).expect("each shard has a voter");
+    let lost = [FIRST, "{c}", LAST].map(voter_of);
+    kill(&mut cluster, &lost);
+
+    with_undisturbed_client(&mut cluster, LAST, |cluster| {
+        wait_for_finding(cluster, "the topology group has lost its quorum");
+        let output = recover(cluster, &["--json"]).success();
+        assert!(output.contains("\"generation\":1") && !output.contains("shard A"), "{output}");
+        wait_until_check_passes(cluster);
+    });
+    let target = cluster.leader_of(LAST);
+    start_migration(&cluster, "0 5000", target);
+    wait_until_moved(&cluster);
+    assert_filled(&cluster, "value");
+}
+
+/// The survivors were down during the migration's end, so the topology and the source's log know
+/// nothing of it, and only the target has the later writes.
+#[test]
+fn slots_are_reconciled_with_the_logs_of_the_shards() {
+    let mut cluster = start(2, 3);
+    fill(&cluster, "old");
+    let (sources, target) = (cluster.members_of(FIRST), cluster.leader_of(LAST));
+    cluster.nodes[sources[2]].kill();
+    start_migration(&cluster, "0 8191", target);
+    wait_until_moved(&cluster);
+    fill(&cluster, "new");
+    kill(&mut cluster, &sources[..2]);
+    cluster.nodes[sources[2]].restart();
+
+    recover(&cluster, &[]).success();
+    assert_filled(&cluster, "new");
+    assert_eq!(total_keys(&cluster), KEYS, "the source has dropped its outdated copy");
+    let copies = fs::read_dir(cluster.nodes[sources[2]].data_dir().join("recovery/generation-1"));
+    let mut copies = copies.expect("the directory exists").flatten();
+    assert!(copies.any(|file| file.file_name().to_string_lossy().ends_with(".rdb")));
+    start_migration(&cluster, "0 8191", sources[2]);
+    wait_until_moved(&cluster);
+    assert_filled(&cluster, "new");
+}
+
+#[test]
+fn a_migration_in_progress_is_ended() {
+    let throttled = [&ARGUMENTS[..], &["--migration-max-bytes-per-sec", "1"]].concat();
+    let mut cluster = Cluster::start(2, 3, &throttled);
+    fill(&cluster, &"v".repeat(10_000));
+    let targets = cluster.members_of(LAST);
+    start_migration(&cluster, "0 8191", targets[0]);
+    kill(&mut cluster, &targets[1..]);
+    recover(&cluster, &[]).success();
+    let job = jobs(cluster.nodes[targets[0]].address()).remove(0);
+    assert!(job.contains(&("state".to_owned(), "cancelled".to_owned())), "{job:?}");
+    assert_filled(&cluster, &"v".repeat(10_000));
+    assert_eq!(total_keys(&cluster), KEYS);
+}
+
+#[test]
+fn a_lost_shard_is_restored_without_rolling_back_the_others() {
+    let dir = TempDir::new().expect("failed to create a temp directory");
+    let path = |name: &str| dir.path().join(name).to_string_lossy().into_owned();
+    let (archive, backup, foreign) = (path("archive"), path("backup"), path("foreign"));
+    fs::create_dir(&archive).expect("failed to create the directory");
+    let arguments =
+        [&ARGUMENTS[..], &["--archive-dir", &archive, "--archive-timeout", "1"]].concat();
+    let mut cluster = Cluster::start(3, 1, &arguments);
+    cli(&["backup", &foreign, &Node::start(&[]).address().to_string()]).success();
+    fill(&cluster, "backed-up");
+    assert_eq!(send(&cluster, &format!("SET {FIRST}large {}", "v".repeat(2 << 20))), "OK");
+    cli(&["backup", &backup, &cluster.nodes[0].address().to_string()]).success();
+    fill(&cluster, "archived");
+    let lost = cluster.leader_of(FIRST);
+    // A shutdown completes the archive.
+    cluster.nodes[lost].terminate().expect("failed to send SIGTERM");
+
+    with_undisturbed_client(&mut cluster, LAST, |cluster| {
+        assert_refused(&recover(cluster, &[]), "restore them with --backup");
+        assert_refused(&recover(cluster, &["--backup", &foreign]), "another cluster");
+        recover(cluster, &["--backup", &backup, "--archive", &archive]).success();
+    });
+    assert_filled(&cluster, "archived");
+    assert_eq!(send(&cluster, &format!("STRLEN {FIRST}large")), (2 << 20).to_string());
+    assert_eq!(total_keys(&cluster), KEYS + 2);
+    wait_until_check_passes(&cluster);
+    let later = path("later");
+    cli(&["backup", &later, &running_addresses(&cluster)[0]]).success();
+    cli(&["backup", "verify", &later]).success();
+}
+
+#[test]
+fn the_slots_of_a_lost_shard_can_go_to_new_nodes_or_stay_empty() {
+    let dir = TempDir::new().expect("failed to create a temp directory");
+    let backup = dir.path().to_string_lossy().into_owned();
+    let mut cluster = start(2, 3);
+    fill(&cluster, "value");
+    cli(&["backup", &backup, &cluster.nodes[0].address().to_string()]).success();
+    let lost = cluster.members_of(FIRST);
+    kill(&mut cluster, &lost);
+    let new_nodes: Vec<Node> = (0..3).map(|_| Node::start(&ARGUMENTS)).collect();
+    let addresses: Vec<String> = new_nodes.iter().map(|node| node.address().to_string()).collect();
+    recover(&cluster, &["--backup", &backup, "--new-shard", &addresses.join(",")]).success();
+    cluster.nodes.extend(new_nodes);
+    assert_filled(&cluster, "value");
+    assert!(cluster.leader_of(FIRST) >= 6);
+    wait_until_check_passes(&cluster);
+
+    assert_eq!(send(&cluster, &format!("SET {FIRST} lost")), "OK");
+    kill(&mut cluster, &[6, 7, 8]);
+    recover(&cluster, &["--empty"]).success();
+    assert_eq!(send(&cluster, &format!("EXISTS {FIRST}")), "0");
+    wait_until_check_passes(&cluster);
+}
+
+#[test]
+fn an_interrupted_recovery_can_be_run_again() {
+    let dir = TempDir::new().expect("failed to create a temp directory");
+    let backup = dir.path().to_string_lossy().into_owned();
+    let mut cluster = start(2, 3);
+    fill(&cluster, "value");
+    cli(&["backup", &backup, &cluster.nodes[0].address().to_string()]).success();
+    let lost = [cluster.members_of(FIRST), cluster.followers_of(LAST)].concat();
+    kill(&mut cluster, &lost);
+    let survivor = (0..6).find(|node| !lost.contains(node)).expect("one node is left");
+    // Each run is killed a little later than the one before, until one has finished.
+    for delay_ms in (0..).map(|run| 10 + run * run * 5) {
+        let mut command = Command::new(binaries::cli());
+        command.args(["recover", "--yes", "--backup", &backup]).args(running_addresses(&cluster));
+        let mut process = Process::spawn(command, "");
+        std::thread::sleep(Duration::from_millis(delay_ms));
+        if let Some(output) = process.try_finish() {
+            assert!(
+                output.code == Some(0) || output.stderr.contains("nothing to recover"),
+                "{output:#?}"
+            );
+            break;
+        }
+        drop(process);
+        if delay_ms % 2 == 1 {
+            cluster.nodes[survivor].kill();
+            cluster.nodes[survivor].restart();
+        }
+    }
+    assert_filled(&cluster, "value");
+    wait_until_check_passes(&cluster);
+}
+
+/// Restarts every node on another IP address and other ports.
+fn move_all(cluster: &mut Cluster, seeds: Option<&[usize]>) {
+    for (number, node) in cluster.nodes.iter_mut().enumerate() {
+        node.kill();
+        node.set_bind(Ipv4Addr::new(127, 0, 1, 1 + number as u8));
+        node.set_ports([free_port(), free_port()]);
+    }
+    let seed = |node: &usize| {
+        format!("{}:{}", cluster.nodes[*node].address().ip(), cluster.nodes[*node].bus_port())
+    };
+    let seeds = seeds.unwrap_or_default().iter().map(seed).collect::<Vec<_>>().join(" ");
+    for node in &mut cluster.nodes {
+        node.set_arguments(&[&ARGUMENTS[..], &["--cluster-seeds", &seeds]].concat());
+        node.restart();
+    }
+}
+
+#[test]
+fn nodes_that_have_all_moved_are_reconnected() {
+    let mut cluster = start(2, 3);
+    fill(&cluster, "value");
+    move_all(&mut cluster, None);
+    let output = recover(&cluster, &["--json"]).success();
+    assert!(
+        output.contains("\"generation\":0") && output.contains("\"may_be_lost\":[]"),
+        "{output}"
+    );
+    wait_until_check_passes(&cluster);
+    assert_filled(&cluster, "value");
+}
+
+#[test]
+fn nodes_with_a_seed_list_reconnect_by_themselves() {
+    let mut cluster = start(2, 3);
+    fill(&cluster, "value");
+    move_all(&mut cluster, Some(&[1]));
+    wait_until_check_passes(&cluster);
+    assert_filled(&cluster, "value");
+}
+
+#[test]
+fn a_clone_of_a_running_node_does_not_start() {
+    let cluster = start(1, 3);
+    let clone = Node::prepare(&[], &ARGUMENTS);
+    copy_data_dir(&cluster.nodes[2], &clone.data_dir());
+    let output = clone.run_until_exit();
+    assert!(output.stderr.contains("a node with this ID is running at"), "{output:#?}");
+    wait::until("the event is recorded", || {
+        let events = cli(&["log", "events", &running_addresses(&cluster)[0]]).stdout;
+        events.contains("a second process runs with a copy").then_some(())
+    });
+    wait_until_check_passes(&cluster);
+}
+
+#[test]
+fn a_clone_that_started_before_the_original_is_reported() {
+    let mut cluster = start(1, 3);
+    let mut clone = Node::prepare(&[], &ARGUMENTS);
+    cluster.nodes[2].kill();
+    copy_data_dir(&cluster.nodes[2], &clone.data_dir());
+    clone.restart();
+    cluster.nodes[2].restart();
+    wait_for_finding(&cluster, "broken: two processes run as node");
+}
+
+/// The leader that knew what the node had acknowledged is gone, so only a peer can tell.
+#[test]
+fn a_rolled_back_directory_is_detected_after_the_leader_has_failed() {
+    let mut cluster = start(1, 3);
+    let [leader, victim, other] = cluster.members_of(FIRST)[..] else { panic!("three members") };
+    let old = cluster.nodes[victim].dir().join("old");
+    cluster.nodes[victim].kill();
+    copy_data_dir(&cluster.nodes[victim], &old);
+    cluster.nodes[victim].restart();
+    // The position that a node reports is up to a second old, and pings are a second apart.
+    for _ in 0..4 {
+        fill(&cluster, "value");
+        wait_until_check_passes(&cluster);
+        std::thread::sleep(Duration::from_secs(1));
+    }
+    kill(&mut cluster, &[leader, victim]);
+    fs::remove_dir_all(cluster.nodes[victim].data_dir()).expect("failed to remove the directory");
+    fs::rename(old, cluster.nodes[victim].data_dir()).expect("failed to rename the directory");
+    cluster.nodes[victim].restart();
+    wait_for_finding(&cluster, "1 of those have lost state");
+
+    let plan = recover(&cluster, &["--json"]).success();
+    assert!(plan.contains(&format!("continues from {}", cluster.nodes[other].address())), "{plan}");
+    wait_until_replicated(&cluster.nodes[victim], "key:0", "value");
+    wait_until_check_passes(&cluster);
+}
+
+/// Restarts crashed nodes, as a service manager does, until `is_done`.
+fn supervise(cluster: &mut Cluster, is_done: impl Fn(&Cluster) -> bool) {
+    let mut processes: Vec<Option<Process>> = cluster.nodes.iter().map(|_| None).collect();
+    wait::until("the nodes stay up", || {
+        for (node, process) in cluster.nodes.iter_mut().zip(&mut processes) {
+            if node.has_exited() || process.as_mut().is_some_and(|it| it.try_finish().is_some()) {
+                node.kill();
+                *process = Some(Process::spawn(node.command(), ""));
+            }
+        }
+        is_done(cluster).then_some(())
+    });
+    // Safe mode survives a restart.
+    for (node, process) in cluster.nodes.iter_mut().zip(processes) {
+        if process.is_some() {
+            drop(process);
+            node.restart();
+        }
+    }
+}
+
+fn is_in_safe_mode(node: &Node) -> bool {
+    query(node.address(), &format!("GET {FIRST}"))
+        .is_ok_and(|reply| text(&reply).contains("safe mode"))
+}
+
+/// Sends a poison command between two writes that share its log entry.
+fn send_poison(leader: &Node) {
+    let mut conn = RespConnection::connect(leader.address()).expect("failed to connect");
+    let batch = format!("INCR {FIRST}before\r\nDEBUG ABORT-ON-APPLY\r\nINCR {FIRST}after\r\n");
+    conn.send(batch.as_bytes()).expect("failed to send");
+    while conn.reply().is_ok() {}
+}
+
+#[test]
+fn a_poison_command_is_skipped_on_all_replicas() {
+    let mut cluster = start(1, 3);
+    fill(&cluster, "value");
+    send_poison(&cluster.nodes[cluster.leader_of(FIRST)]);
+    // The last replica is without a leader if its log lacks the entry.
+    supervise(&mut cluster, |cluster| {
+        let states = cluster.nodes.iter().map(|node| query(node.address(), "CLUSTER HEALTH"));
+        let states: Vec<String> = states.flatten().map(|reply| text(&reply)).collect();
+        let stopped = states.iter().filter(|state| state.contains("safe mode")).count();
+        let last_index = |node: &Node| {
+            let reply = query(node.address(), r#"CLUSTER RECOVER {"request":"status"}"#).ok()?;
+            let status: serde_json::Value = serde_json::from_str(&text(&reply)).ok()?;
+            let last = &status["shard_log"]["last"];
+            Some((last[0].as_u64(), last[1].as_u64(), status["poison"].is_null()))
+        };
+        let logs: Vec<_> = cluster.nodes.iter().filter_map(last_index).collect();
+        let can_lead = |own: &(_, _, bool)| {
+            own.2 && logs.iter().any(|it| !it.2 && (it.0, it.1) <= (own.0, own.1))
+        };
+        logs.len() == 3 && stopped >= 2 && !logs.iter().any(can_lead)
+    });
+    wait_for_finding(&cluster, "is in safe mode: `quoris.abort` in log entry");
+
+    recover(&cluster, &[]).success();
+    for node in &cluster.nodes {
+        wait_until_replicated(node, &format!("{FIRST}before"), "1");
+        wait_until_replicated(node, &format!("{FIRST}after"), "1");
+    }
+    let events = cli(&["log", "events", &running_addresses(&cluster)[0]]).success();
+    assert!(events.contains("skips `quoris.abort`"), "{events}");
+    // The entry is still in the log.
+    kill(&mut cluster, &[0, 1, 2]);
+    cluster.nodes.iter_mut().for_each(Node::restart);
+    assert_filled(&cluster, "value");
+    wait_until_check_passes(&cluster);
+}
+
+#[test]
+fn a_standalone_node_recovers_from_two_poison_commands() {
+    let mut cluster = Cluster::from_nodes(1, vec![Node::start(&ARGUMENTS)]);
+    for count in ["1", "2"] {
+        send_poison(&cluster.nodes[0]);
+        supervise(&mut cluster, |cluster| is_in_safe_mode(&cluster.nodes[0]));
+        assert!(is_in_safe_mode(&cluster.nodes[0]));
+        recover(&cluster, &[]).success();
+        assert_eq!(send(&cluster, &format!("GET {FIRST}after")), count);
+    }
+}
+
+/// Makes positioned writes fail with `ENOSPC` while the file `$DISK_FULL` exists.
+const DISK_FULL_PRELOAD: &str = r#"
+#include <errno.h>
+#include <stdlib.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+ssize_t pwrite64(int fd, const void *bytes, size_t len, off_t offset) {
+    if (access(getenv("DISK_FULL"), F_OK) == 0) {
+        errno = ENOSPC;
+        return -1;
+    }
+    return syscall(SYS_pwrite64, fd, bytes, len, offset);
+}
+"#;
+
+#[test]
+fn a_full_disk_is_survived_without_a_restart() {
+    let start_node = || {
+        let mut node = Node::prepare(&[], &ARGUMENTS);
+        let flag = format!("DISK_FULL={}", node.dir().join("full").display());
+        node.set_launcher(&["env", &node.compile_preload(DISK_FULL_PRELOAD), &flag]);
+        node.restart();
+        node
+    };
+    let mut cluster = Cluster::bootstrap(1, (0..3).map(|_| start_node()).collect());
+    fill(&cluster, "before");
+    let members = cluster.members_of(FIRST);
+    // First the leader's disk fills up, and then all disks.
+    for (full, value) in [(&members[..1], "one"), (&members[..], "all")] {
+        let flags: Vec<_> =
+            full.iter().map(|node| cluster.nodes[*node].dir().join("full")).collect();
+        let leader = cluster.nodes[cluster.leader_of(FIRST)].address();
+        flags.iter().for_each(|flag| fs::write(flag, "").expect("failed to create the file"));
+        assert_ne!(query_text(leader, "SET rejected 1"), "OK");
+        wait_for_finding(&cluster, "cannot write its log");
+        if full.len() == 1 {
+            fill(&cluster, value);
+            wait::until("the node redirects clients", || {
+                query_text(leader, "GET key:0").starts_with("MOVED").then_some(())
+            });
+        }
+        flags.iter().for_each(|flag| fs::remove_file(flag).expect("failed to remove the file"));
+        wait_until_check_passes(&cluster);
+        assert_filled(&cluster, "one");
+        assert!(!cluster.nodes.iter_mut().any(Node::has_exited));
+    }
+}
