@@ -5,8 +5,13 @@
 //! began. Shards have no common log position. If the slot ownership recorded in the snapshots does
 //! not cover every slot exactly once, because a migration finished in between, the backup starts
 //! over.
+//!
+//! With `--partial`, a shard that cannot confirm its offset is saved from its most up-to-date
+//! reachable member or left out, and the manifest lists its slots as [`Partial`].
 
 use std::{
+    cmp::Reverse,
+    collections::BTreeSet,
     fs::{self, DirBuilder},
     io::Write,
     os::unix::fs::DirBuilderExt as _,
@@ -24,17 +29,18 @@ use crate::{
     args::{Backup, BackupCommand, VerifyBackup},
     cluster_config::ClusterConfig,
     connection::{Connection, ReplyExt},
-    diagnostics::{self, ClusterStatus},
+    diagnostics::{self, ClusterStatus, info_number},
     endpoint::Endpoint,
     error::{CliError, CliResult},
-    manifest::{CONFIG_NAME, Manifest, ShardFile, checksum_error, create_private},
+    manifest::{CONFIG_NAME, Manifest, Partial, ShardFile, checksum_error, create_private},
     output::{eprint_line, print_line},
     ownership::{SlotSource, resolve_sources},
     pitr,
     progress::Progress,
-    restore_plan::{VerifiedBackup, read_slot_history, slots_from},
+    repository,
+    restore_plan::{VerifiedBackup, fill_uncovered, read_slot_history, slots_from},
     table::{format_bytes, pluralize},
-    view::{Member, Role, SLOT_COUNT, Shard, Slot, format_slots, to_ranges},
+    view::{Member, Role, SLOT_COUNT, Shard, Slot, format_slots, slots_in, to_ranges},
 };
 
 /// A backup starts over until this long after its first failure, and at least [`ATTEMPTS_MIN`]
@@ -58,29 +64,74 @@ pub struct RemoteSnapshot {
     pub file: ShardFile,
 }
 
+/// What one attempt accepts instead of the current data of every slot.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Tolerance {
+    Nothing,
+    /// Shards that cannot confirm their log offset with a quorum.
+    UnavailableShards,
+    /// Also slots whose owner the snapshots do not prove. A migration to or from an unavailable
+    /// shard causes this permanently.
+    UnresolvedSlots,
+}
+
 pub async fn run(args: &Backup) -> CliResult {
     let dir = match (&args.command, &args.dir) {
         (Some(BackupCommand::Verify(args)), _) => return verify(args).await,
+        (Some(BackupCommand::Push(args)), _) => return repository::push(args).await,
+        (Some(BackupCommand::List(args)), _) => return repository::list(args).await,
+        (Some(BackupCommand::Pull(args)), _) => return repository::pull(args).await,
         (None, dir) => dir.as_deref().expect("the directory is required without a subcommand"),
     };
     let password = args.auth.password.as_deref();
-    let mut status = diagnostics::collect(&args.node, password).await?;
+    let status = diagnostics::collect(&args.node, password).await?;
     create_empty_dir(dir)?;
     let mut progress = Progress::new(args.output.json);
+    let manifest = take_backup(status, dir, password, args.partial, &mut progress).await?;
+    progress.finish();
+    if args.output.json {
+        print_line(serde_json::to_string(&manifest).expect("the manifest was serialized before"));
+    } else {
+        let total = manifest.shards.iter().map(|shard| shard.bytes).sum();
+        let shards = pluralize(manifest.shards.len() as u64, "shard");
+        print_line(format_args!("{shards}, {} in {}", format_bytes(total), dir.display()));
+    }
+    manifest.partial.map_or(Ok(()), |partial| {
+        Err(CliError::unfinished(format!("{partial}; restoring it requires --allow-partial")))
+    })
+}
+
+/// Writes a backup into the empty directory `dir`, and starts over after failures.
+pub async fn take_backup(
+    mut status: ClusterStatus,
+    dir: &Path,
+    password: Option<&str>,
+    allows_partial: bool,
+    progress: &mut Progress,
+) -> CliResult<Manifest> {
+    let mut tolerance =
+        if allows_partial { Tolerance::UnavailableShards } else { Tolerance::Nothing };
     let (mut attempts, mut first_failure, mut backoff) = (0, None, crate::retry::backoff());
     let (manifest, config) = loop {
         let mut created = Vec::new();
-        let failure = match try_backup(&status, dir, password, &mut created, &mut progress).await {
+        let attempt = try_backup(&status, dir, password, tolerance, &mut created, progress);
+        let failure = match attempt.await {
             Ok(backup) => break backup,
             Err(failure) => failure,
         };
         for name in created {
             fs::remove_file(dir.join(name)).map_err(|error| write_error(dir, &error))?;
         }
+        if failure.is_permission_denied() {
+            return Err(failure);
+        }
         attempts += 1;
         let elapsed = first_failure.get_or_insert_with(Instant::now).elapsed();
-        if attempts >= ATTEMPTS_MIN && elapsed >= RETRY_TIMEOUT || failure.is_permission_denied() {
-            return Err(failure);
+        if attempts >= ATTEMPTS_MIN && elapsed >= RETRY_TIMEOUT {
+            if tolerance != Tolerance::UnavailableShards {
+                return Err(failure);
+            }
+            tolerance = Tolerance::UnresolvedSlots;
         }
         progress.step(format!("starting over: {failure}"));
         sleep(backoff.next_delay()).await;
@@ -99,15 +150,7 @@ pub async fn run(args: &Backup) -> CliResult {
         manifest.write(dir)
     };
     write_metadata().map_err(|error| write_error(dir, &error))?;
-    progress.finish();
-    if args.output.json {
-        print_line(serde_json::to_string(&manifest).expect("the manifest was serialized before"));
-    } else {
-        let total = manifest.shards.iter().map(|shard| shard.bytes).sum();
-        let shards = pluralize(manifest.shards.len() as u64, "shard");
-        print_line(format_args!("{shards}, {} in {}", format_bytes(total), dir.display()));
-    }
-    Ok(())
+    Ok(manifest)
 }
 
 /// Fetches one snapshot of every shard. Returns the manifest and the contents of [`CONFIG_NAME`],
@@ -116,22 +159,37 @@ async fn try_backup(
     status: &ClusterStatus,
     dir: &Path,
     password: Option<&str>,
+    tolerance: Tolerance,
     created: &mut Vec<String>,
     progress: &mut Progress,
 ) -> CliResult<(Manifest, Vec<u8>)> {
     let shards = &status.view.shards;
     progress.step(format!("taking snapshots of {}", pluralize(shards.len() as u64, "shard")));
     let results = join_all(shards.iter().map(|shard| take_snapshot(status, shard, password))).await;
-    let mut snapshots = Vec::new();
+    let (mut snapshots, mut partial, mut unconfirmed) =
+        (Vec::new(), Partial::default(), Vec::new());
     for (shard, result) in shards.iter().zip(results) {
         match result {
             Ok(snapshot) => snapshots.push(snapshot),
             // If it has received slots by now, the coverage check fails.
             Err(_) if shard.slots.is_empty() => {}
-            Err(failure) => return Err(failure),
+            Err(failure) if tolerance == Tolerance::Nothing || failure.is_permission_denied() => {
+                return Err(failure);
+            }
+            Err(failure) => {
+                partial.causes.push(format!("shard {:.12}: {failure}", shard.id));
+                unconfirmed.extend(slots_in(&shard.slots));
+                if let Some(snapshot) = take_stale_snapshot(status, shard, password).await {
+                    partial.stale_shards.push(shard.id.clone());
+                    snapshots.push(snapshot);
+                }
+            }
         }
     }
-    let (count, mut histories) = (snapshots.len(), Vec::new());
+    let Some(cluster_id) = snapshots.first().map(|snapshot| snapshot.cluster_id.clone()) else {
+        return Err(CliError::aborted("no node can take a snapshot; see `cluster-cli check`"));
+    };
+    let (count, mut histories, mut configs) = (snapshots.len(), Vec::new(), Vec::new());
     for (position, snapshot) in snapshots.iter_mut().enumerate() {
         let path = dir.join(&snapshot.file.file);
         let file = create_private(&path).map_err(|error| write_error(&path, &error))?;
@@ -144,28 +202,45 @@ async fn try_backup(
             progress,
         )
         .await?;
-        histories.push(read_slot_history(dir, &snapshot.file)?.0);
+        let mut history = read_slot_history(dir, &snapshot.file)?.0;
+        history.is_complete = !partial.stale_shards.contains(&snapshot.file.shard);
+        configs.extend(history.is_complete.then(|| snapshot.config.clone()));
+        histories.push(history);
     }
-    let sources = resolve_sources(&histories);
-    let owner_count = |slot: Slot| histories.iter().filter(|history| history.serves(slot)).count();
-    let unresolved = to_ranges(
-        Slot::all().filter(|slot| sources[slot.index()].is_none() || owner_count(*slot) > 1),
-    );
+    let mut sources = resolve_sources(&histories);
+    let mut uncovered: BTreeSet<Slot> = unconfirmed.into_iter().collect();
+    let owner_count = |slot: Slot| {
+        histories.iter().filter(|history| history.is_complete && history.serves(slot)).count()
+    };
+    let is_unresolved = |slot: &Slot| sources[slot.index()].is_none() || owner_count(*slot) > 1;
+    let unresolved =
+        to_ranges(Slot::all().filter(|slot| !uncovered.contains(slot)).filter(is_unresolved));
     if !unresolved.is_empty() {
-        return Err(CliError::unfinished(format!(
+        let cause = format!(
             "slots {} are not in exactly one snapshot; see `cluster-cli jobs` and `cluster-cli check`",
             format_slots(&unresolved)
-        )));
+        );
+        if tolerance != Tolerance::UnresolvedSlots {
+            return Err(CliError::unfinished(cause));
+        }
+        partial.causes.push(cause);
+        uncovered.extend(slots_in(&unresolved));
     }
-    let cluster_id = snapshots[0].cluster_id.clone();
-    let (mut files, mut configs) = (Vec::new(), Vec::new());
-    for (shard, RemoteSnapshot { file, config, .. }) in snapshots.into_iter().enumerate() {
-        let slots = slots_from(&sources, SlotSource { shard, index: file.index });
-        files.push(ShardFile { slots, ..file });
-        configs.push(config);
+    if configs.is_empty() {
+        partial
+            .causes
+            .push("users and settings are missing, because only a leader reports them".to_owned());
     }
+    fill_uncovered(&mut sources, &histories);
+    let has_copy = |slot: &Slot| sources[slot.index()].is_some();
+    partial.stale_slots = to_ranges(uncovered.iter().copied().filter(has_copy));
+    partial.missing_slots = to_ranges(uncovered.iter().copied().filter(|slot| !has_copy(slot)));
+    let files = snapshots.into_iter().enumerate().map(|(shard, RemoteSnapshot { file, .. })| {
+        ShardFile { slots: slots_from(&sources, SlotSource { shard, index: file.index }), ..file }
+    });
     let config = ClusterConfig::merge(configs).unwrap_or_default().encode();
-    Ok((Manifest::new(cluster_id, files, &config), config))
+    let partial = (!uncovered.is_empty()).then_some(partial);
+    Ok((Manifest::new(cluster_id, files.collect(), &config, partial), config))
 }
 
 /// Runs `backup verify`: checks the checksums and that the backup covers every slot.
@@ -203,7 +278,7 @@ pub const OLD_FORMAT_WARNING: &str = "this backup was written by an earlier rele
     settings, and does not prove that it was taken from the current leaders' logs";
 
 /// The directory must be new or empty: nothing is overwritten.
-fn create_empty_dir(dir: &Path) -> CliResult {
+pub fn create_empty_dir(dir: &Path) -> CliResult {
     let to_error = |error| write_error(dir, &error);
     DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(to_error)?;
     if fs::read_dir(dir).map_err(to_error)?.next().is_some() {
@@ -255,6 +330,28 @@ pub async fn take_snapshot(
         }
     }
     Err(last_error.expect("at least the leader was asked"))
+}
+
+/// Takes a snapshot without a quorum, on the reachable member that has applied the most entries and
+/// is able to. The snapshot may lack acknowledged writes.
+async fn take_stale_snapshot(
+    status: &ClusterStatus,
+    shard: &Shard,
+    password: Option<&str>,
+) -> Option<RemoteSnapshot> {
+    let applied_index = |member: &Member| -> Option<u64> {
+        info_number(&status.report(&member.id)?.server_info, "quoris_applied_index")
+    };
+    let mut members: Vec<&Member> =
+        shard.members.iter().filter(|member| status.report(&member.id).is_some()).collect();
+    members.sort_by_key(|member| Reverse(applied_index(member)));
+    for member in members {
+        match take_snapshot_on(&member.endpoint(), shard, 0, password).await {
+            Ok(snapshot) if snapshot.file.shard == shard.id => return Some(snapshot),
+            Ok(_) | Err(_) => {}
+        }
+    }
+    None
 }
 
 /// Takes a snapshot on one node, at or after the log offset `offset`.

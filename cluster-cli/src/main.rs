@@ -39,6 +39,7 @@ mod plan;
 mod progress;
 mod recover;
 mod repair;
+mod repository;
 mod reshard;
 mod restore;
 mod restore_plan;

@@ -1,7 +1,8 @@
-//! A backup's `manifest.json`. It is written last, so a directory that has one holds a complete
+//! A backup's `manifest.json`. It is written last, so a directory that has one holds a finished
 //! backup.
 
 use std::{
+    fmt,
     fs::{self, File},
     io::{self, Read, Write},
     os::unix::fs::OpenOptionsExt as _,
@@ -11,7 +12,10 @@ use std::{
 use quoris_types::{CRC64, SlotRange};
 use serde::{Deserialize, Serialize};
 
-use crate::error::{CliError, CliResult};
+use crate::{
+    error::{CliError, CliResult},
+    view::format_slots,
+};
 
 pub const MANIFEST_NAME: &str = "manifest.json";
 
@@ -21,6 +25,10 @@ pub const CONFIG_NAME: &str = "config.txt";
 /// The current manifest format. Format 1 has no users or settings, and recorded slot ownership
 /// before the snapshots were taken.
 pub const FORMAT_VERSION: u32 = 2;
+
+/// Format 2 with [`Manifest::partial`]. The number differs so that builds which would ignore that
+/// field reject the backup.
+const PARTIAL_FORMAT_VERSION: u32 = 3;
 
 /// The length of the CRC-64 at the end of an RDB file.
 const CHECKSUM_BYTES: u64 = 8;
@@ -38,6 +46,36 @@ pub struct Manifest {
     /// The CRC-64 of [`CONFIG_NAME`], in hexadecimal digits. Absent in format 1.
     #[serde(default)]
     pub config_crc64: Option<String>,
+    /// Present if `backup --partial` could not save the current data of every slot.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub partial: Option<Partial>,
+}
+
+/// What a partial backup lacks. Its slots count as not covered, whatever the snapshots record.
+#[derive(Debug, Default, Deserialize, Serialize)]
+pub struct Partial {
+    /// Slots that are in no file.
+    pub missing_slots: Vec<SlotRange>,
+    /// Slots whose data may lack acknowledged writes.
+    pub stale_slots: Vec<SlotRange>,
+    /// The IDs of the shards whose snapshot was taken without confirmation by a quorum.
+    pub stale_shards: Vec<String>,
+    /// The failures that made the backup partial.
+    pub causes: Vec<String>,
+}
+
+impl fmt::Display for Partial {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut parts = Vec::new();
+        for (slots, state) in
+            [(&self.missing_slots, "missing"), (&self.stale_slots, "possibly stale")]
+        {
+            if !slots.is_empty() {
+                parts.push(format!("slots {} are {state}", format_slots(slots)));
+            }
+        }
+        write!(out, "partial backup: {} ({})", parts.join(" and "), self.causes.join("; "))
+    }
 }
 
 /// The state of a shard at one index of its log, as an RDB file.
@@ -65,8 +103,14 @@ pub struct ShardFile {
 
 impl Manifest {
     /// Creates a manifest. `config` is the content of [`CONFIG_NAME`].
-    pub fn new(cluster: String, shards: Vec<ShardFile>, config: &[u8]) -> Self {
-        Self { format: FORMAT_VERSION, cluster, shards, config_crc64: Some(crc64_hex(config)) }
+    pub fn new(
+        cluster: String,
+        shards: Vec<ShardFile>,
+        config: &[u8],
+        partial: Option<Partial>,
+    ) -> Self {
+        let format = if partial.is_some() { PARTIAL_FORMAT_VERSION } else { FORMAT_VERSION };
+        Self { format, cluster, shards, config_crc64: Some(crc64_hex(config)), partial }
     }
 
     /// Reads the manifest of a directory.
@@ -76,12 +120,17 @@ impl Manifest {
             let path = path.display();
             CliError::aborted(format!("{path}: {error}; only a complete backup has this file"))
         })?;
+        Self::parse(&bytes, &path.display().to_string())
+    }
+
+    /// Parses and validates a manifest. `location` names it in errors.
+    pub fn parse(bytes: &[u8], location: &str) -> CliResult<Self> {
         let invalid = |reason: String| {
-            CliError::aborted(format!("{}: invalid backup manifest: {reason}", path.display()))
+            CliError::aborted(format!("{location}: invalid backup manifest: {reason}"))
         };
         let manifest: Self =
-            serde_json::from_slice(&bytes).map_err(|error| invalid(error.to_string()))?;
-        if !(1..=FORMAT_VERSION).contains(&manifest.format) {
+            serde_json::from_slice(bytes).map_err(|error| invalid(error.to_string()))?;
+        if !(1..=PARTIAL_FORMAT_VERSION).contains(&manifest.format) {
             return Err(invalid(format!("unsupported format {}", manifest.format)));
         }
         if let Some(shard) = manifest.shards.iter().find(|shard| shard.file.contains('/')) {
@@ -89,6 +138,9 @@ impl Manifest {
         }
         if manifest.format > 1 && manifest.config_crc64.is_none() {
             return Err(invalid("config_crc64 is missing".to_owned()));
+        }
+        if manifest.partial.is_some() != (manifest.format == PARTIAL_FORMAT_VERSION) {
+            return Err(invalid(format!("`partial` does not match format {}", manifest.format)));
         }
         Ok(manifest)
     }
@@ -172,11 +224,11 @@ mod tests {
     fn unsupported_manifest_format_is_rejected() {
         let dir = tempfile::tempdir().expect("failed to create a directory");
         assert!(Manifest::read(dir.path()).is_err());
-        Manifest::new("c".into(), vec![], b"")
+        Manifest::new("c".into(), vec![], b"", None)
             .write(dir.path())
             .expect("failed to write the manifest");
         assert_eq!(Manifest::read(dir.path()).expect("failed to read the manifest").cluster, "c");
-        let unsupported = r#"{ "format": 3, "cluster": "c", "shards": [] }"#;
+        let unsupported = r#"{ "format": 4, "cluster": "c", "shards": [] }"#;
         fs::write(dir.path().join(MANIFEST_NAME), unsupported)
             .expect("failed to write the manifest");
         assert!(Manifest::read(dir.path()).is_err());

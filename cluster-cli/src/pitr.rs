@@ -172,7 +172,10 @@ impl Recovery<'_> {
         let is_wanted = |slot: &_| self.wanted.is_none_or(|wanted| wanted.contains(*slot));
         let uncovered = to_ranges(slots_in(&uncovered).filter(is_wanted));
         let incomplete_reason = (!uncovered.is_empty())
-            .then(|| self.explain_uncovered(&uncovered, &shards, &histories));
+            .then(|| self.explain_uncovered(&uncovered, &shards, &histories))
+            .into_iter()
+            .chain(self.backup.partial_reason())
+            .reduce(|archive, backup| format!("{backup}; {archive}"));
         let (mut parts, mut configs) = (Vec::new(), Vec::new());
         for source in sources.iter().flatten().copied().collect::<BTreeSet<SlotSource>>() {
             let shard = &shards[source.shard];
@@ -212,9 +215,8 @@ impl Recovery<'_> {
         let entries = fs::read_dir(self.archive)
             .map_err(|error| CliError::aborted(format!("{}: {error}", self.archive.display())))?;
         let names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
-        let is_id = |name: &String| name.len() == 40 && name.bytes().all(|b| b.is_ascii_hexdigit());
         let known_count = shards.len();
-        for id in names.filter(is_id).collect::<BTreeSet<_>>() {
+        for id in names.filter(|name| is_shard_id(name)).collect::<BTreeSet<_>>() {
             let shard = self.open_shard(&id, None);
             let files = shard.archive.watermarks();
             let is_foreign = files.iter().any(|file| file.cluster != manifest.cluster);
@@ -400,6 +402,11 @@ impl Recovery<'_> {
         let program = self.program.display();
         CliError::aborted(format!("{program} is not of the same release as cluster-cli"))
     }
+}
+
+/// Whether `name` can be the directory of a shard in an archive.
+pub fn is_shard_id(name: &str) -> bool {
+    name.len() == 40 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
 fn is_in_future(time_ms: u64) -> bool {

@@ -85,7 +85,10 @@ impl VerifiedBackup {
             if len != shard.bytes || format!("{crc64:016x}") != shard.crc64 || crc64 == 0 {
                 return Err(checksum_error(&path));
             }
-            let (history, preamble) = read_slot_history(dir, shard)?;
+            let (mut history, preamble) = read_slot_history(dir, shard)?;
+            let partial = manifest.partial.as_ref();
+            history.is_complete =
+                partial.is_none_or(|partial| !partial.stale_shards.contains(&shard.shard));
             histories.push(history);
             preambles.push(preamble);
         }
@@ -98,6 +101,12 @@ impl VerifiedBackup {
         });
         let config = config.transpose()?;
         Ok(VerifiedBackup { dir: dir.to_owned(), manifest, histories, config, preambles })
+    }
+
+    /// The error message if the manifest marks the backup as partial.
+    pub fn partial_reason(&self) -> Option<String> {
+        let partial = self.manifest.partial.as_ref()?;
+        Some(format!("{}: {partial}", self.dir.display()))
     }
 
     /// The plan that restores the backup as it is.
@@ -114,6 +123,7 @@ impl VerifiedBackup {
             let (dir, slots) = (self.dir.display(), format_slots(&uncovered));
             format!("{dir}: incomplete backup: no file has the current data of slots {slots}")
         });
+        let incomplete_reason = self.partial_reason().or(incomplete_reason);
         let parts = parts.filter(|part| !part.slots.is_empty()).collect();
         RestorePlan { parts, config: self.config.clone(), incomplete_reason, scratch_dir: None }
     }

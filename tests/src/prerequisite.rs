@@ -30,6 +30,11 @@ impl Product {
     }
 }
 
+/// Returns the path of rclone, which serves as an S3 server, or panics if it is not installed.
+pub fn rclone() -> PathBuf {
+    installed_path("rclone/bin/rclone")
+}
+
 fn installed_path(path: &str) -> PathBuf {
     let program = root().join("target/tools").join(path);
     assert!(program.exists(), "{} is not installed: run make tools", program.display());

@@ -5,6 +5,7 @@ mod copy;
 mod inspect;
 mod password;
 mod recover;
+mod repository;
 
 use std::{path::PathBuf, time::Duration};
 
@@ -20,6 +21,7 @@ pub use self::copy::{Compare, Export, Import};
 pub use self::inspect::{InspectArgs, PingArgs, Top};
 use self::password::{CLUSTER, Password};
 pub use self::recover::Recover;
+pub use self::repository::{ListBackups, PullBackup, PushBackup};
 use crate::{endpoint::Endpoint, log::TimeSpec, selection::Selection};
 
 const EXIT_CODES: &str = "\
@@ -300,6 +302,9 @@ pub struct Backup {
     /// Any node of the cluster
     #[arg(value_name = "HOST:PORT", default_value = "127.0.0.1:7000")]
     pub node: Endpoint,
+    /// Save what is reachable if a shard has no quorum; exits with code 5 if data may be missing
+    #[arg(long)]
+    pub partial: bool,
     #[command(flatten)]
     pub auth: AuthOptions,
     #[command(flatten)]
@@ -311,6 +316,12 @@ pub struct Backup {
 pub enum BackupCommand {
     /// Check the checksums and slot coverage of a backup, and with --until of the archive
     Verify(VerifyBackup),
+    /// Take a backup, upload it to a directory or S3 repository, and delete expired backups
+    Push(PushBackup),
+    /// List the backups in a repository
+    List(ListBackups),
+    /// Download and verify a backup and the log archive from a repository
+    Pull(PullBackup),
 }
 
 /// Arguments of `backup verify`.

@@ -2,6 +2,7 @@
 
 mod addresses;
 pub mod backup;
+mod backup_repository;
 mod blocking;
 mod bus;
 mod clocks;

@@ -91,7 +91,10 @@ const DRIVEN_COMMANDS: [&str; 34] = [
 ];
 
 /// The other commands, each with the reason.
-const OTHER_COMMANDS: [(&str, &str); 4] = [
+const OTHER_COMMANDS: [(&str, &str); 7] = [
+    ("backup list", "tested with a directory and S3 in cluster/backup_repository.rs"),
+    ("backup pull", "tested with a directory and S3 in cluster/backup_repository.rs"),
+    ("backup push", "tested with a directory and S3 in cluster/backup_repository.rs"),
     ("completions", "uses no cluster"),
     ("man", "uses no cluster"),
     ("demo", "starts a cluster of its own, with the code of `create`"),

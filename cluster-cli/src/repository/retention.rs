@@ -1,0 +1,115 @@
+//! Decides which backups and archived segments a push deletes.
+
+use super::catalog::{BackupState, StoredBackup};
+use crate::manifest::Manifest;
+
+/// An upload without progress for this long is taken to be abandoned. A more recent one may belong
+/// to a running push.
+const ABANDONED_AFTER_MS: i64 = 24 * 60 * 60 * 1000;
+
+/// The outcome of the retention policy. Damaged backups are in neither list: they do not count
+/// towards `--keep`, and are left for the operator to inspect.
+pub struct Retention<'a> {
+    /// Expired backups and the leftovers of interrupted pushes.
+    pub removed: Vec<&'a StoredBackup>,
+    pub retained: Vec<&'a Manifest>,
+    /// Uploads last written before this time, by the clock of the storage, are abandoned.
+    pub abandoned_before_ms: i64,
+}
+
+impl<'a> Retention<'a> {
+    /// Retains the newest `keep` complete backups up to `backups[pushed]`, which the caller has
+    /// just verified, and all later ones.
+    pub fn plan(backups: &'a [StoredBackup], pushed: usize, keep: usize) -> Self {
+        let newest = backups[pushed].manifest().expect("the pushed backup is complete");
+        let abandoned_before_ms = backups[pushed].modified_ms() - ABANDONED_AFTER_MS;
+        let (mut removed, mut retained, mut counted) = (Vec::new(), Vec::new(), 0);
+        for (position, backup) in backups.iter().enumerate().rev() {
+            match &backup.state {
+                BackupState::Complete(manifest) => {
+                    counted += usize::from(position <= pushed);
+                    if position < pushed && counted > keep && supersedes(newest, manifest) {
+                        removed.push(backup);
+                    } else {
+                        retained.push(manifest);
+                    }
+                }
+                BackupState::Incomplete if backup.modified_ms() < abandoned_before_ms => {
+                    removed.push(backup);
+                }
+                BackupState::Incomplete | BackupState::Damaged(_) => {}
+            }
+        }
+        Self { removed, retained, abandoned_before_ms }
+    }
+}
+
+/// False if `older` has later entries of some shard, which overlapping pushes can cause.
+fn supersedes(newer: &Manifest, older: &Manifest) -> bool {
+    newer.shards.iter().all(|file| index_of(older, &file.shard) <= Some(file.index))
+}
+
+fn index_of(manifest: &Manifest, shard: &str) -> Option<u64> {
+    manifest.shards.iter().find(|file| file.shard == shard).map(|file| file.index)
+}
+
+/// The last log index of `shard` that all of `backups` contain. `None` if one of them lacks the
+/// shard, because recovery then replays the shard from its first entry.
+pub fn covered_index(backups: &[&Manifest], shard: &str) -> Option<u64> {
+    backups.iter().map(|manifest| index_of(manifest, shard)).min().flatten()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::manifest::ShardFile;
+
+    fn manifest(shards: &[(&str, u64)]) -> Manifest {
+        let file = |(shard, index): &(&str, u64)| ShardFile {
+            file: String::new(),
+            shard: (*shard).to_owned(),
+            slots: Vec::new(),
+            node: String::new(),
+            index: *index,
+            term: 1,
+            taken_ms: 0,
+            bytes: 0,
+            crc64: String::new(),
+        };
+        Manifest::new(String::new(), shards.iter().map(file).collect(), b"", None)
+    }
+
+    #[test]
+    fn only_superseded_backups_expire() {
+        // Each backup is given by its log index; 0 stands for a damaged one.
+        let cases: [(&[u64], usize, usize, &[&str]); 5] = [
+            (&[1, 2, 3], 2, 2, &["0"]),
+            (&[1, 1, 1], 2, 1, &["1", "0"]),
+            (&[1, 0, 3], 2, 2, &[]),
+            (&[1, 2, 3], 1, 1, &["0"]),
+            (&[1, 5, 3], 2, 1, &["0"]),
+        ];
+        for (indexes, pushed, keep, expected) in cases {
+            let backup = |(position, index): (usize, &u64)| StoredBackup {
+                name: position.to_string(),
+                objects: Vec::new(),
+                state: match index {
+                    0 => BackupState::Damaged(String::new()),
+                    _ => BackupState::Complete(manifest(&[("a", *index)])),
+                },
+            };
+            let backups: Vec<_> = indexes.iter().enumerate().map(backup).collect();
+            let removed = Retention::plan(&backups, pushed, keep).removed;
+            let names: Vec<&str> = removed.iter().map(|backup| backup.name.as_str()).collect();
+            assert_eq!(names, expected, "{indexes:?}");
+        }
+    }
+
+    #[test]
+    fn shard_added_after_a_backup_needs_its_whole_log() {
+        let (older, newer) = (manifest(&[("a", 5)]), manifest(&[("a", 9), ("b", 7)]));
+        assert_eq!(covered_index(&[&newer, &older], "a"), Some(5));
+        assert_eq!(covered_index(&[&newer, &older], "b"), None);
+        assert_eq!(covered_index(&[&newer], "b"), Some(7));
+    }
+}

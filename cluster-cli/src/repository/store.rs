@@ -1,0 +1,309 @@
+//! Object storage in a directory or in S3. A transfer holds one part of a file in memory at a time.
+
+use std::{
+    fmt,
+    fs::{self, File},
+    io::{self, Read as _, Write as _},
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+    str::FromStr,
+};
+
+use futures::TryStreamExt as _;
+use object_store::{
+    ClientConfigKey, ObjectStore, ObjectStoreExt as _,
+    aws::{AmazonS3Builder, AmazonS3ConfigKey},
+    local::LocalFileSystem,
+    path::Path as ObjectPath,
+    prefix::PrefixStore,
+};
+use tokio_rustls::rustls::crypto::ring;
+
+use super::file_error;
+use crate::{
+    error::{CliError, CliResult},
+    manifest::create_private,
+};
+
+/// The size of one upload request. S3 requires at least 5 MiB for all but the last part.
+const PART_BYTES: u64 = 8 << 20;
+/// S3's limit for one upload. Parts grow if a file would need more.
+const PARTS_MAX: u64 = 10_000;
+
+/// The default limit of 30 s for a whole request is too short to download a snapshot, so only
+/// the time without a response is limited tightly.
+const TIMEOUTS: [(&str, ClientConfigKey, &str); 2] = [
+    ("AWS_TIMEOUT", ClientConfigKey::Timeout, "24h"),
+    ("AWS_READ_TIMEOUT", ClientConfigKey::ReadTimeout, "2m"),
+];
+
+/// Where a repository is.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Location {
+    Directory(PathBuf),
+    S3 { bucket: String, prefix: ObjectPath },
+}
+
+impl FromStr for Location {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let expected = || "expected a directory or s3://BUCKET/PREFIX".to_owned();
+        let Some(rest) = text.strip_prefix("s3://") else {
+            let is_directory = !text.is_empty() && !text.contains("://");
+            return is_directory.then(|| Self::Directory(text.into())).ok_or_else(expected);
+        };
+        let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+        let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
+        if bucket.is_empty() || !bucket.bytes().all(is_valid) {
+            return Err(expected());
+        }
+        let prefix = ObjectPath::parse(prefix).map_err(|error| error.to_string())?;
+        Ok(Self::S3 { bucket: bucket.to_owned(), prefix })
+    }
+}
+
+impl fmt::Display for Location {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Directory(dir) => write!(out, "{}", dir.display()),
+            Self::S3 { bucket, prefix } if prefix.as_ref().is_empty() => {
+                write!(out, "s3://{bucket}")
+            }
+            Self::S3 { bucket, prefix } => write!(out, "s3://{bucket}/{prefix}"),
+        }
+    }
+}
+
+/// An object with the key `<area>/<dir>/<name>`.
+#[derive(Clone, Debug)]
+pub struct Object {
+    pub key: String,
+    /// The name of a backup, or the ID of a shard.
+    pub dir: String,
+    pub name: String,
+    pub bytes: u64,
+    /// Unix milliseconds, by the clock of the storage.
+    pub modified_ms: i64,
+}
+
+/// An open repository. Keys are relative to its location, and writes are atomic and durable.
+pub struct Store {
+    objects: Box<dyn ObjectStore>,
+    pub location: Location,
+}
+
+impl Store {
+    /// Sends no request. A directory is never created, because it may be an unmounted volume.
+    pub fn open(location: &Location) -> CliResult<Self> {
+        let to_error = |error: object_store::Error| {
+            CliError::aborted(format!("{location}: {}", explain(&error)))
+        };
+        let objects: Box<dyn ObjectStore> = match location {
+            Location::Directory(dir) if !dir.is_dir() => {
+                return Err(CliError::aborted(format!("{location}: no such directory")));
+            }
+            Location::Directory(dir) => {
+                let files = LocalFileSystem::new_with_prefix(dir).map_err(to_error)?;
+                Box::new(files.with_fsync(true).with_automatic_cleanup(true))
+            }
+            Location::S3 { bucket, prefix } => {
+                #[expect(deprecated, reason = "the post-quantum provider needs much more C code")]
+                let provider = ring::default_provider();
+                // This fails only if a provider is installed already.
+                let _ = provider.install_default();
+                // Not every S3 implementation has `DeleteObjects`.
+                let mut builder = AmazonS3Builder::from_env().with_disable_bulk_delete(true);
+                for (variable, key, default) in TIMEOUTS {
+                    if std::env::var_os(variable).is_none() {
+                        builder = builder.with_config(AmazonS3ConfigKey::Client(key), default);
+                    }
+                }
+                let bucket = builder.with_bucket_name(bucket).build().map_err(to_error)?;
+                Box::new(PrefixStore::new(bucket, prefix.clone()))
+            }
+        };
+        Ok(Self { objects, location: location.clone() })
+    }
+
+    /// The path or URL of `key`, for messages.
+    pub fn describe(&self, key: &str) -> String {
+        format!("{}/{key}", self.location.to_string().trim_end_matches('/'))
+    }
+
+    /// Lists the objects that are two levels below `area`, ordered by key.
+    pub async fn list(&self, area: &str) -> CliResult<Vec<Object>> {
+        let listing = self.objects.list(Some(&area.into())).try_collect::<Vec<_>>().await;
+        let listing = listing.map_err(|error| {
+            CliError::unreachable(format!("cannot list {}: {}", self.location, explain(&error)))
+        })?;
+        let objects = listing.iter().filter_map(|meta| {
+            let key = meta.location.to_string();
+            let [_, dir, name] = key.split('/').collect::<Vec<_>>()[..] else { return None };
+            let (dir, name) = (dir.to_owned(), name.to_owned());
+            let modified_ms = meta.last_modified.timestamp_millis();
+            Some(Object { key, dir, name, bytes: meta.size, modified_ms })
+        });
+        let mut objects: Vec<Object> = objects.collect();
+        objects.sort_by(|a, b| a.key.cmp(&b.key));
+        Ok(objects)
+    }
+
+    /// Reads a small object. Returns `None` if it does not exist.
+    pub async fn read(&self, key: &str) -> CliResult<Option<Vec<u8>>> {
+        match async { self.objects.get(&to_path(key)).await?.bytes().await }.await {
+            Ok(bytes) => Ok(Some(bytes.to_vec())),
+            Err(object_store::Error::NotFound { .. }) => Ok(None),
+            Err(error) => Err(self.error("read", key, &error)),
+        }
+    }
+
+    /// Downloads an object into the new file `path`.
+    pub async fn download(&self, object: &Object, path: &Path) -> CliResult {
+        let to_error = |error| file_error(path, &error);
+        let mut file = create_private(path).map_err(to_error)?;
+        self.read_chunks(&object.key, |chunk| file.write_all(chunk).map_err(to_error)).await?;
+        file.sync_all().map_err(to_error)
+    }
+
+    /// Uploads a file, reads it back and compares it. An object that differs is deleted, so that a
+    /// later push does not take it for valid.
+    pub async fn upload(&self, path: &Path, key: &str) -> CliResult {
+        let to_error = |error| file_error(path, &error);
+        let mut file = File::open(path).map_err(to_error)?;
+        let len = file.metadata().map_err(to_error)?.len();
+        let upload_error = |error| self.error("upload", key, &error);
+        if len <= PART_BYTES {
+            let bytes = read_part(&mut file, len).map_err(to_error)?;
+            self.objects.put(&to_path(key), bytes.into()).await.map_err(upload_error)?;
+        } else {
+            let mut upload =
+                self.objects.put_multipart(&to_path(key)).await.map_err(upload_error)?;
+            let part_bytes = PART_BYTES.max(len.div_ceil(PARTS_MAX));
+            let send = async {
+                for _ in 0..len.div_ceil(part_bytes) {
+                    let part = read_part(&mut file, part_bytes).map_err(to_error)?;
+                    upload.put_part(part.into()).await.map_err(upload_error)?;
+                }
+                upload.complete().await.map_err(upload_error)
+            };
+            if let Err(error) = send.await {
+                // The first error is the one to report.
+                let _ = upload.abort().await;
+                return Err(error);
+            }
+        }
+        if self.is_identical(path, key).await? {
+            return Ok(());
+        }
+        self.delete(key).await?;
+        let object = self.describe(key);
+        Err(CliError::unfinished(format!("{object}: the stored object differs from the upload")))
+    }
+
+    /// Succeeds also if the object does not exist.
+    pub async fn delete(&self, key: &str) -> CliResult {
+        match self.objects.delete(&to_path(key)).await {
+            Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
+            Err(error) => Err(self.error("delete", key, &error)),
+        }
+    }
+
+    /// Deletes the temporary files (`<name>#<number>`) of uploads into a directory that were last
+    /// written before `before_ms`. Listings omit them. In S3, a lifecycle rule has to do this.
+    pub fn delete_abandoned_uploads(
+        &self,
+        area: &str,
+        is_own_dir: fn(&str) -> bool,
+        before_ms: i64,
+    ) -> CliResult {
+        let Location::Directory(root) = &self.location else { return Ok(()) };
+        let entries = |dir: &Path| fs::read_dir(dir).into_iter().flatten().flatten();
+        for dir in entries(&root.join(area)) {
+            if !dir.file_name().to_str().is_some_and(is_own_dir) {
+                continue;
+            }
+            for file in entries(&dir.path()) {
+                let name = file.file_name();
+                let suffix = name.to_str().and_then(|name| name.split_once('#'));
+                if suffix.is_some_and(|(_, number)| number.parse::<u64>().is_ok())
+                    && file.metadata().is_ok_and(|metadata| metadata.mtime() < before_ms / 1000)
+                {
+                    fs::remove_file(file.path())
+                        .map_err(|error| file_error(&file.path(), &error))?;
+                    // This fails unless the directory is now empty.
+                    let _ = fs::remove_dir(dir.path());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn is_identical(&self, path: &Path, key: &str) -> CliResult<bool> {
+        let to_error = |error| file_error(path, &error);
+        let (mut file, mut is_identical) = (File::open(path).map_err(to_error)?, true);
+        let compare = |chunk: &[u8]| {
+            is_identical &= read_part(&mut file, chunk.len() as u64).map_err(to_error)? == chunk;
+            Ok(())
+        };
+        self.read_chunks(key, compare).await?;
+        Ok(is_identical && read_part(&mut file, 1).map_err(to_error)?.is_empty())
+    }
+
+    /// Streams an object with one request, because some servers answer range requests incorrectly.
+    async fn read_chunks(&self, key: &str, mut visit: impl FnMut(&[u8]) -> CliResult) -> CliResult {
+        let to_error = |error| self.error("read", key, &error);
+        let mut chunks = self.objects.get(&to_path(key)).await.map_err(to_error)?.into_stream();
+        while let Some(chunk) = chunks.try_next().await.map_err(to_error)? {
+            visit(&chunk)?;
+        }
+        Ok(())
+    }
+
+    fn error(&self, action: &str, key: &str, error: &object_store::Error) -> CliError {
+        CliError::unfinished(format!("cannot {action} {}: {}", self.describe(key), explain(error)))
+    }
+}
+
+/// Keys from a listing are already encoded, and must not be encoded again.
+fn to_path(key: &str) -> ObjectPath {
+    ObjectPath::parse(key).unwrap_or_else(|_| key.into())
+}
+
+fn read_part(file: &mut File, bytes_max: u64) -> io::Result<Vec<u8>> {
+    let mut part = Vec::new();
+    file.take(bytes_max).read_to_end(&mut part)?;
+    Ok(part)
+}
+
+/// Appends the root cause, such as a refused connection, which the HTTP client's message omits.
+fn explain(error: &(dyn std::error::Error + 'static)) -> String {
+    let message = error.to_string();
+    let causes = std::iter::successors(error.source(), |cause| cause.source());
+    match causes.last().map(ToString::to_string) {
+        Some(cause) if !message.contains(&cause) => format!("{message}: {cause}"),
+        _ => message,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn locations_are_directories_or_s3_urls() {
+        for (text, expected) in [
+            ("backups", Some("backups")),
+            ("s3://bucket", Some("s3://bucket")),
+            ("s3://bucket/a/b/", Some("s3://bucket/a/b")),
+            ("", None),
+            ("s3://", None),
+            ("s3://key:secret@bucket/a", None),
+            ("s3://bucket/a/../b", None),
+            ("gs://bucket", None),
+        ] {
+            let parsed = text.parse::<Location>().ok().map(|location| location.to_string());
+            assert_eq!(parsed.as_deref(), expected, "{text}");
+        }
+    }
+}
