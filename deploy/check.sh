@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Checks the alert rules and the Helm chart, and that deploy/kubernetes.yaml matches the rendered chart.
+# Checks the alert rules, the systemd units and the Helm chart, and that deploy/kubernetes.yaml matches the rendered chart.
 #
-#   deploy/check.sh             runs the checks; reports those skipped because promtool or helm is missing
+#   deploy/check.sh             runs the checks; reports those skipped because a tool is missing
 #   deploy/check.sh --write     regenerates deploy/kubernetes.yaml
 #
 # Downloads promtool (as root on Debian) and helm (with micromamba) if needed. If kubectl can reach an API server, as
@@ -40,6 +40,17 @@ expect_rejected() {
     fi
 }
 
+expect_rendered() { # VALUES PATTERN...
+    local output pattern
+    output=$(render --set "$1")
+    for pattern in "${@:2}"; do
+        if ! grep -q -e "$pattern" <<<"$output"; then
+            echo "deploy: with $1, the chart does not render \"$pattern\"" >&2
+            exit 1
+        fi
+    done
+}
+
 promtool=$(command -v promtool || echo target/promtool/usr/bin/promtool)
 if [ ! -x "$promtool" ] && [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
     mkdir -p target/promtool
@@ -51,6 +62,21 @@ if [ -x "$promtool" ]; then
     "$promtool" test rules deploy/monitoring/alerts.test.yaml
 else
     echo "deploy: alert rules not checked, promtool is not installed"
+fi
+
+if command -v systemd-analyze >/dev/null; then
+    units=$(mktemp -d)
+    trap 'rm -rf "$units"' EXIT
+    # systemd-analyze requires the programs to exist, and only warns about unknown keys.
+    for unit in deploy/*.service deploy/*.timer; do
+        sed 's|/usr/local/bin/[a-z-]*|/bin/true|' "$unit" >"$units/${unit#deploy/}"
+    done
+    if ! output=$(systemd-analyze verify "$units"/* 2>&1) || grep -q quoris <<<"$output"; then
+        echo "deploy: invalid systemd units: $output" >&2
+        exit 1
+    fi
+else
+    echo "deploy: systemd units not checked, systemd-analyze is not installed"
 fi
 
 if ! command -v helm >/dev/null && [ ! -x target/helm/bin/helm ] && command -v micromamba >/dev/null; then
@@ -69,6 +95,14 @@ helm lint --strict --quiet "$chart" 2>/dev/null
 expect_rejected "multiple of copies" --set pods=4
 expect_rejected "at '/copies'" --set copies=2
 expect_rejected "'podz' not allowed" --set podz=3
+expect_rejected "exactly one of backup.url and backup.existingClaim" --set backup.enabled=true
+expect_rejected "at '/backup/url'" --set backup.url=/backups
+expect_rejected "at '/backup/keep'" --set backup.keep=0
+s3_backup=backup.enabled=true,backup.url=s3://bucket/prefix,backup.existingSecret=s3,archive.existingClaim=archive
+volume_backup=backup.enabled=true,backup.existingClaim=backups
+expect_rendered "$s3_backup" '^kind: CronJob' '- "s3://bucket/prefix"' '- --archive=/archive' '- --archive-dir' \
+    'quoris-shrink, quoris-backup]'
+expect_rendered "$volume_backup" '- "/repository"' 'claimName: backups'
 # Secure defaults: a NetworkPolicy, no password in arguments, no admin password for Prometheus.
 monitored=$(render --set monitoring.enabled=true)
 monitor=$(render --set monitoring.enabled=true --show-only templates/monitoring.yaml)
@@ -84,7 +118,8 @@ if ! diff -uB "$manifest_file" <(manifests); then
     exit 1
 fi
 if command -v kubectl >/dev/null && kubectl --request-timeout 5s get namespaces >/dev/null 2>&1; then
-    for values in "" "nodes=4,copies=1,pods=1" "pods=10,copies=5,storage.className=fast,service.type=LoadBalancer"; do
+    for values in "" "nodes=4,copies=1,pods=1" "pods=10,copies=5,storage.className=fast,service.type=LoadBalancer" \
+        "$s3_backup" "$volume_backup"; do
         render --set "$values" | kubectl apply --dry-run=server --validate=strict -f - >/dev/null
     done
     echo "deploy: the API server accepts the manifests"

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Builds a Debian package with quoris-node, cluster-cli, man pages, shell completions, the systemd unit
-# and /etc/quoris/quoris.conf.
+# Builds a Debian package with quoris-node, cluster-cli, man pages, shell completions, the systemd units
+# and their configuration in /etc/quoris.
 #
 #   deploy/debian.sh [PROFILE]     cargo profile (default: release)
 #   apt install ./target/quoris_VERSION_ARCHITECTURE.deb
@@ -27,14 +27,17 @@ architecture=$(dpkg --print-architecture)
 
 install -D -m 755 -s -t "$root/usr/bin" "$bin_dir/quoris-node" "$cli"
 install -D -m 640 deploy/quoris.conf "$root/etc/quoris/quoris.conf"
+install -D -m 600 deploy/backup.env "$root/etc/quoris/backup.env"
 install -D -m 644 LICENSE "$root/usr/share/doc/quoris/copyright"
 install -D -m 644 CHANGELOG.md "$root/usr/share/doc/quoris/changelog"
 for page in docs/*.md docs/{getting-started,concepts,operations,reference}/*.md; do
     install -D -m 644 "$page" "$root/usr/share/doc/quoris/${page#docs/}"
 done
-# Drop the unit's header comment, which describes manual installation.
+# Drop each unit's header comment, which describes manual installation.
 mkdir -p "$root/lib/systemd/system"
-sed -e '1,/^$/d' -e 's|/usr/local/bin|/usr/bin|' deploy/quoris.service >"$root/lib/systemd/system/quoris.service"
+for unit in quoris.service quoris-backup.service quoris-backup.timer; do
+    sed -e '1,/^$/d' -e 's|/usr/local/bin|/usr/bin|' "deploy/$unit" >"$root/lib/systemd/system/$unit"
+done
 
 man=$root/usr/share/man
 mkdir -p "$man/man1" "$man/man8"
@@ -67,6 +70,7 @@ Architecture: $architecture
 Maintainer: The Quoris maintainers <maintainers@localhost>
 Installed-Size: $(du -sk "$root" | cut -f 1)
 Depends: $depends, passwd
+Recommends: ca-certificates
 Section: database
 Priority: optional
 Description: Redis-compatible cluster that loses no acknowledged write
@@ -75,7 +79,7 @@ Description: Redis-compatible cluster that loses no acknowledged write
  .
  The service refuses clients from other machines until a password is set.
 END
-echo /etc/quoris/quoris.conf >"$root/DEBIAN/conffiles"
+printf '%s\n' /etc/quoris/quoris.conf /etc/quoris/backup.env >"$root/DEBIAN/conffiles"
 install -m 755 -t "$root/DEBIAN" deploy/debian/*
 
 package=target/quoris_${version}_$architecture.deb

@@ -5,7 +5,7 @@
 #
 #   deploy/rootfs.sh [PROFILE]     cargo profile (default: quick)
 #
-# Set QUORIS_BIN_DIR to use prebuilt binaries.
+# Set QUORIS_BIN_DIR to use prebuilt binaries, and SSL_CERT_FILE to choose the CA bundle.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -27,6 +27,9 @@ install -m 755 -s "$bin_dir/quoris-node" "$bin_dir/cluster-cli" "$root/bin/"
 ldd "$root/bin/quoris-node" "$root/bin/cluster-cli" |
     grep -o '/[^ ]*\.so[^ ]*' | sort -u |
     while read -r library; do install -D -m 755 "$library" "$root$library"; done
+
+# The S3 client of cluster-cli needs a trust store, even for an HTTP endpoint.
+install -D -m 644 "${SSL_CERT_FILE:-/etc/ssl/certs/ca-certificates.crt}" "$root/etc/ssl/certs/ca-certificates.crt"
 
 echo 'hosts: files dns' >"$root/etc/nsswitch.conf"
 echo 'quoris:x:10001:10001::/data:/nonexistent' >"$root/etc/passwd"

@@ -148,3 +148,33 @@ tests:
           - { labels: '{alertname="QuorisDiskFillingUp"}', value: 1 }
           - { labels: '{alertname="QuorisLogWriteFailure"}', value: 1 }
           - { labels: '{alertname="QuorisReplicaDivergence"}', value: 1 }
+
+  - name: scheduled backups stop, or never succeed
+    interval: 1m
+    input_series:
+      - series: quoris_backup_last_success_timestamp_seconds{instance="healthy", repository="s3://b/a"}
+        values: 0+60x1800
+      - series: quoris_backup_last_success_timestamp_seconds{instance="stopped", repository="s3://b/b"}
+        values: 3600x1800
+      - series: kube_cronjob_created{namespace="healthy", cronjob="quoris-backup"}
+        values: 0x1800
+      - series: kube_cronjob_status_last_successful_time{namespace="healthy", cronjob="quoris-backup"}
+        values: 0+60x1800
+      - series: kube_cronjob_created{namespace="stopped", cronjob="shop-quoris-backup"}
+        values: 0x1800
+      - series: kube_cronjob_status_last_successful_time{namespace="stopped", cronjob="shop-quoris-backup"}
+        values: 3600x1800
+      - series: kube_cronjob_created{namespace="never", cronjob="quoris-backup"}
+        values: 0x1800
+      - series: kube_cronjob_created{namespace="unrelated", cronjob="postgres-backup"}
+        values: 0x1800
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 26h
+        exp_samples: []
+      - expr: count by (alertname, instance, namespace) (ALERTS{alertstate="firing"})
+        eval_time: 29h
+        exp_samples:
+          - { labels: '{alertname="QuorisBackupTooOld", instance="stopped"}', value: 1 }
+          - { labels: '{alertname="QuorisBackupCronJobTooOld", namespace="stopped"}', value: 1 }
+          - { labels: '{alertname="QuorisBackupCronJobTooOld", namespace="never"}', value: 1 }

@@ -109,6 +109,22 @@ groups:
         annotations:
           summary: '{{ $labels.instance }}, port {{ $labels.port }}, cannot write to archive-dir'
           description: 'Point-in-time recovery past the last backup needs the archive. Once archive-backlog-size is reached, the archive will have a gap.'
+      - alert: QuorisBackupTooOld
+        expr: 'time() - quoris_backup_last_success_timestamp_seconds > 26 * 3600'
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.instance }} has pushed no backup to {{ $labels.repository }} for more than 26 hours'
+          description: 'cluster-cli backup push fails or does not run. journalctl -u quoris-backup shows its output.'
+      - alert: QuorisBackupCronJobTooOld
+        expr: 'time() - (max by (namespace, cronjob) (kube_cronjob_status_last_successful_time{cronjob=~".*quoris.*-backup"}) or max by (namespace, cronjob) (kube_cronjob_created{cronjob=~".*quoris.*-backup"})) > 26 * 3600'
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: 'CronJob {{ $labels.namespace }}/{{ $labels.cronjob }} has pushed no backup for more than 26 hours'
+          description: 'The CronJob is suspended, or its jobs fail or cannot be scheduled. kubectl logs shows the output of the last job.'
       - alert: QuorisReplicaDivergence
         expr: 'quoris_replicas_diverged + quoris_replicas_undecided > 0 and quoris_is_leader == 1'
         labels:

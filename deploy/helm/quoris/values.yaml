@@ -26,6 +26,38 @@ storage:
   # Empty selects the default storage class.
   className: ""
 
+archive:
+  # An existing ReadWriteMany PersistentVolumeClaim. If set, all nodes use it as their `archive-dir`, for
+  # point-in-time recovery. Scheduled backups upload the archive and prune it.
+  existingClaim: ""
+
+backup:
+  # Creates a CronJob that runs `cluster-cli backup push`.
+  enabled: false
+  # The alert on backup age expects at least one backup a day.
+  schedule: "17 2 * * *"
+  # Number of backups to retain.
+  keep: 7
+  # The repository: either s3://BUCKET/PREFIX in `url`, or an existing PersistentVolumeClaim.
+  url: ""
+  existingClaim: ""
+  # An existing Secret whose keys become environment variables, such as AWS_ACCESS_KEY_ID and
+  # AWS_SECRET_ACCESS_KEY.
+  existingSecret: ""
+  # Further environment variables, such as AWS_REGION or AWS_ENDPOINT_URL.
+  env: {}
+  # An existing ServiceAccount, for access to S3 without static credentials.
+  serviceAccountName: ""
+  # A job that runs longer is stopped, so that it does not block the next ones.
+  timeoutSeconds: 21600
+  # The job needs ephemeral storage for one backup. Request it here if the data is large.
+  resources:
+    requests:
+      cpu: 100m
+      memory: 128Mi
+    limits:
+      memory: 512Mi
+
 # Additional quoris.conf directives.
 config: ""
 

@@ -26,7 +26,7 @@ spec:
             matchExpressions:
               - key: app.kubernetes.io/name
                 operator: In
-                values: [quoris, quoris-operator, quoris-shrink]
+                values: [quoris, quoris-operator, quoris-shrink{{ if .Values.backup.enabled }}, quoris-backup{{ end }}]
         {{- with .Values.networkPolicy.clients }}
         {{- toYaml . | nindent 8 }}
         {{- end }}

@@ -66,6 +66,10 @@ spec:
             - $(POD_NAME).{{ include "quoris.domain" . }}
             - --cluster-zone
             - $(ZONE)
+            {{- if .Values.archive.existingClaim }}
+            - --archive-dir
+            - /archive
+            {{- end }}
           env:
             {{- include "quoris.password" . | nindent 12 }}
             {{- if or .Values.monitoring.enabled (not .Values.auth.existingSecret) }}
@@ -135,6 +139,10 @@ spec:
               mountPath: /run/secrets/quoris
             - name: tmp
               mountPath: /tmp
+            {{- if .Values.archive.existingClaim }}
+            - name: archive
+              mountPath: /archive
+            {{- end }}
       volumes:
         - name: config
           configMap:
@@ -150,6 +158,11 @@ spec:
                 path: password
         - name: tmp
           emptyDir: {}
+        {{- with .Values.archive.existingClaim }}
+        - name: archive
+          persistentVolumeClaim:
+            claimName: {{ . }}
+        {{- end }}
   volumeClaimTemplates:
     - metadata:
         name: data

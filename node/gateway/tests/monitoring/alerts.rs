@@ -40,6 +40,11 @@ struct Alert {
 /// because a Redis server monitored by the same Prometheus has series with the same names.
 const QUORIS_NODES: &str = "on (job, instance, port) quoris_voters";
 
+/// Series that nodes do not export. They come from `cluster-cli backup push --metrics-file` and
+/// kube-state-metrics.
+const EXTERNAL_SERIES: [&str; 2] =
+    ["quoris_backup_last_success_timestamp_seconds", "kube_cronjob_"];
+
 const ALERTS: &[Alert] = &[
     Alert {
         name: "QuorisProcessDown",
@@ -146,6 +151,22 @@ const ALERTS: &[Alert] = &[
         description: "Point-in-time recovery past the last backup needs the archive. Once archive-backlog-size is reached, the archive will have a gap.",
     },
     Alert {
+        name: "QuorisBackupTooOld",
+        severity: Warning,
+        expr: "time() - quoris_backup_last_success_timestamp_seconds > 26 * 3600",
+        for_duration: "1h",
+        summary: "{{ $labels.instance }} has pushed no backup to {{ $labels.repository }} for more than 26 hours",
+        description: "cluster-cli backup push fails or does not run. journalctl -u quoris-backup shows its output.",
+    },
+    Alert {
+        name: "QuorisBackupCronJobTooOld",
+        severity: Warning,
+        expr: "time() - (max by (namespace, cronjob) (kube_cronjob_status_last_successful_time{cronjob=~\".*quoris.*-backup\"}) or max by (namespace, cronjob) (kube_cronjob_created{cronjob=~\".*quoris.*-backup\"})) > 26 * 3600",
+        for_duration: "1h",
+        summary: "CronJob {{ $labels.namespace }}/{{ $labels.cronjob }} has pushed no backup for more than 26 hours",
+        description: "The CronJob is suspended, or its jobs fail or cannot be scheduled. kubectl logs shows the output of the last job.",
+    },
+    Alert {
         name: "QuorisReplicaDivergence",
         severity: Critical,
         expr: "quoris_replicas_diverged + quoris_replicas_undecided > 0 and quoris_is_leader == 1",
@@ -184,10 +205,9 @@ pub fn rules() -> String {
     let mut text = INTRODUCTION.to_owned();
     for Alert { name, severity, expr: template, for_duration, summary, description } in ALERTS {
         let expr = template.replace("QUORIS_NODES", QUORIS_NODES);
-        assert!(
-            expr.starts_with("up ") || !query::metrics_in(&expr).is_empty(),
-            "{name} has no metric"
-        );
+        let is_external =
+            expr.starts_with("up ") || EXTERNAL_SERIES.iter().any(|series| expr.contains(series));
+        assert!(is_external || !query::metrics_in(&expr).is_empty(), "{name} has no metric");
         let severity = match severity {
             Critical => "critical",
             Warning => "warning",

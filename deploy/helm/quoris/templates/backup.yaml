@@ -1,0 +1,110 @@
+{{- if .Values.backup.enabled }}
+{{- $backup := .Values.backup }}
+{{- if eq (empty $backup.url) (empty $backup.existingClaim) }}
+{{- fail "backup.enabled requires exactly one of backup.url and backup.existingClaim" }}
+{{- end }}
+{{- /* The alert on backup age selects the CronJob by this name pattern, which truncation must not break. */}}
+{{- $name := include "quoris.name" . }}
+{{- if not (contains "quoris" $name) }}
+{{- $name = printf "%s-quoris" ($name | trunc 38 | trimSuffix "-") }}
+{{- end }}
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  name: {{ $name }}-backup
+  labels: {{- include "quoris.labels" . | nindent 4 }}
+spec:
+  schedule: {{ $backup.schedule | quote }}
+  concurrencyPolicy: Forbid
+  jobTemplate:
+    spec:
+      backoffLimit: 2
+      activeDeadlineSeconds: {{ int $backup.timeoutSeconds }}
+      template:
+        metadata:
+          labels:
+            app.kubernetes.io/name: quoris-backup
+            app.kubernetes.io/instance: {{ .Release.Name }}
+        spec:
+          restartPolicy: Never
+          automountServiceAccountToken: false
+          enableServiceLinks: false
+          {{- with $backup.serviceAccountName }}
+          serviceAccountName: {{ . }}
+          {{- end }}
+          {{- include "quoris.pullSecrets" . | nindent 10 }}
+          securityContext:
+            runAsNonRoot: true
+            runAsUser: 10001
+            runAsGroup: 10001
+            fsGroup: 10001
+            fsGroupChangePolicy: OnRootMismatch
+            seccompProfile:
+              type: RuntimeDefault
+          {{- with .Values.placement.nodeSelector }}
+          nodeSelector: {{- toYaml . | nindent 12 }}
+          {{- end }}
+          {{- with .Values.placement.tolerations }}
+          tolerations: {{- toYaml . | nindent 12 }}
+          {{- end }}
+          containers:
+            - name: backup
+              {{- include "quoris.image" . | nindent 14 }}
+              command: [/bin/cluster-cli]
+              args:
+                - backup
+                - push
+                - {{ $backup.url | default "/repository" | quote }}
+                - {{ include "quoris.name" . }}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}:6379
+                - --keep={{ int $backup.keep }}
+                {{- if .Values.archive.existingClaim }}
+                - --archive=/archive
+                - --prune-archive
+                {{- end }}
+              env:
+                {{- include "quoris.password" . | nindent 16 }}
+                {{- range $variable, $value := $backup.env }}
+                - name: {{ $variable }}
+                  value: {{ $value | quote }}
+                {{- end }}
+              {{- with $backup.existingSecret }}
+              envFrom:
+                - secretRef:
+                    name: {{ . }}
+              {{- end }}
+              resources: {{- toYaml $backup.resources | nindent 16 }}
+              securityContext: {{- include "quoris.containerSecurityContext" . | nindent 16 }}
+              volumeMounts:
+                - name: secret
+                  mountPath: /run/secrets/quoris
+                - name: tmp
+                  mountPath: /tmp
+                {{- if $backup.existingClaim }}
+                - name: repository
+                  mountPath: /repository
+                {{- end }}
+                {{- if .Values.archive.existingClaim }}
+                - name: archive
+                  mountPath: /archive
+                {{- end }}
+          volumes:
+            - name: secret
+              secret:
+                secretName: {{ include "quoris.secret" . }}
+                defaultMode: 0440
+                items:
+                  - key: password
+                    path: password
+            - name: tmp
+              emptyDir: {}
+            {{- with $backup.existingClaim }}
+            - name: repository
+              persistentVolumeClaim:
+                claimName: {{ . }}
+            {{- end }}
+            {{- with .Values.archive.existingClaim }}
+            - name: archive
+              persistentVolumeClaim:
+                claimName: {{ . }}
+            {{- end }}
+{{- end }}
