@@ -64,7 +64,7 @@ pub struct RemoteSnapshot {
     pub file: ShardFile,
 }
 
-/// What one attempt accepts instead of the current data of every slot.
+/// How far one attempt may fall short of the current data of every slot.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Tolerance {
     Nothing,

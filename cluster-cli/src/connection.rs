@@ -212,6 +212,10 @@ pub fn reply_error(address: &Address, command: &[&str], text: &str) -> CliError 
             "{address} is in protected mode and accepts only local connections; set \
              requirepass on it, or protected-mode no in a trusted network"
         ))
+    } else if text.starts_with("CLUSTERDOWN This node was removed") {
+        CliError::unreachable(format!(
+            "{address} is no longer a member; name another node ({text})"
+        ))
     } else if is_transient(text) {
         CliError::unfinished(format!("{address} cannot serve {command} yet: {text}"))
     } else if is_unknown_command(text) {

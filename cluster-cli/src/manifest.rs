@@ -51,7 +51,7 @@ pub struct Manifest {
     pub partial: Option<Partial>,
 }
 
-/// What a partial backup lacks. Its slots count as not covered, whatever the snapshots record.
+/// The gaps of a partial backup. Its slots count as not covered, whatever the snapshots record.
 #[derive(Debug, Default, Deserialize, Serialize)]
 pub struct Partial {
     /// Slots that are in no file.
@@ -99,6 +99,13 @@ pub struct ShardFile {
     pub bytes: u64,
     /// The checksum at the end of the file, in hex.
     pub crc64: String,
+}
+
+impl ShardFile {
+    /// The timeline whose archive extends this snapshot.
+    pub fn timeline(&self) -> quoris_storage::Timeline {
+        quoris_storage::Timeline::of(&self.shard, self.term)
+    }
 }
 
 impl Manifest {

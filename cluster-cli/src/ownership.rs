@@ -17,6 +17,8 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
+use quoris_topology::JobId;
+
 use crate::view::{SLOT_COUNT, Slot, SlotRange, slots_in};
 
 /// One attempt of a migration job: `<job> <number>`.
@@ -48,6 +50,9 @@ pub struct SlotHistory {
     pub index: u64,
     /// Whether `index` includes every write that the shard acknowledged up to the recovery time.
     pub is_complete: bool,
+    /// The last disaster recovery that is known to be complete. Slots that a later one has assigned
+    /// to this shard may lack keys, and count as absent unless the shard had them from the start.
+    pub completed_generation: u64,
 }
 
 /// Where a slot is restored from: a position in the list of histories, and a log index of that
@@ -66,7 +71,15 @@ impl SlotHistory {
         let mut states = vec![SlotState::Absent; SLOT_COUNT];
         slots_in(slots).for_each(|slot| states[slot.index()] = SlotState::Served(0));
         let (staged, served, attempts) = Default::default();
-        SlotHistory { slots: states, staged, served, attempts, index, is_complete: true }
+        SlotHistory {
+            slots: states,
+            staged,
+            served,
+            attempts,
+            index,
+            is_complete: true,
+            completed_generation: 0,
+        }
     }
 
     /// Records the migration states after the entry `index`, given as lines of
@@ -75,7 +88,10 @@ impl SlotHistory {
         for line in states.lines() {
             let mut fields = line.split(' ');
             let name = fields.next()?;
-            let attempt: Attempt = format!("{} {}", fields.next()?, fields.next()?).into();
+            let job = fields.next()?;
+            let attempt: Attempt = format!("{job} {}", fields.next()?).into();
+            let generation = job.parse().ok().and_then(|job: JobId| job.recovery_generation());
+            let is_restoring = generation > Some(self.completed_generation);
             match name {
                 "served" => _ = self.served.insert(attempt.clone()),
                 "staged" => _ = self.staged.insert(attempt.clone()),
@@ -88,6 +104,7 @@ impl SlotHistory {
                     *state = match (name, &*state) {
                         ("served", SlotState::Served(_))
                         | ("staged" | "dropped", SlotState::HandedOver { .. }) => continue,
+                        ("served", _) if is_restoring => continue,
                         ("served", _) => SlotState::Served(time_ms),
                         ("sealed", _) => SlotState::Sealed(attempt.clone()),
                         (_, SlotState::Sealed(attempt)) => {

@@ -12,14 +12,13 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs,
     path::{Path, PathBuf},
     process::Stdio,
     sync::Arc,
     time::{Duration, SystemTime},
 };
 
-use quoris_storage::{Archive, ArchiveWatermark, RealDisk, SnapshotFile, utc};
+use quoris_storage::{Archive, ArchiveWatermark, RealDisk, SnapshotFile, Timeline, utc};
 use serde::Deserialize;
 use tempfile::TempDir;
 use tokio::{
@@ -55,6 +54,7 @@ struct ReplayReport {
     time_ms: u64,
     next_ms: Option<u64>,
     reset_ms: Option<u64>,
+    recovered_ms: Option<u64>,
     error: Option<String>,
     transitions: Vec<Transition>,
     staged_later: Vec<String>,
@@ -91,6 +91,8 @@ struct Recovery<'a> {
     until_ms: u64,
     /// The only slots of interest. If set, the archive is used as it is, without waiting.
     wanted: Option<&'a SlotSet>,
+    /// See [`SlotHistory::completed_generation`].
+    completed_generation: u64,
     scratch: TempDir,
 }
 
@@ -114,25 +116,38 @@ pub async fn plan(
     };
     let (program, scratch) = (node_binary(point.node_binary.as_deref())?, scratch_dir()?);
     let until_ms = until.unix_ms(now_ms);
-    Recovery { program, backup, archive, until_ms, wanted: None, scratch }.plan(progress).await
+    // The log does not show when the restore of a lost shard was complete.
+    let (wanted, completed_generation) = (None, 0);
+    Recovery { program, backup, archive, until_ms, wanted, completed_generation, scratch }
+        .plan(progress)
+        .await
 }
 
 /// Plans the restore of the newest state of `slots` in `backup` and `archive`. The plan's
-/// `incomplete_reason` says where their archive ends.
+/// `incomplete_reason` says where their archive ends. `completed_generation` is that of the topology.
 pub async fn plan_latest(
     backup: &VerifiedBackup,
     archive: &Path,
     program: Option<&Path>,
     slots: &SlotSet,
+    completed_generation: u64,
     progress: &mut Progress,
 ) -> CliResult<RestorePlan> {
     if !archive.is_dir() {
         return Err(CliError::aborted(format!("{}: no such directory", archive.display())));
     }
     let (program, scratch, until_ms) = (node_binary(program)?, scratch_dir()?, local_time_ms());
-    Recovery { program, backup, archive, until_ms, wanted: Some(slots), scratch }
-        .plan(progress)
-        .await
+    Recovery {
+        program,
+        backup,
+        archive,
+        until_ms,
+        wanted: Some(slots),
+        completed_generation,
+        scratch,
+    }
+    .plan(progress)
+    .await
 }
 
 fn scratch_dir() -> CliResult<TempDir> {
@@ -148,7 +163,7 @@ impl Recovery<'_> {
         let manifest = &self.backup.manifest;
         let in_backup = manifest.shards.iter().enumerate();
         let mut shards: Vec<ArchivedShard> = in_backup
-            .map(|(position, file)| self.open_shard(&file.shard, Some(position)))
+            .map(|(position, file)| self.open_shard(&file.timeline(), Some(position)))
             .collect();
         let deadline = Instant::now() + CATCH_UP_TIMEOUT;
         let (mut sources, histories) = loop {
@@ -195,11 +210,11 @@ impl Recovery<'_> {
         Ok(RestorePlan { parts, config, incomplete_reason, scratch_dir: Some(self.scratch) })
     }
 
-    fn open_shard(&self, id: &str, manifest_position: Option<usize>) -> ArchivedShard {
-        let archive = Archive::new(Arc::new(RealDisk), self.archive, id);
+    fn open_shard(&self, timeline: &Timeline, manifest_position: Option<usize>) -> ArchivedShard {
+        let archive = Archive::new(Arc::new(RealDisk), self.archive, timeline);
         let is_member = manifest_position.is_some();
         ArchivedShard {
-            id: id.to_owned(),
+            id: timeline.shard.clone(),
             archive,
             manifest_position,
             is_member,
@@ -212,19 +227,19 @@ impl Recovery<'_> {
     /// there were any.
     fn add_new_shards(&self, shards: &mut Vec<ArchivedShard>) -> CliResult<bool> {
         let manifest = &self.backup.manifest;
-        let entries = fs::read_dir(self.archive)
-            .map_err(|error| CliError::aborted(format!("{}: {error}", self.archive.display())))?;
-        let names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
+        let timelines = Archive::timelines(&RealDisk, self.archive)
+            .map_err(|error| CliError::aborted(error.to_string()))?;
         let known_count = shards.len();
-        for id in names.filter(|name| is_shard_id(name)).collect::<BTreeSet<_>>() {
-            let shard = self.open_shard(&id, None);
+        // Such a shard is replayed from its first entry, which is in its first timeline.
+        for timeline in timelines.iter().filter(|timeline| timeline.generation == 0) {
+            let shard = self.open_shard(timeline, None);
             let files = shard.archive.watermarks();
             let is_foreign = files.iter().any(|file| file.cluster != manifest.cluster);
             let was_removed = shard.newest_watermark_ms().is_some_and(|time_ms| {
                 let time_ms = time_ms.saturating_add(CLOCK_SKEW_MAX_MS);
                 manifest.shards.iter().all(|file| time_ms < file.taken_ms)
             });
-            let is_new = shards.iter().all(|other| other.id != id);
+            let is_new = shards.iter().all(|other| other.id != shard.id);
             if is_new && !is_foreign && !was_removed && !manifest.shards.is_empty() {
                 shards.push(ArchivedShard { is_member: !files.is_empty(), ..shard });
             }
@@ -242,6 +257,7 @@ impl Recovery<'_> {
             let base =
                 shard.manifest_position.map(|position| self.backup.histories[position].clone());
             let mut history = base.unwrap_or_else(|| SlotHistory::new(&[], 0));
+            history.completed_generation = self.completed_generation;
             for Transition { index, time_ms, slot_states } in &report.transitions {
                 history
                     .update(*index, *time_ms, slot_states)
@@ -252,7 +268,8 @@ impl Recovery<'_> {
             let has_reached_target =
                 shard.needed_index.is_some_and(|needed| needed <= report.index)
                     || report.next_ms.is_some_and(|next_ms| !is_in_future(next_ms));
-            history.is_complete = has_reached_target && report.reset_ms.is_none();
+            history.is_complete =
+                has_reached_target && report.reset_ms.is_none() && report.recovered_ms.is_none();
             build_histories.push(history);
         }
         // Archives of earlier releases have no watermarks that name the cluster.
@@ -289,6 +306,7 @@ impl Recovery<'_> {
             if !histories[position].is_complete
                 && shard.replayed().error.is_none()
                 && shard.replayed().next_ms.is_none()
+                && shard.replayed().recovered_ms.is_none()
                 && newest_ms.is_some_and(is_recent)
                 && !is_in_future(self.until_ms)
             {
@@ -404,11 +422,6 @@ impl Recovery<'_> {
     }
 }
 
-/// Whether `name` can be the directory of a shard in an archive.
-pub fn is_shard_id(name: &str) -> bool {
-    name.len() == 40 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
-}
-
 fn is_in_future(time_ms: u64) -> bool {
     time_ms > local_time_ms() + CLOCK_SKEW_MAX_MS
 }
@@ -433,12 +446,12 @@ impl ArchivedShard {
 
     /// Why the shard is not complete.
     fn incomplete_reason(&self) -> String {
-        let ReplayReport { index, time_ms, next_ms, error, .. } = self.replayed();
+        let ReplayReport { index, time_ms, next_ms, recovered_ms, error, .. } = self.replayed();
         if let Some(error) = error {
             return error.clone();
         }
-        if let Some(next_ms) = next_ms {
-            let time = utc::format(*next_ms);
+        if let Some(next_ms) = next_ms.filter(|_| recovered_ms.is_none()) {
+            let time = utc::format(next_ms);
             return format!(
                 "the entry after {index} is dated {time}: the leader's clock was wrong"
             );
@@ -448,6 +461,13 @@ impl ArchivedShard {
         }
         let reached = self.watermarks().filter(|mark| mark.index <= *index);
         let end_ms = reached.map(|mark| mark.time_ms).fold(*time_ms, u64::max).saturating_sub(1);
-        format!("the archive ends with entry {index} and is complete up to {}", utc::format(end_ms))
+        let end = format!("ends with entry {index} and is complete up to {}", utc::format(end_ms));
+        match recovered_ms.map(utc::format) {
+            Some(time) => format!(
+                "the history of this backup {end}; use a backup from after the disaster recovery \
+                 of {time}"
+            ),
+            None => format!("the archive {end}"),
+        }
     }
 }

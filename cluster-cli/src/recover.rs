@@ -95,6 +95,10 @@ pub async fn run(args: &Recover) -> CliResult {
     if let Some(source) = &source {
         steps.push(source.describe(args, &lost_slots));
         risks.push(source.risk.clone());
+        if source.plan.is_some() {
+            let receivers = if new_nodes.is_empty() { &survivors } else { &args.new_shard };
+            risks.extend(eviction_risk(receivers, password).await?);
+        }
     }
     if !show_plan(args, &steps, &risks)? {
         return Ok(());
@@ -122,6 +126,21 @@ pub async fn run(args: &Recover) -> CliResult {
         print_line("next, replace the lost nodes with `cluster-cli add-node` and take a backup");
     }
     Ok(())
+}
+
+/// Warns if one of `nodes` makes room for restored keys by evicting others.
+async fn eviction_risk(nodes: &[Endpoint], password: Option<&str>) -> CliResult<Option<String>> {
+    for node in nodes {
+        let info = Connection::open(node, password).await?.call(&["INFO", "memory"]).await?;
+        let info = diagnostics::parse_info(&info);
+        let evicts = info.get("maxmemory_policy").is_some_and(|policy| policy != "noeviction");
+        if evicts && diagnostics::info_number(&info, "maxmemory") > Some(0_u64) {
+            return Ok(Some(format!(
+                "restored and existing keys, if nodes such as {node} reach maxmemory and evict them"
+            )));
+        }
+    }
+    Ok(None)
 }
 
 /// Prints the plan and asks for confirmation. Returns `false` for `--dry-run`.
@@ -160,16 +179,22 @@ async fn execute(
         }
         if !ownership.missing.is_empty() {
             let is_planned = |slot| recovery.plan().lost_slots.contains(slot);
-            let source = match source.filter(|_| ownership.missing.iter().all(is_planned)) {
-                Some(source) => source,
-                None => {
-                    let source = SlotSource::open(args, recovery, &ownership.missing).await?;
-                    warnings.push(source.risk.clone());
-                    source
-                }
+            let planned = source.filter(|_| ownership.missing.iter().all(is_planned));
+            let source = if let Some(source) = planned {
+                source
+            } else {
+                let source = SlotSource::open(args, recovery, &ownership.missing).await?;
+                warnings.push(source.risk.clone());
+                source
             };
             let shards = new_shard.map_or_else(|| recovery.surviving_shards(), |shard| vec![shard]);
-            restored_keys = restore_missing(args, recovery, ownership, &shards, source).await?;
+            let counts = restore_missing(args, recovery, ownership, &shards, source).await?;
+            restored_keys = counts.map(|(restored, _)| restored);
+            if let Some((_, evicted @ 1..)) = counts {
+                let keys = pluralize(evicted, "key");
+                warnings
+                    .push(format!("at least {keys}, which the restore has caused to be evicted"));
+            }
         }
     }
     recovery.complete(ownership).await?;
@@ -180,7 +205,7 @@ async fn execute(
 struct SlotSource {
     /// `None` for `--empty`.
     plan: Option<RestorePlan>,
-    /// What the source lacks.
+    /// The writes that the source lacks, as a phrase for the operator.
     risk: String,
 }
 
@@ -210,24 +235,22 @@ impl SlotSource {
                 dir.display()
             )));
         }
-        let (plan, extent) = match &args.archive {
-            Some(archive) => {
-                let program = args.node_binary.as_deref();
-                let plan =
-                    pitr::plan_latest(&backup, archive, program, slots, &mut progress).await?;
-                let extent = plan.incomplete_reason.clone().unwrap_or_default();
-                (plan, format!("that are not in the archive ({extent})"))
-            }
-            None => {
-                let files = backup.manifest.shards.iter();
-                let files =
-                    files.filter(|file| slots_in(&file.slots).any(|slot| slots.contains(slot)));
-                let taken_ms = files.map(|file| file.taken_ms).min().unwrap_or(0);
-                (
-                    backup.plan(),
-                    format!("since the backup of {}", quoris_storage::utc::format(taken_ms)),
-                )
-            }
+        let (plan, extent) = if let Some(archive) = &args.archive {
+            let program = args.node_binary.as_deref();
+            let generation = recovery.topology().fence().generation;
+            let plan =
+                pitr::plan_latest(&backup, archive, program, slots, generation, &mut progress);
+            let plan = plan.await?;
+            let extent = plan.incomplete_reason.clone().unwrap_or_default();
+            (plan, format!("that are not in the archive ({extent})"))
+        } else {
+            let files = backup.manifest.shards.iter();
+            let files = files.filter(|file| slots_in(&file.slots).any(|slot| slots.contains(slot)));
+            let taken_ms = files.map(|file| file.taken_ms).min().unwrap_or(0);
+            (
+                backup.plan(),
+                format!("since the backup of {}", quoris_storage::utc::format(taken_ms)),
+            )
         };
         let covered: SlotSet = plan.parts.iter().flat_map(|part| slots_in(&part.slots)).collect();
         let uncovered: SlotSet = slots.iter().filter(|slot| !covered.contains(*slot)).collect();
@@ -237,7 +260,9 @@ impl SlotSource {
                 "{dir}: the backup does not cover slots {uncovered}"
             )));
         }
-        Ok(SlotSource { plan: Some(plan), risk: format!("writes to slots {names} {extent}") })
+        let gaps = backup.partial_reason().filter(|_| args.archive.is_none());
+        let gaps = gaps.map(|reason| format!(", and earlier ones ({reason})")).unwrap_or_default();
+        Ok(SlotSource { plan: Some(plan), risk: format!("writes to slots {names} {extent}{gaps}") })
     }
 
     fn describe(&self, args: &Recover, slots: &SlotSet) -> String {
@@ -296,15 +321,15 @@ async fn form_shard(
     Ok(recovery.topology().node(first.candidate.id).map(|node| node.shard))
 }
 
-/// Divides the missing slots among `shards` and restores their keys. Returns the number of keys, or
-/// `None` for `--empty`.
+/// Divides the missing slots among `shards` and restores their keys. Returns the numbers of restored
+/// and evicted keys, or `None` for `--empty`.
 async fn restore_missing(
     args: &Recover,
     recovery: &Recovery<Connections<'_>>,
     ownership: &mut Ownership,
     shards: &[ShardId],
     source: SlotSource,
-) -> CliResult<Option<u64>> {
+) -> CliResult<Option<(u64, u64)>> {
     let missing = ownership.missing.clone();
     let slots: Vec<_> = missing.iter().collect();
     let mut targets = Vec::new();

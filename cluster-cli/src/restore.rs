@@ -139,6 +139,18 @@ async fn check_databases(
 
 /// Fails if the target has evicted keys since `before`, because restored keys may be among them.
 async fn check_evictions(before: &ClusterStatus, writer: &mut Writer) -> CliResult {
+    match count_evictions(before, writer).await? {
+        0 => Ok(()),
+        count => Err(CliError::unfinished(format!(
+            "the target evicted at least {} during the restore; raise maxmemory or add shards, and \
+             run it again with --replace",
+            pluralize(count, "key")
+        ))),
+    }
+}
+
+/// The largest number of keys that one node has evicted since `before`.
+async fn count_evictions(before: &ClusterStatus, writer: &mut Writer) -> CliResult<u64> {
     let has_limit = |report: &diagnostics::NodeReport| {
         info_number(&report.server_info, "maxmemory") > Some(0_u64)
     };
@@ -154,25 +166,19 @@ async fn check_evictions(before: &ClusterStatus, writer: &mut Writer) -> CliResu
         // A restart resets the counter.
         new.checked_sub(old).unwrap_or(new)
     };
-    match after.reports().map(newly_evicted).max() {
-        None | Some(0) => Ok(()),
-        Some(count) => Err(CliError::unfinished(format!(
-            "the target evicted at least {} during the restore; raise maxmemory or add shards, and \
-             run it again with --replace",
-            pluralize(count, "key")
-        ))),
-    }
+    Ok(after.reports().map(newly_evicted).max().unwrap_or(0))
 }
 
-/// Loads only the keys of `files`, and returns their number. `before` is the status of the target.
+/// Loads only the keys of `files`, and returns the numbers of restored and evicted keys.
+/// `before` is the status of the target.
 pub async fn load_keys(
     files: &[RestoreFile],
     before: &ClusterStatus,
     writer: &mut Writer,
     progress: &mut Progress,
-) -> CliResult<u64> {
+) -> CliResult<(u64, u64)> {
     let key_count = load_files(files, &Selection::default(), false, writer, progress).await?;
-    check_evictions(before, writer).await.map(|()| key_count)
+    Ok((key_count, count_evictions(before, writer).await?))
 }
 
 /// Loads all files of the plan into the target, and returns the number of restored keys.

@@ -5,9 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quoris_diagnostics::naming::{shard_letter, short_id};
 use quoris_diagnostics::view::format_slots;
+use quoris_topology::migration::Phase;
 use quoris_topology::recovery::protocol::GroupKind;
 use quoris_topology::recovery::{Fence, PoisonCommand};
-use quoris_topology::{Node, NodeId, Shard, ShardId, SlotSet, Topology};
+use quoris_topology::{Migration, Node, NodeId, Shard, ShardId, Slot, SlotSet, Topology};
 
 use crate::{Error, Survivor};
 
@@ -19,12 +20,12 @@ pub(crate) struct Observations {
     pub(crate) answering: BTreeSet<NodeId>,
 }
 
-/// What a recovery will do.
+/// The actions of a recovery.
 #[derive(Clone, Debug, Default)]
 pub struct Plan {
     /// The steps, as sentences for the operator.
     pub steps: Vec<String>,
-    /// What may be lost or remains to be done, as sentences for the operator.
+    /// Possible losses and remaining work, as sentences for the operator.
     pub risks: Vec<String>,
     /// The new generation and all lost nodes. `None` if no quorum has to be restored.
     pub fence: Option<Fence>,
@@ -104,8 +105,8 @@ impl Plan {
             Plan { known: topology.nodes().map(|node| node.id).collect(), ..Plan::default() };
         if !running.is_empty() {
             return Err(Error::Refused(format!(
-                "a member that is not named counts as lost, but these still answer; name them \
-                 too: {}",
+                "a member that is not named may be declared lost, but these still answer; name \
+                 them too: {}",
                 running.join(" ")
             )));
         }
@@ -167,6 +168,17 @@ impl Plan {
             return Ok(Vec::new());
         }
         self.forced_shards.insert(shard.id);
+        let jobs = topology.finished_migrations().iter().filter(|job| job.phase == Phase::Moved);
+        let received = jobs.filter(|job| job.to == shard.id).flat_map(Migration::slots);
+        let is_owned = |slot: &Slot| topology.shard_of(*slot).is_some_and(|it| it.id == shard.id);
+        let received: Vec<_> = received.filter(is_owned).collect::<SlotSet>().ranges().collect();
+        if !received.is_empty() {
+            self.risks.push(format!(
+                "slots {}, if that node has missed their migration to {label}; the recovery then \
+                 needs --backup or --empty",
+                format_slots(&received)
+            ));
+        }
         let is_missing = |id: &NodeId| members.iter().all(|member| member.status.id != *id);
         Ok(shard.members.iter().copied().filter(is_missing).collect())
     }

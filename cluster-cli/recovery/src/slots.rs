@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
+use quoris_storage::TERMS_PER_GENERATION;
 use quoris_topology::migration::Phase;
-use quoris_topology::recovery::TERMS_PER_GENERATION;
 use quoris_topology::recovery::protocol::{ChangedSlots, SlotReport, SlotState};
 use quoris_topology::{Migration, SLOT_COUNT, ShardId, Slot, SlotSet, Topology};
 
@@ -159,7 +159,10 @@ impl Ownership {
     fn decide(&mut self, evidence: &Evidence<'_>) {
         let slot = evidence.slot;
         let ranked = evidence.shards.iter().filter_map(|it| Some((evidence.rank(it)?, it.id)));
-        let best = ranked.max();
+        // The plan has announced a restore for the slots of a lost shard, which an outdated copy
+        // must not prevent.
+        let is_lost = evidence.shards.iter().all(|shard| Some(shard.id) != evidence.owner);
+        let best = ranked.max().filter(|(rank, _)| !is_lost || *rank >= Rank::Sealed);
         let add = |sets: &mut BTreeMap<ShardId, SlotSet>, shard| {
             _ = sets.entry(shard).or_default().insert(slot)
         };
@@ -284,6 +287,14 @@ mod tests {
         let ownership = Ownership::resolve(&topology(2), &reports);
         assert_eq!(ownership.missing.len(), SLOT_COUNT);
         assert!(ownership.to_drop.contains_key(&TARGET));
+    }
+
+    #[test]
+    fn a_former_owner_does_not_replace_the_backup_of_a_lost_shard() {
+        let reports = BTreeMap::from([(SOURCE, report(None, true, true))]);
+        let ownership = Ownership::resolve(&topology(3), &reports);
+        assert_eq!(ownership.missing.len(), 1);
+        assert!(ownership.to_drop.contains_key(&SOURCE));
     }
 
     #[test]

@@ -11,7 +11,7 @@ use crate::endpoint::Endpoint;
 #[derive(Debug, Args)]
 pub struct Recover {
     /// All surviving members, at their current addresses; one address per multi-node process is
-    /// enough. Members that are not named count as lost
+    /// enough. The others are declared lost where that is needed for a quorum
     #[arg(value_name = "HOST:PORT", required = true)]
     pub nodes: Vec<Endpoint>,
     /// Restore the slots of a lost shard from this backup

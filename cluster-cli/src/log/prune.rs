@@ -20,7 +20,7 @@ pub fn run(args: &Prune) -> CliResult {
     let backup = VerifiedBackup::open(&args.backup, &mut Progress::new(true))?;
     backup.plan().require_complete()?;
     for shard in backup.manifest.shards {
-        let archive = Archive::new(Arc::new(RealDisk), &args.archive, &shard.shard);
+        let archive = Archive::new(Arc::new(RealDisk), &args.archive, &shard.timeline());
         let result = archive.prune(shard.index);
         removed += result.map_err(|error| CliError::unfinished(error.to_string()))?;
     }

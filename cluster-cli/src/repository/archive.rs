@@ -10,7 +10,7 @@ use std::{
     sync::Arc,
 };
 
-use quoris_storage::{Archive, LogItem, LogTail, RealDisk};
+use quoris_storage::{Archive, LogItem, LogTail, RealDisk, Timeline};
 use tempfile::TempDir;
 
 use super::{
@@ -21,7 +21,6 @@ use super::{
 use crate::{
     error::{CliError, CliResult},
     manifest::Manifest,
-    pitr::is_shard_id,
     progress::Progress,
 };
 
@@ -47,10 +46,10 @@ impl ArchiveFile {
         }
     }
 
-    /// Whether point-in-time recovery from one of `backups` can read this file of `shard`.
-    fn is_needed(self, shard: &str, backups: &[&Manifest]) -> bool {
+    /// Whether point-in-time recovery from one of `backups` can read this file of `timeline`.
+    fn is_needed(self, timeline: &Timeline, backups: &[&Manifest]) -> bool {
         match self {
-            Self::Segment { last, .. } => Some(last) > covered_index(backups, shard),
+            Self::Segment { last, .. } => Some(last) > covered_index(backups, timeline),
             Self::Watermarks => true,
         }
     }
@@ -72,7 +71,7 @@ impl Staging {
     /// Whether all checksums match, and a segment has exactly the entries that its name states.
     fn is_valid(&self, file: ArchiveFile) -> bool {
         let ArchiveFile::Segment { first, last } = file else {
-            return !open_shard(self.dir.path(), ".").watermarks().is_empty();
+            return !open_timeline(self.dir.path(), &Timeline::of(".", 0)).watermarks().is_empty();
         };
         let mut next = Some(first);
         let result = LogTail::new(Arc::new(RealDisk), self.dir.path()).read(|item| {
@@ -102,29 +101,30 @@ impl Transfer {
     }
 }
 
-fn open_shard(archive: &Path, shard: &str) -> Archive {
-    Archive::new(Arc::new(RealDisk), archive, shard)
+fn open_timeline(archive: &Path, timeline: &Timeline) -> Archive {
+    Archive::new(Arc::new(RealDisk), archive, timeline)
 }
 
 fn file_names(dir: &Path) -> io::Result<BTreeSet<String>> {
     fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
 }
 
-/// The shards in the directory `archive`, except those whose watermarks name another cluster.
-pub fn local_shards(archive: &Path, cluster: &str) -> CliResult<Vec<String>> {
-    let names = file_names(archive)
-        .map_err(|error| CliError::aborted(format!("{}: {error}", archive.display())))?;
-    let is_member = |shard: &String| {
-        is_shard_id(shard)
-            && open_shard(archive, shard).watermarks().iter().all(|file| file.cluster == cluster)
-    };
-    Ok(names.into_iter().filter(is_member).collect())
+/// The timelines in the directory `archive`, except those whose watermarks name another cluster.
+pub fn local_timelines(archive: &Path, cluster: &str) -> CliResult<Vec<Timeline>> {
+    let mut timelines = Archive::timelines(&RealDisk, archive)
+        .map_err(|error| CliError::aborted(error.to_string()))?;
+    timelines.retain(|timeline| {
+        open_timeline(archive, timeline).watermarks().iter().all(|file| file.cluster == cluster)
+    });
+    Ok(timelines)
 }
 
-async fn stored_files(store: &Store) -> CliResult<Vec<(Object, ArchiveFile)>> {
-    let objects = store.list(ARCHIVE).await?.into_iter().filter(|object| is_shard_id(&object.dir));
-    let files = objects
-        .filter_map(|object| ArchiveFile::from_name(&object.name).map(|file| (object, file)));
+async fn stored_files(store: &Store) -> CliResult<Vec<(Object, Timeline, ArchiveFile)>> {
+    let files = store.list(ARCHIVE).await?.into_iter().filter_map(|object| {
+        let (timeline, file) =
+            (Timeline::parse(&object.dir)?, ArchiveFile::from_name(&object.name)?);
+        Some((object, timeline, file))
+    });
     Ok(files.collect())
 }
 
@@ -132,17 +132,17 @@ async fn stored_files(store: &Store) -> CliResult<Vec<(Object, ArchiveFile)>> {
 pub async fn upload(
     store: &Store,
     archive: &Path,
-    shards: &[String],
+    timelines: &[Timeline],
     backups: &[&Manifest],
     progress: &mut Progress,
 ) -> CliResult<Transfer> {
     let stored = stored_files(store).await?;
     let stored: BTreeMap<&str, u64> =
-        stored.iter().map(|(object, _)| (object.key.as_str(), object.bytes)).collect();
+        stored.iter().map(|(object, ..)| (object.key.as_str(), object.bytes)).collect();
     let mut transfer = Transfer::default();
-    for shard in shards {
-        progress.step(format!("uploading the archive of shard {shard}"));
-        let dir = archive.join(shard);
+    for timeline in timelines {
+        progress.step(format!("uploading the archive of shard {timeline}"));
+        let dir = archive.join(timeline.to_string());
         let list = || file_names(&dir).map_err(|error| file_error(&dir, &error));
         // Watermarks are read before the segments are listed, and uploaded after them. Otherwise
         // they could all refer to entries that the repository lacks.
@@ -154,7 +154,7 @@ pub async fn upload(
         }
         let mut send = async |name: &str, file: ArchiveFile, staging: Staging| -> CliResult {
             if staging.is_valid(file) {
-                store.upload(&staging.path, &format!("{ARCHIVE}/{shard}/{name}")).await?;
+                store.upload(&staging.path, &format!("{ARCHIVE}/{timeline}/{name}")).await?;
                 transfer.record(file);
             } else {
                 transfer.damaged.push(dir.join(name).display().to_string());
@@ -166,10 +166,10 @@ pub async fn upload(
             let Some(file @ ArchiveFile::Segment { .. }) = ArchiveFile::from_name(&name) else {
                 continue;
             };
-            let stored_bytes = stored.get(format!("{ARCHIVE}/{shard}/{name}").as_str());
+            let stored_bytes = stored.get(format!("{ARCHIVE}/{timeline}/{name}").as_str());
             let is_stored = fs::metadata(dir.join(&name))
                 .is_ok_and(|metadata| Some(&metadata.len()) == stored_bytes);
-            if is_stored || !file.is_needed(shard, backups) || !seen.insert(name.clone()) {
+            if is_stored || !file.is_needed(timeline, backups) || !seen.insert(name.clone()) {
                 continue;
             }
             match stage(&dir, &name)? {
@@ -207,8 +207,8 @@ pub async fn download(
     progress: &mut Progress,
 ) -> CliResult<Transfer> {
     let mut transfer = Transfer::default();
-    for (object, file) in stored_files(store).await? {
-        if !file.is_needed(&object.dir, &[backup]) {
+    for (object, timeline, file) in stored_files(store).await? {
+        if !file.is_needed(&timeline, &[backup]) {
             continue;
         }
         progress.step(format!("downloading the archive of shard {}", object.dir));
@@ -230,8 +230,8 @@ pub async fn download(
 /// Deletes the repository's segments that none of `backups` needs, and returns their number.
 pub async fn prune(store: &Store, backups: &[&Manifest]) -> CliResult<u64> {
     let mut removed = 0;
-    for (object, file) in stored_files(store).await? {
-        if !file.is_needed(&object.dir, backups) {
+    for (object, timeline, file) in stored_files(store).await? {
+        if !file.is_needed(&timeline, backups) {
             store.delete(&object.key).await?;
             removed += 1;
         }
@@ -240,10 +240,10 @@ pub async fn prune(store: &Store, backups: &[&Manifest]) -> CliResult<u64> {
 }
 
 /// Like [`prune`], for the nodes' `archive-dir`.
-pub fn prune_local(archive: &Path, shards: &[String], backups: &[&Manifest]) -> CliResult {
-    for shard in shards {
-        if let Some(index) = covered_index(backups, shard) {
-            let result = open_shard(archive, shard).prune(index);
+pub fn prune_local(archive: &Path, timelines: &[Timeline], backups: &[&Manifest]) -> CliResult {
+    for timeline in timelines {
+        if let Some(index) = covered_index(backups, timeline) {
+            let result = open_timeline(archive, timeline).prune(index);
             result.map_err(|error| CliError::unfinished(error.to_string()))?;
         }
     }

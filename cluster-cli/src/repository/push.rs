@@ -2,6 +2,7 @@
 
 use std::{num::NonZeroUsize, path::Path};
 
+use quoris_storage::Timeline;
 use serde::Serialize;
 use tempfile::TempDir;
 
@@ -19,7 +20,7 @@ use crate::{
     error::{CliError, CliResult},
     manifest::{CONFIG_NAME, MANIFEST_NAME, Manifest},
     output::{eprint_line, print_line},
-    pitr::{is_shard_id, local_time_ms},
+    pitr::local_time_ms,
     plan::random_bytes,
     progress::Progress,
     restore_plan::VerifiedBackup,
@@ -117,9 +118,10 @@ fn check_cluster(store: &Store, backups: &[StoredBackup], cluster: &str) -> CliR
 
 /// Refuses a directory without any shard of the cluster, such as an unmounted volume.
 fn check_archive(dir: &Path, status: &ClusterStatus, cluster: &str) -> CliResult {
-    let archived = archive::local_shards(dir, cluster)?;
+    let archived = archive::local_timelines(dir, cluster)?;
     let ids = status.view.shards.iter().map(|shard| &shard.id);
-    let (present, absent): (Vec<_>, Vec<_>) = ids.partition(|id| archived.contains(id));
+    let (present, absent): (Vec<_>, Vec<_>) =
+        ids.partition(|id| archived.iter().any(|it| it.shard == **id));
     let dir = dir.display();
     if present.is_empty() {
         return Err(CliError::aborted(format!(
@@ -171,10 +173,11 @@ async fn finish(
         Retention::plan(&backups, pushed, args.keep.map_or(usize::MAX, NonZeroUsize::get));
     let mut summary =
         Summary { name: name.to_owned(), bytes: backups[pushed].bytes(), ..Summary::default() };
-    let mut shards = Vec::new();
+    let mut timelines = Vec::new();
     if let Some(dir) = &args.archive {
-        shards = archive::local_shards(dir, &manifest.cluster)?;
-        let transfer = archive::upload(store, dir, &shards, &retention.retained, progress).await?;
+        timelines = archive::local_timelines(dir, &manifest.cluster)?;
+        let transfer =
+            archive::upload(store, dir, &timelines, &retention.retained, progress).await?;
         if !transfer.damaged.is_empty() {
             return Err(CliError::unfinished(format!(
                 "damaged archive files were left out: {}; replace or delete them",
@@ -192,9 +195,9 @@ async fn finish(
     summary.removed_segments = archive::prune(store, &retention.retained).await?;
     let before_ms = retention.abandoned_before_ms;
     store.delete_abandoned_uploads(BACKUPS, |name| sequence_of(name).is_some(), before_ms)?;
-    store.delete_abandoned_uploads(ARCHIVE, is_shard_id, before_ms)?;
+    store.delete_abandoned_uploads(ARCHIVE, |name| Timeline::parse(name).is_some(), before_ms)?;
     if let Some(dir) = args.archive.as_ref().filter(|_| args.prune_archive) {
-        archive::prune_local(dir, &shards, &retention.retained)?;
+        archive::prune_local(dir, &timelines, &retention.retained)?;
     }
     Ok(summary)
 }

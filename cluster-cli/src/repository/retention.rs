@@ -1,7 +1,11 @@
 //! Decides which backups and archived segments a push deletes.
 
+use std::cmp::Ordering;
+
+use quoris_storage::Timeline;
+
 use super::catalog::{BackupState, StoredBackup};
-use crate::manifest::Manifest;
+use crate::manifest::{Manifest, ShardFile};
 
 /// An upload without progress for this long is taken to be abandoned. A more recent one may belong
 /// to a running push.
@@ -46,23 +50,34 @@ impl<'a> Retention<'a> {
 
 /// False if `older` has later entries of some shard, which overlapping pushes can cause.
 fn supersedes(newer: &Manifest, older: &Manifest) -> bool {
-    newer.shards.iter().all(|file| index_of(older, &file.shard) <= Some(file.index))
+    let position = |file: &ShardFile| (file.term, file.index);
+    newer
+        .shards
+        .iter()
+        .all(|file| file_of(older, &file.shard).map(position) <= Some(position(file)))
 }
 
-fn index_of(manifest: &Manifest, shard: &str) -> Option<u64> {
-    manifest.shards.iter().find(|file| file.shard == shard).map(|file| file.index)
+fn file_of<'a>(manifest: &'a Manifest, shard: &str) -> Option<&'a ShardFile> {
+    manifest.shards.iter().find(|file| file.shard == shard)
 }
 
-/// The last log index of `shard` that all of `backups` contain. `None` if one of them lacks the
-/// shard, because recovery then replays the shard from its first entry.
-pub fn covered_index(backups: &[&Manifest], shard: &str) -> Option<u64> {
-    backups.iter().map(|manifest| index_of(manifest, shard)).min().flatten()
+/// The last log index of `timeline` that none of `backups` needs. `None` if one of them lacks the
+/// shard or is of an earlier timeline, because recovery then reads it from its first entry.
+pub fn covered_index(backups: &[&Manifest], timeline: &Timeline) -> Option<u64> {
+    let covered = |manifest: &&Manifest| {
+        let file = file_of(manifest, &timeline.shard)?;
+        match file.timeline().cmp(timeline) {
+            Ordering::Less => None,
+            Ordering::Equal => Some(file.index),
+            Ordering::Greater => Some(u64::MAX),
+        }
+    };
+    backups.iter().map(covered).min().flatten()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::manifest::ShardFile;
 
     fn manifest(shards: &[(&str, u64)]) -> Manifest {
         let file = |(shard, index): &(&str, u64)| ShardFile {
@@ -108,8 +123,20 @@ mod tests {
     #[test]
     fn shard_added_after_a_backup_needs_its_whole_log() {
         let (older, newer) = (manifest(&[("a", 5)]), manifest(&[("a", 9), ("b", 7)]));
-        assert_eq!(covered_index(&[&newer, &older], "a"), Some(5));
-        assert_eq!(covered_index(&[&newer, &older], "b"), None);
-        assert_eq!(covered_index(&[&newer], "b"), Some(7));
+        assert_eq!(covered_index(&[&newer, &older], &Timeline::of("a", 1)), Some(5));
+        assert_eq!(covered_index(&[&newer, &older], &Timeline::of("b", 1)), None);
+        assert_eq!(covered_index(&[&newer], &Timeline::of("b", 1)), Some(7));
+    }
+
+    #[test]
+    fn backups_after_a_disaster_recovery_supersede_the_old_timeline() {
+        let (older, mut newer) = (manifest(&[("a", 9)]), manifest(&[("a", 5)]));
+        newer.shards[0].term = quoris_storage::TERMS_PER_GENERATION + 1;
+        let [old, new] = [&older, &newer].map(|manifest| manifest.shards[0].timeline());
+        assert!(supersedes(&newer, &older) && !supersedes(&older, &newer));
+        assert_eq!(covered_index(&[&newer, &older], &old), Some(9));
+        assert_eq!(covered_index(&[&newer, &older], &new), None);
+        assert_eq!(covered_index(&[&newer], &old), Some(u64::MAX));
+        assert_eq!(covered_index(&[&newer], &new), Some(5));
     }
 }

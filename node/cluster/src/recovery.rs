@@ -14,15 +14,18 @@ use futures::future::join_all;
 use quoris_consensus::{GroupHandle, RaftId};
 use quoris_env::Exit;
 use quoris_env::event_log::Event;
-use quoris_storage::{Meta, MetaError, replace_private_file};
+use quoris_storage::{Meta, MetaError, TERMS_PER_GENERATION, replace_private_file};
 use quoris_topology::recovery::protocol::{GroupKind, LogStatus, NodeStatus};
-use quoris_topology::recovery::{Completion, Fence, PoisonCommand, TERMS_PER_GENERATION};
+use quoris_topology::recovery::{Completion, Fence, PoisonCommand};
 use quoris_topology::{Change, NodeId};
 
 use super::{Cluster, RoutingChange};
 
 /// Metadata key of the fence, as JSON.
 const FENCE_KEY: &[u8] = b"cluster/fence";
+
+/// Keeps one mistaken request from using up the generations.
+const GENERATION_STEP_MAX: u64 = 10_000;
 
 /// Why a step of a recovery failed.
 #[derive(Debug, thiserror::Error)]
@@ -202,7 +205,8 @@ impl Cluster {
         if fence.excludes(self.raft_id()) {
             return Err(RecoveryError::Rejected("this node cannot declare itself lost".into()));
         }
-        if fence.generation >= u64::MAX / TERMS_PER_GENERATION {
+        let limit = self.generation().saturating_add(GENERATION_STEP_MAX);
+        if fence.generation >= limit.min(u64::MAX / TERMS_PER_GENERATION) {
             return Err(RecoveryError::Rejected("the generation is out of range".into()));
         }
         self.save_previous_state(fence, &previous)?;

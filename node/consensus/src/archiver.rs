@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
 use quoris_backoff::Backoff;
-use quoris_storage::{Archive, ArchiveWatermarks, LogError};
+use quoris_storage::{Archive, ArchiveWatermarks, Disk, LogError, TERMS_PER_GENERATION, Timeline};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 
@@ -49,7 +49,9 @@ pub struct ArchiveOptions {
 /// Progress of log archiving, as known to this member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ArchiveStatus {
-    /// Index of the last archived entry.
+    /// The generation of the current [`Timeline`].
+    pub generation: u64,
+    /// Index of the last archived entry in that timeline.
     pub last: Option<u64>,
     /// Number of failed attempts since startup.
     pub failures: u64,
@@ -58,19 +60,27 @@ pub struct ArchiveStatus {
 }
 
 /// Publishes the archiver's status and accepts flush requests. Cheap to clone.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct ArchiveHandle {
     status: watch::Sender<ArchiveStatus>,
     /// Entries up to this index are archived without delay.
     flush_index: watch::Sender<Option<u64>>,
     wakeup: Arc<Notify>,
-    archive: Archive,
+    raft: Raft,
+    disk: Arc<dyn Disk>,
+    dir: PathBuf,
+    shard: String,
 }
 
 impl ArchiveHandle {
-    pub(crate) fn new(archive: Archive) -> Self {
+    pub(crate) fn new(raft: Raft, disk: Arc<dyn Disk>, dir: PathBuf, shard: String) -> Self {
         let (status, flush_index, wakeup) = Default::default();
-        ArchiveHandle { status, flush_index, wakeup, archive }
+        ArchiveHandle { status, flush_index, wakeup, raft, disk, dir, shard }
+    }
+
+    fn archive(&self, generation: u64) -> Archive {
+        let timeline = Timeline { shard: self.shard.clone(), generation };
+        Archive::new(Arc::clone(&self.disk), &self.dir, &timeline)
     }
 
     /// Archives the entries up to `index` now. Returns when they are archived or an attempt has
@@ -97,12 +107,23 @@ impl ArchiveHandle {
         me: RaftId,
         watermarks: ArchiveWatermarks,
     ) -> io::Result<()> {
-        let archive = self.archive.clone();
+        let archive = self.archive(self.status().generation);
         let write = move || archive.write_watermarks(&format!("{me:016x}"), &watermarks);
         Ok(offload.run(write).await??)
     }
 
+    /// The progress in the timeline of the last applied entry.
     pub(crate) fn status(&self) -> ArchiveStatus {
+        let applied = self.raft.metrics().borrow_watched().last_applied;
+        let term = applied.map_or(0, |applied| applied.leader_id.term);
+        let generation = term / TERMS_PER_GENERATION;
+        self.status.send_if_modified(|status| {
+            let is_new = status.generation < generation;
+            if is_new {
+                (status.generation, status.last) = (generation, None);
+            }
+            is_new
+        });
         *self.status.borrow()
     }
 
@@ -110,10 +131,12 @@ impl ArchiveHandle {
         self.status.subscribe()
     }
 
-    fn advance_to(&self, last: Option<u64>) {
+    fn advance_to(&self, generation: u64, last: Option<u64>) {
         self.status.send_if_modified(|status| {
-            let advanced = status.last < last;
-            status.last = status.last.max(last);
+            let advanced = status.generation == generation && status.last < last;
+            if advanced {
+                status.last = last;
+            }
             advanced
         });
     }
@@ -170,7 +193,7 @@ impl Archiver {
     /// size threshold is reached.
     async fn archive_due_entries(&self, pending_since: &mut PendingSince) -> io::Result<()> {
         let (applied, rank) = self.applied_and_rank();
-        let cached_last = self.handle.status().last;
+        let ArchiveStatus { generation, last: cached_last, .. } = self.handle.status();
         if applied <= cached_last {
             *pending_since = None;
             return Ok(());
@@ -187,7 +210,7 @@ impl Archiver {
         if cached_last.is_some() && !is_due(cached_last) {
             return Ok(());
         }
-        let mut last = self.read_last_archived().await?;
+        let mut last = self.read_last_archived(generation).await?;
         if last > cached_last && last >= flush_index {
             // Another member has archived in the meantime.
             *pending_since = None;
@@ -208,8 +231,11 @@ impl Archiver {
                     "entries are missing from the archive; take a new backup"
                 );
             }
-            let (archive, log_dir, node) =
-                (self.handle.archive.clone(), self.log_dir.clone(), format!("{:016x}", self.me));
+            let (archive, log_dir, node) = (
+                self.handle.archive(generation),
+                self.log_dir.clone(),
+                format!("{:016x}", self.me),
+            );
             let (first, range_last) = (range.first, range.last);
             let result = self.offload.run(move || archive.add(&log_dir, &range, &node)).await?;
             match result {
@@ -222,7 +248,7 @@ impl Archiver {
                 result => result?,
             }
             last = Some(range_last);
-            self.handle.advance_to(last);
+            self.handle.advance_to(generation, last);
         }
         if last >= applied {
             *pending_since = None;
@@ -231,11 +257,11 @@ impl Archiver {
     }
 
     /// Reads the index of the last archived entry from the archive.
-    async fn read_last_archived(&self) -> io::Result<Option<u64>> {
-        let archive = self.handle.archive.clone();
+    async fn read_last_archived(&self, generation: u64) -> io::Result<Option<u64>> {
+        let archive = self.handle.archive(generation);
         let segments = self.offload.run(move || archive.segments()).await??;
         let last = segments.iter().map(|segment| segment.last).max();
-        self.handle.advance_to(last);
+        self.handle.advance_to(generation, last);
         Ok(last)
     }
 

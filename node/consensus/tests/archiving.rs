@@ -20,7 +20,11 @@ fn setup(dir: &TempDir, backlog_bytes_max: u64) -> ClusterSetup {
 }
 
 fn archive(dir: &TempDir) -> Archive {
-    Archive::new(Arc::new(RealDisk), &dir.path().join("archive"), "shard")
+    Archive::new(
+        Arc::new(RealDisk),
+        &dir.path().join("archive"),
+        &quoris_storage::Timeline::of("shard", 0),
+    )
 }
 
 /// Returns the archived batches, and asserts that the indexes are contiguous.

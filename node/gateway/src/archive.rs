@@ -16,7 +16,7 @@ use std::time::Duration;
 use quoris_config::Config;
 use quoris_config::table::DIRECTIVES;
 use quoris_engine::acl::RuleFormat;
-use quoris_storage::{ArchiveWatermark, ArchiveWatermarks};
+use quoris_storage::{ArchiveWatermark, ArchiveWatermarks, SkippedCommand};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::gateway::Gateway;
@@ -133,17 +133,20 @@ impl Gateway {
         let Some(index) = self.read_index().await else { return Ok(()) };
         // The new watermark is useless until its index is archived, so keep the newest usable one.
         let archived = group.archive_status().and_then(|status| status.last);
-        // After a disaster recovery, the archive may hold entries that this log never had.
-        if archived > group.status().last_index {
-            return Ok(());
-        }
         let usable = watermarks
             .iter()
             .rfind(|watermark| watermark.index < index && Some(watermark.index) <= archived);
         *watermarks =
             usable.copied().into_iter().chain([ArchiveWatermark { index, time_ms }]).collect();
         let cluster = self.identity.cluster_id.clone();
-        group.write_watermarks(ArchiveWatermarks { cluster, marks: watermarks.clone() }).await
+        let (marks, skipped) = (watermarks.clone(), self.skipped_commands());
+        group.write_watermarks(ArchiveWatermarks { cluster, marks, skipped }).await
+    }
+
+    fn skipped_commands(&self) -> Vec<SkippedCommand> {
+        let (topology, shard) = (self.cluster().topology(), &self.identity.shard_id);
+        let own = topology.skipped_commands().iter().filter(|it| it.shard.to_string() == *shard);
+        own.map(|it| SkippedCommand { index: it.index, term: it.term, offset: it.offset }).collect()
     }
 
     /// The users and settings that a backup includes, as lines:

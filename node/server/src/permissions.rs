@@ -8,6 +8,7 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use quoris_config::Config;
+use quoris_storage::Timeline;
 use rustix::process::geteuid;
 
 /// Bits of a file mode.
@@ -16,7 +17,7 @@ const STICKY_BIT: u32 = 0o1000;
 
 /// The entries of a node's data directory, apart from the `node-N` directories of a multi-node
 /// process.
-const DATA_DIR_ENTRIES: [&str; 10] = [
+const DATA_DIR_ENTRIES: [&str; 12] = [
     "node.id",
     "lock",
     "formation",
@@ -25,6 +26,8 @@ const DATA_DIR_ENTRIES: [&str; 10] = [
     "snapshots",
     "journal",
     "lost-writes",
+    "recovery",
+    "apply.marker",
     "shard.watermark",
     "topology.watermark",
 ];
@@ -40,10 +43,7 @@ pub(crate) fn restrict_existing(config: &Config) {
             || archive.is_some_and(|archive| is_same_path(archive, path))
     });
     if let Some(archive) = archive {
-        // One directory per shard, named by the shard's ID.
-        restrict_directory(archive, |_, name| {
-            name.len() == 40 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
-        });
+        restrict_directory(archive, |_, name| Timeline::parse(name).is_some());
     }
     if let Some(path) = config.logfile()
         && let Ok(metadata) = fs::symlink_metadata(path)

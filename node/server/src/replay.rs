@@ -18,9 +18,9 @@ use quoris_engine::{Engine, Interests, Stamp, UnknownCommand};
 use quoris_gateway::host_scripts;
 use quoris_shard::{ENGINE_VERSION, empty_engine};
 use quoris_storage::{
-    Archive, Disk, LogItem, LogTail, Record, RecordKind, SnapshotFile, SnapshotMeta, Snapshots, utc,
+    Archive, Disk, LogItem, LogTail, Record, RecordKind, SkippedCommand, SnapshotFile,
+    SnapshotMeta, Snapshots, Timeline, utc,
 };
-use quoris_topology::recovery::TERMS_PER_GENERATION;
 use serde::Serialize;
 
 /// The size at which buffered snapshot data is written out.
@@ -64,6 +64,9 @@ pub struct ReplayReport {
     /// The time to which a later `CLUSTER RESETTIME` set the shard back, if that is before
     /// `next_ms`. That batch was then written earlier than its timestamp says.
     pub reset_ms: Option<u64>,
+    /// The time of a disaster recovery that started a later timeline, if that is not after the target
+    /// time.
+    pub recovered_ms: Option<u64>,
     /// The gap or corruption that stopped the replay.
     pub error: Option<String>,
     /// The applied entries that changed the migration state of slots.
@@ -121,8 +124,11 @@ impl Replay {
             self.backup.display(),
             utc::format(state.time_ms())
         );
-        let archive = Archive::new(Arc::clone(disk), &self.archive, &state.meta.group);
-        let mut report = ReplayReport::default();
+        let timeline = Timeline::of(&state.meta.group, state.meta.term);
+        let archive = Archive::new(Arc::clone(disk), &self.archive, &timeline);
+        state.skipped = archive.watermarks().into_iter().flat_map(|file| file.skipped).collect();
+        let recovered_ms = self.end_of_timeline(disk, &timeline).filter(|ms| *ms <= self.until_ms);
+        let mut report = ReplayReport { recovered_ms, ..ReplayReport::default() };
         let result = self.apply_archive(&mut state, &archive, disk, &mut report);
         // An error after the target time only cuts the lookahead short. Slots whose handover it
         // would have proved count as uncovered, and the state itself is complete.
@@ -132,6 +138,25 @@ impl Replay {
         let snapshots = Snapshots::open(Arc::clone(disk), &self.output_dir, &state.meta.group)?;
         let file = state.save(&snapshots)?.path().to_owned();
         Ok(ReplayReport { file, index: state.meta.index, time_ms: state.time_ms(), ..report })
+    }
+
+    /// The time of the first batch after the recovery that ended `timeline`, if it is archived.
+    fn end_of_timeline(&self, disk: &Arc<dyn Disk>, timeline: &Timeline) -> Option<u64> {
+        let mut timelines = Archive::timelines(&**disk, &self.archive).ok()?.into_iter();
+        let next = timelines.find(|other| other.shard == timeline.shard && other > timeline)?;
+        let archive = Archive::new(Arc::clone(disk), &self.archive, &next);
+        let mut time_ms = None;
+        // A timeline begins with the older entries that were still in the log.
+        let read = LogTail::new(Arc::clone(disk), archive.dir()).read_while(|item| {
+            if let LogItem::Record(record) = item
+                && record.kind == RecordKind::Batch
+                && Timeline::of(&next.shard, record.term) == next
+            {
+                time_ms = Some(record.stamp.now_ms);
+            }
+            time_ms.is_none()
+        });
+        read.ok().and(time_ms)
     }
 
     /// Applies the archived entries up to the target time, then scans the next `LOOKAHEAD_MS` of
@@ -199,15 +224,6 @@ impl Replay {
         }
         // Continuity comes first: an entry after a gap says nothing about the target time.
         ensure!(index == next, "entries {next} to {} are missing", index - 1);
-        // A recovered log continues with a membership entry in the first term of a generation. If
-        // the archive has another entry at that index, it came from a node that was declared lost.
-        let is_first_of_generation = term.is_multiple_of(TERMS_PER_GENERATION);
-        ensure!(
-            term / TERMS_PER_GENERATION == state.meta.term / TERMS_PER_GENERATION
-                || is_first_of_generation,
-            "entry {index} follows a disaster recovery that discarded archived entries: use a \
-             later backup"
-        );
         if record.kind == RecordKind::Batch {
             if stamp.now_ms > self.until_ms {
                 report.next_ms = Some(stamp.now_ms);
@@ -247,6 +263,7 @@ struct ReplayState {
     /// The shard ID, and the index and term of the last applied entry.
     meta: SnapshotMeta,
     next_index: u64,
+    skipped: Vec<SkippedCommand>,
 }
 
 impl ReplayState {
@@ -256,7 +273,8 @@ impl ReplayState {
         let path = file.path().display().to_string();
         let mut engine = loader.finish().context(path)?;
         host_scripts(&mut engine);
-        Ok(ReplayState { engine, meta: file.meta().clone(), next_index: file.meta().index + 1 })
+        let meta = file.meta().clone();
+        Ok(ReplayState { engine, next_index: meta.index + 1, meta, skipped: Vec::new() })
     }
 
     /// A shard before its first entry. `sibling` is a snapshot of any shard of the same cluster.
@@ -265,7 +283,7 @@ impl ReplayState {
         host_scripts(&mut engine);
         let meta =
             SnapshotMeta { group: shard.to_owned(), index: 0, term: 0, ..sibling.meta().clone() };
-        Ok(ReplayState { engine, meta, next_index: 0 })
+        Ok(ReplayState { engine, meta, next_index: 0, skipped: Vec::new() })
     }
 
     fn time_ms(&self) -> u64 {
@@ -286,7 +304,9 @@ impl ReplayState {
         let stamp = Stamp { now_ms, seed, engine_version };
         self.engine.set_term(term);
         let mut applier = self.engine.begin_entry(stamp, Interests::default());
-        if let Err(UnknownCommand(name)) = applier.run_payload(&record.payload) {
+        let is_skipped = |offset| self.skipped.contains(&SkippedCommand { index, term, offset });
+        let result = applier.run_payload_filtered(&record.payload, |offset, _| !is_skipped(offset));
+        if let Err(UnknownCommand(name)) = result {
             bail!("entry {index} has a command {name:?} of a newer release: use its quoris-node");
         }
         Ok(applier.finish().list.iter().any(|effect| matches!(effect, Effect::Slots)))

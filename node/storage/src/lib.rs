@@ -66,7 +66,8 @@ pub use event_store::{EventStore, EventStoreError};
 pub use identity::{DataDir, IdentityError};
 pub use log::{
     Archive, ArchiveWatermark, ArchiveWatermarks, ArchivedSegment, Log, LogError, LogItem,
-    LogOptions, LogRange, LogTail, Record, RecordKind, Stamp,
+    LogOptions, LogRange, LogTail, Record, RecordKind, SkippedCommand, Stamp, TERMS_PER_GENERATION,
+    Timeline,
 };
 pub use lost_writes::{DiscardedEntries, LostWrites};
 pub use meta::{Compaction, DiskMeta, Meta, MetaError, open_meta};

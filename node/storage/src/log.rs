@@ -90,13 +90,14 @@ mod recover;
 mod segment;
 mod tail;
 mod terms;
+mod timeline;
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 pub use archive::{Archive, ArchivedSegment};
-pub use archive_watermark::{ArchiveWatermark, ArchiveWatermarks};
+pub use archive_watermark::{ArchiveWatermark, ArchiveWatermarks, SkippedCommand};
 pub(crate) use deferred_write::DeferredWrite;
 pub use error::LogError;
 pub use files::ObsoleteFiles;
@@ -105,6 +106,7 @@ pub use range::LogRange;
 pub use record::{Record, RecordKind, Stamp};
 pub(crate) use segment::SegmentFile;
 pub use tail::{LogItem, LogTail};
+pub use timeline::{TERMS_PER_GENERATION, Timeline};
 
 use self::cache::Cache;
 use self::index::{Run, SparseIndex};

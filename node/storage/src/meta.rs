@@ -20,7 +20,7 @@ use crate::identity::DataDir;
 pub enum MetaError {
     /// An I/O operation failed.
     #[error(
-        "{path}: cannot {action}: {source}; check the device and its free space, then restart",
+        "{path}: cannot {action}: {source}; check the device and its free space",
         path = path.display()
     )]
     Io {
@@ -51,7 +51,7 @@ pub enum MetaError {
     )]
     Corrupt { path: PathBuf, detail: String },
     /// An earlier write or sync failed, so what is on disk is unknown.
-    #[error("{path}: not written because an earlier attempt failed ({detail}); restart the node", path = path.display())]
+    #[error("{path}: not written because an earlier attempt failed ({detail})", path = path.display())]
     Failed {
         path: PathBuf,
         /// The earlier failure.

@@ -39,7 +39,8 @@ impl Fixture {
         let (aof, archives) = (dir.join("aof"), dir.join("archive"));
         disk.create_dir_all(&archives).unwrap();
         let log = Log::open(disk.clone(), &aof, SMALL).unwrap();
-        let archive = Archive::new(disk.clone(), &archives, "shard");
+        let archive =
+            Archive::new(disk.clone(), &archives, &quoris_storage::Timeline::of("shard", 0));
         Fixture { disk: disk.clone(), aof, log, archive }
     }
 
@@ -140,7 +141,11 @@ fn archiving_purged_entries_fails() {
         fixture.log.append(&records(100..140, 1)).unwrap();
         fixture.archive.add(&fixture.aof, &range, "n1").unwrap_err();
         assert_eq!(fixture.archive.segments().unwrap(), []);
-        let missing = Archive::new(fixture.disk.clone(), Path::new("/no/such/directory"), "shard");
+        let missing = Archive::new(
+            fixture.disk.clone(),
+            Path::new("/no/such/directory"),
+            &quoris_storage::Timeline::of("shard", 0),
+        );
         assert!(matches!(missing.segments(), Err(LogError::Io { .. })));
     });
 }

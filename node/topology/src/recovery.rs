@@ -17,10 +17,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::{Epoch, JobId, NodeId, ShardId};
 
-/// A Raft group that is recovered in generation `g` continues in term `g` times this number.
-/// Ordinary elections never get that far, so the new terms exceed those of all lost nodes.
-pub const TERMS_PER_GENERATION: u64 = 1_000_000_000;
-
 /// How many skipped commands the topology remembers.
 pub const SKIPPED_COMMANDS_MAX: usize = 64;
 

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use quoris_engine::snapshot::Loader;
 use quoris_server::replay::Replay;
-use quoris_storage::{Archive, Disk, MemoryDisk, SnapshotFile};
+use quoris_storage::{Archive, Disk, MemoryDisk, SnapshotFile, Timeline};
 
 use super::replica_equality::Replica;
 use crate::disk::{ARCHIVE_DIR, write_file};
@@ -27,8 +27,14 @@ pub struct Backup {
 
 /// Returns whether the archive on `disk` reaches the applied index of `replica`.
 pub fn is_archived(disk: &MemoryDisk, replica: &Replica) -> bool {
-    let archive = Archive::new(disk.mount(), Path::new(ARCHIVE_DIR), &replica.shard);
+    let Some(timeline) = current_timeline(&*disk.mount(), replica) else { return false };
+    let archive = Archive::new(disk.mount(), Path::new(ARCHIVE_DIR), &timeline);
     archive.segments().unwrap_or_default().iter().any(|segment| segment.last >= replica.index)
+}
+
+fn current_timeline(disk: &dyn Disk, replica: &Replica) -> Option<Timeline> {
+    let timelines = Archive::timelines(disk, Path::new(ARCHIVE_DIR)).ok()?;
+    timelines.into_iter().rfind(|timeline| timeline.shard == replica.shard)
 }
 
 /// Checks each backup. `archived` lists the replicas whose state the archive on `disk` must
@@ -67,6 +73,11 @@ fn check_backup(
         last_index: Some(replica.index),
     };
     let report = replay.run(disk)?;
+    let term = SnapshotFile::open(&**disk, &replay.backup)?.meta().term;
+    if current_timeline(&**disk, replica) != Some(Timeline::of(&replica.shard, term)) {
+        let missed = "the replay does not report the disaster recovery after the backup";
+        return report.recovered_ms.map(drop).ok_or_else(|| missed.into());
+    }
     if let Some(error) = report.error {
         return Err(format!("the replay from index {index} failed: {error}").into());
     }

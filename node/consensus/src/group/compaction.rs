@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver as _;
-use quoris_storage::Archive;
 use tokio::sync::{mpsc, watch};
 
 use super::options::LogStore;
@@ -82,7 +81,8 @@ pub(super) fn start_archiver(
         return None;
     };
     let archive = archive.clone()?;
-    let handle = ArchiveHandle::new(Archive::new(env.disk.clone(), &archive.dir, &options.group.0));
+    let (dir, shard) = (archive.dir.clone(), options.group.0.clone());
+    let handle = ArchiveHandle::new(raft.clone(), env.disk.clone(), dir, shard);
     let hold = ArchiveHold {
         store: store.clone(),
         handle: handle.clone(),

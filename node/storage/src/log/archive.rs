@@ -1,6 +1,6 @@
 //! The log archive of a shard, for point-in-time recovery.
 //!
-//! An archive has one directory per shard, which contains:
+//! An archive has one directory per [`Timeline`] of a shard, which contains:
 //!
 //! ```text
 //! <first index, 20 digits>-<last index, 10 or more>.aof   a segment
@@ -28,6 +28,7 @@ use super::range::LogRange;
 use super::record::{self, Record, RecordHeader, RecordKind};
 use super::segment::{HEADER_BYTES, Header, LogFileName, parse_name, segment_name};
 use super::tail::{LogItem, LogTail};
+use super::timeline::Timeline;
 use crate::disk::{Disk, DiskFile, OpenMode, replace_file};
 use crate::frame::FramePosition;
 use crate::{read_file, utc};
@@ -68,10 +69,21 @@ pub struct Archive {
 }
 
 impl Archive {
-    /// The archive of `shard` under `dir`. `dir` is never created, because it may be an unmounted
+    /// The archive of `timeline` under `dir`. `dir` is never created, because it may be an unmounted
     /// volume.
-    pub fn new(disk: Arc<dyn Disk>, dir: &Path, shard: &str) -> Archive {
-        Archive { disk, dir: dir.join(shard) }
+    pub fn new(disk: Arc<dyn Disk>, dir: &Path, timeline: &Timeline) -> Archive {
+        Archive { disk, dir: dir.join(timeline.to_string()) }
+    }
+
+    /// Lists the timelines under `dir`, ordered by shard and generation.
+    ///
+    /// # Errors
+    /// [`LogError::Io`].
+    pub fn timelines(disk: &dyn Disk, dir: &Path) -> Result<Vec<Timeline>, LogError> {
+        let names = disk.list(dir).map_err(LogError::io("list the directory", dir))?;
+        let mut timelines: Vec<_> = names.iter().filter_map(|name| Timeline::parse(name)).collect();
+        timelines.sort();
+        Ok(timelines)
     }
 
     /// The directory of this shard's segments.

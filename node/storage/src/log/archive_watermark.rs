@@ -7,6 +7,7 @@
 //! ```text
 //! cluster <id>
 //! <index> <milliseconds since the Unix epoch>     any number of these
+//! skip <index> <term> <offset>                    any number of these
 //! crc32c <checksum of all preceding bytes, hexadecimal>
 //! ```
 
@@ -21,6 +22,17 @@ pub struct ArchiveWatermark {
     pub time_ms: u64,
 }
 
+/// A command that the replicas have skipped because it crashes them. A replay must skip it too.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SkippedCommand {
+    /// The index of the log entry.
+    pub index: u64,
+    /// The term of the log entry.
+    pub term: u64,
+    /// The byte offset of the command in the entry's payload.
+    pub offset: usize,
+}
+
 /// The contents of one watermark file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ArchiveWatermarks {
@@ -28,6 +40,8 @@ pub struct ArchiveWatermarks {
     pub cluster: String,
     /// In ascending order.
     pub marks: Vec<ArchiveWatermark>,
+    /// All skipped commands of the shard.
+    pub skipped: Vec<SkippedCommand>,
 }
 
 impl ArchiveWatermarks {
@@ -35,6 +49,9 @@ impl ArchiveWatermarks {
         let mut text = format!("cluster {}\n", self.cluster);
         for ArchiveWatermark { index, time_ms } in &self.marks {
             let _ = writeln!(text, "{index} {time_ms}");
+        }
+        for SkippedCommand { index, term, offset } in &self.skipped {
+            let _ = writeln!(text, "skip {index} {term} {offset}");
         }
         let checksum = crc32c::crc32c(text.as_bytes());
         let _ = writeln!(text, "crc32c {checksum:08x}");
@@ -48,11 +65,22 @@ impl ArchiveWatermarks {
         }
         let mut lines = body.lines();
         let cluster = lines.next()?.strip_prefix("cluster ")?.to_owned();
-        let parse = |line: &str| {
-            let (index, time_ms) = line.split_once(' ')?;
-            Some(ArchiveWatermark { index: index.parse().ok()?, time_ms: time_ms.parse().ok()? })
-        };
-        Some(ArchiveWatermarks { cluster, marks: lines.map(parse).collect::<Option<_>>()? })
+        let (mut marks, mut skipped) = (Vec::new(), Vec::new());
+        for line in lines {
+            match line.split(' ').collect::<Vec<_>>()[..] {
+                [index, time_ms] => marks.push(ArchiveWatermark {
+                    index: index.parse().ok()?,
+                    time_ms: time_ms.parse().ok()?,
+                }),
+                ["skip", index, term, offset] => skipped.push(SkippedCommand {
+                    index: index.parse().ok()?,
+                    term: term.parse().ok()?,
+                    offset: offset.parse().ok()?,
+                }),
+                _ => return None,
+            }
+        }
+        Some(ArchiveWatermarks { cluster, marks, skipped })
     }
 }
 
@@ -63,7 +91,8 @@ mod tests {
     #[test]
     fn a_truncated_or_modified_file_is_rejected() {
         let marks = vec![ArchiveWatermark { index: 7, time_ms: 1000 }];
-        let watermarks = ArchiveWatermarks { cluster: "c".to_owned(), marks };
+        let skipped = vec![SkippedCommand { index: 5, term: 2, offset: 30 }];
+        let watermarks = ArchiveWatermarks { cluster: "c".to_owned(), marks, skipped };
         let bytes = watermarks.encode().into_bytes();
         assert_eq!(ArchiveWatermarks::decode(&bytes), Some(watermarks));
         for offset in 0..bytes.len() {

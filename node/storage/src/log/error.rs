@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 pub enum LogError {
     /// An I/O operation failed.
     #[error(
-        "{path}: cannot {action}: {source}; check the device and its free space, then restart",
+        "{path}: cannot {action}: {source}; check the device and its free space",
         path = path.display()
     )]
     Io {
@@ -49,7 +49,7 @@ pub enum LogError {
     )]
     UnknownFile { path: PathBuf },
     /// An earlier write or sync failed, so the end of the log is unknown.
-    #[error("{path}: not written because an earlier attempt failed ({detail}); restart the node", path = path.display())]
+    #[error("{path}: not written because an earlier attempt failed ({detail})", path = path.display())]
     Failed {
         /// The directory of the log.
         path: PathBuf,
