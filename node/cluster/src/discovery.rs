@@ -100,14 +100,16 @@ impl Cluster {
 
     /// The [`Discovery`] for a ping to `node`.
     pub(super) fn discovery_for(&self, node: RaftId) -> Discovery {
-        let mut bind = self.options().address.bind.clone();
-        bind.retain(|ip| !ip.is_unspecified());
         Discovery {
-            bind,
+            bind: self.bind_addresses(),
             dialed: self.addresses.bus_address(node).map(|address| (node, address)),
             unreachable: self.unreachable.borrow().clone(),
             relayed: Vec::new(),
         }
+    }
+
+    fn bind_addresses(&self) -> Vec<IpAddr> {
+        self.options().address.bind.iter().copied().filter(|ip| !ip.is_unspecified()).collect()
     }
 
     /// Handles the addresses in a ping from `source`, and returns the [`Discovery`] for the reply.
@@ -269,8 +271,8 @@ impl Cluster {
         time_limit: Duration,
     ) -> Result<String, String> {
         let peers = self.peers().at_address(address.clone());
-        let (cluster_id, payload) =
-            (self.cluster_id(), self.encode_ping(node, None, Discovery::default()));
+        let discovery = Discovery { bind: self.bind_addresses(), ..Discovery::default() };
+        let (cluster_id, payload) = (self.cluster_id(), self.encode_ping(node, None, discovery));
         let reply =
             timeout(time_limit, peers.exchange_status(self.raft_id(), node, &cluster_id, payload))
                 .await;
