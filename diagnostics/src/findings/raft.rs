@@ -201,10 +201,12 @@ fn check_member(
         return None;
     }
     if let Some(reason) = local_fault(health) {
-        return Some(Finding::degraded(
-            format!("{name} {reason}"),
-            "It cannot take over from its leader meanwhile. If this persists, see the node's log.",
-        ));
+        let advice = if reason.contains("No space left") {
+            "Free some space. The node then resumes without a restart."
+        } else {
+            "It cannot take over from its leader meanwhile. If this persists, see the node's log."
+        };
+        return Some(Finding::degraded(format!("{name} {reason}"), advice));
     }
     let is_not_replicating =
         |group: &GroupStatus<'_>| group.confirmed_leader().is_some() && !group.replicates_to(id);

@@ -22,6 +22,7 @@ static ALLOCATOR: allocator::Allocator = allocator::Allocator;
 fn main() -> ExitCode {
     allocator::release_address_space_if_limited();
     allocator::limit_libc_arenas();
+    abort_on_panic();
     install_panic_isolation_hook();
     // Everything the process creates holds data or secrets.
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
@@ -34,6 +35,15 @@ fn main() -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+/// Makes debug builds behave like release builds, in which a panic ends the process.
+fn abort_on_panic() {
+    let print_message = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |info| {
+        print_message(info);
+        std::process::abort();
+    }));
 }
 
 fn run() -> anyhow::Result<Exit> {

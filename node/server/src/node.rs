@@ -81,23 +81,20 @@ impl Node {
         let (bus_port, timing) = (cluster_bus_port(&config, ports), raft_timing(&config));
 
         // Create the shard, still empty, and the gateway that serves its clients.
-        let lazy_free = LazyFree::start(env.offload).map_err(|source| {
-            let operation = "start the thread that frees memory";
-            StartError::System { operation, source }
-        })?;
-        let apply_monitor = ApplyMonitor::open(&*env.disk, env.data.path())
-            .map_err(|source| StartError::System { operation: "open apply.marker", source })?;
+        let failed_to = |operation| move |source| StartError::System { operation, source };
+        let lazy_free = LazyFree::start(env.offload);
+        let apply_monitor = ApplyMonitor::open(&*env.disk, env.data.path());
         let shard = Shard::new(quoris_shard::ShardParts {
             engine: empty_engine(identity.hash_seed),
             cluster: Rc::clone(&cluster),
-            lazy_free,
+            lazy_free: lazy_free.map_err(failed_to("start the thread that frees memory"))?,
             pending_settings: pending_settings(&config, &cluster),
             clock: Rc::clone(&env.clock),
             entropy: Rc::clone(&env.entropy),
             event_log: Rc::clone(&env.event_log),
             stop: stop.clone(),
             migration_limits: env.limits.migration,
-            apply_monitor,
+            apply_monitor: apply_monitor.map_err(failed_to("open apply.marker"))?,
         });
         let gateway_parts = GatewayParts {
             config,

@@ -247,7 +247,6 @@ impl fmt::Display for EventNode {
 
 /// Formats the event as one human-readable line.
 impl fmt::Display for Event {
-    #[expect(clippy::too_many_lines, reason = "one arm per event")]
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Event::Started { version } => write!(f, "started, version {version}"),
