@@ -9,7 +9,7 @@ CARGO ?= cargo
 PORT ?= 7000
 SEEDS ?= 20
 FROM ?= 1
-STEPS ?= 44
+STEPS ?= 48
 FAMILY ?=
 SERVER ?= Redis8
 PROFILE ?=
@@ -92,7 +92,7 @@ differential: tools ## Run multi-connection differential tests against redis-ser
 	SEEDS=$(SEEDS) FROM=$(FROM) $(CARGO) test --locked -p quoris-tests --test integration -- differential::
 
 # The test holds a socket for each port that it has reserved.
-operator: tools ## Run random cluster-cli operations and faults on real processes; SEEDS=50 FROM=7 STEPS=44
+operator: tools ## Run random cluster-cli operations and faults on real processes; SEEDS=50 FROM=7 STEPS=48
 	ulimit -n "$$(ulimit -Hn)"; SEEDS=$(SEEDS) FROM=$(FROM) STEPS=$(STEPS) QUORIS_BIN_DIR=target/debug \
 	    $(CARGO) test --workspace --locked --test integration -- operator::cluster_recovers --nocapture
 

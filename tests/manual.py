@@ -175,7 +175,7 @@ def test_page(page):
     os.mkdir("/var/tmp/reader")
     terminal = Terminal("/var/tmp/reader")
     name, steps = os.path.relpath(page, ROOT), list(commands(page))
-    if not any(re.match(f"quoris-node.* --port 7000|{DEMO}", command) for _, command, _ in steps):
+    if not any(re.search(f"quoris-node.* --port 7000|{DEMO}", command) for _, command, _ in steps):
         terminal.start(f"{DEMO} &")
         run(terminal, "cluster-cli check", ["ok:"])
     for number, command, expected in steps:

@@ -13,6 +13,7 @@ use turmoil::Sim;
 
 use crate::client::query;
 use crate::invariants::restore::Backup;
+use crate::machine::Machine;
 use crate::nodes::{Nodes, PORT, SeedNodes};
 use crate::trace::Trace;
 
@@ -44,7 +45,7 @@ pub struct Harness {
 
 /// A client that sends administrative commands to nodes, with retries.
 pub struct AdminClient {
-    ips: Vec<String>,
+    machines: Vec<Rc<Machine>>,
     seeds: SeedNodes,
     trace: Trace,
 }
@@ -85,7 +86,7 @@ impl Harness {
     /// Runs `run` in the background. The run does not end before it has finished.
     pub fn spawn_admin_task(&self, run: impl AsyncFnOnce(AdminClient) + 'static) {
         let admin = AdminClient {
-            ips: self.nodes.ips(),
+            machines: self.nodes.machines(),
             seeds: self.nodes.seeds(),
             trace: self.trace.clone(),
         };
@@ -106,12 +107,12 @@ impl Harness {
 impl AdminClient {
     /// Returns the IP address of a node.
     pub fn ip(&self, node: usize) -> String {
-        self.ips[node].clone()
+        self.machines[node].ip.clone()
     }
 
     /// Returns the `host:port` at which a node serves clients.
     pub fn address(&self, node: usize) -> String {
-        format!("{}:{PORT}", self.ips[node])
+        format!("{}:{PORT}", self.ip(node))
     }
 
     /// Adds a node to the clients' seed list.
@@ -152,7 +153,14 @@ impl AdminClient {
     ) -> Option<Reply> {
         let mut last_error = String::new();
         for attempt in 0..ATTEMPTS_MAX {
-            match query(&address_for(attempt), args, REQUEST_TIMEOUT).await {
+            let address = address_for(attempt);
+            let mut nodes = 0..self.machines.len();
+            if nodes.any(|node| self.machines[node].is_lost.get() && self.address(node) == address)
+            {
+                last_error = format!("{address} is lost");
+                continue;
+            }
+            match query(&address, args, REQUEST_TIMEOUT).await {
                 Ok(Reply::Error(error_text)) => {
                     // An ERR reply is permanent, unless it reports an unknown outcome, which must
                     // be retried until it is settled, or a disk error.

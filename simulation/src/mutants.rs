@@ -257,6 +257,20 @@ const MUTANTS: &[Mutant] = &[
         original: "position.index + 1) < offset",
         replacement: "ORIGINAL && !ENABLED",
     },
+    Mutant {
+        description: "disaster recovery does not tell a returning node that it is lost",
+        arguments: "--profile disasters",
+        file: "node/cluster/src/recovery.rs",
+        original: "self.is_lost(node).then(",
+        replacement: "(self.is_lost(node) && !ENABLED).then(",
+    },
+    Mutant {
+        description: "disaster recovery does not reconcile the slots of the shards",
+        arguments: "--profile disasters",
+        file: "cluster-cli/recovery/src/lib.rs",
+        original: "for (shard, slots) in changes {",
+        replacement: "for (shard, slots) in changes.iter().filter(|_| !ENABLED) {",
+    },
 ];
 
 fn main() -> AnyResult<ExitCode> {

@@ -100,8 +100,8 @@ impl Nodes {
         self.machines.iter().map(|machine| machine.name.clone()).collect()
     }
 
-    pub fn ips(&self) -> Vec<String> {
-        self.machines.iter().map(|machine| machine.ip.clone()).collect()
+    pub fn machines(&self) -> Vec<Rc<Machine>> {
+        self.machines.clone()
     }
 
     pub fn seeds(&self) -> SeedNodes {

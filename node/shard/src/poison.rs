@@ -34,7 +34,7 @@ const MARKER_BYTES: usize = 256;
 /// Characters of a command's name and of its first argument that the marker keeps.
 const ARGUMENT_CHARS_MAX: usize = 64;
 
-/// What was being applied.
+/// The entry or command that was being applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Marker {
     position: LogPosition,

@@ -31,6 +31,29 @@ fn start(shards: usize, nodes_per_shard: usize) -> Cluster {
     Cluster::start(shards, nodes_per_shard, &ARGUMENTS)
 }
 
+/// The directory of a test's backups and archive.
+struct Files(TempDir);
+
+impl Files {
+    fn path(&self, name: &str) -> String {
+        self.0.path().join(name).to_string_lossy().into_owned()
+    }
+
+    /// Takes a backup and returns its path.
+    fn back_up(&self, cluster: &Cluster, name: &str) -> String {
+        cli(&["backup", &self.path(name), &running_addresses(cluster)[0]]).success();
+        self.path(name)
+    }
+}
+
+fn start_with_archive(shards: usize, nodes_per_shard: usize) -> (Cluster, Files) {
+    let files = Files(TempDir::new().expect("failed to create a temp directory"));
+    let archive = files.path("archive");
+    fs::create_dir(&archive).expect("failed to create the directory");
+    let options = ["--archive-dir", &archive, "--archive-timeout", "1"];
+    (Cluster::start(shards, nodes_per_shard, &[&ARGUMENTS[..], &options].concat()), files)
+}
+
 fn running_addresses(cluster: &Cluster) -> Vec<String> {
     let running = cluster.nodes.iter().filter(|node| node.pid().is_some());
     running.map(|node| node.address().to_string()).collect()
@@ -56,7 +79,9 @@ fn wait_until_check_passes(cluster: &Cluster) {
 
 fn wait_for_finding(cluster: &Cluster, finding: &str) -> String {
     let seed = running_addresses(cluster).remove(0);
-    wait::until(finding, || Some(cli(&["doctor", &seed]).stdout).filter(|it| it.contains(finding)))
+    let unwrapped =
+        || cli(&["doctor", &seed]).stdout.split_whitespace().collect::<Vec<_>>().join(" ");
+    wait::until(finding, || Some(unwrapped()).filter(|report| report.contains(finding)))
 }
 
 /// Sends a command to the leader for its key, which is its second word.
@@ -188,8 +213,8 @@ fn the_survivor_with_the_most_recent_log_is_chosen() {
 
     let only_behind = cli(&["recover", "--yes", &cluster.nodes[behind].address().to_string()]);
     assert_refused(&only_behind, &format!("name them too: {}", cluster.nodes[ahead].address()));
-    let stranger = Node::start(&[]);
-    assert_refused(&recover(&cluster, &[&stranger.address().to_string()]), "different clusters");
+    let standalone = Node::start(&[]);
+    assert_refused(&recover(&cluster, &[&standalone.address().to_string()]), "different clusters");
 
     recover(&cluster, &[]).success();
     assert_filled(&cluster, "value");
@@ -265,13 +290,8 @@ fn a_migration_in_progress_is_ended() {
 
 #[test]
 fn a_lost_shard_is_restored_without_rolling_back_the_others() {
-    let dir = TempDir::new().expect("failed to create a temp directory");
-    let path = |name: &str| dir.path().join(name).to_string_lossy().into_owned();
-    let (archive, backup, foreign) = (path("archive"), path("backup"), path("foreign"));
-    fs::create_dir(&archive).expect("failed to create the directory");
-    let arguments =
-        [&ARGUMENTS[..], &["--archive-dir", &archive, "--archive-timeout", "1"]].concat();
-    let mut cluster = Cluster::start(3, 1, &arguments);
+    let (mut cluster, files) = start_with_archive(3, 1);
+    let [archive, backup, foreign] = ["archive", "backup", "foreign"].map(|name| files.path(name));
     cli(&["backup", &foreign, &Node::start(&[]).address().to_string()]).success();
     fill(&cluster, "backed-up");
     assert_eq!(send(&cluster, &format!("SET {FIRST}large {}", "v".repeat(2 << 20))), "OK");
@@ -290,9 +310,68 @@ fn a_lost_shard_is_restored_without_rolling_back_the_others() {
     assert_eq!(send(&cluster, &format!("STRLEN {FIRST}large")), (2 << 20).to_string());
     assert_eq!(total_keys(&cluster), KEYS + 2);
     wait_until_check_passes(&cluster);
-    let later = path("later");
-    cli(&["backup", &later, &running_addresses(&cluster)[0]]).success();
-    cli(&["backup", "verify", &later]).success();
+    cli(&["backup", "verify", &files.back_up(&cluster, "later")]).success();
+}
+
+/// The receiving shard's archive and backup then have the slots too, but not their keys.
+#[test]
+fn a_failed_restore_is_not_the_source_of_the_next_one() {
+    let (mut cluster, files) = start_with_archive(2, 1);
+    fill(&cluster, "value");
+    let (backup, archive) = (files.back_up(&cluster, "backup"), files.path("archive"));
+    let (lost, survivor) = (cluster.leader_of(FIRST), cluster.leader_of(LAST));
+    kill(&mut cluster, &[lost]);
+    let (address, options) =
+        (cluster.nodes[survivor].address(), ["--backup", &backup, "--archive", &archive]);
+    assert_eq!(query_text(address, "CONFIG SET maxmemory 1"), "OK");
+    assert_eq!(recover(&cluster, &options).code, Some(5));
+    // A shutdown completes the archive.
+    cluster.nodes[survivor].terminate().expect("failed to send SIGTERM");
+    cluster.nodes[survivor].restart();
+    wait::until("the limit is removed", || {
+        (text(&query(address, "CONFIG SET maxmemory 0").ok()?) == "OK").then_some(())
+    });
+    let partial = files.path("partial");
+    assert_eq!(cli(&["backup", "--partial", &partial, &address.to_string()]).code, Some(5));
+    assert_refused(&recover(&cluster, &["--backup", &partial]), "does not cover slots");
+    recover(&cluster, &options).success();
+    assert_filled(&cluster, "value");
+}
+
+#[test]
+fn the_plan_warns_of_evictions() {
+    let (mut cluster, files) = start_with_archive(2, 1);
+    let backup = files.back_up(&cluster, "backup");
+    let limit = "CONFIG SET maxmemory 1gb maxmemory-policy allkeys-lru";
+    assert_eq!(query_text(cluster.nodes[0].address(), limit), "OK");
+    kill(&mut cluster, &[1]);
+    let plan = recover(&cluster, &["--dry-run", "--backup", &backup]).success();
+    assert!(plan.contains("reach maxmemory and evict"), "{plan}");
+}
+
+#[test]
+fn a_recovered_shard_is_archived_in_a_new_timeline() {
+    let (mut cluster, files) = start_with_archive(1, 3);
+    let (before, archive) = (files.back_up(&cluster, "before"), files.path("archive"));
+    let members = cluster.members_of(FIRST);
+    kill(&mut cluster, &members[2..]);
+    fill(&cluster, "discarded");
+    let verify_until_now =
+        |backup: &str| cli(&["backup", "verify", backup, "--until", "0s", "--archive", &archive]);
+    wait::until("the writes are archived", || {
+        (verify_until_now(&before).code == Some(0)).then_some(())
+    });
+    kill(&mut cluster, &members[..2]);
+    cluster.nodes[members[2]].restart();
+    recover(&cluster, &[]).success();
+
+    let after = files.back_up(&cluster, "after");
+    assert_eq!(send(&cluster, "SET key new"), "OK");
+    wait::until("the new timeline is archived", || {
+        (verify_until_now(&after).code == Some(0)).then_some(())
+    });
+    let output = verify_until_now(&before);
+    assert!(output.stderr.contains("use a backup from after the disaster recovery"), "{output:#?}");
 }
 
 #[test]
@@ -480,8 +559,9 @@ fn send_poison(leader: &Node) {
 
 #[test]
 fn a_poison_command_is_skipped_on_all_replicas() {
-    let mut cluster = start(1, 3);
+    let (mut cluster, files) = start_with_archive(1, 3);
     fill(&cluster, "value");
+    let (backup, archive) = (files.back_up(&cluster, "backup"), files.path("archive"));
     send_poison(&cluster.nodes[cluster.leader_of(FIRST)]);
     // The last replica is without a leader if its log lacks the entry.
     supervise(&mut cluster, |cluster| {
@@ -490,9 +570,9 @@ fn a_poison_command_is_skipped_on_all_replicas() {
         let stopped = states.iter().filter(|state| state.contains("safe mode")).count();
         let last_index = |node: &Node| {
             let reply = query(node.address(), r#"CLUSTER RECOVER {"request":"status"}"#).ok()?;
-            let status: serde_json::Value = serde_json::from_str(&text(&reply)).ok()?;
-            let last = &status["shard_log"]["last"];
-            Some((last[0].as_u64(), last[1].as_u64(), status["poison"].is_null()))
+            let json: serde_json::Value = serde_json::from_str(&text(&reply)).ok()?;
+            let last = &json["shard_log"]["last"];
+            Some((last[0].as_u64(), last[1].as_u64(), json["poison"].is_null()))
         };
         let logs: Vec<_> = cluster.nodes.iter().filter_map(last_index).collect();
         let can_lead = |own: &(_, _, bool)| {
@@ -509,6 +589,7 @@ fn a_poison_command_is_skipped_on_all_replicas() {
     }
     let events = cli(&["log", "events", &running_addresses(&cluster)[0]]).success();
     assert!(events.contains("skips `quoris.abort`"), "{events}");
+    cli(&["backup", "verify", &backup, "--until", "0s", "--archive", &archive]).success();
     // The entry is still in the log.
     kill(&mut cluster, &[0, 1, 2]);
     cluster.nodes.iter_mut().for_each(Node::restart);

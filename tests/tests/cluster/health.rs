@@ -215,11 +215,10 @@ fn doctor_names_the_nodes_that_restore_the_topology_quorum() {
     assert_eq!(doctor.code, Some(1), "{doctor:#?}");
     assert!(!doctor.stdout.contains("replace-node"), "{doctor:#?}");
     let report: Value = serde_json::from_str(&doctor.stdout).expect("the output is JSON");
-    let mut findings =
-        report["findings"].as_array().expect("the value is an array").iter().map(Value::to_string);
-    let advice =
-        findings.find(|finding| finding.contains("the topology group has lost its quorum"));
-    let advice = advice.unwrap_or_else(|| panic!("{doctor:#?}"));
+    let mut findings = report["findings"].as_array().expect("the value is an array").iter();
+    let finding =
+        findings.find(|it| it.to_string().contains("the topology group has lost its quorum"));
+    let advice = finding.unwrap_or_else(|| panic!("{doctor:#?}"))["explanation"].to_string();
     wait_for_readiness(admin_ports[survivor], "/readyz", 503);
     wait_for_readiness(admin_ports[survivor], "/readyz?exclude=topology", 200);
     for node in cluster.nodes.iter_mut().filter(|node| advice.contains(&node.address().to_string()))

@@ -53,7 +53,7 @@ use self::step::steps;
 use self::topology::SLOT_COUNT;
 
 /// The commands that every round of steps runs.
-const DRIVEN_COMMANDS: [&str; 34] = [
+const DRIVEN_COMMANDS: [&str; 36] = [
     "add-node",
     "add-shard",
     "backup",
@@ -80,12 +80,14 @@ const DRIVEN_COMMANDS: [&str; 34] = [
     "operate",
     "ping",
     "rebalance",
+    "recover",
     "remove-node",
     "remove-shard",
     "repair",
     "replace-node",
     "reshard",
     "restore",
+    "rotate-secret",
     "status",
     "top",
 ];

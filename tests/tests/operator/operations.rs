@@ -5,8 +5,9 @@ use std::net::SocketAddr;
 
 use anyhow::{Context as _, Result, ensure};
 use fastrand::Rng;
-use quoris_tests::client::query;
+use quoris_tests::client::{query, text};
 use quoris_tests::oracle::Redis;
+use serde_json::Value;
 
 use super::cli::Cli;
 use super::copies::{Backup, DataCopy, RESTORED_PREFIX, point_in_time, start_empty_cluster};
@@ -54,10 +55,13 @@ pub enum Operation {
     Import,
     Export,
     Repair,
+    /// Stops a majority of a shard permanently, and continues with the rest.
+    Recover,
+    RotateSecret,
 }
 
 impl Operation {
-    pub const ALL: [Operation; 22] = [
+    pub const ALL: [Operation; 24] = [
         Self::AddNode,
         Self::RemoveNode,
         Self::ReplaceNode,
@@ -80,6 +84,8 @@ impl Operation {
         Self::Import,
         Self::Export,
         Self::Repair,
+        Self::Recover,
+        Self::RotateSecret,
     ];
 
     /// The operations of a second operator.
@@ -103,7 +109,8 @@ impl Operation {
 
     /// Whether it changes the membership or the slot ownership.
     pub fn changes_layout(self) -> bool {
-        self.moves_slots() || matches!(self, Self::AddNode | Self::RemoveNode | Self::ReplaceNode)
+        self.moves_slots()
+            || matches!(self, Self::AddNode | Self::RemoveNode | Self::ReplaceNode | Self::Recover)
     }
 
     /// Whether it acts on a throttled migration, which is started for it.
@@ -113,7 +120,16 @@ impl Operation {
 
     /// Whether it is rerun until it succeeds whatever has happened, because later checks need that.
     pub fn must_finish(self) -> bool {
-        matches!(self, Self::Repair | Self::Import)
+        matches!(self, Self::Repair | Self::Import | Self::Recover | Self::RotateSecret)
+    }
+
+    /// The error with which the command rejects a rerun after it has taken effect.
+    pub fn error_if_done(self) -> Option<&'static str> {
+        match self {
+            Self::Failover => Some("is already"),
+            Self::Recover => Some("nothing to recover"),
+            _ => None,
+        }
     }
 }
 
@@ -212,6 +228,8 @@ impl<'a> Planner<'a> {
                 Task::copy(command, DataCopy::Export(target))
             }
             Operation::Repair => self.repair()?,
+            Operation::Recover => self.recover()?,
+            Operation::RotateSecret => Task::change("rotate-secret", Vec::new()),
         };
         Ok(Plan::Ready(Box::new(task)))
     }
@@ -225,6 +243,7 @@ impl<'a> Planner<'a> {
         match operation {
             Op::AddNode if is_full => Some(Op::RemoveNode),
             Op::RemoveNode | Op::Repair if largest < 3 => Some(Op::AddNode),
+            Op::Recover if !shards.iter().any(|it| self.can_lose_quorum(it)) => Some(Op::AddNode),
             Op::Failover | Op::Drain if largest < 2 => Some(Op::AddNode),
             Op::AddShard if shards.len() >= SHARDS_MAX => Some(Op::RemoveShard),
             Op::RemoveShard if !shards.iter().any(|it| self.is_removable(it)) => Some(Op::AddShard),
@@ -240,6 +259,11 @@ impl<'a> Planner<'a> {
     /// Two nodes must remain, because only a peer can tell a node its new IP address.
     fn is_removable(&self, shard: &Shard) -> bool {
         self.topology.members().count() - shard.members.len() >= 2
+    }
+
+    fn can_lose_quorum(&self, shard: &Shard) -> bool {
+        let size = shard.members.len();
+        size >= 2 && self.topology.members().count() - size.div_ceil(2) >= 2
     }
 
     fn pick_shard(&mut self, is_eligible: impl Fn(&Shard) -> bool) -> &'a Shard {
@@ -445,6 +469,26 @@ impl<'a> Planner<'a> {
         Ok(Task::copy(command, DataCopy::Import(source, keys)))
     }
 
+    /// Stops members of a shard until it has lost its quorum. Before the last one is stopped, every
+    /// commit needs all remaining members, so the survivors have all acknowledged writes.
+    fn recover(&mut self) -> Result<Task> {
+        let shards = self.topology.shards.iter().filter(|shard| self.can_lose_quorum(shard));
+        let shard = self.rng.choice(shards.collect::<Vec<_>>()).expect("the prerequisite holds");
+        let mut members: Vec<&Member> = shard.members.iter().collect();
+        self.rng.shuffle(&mut members);
+        let lost = &members[..members.len().div_ceil(2)];
+        for (index, member) in lost.iter().enumerate() {
+            wait_until_replicated(&members[index..])?;
+            self.deployment.stop(member.address, State::Retired);
+        }
+        // The archive cannot extend a backup across a recovery.
+        self.backups.clear();
+        let all = self.topology.members().map(|member| member.address);
+        let survivors: Vec<_> = all.filter(|it| lost.iter().all(|m| m.address != *it)).collect();
+        let removed = lost.iter().map(|it| Postcondition::NodeRemoved(it.id.clone())).collect();
+        Ok(Task::new(format!("recover {} --yes", address_list(&survivors)), removed))
+    }
+
     /// Stops a member and corrupts its newest snapshot or log segment.
     fn repair(&mut self) -> Result<Task> {
         let shard = self.pick_shard(|shard| shard.members.len() >= 3);
@@ -469,4 +513,22 @@ impl<'a> Planner<'a> {
         let leaving = shard.members.iter().map(|member| member.address).collect();
         Ok(Task { leaving, ..Task::new(format!("repair {} {SEED}", data.display()), Vec::new()) })
     }
+}
+
+/// Waits until each of a shard's `members` has applied every entry that any of them has now.
+fn wait_until_replicated(members: &[&Member]) -> Result<()> {
+    let positions = || -> Option<Vec<(u64, u64)>> {
+        let position = |member: &&Member| {
+            let reply = query(member.address, r#"CLUSTER RECOVER {"request":"status"}"#).ok()?;
+            let log = text(&reply).parse::<Value>().ok()?["shard_log"].take();
+            Some((log["last"][1].as_u64()?, log["applied"].as_u64()?))
+        };
+        members.iter().map(position).collect()
+    };
+    let start = poll("the members answer", || Ok(positions()))?;
+    let target = start.iter().map(|(last, _)| *last).max();
+    poll("the members have applied the log", || {
+        let has_applied = |all: &Vec<(u64, u64)>| all.iter().all(|it| Some(it.1) >= target);
+        Ok(positions().filter(has_applied).map(drop))
+    })
 }

@@ -207,8 +207,7 @@ impl Run {
         for Execution { operation, task, progress } in &mut *executions {
             let Progress::Running { process, started_at } = progress else { continue };
             let Some(output) = self.cli.try_finish(process)? else { continue };
-            // `failover` rejects a rerun after it has taken effect.
-            let is_done = *operation == Operation::Failover && output.stderr.contains("is already");
+            let is_done = operation.error_if_done().is_some_and(|it| output.stderr.contains(it));
             if output.code != Some(0) && !is_done {
                 *progress = Progress::Failed(output.code);
                 continue;

@@ -40,10 +40,15 @@ impl Step {
             _ if operation.controls_jobs() && other.moves_slots() => None,
             // A node that has been removed cannot be repaired.
             _ if operation == Operation::Repair && other.changes_layout() => None,
+            // Other commands need a quorum, or would change the set of survivors.
+            _ if operation == Operation::Recover => None,
             0..=2 => Some(Concurrent::Other(other)),
             _ => None,
         };
         let fault = rng.choice(Fault::ALL).filter(|_| rng.u8(..5) > 0);
+        // The command names the survivors, so they must keep their data.
+        let loses_data = |fault: &Fault| matches!(fault, Fault::Wipe | Fault::Lose);
+        let fault = fault.filter(|fault| operation != Operation::Recover || !loses_data(fault));
         Step { operation, concurrent, fault, resumes: rng.u8(..3) > 0, seed: rng.u64(..) }
     }
 }

@@ -49,7 +49,8 @@ fn secret_directives_are_marked_sensitive() {
             ["pass", "masterauth", "masteruser", "seed", "headers"].iter().any(|part| {
                 directive.name.contains(part) && matches!(directive.kind, Kind::Text { .. })
             });
-        let is_secret = is_secret && !directive.name.ends_with("-file");
+        let is_secret =
+            is_secret && !directive.name.ends_with("-file") && directive.name != "cluster-seeds";
         assert_eq!(directive.sensitive, is_secret, "{}", directive.name);
     }
 }

@@ -109,7 +109,7 @@ fn string_candidates(name: &str) -> &'static [&'static str] {
 }
 
 /// Returns all engine commands, with the container name for subcommands. Excludes those that flush
-/// the keyspace or reset the replication stream.
+/// the keyspace, reset the replication stream or crash on purpose.
 pub fn commands(engine: &quoris_engine::Engine) -> Vec<(Option<&'static str>, &'static Command)> {
     let mut commands = Vec::new();
     for command in engine.table().iter() {
@@ -121,7 +121,7 @@ pub fn commands(engine: &quoris_engine::Engine) -> Vec<(Option<&'static str>, &'
             Run::Node => {}
         }
     }
-    let excluded = ["flushall", "flushdb", "quoris.feed"];
+    let excluded = ["flushall", "flushdb", "quoris.feed", "quoris.abort"];
     commands.retain(|(_, command)| !excluded.contains(&command.spec.name));
     commands
 }

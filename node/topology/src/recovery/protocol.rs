@@ -80,7 +80,7 @@ pub enum SlotAction {
     Reset,
 }
 
-/// What a node knows, whether or not its groups have leaders.
+/// The state of a node, available whether or not its groups have leaders.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeStatus {
     pub id: NodeId,

@@ -10,6 +10,7 @@ use super::apply::any_change;
 use super::{job, nine_node_plan, nine_node_topology, node, range, shard};
 use crate::codec::{CHANGE_BYTES_MAX, FORMAT_VERSION};
 use crate::migration::MigrationSpec;
+use crate::recovery::PoisonCommand;
 use crate::{ByteString, Change, DecodeError, Functions, Secret, Term, Topology, UserChange};
 
 /// Prefixes `json` with format version 1.
@@ -49,6 +50,9 @@ fn encoder_uses_oldest_sufficient_format() {
     topology.apply(users);
     assert_eq!(topology.snapshot()[0], 3);
     topology.apply(Change::RemoveNode { node: node(2) });
+    assert_eq!(topology.snapshot()[0], 4);
+    let command = PoisonCommand { shard: shard(1), index: 1, term: 1, offset: 0, text: "x".into() };
+    topology.apply(Change::SkipCommand(command));
     assert_eq!(topology.snapshot()[0], FORMAT_VERSION);
     assert_eq!(Topology::restore(&topology.snapshot()), Ok(topology));
 }
