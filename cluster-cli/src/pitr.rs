@@ -8,7 +8,8 @@
 //! either an entry with a later timestamp, or the index of a later watermark. A *watermark* is a
 //! record that the leader periodically writes to the archive, stating that the log up to an index
 //! contains all writes before a given time. Neither proves anything if shard time was ahead then,
-//! which a later reset reveals.
+//! which a later reset reveals. Nor do they after a disaster recovery that has abandoned the
+//! timeline, because nodes that were declared lost may have kept archiving.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -30,6 +31,7 @@ use crate::{
     args::PointInTime,
     cluster_config::ClusterConfig,
     error::{CliError, CliResult},
+    manifest::ShardFile,
     node_binary::node_binary,
     ownership::{SlotHistory, SlotSource, resolve_sources},
     progress::Progress,
@@ -54,7 +56,6 @@ struct ReplayReport {
     time_ms: u64,
     next_ms: Option<u64>,
     reset_ms: Option<u64>,
-    recovered_ms: Option<u64>,
     error: Option<String>,
     transitions: Vec<Transition>,
     staged_later: Vec<String>,
@@ -79,6 +80,9 @@ struct ArchivedShard {
     is_member: bool,
     /// The lowest index that a watermark has shown to cover the target time.
     needed_index: Option<u64>,
+    /// The time of the disaster recovery that abandoned its timeline, unless that is after the target
+    /// time.
+    abandoned_ms: Option<u64>,
     /// `None` until it is replayed, and again when its archive has grown.
     report: Option<ReplayReport>,
 }
@@ -213,14 +217,32 @@ impl Recovery<'_> {
     fn open_shard(&self, timeline: &Timeline, manifest_position: Option<usize>) -> ArchivedShard {
         let archive = Archive::new(Arc::new(RealDisk), self.archive, timeline);
         let is_member = manifest_position.is_some();
+        let abandoned_ms = self.abandoned_ms(&archive).filter(|time_ms| *time_ms <= self.until_ms);
         ArchivedShard {
             id: timeline.shard.clone(),
             archive,
             manifest_position,
             is_member,
             needed_index: None,
+            abandoned_ms,
             report: None,
         }
+    }
+
+    /// The time of the first disaster recovery that some writer of the cluster's archive knows, but
+    /// none of those who wrote to `own`.
+    fn abandoned_ms(&self, own: &Archive) -> Option<u64> {
+        let recoveries = |archive: &Archive| {
+            let files = archive.watermarks().into_iter();
+            let files = files.filter(|file| file.cluster == self.backup.manifest.cluster);
+            files.flat_map(|file| file.recoveries).collect::<BTreeSet<_>>()
+        };
+        let known = recoveries(own).pop_last();
+        let timelines = Archive::timelines(&RealDisk, self.archive).ok()?;
+        let all = timelines.iter().flat_map(|timeline| {
+            recoveries(&Archive::new(Arc::new(RealDisk), self.archive, timeline))
+        });
+        all.filter(|recovery| Some(*recovery) > known).min().map(|(_, time_ms)| time_ms)
     }
 
     /// Adds the other shards of the archive that can own slots at the target time. Returns whether
@@ -269,7 +291,7 @@ impl Recovery<'_> {
                 shard.needed_index.is_some_and(|needed| needed <= report.index)
                     || report.next_ms.is_some_and(|next_ms| !is_in_future(next_ms));
             history.is_complete =
-                has_reached_target && report.reset_ms.is_none() && report.recovered_ms.is_none();
+                has_reached_target && report.reset_ms.is_none() && shard.abandoned_ms.is_none();
             build_histories.push(history);
         }
         // Archives of earlier releases have no watermarks that name the cluster.
@@ -306,7 +328,7 @@ impl Recovery<'_> {
             if !histories[position].is_complete
                 && shard.replayed().error.is_none()
                 && shard.replayed().next_ms.is_none()
-                && shard.replayed().recovered_ms.is_none()
+                && shard.abandoned_ms.is_none()
                 && newest_ms.is_some_and(is_recent)
                 && !is_in_future(self.until_ms)
             {
@@ -389,11 +411,14 @@ impl Recovery<'_> {
         shard: &ArchivedShard,
         last_index: Option<u64>,
     ) -> CliResult<ReplayReport> {
-        let file = &self.backup.manifest.shards[shard.manifest_position.unwrap_or(0)].file;
+        let ShardFile { file, taken_ms, .. } =
+            &self.backup.manifest.shards[shard.manifest_position.unwrap_or(0)];
+        let end_ms = shard.abandoned_ms.map(|time_ms| time_ms.max(*taken_ms));
+        let until_ms = end_ms.map_or(self.until_ms, |end_ms| end_ms.min(self.until_ms));
         let run = Command::new(&self.program)
             .arg("--replay")
             .args([&self.backup.dir.join(file), self.archive])
-            .arg(self.until_ms.to_string())
+            .arg(until_ms.to_string())
             .arg(self.scratch.path().join(&shard.id))
             .args(shard.manifest_position.is_none().then(|| format!("shard={}", shard.id)))
             .args(last_index.map(|index| format!("index={index}")))
@@ -446,11 +471,11 @@ impl ArchivedShard {
 
     /// Why the shard is not complete.
     fn incomplete_reason(&self) -> String {
-        let ReplayReport { index, time_ms, next_ms, recovered_ms, error, .. } = self.replayed();
+        let ReplayReport { index, time_ms, next_ms, error, .. } = self.replayed();
         if let Some(error) = error {
             return error.clone();
         }
-        if let Some(next_ms) = next_ms.filter(|_| recovered_ms.is_none()) {
+        if let Some(next_ms) = next_ms.filter(|_| self.abandoned_ms.is_none()) {
             let time = utc::format(next_ms);
             return format!(
                 "the entry after {index} is dated {time}: the leader's clock was wrong"
@@ -461,11 +486,13 @@ impl ArchivedShard {
         }
         let reached = self.watermarks().filter(|mark| mark.index <= *index);
         let end_ms = reached.map(|mark| mark.time_ms).fold(*time_ms, u64::max).saturating_sub(1);
+        let end_ms =
+            self.abandoned_ms.map_or(end_ms, |time_ms| end_ms.min(time_ms.saturating_sub(1)));
         let end = format!("ends with entry {index} and is complete up to {}", utc::format(end_ms));
-        match recovered_ms.map(utc::format) {
+        match self.abandoned_ms.map(utc::format) {
             Some(time) => format!(
-                "the history of this backup {end}; use a backup from after the disaster recovery \
-                 of {time}"
+                "the history of this backup {end}, and may have writes that the disaster recovery \
+                 of {time} discarded; use a backup from after that recovery"
             ),
             None => format!("the archive {end}"),
         }

@@ -41,6 +41,9 @@ pub use self::slots::Ownership;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The error of a node that is loading its snapshot.
+const STILL_STARTING: &str = "still starting";
+
 /// How long nodes may take to reach each other once they know their addresses.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -102,8 +105,8 @@ pub struct Recovery<T> {
 }
 
 impl<T: Transport> Recovery<T> {
-    /// Inspects the nodes at `addresses`, which must be all surviving members of one cluster. `run`
-    /// is a random number.
+    /// Inspects the nodes at `addresses`, which must be all surviving members of one cluster, and
+    /// waits for those that are loading their data. `run` is a random number.
     ///
     /// # Errors
     /// [`Error::Unreachable`], [`Error::NothingToRecover`] or [`Error::Refused`].
@@ -113,7 +116,15 @@ impl<T: Transport> Recovery<T> {
         run: u64,
         timeout: Duration,
     ) -> Result<Self, Error> {
-        let survivors = try_join_all(addresses.iter().map(|address| inspect(&transport, address)));
+        let deadline = Instant::now() + timeout;
+        let inspect_when_started = async |address| loop {
+            match inspect(&transport, address).await {
+                Err(error) if error.contains(STILL_STARTING) && Instant::now() < deadline => {}
+                result => return result,
+            }
+            sleep(POLL_INTERVAL).await;
+        };
+        let survivors = try_join_all(addresses.iter().map(|it| inspect_when_started(it.as_str())));
         let survivors = survivors.await.map_err(Error::Unreachable)?;
         let topology = plan::newest_topology(&survivors)?;
         let mut recovery =

@@ -147,16 +147,21 @@ impl Controller<'_> {
             return Ok(Some(IdleReason::Blocked(conflict)));
         }
         let seed = first_member(&observed, &nodes);
-        let wait_reason =
-            match next_step(&observed, view.as_ref(), self.shard_size, self.resets_removed) {
-                Step::Done => None,
-                Step::Wait(reason) => Some(format!("waiting: {reason}")),
-                step => {
-                    self.resets_removed |= matches!(step, Step::RemoveShard(_));
-                    execute(step, seed, &nodes, self.args).await?;
-                    return Ok(None);
-                }
-            };
+        let step = next_step(&observed, view.as_ref(), self.shard_size, self.resets_removed);
+        if view.is_some() && step != Step::Done && is_recovery_pending(seed, password).await? {
+            return Ok(Some(IdleReason::Blocked(
+                "waiting: a disaster recovery is in progress".into(),
+            )));
+        }
+        let wait_reason = match step {
+            Step::Done => None,
+            Step::Wait(reason) => Some(format!("waiting: {reason}")),
+            step => {
+                self.resets_removed |= matches!(step, Step::RemoveShard(_));
+                execute(step, seed, &nodes, self.args).await?;
+                return Ok(None);
+            }
+        };
         // Stop resetting removed nodes once a round finds a cluster and no step to take.
         self.resets_removed &= wait_reason.is_some() && view.is_none();
         let has_only_intended_members =
@@ -176,6 +181,13 @@ impl Controller<'_> {
         };
         Ok(Some(idle))
     }
+}
+
+/// A recovery adds and removes nodes itself, so the topology is not final until it is complete.
+async fn is_recovery_pending(seed: &Endpoint, password: Option<&str>) -> CliResult<bool> {
+    let status = diagnostics::collect(seed, password).await?;
+    let mut health = status.reports().filter_map(|report| report.health.as_ref().ok());
+    Ok(health.any(|health| health.is_recovery_pending))
 }
 
 /// Names two nodes that belong to different clusters. Any step could then change the wrong cluster.

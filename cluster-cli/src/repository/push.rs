@@ -18,7 +18,7 @@ use crate::{
     backup::take_backup,
     diagnostics::{self, ClusterStatus},
     error::{CliError, CliResult},
-    manifest::{CONFIG_NAME, MANIFEST_NAME, Manifest},
+    manifest::{CONFIG_NAME, MANIFEST_NAME, Manifest, ShardFile},
     output::{eprint_line, print_line},
     pitr::local_time_ms,
     plan::random_bytes,
@@ -96,6 +96,7 @@ async fn run(args: &PushBackup, started_ms: u64) -> CliResult<Summary> {
     take_backup(status, scratch.path(), password, false, &mut progress).await?;
     let backup = VerifiedBackup::open(scratch.path(), &mut progress)?;
     backup.plan().require_complete()?;
+    check_timelines(&existing, &backup.manifest)?;
     let name = next_name(&existing, started_ms, u32::from_le_bytes(random_bytes()?));
     upload_backup(&store, &backup, &name, &mut progress).await?;
     drop(scratch);
@@ -114,6 +115,19 @@ fn check_cluster(store: &Store, backups: &[StoredBackup], cluster: &str) -> CliR
             store.location, other.cluster
         )))
     })
+}
+
+/// Refuses a backup from nodes that a disaster recovery has declared lost.
+fn check_timelines(backups: &[StoredBackup], new: &Manifest) -> CliResult {
+    let stored = backups.iter().filter_map(StoredBackup::manifest).flat_map(|it| &it.shards);
+    let mut pairs = stored.flat_map(|old| new.shards.iter().map(move |new| (old, new)));
+    match pairs.find(|(old, new)| old.shard == new.shard && old.timeline() > new.timeline()) {
+        Some((_, ShardFile { node, .. })) => Err(CliError::aborted(format!(
+            "{node} has missed a disaster recovery that the repository's backups include; stop it \
+             and name a current member"
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// Refuses a directory without any shard of the cluster, such as an unmounted volume.

@@ -140,7 +140,8 @@ impl Gateway {
             usable.copied().into_iter().chain([ArchiveWatermark { index, time_ms }]).collect();
         let cluster = self.identity.cluster_id.clone();
         let (marks, skipped) = (watermarks.clone(), self.skipped_commands());
-        group.write_watermarks(ArchiveWatermarks { cluster, marks, skipped }).await
+        let recoveries = self.cluster().topology().recoveries().to_vec();
+        group.write_watermarks(ArchiveWatermarks { cluster, marks, recoveries, skipped }).await
     }
 
     fn skipped_commands(&self) -> Vec<SkippedCommand> {

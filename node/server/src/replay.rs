@@ -64,9 +64,6 @@ pub struct ReplayReport {
     /// The time to which a later `CLUSTER RESETTIME` set the shard back, if that is before
     /// `next_ms`. That batch was then written earlier than its timestamp says.
     pub reset_ms: Option<u64>,
-    /// The time of a disaster recovery that started a later timeline, if that is not after the target
-    /// time.
-    pub recovered_ms: Option<u64>,
     /// The gap or corruption that stopped the replay.
     pub error: Option<String>,
     /// The applied entries that changed the migration state of slots.
@@ -127,8 +124,7 @@ impl Replay {
         let timeline = Timeline::of(&state.meta.group, state.meta.term);
         let archive = Archive::new(Arc::clone(disk), &self.archive, &timeline);
         state.skipped = archive.watermarks().into_iter().flat_map(|file| file.skipped).collect();
-        let recovered_ms = self.end_of_timeline(disk, &timeline).filter(|ms| *ms <= self.until_ms);
-        let mut report = ReplayReport { recovered_ms, ..ReplayReport::default() };
+        let mut report = ReplayReport::default();
         let result = self.apply_archive(&mut state, &archive, disk, &mut report);
         // An error after the target time only cuts the lookahead short. Slots whose handover it
         // would have proved count as uncovered, and the state itself is complete.
@@ -138,25 +134,6 @@ impl Replay {
         let snapshots = Snapshots::open(Arc::clone(disk), &self.output_dir, &state.meta.group)?;
         let file = state.save(&snapshots)?.path().to_owned();
         Ok(ReplayReport { file, index: state.meta.index, time_ms: state.time_ms(), ..report })
-    }
-
-    /// The time of the first batch after the recovery that ended `timeline`, if it is archived.
-    fn end_of_timeline(&self, disk: &Arc<dyn Disk>, timeline: &Timeline) -> Option<u64> {
-        let mut timelines = Archive::timelines(&**disk, &self.archive).ok()?.into_iter();
-        let next = timelines.find(|other| other.shard == timeline.shard && other > timeline)?;
-        let archive = Archive::new(Arc::clone(disk), &self.archive, &next);
-        let mut time_ms = None;
-        // A timeline begins with the older entries that were still in the log.
-        let read = LogTail::new(Arc::clone(disk), archive.dir()).read_while(|item| {
-            if let LogItem::Record(record) = item
-                && record.kind == RecordKind::Batch
-                && Timeline::of(&next.shard, record.term) == next
-            {
-                time_ms = Some(record.stamp.now_ms);
-            }
-            time_ms.is_none()
-        });
-        read.ok().and(time_ms)
     }
 
     /// Applies the archived entries up to the target time, then scans the next `LOOKAHEAD_MS` of

@@ -394,6 +394,7 @@ impl Topology {
         // Later steps can fail, so all of them modify a copy.
         let mut next = self.clone();
         next.fence.merge(&completion.fence);
+        next.recoveries.push((completion.fence.generation, at_ms));
         for (shard, slots) in &completion.owners {
             let position = next.shard_position(*shard)?;
             next.epoch = next.epoch.max(completion.epoch).next();

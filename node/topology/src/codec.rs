@@ -165,6 +165,8 @@ struct TopologySnapshot {
     #[serde(default, skip_serializing_if = "Fence::is_initial")]
     fence: Fence,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    recoveries: Vec<(u64, u64)>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     skipped: Vec<PoisonCommand>,
 }
 
@@ -199,6 +201,7 @@ impl Topology {
             functions: self.functions().cloned(),
             users: self.users().map(|users| Users::clone(users)),
             fence: self.fence.clone(),
+            recoveries: self.recoveries.clone(),
             skipped: self.skipped.clone(),
         };
         let format = match (&snapshot.users, has_migrations) {
@@ -234,6 +237,7 @@ impl Topology {
             functions: snapshot.functions.map(Arc::new),
             users: snapshot.users.map(Arc::new),
             fence: snapshot.fence,
+            recoveries: snapshot.recoveries,
             skipped: snapshot.skipped,
         };
         topology.check_invariants()?;

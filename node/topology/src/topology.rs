@@ -91,6 +91,7 @@ pub struct Topology {
     pub(crate) functions: Option<Arc<Functions>>,
     pub(crate) users: Option<Arc<Users>>,
     pub(crate) fence: Fence,
+    pub(crate) recoveries: Vec<(u64, u64)>,
     pub(crate) skipped: Vec<PoisonCommand>,
 }
 
@@ -117,6 +118,7 @@ impl Topology {
             functions: None,
             users: None,
             fence: Fence::default(),
+            recoveries: Vec::new(),
             skipped: Vec::new(),
         }
     }
@@ -261,6 +263,11 @@ impl Topology {
     /// Returns the fence of the last completed recovery.
     pub fn fence(&self) -> &Fence {
         &self.fence
+    }
+
+    /// Returns the generation and the Unix time in milliseconds of each completed recovery.
+    pub fn recoveries(&self) -> &[(u64, u64)] {
+        &self.recoveries
     }
 
     /// Returns the commands that replicas must not apply, oldest first.

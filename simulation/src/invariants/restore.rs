@@ -64,6 +64,11 @@ fn check_backup(
         return Err(format!("it ends at index {index}, before {}", backup.required_index).into());
     }
     let Some(replica) = replica else { return Ok(()) };
+    // The archive extends a backup only up to the next disaster recovery of its shard.
+    let term = SnapshotFile::open(&**disk, &dir.join("shard.rdb"))?.meta().term;
+    if current_timeline(&**disk, replica) != Some(Timeline::of(&replica.shard, term)) {
+        return Ok(());
+    }
     let replay = Replay {
         backup: dir.join("shard.rdb"),
         archive: PathBuf::from(ARCHIVE_DIR),
@@ -73,11 +78,6 @@ fn check_backup(
         last_index: Some(replica.index),
     };
     let report = replay.run(disk)?;
-    let term = SnapshotFile::open(&**disk, &replay.backup)?.meta().term;
-    if current_timeline(&**disk, replica) != Some(Timeline::of(&replica.shard, term)) {
-        let missed = "the replay does not report the disaster recovery after the backup";
-        return report.recovered_ms.map(drop).ok_or_else(|| missed.into());
-    }
     if let Some(error) = report.error {
         return Err(format!("the replay from index {index} failed: {error}").into());
     }

@@ -7,7 +7,7 @@ use std::fs;
 use std::net::Ipv4Addr;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use quoris_resp::Reply;
 use quoris_tests::client::{RespConnection, query, query_text, text};
@@ -19,6 +19,8 @@ use quoris_tests::subprocess::{Process, ProcessOutput, cli};
 use quoris_tests::{binaries, wait};
 use tempfile::TempDir;
 
+use super::backup::format_time;
+
 /// The long node timeout avoids spurious elections on a loaded machine.
 const ARGUMENTS: [&str; 4] = ["--cluster-node-timeout", "2000", "--enable-debug-command", "yes"];
 const KEYS: usize = 200;
@@ -26,6 +28,8 @@ const KEYS: usize = 200;
 /// Keys with these hash tags are in the first and the last of two or three shards.
 const FIRST: &str = "{b}";
 const LAST: &str = "{a}";
+
+const ABANDONED: &str = "use a backup from after that recovery";
 
 fn start(shards: usize, nodes_per_shard: usize) -> Cluster {
     Cluster::start(shards, nodes_per_shard, &ARGUMENTS)
@@ -334,6 +338,10 @@ fn a_failed_restore_is_not_the_source_of_the_next_one() {
     let partial = files.path("partial");
     assert_eq!(cli(&["backup", "--partial", &partial, &address.to_string()]).code, Some(5));
     assert_refused(&recover(&cluster, &["--backup", &partial]), "does not cover slots");
+    let new_nodes = [Node::start(&ARGUMENTS)];
+    let [new, old] = [new_nodes[0].address(), address].map(|address| address.to_string());
+    let controller = cli(&["operate", "--once", "--replicas", "0", &old, &new]);
+    assert!(format!("{controller:?}").contains("recovery is in progress"), "{controller:#?}");
     recover(&cluster, &options).success();
     assert_filled(&cluster, "value");
 }
@@ -370,8 +378,42 @@ fn a_recovered_shard_is_archived_in_a_new_timeline() {
     wait::until("the new timeline is archived", || {
         (verify_until_now(&after).code == Some(0)).then_some(())
     });
-    let output = verify_until_now(&before);
-    assert!(output.stderr.contains("use a backup from after the disaster recovery"), "{output:#?}");
+    wait::until("the older backup is refused", || {
+        verify_until_now(&before).stderr.contains(ABANDONED).then_some(())
+    });
+
+    // The lost nodes reach no member, and so continue the old timeline.
+    let push = |cluster: &Cluster| {
+        cli(&["backup", "push", &files.path("repository"), &running_addresses(cluster)[0]])
+    };
+    push(&cluster).success();
+    kill(&mut cluster, &members[2..]);
+    members[..2].iter().for_each(|node| cluster.nodes[*node].restart());
+    assert_refused(&push(&cluster), "has missed a disaster recovery");
+}
+
+/// Starts a node that was declared lost while the members are down, as in a network partition.
+#[test]
+fn nodes_that_were_declared_lost_cannot_extend_the_backups() {
+    let (mut cluster, files) = start_with_archive(2, 1);
+    let (backup, archive) = (files.back_up(&cluster, "backup"), files.path("archive"));
+    let (lost, survivor) = (cluster.leader_of(FIRST), cluster.leader_of(LAST));
+    kill(&mut cluster, &[lost]);
+    recover(&cluster, &["--empty"]).success();
+    assert_eq!(send(&cluster, &format!("SET {FIRST} member")), "OK");
+    let now = SystemTime::UNIX_EPOCH.elapsed().expect("the clock is after 1970");
+    let until = format_time(now.as_millis() as i64);
+    std::thread::sleep(Duration::from_millis(50));
+    // A shutdown completes the archive.
+    cluster.nodes[survivor].terminate().expect("failed to send SIGTERM");
+    cluster.nodes[lost].restart();
+    wait::until("the node accepts writes", || {
+        let reply = query_text(cluster.nodes[lost].address(), &format!("SET {FIRST} lost"));
+        (reply == "OK").then_some(())
+    });
+    cluster.nodes[lost].terminate().expect("failed to send SIGTERM");
+    let output = cli(&["backup", "verify", &backup, "--until", &until, "--archive", &archive]);
+    assert_refused(&output, ABANDONED);
 }
 
 #[test]
@@ -589,7 +631,10 @@ fn a_poison_command_is_skipped_on_all_replicas() {
     }
     let events = cli(&["log", "events", &running_addresses(&cluster)[0]]).success();
     assert!(events.contains("skips `quoris.abort`"), "{events}");
-    cli(&["backup", "verify", &backup, "--until", "0s", "--archive", &archive]).success();
+    wait::until("the archive can be replayed", || {
+        let output = cli(&["backup", "verify", &backup, "--until", "0s", "--archive", &archive]);
+        (output.code == Some(0)).then_some(())
+    });
     // The entry is still in the log.
     kill(&mut cluster, &[0, 1, 2]);
     cluster.nodes.iter_mut().for_each(Node::restart);

@@ -7,6 +7,7 @@
 //! ```text
 //! cluster <id>
 //! <index> <milliseconds since the Unix epoch>     any number of these
+//! recovery <generation> <milliseconds>            any number of these
 //! skip <index> <term> <offset>                    any number of these
 //! crc32c <checksum of all preceding bytes, hexadecimal>
 //! ```
@@ -40,6 +41,9 @@ pub struct ArchiveWatermarks {
     pub cluster: String,
     /// In ascending order.
     pub marks: Vec<ArchiveWatermark>,
+    /// The generation and the Unix time in milliseconds of each disaster recovery that the writer
+    /// has taken part in. A node that was declared lost lacks the last one.
+    pub recoveries: Vec<(u64, u64)>,
     /// All skipped commands of the shard.
     pub skipped: Vec<SkippedCommand>,
 }
@@ -49,6 +53,9 @@ impl ArchiveWatermarks {
         let mut text = format!("cluster {}\n", self.cluster);
         for ArchiveWatermark { index, time_ms } in &self.marks {
             let _ = writeln!(text, "{index} {time_ms}");
+        }
+        for (generation, time_ms) in &self.recoveries {
+            let _ = writeln!(text, "recovery {generation} {time_ms}");
         }
         for SkippedCommand { index, term, offset } in &self.skipped {
             let _ = writeln!(text, "skip {index} {term} {offset}");
@@ -65,13 +72,16 @@ impl ArchiveWatermarks {
         }
         let mut lines = body.lines();
         let cluster = lines.next()?.strip_prefix("cluster ")?.to_owned();
-        let (mut marks, mut skipped) = (Vec::new(), Vec::new());
+        let (mut marks, mut recoveries, mut skipped) = (Vec::new(), Vec::new(), Vec::new());
         for line in lines {
             match line.split(' ').collect::<Vec<_>>()[..] {
                 [index, time_ms] => marks.push(ArchiveWatermark {
                     index: index.parse().ok()?,
                     time_ms: time_ms.parse().ok()?,
                 }),
+                ["recovery", generation, time_ms] => {
+                    recoveries.push((generation.parse().ok()?, time_ms.parse().ok()?));
+                }
                 ["skip", index, term, offset] => skipped.push(SkippedCommand {
                     index: index.parse().ok()?,
                     term: term.parse().ok()?,
@@ -80,7 +90,7 @@ impl ArchiveWatermarks {
                 _ => return None,
             }
         }
-        Some(ArchiveWatermarks { cluster, marks, skipped })
+        Some(ArchiveWatermarks { cluster, marks, recoveries, skipped })
     }
 }
 
@@ -92,7 +102,12 @@ mod tests {
     fn a_truncated_or_modified_file_is_rejected() {
         let marks = vec![ArchiveWatermark { index: 7, time_ms: 1000 }];
         let skipped = vec![SkippedCommand { index: 5, term: 2, offset: 30 }];
-        let watermarks = ArchiveWatermarks { cluster: "c".to_owned(), marks, skipped };
+        let watermarks = ArchiveWatermarks {
+            cluster: "c".to_owned(),
+            marks,
+            recoveries: vec![(1, 900)],
+            skipped,
+        };
         let bytes = watermarks.encode().into_bytes();
         assert_eq!(ArchiveWatermarks::decode(&bytes), Some(watermarks));
         for offset in 0..bytes.len() {
