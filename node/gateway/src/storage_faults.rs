@@ -13,11 +13,12 @@ use quoris_consensus::{GroupHandle, Offload};
 use quoris_env::Exit;
 use quoris_env::event_log::Event;
 use quoris_storage::{Disk, Meta, disk};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::gateway::Gateway;
 
 const SPACE_POLL_INTERVAL: Duration = Duration::from_secs(1);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The node's storage.
 pub(crate) struct Storage {
@@ -48,7 +49,8 @@ pub(crate) async fn run(gateway: Rc<Gateway>) {
     }
     tracing::error!("the disk is full; this node resumes when space is freed");
     let full_since = Instant::now();
-    gateway.cluster().transfer_all_leadership().await;
+    // Without a quorum the transfer cannot succeed, and must not delay the resumption.
+    let _ = timeout(TRANSFER_TIMEOUT, gateway.cluster().transfer_all_leadership()).await;
     loop {
         sleep(SPACE_POLL_INTERVAL).await;
         if !is_disk_full(&gateway).await && gateway.storage.meta.resume().is_ok() {

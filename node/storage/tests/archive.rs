@@ -131,6 +131,36 @@ fn overlapping_segments_are_deduplicated() {
 }
 
 #[test]
+fn archives_of_several_nodes_can_be_merged() {
+    on_both_disks(|mut fixture| {
+        fixture.log.append(&records(0..40, 1)).unwrap();
+        let (disk, merged) = (fixture.disk.clone(), fixture.archive.clone());
+        for (first, last) in [(0, 19), (20, 39)] {
+            fixture.archive_entries(first, last, u64::MAX);
+        }
+        let other = quoris_storage::Timeline::of("other", 0);
+        fixture.archive = Archive::new(disk.clone(), merged.dir().parent().unwrap(), &other);
+        for (first, last) in [(0, 9), (10, 19), (22, 25)] {
+            fixture.archive_entries(first, last, u64::MAX);
+        }
+        for segment in fixture.archive.segments().unwrap() {
+            let target = merged.dir().join(segment.path.file_name().unwrap());
+            let bytes = quoris_storage::read_file(&*disk, &segment.path).unwrap();
+            disk.open(&target, OpenMode::Truncate).unwrap().write_all_at(&bytes, 0).unwrap();
+        }
+        fixture.archive = merged;
+        for from in [0, 30] {
+            let mut indexes: Vec<u64> =
+                fixture.archived_records(from).iter().map(|record| record.index).collect();
+            indexes.retain(|index| *index >= from);
+            indexes.sort_unstable();
+            indexes.dedup();
+            assert_eq!(indexes, Vec::from_iter(from..40));
+        }
+    });
+}
+
+#[test]
 fn archiving_purged_entries_fails() {
     on_both_disks(|mut fixture| {
         for first in (0..100).step_by(10) {

@@ -51,11 +51,27 @@ impl Files {
 }
 
 fn start_with_archive(shards: usize, nodes_per_shard: usize) -> (Cluster, Files) {
+    start_with_archive_timeout(shards, nodes_per_shard, "1")
+}
+
+fn start_with_archive_timeout(
+    shards: usize,
+    nodes_per_shard: usize,
+    seconds: &str,
+) -> (Cluster, Files) {
     let files = Files(TempDir::new().expect("failed to create a temp directory"));
     let archive = files.path("archive");
     fs::create_dir(&archive).expect("failed to create the directory");
-    let options = ["--archive-dir", &archive, "--archive-timeout", "1"];
+    let options = ["--archive-dir", &archive, "--archive-timeout", seconds];
     (Cluster::start(shards, nodes_per_shard, &[&ARGUMENTS[..], &options].concat()), files)
+}
+
+/// A time for `--until` between earlier and later writes. A node's cached clock can be slightly off.
+fn point_in_time() -> String {
+    std::thread::sleep(Duration::from_millis(50));
+    let now = SystemTime::UNIX_EPOCH.elapsed().expect("the clock is after 1970");
+    std::thread::sleep(Duration::from_millis(50));
+    format_time(now.as_millis() as i64)
 }
 
 fn running_addresses(cluster: &Cluster) -> Vec<String> {
@@ -358,6 +374,23 @@ fn the_plan_warns_of_evictions() {
 }
 
 #[test]
+fn a_recovery_archives_the_rest_of_the_old_timeline() {
+    let (mut cluster, files) = start_with_archive_timeout(1, 3, "3600");
+    let backup = files.back_up(&cluster, "backup");
+    let members = cluster.members_of(FIRST);
+    // The archive is flushed for two seconds after a change of the topology.
+    std::thread::sleep(Duration::from_secs(3));
+    assert_eq!(send(&cluster, "SET key first"), "OK");
+    let until = point_in_time();
+    assert_eq!(send(&cluster, "SET key second"), "OK");
+    wait_until_replicated(&cluster.nodes[members[2]], "key", "second");
+    kill(&mut cluster, &members[..2]);
+    recover(&cluster, &[]).success();
+    cli(&["backup", "verify", &backup, "--until", &until, "--archive", &files.path("archive")])
+        .success();
+}
+
+#[test]
 fn a_recovered_shard_is_archived_in_a_new_timeline() {
     let (mut cluster, files) = start_with_archive(1, 3);
     let (before, archive) = (files.back_up(&cluster, "before"), files.path("archive"));
@@ -383,6 +416,7 @@ fn a_recovered_shard_is_archived_in_a_new_timeline() {
     });
 
     // The lost nodes reach no member, and so continue the old timeline.
+    fs::create_dir(files.path("repository")).expect("failed to create the directory");
     let push = |cluster: &Cluster| {
         cli(&["backup", "push", &files.path("repository"), &running_addresses(cluster)[0]])
     };
@@ -401,9 +435,7 @@ fn nodes_that_were_declared_lost_cannot_extend_the_backups() {
     kill(&mut cluster, &[lost]);
     recover(&cluster, &["--empty"]).success();
     assert_eq!(send(&cluster, &format!("SET {FIRST} member")), "OK");
-    let now = SystemTime::UNIX_EPOCH.elapsed().expect("the clock is after 1970");
-    let until = format_time(now.as_millis() as i64);
-    std::thread::sleep(Duration::from_millis(50));
+    let until = point_in_time();
     // A shutdown completes the archive.
     cluster.nodes[survivor].terminate().expect("failed to send SIGTERM");
     cluster.nodes[lost].restart();

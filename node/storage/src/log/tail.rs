@@ -32,6 +32,8 @@ pub struct LogTail {
     from: u64,
     /// Sequence number of the last segment read, and the offset of its next record.
     cursor: Option<(u64, u64)>,
+    /// The index of the last entry read.
+    last_index: Option<u64>,
 }
 
 impl LogTail {
@@ -42,7 +44,7 @@ impl LogTail {
 
     /// Starts at the segment that holds index `from`.
     pub fn starting_at(disk: Arc<dyn Disk>, dir: &Path, from: u64) -> LogTail {
-        LogTail { disk, dir: dir.to_owned(), from, cursor: None }
+        LogTail { disk, dir: dir.to_owned(), from, cursor: None, last_index: None }
     }
 
     /// Visits all items added since the previous call. Segments that were purged in the meantime
@@ -64,7 +66,7 @@ impl LogTail {
     /// As [`LogTail::read`].
     pub fn read_while(&mut self, mut visit: impl FnMut(LogItem) -> bool) -> Result<(), LogError> {
         let (disk, dir) = (self.disk.clone(), self.dir.clone());
-        let names = self.segments_to_read()?;
+        let (names, is_archive) = self.segments_to_read()?;
         // An archive may have more segments than a process may have open files.
         let opened = names.into_iter().map(|name| open_segment(&disk, &dir, name));
         let mut segments = opened.filter_map(Result::transpose).peekable();
@@ -83,10 +85,22 @@ impl LogTail {
                 Some((sequence, offset)) if sequence == segment.sequence => offset,
                 _ => HEADER_BYTES as u64,
             };
-            let (end, reason) = read_segment(&segment, start_offset, &mut visit)?;
+            let (end, reason) = read_segment(&segment, start_offset, &mut |item| {
+                if let LogItem::Record(record) = &item {
+                    self.last_index = Some(record.index);
+                }
+                visit(item)
+            })?;
             self.cursor = Some((segment.sequence, end));
             let detail = match reason {
                 StopReason::Visitor => return Ok(()),
+                // In merged archives, the next header may record the length of another file that
+                // ends with the same entry.
+                StopReason::EndOfFile
+                    if is_archive && self.last_index == Some(segment.sequence) =>
+                {
+                    continue;
+                }
                 StopReason::EndOfFile => "it is cut short",
                 StopReason::Invalid(detail) => detail,
             };
@@ -97,9 +111,10 @@ impl LogTail {
         Ok(())
     }
 
-    /// First index and sequence number of the segments to read, in log order.
-    fn segments_to_read(&self) -> Result<Vec<(u64, u64)>, LogError> {
-        let mut names = Vec::new();
+    /// First index and sequence number of the segments to read, in log order, and whether the
+    /// directory is an archive.
+    fn segments_to_read(&self) -> Result<(Vec<(u64, u64)>, bool), LogError> {
+        let (mut names, mut is_archive) = (Vec::new(), false);
         for name in
             self.disk.list(&self.dir).map_err(LogError::io("list the directory", &self.dir))?
         {
@@ -112,7 +127,10 @@ impl LogTail {
                         OTHER_VERSION_ERROR,
                     ));
                 }
-                None if name == purge_mark::FILE_NAME || archive::is_auxiliary_file(&name) => {}
+                None if name == purge_mark::FILE_NAME => {}
+                None if archive::is_auxiliary_file(&name) => {
+                    is_archive |= Path::new(&name).extension().is_some_and(|it| it == "txt");
+                }
                 None => return Err(LogError::UnknownFile { path: self.dir.join(name) }),
             }
         }
@@ -120,10 +138,15 @@ impl LogTail {
         let cursor_position = self.cursor.and_then(|(cursor_sequence, _)| {
             names.iter().position(|(_, sequence)| *sequence == cursor_sequence)
         });
-        let first_needed =
+        let mut first_needed =
             names.partition_point(|(first, _)| *first <= self.from).saturating_sub(1);
+        // In merged archives, that segment may be contained in an earlier one.
+        if is_archive && names.get(first_needed).is_some_and(|(_, last)| *last < self.from) {
+            let earlier = names[..first_needed].iter().rposition(|(_, last)| *last >= self.from);
+            first_needed = earlier.unwrap_or(first_needed);
+        }
         names.drain(..cursor_position.unwrap_or(first_needed));
-        Ok(names)
+        Ok((names, is_archive))
     }
 }
 

@@ -5,18 +5,23 @@ use std::fmt::Display;
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use quoris_cluster::RecoveryError;
 use quoris_engine::spec::{Flags, string};
 use quoris_engine::{Args, CommandError, Result, SlotSet};
 use quoris_resp::Writer;
-use quoris_topology::recovery::protocol::{Envelope, Request, SlotAction, Step};
+use quoris_topology::recovery::protocol::{Envelope, GroupKind, Request, SlotAction, Step};
 use serde::Serialize;
+use tokio::time::timeout;
 
 use super::admin_spec;
 use crate::gateway::Gateway;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 use crate::session::Session;
+
+/// An archive that is slow or unavailable delays a recovery by at most this long.
+const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 const WRONG_NODE: CommandError = CommandError::fixed("ERR The request is for another node");
 const NOT_PENDING: CommandError = CommandError::fixed("ERR No recovery is in progress");
@@ -85,7 +90,13 @@ const DONE: &[u8] = b"null";
 async fn handle_step(gateway: &Gateway, session: &Session, step: Step) -> Result<Vec<u8>> {
     let (cluster, shard) = (gateway.cluster(), &gateway.shard);
     match step {
-        Step::Force { group, learners } => encode(cluster.force_membership(group, &learners).await),
+        Step::Force { group, learners } => {
+            if group == GroupKind::Shard {
+                // Completes the timeline that ends here.
+                let _ = timeout(ARCHIVE_TIMEOUT, shard.group().clone().flush_archive()).await;
+            }
+            encode(cluster.force_membership(group, &learners).await)
+        }
         Step::ReportSlots => encode(shard.report_slots().await),
         Step::ChangeSlots { action, slots } => {
             let slots: SlotSet = slots.iter().flat_map(|range| range.slots()).collect();
