@@ -155,7 +155,7 @@ fn archives_of_several_nodes_can_be_merged() {
             indexes.retain(|index| *index >= from);
             indexes.sort_unstable();
             indexes.dedup();
-            assert_eq!(indexes, Vec::from_iter(from..40));
+            assert_eq!(indexes, (from..40).collect::<Vec<_>>());
         }
     });
 }
