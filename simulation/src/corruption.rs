@@ -37,6 +37,12 @@ impl Corruption {
         self.flip(disk)
     }
 
+    /// Like [`Corruption::undo`] for a stopped node, which may have renamed a damaged snapshot.
+    pub fn undo_after_exit(self, disk: &MemoryDisk) -> bool {
+        let _ = disk.rename(&self.path.with_extension("rdb.damaged"), &self.path);
+        self.undo(disk)
+    }
+
     fn flip(&self, disk: &MemoryDisk) -> bool {
         disk.corrupt(&self.path, self.offset, self.mask).is_ok()
     }

@@ -82,7 +82,8 @@ impl Machine {
         let is_expected = matches!(result, Ok(Exit::Shutdown)) || self.is_losing_power.get();
         let reason = result.map_or_else(|error| error.to_string(), |exit| exit.as_str().to_owned());
         let corruption = self.corruption.take();
-        let is_corrupt = corruption.is_some_and(|corruption| corruption.undo(&self.disk));
+        let is_corrupt =
+            corruption.is_some_and(|corruption| corruption.undo_after_exit(&self.disk));
         if self.has_lost_files.take() {
             disk::wipe(&self.disk);
         } else if self.disk.fault_count() == faults_before && !is_corrupt && !is_expected {

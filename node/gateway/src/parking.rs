@@ -244,7 +244,8 @@ async fn poll_for_leader(gateway: Rc<Gateway>) {
     let mut raft_state = gateway.shard.group().watch();
     while !gateway.parked.leaderless.borrow().is_empty() {
         tokio::select! {
-            _ = raft_state.changed() => {}
+            // The channel is closed once the group has stopped, for example on a full disk.
+            Ok(()) = raft_state.changed() => {}
             () = sleep(LEADER_POLL_INTERVAL) => {}
         }
         gateway.parked.resume_leaderless();
