@@ -52,7 +52,9 @@ impl Cluster {
     /// counts it as a member. If its shard still exists and has other voters, one of them must
     /// confirm that, because other nodes do not know the shard's configuration.
     pub fn can_reset(&self) -> bool {
-        let notices = self.removal.notices.borrow();
+        // A node that has left the topology is no longer pinged, so its notice is never renewed.
+        let (mut notices, peers) = (self.removal.notices.borrow().clone(), self.peer_ids());
+        notices.retain(|node, notice| peers.contains(node) || !notice.is_counted);
         let is_shard_peer = |node: &NodeId| {
             self.shard_group().is_some_and(|group| group.has_member(node.raft_id()))
         };
