@@ -229,8 +229,8 @@ impl Recovery<'_> {
         }
     }
 
-    /// The time of the first disaster recovery that some writer of the cluster's archive knows, but
-    /// none of those who wrote to `own`.
+    /// The time of the first disaster recovery that is listed in the cluster's watermark files,
+    /// but not in those of `own`.
     fn abandoned_ms(&self, own: &Archive) -> Option<u64> {
         let recoveries = |archive: &Archive| {
             let files = archive.watermarks().into_iter();

@@ -391,8 +391,7 @@ fn snapshot_of_large_metadata_stays_within_memory_limit() {
                 break;
             }
         }
-        // The buffers of a client that was disconnected at the limit may not be released yet.
-        wait::until(template, || (query_text(node.address(), "SAVE") == "OK").then_some(()));
+        assert_eq!(query_text(node.address(), "SAVE"), "OK", "{template}");
         restart_and_check_key_count(&mut node);
     }
 }
