@@ -44,6 +44,7 @@ pub mod profile;
 pub mod random;
 pub mod scenario;
 mod settings;
+mod system_clock;
 mod trace;
 mod transport;
 pub mod workload;

@@ -13,6 +13,7 @@ use crate::invariants::{liveness, redis_replication, replica_equality, restore};
 use crate::nodes::Nodes;
 use crate::profile::{ClusterSpec, FaultProfile};
 use crate::random::Random;
+use crate::system_clock::SystemClock;
 use crate::workload::{Context, Workload};
 use crate::{bootstrap, invariants, panics};
 
@@ -91,6 +92,7 @@ impl Scenario {
     pub fn run(&self) -> Report {
         let Plan { profile, spec, workloads, schedule, mut rng } = self.plan();
         panics::start_recording();
+        let system_clock = SystemClock::simulate();
         let mut sim = random_network(&mut rng).build();
         let nodes = Nodes::start(&mut sim, spec, rng.next_u64());
         let harness = Harness::new(sim, nodes);
@@ -103,6 +105,7 @@ impl Scenario {
             profile,
             spec,
             harness,
+            system_clock: &system_clock,
             history: History::default(),
             stop: Rc::default(),
             running_clients: Rc::default(),
@@ -154,6 +157,7 @@ struct Run<'a> {
     profile: FaultProfile,
     spec: ClusterSpec,
     harness: Harness,
+    system_clock: &'a SystemClock,
     history: History,
     /// Set to make the workload clients stop.
     stop: Rc<Cell<bool>>,
@@ -379,6 +383,7 @@ impl Run<'_> {
 
     /// Advances simulated time by one millisecond, and checks the invariants that always hold.
     fn step(&mut self) -> Result<(), String> {
+        self.system_clock.advance_to(self.harness.sim.elapsed());
         // Catch client panics, so that the run still produces a report and a trace.
         let step = catch_unwind(AssertUnwindSafe(|| self.harness.sim.step()));
         let step_result = step.unwrap_or(Ok(false)).map_err(|error| error.to_string());
