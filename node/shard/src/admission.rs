@@ -49,6 +49,8 @@ pub(crate) struct Headroom {
     bytes_until_remeasure: Cell<u64>,
     /// The lowest capacity among this node and the other voters.
     capacity_bytes: Cell<u64>,
+    /// The highest `capacity_bytes` since the node started.
+    peak_capacity_bytes: Cell<u64>,
     /// Whether another voter has much less memory than this node.
     is_limited_by_voter: Cell<bool>,
     /// When the memory limit for pre-images was last set.
@@ -149,7 +151,7 @@ impl Shard {
     pub fn element_bytes_max(&self) -> usize {
         // The capacity is measured together with the headroom.
         self.headroom();
-        (self.eviction.headroom.capacity_bytes.get() / 24).max(BUFFER_BYTES_MIN) as usize
+        element_bytes_max(self.eviction.headroom.capacity_bytes.get())
     }
 
     /// Limits the next step of a snapshot, digest or export to a third of the free memory and the
@@ -158,7 +160,13 @@ impl Shard {
     ///
     /// A snapshot that completes within this limit leaves enough memory to load it again.
     pub fn limit_step_bytes(&self) {
-        let bytes = self.element_bytes_max() + (self.headroom() / 3) as usize + STEP_BYTES_TYPICAL;
+        let (free_bytes, headroom) = (self.headroom(), &self.eviction.headroom);
+        // Under `ulimit -v` the capacity drops while freed memory is still mapped. Elements that
+        // were admitted before must still fit.
+        let capacity = headroom.capacity_bytes.get();
+        let capacity =
+            headroom.peak_capacity_bytes.get().min(capacity.saturating_add(capacity / 2));
+        let bytes = element_bytes_max(capacity) + (free_bytes / 3) as usize + STEP_BYTES_TYPICAL;
         if let Ok(mut engine) = self.engine.try_borrow_mut() {
             engine.limit_step_bytes(bytes);
         }
@@ -234,13 +242,19 @@ impl Shard {
         self.cluster().set_memory_capacity(memory.capacity_bytes);
         let voter_capacity = self.cluster().voter_memory_capacity_min(memory.used_bytes);
         headroom.is_limited_by_voter.set(voter_capacity < memory.capacity_bytes / 8 * 7);
-        headroom.capacity_bytes.set(memory.capacity_bytes.min(voter_capacity));
-        let bytes = headroom.capacity_bytes.get().saturating_sub(memory.used_bytes);
+        let capacity = memory.capacity_bytes.min(voter_capacity);
+        headroom.capacity_bytes.set(capacity);
+        headroom.peak_capacity_bytes.update(|peak| peak.max(capacity));
+        let bytes = capacity.saturating_sub(memory.used_bytes);
         headroom.bytes.set(Some(bytes));
         // Small keys occupy several times the bytes of their requests.
         headroom.bytes_until_remeasure.set((bytes / 32).max(256 << 10));
         bytes
     }
+}
+
+fn element_bytes_max(capacity_bytes: u64) -> usize {
+    (capacity_bytes / 24).max(BUFFER_BYTES_MIN) as usize
 }
 
 /// The distance between `maxmemory` and the hard limit, in bytes.

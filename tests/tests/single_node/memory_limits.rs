@@ -381,7 +381,7 @@ fn snapshot_of_large_metadata_stays_within_memory_limit() {
         pipeline(&node, ["XADD x 1-1 a b", "XGROUP CREATE x g 0"].map(str::to_owned));
         let mut conn = RespConnection::connect(node.address()).unwrap();
         let (count, bytes) =
-            if template.starts_with("HSET") { (14, 5 << 20) } else { (200, 1 << 20) };
+            if template.starts_with("HSET") { (20, 3 << 20) } else { (200, 1 << 20) };
         for number in 0..count {
             let name = format!("{number}{}", "n".repeat(bytes));
             let args: Vec<_> =
@@ -391,6 +391,39 @@ fn snapshot_of_large_metadata_stays_within_memory_limit() {
                 break;
             }
         }
+        assert_eq!(query_text(node.address(), "SAVE"), "OK", "{template}");
+        restart_and_check_key_count(&mut node);
+    }
+}
+
+/// Stores three elements of the largest size that the node admits, and then fills its memory.
+#[test]
+fn full_node_can_snapshot_the_largest_elements_that_it_admits() {
+    for template in [
+        "HSET k <large> <large>",
+        "HSET k <large> v",
+        "ZADD k 0 <large>",
+        "SADD k <large>",
+        "RPUSH k <large>",
+        "XADD k * <large> <large>",
+        "SET {k}<large> v",
+        "SADD {k}<large> <large>",
+    ] {
+        let mut node = start_with_memory_limit(400, &["--appendfsync", "no"]);
+        let (mut bytes, mut count) = (11 << 20, 0);
+        while count < 3 {
+            let large = format!("{count}{}", "x".repeat(bytes));
+            let request = template.replace("<large>", &large);
+            let mut conn = RespConnection::connect(node.address()).unwrap();
+            let reply = conn.call(&request.split(' ').collect::<Vec<_>>());
+            if reply.is_ok_and(|reply| reply.as_error().is_none()) {
+                count += 1;
+            } else {
+                bytes -= 1 << 20;
+            }
+        }
+        let fill = |n| query_text(node.address(), &format!("SETRANGE filler:{n} 1000000 x"));
+        assert!((0..400).any(|n| fill(n).contains(OOM)), "{template}");
         assert_eq!(query_text(node.address(), "SAVE"), "OK", "{template}");
         restart_and_check_key_count(&mut node);
     }

@@ -157,7 +157,7 @@ fn write_elements(value: ValueRef<'_>, from: usize, out: &mut Output<'_>) -> Opt
     // Elements may be long, so few are written at a time. Seeking in a sorted set is not O(1).
     let stride = if matches!(value, ValueRef::SortedSet(_)) { 4 } else { 1 };
     while next < len.min(from + STEP_ELEMENTS_MAX) && out.bytes.len() < byte_limit {
-        let end = len.min(next + stride);
+        let mut end = len.min(next + stride);
         match value {
             ValueRef::Set(set) if set.is_timed() && out.dialect == Dialect::Newest => {
                 set_with_ttls::save_members(set, next..end, out);
@@ -166,8 +166,12 @@ fn write_elements(value: ValueRef<'_>, from: usize, out: &mut Output<'_>) -> Opt
             ValueRef::Hash(hash) => hash::save_records(hash, next..end, out),
             // Descending order, as in `save_value`.
             ValueRef::SortedSet(set) => set.descend(len - end, len - next, |member, score| {
-                out.string(member);
-                out.bytes.extend_from_slice(&score.to_le_bytes());
+                if out.bytes.len() < byte_limit {
+                    out.string(member);
+                    out.bytes.extend_from_slice(&score.to_le_bytes());
+                } else {
+                    end -= 1;
+                }
             }),
             _ => unreachable!("other types have stages of their own"),
         }

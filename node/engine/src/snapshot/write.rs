@@ -31,6 +31,8 @@ use crate::slots::{SlotSet, SlotState};
 /// A step ends after this many bytes written or entries visited.
 const STEP_BYTES: usize = 16 * 1024;
 const STEP_ENTRIES: usize = 150;
+/// A table part with long keys or values continues in the next step after this many bytes.
+const PART_BYTES_MAX: usize = 256 * 1024;
 
 /// A pass over the state as of one point in time that produces one record per entry.
 #[derive(Debug)]
@@ -408,9 +410,13 @@ impl SnapshotWriter {
     fn write_part(&mut self, keyspace: &mut Keyspace, out: &mut Vec<u8>) -> Option<usize> {
         let SnapshotWriter { sink, current_large_entry: current, key_progress, limit, .. } = self;
         let (mut databases, _) = keyspace.unsaved_databases();
+        let byte_limit = out.len() + PART_BYTES_MAX;
         let visited = databases.find_map(|database| {
             let db = database.snapshot_db_number().expect("the database is being saved");
             let visited = database.save_part(&mut |entry| {
+                if out.len() >= byte_limit {
+                    return ControlFlow::Break(());
+                }
                 key_progress.0 += 1;
                 if !sink.includes(entry) {
                     return ControlFlow::Continue(());

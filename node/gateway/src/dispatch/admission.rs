@@ -72,6 +72,10 @@ impl Runner<'_> {
         } else if spec.name == "xadd" {
             // All fields and values form one element.
             args.from(1).map(<[u8]>::len).sum::<usize>() > bytes_max
+        } else if spec.group == Group::Hash {
+            // A field and its value form one element.
+            let pair_bytes = |index| args.get(index - 1).len() + args.get(index).len();
+            is_oversized(1) || (3..args.len()).any(|index| pair_bytes(index) > bytes_max)
         } else {
             (1..args.len()).any(is_oversized)
         }
