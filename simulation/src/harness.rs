@@ -37,6 +37,8 @@ pub struct Harness {
     pub has_corrupted_state: bool,
     /// Whether an admin task is running a disaster recovery.
     pub is_recovering: Rc<Cell<bool>>,
+    /// The IDs of the shards that have lost all nodes since the last step.
+    pub lost_shards: Vec<String>,
     /// Sends tasks to the host on which all clients run.
     client_tasks: mpsc::UnboundedSender<ClientTask>,
     /// The number of admin tasks still running.
@@ -68,6 +70,7 @@ impl Harness {
             redis_link: Rc::default(),
             has_corrupted_state: false,
             is_recovering: Rc::default(),
+            lost_shards: Vec::new(),
             client_tasks,
             tasks_running: Rc::default(),
         }

@@ -30,6 +30,8 @@ use crate::transport::SimulatedTcp;
 
 /// The wall clock time at the start of every run, in milliseconds since the Unix epoch.
 pub const START_TIME_MS: u64 = 1_700_000_000_000;
+/// The exit reason of a node that a poison command has crashed.
+pub const ABORTED: &str = "aborted";
 /// The maximum fsync latency of a healthy disk.
 const SYNC_LATENCY_MAX_MS: u64 = 3;
 
@@ -80,7 +82,12 @@ impl Machine {
         let faults_before = self.disk.fault_count();
         let result = self.thread.run(Box::pin(self.run_node(rng))).await;
         let is_expected = matches!(result, Ok(Exit::Shutdown)) || self.is_losing_power.get();
-        let reason = result.map_or_else(|error| error.to_string(), |exit| exit.as_str().to_owned());
+        let reason =
+            result.map_or_else(|error| format!("{error:#}"), |exit| exit.as_str().to_owned());
+        if reason.contains("the state machine has panicked") {
+            *self.exit_reason.borrow_mut() = Some(ABORTED.to_owned());
+            return Ok(());
+        }
         let corruption = self.corruption.take();
         let is_corrupt =
             corruption.is_some_and(|corruption| corruption.undo_after_exit(&self.disk));
@@ -105,8 +112,13 @@ impl Machine {
             node.gateway().instruments.set_process(self.memory.clone());
             let running = Rc::downgrade(node.gateway());
             let snapshots = spawn_local(take_snapshots(running, Rc::clone(&self.snapshot_trigger)));
+            let raft_state = node.gateway().shard.try_group().map(|group| group.watch());
             let exit = node.run().await;
             snapshots.abort();
+            let fault = raft_state.and_then(|state| state.borrow().fault.clone());
+            if let Some(fault) = fault.filter(|_| exit == Exit::Failed) {
+                return Err(fault.into());
+            }
             if exit != Exit::Restart {
                 return Ok(exit);
             }

@@ -47,6 +47,9 @@ struct Options {
     /// Print the configuration, the faults and the client operations of each run
     #[arg(long)]
     trace: bool,
+    /// Print the log messages of the nodes, with simulated times
+    #[arg(long, requires = "in_process")]
+    log: bool,
     /// Do not shrink the fault schedule of the first failing seed
     #[arg(long)]
     no_shrink: bool,
@@ -84,6 +87,9 @@ fn run_in_process(options: &Options) -> ExitCode {
         println!("seed {seed}: the run hangs");
         process::exit(1);
     });
+    if options.log {
+        tracing_subscriber::fmt().with_ansi(false).init();
+    }
     let report = scenario(options, seed).run();
     if options.trace {
         print!("{}", report.trace);

@@ -17,7 +17,7 @@ use crate::corruption::Corruption;
 use crate::disk::ARCHIVE_DIR;
 use crate::invariants::replica_equality::Replica;
 use crate::invariants::slot_ownership::SlotOwnership;
-use crate::machine::Machine;
+use crate::machine::{ABORTED, Machine};
 use crate::profile::ClusterSpec;
 use crate::random::Random;
 use crate::settings::NodeSettings;
@@ -365,12 +365,16 @@ impl Nodes {
         is_old
     }
 
-    /// Marks nodes that exited on their own as down, and returns a trace line for each.
+    /// Marks nodes that exited on their own as down, and returns a trace line for each. Those that
+    /// have aborted are restarted at once, as by a service manager.
     pub fn reap_exited(&mut self, sim: &mut Sim<'static>) -> Vec<String> {
         let mut exited = Vec::new();
         for node_index in 0..self.machines.len() {
             if let Some(reason) = self.machines[node_index].exit_reason.take() {
                 self.kill(sim, node_index);
+                if reason == ABORTED {
+                    self.restart(sim, node_index);
+                }
                 exited.push(format!("{} exited: {reason}", self.machines[node_index].name));
             }
         }

@@ -5,6 +5,9 @@ use std::cell::RefCell;
 use std::panic;
 use std::sync::Once;
 
+/// The message of the panic with which a poison command crashes a node on purpose.
+const INJECTED: &str = "DEBUG ABORT-ON-APPLY";
+
 thread_local! {
     static FIRST_PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
 }
@@ -15,6 +18,9 @@ pub fn start_recording() {
     HOOK.call_once(|| {
         let previous_hook = panic::take_hook();
         panic::set_hook(Box::new(move |info| {
+            if info.payload_as_str() == Some(INJECTED) {
+                return;
+            }
             // Keep the first panic, because later ones may be its consequences.
             FIRST_PANIC
                 .with_borrow_mut(|first| first.get_or_insert_with(|| info.to_string()).len());

@@ -9,8 +9,8 @@ use quoris_shard::ENGINE_VERSION;
 
 use crate::faults::{
     Fault, backups, clocks, crashes, disasters, disks, divergence, elections, file_loss,
-    leadership, maintenance, membership, memory, migrations, network, redis_replica, snapshots,
-    stalls, upgrades,
+    leadership, maintenance, membership, memory, migrations, network, redis_replica, secrets,
+    snapshots, stalls, upgrades,
 };
 use crate::random::Random;
 use crate::workload::Workload;
@@ -46,11 +46,12 @@ pub enum FaultProfile {
     Memory,
     /// Replicas whose state changes outside the log.
     Divergence,
-    /// Graceful restarts, draining and configuration changes.
+    /// Graceful restarts, draining, configuration changes and secret rotation.
     Maintenance,
     /// A standalone node that imports Redis files and replicates the shard with `REPLICAOF`.
     RedisReplica,
-    /// The permanent loss of quorums during slot migrations, and `cluster-cli recover`.
+    /// Lost quorums, lost shards and poison commands during slot migrations, and
+    /// `cluster-cli recover`.
     Disasters,
 }
 
@@ -177,10 +178,13 @@ impl FaultProfile {
             }
             // The state of a diverged shard does not follow from its log.
             FaultProfile::Divergence => ClusterSpec { has_archive: false, ..spec },
-            FaultProfile::Maintenance => ClusterSpec { shards: *rng.choose(&[1, 1, 2]), ..spec },
+            FaultProfile::Maintenance => {
+                ClusterSpec { shards: *rng.choose(&[1, 1, 2]), has_tls: rng.percent(50), ..spec }
+            }
             FaultProfile::RedisReplica => ClusterSpec { has_standalone: true, ..spec },
             FaultProfile::Disasters => {
-                let (shards, nodes_per_shard) = *rng.choose(&[(1, 3), (1, 5), (2, 3), (2, 3)]);
+                let (shards, nodes_per_shard) =
+                    *rng.choose(&[(1, 3), (1, 5), (2, 3), (2, 3), (3, 1)]);
                 ClusterSpec { shards, nodes_per_shard, ..spec }
             }
         }
@@ -221,6 +225,8 @@ impl FaultProfile {
             ],
             FaultProfile::Disasters => &[
                 (4, disasters::lose_majority),
+                (2, disasters::lose_shard),
+                (1, disasters::poison),
                 (1, crashes::crash_leader),
                 (1, crashes::crash_all),
                 (1, network::partition),
@@ -309,6 +315,7 @@ impl FaultProfile {
             FaultProfile::Maintenance => &[
                 (3, maintenance::change_bus_port),
                 (3, maintenance::set_directive),
+                (3, secrets::rotate),
                 (2, maintenance::inspect),
                 (1, backups::take),
                 (1, leadership::transfer),

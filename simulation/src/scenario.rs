@@ -196,8 +196,9 @@ impl Run<'_> {
         self.start_final_reads();
         self.step_until("the final reads have completed", |run| run.running_clients.get() == 0)?;
         if let Some((master, replica)) = self.harness.redis_link.take() {
+            let trace = self.harness.trace.clone();
             self.complete("the Redis replica equals its master", async move {
-                redis_replication::wait_until_equal(&master, &replica).await;
+                redis_replication::wait_until_equal(&master, &replica, &trace).await;
             })?;
         }
         self.check_final_state()
@@ -396,6 +397,7 @@ impl Run<'_> {
             self.harness.nodes.restart_stopped(&mut self.harness.sim);
         }
         self.active_faults.iter().for_each(|fault| fault.after_step(&mut self.harness));
+        faults::disasters::recover_from_safe_mode(&mut self.harness);
         // The nodes would repair a divergence before the final comparison.
         if !self.harness.has_corrupted_state
             && let Some(node) = self.harness.nodes.diverged()
@@ -403,7 +405,10 @@ impl Run<'_> {
             return Err(format!("node{node} has diverged from its shard"));
         }
         match &mut self.owners {
-            Some(owners) if self.spec.shards > 1 => self.harness.nodes.report_ownership(owners),
+            Some(owners) if self.spec.shards > 1 => {
+                self.harness.lost_shards.drain(..).for_each(|shard| owners.exclude(shard));
+                self.harness.nodes.report_ownership(owners)
+            }
             _ => Ok(()),
         }
     }

@@ -99,7 +99,11 @@ impl NodeSettings {
             ("dir", DATA_DIR),
             ("cluster-announce-ip", ip),
             ("protected-mode", "no"),
+            ("enable-debug-command", "yes"),
             ("tcp-keepalive", "0"),
+            // turmoil does not retransmit, so a partition can stall a connection until it times
+            // out. The default is longer than the liveness checks wait.
+            ("repl-timeout", "15"),
         ];
         let drawn = self.directives.iter().map(|(name, value)| (*name, value.as_str()));
         let flags = fixed.into_iter().chain(drawn);

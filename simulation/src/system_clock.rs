@@ -4,7 +4,7 @@
 //! and hyper sends the date. A run would then depend on the speed of the machine. This module
 //! replaces the C library's `clock_gettime` in every program that links the simulation.
 
-#![expect(unsafe_code, reason = "it replaces a function of the C library")]
+#![expect(unsafe_code, reason = "it replaces functions of the C library")]
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -51,6 +51,15 @@ unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::time
     // SAFETY: guaranteed by the caller.
     unsafe { time.write(libc::timespec { tv_sec, tv_nsec }) };
     0
+}
+
+/// Group commit yields the CPU while it waits for clients. Simulated clients are on the same thread,
+/// so that would only slow a run down, severely so on a busy machine.
+#[cfg(target_os = "linux")]
+#[unsafe(no_mangle)]
+extern "C" fn sched_yield() -> i32 {
+    // SAFETY: the system call has no arguments and no preconditions.
+    if ELAPSED.get().is_some() { 0 } else { unsafe { libc::syscall(libc::SYS_sched_yield) as i32 } }
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
@@ -271,8 +272,11 @@ impl RaftStateMachine<TypeConfig> for MachineAdapter {
                 let resumed = self.state.apply_resumed.notified();
                 resumed.await;
             }
-            self.apply_entry(entry);
-            let reason = self.state.machine.borrow().fatal_error();
+            // A panic ends the process of a node. In the simulation it must end only this group.
+            let reason = match catch_unwind(AssertUnwindSafe(|| self.apply_entry(entry))) {
+                Ok(()) => self.state.machine.borrow().fatal_error(),
+                Err(_) => Some("the state machine has panicked".to_owned()),
+            };
             if let Some(reason) = reason {
                 return Err(self.fault.raise("apply the log", io::Error::other(reason)));
             }

@@ -1,20 +1,28 @@
-//! The permanent loss of a majority of one or all shards, and its repair by the procedure of
-//! `cluster-cli recover`.
+//! Disasters, and their repair by the procedure of `cluster-cli recover`.
 //!
-//! In each shard the node with the most recent log survives, so no acknowledged write may be lost
-//! and all invariants still hold. The topology group gets no such care: it may lose its quorum and
-//! its latest entries. The operator interrupts the procedure at random and runs it again.
+//! Each disaster is chosen so that a correct recovery loses no acknowledged write, and all invariants
+//! still hold:
+//!
+//! - When a shard loses its majority, the node with the most recent log survives.
+//! - When a shard loses all nodes, the operator has a backup of its last state.
+//! - A poison command has no effect of its own.
+//!
+//! The topology group gets no such care: it may lose its quorum and its latest entries. The operator
+//! interrupts the procedure at random and runs it again.
 
+use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 
-use quoris_recovery::{Error, Recovery, Transport};
+use quoris_engine::{Engine, Slot, SlotState, rdb};
+use quoris_gateway::Gateway;
+use quoris_recovery::{Error, Ownership, Recovery, Transport};
 use quoris_resp::Reply;
-use quoris_topology::Node;
+use quoris_topology::{Node, Topology};
 use tokio::time::{sleep, timeout};
 
 use super::{Fault, pick_index};
-use crate::client::query;
+use crate::client::{connect, query};
 use crate::harness::Harness;
 use crate::nodes::{Nodes, shard_of};
 use crate::profile::ClusterSpec;
@@ -32,6 +40,32 @@ struct LoseMajority {
     seed: u64,
 }
 
+/// The permanent loss of all nodes of the shard at this position in the topology.
+#[derive(Debug)]
+struct LoseShard {
+    shard: usize,
+    seed: u64,
+}
+
+/// Sends a command that crashes every replica of this node's shard.
+#[derive(Debug)]
+struct Poison(usize);
+
+/// A key of a lost shard.
+struct SavedKey {
+    slot: Slot,
+    /// The commands that restore it.
+    commands: [Vec<Vec<u8>>; 2],
+}
+
+pub fn lose_shard(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    Rc::new(LoseShard { shard: pick_index(rng, spec.shards), seed: rng.next_u64() })
+}
+
+pub fn poison(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    Rc::new(Poison(pick_index(rng, spec.node_count())))
+}
+
 pub fn lose_majority(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
     let shard = rng.percent(50).then(|| pick_index(rng, spec.shards));
     Rc::new(LoseMajority { shard, seed: rng.next_u64() })
@@ -39,34 +73,120 @@ pub fn lose_majority(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
 
 impl Fault for LoseMajority {
     fn begin(&self, harness: &mut Harness) {
-        let Some(topology) = harness.nodes.topology() else { return };
-        // The log of a node that is down cannot be compared.
-        if harness.is_recovering.get() || harness.nodes.members().count() < topology.nodes().len() {
-            return;
-        }
+        let Some(topology) = undisturbed_topology(harness) else { return };
         let shards = topology.shards().iter().enumerate();
         let shards = shards.filter(|(index, _)| self.shard.is_none_or(|shard| shard == *index));
         let victims: Vec<usize> = shards
             .flat_map(|(_, shard)| majority_of(&harness.nodes, &shard.id.to_string()))
             .collect();
-        if victims.is_empty() {
+        if !victims.is_empty() {
+            lose(harness, &victims);
+            start_recovery(harness, None, self.seed);
+        }
+    }
+}
+
+impl Fault for LoseShard {
+    fn begin(&self, harness: &mut Harness) {
+        let Some(topology) = undisturbed_topology(harness) else { return };
+        let shard = topology.shards().get(self.shard).filter(|_| topology.shards().len() > 1);
+        let Some(shard) = shard.map(|shard| shard.id) else { return };
+        let members = harness.nodes.members().filter(|(_, it)| shard_of(it) == shard.to_string());
+        let (victims, members): (Vec<_>, Vec<_>) = members.unzip();
+        // A leader of the newest term has applied all acknowledged writes.
+        let is_current = |node: &&Rc<Gateway>| {
+            let status = node.shard.status();
+            node.shard.has_valid_state()
+                && status.raft_state.is_ready_leader
+                && members
+                    .iter()
+                    .all(|it| it.shard.status().raft_state.term <= status.raft_state.term)
+        };
+        let Some(leader) = members.iter().find(is_current) else { return };
+        let Ok(engine) = leader.shard.engine.try_borrow() else { return };
+        // The recovery would prefer the source's outdated copy of slots that were just received.
+        let mut received = topology.migrations().iter().filter(|job| job.to == shard);
+        let is_served = |slot| engine.keyspace().slots().state(slot) == SlotState::Served;
+        if received.any(|job| job.is_decided() && job.slots().any(is_served)) {
             return;
         }
-        harness.log(&format!("nodes {victims:?} are lost"));
-        let survivors = harness.nodes.members().map(|(node, _)| node);
-        let survivors: Vec<usize> = survivors.filter(|node| !victims.contains(node)).collect();
-        victims.iter().for_each(|node| harness.nodes.lose(&mut harness.sim, *node));
+        let backup = save_keys(&engine);
+        drop(engine);
+        drop(members);
+        lose(harness, &victims);
+        harness.lost_shards.push(shard.to_string());
+        start_recovery(harness, Some(backup), self.seed);
+    }
+}
 
-        let (is_recovering, trace) = (Rc::clone(&harness.is_recovering), harness.trace.clone());
-        let rng = Random::new(self.seed);
-        is_recovering.set(true);
+impl Fault for Poison {
+    fn begin(&self, harness: &mut Harness) {
+        let Some(node) = harness.nodes.machine(self.0).running_gateway() else { return };
+        let mut members = harness.nodes.members();
+        let leader =
+            members.find(|(_, it)| shard_of(it) == shard_of(&node) && it.shard.is_leader());
+        let Some((leader, _)) = leader else { return };
         harness.spawn_admin_task(async move |admin| {
-            let addresses: Vec<String> =
-                survivors.iter().map(|node| admin.address(*node)).collect();
-            recover_with_interruptions(&addresses, &Connections(trace), rng).await;
-            is_recovering.set(false);
+            let _ = query(&admin.address(leader), &["DEBUG", "ABORT-ON-APPLY"], STEP_TIMEOUT).await;
         });
     }
+}
+
+/// Starts a recovery if a node is in safe mode, as `cluster-cli doctor` advises.
+pub fn recover_from_safe_mode(harness: &mut Harness) {
+    let is_in_safe_mode = |(_, node): (_, Rc<Gateway>)| node.cluster().is_in_safe_mode();
+    if !harness.is_recovering.get() && harness.nodes.members().any(is_in_safe_mode) {
+        start_recovery(harness, None, harness.sim.elapsed().as_millis() as u64);
+    }
+}
+
+/// Returns the topology unless a recovery is running, or a member is down so that its log cannot be
+/// inspected.
+fn undisturbed_topology(harness: &Harness) -> Option<Rc<Topology>> {
+    let topology = harness.nodes.topology().filter(|_| !harness.is_recovering.get())?;
+    let are_all_running = harness.nodes.members().count() >= topology.nodes().len();
+    are_all_running.then_some(topology)
+}
+
+fn lose(harness: &mut Harness, victims: &[usize]) {
+    harness.log(&format!("nodes {victims:?} are lost"));
+    victims.iter().for_each(|node| harness.nodes.lose(&mut harness.sim, *node));
+}
+
+fn save_keys(engine: &Engine) -> Vec<SavedKey> {
+    let mut keys = Vec::new();
+    for number in 0..engine.keyspace().database_count() {
+        let database = engine.keyspace().database(number);
+        for slot in Slot::all().filter(|_| !database.is_empty()) {
+            for entry in database.slot_entries(slot) {
+                let select = vec!["SELECT".into(), number.to_string().into()];
+                let expiry = entry.expire_at_ms().unwrap_or(0).to_string().into();
+                let (key, value) = (entry.key().to_vec(), rdb::dump(entry));
+                let restore = vec!["RESTORE".into(), key, expiry, value, "ABSTTL".into()];
+                keys.push(SavedKey { slot, commands: [select, restore] });
+            }
+        }
+    }
+    keys
+}
+
+/// Runs the procedure on all nodes that are not lost, until it has succeeded. `backup` has the keys
+/// of a lost shard.
+fn start_recovery(harness: &mut Harness, backup: Option<Vec<SavedKey>>, seed: u64) {
+    let machines = harness.nodes.machines();
+    let survivors = (0..machines.len()).filter(|node| {
+        let machine = &machines[*node];
+        !machine.is_lost.get()
+            && machine.running_gateway().is_none_or(|it| !it.cluster().is_removed())
+    });
+    let survivors: Vec<usize> = survivors.collect();
+    let (is_recovering, trace) = (Rc::clone(&harness.is_recovering), harness.trace.clone());
+    is_recovering.set(true);
+    harness.spawn_admin_task(async move |admin| {
+        let addresses = survivors.iter().map(|node| admin.address(*node)).collect();
+        Operator { addresses, backup, trace }.recover_with_interruptions(Random::new(seed)).await;
+        is_recovering.set(false);
+    });
 }
 
 /// Returns enough members of the shard to break its quorum, and spares those with the most recent
@@ -99,38 +219,81 @@ fn majority_of(nodes: &Nodes, shard: &str) -> Vec<usize> {
     statuses.into_iter().take(count).map(|(node, _)| node).collect()
 }
 
-async fn recover_with_interruptions(
-    addresses: &[String],
-    transport: &Connections,
-    mut rng: Random,
-) {
-    loop {
-        let limit = if rng.percent(50) { rng.millis(1, 1500) } else { Duration::MAX };
-        let outcome = match timeout(limit, recover(addresses, transport, rng.next_u64())).await {
-            Ok(Ok(()) | Err(Error::NothingToRecover)) => return transport.report("done"),
-            Ok(Err(error)) => error.to_string(),
-            Err(_) => "interrupted".to_owned(),
-        };
-        transport.report(&outcome);
-        sleep(RETRY_DELAY).await;
+struct Operator {
+    /// The client addresses of the survivors.
+    addresses: Vec<String>,
+    backup: Option<Vec<SavedKey>>,
+    trace: Trace,
+}
+
+impl Operator {
+    async fn recover_with_interruptions(&self, mut rng: Random) {
+        loop {
+            let limit = if rng.percent(50) { rng.millis(1, 1500) } else { Duration::MAX };
+            let outcome = match timeout(limit, self.recover(rng.next_u64())).await {
+                Ok(Ok(()) | Err(Error::NothingToRecover)) => return self.report("done"),
+                Ok(Err(error)) => error.to_string(),
+                Err(_) => "interrupted".to_owned(),
+            };
+            self.report(&outcome);
+            sleep(RETRY_DELAY).await;
+        }
+    }
+
+    async fn recover(&self, run: u64) -> Result<(), Error> {
+        let mut recovery = Recovery::diagnose(self, &self.addresses, run, STEP_TIMEOUT).await?;
+        recovery.plan().steps.iter().for_each(|step| self.report(step));
+        recovery.restore_quorums().await?;
+        let mut ownership = recovery.reconcile_slots().await?;
+        match (&mut ownership, &self.backup) {
+            (Some(ownership), Some(backup)) => self.restore(&recovery, ownership, backup).await?,
+            (Some(it), None) => assert!(
+                it.missing.is_empty() && it.outdated.is_empty(),
+                "the shards have lost nothing, but the recovery finds {it:?}"
+            ),
+            (None, _) => {}
+        }
+        recovery.complete(ownership).await
+    }
+
+    /// Gives the missing slots to the first surviving shard, and restores their keys.
+    async fn restore(
+        &self,
+        recovery: &Recovery<&Self>,
+        ownership: &mut Ownership,
+        backup: &[SavedKey],
+    ) -> Result<(), Error> {
+        let (slots, shard) = (ownership.missing.clone(), recovery.surviving_shards()[0]);
+        if slots.is_empty() {
+            return Ok(());
+        }
+        recovery.assign_missing(ownership, shard, &slots).await?;
+        let keys: Vec<_> = backup.iter().filter(|key| slots.contains(key.slot)).collect();
+        let mut errors = Vec::new();
+        for node in recovery.topology().nodes().filter(|node| node.shard == shard) {
+            let (address, request) =
+                (self.address_of(node), recovery.begin_restore_request(node.id));
+            match timeout(STEP_TIMEOUT, send_keys(&address, &request, &keys)).await {
+                Ok(Ok(())) => return Ok(()),
+                error => errors.push(format!("{address}: {error:?}")),
+            }
+        }
+        Err(Error::Unfinished(errors.join(", ")))
     }
 }
 
-async fn recover(addresses: &[String], transport: &Connections, run: u64) -> Result<(), Error> {
-    let mut recovery = Recovery::diagnose(transport, addresses, run, STEP_TIMEOUT).await?;
-    recovery.plan().steps.iter().for_each(|step| transport.report(step));
-    recovery.restore_quorums().await?;
-    let ownership = recovery.reconcile_slots().await?;
-    assert!(
-        ownership.as_ref().is_none_or(|it| it.missing.is_empty() && it.outdated.is_empty()),
-        "the shards have lost nothing, but the recovery finds {ownership:?}"
-    );
-    recovery.complete(ownership).await
+async fn send_keys(address: &str, begin_restore: &str, keys: &[&SavedKey]) -> io::Result<()> {
+    let mut conn = connect(address).await?;
+    let begin = vec!["CLUSTER".into(), "RECOVER".into(), begin_restore.into()];
+    for command in [&begin].into_iter().chain(keys.iter().flat_map(|key| &key.commands)) {
+        if let Reply::Error(error) = conn.query(command).await? {
+            return Err(io::Error::other(error));
+        }
+    }
+    Ok(())
 }
 
-struct Connections(Trace);
-
-impl Transport for &Connections {
+impl Transport for &Operator {
     async fn call(&self, address: &str, request: &str) -> Result<Vec<u8>, String> {
         match query(address, &["CLUSTER", "RECOVER", request], STEP_TIMEOUT).await {
             Ok(Reply::Bulk(reply)) => Ok(reply),
@@ -143,6 +306,7 @@ impl Transport for &Connections {
     }
 
     fn report(&self, step: &str) {
-        self.0.add_line(turmoil::sim_elapsed().unwrap_or_default(), &format!("recover: {step}"));
+        self.trace
+            .add_line(turmoil::sim_elapsed().unwrap_or_default(), &format!("recover: {step}"));
     }
 }

@@ -19,6 +19,7 @@ pub mod memory;
 pub mod migrations;
 pub mod network;
 pub mod redis_replica;
+pub mod secrets;
 pub mod snapshots;
 pub mod stalls;
 pub mod upgrades;

@@ -13,17 +13,26 @@ use quoris_resp::Reply;
 use tokio::time::sleep;
 
 use crate::client::connect;
+use crate::trace::Trace;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Waits until the nodes at these two addresses have equal contents. The caller sets the time
-/// limit.
-pub async fn wait_until_equal(master: &str, replica: &str) {
+/// limit. Each new difference is added to `trace`.
+pub(crate) async fn wait_until_equal(master: &str, replica: &str, trace: &Trace) {
+    let mut reported = String::new();
     loop {
-        if let (Ok(left), Ok(right)) = tokio::join!(contents(master), contents(replica))
-            && left == right
-        {
-            return;
+        let difference = match tokio::join!(contents(master), contents(replica)) {
+            (Ok(left), Ok(right)) => {
+                let mut keys = left.keys().chain(right.keys());
+                let Some(key) = keys.find(|key| left.get(*key) != right.get(*key)) else { return };
+                format!("{key}: master {:?}, replica {:?}", left.get(key), right.get(key))
+            }
+            (left, right) => format!("master {:?}, replica {:?}", left.err(), right.err()),
+        };
+        if difference != reported {
+            trace.add_line(turmoil::sim_elapsed().unwrap_or_default(), &difference);
+            reported = difference;
         }
         sleep(POLL_INTERVAL).await;
     }

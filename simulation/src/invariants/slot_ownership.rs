@@ -20,6 +20,8 @@ use quoris_topology::Topology;
 #[derive(Debug, Default)]
 pub struct SlotOwnership {
     shards: BTreeMap<String, ShardSlots>,
+    /// The IDs of the shards that are lost.
+    excluded: Vec<String>,
 }
 
 /// The slot states of one shard as of a log index.
@@ -48,7 +50,13 @@ impl SlotOwnership {
             slots.for_each(|slot| initial[slot.index()] = true);
             (shard.id.to_string(), ShardSlots { index: 0, states: SlotStates::default(), initial })
         });
-        SlotOwnership { shards: shards.collect() }
+        SlotOwnership { shards: shards.collect(), excluded: Vec::new() }
+    }
+
+    /// Ignores a lost shard from now on, because a recovery gives its slots to others.
+    pub fn exclude(&mut self, shard: String) {
+        self.shards.remove(&shard);
+        self.excluded.push(shard);
     }
 
     /// Records the slot states of a replica that has applied its log up to `index`. Ignores lagging
@@ -57,6 +65,9 @@ impl SlotOwnership {
     /// # Errors
     /// Returns an error if a slot has several owners or the replica holds keys of a foreign slot.
     pub fn observe(&mut self, shard: &str, index: u64, engine: &Engine) -> Result<(), String> {
+        if self.excluded.iter().any(|excluded| excluded == shard) {
+            return Ok(());
+        }
         let initial = || vec![false; SLOT_COUNT];
         let new = || ShardSlots { index: 0, states: SlotStates::default(), initial: initial() };
         let shard_slots = self.shards.entry(shard.to_owned()).or_insert_with(new);
@@ -144,6 +155,7 @@ mod tests {
         SlotOwnership {
             shards: [("one".to_owned(), shard_slots(true)), ("two".to_owned(), shard_slots(false))]
                 .into(),
+            excluded: Vec::new(),
         }
     }
 

@@ -205,7 +205,7 @@ impl fmt::Display for RdbError {
 impl core::error::Error for RdbError {}
 
 /// Builds a `DUMP` payload: type, value, version, checksum.
-pub(crate) fn dump(entry: &Entry) -> Vec<u8> {
+pub fn dump(entry: &Entry) -> Vec<u8> {
     let kind = match (entry.value(), type_of(entry)) {
         (ValueRef::Stream(stream), kind::STREAM_7_0) if stream::has_active_times(stream) => {
             kind::STREAM
