@@ -190,8 +190,11 @@ impl Recovery<'_> {
         let uncovered = fill_uncovered(&mut sources, &histories);
         let is_wanted = |slot: &_| self.wanted.is_none_or(|wanted| wanted.contains(*slot));
         let uncovered = to_ranges(slots_in(&uncovered).filter(is_wanted));
+        let incomplete = incomplete_shards(&uncovered, &shards, &histories);
+        let has_damaged_archive = !uncovered.is_empty()
+            && (incomplete.is_empty() || incomplete.iter().any(|shard| !shard.is_intact()));
         let incomplete_reason = (!uncovered.is_empty())
-            .then(|| self.explain_uncovered(&uncovered, &shards, &histories))
+            .then(|| self.explain_uncovered(&uncovered, &incomplete))
             .into_iter()
             .chain(self.backup.partial_reason())
             .reduce(|archive, backup| format!("{backup}; {archive}"));
@@ -211,7 +214,8 @@ impl Recovery<'_> {
             configs.extend(logged_config.or_else(|| self.backup.config.clone()));
         }
         let config = ClusterConfig::merge(configs);
-        Ok(RestorePlan { parts, config, incomplete_reason, scratch_dir: Some(self.scratch) })
+        let scratch_dir = Some(self.scratch);
+        Ok(RestorePlan { parts, config, incomplete_reason, has_damaged_archive, scratch_dir })
     }
 
     fn open_shard(&self, timeline: &Timeline, manifest_position: Option<usize>) -> ArchivedShard {
@@ -358,27 +362,12 @@ impl Recovery<'_> {
         has_grown
     }
 
-    /// Names the uncovered slots, and the problem of each shard that is known to have had some.
-    fn explain_uncovered(
-        &self,
-        uncovered: &[SlotRange],
-        shards: &[ArchivedShard],
-        histories: &[SlotHistory],
-    ) -> String {
-        let mut reasons = Vec::new();
-        for (shard, history) in shards.iter().zip(histories) {
-            let report = shard.replayed();
-            let is_new_and_broken = shard.manifest_position.is_none() && report.error.is_some();
-            if !history.is_complete
-                && (is_new_and_broken || slots_in(uncovered).any(|slot| history.has_data(slot)))
-            {
-                reasons.push(format!(
-                    "{}: {}",
-                    shard.archive.dir().display(),
-                    shard.incomplete_reason()
-                ));
-            }
-        }
+    /// Names the uncovered slots, and the problem of each of the [`incomplete_shards`].
+    fn explain_uncovered(&self, uncovered: &[SlotRange], shards: &[&ArchivedShard]) -> String {
+        let explain = |shard: &&ArchivedShard| {
+            format!("{}: {}", shard.archive.dir().display(), shard.incomplete_reason())
+        };
+        let mut reasons: Vec<String> = shards.iter().map(explain).collect();
         if reasons.is_empty() {
             reasons.push(format!(
                 "they moved to a shard whose log is missing or incomplete in {}",
@@ -447,6 +436,21 @@ impl Recovery<'_> {
     }
 }
 
+/// The shards that are not complete and may have had some of the `uncovered` slots.
+fn incomplete_shards<'a>(
+    uncovered: &[SlotRange],
+    shards: &'a [ArchivedShard],
+    histories: &[SlotHistory],
+) -> Vec<&'a ArchivedShard> {
+    let is_concerned = |(shard, history): &(&ArchivedShard, &SlotHistory)| {
+        let is_new_and_broken =
+            shard.manifest_position.is_none() && shard.replayed().error.is_some();
+        !history.is_complete
+            && (is_new_and_broken || slots_in(uncovered).any(|slot| history.has_data(slot)))
+    };
+    shards.iter().zip(histories).filter(is_concerned).map(|(shard, _)| shard).collect()
+}
+
 fn is_in_future(time_ms: u64) -> bool {
     time_ms > local_time_ms() + CLOCK_SKEW_MAX_MS
 }
@@ -467,6 +471,15 @@ impl ArchivedShard {
     fn update_needed_index(&mut self, until_ms: u64) {
         let covering = self.watermarks().filter(|mark| mark.time_ms > until_ms);
         self.needed_index = covering.map(|mark| mark.index).chain(self.needed_index).min();
+    }
+
+    /// Whether the replay has reached the end of an archive that has the shard's current history.
+    fn is_intact(&self) -> bool {
+        let ReplayReport { next_ms, error, .. } = self.replayed();
+        error.is_none()
+            && next_ms.is_none()
+            && self.abandoned_ms.is_none()
+            && self.archive.dir().is_dir()
     }
 
     /// Why the shard is not complete.

@@ -260,6 +260,13 @@ impl SlotSource {
                 "{dir}: the backup does not cover slots {uncovered}"
             )));
         }
+        if plan.has_damaged_archive && !args.allow_partial {
+            let reason = plan.incomplete_reason.unwrap_or_default();
+            return Err(CliError::aborted(format!(
+                "{reason}; to restore the readable part and lose the later writes, pass \
+                 --allow-partial"
+            )));
+        }
         let gaps = backup.partial_reason().filter(|_| args.archive.is_none());
         let gaps = gaps.map(|reason| format!(", and earlier ones ({reason})")).unwrap_or_default();
         Ok(SlotSource { plan: Some(plan), risk: format!("writes to slots {names} {extent}{gaps}") })

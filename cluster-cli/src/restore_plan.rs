@@ -38,6 +38,8 @@ pub struct RestorePlan {
     pub config: Option<ClusterConfig>,
     /// The error message if the backup does not provably have the current data of some slots.
     pub incomplete_reason: Option<String>,
+    /// Whether a replay lacks more than the writes after the end of an intact archive.
+    pub has_damaged_archive: bool,
     /// Holds the files of a point-in-time recovery.
     #[expect(dead_code, reason = "it deletes the files when it is dropped")]
     pub scratch_dir: Option<TempDir>,
@@ -125,7 +127,8 @@ impl VerifiedBackup {
         });
         let incomplete_reason = self.partial_reason().or(incomplete_reason);
         let parts = parts.filter(|part| !part.slots.is_empty()).collect();
-        RestorePlan { parts, config: self.config.clone(), incomplete_reason, scratch_dir: None }
+        let config = self.config.clone();
+        RestorePlan { parts, config, incomplete_reason, ..RestorePlan::default() }
     }
 }
 

@@ -20,6 +20,10 @@ pub struct Recover {
     /// Also replay the archived log: the nodes' archive-dir, or a copy of it
     #[arg(long, value_name = "DIR", requires = "backup", value_hint = ValueHint::DirPath)]
     pub archive: Option<PathBuf>,
+    /// Proceed although the archive is damaged or does not continue the backup, and lose the writes
+    /// that cannot be replayed
+    #[arg(long, requires = "archive")]
+    pub allow_partial: bool,
     /// Give up the keys of a lost shard, and reassign its slots empty
     #[arg(long, conflicts_with = "backup")]
     pub empty: bool,

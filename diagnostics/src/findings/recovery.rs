@@ -1,4 +1,5 @@
-//! Findings that `cluster-cli recover` resolves, and copies of data directories.
+//! Findings that `cluster-cli recover` resolves, unfinished secret rotations, and copies of data
+//! directories.
 
 use std::collections::BTreeSet;
 
@@ -33,6 +34,27 @@ pub fn check(status: &ClusterStatus) -> Vec<Finding> {
              options.",
         );
         findings.push(finding.with_fix(command(status)));
+    }
+    if let Some((member, _)) = nodes().find(|(_, health)| health.is_rotating_secret) {
+        let finding = Finding::advice(
+            "a rotation of the cluster secret has not been completed".to_owned(),
+            "Some nodes still accept the previous secret. If the rotation was interrupted, run it \
+             again.",
+        );
+        findings.push(finding.with_fix(format_args!("rotate-secret --node {}", member.address)));
+    }
+    let split_from: BTreeSet<&str> =
+        nodes().flat_map(|(_, health)| &health.split_from).map(String::as_str).collect();
+    if !split_from.is_empty() {
+        findings.push(Finding::broken(
+            format!(
+                "the cluster is split: {} were recovered separately",
+                Vec::from_iter(split_from).join(" ")
+            ),
+            "Both parts have declared the other lost, and both accept writes for the same slots. \
+             They cannot be merged. Stop all nodes of one part, and give the other a new archive \
+             directory and a new backup.",
+        ));
     }
     let duplicates: BTreeSet<&String> =
         nodes().flat_map(|(_, health)| &health.duplicates).collect();

@@ -176,12 +176,12 @@ impl AddressBook for Addresses {
 }
 
 /// `None` if the node does not know its host.
-fn bus_address(address: &Address) -> Option<String> {
+pub(super) fn bus_address(address: &Address) -> Option<String> {
     address.check().is_ok().then(|| host_port(&address.host, address.bus_port))
 }
 
 /// `host:port`, with brackets around an IPv6 address.
-fn host_port(host: &str, port: u16) -> String {
+pub(super) fn host_port(host: &str, port: u16) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 

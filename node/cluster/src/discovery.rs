@@ -14,6 +14,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::future::{join_all, select_ok};
 use quoris_consensus::{AddressBook as _, Backoff, RaftId};
 use quoris_topology::{Address, NodeId};
@@ -270,12 +271,21 @@ impl Cluster {
         address: String,
         time_limit: Duration,
     ) -> Result<String, String> {
-        let peers = self.peers().at_address(address.clone());
+        let reply = self.ping_at(node, address.clone(), time_limit).await;
+        if reply.is_some() { Ok(address) } else { Err(address) }
+    }
+
+    /// Returns the encoded reply if `node` answers a ping at the bus address `address`.
+    pub(super) async fn ping_at(
+        &self,
+        node: RaftId,
+        address: String,
+        time_limit: Duration,
+    ) -> Option<Bytes> {
+        let peers = self.peers().at_address(address);
         let discovery = Discovery { bind: self.bind_addresses(), ..Discovery::default() };
         let (cluster_id, payload) = (self.cluster_id(), self.encode_ping(node, None, discovery));
-        let reply =
-            timeout(time_limit, peers.exchange_status(self.raft_id(), node, &cluster_id, payload))
-                .await;
-        if matches!(reply, Ok(Ok(_))) { Ok(address) } else { Err(address) }
+        let reply = peers.exchange_status(self.raft_id(), node, &cluster_id, payload);
+        timeout(time_limit, reply).await.ok()?.ok()
     }
 }

@@ -316,6 +316,7 @@ impl Cluster {
         }
         self.tasks.spawn(own_address::sync_recorded_address(Rc::clone(self)));
         self.tasks.spawn(discovery::contact_seeds(Rc::clone(self)));
+        self.tasks.spawn(recovery::contact_lost_nodes(Rc::clone(self)));
         self.tasks.spawn(pings::ping_loop(Rc::clone(self)));
         Ok(())
     }

@@ -70,6 +70,11 @@ struct PingPayload {
     copy_check: CopyCheck,
 }
 
+/// The sender's fence in an encoded reply, which has it only for a recipient that was declared lost.
+pub(super) fn fence_in(reply: &[u8]) -> Option<Fence> {
+    serde_json::from_slice::<PingPayload>(reply).ok()?.fence
+}
+
 /// Background task that pings every peer once per ping interval.
 pub(super) async fn ping_loop(cluster: Rc<Cluster>) {
     let mut rounds = interval(cluster.timing().ping_interval());

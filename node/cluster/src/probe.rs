@@ -44,6 +44,8 @@ impl Cluster {
             poison: self.poison(),
             is_recovery_pending: self.is_recovery_pending() && !self.is_fenced(),
             duplicates: self.cloned_peers(),
+            split_from: self.split_from(),
+            is_rotating_secret: self.secret_versions().1.len() > 1,
             ..NodeHealth::default()
         }
     }

@@ -3,6 +3,10 @@
 //! The node's *fence* is stored durably and includes that of the topology. Raft calls from the nodes
 //! in it are rejected, and the replies to their pings carry it. A node that finds itself in a fence
 //! is *fenced*: it restarts, and then neither serves, votes nor accepts entries. Its files remain.
+//!
+//! The leader of the topology group also pings the lost nodes at their last addresses. That fences a
+//! node which no longer knows the address of any member, and reveals a *split*: two parts of a
+//! cluster that were recovered separately and have declared each other lost.
 
 use std::cell::{Cell, RefCell};
 use std::fmt::Write as _;
@@ -19,13 +23,17 @@ use quoris_topology::recovery::protocol::{GroupKind, LogStatus, NodeStatus};
 use quoris_topology::recovery::{Completion, Fence, PoisonCommand};
 use quoris_topology::{Change, NodeId};
 
-use super::{Cluster, RoutingChange};
+use super::addresses::{bus_address, host_port};
+use super::{Cluster, RoutingChange, pings};
 
 /// Metadata key of the fence, as JSON.
 const FENCE_KEY: &[u8] = b"cluster/fence";
 
 /// Keeps one mistaken request from using up the generations.
 const GENERATION_STEP_MAX: u64 = 10_000;
+
+/// Lost nodes are pinged once in this many ping intervals.
+const LOST_PING_INTERVALS: u32 = 5;
 
 /// Why a step of a recovery failed.
 #[derive(Debug, thiserror::Error)]
@@ -51,13 +59,16 @@ pub(super) struct RecoveryState {
     run: Cell<Option<u64>>,
     /// The command at which the node has stopped in safe mode.
     poison: RefCell<Option<PoisonCommand>>,
+    /// The client addresses of the lost nodes whose last reply has declared this node lost.
+    split_from: RefCell<Vec<String>>,
 }
 
 impl RecoveryState {
     pub(super) fn load(meta: &dyn Meta) -> Result<Self, MetaError> {
         let fence = meta.get(FENCE_KEY)?.and_then(|bytes| serde_json::from_slice(&bytes).ok());
         let fence = RefCell::new(fence.unwrap_or_default());
-        Ok(Self { fence, run: Cell::default(), poison: RefCell::default() })
+        let (run, poison, split_from) = Default::default();
+        Ok(Self { fence, run, poison, split_from })
     }
 }
 
@@ -84,6 +95,10 @@ impl Cluster {
     /// The fence to send to `node`, if it concerns that node.
     pub(super) fn fence_for(&self, node: RaftId) -> Option<Fence> {
         self.is_lost(node).then(|| self.recovery.fence.borrow().clone())
+    }
+
+    pub(super) fn split_from(&self) -> Vec<String> {
+        self.recovery.split_from.borrow().clone()
     }
 
     /// The command at which this node has stopped in safe mode.
@@ -291,6 +306,26 @@ impl Cluster {
             GroupKind::Topology => self.topology_group(),
         };
         group.ok_or(RecoveryError::Starting)
+    }
+}
+
+/// Background task that pings the lost nodes while this node leads the topology group.
+pub(super) async fn contact_lost_nodes(cluster: Rc<Cluster>) {
+    loop {
+        tokio::time::sleep(cluster.timing().ping_interval() * LOST_PING_INTERVALS).await;
+        let (topology, time_limit) = (cluster.topology(), cluster.timing().connect_timeout());
+        let is_leader = cluster.topology_group().is_some_and(|group| group.is_leader());
+        let lost = topology.lost_addresses().iter().filter(|_| is_leader);
+        let replies = lost.map(async |(node, address)| {
+            let reply = cluster.ping_at(node.raft_id(), bus_address(address)?, time_limit).await?;
+            let is_split = pings::fence_in(&reply)?.excludes(cluster.raft_id());
+            is_split.then(|| host_port(&address.host, address.port))
+        });
+        let nodes: Vec<String> = join_all(replies).await.into_iter().flatten().collect();
+        if !nodes.is_empty() && cluster.split_from().is_empty() {
+            tracing::error!(?nodes, "nodes that were declared lost run as a separate cluster");
+        }
+        cluster.recovery.split_from.replace(nodes);
     }
 }
 

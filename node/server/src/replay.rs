@@ -18,8 +18,8 @@ use quoris_engine::{Engine, Interests, Stamp, UnknownCommand};
 use quoris_gateway::host_scripts;
 use quoris_shard::{ENGINE_VERSION, empty_engine};
 use quoris_storage::{
-    Archive, Disk, LogItem, LogTail, Record, RecordKind, SkippedCommand, SnapshotFile,
-    SnapshotMeta, Snapshots, Timeline, utc,
+    Archive, ArchiveWatermarks, Disk, LogItem, LogTail, Record, RecordKind, SkippedCommand,
+    SnapshotFile, SnapshotMeta, Snapshots, Timeline, utc,
 };
 use serde::Serialize;
 
@@ -145,6 +145,10 @@ impl Replay {
         disk: &Arc<dyn Disk>,
         report: &mut ReplayReport,
     ) -> anyhow::Result<()> {
+        ensure!(
+            ArchiveWatermarks::are_of_one_history(&archive.watermarks()),
+            "two parts of the cluster were recovered separately, and both have written here"
+        );
         let end = archive.segments()?.iter().map(|segment| segment.last).max();
         let archived_end = end.map(|end| end.min(self.last_index.unwrap_or(u64::MAX)));
         let Some(end) = archived_end.filter(|end| *end >= state.next_index) else { return Ok(()) };

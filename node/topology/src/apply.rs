@@ -21,7 +21,7 @@ use crate::id::{Epoch, JobId, NodeId, ShardId, Term};
 use crate::migration::{Migration, MigrationSpec, Phase, Side, Step};
 use crate::node::{Address, Node};
 use crate::plan::{Plan, SHARD_MEMBERS_MAX, check_voters, revise_voters};
-use crate::recovery::{Completion, PoisonCommand, SKIPPED_COMMANDS_MAX};
+use crate::recovery::{Completion, LOST_ADDRESSES_MAX, PoisonCommand, SKIPPED_COMMANDS_MAX};
 use crate::slot_map::SlotMap;
 use crate::topology::{FINISHED_JOBS_MAX, Shard, Topology};
 use crate::users::{USERS_BYTES_MAX, UserChange, Users};
@@ -407,9 +407,11 @@ impl Topology {
         }
         next.archive_settled();
         for node in next.fence.lost.clone() {
+            next.lost_addresses.extend(self.node(node).map(|lost| (node, lost.address())));
             next.remove_node(node)?;
             next.removed.insert(node);
         }
+        next.lost_addresses.drain(..next.lost_addresses.len().saturating_sub(LOST_ADDRESSES_MAX));
         next.voters = revise_voters(next.nodes.values(), &next.voters, |_| true);
         next.epoch = next.epoch.max(completion.epoch);
         *self = next;

@@ -37,7 +37,7 @@ use crate::departure::Departure;
 use crate::functions::Functions;
 use crate::id::{ClusterId, Epoch, NodeId};
 use crate::migration::Migration;
-use crate::node::Node;
+use crate::node::{Address, Node};
 use crate::recovery::{Fence, PoisonCommand};
 use crate::slot_map::SlotMap;
 use crate::topology::{FINISHED_JOBS_MAX, Shard, Topology};
@@ -167,6 +167,8 @@ struct TopologySnapshot {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     recoveries: Vec<(u64, u64)>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    lost_addresses: Vec<(NodeId, Address)>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     skipped: Vec<PoisonCommand>,
 }
 
@@ -202,6 +204,7 @@ impl Topology {
             users: self.users().map(|users| Users::clone(users)),
             fence: self.fence.clone(),
             recoveries: self.recoveries.clone(),
+            lost_addresses: self.lost_addresses.clone(),
             skipped: self.skipped.clone(),
         };
         let format = match (&snapshot.users, has_migrations) {
@@ -238,6 +241,7 @@ impl Topology {
             users: snapshot.users.map(Arc::new),
             fence: snapshot.fence,
             recoveries: snapshot.recoveries,
+            lost_addresses: snapshot.lost_addresses,
             skipped: snapshot.skipped,
         };
         topology.check_invariants()?;

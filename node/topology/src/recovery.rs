@@ -20,6 +20,9 @@ use crate::id::{Epoch, JobId, NodeId, ShardId};
 /// How many skipped commands the topology remembers.
 pub const SKIPPED_COMMANDS_MAX: usize = 64;
 
+/// How many addresses of lost nodes the topology remembers.
+pub const LOST_ADDRESSES_MAX: usize = 32;
+
 /// The generation of a cluster and the nodes that are excluded from it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

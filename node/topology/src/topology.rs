@@ -21,7 +21,7 @@ use crate::departure::Departure;
 use crate::functions::Functions;
 use crate::id::{ClusterId, Epoch, JobId, NodeId, ShardId, Term};
 use crate::migration::Migration;
-use crate::node::Node;
+use crate::node::{Address, Node};
 use crate::plan::Plan;
 use crate::recovery::{Fence, PoisonCommand};
 use crate::slot_map::SlotMap;
@@ -92,6 +92,7 @@ pub struct Topology {
     pub(crate) users: Option<Arc<Users>>,
     pub(crate) fence: Fence,
     pub(crate) recoveries: Vec<(u64, u64)>,
+    pub(crate) lost_addresses: Vec<(NodeId, Address)>,
     pub(crate) skipped: Vec<PoisonCommand>,
 }
 
@@ -119,6 +120,7 @@ impl Topology {
             users: None,
             fence: Fence::default(),
             recoveries: Vec::new(),
+            lost_addresses: Vec::new(),
             skipped: Vec::new(),
         }
     }
@@ -268,6 +270,12 @@ impl Topology {
     /// Returns the generation and the Unix time in milliseconds of each completed recovery.
     pub fn recoveries(&self) -> &[(u64, u64)] {
         &self.recoveries
+    }
+
+    /// Returns the last addresses of the nodes that were most recently declared lost, at most
+    /// [`LOST_ADDRESSES_MAX`](crate::recovery::LOST_ADDRESSES_MAX).
+    pub fn lost_addresses(&self) -> &[(NodeId, Address)] {
+        &self.lost_addresses
     }
 
     /// Returns the commands that replicas must not apply, oldest first.

@@ -66,12 +66,12 @@ fn start_with_archive_timeout(
     (Cluster::start(shards, nodes_per_shard, &[&ARGUMENTS[..], &options].concat()), files)
 }
 
-/// A time for `--until` between earlier and later writes. A node's cached clock can be slightly off.
+/// A time for `--until` that is later than all previous writes, and earlier than all following ones.
 fn point_in_time() -> String {
-    std::thread::sleep(Duration::from_millis(50));
-    let now = SystemTime::UNIX_EPOCH.elapsed().expect("the clock is after 1970");
-    std::thread::sleep(Duration::from_millis(50));
-    format_time(now.as_millis() as i64)
+    let now_ms = || SystemTime::UNIX_EPOCH.elapsed().expect("the clock is after 1970").as_millis();
+    let time_ms = now_ms() + 1;
+    wait::until("the time has passed", || (now_ms() > time_ms).then_some(()));
+    format_time(time_ms as i64)
 }
 
 fn running_addresses(cluster: &Cluster) -> Vec<String> {
@@ -378,16 +378,102 @@ fn a_recovery_archives_the_rest_of_the_old_timeline() {
     let (mut cluster, files) = start_with_archive_timeout(1, 3, "3600");
     let backup = files.back_up(&cluster, "backup");
     let members = cluster.members_of(FIRST);
-    // The archive is flushed for two seconds after a change of the topology.
-    std::thread::sleep(Duration::from_secs(3));
-    assert_eq!(send(&cluster, "SET key first"), "OK");
-    let until = point_in_time();
-    assert_eq!(send(&cluster, "SET key second"), "OK");
+    let archive = files.path("archive");
+    let verify =
+        |until: &str| cli(&["backup", "verify", &backup, "--until", until, "--archive", &archive]);
+    // The archive is flushed for a while after a change of the topology.
+    let until = wait::until("the writes are not archived", || {
+        assert_eq!(send(&cluster, "SET key first"), "OK");
+        let until = point_in_time();
+        assert_eq!(send(&cluster, "SET key second"), "OK");
+        (verify(&until).code != Some(0)).then_some(until)
+    });
     wait_until_replicated(&cluster.nodes[members[2]], "key", "second");
     kill(&mut cluster, &members[..2]);
     recover(&cluster, &[]).success();
-    cli(&["backup", "verify", &backup, "--until", &until, "--archive", &files.path("archive")])
-        .success();
+    verify(&until).success();
+}
+
+#[test]
+fn a_damaged_archive_is_used_only_on_request() {
+    let (mut cluster, files) = start_with_archive(2, 1);
+    fill(&cluster, "backed-up");
+    let [backup, archive] = [files.back_up(&cluster, "backup"), files.path("archive")];
+    let lost = cluster.leader_of(FIRST);
+    let shard = query_text(cluster.nodes[lost].address(), "CLUSTER MYSHARDID");
+    for value in ["readable", "damaged"] {
+        assert_eq!(send(&cluster, &format!("SET {FIRST} {value}")), "OK");
+    }
+    // A shutdown completes the archive.
+    cluster.nodes[lost].terminate().expect("failed to send SIGTERM");
+    let segments = fs::read_dir(format!("{archive}/{shard}")).expect("the shard is archived");
+    for path in segments.map(|file| file.expect("the directory is readable").path()) {
+        let mut bytes = fs::read(&path).expect("the file is readable");
+        if let Some(offset) = bytes.windows(7).position(|window| window == b"damaged") {
+            bytes[offset] ^= 1;
+            fs::write(path, bytes).expect("the file is writable");
+        }
+    }
+
+    for unusable in [&archive, &backup] {
+        let output = recover(&cluster, &["--backup", &backup, "--archive", unusable]);
+        assert_refused(&output, "--allow-partial");
+    }
+    recover(&cluster, &["--backup", &backup, "--archive", &archive, "--allow-partial"]).success();
+    assert_eq!(send(&cluster, &format!("GET {FIRST}")), "readable");
+    assert_filled(&cluster, "backed-up");
+}
+
+/// The two nodes never run at the same time until both are recovered, as in a network partition.
+#[test]
+fn recoveries_on_both_sides_of_a_partition_are_reported() {
+    let (mut cluster, files) = start_with_archive(1, 3);
+    wait_until_check_passes(&cluster);
+    kill(&mut cluster, &[0, 1, 2]);
+    let mut last = None;
+    for side in [0, 1] {
+        cluster.nodes[side].restart();
+        recover(&cluster, &[]).success();
+        let (node, backup) = (cluster.nodes[side].address(), files.path(&side.to_string()));
+        wait::until("the backup is taken", || {
+            (cli(&["backup", &backup, &node.to_string()]).code == Some(0)).then_some(())
+        });
+        assert_eq!(query_text(node, &format!("SET key {side}")), "OK");
+        last = Some((backup, point_in_time()));
+        // A shutdown completes the archive.
+        cluster.nodes[side].terminate().expect("failed to send SIGTERM");
+    }
+    let (backup, until) = last.expect("both sides have run");
+    let archive = files.path("archive");
+    let output = cli(&["backup", "verify", &backup, "--until", &until, "--archive", &archive]);
+    assert_refused(&output, "recovered separately");
+
+    cluster.nodes[..2].iter_mut().for_each(Node::restart);
+    for node in &cluster.nodes[..2] {
+        wait::until("the split is reported", || {
+            let output = cli(&["check", &node.address().to_string()]);
+            (output.code == Some(1) && output.stdout.contains("the cluster is split")).then_some(())
+        });
+    }
+    cluster.nodes[1].kill();
+    wait_until_check_passes(&cluster);
+}
+
+#[test]
+fn lost_nodes_that_reach_no_member_are_fenced_at_their_last_addresses() {
+    let mut cluster = start(1, 3);
+    wait_until_check_passes(&cluster);
+    kill(&mut cluster, &[1, 2]);
+    recover(&cluster, &[]).success();
+    cluster.nodes[0].kill();
+    cluster.nodes[0].set_ports([free_port(), free_port()]);
+    cluster.nodes.iter_mut().for_each(Node::restart);
+    for node in &cluster.nodes[1..] {
+        wait::until("the node is fenced", || {
+            let reply = text(&query(node.address(), "GET key").ok()?);
+            reply.contains("by a disaster recovery").then_some(())
+        });
+    }
 }
 
 #[test]
@@ -579,11 +665,18 @@ fn a_rolled_back_directory_is_detected_after_the_leader_has_failed() {
     cluster.nodes[victim].kill();
     copy_data_dir(&cluster.nodes[victim], &old);
     cluster.nodes[victim].restart();
-    // The position that a node reports is up to a second old, and pings are a second apart.
-    for _ in 0..4 {
+    let id = query_text(cluster.nodes[victim].address(), "CLUSTER MYID");
+    let last_pong = || {
+        let nodes = query_text(cluster.nodes[other].address(), "CLUSTER NODES");
+        Some(nodes.lines().find(|line| line.starts_with(&id))?.split(' ').nth(5)?.to_owned())
+    };
+    // The position in a reply to a ping can be one ping interval old.
+    for round in ["1", "2", "3", "4"] {
+        assert_eq!(send(&cluster, &format!("SET round {round}")), "OK");
         fill(&cluster, "value");
-        wait_until_check_passes(&cluster);
-        std::thread::sleep(Duration::from_secs(1));
+        wait_until_replicated(&cluster.nodes[victim], "round", round);
+        let previous = last_pong();
+        wait::until("the node answers a ping", || (last_pong() != previous).then_some(()));
     }
     kill(&mut cluster, &[leader, victim]);
     fs::remove_dir_all(cluster.nodes[victim].data_dir()).expect("failed to remove the directory");

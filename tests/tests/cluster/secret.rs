@@ -7,7 +7,7 @@ use std::process::{Command, Output};
 use quoris_tests::client::{RespConnection, query, query_text, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
-use quoris_tests::{binaries, wait};
+use quoris_tests::{binaries, subprocess, wait};
 use serde_json::Value;
 use tempfile::NamedTempFile;
 
@@ -187,11 +187,19 @@ fn interrupted_rotation_survives_restarts_and_is_superseded() {
         }
         restart_all(&mut cluster);
         assert_replicates(&cluster, &format!("interrupted-{round}"));
+        wait::until("`doctor` reports the rotation", || is_reported(&cluster).then_some(()));
 
         cli(&cluster, &["rotate-secret"], 0);
         assert_versions(&cluster, &[version + 1]);
         assert_replicates(&cluster, &format!("finished-{round}"));
+        assert!(!is_reported(&cluster));
     }
+}
+
+/// Whether `doctor` advises to complete a rotation.
+fn is_reported(cluster: &Cluster) -> bool {
+    let output = subprocess::cli(&["doctor", &cluster.nodes[0].address().to_string()]);
+    output.stdout.contains("cluster-cli rotate-secret --node")
 }
 
 #[test]

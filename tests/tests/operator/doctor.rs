@@ -75,8 +75,10 @@ impl Recovery<'_> {
         }
         // Other optional advice changes the layout, and is an operation of its own.
         let mut commands = findings.iter().filter_map(|finding| finding.command.as_ref());
-        if let Some(line) = commands.find(|it| it.starts_with("jobs ") || it.starts_with("drain "))
-        {
+        let is_due = |line: &&String| {
+            ["jobs ", "drain ", "rotate-secret "].iter().any(|command| line.starts_with(command))
+        };
+        if let Some(line) = commands.find(is_due) {
             self.cli.run(line)?;
             return Ok(None);
         }

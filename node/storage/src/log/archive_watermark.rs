@@ -49,6 +49,14 @@ pub struct ArchiveWatermarks {
 }
 
 impl ArchiveWatermarks {
+    /// Whether the writers of `files` agree on the recoveries that they both know. They do not if
+    /// both sides of a network partition were recovered.
+    pub fn are_of_one_history(files: &[ArchiveWatermarks]) -> bool {
+        let lists = || files.iter().map(|file| &file.recoveries);
+        let longest = lists().max_by_key(|list| list.len());
+        longest.is_none_or(|longest| lists().all(|list| longest.starts_with(list)))
+    }
+
     pub(super) fn encode(&self) -> String {
         let mut text = format!("cluster {}\n", self.cluster);
         for ArchiveWatermark { index, time_ms } in &self.marks {

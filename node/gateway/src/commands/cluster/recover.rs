@@ -21,7 +21,7 @@ use crate::registry::{NodeCommand, NodeCx, Outcome};
 use crate::session::Session;
 
 /// An archive that is slow or unavailable delays a recovery by at most this long.
-const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(2);
+const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 const WRONG_NODE: CommandError = CommandError::fixed("ERR The request is for another node");
 const NOT_PENDING: CommandError = CommandError::fixed("ERR No recovery is in progress");
