@@ -1,8 +1,8 @@
 //! Handling of fatal storage errors.
 //!
 //! A node that cannot write must neither acknowledge entries nor lead, because its claims about its
-//! log may be false. openraft stops a group whose storage returns an error. This module records the
-//! cause for the server and revokes the lease at the same time.
+//! log may be false. This module revokes the lease and records the cause. The group then stops,
+//! whether or not the error is returned to openraft.
 
 use std::fmt;
 use std::io;

@@ -28,9 +28,14 @@ use self::forward::ForwardLayer;
 const QUORIS_TARGET: &str = "quoris";
 
 /// The openraft targets that log every failed heartbeat or vote request, up to 200 times per
-/// second. Quoris logs the loss of a peer once, as an event.
-const NOISY_TARGETS: [&str; 3] =
-    ["openraft::core", "openraft::engine::handler", "openraft::replication"];
+/// second, and every call to a stopped group. Quoris logs the loss of a peer or group once.
+const NOISY_TARGETS: [&str; 5] = [
+    "openraft::core",
+    "openraft::engine::handler",
+    "openraft::raft::raft_inner",
+    "openraft::raft::stream_append",
+    "openraft::replication",
+];
 
 /// The reason logging could not be initialized.
 #[derive(Debug, thiserror::Error)]

@@ -140,6 +140,9 @@ pub(super) async fn publish_state(
             changed
         });
         if is_stopped {
+            // openraft does not know of a fault outside its storage calls. As leader it would keep
+            // sending heartbeats, so that no other member could be elected.
+            let _ = raft.shutdown().await;
             return;
         }
         tokio::select! {
