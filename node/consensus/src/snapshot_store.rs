@@ -13,7 +13,7 @@ use bytes::Bytes;
 use prost::Message;
 use quoris_proto::raft as wire;
 use quoris_storage::{Meta, SnapshotError, SnapshotFile, SnapshotWriter, Snapshots};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 
 use crate::codec::{self, MalformedMessage};
@@ -31,6 +31,10 @@ const CHUNK_BYTES: usize = 1 << 20;
 /// Capacity of the writer thread's queue. It applies backpressure when the disk is slower than the
 /// node.
 const QUEUED_CHUNKS_MAX: usize = 4;
+
+/// A chunk with a long key name or element can exceed this size. It is written before the next is
+/// produced, because the memory reserve of a full node does not hold a queue of them.
+const QUEUED_CHUNK_BYTES_MAX: usize = 4 << 20;
 
 /// A group's serialized state at one log position.
 #[derive(Clone, Debug)]
@@ -275,7 +279,12 @@ pub(crate) enum SnapshotSink {
 }
 
 pub(crate) enum WriterMessage {
-    Bytes { bytes: Vec<u8>, is_inside_record: bool },
+    /// `written` is dropped after `bytes`.
+    Bytes {
+        bytes: Vec<u8>,
+        is_inside_record: bool,
+        written: oneshot::Sender<()>,
+    },
     End,
 }
 
@@ -293,10 +302,15 @@ impl SnapshotSink {
                 chunk.clear();
             }
             Self::Thread { chunks, writer_task } => {
-                let chunk = WriterMessage::Bytes { bytes: std::mem::take(chunk), is_inside_record };
+                let (bytes, (written, is_written)) = (std::mem::take(chunk), oneshot::channel());
+                let is_large = bytes.capacity() > QUEUED_CHUNK_BYTES_MAX;
+                let chunk = WriterMessage::Bytes { bytes, is_inside_record, written };
                 if chunks.send(chunk).await.is_err() {
                     // The thread ends early only on an error.
                     return Err(writer_task.await?.err().unwrap_or_else(writer_stopped_error));
+                }
+                if is_large {
+                    let _ = is_written.await;
                 }
             }
         }
@@ -331,12 +345,13 @@ fn write_all(
 ) -> io::Result<SnapshotFile> {
     loop {
         match queue.blocking_recv() {
-            Some(WriterMessage::Bytes { bytes, is_inside_record }) => {
+            Some(WriterMessage::Bytes { bytes, is_inside_record, written }) => {
                 if let Err(error) = writer.write(&bytes, is_inside_record) {
                     // A failed write may have removed the file already.
                     let _ = writer.file.abandon();
                     return Err(error);
                 }
+                drop((bytes, written));
             }
             Some(WriterMessage::End) => break,
             None => {

@@ -430,6 +430,29 @@ fn full_node_can_snapshot_the_largest_elements_that_it_admits() {
 }
 
 #[test]
+fn node_that_is_filled_with_the_largest_elements_can_snapshot() {
+    for template in ["HSET k <large> v", "ZADD k 0 <large>", "SET <large> 1"] {
+        let mut node = start_with_memory_limit(600, &["--appendfsync", "no"]);
+        let mut bytes = 16 << 20;
+        for count in 0.. {
+            let request = template.replace("<large>", &format!("{count}{}", "x".repeat(bytes)));
+            let mut conn = RespConnection::connect(node.address()).expect(template);
+            let reply = conn.call(&request.split(' ').collect::<Vec<_>>());
+            if !reply.is_ok_and(|reply| reply.as_error().is_none()) {
+                bytes -= bytes / 8;
+            }
+            if bytes < 1 << 20 {
+                break;
+            }
+        }
+        for _ in 0..2 {
+            assert_eq!(query_text(node.address(), "SAVE"), "OK", "{template}");
+            restart_and_check_key_count(&mut node);
+        }
+    }
+}
+
+#[test]
 fn element_that_a_snapshot_could_not_hold_is_rejected() {
     let node = start_with_memory_limit(400, &["--appendfsync", "no"]);
     let mut conn = RespConnection::connect(node.address()).unwrap();

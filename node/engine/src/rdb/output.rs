@@ -9,6 +9,11 @@ use crate::types::Element;
 /// Shorter strings are not worth compressing.
 const COMPRESS_LEN_MIN: usize = 21;
 
+/// The output grows by the size of a string above this length, instead of doubling.
+const LONG_STRING_BYTES: usize = 1 << 20;
+/// The room for the data that follows a long string.
+const SPARE_BYTES: usize = 64 << 10;
+
 /// Appends a length in its shortest form.
 #[inline]
 pub(crate) fn save_length(length: u64, out: &mut Vec<u8>) {
@@ -168,6 +173,10 @@ impl<'a> Output<'a> {
             && let Some(compressed) = compressor.compress(bytes)
         {
             return save_compressed(compressed, bytes.len(), self.bytes);
+        }
+        // In a buffer that holds mostly this string, the next byte would double the capacity.
+        if bytes.len() > LONG_STRING_BYTES.max(self.bytes.len() / 2) {
+            self.bytes.reserve_exact(bytes.len() + SPARE_BYTES);
         }
         self.length(bytes.len() as u64);
         self.bytes.extend_from_slice(bytes);
