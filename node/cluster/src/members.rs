@@ -48,7 +48,10 @@ pub(super) async fn reconcile_topology_members(cluster: Rc<Cluster>) {
         let topology = cluster.topology();
         let voters = cluster.without_lost(topology.voters());
         let learners = &cluster.without_lost(topology.nodes().map(|node| &node.id)) - &voters;
-        cluster.is_formed().then(|| DesiredMembership {
+        // The removal of a voter leaves an even number until its successor has been chosen.
+        // Demoting it before then would lower the fault tolerance, to none in a group of three.
+        let is_revised = topology.voters().len() % 2 == 1;
+        (cluster.is_formed() && is_revised).then(|| DesiredMembership {
             voters,
             learners,
             never_seen: cluster.never_seen_peers(),

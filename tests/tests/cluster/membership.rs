@@ -232,3 +232,31 @@ fn peers_discover_unannounced_address_change() {
     }
     cluster.wait_until_healthy();
 }
+
+#[test]
+fn removed_topology_voter_is_swapped_with_its_successor_in_one_step() {
+    let arguments = ["--cluster-node-timeout", "10000"];
+    let mut cluster = Cluster::start(1, 3, &arguments);
+    let mut logs = String::new();
+    for _ in 0..4 {
+        cluster.join(Node::start(&arguments), "");
+        let seed = cluster.nodes[0].address().to_string();
+        wait::until("the cluster is healthy", || {
+            (cli(&["check", &seed]).code == Some(0)).then_some(())
+        });
+        let health = query_text(cluster.nodes[0].address(), "CLUSTER HEALTH");
+        let health: serde_json::Value = serde_json::from_str(&health).expect("the reply is JSON");
+        let is_voter = |node: &usize| {
+            let id = query_text(cluster.nodes[*node].address(), "CLUSTER MYID");
+            health["topology"]["voters"].to_string().contains(&id)
+        };
+        let voter = (1..cluster.nodes.len()).rfind(is_voter).expect("there are several voters");
+        let removed = cluster.nodes.remove(voter);
+        cli(&["remove-node", "--yes", &removed.address().to_string(), "--node", &seed]).success();
+        logs += &removed.log();
+    }
+    logs.extend(cluster.nodes.iter().map(Node::log));
+    let steps = logs.lines().filter_map(|line| line.split_once("topology step=set the voters to"));
+    let counts: Vec<usize> = steps.map(|(_, voters)| voters.split(',').count()).collect();
+    assert!(counts.len() >= 4 && counts.iter().all(|count| count % 2 == 1), "{counts:?}");
+}
