@@ -5,7 +5,8 @@
 //!
 //! An invitation carries only the secret that the inviting node presents, and that node lists the
 //! invitee from then on. The members are therefore read from all nodes between the phases, and the
-//! phases are repeated if a node has joined.
+//! phases are repeated if a node has joined. A node that is being removed does not get the new
+//! secret, so the rotation waits until no Raft group needs its vote.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -19,6 +20,7 @@ use crate::{
     confirm::confirm,
     connection::{Connection, ReplyExt},
     error::{CliError, CliResult, ErrorCode},
+    membership::departures::{self, Departures},
     output::print_line,
     plan::random_bytes,
     progress::Progress,
@@ -147,11 +149,28 @@ async fn rotate(args: &RotateSecret, version: i64, secret: &Secret) -> CliResult
         if nodes.keys().any(|id| !previous.contains_key(id)) {
             return Err(CliError::unfinished("a node has joined the cluster"));
         }
+        if phase != RotationPhase::Retire {
+            check_no_removal(&mut nodes).await?;
+        }
     }
     if nodes.values().any(|node| node.versions != [version]) {
         return Err(CliError::aborted("another rotation has started"));
     }
     Ok(nodes)
+}
+
+/// Fails if a Raft group still has a member that is not one of `nodes`.
+async fn check_no_removal(nodes: &mut Nodes) -> CliResult {
+    let mut counted = Vec::new();
+    for Node { connection, .. } in nodes.values_mut() {
+        let Departures(departures) =
+            Departures::parse(&connection.call(&departures::COMMAND).await?);
+        counted.extend(departures.into_iter().filter(|it| it.is_raft_member).map(|it| it.node));
+    }
+    match counted.iter().find(|node| !nodes.contains_key(&node.id)) {
+        Some(node) => Err(CliError::unfinished(format!("{} is still being removed", node.address))),
+        None => Ok(()),
+    }
 }
 
 /// Encrypts `secret` for the node at the other end of `connection`.

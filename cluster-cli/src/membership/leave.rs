@@ -17,6 +17,10 @@ use crate::{
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
+/// After this time the remaining nodes can confirm a removal that the departing node has not. It may
+/// be cut off from them, by the network or by a secret rotation.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// Removes the nodes one at a time. The cluster rejects a removal that would cost a shard its
 /// quorum. When this returns, the nodes can be shut down.
 pub async fn forget_nodes(
@@ -64,14 +68,15 @@ async fn wait_until_removed(
     node: &DepartingNode,
     timeout: Duration,
 ) -> CliResult {
-    let deadline = Instant::now() + timeout;
+    let started_at = Instant::now();
     loop {
-        let reason = match is_fully_removed(client, node).await {
+        let is_overdue = started_at.elapsed() >= RELEASE_TIMEOUT;
+        let reason = match is_fully_removed(client, node, is_overdue).await {
             Ok(true) => return Ok(()),
             Ok(false) => "the remaining nodes may still need its vote".to_owned(),
             Err(error) => error.to_string(),
         };
-        if Instant::now() >= deadline {
+        if started_at.elapsed() >= timeout {
             return Err(CliError::unfinished(format!(
                 "the removal of {} is not complete, so keep it running ({reason}); the \
                  cluster continues in the background, see `cluster-cli status`",
@@ -84,13 +89,19 @@ async fn wait_until_removed(
 
 /// Whether no Raft group needs the node any more. If the node cannot be queried, it may be dead,
 /// but it may also be slow or have rejected the credentials, so the remaining nodes are queried
-/// instead.
-async fn is_fully_removed(client: &mut Client, node: &DepartingNode) -> CliResult<bool> {
+/// instead. They are also queried if its release `is_overdue`.
+async fn is_fully_removed(
+    client: &mut Client,
+    node: &DepartingNode,
+    is_overdue: bool,
+) -> CliResult<bool> {
     let view = client.view().await?;
     if view.shard_index_of(&node.id).is_some() {
         return Ok(false);
     }
-    if let Ok(is_released) = is_released(client, node).await {
+    if let Ok(is_released) = is_released(client, node).await
+        && (is_released || !is_overdue)
+    {
         return Ok(is_released);
     }
     // A shard without slots has nothing to lose; then only the topology group matters.

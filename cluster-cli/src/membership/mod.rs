@@ -4,7 +4,7 @@
 //! Each command validates all of its arguments before it changes anything, and derives its steps
 //! from the current state of the cluster, so that it can be interrupted at any point and rerun.
 
-mod departures;
+pub mod departures;
 pub mod join;
 mod leave;
 mod placement;

@@ -31,7 +31,8 @@ pub(super) struct RemovalNotice {
 #[derive(Debug, Default)]
 pub(super) struct Removal {
     is_removed: Cell<bool>,
-    /// The latest notice from each responsive peer.
+    /// The latest notice from each peer. One that counts this node is kept only while the peer
+    /// responds.
     notices: RefCell<BTreeMap<NodeId, RemovalNotice>>,
 }
 
@@ -94,15 +95,18 @@ impl Cluster {
     pub(super) fn on_removal_notice(&self, from: NodeId, notice: Option<RemovalNotice>) {
         let Some(notice) = notice else {
             // The peer does not know of the removal, possibly because it was removed too.
-            return self.discard_removal_notice(from);
+            self.removal.notices.borrow_mut().remove(&from);
+            return;
         };
         self.removal.notices.borrow_mut().insert(from, notice);
         self.on_removed();
     }
 
-    /// Discards a peer's notice, for example because it stopped responding.
-    pub(super) fn discard_removal_notice(&self, peer: NodeId) {
-        self.removal.notices.borrow_mut().remove(&peer);
+    /// Discards the notice of a peer that has stopped responding, unless it has released this node.
+    /// A release is final, and the peer may never respond again, as after a secret rotation.
+    pub(super) fn expire_removal_notice(&self, peer: NodeId) {
+        let mut notices = self.removal.notices.borrow_mut();
+        notices.retain(|node, notice| *node != peer || !notice.is_counted);
     }
 
     pub(super) fn on_removed(&self) {

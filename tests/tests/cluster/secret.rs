@@ -213,6 +213,22 @@ fn node_that_joins_during_a_rotation_gets_the_final_secret() {
 }
 
 #[test]
+fn removed_node_can_be_reset_after_a_rotation() {
+    let mut cluster = Cluster::start(1, 3, ARGUMENTS);
+    let removed = cluster.nodes.remove(2);
+    cli(&cluster, &["remove-node", &removed.address().to_string()], 0);
+    wait::until("the node is released", || {
+        query_text(removed.address(), "CLUSTER INFO").contains("node_released:1").then_some(())
+    });
+    cli(&cluster, &["rotate-secret"], 0);
+    wait::until("the node regards its peers as failed", || {
+        (query_text(removed.address(), "CLUSTER NODES").matches(",fail ").count() == 2)
+            .then_some(())
+    });
+    assert_eq!(query_text(removed.address(), "CLUSTER RESET"), "OK");
+}
+
+#[test]
 fn stale_secret_file_does_not_revert_a_rotation() {
     let (configured, new) = (secret_file(OLD_SECRET), secret_file(NEW_SECRET));
     let arguments = [ARGUMENTS, &["--cluster-secret-file", utf8(configured.path())]].concat();

@@ -221,10 +221,13 @@ impl Deployment {
                 !info.is_empty() && !info.contains("cluster_join_state:joined")
             };
             if self.host(address).state == State::InUse && !is_empty() {
-                poll(&format!("{address} is released"), || {
-                    Ok(cluster_info(address).contains("cluster_node_released:1").then_some(()))
+                // A node cannot learn of its release after the secret has been rotated.
+                let is_released = poll(&format!("{address} is released"), || {
+                    let is_released = cluster_info(address).contains("cluster_node_released:1");
+                    let is_rejected = self.node(address).log().contains("secret is wrong");
+                    Ok((is_released || is_rejected).then_some(is_released))
                 })?;
-                if self.addresses(State::Spare).is_empty() {
+                if is_released && self.addresses(State::Spare).is_empty() {
                     self.cli.note(format_args!("{address} is reset"));
                     poll(&format!("{address} is empty after CLUSTER RESET"), || {
                         let is_done = is_empty();

@@ -35,7 +35,8 @@ const STILL_A_MEMBER: CommandError = CommandError::fixed(
     "ERR this node is still a cluster member: first send CLUSTER FORGET to another node",
 );
 const REMOVAL_INCOMPLETE: CommandError = CommandError::fixed(
-    "TRYAGAIN the cluster has not finished removing this node, or is not responding",
+    "TRYAGAIN the cluster has not finished removing this node, or is not responding; if the \
+     cluster secret was rotated, stop this node and empty its data directory",
 );
 const NOT_EMPTY: CommandError =
     CommandError::fixed("ERR this node holds keys, but only an empty node can join: use FLUSHALL");
