@@ -19,7 +19,9 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use quoris_storage::{Archive, ArchiveWatermark, RealDisk, SnapshotFile, Timeline, utc};
+use quoris_storage::{
+    Archive, ArchiveWatermark, ArchiveWatermarks, RealDisk, SnapshotFile, Timeline, utc,
+};
 use serde::Deserialize;
 use tempfile::TempDir;
 use tokio::{
@@ -368,6 +370,10 @@ impl Recovery<'_> {
             format!("{}: {}", shard.archive.dir().display(), shard.incomplete_reason())
         };
         let mut reasons: Vec<String> = shards.iter().map(explain).collect();
+        if self.wanted.is_some() && !shards.is_empty() && shards.iter().all(|it| it.is_intact()) {
+            // The archive of a lost shard is not expected to reach the present.
+            return reasons.join("; ");
+        }
         if reasons.is_empty() {
             reasons.push(format!(
                 "they moved to a shard whose log is missing or incomplete in {}",
@@ -460,8 +466,11 @@ impl ArchivedShard {
         self.report.as_ref().expect("shards are replayed before they are evaluated")
     }
 
+    /// Empty if both parts of a split cluster have written here, because their indexes are unrelated.
     fn watermarks(&self) -> impl Iterator<Item = ArchiveWatermark> + use<> {
-        self.archive.watermarks().into_iter().flat_map(|file| file.marks)
+        let files = Some(self.archive.watermarks());
+        let files = files.filter(|files| ArchiveWatermarks::are_of_one_history(files));
+        files.into_iter().flatten().flat_map(|file| file.marks)
     }
 
     fn newest_watermark_ms(&self) -> Option<u64> {
@@ -475,11 +484,12 @@ impl ArchivedShard {
 
     /// Whether the replay has reached the end of an archive that has the shard's current history.
     fn is_intact(&self) -> bool {
-        let ReplayReport { next_ms, error, .. } = self.replayed();
+        let ReplayReport { index, next_ms, error, .. } = self.replayed();
         error.is_none()
             && next_ms.is_none()
             && self.abandoned_ms.is_none()
-            && self.archive.dir().is_dir()
+            && self.watermarks().next().is_some()
+            && self.archive.last_listed() <= Some(*index)
     }
 
     /// Why the shard is not complete.
@@ -501,7 +511,13 @@ impl ArchivedShard {
         let end_ms = reached.map(|mark| mark.time_ms).fold(*time_ms, u64::max).saturating_sub(1);
         let end_ms =
             self.abandoned_ms.map_or(end_ms, |time_ms| end_ms.min(time_ms.saturating_sub(1)));
-        let end = format!("ends with entry {index} and is complete up to {}", utc::format(end_ms));
+        let committed = self.watermarks().map(|mark| mark.index).chain(self.archive.last_listed());
+        let committed = committed.max().filter(|committed| committed > index);
+        let end = format!(
+            "ends with entry {index}{} and is complete up to {}",
+            committed.map(|last| format!(" of at least {last}")).unwrap_or_default(),
+            utc::format(end_ms)
+        );
         match self.abandoned_ms.map(utc::format) {
             Some(time) => format!(
                 "the history of this backup {end}, and may have writes that the disaster recovery \

@@ -34,7 +34,7 @@ enum ArchiveFile {
 }
 
 impl ArchiveFile {
-    /// Returns `None` for temporary files and `manifest.txt`, which recovery does not read.
+    /// Returns `None` for temporary files and `manifest.txt`, which a replay does not need.
     fn from_name(name: &str) -> Option<Self> {
         match name.rsplit_once('.')? {
             (stem, "txt") if stem.starts_with("watermark-") => Some(Self::Watermarks),

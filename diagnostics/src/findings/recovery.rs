@@ -48,12 +48,11 @@ pub fn check(status: &ClusterStatus) -> Vec<Finding> {
     if !split_from.is_empty() {
         findings.push(Finding::broken(
             format!(
-                "the cluster is split: {} were recovered separately",
+                "the cluster is split: another part was recovered separately, and runs at {}",
                 Vec::from_iter(split_from).join(" ")
             ),
-            "Both parts have declared the other lost, and both accept writes for the same slots. \
-             They cannot be merged. Stop all nodes of one part, and give the other a new archive \
-             directory and a new backup.",
+            "Both parts accept writes for the same slots, and they cannot be merged. Stop all nodes \
+             of one part, and give the other a new archive directory and a new backup.",
         ));
     }
     let duplicates: BTreeSet<&String> =

@@ -66,13 +66,11 @@ struct PingPayload {
     /// The sender's fence, if the recipient was declared lost.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     fence: Option<Fence>,
+    /// The recoveries in the sender's topology, unless the sender is fenced.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    recoveries: Option<Vec<(u64, u64)>>,
     #[serde(default)]
     copy_check: CopyCheck,
-}
-
-/// The sender's fence in an encoded reply, which has it only for a recipient that was declared lost.
-pub(super) fn fence_in(reply: &[u8]) -> Option<Fence> {
-    serde_json::from_slice::<PingPayload>(reply).ok()?.fence
 }
 
 /// Background task that pings every peer once per ping interval.
@@ -144,6 +142,9 @@ impl Cluster {
         if from == self.raft_id() {
             return Bytes::new();
         }
+        if let Some(payload) = &payload {
+            self.on_recoveries(from, payload);
+        }
         let discovery = payload.as_ref().map_or_else(Discovery::default, |payload| {
             self.on_ping_addresses(from, source, &payload.address, &payload.discovery)
         });
@@ -157,9 +158,33 @@ impl Cluster {
         self.encode_ping(from, notice, discovery)
     }
 
+    /// Handles the encoded reply of a node that was declared lost.
+    pub(super) fn on_lost_node_reply(&self, from: RaftId, reply: &[u8]) {
+        if let Ok(payload) = serde_json::from_slice(reply) {
+            self.on_recoveries(from, &payload);
+        }
+    }
+
+    /// Records a split, or else accepts a fence against this node. Unlike other gossip, it is
+    /// accepted from unknown nodes, which may have joined after the recovery.
+    fn on_recoveries(&self, from: RaftId, payload: &PingPayload) {
+        let Some(recoveries) = payload.recoveries.as_ref().filter(|_| !self.is_fenced()) else {
+            return;
+        };
+        let fence = payload.fence.as_ref().filter(|fence| fence.excludes(self.raft_id()));
+        let has_diverged =
+            self.topology().recoveries().iter().zip(recoveries).any(|(own, other)| own != other);
+        match (self.is_lost(from), fence) {
+            (true, Some(_)) => self.record_split(&payload.address),
+            (true, None) | (false, Some(_)) if has_diverged => self.record_split(&payload.address),
+            (false, Some(fence)) => self.learn_fence(fence),
+            (_, None) => {}
+        }
+    }
+
     fn on_ping_failed(&self, node: NodeId, now: Timestamp) {
         self.health.borrow_mut().on_ping_failed(node, now);
-        self.discard_removal_notice(node);
+        self.expire_removal_notice(node);
     }
 
     pub(super) fn encode_ping(
@@ -196,6 +221,7 @@ impl Cluster {
             quorum_loss: self.quorum_loss(),
             memory_capacity: self.memory_capacities.local.get(),
             fence: self.fence_for(to),
+            recoveries: (!self.is_fenced()).then(|| self.topology().recoveries().to_vec()),
             copy_check: self.copy_check_for(to),
         };
         serde_json::to_vec(&payload).expect("all map keys are strings").into()
@@ -223,6 +249,7 @@ impl Cluster {
             quorum_loss,
             memory_capacity,
             fence,
+            recoveries: _,
             copy_check: _,
         } = payload;
         if let Some(fence) = fence.filter(|fence| fence.excludes(self.raft_id())) {

@@ -6,9 +6,10 @@
 //!
 //! The leader of the topology group also pings the lost nodes at their last addresses. That fences a
 //! node which no longer knows the address of any member, and reveals a *split*: two parts of a
-//! cluster that were recovered separately and have declared each other lost.
+//! cluster that were recovered separately.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::io;
 use std::path::PathBuf;
@@ -21,10 +22,11 @@ use quoris_env::event_log::Event;
 use quoris_storage::{Meta, MetaError, TERMS_PER_GENERATION, replace_private_file};
 use quoris_topology::recovery::protocol::{GroupKind, LogStatus, NodeStatus};
 use quoris_topology::recovery::{Completion, Fence, PoisonCommand};
-use quoris_topology::{Change, NodeId};
+use quoris_topology::{Address, Change, NodeId};
+use tokio::time::Instant;
 
 use super::addresses::{bus_address, host_port};
-use super::{Cluster, RoutingChange, pings};
+use super::{Cluster, RoutingChange};
 
 /// Metadata key of the fence, as JSON.
 const FENCE_KEY: &[u8] = b"cluster/fence";
@@ -59,8 +61,9 @@ pub(super) struct RecoveryState {
     run: Cell<Option<u64>>,
     /// The command at which the node has stopped in safe mode.
     poison: RefCell<Option<PoisonCommand>>,
-    /// The client addresses of the lost nodes whose last reply has declared this node lost.
-    split_from: RefCell<Vec<String>>,
+    /// The client addresses of nodes that were recovered separately, and the time of their last
+    /// message.
+    split_from: RefCell<BTreeMap<String, Instant>>,
 }
 
 impl RecoveryState {
@@ -98,7 +101,20 @@ impl Cluster {
     }
 
     pub(super) fn split_from(&self) -> Vec<String> {
-        self.recovery.split_from.borrow().clone()
+        let timing = self.timing();
+        let max_age = (timing.ping_interval() * LOST_PING_INTERVALS + timing.connect_timeout()) * 2;
+        let mut nodes = self.recovery.split_from.borrow_mut();
+        nodes.retain(|_, seen_at| seen_at.elapsed() < max_age);
+        nodes.keys().cloned().collect()
+    }
+
+    /// Notes a message from a node that was recovered separately.
+    pub(super) fn record_split(&self, address: &Address) {
+        let node = host_port(&address.host, address.port);
+        if !self.split_from().contains(&node) {
+            tracing::error!(node, "the cluster is split: a node was recovered separately");
+        }
+        self.recovery.split_from.borrow_mut().insert(node, Instant::now());
     }
 
     /// The command at which this node has stopped in safe mode.
@@ -318,14 +334,10 @@ pub(super) async fn contact_lost_nodes(cluster: Rc<Cluster>) {
         let lost = topology.lost_addresses().iter().filter(|_| is_leader);
         let replies = lost.map(async |(node, address)| {
             let reply = cluster.ping_at(node.raft_id(), bus_address(address)?, time_limit).await?;
-            let is_split = pings::fence_in(&reply)?.excludes(cluster.raft_id());
-            is_split.then(|| host_port(&address.host, address.port))
+            cluster.on_lost_node_reply(node.raft_id(), &reply);
+            Some(())
         });
-        let nodes: Vec<String> = join_all(replies).await.into_iter().flatten().collect();
-        if !nodes.is_empty() && cluster.split_from().is_empty() {
-            tracing::error!(?nodes, "nodes that were declared lost run as a separate cluster");
-        }
-        cluster.recovery.split_from.replace(nodes);
+        join_all(replies).await;
     }
 }
 

@@ -31,8 +31,8 @@ pub struct NodeHealth {
     pub is_recovery_pending: bool,
     /// The IDs under which two processes have recently pinged this node.
     pub duplicates: Vec<String>,
-    /// The client addresses of nodes that were declared lost, but have declared this node lost in a
-    /// recovery of their own. Only the leader of the topology group looks for them.
+    /// The client addresses of running nodes of this cluster that were recovered separately. Only the
+    /// leader of the topology group looks for them.
     pub split_from: Vec<String>,
     /// Whether the node accepts more than one cluster secret, as it does during a rotation.
     pub is_rotating_secret: bool,

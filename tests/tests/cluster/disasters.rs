@@ -7,7 +7,7 @@ use std::fs;
 use std::net::Ipv4Addr;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use quoris_resp::Reply;
 use quoris_tests::client::{RespConnection, query, query_text, text};
@@ -407,7 +407,14 @@ fn a_damaged_archive_is_used_only_on_request() {
     // A shutdown completes the archive.
     cluster.nodes[lost].terminate().expect("failed to send SIGTERM");
     let segments = fs::read_dir(format!("{archive}/{shard}")).expect("the shard is archived");
-    for path in segments.map(|file| file.expect("the directory is readable").path()) {
+    let mut paths: Vec<_> = segments.map(|file| file.expect("it is readable").path()).collect();
+    paths.retain(|path| path.extension().is_some_and(|extension| extension == "aof"));
+    let (last, hidden) = (paths.iter().max().expect("there is a segment"), files.path("hidden"));
+    fs::rename(last, &hidden).expect("the segment can be moved");
+    let output = recover(&cluster, &["--backup", &backup, "--archive", &archive]);
+    assert_refused(&output, "--allow-partial");
+    fs::rename(hidden, last).expect("the segment can be moved");
+    for path in paths {
         let mut bytes = fs::read(&path).expect("the file is readable");
         if let Some(offset) = bytes.windows(7).position(|window| window == b"damaged") {
             bytes[offset] ^= 1;
@@ -430,33 +437,76 @@ fn recoveries_on_both_sides_of_a_partition_are_reported() {
     let (mut cluster, files) = start_with_archive(1, 3);
     wait_until_check_passes(&cluster);
     kill(&mut cluster, &[0, 1, 2]);
-    let mut last = None;
+    let mut points = Vec::new();
     for side in [0, 1] {
         cluster.nodes[side].restart();
         recover(&cluster, &[]).success();
         let (node, backup) = (cluster.nodes[side].address(), files.path(&side.to_string()));
+        for _ in side * 50..50 {
+            assert_eq!(send(&cluster, "SET padding 1"), "OK");
+        }
         wait::until("the backup is taken", || {
             (cli(&["backup", &backup, &node.to_string()]).code == Some(0)).then_some(())
         });
+        // The log of side 1 is shorter, so its watermarks have indexes within the backup of side 0.
         assert_eq!(query_text(node, &format!("SET key {side}")), "OK");
-        last = Some((backup, point_in_time()));
+        points.push((backup, point_in_time()));
         // A shutdown completes the archive.
         cluster.nodes[side].terminate().expect("failed to send SIGTERM");
     }
-    let (backup, until) = last.expect("both sides have run");
     let archive = files.path("archive");
-    let output = cli(&["backup", "verify", &backup, "--until", &until, "--archive", &archive]);
-    assert_refused(&output, "recovered separately");
+    for (backup, until) in &points {
+        let output = cli(&["backup", "verify", backup, "--until", until, "--archive", &archive]);
+        assert_refused(&output, "recovered separately");
+    }
 
     cluster.nodes[..2].iter_mut().for_each(Node::restart);
-    for node in &cluster.nodes[..2] {
-        wait::until("the split is reported", || {
-            let output = cli(&["check", &node.address().to_string()]);
-            (output.code == Some(1) && output.stdout.contains("the cluster is split")).then_some(())
-        });
-    }
+    cluster.nodes[..2].iter().for_each(wait_for_split);
+    // Both sides have declared this node lost. It is not a part of either once it is fenced.
+    cluster.nodes[0].kill();
+    cluster.nodes[2].restart();
+    wait_until_fenced(&cluster.nodes[2]);
     cluster.nodes[1].kill();
+    cluster.nodes[0].restart();
+    let node = cluster.nodes[0].address().to_string();
+    wait::until("the split has ended", || (cli(&["check", &node]).code == Some(0)).then_some(()));
+}
+
+#[test]
+fn a_split_is_reported_although_the_sides_have_never_met() {
+    let mut cluster = start(1, 3);
     wait_until_check_passes(&cluster);
+    kill(&mut cluster, &[0, 1, 2]);
+    for side in [1, 0] {
+        cluster.nodes[side].restart();
+        recover(&cluster, &[]).success();
+        cluster.nodes[1].kill();
+    }
+    // Node 0 is succeeded by a node that the other side does not know.
+    let mut successor = Cluster::from_nodes(1, vec![cluster.nodes.remove(0)]);
+    successor.join(Node::start(&ARGUMENTS), "");
+    wait_until_check_passes(&successor);
+    kill(&mut successor, &[0]);
+    recover(&successor, &[]).success();
+
+    cluster.nodes[0].restart();
+    for node in [&cluster.nodes[0], &successor.nodes[1]] {
+        wait_for_split(node);
+    }
+}
+
+fn wait_for_split(node: &Node) {
+    wait::until("the split is reported", || {
+        let output = cli(&["check", &node.address().to_string()]);
+        (output.code == Some(1) && output.stdout.contains("the cluster is split")).then_some(())
+    });
+}
+
+fn wait_until_fenced(node: &Node) {
+    wait::until("the node is fenced", || {
+        let reply = text(&query(node.address(), "GET key").ok()?);
+        reply.contains("by a disaster recovery").then_some(())
+    });
 }
 
 #[test]
@@ -468,12 +518,7 @@ fn lost_nodes_that_reach_no_member_are_fenced_at_their_last_addresses() {
     cluster.nodes[0].kill();
     cluster.nodes[0].set_ports([free_port(), free_port()]);
     cluster.nodes.iter_mut().for_each(Node::restart);
-    for node in &cluster.nodes[1..] {
-        wait::until("the node is fenced", || {
-            let reply = text(&query(node.address(), "GET key").ok()?);
-            reply.contains("by a disaster recovery").then_some(())
-        });
-    }
+    cluster.nodes[1..].iter().for_each(wait_until_fenced);
 }
 
 #[test]
@@ -794,8 +839,8 @@ ssize_t pwrite64(int fd, const void *bytes, size_t len, off_t offset) {
 }
 "#;
 
-#[test]
-fn a_full_disk_is_survived_without_a_restart() {
+/// Starts three nodes. A node's disk is full while the file `full` exists in its directory.
+fn start_with_fillable_disks() -> Cluster {
     let start_node = || {
         let mut node = Node::prepare(&[], &ARGUMENTS);
         let flag = format!("DISK_FULL={}", node.dir().join("full").display());
@@ -803,7 +848,36 @@ fn a_full_disk_is_survived_without_a_restart() {
         node.restart();
         node
     };
-    let mut cluster = Cluster::bootstrap(1, (0..3).map(|_| start_node()).collect());
+    Cluster::bootstrap(1, (0..3).map(|_| start_node()).collect())
+}
+
+#[test]
+fn a_leader_steps_down_if_a_background_write_finds_its_disk_full() {
+    let cluster = start_with_fillable_disks();
+    // The leader writes its watermark within a second after a write, unless it has just done so.
+    wait::until("a leader has failed to write its watermark", || {
+        assert_eq!(send(&cluster, &format!("SET {FIRST} 1")), "OK");
+        let leader = &cluster.nodes[cluster.leader_of(FIRST)];
+        let (flag, filled_at) = (leader.dir().join("full"), Instant::now());
+        fs::write(&flag, "").expect("failed to create the file");
+        let has_failed = wait::until("the watermark is due", || {
+            let has_failed = leader.log().contains("write the watermark");
+            (has_failed || filled_at.elapsed() > Duration::from_secs(3)).then_some(has_failed)
+        });
+        if !has_failed {
+            fs::remove_file(flag).expect("failed to remove the file");
+        }
+        has_failed.then_some(())
+    });
+    wait::until("another node leads", || {
+        let accepts = |node: &Node| query_text(node.address(), "SET key 2") == "OK";
+        cluster.nodes.iter().any(accepts).then_some(())
+    });
+}
+
+#[test]
+fn a_full_disk_is_survived_without_a_restart() {
+    let mut cluster = start_with_fillable_disks();
     fill(&cluster, "before");
     let members = cluster.members_of(FIRST);
     // First the leader's disk fills up, and then all disks.

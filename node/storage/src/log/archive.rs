@@ -171,6 +171,12 @@ impl Archive {
         files.filter_map(|bytes| ArchiveWatermarks::decode(&bytes)).collect()
     }
 
+    /// The last index that the manifest lists, if there is one. The segments end before it only if
+    /// some have been deleted.
+    pub fn last_listed(&self) -> Option<u64> {
+        String::from_utf8_lossy(&self.manifest()).lines().filter_map(last_index_in).max()
+    }
+
     /// Removes segments that hold nothing after `index`, and returns how many there were.
     ///
     /// # Errors
@@ -183,10 +189,7 @@ impl Archive {
             removed.map_err(LogError::io("remove the segment", &segment.path))?;
         }
         if !segments.is_empty() {
-            let is_retained = |line: &str| {
-                let last = line.split_ascii_whitespace().nth(1).and_then(|last| last.parse().ok());
-                last.is_none_or(|last: u64| last > index)
-            };
+            let is_retained = |line: &str| last_index_in(line).is_none_or(|last| last > index);
             let text = String::from_utf8_lossy(&self.manifest()).into_owned();
             let retained: String =
                 text.split_inclusive('\n').filter(|line| is_retained(line)).collect();
@@ -219,7 +222,7 @@ impl Archive {
         self.write_manifest(&text)
     }
 
-    /// Reads the manifest, which is only informational. Empty on any error.
+    /// Reads the manifest, which a replay does not need. Empty on any error.
     fn manifest(&self) -> Vec<u8> {
         read_file(&*self.disk, &self.dir.join(MANIFEST_FILE)).unwrap_or_default()
     }
@@ -228,6 +231,11 @@ impl Archive {
         let path = self.dir.join(MANIFEST_FILE);
         replace_file(&*self.disk, &path, text).map_err(LogError::io("write the manifest", &path))
     }
+}
+
+/// The last index of the segment that a line of the manifest describes.
+fn last_index_in(line: &str) -> Option<u64> {
+    line.split_ascii_whitespace().nth(1)?.parse().ok()
 }
 
 /// A segment that is being written.
