@@ -28,14 +28,13 @@ use self::forward::ForwardLayer;
 const QUORIS_TARGET: &str = "quoris";
 
 /// The openraft targets that log every failed heartbeat or vote request, up to 200 times per
-/// second, and every call to a stopped group. Quoris logs the loss of a peer or group once.
-const NOISY_TARGETS: [&str; 5] = [
-    "openraft::core",
-    "openraft::engine::handler",
-    "openraft::raft::raft_inner",
-    "openraft::raft::stream_append",
-    "openraft::replication",
-];
+/// second. Quoris logs the loss of a peer once, as an event.
+const NOISY_TARGETS: [&str; 3] =
+    ["openraft::core", "openraft::engine::handler", "openraft::replication"];
+
+/// The openraft targets that log an error for every call to a stopped group. Quoris logs the cause
+/// once.
+const MUTED_TARGETS: [&str; 2] = ["openraft::raft::raft_inner", "openraft::raft::stream_append"];
 
 /// The reason logging could not be initialized.
 #[derive(Debug, thiserror::Error)]
@@ -116,6 +115,7 @@ fn level_filter(level: LogLevel) -> Targets {
     Targets::new()
         .with_target(QUORIS_TARGET, quoris_level)
         .with_targets(NOISY_TARGETS.map(|target| (target, noisy)))
+        .with_targets(MUTED_TARGETS.map(|target| (target, LevelFilter::OFF)))
         .with_default(dependency_level)
 }
 
@@ -165,6 +165,7 @@ mod tests {
             info!(target: "openraft", "dependency info");
             warn!(target: "openraft", "dependency warning");
             warn!(target: "openraft::replication", "noisy warning");
+            tracing::error!(target: "openraft::raft::raft_inner", "muted error");
             logging.set_level(LogLevel::Warning);
             info!(target: "quoris_server", "info after level change");
             warn!(target: "quoris_server", "warning message");
