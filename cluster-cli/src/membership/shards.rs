@@ -189,6 +189,14 @@ pub async fn remove_shard(args: &RemoveShard) -> CliResult {
         return Ok(());
     }
     forget_nodes(&mut client, &nodes, args.timeout, options).await?;
+    let is_new =
+        |member: &&Member| member.shard == id && nodes.iter().all(|node| node.id != member.id);
+    if let Some(Member { address, .. }) = client.view().await?.members().find(is_new) {
+        return Err(CliError::unfinished(format!(
+            "{address} has joined the shard meanwhile; to remove it too, run \
+             `cluster-cli remove-shard {id}`"
+        )));
+    }
     print_done(
         options,
         &format!(

@@ -9,9 +9,10 @@ use std::time::Duration;
 
 use quoris_tests::client::{RespConnection, query, query_text, text};
 use quoris_tests::cluster::Cluster;
+use quoris_tests::migration::jobs;
 use quoris_tests::node::Node;
 use quoris_tests::ports::free_port;
-use quoris_tests::subprocess::cli;
+use quoris_tests::subprocess::{Process, cli};
 use quoris_tests::{binaries, wait};
 
 use super::wiped::wipe;
@@ -134,6 +135,28 @@ fn unresponsive_leaving_node_is_not_assumed_dead() {
     } else {
         assert!(result.stderr.contains("keep it running"), "{result:#?}");
     }
+}
+
+#[test]
+fn remove_shard_does_not_report_success_if_a_node_has_joined_the_shard() {
+    let cluster = Cluster::start(2, 1, &["--migration-max-bytes-per-sec", "1"]);
+    let leaving = cluster.leader_of("key");
+    let [old, seed] = [leaving, 1 - leaving].map(|node| address(&cluster.nodes[node]));
+    for key in 0..200 {
+        let request = format!("SETRANGE {{key}}{key} 10000 x");
+        assert_eq!(query_text(cluster.nodes[leaving].address(), &request), "10001");
+    }
+    let mut command = Command::new(binaries::cli());
+    command.args(["remove-shard", "--yes", "--node", &seed, &old]);
+    let mut removal = Process::spawn(command, "");
+    wait::until("the slots are migrating", || {
+        (!jobs(cluster.nodes[leaving].address()).is_empty()).then_some(())
+    });
+    let new = Node::start(&[]);
+    cli(&["add-node", "--yes", "--node", &seed, "--shard", &old, &address(&new)]).success();
+    cli(&["config", "set", "migration-max-bytes-per-sec", "0", "--yes", "--node", &seed]).success();
+    let output = wait::until("the command exits", || removal.try_finish());
+    assert!(output.code == Some(5) && output.stderr.contains("has joined"), "{output:#?}");
 }
 
 /// Kills a command at random moments. Holds the state of a random number generator.
