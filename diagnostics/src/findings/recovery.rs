@@ -23,7 +23,8 @@ pub fn check(status: &ClusterStatus) -> Vec<Finding> {
             format!("{} is in safe mode: {poison} crashes it", member.address),
             "It serves no data. Restart the other replicas of its shard until they stay up, then \
              skip the command. If they have applied it, run `cluster-cli repair` on this node \
-             instead.",
+             instead. If the node was killed from outside, delete its file apply.marker and restart \
+             it.",
         );
         findings.push(finding.with_fix(command(status)));
     }

@@ -116,7 +116,7 @@ impl StateMachine for ShardMachine {
             result = if is_suspect || !skipped.is_empty() {
                 entry_cx.run_payload_filtered(entry.payload, |offset, args| {
                     let should_run = !skipped.contains(&offset);
-                    if should_run {
+                    if should_run && is_suspect {
                         shard.apply_monitor.begin_command(entry.position, offset, &args);
                     }
                     should_run
@@ -126,6 +126,9 @@ impl StateMachine for ShardMachine {
             };
             entry_cx.finish()
         });
+        if is_suspect {
+            shard.apply_monitor.end_suspect_entry();
+        }
         let failed_commands = match result {
             Ok(failed_commands) => failed_commands,
             Err(UnknownCommand(name)) => {

@@ -1,8 +1,9 @@
 //! Finds a command that crashes this replica whenever it is applied, and stops in front of it.
 //!
 //! Such an entry is in the log at the next start, so only the replay at startup is watched. The file
-//! `apply.marker` names what is being applied. It is not synced, because it only has to survive a
-//! crash of the process.
+//! `apply.marker` names what is being applied. It only has to survive a crash of the process, so it
+//! is not synced. A power failure can therefore leave any earlier marker, except one that names a
+//! command: that is erased durably.
 //!
 //! | marker at startup | behavior |
 //! |---|---|
@@ -109,6 +110,13 @@ impl ApplyMonitor {
         });
         let text = words.collect::<Vec<_>>().join(" ");
         self.write(&format!("{} {} {offset} {text}", position.index, position.term));
+    }
+
+    /// Called after an entry that has crashed this node before has been applied.
+    #[cold]
+    pub(crate) fn end_suspect_entry(&self) {
+        self.clear();
+        let _ = self.file.sync_data();
     }
 
     /// Called when no entry is being applied.
@@ -222,5 +230,20 @@ mod tests {
         interrupted.clear();
         assert!(start().begin_entry(AT), "earlier entries do not erase the marker");
         assert!(!start().begin_entry(LogPosition { term: 3, ..AT }), "the entry was replaced");
+    }
+
+    #[test]
+    fn power_failure_does_not_bring_back_the_marker_of_an_applied_command() {
+        for seed in 0..100 {
+            let (disk, dir) = (MemoryDisk::default(), Path::new("/data"));
+            disk.create_dir_all(dir).expect("the disk works");
+            let monitor = ApplyMonitor::open(&*disk.mount(), dir).expect("the disk works");
+            disk.sync_dir(Path::new("/")).and(disk.sync_dir(dir)).expect("the disk works");
+            monitor.write("7 2 0 SET key");
+            monitor.end_suspect_entry();
+            disk.crash(seed);
+            let monitor = ApplyMonitor::open(&*disk.mount(), dir).expect("the disk works");
+            assert_eq!(monitor.suspect.take(), None, "seed {seed}");
+        }
     }
 }
