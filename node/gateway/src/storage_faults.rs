@@ -40,7 +40,7 @@ pub(crate) async fn run(gateway: Rc<Gateway>) {
     tokio::select! {
         () = topology_out_of_space => {}
         fault = wait_for_fault(&shard) => {
-            // The metadata store rejects all writes after one has failed for the other group.
+            // Not every error that a full disk causes says so.
             if !shard.is_out_of_space() && !is_disk_full(&gateway).await {
                 tracing::error!(error = %fault, "the shard has stopped");
                 return gateway.stop(Exit::Failed);

@@ -526,8 +526,8 @@ impl Log {
     fn check_usable(&self) -> Result<(), LogError> {
         match self.sync.failure() {
             None => Ok(()),
-            Some(detail) => {
-                Err(LogError::Failed { path: self.dir.clone(), detail: detail.to_owned() })
+            Some((kind, detail)) => {
+                Err(LogError::Failed { path: self.dir.clone(), kind, detail: detail.to_owned() })
             }
         }
     }
@@ -605,7 +605,7 @@ impl Log {
         source: std::io::Error,
     ) -> LogError {
         let error = LogError::io(action, self.segments[segment].path())(source);
-        self.sync.fail(&error.to_string());
+        self.sync.fail(error.kind(), &error.to_string());
         error
     }
 }

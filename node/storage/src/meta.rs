@@ -54,6 +54,8 @@ pub enum MetaError {
     #[error("{path}: not written because an earlier attempt failed ({detail})", path = path.display())]
     Failed {
         path: PathBuf,
+        /// The kind of the earlier failure.
+        kind: io::ErrorKind,
         /// The earlier failure.
         detail: String,
     },
@@ -65,7 +67,7 @@ impl From<MetaError> for io::Error {
             MetaError::Io { source, .. } => source.kind(),
             MetaError::Missing { .. } => io::ErrorKind::NotFound,
             MetaError::Corrupt { .. } | MetaError::Obsolete { .. } => io::ErrorKind::InvalidData,
-            MetaError::Failed { .. } => io::ErrorKind::Other,
+            MetaError::Failed { kind, .. } => *kind,
         };
         io::Error::new(kind, error)
     }

@@ -23,7 +23,7 @@ use crate::watermark::{Generation, GroupWatermark, Position};
 pub(crate) struct SyncState {
     /// The append offset up to which the log is durable.
     synced_offset: AtomicU64,
-    failure: OnceLock<String>,
+    failure: OnceLock<(io::ErrorKind, String)>,
     /// Older segments with unsynced data, in log order.
     dirty: Mutex<Vec<Arc<SegmentFile>>>,
     /// Records that have not been written to their files yet, in log order.
@@ -121,12 +121,12 @@ impl SyncState {
     }
 
     /// The first write or sync error. After it, the end of the log is undefined.
-    pub fn failure(&self) -> Option<&str> {
-        self.failure.get().map(String::as_str)
+    pub fn failure(&self) -> Option<(io::ErrorKind, &str)> {
+        self.failure.get().map(|(kind, detail)| (*kind, detail.as_str()))
     }
 
-    pub fn fail(&self, detail: &str) {
-        self.failure.get_or_init(|| detail.to_owned());
+    pub fn fail(&self, kind: io::ErrorKind, detail: &str) {
+        self.failure.get_or_init(|| (kind, detail.to_owned()));
     }
 }
 
@@ -170,8 +170,8 @@ impl SyncTicket {
     /// Returns the I/O error of the write or sync. All later tickets and appends of this log then
     /// fail, because the kernel may have dropped the dirty pages and a retry would falsely succeed.
     pub fn run(&self) -> io::Result<()> {
-        if let Some(detail) = self.state.failure() {
-            return Err(io::Error::other(detail.to_owned()));
+        if let Some((kind, detail)) = self.state.failure() {
+            return Err(io::Error::new(kind, detail));
         }
         let Some(file) = self.file.as_ref().filter(|_| !self.is_done()) else { return Ok(()) };
         self.write_deferred()?;
@@ -187,7 +187,8 @@ impl SyncTicket {
                 Ok(())
             }
             Err(error) => {
-                self.state.fail(&format!("{}: cannot sync: {error}", file.path.display()));
+                self.state
+                    .fail(error.kind(), &format!("{}: cannot sync: {error}", file.path.display()));
                 Err(error)
             }
         }
@@ -201,11 +202,11 @@ impl SyncTicket {
     ///
     /// [`Log::append`]: crate::Log::append
     pub fn write_deferred(&self) -> io::Result<()> {
-        if let Some(detail) = self.state.failure() {
-            return Err(io::Error::other(detail.to_owned()));
+        if let Some((kind, detail)) = self.state.failure() {
+            return Err(io::Error::new(kind, detail));
         }
         self.state.write_deferred(self.end_offset).inspect_err(|error| {
-            self.state.fail(&format!("cannot write a large record: {error}"));
+            self.state.fail(error.kind(), &format!("cannot write a large record: {error}"));
         })
     }
 

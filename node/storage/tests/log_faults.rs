@@ -38,8 +38,9 @@ fn a_full_disk_stops_the_log_and_a_restart_finds_what_was_synced() {
     );
     assert_eq!(io::Error::from(error).kind(), io::ErrorKind::StorageFull);
     assert_eq!(log.last(), Some((0, 1)));
-    assert!(matches!(log.append(&[record(1)]), Err(LogError::Failed { .. })));
-    assert!(log.sync_ticket().run().is_err());
+    let result = log.append(&[record(1)]);
+    assert!(matches!(result, Err(LogError::Failed { kind: io::ErrorKind::StorageFull, .. })));
+    assert_eq!(log.sync_ticket().run().unwrap_err().kind(), io::ErrorKind::StorageFull);
     assert_eq!(log.read(0, 9, 1000).unwrap(), [record(0)]);
     drop(log);
     let mut log = open(&disk);

@@ -216,6 +216,17 @@ fn corruption_and_sync_failure_are_reported() {
 }
 
 #[test]
+fn writes_after_a_full_disk_report_the_same_kind_of_error() {
+    let disk = MemoryDisk::new();
+    let meta = DiskMeta::open(disk.mount(), Path::new(DIR)).unwrap();
+    disk.fail_writes(Fault::NoSpace, 1);
+    for _ in 0..2 {
+        let error = std::io::Error::from(meta.put(b"a", b"1").unwrap_err());
+        assert_eq!(error.kind(), std::io::ErrorKind::StorageFull);
+    }
+}
+
+#[test]
 fn changes_recovered_after_a_failed_sync_survive_power_failure() {
     for seed in 0..20 {
         let disk = MemoryDisk::new();

@@ -53,6 +53,8 @@ pub enum LogError {
     Failed {
         /// The directory of the log.
         path: PathBuf,
+        /// The kind of the earlier failure.
+        kind: io::ErrorKind,
         /// The earlier failure.
         detail: String,
     },
@@ -91,16 +93,21 @@ impl LogError {
     }
 }
 
-impl From<LogError> for io::Error {
-    fn from(error: LogError) -> io::Error {
-        let kind = match &error {
+impl LogError {
+    pub(super) fn kind(&self) -> io::ErrorKind {
+        match self {
             LogError::Io { source, .. } => source.kind(),
             LogError::Corrupt { .. }
             | LogError::InvalidSegment { .. }
             | LogError::UnknownFile { .. } => io::ErrorKind::InvalidData,
             LogError::OutOfOrder { .. } | LogError::TooLarge { .. } => io::ErrorKind::InvalidInput,
-            LogError::Failed { .. } => io::ErrorKind::Other,
-        };
-        io::Error::new(kind, error)
+            LogError::Failed { kind, .. } => *kind,
+        }
+    }
+}
+
+impl From<LogError> for io::Error {
+    fn from(error: LogError) -> io::Error {
+        io::Error::new(error.kind(), error)
     }
 }

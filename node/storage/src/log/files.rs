@@ -72,7 +72,7 @@ impl Log {
             _ => self.sync_ticket().run().map_err(LogError::io("sync the segment", &self.dir))?,
         }
         let created = self.create_segment(first);
-        created.inspect_err(|error| self.sync.fail(&error.to_string()))
+        created.inspect_err(|error| self.sync.fail(error.kind(), &error.to_string()))
     }
 
     fn create_segment(&mut self, first: u64) -> Result<(), LogError> {
@@ -122,7 +122,7 @@ impl Log {
         );
         ticket.run().map_err(|error| self.record_failure("sync the segment", last_kept, error))?;
         recover::remove_newest(&mut self.segments, last_kept + 1)
-            .inspect_err(|error| self.sync.fail(&error.to_string()))
+            .inspect_err(|error| self.sync.fail(error.kind(), &error.to_string()))
     }
 
     /// Completes a purge by recycling its files up to the spare limit. The others become obsolete;
@@ -131,7 +131,8 @@ impl Log {
     /// # Errors
     /// Returns the error of [`Purge::run`](super::Purge::run). The log then allows only reads.
     pub fn end_purge(&mut self, purged: Result<Purged, LogError>) -> Result<(), LogError> {
-        let purged = purged.inspect_err(|error| self.sync.fail(&error.to_string()))?;
+        let purged =
+            purged.inspect_err(|error| self.sync.fail(error.kind(), &error.to_string()))?;
         if let Some(append_offset) = purged.emptied_at {
             self.sync.advance_to(append_offset);
             if let Some((watermark, (index, term))) = self.sync.watermark.get().zip(self.purged) {

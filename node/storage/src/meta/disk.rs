@@ -81,7 +81,7 @@ struct State {
     /// During a compaction, the changes that the new file does not have yet.
     compaction_backlog: Option<Vec<Change>>,
     /// The first write or sync error, after which all changes fail.
-    failure: Option<String>,
+    failure: Option<(io::ErrorKind, String)>,
 }
 
 /// A put or a delete.
@@ -154,9 +154,11 @@ impl Inner {
     fn checked_state(&self) -> Result<MutexGuard<'_, State>, MetaError> {
         let state = self.state();
         match &state.failure {
-            Some(detail) => {
-                Err(MetaError::Failed { path: self.path.clone(), detail: detail.clone() })
-            }
+            Some((kind, detail)) => Err(MetaError::Failed {
+                path: self.path.clone(),
+                kind: *kind,
+                detail: detail.clone(),
+            }),
             None => Ok(state),
         }
     }
@@ -184,7 +186,7 @@ impl Inner {
         result: io::Result<T>,
     ) -> Result<T, MetaError> {
         if let Err(error) = &result {
-            state.failure = Some(format!("cannot {action}: {error}"));
+            state.failure = Some((error.kind(), format!("cannot {action}: {error}")));
         }
         result.map_err(io_error(action, &self.path))
     }
@@ -221,10 +223,10 @@ impl Meta for DiskMeta {
         let Inner { disk, path, syncing, .. } = &*self.inner;
         let _syncing = syncing.lock().unwrap_or_else(PoisonError::into_inner);
         let mut state = self.inner.state();
-        let Some(detail) = state.failure.clone() else { return Ok(()) };
+        let Some((kind, detail)) = state.failure.clone() else { return Ok(()) };
         // A compaction that has not noticed the failure yet uses the same temporary file.
         if state.compaction_backlog.is_some() {
-            return Err(MetaError::Failed { path: path.clone(), detail });
+            return Err(MetaError::Failed { path: path.clone(), kind, detail });
         }
         let bytes = encode_pairs(&state.pairs);
         let file = replace_file(&**disk, path, &bytes)
