@@ -132,6 +132,8 @@ fn random_limits(rng: &mut Random) -> SizeLimits {
             chunk_work: *rng.choose(&[8, 100, migration.chunk_work]),
             window_bytes: *rng.choose(&[2 << 10, 32 << 10, migration.window_bytes]),
             tail_bytes: *rng.choose(&[256, 8 << 10, migration.tail_bytes]),
+            // At the default, the smallest tail takes 50 s to grow to the default tail.
+            tail_doubling_interval: migration.tail_doubling_interval / 5,
         },
     }
 }

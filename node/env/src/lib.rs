@@ -9,6 +9,7 @@ pub mod event_log;
 
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 pub use quoris_consensus::Clock;
 use quoris_consensus::{Offload, ReplicationLimits, SyncerFactory, ThreadSpawner, Transport};
@@ -86,11 +87,19 @@ pub struct MigrationLimits {
     pub window_bytes: usize,
     /// Slots are sealed when about this many bytes remain unsent or unacknowledged.
     pub tail_bytes: u64,
+    /// `tail_bytes` doubles after each such interval, so that a migration ends even under heavy
+    /// writes.
+    pub tail_doubling_interval: Duration,
 }
 
 impl Default for MigrationLimits {
     fn default() -> Self {
-        MigrationLimits { chunk_work: 2000, window_bytes: 2 << 20, tail_bytes: 256 << 10 }
+        MigrationLimits {
+            chunk_work: 2000,
+            window_bytes: 2 << 20,
+            tail_bytes: 256 << 10,
+            tail_doubling_interval: Duration::from_secs(5),
+        }
     }
 }
 

@@ -18,6 +18,7 @@ use futures::stream;
 use quoris_cluster::MigrationProgress;
 use quoris_consensus::ProposeError;
 use quoris_engine::{ExportProgress, SlotSet};
+use quoris_env::MigrationLimits;
 use quoris_proto::migration::ChunkAck;
 use quoris_proto::migration::chunk_ack::Status;
 use quoris_topology::migration::{LocalSlotState, Side, SourceAction, Step};
@@ -33,9 +34,6 @@ use super::{ChangeSignal, LeaderJobContext, PAUSE};
 use crate::Shard;
 use crate::budget::BackgroundTask;
 
-/// The amount of remaining data at which slots are sealed doubles after each such interval, so that
-/// a migration ends even under heavy writes.
-const TAIL_DOUBLING_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum wait for the target to report that it serves the slots, and for a new attempt to appear
 /// in the topology.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
@@ -245,7 +243,7 @@ impl LeaderJobContext {
             signal.wait().await;
             return Ok(());
         }
-        if !is_sealed && active.is_ready_to_seal(limits.tail_bytes) {
+        if !is_sealed && active.is_ready_to_seal(limits) {
             return self.seal(job, active.attempt).await;
         }
         let has_sent_chunk = active.channel.outbox.bytes() > unacknowledged_bytes;
@@ -361,13 +359,14 @@ impl LeaderJobContext {
 
 impl ActiveAttempt {
     /// Whether little enough data remains to seal the slots.
-    fn is_ready_to_seal(&self, tail_bytes: u64) -> bool {
+    fn is_ready_to_seal(&self, limits: MigrationLimits) -> bool {
         let Some(scanned_at) = self.scanned_at else { return false };
         let ExportProgress { bytes_left, bytes_held, .. } = self.exported;
         let remaining_bytes =
             bytes_left.saturating_sub(bytes_held) + self.channel.outbox.bytes() as u64;
-        let doublings = scanned_at.elapsed().as_millis() / TAIL_DOUBLING_INTERVAL.as_millis();
-        remaining_bytes <= tail_bytes << doublings.min(16)
+        let doublings =
+            scanned_at.elapsed().as_millis() / limits.tail_doubling_interval.as_millis();
+        remaining_bytes <= limits.tail_bytes << doublings.min(16)
     }
 }
 
