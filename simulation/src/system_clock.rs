@@ -47,9 +47,10 @@ unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::time
         return unsafe { libc::syscall(libc::SYS_clock_gettime, clock, time) } as i32;
     };
     let now = Duration::from_millis(START_TIME_MS) + elapsed;
-    let (tv_sec, tv_nsec) = (now.as_secs().cast_signed(), now.subsec_nanos().into());
+    let now =
+        libc::timespec { tv_sec: now.as_secs().cast_signed(), tv_nsec: now.subsec_nanos().into() };
     // SAFETY: guaranteed by the caller.
-    unsafe { time.write(libc::timespec { tv_sec, tv_nsec }) };
+    unsafe { time.write(now) };
     0
 }
 

@@ -409,11 +409,11 @@ fn a_damaged_archive_is_used_only_on_request() {
     let segments = fs::read_dir(format!("{archive}/{shard}")).expect("the shard is archived");
     let mut paths: Vec<_> = segments.map(|file| file.expect("it is readable").path()).collect();
     paths.retain(|path| path.extension().is_some_and(|extension| extension == "aof"));
-    let (last, hidden) = (paths.iter().max().expect("there is a segment"), files.path("hidden"));
-    fs::rename(last, &hidden).expect("the segment can be moved");
+    let (newest, hidden) = (paths.iter().max().expect("there is a segment"), files.path("hidden"));
+    fs::rename(newest, &hidden).expect("the segment can be moved");
     let output = recover(&cluster, &["--backup", &backup, "--archive", &archive]);
     assert_refused(&output, "--allow-partial");
-    fs::rename(hidden, last).expect("the segment can be moved");
+    fs::rename(hidden, newest).expect("the segment can be moved");
     for path in paths {
         let mut bytes = fs::read(&path).expect("the file is readable");
         if let Some(offset) = bytes.windows(7).position(|window| window == b"damaged") {
