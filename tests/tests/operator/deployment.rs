@@ -224,7 +224,10 @@ impl Deployment {
                 // A node cannot learn of its release after the secret has been rotated.
                 let is_released = poll(&format!("{address} is released"), || {
                     let is_released = cluster_info(address).contains("cluster_node_released:1");
-                    let is_rejected = self.node(address).log().contains("secret is wrong");
+                    let log = self.node(address).log();
+                    let is_rejected = log
+                        .rsplit_once("was removed from its cluster")
+                        .is_some_and(|(_, later)| later.contains("secret is wrong"));
                     Ok((is_released || is_rejected).then_some(is_released))
                 })?;
                 if is_released && self.addresses(State::Spare).is_empty() {
