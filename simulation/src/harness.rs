@@ -130,33 +130,31 @@ impl AdminClient {
 
     /// Sends a command to one node. Returns `None` if it fails permanently or all attempts fail.
     pub async fn send_to(&self, node: usize, args: &[&str]) -> Option<Reply> {
-        self.send_with_retries(args, |_| self.address(node)).await
+        self.send_with_retries(args, || vec![self.address(node)]).await
     }
 
     /// Like [`AdminClient::send_to`], but tries the seed nodes in rotation.
     pub async fn send_to_any(&self, args: &[&str]) -> Option<Reply> {
-        let seeds = self.seeds.all();
-        self.send_with_retries(args, |attempt| seeds[attempt % seeds.len()].clone()).await
+        self.send_with_retries(args, || self.seeds.all()).await
     }
 
     /// Like [`AdminClient::send_to_any`], but skips one node. Returns `None` if there is no other.
     pub async fn send_to_any_except(&self, excluded: usize, args: &[&str]) -> Option<Reply> {
-        let mut seeds = self.seeds.all();
-        seeds.retain(|seed| *seed != self.address(excluded));
-        if seeds.is_empty() {
-            return None;
-        }
-        self.send_with_retries(args, |attempt| seeds[attempt % seeds.len()].clone()).await
+        let is_included = |seed: &String| *seed != self.address(excluded);
+        let seeds = || self.seeds.all().into_iter().filter(is_included).collect();
+        self.send_with_retries(args, seeds).await
     }
 
+    /// Tries the current `addresses` in rotation. They can change between attempts, and a node that
+    /// has been reset knows nothing of the outcome of an earlier attempt.
     async fn send_with_retries(
         &self,
         args: &[&str],
-        address_for: impl Fn(usize) -> String,
+        addresses: impl Fn() -> Vec<String>,
     ) -> Option<Reply> {
         let mut last_error = String::new();
         for attempt in 0..ATTEMPTS_MAX {
-            let address = address_for(attempt);
+            let address = addresses().into_iter().cycle().nth(attempt)?;
             let mut nodes = 0..self.machines.len();
             if nodes.any(|node| self.machines[node].is_lost.get() && self.address(node) == address)
             {
@@ -168,6 +166,7 @@ impl AdminClient {
                     // An ERR reply is permanent, unless it reports an unknown outcome, which must
                     // be retried until it is settled, or a disk error.
                     let is_final = error_text.starts_with("ERR")
+                        && addresses().contains(&address)
                         && !error_text.starts_with("ERR failed to store")
                         && !error_text.ends_with("may still be applied");
                     last_error = error_text;

@@ -200,12 +200,15 @@ impl Nodes {
         self.machines.iter().enumerate().filter_map(running)
     }
 
-    /// Returns the Raft status of each running node, for diagnosing a failed run.
+    /// Returns the topology and Raft status of each running node, for diagnosing a failed run.
     pub fn describe(&self) -> Vec<String> {
         let describe_node = |(node_index, node): (usize, Rc<Gateway>)| {
             let shard = node.shard.try_group().map(|group| group.status());
             let topology = node.cluster().topology_group().map(|group| group.status());
-            format!("{}: {shard:?}, topology {topology:?}", self.machines[node_index].name)
+            let applied = node.cluster().topology();
+            let members: Vec<&str> = applied.nodes().map(|member| member.host.as_str()).collect();
+            let (name, epoch) = (&self.machines[node_index].name, applied.epoch());
+            format!("{name}: epoch {epoch} with {members:?}, {shard:?}, topology {topology:?}")
         };
         self.running().map(describe_node).collect()
     }
