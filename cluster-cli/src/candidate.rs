@@ -200,15 +200,20 @@ impl NewNode {
         self.join_state.awaits_join()
     }
 
+    /// Whether a cluster has identified it as a member that lost its data directory.
+    pub fn is_claimed(&self) -> bool {
+        self.join_state == JoinState::Claimed
+    }
+
     /// Whether it can join without destroying data. A claimed node preserves its keys when it
     /// joins.
     pub fn is_empty(&self) -> bool {
-        self.key_count == 0 || self.join_state == JoinState::Claimed
+        self.key_count == 0 || self.is_claimed()
     }
 
     /// A warning for the operator if the node accepted writes that its cluster does not have.
     pub fn lost_writes_warning(&self) -> Option<String> {
-        (self.join_state == JoinState::Claimed && self.key_count > 0).then(|| {
+        (self.is_claimed() && self.key_count > 0).then(|| {
             format!(
                 "{} holds {} that never reached the cluster; it preserves the writes under \
                  lost-writes/ in its data directory, list them with `cluster-cli log print`",

@@ -7,6 +7,9 @@
 //!
 //! An unreachable node is waited for. Its data counts as lost only when an empty node responds at
 //! its address.
+//!
+//! The controller knows its cluster only through the listed nodes. It therefore always keeps one of
+//! them a member, and creates a cluster only if nothing indicates that one has existed.
 
 mod reconcile;
 
@@ -57,7 +60,7 @@ pub async fn run(args: &Operate) -> CliResult {
         )));
     }
     let mut signals = ShutdownSignals::listen()?;
-    let controller = Controller { args, shard_size, resets_removed: true };
+    let controller = Controller { args, shard_size, resets_removed: true, cluster: None };
     tokio::select! {
         result = controller.run() => result,
         () = signals.wait() => Ok(()),
@@ -70,6 +73,8 @@ struct Controller<'a> {
     /// Whether removed nodes are reset and reused. That applies to nodes removed before the
     /// controller started or by the controller itself, but not to those that an operator removes.
     resets_removed: bool,
+    /// The ID of the first cluster that a round has found. The controller changes no other.
+    cluster: Option<String>,
 }
 
 /// Why a round took no step.
@@ -148,6 +153,17 @@ impl Controller<'_> {
         }
         let seed = first_member(&observed, &nodes);
         let step = next_step(&observed, view.as_ref(), self.shard_size, self.resets_removed);
+        let cluster = view.as_ref().and_then(|view| view.members().next()).map(|it| &it.cluster);
+        if let Some(expected) = &self.cluster
+            && cluster != Some(expected)
+            && (view.is_some() || matches!(step, Step::Form(_) | Step::Done))
+        {
+            return Ok(Some(IdleReason::Blocked(format!(
+                "no listed node is a member of cluster {expected} any more; restart the \
+                 controller to continue without that cluster's data"
+            ))));
+        }
+        self.cluster = self.cluster.take().or(cluster.cloned());
         if view.is_some() && step != Step::Done && is_recovery_pending(seed, password).await? {
             return Ok(Some(IdleReason::Blocked(
                 "waiting: a disaster recovery is in progress".into(),
@@ -156,6 +172,10 @@ impl Controller<'_> {
         let wait_reason = match step {
             Step::Done => None,
             Step::Wait(reason) => Some(format!("waiting: {reason}")),
+            Step::Refuse(reason) => {
+                self.resets_removed &= view.is_none();
+                return Ok(Some(IdleReason::Blocked(reason)));
+            }
             step => {
                 self.resets_removed |= matches!(step, Step::RemoveShard(_));
                 execute(step, seed, &nodes, self.args).await?;
@@ -251,6 +271,8 @@ fn classify(new_node: &NewNode) -> NodeState {
     let id = new_node.candidate.id.to_string();
     if new_node.has_joined() {
         NodeState::Member(id)
+    } else if new_node.is_claimed() {
+        NodeState::Claimed(id)
     } else if new_node.is_empty() {
         NodeState::Empty(id)
     } else {
@@ -272,7 +294,7 @@ async fn reset_node(node: &Endpoint, password: Option<&str>) -> CliResult {
     let mut backoff = crate::retry::backoff();
     while !matches!(
         observe_node(&Endpoint::seed(node.address().clone()), password).await,
-        Ok(NodeState::Empty(_))
+        Ok(NodeState::Empty(_) | NodeState::Claimed(_))
     ) {
         if Instant::now() >= deadline {
             return Err(CliError::unfinished(format!(
@@ -362,6 +384,6 @@ async fn execute(step: Step, seed: &Endpoint, inspected: &[Endpoint], args: &Ope
             })
             .await
         }
-        Step::Wait(_) | Step::Done => Ok(()),
+        Step::Wait(_) | Step::Refuse(_) | Step::Done => Ok(()),
     }
 }

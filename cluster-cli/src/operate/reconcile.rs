@@ -2,6 +2,8 @@
 
 use crate::{
     address::Address,
+    naming::shard_letter,
+    table::pluralize,
     view::{Member, Shard, View},
 };
 
@@ -14,7 +16,15 @@ pub struct ObservedNode {
 
 impl ObservedNode {
     fn is_empty(&self) -> bool {
-        matches!(self.state, NodeState::Empty(_))
+        self.empty_id().is_some()
+    }
+
+    /// The ID of the node, if it is empty.
+    fn empty_id(&self) -> Option<&str> {
+        match &self.state {
+            NodeState::Empty(id) | NodeState::Claimed(id) => Some(id),
+            _ => None,
+        }
     }
 
     /// Returns the error if the address is unreachable.
@@ -33,6 +43,8 @@ pub enum NodeState {
     Unreachable(String),
     /// An empty standalone node with this ID.
     Empty(String),
+    /// An empty node with this ID, which a cluster has identified as a member that lost its data.
+    Claimed(String),
     /// A cluster member with this ID.
     Member(String),
     /// A node that was removed from its cluster and still has its data.
@@ -60,8 +72,10 @@ pub enum Step {
     Remove(String),
     /// Rebalance the slots.
     Rebalance,
-    /// No step is possible now, for this reason.
+    /// No step is possible until another node is available.
     Wait(String),
+    /// The desired state cannot be reached without an operator, for this reason.
+    Refuse(String),
     /// The cluster is in the desired state.
     Done,
 }
@@ -74,37 +88,27 @@ pub fn next_step(
     shard_size: usize,
     resets_removed: bool,
 ) -> Step {
-    let unreachable = nodes.iter().find_map(ObservedNode::unreachable_reason);
-    if nodes.len() == 1 && view.is_none() && !nodes[0].is_empty() {
-        // A single node is a complete cluster and may have keys. An empty one may be waiting to
-        // join.
-        return unreachable.map_or(Step::Done, |reason| Step::Wait(reason.into()));
+    if let [ObservedNode { state: NodeState::Standalone, .. }] = nodes {
+        // A single node is a complete cluster and may have keys.
+        return Step::Done;
     }
     if let Some(node) = nodes.iter().find(|node| node.state == NodeState::Standalone) {
-        return Step::Wait(format!(
+        return Step::Refuse(format!(
             "{} has keys and belongs to no cluster; empty it with FLUSHALL, or specify \
              another node",
             node.address
         ));
     }
+    let Some(view) = view else { return bootstrap(nodes, shard_size) };
     if let Some(node) = nodes.iter().find(|node| resets_removed && node.state == NodeState::Removed)
     {
         return Step::Reset(node.address.clone());
     }
-    let Some(view) = view else {
-        return match unreachable {
-            Some(reason) => Step::Wait(reason.into()),
-            None if nodes.iter().all(ObservedNode::is_empty) => {
-                let first = if shard_size == 1 { nodes } else { &nodes[..shard_size] };
-                Step::Form(addresses(first))
-            }
-            None => Step::Wait("no node belongs to a cluster, and not all are empty".into()),
-        };
-    };
     let empty: Vec<&ObservedNode> = nodes.iter().filter(|node| node.is_empty()).collect();
     // These nodes are in the topology but have not finished joining. They may all be needed for a
     // quorum.
-    let is_invited = |node: &&ObservedNode| matches!(&node.state, NodeState::Empty(id) if view.shard_index_of(id).is_some());
+    let is_invited =
+        |node: &&ObservedNode| node.empty_id().is_some_and(|id| view.shard_index_of(id).is_some());
     let invited: Vec<Address> =
         nodes.iter().filter(is_invited).map(|node| node.address.clone()).collect();
     if !invited.is_empty() {
@@ -122,7 +126,52 @@ pub fn next_step(
     let desired_shards = nodes.len() / shard_size;
     scale_in(nodes, view, &empty, shard_size, desired_shards)
         .or_else(|| scale_out(nodes, view, &empty, shard_size))
-        .unwrap_or_else(|| unreachable.map_or(Step::Done, |reason| Step::Wait(reason.into())))
+        .unwrap_or_else(|| verify(nodes, view, shard_size))
+}
+
+/// Returns the step for a list without a reachable member. A node that has been a member shows that
+/// a cluster exists elsewhere, or did. An empty cluster must not take its place.
+fn bootstrap(nodes: &[ObservedNode], shard_size: usize) -> Step {
+    if let Some(reason) = nodes.iter().find_map(ObservedNode::unreachable_reason) {
+        return Step::Wait(reason.into());
+    }
+    let Some(former) = nodes.iter().find(|node| !matches!(node.state, NodeState::Empty(_))) else {
+        return Step::Form(addresses(if shard_size == 1 { nodes } else { &nodes[..shard_size] }));
+    };
+    let (event, remedy) = match former.state {
+        NodeState::Removed => ("was removed from a cluster", "CLUSTER RESET on the removed nodes"),
+        _ => ("lost its data as a member of a cluster", "`cluster-cli create`"),
+    };
+    Step::Refuse(format!(
+        "{} {event}, and no listed node is a member; list a member of that cluster, or run \
+         {remedy} to start a new, empty one",
+        former.address
+    ))
+}
+
+/// Compares the cluster with the list when no step is left.
+fn verify(nodes: &[ObservedNode], view: &View, shard_size: usize) -> Step {
+    if let Some(reason) = nodes.iter().find_map(ObservedNode::unreachable_reason) {
+        return Step::Wait(reason.into());
+    }
+    if let Some(node) = nodes.iter().find(|node| node.state == NodeState::Removed) {
+        return Step::Refuse(format!(
+            "{} was removed by another command; restart the controller to add it back",
+            node.address
+        ));
+    }
+    if let Some(index) = view.shards.iter().position(|shard| shard.members.len() != shard_size) {
+        return Step::Refuse(format!(
+            "shard {} has {} instead of {shard_size}; check --replicas, or use `cluster-cli \
+             remove-node` or `remove-shard` to free nodes",
+            shard_letter(index),
+            pluralize(view.shards[index].members.len() as u64, "node")
+        ));
+    }
+    if view.members().count() != nodes.len() {
+        return Step::Refuse("two listed addresses lead to the same node; list it once".into());
+    }
+    Step::Done
 }
 
 /// Whether a replacement was interrupted: another member of the shard has this one's address and
@@ -158,14 +207,12 @@ fn scale_in(
     shard_size: usize,
     desired_shards: usize,
 ) -> Option<Step> {
-    let slotless = view.shards.iter().find(|shard| shard.slots.is_empty());
-    if let Some(shard) = slotless.filter(|_| view.shards.len() > desired_shards) {
-        // Its slots have already been migrated.
-        return Some(Step::RemoveShard(shard.id.clone()));
-    }
-    let undesired_count =
-        |shard: &Shard| shard.members.iter().filter(|member| !is_desired(member, nodes)).count();
-    let undesired = view.members().find(|member| !is_desired(member, nodes))?;
+    let has_surplus_shard = view.shards.len() > desired_shards;
+    let Some(undesired) = view.members().find(|member| !is_desired(member, nodes)) else {
+        // An interrupted removal can leave a shard with listed members only.
+        let slotless = view.shards.iter().find(|shard| has_surplus_shard && shard.slots.is_empty());
+        return slotless.map(|shard| Step::RemoveShard(shard.id.clone()));
+    };
     // An unreachable address could be this very member, recorded under another address.
     let is_known =
         |node: &ObservedNode| view.members().any(|member| member.address == node.address);
@@ -174,8 +221,13 @@ fn scale_in(
     if let Some(reason) = unreachable_reason {
         return Some(Step::Wait(format!("{reason}; it may be {}", undesired.address)));
     }
-    if view.shards.len() > desired_shards {
-        let shard = view.shards.iter().max_by_key(|shard| undesired_count(shard))?;
+    if has_surplus_shard {
+        // The controller finds the cluster only through listed members, so one must remain. Both
+        // counts fall during a removal, so an interrupted removal continues with the same shard.
+        let listed_count =
+            |shard: &Shard| shard.members.iter().filter(|member| is_desired(member, nodes)).count();
+        let shard =
+            view.shards.iter().min_by_key(|shard| (listed_count(shard), shard.slot_count()))?;
         return Some(Step::RemoveShard(shard.id.clone()));
     }
     let own_shard = &view.shards[view.shard_index_of(&undesired.id)?];
@@ -207,6 +259,11 @@ fn scale_out(
     {
         return Some(Step::AddShard(addresses(shard)));
     }
+    // Earlier replacements can leave the empty nodes scattered over the list.
+    let is_complete = nodes.iter().all(|node| node.unreachable_reason().is_none());
+    if let Some(shard) = empty.get(..shard_size).filter(|_| is_complete) {
+        return Some(Step::AddShard(shard.iter().map(|node| node.address.clone()).collect()));
+    }
     view.shards.iter().any(|shard| shard.slots.is_empty()).then_some(Step::Rebalance)
 }
 
@@ -220,7 +277,7 @@ mod tests {
     use crate::diagnostics::fixture::healthy_view;
 
     /// Builds one node per letter, at ports from 7000: `m` for a member, `e` for empty, `s` for
-    /// unreachable, `r` for removed, or `x` for standalone.
+    /// unreachable, `r` for removed, `c` for claimed, or `x` for standalone.
     fn observed_nodes(view: &View, states: &str) -> Vec<ObservedNode> {
         let node = |(port, letter): (u16, char)| {
             let address = Address::new("127.0.0.1", port);
@@ -230,6 +287,7 @@ mod tests {
                     member.expect("the view has a member at this port").id.clone(),
                 ),
                 'e' => NodeState::Empty(format!("new {port}")),
+                'c' => NodeState::Claimed(format!("new {port}")),
                 's' => NodeState::Unreachable(format!("{port} is silent")),
                 'r' => NodeState::Removed,
                 _ => NodeState::Standalone,
@@ -260,7 +318,9 @@ mod tests {
         );
         assert_eq!(next_step(&observed_nodes(&healthy_view(), "x"), None, 1, true), Step::Done);
         assert!(matches!(first_step("ees"), Step::Wait(_)));
-        assert!(matches!(first_step("eex"), Step::Wait(_)));
+        for states in ["eex", "eer", "rrr", "eec", "r", "c"] {
+            assert!(matches!(first_step(states), Step::Refuse(_)), "{states}");
+        }
     }
 
     #[test]
@@ -288,7 +348,7 @@ mod tests {
         assert_eq!(step_for("mmm"), Step::RemoveShard(view.shards[1].id.clone()));
         view.shards[0].slots.clear();
         let step = next_step(&observed_nodes(&view, "mmm"), Some(&view), 3, true);
-        assert_eq!(step, Step::RemoveShard(view.shards[0].id.clone()), "its slots have moved");
+        assert_eq!(step, Step::RemoveShard(view.shards[1].id.clone()), "the other one is listed");
     }
 
     #[test]
@@ -317,6 +377,129 @@ mod tests {
         surplus.address.port = 8000;
         view.shards[0].members.push(surplus.clone());
         assert_eq!(next_step(&nodes, Some(&view), 3, true), Step::Remove(surplus.id));
+    }
+
+    /// A cluster and a node list on which steps take effect at once.
+    struct Model {
+        view: View,
+        nodes: Vec<ObservedNode>,
+    }
+
+    impl Model {
+        /// Draws up to four shards of any size, some without slots, and a list in random order with
+        /// at least one of their members.
+        fn random(rng: &mut fastrand::Rng, shard_size: usize) -> Model {
+            let mut model = Model { view: healthy_view(), nodes: Vec::new() };
+            model.view.shards.clear();
+            let mut addresses = (7000..).map(|port| Address::new("127.0.0.1", port));
+            for index in 0..rng.usize(1..=4) {
+                model.add_shard(&addresses.by_ref().take(rng.usize(1..=5)).collect::<Vec<_>>());
+                if index > 0 && rng.u8(..3) == 0 {
+                    model.view.shards[index].slots.clear();
+                }
+            }
+            rng.shuffle(&mut model.view.shards);
+            let length = shard_size * rng.usize(1..=4);
+            let count = rng.usize(1..=length);
+            let member = |member: &Member| ObservedNode {
+                address: member.address.clone(),
+                state: NodeState::Member(member.id.clone()),
+            };
+            model.nodes = model.view.members().map(member).collect();
+            rng.shuffle(&mut model.nodes);
+            model.nodes.truncate(count);
+            let empty = |address| ObservedNode { address, state: NodeState::Empty("new".into()) };
+            model.nodes.extend(addresses.take(length - model.nodes.len()).map(empty));
+            rng.shuffle(&mut model.nodes);
+            model
+        }
+
+        fn set_state(&mut self, address: &Address, state: NodeState) {
+            if let Some(node) = self.nodes.iter_mut().find(|node| node.address == *address) {
+                node.state = state;
+            }
+        }
+
+        fn join(&mut self, shard_index: usize, address: &Address) {
+            let template = healthy_view().shards.remove(0).members.remove(0);
+            let member = Member { id: address.to_string(), address: address.clone(), ..template };
+            self.set_state(address, NodeState::Member(member.id.clone()));
+            self.view.shards[shard_index].members.push(member);
+        }
+
+        fn add_shard(&mut self, addresses: &[Address]) {
+            let id = format!("shard of {}", addresses[0]);
+            let slots = healthy_view().shards.remove(0).slots;
+            self.view.shards.push(Shard { id, slots, members: Vec::new() });
+            for address in addresses {
+                self.join(self.view.shards.len() - 1, address);
+            }
+        }
+
+        fn remove(&mut self, id: &str) {
+            self.set_state(&id.parse().expect("the ID is the address"), NodeState::Removed);
+            for shard in &mut self.view.shards {
+                shard.members.retain(|member| member.id != id);
+            }
+            self.view.shards.retain(|shard| !shard.members.is_empty());
+        }
+
+        /// Applies a step. The removal of a shard is interrupted after each node.
+        fn apply(&mut self, step: Step) {
+            let slots = healthy_view().shards.remove(0).slots;
+            let shards = &mut self.view.shards;
+            match step {
+                Step::Reset(address) => self.set_state(&address, NodeState::Empty("new".into())),
+                Step::Replace(old, new) => {
+                    self.join(self.view.shard_index_of(&old).expect("it is a member"), &new);
+                    self.remove(&old);
+                }
+                Step::Join(addresses) => {
+                    let smallest =
+                        (0..shards.len()).min_by_key(|index| shards[*index].members.len());
+                    self.join(smallest.expect("a shard exists"), &addresses[0]);
+                }
+                Step::AddShard(addresses) => self.add_shard(&addresses),
+                Step::RemoveShard(id) => {
+                    let shard = shards.iter_mut().find(|shard| shard.id == id).expect("it exists");
+                    shard.slots.clear();
+                    let member = shard.members[0].id.clone();
+                    self.remove(&member);
+                }
+                Step::Remove(id) => self.remove(&id),
+                Step::Rebalance => {
+                    shards.iter_mut().for_each(|shard| shard.slots.clone_from(&slots))
+                }
+                step => panic!("{step:?} although a cluster exists and all nodes respond"),
+            }
+        }
+    }
+
+    #[test]
+    fn any_list_with_a_member_converges_on_its_cluster_or_is_refused() {
+        let mut done_count = 0;
+        for seed in 0..5000 {
+            let mut rng = fastrand::Rng::with_seed(seed);
+            let shard_size = [1, 3, 5][rng.usize(..3)];
+            let mut model = Model::random(&mut rng, shard_size);
+            let is_member = |node: &ObservedNode| matches!(node.state, NodeState::Member(_));
+            let is_done = (0..200).find_map(|_| {
+                assert!(model.nodes.iter().any(is_member), "seed {seed}: the cluster is lost");
+                match next_step(&model.nodes, Some(&model.view), shard_size, true) {
+                    Step::Done => return Some(true),
+                    Step::Refuse(_) | Step::Wait(_) => return Some(false),
+                    step => model.apply(step),
+                }
+                None
+            });
+            let shards = &model.view.shards;
+            let is_desired_state = model.nodes.iter().all(is_member)
+                && shards.len() * shard_size == model.nodes.len()
+                && shards.iter().all(|it| it.members.len() == shard_size && !it.slots.is_empty());
+            assert_eq!(is_done, Some(is_desired_state), "seed {seed}");
+            done_count += usize::from(is_desired_state);
+        }
+        assert!(done_count > 3500, "only {done_count} lists were reached");
     }
 
     #[test]

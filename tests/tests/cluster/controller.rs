@@ -1,8 +1,8 @@
 //! The controller (`cluster-cli operate`) reconciles the cluster with a node list under write load.
 //!
-//! Exit code of `cluster-cli` checked here: 4 (rejected, nothing changed).
+//! Exit codes of `cluster-cli` checked here: 4 (rejected, nothing changed) and 5 (unfinished).
 
-use quoris_tests::client::query;
+use quoris_tests::client::{query, query_text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::subprocess::{ProcessOutput, cli};
@@ -75,4 +75,51 @@ fn controller_rejects_incomplete_shard() {
     let output = operate(&[node]);
     assert_eq!(output.code, Some(4), "{output:?}");
     assert!(output.stderr.contains("1 nodes cannot be split into shards of 3"), "{output:?}");
+}
+
+/// Runs the controller for shards of one node.
+fn operate_unreplicated(nodes: &[&Node]) -> ProcessOutput {
+    let addresses: Vec<String> = nodes.iter().map(|node| node.address().to_string()).collect();
+    let names = addresses.iter().map(String::as_str);
+    cli(&["operate", "--once", "--replicas", "0"].into_iter().chain(names).collect::<Vec<_>>())
+}
+
+#[test]
+fn controller_moves_the_data_to_a_listed_shard_without_slots() {
+    let (unlisted, listed) = (Node::start(&[]), Node::start(&[]));
+    let (seed, added) = (unlisted.address().to_string(), listed.address().to_string());
+    assert_eq!(query_text(unlisted.address(), "SET key value"), "OK");
+    cli(&["add-shard", &added, "--empty", "--yes", "--node", &seed]).success();
+    operate_unreplicated(&[&listed]).success();
+    assert_eq!(query_text(listed.address(), "GET key"), "value");
+}
+
+#[test]
+fn controller_does_not_create_a_cluster_from_former_members() {
+    let mut cluster = Cluster::start(3, 1, &[]);
+    let addresses: Vec<String> = cluster.nodes.iter().map(|it| it.address().to_string()).collect();
+    cli(&["remove-shard", &addresses[1], "--yes", "--node", &addresses[0]]).success();
+    super::wiped::wipe(&mut cluster.nodes[2]);
+    cluster.nodes[2].restart();
+    let is_claimed = |node: &Node| query_text(node.address(), "CLUSTER INFO").contains("claimed");
+    wait::until("the node is claimed", || is_claimed(&cluster.nodes[2]).then_some(()));
+
+    let empty = Node::start(&[]);
+    for former in &cluster.nodes[1..] {
+        for nodes in [&[former][..], &[&empty, former]] {
+            let output = operate_unreplicated(nodes);
+            assert_eq!(output.code, Some(5), "{output:?}");
+            assert!(output.stderr.contains("no listed node is a member"), "{output:?}");
+        }
+    }
+    assert!(query_text(cluster.nodes[1].address(), "DBSIZE").contains("was removed"));
+    assert!(is_claimed(&cluster.nodes[2]));
+}
+
+#[test]
+fn controller_does_not_report_success_for_another_shard_size() {
+    let cluster = Cluster::start(3, 1, &[]);
+    let output = operate(&cluster.nodes);
+    assert_eq!(output.code, Some(5), "{output:?}");
+    assert!(output.stderr.contains("shard A has 1 node instead of 3"), "{output:?}");
 }
