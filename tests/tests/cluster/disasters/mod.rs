@@ -1,13 +1,16 @@
-//! `cluster-cli recover`, fencing, copies of data directories, poison commands and full disks.
+//! `cluster-cli recover`, fencing and copies of data directories.
 //!
 //! Exit codes of `cluster-cli` checked here: 1 (unavailable), 4 (rejected, nothing changed) and 5
 //! (incomplete).
+
+mod full_disk;
+mod poison;
 
 use std::fs;
 use std::net::Ipv4Addr;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use quoris_resp::Reply;
 use quoris_tests::client::{RespConnection, query, query_text, text};
@@ -733,170 +736,4 @@ fn a_rolled_back_directory_is_detected_after_the_leader_has_failed() {
     assert!(plan.contains(&format!("continues from {}", cluster.nodes[other].address())), "{plan}");
     wait_until_replicated(&cluster.nodes[victim], "key:0", "value");
     wait_until_check_passes(&cluster);
-}
-
-/// Restarts crashed nodes, as a service manager does, until `is_done`.
-fn supervise(cluster: &mut Cluster, is_done: impl Fn(&Cluster) -> bool) {
-    let mut processes: Vec<Option<Process>> = cluster.nodes.iter().map(|_| None).collect();
-    wait::until("the nodes stay up", || {
-        for (node, process) in cluster.nodes.iter_mut().zip(&mut processes) {
-            if node.has_exited() || process.as_mut().is_some_and(|it| it.try_finish().is_some()) {
-                node.kill();
-                *process = Some(Process::spawn(node.command(), ""));
-            }
-        }
-        is_done(cluster).then_some(())
-    });
-    // Safe mode survives a restart.
-    for (node, process) in cluster.nodes.iter_mut().zip(processes) {
-        if process.is_some() {
-            drop(process);
-            node.restart();
-        }
-    }
-}
-
-fn is_in_safe_mode(node: &Node) -> bool {
-    query(node.address(), &format!("GET {FIRST}"))
-        .is_ok_and(|reply| text(&reply).contains("safe mode"))
-}
-
-/// Sends a poison command between two writes that share its log entry.
-fn send_poison(leader: &Node) {
-    let mut conn = RespConnection::connect(leader.address()).expect("failed to connect");
-    let batch = format!("INCR {FIRST}before\r\nDEBUG ABORT-ON-APPLY\r\nINCR {FIRST}after\r\n");
-    conn.send(batch.as_bytes()).expect("failed to send");
-    while conn.reply().is_ok() {}
-}
-
-#[test]
-fn a_poison_command_is_skipped_on_all_replicas() {
-    let (mut cluster, files) = start_with_archive(1, 3);
-    fill(&cluster, "value");
-    let (backup, archive) = (files.back_up(&cluster, "backup"), files.path("archive"));
-    send_poison(&cluster.nodes[cluster.leader_of(FIRST)]);
-    // The last replica is without a leader if its log lacks the entry.
-    supervise(&mut cluster, |cluster| {
-        let states = cluster.nodes.iter().map(|node| query(node.address(), "CLUSTER HEALTH"));
-        let states: Vec<String> = states.flatten().map(|reply| text(&reply)).collect();
-        let stopped = states.iter().filter(|state| state.contains("safe mode")).count();
-        let last_index = |node: &Node| {
-            let reply = query(node.address(), r#"CLUSTER RECOVER {"request":"status"}"#).ok()?;
-            let json: serde_json::Value = serde_json::from_str(&text(&reply)).ok()?;
-            let last = &json["shard_log"]["last"];
-            Some((last[0].as_u64(), last[1].as_u64(), json["poison"].is_null()))
-        };
-        let logs: Vec<_> = cluster.nodes.iter().filter_map(last_index).collect();
-        let can_lead = |own: &(_, _, bool)| {
-            own.2 && logs.iter().any(|it| !it.2 && (it.0, it.1) <= (own.0, own.1))
-        };
-        logs.len() == 3 && stopped >= 2 && !logs.iter().any(can_lead)
-    });
-    wait_for_finding(&cluster, "is in safe mode: `quoris.abort` in log entry");
-
-    recover(&cluster, &[]).success();
-    for node in &cluster.nodes {
-        wait_until_replicated(node, &format!("{FIRST}before"), "1");
-        wait_until_replicated(node, &format!("{FIRST}after"), "1");
-    }
-    let events = cli(&["log", "events", &running_addresses(&cluster)[0]]).success();
-    assert!(events.contains("skips `quoris.abort`"), "{events}");
-    wait::until("the archive can be replayed", || {
-        let output = cli(&["backup", "verify", &backup, "--until", "0s", "--archive", &archive]);
-        (output.code == Some(0)).then_some(())
-    });
-    // The entry is still in the log.
-    kill(&mut cluster, &[0, 1, 2]);
-    cluster.nodes.iter_mut().for_each(Node::restart);
-    assert_filled(&cluster, "value");
-    wait_until_check_passes(&cluster);
-}
-
-#[test]
-fn a_standalone_node_recovers_from_two_poison_commands() {
-    let mut cluster = Cluster::from_nodes(1, vec![Node::start(&ARGUMENTS)]);
-    for count in ["1", "2"] {
-        send_poison(&cluster.nodes[0]);
-        supervise(&mut cluster, |cluster| is_in_safe_mode(&cluster.nodes[0]));
-        assert!(is_in_safe_mode(&cluster.nodes[0]));
-        recover(&cluster, &[]).success();
-        assert_eq!(send(&cluster, &format!("GET {FIRST}after")), count);
-    }
-}
-
-/// Makes positioned writes fail with `ENOSPC` while the file `$DISK_FULL` exists.
-const DISK_FULL_PRELOAD: &str = r#"
-#include <errno.h>
-#include <stdlib.h>
-#include <sys/syscall.h>
-#include <unistd.h>
-ssize_t pwrite64(int fd, const void *bytes, size_t len, off_t offset) {
-    if (access(getenv("DISK_FULL"), F_OK) == 0) {
-        errno = ENOSPC;
-        return -1;
-    }
-    return syscall(SYS_pwrite64, fd, bytes, len, offset);
-}
-"#;
-
-/// Starts three nodes. A node's disk is full while the file `full` exists in its directory.
-fn start_with_fillable_disks() -> Cluster {
-    let start_node = || {
-        let mut node = Node::prepare(&[], &ARGUMENTS);
-        let flag = format!("DISK_FULL={}", node.dir().join("full").display());
-        node.set_launcher(&["env", &node.compile_preload(DISK_FULL_PRELOAD), &flag]);
-        node.restart();
-        node
-    };
-    Cluster::bootstrap(1, (0..3).map(|_| start_node()).collect())
-}
-
-#[test]
-fn a_leader_steps_down_if_a_background_write_finds_its_disk_full() {
-    let cluster = start_with_fillable_disks();
-    // The leader writes its watermark within a second after a write, unless it has just done so.
-    wait::until("a leader has failed to write its watermark", || {
-        assert_eq!(send(&cluster, &format!("SET {FIRST} 1")), "OK");
-        let leader = &cluster.nodes[cluster.leader_of(FIRST)];
-        let (flag, filled_at) = (leader.dir().join("full"), Instant::now());
-        fs::write(&flag, "").expect("failed to create the file");
-        let has_failed = wait::until("the watermark is due", || {
-            let has_failed = leader.log().contains("write the watermark");
-            (has_failed || filled_at.elapsed() > Duration::from_secs(3)).then_some(has_failed)
-        });
-        if !has_failed {
-            fs::remove_file(flag).expect("failed to remove the file");
-        }
-        has_failed.then_some(())
-    });
-    wait::until("another node leads", || {
-        let accepts = |node: &Node| query_text(node.address(), "SET key 2") == "OK";
-        cluster.nodes.iter().any(accepts).then_some(())
-    });
-}
-
-#[test]
-fn a_full_disk_is_survived_without_a_restart() {
-    let mut cluster = start_with_fillable_disks();
-    fill(&cluster, "before");
-    let members = cluster.members_of(FIRST);
-    // First the leader's disk fills up, and then all disks.
-    for (full, value) in [(&members[..1], "one"), (&members[..], "all")] {
-        let flags: Vec<_> =
-            full.iter().map(|node| cluster.nodes[*node].dir().join("full")).collect();
-        let leader = cluster.nodes[cluster.leader_of(FIRST)].address();
-        flags.iter().for_each(|flag| fs::write(flag, "").expect("failed to create the file"));
-        assert_ne!(query_text(leader, "SET rejected 1"), "OK");
-        wait_for_finding(&cluster, "cannot write its log");
-        if full.len() == 1 {
-            fill(&cluster, value);
-            wait::until("the node redirects clients", || {
-                query_text(leader, "GET key:0").starts_with("MOVED").then_some(())
-            });
-        }
-        flags.iter().for_each(|flag| fs::remove_file(flag).expect("failed to remove the file"));
-        wait_until_check_passes(&cluster);
-        assert_filled(&cluster, "one");
-        assert!(!cluster.nodes.iter_mut().any(Node::has_exited));
-    }
 }

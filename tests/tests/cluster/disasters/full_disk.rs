@@ -1,0 +1,90 @@
+//! A node with a full disk stops leading, and resumes when space is available.
+
+use std::fs;
+use std::time::{Duration, Instant};
+
+use quoris_tests::client::query_text;
+use quoris_tests::cluster::Cluster;
+use quoris_tests::node::Node;
+use quoris_tests::wait;
+
+use super::{
+    ARGUMENTS, FIRST, assert_filled, fill, send, wait_for_finding, wait_until_check_passes,
+};
+
+/// Makes positioned writes fail with `ENOSPC` while the file `$DISK_FULL` exists.
+const DISK_FULL_PRELOAD: &str = r#"
+#include <errno.h>
+#include <stdlib.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+ssize_t pwrite64(int fd, const void *bytes, size_t len, off_t offset) {
+    if (access(getenv("DISK_FULL"), F_OK) == 0) {
+        errno = ENOSPC;
+        return -1;
+    }
+    return syscall(SYS_pwrite64, fd, bytes, len, offset);
+}
+"#;
+
+/// Starts three nodes. A node's disk is full while the file `full` exists in its directory.
+fn start_with_fillable_disks() -> Cluster {
+    let start_node = || {
+        let mut node = Node::prepare(&[], &ARGUMENTS);
+        let flag = format!("DISK_FULL={}", node.dir().join("full").display());
+        node.set_launcher(&["env", &node.compile_preload(DISK_FULL_PRELOAD), &flag]);
+        node.restart();
+        node
+    };
+    Cluster::bootstrap(1, (0..3).map(|_| start_node()).collect())
+}
+
+#[test]
+fn a_leader_steps_down_if_a_background_write_finds_its_disk_full() {
+    let cluster = start_with_fillable_disks();
+    // The leader writes its watermark within a second after a write, unless it has just done so.
+    wait::until("a leader has failed to write its watermark", || {
+        assert_eq!(send(&cluster, &format!("SET {FIRST} 1")), "OK");
+        let leader = &cluster.nodes[cluster.leader_of(FIRST)];
+        let (flag, filled_at) = (leader.dir().join("full"), Instant::now());
+        fs::write(&flag, "").expect("failed to create the file");
+        let has_failed = wait::until("the watermark is due", || {
+            let has_failed = leader.log().contains("write the watermark");
+            (has_failed || filled_at.elapsed() > Duration::from_secs(3)).then_some(has_failed)
+        });
+        if !has_failed {
+            fs::remove_file(flag).expect("failed to remove the file");
+        }
+        has_failed.then_some(())
+    });
+    wait::until("another node leads", || {
+        let accepts = |node: &Node| query_text(node.address(), "SET key 2") == "OK";
+        cluster.nodes.iter().any(accepts).then_some(())
+    });
+}
+
+#[test]
+fn a_full_disk_is_survived_without_a_restart() {
+    let mut cluster = start_with_fillable_disks();
+    fill(&cluster, "before");
+    let members = cluster.members_of(FIRST);
+    // First the leader's disk fills up, and then all disks.
+    for (full, value) in [(&members[..1], "one"), (&members[..], "all")] {
+        let flags: Vec<_> =
+            full.iter().map(|node| cluster.nodes[*node].dir().join("full")).collect();
+        let leader = cluster.nodes[cluster.leader_of(FIRST)].address();
+        flags.iter().for_each(|flag| fs::write(flag, "").expect("failed to create the file"));
+        assert_ne!(query_text(leader, "SET rejected 1"), "OK");
+        wait_for_finding(&cluster, "cannot write its log");
+        if full.len() == 1 {
+            fill(&cluster, value);
+            wait::until("the node redirects clients", || {
+                query_text(leader, "GET key:0").starts_with("MOVED").then_some(())
+            });
+        }
+        flags.iter().for_each(|flag| fs::remove_file(flag).expect("failed to remove the file"));
+        wait_until_check_passes(&cluster);
+        assert_filled(&cluster, "one");
+        assert!(!cluster.nodes.iter_mut().any(Node::has_exited));
+    }
+}
