@@ -43,6 +43,10 @@ impl Frontend for Gateway {
         self.instruments.process().memory_share()
     }
 
+    fn release_freed_memory(&self) {
+        self.instruments.process().purge_if_needed();
+    }
+
     fn poll_ready(&self, cx: &mut Context<'_>) -> Poll<()> {
         self.scripts.poll_idle(cx)
     }

@@ -108,6 +108,9 @@ pub trait Process {
     /// Returns unused memory to the operating system.
     fn purge(&self) {}
 
+    /// Purges if the node thread has freed enough memory to endanger the process limit.
+    fn purge_if_needed(&self) {}
+
     /// Blocks the node thread, for `DEBUG SLEEP`.
     fn sleep(&self, _duration: Duration) {}
 

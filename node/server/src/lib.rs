@@ -28,6 +28,7 @@ pub mod logging;
 mod node;
 mod permissions;
 pub mod process;
+mod purge;
 pub mod replay;
 mod system;
 

@@ -13,9 +13,10 @@ use rustix::process::{Resource, getrlimit};
 
 use crate::descriptors::DescriptorBudget;
 use crate::logging::Logging;
+use crate::purge;
 
 /// The page size in which jemalloc reports active memory.
-const PAGE_BYTES: u64 = 4096;
+pub(crate) const PAGE_BYTES: u64 = 4096;
 
 /// A node's view of a Linux process that uses jemalloc.
 #[derive(Clone, Debug)]
@@ -137,6 +138,7 @@ impl Process for SystemProcess {
         let mapped =
             [capacity_under(Resource::As, "VmSize:"), capacity_under(Resource::Data, "VmData:")];
         let capacity = physical.into_iter().chain(mapped).flatten().min();
+        purge::check(capacity.unwrap_or(u64::MAX), active);
         quoris_shard::ProcessMemory {
             capacity_bytes: capacity.map_or(u64::MAX, |capacity| capacity / self.nodes as u64),
             used_bytes: active / self.nodes as u64,
@@ -202,19 +204,12 @@ impl Process for SystemProcess {
     }
 
     fn purge(&self) {
-        use tikv_jemalloc_ctl::{Access as _, AsName as _, arenas};
-        let count = arenas::narenas::read().unwrap_or(0);
-        for arena in 0..count {
-            // A decay time of zero releases dirty pages immediately. The call fails for an unused
-            // arena, which has no pages to release.
-            let name = format!("arena.{arena}.dirty_decay_ms\0");
-            let decay = name.as_bytes().name();
-            let previous: Result<isize, _> = decay.read();
-            if let Ok(previous) = previous
-                && decay.write(0_isize).is_ok()
-            {
-                let _ = decay.write(previous);
-            }
+        purge::purge();
+    }
+
+    fn purge_if_needed(&self) {
+        if purge::is_check_due() {
+            self.memory_share();
         }
     }
 

@@ -27,6 +27,10 @@ pub trait Frontend {
     /// `/sys`.
     fn process_memory(&self) -> ProcessMemory;
 
+    /// Returns freed memory to the operating system if the process could otherwise exceed its
+    /// limit. Cheap enough to call for every entry.
+    fn release_freed_memory(&self);
+
     /// Whether background tasks may change data now. False while writes are paused.
     fn allows_background_writes(&self) -> bool;
 

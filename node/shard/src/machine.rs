@@ -101,6 +101,7 @@ impl StateMachine for ShardMachine {
         shard.time.observe_timestamp(stamp.now_ms);
         shard.engine.borrow_mut().set_term(entry.position.term);
         shard.limit_pre_images();
+        shard.frontend().release_freed_memory();
         if entry
             .tag
             .is_some_and(|tag| shard.frontend().apply_client_batch(tag, stamp, entry.position))
