@@ -539,3 +539,77 @@ fn repeated_command_names_get_an_error_instead_of_an_oversized_reply() {
         assert!(query_text(node.address(), &line).contains("OOM"), "{subcommand}");
     }
 }
+
+#[test]
+fn long_names_are_not_copied_into_the_logs() {
+    let node = Node::start(&[]);
+    let mut conn = RespConnection::connect(node.address()).unwrap();
+    let (longest, long) = ("n".repeat(1024), "n".repeat(50_000));
+    for request in [
+        &["CLIENT", "SETNAME"][..],
+        &["HELLO", "2", "SETNAME"],
+        &["CLIENT", "SETINFO", "LIB-NAME"],
+        &["CLIENT", "SETINFO", "LIB-VER"],
+    ] {
+        let mut call = |name| conn.call(&[request, &[name]].concat()).unwrap();
+        assert_eq!(call(&longest).as_error(), None, "{request:?}");
+        assert!(text(&call(&long)).contains("cannot be longer than 1024 bytes"), "{request:?}");
+    }
+    conn.call(&["ACL", "SETUSER", &long, "on", "nopass"]).unwrap();
+    conn.call(&["AUTH", &long, ""]).unwrap();
+    assert!(text(&conn.call(&["GET", "key"]).unwrap()).contains("NOPERM"));
+    let mut admin = RespConnection::connect(node.address()).unwrap();
+    let log = admin.call(&["ACL", "LOG"]).unwrap();
+    let client =
+        text(super::command_table::map_get(&log.as_slice().unwrap()[0], "client-info").unwrap());
+    assert_eq!(client.len(), 8192);
+}
+
+/// Makes the process read the file `$MEMINFO` instead of `/proc/meminfo`.
+const MEMINFO_PRELOAD: &str = r#"
+#include <stdlib.h>
+#include <string.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+int open64(const char *path, int flags, int mode) {
+    const int current_directory = -100;
+    if (strcmp(path, "/proc/meminfo") == 0) path = getenv("MEMINFO");
+    return syscall(SYS_openat, current_directory, path, flags, mode);
+}
+"#;
+
+#[test]
+fn rewriting_the_data_stays_within_physical_memory_also_during_replay() {
+    const LIMIT_KILOBYTES: u64 = 200 << 10;
+    let mut node = Node::prepare(&[], &["--appendfsync", "no", "--snapshot-log-bytes", "100gb"]);
+    let meminfo = node.dir().join("meminfo");
+    std::fs::write(&meminfo, format!("MemTotal: {LIMIT_KILOBYTES} kB\n")).unwrap();
+    let variable = format!("MEMINFO={}", meminfo.display());
+    node.set_launcher(&["env", &node.compile_preload(MEMINFO_PRELOAD), &variable]);
+    node.restart();
+    let fill = |bytes: usize| {
+        let is_rejected = |batch: &usize| {
+            let set = |key| format!("SETRANGE {bytes}:{key} {bytes} x");
+            oom_count(&pipeline(&node, (batch * 100..(batch + 1) * 100).map(set))) > 0
+        };
+        (0..1000).find(is_rejected).expect("the limit is enforced") * 100
+    };
+    let assert_peak_is_within_limit = |node: &Node| {
+        let status =
+            std::fs::read_to_string(format!("/proc/{}/status", node.pid().unwrap())).unwrap();
+        let kilobytes = |name| -> u64 {
+            let mut words = status.split_whitespace().skip_while(|word| *word != name);
+            words.nth(1).unwrap().parse().unwrap()
+        };
+        // The kernel can drop the pages of the executable.
+        let peak = kilobytes("VmHWM:") - kilobytes("RssFile:");
+        assert!(peak < LIMIT_KILOBYTES, "{peak} kB");
+    };
+    // The remaining keys separate the freed pages into runs that are too short for the new values.
+    let deleted = (0..fill(3000)).filter(|key| key % 16 > 0).map(|key| format!("DEL 3000:{key}"));
+    pipeline(&node, deleted);
+    fill(7000);
+    assert_peak_is_within_limit(&node);
+    restart_and_check_key_count(&mut node);
+    assert_peak_is_within_limit(&node);
+}

@@ -93,9 +93,22 @@ fn parse_options(args: Args<'_>) -> Result<Options<'_>> {
 ///
 /// # Errors
 /// Returns Redis's error if the name has anything but printable ASCII characters without spaces.
+/// Fails too if it is longer than [`NAME_BYTES_MAX`].
 pub(super) fn check_name(name: &[u8]) -> Result {
+    check_name_length(name)?;
     let is_valid = name.iter().all(|byte| (b'!'..=b'~').contains(byte));
     if is_valid { Ok(()) } else { Err(node_error::BAD_CLIENT_NAME) }
+}
+
+/// The longest name of a client or its library. Such names are copied into every entry of the slow
+/// log, the command log and the ACL log, and count toward no memory limit.
+const NAME_BYTES_MAX: usize = 1024;
+
+pub(super) fn check_name_length(name: &[u8]) -> Result {
+    if name.len() <= NAME_BYTES_MAX {
+        return Ok(());
+    }
+    Err(CommandError::text(format!("ERR Names cannot be longer than {NAME_BYTES_MAX} bytes.")))
 }
 
 /// Sets the connection's name. An empty name clears it.

@@ -142,7 +142,10 @@ impl Gateway {
         let denied = &self.stats.acl_denials[reason as usize];
         denied.set(denied.get() + 1);
         let (limit, now_ms) = (self.config.borrow().acllog_max_len(), self.clock.unix_ms());
-        let client = describe_client(self, session);
+        let mut client = describe_client(self, session);
+        // The description includes the name of the user, which can have any length.
+        client.truncate(client.floor_char_boundary(8 * NAME_BYTES_MAX));
+        client.shrink_to_fit();
         let (id, count, created_ms, updated_ms) = (0, 1, now_ms, now_ms);
         let record =
             Record { id, count, reason, context, object, user, client, created_ms, updated_ms };

@@ -5,7 +5,7 @@ use quoris_engine::{Args, CommandError, Result, error};
 use quoris_resp::Writer;
 
 use super::{ADMIN, subcommand_spec};
-use crate::commands::hello::{check_name, set_name};
+use crate::commands::hello::{check_name, check_name_length, set_name};
 use crate::observe::traces::TraceParent;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 use crate::session::ReplyMode;
@@ -75,7 +75,7 @@ pub(super) const SETINFO: NodeCommand = NodeCommand::new(
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .redis_difference(
             "`TRACEPARENT` sets the W3C Trace Context parent of the connection's subsequent \
-             commands; an empty value clears it.",
+             commands; an empty value clears it. The other values may have at most 1,024 bytes.",
         ),
     setinfo,
 );
@@ -84,7 +84,8 @@ pub(super) const SETINFO: NodeCommand = NodeCommand::new(
 pub(super) const SETNAME: NodeCommand = NodeCommand::new(
     subcommand_spec("setname", "2.6.9", "Names the connection.")
         .sub_args(&[string("connection-name")])
-        .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
+        .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
+        .redis_difference("The name may have at most 1,024 bytes."),
     setname,
 );
 
@@ -154,6 +155,7 @@ fn setinfo(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
             return Err(CommandError::text(format!("ERR Unrecognized option '{option}'")));
         }
     };
+    check_name_length(&args[3])?;
     check_name(&args[3]).map_err(|_| {
         CommandError::text(format!(
             "ERR {name} cannot contain spaces, newlines or special characters."
