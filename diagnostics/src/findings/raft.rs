@@ -68,6 +68,17 @@ fn check_shard(
             ));
         }
         findings.extend(state.is_reconfiguring.then(|| reconfiguring_finding(name)));
+    } else if shard.slots.is_empty()
+        && topology.confirmed_leader().is_some()
+        && shard.members.iter().all(|member| status.report(&member.id).is_none())
+    {
+        let finding = Finding::broken(
+            format!("{name} owns no slots, and none of its nodes is reachable"),
+            "Restart its nodes, or run an interrupted add-shard again. Otherwise remove the shard, \
+             after canceling any migration to it.",
+        );
+        let seed = status.suggested_seed();
+        findings.push(finding.with_fix(format_args!("remove-shard {} --node {seed}", shard.id)));
     } else {
         let mut voters: Vec<&str> = group.voters().iter().map(String::as_str).collect();
         if voters.is_empty() {

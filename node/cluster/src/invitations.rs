@@ -11,7 +11,9 @@ use std::rc::Rc;
 use futures::future::join_all;
 use quoris_consensus::ProposeError;
 use quoris_topology::format::Liveness;
-use quoris_topology::{Address, Change, Node, NodeId, Plan, Secret, Shard, ShardId, Topology};
+use quoris_topology::{
+    Address, Change, ChangeError, Node, NodeId, Plan, Secret, Shard, ShardId, Topology,
+};
 use tokio::time::{sleep, timeout};
 
 use super::Cluster;
@@ -65,12 +67,22 @@ impl Cluster {
         }
         self.ensure_host_recorded(local_host).await?;
         let topology = self.topology();
-        let change = match topology.node(node) {
-            Some(existing) => change_for_known_node(existing, address, choice)?,
-            None => change_for_new_node(&topology, (node, address), choice)?,
-        };
-        self.commit_change(&change).await?;
-        self.wait_for_topology(|topology| topology.node(node).is_some()).await?;
+        let is_added = |topology: &Topology| topology.node(node).is_some();
+        let mut is_known = is_added(&topology);
+        if !is_known {
+            let change = change_for_new_node(&topology, (node, address.clone()), choice)?;
+            match self.commit_change(&change).await {
+                // An earlier request has added it, and the local topology lags.
+                Err(reason) if reason == ChangeError::NodeExists(node).to_string() => {
+                    is_known = true
+                }
+                result => result?,
+            }
+            self.wait_for_topology(is_added).await?;
+        }
+        if is_known && let Some(existing) = self.topology().node(node) {
+            self.commit_change(&change_for_known_node(existing, address, choice)?).await?;
+        }
         let secret = Secret(self.bootstrap_config.secret().reveal().to_owned());
         let plan = Plan::invitation(
             &self.topology(),

@@ -235,3 +235,33 @@ fn every_membership_command_can_be_interrupted_and_rerun() {
         assert_eq!(query_text(nodes[6].address(), "GET key"), "value");
     }
 }
+
+#[test]
+fn a_shard_whose_invitation_was_repeated_and_never_used_can_be_removed() {
+    let cluster = Cluster::start(1, 3, ARGUMENTS);
+    let invited = Node::start(ARGUMENTS);
+    let (id, port, bus_port) = (node_id(&invited), invited.address().port(), invited.bus_port());
+    let invite = format!("CLUSTER INVITE {id} 127.0.0.1 {port} {bus_port} NEWSHARD\r\n");
+    // Each member draws a shard ID, because it has not seen the other requests yet.
+    let connect = |node: &Node| RespConnection::connect(node.address()).expect("failed to connect");
+    let mut connections: Vec<_> = cluster.nodes.iter().map(connect).collect();
+    for connection in &mut connections {
+        connection.send(invite.as_bytes()).expect("failed to send");
+    }
+    for connection in &mut connections {
+        let reply = connection.reply().expect("the server replies");
+        assert!(
+            reply.as_error().is_none_or(|it| it.ends_with("may still be applied")),
+            "{reply:?}"
+        );
+    }
+
+    let advice = wait::until("`doctor` suggests removing the shard", || {
+        let output = cli(&["doctor", "--json", &address(&cluster.nodes[0])]);
+        let report: serde_json::Value = output.stdout.parse().ok()?;
+        let command = report["findings"][0]["command"].as_str()?;
+        command.contains("remove-shard").then(|| format!("{command} --yes"))
+    });
+    cli(&advice.split(' ').skip(1).collect::<Vec<_>>()).success();
+    cluster.wait_until_healthy();
+}

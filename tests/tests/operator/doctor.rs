@@ -113,6 +113,13 @@ impl Recovery<'_> {
         {
             self.reconnect_nodes()?;
         }
+        // An interrupted `add-shard` can leave a shard whose node has not joined, and has its own ID.
+        let mut commands = problems().filter_map(|finding| finding.command.as_ref());
+        if let Some(command) = commands.find(|command| command.starts_with("remove-shard "))
+            && problems().any(|finding| finding.explanation.contains(" ID "))
+        {
+            return self.run_advised(command);
+        }
         for finding in problems() {
             let is_subject = |address: &&SocketAddr| finding.text.starts_with(&address.to_string());
             let (Some(command), Some(subject)) =
