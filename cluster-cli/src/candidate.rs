@@ -280,10 +280,10 @@ fn classify(new_nodes: &[NewNode]) -> CliResult<InitialState> {
             missing,
         });
     }
-    if let Some(claimed) = new_nodes.iter().find(|node| node.lost_writes_warning().is_some()) {
+    if let Some(claimed) = new_nodes.iter().find(|node| node.is_claimed()) {
         return Err(CliError::aborted(format!(
-            "{} holds keys and is at the address of a member of a running cluster; bring it back \
-             with `cluster-cli replace-node`",
+            "{} is at the address of a member of a running cluster; bring it back with \
+             `cluster-cli replace-node`, or run CLUSTER RESET on it if that cluster is gone",
             claimed.address
         )));
     }

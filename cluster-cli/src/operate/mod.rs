@@ -48,6 +48,9 @@ const RETRY_TIMEOUT: Duration = Duration::from_mins(2);
 /// How long `--once` waits for a cluster that needs no step to become healthy, as after an
 /// election.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long empty nodes are observed before they form a cluster. If they are members that lost their
+/// data, their former peers need this long to claim them.
+const CLAIM_WAIT: Duration = Duration::from_secs(5);
 
 /// Runs the command.
 pub async fn run(args: &Operate) -> CliResult {
@@ -60,7 +63,8 @@ pub async fn run(args: &Operate) -> CliResult {
         )));
     }
     let mut signals = ShutdownSignals::listen()?;
-    let controller = Controller { args, shard_size, resets_removed: true, cluster: None };
+    let controller =
+        Controller { args, shard_size, resets_removed: true, cluster: None, unclaimed: Vec::new() };
     tokio::select! {
         result = controller.run() => result,
         () = signals.wait() => Ok(()),
@@ -75,6 +79,8 @@ struct Controller<'a> {
     resets_removed: bool,
     /// The ID of the first cluster that a round has found. The controller changes no other.
     cluster: Option<String>,
+    /// The empty nodes for which [`CLAIM_WAIT`] has passed.
+    unclaimed: Vec<ObservedNode>,
 }
 
 /// Why a round took no step.
@@ -175,6 +181,12 @@ impl Controller<'_> {
             Step::Refuse(reason) => {
                 self.resets_removed &= view.is_none();
                 return Ok(Some(IdleReason::Blocked(reason)));
+            }
+            Step::Form(_) if observed != self.unclaimed => {
+                eprint_line("all nodes are empty; waiting to see whether a cluster claims them");
+                sleep(CLAIM_WAIT).await;
+                self.unclaimed = observed;
+                return Ok(None);
             }
             step => {
                 self.resets_removed |= matches!(step, Step::RemoveShard(_));

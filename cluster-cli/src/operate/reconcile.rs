@@ -8,7 +8,7 @@ use crate::{
 };
 
 /// An address that should have a cluster member, and what was found there.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ObservedNode {
     pub address: Address,
     pub state: NodeState,
@@ -17,6 +17,13 @@ pub struct ObservedNode {
 impl ObservedNode {
     fn is_empty(&self) -> bool {
         self.empty_id().is_some()
+    }
+
+    fn id(&self) -> Option<&str> {
+        match &self.state {
+            NodeState::Member(id) => Some(id),
+            _ => self.empty_id(),
+        }
     }
 
     /// The ID of the node, if it is empty.
@@ -99,6 +106,12 @@ pub fn next_step(
             node.address
         ));
     }
+    for (index, node) in nodes.iter().enumerate().filter(|(_, node)| node.id().is_some()) {
+        if let Some(other) = nodes[..index].iter().find(|other| other.id() == node.id()) {
+            let (first, second) = (&other.address, &node.address);
+            return Step::Refuse(format!("{first} and {second} are the same node; list it once"));
+        }
+    }
     let Some(view) = view else { return bootstrap(nodes, shard_size) };
     if let Some(node) = nodes.iter().find(|node| resets_removed && node.state == NodeState::Removed)
     {
@@ -124,7 +137,8 @@ pub fn next_step(
         return Step::Remove(replaced.id.clone());
     }
     let desired_shards = nodes.len() / shard_size;
-    scale_in(nodes, view, &empty, shard_size, desired_shards)
+    check_reachable(nodes, view, shard_size)
+        .or_else(|| scale_in(nodes, view, &empty, shard_size, desired_shards))
         .or_else(|| scale_out(nodes, view, &empty, shard_size))
         .unwrap_or_else(|| verify(nodes, view, shard_size))
 }
@@ -138,15 +152,45 @@ fn bootstrap(nodes: &[ObservedNode], shard_size: usize) -> Step {
     let Some(former) = nodes.iter().find(|node| !matches!(node.state, NodeState::Empty(_))) else {
         return Step::Form(addresses(if shard_size == 1 { nodes } else { &nodes[..shard_size] }));
     };
-    let (event, remedy) = match former.state {
-        NodeState::Removed => ("was removed from a cluster", "CLUSTER RESET on the removed nodes"),
-        _ => ("lost its data as a member of a cluster", "`cluster-cli create`"),
+    let event = match former.state {
+        NodeState::Removed => "was removed from a cluster",
+        _ => "lost its data as a member of a cluster",
     };
     Step::Refuse(format!(
         "{} {event}, and no listed node is a member; list a member of that cluster, or run \
-         {remedy} to start a new, empty one",
+         CLUSTER RESET on such nodes to start a new, empty one",
         former.address
     ))
+}
+
+/// Refuses a list that would need listed members to change shards, which usually means that the
+/// shard size is wrong.
+fn check_reachable(nodes: &[ObservedNode], view: &View, shard_size: usize) -> Option<Step> {
+    let oversized = view.shards.iter().position(|shard| listed_count(shard, nodes) > shard_size);
+    let is_kept = |shard: &&Shard| {
+        !shard.slots.is_empty() && listed_count(shard, nodes) == shard.members.len()
+    };
+    let has_too_many = view.shards.iter().filter(is_kept).count() > nodes.len() / shard_size;
+    let undersized =
+        view.shards.iter().position(|it| has_too_many && it.members.len() < shard_size);
+    oversized.or(undersized).map(|index| wrong_size(view, index, shard_size))
+}
+
+fn wrong_size(view: &View, shard_index: usize, shard_size: usize) -> Step {
+    Step::Refuse(format!(
+        "shard {} has {} instead of {shard_size}; check --replicas, or use `cluster-cli \
+         remove-node` or `remove-shard` to free nodes",
+        shard_letter(shard_index),
+        pluralize(view.shards[shard_index].members.len() as u64, "node")
+    ))
+}
+
+/// The number of listed nodes that are members of `shard`.
+fn listed_count(shard: &Shard, nodes: &[ObservedNode]) -> usize {
+    let is_member = |node: &&ObservedNode| {
+        shard.members.iter().any(|member| is_desired(member, std::slice::from_ref(node)))
+    };
+    nodes.iter().filter(is_member).count()
 }
 
 /// Compares the cluster with the list when no step is left.
@@ -161,17 +205,12 @@ fn verify(nodes: &[ObservedNode], view: &View, shard_size: usize) -> Step {
         ));
     }
     if let Some(index) = view.shards.iter().position(|shard| shard.members.len() != shard_size) {
-        return Step::Refuse(format!(
-            "shard {} has {} instead of {shard_size}; check --replicas, or use `cluster-cli \
-             remove-node` or `remove-shard` to free nodes",
-            shard_letter(index),
-            pluralize(view.shards[index].members.len() as u64, "node")
-        ));
+        return wrong_size(view, index, shard_size);
     }
-    if view.members().count() != nodes.len() {
-        return Step::Refuse("two listed addresses lead to the same node; list it once".into());
+    match nodes.iter().find(|node| node.is_empty()) {
+        Some(node) => Step::Refuse(format!("{} fits into no shard", node.address)),
+        None => Step::Done,
     }
-    Step::Done
 }
 
 /// Whether a replacement was interrupted: another member of the shard has this one's address and
@@ -224,10 +263,10 @@ fn scale_in(
     if has_surplus_shard {
         // The controller finds the cluster only through listed members, so one must remain. Both
         // counts fall during a removal, so an interrupted removal continues with the same shard.
-        let listed_count =
-            |shard: &Shard| shard.members.iter().filter(|member| is_desired(member, nodes)).count();
-        let shard =
-            view.shards.iter().min_by_key(|shard| (listed_count(shard), shard.slot_count()))?;
+        let shard = view
+            .shards
+            .iter()
+            .min_by_key(|shard| (listed_count(shard, nodes), shard.slot_count()))?;
         return Some(Step::RemoveShard(shard.id.clone()));
     }
     let own_shard = &view.shards[view.shard_index_of(&undesired.id)?];
@@ -324,6 +363,13 @@ mod tests {
     }
 
     #[test]
+    fn node_with_two_addresses_is_refused() {
+        let mut nodes = observed_nodes(&healthy_view(), "mmmmmmeee");
+        nodes[8].state = nodes[6].state.clone();
+        assert!(matches!(next_step(&nodes, Some(&healthy_view()), 3, true), Step::Refuse(_)));
+    }
+
+    #[test]
     fn desired_state_needs_no_step() {
         assert_eq!(step_for("mmmmmm"), Step::Done);
         assert!(matches!(step_for("mmmmms"), Step::Wait(_)), "an unreachable node may come back");
@@ -408,7 +454,10 @@ mod tests {
             model.nodes = model.view.members().map(member).collect();
             rng.shuffle(&mut model.nodes);
             model.nodes.truncate(count);
-            let empty = |address| ObservedNode { address, state: NodeState::Empty("new".into()) };
+            let empty = |address| ObservedNode {
+                state: NodeState::Empty(format!("new {address}")),
+                address,
+            };
             model.nodes.extend(addresses.take(length - model.nodes.len()).map(empty));
             rng.shuffle(&mut model.nodes);
             model
@@ -449,7 +498,9 @@ mod tests {
             let slots = healthy_view().shards.remove(0).slots;
             let shards = &mut self.view.shards;
             match step {
-                Step::Reset(address) => self.set_state(&address, NodeState::Empty("new".into())),
+                Step::Reset(address) => {
+                    self.set_state(&address, NodeState::Empty(format!("new {address}")))
+                }
                 Step::Replace(old, new) => {
                     self.join(self.view.shard_index_of(&old).expect("it is a member"), &new);
                     self.remove(&old);
@@ -476,18 +527,18 @@ mod tests {
     }
 
     #[test]
-    fn any_list_with_a_member_converges_on_its_cluster_or_is_refused() {
+    fn any_list_with_a_member_converges_on_its_cluster_or_is_refused_at_once() {
         let mut done_count = 0;
         for seed in 0..5000 {
             let mut rng = fastrand::Rng::with_seed(seed);
             let shard_size = [1, 3, 5][rng.usize(..3)];
             let mut model = Model::random(&mut rng, shard_size);
             let is_member = |node: &ObservedNode| matches!(node.state, NodeState::Member(_));
-            let is_done = (0..200).find_map(|_| {
+            let is_done = (0..200).find_map(|round| {
                 assert!(model.nodes.iter().any(is_member), "seed {seed}: the cluster is lost");
                 match next_step(&model.nodes, Some(&model.view), shard_size, true) {
                     Step::Done => return Some(true),
-                    Step::Refuse(_) | Step::Wait(_) => return Some(false),
+                    Step::Refuse(_) if round == 0 => return Some(false),
                     step => model.apply(step),
                 }
                 None

@@ -123,3 +123,19 @@ fn controller_does_not_report_success_for_another_shard_size() {
     assert_eq!(output.code, Some(5), "{output:?}");
     assert!(output.stderr.contains("shard A has 1 node instead of 3"), "{output:?}");
 }
+
+#[test]
+fn no_cluster_is_created_at_the_address_of_a_wiped_member() {
+    let mut cluster = Cluster::start(2, 1, &["--cluster-require-join", "yes"]);
+    super::wiped::wipe(&mut cluster.nodes[1]);
+    cluster.nodes[1].restart();
+    let output = operate_unreplicated(&[&cluster.nodes[1]]);
+    assert!(output.stderr.contains("lost its data as a member"), "{output:?}");
+    let address = cluster.nodes[1].address().to_string();
+    let output = cli(&["create", "--yes", "--replicas", "0", &address]);
+    assert_eq!(output.code, Some(4), "{output:?}");
+
+    cluster.nodes[0].kill();
+    assert_eq!(query_text(cluster.nodes[1].address(), "CLUSTER RESET"), "OK");
+    operate_unreplicated(&[&cluster.nodes[1]]).success();
+}
