@@ -85,8 +85,9 @@ pub fn diagnose(status: &ClusterStatus) -> Vec<Finding> {
     let mut findings = Vec::new();
     findings.extend(raft::check(status));
     findings.extend(recovery::check(status));
-    findings.extend(slots::check(status));
+    // A shard should have all its nodes before it gets slots.
     findings.extend(shards::check(status));
+    findings.extend(slots::check(status));
     findings.extend(consistency::check(status));
     findings.extend(nodes::check(status));
     if !accepts_changes(status) {
