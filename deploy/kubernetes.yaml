@@ -331,9 +331,9 @@ spec:
           resources:
             requests:
               cpu: 1000m
-              memory: 1408Mi
+              memory: 1664Mi
             limits:
-              memory: 1408Mi
+              memory: 1664Mi
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

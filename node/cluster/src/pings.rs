@@ -63,6 +63,9 @@ struct PingPayload {
     /// The bytes of memory that the sender can use.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     memory_capacity: Option<u64>,
+    /// The unused part of `memory_capacity`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    free_memory: Option<u64>,
     /// The sender's fence, if the recipient was declared lost.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     fence: Option<Fence>,
@@ -220,6 +223,7 @@ impl Cluster {
             moves,
             quorum_loss: self.quorum_loss(),
             memory_capacity: self.memory_capacities.local.get(),
+            free_memory: self.memory_capacities.local_free.get(),
             fence: self.fence_for(to),
             recoveries: (!self.is_fenced()).then(|| self.topology().recoveries().to_vec()),
             copy_check: self.copy_check_for(to),
@@ -248,6 +252,7 @@ impl Cluster {
             moves,
             quorum_loss,
             memory_capacity,
+            free_memory,
             fence,
             recoveries: _,
             copy_check: _,
@@ -270,6 +275,9 @@ impl Cluster {
         if let (Some(shard), Some(term)) = (shard, leader_term) {
             self.record_leader_hint(shard, node, term);
             self.shard_voters.borrow_mut().insert(shard, voters);
+        }
+        if let Some(bytes) = free_memory {
+            self.memory_capacities.free_by_peer.borrow_mut().insert(node.raft_id(), bytes);
         }
         if shard == Some(self.bootstrap_config.shard().id) {
             self.learn_relayed_versions(shard_versions);

@@ -127,7 +127,10 @@ impl Gateway {
         }
         self.shard.note_allocation(capacity - session.memory_bytes.get());
         self.sessions.set_memory_usage(session, capacity);
-        if self.shard.headroom() == 0 {
+        if capacity / 2 > self.shard.output_bytes_max() {
+            // One command can append to a client many times, and the buffer could not double again.
+            self.evict_client(session, capacity);
+        } else if self.shard.headroom() == 0 {
             self.evict_clients();
         }
     }

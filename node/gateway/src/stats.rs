@@ -8,6 +8,10 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+/// Bounds on the error codes that `INFO errorstats` lists.
+const SCRIPT_ERROR_CODES_MAX: usize = 128;
+const ERROR_CODE_BYTES_MAX: usize = 128;
+
 /// Number of power-of-two ranges in a latency histogram. It covers 2^40 ns, about 18 minutes.
 const OCTAVES: usize = 40;
 /// Buckets per power of two, which makes each at most 12.5 % wide.
@@ -200,13 +204,22 @@ impl Stats {
 
     /// Counts an error reply by its code.
     pub fn record_error(&self, code: &str) {
+        self.record_error_within(code, 2 * SCRIPT_ERROR_CODES_MAX);
+    }
+
+    /// Counts an error reply whose code a script has chosen. Such codes leave room for the others.
+    pub fn record_script_error(&self, code: &str) {
+        self.record_error_within(code, SCRIPT_ERROR_CODES_MAX);
+    }
+
+    /// A new code that is too long, or beyond `codes_max`, counts only toward the total.
+    fn record_error_within(&self, code: &str, codes_max: usize) {
         self.error_replies.set(self.error_replies.get() + 1);
         let mut errors = self.errors.borrow_mut();
-        match errors.get_mut(code) {
-            Some(count) => *count += 1,
-            None => {
-                errors.insert(code.to_owned(), 1);
-            }
+        if let Some(count) = errors.get_mut(code) {
+            *count += 1;
+        } else if errors.len() < codes_max && code.len() <= ERROR_CODE_BYTES_MAX {
+            errors.insert(code.to_owned(), 1);
         }
     }
 

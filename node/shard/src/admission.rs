@@ -32,7 +32,10 @@ const BUFFER_BYTES_MIN: u64 = 2 << 20;
 const TOPOLOGY_AMPLIFICATION: u64 = 24;
 /// A topology of at most this many encoded bytes fits into the memory reserve of the process, so
 /// passwords can still be changed on a full node.
-const SMALL_TOPOLOGY_BYTES: usize = 256 << 10;
+const SMALL_TOPOLOGY_BYTES: u64 = 256 << 10;
+
+/// The memory of a node beyond its data and their fragmentation, mostly the log cache.
+const OVERHEAD_BYTES: u64 = 48 << 20;
 
 /// An upper bound for the bytes that a step produces before its last element.
 const STEP_BYTES_TYPICAL: usize = 1 << 20;
@@ -53,6 +56,8 @@ pub(crate) struct Headroom {
     peak_capacity_bytes: Cell<u64>,
     /// Whether another voter has much less memory than this node.
     is_limited_by_voter: Cell<bool>,
+    /// The last `maxmemory` that was reported as too high.
+    reported_maxmemory: Cell<u64>,
     /// When the memory limit for pre-images was last set.
     pre_images_limited_at: Cell<Option<Instant>>,
 }
@@ -104,15 +109,16 @@ impl Shard {
     }
 
     /// Admits a topology change that adds `bytes` of encoded client data, such as ACL rules or
-    /// function libraries.
+    /// function libraries. Every node then needs up to `decoded_bytes` for its decoded form.
     ///
     /// # Errors
-    /// `-OOM` if the process could not hold the resulting topology with its log.
-    pub fn admit_topology_change(&self, bytes: usize) -> quoris_engine::Result {
+    /// `-OOM` if a node could not hold the resulting topology with its log.
+    pub fn admit_topology_change(&self, bytes: usize, decoded_bytes: u64) -> quoris_engine::Result {
         let total = self.cluster().topology().snapshot().len() + bytes;
+        let needed = total as u64 * TOPOLOGY_AMPLIFICATION + decoded_bytes;
         self.eviction.headroom.invalidate();
-        if total <= SMALL_TOPOLOGY_BYTES || total as u64 * TOPOLOGY_AMPLIFICATION <= self.headroom()
-        {
+        let free = self.headroom().min(self.cluster().peer_free_memory_min());
+        if needed <= free.max(SMALL_TOPOLOGY_BYTES * TOPOLOGY_AMPLIFICATION) {
             Ok(())
         } else {
             Err(OUT_OF_MEMORY)
@@ -236,10 +242,27 @@ impl Shard {
         self.eviction.headroom.bytes.get().unwrap_or_else(|| self.measure_headroom())
     }
 
+    /// Warns once per value if the process limit, which evicts nothing, may be reached before
+    /// `maxmemory`.
+    pub(crate) fn check_maxmemory(&self) {
+        let Some(MemoryLimit { bytes, policy: Some(_) }) = self.frontend().options().memory else {
+            return;
+        };
+        let headroom = &self.eviction.headroom;
+        let advised = (headroom.capacity_bytes.get() / 5 * 4).saturating_sub(OVERHEAD_BYTES);
+        if bytes > advised && headroom.reported_maxmemory.replace(bytes) != bytes {
+            tracing::warn!(
+                maxmemory = bytes,
+                advised,
+                "maxmemory is close to the process limit; writes may fail before keys are evicted"
+            );
+        }
+    }
+
     #[cold]
     pub(crate) fn measure_headroom(&self) -> u64 {
         let (headroom, memory) = (&self.eviction.headroom, self.frontend().process_memory());
-        self.cluster().set_memory_capacity(memory.capacity_bytes);
+        self.cluster().set_memory_capacity(memory.capacity_bytes, memory.used_bytes);
         let voter_capacity = self.cluster().voter_memory_capacity_min(memory.used_bytes);
         headroom.is_limited_by_voter.set(voter_capacity < memory.capacity_bytes / 8 * 7);
         let capacity = memory.capacity_bytes.min(voter_capacity);

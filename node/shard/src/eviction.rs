@@ -215,6 +215,7 @@ pub(crate) async fn run(shard: Rc<Shard>) {
         if check.is_multiple_of(CHECKS_PER_MEASUREMENT) {
             // Followers measure too, because they report their capacity to the leader.
             shard.measure_headroom();
+            shard.check_maxmemory();
         }
         sleep(CHECK_INTERVAL).await;
         if !shard.is_leader() {

@@ -6,7 +6,9 @@ use quoris_tests::node::Node;
 use quoris_tests::subprocess::cli;
 use quoris_tests::wait;
 
-use crate::single_node::memory_limits::{OOM, pipeline, start_with_memory_limit};
+use crate::single_node::memory_limits::{
+    OOM, pipeline, start_on_small_machine, start_with_memory_limit,
+};
 
 /// Short logs, and a timeout that a slow machine does not reach.
 const ARGUMENTS: [&str; 10] = [
@@ -185,4 +187,16 @@ fn migration_of_a_value_that_the_target_cannot_hold_is_canceled() {
         assert!(!target.has_exited(), "{}", target.log());
         assert_eq!(query_text(source.address(), "DEL b"), "1");
     }
+}
+
+#[test]
+fn acl_rules_must_fit_on_the_nodes_of_other_shards() {
+    let cluster = Cluster::bootstrap(2, vec![Node::start(&[]), start_on_small_machine(&[])]);
+    let mut conn = RespConnection::connect(cluster.nodes[0].address()).expect("failed to connect");
+    // The last rule is invalid, so nothing changes before the first node knows of the limit.
+    let request =
+        [&["ACL", "SETUSER", "u"][..], &vec!["(+get ~a)"; 100_000], &["invalid"]].concat();
+    wait::until("the change is rejected", || {
+        (text(&conn.call(&request).expect("the server replies")) == OOM).then_some(())
+    });
 }

@@ -578,32 +578,40 @@ int open64(const char *path, int flags, int mode) {
 }
 "#;
 
-#[test]
-fn rewriting_the_data_stays_within_physical_memory_also_during_replay() {
-    const LIMIT_KILOBYTES: u64 = 200 << 10;
-    let mut node = Node::prepare(&[], &["--appendfsync", "no", "--snapshot-log-bytes", "100gb"]);
+const PHYSICAL_KILOBYTES: u64 = 200 << 10;
+
+/// A node that sees a machine with [`PHYSICAL_KILOBYTES`] of memory. Nothing enforces that limit.
+pub fn start_on_small_machine(arguments: &[&str]) -> Node {
+    let mut node = Node::prepare(&[], arguments);
     let meminfo = node.dir().join("meminfo");
-    std::fs::write(&meminfo, format!("MemTotal: {LIMIT_KILOBYTES} kB\n")).unwrap();
+    std::fs::write(&meminfo, format!("MemTotal: {PHYSICAL_KILOBYTES} kB\n")).unwrap();
     let variable = format!("MEMINFO={}", meminfo.display());
     node.set_launcher(&["env", &node.compile_preload(MEMINFO_PRELOAD), &variable]);
     node.restart();
+    node
+}
+
+fn assert_peak_is_within_limit(node: &Node) {
+    let status = std::fs::read_to_string(format!("/proc/{}/status", node.pid().unwrap())).unwrap();
+    let kilobytes = |name| -> u64 {
+        let mut words = status.split_whitespace().skip_while(|word| *word != name);
+        words.nth(1).unwrap().parse().unwrap()
+    };
+    // The kernel can drop the pages of the executable.
+    let peak = kilobytes("VmHWM:") - kilobytes("RssFile:");
+    assert!(peak < PHYSICAL_KILOBYTES, "{peak} kB");
+}
+
+#[test]
+fn rewriting_the_data_stays_within_physical_memory_also_during_replay() {
+    let mut node =
+        start_on_small_machine(&["--appendfsync", "no", "--snapshot-log-bytes", "100gb"]);
     let fill = |bytes: usize| {
         let is_rejected = |batch: &usize| {
             let set = |key| format!("SETRANGE {bytes}:{key} {bytes} x");
             oom_count(&pipeline(&node, (batch * 100..(batch + 1) * 100).map(set))) > 0
         };
         (0..1000).find(is_rejected).expect("the limit is enforced") * 100
-    };
-    let assert_peak_is_within_limit = |node: &Node| {
-        let status =
-            std::fs::read_to_string(format!("/proc/{}/status", node.pid().unwrap())).unwrap();
-        let kilobytes = |name| -> u64 {
-            let mut words = status.split_whitespace().skip_while(|word| *word != name);
-            words.nth(1).unwrap().parse().unwrap()
-        };
-        // The kernel can drop the pages of the executable.
-        let peak = kilobytes("VmHWM:") - kilobytes("RssFile:");
-        assert!(peak < LIMIT_KILOBYTES, "{peak} kB");
     };
     // The remaining keys separate the freed pages into runs that are too short for the new values.
     let deleted = (0..fill(3000)).filter(|key| key % 16 > 0).map(|key| format!("DEL 3000:{key}"));
@@ -612,4 +620,65 @@ fn rewriting_the_data_stays_within_physical_memory_also_during_replay() {
     assert_peak_is_within_limit(&node);
     restart_and_check_key_count(&mut node);
     assert_peak_is_within_limit(&node);
+}
+
+#[test]
+fn a_message_that_matches_many_patterns_closes_the_subscriber() {
+    let node = start_on_small_machine(&[]);
+    let message = "m".repeat(3_000_000);
+    for is_own_message in [false, true] {
+        let connect = || RespConnection::connect(node.address()).unwrap();
+        let (mut subscriber, mut other) = (connect(), connect());
+        subscriber.call(&["HELLO", "3"]).unwrap();
+        for length in 1..150 {
+            subscriber.call(&["PSUBSCRIBE", &"*".repeat(length)]).unwrap();
+        }
+        let publisher = if is_own_message { &mut subscriber } else { &mut other };
+        assert_eq!(publisher.call(&["PUBLISH", "c", &message]).is_err(), is_own_message);
+        assert_eq!(query_text(node.address(), "PING"), "PONG");
+        assert_peak_is_within_limit(&node);
+    }
+}
+
+#[test]
+fn error_codes_of_scripts_are_not_kept_without_bound() {
+    let node = Node::start(&[]);
+    let fail = |code| format!("EVAL_RO \"return redis.error_reply({code} .. ' text')\" 0");
+    pipeline(&node, (0..3).map(|n| fail(format!("'L{n}' .. ('X'):rep(1000)"))));
+    pipeline(&node, (0..300).map(|n| fail(format!("'E{n}'"))));
+    pipeline(&node, ["SET key value".to_owned(), "LPOP key".to_owned()]);
+    let listed = query_text(node.address(), "INFO errorstats");
+    assert_eq!(listed.matches("errorstat_E").count(), 128, "{listed}");
+    assert!(listed.contains("errorstat_WRONGTYPE:") && !listed.contains("errorstat_L"), "{listed}");
+    assert_eq!(info(node.address(), "total_error_replies"), Some(304));
+}
+
+#[test]
+fn parsed_acl_rules_stay_within_physical_memory() {
+    let node = start_on_small_machine(&[]);
+    let mut conn = RespConnection::connect(node.address()).unwrap();
+    let mut set = |command: [&str; 2], rule: &str, count| {
+        text(&conn.call(&[&["ACL"][..], &command, &vec![rule; count]].concat()).unwrap())
+    };
+    for command in ["SETUSER", "SETROLE"] {
+        assert_eq!(set([command, "large"], "(+get ~a)", 300_000), OOM);
+    }
+    assert_eq!(set(["SETROLE", "shared"], "(+get ~a)", 5000), "OK");
+    let mut replies = (0..200).map(|n| set(["SETUSER", &format!("u{n}")], "role=shared", 1));
+    assert_eq!(replies.find(|reply| reply != "OK").as_deref(), Some(OOM));
+    assert_peak_is_within_limit(&node);
+}
+
+#[test]
+fn a_cache_evicts_at_the_advised_maxmemory_and_warns_above_it() {
+    const WARNING: &str = "maxmemory is close to the process limit";
+    let node =
+        start_on_small_machine(&["--maxmemory", "92mb", "--maxmemory-policy", "allkeys-lru"]);
+    for batch in 0..200 {
+        let set = |key| format!("SETRANGE {batch}:{key} 1000 x");
+        assert_eq!(oom_count(&pipeline(&node, (0..1000).map(set))), 0);
+    }
+    assert!(!node.log().contains(WARNING));
+    assert_eq!(query_text(node.address(), "CONFIG SET maxmemory 160mb"), "OK");
+    wait::until("the node warns", || node.log().contains(WARNING).then_some(()));
 }

@@ -46,9 +46,9 @@ capabilities:
   drop: [ALL]
 {{- end -}}
 
-{{- /* Pod memory: maxmemory of all nodes plus 25% overhead, plus 128 MiB for the process. */ -}}
+{{- /* Pod memory: maxmemory of all nodes plus 50% overhead, plus 128 MiB for the process. */ -}}
 {{- define "quoris.memory" -}}
-{{ add (div (mul .Values.memory .Values.nodes 5) 4) 128 }}Mi
+{{ add (div (mul .Values.memory .Values.nodes 3) 2) 128 }}Mi
 {{- end -}}
 
 {{- /* Arguments of the controller: the announced name of every node, grouped by shard. */ -}}

@@ -55,7 +55,12 @@ impl<'a> Message<'a> {
         let encoded = self.encoded(session.protocol.get());
         match publisher {
             Some(publisher) if publisher.id == session.id => {
-                publisher.messages.extend_from_slice(encoded)
+                publisher.messages.extend_from_slice(encoded);
+                // The messages are copied to the output afterwards.
+                if publisher.messages.len() > gateway.shard.output_bytes_max() / 2 {
+                    gateway.evict_for_oversized_reply(session, publisher.messages.len());
+                    *publisher.messages = Vec::new();
+                }
             }
             _ => {
                 if !session.try_append_raw(encoded) {

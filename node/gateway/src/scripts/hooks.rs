@@ -191,7 +191,7 @@ impl ScriptHooks for NodeScriptHooks {
         if let Some(script) = &*self.script.borrow()
             && !is_known
         {
-            script.gateway.stats.record_error(error.split(' ').next().unwrap_or_default());
+            script.gateway.stats.record_script_error(error.split(' ').next().unwrap_or_default());
         }
     }
 

@@ -17,6 +17,7 @@ use quoris_topology::codec::CHANGE_BYTES_MAX;
 use quoris_topology::{ByteString, Change, UserChange};
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::memory::record_memory;
 use super::table::{AclTable, record_key};
 use crate::gateway::Gateway;
 use crate::node_error;
@@ -107,7 +108,7 @@ async fn propose(gateway: &Gateway, change: &Change, deadline: Instant) -> Resul
         unreachable!("only ACL changes are proposed here");
     };
     if !set.is_empty() {
-        gateway.shard.admit_topology_change(bytes)?;
+        gateway.shard.admit_topology_change(bytes, record_memory(gateway, set))?;
     }
     let mut backoff = cluster.retry_backoff();
     loop {

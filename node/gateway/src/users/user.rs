@@ -19,7 +19,7 @@ pub(crate) const DEFAULT_USER: &[u8] = b"default";
 /// it means unrestricted.
 pub(crate) const SCRIPT_USER_COMMAND: &[u8] = b"quoris.user";
 /// Prefix of the rule that assigns roles.
-const ROLES_PREFIX: &[u8] = b"role=";
+pub(super) const ROLES_PREFIX: &[u8] = b"role=";
 /// Length of a password's SHA-256 digest in hex digits.
 const DIGEST_LEN: usize = 64;
 

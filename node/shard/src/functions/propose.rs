@@ -89,7 +89,7 @@ pub(super) async fn propose_libraries(
         )));
     }
     if !removes_only {
-        shard.admit_topology_change(bytes)?;
+        shard.admit_topology_change(bytes, 0)?;
     }
     let (mut is_in_doubt, mut backoff) = (false, cluster.retry_backoff());
     loop {

@@ -13,7 +13,9 @@ use super::subcommand_spec;
 use crate::gateway::Gateway;
 use crate::node_error;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
-use crate::users::{AclTable, DEFAULT_USER, Edit, RuleError, User, commit_change, read_file};
+use crate::users::{
+    AclTable, DEFAULT_USER, Edit, RuleError, User, admit_rules, commit_change, read_file,
+};
 
 const PER_USER_COMPLEXITY: &str = "O(N). Where N is the number of configured users.";
 pub(super) const CLUSTER_WIDE_NOTE: &str =
@@ -75,6 +77,7 @@ fn setuser(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Ou
     if has_whitespace(&name) {
         return Err(BAD_NAME);
     }
+    admit_rules(cx.gateway, &args)?;
     let rules: Vec<Vec<u8>> = args.from(3).map(<[u8]>::to_vec).collect();
     let edit = move |gateway: &Gateway| {
         let (existing, context) = (gateway.users.get(&name), gateway.rule_context());

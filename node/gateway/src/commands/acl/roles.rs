@@ -10,7 +10,7 @@ use super::change::{CLUSTER_WIDE_NOTE, commit_edit, remove_principals, rule_erro
 use super::users::{write_bulk_array, write_permissions};
 use crate::gateway::Gateway;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
-use crate::users::{AclTable, Edit, Role};
+use crate::users::{AclTable, Edit, Role, admit_rules};
 
 const fn subcommand_spec(name: &'static str, summary: &'static str, args: &'static [Arg]) -> Spec {
     Spec::new(name, Group::Server, "9.2.0", summary)
@@ -53,6 +53,7 @@ pub(super) const ROLES: NodeCommand =
     NodeCommand::new(subcommand_spec("roles", "Lists the names of the roles.", &[]), roles);
 
 fn setrole(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
+    admit_rules(cx.gateway, &args)?;
     let name = args[2].to_vec();
     let rules: Vec<Vec<u8>> = args.from(3).map(<[u8]>::to_vec).collect();
     let edit = move |gateway: &Gateway| {
