@@ -27,6 +27,10 @@ const OVERSHOOT_BYTES_MIN: u64 = 32 << 20;
 /// The limit on buffers in bytes when no headroom is left, so that clients can still read and
 /// delete.
 const BUFFER_BYTES_MIN: u64 = 2 << 20;
+/// The free memory that a request needs per argument.
+const ARGUMENT_BYTES: u64 = 512;
+/// This many arguments fit into the memory reserve of a full process.
+const ARGUMENTS_MIN: u64 = 32 << 10;
 /// Peak memory per byte of encoded topology. Its log grows to three times the size of its snapshot,
 /// and the log store, the metadata store and a compaction each hold copies of both.
 const TOPOLOGY_AMPLIFICATION: u64 = 24;
@@ -143,6 +147,13 @@ impl Shard {
     /// log record and the keyspace.
     pub fn request_bytes_max(&self) -> usize {
         (self.headroom() / 4).max(BUFFER_BYTES_MIN) as usize
+    }
+
+    /// The maximum number of arguments of one request. Their size does not bound its memory: a
+    /// command can build a table entry for each short argument, as `BLPOP` does for its keys.
+    #[inline]
+    pub fn request_arguments_max(&self) -> u32 {
+        (self.headroom() / ARGUMENT_BYTES).clamp(ARGUMENTS_MIN, i32::MAX as u64) as u32
     }
 
     /// Notes that `received_bytes` of an RDB file have been buffered, and returns the memory that

@@ -682,3 +682,28 @@ fn a_cache_evicts_at_the_advised_maxmemory_and_warns_above_it() {
     assert_eq!(query_text(node.address(), "CONFIG SET maxmemory 160mb"), "OK");
     wait::until("the node warns", || node.log().contains(WARNING).then_some(()));
 }
+
+#[test]
+fn the_number_of_arguments_is_bounded_by_the_free_memory() {
+    let node = start_on_small_machine(&[]);
+    let keys: Vec<String> = (0..1_500_000).map(|key| format!("{key:x}")).collect();
+    for (count, is_accepted) in [(250_000, true), (keys.len(), false)] {
+        let keys = keys[..count].iter().map(String::as_str);
+        let request: Vec<&str> = ["BLPOP"].into_iter().chain(keys).chain(["0.01"]).collect();
+        let reply = RespConnection::connect(node.address()).unwrap().call(&request);
+        assert_eq!(reply.is_ok_and(|reply| reply.as_error().is_none()), is_accepted);
+        assert_peak_is_within_limit(&node);
+    }
+}
+
+#[test]
+fn hot_key_tracking_does_not_keep_long_keys() {
+    let node = start_on_small_machine(&[]);
+    let mut conn = RespConnection::connect(node.address()).unwrap();
+    assert_eq!(text(&conn.call(&["HOTKEYS", "START", "METRICS", "1", "NET"]).unwrap()), "OK");
+    let padding = "k".repeat(500_000);
+    for number in 0..450 {
+        conn.call(&["GET", &format!("{number}{padding}")]).unwrap();
+    }
+    assert_peak_is_within_limit(&node);
+}

@@ -98,12 +98,12 @@ fn dispatch_commands(
     output: &mut Vec<u8>,
 ) -> (Progress, ParkReason) {
     let mut chunk = gateway.chunk.borrow_mut();
-    let mut offset = 0;
+    let (mut offset, arguments_max) = (0, gateway.shard.request_arguments_max());
     loop {
         // Before a client has authenticated, every command can change what is allowed next.
         let authenticated = session.authenticated.get();
         let commands_max = if authenticated { PREFETCH_BATCH } else { 1 };
-        let limits = quoris_resp::Limits { authenticated, ..gateway.limits.get() };
+        let limits = quoris_resp::Limits { authenticated, arguments_max, ..gateway.limits.get() };
         let state = &mut *session.input.borrow_mut();
         let parse_stop =
             chunk.parse(state, &limits, &gateway.registry, (input, offset), commands_max);

@@ -17,6 +17,8 @@ use crate::registry::CommandEntry;
 
 /// The table is pruned to at most this many keys when it exceeds twice as many.
 const KEYS_RETAINED: usize = 2000;
+/// Longer keys count only toward the totals, which bounds the memory of the table.
+const KEY_BYTES_MAX: usize = 1024;
 
 /// The options of `HOTKEYS START`.
 #[derive(Clone, Debug)]
@@ -105,7 +107,7 @@ impl HotKeysTracker {
         }
         self.sampled += usage;
         let share = usage.divided(keys.len());
-        for key in keys {
+        for key in keys.iter().filter(|key| key.len() <= KEY_BYTES_MAX) {
             match self.keys.get_mut(*key) {
                 Some(sum) => *sum += share,
                 None => drop(self.keys.insert((*key).into(), share)),
