@@ -48,6 +48,7 @@ pub fn check(capacity_bytes: u64, active_bytes: u64) {
     if dirty_bytes <= allowed_bytes || PURGING.try_lock().is_err() {
         return;
     }
+    #[expect(clippy::disallowed_methods, reason = "the simulation has no allocator to purge")]
     let spawn = || std::thread::Builder::new().name("purge".into()).spawn(purge);
     if dirty_bytes <= INLINE_BYTES_MAX || spawn().is_err() {
         purge();
