@@ -5,6 +5,10 @@ use super::error::SetError;
 use super::table::{self, DIRECTIVES};
 use super::{Config, Directive, Value};
 
+/// The longest value that `CONFIG SET` accepts. A parsed list takes many times the size of its
+/// text, and some values are copied into every `INFO` reply or sent to every node.
+const VALUE_BYTES_MAX: usize = 16 << 10;
+
 /// The result of a successful `CONFIG SET`. The caller applies the changes, and passes this to
 /// [`Config::undo`] if that fails.
 #[derive(Clone, Debug)]
@@ -105,6 +109,9 @@ impl Config {
     }
 
     fn parse_setting(&self, index: usize, value: &[u8]) -> Result<Value, String> {
+        if value.len() > VALUE_BYTES_MAX {
+            return Err(format!("argument must be at most {VALUE_BYTES_MAX} bytes long"));
+        }
         let text = str::from_utf8(value).map_err(|_| "argument must be UTF-8 text")?;
         DIRECTIVES[index].parse(&[text], &self.values[index])
     }
