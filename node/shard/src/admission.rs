@@ -41,6 +41,9 @@ const SMALL_TOPOLOGY_BYTES: u64 = 256 << 10;
 /// The memory of a node beyond its data and their fragmentation, mostly the log cache.
 const OVERHEAD_BYTES: u64 = 48 << 20;
 
+/// With an eviction policy, the data may be this many times as large as the headroom.
+const DATA_PER_HEADROOM: u64 = 8;
+
 /// An upper bound for the bytes that a step produces before its last element.
 const STEP_BYTES_TYPICAL: usize = 1 << 20;
 
@@ -54,6 +57,8 @@ pub(crate) struct Headroom {
     bytes: Cell<Option<u64>>,
     /// Bytes that may be allocated before the measurement is repeated.
     bytes_until_remeasure: Cell<u64>,
+    /// The result of [`Shard::process_eviction_limit`] for this measurement.
+    eviction_limit: Cell<Option<u64>>,
     /// The lowest capacity among this node and the other voters.
     capacity_bytes: Cell<u64>,
     /// The highest `capacity_bytes` since the node started.
@@ -69,6 +74,15 @@ pub(crate) struct Headroom {
 impl Headroom {
     pub(crate) fn invalidate(&self) {
         self.bytes.set(None);
+    }
+
+    /// Notes that about `bytes` were allocated or freed.
+    #[inline]
+    pub(crate) fn note_change(&self, bytes: u64) {
+        match self.bytes_until_remeasure.get().checked_sub(bytes) {
+            Some(remaining) => self.bytes_until_remeasure.set(remaining),
+            None => self.invalidate(),
+        }
     }
 }
 
@@ -94,7 +108,7 @@ impl Shard {
         if estimate.min > writable {
             let fits_after_eviction =
                 limit.is_some_and(|memory_limit| estimate.min <= overshoot_bytes_max(memory_limit));
-            let should_wait = fits_after_eviction && self.eviction.in_flight_bytes() > 0;
+            let should_wait = fits_after_eviction && self.is_evicting();
             return if should_wait { Admission::Wait } else { Admission::Reject };
         }
         // In-flight estimates are upper bounds. They delay a write until the real usage is known.
@@ -240,11 +254,7 @@ impl Shard {
     /// Notes that about `bytes` were allocated, so that the headroom is measured again in time.
     #[inline]
     pub fn note_allocation(&self, bytes: usize) {
-        let headroom = &self.eviction.headroom;
-        match headroom.bytes_until_remeasure.get().checked_sub(bytes as u64) {
-            Some(remaining) => headroom.bytes_until_remeasure.set(remaining),
-            None => headroom.invalidate(),
-        }
+        self.eviction.headroom.note_change(bytes as u64);
     }
 
     /// Returns how many more bytes this node may allocate, as last measured.
@@ -253,8 +263,28 @@ impl Shard {
         self.eviction.headroom.bytes.get().unwrap_or_else(|| self.measure_headroom())
     }
 
-    /// Warns once per value if the process limit, which evicts nothing, may be reached before
-    /// `maxmemory`.
+    /// The bytes of data above which keys are evicted to keep the process below its limit. If that
+    /// is at least `data_bytes`, the result may be a lower bound.
+    ///
+    /// The limit is proportional to the headroom, because an evicted key rarely frees a page. A
+    /// fixed target for the headroom would empty a fragmented cache, even an idle one. Buffers
+    /// count as free: they are released without eviction.
+    pub(crate) fn process_eviction_limit(&self, data_bytes: u64) -> u64 {
+        let lower_bound = self.headroom().saturating_mul(DATA_PER_HEADROOM);
+        if data_bytes <= lower_bound {
+            return lower_bound;
+        }
+        let cached = &self.eviction.headroom.eviction_limit;
+        cached.get().unwrap_or_else(|| {
+            // Both must be measured at the same time.
+            let free_bytes = self.measure_headroom().saturating_add(self.frontend().buffer_bytes());
+            let limit = free_bytes.saturating_mul(DATA_PER_HEADROOM);
+            cached.set(Some(limit));
+            limit
+        })
+    }
+
+    /// Warns once per value if the process limit may be reached before `maxmemory`.
     pub(crate) fn check_maxmemory(&self) {
         let Some(MemoryLimit { bytes, policy: Some(_) }) = self.frontend().options().memory else {
             return;
@@ -265,7 +295,7 @@ impl Shard {
             tracing::warn!(
                 maxmemory = bytes,
                 advised,
-                "maxmemory is close to the process limit; writes may fail before keys are evicted"
+                "maxmemory is close to the process limit; keys may be evicted before it is reached"
             );
         }
     }
@@ -281,6 +311,7 @@ impl Shard {
         headroom.peak_capacity_bytes.update(|peak| peak.max(capacity));
         let bytes = capacity.saturating_sub(memory.used_bytes);
         headroom.bytes.set(Some(bytes));
+        headroom.eviction_limit.set(None);
         // Small keys occupy several times the bytes of their requests.
         headroom.bytes_until_remeasure.set((bytes / 32).max(256 << 10));
         bytes

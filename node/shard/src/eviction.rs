@@ -8,6 +8,9 @@
 //! few microseconds, so between measurements the node estimates usage by adding proposed writes and
 //! subtracting pending evictions. When no key can be evicted, writes that need memory are rejected.
 //! That state is replicated as a setting, so that scripts behave the same on every replica.
+//!
+//! Fragmentation can fill the process before the data reaches `maxmemory`. Keys are therefore also
+//! evicted above [`Shard::process_eviction_limit`].
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -36,7 +39,7 @@ const MEASUREMENT_TTL: Duration = Duration::from_millis(50);
 /// How long a measurement is reused when usage is near the limit.
 const MEASUREMENT_TTL_NEAR_LIMIT: Duration = Duration::from_millis(1);
 
-/// An extra `maxmemory / SLACK_DIVISOR` bytes are evicted, so that not every batch has to evict.
+/// An extra `limit / SLACK_DIVISOR` bytes are evicted, so that not every batch has to evict.
 const SLACK_DIVISOR: u64 = 1024;
 
 /// An entry that allocates more bytes than this forces a new measurement.
@@ -76,11 +79,12 @@ impl Eviction {
             let bytes = self.in_flight.borrow_mut().pop_front().unwrap_or(0);
             self.used_bytes_estimate.set(self.used_bytes_estimate.get().saturating_sub(bytes));
             self.pending_free_bytes.set(self.pending_free_bytes.get() + bytes);
+            self.headroom.note_change(bytes);
         }
     }
 
     /// Bytes of the keys whose eviction has been proposed and not yet applied.
-    pub(crate) fn in_flight_bytes(&self) -> u64 {
+    fn in_flight_bytes(&self) -> u64 {
         self.in_flight.borrow().iter().sum()
     }
 }
@@ -105,6 +109,11 @@ impl Shard {
     #[inline]
     pub fn is_out_of_memory(&self) -> bool {
         self.eviction.is_full.get() != Some(false) && self.recheck_full()
+    }
+
+    /// Whether an eviction has been proposed and not yet applied.
+    pub fn is_evicting(&self) -> bool {
+        self.eviction.in_flight_bytes() > 0
     }
 
     /// Tries to evict keys, and returns whether memory is still full. Always false on a follower.
@@ -148,16 +157,24 @@ impl Shard {
 
     /// Runs one eviction step. Returns whether more must be evicted.
     fn evict_step(&self, limit: MemoryLimit, quota: usize) -> bool {
-        let excess = self.used_bytes(limit.bytes).saturating_sub(limit.bytes);
-        let Some(policy) = limit.policy.filter(|_| excess > 0) else {
-            self.set_full(excess > 0);
+        let used_bytes = self.used_bytes(limit.bytes);
+        let at_maxmemory = used_bytes > limit.bytes;
+        let Some(policy) = limit.policy else {
+            self.set_full(at_maxmemory);
             return false;
         };
+        let excess =
+            used_bytes.saturating_sub(limit.bytes.min(self.process_eviction_limit(used_bytes)));
+        if excess == 0 {
+            self.set_full(false);
+            return false;
+        }
         if !expiry::may_remove_keys(self) {
             return false;
         }
         let Ok(engine) = self.engine.try_borrow() else { return false };
-        let (target_bytes, now_ms) = (excess + limit.bytes / SLACK_DIVISOR, self.now_ms());
+        let (target_bytes, now_ms) =
+            (excess + (used_bytes - excess) / SLACK_DIVISOR, self.now_ms());
         let task = BackgroundTask::new("eviction-cycle", quota);
         let find_victims = |work: &mut WorkBudget| {
             let rng = &mut *self.rng.borrow_mut();
@@ -165,7 +182,7 @@ impl Shard {
         };
         let Victims { keys, bytes, is_exhausted } = self.step(&task, find_victims);
         drop(engine);
-        self.set_full(is_exhausted);
+        self.set_full(is_exhausted && at_maxmemory);
         if keys.is_empty() {
             return false;
         }

@@ -23,6 +23,9 @@ pub trait Frontend {
     /// Bytes of memory used by the data. Takes a few microseconds.
     fn data_bytes(&self) -> u64;
 
+    /// Bytes of client buffers and of copy-on-write data for snapshots.
+    fn buffer_bytes(&self) -> u64;
+
     /// Measures the node's share of the memory of the process. Reads a few files in `/proc` and
     /// `/sys`.
     fn process_memory(&self) -> ProcessMemory;

@@ -559,9 +559,10 @@ fn long_names_are_not_copied_into_the_logs() {
     conn.call(&["AUTH", &long, ""]).unwrap();
     assert!(text(&conn.call(&["GET", "key"]).unwrap()).contains("NOPERM"));
     let mut admin = RespConnection::connect(node.address()).unwrap();
-    let log = admin.call(&["ACL", "LOG"]).unwrap();
-    let client =
-        text(super::command_table::map_get(&log.as_slice().unwrap()[0], "client-info").unwrap());
+    let entries = admin.call(&["ACL", "LOG"]).unwrap();
+    let client = text(
+        super::command_table::map_get(&entries.as_slice().unwrap()[0], "client-info").unwrap(),
+    );
     assert_eq!(client.len(), 8192);
 }
 
@@ -681,6 +682,38 @@ fn a_cache_evicts_at_the_advised_maxmemory_and_warns_above_it() {
     assert!(!node.log().contains(WARNING));
     assert_eq!(query_text(node.address(), "CONFIG SET maxmemory 160mb"), "OK");
     wait::until("the node warns", || node.log().contains(WARNING).then_some(()));
+}
+
+#[test]
+fn a_cache_keeps_accepting_writes_when_fragmentation_fills_the_process() {
+    for maxmemory in ["92mb", "1gb"] {
+        let policy = ["--maxmemory", maxmemory, "--maxmemory-policy", "allkeys-random"];
+        let node = start_on_small_machine(&[&policy[..], &["--appendfsync", "no"]].concat());
+        // The few remaining values of each size keep its pages from being reused for the next.
+        for bytes in [200, 700, 2000] {
+            for batch in 0..120 {
+                let set = |key| format!("SETRANGE {bytes}:{batch}:{key} {bytes} x");
+                let replies = pipeline(&node, (0..1_000_000 / bytes).map(set));
+                assert_eq!(oom_count(&replies), 0, "{maxmemory}: batch {batch} of size {bytes}");
+            }
+        }
+        assert_peak_is_within_limit(&node);
+        let used: u64 = info(node.address(), "used_memory").unwrap();
+        assert!(used > 30 << 20, "the cache has only {used} bytes left");
+    }
+}
+
+#[test]
+fn no_directive_accepts_a_value_of_megabytes() {
+    let node = start_on_small_machine(&[]);
+    let mut conn = RespConnection::connect(node.address()).unwrap();
+    let directives = conn.call(&["CONFIG", "GET", "*"]).unwrap();
+    let value = "1 ".repeat(4_000_000) + "1";
+    for name in directives.as_slice().unwrap().iter().step_by(2).map(text) {
+        let reply = conn.call(&["CONFIG", "SET", &name, &value]).unwrap();
+        assert!(reply.as_error().is_some(), "{name}");
+    }
+    assert_peak_is_within_limit(&node);
 }
 
 #[test]

@@ -138,6 +138,17 @@ impl Runner<'_> {
         total
     }
 
+    /// Decides about a write while the shard is out of memory. Waiting slows the clients down to
+    /// the rate at which eviction frees memory.
+    #[cold]
+    pub(super) fn wait_for_eviction_or_reject(&self) -> RouteDecision {
+        if self.gateway.shard.is_evicting() && !self.wait_timed_out() {
+            RouteDecision::Wait(ParkReason::InFlight)
+        } else {
+            RouteDecision::Reject(error::OUT_OF_MEMORY)
+        }
+    }
+
     fn admit(&self, estimate: Estimate, needs_budget: bool) -> RouteDecision {
         let gateway = self.gateway;
         let reserved_in_flight: u64 =

@@ -3,7 +3,7 @@
 use quoris_cluster::Route;
 use quoris_engine::commands::check_sort_pattern_slots;
 use quoris_engine::spec::Flags;
-use quoris_engine::{Args, CommandError, Slot, error, version};
+use quoris_engine::{Args, CommandError, Slot, version};
 
 use super::run::{LeaderState, RouteDecision, Runner};
 use crate::node_error;
@@ -57,7 +57,7 @@ impl Runner<'_> {
         // Queuing any command takes memory.
         match decision {
             RouteDecision::Execute if self.gateway.shard.is_out_of_memory() => {
-                RouteDecision::Reject(error::OUT_OF_MEMORY)
+                self.wait_for_eviction_or_reject()
             }
             decision => decision,
         }
@@ -89,7 +89,7 @@ impl Runner<'_> {
         let is_denyoom = writes && entry.has(Flags::DENYOOM);
         match decision {
             RouteDecision::Execute if is_denyoom && self.gateway.shard.is_out_of_memory() => {
-                RouteDecision::Reject(error::OUT_OF_MEMORY)
+                self.wait_for_eviction_or_reject()
             }
             decision => decision,
         }

@@ -244,7 +244,10 @@ impl Runner<'_> {
         drop(queued);
         match decision {
             RouteDecision::Execute if is_denyoom && self.gateway.shard.is_out_of_memory() => {
-                return self.abort_with_cause(entry, &error::OUT_OF_MEMORY, output);
+                return match self.wait_for_eviction_or_reject() {
+                    RouteDecision::Wait(reason) => StepResult::ParkAndRetry(reason),
+                    _ => self.abort_with_cause(entry, &error::OUT_OF_MEMORY, output),
+                };
             }
             RouteDecision::Execute => {}
             RouteDecision::Reject(error) if error.code() == "READONLY" => {
