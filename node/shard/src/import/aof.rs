@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use quoris_engine::spec::Flags;
 use quoris_engine::{Args, Engine, REPLAY, Run, Slot, SlotSet};
 use quoris_resp::{Limits, Parsed, RequestParser, encode_command, parse_i64, split_words};
+use quoris_types::crc64;
 
 /// Commands that a master propagates although they change no data.
 const NO_EFFECT_COMMANDS: [&[u8]; 4] = [b"ping", b"replconf", b"publish", b"spublish"];
@@ -189,6 +190,10 @@ fn translate(
         b"pfcount" if args.len() == 2 => {
             encode_command(payload, [&b"quoris.pfcount"[..], &args[1]].into_iter());
         }
+        b"restore" | b"restore-asking" if args.len() > 3 => encode_with_checksum(payload, args, 3),
+        b"function" if is_subcommand(b"restore") && args.len() > 2 => {
+            encode_with_checksum(payload, args, 2);
+        }
         _ => {
             let command = engine.resolve(args).filter(|command| {
                 command.spec.accepts(args.len()) && !command.spec.flags.has(Flags::INTERNAL)
@@ -201,6 +206,16 @@ fn translate(
         }
     }
     Some(())
+}
+
+/// Appends a command whose argument at `index` is a `DUMP` payload, and fills in its checksum if
+/// that is zero. Redis 8 omits the checksums during an atomic slot migration.
+fn encode_with_checksum(out: &mut Vec<u8>, args: &Args<'_>, index: usize) {
+    let completed = args[index]
+        .strip_suffix(&[0; 8])
+        .map(|body| [body, &crc64(0, body).to_le_bytes()].concat());
+    let argument = |at| completed.as_deref().filter(|_| at == index).unwrap_or(args.get(at));
+    encode_command(out, (0..args.len()).map(argument));
 }
 
 fn number_at(args: &Args<'_>, index: usize) -> Option<u16> {

@@ -189,6 +189,8 @@ fn replicates_cluster_master_during_slot_changes() {
         for line in ["SET moved 1", "SET flushed 1", "SET kept 1"] {
             query_ok(foreign.address(0), line);
         }
+        // Redis transfers each type with different commands.
+        WriteGenerator::new(1).send_all_cases(foreign.address(0), "moved", false);
         foreign.migrate_atomically("moved", 0, 1);
         query_text(
             foreign.address(0),
