@@ -592,7 +592,7 @@ pub fn start_on_small_machine(arguments: &[&str]) -> Node {
     node
 }
 
-fn assert_peak_is_within_limit(node: &Node) {
+pub fn assert_peak_is_within_limit(node: &Node) {
     let status = std::fs::read_to_string(format!("/proc/{}/status", node.pid().unwrap())).unwrap();
     let kilobytes = |name| -> u64 {
         let mut words = status.split_whitespace().skip_while(|word| *word != name);
@@ -619,6 +619,18 @@ fn rewriting_the_data_stays_within_physical_memory_also_during_replay() {
     pipeline(&node, deleted);
     fill(7000);
     assert_peak_is_within_limit(&node);
+    restart_and_check_key_count(&mut node);
+    assert_peak_is_within_limit(&node);
+}
+
+#[test]
+fn a_restart_does_not_hold_many_large_entries_at_once() {
+    let mut node =
+        start_on_small_machine(&["--appendfsync", "no", "--snapshot-log-bytes", "100gb"]);
+    let (mut conn, value) = (RespConnection::connect(node.address()).unwrap(), "v".repeat(8 << 20));
+    for _ in 0..30 {
+        assert_eq!(text(&conn.call(&["SET", "key", &value]).unwrap()), "OK");
+    }
     restart_and_check_key_count(&mut node);
     assert_peak_is_within_limit(&node);
 }

@@ -6,9 +6,10 @@ use std::ops::RangeBounds;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::stream::{self, Stream, StreamExt};
 use openraft::storage::{IOFlushed, RaftLogStorage};
-use openraft::{LogState, OptionalSend, RaftLogReader};
+use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader};
 use quoris_storage::log::{ObsoleteFiles, Purge, Purged};
 use quoris_storage::{Log, LogError, LogRange, Syncer};
 use tokio::sync::oneshot;
@@ -144,6 +145,12 @@ impl SegmentStore {
 }
 
 impl RaftLogReader<TypeConfig> for SegmentStore {
+    /// Returns the entries **without the commands** of their batches.
+    ///
+    /// openraft calls this only at startup, to find log IDs and memberships. It asks for 64 entries
+    /// at a time whatever their size, and their commands could exceed the memory of the node.
+    /// Replication and the state machine use the other two methods, which are bounded in bytes.
+    /// openraft would also replay entries from here if the store implemented `read_committed`.
     async fn try_get_log_entries<RB>(&mut self, range: RB) -> io::Result<Vec<Entry>>
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
@@ -152,7 +159,12 @@ impl RaftLogReader<TypeConfig> for SegmentStore {
         let mut entries = Vec::new();
         let mut next = range.start;
         while next < range.end {
-            entries.append(&mut self.read(next, range.end)?);
+            for mut entry in self.read(next, range.end)? {
+                if let EntryPayload::Normal(batch) = &mut entry.payload {
+                    batch.payload = Bytes::new();
+                }
+                entries.push(entry);
+            }
             next = entries.last().map_or(range.end, |entry| entry.log_id.index + 1);
         }
         Ok(entries)

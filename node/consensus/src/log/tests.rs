@@ -6,6 +6,7 @@ use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use futures::TryStreamExt;
 use openraft::StorageError;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::testing::log::{StoreBuilder, Suite};
@@ -190,7 +191,8 @@ where
     assert_eq!(state.last_log_id, Some(LogId::new_term_index(4, 35)));
     let mut expected = written[10..35].to_vec();
     expected.push(entry(4, 35, 5));
-    assert_eq!(store.try_get_log_entries(..).await.unwrap(), expected);
+    let entries: Vec<_> = store.entries_stream(..).await.try_collect().await.unwrap();
+    assert_eq!(entries, expected);
 }
 
 #[tokio::test]
