@@ -65,6 +65,8 @@ impl Cluster {
         if let Some(plan) = self.bootstrap_plan_for(node) {
             return Ok(plan);
         }
+        // A node accepts clients shortly before its topology group has applied the plan.
+        self.wait_for_topology(|_| self.is_formed()).await?;
         self.ensure_host_recorded(local_host).await?;
         let topology = self.topology();
         let is_added = |topology: &Topology| topology.node(node).is_some();

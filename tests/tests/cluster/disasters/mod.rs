@@ -378,23 +378,25 @@ fn the_plan_warns_of_evictions() {
 
 #[test]
 fn a_recovery_archives_the_rest_of_the_old_timeline() {
-    let (mut cluster, files) = start_with_archive_timeout(1, 3, "3600");
-    let backup = files.back_up(&cluster, "backup");
-    let members = cluster.members_of(FIRST);
-    let archive = files.path("archive");
-    let verify =
-        |until: &str| cli(&["backup", "verify", &backup, "--until", until, "--archive", &archive]);
-    // The archive is flushed for a while after a change of the topology.
-    let until = wait::until("the writes are not archived", || {
+    let verify = |files: &Files, until: &str| {
+        let (backup, archive) = (files.path("backup"), files.path("archive"));
+        cli(&["backup", "verify", &backup, "--until", until, "--archive", &archive])
+    };
+    let (cluster, files, until) = wait::until("the last writes are not archived", || {
+        let (mut cluster, files) = start_with_archive_timeout(1, 3, "3600");
+        files.back_up(&cluster, "backup");
+        let members = cluster.members_of(FIRST);
+        // The archive is flushed for two seconds after a change of the topology.
+        std::thread::sleep(Duration::from_secs(3));
         assert_eq!(send(&cluster, "SET key first"), "OK");
         let until = point_in_time();
         assert_eq!(send(&cluster, "SET key second"), "OK");
-        (verify(&until).code != Some(0)).then_some(until)
+        wait_until_replicated(&cluster.nodes[members[2]], "key", "second");
+        kill(&mut cluster, &members[..2]);
+        (verify(&files, &until).code != Some(0)).then_some((cluster, files, until))
     });
-    wait_until_replicated(&cluster.nodes[members[2]], "key", "second");
-    kill(&mut cluster, &members[..2]);
     recover(&cluster, &[]).success();
-    verify(&until).success();
+    verify(&files, &until).success();
 }
 
 #[test]
