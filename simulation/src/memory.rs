@@ -43,6 +43,7 @@ impl Process for Memory {
         ProcessMemory {
             capacity_bytes: self.capacity_bytes.get().unwrap_or(u64::MAX),
             used_bytes: self.allocated_bytes(),
+            buffer_bytes: 0,
         }
     }
 }

@@ -102,6 +102,7 @@ use self::health::Timestamp;
 pub use self::identity::{Identity, raft_id};
 pub use self::invitations::{ForgetError, ShardChoice};
 pub use self::joining::JoinState;
+pub use self::memory::{ProcessMemory, VoterMemory};
 pub use self::migrations::MigrationProgress;
 pub use self::options::{ClusterOptions, LocalAddress};
 use self::own_address::OwnAddress;
@@ -169,7 +170,7 @@ pub struct Cluster {
     /// The peers that were unreachable when the current round of pings began.
     unreachable: RefCell<Vec<RaftId>>,
     drain_state: drain::DrainState,
-    memory_capacities: memory::MemoryCapacities,
+    memory_reports: memory::MemoryReports,
     redis_replicas: redis_replicas::RedisReplicaState,
     /// Failed peers, tracked for the event log.
     failed_peers: RefCell<events::FailedPeers>,
@@ -251,7 +252,7 @@ impl Cluster {
             unreachable: RefCell::default(),
             drain_state: drain::DrainState::default(),
             was_quorum_lost: Default::default(),
-            memory_capacities: memory::MemoryCapacities::default(),
+            memory_reports: memory::MemoryReports::default(),
             redis_replicas: redis_replicas::RedisReplicaState::default(),
             failed_peers: RefCell::default(),
             event_log: Rc::clone(&env.event_log),

@@ -5,54 +5,105 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
 use quoris_consensus::RaftId;
+use serde::{Deserialize, Serialize};
 
 use super::Cluster;
 
-/// The memory capacities, in bytes, that are exchanged in pings.
+/// The number of a peer's reports that are compared, which spans about three seconds.
+const REPORTS: usize = 6;
+
+/// A node's share of the memory of its process. Nodes exchange it in pings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProcessMemory {
+    /// The value of `used_bytes` at which the process nears a limit of the operating system;
+    /// `u64::MAX` if none is known.
+    pub capacity_bytes: u64,
+    /// Bytes in the pages that the allocator has in use.
+    pub used_bytes: u64,
+    /// The part of `used_bytes` that is temporary: client buffers and copy-on-write data.
+    pub buffer_bytes: u64,
+}
+
+impl ProcessMemory {
+    /// The bytes that can still be allocated.
+    pub fn free_bytes(self) -> u64 {
+        self.capacity_bytes.saturating_sub(self.used_bytes)
+    }
+
+    fn retained_bytes(self) -> u64 {
+        self.used_bytes.saturating_sub(self.buffer_bytes)
+    }
+}
+
+/// The memory that the other voters of the shard leave for its data.
+#[derive(Clone, Copy, Debug)]
+pub struct VoterMemory {
+    /// The lowest capacity, or `u64::MAX`.
+    pub capacity_bytes: u64,
+    /// The least free memory.
+    pub free_bytes: u64,
+}
+
+/// The latest memory measurements of this node and its peers.
 #[derive(Debug, Default)]
-pub(super) struct MemoryCapacities {
+pub(super) struct MemoryReports {
     /// `None` until it has been measured.
-    pub(super) local: Cell<Option<u64>>,
-    /// The last report of each other member of this shard.
-    by_peer: RefCell<BTreeMap<RaftId, u64>>,
-    /// The unused part of `local`.
-    pub(super) local_free: Cell<Option<u64>>,
-    /// The last report of each other node of the cluster.
-    pub(super) free_by_peer: RefCell<BTreeMap<RaftId, u64>>,
+    pub(super) local: Cell<Option<ProcessMemory>>,
+    by_peer: RefCell<BTreeMap<RaftId, PeerMemory>>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct PeerMemory {
+    memory: ProcessMemory,
+    /// How many more bytes than this node the peer used in its last reports, newest first. A restart
+    /// removes the fragmentation of one replica only. Only the minimum counts, because the two
+    /// nodes measure at different times.
+    extra_bytes: [u64; REPORTS],
 }
 
 impl Cluster {
-    /// Records how many bytes this node can use, and how many of them it uses.
-    pub fn set_memory_capacity(&self, bytes: u64, used_bytes: u64) {
-        self.memory_capacities.local.set(Some(bytes));
-        self.memory_capacities.local_free.set(Some(bytes.saturating_sub(used_bytes)));
+    /// Records a measurement of this node's memory.
+    pub fn set_memory(&self, memory: ProcessMemory) {
+        self.memory_reports.local.set(Some(memory));
     }
 
     /// Returns the least free memory in bytes that another node has reported, or `u64::MAX`.
     pub fn peer_free_memory_min(&self) -> u64 {
-        let (topology, reports) = (self.topology(), self.memory_capacities.free_by_peer.borrow());
-        let free = topology.nodes().filter_map(|node| reports.get(&node.id.raft_id()));
-        free.min().copied().unwrap_or(u64::MAX)
+        let (topology, by_peer) = (self.topology(), self.memory_reports.by_peer.borrow());
+        let peers = topology.nodes().filter_map(|node| by_peer.get(&node.id.raft_id()));
+        peers.map(|peer| peer.memory.free_bytes()).min().unwrap_or(u64::MAX)
     }
 
-    pub(super) fn set_peer_memory_capacity(&self, node: RaftId, bytes: u64) {
-        self.memory_capacities.by_peer.borrow_mut().insert(node, bytes);
+    pub(super) fn set_peer_memory(&self, node: RaftId, memory: ProcessMemory) {
+        let local = self.memory_reports.local.get().unwrap_or(memory);
+        let extra = memory.retained_bytes().saturating_sub(local.retained_bytes());
+        let mut by_peer = self.memory_reports.by_peer.borrow_mut();
+        let peer =
+            by_peer.entry(node).or_insert(PeerMemory { memory, extra_bytes: [extra; REPORTS] });
+        peer.memory = memory;
+        peer.extra_bytes.rotate_right(1);
+        peer.extra_bytes[0] = extra;
     }
 
-    /// Returns the lowest capacity in bytes that another voter of this shard has reported, or
-    /// `u64::MAX`. Learners do not count, so adding a node that is too small cannot stop writes.
-    /// Neither does a voter that is far too small for the `used_bytes` that are already stored.
-    pub fn voter_memory_capacity_min(&self, used_bytes: u64) -> u64 {
-        let Some(group) = self.shard_group() else { return u64::MAX };
-        let (state, by_peer) = (group.watch(), self.memory_capacities.by_peer.borrow());
-        let lowest = state
-            .borrow()
-            .voters
-            .iter()
-            .filter_map(|id| by_peer.get(id))
-            .filter(|bytes| bytes.saturating_add(**bytes / 4) >= used_bytes)
-            .min()
-            .copied();
-        lowest.unwrap_or(u64::MAX)
+    /// Estimates the memory of the other voters while this node uses `used_bytes`. Learners do not
+    /// count, so adding a node that is too small cannot stop writes. Neither does a voter that is
+    /// far too small for the data that is already stored.
+    pub fn voter_memory(&self, used_bytes: u64) -> VoterMemory {
+        let mut least = VoterMemory { capacity_bytes: u64::MAX, free_bytes: u64::MAX };
+        let Some(group) = self.shard_group() else { return least };
+        let (state, by_peer) = (group.watch(), self.memory_reports.by_peer.borrow());
+        for id in &state.borrow().voters {
+            let Some(peer) = by_peer.get(id) else { continue };
+            let capacity = peer.memory.capacity_bytes;
+            if capacity.saturating_add(capacity / 4) >= used_bytes {
+                // A voter that is down will restart without its fragmentation.
+                let is_down = self.addresses.is_reachable(*id) == Some(false);
+                let extra = peer.extra_bytes.into_iter().min().filter(|_| !is_down);
+                let used = used_bytes.saturating_add(extra.unwrap_or(0));
+                least.capacity_bytes = least.capacity_bytes.min(capacity);
+                least.free_bytes = least.free_bytes.min(capacity.saturating_sub(used));
+            }
+        }
+        least
     }
 }

@@ -19,6 +19,7 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 use super::copies::CopyCheck;
 use super::digests::DigestReport;
 use super::discovery::Discovery;
+use super::memory::ProcessMemory;
 use super::probe::QuorumLoss;
 use super::removal::RemovalNotice;
 use super::{Cluster, MigrationProgress, Timestamp};
@@ -60,12 +61,8 @@ struct PingPayload {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     moves: Vec<(JobId, MigrationProgress)>,
     quorum_loss: QuorumLoss,
-    /// The bytes of memory that the sender can use.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    memory_capacity: Option<u64>,
-    /// The unused part of `memory_capacity`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    free_memory: Option<u64>,
+    memory: Option<ProcessMemory>,
     /// The sender's fence, if the recipient was declared lost.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     fence: Option<Fence>,
@@ -222,8 +219,7 @@ impl Cluster {
             is_followed: self.redis_replicas.has_local.get(),
             moves,
             quorum_loss: self.quorum_loss(),
-            memory_capacity: self.memory_capacities.local.get(),
-            free_memory: self.memory_capacities.local_free.get(),
+            memory: self.memory_reports.local.get(),
             fence: self.fence_for(to),
             recoveries: (!self.is_fenced()).then(|| self.topology().recoveries().to_vec()),
             copy_check: self.copy_check_for(to),
@@ -251,8 +247,7 @@ impl Cluster {
             is_followed,
             moves,
             quorum_loss,
-            memory_capacity,
-            free_memory,
+            memory,
             fence,
             recoveries: _,
             copy_check: _,
@@ -276,15 +271,12 @@ impl Cluster {
             self.record_leader_hint(shard, node, term);
             self.shard_voters.borrow_mut().insert(shard, voters);
         }
-        if let Some(bytes) = free_memory {
-            self.memory_capacities.free_by_peer.borrow_mut().insert(node.raft_id(), bytes);
+        if let Some(memory) = memory {
+            self.set_peer_memory(node.raft_id(), memory);
         }
         if shard == Some(self.bootstrap_config.shard().id) {
             self.learn_relayed_versions(shard_versions);
             self.on_peer_digest(node.raft_id(), verified);
-            if let Some(bytes) = memory_capacity {
-                self.set_peer_memory_capacity(node.raft_id(), bytes);
-            }
             if is_followed {
                 self.mark_redis_replicas_seen();
             }

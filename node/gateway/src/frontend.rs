@@ -39,14 +39,9 @@ impl Frontend for Gateway {
         self.instruments.process().allocated_bytes().saturating_sub(self.transient_bytes() as u64)
     }
 
-    fn buffer_bytes(&self) -> u64 {
-        let pre_image_bytes =
-            self.shard.engine.try_borrow().map_or(0, |engine| engine.pre_image_bytes());
-        (self.sessions.memory_bytes() + pre_image_bytes) as u64
-    }
-
     fn process_memory(&self) -> quoris_shard::ProcessMemory {
-        self.instruments.process().memory_share()
+        let buffer_bytes = self.buffer_bytes() as u64;
+        quoris_shard::ProcessMemory { buffer_bytes, ..self.instruments.process().memory_share() }
     }
 
     fn release_freed_memory(&self) {
@@ -148,7 +143,14 @@ impl Gateway {
     /// Returns the transient memory that eviction cannot free: cached log entries, client buffers
     /// and snapshot copy-on-write data.
     pub(crate) fn transient_bytes(&self) -> usize {
-        self.shard.log_memory_bytes() + self.buffer_bytes() as usize
+        self.shard.log_memory_bytes() + self.buffer_bytes()
+    }
+
+    /// Bytes of client buffers and of copy-on-write data for snapshots.
+    fn buffer_bytes(&self) -> usize {
+        let pre_image_bytes =
+            self.shard.engine.try_borrow().map_or(0, |engine| engine.pre_image_bytes());
+        self.sessions.memory_bytes() + pre_image_bytes
     }
 }
 

@@ -142,6 +142,7 @@ impl Process for SystemProcess {
         quoris_shard::ProcessMemory {
             capacity_bytes: capacity.map_or(u64::MAX, |capacity| capacity / self.nodes as u64),
             used_bytes: active / self.nodes as u64,
+            buffer_bytes: 0,
         }
     }
 

@@ -10,7 +10,7 @@
 //!
 //! The leader enforces both. Followers learn only the resulting *budget* (the bytes that an entry
 //! may allocate) from the entry; see [`quoris_engine::growth`]. Every replica must be able to apply
-//! what the leader admits, so the headroom is reduced to that of the voter with the least memory.
+//! what the leader admits, so the headroom is reduced to that of the voter with the least of it.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -57,13 +57,13 @@ pub(crate) struct Headroom {
     bytes: Cell<Option<u64>>,
     /// Bytes that may be allocated before the measurement is repeated.
     bytes_until_remeasure: Cell<u64>,
-    /// The result of [`Shard::process_eviction_limit`] for this measurement.
-    eviction_limit: Cell<Option<u64>>,
+    /// [`crate::ProcessMemory::buffer_bytes`] at the last measurement between two entries.
+    buffer_bytes: Cell<u64>,
     /// The lowest capacity among this node and the other voters.
     capacity_bytes: Cell<u64>,
     /// The highest `capacity_bytes` since the node started.
     peak_capacity_bytes: Cell<u64>,
-    /// Whether another voter has much less memory than this node.
+    /// Whether another voter has much less free memory than this node.
     is_limited_by_voter: Cell<bool>,
     /// The last `maxmemory` that was reported as too high.
     reported_maxmemory: Cell<u64>,
@@ -226,9 +226,7 @@ impl Shard {
         {
             limited_at.set(Some(Instant::now()));
             let memory = self.frontend().process_memory();
-            engine.limit_pre_images(
-                (memory.capacity_bytes.saturating_sub(memory.used_bytes) / 2) as usize,
-            );
+            engine.limit_pre_images((memory.free_bytes() / 2) as usize);
         }
     }
 
@@ -263,25 +261,14 @@ impl Shard {
         self.eviction.headroom.bytes.get().unwrap_or_else(|| self.measure_headroom())
     }
 
-    /// The bytes of data above which keys are evicted to keep the process below its limit. If that
-    /// is at least `data_bytes`, the result may be a lower bound.
+    /// The bytes of data above which keys are evicted to keep the process below its limit.
     ///
     /// The limit is proportional to the headroom, because an evicted key rarely frees a page. A
     /// fixed target for the headroom would empty a fragmented cache, even an idle one. Buffers
     /// count as free: they are released without eviction.
-    pub(crate) fn process_eviction_limit(&self, data_bytes: u64) -> u64 {
-        let lower_bound = self.headroom().saturating_mul(DATA_PER_HEADROOM);
-        if data_bytes <= lower_bound {
-            return lower_bound;
-        }
-        let cached = &self.eviction.headroom.eviction_limit;
-        cached.get().unwrap_or_else(|| {
-            // Both must be measured at the same time.
-            let free_bytes = self.measure_headroom().saturating_add(self.frontend().buffer_bytes());
-            let limit = free_bytes.saturating_mul(DATA_PER_HEADROOM);
-            cached.set(Some(limit));
-            limit
-        })
+    pub(crate) fn process_eviction_limit(&self) -> u64 {
+        let free_bytes = self.headroom().saturating_add(self.eviction.headroom.buffer_bytes.get());
+        free_bytes.saturating_mul(DATA_PER_HEADROOM)
     }
 
     /// Warns once per value if the process limit may be reached before `maxmemory`.
@@ -303,15 +290,18 @@ impl Shard {
     #[cold]
     pub(crate) fn measure_headroom(&self) -> u64 {
         let (headroom, memory) = (&self.eviction.headroom, self.frontend().process_memory());
-        self.cluster().set_memory_capacity(memory.capacity_bytes, memory.used_bytes);
-        let voter_capacity = self.cluster().voter_memory_capacity_min(memory.used_bytes);
-        headroom.is_limited_by_voter.set(voter_capacity < memory.capacity_bytes / 8 * 7);
-        let capacity = memory.capacity_bytes.min(voter_capacity);
+        self.cluster().set_memory(memory);
+        let voters = self.cluster().voter_memory(memory.used_bytes);
+        let bytes = memory.free_bytes().min(voters.free_bytes);
+        headroom.is_limited_by_voter.set(memory.free_bytes() - bytes > memory.capacity_bytes / 8);
+        let capacity = memory.capacity_bytes.min(voters.capacity_bytes);
         headroom.capacity_bytes.set(capacity);
         headroom.peak_capacity_bytes.update(|peak| peak.max(capacity));
-        let bytes = capacity.saturating_sub(memory.used_bytes);
         headroom.bytes.set(Some(bytes));
-        headroom.eviction_limit.set(None);
+        // The copy-on-write data cannot be counted while an entry is being applied.
+        if self.engine.try_borrow().is_ok() {
+            headroom.buffer_bytes.set(memory.buffer_bytes);
+        }
         // Small keys occupy several times the bytes of their requests.
         headroom.bytes_until_remeasure.set((bytes / 32).max(256 << 10));
         bytes

@@ -163,8 +163,7 @@ impl Shard {
             self.set_full(at_maxmemory);
             return false;
         };
-        let excess =
-            used_bytes.saturating_sub(limit.bytes.min(self.process_eviction_limit(used_bytes)));
+        let excess = used_bytes.saturating_sub(limit.bytes.min(self.process_eviction_limit()));
         if excess == 0 {
             self.set_full(false);
             return false;

@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use quoris_cluster::ProcessMemory;
 use quoris_consensus::LogPosition;
 use quoris_engine::effects::Effects;
 use quoris_engine::{EvictionPolicy, Settings, SlotSet, Stamp};
@@ -22,9 +23,6 @@ pub trait Frontend {
 
     /// Bytes of memory used by the data. Takes a few microseconds.
     fn data_bytes(&self) -> u64;
-
-    /// Bytes of client buffers and of copy-on-write data for snapshots.
-    fn buffer_bytes(&self) -> u64;
 
     /// Measures the node's share of the memory of the process. Reads a few files in `/proc` and
     /// `/sys`.
@@ -69,16 +67,6 @@ pub trait Frontend {
 
     /// Records a sample for the latency monitor.
     fn record_latency(&self, event: &'static str, elapsed: Duration);
-}
-
-/// One node's share of the memory of its process.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ProcessMemory {
-    /// The value of `used_bytes` at which the process nears a limit of the operating system;
-    /// `u64::MAX` if none is known.
-    pub capacity_bytes: u64,
-    /// Bytes in the pages that the allocator has in use.
-    pub used_bytes: u64,
 }
 
 /// The configuration directives that affect a replica.

@@ -68,7 +68,7 @@ pub use self::admission::Admission;
 pub use self::budget::{BackgroundStats, BackgroundTask, StepStats};
 pub use self::eviction::Eviction;
 pub use self::expiry::Expiry;
-pub use self::frontend::{Frontend, MemoryLimit, ProcessMemory, ShardOptions};
+pub use self::frontend::{Frontend, MemoryLimit, ShardOptions};
 pub use self::full_resync::ResyncSnapshot;
 use self::functions::FunctionChanges;
 pub use self::import::{ImportError, RedisFiles, ReplicationImporter, import_redis_data};
@@ -83,6 +83,7 @@ pub use self::settings::PendingSettings;
 pub use self::time::ResetTimeError;
 use self::time::ShardTime;
 pub use self::verify::ReplicaVerifier;
+pub use quoris_cluster::ProcessMemory;
 
 /// The wall clock is read again after this many milliseconds, and extrapolated from the monotonic
 /// clock in between.

@@ -7,7 +7,7 @@ use quoris_tests::subprocess::cli;
 use quoris_tests::wait;
 
 use crate::single_node::memory_limits::{
-    OOM, pipeline, start_on_small_machine, start_with_memory_limit,
+    OOM, assert_peak_is_within_limit, pipeline, start_on_small_machine, start_with_memory_limit,
 };
 
 /// Short logs, and a timeout that a slow machine does not reach.
@@ -58,6 +58,37 @@ fn leader_admits_only_what_the_smallest_voter_can_hold() {
         (available < LIMIT_MEGABYTES << 20).then_some(())
     });
     wait_for_key_count(&cluster, fill(leader));
+}
+
+#[test]
+fn a_restarted_leader_leaves_room_for_the_fragmentation_of_its_followers() {
+    const KEYS: usize = 150_000;
+    let nodes = (0..3).map(|_| start_on_small_machine(&ARGUMENTS)).collect();
+    let mut cluster = Cluster::bootstrap(1, nodes);
+    let index = cluster.leader_of("k");
+    let leader = &cluster.nodes[index];
+    for first in (0..KEYS).step_by(5000) {
+        pipeline(leader, (first..first + 5000).map(|key| format!("SETRANGE {key} 200 x")));
+    }
+    pipeline(leader, (0..KEYS).filter(|key| key % 8 > 0).map(|key| format!("DEL {key}")));
+    assert_eq!(query_text(leader.address(), "SAVE"), "OK");
+    cluster.nodes[index].kill();
+    cluster.nodes[index].restart();
+    let leader = &cluster.nodes[index];
+    wait::until("the restarted node leads again", || {
+        cli(&["failover", "--yes", &leader.address().to_string()]);
+        (cluster.leaders() == [index]).then_some(())
+    });
+    let available = |node: &Node| info::<u64>(node.address(), "quoris_available_memory");
+    let follower = &cluster.nodes[(index + 1) % 3];
+    wait::until("the leader has no more room than a follower", || {
+        (available(leader)? < available(follower)? + (24 << 20)).then_some(())
+    });
+    let is_rejected = |key: &usize| {
+        query_text(leader.address(), &format!("SETRANGE large{key} 1000000 x")).contains(OOM)
+    };
+    wait_for_key_count(&cluster, KEYS / 8 + (0..200).find(is_rejected).expect("there is a limit"));
+    cluster.nodes.iter().for_each(assert_peak_is_within_limit);
 }
 
 #[test]
