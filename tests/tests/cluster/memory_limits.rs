@@ -92,6 +92,29 @@ fn a_restarted_leader_leaves_room_for_the_fragmentation_of_its_followers() {
 }
 
 #[test]
+fn a_follower_counts_no_more_data_than_its_leader() {
+    let cluster = Cluster::start(1, 3, &["--appendfsync", "no", "--cluster-node-timeout", "10000"]);
+    let leader = &cluster.nodes[cluster.leader_of("k")];
+    let mut conn = RespConnection::connect(leader.address()).expect("failed to connect");
+    // Enough to fill the log cache, which does not count towards `maxmemory`.
+    let value = "v".repeat(200_000);
+    for _ in 0..150 {
+        assert_eq!(text(&conn.call(&["SET", "k", &value]).expect("the server replies")), "OK");
+    }
+    assert_eq!(query_text(leader.address(), "SET last 1"), "OK");
+    wait_for_key_count(&cluster, 2);
+    let counted = |node: &Node| {
+        let field = |name| info::<i64>(node.address(), name);
+        Some(field("used_memory")? - field("mem_not_counted_for_evict")?)
+    };
+    for node in &cluster.nodes {
+        wait::until("the replicas count the same", || {
+            (counted(node)? - counted(leader)? < 4 << 20).then_some(())
+        });
+    }
+}
+
+#[test]
 fn node_that_is_too_small_is_refused_and_does_not_stop_writes() {
     let mut cluster = Cluster::start(1, 3, &ARGUMENTS);
     let (leader, follower) = (cluster.leader_of("k"), cluster.followers_of("k")[0]);

@@ -75,6 +75,10 @@ async fn read_chunked_payloads(
             entry.payload = read_payload(entry.bytes_to_follow, messages).await?;
             entry.bytes_to_follow = 0;
             entry.set_kind(wire::entry::Kind::Batch);
+        } else {
+            // A slice would keep the whole receive buffer allocated while it is in the log cache.
+            // Its unused part would count as data, and could exceed `maxmemory` after a failover.
+            entry.payload = Bytes::copy_from_slice(&entry.payload);
         }
     }
     Ok(request)
