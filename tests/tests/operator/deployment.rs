@@ -221,14 +221,22 @@ impl Deployment {
                 !info.is_empty() && !info.contains("cluster_join_state:joined")
             };
             if self.host(address).state == State::InUse && !is_empty() {
-                // A node cannot learn of its release after the secret has been rotated.
+                // A node cannot learn of its release after the secret has been rotated, or after all
+                // members have moved.
+                let known = query(address, "CLUSTER NODES").map(|reply| text(&reply));
+                let is_isolated = known.is_ok_and(|known| {
+                    known.contains("myself")
+                        && topology
+                            .members()
+                            .all(|it| !known.contains(&format!(" {}@", it.address)))
+                });
                 let is_released = poll(&format!("{address} is released"), || {
                     let is_released = cluster_info(address).contains("cluster_node_released:1");
                     let log = self.node(address).log();
                     let is_rejected = log
                         .rsplit_once("was removed from its cluster")
                         .is_some_and(|(_, later)| later.contains("secret is wrong"));
-                    Ok((is_released || is_rejected).then_some(is_released))
+                    Ok((is_released || is_rejected || is_isolated).then_some(is_released))
                 })?;
                 if is_released && self.addresses(State::Spare).is_empty() {
                     self.cli.note(format_args!("{address} is reset"));
