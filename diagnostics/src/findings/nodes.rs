@@ -100,14 +100,16 @@ fn check_disk_space(status: &ClusterStatus) -> Vec<Finding> {
 fn check_memory(member: &Member, report: &NodeReport) -> Option<Finding> {
     let limit = info_number(&report.server_info, "maxmemory").filter(|limit: &u64| *limit > 0);
     let system: Option<u64> = info_number(&report.server_info, "total_system_memory");
+    let uncounted = limit.and(info_number(&report.server_info, "mem_not_counted_for_evict"));
+    let used_bytes = report.memory_bytes.saturating_sub(uncounted.unwrap_or(0));
     let limit = limit.or(system).filter(|limit| *limit > 0)?;
-    let is_full = report.memory_bytes as f64 > limit as f64 * MEMORY_FULL_RATIO;
+    let is_full = used_bytes as f64 > limit as f64 * MEMORY_FULL_RATIO;
     is_full.then(|| {
         Finding::advice(
             format!(
                 "{} uses {} of {} of memory",
                 member.address,
-                format_bytes(report.memory_bytes),
+                format_bytes(used_bytes),
                 format_bytes(limit)
             ),
             "Add a shard; it takes over a share of the slots and their keys.",
@@ -243,8 +245,12 @@ mod tests {
                 "degraded: the disk of 127.0.0.1:7001 has 0 B left of 1.0 KiB",
             ),
             (
-                &[("maxmemory", "1048577"), ("total_system_memory", "99999999")],
-                "advice: 127.0.0.1:7001 uses 1.0 MiB of 1.0 MiB of memory",
+                &[
+                    ("maxmemory", "524288"),
+                    ("mem_not_counted_for_evict", "524288"),
+                    ("total_system_memory", "99999999"),
+                ],
+                "advice: 127.0.0.1:7001 uses 512.0 KiB of 512.0 KiB of memory",
             ),
             (
                 &[("quoris_draining", "1")],
