@@ -20,7 +20,7 @@ pub struct ProcessMemory {
     pub capacity_bytes: u64,
     /// Bytes in the pages that the allocator has in use.
     pub used_bytes: u64,
-    /// The part of `used_bytes` that is temporary: client buffers and copy-on-write data.
+    /// An upper bound for the temporary part of `used_bytes`: client buffers and pre-images.
     pub buffer_bytes: u64,
 }
 
@@ -28,10 +28,6 @@ impl ProcessMemory {
     /// The bytes that can still be allocated.
     pub fn free_bytes(self) -> u64 {
         self.capacity_bytes.saturating_sub(self.used_bytes)
-    }
-
-    fn retained_bytes(self) -> u64 {
-        self.used_bytes.saturating_sub(self.buffer_bytes)
     }
 }
 
@@ -76,7 +72,7 @@ impl Cluster {
 
     pub(super) fn set_peer_memory(&self, node: RaftId, memory: ProcessMemory) {
         let local = self.memory_reports.local.get().unwrap_or(memory);
-        let extra = memory.retained_bytes().saturating_sub(local.retained_bytes());
+        let extra = memory.used_bytes.saturating_sub(memory.buffer_bytes + local.used_bytes);
         let mut by_peer = self.memory_reports.by_peer.borrow_mut();
         let peer =
             by_peer.entry(node).or_insert(PeerMemory { memory, extra_bytes: [extra; REPORTS] });

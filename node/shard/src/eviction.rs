@@ -62,8 +62,10 @@ pub struct Eviction {
     used_bytes_estimate: Cell<u64>,
     /// Bytes to be freed by each eviction entry in flight.
     in_flight: RefCell<VecDeque<u64>>,
-    /// Bytes of evicted values that the lazy-free thread may not have freed yet.
+    /// Bytes of evicted values and pre-images that the lazy-free thread may not have freed yet.
     pending_free_bytes: Cell<u64>,
+    /// Bytes of pre-images at the last measurement.
+    pre_image_bytes: Cell<u64>,
     /// Whether writes that need memory must be rejected. `None` until that has been determined for
     /// the current limit, leader and data.
     is_full: Cell<Option<bool>>,
@@ -196,8 +198,16 @@ impl Shard {
         let (eviction, now) = (&self.eviction, Instant::now());
         let is_near_limit = eviction.used_bytes_estimate.get() > limit / 16 * 15;
         let ttl = if is_near_limit { MEASUREMENT_TTL_NEAR_LIMIT } else { MEASUREMENT_TTL };
-        if eviction.measured_at.get().is_none_or(|measured_at| now - measured_at > ttl) {
+        // The pre-images cannot be counted while an entry is being applied.
+        if eviction.measured_at.get().is_none_or(|measured_at| now - measured_at > ttl)
+            && let Ok(pre_image_bytes) =
+                self.engine.try_borrow().map(|it| it.pre_image_bytes() as u64)
+        {
             eviction.measured_at.set(Some(now));
+            self.free_released_pre_images();
+            let released =
+                eviction.pre_image_bytes.replace(pre_image_bytes).saturating_sub(pre_image_bytes);
+            eviction.pending_free_bytes.update(|pending| pending + released);
             if self.lazy_free.pending() == 0 {
                 eviction.pending_free_bytes.set(0);
             }
@@ -207,6 +217,13 @@ impl Shard {
                 .set(bytes.saturating_sub(eviction.pending_free_bytes.get()));
         }
         eviction.used_bytes_estimate.get().saturating_sub(eviction.in_flight_bytes())
+    }
+
+    /// Without this they would be freed with the next entry, which their size may prevent.
+    fn free_released_pre_images(&self) {
+        if let Ok(mut engine) = self.engine.try_borrow_mut() {
+            self.lazy_free.free(engine.take_garbage());
+        }
     }
 
     /// Proposes the out-of-memory setting if it differs from the replicated one or `force` is set.
@@ -234,6 +251,7 @@ pub(crate) async fn run(shard: Rc<Shard>) {
             shard.check_maxmemory();
         }
         sleep(CHECK_INTERVAL).await;
+        shard.free_released_pre_images();
         if !shard.is_leader() {
             shard.eviction.is_full.set(None);
             continue;

@@ -716,6 +716,28 @@ fn a_cache_keeps_accepting_writes_when_fragmentation_fills_the_process() {
 }
 
 #[test]
+fn overwriting_a_large_hash_during_snapshots_neither_evicts_nor_fails() {
+    for policy in ["allkeys-lru", "noeviction"] {
+        let node = Node::start(&["--maxmemory", "64mb", "--maxmemory-policy", policy]);
+        let (mut conn, value) =
+            (RespConnection::connect(node.address()).unwrap(), "v".repeat(4000));
+        // Fields that are far apart, so that each request copies many shared parts.
+        let mut write = |batch: usize| {
+            let fields: Vec<_> = (0..50).map(|field| (field * 200 + batch).to_string()).collect();
+            let pairs = fields.iter().flat_map(|field| [field.as_str(), &value]);
+            let request: Vec<&str> = ["HSET", "hash"].into_iter().chain(pairs).collect();
+            assert_eq!(conn.call(&request).unwrap().as_error(), None, "{policy}");
+        };
+        for round in 0..4 {
+            (0..200).for_each(&mut write);
+            query_text(node.address(), "BGSAVE");
+            assert_eq!(query_text(node.address(), "HLEN hash"), "10000", "{policy}: round {round}");
+        }
+        assert_eq!(info(node.address(), "evicted_keys"), Some(0));
+    }
+}
+
+#[test]
 fn no_directive_accepts_a_value_of_megabytes() {
     let node = start_on_small_machine(&[]);
     let mut conn = RespConnection::connect(node.address()).unwrap();

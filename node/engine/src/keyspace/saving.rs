@@ -87,26 +87,27 @@ impl PreImageLimit {
 #[derive(Debug, Default)]
 pub(super) struct PreImages {
     entries: Vec<Entry>,
+    /// The whole size of the entries, including storage that they still share with live values.
     bytes: usize,
 }
 
 impl PreImages {
     pub(super) fn push(&mut self, entry: Entry) {
-        self.bytes += entry.unshared_bytes();
+        self.bytes += memory_bytes(&entry);
         self.entries.push(entry);
     }
 
     fn remove(&mut self, index: usize) -> Entry {
         let entry = self.entries.swap_remove(index);
-        self.bytes -= entry.unshared_bytes();
+        self.bytes -= memory_bytes(&entry);
         entry
     }
 }
 
 impl Entry {
-    /// Returns the memory cost of keeping this entry as a pre-image. A large collection shares its
+    /// Returns the bytes that a pre-image of this entry allocates. A large collection shares its
     /// elements with the live value, so they do not count.
-    pub(crate) fn unshared_bytes(&self) -> usize {
+    fn unshared_bytes(&self) -> usize {
         match self.value() {
             ValueRef::String(_) => memory_bytes(self),
             value if !is_large(value) => memory_bytes(self),
@@ -163,6 +164,14 @@ impl Keyspace {
         for (number, database) in (0..).zip(&mut self.databases) {
             database.begin_saving(number, Arc::clone(&self.pre_image_limit));
         }
+    }
+
+    /// See [`Engine::pre_image_bytes`](crate::Engine::pre_image_bytes). Of a flushed database, the
+    /// elements of collections are missing.
+    pub(crate) fn pre_image_bytes(&self) -> usize {
+        let flushed_bytes: usize = self.flushed.iter().map(Database::entry_bytes).sum();
+        let databases = self.databases.iter().chain(&self.flushed);
+        flushed_bytes + databases.map(Database::pre_image_bytes).sum::<usize>()
     }
 
     pub(crate) fn pre_image_limit(&self) -> &PreImageLimit {
@@ -245,7 +254,7 @@ impl Database {
         self.saving().is_some_and(|saving| !saving.pre_images.entries.is_empty())
     }
 
-    pub(crate) fn pre_image_bytes(&self) -> usize {
+    fn pre_image_bytes(&self) -> usize {
         self.saving().map_or(0, |saving| saving.pre_images.bytes)
     }
 

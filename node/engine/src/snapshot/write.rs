@@ -19,7 +19,7 @@ use crate::command::{Args, Command};
 use crate::digest::DigestAccumulator;
 use crate::engine::{Engine, Stamp};
 use crate::inspect::memory_bytes;
-use crate::keyspace::{Database, Entry, Keyspace, ValueRef};
+use crate::keyspace::{Entry, Keyspace, ValueRef};
 use crate::propagation::ReplicationBuffer;
 use crate::rdb::{
     AUXILIARY, Compressor, DATABASE, Dialect, END, EXPIRY_MS, Format, IncrementalWriter, NO_EVICT,
@@ -42,6 +42,8 @@ pub(crate) struct SnapshotWriter {
     sink: RecordSink,
     /// Pre-images of large entries, with their database numbers, that are waiting to be written.
     waiting: VecDeque<(u16, Entry)>,
+    /// The size of the pre-images in `waiting` and `current_large_entry`.
+    large_pre_image_bytes: usize,
     current_large_entry: Option<LargeEntry>,
     /// Number of keys whose records have been started, and the total number of keys.
     key_progress: (u64, u64),
@@ -144,6 +146,7 @@ impl Engine {
             metadata,
             sink,
             waiting: VecDeque::new(),
+            large_pre_image_bytes: 0,
             current_large_entry: None,
             key_progress,
             limit: StepLimit::new(self.step_bytes_max),
@@ -229,12 +232,17 @@ impl Engine {
         self.snapshot_writer.as_ref().map(|writer| writer.key_progress)
     }
 
-    /// Returns the memory held by pre-images that a snapshot or digest has not processed yet.
+    /// Returns an upper bound for the memory held by pre-images that a snapshot or digest has not
+    /// finished. A large collection counts in full, because writes can copy all its shared parts.
     pub fn pre_image_bytes(&self) -> usize {
         let Some(writer) = &self.snapshot_writer else { return 0 };
-        let databases = (0..self.keyspace.database_count()).map(|db| self.keyspace.database(db));
-        let large_bytes = writer.waiting.iter().map(|(_, entry)| entry.unshared_bytes());
-        databases.map(Database::pre_image_bytes).chain(large_bytes).sum()
+        self.keyspace.pre_image_bytes() + writer.large_pre_image_bytes
+    }
+
+    /// Takes the large values that a snapshot or digest has released since the last entry. The
+    /// caller should drop them on another thread.
+    pub fn take_garbage(&mut self) -> Vec<crate::Garbage> {
+        self.keyspace.take_garbage()
     }
 
     /// Limits the bytes that further pre-images may allocate. The snapshot or digest in progress is
@@ -397,6 +405,7 @@ impl SnapshotWriter {
             if !self.sink.includes(&entry) {
                 keyspace.discard(entry);
             } else if is_large(entry.value()) {
+                self.large_pre_image_bytes += memory_bytes(&entry);
                 self.waiting.push_back((db, entry));
             } else {
                 self.key_progress.0 += 1;
@@ -460,11 +469,10 @@ impl SnapshotWriter {
                     database.mark_saved(&current.key, hasher);
                 }
             } else {
-                current.pre_image = database.take_pre_image(&current.key, hasher);
-                assert!(
-                    current.pre_image.is_some(),
-                    "a modified unsaved entry must have a pre-image"
-                );
+                let entry = database.take_pre_image(&current.key, hasher);
+                let entry = entry.expect("a modified unsaved entry must have a pre-image");
+                self.large_pre_image_bytes += memory_bytes(&entry);
+                current.pre_image = Some(entry);
             }
         }
         drop(databases);
@@ -477,6 +485,7 @@ impl SnapshotWriter {
         }
         self.sink.end_record(out);
         if let Some(LargeEntry { pre_image: Some(entry), .. }) = self.current_large_entry.take() {
+            self.large_pre_image_bytes -= memory_bytes(&entry);
             keyspace.discard(entry);
         }
     }
