@@ -82,8 +82,8 @@ docs: ## Build the manual as a site in target/manual
 	.ci/manual
 
 run: dashboard ## Run a local cluster of three shards with three nodes each on ports 7000 to 7008
-	$(CARGO) build --profile quick --locked -p quoris-server -p quoris-cluster-cli
-	exec target/quick/cluster-cli demo --port $(PORT)
+	$(CARGO) build --profile demo --locked -p quoris-server -p quoris-cluster-cli
+	exec target/demo/cluster-cli demo --port $(PORT)
 
 oracle: tools ## Test the engine against real servers with random commands; SEEDS=200 FROM=7 FAMILY=sets SERVER=Redis8
 	SEEDS=$(SEEDS) FROM=$(FROM) SERVER=$(SERVER) $(CARGO) test --profile sim --locked -p quoris-engine --test integration -- oracle::$(FAMILY)
