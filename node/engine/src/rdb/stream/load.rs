@@ -74,7 +74,8 @@ pub(in crate::rdb) fn load_next_node(
         return Err(RdbError::TooLarge);
     }
     let elements: Vec<_> = listpack::Elements::new(&listpack_bytes)?.collect::<Result<_, _>>()?;
-    if stream.push_node(master, load_node(master, &elements)?) { Ok(()) } else { Err(BAD_NODE) }
+    let node = load_node(master, &elements, listpack_bytes.len())?;
+    if stream.push_node(master, node) { Ok(()) } else { Err(BAD_NODE) }
 }
 
 /// Reads the auxiliary field that follows a stream and holds its consumers' active times.
@@ -159,7 +160,11 @@ impl<'a, 'e> ElementCursor<'a, 'e> {
     }
 }
 
-fn load_node(master: StreamId, elements: &[Element<'_>]) -> Result<Node, RdbError> {
+fn load_node(
+    master: StreamId,
+    elements: &[Element<'_>],
+    listpack_bytes: usize,
+) -> Result<Node, RdbError> {
     let mut cursor = ElementCursor { rest: elements };
     let (live, deleted) = (cursor.count()?, cursor.count()?);
     let count = cursor.count()?;
@@ -168,6 +173,9 @@ fn load_node(master: StreamId, elements: &[Element<'_>]) -> Result<Node, RdbErro
         return Err(BAD_NODE);
     }
     let mut node = Node::new(fields.iter().copied());
+    // A buffer that doubles and then shrinks leaves a gap that is too small for the next one. With
+    // large entries, that could exhaust an address space in which the stream had fitted.
+    node.grow_to(listpack_bytes);
     let mut last = None;
     for _ in 0..live + deleted {
         let live_before = node.live_count();

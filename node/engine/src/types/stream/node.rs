@@ -83,6 +83,11 @@ impl Node {
         LISTPACK_OVERHEAD_BYTES + counts + self.listpack_element_bytes
     }
 
+    /// Raises the capacity to exactly `bytes`, unless it is higher.
+    pub fn grow_to(&mut self, bytes: usize) {
+        self.bytes.reserve_exact(bytes.saturating_sub(self.bytes.len()));
+    }
+
     /// Releases the spare capacity of a full node.
     pub fn shrink_to_fit(&mut self) {
         self.bytes.shrink_to_fit();
