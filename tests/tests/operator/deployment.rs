@@ -225,7 +225,7 @@ impl Deployment {
                 // members have moved.
                 let known = query(address, "CLUSTER NODES").map(|reply| text(&reply));
                 let is_isolated = known.is_ok_and(|known| {
-                    known.contains("myself")
+                    known.contains('@')
                         && topology
                             .members()
                             .all(|it| !known.contains(&format!(" {}@", it.address)))
