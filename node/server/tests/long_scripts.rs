@@ -3,9 +3,9 @@
 
 use std::rc::Rc;
 
-use quoris_gateway::Gateway;
+use quoris_gateway::{Gateway, ParkReason};
 
-use crate::support::{Client, with_node};
+use crate::support::{Client, wait_until_parked, with_node};
 
 const BUSY: &str =
     "-BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.\r\n";
@@ -133,6 +133,34 @@ fn disconnect_kills_running_script() {
         drop(client);
         other.expect("+OK\r\n").await;
         wait_for_script(&gateway, false).await;
+    });
+}
+
+#[test]
+fn client_that_disconnects_during_its_first_blocking_attempt_pops_nothing() {
+    with_node(NEVER_BUSY, |gateway| async move {
+        let mut clients = Vec::new();
+        for _ in 0..4 {
+            let mut client = Client::connect(&gateway).await;
+            client.assert_reply("PING", "+PONG\r\n").await;
+            clients.push(client);
+        }
+        let [mut consumer, mut producer, mut reader, mut operator] =
+            clients.try_into().ok().expect("there are four clients");
+        // The node reads these together, and the script keeps it from applying their entry.
+        consumer.send(b"BLPOP queue 0\r\n").await;
+        producer.send(b"RPUSH queue job\r\n").await;
+        reader.send(INFINITE_LOOP).await;
+        wait_for_script(&gateway, true).await;
+        wait_until_parked(&gateway, ParkReason::Batch, 2).await;
+        drop(consumer);
+        // Each round trip lets the node poll all of its sockets.
+        for _ in 0..20 {
+            operator.assert_reply("UNWATCH", "+OK\r\n").await;
+        }
+        operator.assert_reply("SCRIPT KILL", "+OK\r\n").await;
+        producer.expect(":1\r\n").await;
+        producer.assert_reply("RPUSH queue other", ":2\r\n").await;
     });
 }
 

@@ -38,6 +38,10 @@ pub(crate) enum BlockState {
 }
 
 impl BlockState {
+    pub(crate) fn is_first_attempt(&self) -> bool {
+        matches!(self, BlockState::FirstAttempt(_))
+    }
+
     pub(crate) fn waiter(&self) -> Option<&Waiter> {
         match self {
             BlockState::Blocked(waiter) => Some(waiter),

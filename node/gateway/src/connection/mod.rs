@@ -39,6 +39,8 @@ use crate::session::{CloseState, ParkReason, Session};
 
 /// Limit on input buffered while a command waits to run or runs asynchronously.
 const READ_AHEAD_BYTES: usize = 1 << 20;
+/// The same limit while a command waits for the batches in flight.
+const THROTTLED_BYTES: usize = 4 << 10;
 
 /// Serves a connection until it ends.
 pub(crate) async fn serve(gateway: Rc<Gateway>, session: Rc<Session>) {
@@ -121,8 +123,21 @@ impl Connection<'_> {
                     }
                     continue;
                 }
-                ParkReason::Leader | ParkReason::Paused => {
+                ParkReason::Batch if session.block_state.borrow().is_first_attempt() => {
+                    // If the attempt finds nothing, the next entry could serve the client before
+                    // this task runs again.
                     ready!(self.poll_eof(cx, READ_AHEAD_BYTES))?;
+                    self.gateway.unblock_client(session, UnblockReason::Disconnected);
+                    return Poll::Pending;
+                }
+                reason @ (ParkReason::Leader
+                | ParkReason::Paused
+                | ParkReason::Script
+                | ParkReason::InFlight) => {
+                    // A write backlog must keep throttling the clients that caused it.
+                    let is_throttled = reason == ParkReason::InFlight;
+                    let bytes_max = if is_throttled { THROTTLED_BYTES } else { READ_AHEAD_BYTES };
+                    ready!(self.poll_eof(cx, bytes_max))?;
                     session.has_input_ended.set(true);
                     return Poll::Pending;
                 }
@@ -169,8 +184,11 @@ impl Connection<'_> {
     /// a disconnect must be detected.
     #[inline]
     fn is_reading_while_parked(&self) -> bool {
-        use ParkReason::{AsyncCommand, Blocked, Leader, Paused};
-        matches!(self.session.park_reason(), AsyncCommand | Blocked | Leader | Paused)
+        match self.session.park_reason() {
+            ParkReason::NotParked | ParkReason::Lease | ParkReason::Expiry => false,
+            ParkReason::Batch => self.session.block_state.borrow().is_first_attempt(),
+            _ => true,
+        }
     }
 
     /// Reads once and executes the input. Returns `true` if the read filled the buffer, so more may
