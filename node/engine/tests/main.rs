@@ -16,7 +16,6 @@ mod reference;
 mod repeated_replies;
 mod replica_determinism;
 mod script_acl;
-mod script_determinism;
 mod script_limits;
 mod scripts;
 mod slots;

@@ -1,97 +1,121 @@
-//! Every script terminates: it fails with a descriptive error at the same point on every replica,
-//! and the engine remains usable.
+//! The limits on a script's steps, memory and stack. A script that exceeds one fails with a
+//! descriptive error, and the interpreter remains usable.
 
+use std::rc::Rc;
+
+use quoris_engine::error::Result;
+use quoris_engine::scripting::{
+    RegisteredFunction, Script, ScriptContext, ScriptHost, ScriptParams, memory_limit,
+};
+use quoris_resp::Writer;
 use quoris_script::LuaHost;
 
+use crate::support::allocator::measure;
 use crate::support::session::Session;
 
-/// A small limit on Lua instructions per script, so that the tests exhaust it quickly.
-const INSTRUCTION_LIMIT: u32 = 1_000_000;
+/// A small limit on steps per script, so that the tests exhaust it quickly.
+const STEPS_MAX: u32 = 5_000_000;
 
 const BUDGET_ERROR: &str =
-    "(error) ERR The script ran for more than 1000000 instructions and was ended";
+    "(error) ERR The script ran for more than 5000000 instructions and was ended";
 const MEMORY_ERROR: &str = "(error) ERR The script needs more memory than a script may have";
 
-/// Returns a session with a small script budget in which `earlier_scripts` have already run.
-fn session(hash_seed: u8, earlier_scripts: &[&str]) -> Session {
-    let mut session = Session::new(hash_seed);
-    session.engine.set_script_host(Box::new(LuaHost::new().with_budget(INSTRUCTION_LIMIT)));
-    earlier_scripts.iter().for_each(|script| drop(eval(&mut session, script)));
+/// A host that keeps the smallest memory limit, 8 MiB, whatever the engine sets.
+struct SmallHost(LuaHost);
+
+impl ScriptHost for SmallHost {
+    fn set_memory_limit(&mut self, _: usize) {
+        self.0.set_memory_limit(memory_limit(0));
+    }
+
+    fn compile(&mut self, script: &Rc<Script>) -> Result<(), String> {
+        self.0.compile(script)
+    }
+
+    fn load(&mut self, library: &Rc<Script>) -> Result<Vec<RegisteredFunction>, String> {
+        self.0.load(library)
+    }
+
+    fn run(
+        &mut self,
+        script: &Rc<Script>,
+        parameters: ScriptParams<'_>,
+        context: &mut dyn ScriptContext,
+        reply: &mut Writer<'_>,
+    ) -> Result {
+        self.0.run(script, parameters, context, reply)
+    }
+
+    fn memory_bytes(&self) -> usize {
+        self.0.memory_bytes()
+    }
+
+    fn reset(&mut self) {
+        self.0.reset();
+    }
+}
+
+fn session(host: impl ScriptHost + 'static) -> Session {
+    let mut session = Session::new(7);
+    session.engine.set_script_host(Box::new(host));
     session
 }
 
+fn call(session: &mut Session, command: &[&str]) -> String {
+    let command: Vec<&[u8]> = command.iter().map(|arg| arg.as_bytes()).collect();
+    session.call(&command).render().trim_end().to_owned()
+}
+
 fn eval(session: &mut Session, script: &str) -> String {
-    let reply = session.call(&[b"EVAL", script.as_bytes(), b"1", b"k"]);
-    reply.render()
+    call(session, &["EVAL", script, "0"])
 }
 
-/// Runs each script on two replicas with different interpreter histories and checks the reply
-/// prefix. Each script first increments a counter.
+/// Runs the scripts in one interpreter with a small step budget, and checks the reply prefixes.
 fn assert_reply_prefixes(scripts: &[(&str, &str)]) {
-    let mut replicas = [
-        session(7, &[]),
-        session(7, &["return string.rep('x', 1000000)", "return cjson.decode('[[1]]')[1]"]),
-    ];
+    let session = &mut session(LuaHost::new().with_budget(STEPS_MAX));
     for (script, prefix) in scripts {
-        let script = format!("redis.call('INCR', 'n') {script}");
-        let replies: Vec<String> =
-            replicas.iter_mut().map(|replica| eval(replica, &script)).collect();
-        let excerpt = &replies[0][..replies[0].len().min(200)];
-        assert!(replies[0].starts_with(prefix), "{script}: {excerpt}");
-        assert_eq!(replies[0], replies[1], "{script}");
+        let reply = eval(session, script);
+        assert!(reply.starts_with(prefix), "{script}: {reply:.200}");
+        assert_eq!(eval(session, "return 'unharmed'"), "\"unharmed\"", "{script}");
     }
-    for replica in &mut replicas {
-        let count = replica.call(&[b"GET", b"n"]).render();
-        assert_eq!(
-            count.trim_end(),
-            format!("\"{}\"", scripts.len()),
-            "every script incremented the counter once"
+}
+
+/// Like [`assert_reply_prefixes`], with a memory limit of 8 MiB instead. Also checks how much the
+/// scripts allocate.
+fn assert_reply_prefixes_in_little_memory(scripts: &[(&str, &str)]) {
+    let session = &mut session(SmallHost(LuaHost::new()));
+    for (script, prefix) in scripts {
+        let (reply, allocations) = measure(|| eval(session, script));
+        assert!(reply.starts_with(prefix), "{script}: {reply:.200}");
+        assert!(allocations.peak < 4 * memory_limit(0), "{script}: {allocations:?}");
+        assert_eq!(eval(session, "return #('x'):rep(7e6)"), "(integer) 7000000", "{script}");
+    }
+}
+
+#[test]
+fn long_strings_that_differ_in_the_middle_do_not_collide() {
+    // Each entry that a lookup passes in the string table costs a step. With one hash for all of
+    // these strings that would be 12 million steps or more.
+    for padding in [50, 500] {
+        let script = format!(
+            "local t, padding = {{}}, ('x'):rep({padding}) \
+             for i = 1, 5000 do t[i] = padding .. (10000 + i) .. padding end return #t"
         );
-        assert_eq!(eval(replica, "return 'unharmed'").trim_end(), "\"unharmed\"");
+        assert_reply_prefixes(&[(&script, "(integer) 5000")]);
     }
 }
 
 #[test]
-fn backtracking_patterns_exhaust_the_budget() {
-    assert_reply_prefixes(&[
-        ("return string.find(('a'):rep(5000), '.-.-.-.-.-b')", BUDGET_ERROR),
-        ("return string.match(('a'):rep(5000), ('a*'):rep(20) .. 'b')", BUDGET_ERROR),
-        ("return string.gsub(('a'):rep(5000), '(.-)(.-)(.-)b', '%1')", BUDGET_ERROR),
-        ("return string.gsub(('a'):rep(5000), '.-.-.-b', function() end)", BUDGET_ERROR),
-        ("for w in string.gmatch(('('):rep(20000), '%b()') do end", BUDGET_ERROR),
-        ("return pcall(string.find, ('a'):rep(5000), '.-.-.-.-.-b')", BUDGET_ERROR),
-        (
-            "return string.find(('a'):rep(1000), ('a?'):rep(1000))",
-            "(error) ERR user_script:1: pattern too complex",
-        ),
-    ]);
-}
+fn next_stops_at_the_first_entry() {
+    let fill = "local t = {} for i = 1, 5000 do t['k' .. i] = i end";
+    let script = format!("{fill} for i = 1, 5000 do next(t) end return 1");
+    assert_reply_prefixes(&[(&script, "(integer) 1")]);
 
-#[test]
-fn expensive_builtins_are_metered() {
-    let table_setup = "local t = {} for i = 1, 10000 do t[i] = i end ";
-    let string_setup = "local s = ('x'):rep(1000000) ";
-    let scripts = [
-        "while true do table.concat(t) end",
-        "while true do table.insert(t, 1, 1) table.remove(t, 1) end",
-        "while true do table.sort(t) end",
-        "while true do table.maxn(t) end",
-        "while true do unpack(t, 1, 5000) end",
-        "while true do s:upper() end",
-        "while true do string.format('%s', s) end",
-        "while true do string.find(s, 'y', 1, true) end",
-        "while true do redis.sha1hex(s) end",
-        "while true do cjson.encode(s) end",
-        "while true do cmsgpack.pack(s) end",
-        "while true do tonumber(s) end",
-        "while true do loadstring('return 1 -- ' .. s) end",
-        "while true do redis.call('ECHO', s) end",
-        "return table.insert({}, -1e15, 1)",
-    ];
-    let scripts: Vec<String> =
-        scripts.iter().map(|s| format!("{table_setup}{string_setup}{s}")).collect();
-    let scripts: Vec<(&str, &str)> = scripts.iter().map(|s| (s.as_str(), BUDGET_ERROR)).collect();
-    assert_reply_prefixes(&scripts);
+    // As in Redis, draining skips the emptied slots, which costs about 50 million steps.
+    let session = &mut session(LuaHost::new().with_budget(80_000_000));
+    let script =
+        format!("{fill} local n = 0 while next(t) do t[next(t)], n = nil, n + 1 end return n");
+    assert_eq!(eval(session, &script), "(integer) 5000");
 }
 
 #[test]
@@ -112,7 +136,7 @@ fn nested_tables_are_bounded_when_serialized() {
         ),
         (
             "return cmsgpack.unpack(('\\145'):rep(100000))",
-            "(error) ERR user_script:1: Bad data format in input.",
+            "(error) ERR user_script:1: stack overflow",
         ),
         ("local t = {1} for i = 1, 60 do t = {t, t} end return #cjson.encode(t)", BUDGET_ERROR),
         (
@@ -120,7 +144,6 @@ fn nested_tables_are_bounded_when_serialized() {
             BUDGET_ERROR,
         ),
         ("local t = {1} for i = 1, 60 do t = {t, t} end return t", BUDGET_ERROR),
-        ("local t = {('x'):rep(1000000)} for i = 1, 60 do t = {t, t} end return t", MEMORY_ERROR),
         ("local t = {} for i = 1, 129 do t = {t} end return t", "(error) ERR reached lua stack"),
     ]);
 }
@@ -144,19 +167,88 @@ fn call_depth_is_bounded() {
         ("while true do pcall(error, 'again') end", BUDGET_ERROR),
         ("while true do coroutine.wrap(function() coroutine.yield() end)() end", BUDGET_ERROR),
         ("return coroutine.yield(1)", "(error) ERR attempt to yield across"),
-        ("return string.dump(tostring)", "(error) ERR user_script:1: attempt to call field 'dump'"),
-        ("return loadstring('\\27Lua') == nil", "(integer) 1"),
+        (
+            "return string.find(('a'):rep(1e5), ('a?'):rep(1e5))",
+            "(error) ERR user_script:1: pattern too complex",
+        ),
     ]);
 }
 
 #[test]
-fn memory_is_bounded() {
+fn known_vulnerabilities_are_fixed() {
     assert_reply_prefixes(&[
-        ("local s = 'x' while true do s = s .. s end", MEMORY_ERROR),
+        // Bytecode can corrupt memory.
+        ("return loadstring(string.dump(function() end)) == nil", "(integer) 1"),
         (
-            "local s = ('x'):rep(60000000) return redis.call('SET', 'a', s, s, s, s, s)",
-            MEMORY_ERROR,
+            "local code = string.dump(function() end) \
+             return load(function() local piece = code code = nil return piece end) == nil",
+            "(integer) 1",
         ),
-        ("return string.rep('ab', 2 ^ 40)", "(error) ERR user_script:1: not enough memory"),
+        // CVE-2025-46817: an integer overflow in `unpack`.
+        ("return unpack({}, -2^31, 2^31 - 1)", "(error) ERR user_script:1: too many results"),
+        ("return unpack({}, 0, 2^31 - 1)", "(error) ERR user_script:1: too many results"),
+        // CVE-2025-46818: shared state that one script can change for another.
+        ("getmetatable('').__index.rep = nil", "(error) ERR user_script:1: Attempt to modify"),
+        ("return getfenv", "(error) ERR user_script:1: Script attempted to access"),
+        ("return newproxy", "(error) ERR user_script:1: Script attempted to access"),
+        // CVE-2025-49844: a collection frees the chunk name while the parser uses it.
+        (
+            "local code = '?' return select(2, load(function() \
+             collectgarbage() local piece = code .. '' code = '' return piece end))",
+            "\"(load):1: unexpected symbol",
+        ),
     ]);
+}
+
+#[test]
+fn garbage_does_not_count_against_the_memory_limit() {
+    assert_reply_prefixes_in_little_memory(&[
+        ("local s,p='',('x'):rep(1000) for i=1,1500 do s=s..p end return #s", "(integer) 1500000"),
+        ("local kept = ('x'):rep(7e6) for i = 1, 3e5 do local _ = {i} end return 1", "(integer) 1"),
+        ("for i = 1, 20 do local _ = #('x'):rep(7e6 + i) end return 1", "(integer) 1"),
+        (
+            "for i = 1, 20 do local t = {} for j = 1, 1e5 do t[j] = j end end return 1",
+            "(integer) 1",
+        ),
+        ("for i = 1, 20 do cjson.decode(cjson.encode({('x'):rep(1e6 + i)})) end", "(nil)"),
+        (
+            "for i = 1, 20 do redis.call('SETRANGE', 'k', 1e6, i) redis.call('GET', 'k') end",
+            "(nil)",
+        ),
+    ]);
+}
+
+#[test]
+fn live_memory_is_bounded() {
+    assert_reply_prefixes_in_little_memory(&[
+        ("local s = 'x' while true do s = s .. s end", MEMORY_ERROR),
+        ("local t = {} for i = 1, 10 do t[i] = ('x'):rep(1e6 + i) end", MEMORY_ERROR),
+        ("local t = {} for i = 1, 1e9 do t[i] = i end", MEMORY_ERROR),
+        ("local t while true do t = {t} end", MEMORY_ERROR),
+        ("local t while true do pcall(function() while true do t = {t} end end) end", MEMORY_ERROR),
+        ("collectgarbage('stop') local t while true do t = {t} end", MEMORY_ERROR),
+        ("local t = {} for i = 1, 1e9 do t[i] = cjson.new() end", MEMORY_ERROR),
+        ("return ('x'):rep(1e9)", MEMORY_ERROR),
+        ("return ('x'):rep(1e6):gsub('', ('y'):rep(100))", MEMORY_ERROR),
+        ("return cjson.decode('[' .. ('[],'):rep(1e6) .. '1]')", MEMORY_ERROR),
+        ("local s = ('x'):rep(2e6) return cjson.encode({s, s, s, s, s})", MEMORY_ERROR),
+        ("local s = ('x'):rep(2e6) return redis.call('SET', 'a', s, s, s, s, s)", MEMORY_ERROR),
+        ("local t = {('x'):rep(1e6)} for i = 1, 60 do t = {t, t} end return t", MEMORY_ERROR),
+        (
+            "local _, message = pcall(function() local t while true do t = {t} end end) \
+             return message .. #('x'):rep(7e6)",
+            "\"not enough memory7000000\"",
+        ),
+    ]);
+}
+
+#[test]
+fn library_state_does_not_count_against_a_call_but_is_bounded() {
+    let library = "#!lua name=hoard\nlocal t = {} redis.register_function('add', function() \
+        t[#t + 1] = ('x'):rep(3e6 + #t) return #('y'):rep(4e6) and #t end)";
+    let session = &mut session(SmallHost(LuaHost::new()));
+    call(session, &["FUNCTION", "LOAD", library]);
+    for count in [1, 2, 3, 1, 2] {
+        assert_eq!(call(session, &["FCALL", "add", "0"]), format!("(integer) {count}"));
+    }
 }

@@ -1,36 +1,39 @@
 //! Argument helpers for host functions (Lua functions implemented in Rust), and the parts of the
 //! `redis.*` API that do not execute commands.
 
+use std::ops::Deref;
 use std::rc::Rc;
 
-use mlua::{IntoLuaMulti, Lua, MultiValue, Result, Table, Value};
+use mlua::{BorrowedBytes, Lua, MultiValue, Result, Table, Value};
 use quoris_engine::REDIS_VERSION;
 use quoris_engine::scripting::Sha;
 use quoris_resp::Protocol;
 
-use crate::meter::{Meter, STEPS_MAX};
-use crate::{number, values};
+use crate::libraries::{
+    NativeError, NativeFn, NativeResult, library, single_result, single_string,
+};
+use crate::meter::Meter;
+use crate::number;
 
-/// The return values of a host function: `true` and a result, or `false` and an error that
-/// [`crate::guard`] raises. A Rust error would reach the script as a userdata object, which never
-/// happens in Redis.
-pub(crate) struct HostReturn(bool, Value);
+/// A longer string is not converted to a number, so that the conversion takes constant time.
+const NUMBER_BYTES_MAX: usize = 1024;
+/// The steps that `os.clock` counts as one second.
+const STEPS_PER_SECOND: f64 = 100e6;
 
-impl HostReturn {
-    pub(crate) fn new(
-        lua: &Lua,
-        result: core::result::Result<Value, String>,
-    ) -> Result<HostReturn> {
-        Ok(match result {
-            Ok(value) => HostReturn(true, value),
-            Err(message) => HostReturn(false, Value::String(lua.create_string(message)?)),
-        })
-    }
+/// The bytes of a string, or the string form of a number.
+pub(crate) enum Text {
+    String(BorrowedBytes),
+    Number(String),
 }
 
-impl IntoLuaMulti for HostReturn {
-    fn into_lua_multi(self, lua: &Lua) -> Result<MultiValue> {
-        (self.0, self.1).into_lua_multi(lua)
+impl Deref for Text {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        match self {
+            Text::String(bytes) => bytes,
+            Text::Number(text) => text.as_bytes(),
+        }
     }
 }
 
@@ -57,12 +60,18 @@ pub(crate) fn number_arg(
     let found = match args.get(index) {
         Some(Value::Integer(number)) => Some(*number as f64),
         Some(Value::Number(number)) => Some(*number),
-        Some(Value::String(text)) => {
-            core::str::from_utf8(&text.as_bytes()).ok().and_then(|text| text.trim().parse().ok())
-        }
+        Some(Value::String(text)) => parse_number(&text.as_bytes()),
         _ => None,
     };
     found.ok_or_else(|| type_error(args, index, function, "number"))
+}
+
+fn parse_number(text: &[u8]) -> Option<f64> {
+    let text = str::from_utf8((text.len() <= NUMBER_BYTES_MAX).then_some(text)?).ok()?.trim();
+    match text.strip_prefix("0x").or(text.strip_prefix("0X")) {
+        Some(digits) => u64::from_str_radix(digits, 16).ok().map(|number| number as f64),
+        None => text.parse().ok(),
+    }
 }
 
 /// Like [`number_arg`], but truncates the fraction.
@@ -79,16 +88,16 @@ pub(crate) fn string_arg(
     args: &MultiValue,
     index: usize,
     function: &str,
-) -> core::result::Result<Vec<u8>, String> {
-    args.get(index).and_then(bytes_of).ok_or_else(|| type_error(args, index, function, "string"))
+) -> core::result::Result<Text, String> {
+    args.get(index).and_then(text_of).ok_or_else(|| type_error(args, index, function, "string"))
 }
 
-/// Returns the bytes of a string or the string form of a number, or `None` for other types.
-pub(crate) fn bytes_of(value: &Value) -> Option<Vec<u8>> {
+/// Returns `None` unless `value` is a string or a number.
+fn text_of(value: &Value) -> Option<Text> {
     match value {
-        Value::String(text) => Some(text.as_bytes().to_vec()),
-        Value::Integer(number) => Some(number::format_lua(*number as f64).into_bytes()),
-        Value::Number(number) => Some(number::format_lua(*number).into_bytes()),
+        Value::String(text) => Some(Text::String(text.as_bytes())),
+        Value::Integer(number) => Some(Text::Number(number::format_lua(*number as f64))),
+        Value::Number(number) => Some(Text::Number(number::format_lua(*number))),
         _ => None,
     }
 }
@@ -98,9 +107,19 @@ fn version_number() -> u32 {
     REDIS_VERSION.split('.').fold(0, |number, part| number << 8 | part.parse().unwrap_or(0))
 }
 
-/// Returns a table with the `redis.*` constants.
-fn constants(lua: &Lua) -> Result<Table> {
-    let table = lua.create_table()?;
+const FUNCTIONS: &[(&str, NativeFn)] = &[
+    ("breakpoint", |_, _, _| Ok(single_result(Value::Boolean(false)))),
+    ("debug", |_, _, _| Ok(MultiValue::new())),
+    ("log", log),
+    ("replicate_commands", |_, _, _| Ok(single_result(Value::Boolean(true)))),
+    ("set_repl", set_repl),
+    ("setresp", set_protocol),
+    ("sha1hex", sha1hex),
+];
+
+/// Returns a table with the `redis.*` constants and the functions that do not execute commands.
+pub(crate) fn redis_table(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
+    let table = library(lua, meter, FUNCTIONS)?;
     for (name, value) in [
         ("LOG_DEBUG", 0),
         ("LOG_VERBOSE", 1),
@@ -119,75 +138,34 @@ fn constants(lua: &Lua) -> Result<Table> {
     Ok(table)
 }
 
-type ApiFn = fn(&Meter, &MultiValue) -> core::result::Result<ApiValue, String>;
-
-/// The result of an [`ApiFn`].
-enum ApiValue {
-    Nil,
-    Boolean(bool),
-    String(Vec<u8>),
-}
-
-/// Returns a table with the `redis.*` constants and the functions that do not execute commands.
-/// Their errors are error tables, like those of commands, so they get no source location prefix.
-pub(crate) fn functions(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
-    let table = constants(lua)?;
-    let functions: [(&str, ApiFn); 7] = [
-        ("breakpoint", |_, _| Ok(ApiValue::Boolean(false))),
-        ("debug", |_, _| Ok(ApiValue::Nil)),
-        ("log", |_, args| log(args)),
-        ("replicate_commands", |_, _| Ok(ApiValue::Boolean(true))),
-        ("set_repl", |_, args| set_repl(args)),
-        ("setresp", set_protocol),
-        ("sha1hex", sha1hex),
-    ];
-    for (name, function) in functions {
-        let meter = meter.clone();
-        let raw = lua.create_function(move |lua, args: MultiValue| {
-            let value = match function(&meter, &args) {
-                Ok(ApiValue::Nil) => Value::Nil,
-                Ok(ApiValue::Boolean(boolean)) => Value::Boolean(boolean),
-                Ok(ApiValue::String(text)) => Value::String(lua.create_string(text)?),
-                Err(message) => {
-                    let error = values::error_table(lua, format!("ERR {message}").as_bytes())?;
-                    return Ok(HostReturn(false, error));
-                }
-            };
-            Ok(HostReturn(true, value))
-        })?;
-        table.raw_set(name, raw)?;
-    }
-    Ok(table)
-}
-
-/// Returns the `os` table. Its `clock` is deterministic: one second per 50 million steps of the
-/// script's budget.
+/// Returns the `os` table. Its `clock` estimates the script's CPU time from its steps.
 pub(crate) fn os_table(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
-    let table = lua.create_table()?;
-    let meter = meter.clone();
-    let raw = lua.create_function(move |_, ()| {
-        Ok(HostReturn(true, Value::Number(meter.steps_used() as f64 / (STEPS_MAX as f64 / 2.0))))
-    })?;
-    table.raw_set("clock", raw)?;
-    Ok(table)
+    let clock: NativeFn = |_, meter, _| {
+        Ok(single_result(Value::Number(meter.steps_used() as f64 / STEPS_PER_SECOND)))
+    };
+    library(lua, meter, &[("clock", clock)])
+}
+
+fn error(message: &str) -> NativeResult {
+    Err(NativeError::Reply(message.into()))
 }
 
 /// `redis.log` truncates messages to this many bytes, as Redis does.
 const LOG_BYTES_MAX: usize = 1024;
+/// The steps charged for writing a log message.
+const LOG_STEPS: usize = 1000;
 
-fn log(args: &MultiValue) -> core::result::Result<ApiValue, String> {
+fn log(_: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
     if args.len() < 2 {
-        return Err("redis.log() requires two arguments or more.".into());
+        return error("redis.log() requires two arguments or more.");
     }
-    let level = match &args[0] {
-        Value::Integer(level) => *level,
-        Value::Number(level) => *level as i64,
-        _ => return Err("First argument must be a number (log level).".into()),
+    let Ok(level) = integer_arg(args, 0, "log") else {
+        return error("First argument must be a number (log level).");
     };
     let mut message = Vec::new();
-    for (index, arg) in args.iter().skip(1).filter_map(bytes_of).enumerate() {
-        let separator = (index > 0).then_some(b' ');
-        message.extend(separator.into_iter().chain(arg).take(LOG_BYTES_MAX - message.len()));
+    for (index, arg) in args.iter().skip(1).filter_map(text_of).enumerate() {
+        let separator = (index > 0).then_some(&b' ');
+        message.extend(separator.into_iter().chain(&*arg).take(LOG_BYTES_MAX - message.len()));
         if message.len() == LOG_BYTES_MAX {
             break;
         }
@@ -197,43 +175,40 @@ fn log(args: &MultiValue) -> core::result::Result<ApiValue, String> {
         0 | 1 => tracing::debug!("script: {message}"),
         2 => tracing::info!("script: {message}"),
         3 => tracing::warn!("script: {message}"),
-        _ => return Err("Invalid log level.".into()),
+        _ => return error("Invalid log level."),
     }
-    Ok(ApiValue::Nil)
+    meter.charge(LOG_STEPS)?;
+    Ok(MultiValue::new())
 }
 
-/// `redis.set_repl`: validates the flags and ignores them, because every replica executes the whole
-/// script.
-fn set_repl(args: &MultiValue) -> core::result::Result<ApiValue, String> {
+/// `redis.set_repl`: validates the flags and ignores them, because every write is replicated.
+fn set_repl(_: &Lua, _: &Meter, args: &MultiValue) -> NativeResult {
     if args.len() != 1 {
-        return Err("redis.set_repl() requires one argument.".into());
+        return error("redis.set_repl() requires one argument.");
     }
-    let flags = args.front().and_then(Value::as_i64).unwrap_or(0);
-    if flags & !3 != 0 {
-        return Err(
-            "Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.".into(),
+    if integer_arg(args, 0, "set_repl").unwrap_or(0) & !3 != 0 {
+        return error(
+            "Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.",
         );
     }
-    Ok(ApiValue::Nil)
+    Ok(MultiValue::new())
 }
 
-fn set_protocol(meter: &Meter, args: &MultiValue) -> core::result::Result<ApiValue, String> {
+fn set_protocol(_: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
     if args.len() != 1 {
-        return Err("redis.setresp() requires one argument.".into());
+        return error("redis.setresp() requires one argument.");
     }
-    meter.protocol.set(match args.front().and_then(Value::as_i64) {
-        Some(2) => Protocol::Resp2,
-        Some(3) => Protocol::Resp3,
-        _ => return Err("RESP version must be 2 or 3.".into()),
+    meter.protocol.set(match integer_arg(args, 0, "setresp") {
+        Ok(2) => Protocol::Resp2,
+        Ok(3) => Protocol::Resp3,
+        _ => return error("RESP version must be 2 or 3."),
     });
-    Ok(ApiValue::Nil)
+    Ok(MultiValue::new())
 }
 
-fn sha1hex(meter: &Meter, args: &MultiValue) -> core::result::Result<ApiValue, String> {
+fn sha1hex(lua: &Lua, _: &Meter, args: &MultiValue) -> NativeResult {
     if args.len() != 1 {
-        return Err("wrong number of arguments".into());
+        return error("wrong number of arguments");
     }
-    let bytes = bytes_of(&args[0]).unwrap_or_default();
-    meter.charge_bytes(bytes.len() * 4);
-    Ok(ApiValue::String(Sha::digest(&bytes).hex().to_vec()))
+    single_string(lua, &Sha::digest(text_of(&args[0]).as_deref().unwrap_or_default()).hex())
 }

@@ -1,23 +1,19 @@
-//! Fibers, which let a read-only script be suspended and killed.
+//! Fibers, which let a script be suspended and killed.
 //!
-//! A read-only script has no instruction limit, since no other replica depends on where it stops.
-//! To avoid blocking the node thread, it runs on its own stack, a *fiber*. The instruction hook
-//! periodically checks whether the script should yield, and if so control returns to the caller of
-//! [`Fiber::resume`]. Everything stays on one thread. The caller must ensure that the data that the
-//! script reads does not change while it is suspended.
+//! To avoid blocking the node thread, scripts run on their own stack, a *fiber*. The interpreter
+//! *ticks* regularly to check whether the script should yield, and if so control returns to the
+//! caller of [`Fiber::resume`]. Everything stays on one thread. The caller must ensure that the
+//! data that the script uses does not change while it is suspended. One fiber can run many scripts.
 //!
 //! ```text
-//! Fiber::resume ──► script … hook: should it yield? ──► resume returns None
-//! Fiber::resume ──► … the script ends              ──► resume returns its outcome
+//! Fiber::resume ──► script … tick: should it yield? ──► resume returns None
+//! Fiber::resume ──► … the closure ends              ──► resume returns its outcome
 //! ```
 //!
-//! Dropping a fiber first kills its script and runs it to the end, because only Lua can unwind the
+//! Dropping a fiber first kills its scripts and runs it to the end, because only Lua can unwind the
 //! Lua frames on its stack.
 
-#![expect(
-    unsafe_code,
-    reason = "the instruction hook reaches its fiber's yielder through a raw pointer"
-)]
+#![expect(unsafe_code, reason = "a tick reaches its fiber's yielder through a raw pointer")]
 
 use std::cell::{Cell, RefCell};
 use std::ptr::NonNull;
@@ -34,55 +30,99 @@ type FiberYielder = Yielder<(), ()>;
 
 /// State shared by a node's fibers and its script host. Only one fiber may be active at a time.
 pub struct FiberControl {
-    /// Decides whether to yield, given the instructions executed since the last yield.
     should_yield: Box<dyn Fn(u64) -> bool>,
-    /// Instructions executed since the last yield.
+    /// Steps since the last yield.
     steps: Cell<u64>,
-    /// The yielder of the active fiber.
+    /// Set exactly while code is executing on the fiber, and so not while it is suspended.
     yielder: Cell<Option<NonNull<FiberYielder>>>,
-    is_killed: Cell<bool>,
+    is_script_killed: Cell<bool>,
+    is_fiber_killed: Cell<bool>,
     /// The stack of the last finished fiber, kept for reuse.
     stack: RefCell<Option<DefaultStack>>,
 }
 
 impl FiberControl {
-    /// `should_yield` is called periodically with the number of instructions executed since the
-    /// last yield.
+    /// `should_yield` receives the number of steps since the last yield. It is called about once
+    /// per 1,000 steps, and after each command that a script executes. It must not panic.
     pub fn new(should_yield: impl Fn(u64) -> bool + 'static) -> Rc<Self> {
         Rc::new(FiberControl {
             should_yield: Box::new(should_yield),
             steps: Cell::new(0),
             yielder: Cell::new(None),
-            is_killed: Cell::new(false),
+            is_script_killed: Cell::new(false),
+            is_fiber_killed: Cell::new(false),
             stack: RefCell::default(),
         })
     }
 
-    /// Makes the running script abort at its next instruction hook.
+    /// Makes the running script fail when the fiber is resumed. It may still yield while its memory
+    /// is freed. If the fiber is between two scripts, this has no effect.
     pub fn kill(&self) {
-        self.is_killed.set(true);
+        self.is_script_killed.set(true);
     }
 
-    /// Returns whether a fiber is active.
-    pub(crate) fn has_active_fiber(&self) -> bool {
+    /// Kills the running script, and makes every later script on this fiber fail before it starts.
+    /// From now on the fiber yields only in [`Self::suspend`].
+    pub fn kill_all(&self) {
+        self.is_fiber_killed.set(true);
+    }
+
+    /// Returns whether [`Self::kill_all`] was called for this fiber, or the fiber is being dropped.
+    pub fn is_fiber_killed(&self) -> bool {
+        self.is_fiber_killed.get()
+    }
+
+    /// Suspends the fiber if `should_yield` asks for it. Does nothing outside a fiber.
+    pub fn yield_if_due(&self) {
+        if self.is_on_fiber() && !self.is_fiber_killed() && (self.should_yield)(self.steps.get()) {
+            self.suspend();
+        }
+    }
+
+    /// Suspends the fiber until it is resumed. Does nothing outside a fiber.
+    ///
+    /// Dropping a fiber resumes it until it ends, so a loop around this must check
+    /// [`Self::is_fiber_killed`].
+    pub fn suspend(&self) {
+        let Some(yielder) = self.yielder.take() else { return };
+        // SAFETY: the pointer is set only while the closure passed to `Fiber::start` executes. So
+        // the yielder is alive, and this code is on the fiber's stack.
+        unsafe { yielder.as_ref() }.suspend(());
+        self.yielder.set(Some(yielder));
+        self.steps.set(0);
+    }
+
+    fn is_on_fiber(&self) -> bool {
         self.yielder.get().is_some()
     }
 
-    /// Records `steps` executed instructions and yields if it is time to. Returns true if the
-    /// script has been killed.
-    pub(crate) fn tick(&self, steps: u64) -> bool {
-        self.steps.set(self.steps.get() + steps);
-        if let Some(yielder) = self.yielder.get()
-            && !self.is_killed.get()
-            && (self.should_yield)(self.steps.get())
-        {
-            // SAFETY: the pointer is set only while the closure passed to `Fiber::start` runs, and
-            // the yielder lives that long. Only that closure runs scripts during this time, so this
-            // code is on the fiber's stack.
-            unsafe { yielder.as_ref() }.suspend(());
-            self.steps.set(0);
+    /// Returns true if the script must not start.
+    pub(crate) fn begin_script(&self) -> bool {
+        self.end_script(0);
+        self.is_on_fiber() && self.is_fiber_killed()
+    }
+
+    /// Records the script's last `steps` and clears its kill.
+    pub(crate) fn end_script(&self, steps: u64) {
+        if self.is_on_fiber() {
+            self.steps.set(self.steps.get() + steps);
+            self.is_script_killed.set(false);
         }
-        self.is_killed.get()
+    }
+
+    /// Records `steps` and yields if it is time to. Returns true if the script has been killed.
+    pub(crate) fn tick(&self, steps: u64) -> bool {
+        if !self.is_on_fiber() {
+            return false;
+        }
+        self.steps.set(self.steps.get() + steps);
+        self.yield_if_due();
+        self.is_script_killed.get() || self.is_fiber_killed()
+    }
+
+    fn clear_kills(&self) {
+        self.is_script_killed.set(false);
+        self.is_fiber_killed.set(false);
     }
 }
 
@@ -92,6 +132,7 @@ struct YielderGuard<'p>(&'p FiberControl);
 impl Drop for YielderGuard<'_> {
     fn drop(&mut self) {
         self.0.yielder.set(None);
+        self.0.clear_kills();
     }
 }
 
@@ -102,7 +143,7 @@ pub struct Fiber<T: 'static> {
 }
 
 impl<T> Fiber<T> {
-    /// Creates a fiber for `work`, which may run a script. Nothing runs until the first
+    /// Creates a fiber for `work`, which may run scripts. Nothing runs until the first
     /// [`Self::resume`].
     ///
     /// # Errors
@@ -113,9 +154,11 @@ impl<T> Fiber<T> {
     ) -> std::io::Result<Self> {
         let cached_stack = control.stack.borrow_mut().take();
         let stack = cached_stack.map_or_else(|| DefaultStack::new(STACK_BYTES), Ok)?;
+        control.clear_kills();
+        // `corosensei` accepts only small closures.
+        let work = Box::new(work);
         let shared = Rc::clone(control);
         let coroutine = Coroutine::with_stack(stack, move |yielder: &FiberYielder, ()| {
-            shared.is_killed.set(false);
             shared.steps.set(0);
             shared.yielder.set(Some(NonNull::from(yielder)));
             let _guard = YielderGuard(&shared);
@@ -148,7 +191,7 @@ impl<T> Drop for Fiber<T> {
             .as_ref()
             .is_some_and(|coroutine| coroutine.started() && !coroutine.done())
         {
-            self.control.kill();
+            self.control.kill_all();
             self.resume();
         }
     }
@@ -161,7 +204,7 @@ mod tests {
 
     use super::{Fiber, FiberControl};
 
-    /// Returns a fiber that counts to `end`, at 1,000 instructions per iteration, unless it is
+    /// Returns a fiber that counts to `end`, at 1,000 steps per iteration, unless it is
     /// killed.
     fn counting_fiber(control: &Rc<FiberControl>, end: u32) -> Fiber<u32> {
         let fiber_control = Rc::clone(control);
@@ -174,7 +217,7 @@ mod tests {
         let control = FiberControl::new(|steps| steps >= 3000);
         let mut fiber = counting_fiber(&control, 8);
         assert_eq!((fiber.resume(), fiber.resume(), fiber.resume()), (None, None, Some(8)));
-        assert!(!control.has_active_fiber());
+        assert!(!control.is_on_fiber());
         assert_eq!(counting_fiber(&control, 2).resume(), Some(2), "the stack is reusable");
     }
 
@@ -182,6 +225,18 @@ mod tests {
     fn code_outside_a_fiber_never_yields() {
         let control = FiberControl::new(|_| panic!("must not be called outside a fiber"));
         assert!(!control.tick(1_000_000));
+    }
+
+    #[test]
+    fn code_that_runs_while_the_fiber_is_suspended_is_outside_it() {
+        let control = FiberControl::new(|_| true);
+        let mut fiber = counting_fiber(&control, u32::MAX);
+        assert_eq!(fiber.resume(), None);
+        control.kill();
+        assert!(!control.begin_script() && !control.tick(1000));
+        control.suspend();
+        control.end_script(0);
+        assert_eq!(fiber.resume(), Some(0), "the kill is still pending");
     }
 
     #[test]
@@ -211,7 +266,7 @@ mod tests {
         let mut fiber = Fiber::start(&control, work).expect("failed to allocate a stack");
         assert!(fiber.resume().is_none() && !dropped.get());
         drop(fiber);
-        assert!(dropped.get() && !control.has_active_fiber());
+        assert!(dropped.get() && !control.is_on_fiber());
         drop(counting_fiber(&control, 1));
     }
 }

@@ -1,62 +1,54 @@
-//! Converts the functions that a `FUNCTION LOAD` library registered from Lua tables, as built by
-//! `prelude.lua`, to the engine's type.
+//! Converts the functions that a library registered from Lua tables, as built by `prelude.lua`, to
+//! the engine's type.
 
-use mlua::{LuaString, Result as LuaResult, Table, Value};
+use mlua::{Lua, MultiValue};
 use quoris_engine::scripting::{RegisteredFunction, ScriptFlags};
 
-use crate::interpreter::Outcome;
-use crate::meter::AbortReason;
-use crate::replies::string_field;
+use crate::api::string_arg;
+use crate::libraries::{NativeResult, single_result};
+use crate::meter::{AbortReason, Meter};
+use crate::stack::{Field, Table, Value};
 
-const LOAD_TIMEOUT: &str = "ERR FUNCTION LOAD timeout";
-const TOO_LARGE: &str = "ERR the library needs more memory than a script may have";
-const UNKNOWN_ERROR: &str = "ERR unknown error";
-
-/// Returns the registered functions, or the error message if the library failed to load.
-pub(crate) fn parse_registered(
-    outcome: &Outcome,
-    memory_limit: usize,
-) -> Result<Vec<RegisteredFunction>, String> {
-    match outcome {
-        Outcome::Returned(Value::Table(list)) if description_bytes(list) > memory_limit => {
-            Err(TOO_LARGE.into())
+/// Returns the functions in the result of the prelude's `load_library`.
+///
+/// # Errors
+/// Fails if the descriptions exceed the memory limit. Functions can share one string in Lua, but
+/// each gets a copy.
+pub(crate) fn describe(
+    registered: &Value<'_>,
+    meter: &Meter,
+) -> Result<Vec<RegisteredFunction>, AbortReason> {
+    let (mut functions, mut bytes) = (Vec::new(), 0);
+    as_table(registered).for_each_element(|function| {
+        let function = as_table(function);
+        let description = function.string(Field::Description);
+        bytes += description.map_or(0, <[u8]>::len);
+        if bytes > meter.limits().memory_bytes {
+            return Err(AbortReason::Memory);
         }
-        Outcome::Returned(Value::Table(list)) => {
-            parse_functions(list).map_err(|error| error.to_string())
-        }
-        Outcome::Failed(Value::Table(error)) => Err(match string_field(error, "err") {
-            Ok(Some(text)) => text.to_string_lossy(),
-            _ => UNKNOWN_ERROR.into(),
-        }),
-        Outcome::Aborted(AbortReason::Steps) => Err(LOAD_TIMEOUT.into()),
-        Outcome::Aborted(_) => Err(TOO_LARGE.into()),
-        Outcome::Returned(_) | Outcome::ReturnedString(_) | Outcome::Failed(_) => {
-            Err(UNKNOWN_ERROR.into())
-        }
-    }
+        let name = function.string(Field::FunctionName).expect("the prelude requires a name");
+        let mut flags = ScriptFlags::NONE;
+        function.field(Field::Flags, |names| {
+            as_table(names).for_each_element(|name| {
+                let flag = name.as_string().and_then(ScriptFlags::by_name);
+                flags = flags.or(flag.expect("the prelude validates flags"));
+                Ok(())
+            })
+        })?;
+        let name = String::from_utf8_lossy(name).into_owned();
+        functions.push(RegisteredFunction { name, description: description.map(Vec::from), flags });
+        Ok(())
+    })?;
+    Ok(functions)
 }
 
-/// Total length of the descriptions. Functions can share one string in Lua, but each gets a copy.
-fn description_bytes(list: &Table) -> usize {
-    let functions = list.sequence_values::<Table>().flatten();
-    let descriptions =
-        functions.filter_map(|function| string_field(&function, "description").ok()?);
-    descriptions.map(|text| text.as_bytes().len()).sum()
+fn as_table<'v, 's>(value: &'v Value<'s>) -> &'v Table<'s> {
+    let Value::Table(table) = value else { unreachable!("the prelude builds these tables") };
+    table
 }
 
-fn parse_functions(list: &Table) -> LuaResult<Vec<RegisteredFunction>> {
-    list.sequence_values::<Table>().map(|function| parse_function(&function?)).collect()
-}
-
-fn parse_function(function: &Table) -> LuaResult<RegisteredFunction> {
-    let name: LuaString = function.raw_get("function_name")?;
-    let description: Option<LuaString> = function.raw_get("description")?;
-    let flag_names: Table = function.raw_get("flags")?;
-    let mut flags = ScriptFlags::NONE;
-    for flag in flag_names.sequence_values::<LuaString>() {
-        let flag = ScriptFlags::by_name(&flag?.as_bytes());
-        flags = flags.or(flag.expect("the prelude validates flags"));
-    }
-    let description = description.map(|text| text.as_bytes().to_vec());
-    Ok(RegisteredFunction { name: name.to_string_lossy(), description, flags })
+/// Tells the prelude whether its argument is the name of a flag.
+pub(crate) fn is_flag(_: &Lua, _: &Meter, args: &MultiValue) -> NativeResult {
+    let flag = ScriptFlags::by_name(&string_arg(args, 0, "is_flag")?);
+    Ok(single_result(mlua::Value::Boolean(flag.is_some())))
 }

@@ -1,316 +1,217 @@
-//! A sandboxed Lua interpreter with its cache of compiled scripts.
+//! A sandboxed Lua interpreter with its compiled scripts and loaded libraries.
 //!
-//! The sandbox is built by the *prelude*, `prelude.lua`, from a table of Rust functions. An
-//! interpreter is either *shared* by all scripts or *dedicated* to one; see [`crate::host`].
+//! The sandbox is built by the *prelude*, `prelude.lua`, from a table of Rust functions.
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 
-use mlua::chunk::ChunkMode;
-use mlua::{Function, Lua, LuaOptions, LuaString, Result, StdLib, Table, Value};
-use quoris_engine::scripting::{Script, ScriptFlags, ScriptKind, ScriptParams, Sha};
+use mlua::{Lua, LuaOptions, StdLib, Table};
+use quoris_engine::scripting::{
+    RegisteredFunction, Script, ScriptContext, ScriptKind, ScriptParams, Sha,
+};
+use quoris_resp::Writer;
 
-use crate::builtin_metering::wrap_metered;
-use crate::bytecode::sets_globals;
+use crate::error::ScriptError;
 use crate::fiber::FiberControl;
-use crate::guard::guard;
-use crate::instruction_hook::InstructionHook;
-use crate::invoke::{Invocation, InvokeResult, Invoker, RegistryRef};
-use crate::meter::{AbortReason, HOOK_PERIOD, Meter, STEPS_MAX};
-use crate::recorder::Recorder;
+use crate::invoke::{Invoker, RegistryRef};
+use crate::meter::Meter;
 use crate::redis_call::CommandBridge;
-use crate::{api, libraries, math, strings};
+use crate::replies::write_reply;
+use crate::vm::{PRELUDE_NAME, Vm};
+use crate::{api, builtins, functions, libraries, math};
 
-/// Scripts can observe the prelude's line numbers and identifiers, so changing either can make
-/// replicas of different versions diverge. Both appear in Lua error messages. Identifiers and the
-/// keys of the host table are also interned strings, which affect how much a script allocates and
-/// when its garbage is collected.
 const PRELUDE: &str = include_str!("prelude.lua");
-/// The cache of compiled scripts is cleared when their total source size exceeds this.
-const COMPILED_BYTES_MAX: usize = 16 << 20;
+/// The cache of compiled scripts is cleared when its size exceeds this.
+const COMPILED_BYTES_MAX: usize = 32 << 20;
 /// Error messages that Lua creates outside a protected call, where a failed allocation terminates
 /// the process. Strings are interned, so creating one that already exists allocates nothing.
 const UNPROTECTED_MESSAGES: [&str; 3] =
     ["C stack overflow", "cannot resume non-suspended coroutine", "error in error handling"];
-/// The step budget for loading a library. Redis allows 500 ms instead.
-const LOAD_STEPS_MAX: i64 = STEPS_MAX / 4;
-/// How much garbage may remain between scripts. It is small enough to fit in the CPU cache.
-const GARBAGE_BYTES_MAX: usize = 1 << 20;
+/// Less garbage than this is not collected between scripts. It fits in the CPU cache.
+const GARBAGE_BYTES_MIN: usize = 256 << 10;
 
-/// The outcome of running a script or loading a library.
-pub(crate) enum Outcome {
-    Returned(Value),
-    /// The script returned a short string, already copied out of Lua.
-    ReturnedString(Vec<u8>),
-    /// The script raised this error.
-    Failed(Value),
-    Aborted(AbortReason),
-}
+type Result<T> = std::result::Result<T, ScriptError>;
 
-#[derive(Clone)]
-pub(crate) struct InterpreterConfig {
-    /// Overrides the shard's step budget for scripts that cannot be killed.
-    pub budget: Option<i64>,
-    /// Lets read-only scripts be suspended and killed.
-    pub fiber_control: Option<Rc<FiberControl>>,
+/// A library whose top-level code has run.
+struct Library {
+    /// Keeps the address of the source from being reused, and tells when the engine has dropped it.
+    source: Weak<[u8]>,
+    functions: RegistryRef,
+    /// The memory that it took to compile and run the library.
+    bytes: usize,
 }
 
 /// One Lua state with the sandbox loaded.
 pub(crate) struct Interpreter {
-    lua: Lua,
-    pub meter: Rc<Meter>,
-    config: InterpreterConfig,
-    hook: Rc<InstructionHook>,
-    /// The prelude's entry point for loading a library.
-    load_library: Function,
-    compiled: BTreeMap<Sha, RegistryRef>,
-    /// The most recently used entry of `compiled`.
-    last_used: Option<(Sha, RegistryRef)>,
-    compiled_bytes: usize,
-    /// Memory usage after the last garbage collection.
-    bytes_after_gc: usize,
-    bridge: CommandBridge,
     invoker: Invoker,
+    bridge: CommandBridge,
+    meter: Rc<Meter>,
+    scripts: BTreeMap<Sha, RegistryRef>,
+    /// By the address of the source. A library that is loaded again has a new address.
+    libraries: BTreeMap<*const u8, Library>,
+    /// The memory that it took to compile `scripts` and to load `libraries`.
+    code_bytes: usize,
+    /// Memory usage after the last collection between scripts.
+    settled_bytes: usize,
+    /// Whether code has been released since that collection.
+    has_released_code: bool,
 }
 
 impl Interpreter {
-    /// Creates an interpreter. A dedicated interpreter runs only one script: see [`crate::host`].
-    pub(crate) fn new(is_dedicated: bool, config: InterpreterConfig) -> Result<Self> {
+    pub(crate) fn new(control: Option<Rc<FiberControl>>) -> mlua::Result<Self> {
         let lua = Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH, LuaOptions::new())?;
-        // The collector only runs when the host calls it. In particular it never runs inside the
-        // parser, which leaves the chunk name unreferenced (CVE-2025-49844).
-        lua.gc_stop();
         lua.set_named_registry_value("unprotected messages", UNPROTECTED_MESSAGES)?;
-        let meter = Rc::new(Meter::new(is_dedicated));
+        let meter = Rc::new(Meter::new(Vm::new(&lua)?, control));
         let host = host_table(&lua, &meter)?;
         let bridge = CommandBridge::new();
-        bridge.install(&lua, &host)?;
-        let prelude = lua.load(PRELUDE).set_name("=quoris");
-        let (sandbox, load_library, prelude): (Table, Function, Table) = prelude.call(host)?;
-        lua.set_globals(sandbox)?;
-        let invoker = Invoker::new(&lua, &prelude)?;
-        let hook = Rc::new(InstructionHook::new(&meter));
-        hook.install(&lua)?;
-        let mut interpreter = Interpreter {
-            lua,
-            meter,
-            config,
-            hook,
-            load_library,
-            compiled: BTreeMap::new(),
-            last_used: None,
-            compiled_bytes: 0,
-            bytes_after_gc: 0,
-            bridge,
+        bridge.install(&lua, &host.raw_get("redis")?)?;
+        let (error_handler, load_library) = lua.load(PRELUDE).set_name(PRELUDE_NAME).call(host)?;
+        let invoker = Invoker::new(lua, &meter, error_handler, load_library)?;
+        Ok(Interpreter {
+            settled_bytes: invoker.memory_bytes(),
             invoker,
-        };
-        interpreter.collect_garbage()?;
-        Ok(interpreter)
+            bridge,
+            meter,
+            scripts: BTreeMap::new(),
+            libraries: BTreeMap::new(),
+            code_bytes: 0,
+            has_released_code: false,
+        })
     }
 
-    /// Returns the compiled script, compiling it on a cache miss.
-    pub(crate) fn compile(&mut self, script: &Script) -> Result<RegistryRef> {
-        if let Some((_, program)) = self.last_used.filter(|(sha, _)| *sha == script.sha) {
-            return Ok(program);
+    pub(crate) fn meter(&self) -> &Rc<Meter> {
+        &self.meter
+    }
+
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.invoker.memory_bytes()
+    }
+
+    /// Compiles a script or library. Only a script is cached.
+    pub(crate) fn check_syntax(&mut self, script: &Script) -> Result<()> {
+        if script.kind == ScriptKind::Eval {
+            return self.script(script).map(drop);
         }
-        let program = match self.compiled.get(&script.sha) {
-            Some(program) => *program,
-            None => self.compile_and_cache(script)?,
-        };
-        self.last_used = Some((script.sha, program));
-        Ok(program)
+        self.invoker.compile(script).result()?;
+        Ok(())
     }
 
-    fn compile_and_cache(&mut self, script: &Script) -> Result<RegistryRef> {
-        let name = if script.kind == ScriptKind::Eval { "@user_script" } else { "@user_function" };
-        let chunk = self.lua.load(script.body()).set_name(name);
-        let function = chunk.set_mode(ChunkMode::Text).into_function()?;
-        if self.compiled_bytes > COMPILED_BYTES_MAX {
-            self.clear_cache();
-        }
-        // A script that assigns no globals can bypass the read-only proxy of the globals table. A
-        // library always needs it, because it sees different globals while loading than its
-        // functions see later.
-        let bypass_proxy = script.kind == ScriptKind::Eval && !sets_globals(&function.dump(true));
-        let reference = self.invoker.register(&self.lua, function, bypass_proxy)?;
-        self.compiled_bytes += script.source.len();
-        self.compiled.insert(script.sha, reference);
-        Ok(reference)
+    /// Runs a library and returns what it registered, without keeping it.
+    pub(crate) fn describe(&mut self, library: &Script) -> Result<Vec<RegisteredFunction>> {
+        let program = self.compile(library)?;
+        let completion = self.invoker.load_library(program);
+        Ok(functions::describe(&completion.result()?, &self.meter)?)
     }
 
-    fn clear_cache(&mut self) {
-        self.compiled.values().for_each(|reference| self.invoker.release(*reference));
-        self.compiled.clear();
-        (self.last_used, self.compiled_bytes) = (None, 0);
-    }
-
-    /// Runs a script or a library function. Its commands go through `recorder`.
+    /// Runs a script or a library function and writes its result to `reply`.
     pub(crate) fn run(
         &mut self,
         script: &Script,
         parameters: ScriptParams<'_>,
-        recorder: &mut Recorder<'_>,
-    ) -> Result<Outcome> {
-        let program = self.compile(script)?;
-        let (may_write, seed) = (recorder.context().may_write(), recorder.context().seed());
-        let control = self
-            .config
-            .fiber_control
-            .as_ref()
-            .filter(|control| !may_write && control.has_active_fiber());
-        let shard_budget = || i64::try_from(recorder.context().steps_max()).unwrap_or(i64::MAX);
-        let budget_override = if control.is_some() { Some(i64::MAX) } else { self.config.budget };
-        let budget = budget_override.unwrap_or_else(shard_budget);
-        self.meter.reset(seed, budget);
-        self.hook.reset(control.cloned(), self.lua.used_memory());
-        let allowed_bytes = self.allowed_bytes();
-        let name = match &script.kind {
-            ScriptKind::Function(name) => Some(&**name),
-            ScriptKind::Eval | ScriptKind::Library => None,
+        context: &mut dyn ScriptContext,
+        reply: &mut Writer<'_>,
+    ) -> Result<()> {
+        let (program, name) = match &script.kind {
+            ScriptKind::Function(name) => (self.library(script)?, Some(name)),
+            ScriptKind::Eval | ScriptKind::Library => (self.script(script)?, None),
         };
-        let invocation = Invocation { program, name, parameters, may_write };
-        self.invoker.reset_hook_count();
-        let sandbox = (&self.lua, &*self.meter, allowed_bytes);
-        let result = self.bridge.run(&self.invoker, sandbox, &invocation, recorder);
-        if self.meter.has_numbered_objects.take() {
-            self.invoker.reset_prelude();
+        let Interpreter { invoker, bridge, meter, .. } = self;
+        meter.random_state.set(context.seed());
+        let completion = bridge.with_context(meter, context, move || match name {
+            Some(name) => invoker.call_function(program, name, parameters),
+            None => invoker.call_script(program, parameters),
+        });
+        write_reply(&completion.result()?, meter, context, reply)
+    }
+
+    fn compile(&mut self, script: &Script) -> Result<RegistryRef> {
+        let completion = self.invoker.compile(script);
+        completion.result()?;
+        Ok(completion.store())
+    }
+
+    /// Returns the compiled script, compiling it on a cache miss.
+    fn script(&mut self, script: &Script) -> Result<RegistryRef> {
+        if let Some(program) = self.scripts.get(&script.sha) {
+            return Ok(*program);
         }
-        Ok(match (self.meter.abort_reason(), result) {
-            (Some(reason), _) => Outcome::Aborted(reason),
-            (None, Ok(InvokeResult::ShortString(text))) => Outcome::ReturnedString(text),
-            (None, Ok(InvokeResult::Value(value))) => Outcome::Returned(value),
-            (None, Ok(InvokeResult::Error(value @ Value::Table(_)))) => Outcome::Failed(value),
-            // The remaining errors bypass the Lua error handler: allocation failures, and host
-            // errors, which are also caused by memory exhaustion.
-            (None, Ok(InvokeResult::Error(_)) | Err(_)) => Outcome::Aborted(AbortReason::Memory),
-        })
+        if self.code_bytes > COMPILED_BYTES_MAX {
+            std::mem::take(&mut self.scripts).into_values().for_each(|it| self.invoker.release(it));
+            (self.code_bytes, self.has_released_code) = (0, true);
+        }
+        let bytes_before = self.memory_bytes();
+        let program = self.compile(script)?;
+        self.code_bytes += self.growth_since(bytes_before, script);
+        self.scripts.insert(script.sha, program);
+        Ok(program)
     }
 
-    /// Runs a library's body and returns the table of functions that it registered.
-    pub(crate) fn load(&mut self, library: &Script) -> Result<Outcome> {
-        let program = self.compile(library)?.function(&self.lua)?;
-        self.meter.reset(0, STEPS_MAX);
-        self.meter.charge(STEPS_MAX - LOAD_STEPS_MAX);
-        self.hook.reset(None, self.lua.used_memory());
-        self.invoker.reset_hook_count();
-        self.invoker.invalidate_prepared();
-        let allowed_bytes = self.allowed_bytes();
-        self.lua.set_memory_limit(self.lua.used_memory() + allowed_bytes)?;
-        let result = self.load_library.call::<(bool, Value)>(program);
-        self.lua.set_memory_limit(0)?;
-        Ok(match (self.meter.abort_reason(), result) {
-            (Some(reason), _) => Outcome::Aborted(reason),
-            (None, Ok((true, value))) => Outcome::Returned(value),
-            (None, Ok((false, value @ Value::Table(_)))) => Outcome::Failed(value),
-            (None, Ok((false, _)) | Err(_)) => Outcome::Aborted(AbortReason::Memory),
-        })
+    /// Returns the functions of the library that `function` belongs to, running it on first use.
+    fn library(&mut self, function: &Script) -> Result<RegistryRef> {
+        let address = function.source.as_ptr();
+        if let Some(library) = self.libraries.get(&address) {
+            return Ok(library.functions);
+        }
+        self.release_unused_libraries();
+        let bytes_before = self.memory_bytes();
+        let program = self.compile(function)?;
+        let completion = self.invoker.load_library(program);
+        completion.result()?;
+        let functions = completion.store();
+        let bytes = self.growth_since(bytes_before, function);
+        self.code_bytes += bytes;
+        let source = Rc::downgrade(&function.source);
+        self.libraries.insert(address, Library { source, functions, bytes });
+        Ok(functions)
     }
 
-    /// Bytes that a script may allocate here. The shared interpreter allows only a fraction of the
-    /// limit.
-    fn allowed_bytes(&self) -> usize {
-        let limit = self.meter.memory_limit.get();
-        if self.meter.is_dedicated { limit } else { limit / 8 }
+    /// Estimates the memory that loading `script` took. A collection may have hidden some of it.
+    fn growth_since(&self, bytes_before: usize, script: &Script) -> usize {
+        self.memory_bytes().saturating_sub(bytes_before).max(script.source.len())
     }
 
-    pub(crate) fn memory_bytes(&self) -> usize {
-        self.lua.used_memory()
+    /// Releases the libraries that the engine no longer holds. Returns whether any remain.
+    pub(crate) fn release_unused_libraries(&mut self) -> bool {
+        let is_unused = |_: &_, library: &mut Library| library.source.strong_count() == 0;
+        for (_, library) in self.libraries.extract_if(.., is_unused) {
+            self.invoker.release(library.functions);
+            self.code_bytes -= library.bytes;
+            self.has_released_code = true;
+        }
+        !self.libraries.is_empty()
     }
 
-    /// Collects garbage if enough has accumulated. Called between scripts.
-    pub(crate) fn collect_if_needed(&mut self) -> Result<()> {
-        let threshold = self.bytes_after_gc * 2 + GARBAGE_BYTES_MAX;
-        if self.lua.used_memory() > threshold { self.collect_garbage() } else { Ok(()) }
+    /// Collects garbage if enough has accumulated, and returns whether it did.
+    ///
+    /// This must be called after every script. A script's memory limit counts from the usage at its
+    /// start, so garbage that is left behind would raise the limit of the next one.
+    pub(crate) fn collect_if_needed(&mut self) -> bool {
+        let garbage_bytes_max = self.settled_bytes.min(self.meter.limits().memory_bytes / 4);
+        let threshold = self.settled_bytes + garbage_bytes_max.max(GARBAGE_BYTES_MIN);
+        if self.memory_bytes() <= threshold && !self.has_released_code {
+            return false;
+        }
+        self.release_unused_libraries();
+        self.invoker.collect_garbage();
+        (self.settled_bytes, self.has_released_code) = (self.memory_bytes(), false);
+        true
     }
 
-    fn collect_garbage(&mut self) -> Result<()> {
-        self.lua.gc_collect()?;
-        self.lua.gc_stop();
-        self.bytes_after_gc = self.lua.used_memory();
-        Ok(())
+    /// Returns the memory that calls have left alive, as of the last collection between scripts.
+    /// Only functions can do that, in the upvalues of their library.
+    pub(crate) fn retained_bytes(&self) -> usize {
+        self.settled_bytes.saturating_sub(self.code_bytes)
     }
 }
 
 /// Builds the table of host functions that is passed to the prelude.
-fn host_table(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
+fn host_table(lua: &Lua, meter: &Rc<Meter>) -> mlua::Result<Table> {
     let host = lua.create_table()?;
-    let abort_meter = meter.clone();
-    // The prelude looks these functions up by their string keys.
-    host.raw_set(
-        "ended",
-        lua.create_function(move |_, ()| Ok(abort_meter.abort_reason().is_some()))?,
-    )?;
-    let charge_meter = meter.clone();
-    host.raw_set(
-        "charge",
-        lua.create_function(move |_, steps: f64| Ok(charge_meter.charge(steps as i64)))?,
-    )?;
-    // The prelude calls this when `tostring` gives an object a sequence number.
-    let numbering_meter = meter.clone();
-    host.raw_set(
-        "numbers_objects",
-        lua.create_function(move |_, ()| {
-            numbering_meter.has_numbered_objects.set(true);
-            Ok(())
-        })?,
-    )?;
-    let memory_meter = meter.clone();
-    host.raw_set(
-        "out_of_memory",
-        lua.create_function(move |_, ()| {
-            // Only in a dedicated interpreter may a script catch an out-of-memory error.
-            if !memory_meter.is_dedicated {
-                memory_meter.abort(AbortReason::Memory);
-            }
-            Ok(!memory_meter.is_dedicated)
-        })?,
-    )?;
-    host.raw_set(
-        "is_flag",
-        lua.create_function(|_, name: LuaString| {
-            Ok(ScriptFlags::by_name(&name.as_bytes()).is_some())
-        })?,
-    )?;
-    host.raw_set("where", lua.create_function(|lua, ()| error_location(lua))?)?;
-    host.raw_set("period", HOOK_PERIOD)?;
-    host.raw_set("null", Value::NULL)?;
-    // `toll` wraps a Lua built-in so that its work is charged to the step budget.
-    let builtin_meter = meter.clone();
-    let wrap_builtin = move |lua: &Lua, (native, cost_model): (Function, String)| {
-        wrap_metered(lua, &builtin_meter, native, &cost_model)
-    };
-    host.raw_set("toll", lua.create_function(wrap_builtin)?)?;
-    host.raw_set("string", strings::functions(lua, meter)?)?;
-    host.raw_set("patterns", strings::primitives(lua, meter)?)?;
+    builtins::install(lua, &host)?;
+    host.raw_set("is_flag", libraries::function(lua, meter, functions::is_flag)?)?;
     host.raw_set("math", math::functions(lua, meter)?)?;
+    host.raw_set("redis", api::redis_table(lua, meter)?)?;
     host.raw_set("os", api::os_table(lua, meter)?)?;
-    host.raw_set("api", api::functions(lua, meter)?)?;
-    host.raw_set("guard", lua.create_function(guard)?)?;
     host.raw_set("libraries", libraries::create_all(lua, meter)?)?;
     Ok(host)
-}
-
-/// Returns the source and line of the innermost script function when an error is being handled.
-/// Stack level 0 is this function, and level 1 is the error handler.
-fn error_location(lua: &Lua) -> Result<(Value, Value)> {
-    let Some((source, line)) = script_location(lua, 2) else { return Ok((Value::Nil, Value::Nil)) };
-    Ok((Value::String(lua.create_string(source)?), Value::Number(line as f64)))
-}
-
-/// Returns the source and line of the innermost script function at or above stack level `from`,
-/// skipping C and prelude functions.
-pub(crate) fn script_location(lua: &Lua, from: usize) -> Option<(String, usize)> {
-    for level in from.. {
-        let found = lua.inspect_stack(level, |debug| {
-            let source = debug.source();
-            let is_internal = source.what == "C" || source.source.as_deref() == Some("=quoris");
-            let line = debug.current_line()?;
-            (!is_internal).then(|| (source.source.map_or_else(String::new, Cow::into_owned), line))
-        });
-        if let Some(location) = found? {
-            return Some(location);
-        }
-    }
-    None
 }

@@ -1,26 +1,23 @@
-//! The Lua runtime: executes scripts and functions for the engine, deterministically on every
-//! replica.
+//! The Lua runtime: executes scripts and functions for the engine.
 //!
-//! Scripts run in Lua 5.1, as in Redis, inside a sandbox that the *prelude*
-//! ([`prelude.lua`](../prelude.lua)) builds. A script that may write is executed by every replica,
-//! so its behavior must not depend on anything that differs between replicas. The sources of
-//! nondeterminism are handled as follows:
+//! Scripts run in Lua 5.1, as in Redis. `build.rs` compiles it with the small patch that
+//! `lua/sandbox.h` describes, and the *prelude* (`prelude.lua`) builds the sandbox. A script runs
+//! on one node only, so it does not have to be deterministic. The runtime guarantees:
 //!
-//! * **Clock and randomness.** `TIME`, `math.random` and `os.clock` are derived from the log
-//!   entry's timestamp and random seed, and from the number of instructions executed.
-//! * **Addresses.** `tostring` of an object prints a sequence number instead of an address, and a
-//!   table that has objects as keys cannot be iterated. Lua 5.1 hashes strings and numbers by
-//!   value, so every other table has the same iteration order everywhere.
-//! * **Earlier scripts.** No global, upvalue or library setting outlives a script.
-//! * **Running time.** Scripts are limited by an instruction budget instead of a timeout: see
-//!   [`meter`].
-//! * **Memory.** The memory usage of the shared interpreter depends on earlier scripts, so it must
-//!   never affect a result: see [`host`].
-//! * **Platform.** The `math` functions come from `libm`. The `^` operator and number formatting
-//!   come from the C library, so all nodes of a shard must run builds for the same platform.
+//! * **Isolation.** Globals and libraries are read-only, bytecode cannot be loaded, and there is no
+//!   access to files or the process. As in Redis, two things outlive a call: the upvalues of a
+//!   function library and the settings of `cjson`. Both are local to the [`LuaHost`].
+//! * **Interruption.** The interpreter and its libraries count their work (see [`meter`]), so a
+//!   script on a [`Fiber`] yields regularly and can be killed whatever it does. A single operation
+//!   that is linear in the script's memory, such as copying a string, is not interrupted.
+//! * **Bounded memory.** A script may keep at most its memory limit alive, in addition to what the
+//!   interpreter held when the script started. Garbage does not count. Including garbage and
+//!   temporary copies, the interpreter allocates a little more than twice the limit at most. If the
+//!   libraries together retain more than the limit between calls, their state is discarded.
+//! * **Bounded stack.** Recursion in C and Rust is limited, and fits the stack of a fiber.
 //!
-//! A script that may write runs to completion on the node thread, and only its budget can interrupt
-//! it. A read-only script has no budget, but it can be suspended and killed: see [`fiber`].
+//! The runtime reads no clock: `os.clock` is derived from the number of steps, and the engine
+//! provides the seed of `math.random`.
 //!
 //! # Examples
 //!
@@ -52,25 +49,22 @@
 
 mod api;
 mod buffer;
-mod builtin_metering;
-mod bytecode;
+mod builtins;
+mod error;
 mod fiber;
 mod functions;
-mod guard;
 mod host;
-mod instruction_hook;
 mod interpreter;
 mod invoke;
 mod libraries;
 mod math;
 mod meter;
 mod number;
-mod patterns;
-mod recorder;
 mod redis_call;
 mod replies;
-mod strings;
+mod stack;
 mod values;
+mod vm;
 
 pub use fiber::{Fiber, FiberControl};
 pub use host::LuaHost;

@@ -1,96 +1,39 @@
-//! Deterministic replacements for the `math` functions that depend on the platform or on
-//! randomness.
+//! `math.random` and `math.randomseed` with the generator that Redis uses, `lrand48`. Each script
+//! starts with its own seed.
 
 use std::rc::Rc;
 
 use mlua::{Lua, MultiValue, Result, Table, Value};
 
-use crate::api::{HostReturn, bad_argument, integer_arg, number_arg};
+use crate::api::{bad_argument, integer_arg};
+use crate::libraries::{NativeResult, library, single_result};
 use crate::meter::Meter;
 
-type Unary = fn(f64) -> f64;
+const STATE_MASK: u64 = (1 << 48) - 1;
 
-const UNARY: [(&str, Unary); 12] = [
-    ("acos", libm::acos),
-    ("asin", libm::asin),
-    ("atan", libm::atan),
-    ("cos", libm::cos),
-    ("cosh", libm::cosh),
-    ("exp", libm::exp),
-    ("log", libm::log),
-    ("log10", libm::log10),
-    ("sin", libm::sin),
-    ("sinh", libm::sinh),
-    ("tan", libm::tan),
-    ("tanh", libm::tanh),
-];
-type Binary = (&'static str, fn(f64, f64) -> f64);
-const BINARY: [Binary; 2] = [("atan2", libm::atan2), ("pow", libm::pow)];
-
-/// Returns the table of replacement functions.
 pub(crate) fn functions(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
-    let table = lua.create_table()?;
-    for (name, function) in UNARY {
-        let raw = lua.create_function(move |lua, args: MultiValue| {
-            let result = number_arg(&args, 0, name).map(|x| Value::Number(function(x)));
-            HostReturn::new(lua, result)
-        })?;
-        table.raw_set(name, raw)?;
-    }
-    for (name, function) in BINARY {
-        let raw = lua.create_function(move |lua, args: MultiValue| {
-            let x = number_arg(&args, 0, name);
-            let result =
-                x.and_then(|x| Ok(Value::Number(function(x, number_arg(&args, 1, name)?))));
-            HostReturn::new(lua, result)
-        })?;
-        table.raw_set(name, raw)?;
-    }
-    let random_meter = meter.clone();
-    table.raw_set(
-        "random",
-        lua.create_function(move |lua, args: MultiValue| {
-            HostReturn::new(lua, random(&random_meter, &args).map(Value::Number))
-        })?,
-    )?;
-    let seed_meter = meter.clone();
-    table.raw_set(
-        "randomseed",
-        lua.create_function(move |lua, args: MultiValue| {
-            let seed = integer_arg(&args, 0, "randomseed");
-            HostReturn::new(
-                lua,
-                seed.map(|seed| {
-                    seed_meter.seed_random(seed as i32);
-                    Value::Nil
-                }),
-            )
-        })?,
-    )?;
-    Ok(table)
+    library(lua, meter, &[("random", random), ("randomseed", randomseed)])
 }
 
-/// `math.random` with Redis's generator.
-fn random(meter: &Meter, args: &MultiValue) -> core::result::Result<f64, String> {
-    let max = f64::from(i32::MAX);
-    let fraction = f64::from(meter.random() % i32::MAX as u32) / max;
-    match args.len() {
-        0 => Ok(fraction),
-        1 => {
-            let upper = integer_arg(args, 0, "random")?;
-            if upper < 1 {
-                return Err(bad_argument(1, "random", "interval is empty"));
-            }
-            Ok(libm::floor(fraction * upper as f64) + 1.0)
-        }
-        2 => {
-            let (lower, upper) = (integer_arg(args, 0, "random")?, integer_arg(args, 1, "random")?);
-            if lower > upper {
-                return Err(bad_argument(2, "random", "interval is empty"));
-            }
-            Ok(libm::floor(fraction * upper.wrapping_sub(lower).wrapping_add(1) as f64)
-                + lower as f64)
-        }
-        _ => Err("wrong number of arguments".into()),
+fn randomseed(_: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
+    let seed = integer_arg(args, 0, "randomseed")? as u32;
+    meter.random_state.set(u64::from(seed) << 16 | 0x330e);
+    Ok(MultiValue::new())
+}
+
+fn random(_: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
+    let state = meter.random_state.get().wrapping_mul(0x5_deec_e66d).wrapping_add(0xb) & STATE_MASK;
+    meter.random_state.set(state);
+    let fraction = f64::from((state >> 17) as u32 % i32::MAX as u32) / f64::from(i32::MAX);
+    let (lower, upper) = match args.len() {
+        0 => return Ok(single_result(Value::Number(fraction))),
+        1 => (1, integer_arg(args, 0, "random")?),
+        2 => (integer_arg(args, 0, "random")?, integer_arg(args, 1, "random")?),
+        _ => return Err("wrong number of arguments".into()),
+    };
+    if lower > upper {
+        return Err(bad_argument(args.len(), "random", "interval is empty").into());
     }
+    let count = upper.wrapping_sub(lower).wrapping_add(1) as f64;
+    Ok(single_result(Value::Number((fraction * count).floor() + lower as f64)))
 }

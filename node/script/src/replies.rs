@@ -2,146 +2,113 @@
 //!
 //! Source: <https://redis.io/docs/latest/develop/programmability/lua-api/#data-type-conversion>.
 
-use mlua::{LuaString, Result, Table, Value};
 use quoris_engine::scripting::ScriptContext;
 use quoris_resp::{Protocol, Writer};
 
+use crate::error::ScriptError;
 use crate::meter::{AbortReason, Meter};
+use crate::stack::{Field, Table, Value};
 
 /// The maximum nesting depth of tables in a reply, which protects the stack.
 const DEPTH_MAX: usize = 128;
+/// The steps charged for a value, in addition to its bytes.
+const VALUE_STEPS: usize = 8;
+/// Strings are charged at the rate of those that are examined byte by byte.
+const BYTES_PER_STEP: usize = 16;
 
-/// Writes a script's return value as a reply.
-pub(crate) struct ReplyEncoder<'w, 'o> {
-    pub reply: &'w mut Writer<'o>,
-    /// The protocol selected with `redis.setresp`, which determines how booleans are converted.
-    pub protocol: Protocol,
+type ConversionResult = Result<(), ScriptError>;
+
+/// Writes a script's return value as a reply. `context` is notified of error replies.
+///
+/// # Errors
+/// Fails if the value is nested too deeply, the reply exceeds the memory limit, or the script is
+/// aborted meanwhile. Part of the reply may have been written.
+pub(crate) fn write_reply(
+    value: &Value<'_>,
+    meter: &Meter,
+    context: &dyn ScriptContext,
+    reply: &mut Writer<'_>,
+) -> ConversionResult {
+    let end_max = reply.mark().saturating_add(meter.limits().memory_bytes);
+    ReplyEncoder { reply, meter, end_max, context }.write(value, 0)
+}
+
+struct ReplyEncoder<'w, 'o> {
+    reply: &'w mut Writer<'o>,
     /// Charged for every value, because a table that is referenced many times is written each time.
-    pub meter: &'w Meter,
-    /// The output offset at which the reply starts.
-    pub start_offset: usize,
-    /// Notified of error replies, for the error statistics.
-    pub context: &'w dyn ScriptContext,
+    meter: &'w Meter,
+    /// No value may start after this output offset.
+    end_max: usize,
+    context: &'w dyn ScriptContext,
 }
-
-pub(crate) enum ReplyConversionError {
-    TooDeep,
-    /// The script exhausted its step budget or its memory limit.
-    Aborted,
-    Lua(mlua::Error),
-}
-
-impl From<mlua::Error> for ReplyConversionError {
-    fn from(error: mlua::Error) -> Self {
-        ReplyConversionError::Lua(error)
-    }
-}
-
-type ConversionResult = core::result::Result<(), ReplyConversionError>;
 
 impl ReplyEncoder<'_, '_> {
-    pub(crate) fn write(&mut self, value: &Value, depth: usize) -> ConversionResult {
-        if self.reply.mark() - self.start_offset > self.meter.memory_limit.get() {
-            self.meter.abort(AbortReason::Memory);
-        }
-        if self.meter.charge(1) {
-            return Err(ReplyConversionError::Aborted);
+    fn write(&mut self, value: &Value<'_>, depth: usize) -> ConversionResult {
+        let start = self.reply.mark();
+        if start > self.end_max {
+            return Err(AbortReason::Memory.into());
         }
         match value {
-            Value::String(text) => self.reply.bulk(&text.as_bytes()),
-            Value::Integer(number) => self.reply.integer(*number),
+            Value::String(text) => self.reply.bulk(text),
             Value::Number(number) => self.reply.integer(truncate_to_i64(*number)),
-            Value::Boolean(boolean) if self.protocol == Protocol::Resp3 => {
+            Value::Boolean(boolean) if self.meter.protocol.get() == Protocol::Resp3 => {
                 self.reply.boolean(*boolean)
             }
             Value::Boolean(true) => self.reply.integer(1),
-            Value::Table(_) if depth == DEPTH_MAX => return Err(ReplyConversionError::TooDeep),
+            Value::Table(_) if depth == DEPTH_MAX => return Err(ScriptError::TooDeep),
             Value::Table(table) => self.write_table(table, depth)?,
             _ => self.reply.null(),
         }
-        Ok(())
+        // An aggregate pays for its elements again, because inserting its header moves them.
+        Ok(self.meter.charge(VALUE_STEPS + (self.reply.mark() - start) / BYTES_PER_STEP)?)
     }
 
     /// Writes a table as an error, a status or a RESP3 type if it has the corresponding field, and
     /// otherwise as an array up to the first nil.
-    fn write_table(&mut self, table: &Table, depth: usize) -> ConversionResult {
-        if let Some(text) = string_field(table, "err")? {
-            self.write_c_string_line(b'-', &text.as_bytes());
-            self.context.on_error_reply(&text.to_string_lossy(), is_from_command(table));
-            return Ok(());
-        }
-        if let Some(text) = string_field(table, "ok")? {
-            self.write_c_string_line(b'+', &text.as_bytes());
-            return Ok(());
-        }
-        let double = match table.raw_get("double")? {
-            Value::Number(number) => Some(number),
-            Value::Integer(number) => Some(number as f64),
-            _ => None,
-        };
-        if let Some(double) = double {
+    fn write_table(&mut self, table: &Table<'_>, depth: usize) -> ConversionResult {
+        if let Some(text) = table.string(Field::Err).map(until_nul) {
+            self.write_line(b'-', text);
+            self.context.on_error_reply(&String::from_utf8_lossy(text), is_from_command(table));
+        } else if let Some(text) = table.string(Field::Ok).map(until_nul) {
+            self.write_line(b'+', text);
+        } else if let Some(double) = table.field(Field::Double, Value::as_number) {
             self.reply.double(double);
-            return Ok(());
-        }
-        if let Value::Table(map) = table.raw_get("map")? {
-            return self.write_map_or_set(&map, true, depth);
-        }
-        if let Value::Table(set) = table.raw_get("set")? {
-            return self.write_map_or_set(&set, false, depth);
-        }
-        if let Some(digits) = string_field(table, "big_number")? {
-            self.write_big_number(&digits.as_bytes());
-            return Ok(());
-        }
-        if let Value::Table(verbatim) = table.raw_get("verbatim_string")?
-            && let (Some(format), Some(text)) =
-                (string_field(&verbatim, "format")?, string_field(&verbatim, "string")?)
+        } else if let Some(result) =
+            table.field(Field::Map, |map| self.write_pairs(map, true, depth))
         {
-            self.write_verbatim(&format.as_bytes(), &text.as_bytes());
-            return Ok(());
-        }
-        self.write_array(table, depth)
-    }
-
-    fn write_array(&mut self, table: &Table, depth: usize) -> ConversionResult {
-        let header = self.reply.open();
-        let mut len = 0;
-        loop {
-            let value: Value = table.raw_get(len + 1)?;
-            if value.is_nil() {
-                break;
-            }
-            self.write(&value, depth + 1)?;
-            len += 1;
-        }
-        self.reply.close_array(header, len);
-        Ok(())
-    }
-
-    /// Writes a table's keys and values as a map, or only its keys as a set.
-    fn write_map_or_set(&mut self, table: &Table, is_map: bool, depth: usize) -> ConversionResult {
-        let header = self.reply.open();
-        let mut len = 0;
-        for pair in table.pairs::<Value, Value>() {
-            let (key, value) = pair?;
-            self.write(&key, depth + 1)?;
-            if is_map {
-                self.write(&value, depth + 1)?;
-            }
-            len += 1;
-        }
-        if is_map {
-            self.reply.close_map(header, len);
+            result?;
+        } else if let Some(result) =
+            table.field(Field::Set, |set| self.write_pairs(set, false, depth))
+        {
+            result?;
+        } else if let Some(digits) = table.string(Field::BigNumber) {
+            self.write_big_number(digits);
+        } else if let Some((format, text)) = table.field(Field::VerbatimString, verbatim_parts) {
+            self.write_verbatim(format, text);
         } else {
-            self.reply.close_set(header, len);
+            let header = self.reply.open();
+            let len = table.for_each_element(|element| self.write(element, depth + 1))?;
+            self.reply.close_array(header, len);
         }
         Ok(())
     }
 
-    /// Writes a status or error line. Redis treats these as C strings, so the text ends at the
-    /// first NUL.
-    fn write_c_string_line(&mut self, kind: u8, text: &[u8]) {
-        self.write_line(kind, text.split(|byte| *byte == 0).next().unwrap_or_default());
+    /// Writes a table's keys and values as a map, or only its keys as a set. Returns `None` if
+    /// `value` is not a table.
+    fn write_pairs(
+        &mut self,
+        value: &Value<'_>,
+        is_map: bool,
+        depth: usize,
+    ) -> Option<ConversionResult> {
+        let Value::Table(table) = value else { return None };
+        let header = self.reply.open();
+        let len = table.for_each_pair(|key, value| {
+            self.write(key, depth + 1)?;
+            if is_map { self.write(value, depth + 1) } else { Ok(()) }
+        });
+        let close = if is_map { Writer::close_map } else { Writer::close_set };
+        Some(len.map(|len| close(self.reply, header, len)))
     }
 
     fn write_line(&mut self, kind: u8, text: &[u8]) {
@@ -171,16 +138,19 @@ impl ReplyEncoder<'_, '_> {
 }
 
 /// Returns whether an error table came from a command, so that the error has already been counted.
-pub(crate) fn is_from_command(error: &Table) -> bool {
-    matches!(error.raw_get("ignore_error_stats_update"), Ok(Value::Boolean(true)))
+pub(crate) fn is_from_command(error: &Table<'_>) -> bool {
+    error.field(Field::IgnoreErrorStatsUpdate, |value| matches!(value, Value::Boolean(true)))
 }
 
-/// Returns the field `name` if it is a string.
-pub(crate) fn string_field(table: &Table, name: &str) -> Result<Option<LuaString>> {
-    Ok(match table.raw_get(name)? {
-        Value::String(text) => Some(text),
-        _ => None,
-    })
+/// Returns the format and the text of a verbatim string.
+fn verbatim_parts<'s>(value: &Value<'s>) -> Option<(&'s [u8], &'s [u8])> {
+    let Value::Table(table) = value else { return None };
+    table.string(Field::Format).zip(table.string(Field::String))
+}
+
+/// Redis treats statuses and errors as C strings, which end at the first NUL.
+pub(crate) fn until_nul(text: &[u8]) -> &[u8] {
+    text.split(|byte| *byte == 0).next().unwrap_or_default()
 }
 
 fn replace_line_breaks(text: &[u8]) -> Vec<u8> {

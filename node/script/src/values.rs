@@ -29,7 +29,7 @@ pub(crate) fn error_table(lua: &Lua, text: &[u8]) -> Result<Value> {
 pub(crate) unsafe fn push_error(state: *mut lua_State, text: &[u8]) {
     // SAFETY: the caller guarantees a valid state, and `luaL_checkstack` reserves the stack space.
     unsafe {
-        ffi::luaL_checkstack(state, 4, std::ptr::null());
+        ffi::luaL_checkstack_(state, 4, c"reply".as_ptr());
         ffi::lua_createtable(state, 0, 2);
         push_string(state, text);
         ffi::lua_setfield(state, -2, c"err".as_ptr());
@@ -42,7 +42,7 @@ pub(crate) unsafe fn push_error(state: *mut lua_State, text: &[u8]) {
 /// Same as for [`push_error`], and the stack must have space for one more value.
 pub(crate) unsafe fn push_string(state: *mut lua_State, text: &[u8]) {
     // SAFETY: the caller guarantees a valid state and stack space.
-    unsafe { ffi::lua_pushlstring(state, text.as_ptr().cast(), text.len()) };
+    unsafe { ffi::lua_pushlstring_(state, text.as_ptr().cast(), text.len()) };
 }
 
 /// Pushes the reply at the start of `rest`, which must be valid RESP from the engine, and advances
@@ -64,7 +64,7 @@ unsafe fn push_value(state: *mut lua_State, rest: &mut &[u8]) {
     // SAFETY: the caller guarantees a valid state, and `luaL_checkstack` reserves the stack space
     // for each value.
     unsafe {
-        ffi::luaL_checkstack(state, 4, std::ptr::null());
+        ffi::luaL_checkstack_(state, 4, c"reply".as_ptr());
         match kind {
             b'$' | b'*' if line == b"-1" => ffi::lua_pushboolean(state, 0),
             b'$' => push_string(state, take_bulk(line, rest)),
@@ -117,7 +117,7 @@ unsafe fn push_array(state: *mut lua_State, len: c_int, rest: &mut &[u8]) {
         ffi::lua_createtable(state, len, 0);
         for index in 1..=len {
             push_value(state, rest);
-            ffi::lua_rawseti(state, -2, index.into());
+            ffi::lua_rawseti_(state, -2, index);
         }
     }
 }
@@ -127,7 +127,7 @@ unsafe fn push_array(state: *mut lua_State, len: c_int, rest: &mut &[u8]) {
 unsafe fn push_map(state: *mut lua_State, pairs: c_int, rest: &mut &[u8]) {
     // SAFETY: the caller guarantees a valid state, and `luaL_checkstack` reserves the stack space.
     unsafe {
-        ffi::luaL_checkstack(state, 4, std::ptr::null());
+        ffi::luaL_checkstack_(state, 4, c"reply".as_ptr());
         ffi::lua_createtable(state, 0, pairs);
         for _ in 0..pairs {
             push_value(state, rest);
@@ -142,7 +142,7 @@ unsafe fn push_map(state: *mut lua_State, pairs: c_int, rest: &mut &[u8]) {
 unsafe fn push_set(state: *mut lua_State, len: c_int, rest: &mut &[u8]) {
     // SAFETY: the caller guarantees a valid state, and `luaL_checkstack` reserves the stack space.
     unsafe {
-        ffi::luaL_checkstack(state, 4, std::ptr::null());
+        ffi::luaL_checkstack_(state, 4, c"reply".as_ptr());
         ffi::lua_createtable(state, 0, len);
         for _ in 0..len {
             push_value(state, rest);
@@ -157,7 +157,7 @@ unsafe fn push_set(state: *mut lua_State, len: c_int, rest: &mut &[u8]) {
 unsafe fn push_verbatim(state: *mut lua_State, bytes: &[u8]) {
     // SAFETY: the caller guarantees a valid state, and `luaL_checkstack` reserves the stack space.
     unsafe {
-        ffi::luaL_checkstack(state, 4, std::ptr::null());
+        ffi::luaL_checkstack_(state, 4, c"reply".as_ptr());
         ffi::lua_createtable(state, 0, 2);
         push_string(state, &bytes[..3]);
         ffi::lua_setfield(state, -2, c"format".as_ptr());

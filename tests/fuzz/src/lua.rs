@@ -1,12 +1,11 @@
 //! Scripts: the interpreter is memory-safe, a script stays within its memory limit and yields one
-//! well-formed reply, and neither its reply nor its writes depend on an earlier run in the same
-//! interpreter.
+//! well-formed reply, and the interpreter remains usable.
 //!
 //! An input is the source of a script.
 
 use quoris_engine::Rng;
 
-use crate::replica::{Client, Replica, escape};
+use crate::replica::{Replica, escape};
 use crate::{commands, pick, words};
 
 /// Templates in which `$e` stands for an expression, `$f` for a function and `$s` for a statement.
@@ -22,13 +21,15 @@ const EXPRESSIONS: &str = "t;x;nil;true;0;-1;1.5;255;2^31;-2^31;2^53;2^63;1/0;0/
     $f($e);$f($e, $e);$f($e, $e, $e);select(2, pcall($f, $e, $e));redis.pcall('SET', 'k', $e);\
     redis.pcall('RPUSH', 'l', $e, $e);unpack(t)";
 const FUNCTIONS: &str = "(function(...) $s return $e end);coroutine.wrap(function(...) $s end);\
-    assert;error;getmetatable;ipairs;load;loadstring;next;pairs;pcall;rawget;rawset;select;\
+    assert;collectgarbage;error;getmetatable;ipairs;\
+    load;loadstring;next;pairs;pcall;rawget;rawset;select;\
     setmetatable;tonumber;tostring;unpack;xpcall;coroutine.create;coroutine.resume;\
     coroutine.status;coroutine.wrap;coroutine.yield;string.byte;string.char;string.find;\
     string.format;string.gmatch;string.gsub;string.match;string.rep;string.reverse;string.sub;\
     table.concat;table.foreach;table.foreachi;table.insert;table.maxn;table.remove;table.sort;\
     math.fmod;math.ldexp;math.random;math.randomseed;os.clock;bit.lshift;bit.tohex;cjson.decode;\
-    cjson.encode;cjson.encode_max_depth;cjson.encode_sparse_array;cmsgpack.pack;cmsgpack.unpack;\
+    cjson.encode;cjson.new;\
+    cjson.encode_max_depth;cjson.encode_sparse_array;cmsgpack.pack;cmsgpack.unpack;\
     cmsgpack.unpack_limit;struct.pack;struct.size;struct.unpack;redis.acl_check_cmd;redis.call;\
     redis.error_reply;redis.log;redis.pcall;redis.setresp;redis.sha1hex;redis.status_reply";
 /// Declares the variables that the templates use.
@@ -37,22 +38,13 @@ const PROLOGUE: &str = "local t, x = {3, 1, 2}\n";
 pub fn check(input: &[u8]) -> bool {
     let request: [&[u8]; 5] = [b"EVAL", input, b"1", b"k", b"argument"];
     let mut replica = Replica::default().with_lua();
-    let expected = replica.call(&request);
-    if expected.starts_with(b"-ERR Error compiling") {
+    if replica.call(&request).starts_with(b"-ERR Error compiling") {
         return false;
     }
-    let written = contents(&mut replica);
-    replica.call_line("FLUSHALL");
-    replica.client = Client::default();
-    let reply = replica.call(&request);
-    assert!(reply == expected, "{:.300} first, then {:.300}", escape(&expected), escape(&reply));
-    assert_eq!(contents(&mut replica), written, "the second run has written something else");
+    let reply =
+        replica.call(&["EVAL", "return ('x'):rep(2) .. redis.call('ECHO', #_VERSION)", "0"]);
+    assert_eq!(escape(&reply), escape(b"$3\r\nxx7\r\n"), "the script has damaged the interpreter");
     true
-}
-
-/// Returns each key with its value. A digest would also cover the recency of the cached script.
-fn contents(replica: &mut Replica) -> Vec<(Option<Vec<u8>>, Vec<u8>)> {
-    replica.keys().into_iter().map(|key| (replica.dump(&key), key)).collect()
 }
 
 /// Returns the scripts of the golden scripts.

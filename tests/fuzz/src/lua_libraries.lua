@@ -1,10 +1,11 @@
 -- The checks of lua_libraries.rs. A check raises an error if a property does not hold. It returns
--- true if the library has accepted the data, except that `patterns` returns its results as text.
+-- true if the library has accepted the data.
 
 local library, format, data = unpack(ARGV)
 local checks = {}
 
--- Compares numbers to `digits` significant digits, and tables down to `depth` levels.
+-- Compares numbers to `digits` significant digits, and tables down to `depth` levels. Entries
+-- whose key is a table are skipped.
 local function same(a, b, digits, depth)
   if type(a) == "number" and type(b) == "number" then
     local layout = "%." .. digits .. "g"
@@ -17,10 +18,10 @@ local function same(a, b, digits, depth)
     return false
   end
   for key, value in pairs(a) do
-    if not same(value, b[key], digits, depth - 1) then return false end
+    if type(key) ~= "table" and not same(value, b[key], digits, depth - 1) then return false end
   end
   for key in pairs(b) do
-    if a[key] == nil then return false end
+    if type(key) ~= "table" and a[key] == nil then return false end
   end
   return true
 end
@@ -36,7 +37,7 @@ end
 
 function checks.cmsgpack()
   local decoded, _, value = pcall(cmsgpack.unpack_one, data)
-  -- `pack` rejects tables as keys, and replaces tables below 16 levels by nil.
+  -- `pack` replaces tables below 16 levels by nil.
   local encoded, bytes = pcall(cmsgpack.pack, value)
   if not (decoded and encoded) then return false end
   assert(same(value, cmsgpack.unpack(bytes), 17, 15), "the value has changed")
@@ -73,25 +74,15 @@ function checks.bit()
 end
 
 function checks.patterns()
-  local results = {}
-  local function record(...)
-    for index = 1, select("#", ...) do results[#results + 1] = tostring((select(index, ...))) end
-  end
-  -- Error messages name the source line, which differs.
-  local function record_call(ok, ...)
-    if ok then record("ok", ...) else record("error") end
-  end
-  record_call(pcall(string.find, data, format))
-  record_call(pcall(string.find, data, format, -3, true))
-  record_call(pcall(string.match, data, format, 2))
-  record_call(pcall(string.gsub, data, format, data:sub(-3)))
-  record_call(pcall(string.gsub, data, format, function(...) record(...) return "<>" end, 8))
-  record_call(pcall(function()
-    local matches = string.gmatch(data, format)
-    for _ = 1, 8 do record(matches()) end
-    return "end" -- After a function without results, the `pcall` of Quoris adds a nil.
-  end))
-  return table.concat(results, "|")
+  pcall(string.gsub, data, format, data:sub(-3))
+  pcall(function() for _ in string.gmatch(data, format) do end end)
+  local searched, first, last = pcall(string.find, data, format)
+  local matched, capture = pcall(string.match, data, format)
+  -- `find` searches for a pattern without special characters literally, including any NUL.
+  if not (searched and matched) or string.match(format, "%z") then return false end
+  assert((first == nil) == (capture == nil), "`find` and `match` disagree")
+  assert(first == nil or (type(first) == "number" and last <= #data), "the match is out of bounds")
+  return true
 end
 
 return checks[library]()

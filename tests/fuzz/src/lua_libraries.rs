@@ -1,16 +1,15 @@
-//! The Lua libraries that Quoris implements itself. What `cjson`, `cmsgpack` and `struct` decode
-//! survives encoding and decoding again, `bit` obeys its identities, and string patterns give the
-//! same results as in the string library of Lua 5.1. `lua_libraries.lua` has the checks.
+//! The Lua libraries that Quoris implements or patches. What `cjson`, `cmsgpack` and `struct`
+//! decode survives encoding and decoding again, `bit` obeys its identities, and the functions for
+//! string patterns agree with each other. `lua_libraries.lua` has the checks.
 //!
 //! An input is a byte that selects the library, a byte with the length of the format or pattern,
 //! that format or pattern, and the data.
 
 use std::cell::RefCell;
 
-use mlua::{Lua, LuaString};
 use quoris_resp::Reply;
 
-use crate::replica::{Replica, escape, parse};
+use crate::replica::{Replica, parse};
 
 pub const SCRIPT: &str = include_str!("lua_libraries.lua");
 const LIBRARIES: [&str; 5] = ["cjson", "cmsgpack", "struct", "bit", "patterns"];
@@ -18,22 +17,16 @@ const LIBRARIES: [&str; 5] = ["cjson", "cmsgpack", "struct", "bit", "patterns"];
 thread_local! {
     // Creating an interpreter takes much longer than a check.
     static REPLICA: RefCell<Replica> = RefCell::new(Replica::default().with_lua());
-    static REFERENCE: (Lua, mlua::Function) = {
-        let lua = Lua::new();
-        let script = lua.load(SCRIPT).into_function().expect("the script compiles");
-        (lua, script)
-    };
 }
 
 pub fn check(input: &[u8]) -> bool {
     check_with(SCRIPT, input)
 }
 
-/// Like [`check`], with another script on the side of Quoris.
+/// Like [`check`], with another script.
 pub fn check_with(script: &str, input: &[u8]) -> bool {
     let [library, format_len, rest @ ..] = input else { return false };
     let library = LIBRARIES[usize::from(*library) % LIBRARIES.len()];
-    // Short patterns stay below the recursion limit that only Quoris has.
     let (format, data) = rest.split_at(usize::from(format_len % 64).min(rest.len()));
     let request = [b"EVAL_RO", script.as_bytes(), b"0", library.as_bytes(), format, data];
     match parse(&REPLICA.with_borrow_mut(|replica| replica.call(&request))) {
@@ -42,23 +35,8 @@ pub fn check_with(script: &str, input: &[u8]) -> bool {
             assert!(is_limit, "{library}: {error}");
             false
         }
-        // Lua's matcher has no step limit, so it only gets inputs on which Quoris has finished.
-        Reply::Bulk(results) => {
-            let expected = run_reference(&request[3..]).expect("the script catches its errors");
-            assert_eq!(escape(&results), escape(&expected), "Quoris and Lua 5.1 differ");
-            true
-        }
         reply => reply == Reply::Integer(1),
     }
-}
-
-fn run_reference(args: &[&[u8]]) -> mlua::Result<Vec<u8>> {
-    REFERENCE.with(|(lua, script)| {
-        let args: Vec<_> =
-            args.iter().map(|arg| lua.create_string(arg)).collect::<Result<_, _>>()?;
-        lua.globals().set("ARGV", args)?;
-        Ok(script.call::<LuaString>(())?.as_bytes().to_vec())
-    })
 }
 
 pub fn seeds() -> Vec<Vec<u8>> {

@@ -1,8 +1,6 @@
 //! The libraries that Redis provides to scripts: `bit`, `cjson`, `cmsgpack` and `struct`.
 //!
 //! They behave like the C libraries of the same names in Redis, including their error messages.
-//! Settings that a script changes last only until it ends, so that no script depends on earlier
-//! ones.
 
 mod bits;
 mod json;
@@ -11,19 +9,28 @@ mod struct_pack;
 
 use std::rc::Rc;
 
-use corosensei::stack::DefaultStack;
-use mlua::{Error, Lua, MultiValue, Result, Table, Value};
+use mlua::{Error, Function, Lua, MultiValue, Result, Table, Value};
 
-use crate::meter::Meter;
+use crate::builtins::guard;
+use crate::meter::{AbortReason, Meter};
+use crate::values::error_table;
 
-pub(crate) use json::Settings as JsonSettings;
+/// The steps charged for a call, and for each value that a function reads or creates.
+const VALUE_STEPS: usize = 20;
+/// A function is charged for its string arguments in advance, at this rate.
+const ARG_BYTES_PER_STEP: usize = 16;
+/// The maximum number of values that one call returns. Lua's stack holds 8,000, and `mlua` needs
+/// some of them.
+const RESULTS_MAX: usize = 7900;
 
 /// An error from a library function.
 pub(crate) enum NativeError {
-    /// An error message to raise in the script.
+    /// A message to raise in the script, prefixed with its source location.
     Message(String),
-    /// The interpreter ran out of memory.
-    Lua(Error),
+    /// A message to raise as an error table, like the error of a command.
+    Reply(String),
+    /// Raised like a failed allocation. If the script is aborted, the interpreter raises that next.
+    OutOfMemory,
 }
 
 impl From<String> for NativeError {
@@ -40,7 +47,17 @@ impl From<&str> for NativeError {
 
 impl From<Error> for NativeError {
     fn from(error: Error) -> Self {
-        NativeError::Lua(error)
+        match error {
+            Error::MemoryError(_) => NativeError::OutOfMemory,
+            // Library functions run no Lua code, so nothing else can fail.
+            _ => "stack overflow".into(),
+        }
+    }
+}
+
+impl From<AbortReason> for NativeError {
+    fn from(_: AbortReason) -> Self {
+        NativeError::OutOfMemory
     }
 }
 
@@ -55,44 +72,56 @@ pub(crate) fn create_all(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
     table.raw_set("bit", library(lua, meter, bits::FUNCTIONS)?)?;
     table.raw_set("cmsgpack", msgpack::add_constants(library(lua, meter, msgpack::FUNCTIONS)?)?)?;
     table.raw_set("struct", library(lua, meter, struct_pack::FUNCTIONS)?)?;
-    table.raw_set("cjson", json::add_constants(library(lua, meter, json::FUNCTIONS)?)?)?;
+    table.raw_set("cjson", json::create(lua, meter)?)?;
     Ok(table)
 }
 
-/// Builds a table of Lua functions that return `true` and their results, or `false` and an error
-/// message.
+/// Builds a table of Lua functions.
 pub(crate) fn library(
     lua: &Lua,
     meter: &Rc<Meter>,
     functions: &[(&str, NativeFn)],
 ) -> Result<Table> {
     let table = lua.create_table()?;
-    for (name, function) in functions {
-        let (meter, function) = (meter.clone(), *function);
-        let raw =
-            lua.create_function(move |lua, args: MultiValue| match function(lua, &meter, &args) {
-                Ok(mut values) => {
-                    values.push_front(Value::Boolean(true));
-                    Ok(values)
-                }
-                Err(NativeError::Message(text)) => {
-                    let text = Value::String(lua.create_string(text)?);
-                    Ok(MultiValue::from_iter([Value::Boolean(false), text]))
-                }
-                Err(NativeError::Lua(error)) => Err(error),
-            })?;
-        table.raw_set(*name, raw)?;
+    for (name, native) in functions {
+        table.raw_set(*name, function(lua, meter, *native)?)?;
     }
     Ok(table)
 }
 
+/// Creates a Lua function that is charged for its arguments and raises the errors of `native`.
+pub(crate) fn function(
+    lua: &Lua,
+    meter: &Rc<Meter>,
+    native: impl Fn(&Lua, &Meter, &MultiValue) -> NativeResult + 'static,
+) -> Result<Function> {
+    let meter = Rc::clone(meter);
+    let raw = lua.create_function(move |lua, args: MultiValue| {
+        let strings = args.iter().filter_map(Value::as_string);
+        let bytes: usize = strings.map(|text| text.as_bytes().len()).sum();
+        let charged = meter.charge((1 + args.len()) * VALUE_STEPS + bytes / ARG_BYTES_PER_STEP);
+        let error =
+            match charged.map_err(NativeError::from).and_then(|()| native(lua, &meter, &args)) {
+                Ok(mut values) => {
+                    values.push_front(Value::Boolean(true));
+                    return Ok(values);
+                }
+                Err(NativeError::Message(text)) => lua.create_string(text).map(Value::String),
+                Err(NativeError::Reply(text)) => error_table(lua, format!("ERR {text}").as_bytes()),
+                Err(NativeError::OutOfMemory) => Ok(Value::Nil),
+            };
+        Ok(MultiValue::from_iter([Value::Boolean(false), error.unwrap_or(Value::Nil)]))
+    })?;
+    guard(lua, raw)
+}
+
 /// Wraps a single return value.
-pub(super) fn single_result(value: Value) -> MultiValue {
+pub(crate) fn single_result(value: Value) -> MultiValue {
     MultiValue::from_iter([value])
 }
 
 /// Wraps a single string return value.
-pub(super) fn single_string(lua: &Lua, bytes: &[u8]) -> NativeResult {
+pub(crate) fn single_string(lua: &Lua, bytes: &[u8]) -> NativeResult {
     Ok(single_result(Value::String(lua.create_string(bytes)?)))
 }
 
@@ -102,24 +131,5 @@ pub(super) fn as_number(value: &Value) -> Option<f64> {
         Value::Integer(number) => Some(*number as f64),
         Value::Number(number) => Some(*number),
         _ => None,
-    }
-}
-
-/// Recursion over nested data switches to a new stack after this many levels.
-const LEVELS_PER_STACK: usize = 64;
-/// The size of each such stack, enough for an unoptimized build.
-const STACK_BYTES: usize = 2 << 20;
-
-/// Runs the recursive call `recurse`, on a new stack once every [`LEVELS_PER_STACK`] levels.
-pub(super) fn with_stack_space<T>(
-    depth: usize,
-    recurse: impl FnOnce() -> NativeResult<T>,
-) -> NativeResult<T> {
-    if depth % LEVELS_PER_STACK != LEVELS_PER_STACK - 1 {
-        return recurse();
-    }
-    match DefaultStack::new(STACK_BYTES) {
-        Ok(stack) => corosensei::on_stack(stack, recurse),
-        Err(error) => Err(format!("no memory for the stack: {error}").into()),
     }
 }

@@ -4,7 +4,9 @@
 
 use mlua::{Lua, MultiValue, Table, Value};
 
-use super::{NativeError, NativeFn, NativeResult, as_number, single_result, with_stack_space};
+use super::{
+    NativeError, NativeFn, NativeResult, RESULTS_MAX, VALUE_STEPS, as_number, single_result,
+};
 use crate::api::{integer_arg, string_arg};
 use crate::buffer::Buffer;
 use crate::meter::Meter;
@@ -19,9 +21,7 @@ pub(super) const FUNCTIONS: &[(&str, NativeFn)] = &[
 /// `pack` encodes tables that are nested deeper than this as nil.
 const PACK_DEPTH_MAX: usize = 16;
 /// `unpack` rejects data that is nested deeper than this.
-const UNPACK_DEPTH_MAX: usize = 256;
-/// The maximum number of values that one call returns.
-const RESULTS_MAX: usize = 4000;
+const UNPACK_DEPTH_MAX: usize = 1000;
 
 pub(super) fn add_constants(table: Table) -> mlua::Result<Table> {
     table.raw_set("_NAME", "cmsgpack")?;
@@ -39,13 +39,12 @@ fn pack(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
     for value in args {
         encode(meter, value, 0, &mut out)?;
     }
-    meter.charge_bytes(out.len());
     Ok(single_result(out.into_value(lua)?))
 }
 
 fn encode(meter: &Meter, value: &Value, depth: usize, out: &mut Buffer) -> NativeResult<()> {
     // Charge every value, because a table that is referenced many times is encoded each time.
-    meter.charge_step()?;
+    meter.charge(VALUE_STEPS)?;
     match value {
         Value::String(bytes) => {
             let bytes = bytes.as_bytes();
@@ -114,16 +113,10 @@ fn encode_table(meter: &Meter, table: &Table, depth: usize, out: &mut Buffer) ->
         let (key, _) = pair?;
         len += 1;
         match as_number(&key) {
-            Some(key) if key > 0.0 && key == libm::floor(key) => largest = largest.max(key),
+            Some(key) if key > 0.0 && key == key.floor() => largest = largest.max(key),
             _ => is_array = false,
         }
-        if matches!(key, Value::Table(_) | Value::Function(_) | Value::Thread(_)) {
-            return Err(
-                "cannot pack a table with table, function or thread keys: their order is not \
-             deterministic"
-                    .into(),
-            );
-        }
+        meter.charge(VALUE_STEPS)?;
     }
     if is_array && largest == len as f64 {
         write_header(out, len, Some((0x90, 15)), None, 0xdc)?;
@@ -161,7 +154,6 @@ fn optional_integer(args: &MultiValue, index: usize, function: &str) -> NativeRe
 /// the input). If both are zero, decodes all values and returns no offset.
 fn unpack(lua: &Lua, meter: &Meter, bytes: &[u8], limit: i64, offset: i64) -> NativeResult {
     let len = bytes.len();
-    meter.charge_bytes(len * 2);
     if offset < 0 || limit < 0 {
         let text = format!("Invalid request to unpack with offset of {offset} and limit of {len}.");
         return Err(text.into());
@@ -174,9 +166,9 @@ fn unpack(lua: &Lua, meter: &Meter, bytes: &[u8], limit: i64, offset: i64) -> Na
     let mut values: Vec<Value> = Vec::new();
     while !rest.is_empty() && values.len() < limit {
         if values.len() == RESULTS_MAX {
-            return Err("too many results to unpack".into());
+            return Err(TOO_MANY_RESULTS.into());
         }
-        values.push(decode(lua, &mut rest, 0)?);
+        values.push(decode(lua, meter, &mut rest, 0)?);
     }
     let mut results: MultiValue = values.into_iter().collect();
     if !decodes_all {
@@ -187,6 +179,9 @@ fn unpack(lua: &Lua, meter: &Meter, bytes: &[u8], limit: i64, offset: i64) -> Na
 }
 
 const MISSING_BYTES: &str = "Missing bytes in input.";
+const TOO_MANY_RESULTS: &str =
+    "stack overflow (too many return values at once; use unpack_one or unpack_limit instead.)";
+const TOO_DEEP: &str = "stack overflow (in function mp_decode_to_lua_array)";
 const BAD_FORMAT: &str = "Bad data format in input.";
 
 fn take<'a>(rest: &mut &'a [u8], len: usize) -> NativeResult<&'a [u8]> {
@@ -199,13 +194,17 @@ fn take_fixed<const N: usize>(rest: &mut &[u8]) -> NativeResult<[u8; N]> {
     Ok(take(rest, N)?.try_into().expect("take returns N bytes"))
 }
 
-fn decode(lua: &Lua, rest: &mut &[u8], depth: usize) -> NativeResult<Value> {
+fn decode(lua: &Lua, meter: &Meter, rest: &mut &[u8], depth: usize) -> NativeResult<Value> {
+    if depth > UNPACK_DEPTH_MAX {
+        return Err(TOO_DEEP.into());
+    }
+    meter.charge(VALUE_STEPS)?;
     let [kind] = take_fixed(rest)?;
     let tag = usize::from(kind);
     Ok(match kind {
         0x00..=0x7f => Value::Number(kind.into()),
-        0x80..=0x8f => decode_map(lua, rest, tag & 15, depth)?,
-        0x90..=0x9f => decode_array(lua, rest, tag & 15, depth)?,
+        0x80..=0x8f => decode_map(lua, meter, rest, tag & 15, depth)?,
+        0x90..=0x9f => decode_array(lua, meter, rest, tag & 15, depth)?,
         0xa0..=0xbf => decode_string(lua, rest, tag & 31)?,
         0xc0 => Value::Nil,
         0xc2 => Value::Boolean(false),
@@ -234,19 +233,19 @@ fn decode(lua: &Lua, rest: &mut &[u8], depth: usize) -> NativeResult<Value> {
         0xd3 => Value::Number(i64::from_be_bytes(take_fixed(rest)?) as f64),
         0xdc => {
             let len = u16::from_be_bytes(take_fixed(rest)?);
-            decode_array(lua, rest, len.into(), depth)?
+            decode_array(lua, meter, rest, len.into(), depth)?
         }
         0xdd => {
             let len = u32::from_be_bytes(take_fixed(rest)?);
-            decode_array(lua, rest, len as usize, depth)?
+            decode_array(lua, meter, rest, len as usize, depth)?
         }
         0xde => {
             let len = u16::from_be_bytes(take_fixed(rest)?);
-            decode_map(lua, rest, len.into(), depth)?
+            decode_map(lua, meter, rest, len.into(), depth)?
         }
         0xdf => {
             let len = u32::from_be_bytes(take_fixed(rest)?);
-            decode_map(lua, rest, len as usize, depth)?
+            decode_map(lua, meter, rest, len as usize, depth)?
         }
         0xe0..=0xff => Value::Number(f64::from(kind as i8)),
         0xc1 | 0xc4..=0xc9 | 0xd4..=0xd8 => return Err(BAD_FORMAT.into()),
@@ -257,33 +256,31 @@ fn decode_string(lua: &Lua, rest: &mut &[u8], len: usize) -> NativeResult<Value>
     Ok(Value::String(lua.create_string(take(rest, len)?)?))
 }
 
-fn decode_array(lua: &Lua, rest: &mut &[u8], len: usize, depth: usize) -> NativeResult<Value> {
-    if depth == UNPACK_DEPTH_MAX {
-        return Err(BAD_FORMAT.into());
-    }
-    with_stack_space(depth, || fill_array(lua, rest, len, depth))
-}
-
-fn fill_array(lua: &Lua, rest: &mut &[u8], len: usize, depth: usize) -> NativeResult<Value> {
+fn decode_array(
+    lua: &Lua,
+    meter: &Meter,
+    rest: &mut &[u8],
+    len: usize,
+    depth: usize,
+) -> NativeResult<Value> {
     let table = lua.create_table()?;
     for index in 1..=len {
-        table.raw_seti(index, decode(lua, rest, depth + 1)?)?;
+        table.raw_seti(index, decode(lua, meter, rest, depth + 1)?)?;
     }
     Ok(Value::Table(table))
 }
 
-fn decode_map(lua: &Lua, rest: &mut &[u8], len: usize, depth: usize) -> NativeResult<Value> {
-    if depth == UNPACK_DEPTH_MAX {
-        return Err(BAD_FORMAT.into());
-    }
-    with_stack_space(depth, || fill_map(lua, rest, len, depth))
-}
-
-fn fill_map(lua: &Lua, rest: &mut &[u8], len: usize, depth: usize) -> NativeResult<Value> {
+fn decode_map(
+    lua: &Lua,
+    meter: &Meter,
+    rest: &mut &[u8],
+    len: usize,
+    depth: usize,
+) -> NativeResult<Value> {
     let table = lua.create_table()?;
     for _ in 0..len {
-        let key = decode(lua, rest, depth + 1)?;
-        let value = decode(lua, rest, depth + 1)?;
+        let key = decode(lua, meter, rest, depth + 1)?;
+        let value = decode(lua, meter, rest, depth + 1)?;
         if key.is_nil() {
             return Err(NativeError::Message("table index is nil".into()));
         }

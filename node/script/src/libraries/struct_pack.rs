@@ -4,7 +4,7 @@
 
 use mlua::{Lua, MultiValue, Value};
 
-use super::{NativeError, NativeFn, NativeResult, single_result};
+use super::{NativeError, NativeFn, NativeResult, RESULTS_MAX, single_result};
 use crate::api::{bad_argument, integer_arg, number_arg, string_arg};
 use crate::buffer::Buffer;
 use crate::meter::Meter;
@@ -16,25 +16,25 @@ pub(super) const FUNCTIONS: &[(&str, NativeFn)] =
 const INTEGER_BYTES_MAX: usize = 32;
 /// The alignment of `!` without a number.
 const DEFAULT_ALIGNMENT: usize = 8;
-/// The maximum number of values that one call returns.
-const RESULTS_MAX: usize = 4000;
 
 /// A parser of a format string, with the current byte order and alignment.
 struct Format<'f> {
     rest: &'f [u8],
+    meter: &'f Meter,
     big_endian: bool,
     align: usize,
 }
 
 impl<'f> Format<'f> {
-    fn new(format: &'f [u8]) -> Self {
+    fn new(format: &'f [u8], meter: &'f Meter) -> Self {
         let end = format.iter().position(|byte| *byte == 0).unwrap_or(format.len());
-        Format { rest: &format[..end], big_endian: false, align: 1 }
+        Format { rest: &format[..end], meter, big_endian: false, align: 1 }
     }
 
     /// Returns the next option and the size of its item in bytes.
     fn next_option(&mut self) -> NativeResult<Option<(u8, usize)>> {
         let Some((&option, rest)) = self.rest.split_first() else { return Ok(None) };
+        self.meter.charge(4)?;
         self.rest = rest;
         let size = match option {
             b'b' | b'B' | b'x' => 1,
@@ -115,7 +115,7 @@ fn pack(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
     args.push_back(Value::Nil);
     let args = &args;
     let format = string_arg(args, 0, "pack")?;
-    let mut format = Format::new(&format);
+    let mut format = Format::new(&format, meter);
     let (mut out, mut arg_index, mut position) = (Buffer::new(meter), 1, 0);
     while let Some((option, mut size)) = format.next_option()? {
         let padding = format.padding(position, option, size);
@@ -158,15 +158,13 @@ fn pack(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
         }
         position += size;
     }
-    meter.charge_bytes(out.len());
     Ok(single_result(out.into_value(lua)?))
 }
 
 fn unpack(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
     let format = string_arg(args, 0, "unpack")?;
-    let mut format = Format::new(&format);
+    let mut format = Format::new(&format, meter);
     let data = string_arg(args, 1, "unpack")?;
-    meter.charge_bytes(data.len());
     let from =
         if args.get(2).is_none_or(Value::is_nil) { 1 } else { integer_arg(args, 2, "unpack")? };
     if from <= 0 {
@@ -179,7 +177,7 @@ fn unpack(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
         position += format.padding(position, option, size);
         let item = data.get(position..).and_then(|rest| rest.get(..size)).ok_or_else(too_short)?;
         if results.len() == RESULTS_MAX {
-            return Err("too many results".into());
+            return Err("stack overflow (too many results)".into());
         }
         match option {
             _ if is_integer(option) => {
@@ -235,9 +233,9 @@ fn decode_integer(bytes: &[u8], is_signed: bool) -> f64 {
     (((folded << unused) as i64) >> unused) as f64
 }
 
-fn size(_: &Lua, _: &Meter, args: &MultiValue) -> NativeResult {
+fn size(_: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
     let format = string_arg(args, 0, "size")?;
-    let mut format = Format::new(&format);
+    let mut format = Format::new(&format, meter);
     let mut position = 0_usize;
     while let Some((option, size)) = format.next_option()? {
         position += format.padding(position, option, size);

@@ -2,21 +2,27 @@
 
 use mlua::{Lua, MultiValue, Table, Value};
 
-use super::{DEPTH_MAX, Settings};
+use super::{ARRAY_MARKER, DEPTH_MAX, Settings};
 use crate::api::{bad_argument, string_arg};
-use crate::libraries::{NativeError, NativeResult, single_result};
+use crate::builtins::make_readonly;
+use crate::libraries::{NativeError, NativeResult, VALUE_STEPS, single_result};
 use crate::meter::Meter;
 
-pub(super) fn decode(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
+pub(super) fn decode(
+    lua: &Lua,
+    meter: &Meter,
+    settings: &Settings,
+    args: &MultiValue,
+) -> NativeResult {
     if args.len() != 1 {
         return Err(bad_argument(1, "decode", "expected 1 argument").into());
     }
     let bytes = string_arg(args, 0, "decode")?;
-    meter.charge_bytes(bytes.len() * 2);
     if bytes.len() >= 2 && (bytes[0] == 0 || bytes[1] == 0) {
         return Err("JSON parser does not support UTF-16 or UTF-32".into());
     }
-    let mut decoder = Decoder { lua, settings: &meter.json, bytes: &bytes, offset: 0 };
+    let array_metatable = settings.marks_arrays.get().then(|| array_metatable(lua)).transpose()?;
+    let mut decoder = Decoder { lua, meter, settings, array_metatable, bytes: &bytes, offset: 0 };
     let token = decoder.next_token();
     let value = decoder.parse_value(token)?;
     let token = decoder.next_token();
@@ -24,6 +30,10 @@ pub(super) fn decode(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResul
         return Err(token.unexpected("the end"));
     }
     Ok(single_result(value))
+}
+
+fn array_metatable(lua: &Lua) -> mlua::Result<Table> {
+    make_readonly(lua, lua.create_table_from([(ARRAY_MARKER, true)])?)
 }
 
 /// A token and its byte offset in the input.
@@ -78,7 +88,9 @@ enum OpenContainer {
 
 struct Decoder<'d> {
     lua: &'d Lua,
+    meter: &'d Meter,
     settings: &'d Settings,
+    array_metatable: Option<Table>,
     bytes: &'d [u8],
     offset: usize,
 }
@@ -89,6 +101,7 @@ impl Decoder<'_> {
     fn parse_value(&mut self, mut token: Token) -> NativeResult<Value> {
         let mut open: Vec<OpenContainer> = Vec::new();
         loop {
+            self.meter.charge(VALUE_STEPS)?;
             let mut value = match token.kind {
                 TokenKind::String(text) => Value::String(self.lua.create_string(text)?),
                 TokenKind::Number(number) => Value::Number(number),
@@ -96,6 +109,9 @@ impl Decoder<'_> {
                 TokenKind::Null => Value::NULL,
                 TokenKind::ArrayBegin => {
                     let table = self.create_nested_table(open.len())?;
+                    if self.array_metatable.is_some() {
+                        table.set_metatable(self.array_metatable.clone())?;
+                    }
                     token = self.next_token();
                     if !matches!(token.kind, TokenKind::ArrayEnd) {
                         open.push(OpenContainer::Array(table, 1));

@@ -2,27 +2,33 @@
 
 use mlua::{Lua, MultiValue, Table, Value};
 
-use super::{DEPTH_MAX, InvalidNumbers, Settings, as_index};
+use super::{ARRAY_MARKER, DEPTH_MAX, InvalidNumbers, Settings, as_index};
 use crate::api::bad_argument;
 use crate::buffer::Buffer;
-use crate::libraries::{NativeResult, as_number, single_result, with_stack_space};
+use crate::builtins::has_metafield;
+use crate::libraries::{NativeResult, VALUE_STEPS, as_number, single_result};
 use crate::meter::Meter;
 use crate::number;
 
-pub(super) fn encode(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
+pub(super) fn encode(
+    lua: &Lua,
+    meter: &Meter,
+    settings: &Settings,
+    args: &MultiValue,
+) -> NativeResult {
     if args.len() != 1 {
         return Err(bad_argument(1, "encode", "expected 1 argument").into());
     }
-    let mut encoder = Encoder { meter, settings: &meter.json, out: Buffer::new(meter) };
+    let mut encoder = Encoder { lua, meter, settings, out: Buffer::new(meter) };
     encoder.write_value(&args[0], 0)?;
-    meter.charge_bytes(encoder.out.len() * 2);
     Ok(single_result(encoder.out.into_value(lua)?))
 }
 
 struct Encoder<'s> {
+    lua: &'s Lua,
     meter: &'s Meter,
     settings: &'s Settings,
-    out: Buffer,
+    out: Buffer<'s>,
 }
 
 fn cannot_serialize(type_name: &str, reason: &str) -> String {
@@ -32,7 +38,7 @@ fn cannot_serialize(type_name: &str, reason: &str) -> String {
 impl Encoder<'_> {
     fn write_value(&mut self, value: &Value, depth: i64) -> NativeResult<()> {
         // Charge every value, because a table that is referenced many times is encoded each time.
-        self.meter.charge_step()?;
+        self.meter.charge(VALUE_STEPS)?;
         match value {
             Value::String(text) => self.write_string(&text.as_bytes())?,
             Value::Integer(_) | Value::Number(_) => {
@@ -93,12 +99,8 @@ impl Encoder<'_> {
         if depth > self.settings.encode_depth.get().min(DEPTH_MAX) {
             return Err(format!("Cannot serialise, excessive nesting ({depth})").into());
         }
-        with_stack_space(depth as usize, || self.write_array_or_object(table, depth))
-    }
-
-    fn write_array_or_object(&mut self, table: &Table, depth: i64) -> NativeResult<()> {
         match self.array_len(table)? {
-            Some(len) if len > 0 => {
+            Some(len) => {
                 self.out.append(b"[")?;
                 for index in 1..=len {
                     if index > 1 {
@@ -109,18 +111,22 @@ impl Encoder<'_> {
                 self.out.append(b"]")?;
                 Ok(())
             }
-            _ => self.write_object(table, depth),
+            None => self.write_object(table, depth),
         }
     }
 
     /// Returns the table's length as an array, or `None` if it must be encoded as an object.
     fn array_len(&self, table: &Table) -> NativeResult<Option<i64>> {
+        if has_metafield(self.lua, table, ARRAY_MARKER)? {
+            return Ok(Some(table.raw_len() as i64));
+        }
         let (mut largest, mut items) = (0.0_f64, 0);
         for pair in table.pairs::<Value, Value>() {
             let (key, _) = pair?;
             let Some(key) = as_index(&key) else { return Ok(None) };
             largest = largest.max(key);
             items += 1;
+            self.meter.charge(VALUE_STEPS)?;
         }
         let (ratio, safe) = (self.settings.sparse_ratio.get(), self.settings.sparse_safe.get());
         let is_sparse = largest > (items * ratio) as f64 && largest > safe as f64;
@@ -130,7 +136,7 @@ impl Encoder<'_> {
             }
             return Ok(None);
         }
-        Ok(Some(largest as i64))
+        Ok((items > 0).then_some(largest as i64))
     }
 
     fn write_object(&mut self, table: &Table, depth: i64) -> NativeResult<()> {

@@ -6,33 +6,47 @@ mod decode;
 mod encode;
 
 use std::cell::Cell;
+use std::ffi::CStr;
+use std::rc::Rc;
 
 use mlua::{Lua, MultiValue, Table, Value};
 
-use super::{NativeFn, NativeResult, as_number, single_result};
-use crate::api::{bad_argument, integer_arg};
+use super::{NativeResult, as_number, function, single_result, single_string};
+use crate::api::{bad_argument, integer_arg, string_arg};
 use crate::meter::Meter;
 
-pub(super) const FUNCTIONS: &[(&str, NativeFn)] = &[
-    ("decode", decode::decode),
-    ("decode_invalid_numbers", |lua, meter, args| {
-        set_switch(lua, args, &meter.json.decode_invalid)
+type CodecFn = fn(&Lua, &Meter, &Settings, &MultiValue) -> NativeResult;
+/// Changes the settings for which arguments are given, and returns their values.
+type SettingFn = fn(&Lua, &Settings, SettingArgs<'_>) -> NativeResult;
+
+const CODECS: [(&str, CodecFn); 2] = [("decode", decode::decode), ("encode", encode::encode)];
+
+/// The name, the maximum number of arguments and the implementation of each settings function.
+const SETTINGS: [(&str, usize, SettingFn); 8] = [
+    ("decode_array_with_array_mt", 1, |_, it, args| {
+        args.switch(&it.marks_arrays).map(single_result)
     }),
-    ("decode_max_depth", |_, meter, args| set_max_depth(args, &meter.json.decode_depth)),
-    ("encode", encode::encode),
-    ("encode_invalid_numbers", encode_invalid_numbers),
-    ("encode_keep_buffer", |lua, meter, args| set_switch(lua, args, &meter.json.keep_buffer)),
-    ("encode_max_depth", |_, meter, args| set_max_depth(args, &meter.json.encode_depth)),
-    ("encode_number_precision", encode_number_precision),
-    ("encode_sparse_array", encode_sparse_array),
+    ("decode_invalid_numbers", 1, |_, it, args| args.switch(&it.decode_invalid).map(single_result)),
+    ("decode_max_depth", 1, |_, it, args| max_depth(&it.decode_depth, args)),
+    ("encode_invalid_numbers", 1, encode_invalid_numbers),
+    ("encode_keep_buffer", 1, |_, it, args| args.switch(&it.keep_buffer).map(single_result)),
+    ("encode_max_depth", 1, |_, it, args| max_depth(&it.encode_depth, args)),
+    ("encode_number_precision", 1, |_, it, args| {
+        args.integer(0, &it.precision, 1, 14).map(single_result)
+    }),
+    ("encode_sparse_array", 3, encode_sparse_array),
 ];
 
+/// A table is always encoded as an array if this field of its metatable is true.
+const ARRAY_MARKER: &CStr = c"__is_cjson_array";
 /// The maximum nesting depth, regardless of the script's settings.
 const DEPTH_MAX: i64 = 1000;
 
-/// The `cjson` settings that a script can change.
+/// The settings of one `cjson` instance. As in Redis, they outlive the script that changes them.
 #[derive(Debug)]
-pub(crate) struct Settings {
+struct Settings {
+    /// Whether decoded arrays get a metatable with [`ARRAY_MARKER`].
+    marks_arrays: Cell<bool>,
     decode_depth: Cell<i64>,
     /// Whether NaN, infinity and other numbers that are not valid JSON are accepted.
     decode_invalid: Cell<bool>,
@@ -60,6 +74,7 @@ enum InvalidNumbers {
 impl Default for Settings {
     fn default() -> Self {
         Settings {
+            marks_arrays: Cell::new(false),
             decode_depth: Cell::new(DEPTH_MAX),
             decode_invalid: Cell::new(true),
             encode_depth: Cell::new(DEPTH_MAX),
@@ -73,122 +88,106 @@ impl Default for Settings {
     }
 }
 
-impl Settings {
-    /// Restores the defaults.
-    pub(crate) fn reset(&self) {
-        let Settings {
-            decode_depth,
-            decode_invalid,
-            encode_depth,
-            encode_invalid,
-            keep_buffer,
-            precision,
-            sparse_convert,
-            sparse_ratio,
-            sparse_safe,
-        } = Settings::default();
-        self.decode_depth.swap(&decode_depth);
-        self.decode_invalid.swap(&decode_invalid);
-        self.encode_depth.swap(&encode_depth);
-        self.encode_invalid.swap(&encode_invalid);
-        self.keep_buffer.swap(&keep_buffer);
-        self.precision.swap(&precision);
-        self.sparse_convert.swap(&sparse_convert);
-        self.sparse_ratio.swap(&sparse_ratio);
-        self.sparse_safe.swap(&sparse_safe);
+/// Creates an instance of the library with default settings.
+pub(super) fn create(lua: &Lua, meter: &Rc<Meter>) -> mlua::Result<Table> {
+    let (table, settings) = (lua.create_table()?, Rc::new(Settings::default()));
+    for (name, codec) in CODECS {
+        let settings = Rc::clone(&settings);
+        let codec =
+            function(lua, meter, move |lua, meter, args| codec(lua, meter, &settings, args));
+        table.raw_set(name, codec?)?;
     }
-}
-
-pub(super) fn add_constants(table: Table) -> mlua::Result<Table> {
+    for (name, args_max, configure) in SETTINGS {
+        let settings = Rc::clone(&settings);
+        let configure = function(lua, meter, move |lua, _, args| {
+            if args.len() > args_max {
+                return Err(bad_argument(args_max + 1, name, "found too many arguments").into());
+            }
+            configure(lua, &settings, SettingArgs { name, args })
+        });
+        table.raw_set(name, configure?)?;
+    }
+    let shared_meter = Rc::clone(meter);
+    let new = function(lua, meter, move |lua, meter, _| {
+        meter.charge(SETTINGS.len() * 10 * super::VALUE_STEPS)?;
+        Ok(single_result(Value::Table(create(lua, &shared_meter)?)))
+    });
+    table.raw_set("new", new?)?;
     table.raw_set("_NAME", "cjson")?;
     table.raw_set("_VERSION", "2.1.0")?;
     table.raw_set("null", Value::NULL)?;
     Ok(table)
 }
 
-fn optional_arg(args: &MultiValue, index: usize) -> Option<&Value> {
-    args.get(index).filter(|value| !value.is_nil())
+/// The arguments of the settings function `name`. A nil argument leaves its setting unchanged.
+#[derive(Clone, Copy)]
+struct SettingArgs<'a> {
+    name: &'static str,
+    args: &'a MultiValue,
 }
 
-fn set_integer(
-    args: &MultiValue,
-    index: usize,
-    function: &str,
-    setting: &Cell<i64>,
-    range: core::ops::RangeInclusive<i64>,
-) -> NativeResult<()> {
-    if optional_arg(args, index).is_some() {
-        let value = integer_arg(args, index, function)?;
-        if !range.contains(&value) {
-            let reason = format!("expected integer between {} and {}", range.start(), range.end());
-            return Err(bad_argument(index + 1, function, &reason).into());
+impl SettingArgs<'_> {
+    /// Applies argument `index` to `setting` and returns its value.
+    fn integer(self, index: usize, setting: &Cell<i64>, min: i32, max: i32) -> NativeResult<Value> {
+        if self.args.get(index).is_some_and(|value| !value.is_nil()) {
+            let value = integer_arg(self.args, index, self.name)?;
+            if !(min.into()..=max.into()).contains(&value) {
+                // Redis blames the first argument whichever is out of range.
+                let reason = format!("expected integer between {min} and {max}");
+                return Err(bad_argument(1, self.name, &reason).into());
+            }
+            setting.set(value);
         }
-        setting.set(value);
+        Ok(Value::Number(setting.get() as f64))
     }
-    Ok(())
-}
 
-fn set_max_depth(args: &MultiValue, setting: &Cell<i64>) -> NativeResult {
-    set_integer(args, 0, "max_depth", setting, 1..=i32::MAX.into())?;
-    Ok(single_result(Value::Number(setting.get() as f64)))
-}
+    /// Applies the first argument to `setting` and returns its value.
+    fn switch(self, setting: &Cell<bool>) -> NativeResult<Value> {
+        if let Some(choice) = self.choice(&["off", "on"])? {
+            setting.set(choice == 1);
+        }
+        Ok(Value::Boolean(setting.get()))
+    }
 
-fn parse_switch(value: &Value) -> Option<bool> {
-    match value {
-        Value::Boolean(enabled) => Some(*enabled),
-        Value::String(text) if &*text.as_bytes() == b"on" => Some(true),
-        Value::String(text) if &*text.as_bytes() == b"off" => Some(false),
-        _ => None,
+    /// Returns the position of the first argument in `options`. False is 0 and true is 1.
+    fn choice(self, options: &[&str]) -> NativeResult<Option<usize>> {
+        let text = match self.args.front() {
+            None | Some(Value::Nil) => return Ok(None),
+            Some(Value::Boolean(enabled)) => return Ok(Some(usize::from(*enabled))),
+            Some(_) => string_arg(self.args, 0, self.name)?,
+        };
+        let position = options.iter().position(|option| option.as_bytes() == &*text);
+        position.map(Some).ok_or_else(|| {
+            let reason = format!("invalid option '{}'", String::from_utf8_lossy(&text));
+            bad_argument(1, self.name, &reason).into()
+        })
     }
 }
 
-fn set_switch(_: &Lua, args: &MultiValue, setting: &Cell<bool>) -> NativeResult {
-    if let Some(value) = optional_arg(args, 0) {
-        let enabled = parse_switch(value);
-        setting.set(enabled.ok_or_else(|| bad_argument(1, "switch", "invalid option"))?);
-    }
-    Ok(single_result(Value::Boolean(setting.get())))
+fn max_depth(setting: &Cell<i64>, args: SettingArgs<'_>) -> NativeResult {
+    args.integer(0, setting, 1, i32::MAX).map(single_result)
 }
 
-fn encode_invalid_numbers(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
-    let setting = &meter.json.encode_invalid;
-    if let Some(value) = optional_arg(args, 0) {
-        setting.set(match (parse_switch(value), value) {
-            (Some(true), _) => InvalidNumbers::Allow,
-            (Some(false), _) => InvalidNumbers::Reject,
-            (None, Value::String(text)) if &*text.as_bytes() == b"null" => InvalidNumbers::Null,
-            _ => return Err(bad_argument(1, "encode_invalid_numbers", "invalid option").into()),
-        });
+fn encode_invalid_numbers(lua: &Lua, settings: &Settings, args: SettingArgs<'_>) -> NativeResult {
+    let modes = [InvalidNumbers::Reject, InvalidNumbers::Allow, InvalidNumbers::Null];
+    if let Some(choice) = args.choice(&["off", "on", "null"])? {
+        settings.encode_invalid.set(modes[choice]);
     }
-    Ok(single_result(match setting.get() {
-        InvalidNumbers::Reject => Value::Boolean(false),
-        InvalidNumbers::Allow => Value::Boolean(true),
-        InvalidNumbers::Null => Value::String(lua.create_string("null")?),
-    }))
+    match settings.encode_invalid.get() {
+        InvalidNumbers::Null => single_string(lua, b"null"),
+        mode => Ok(single_result(Value::Boolean(mode == InvalidNumbers::Allow))),
+    }
 }
 
-fn encode_number_precision(_: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
-    set_integer(args, 0, "encode_number_precision", &meter.json.precision, 1..=16)?;
-    Ok(single_result(Value::Number(meter.json.precision.get() as f64)))
-}
-
-fn encode_sparse_array(_: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
-    let json = &meter.json;
-    if let Some(value) = optional_arg(args, 0) {
-        let enabled = parse_switch(value);
-        let invalid_option = || bad_argument(1, "encode_sparse_array", "invalid option");
-        json.sparse_convert.set(enabled.ok_or_else(invalid_option)?);
-    }
-    set_integer(args, 1, "encode_sparse_array", &json.sparse_ratio, 0..=i32::MAX.into())?;
-    set_integer(args, 2, "encode_sparse_array", &json.sparse_safe, 0..=i32::MAX.into())?;
+fn encode_sparse_array(_: &Lua, settings: &Settings, args: SettingArgs<'_>) -> NativeResult {
     Ok(MultiValue::from_iter([
-        Value::Boolean(json.sparse_convert.get()),
-        Value::Number(json.sparse_ratio.get() as f64),
-        Value::Number(json.sparse_safe.get() as f64),
+        args.switch(&settings.sparse_convert)?,
+        args.integer(1, &settings.sparse_ratio, 0, i32::MAX)?,
+        args.integer(2, &settings.sparse_safe, 0, i32::MAX)?,
     ]))
 }
 
 /// Returns `value` if it is a positive integer, and thus a valid array index.
 fn as_index(value: &Value) -> Option<f64> {
-    as_number(value).filter(|number| *number >= 1.0 && libm::floor(*number) == *number)
+    as_number(value).filter(|number| *number >= 1.0 && number.floor() == *number)
 }
