@@ -260,6 +260,8 @@ fn classify_error(text: &str) -> Attempt {
         ) => Attempt::Rejected,
         // The shard had no leader when the library was loaded, and has not caught up yet.
         _ if text == "ERR Function not found" => Attempt::Rejected,
+        // The node thread stalled while the script was suspended.
+        _ if text.ends_with("script-time-limit") => Attempt::Rejected,
         _ if text.starts_with("ERR outcome unknown") => Attempt::Unknown,
         _ => panic!("unexpected error reply: {text}"),
     }

@@ -21,7 +21,7 @@ pub struct Memory {
 
 /// Returns the bytes that count towards `maxmemory`, or `None` while the engine is borrowed.
 fn data_bytes(gateway: &Gateway) -> Option<usize> {
-    let engine = gateway.shard.engine.try_borrow().ok()?;
+    let engine = gateway.shard.engine.try_borrow_uncommitted().ok()?;
     let keyspace = engine.keyspace();
     Some((0..keyspace.database_count()).map(|db| keyspace.database(db).entry_bytes()).sum())
 }
@@ -30,7 +30,8 @@ impl Process for Memory {
     fn memory(&self) -> MemoryUse {
         let Some(gateway) = self.gateway.borrow().upgrade() else { return MemoryUse::default() };
         if let Some(bytes) = data_bytes(&gateway) {
-            self.engine_bytes.set(bytes + gateway.shard.engine.borrow().pre_image_bytes());
+            self.engine_bytes
+                .set(bytes + gateway.shard.engine.borrow_uncommitted().pre_image_bytes());
         }
         let buffer_bytes = gateway.shard.log_memory_bytes() + gateway.sessions.memory_bytes();
         MemoryUse {

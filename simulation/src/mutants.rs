@@ -232,9 +232,40 @@ const MUTANTS: &[Mutant] = &[
     Mutant {
         description: "a script ignores the ACL rules of its caller",
         arguments: "--profile outages",
-        file: "node/engine/src/scripting/caller.rs",
-        original: "self.current = Some(caller.clone());",
-        replacement: "if !ENABLED { ORIGINAL }",
+        file: "node/gateway/src/users/checks.rs",
+        original: "!user.script_permissions.is_unrestricted()",
+        replacement: "ORIGINAL && !ENABLED",
+    },
+    Mutant {
+        description: "speculation: a leader keeps the writes of a script that did not commit",
+        arguments: "--profile outages --workload scripts",
+        file: "node/shard/src/speculation.rs",
+        original: "self.engine.invalidate();",
+        replacement: "if ENABLED { entry.commit(&mut self.engine.engine.borrow_mut()); return self.end_speculation(); } ORIGINAL",
+    },
+    Mutant {
+        description: "speculation: a read sees an uncommitted write",
+        arguments: "--profile elections --workload registers",
+        file: "node/engine/src/speculation.rs",
+        original: "self.written.may_contain(prepare_key(engine, args, index).hash)",
+        replacement: "ORIGINAL && !ENABLED",
+    },
+    Mutant {
+        description: "speculation: a snapshot begins with uncommitted writes",
+        arguments: "--profile outages --workload scripts",
+        file: "node/shard/src/engine_cell.rs",
+        original: "if self.is_committed() {\n            return Poll::Ready(());",
+        replacement: "if ENABLED && self.proposed.borrow().is_some() { self.phase.set(Phase::Committed); } ORIGINAL",
+    },
+    Mutant {
+        description: "speculation: a script's message is delivered before it commits",
+        arguments: "--profile outages --workload pub-sub",
+        file: "node/gateway/src/scripts/hooks.rs",
+        original: "let kind = if sharded { Kind::Shard } else { Kind::Channel };",
+        replacement: r#"ORIGINAL
+            if ENABLED && let Some(script) = &*self.script.borrow() {
+                script.gateway.publish(kind, channel, b"rolled-back 0", None);
+            }"#,
     },
     Mutant {
         description: "a stale node acknowledges an ACL change that only seems to change nothing",

@@ -278,7 +278,7 @@ impl Nodes {
             node: self.machines[node_index].name.clone(),
             shard: shard_of(&node),
             index: node.shard.status().applied.map_or(0, |position| position.index),
-            digest: node.shard.engine.borrow().digest(),
+            digest: node.shard.engine.borrow_uncommitted().digest(),
         };
         self.members().map(replica).collect()
     }
@@ -317,7 +317,7 @@ impl Nodes {
     /// See [`SlotOwnership::check_keys`].
     pub fn check_keys(&self, owners: &SlotOwnership) -> Result<(), String> {
         self.members().try_for_each(|(_, node)| {
-            owners.check_keys(&shard_of(&node), &node.shard.engine.borrow())
+            owners.check_keys(&shard_of(&node), &node.shard.engine.borrow_uncommitted())
         })
     }
 

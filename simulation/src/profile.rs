@@ -9,8 +9,8 @@ use quoris_shard::ENGINE_VERSION;
 
 use crate::faults::{
     Fault, backups, clocks, crashes, disasters, disks, divergence, elections, file_loss,
-    leadership, maintenance, membership, memory, migrations, network, redis_replica, secrets,
-    snapshots, stalls, upgrades,
+    leadership, maintenance, membership, memory, migrations, network, redis_replica, scripts,
+    secrets, snapshots, stalls, upgrades,
 };
 use crate::random::Random;
 use crate::workload::Workload;
@@ -284,11 +284,13 @@ impl FaultProfile {
                 (2, leadership::transfer),
                 (2, backups::take),
                 (1, maintenance::inspect),
+                (1, scripts::run_away),
             ],
             FaultProfile::Moves | FaultProfile::Disasters => &[
                 (6, migrations::start),
                 (3, migrations::back_and_forth),
                 (1, migrations::cancel),
+                (1, scripts::run_away),
                 (1, snapshots::take),
                 (2, leadership::transfer),
                 (1, backups::take),

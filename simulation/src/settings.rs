@@ -101,6 +101,8 @@ impl NodeSettings {
             ("protected-mode", "no"),
             ("enable-debug-command", "yes"),
             ("tcp-keepalive", "0"),
+            // A script runs a million instructions per simulated millisecond.
+            ("script-time-limit", "10"),
             // turmoil does not retransmit, so a partition can stall a connection until it times
             // out. The default is longer than the liveness checks wait.
             ("repl-timeout", "15"),

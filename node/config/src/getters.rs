@@ -170,6 +170,8 @@ getters! {
     latency_monitor_threshold -> u64 = number("latency-monitor-threshold") => |n| n as u64;
     /// Zero disables `BUSY` replies.
     busy_reply_threshold -> Duration = number("busy-reply-threshold") => milliseconds;
+    /// Zero means no limit.
+    script_time_limit -> Duration = number("script-time-limit") => milliseconds;
     latency_tracking -> bool = flag("latency-tracking");
     cluster_slot_stats_enabled -> bool = list("cluster-slot-stats-enabled") => |args: &[String]| args != ["no"];
     latency_tracking_info_percentiles -> Vec<f64> =

@@ -63,6 +63,12 @@ pub trait StateMachine: 'static {
     /// Called when the apply loop ends or yields. Replies can be flushed here.
     fn apply_done(&mut self) {}
 
+    /// Polled before a snapshot begins. Ready when the state is that of [`StateMachine::applied`].
+    fn poll_snapshot_ready(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let _ = cx;
+        Poll::Ready(())
+    }
+
     /// Starts a snapshot of the state as of [`StateMachine::applied`] and appends its first bytes
     /// to `out`. Entries applied later must not affect it. An unfinished earlier snapshot is
     /// abandoned.

@@ -413,11 +413,14 @@ async fn write_snapshot(state: &State, pauses_apply: bool) -> Result<Snapshot, S
         return Ok(Snapshot { meta, snapshot: SnapshotData::Bytes(Bytes::new()) });
     }
     let mut chunk = Vec::with_capacity(state.snapshot_chunk_bytes * 5 / 4);
-    let mut progress = state.machine.borrow_mut().begin_snapshot(&mut chunk);
-    while progress == SnapshotProgress::Busy {
+    let mut progress = loop {
+        poll_fn(|cx| state.machine.borrow_mut().poll_snapshot_ready(cx)).await;
+        let progress = state.machine.borrow_mut().begin_snapshot(&mut chunk);
+        if progress != SnapshotProgress::Busy {
+            break progress;
+        }
         tokio::time::sleep(BUSY_POLL_INTERVAL).await;
-        progress = state.machine.borrow_mut().begin_snapshot(&mut chunk);
-    }
+    };
     if progress == SnapshotProgress::Replaced {
         return Err(SnapshotBuildError::Replaced);
     }

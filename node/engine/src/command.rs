@@ -10,7 +10,7 @@ use core::ops::Range;
 use quoris_resp::{Span, Writer};
 use quoris_types::Slot;
 
-use crate::context::{ReadCx, WriteCx};
+use crate::context::{ReadCx, ScriptCx, WriteCx};
 use crate::error::{CommandError, Result};
 use crate::spec::{BeginSearch, Categories, FindKeys, Flags, Group, KeyAccess, Spec};
 
@@ -18,6 +18,8 @@ use crate::spec::{BeginSearch, Categories, FindKeys, Flags, Group, KeyAccess, Sp
 pub type ReadHandler = fn(&ReadCx<'_>, Args<'_>, &mut Writer<'_>) -> Result;
 /// Handler of a write command, which runs while a log entry is applied.
 pub type WriteHandler = fn(&mut WriteCx<'_>, Args<'_>, &mut Writer<'_>) -> Result;
+/// Handler of a command that needs the Lua interpreter and may write.
+pub type ScriptHandler = fn(&mut ScriptCx<'_>, Args<'_>, &mut Writer<'_>) -> Result;
 
 /// How a command runs.
 #[derive(Clone, Copy)]
@@ -26,6 +28,8 @@ pub enum Run {
     Read(ReadHandler),
     /// Is replicated through the log and runs on every replica.
     Write(WriteHandler),
+    /// Runs on the leader before its entry is proposed. The log gets the writes that it calls.
+    Script(ScriptHandler),
     /// Dispatches to one of these subcommands.
     Container(&'static [Command]),
     /// Runs in the node, outside the engine: connection, server and cluster commands.
@@ -40,10 +44,10 @@ pub struct Command {
 }
 
 impl Command {
-    /// Returns whether the command is replicated through the log.
+    /// Returns whether the command may change the replicated state.
     #[inline]
     pub const fn is_write(&self) -> bool {
-        matches!(self.run, Run::Write(_))
+        matches!(self.run, Run::Write(_) | Run::Script(_))
     }
 
     /// Returns the index of the first key argument for which `predicate(index, access)` holds.

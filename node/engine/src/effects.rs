@@ -130,18 +130,17 @@ pub struct Effects {
     pub(crate) budget: Option<u64>,
     /// The shard is at a hard memory limit, and `budget` is only the minimum that every entry gets.
     pub(crate) is_memory_exhausted: bool,
-    /// The memory limit of the entry's scripts in bytes, if the leader has set one.
+    /// The leader's script memory limit in bytes, if the entry has a budget. It also bounds values
+    /// that are processed in one piece.
     pub(crate) script_memory_limit: Option<usize>,
+    /// The entry was executed against another term or preceding entry, so nothing was applied.
+    pub is_skipped: bool,
     /// The new value of the shard's replicated clock, if the entry set it back.
     pub time_reset_ms: Option<u64>,
     /// What the current command has recorded about how to propagate it to Redis replicas.
     pub(crate) notes: PropagationNotes,
-    /// The keys read by the last command, if it was a script.
-    pub(crate) script_reads: Vec<Vec<u8>>,
     /// The last command would have blocked if blocking were allowed.
     pub(crate) would_block: bool,
-    /// The last command was a script that was aborted because it needs node-local information.
-    pub(crate) needs_node_state: bool,
 }
 
 impl Effects {

@@ -70,7 +70,7 @@ pub struct Engine {
     /// State of the replication stream for Redis replicas, if it is enabled.
     pub(crate) replication_stream: Option<ReplicationStream>,
     /// Raft term of the entries being applied.
-    term: u64,
+    pub(crate) term: u64,
     /// Outgoing slot migrations, by job ID.
     pub(crate) exports: BTreeMap<[u8; 20], Export>,
 }
@@ -198,7 +198,17 @@ impl Engine {
         {
             return finish_reply(Err(rejection), mark, reply);
         }
-        let cx = ReadCx {
+        let cx = self.read_cx(params);
+        let Run::Read(handler) = command.run else {
+            unreachable!("only read commands are routed here");
+        };
+        let result = handler(&cx, args, reply);
+        finish_reply(if reply.is_truncated() { Err(REPLY_TOO_LARGE) } else { result }, mark, reply)
+    }
+
+    #[inline]
+    pub(crate) fn read_cx(&self, params: ReadParams) -> ReadCx<'_> {
+        ReadCx {
             keyspace: &self.keyspace,
             settings: &self.settings,
             scripting: &self.scripting,
@@ -211,12 +221,7 @@ impl Engine {
             lookups: &self.lookups,
             updates_access: params.updates_access,
             in_script: false,
-        };
-        let Run::Read(handler) = command.run else {
-            unreachable!("only read commands are routed here");
-        };
-        let result = handler(&cx, args, reply);
-        finish_reply(if reply.is_truncated() { Err(REPLY_TOO_LARGE) } else { result }, mark, reply)
+        }
     }
 
     /// Drops the scripts that are cached on this node only. Called when the node becomes leader,
@@ -268,13 +273,18 @@ impl Engine {
 
     /// Starts applying a log entry. Its commands run in call order.
     pub fn begin_entry(&mut self, stamp: Stamp, interests: Interests) -> EntryApplier<'_> {
-        self.scripting.callers.clear();
+        let entry = self.prepare_entry(stamp, interests);
+        self.enter_term();
+        self.resume(entry)
+    }
+
+    /// Advances the time to that of an entry, and creates the entry's state.
+    #[inline]
+    pub(crate) fn prepare_entry(&mut self, stamp: Stamp, interests: Interests) -> SuspendedEntry {
+        let previous_seed = self.last_stamp.seed;
         self.last_stamp = Stamp { now_ms: stamp.now_ms.max(self.last_stamp.now_ms), ..stamp };
         self.settings.packed_bytes_max =
             if stamp.engine_version >= PACKED_SIZE_LIMIT { PACKED_BYTES_MAX } else { usize::MAX };
-        if let Some(stream) = &mut self.replication_stream {
-            stream.enter_term(self.term, stamp.seed);
-        }
         let effects = Effects {
             replication: ReplicationBuffer::for_stream(
                 self.replication_stream.as_ref(),
@@ -283,13 +293,22 @@ impl Engine {
             charged_before: self.charged_bytes,
             ..Effects::default()
         };
-        self.resume(SuspendedEntry { rng: Rng::new(stamp.seed), effects, interests })
+        SuspendedEntry { rng: Rng::new(stamp.seed), effects, interests, previous_seed }
+    }
+
+    /// Tells the replication stream the term of the current entry.
+    #[inline]
+    pub(crate) fn enter_term(&mut self) {
+        if let Some(stream) = &mut self.replication_stream {
+            stream.enter_term(self.term, self.last_stamp.seed);
+        }
     }
 
     /// Continues the most recently suspended entry.
     pub fn resume(&mut self, suspended: SuspendedEntry) -> EntryApplier<'_> {
-        let SuspendedEntry { rng, effects, interests } = suspended;
-        EntryApplier { now_ms: self.last_stamp.now_ms, engine: self, rng, effects, interests }
+        let SuspendedEntry { rng, effects, interests, previous_seed } = suspended;
+        let now_ms = self.last_stamp.now_ms;
+        EntryApplier { now_ms, engine: self, rng, effects, interests, previous_seed }
     }
 
     /// Returns the command group and length of the list or sorted set at `key`, as of the last
@@ -366,6 +385,13 @@ pub struct SuspendedEntry {
     rng: Rng,
     effects: Effects,
     interests: Interests,
+    previous_seed: u64,
+}
+
+impl SuspendedEntry {
+    pub(crate) fn effects(&self) -> &Effects {
+        &self.effects
+    }
 }
 
 /// Executes the commands of one log entry. Created by [`Engine::begin_entry`].
@@ -376,6 +402,8 @@ pub struct EntryApplier<'e> {
     rng: Rng,
     effects: Effects,
     interests: Interests,
+    /// The random seed of the preceding entry, which identifies it.
+    previous_seed: u64,
 }
 
 impl EntryApplier<'_> {
@@ -391,6 +419,19 @@ impl EntryApplier<'_> {
         args: Args<'_>,
         reply: &mut Writer<'_>,
     ) -> Result {
+        self.run_as(db, false, command, args, reply)
+    }
+
+    /// Like [`EntryApplier::run`]. `in_script` may change the reply, but never the state.
+    #[inline]
+    pub(crate) fn run_as(
+        &mut self,
+        db: u16,
+        in_script: bool,
+        command: &'static Command,
+        args: Args<'_>,
+        reply: &mut Writer<'_>,
+    ) -> Result {
         self.engine.keyspace.ensure_database(db);
         if self.engine.snapshot_writer.is_some() {
             self.engine.reserve_for_rewrite(db, command, &args);
@@ -399,8 +440,7 @@ impl EntryApplier<'_> {
         let mut cx = self.cx(db);
         let mark = reply.mark();
         cx.effects.would_block = false;
-        cx.effects.needs_node_state = false;
-        cx.effects.script_reads.clear();
+        cx.in_script = in_script;
         finish_reply(slot_check.and_then(|()| cx.run(command, args, reply)), mark, reply)
     }
 
@@ -427,6 +467,13 @@ impl EntryApplier<'_> {
         self.now_ms = 0;
     }
 
+    /// Checks that the entry has the term and the preceding entry that the leader executed it
+    /// against. Otherwise marks it as skipped and returns false.
+    pub(crate) fn check_predecessor(&mut self, term: u64, previous_seed: u64) -> bool {
+        self.effects.is_skipped = (term, previous_seed) != (self.engine.term, self.previous_seed);
+        !self.effects.is_skipped
+    }
+
     /// Records why a replay has stopped.
     pub(crate) fn fail_replay(&mut self, reason: alloc::string::String) {
         self.effects.replay_error = Some(reason);
@@ -450,19 +497,6 @@ impl EntryApplier<'_> {
     /// Returns whether the last command was a blocking command that found no data.
     pub fn would_block(&self) -> bool {
         self.effects.would_block
-    }
-
-    /// Returns whether the last command was a script that must be rerun as a read, because it
-    /// changed nothing and needs node-local information.
-    pub fn needs_node_state(&self) -> bool {
-        self.effects.needs_node_state
-    }
-
-    /// Returns the keys read by the last command, if it was a script and
-    /// [`Interests::script_reads`] is set.
-    #[inline]
-    pub fn script_reads(&self) -> &[Vec<u8>] {
-        &self.effects.script_reads
     }
 
     /// Returns the engine, including the changes made so far by this entry.
@@ -492,7 +526,8 @@ impl EntryApplier<'_> {
 
     /// Releases the engine temporarily. Nothing may be applied before [`Engine::resume`].
     pub fn suspend(self) -> SuspendedEntry {
-        SuspendedEntry { rng: self.rng, effects: self.effects, interests: self.interests }
+        let EntryApplier { rng, effects, interests, previous_seed, .. } = self;
+        SuspendedEntry { rng, effects, interests, previous_seed }
     }
 
     /// Completes the entry and returns its effects.
@@ -526,7 +561,7 @@ impl Engine {
 }
 
 /// If the handler failed, replaces its partial reply with the error.
-fn finish_reply(result: Result, mark: usize, reply: &mut Writer<'_>) -> Result {
+pub(crate) fn finish_reply(result: Result, mark: usize, reply: &mut Writer<'_>) -> Result {
     if let Err(error) = &result {
         reply.rewind(mark);
         reply.error(CommandError::as_str(error));

@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 
 use quoris_resp::{Limits, Parsed, Protocol, RequestParser, Span, Writer};
 
-use crate::command::{Args, Command, PreparedKey};
+use crate::command::{Args, Command, PreparedKey, Run};
 use crate::engine::{Engine, EntryApplier};
 use crate::error::CommandError;
 use crate::prefetch::{PREFETCH_BATCH, PrefetchTarget};
@@ -23,6 +23,13 @@ use crate::spec::{BeginSearch, Spec};
 /// [`Effects::replay_error`](crate::Effects::replay_error).
 pub const REPLAY: &[u8] = b"quoris.replay";
 
+/// Starts the payload of a [`SpeculativeEntry`](crate::SpeculativeEntry). Its arguments are the
+/// entry's term and the seed of the preceding entry. If either is wrong, the payload is skipped.
+pub(crate) const EXECUTED: &[u8] = b"quoris.executed";
+
+/// Internal commands of the builds that ran scripts on every replica.
+const OBSOLETE_SCRIPT_COMMANDS: [&[u8]; 2] = [b"quoris.user", b"quoris.functions"];
+
 impl EntryApplier<'_> {
     /// Executes every command of a payload, discards the replies and returns the number of commands
     /// that failed.
@@ -32,12 +39,12 @@ impl EntryApplier<'_> {
     /// entry is always applied atomically.
     ///
     /// # Errors
-    /// Returns the name of a command that this release does not implement. Earlier commands may
-    /// have run, so the node must stop before it diverges.
+    /// Fails at a command that this release cannot apply. Earlier commands may have run, so the
+    /// node must stop before it diverges.
     ///
     /// # Panics
     /// Panics if the payload is not a sequence of complete RESP commands.
-    pub fn run_payload(&mut self, payload: &[u8]) -> Result<usize, UnknownCommand> {
+    pub fn run_payload(&mut self, payload: &[u8]) -> Result<usize, PayloadError> {
         self.run_payload_filtered(payload, |_, _| true)
     }
 
@@ -50,7 +57,7 @@ impl EntryApplier<'_> {
         &mut self,
         payload: &[u8],
         mut should_run: impl FnMut(usize, Args<'_>) -> bool,
-    ) -> Result<usize, UnknownCommand> {
+    ) -> Result<usize, PayloadError> {
         let mut reader = PayloadReader::new(payload);
         let (mut discarded_reply, mut failure_count) = (Vec::new(), 0);
         let (mut is_replay, mut in_transaction) = (false, false);
@@ -93,7 +100,12 @@ impl EntryApplier<'_> {
                     is_replay = true;
                     self.begin_replay();
                 }
-                None => {}
+                Some(Marker::Executed { term, previous_seed })
+                    if !self.check_predecessor(term, previous_seed) =>
+                {
+                    break;
+                }
+                Some(Marker::Executed { .. }) | None => {}
             }
         }
         Ok(failure_count)
@@ -107,9 +119,14 @@ fn describe_failure(args: &Args<'_>, error: &CommandError) -> String {
     alloc::format!("{:.64} {:.64} failed: {}", arg(0), arg(1), error.as_str())
 }
 
-/// A log entry contains a command that this release does not implement.
+/// Why a log entry cannot be applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct UnknownCommand(pub String);
+pub enum PayloadError {
+    /// It has a command with this name, which a newer release has written.
+    UnknownCommand(String),
+    /// It has a script instead of the script's writes, as older builds wrote it.
+    VerbatimScript,
+}
 
 /// Splits a payload into batches of up to [`PREFETCH_BATCH`] commands.
 struct PayloadReader<'p> {
@@ -125,10 +142,11 @@ struct PayloadReader<'p> {
     marker: Option<Marker>,
 }
 
-/// Marks the start or end of a transaction, or the start of a replay.
+/// Marks the start or end of a transaction, or the kind of the payload.
 #[derive(Clone, Copy)]
 enum Marker {
     Replay,
+    Executed { term: u64, previous_seed: u64 },
     Multi,
     Exec,
 }
@@ -162,7 +180,7 @@ impl<'p> PayloadReader<'p> {
     }
 
     /// Parses the next batch of commands. Returns false at the end of the payload.
-    fn read_batch(&mut self, engine: &Engine) -> Result<bool, UnknownCommand> {
+    fn read_batch(&mut self, engine: &Engine) -> Result<bool, PayloadError> {
         let mut parser = RequestParser::default();
         let limits = Limits { bulk_bytes_max: u32::MAX, ..Limits::default() };
         let (mut spans, mut unquoted) = (Vec::new(), Vec::new());
@@ -185,14 +203,15 @@ impl<'p> PayloadReader<'p> {
                 let number = quoris_resp::parse_i64(&args[1])
                     .expect("the leader encodes SELECT with an integer");
                 self.db = number as u16;
-            } else if let Some(marker) = parse_marker(&args[0]) {
-                let is_needed =
-                    engine.replication_stream().is_some() || matches!(marker, Marker::Replay);
+            } else if let Some(marker) = parse_marker(&args) {
+                let is_needed = engine.replication_stream().is_some()
+                    || !matches!(marker, Marker::Multi | Marker::Exec);
                 self.marker = is_needed.then_some(marker);
             } else {
-                let command = engine.resolve(&args).ok_or_else(|| {
-                    UnknownCommand(String::from_utf8_lossy(&args[0]).into_owned())
-                })?;
+                let command = match engine.resolve(&args) {
+                    Some(command @ Command { run: Run::Write(_), .. }) => command,
+                    other => return Err(unsupported(other, &args[0])),
+                };
                 let key =
                     first_key_index(&command.spec).and_then(|at| Some((at, args.try_get(at)?)));
                 let first_span = self.spans.len();
@@ -233,11 +252,24 @@ fn first_key_index(spec: &Spec) -> Option<usize> {
     }
 }
 
-fn parse_marker(name: &[u8]) -> Option<Marker> {
+#[cold]
+fn unsupported(command: Option<&Command>, name: &[u8]) -> PayloadError {
+    if command.is_some_and(Command::is_write) || OBSOLETE_SCRIPT_COMMANDS.contains(&name) {
+        return PayloadError::VerbatimScript;
+    }
+    PayloadError::UnknownCommand(String::from_utf8_lossy(name).into_owned())
+}
+
+fn parse_marker(args: &Args<'_>) -> Option<Marker> {
+    let number = |index| core::str::from_utf8(args.try_get(index)?).ok()?.parse().ok();
+    let name = &args[0];
     match name.len() {
         5 if name.eq_ignore_ascii_case(b"multi") => Some(Marker::Multi),
         4 if name.eq_ignore_ascii_case(b"exec") => Some(Marker::Exec),
         13 if name == REPLAY => Some(Marker::Replay),
+        15 if name == EXECUTED => {
+            Some(Marker::Executed { term: number(1)?, previous_seed: number(2)? })
+        }
         _ => None,
     }
 }

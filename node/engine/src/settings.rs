@@ -42,8 +42,6 @@ pub struct Settings {
     pub databases: u16,
     /// Whether the cluster has several shards, which restricts a script to the slot of its keys.
     pub multi_shard: bool,
-    /// `script-steps-max`: step limit of a script that may write.
-    pub script_steps_max: u64,
     /// The leader has reached `maxmemory`, so scripts may not run commands that allocate.
     pub out_of_memory: bool,
     /// `DEBUG SET-DISABLE-DENY-SCRIPTS`: scripts may call commands that are normally denied to
@@ -78,7 +76,6 @@ impl Default for Settings {
             track_frequency: false,
             databases: 16,
             multi_shard: false,
-            script_steps_max: 500_000_000,
             out_of_memory: false,
             allow_denied_script_commands: false,
             sync_incomplete: false,
@@ -89,7 +86,7 @@ impl Default for Settings {
 
 impl Settings {
     /// Returns all settings as name-value pairs. The names are part of the snapshot format.
-    pub(crate) fn snapshot_fields(&self) -> [(&'static str, u64); 19] {
+    pub(crate) fn snapshot_fields(&self) -> [(&'static str, u64); 18] {
         [
             ("hash-compact-entries", self.hash_listpack_entries.into()),
             ("hash-compact-value", self.hash_listpack_value.into()),
@@ -106,7 +103,6 @@ impl Settings {
             ("track-frequency", self.track_frequency.into()),
             ("databases", self.databases.into()),
             ("several-shards", self.multi_shard.into()),
-            ("script-steps-max", self.script_steps_max),
             ("out-of-memory", self.out_of_memory.into()),
             ("scripts-call-all", self.allow_denied_script_commands.into()),
             (Settings::SYNC_INCOMPLETE, self.sync_incomplete.into()),
@@ -132,7 +128,6 @@ impl Settings {
             "string-bytes-max" => self.string_bytes_max = value,
             "track-frequency" => self.track_frequency = value > 0,
             "several-shards" => self.multi_shard = value > 0,
-            "script-steps-max" => self.script_steps_max = value,
             "out-of-memory" => self.out_of_memory = value > 0,
             "scripts-call-all" => self.allow_denied_script_commands = value > 0,
             Settings::SYNC_INCOMPLETE => self.sync_incomplete = value > 0,
@@ -143,7 +138,7 @@ impl Settings {
     }
 
     /// The directives that can be changed at run time through the log.
-    pub const NAMES: [&'static str; 15] = [
+    pub const NAMES: [&'static str; 14] = [
         "databases",
         "hash-max-listpack-entries",
         "hash-max-listpack-value",
@@ -151,7 +146,6 @@ impl Settings {
         "list-max-listpack-size",
         "maxmemory-policy",
         "proto-max-bulk-len",
-        "script-steps-max",
         "set-max-intset-entries",
         "set-max-listpack-entries",
         "set-max-listpack-value",
@@ -197,7 +191,8 @@ impl Settings {
                 return assign(&mut self.hyperloglog_sparse_bytes_max, value.parse().ok());
             }
             "proto-max-bulk-len" => return assign(&mut self.string_bytes_max, value.parse().ok()),
-            "script-steps-max" => return assign(&mut self.script_steps_max, value.parse().ok()),
+            // Logs of older builds contain this setting.
+            "script-steps-max" => return true,
             Settings::OUT_OF_MEMORY => {
                 self.out_of_memory = value == "yes";
                 return true;
@@ -241,7 +236,6 @@ impl Settings {
             "hll-sparse-max-bytes" => self.hyperloglog_sparse_bytes_max.to_string(),
             "list-max-listpack-size" => self.list_node_size.to_string(),
             "proto-max-bulk-len" => self.string_bytes_max.to_string(),
-            "script-steps-max" => self.script_steps_max.to_string(),
             "set-max-intset-entries" => self.set_intset_entries.to_string(),
             "stream-node-max-bytes" => self.stream_node_bytes.to_string(),
             "stream-node-max-entries" => self.stream_node_entries.to_string(),

@@ -12,12 +12,8 @@
 //!   ([`Spec::min_engine_version`](crate::spec::Spec::min_engine_version)) and is rejected before
 //!   it is proposed.
 //!
-//! Replies to commands called by a script in a log entry are gated too, because the script can
-//! store them. Reads outside the log affect no other replica and always use the newest behavior.
-//!
-//! Two differences that scripts rarely observe are not gated: the wording of errors, and the
-//! rejection of a non-numeric `SCAN` cursor. A script that stores either during an upgrade makes
-//! the replicas diverge, which they detect and repair.
+//! Reads and scripts run on one node, and always use the newest behavior. The writes that a script
+//! calls are gated like any other.
 //!
 //! # Versions below [`STAMPED_VERSION_MIN`]
 //!

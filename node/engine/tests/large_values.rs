@@ -219,15 +219,13 @@ fn commands_on_many_keys() {
 fn entry_that_propagates_too_much_ends_the_replication_stream() {
     let key = "k".repeat(100_000);
     let fields: String = (0..2000).map(|index| format!(" {index} v")).collect();
-    let script = "for\ni=1,100\ndo\nredis.call('set','c',('x'):rep(3e5))end";
-    for line in [format!("HSETEX {key} EX 9999 FIELDS 2000{fields}"), format!("EVAL {script} 0")] {
-        let mut session = Session::new(1);
-        run_line(&mut session, &format!("quoris.feed {}", "ab".repeat(20)));
-        let (reply, allocations) = measure(|| run_line(&mut session, &line));
-        assert!(!matches!(reply, Reply::Error(_)), "{reply:?}");
-        assert!(allocations.largest < 20 << 20, "{line:.20}: {allocations:?}");
-        assert!(session.engine.replication_stream().is_none() && session.propagated.is_empty());
-    }
+    let mut session = Session::new(1);
+    run_line(&mut session, &format!("quoris.feed {}", "ab".repeat(20)));
+    let line = format!("HSETEX {key} EX 9999 FIELDS 2000{fields}");
+    let (reply, allocations) = measure(|| run_line(&mut session, &line));
+    assert!(!matches!(reply, Reply::Error(_)), "{reply:?}");
+    assert!(allocations.largest < 20 << 20, "{allocations:?}");
+    assert!(session.engine.replication_stream().is_none() && session.propagated.is_empty());
 }
 
 /// `maxmemory` does not stop these commands, so they must not let a full shard grow.

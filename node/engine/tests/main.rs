@@ -22,5 +22,6 @@ mod script_state;
 mod scripts;
 mod slots;
 mod snapshots;
+mod speculation;
 mod stream_dumps;
 mod support;

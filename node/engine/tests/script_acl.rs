@@ -1,74 +1,45 @@
-//! Scripts run with the caller's ACL permissions, and a follower that applies the log entry reaches
-//! the same decisions.
+//! Scripts run with the caller's ACL permissions.
 
-use quoris_engine::{Args, Engine, Interests, Run, Seeds, Settings, Stamp};
-use quoris_resp::{Protocol, Writer, encode_command, split_words};
-use quoris_script::LuaHost;
+use std::rc::Rc;
 
-/// The internal command that sets the ACL user of the following scripts: `al`, with two selectors.
-/// Without arguments, `quoris.user` lifts the restrictions.
-const LIMITED_USER: &str =
-    r#"quoris.user al "~a* %R~r* &news -@all +get +set +publish" "~b -@all +incr""#;
+use quoris_engine::acl::{CommandCatalog, Permissions};
+use quoris_engine::commands::FAMILIES;
+use quoris_engine::scripting::Caller;
 
-fn engine() -> Engine {
-    let mut engine = Engine::new(Settings::default(), Seeds { hash: [7; 16] });
-    engine.set_script_host(Box::new(LuaHost::new()));
-    engine
-}
+use crate::support::reply::Reply;
+use crate::support::session::Session;
 
-/// Applies the lines as one log entry on a leader and on a follower, compares their digests, and
-/// returns the last reply.
-fn apply_entry(lines: &[&str]) -> String {
-    let (mut leader, mut follower) = (engine(), engine());
-    let (mut payload, mut output) = (Vec::new(), Vec::new());
-    let mut applier = leader.begin_entry(Stamp::default(), Interests::default());
-    for line in lines {
-        let (mut spans, mut bytes) = (Vec::new(), Vec::new());
-        split_words(line.as_bytes(), &mut spans, &mut bytes)
-            .expect("the line should have balanced quotes");
-        encode_command(&mut payload, spans.iter().map(|span| span.of(&bytes)));
-        let args = Args::new(&bytes, &spans);
-        let command = applier.engine().resolve(&args).expect("the engine should know the command");
-        assert!(matches!(command.run, Run::Write(_)), "{line}");
-        output.clear();
-        let _ = applier.run(0, command, args, &mut Writer::new(&mut output, Protocol::Resp2));
+/// Returns a session whose scripts run as `al`, a user with two selectors.
+fn limited_session() -> Session {
+    let catalog = CommandCatalog::new(FAMILIES.iter().copied().flatten().map(|it| (it, false)));
+    let mut permissions = Permissions::new(false);
+    for rule in ["~a*", "%R~r*", "+get", "+set", "(~b +incr)"] {
+        permissions.apply_rule(rule.as_bytes(), &catalog, false).expect("the rule is valid");
     }
-    applier.finish();
-    let mut applier = follower.begin_entry(Stamp::default(), Interests::default());
-    applier.run_payload(&payload).expect("the payload should hold only known commands");
-    applier.finish();
-    assert_eq!(leader.digest(), follower.digest(), "{lines:?}");
-    String::from_utf8(output).expect("the reply is UTF-8")
+    let caller = Caller { name: b"al".to_vec(), permissions: Rc::new(permissions) };
+    Session { caller: Some(Rc::new(caller)), ..Session::new(7) }
 }
 
 #[test]
 fn script_is_limited_to_caller_permissions() {
-    let denied = |reason: &str| format!("-ERR ACL failure in script: {reason}");
+    let denied = |reason: &str| Reply::Error(format!("ERR ACL failure in script: {reason}"));
     for (script, expected) in [
-        ("return redis.call('set', 'a', 1)", "+OK\r\n".to_owned()),
-        ("return redis.call('incr', 'b')", ":1\r\n".to_owned()),
-        ("return redis.pcall('get', 'r')", "$-1\r\n".to_owned()),
-        ("return redis.pcall('set', 'r', 1)", denied("No permissions to access a key\r\n")),
+        ("return redis.call('set', 'a', 1)", Reply::Simple("OK".into())),
+        ("return redis.call('incr', 'b')", Reply::Integer(1)),
+        ("return redis.pcall('get', 'r')", Reply::Null),
+        ("return redis.pcall('set', 'r', 1)", denied("No permissions to access a key")),
         (
             "return redis.pcall('del', 'a')",
-            denied("User al has no permissions to run the 'del' command\r\n"),
+            denied("User al has no permissions to run the 'del' command"),
         ),
-        ("return redis.acl_check_cmd('get', 'a')", ":1\r\n".to_owned()),
-        ("return redis.acl_check_cmd('get', 'b')", "$-1\r\n".to_owned()),
-        ("return redis.acl_check_cmd('incr', 'a')", "$-1\r\n".to_owned()),
+        ("return redis.acl_check_cmd('get', 'a')", Reply::Integer(1)),
+        ("return redis.acl_check_cmd('get', 'b')", Reply::Null),
+        ("return redis.acl_check_cmd('incr', 'a')", Reply::Null),
     ] {
-        let eval = format!("EVAL \"{script}\" 0");
-        assert_eq!(apply_entry(&[LIMITED_USER, &eval]), expected, "{script}");
+        assert_eq!(
+            limited_session().call(&[b"EVAL", script.as_bytes(), b"0"]),
+            expected,
+            "{script}"
+        );
     }
-}
-
-#[test]
-fn permissions_end_at_next_user_command() {
-    let del = "EVAL \"return redis.pcall('del', 'a')\" 0";
-    assert_eq!(apply_entry(&[LIMITED_USER, "quoris.user", del]), ":0\r\n");
-    assert_eq!(apply_entry(&[del]), ":0\r\n");
-    assert!(
-        apply_entry(&[LIMITED_USER, "quoris.user", LIMITED_USER, del])
-            .starts_with("-ERR ACL failure")
-    );
 }

@@ -76,7 +76,7 @@ struct ScriptRunner {
 impl ScriptRunner {
     fn new(mode: RunMode) -> Self {
         let hash_seed = if mode == RunMode::OtherSeed { 99 } else { 7 };
-        let session = Session::new(hash_seed);
+        let session = Session { checks_follower: true, ..Session::new(hash_seed) };
         ScriptRunner { mode, session, outcomes: Vec::new(), expected: Vec::new() }
     }
 }

@@ -1,19 +1,22 @@
-//! Applies a committed batch that this node proposed.
+//! Completes a committed batch that this node proposed, and writes its replies.
 //!
-//! Its commands write their replies directly to the output buffers of the sessions that sent them,
-//! which is why this loop is here and not in [`quoris_shard`].
+//! A batch holds the commands (items) of one log entry, grouped by client. [`apply_batch`] runs them
+//! through the engine with the entry's [`Stamp`], the timestamp and random seed that the leader
+//! assigned. They write their replies directly to the output buffers of the sessions that sent them,
+//! which is why this loop is here and not in [`quoris_shard`]. The entry is suspended around a node
+//! command, such as `INFO` in a transaction, which may borrow the engine itself.
 //!
-//! A batch holds the commands (items) of one log entry, grouped by client. They run through the
-//! engine with the entry's [`Stamp`], the timestamp and random seed that the leader assigned. An
-//! item that borrows the engine itself, such as `INFO` in a transaction, runs *detached*: the entry
-//! is suspended around it.
+//! A batch with scripts was executed before it was proposed. [`deliver_batch`] hands out its stored
+//! results instead.
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use quoris_engine::effects::Effects;
-use quoris_engine::scripting::ReadOnlyReason;
 use quoris_engine::spec::Flags;
-use quoris_engine::{Engine, EntryApplier, PREFETCH_BATCH, PrefetchTarget, ReadParams, Stamp};
+use quoris_engine::{
+    Engine, EntryApplier, PREFETCH_BATCH, PrefetchTarget, ReadParams, Result, Stamp,
+};
 use quoris_resp::{Protocol, Writer};
 use tokio::time::Instant;
 
@@ -24,7 +27,7 @@ use crate::command_timer::CommandTimer;
 use crate::dispatch::{OUTPUT_PAUSE_BYTES, apply_reply_mode};
 use crate::gateway::Gateway;
 use crate::observe::ExecutedCommand;
-use crate::scripts::ReadOnlyVariant;
+use crate::scripts::execute::Execution;
 use crate::session::{CloseState, Session};
 use crate::tracking::Writers;
 use crate::transactions::run_queued_node_command;
@@ -36,18 +39,7 @@ pub(crate) fn apply_batch(
     stamp: Stamp,
     batch: &Batch,
 ) -> (Effects, Writers) {
-    let now = Instant::now();
-    let (now_ms, timer) = (gateway.shard.time_ms_at(now), CommandTimer::new(gateway, now));
-    let output_bytes_max = gateway.shard.output_bytes_max();
-    let mut runner = BatchRunner {
-        gateway,
-        batch,
-        now_ms,
-        output_bytes_max,
-        timer,
-        exec: None,
-        internal_cursor: 0,
-    };
+    let mut runner = BatchRunner::new(gateway, batch);
     let mut engine = gateway.shard.engine.borrow_mut();
     let mut applier = engine.begin_entry(stamp, gateway.shard.interests.get());
     let (mut start, mut writers) = (0, Writers::new());
@@ -67,17 +59,23 @@ pub(crate) fn apply_batch(
             if matches!(item.kind, ItemKind::Exec(_)) {
                 applier.begin_atomic();
             }
-            let detached = match runner.detached_kind(item) {
-                None => runner.run_item(&mut applier, item, &range.session, &mut output),
-                detached => detached,
-            };
-            if let Some(detached) = detached {
+            if item.kind == ItemKind::Node {
                 // Release the engine, because the command may borrow it.
                 let suspended = applier.suspend();
                 drop(engine);
-                runner.run_detached(detached, item, &range.session, &mut output);
+                runner.run_node_command(item, &range.session, &mut output);
                 engine = gateway.shard.engine.borrow_mut();
                 applier = engine.resume(suspended);
+            } else if let Some(result) =
+                runner.run_item(&mut applier, item, &range.session, &mut output)
+            {
+                runner.complete_item(
+                    applier.engine(),
+                    item,
+                    &range.session,
+                    result,
+                    (&mut output, reply_start),
+                );
             }
             let was_exec = runner.exec.is_some() || matches!(item.kind, ItemKind::Exec(_));
             runner.finish_reply(item, &range.session, &mut output, reply_start);
@@ -88,23 +86,86 @@ pub(crate) fn apply_batch(
                 gateway.check_output(&range.session, &mut output);
             }
         }
-        let (capacity, is_large) = (output.capacity(), output.len() > LARGE_OUTPUT_BYTES);
-        gateway.restore_output(&range.session, output);
-        if is_large {
-            gateway.count_output(&range.session, capacity);
-        }
+        return_output(gateway, &range.session, output);
         start = end;
         if gateway.tracking.is_on() {
             writers.push((applier.effect_count(), range.session.id));
         }
     }
-    runner.timer.flush();
-    if let Some(received_at) = batch.received_at {
-        let latency = runner.timer.last_read_at().saturating_duration_since(received_at);
-        gateway.stats.record_commit(batch.items.len() as u64, latency);
-    }
-    gateway.tracking.end_items();
+    runner.finish();
     (applier.finish(), writers)
+}
+
+/// Appends the replies of a batch that has been executed to its sessions' outputs, and runs its
+/// remaining node commands. Returns which client caused which effects of the entry.
+pub(crate) fn deliver_batch(gateway: &Rc<Gateway>, batch: &Batch, execution: Execution) -> Writers {
+    let mut runner = BatchRunner::new(gateway, batch);
+    let mut items = batch.items.iter().zip(execution.items);
+    let (mut start, mut effect_count, mut writers) = (0, 0, Writers::new());
+    for (range, replies) in batch.client_ranges.iter().zip(execution.replies) {
+        let (session, mut stored_start) = (&range.session, 0);
+        let mut output = gateway.take_output(session);
+        for (item, executed) in items.by_ref().take(range.end as usize - start) {
+            if gateway.tracking.is_on() {
+                gateway.tracking.begin_item(effect_count);
+            }
+            let reply_start = output.len();
+            // The replies of a client that was evicted have been discarded.
+            output.extend(replies.get(stored_start..executed.reply_end).unwrap_or_default());
+            (stored_start, effect_count) = (executed.reply_end, executed.effect_count);
+            executed.monitor_lines.iter().for_each(|line| gateway.send_to_monitors(line));
+            if session.tracks_reads.get() {
+                gateway.track_script_reads(session, &executed.script_reads);
+            }
+            match executed.result {
+                Some(result) => {
+                    let engine = gateway.shard.engine.borrow();
+                    runner.complete_item(
+                        &engine,
+                        item,
+                        session,
+                        result,
+                        (&mut output, reply_start),
+                    );
+                }
+                None if item.kind == ItemKind::Node => {
+                    runner.run_node_command(item, session, &mut output)
+                }
+                None => runner.write_fixed_reply(item, session, &mut output),
+            }
+            runner.finish_reply(item, session, &mut output, reply_start);
+            if output.len() > OUTPUT_PAUSE_BYTES {
+                gateway.check_output(session, &mut output);
+            }
+        }
+        gateway.recycle_buffer(replies);
+        return_output(gateway, session, output);
+        start = range.end as usize;
+        if gateway.tracking.is_on() {
+            writers.push((effect_count, session.id));
+        }
+    }
+    runner.finish();
+    writers
+}
+
+#[inline]
+fn return_output(gateway: &Gateway, session: &Session, output: Vec<u8>) {
+    let (capacity, is_large) = (output.capacity(), output.len() > LARGE_OUTPUT_BYTES);
+    gateway.restore_output(session, output);
+    if is_large {
+        gateway.count_output(session, capacity);
+    }
+}
+
+/// Returns the context of a read in a batch.
+pub(crate) fn read_params(
+    gateway: &Gateway,
+    item: &Item,
+    session: &Session,
+    now_ms: u64,
+) -> ReadParams {
+    gateway.read_params(session, gateway.registry.entry(item.command_index), item.db, now_ms)
 }
 
 /// Prefetches the memory that up to sixteen items will access.
@@ -134,13 +195,14 @@ struct BatchRunner<'a> {
     internal_cursor: usize,
 }
 
-/// An item that runs while the entry is suspended and the engine is not borrowed.
-#[derive(Clone, Copy)]
-enum Detached {
-    /// A command that the node handles itself.
-    Node,
-    /// A read-only script.
-    Script(ReadOnlyReason),
+/// How the command of an item ended.
+pub(crate) struct ItemResult {
+    /// An error that has yet to be counted.
+    pub(crate) result: Result,
+    /// A blocking write found no data.
+    pub(crate) would_block: bool,
+    /// The execution time, if it was measured individually.
+    pub(crate) duration: Option<Duration>,
 }
 
 /// Progress of a running transaction.
@@ -154,6 +216,30 @@ struct ExecProgress<'a> {
 }
 
 impl<'a> BatchRunner<'a> {
+    #[inline]
+    fn new(gateway: &'a Rc<Gateway>, batch: &'a Batch) -> Self {
+        let now = Instant::now();
+        BatchRunner {
+            gateway,
+            batch,
+            now_ms: gateway.shard.time_ms_at(now),
+            output_bytes_max: gateway.shard.output_bytes_max(),
+            timer: CommandTimer::new(gateway, now),
+            exec: None,
+            internal_cursor: 0,
+        }
+    }
+
+    #[inline]
+    fn finish(&mut self) {
+        self.timer.flush();
+        if let Some(received_at) = self.batch.received_at {
+            let latency = self.timer.last_read_at().saturating_duration_since(received_at);
+            self.gateway.stats.record_commit(self.batch.items.len() as u64, latency);
+        }
+        self.gateway.tracking.end_items();
+    }
+
     /// Runs the internal commands (added by the gateway, without a client or reply) that precede
     /// item `index`, as the other replicas do from the payload.
     #[inline]
@@ -176,19 +262,7 @@ impl<'a> BatchRunner<'a> {
         }
     }
 
-    /// Returns how to run `item` if it is known in advance to need the entry suspended.
-    #[inline]
-    fn detached_kind(&self, item: &Item) -> Option<Detached> {
-        let is_script = || self.gateway.registry.entry(item.command_index).read_variant.is_some();
-        match item.kind {
-            ItemKind::Node => Some(Detached::Node),
-            ItemKind::Read if is_script() => Some(Detached::Script(ReadOnlyReason::Declared)),
-            _ => None,
-        }
-    }
-
-    /// Runs an item inside the entry. Returns `Some` if it turns out that it must run detached
-    /// instead.
+    /// Runs an item inside the entry. Returns `None` if it has no command to complete.
     #[inline]
     fn run_item(
         &mut self,
@@ -196,103 +270,88 @@ impl<'a> BatchRunner<'a> {
         item: &Item,
         session: &Rc<Session>,
         output: &mut Vec<u8>,
-    ) -> Option<Detached> {
-        let entry = self.gateway.registry.entry(item.command_index);
+    ) -> Option<ItemResult> {
+        let (entry, args) =
+            (self.gateway.registry.entry(item.command_index), self.batch.args(item));
         let reply_start = output.len();
-        let mut reply = Writer::new(output, session.protocol.get());
-        let args = self.batch.args(item);
-        let is_retry = matches!(item.kind, ItemKind::BlockedWrite | ItemKind::BlockedRead);
-        if is_retry {
-            self.timer.before_retry();
-        }
-        let mut reply_info = None;
         let result = match item.kind {
             ItemKind::Write | ItemKind::BlockedWrite => {
-                self.timer.before_command(entry);
-                if entry.read_variant.is_some() {
-                    self.gateway.monitor_script(session, entry, args, item.db);
-                    self.gateway.enter_script(session);
-                }
-                let mut reply = reply.with_limit(self.output_bytes_max);
+                self.timer.before_item(item.kind, entry);
+                let mut reply =
+                    Writer::new(output, session.protocol.get()).with_limit(self.output_bytes_max);
                 let result = applier.run(item.db, entry.command, args, &mut reply);
                 if reply.is_truncated() {
                     // The write has taken effect, so an error would mislead the client.
                     self.gateway.evict_for_oversized_reply(session, reply_start);
-                }
-                if entry.read_variant.is_some() {
-                    reply_info = Some(self.gateway.exit_script());
-                    if applier.needs_node_state() {
-                        output.truncate(reply_start);
-                        return Some(Detached::Script(ReadOnlyReason::NeedsNodeState));
-                    }
                 }
                 result
             }
             // The connection is closing, so the reply would be discarded.
             ItemKind::Read if session.close_state() == CloseState::Now => return None,
             ItemKind::Read | ItemKind::BlockedRead => {
-                self.timer.before_command(entry);
-                let mut reply = reply.with_limit(self.gateway.shard.output_bytes_max());
-                applier.read(self.read_params(item, session), entry.command, args, &mut reply)
+                self.timer.before_item(item.kind, entry);
+                let limit = self.gateway.shard.output_bytes_max();
+                let mut reply = Writer::new(output, session.protocol.get()).with_limit(limit);
+                // Reads inside a transaction use the entry's timestamp.
+                let now_ms = if self.exec.is_some() { 0 } else { self.now_ms };
+                let params = read_params(self.gateway, item, session, now_ms);
+                applier.read(params, entry.command, args, &mut reply)
             }
-            ItemKind::ReadyReply => {
-                reply.raw(&args[0]);
+            ItemKind::ReadyReply | ItemKind::Exec(_) | ItemKind::Node => {
+                self.write_fixed_reply(item, session, output);
                 return None;
             }
-            ItemKind::Exec(count) => {
-                reply.array(count as usize);
-                return None;
-            }
-            ItemKind::Node => unreachable!("node commands run while the entry is suspended"),
         };
-        let duration = if is_retry {
-            Some(self.timer.after_retry(entry))
-        } else {
-            self.timer.after_command(entry)
-        };
+        let duration = self.timer.after_item(item.kind, entry);
+        Some(ItemResult { result, would_block: applier.would_block(), duration })
+    }
+
+    /// Writes the reply of an item that has no command to run.
+    fn write_fixed_reply(&self, item: &Item, session: &Session, output: &mut Vec<u8>) {
+        let mut reply = Writer::new(output, session.protocol.get());
+        match item.kind {
+            ItemKind::ReadyReply => reply.raw(&self.batch.args(item)[0]),
+            ItemKind::Exec(count) => reply.array(count as usize),
+            _ => {}
+        }
+    }
+
+    /// Reports a command whose reply starts at `reply_start`, or blocks its client.
+    #[inline(always)]
+    #[expect(clippy::inline_always, reason = "it runs for every write")]
+    fn complete_item(
+        &self,
+        engine: &Engine,
+        item: &Item,
+        session: &Rc<Session>,
+        ItemResult { result, would_block, duration }: ItemResult,
+        (output, reply_start): (&mut Vec<u8>, usize),
+    ) {
+        let (entry, args) =
+            (self.gateway.registry.entry(item.command_index), self.batch.args(item));
         let executed = ExecutedCommand { session, entry, args, db: item.db, duration };
         if entry.has(Flags::BLOCKING) && self.exec.is_none() {
-            let is_served = match item.kind {
-                ItemKind::Read | ItemKind::BlockedRead => {
-                    result.is_ok() && !is_null_reply(&output[reply_start..])
-                }
-                _ => !applier.would_block(),
+            let is_served = if item.kind.is_logged() {
+                !would_block
+            } else {
+                result.is_ok() && !is_null_reply(&output[reply_start..])
             };
-            let stays_blocked = if is_retry {
+            let stays_blocked = if item.kind.is_retry() {
                 self.after_retry(session, &executed, is_served)
             } else {
-                self.after_first_attempt(
-                    applier.engine(),
-                    session,
-                    &executed,
-                    (is_served, result.is_err()),
-                )
+                self.after_first_attempt(engine, session, &executed, (is_served, result.is_err()))
             };
             if stays_blocked {
-                output.truncate(reply_start);
-                return None;
+                return output.truncate(reply_start);
             }
         }
-        if let Some(reply_info) = reply_info {
-            self.gateway.count_script(item.command_index, &result, reply_info);
-        } else if let Err(error) = result {
+        if let Err(error) = result {
             self.gateway.stats.record_failed(item.command_index);
             self.gateway.count_error(&error);
         }
-        if session.tracks_reads.get() && item.kind == ItemKind::Write {
-            self.gateway.track_script_reads(session, applier.script_reads());
-        }
-        if !is_retry {
+        if !item.kind.is_retry() {
             self.gateway.after_command(&executed);
         }
-        None
-    }
-
-    /// Returns the context of a read. Reads inside a transaction use the entry's timestamp.
-    fn read_params(&self, item: &Item, session: &Session) -> ReadParams {
-        let entry = self.gateway.registry.entry(item.command_index);
-        let now_ms = if self.exec.is_some() { 0 } else { self.now_ms };
-        self.gateway.read_params(session, entry, item.db, now_ms)
     }
 
     /// Handles the result of a retry for a blocked client. Returns `true` if it stays blocked.
@@ -333,32 +392,12 @@ impl<'a> BatchRunner<'a> {
         blocks
     }
 
-    /// Runs an item that requires the engine not to be borrowed.
-    fn run_detached(
-        &mut self,
-        detached: Detached,
-        item: &Item,
-        session: &Rc<Session>,
-        output: &mut Vec<u8>,
-    ) {
+    /// Runs a node command of a transaction. The engine must not be borrowed.
+    fn run_node_command(&mut self, item: &Item, session: &Rc<Session>, output: &mut Vec<u8>) {
         let entry = self.gateway.registry.entry(item.command_index);
         let args = self.batch.args(item);
-        match detached {
-            Detached::Node => {
-                self.timer.before_command(entry);
-                run_queued_node_command(self.gateway, session, entry, args, output);
-            }
-            Detached::Script(reason) => {
-                if reason != ReadOnlyReason::NeedsNodeState {
-                    self.timer.before_command(entry);
-                    self.gateway.monitor_script(session, entry, args, item.db);
-                }
-                let command = entry.read_variant.expect("the command is a script");
-                let (params, variant) =
-                    (self.read_params(item, session), ReadOnlyVariant { command, reason });
-                self.gateway.read_script(session, (entry, variant), params, args, output);
-            }
-        }
+        self.timer.before_command(entry);
+        run_queued_node_command(self.gateway, session, entry, args, output);
         let duration = self.timer.after_command(entry);
         self.gateway.after_command(&ExecutedCommand {
             session,

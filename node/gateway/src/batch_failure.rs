@@ -18,6 +18,7 @@ pub(crate) fn fail_batch(gateway: &Gateway, tag: u64, failure: &Failure) {
         gateway.pending_batches.borrow_mut().resolve_in_doubt(tag);
         return gateway.parked.resume_in_flight();
     };
+    let stopped_script = batch.execution.as_ref().and_then(|it| it.stopped_script.as_ref());
     let mut start = 0;
     for range in &batch.client_ranges {
         let session = &*range.session;
@@ -30,8 +31,9 @@ pub(crate) fn fail_batch(gateway: &Gateway, tag: u64, failure: &Failure) {
                 ItemKind::Exec(count) => &rest[..count as usize],
                 _ => &[],
             };
+            let first_index = range.end as usize - items.len();
             items = &rest[queued.len()..];
-            if matches!(item.kind, ItemKind::BlockedWrite | ItemKind::BlockedRead) {
+            if item.kind.is_retry() {
                 match failure {
                     Failure::Unknown if item.kind == ItemKind::BlockedWrite => {
                         gateway.on_attempt_failed(&range.session);
@@ -54,9 +56,17 @@ pub(crate) fn fail_batch(gateway: &Gateway, tag: u64, failure: &Failure) {
             // A transaction is redirected by the slot of its first key.
             let keyed_item =
                 queued.iter().find(|item| first_key_index(gateway, item).is_some()).unwrap_or(item);
-            let error = {
-                let (args, key) = (batch.args(keyed_item), first_key_index(gateway, keyed_item));
-                failure.error_reply(item.kind, &args, key, leader.as_ref())
+            let error = match stopped_script {
+                Some((index, error))
+                    if (first_index..=first_index + queued.len()).contains(index) =>
+                {
+                    error.clone()
+                }
+                _ => {
+                    let (args, key) =
+                        (batch.args(keyed_item), first_key_index(gateway, keyed_item));
+                    failure.error_reply(item.kind, &args, key, leader.as_ref())
+                }
             };
             write_rejection(gateway, session, &mut output, item, &error);
         }

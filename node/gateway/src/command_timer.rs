@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::batch::ItemKind;
 use crate::gateway::Gateway;
 use crate::registry::CommandEntry;
 use crate::stats::Stats;
@@ -58,9 +59,19 @@ impl<'a> CommandTimer<'a> {
         None
     }
 
-    /// Call before retrying a blocked command, which has already been counted.
-    pub(crate) fn before_retry(&mut self) {
-        self.flush();
+    /// Call before an item of a batch runs.
+    #[inline]
+    pub(crate) fn before_item(&mut self, kind: ItemKind, entry: &CommandEntry) {
+        if kind.is_retry() {
+            self.flush();
+        }
+        self.before_command(entry);
+    }
+
+    /// Call after an item of a batch has run. Returns its duration if it was timed individually.
+    #[inline]
+    pub(crate) fn after_item(&mut self, kind: ItemKind, entry: &CommandEntry) -> Option<Duration> {
+        if kind.is_retry() { Some(self.after_retry(entry)) } else { self.after_command(entry) }
     }
 
     /// Adds the retry's duration to the command's total without counting a call, and returns it.

@@ -74,7 +74,7 @@ pub(crate) async fn watch_leadership(gateway: Rc<Gateway>) {
         gateway.is_leader_confirmed.set(raft_state.borrow_and_update().is_ready_leader);
         let term = current_leader_term();
         if leader_term != term {
-            gateway.scripts.abort_for_leadership_change();
+            gateway.scripts.abort();
         }
         if leader_term.is_some() && leader_term != term {
             gateway.invalidate_all_watchers();
@@ -82,7 +82,7 @@ pub(crate) async fn watch_leadership(gateway: Rc<Gateway>) {
             gateway.spawn(redirect_blocked_to_new_leader(Rc::clone(&gateway)));
         }
         if term.is_some() && leader_term != term {
-            gateway.shard.engine.borrow().clear_local_scripts();
+            gateway.shard.engine.borrow_uncommitted().clear_local_scripts();
         }
         leader_term = term;
         gateway.parked.resume_leaderless();

@@ -65,7 +65,7 @@ async fn run_pass(gateway: &Gateway) -> bool {
     let (_guard, mut cursor) = (PassGuard::new(gateway), DefragCursor::default());
     while gateway.config.borrow().activedefrag() {
         // A script that has yielded still borrows the engine, so its keys must not move.
-        if let Ok(mut engine) = gateway.shard.engine.try_borrow_mut() {
+        if let Ok(mut engine) = gateway.shard.engine.try_borrow_for_maintenance() {
             let moved =
                 gateway.shard.step(&DEFRAG_TASK, |budget| engine.defragment(&mut cursor, budget));
             let Some(moved) = moved else { return true };

@@ -108,7 +108,8 @@ fn batch_decision(gateway: &Gateway) -> Decision {
         open_batch.received_at.get_or_insert_with(Instant::now);
     }
     let fsync_always = gateway.syncs_every_batch();
-    if fsync_always && pending.len() > 0 && bytes < LARGE_BATCH_BYTES {
+    // Scripts cannot be executed before the batches in flight have been applied.
+    if (fsync_always || open_batch.has_scripts) && pending.len() > 0 && bytes < LARGE_BATCH_BYTES {
         return Decision::Defer;
     }
     // Without followers or fsync, a batch is so cheap that delaying it gains nothing.
@@ -136,14 +137,24 @@ pub(crate) fn propose_batch_at(gateway: &Gateway, now_ms: u64) {
     }
     let mut pending = gateway.pending_batches.borrow_mut();
     gateway.flusher.group_commit.on_proposed(open_batch.client_ranges.len());
-    gateway.shard.evict_for_batch(open_batch.payload_bytes(), open_batch.items.len());
+    let (bytes, commands, has_scripts) =
+        (open_batch.payload_bytes(), open_batch.items.len(), open_batch.has_scripts);
+    if !has_scripts {
+        gateway.shard.evict_for_batch(bytes, commands);
+    }
     let payload = open_batch.close();
     open_batch.received_at.get_or_insert_with(Instant::now);
     open_batch.times = gateway.instruments.traces.on_batch_proposed();
     let empty_batch = pending.empty_batch();
     let tag = pending.push(std::mem::replace(&mut *open_batch, empty_batch));
     drop((open_batch, pending));
-    gateway.shard.propose_at(tag, payload, now_ms);
+    if has_scripts {
+        gateway.shard.reserve_at(tag, bytes, now_ms);
+        // An eviction ahead of the batch would delay it by a commit.
+        gateway.shard.evict_for_batch(bytes, commands);
+    } else {
+        gateway.shard.propose_at(tag, payload, now_ms);
+    }
 }
 
 /// Sends the output of all dirty sessions. Connection tasks send whatever their sockets do not

@@ -15,8 +15,9 @@ use quoris_engine::{EvictionOrder, EvictionPolicy, Settings, SlotSet, Stamp};
 use quoris_resp::Limits;
 use quoris_shard::{Frontend, MemoryLimit, ShardOptions};
 
-use crate::apply::apply_batch;
-use crate::batch::ClientRange;
+use crate::apply::{apply_batch, deliver_batch};
+use crate::batch::{Batch, ClientRange, Failure};
+use crate::batch_failure::fail_batch;
 use crate::flush;
 use crate::gateway::Gateway;
 use crate::parking::Pause;
@@ -69,22 +70,36 @@ impl Frontend for Gateway {
             gateway.pending_batches.borrow_mut().resolve_in_doubt(tag);
             return false;
         };
+        if batch.has_scripts {
+            // Its speculation was canceled, so it has written nothing and the entry is skipped.
+            gateway.pending_batches.borrow_mut().end_execution(tag, batch);
+            fail_batch(gateway, tag, &Failure::NotAppended(None));
+            return false;
+        }
         let (effects, writers) =
             gateway.traced(&batch, position, || apply_batch(gateway, stamp, &batch));
-        if effects.charged > 0 {
-            gateway.shard.record_growth(effects.charged);
-        }
-        handle_effects(gateway, effects, (Some(tag), stamp), &writers);
-        for range in &batch.client_ranges {
-            range.session.last_write_index.set(Some(position.index));
-            resume_after_batch(gateway, range);
-        }
-        let open_clients = gateway.open_batch.borrow().client_ranges.len();
-        gateway.flusher.group_commit.on_applied(batch.client_ranges.len(), open_clients);
-        gateway.pending_batches.borrow_mut().reuse(batch);
-        gateway.parked.resume_in_flight();
-        gateway.flusher.wake();
+        handle_own_effects(gateway, effects, (tag, stamp), &writers);
+        finish_batch(gateway, batch, Some(position));
         true
+    }
+
+    fn on_speculation_committed(
+        self: Rc<Self>,
+        tag: u64,
+        effects: Effects,
+        stamp: Stamp,
+        position: LogPosition,
+    ) {
+        let own_batch = self.pending_batches.borrow_mut().take(tag);
+        let Some(mut batch) = own_batch else {
+            self.pending_batches.borrow_mut().resolve_in_doubt(tag);
+            handle_own_effects(&self, effects, (tag, stamp), &Writers::new());
+            return self.parked.resume_in_flight();
+        };
+        let execution = batch.execution.take().expect("the batch has been executed");
+        let writers = self.traced(&batch, position, || deliver_batch(&self, &batch, execution));
+        handle_own_effects(&self, effects, (tag, stamp), &writers);
+        finish_batch(&self, batch, Some(position));
     }
 
     /// Handles the effects of an entry that the shard has applied itself.
@@ -149,7 +164,7 @@ impl Gateway {
     /// Bytes of client buffers and of copy-on-write data for snapshots.
     fn buffer_bytes(&self) -> usize {
         let pre_image_bytes =
-            self.shard.engine.try_borrow().map_or(0, |engine| engine.pre_image_bytes());
+            self.shard.engine.try_borrow_uncommitted().map_or(0, |engine| engine.pre_image_bytes());
         self.sessions.memory_bytes() + pre_image_bytes
     }
 }
@@ -180,6 +195,48 @@ fn memory_limit(config: &Config) -> Option<MemoryLimit> {
     let samples_per_victim = 2 * config.maxmemory_samples();
     let policy = EvictionPolicy { order, volatile_only, samples_per_victim };
     Some(MemoryLimit { bytes, policy: Some(policy) })
+}
+
+/// Replies to a batch whose scripts have only read, and which therefore has no entry.
+pub(crate) fn deliver_read_batch(gateway: &Rc<Gateway>, tag: u64) {
+    let mut batch = gateway.pending_batches.borrow_mut().take(tag).expect("the batch is in flight");
+    let execution = batch.execution.take().expect("the batch has been executed");
+    let writers = deliver_batch(gateway, &batch, execution);
+    if gateway.tracking.is_on() {
+        gateway.invalidate(&[], &writers);
+    }
+    gateway.serve_ready_keys();
+    finish_batch(gateway, batch, None);
+}
+
+/// Resumes the clients of a batch that has been answered. `position` is that of its entry.
+#[inline]
+fn finish_batch(gateway: &Gateway, batch: Batch, position: Option<LogPosition>) {
+    for range in &batch.client_ranges {
+        if let Some(position) = position {
+            range.session.last_write_index.set(Some(position.index));
+        }
+        resume_after_batch(gateway, range);
+    }
+    let open_clients = gateway.open_batch.borrow().client_ranges.len();
+    gateway.flusher.group_commit.on_applied(batch.client_ranges.len(), open_clients);
+    gateway.pending_batches.borrow_mut().reuse(batch);
+    gateway.parked.resume_in_flight();
+    gateway.flusher.wake();
+}
+
+/// Carries out the effects of a client batch of this node.
+#[inline]
+fn handle_own_effects(
+    gateway: &Gateway,
+    effects: Effects,
+    (tag, stamp): (u64, Stamp),
+    writers: &Writers,
+) {
+    if effects.charged > 0 {
+        gateway.shard.record_growth(effects.charged);
+    }
+    handle_effects(gateway, effects, (Some(tag), stamp), writers);
 }
 
 /// Resumes a connection whose batch has finished. If the client has blocked meanwhile, only sends
@@ -225,7 +282,7 @@ fn handle_effects(
             }
             Effect::Notify { class, event, db, key } => gateway.notify(class, event, db, &key),
             Effect::Publish { channel, message, sharded } => {
-                // Every replica ran the script, but only the proposer publishes.
+                // Every replica applies the message, but only the proposer publishes.
                 if tag.is_some() {
                     use crate::pubsub::Kind::{Channel, Shard};
                     let kind = if sharded { Shard } else { Channel };

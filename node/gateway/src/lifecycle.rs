@@ -46,6 +46,7 @@ impl Gateway {
     /// Starts the remaining tasks. The shard's Raft group must be running.
     pub fn start_background_tasks(self: &Rc<Self>, tasks: &mut JoinSet<()>) {
         tasks.spawn_local(cron::run(Rc::clone(self)));
+        tasks.spawn_local(crate::scripts::execute::run(Rc::clone(self)));
         tasks.spawn_local(blocking::run(Rc::clone(self)));
         tasks.spawn_local(fencing::claim_loop(Rc::clone(self)));
         tasks.spawn_local(proposal_timeout::run(Rc::clone(self)));
@@ -156,6 +157,7 @@ impl Gateway {
         let gateway = SendWrapper::new(Rc::downgrade(self));
         Arc::new(move |tag, outcome| {
             let Some(gateway) = gateway.upgrade() else { return };
+            gateway.shard.on_outcome(tag, outcome);
             let failure = match outcome {
                 Outcome::NotAppended { leader } => Failure::NotAppended(leader),
                 Outcome::Unknown => Failure::Unknown,

@@ -105,7 +105,7 @@ impl Gateway {
         }
         // If a log entry is being applied, the engine is already borrowed and the keys cannot be
         // checked.
-        let Ok(engine) = self.shard.engine.try_borrow() else { return };
+        let Ok(engine) = self.shard.engine.try_borrow_uncommitted() else { return };
         let now_ms = self.expiry_ms(self.shard.now_ms()).max(engine.last_stamp().now_ms);
         let keyspace = engine.keyspace();
         // The closure always returns false, so that every key is visited.

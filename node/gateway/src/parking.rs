@@ -37,7 +37,7 @@ pub(crate) struct ParkedClients {
     /// Waiting for an entry that advances the shard's replicated clock, so that keys expire.
     expiry: RefCell<Vec<Rc<Session>>>,
     is_committing_time: Cell<bool>,
-    /// Waiting for a leader or a topology change.
+    /// Waiting for a leader, a topology change or the end of a speculation.
     leaderless: RefCell<Vec<Rc<Session>>>,
     is_polling_leader: Cell<bool>,
     paused: RefCell<Vec<Rc<Session>>>,
@@ -51,9 +51,13 @@ pub(crate) struct ParkedClients {
 }
 
 impl ParkedClients {
-    /// Retries the requests that wait for a leader or a topology change.
+    /// Retries the requests that wait for a leader, a topology change or the end of a speculation.
     pub(crate) fn resume_leaderless(&self) {
-        unpark_all(self.leaderless.take(), ParkReason::Leader);
+        for session in self.leaderless.take() {
+            if matches!(session.park_reason(), ParkReason::Leader | ParkReason::Speculation) {
+                session.unpark();
+            }
+        }
     }
 
     /// Retries the requests that wait for a batch in flight.
@@ -106,7 +110,7 @@ impl Gateway {
                     self.spawn(commit_current_time(Rc::clone(self)));
                 }
             }
-            ParkReason::Leader => {
+            ParkReason::Leader | ParkReason::Speculation => {
                 self.parked.leaderless.borrow_mut().push(parked_session);
                 if !self.parked.is_polling_leader.replace(true) {
                     self.spawn(poll_for_leader(Rc::clone(self)));

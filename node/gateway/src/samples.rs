@@ -53,7 +53,7 @@ struct Counters {
 impl Counters {
     fn collect(gateway: &Gateway) -> Self {
         let stats = &gateway.stats;
-        let engine = gateway.shard.engine.borrow();
+        let engine = gateway.shard.engine.borrow_uncommitted();
         let lookups = engine.lookups();
         let mut latency = Histogram::default();
         stats.for_each_command(|_, command| {

@@ -49,6 +49,8 @@ pub enum ParkReason {
     InFlight,
     /// Another client's script is running.
     Script,
+    /// Its read could observe the uncommitted writes of a batch with scripts.
+    Speculation,
     /// An asynchronous command has not replied yet.
     AsyncCommand,
     /// It is blocked on a key.

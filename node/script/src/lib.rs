@@ -21,7 +21,7 @@
 //!
 //! # Examples
 //!
-//! With a [`LuaHost`] installed, the engine applies `EVAL` like any other write:
+//! With a [`LuaHost`] installed, the engine executes `EVAL` and records its writes:
 //!
 //! ```
 //! use quoris_engine::{Args, Engine, Interests, Seeds, Settings, Stamp, VERSION};
@@ -39,11 +39,13 @@
 //!
 //! let mut reply = Vec::new();
 //! let stamp = Stamp { now_ms: 1_700_000_000_000, seed: 1, engine_version: VERSION };
-//! let mut entry = engine.begin_entry(stamp, Interests::default());
-//! entry.run(0, eval, args, &mut Writer::new(&mut reply, Protocol::Resp2)).unwrap();
-//! entry.finish();
+//! let (payload, _) = engine.execute_and_commit(stamp, Interests::default(), |entry, engine| {
+//!     let reply = &mut Writer::new(&mut reply, Protocol::Resp2);
+//!     entry.run(engine, (0, None), eval, args, reply).unwrap();
+//! });
 //!
 //! assert_eq!(reply, b":42\r\n");
+//! assert!(String::from_utf8(payload).unwrap().contains("INCRBY"));
 //! assert_eq!(engine.holds_string(0, b"hits", b"21"), Ok(true));
 //! ```
 

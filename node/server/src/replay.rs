@@ -14,7 +14,7 @@ use anyhow::{Context as _, bail, ensure};
 use quoris_engine::effects::Effect;
 use quoris_engine::snapshot::Loader;
 use quoris_engine::version::is_obsolete;
-use quoris_engine::{Engine, Interests, Stamp, UnknownCommand};
+use quoris_engine::{Engine, Interests, PayloadError, Stamp};
 use quoris_gateway::host_scripts;
 use quoris_shard::{ENGINE_VERSION, empty_engine};
 use quoris_storage::{
@@ -287,8 +287,16 @@ impl ReplayState {
         let mut applier = self.engine.begin_entry(stamp, Interests::default());
         let is_skipped = |offset| self.skipped.contains(&SkippedCommand { index, term, offset });
         let result = applier.run_payload_filtered(&record.payload, |offset, _| !is_skipped(offset));
-        if let Err(UnknownCommand(name)) = result {
-            bail!("entry {index} has a command {name:?} of a newer release: use its quoris-node");
+        match result {
+            Ok(_) => {}
+            Err(PayloadError::UnknownCommand(name)) => {
+                bail!(
+                    "entry {index} has a command {name:?} of a newer release: use its quoris-node"
+                )
+            }
+            Err(PayloadError::VerbatimScript) => {
+                bail!("entry {index} has a script that an older build logged: use its quoris-node")
+            }
         }
         Ok(applier.finish().list.iter().any(|effect| matches!(effect, Effect::Slots)))
     }

@@ -1,4 +1,4 @@
-//! Long-running read-only scripts: `-BUSY` replies, `SCRIPT KILL`, and isolation from concurrent
+//! Long-running scripts: `-BUSY` replies, `SCRIPT KILL`, and isolation from concurrent
 //! writes.
 
 use std::rc::Rc;
@@ -190,16 +190,69 @@ fn shutdown_nosave_interrupts_script() {
 }
 
 #[test]
-fn logged_and_queued_scripts_have_instruction_limit() {
-    with_node(NEVER_BUSY, |gateway| async move {
+fn time_limit_ends_scripts_in_and_outside_transactions() {
+    with_node(&["--script-time-limit", "10"], |gateway| async move {
         let mut client = Client::connect(&gateway).await;
-        client.assert_reply("CONFIG SET script-steps-max 1000000", "+OK\r\n").await;
-        let error = "ERR The script ran for more than 1000000 instructions and was ended script: \
-            694a5fe1ddb97a4c6a1bf299d9537c7d3d0f84e7";
-        client.assert_reply("EVAL \"while true do end\" 0", &format!("-{error}\r\n")).await;
-        client.send(b"MULTI\r\n").await;
-        client.send(INFINITE_LOOP).await;
-        client.assert_reply("EXEC", &format!("+OK\r\n+QUEUED\r\n*1\r\n-{error}\r\n")).await;
+        let error = "-ERR Script killed because it exceeded script-time-limit\r\n";
+        for command in ["EVAL", "EVAL_RO"] {
+            let script = format!("{command} \"while true do end\" 0");
+            client.assert_reply(&script, error).await;
+            client.send(format!("MULTI\r\n{script}\r\nECHO after\r\n").as_bytes()).await;
+            let replies = format!("+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n{error}$5\r\nafter\r\n");
+            client.assert_reply("EXEC", &replies).await;
+        }
+    });
+}
+
+#[test]
+fn killing_a_script_that_has_not_written_keeps_the_rest_of_its_batch() {
+    with_node(NEVER_BUSY, |gateway| async move {
+        let pipeline = "SET a 1\r\nEVAL \"while #redis.call('KEYS', 'job:*') == 0 do end\" 0\r\n\
+            EVAL \"return redis.call('INCR', 'a')\" 0\r\n";
+        let mut client = start_script(&gateway, pipeline.as_bytes()).await;
+        let mut killer = Client::connect(&gateway).await;
+        // The batch can also yield between two scripts.
+        loop {
+            killer.send(b"SCRIPT KILL\r\n").await;
+            if killer.read_line().await == "+OK" {
+                break;
+            }
+        }
+        client.expect("+OK\r\n").await;
+        let reply = client.read_line().await;
+        assert!(reply.starts_with("-ERR Script killed by user"), "{reply}");
+        client.expect(":2\r\n").await;
+        killer.assert_reply("GET a", "$1\r\n2\r\n").await;
+    });
+}
+
+#[test]
+fn script_sees_node_state_and_subscribers_after_a_write() {
+    with_node(&[], |gateway| async move {
+        let (mut client, mut subscriber) =
+            (Client::connect(&gateway).await, Client::connect(&gateway).await);
+        subscriber
+            .assert_reply("SUBSCRIBE news", "*3\r\n$9\r\nsubscribe\r\n$4\r\nnews\r\n:1\r\n")
+            .await;
+        let script = "redis.call('SET', 'a', 1) return {redis.call('PUBLISH', 'news', 'x'), \
+            redis.call('PUBSUB', 'NUMSUB', 'news')[2], redis.call('INFO', 'keyspace'):match('keys=%d')}";
+        client
+            .assert_reply(&format!("EVAL \"{script}\" 0"), "*3\r\n:1\r\n:1\r\n$6\r\nkeys=1\r\n")
+            .await;
+        subscriber.expect("*3\r\n$7\r\nmessage\r\n$4\r\nnews\r\n$1\r\nx\r\n").await;
+    });
+}
+
+#[test]
+fn script_that_only_reads_needs_no_log_entry() {
+    with_node(&[], |gateway| async move {
+        let mut client = Client::connect(&gateway).await;
+        let script = "EVAL \"return redis.call('EXISTS', 'a')\" 0";
+        client.assert_reply(script, ":0\r\n").await;
+        client.assert_reply("SET a 1", "+OK\r\n").await;
+        let entries = gateway.shard.stats.entries_proposed.get();
+        client.assert_reply(script, ":1\r\n").await;
+        assert_eq!(gateway.shard.stats.entries_proposed.get(), entries);
     });
 }
 

@@ -151,6 +151,14 @@ impl Shard {
         below_hard_limit.min(self.headroom() / 2)
     }
 
+    /// Notes that a running script has written about `bytes`, and returns whether it may write more.
+    /// With `allows_oom`, only the memory of the process limits it.
+    pub fn admits_script_writes(&self, bytes: usize, allows_oom: bool) -> bool {
+        self.record_growth(bytes as u64);
+        let available = if allows_oom { self.headroom() / 2 } else { self.writable_bytes() };
+        available > 0
+    }
+
     /// The maximum bytes of replies that one client may have buffered.
     #[inline]
     pub fn output_bytes_max(&self) -> usize {
@@ -198,7 +206,7 @@ impl Shard {
         let capacity =
             headroom.peak_capacity_bytes.get().min(capacity.saturating_add(capacity / 2));
         let bytes = element_bytes_max(capacity) + (free_bytes / 3) as usize + STEP_BYTES_TYPICAL;
-        if let Ok(mut engine) = self.engine.try_borrow_mut() {
+        if let Ok(mut engine) = self.engine.try_borrow_for_maintenance() {
             engine.limit_step_bytes(bytes);
         }
     }
@@ -299,7 +307,7 @@ impl Shard {
         headroom.peak_capacity_bytes.update(|peak| peak.max(capacity));
         headroom.bytes.set(Some(bytes));
         // The copy-on-write data cannot be counted while an entry is being applied.
-        if self.engine.try_borrow().is_ok() {
+        if self.engine.try_borrow_uncommitted().is_ok() {
             headroom.buffer_bytes.set(memory.buffer_bytes);
         }
         // Small keys occupy several times the bytes of their requests.

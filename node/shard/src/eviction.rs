@@ -1,13 +1,13 @@
 //! Enforces `maxmemory` by evicting keys.
 //!
 //! The leader selects the keys and proposes their eviction as an entry before the batch that needs
-//! the memory, so all replicas evict the same keys. Followers never evict on their own.
+//! the memory, or after it if the batch has scripts, so all replicas evict the same keys. Followers never evict on their own.
 //!
 //! Memory usage is the allocator's count, excluding the log cache, client buffers and copy-on-write
 //! data for snapshots, which are transient and cannot be reduced by eviction. A measurement takes a
 //! few microseconds, so between measurements the node estimates usage by adding proposed writes and
 //! subtracting pending evictions. When no key can be evicted, writes that need memory are rejected.
-//! That state is replicated as a setting, so that scripts behave the same on every replica.
+//! That state is also a replicated setting, from which scripts read it.
 //!
 //! Fragmentation can fill the process before the data reaches `maxmemory`. Keys are therefore also
 //! evicted above [`Shard::process_eviction_limit`].
@@ -173,7 +173,7 @@ impl Shard {
         if !expiry::may_remove_keys(self) {
             return false;
         }
-        let Ok(engine) = self.engine.try_borrow() else { return false };
+        let Ok(engine) = self.engine.try_borrow_uncommitted() else { return false };
         let (target_bytes, now_ms) =
             (excess + (used_bytes - excess) / SLACK_DIVISOR, self.now_ms());
         let task = BackgroundTask::new("eviction-cycle", quota);
@@ -201,7 +201,7 @@ impl Shard {
         // The pre-images cannot be counted while an entry is being applied.
         if eviction.measured_at.get().is_none_or(|measured_at| now - measured_at > ttl)
             && let Ok(pre_image_bytes) =
-                self.engine.try_borrow().map(|it| it.pre_image_bytes() as u64)
+                self.engine.try_borrow_uncommitted().map(|it| it.pre_image_bytes() as u64)
         {
             eviction.measured_at.set(Some(now));
             self.free_released_pre_images();
@@ -221,7 +221,7 @@ impl Shard {
 
     /// Without this they would be freed with the next entry, which their size may prevent.
     fn free_released_pre_images(&self) {
-        if let Ok(mut engine) = self.engine.try_borrow_mut() {
+        if let Ok(mut engine) = self.engine.try_borrow_for_maintenance() {
             self.lazy_free.free(engine.take_garbage());
         }
     }
@@ -229,7 +229,7 @@ impl Shard {
     /// Proposes the out-of-memory setting if it differs from the replicated one or `force` is set.
     fn replicate_oom_state(&self, force: bool) {
         let Some(is_full) = self.eviction.is_full.get() else { return };
-        let Ok(engine) = self.engine.try_borrow() else { return };
+        let Ok(engine) = self.engine.try_borrow_uncommitted() else { return };
         if (force || engine.settings().out_of_memory != is_full) && expiry::may_remove_keys(self) {
             let value: &[u8] = if is_full { b"yes" } else { b"no" };
             let args = [b"quoris.setting", Settings::OUT_OF_MEMORY.as_bytes(), value];

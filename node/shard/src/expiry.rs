@@ -58,7 +58,13 @@ pub(crate) async fn run(shard: Rc<Shard>) {
         while may_scan(&shard) {
             let now_ms = shard.now_ms();
             let expired = shard.step(&SCAN_TASK, |work| {
-                shard.engine.borrow_mut().find_expired(now_ms, REMOVALS_MAX, &mut cursor, work)
+                // The entry checks each key again, so a speculative state is a valid hint.
+                shard.engine.engine.borrow_mut().find_expired(
+                    now_ms,
+                    REMOVALS_MAX,
+                    &mut cursor,
+                    work,
+                )
             });
             if !expired.keys.is_empty() {
                 shard.propose(EXPIRY, removal_payload("quoris.expire", &expired.keys));
@@ -80,7 +86,7 @@ pub(crate) async fn remove_all_expired(shard: &Shard, now_ms: u64) -> bool {
     loop {
         let expired = shard.step(&SCAN_TASK, |work| {
             // A paused script borrows the engine.
-            let mut engine = shard.engine.try_borrow_mut().ok()?;
+            let mut engine = shard.engine.try_borrow_for_maintenance().ok()?;
             Some(engine.find_expired(now_ms, REMOVALS_MAX, &mut cursor, work))
         });
         if let Some(expired) = expired {

@@ -41,6 +41,16 @@ pub trait Frontend {
     /// [`Shard::handle_effect`](crate::Shard::handle_effect).
     fn apply_client_batch(self: Rc<Self>, tag: u64, stamp: Stamp, position: LogPosition) -> bool;
 
+    /// Reports that the [`Speculation`](crate::Speculation) with this tag has been committed. The
+    /// frontend replies and handles the effects, as for [`Frontend::apply_client_batch`].
+    fn on_speculation_committed(
+        self: Rc<Self>,
+        tag: u64,
+        effects: Effects,
+        stamp: Stamp,
+        position: LogPosition,
+    );
+
     /// Reports the effects of an applied entry that was not a local client batch.
     fn on_entry_applied(&self, effects: Effects, tag: Option<u64>, stamp: Stamp);
 

@@ -105,7 +105,9 @@ impl Shard {
 
     fn step_full_resync(&self, chunk: &mut Vec<u8>, trailing_commands: &mut Vec<u8>) -> StepResult {
         self.limit_step_bytes();
-        let Ok(mut engine) = self.engine.try_borrow_mut() else { return StepResult::Busy };
+        let Ok(mut engine) = self.engine.try_borrow_for_maintenance() else {
+            return StepResult::Busy;
+        };
         if !engine.is_writing_snapshot() {
             return StepResult::Aborted;
         }

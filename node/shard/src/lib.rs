@@ -21,8 +21,9 @@
 //! The state changes only by applying log entries. The leader calls [`Shard::propose`] with
 //! RESP-encoded commands and a [tag](tags), a node-local proposal ID that identifies the entry when
 //! it is applied. The entry's header (its *stamp*) holds the shard's replicated time and a random
-//! seed, which are the only time and randomness that its commands see. Reads borrow the engine
-//! directly. Long-running work is split into steps with [`Shard::step`], because one thread serves
+//! seed, which are the only time and randomness that its commands see. A batch with scripts is
+//! the exception: the leader executes it first and proposes its writes (`speculation`). Reads borrow
+//! the engine through [`EngineCell`], which hides uncommitted writes. Long-running work is split into steps with [`Shard::step`], because one thread serves
 //! all clients.
 //!
 //! # Clients
@@ -34,6 +35,7 @@
 
 mod admission;
 mod budget;
+mod engine_cell;
 mod eviction;
 mod expiry;
 mod frontend;
@@ -46,7 +48,9 @@ mod machine;
 mod migration;
 mod poison;
 mod saves;
+mod sequencer;
 mod settings;
+mod speculation;
 pub mod tags;
 mod time;
 mod verify;
@@ -54,9 +58,8 @@ mod verify;
 use std::cell::{Cell, Ref, RefCell};
 use std::rc::{Rc, Weak};
 
-use bytes::Bytes;
 use quoris_cluster::Cluster;
-use quoris_consensus::{GroupHandle, GroupStatus, Proposal};
+use quoris_consensus::{GroupHandle, GroupStatus};
 pub use quoris_engine::VERSION as ENGINE_VERSION;
 use quoris_engine::{Engine, Interests, Rng};
 use quoris_env::event_log::EventLog;
@@ -66,6 +69,7 @@ use tokio::time::Instant;
 
 pub use self::admission::Admission;
 pub use self::budget::{BackgroundStats, BackgroundTask, StepStats};
+pub use self::engine_cell::{EngineBusy, EngineCell, KeyCount};
 pub use self::eviction::Eviction;
 pub use self::expiry::Expiry;
 pub use self::frontend::{Frontend, MemoryLimit, ShardOptions};
@@ -79,7 +83,10 @@ use self::migration::MigrationState;
 pub use self::migration::{ShardMigrationHandler, SlotRecoveryError};
 pub use self::poison::ApplyMonitor;
 pub use self::saves::{SaveJob, SaveKind, SaveState, SaveStats};
+use self::sequencer::Sequencer;
 pub use self::settings::PendingSettings;
+use self::speculation::SpeculationState;
+pub use self::speculation::{Speculation, SpeculationEnd};
 pub use self::time::ResetTimeError;
 use self::time::ShardTime;
 pub use self::verify::ReplicaVerifier;
@@ -91,7 +98,7 @@ const CLOCK_CACHE_MS: u128 = 100;
 
 /// One replica of one shard. Confined to the node thread.
 pub struct Shard {
-    pub engine: RefCell<Engine>,
+    pub engine: EngineCell,
     /// The kinds of effects, such as key events, that the frontend needs from applied entries.
     pub interests: Cell<Interests>,
     pub stats: ShardStats,
@@ -112,6 +119,8 @@ pub struct Shard {
     /// Start time in milliseconds since the Unix epoch.
     pub started_ms: u64,
     group: RefCell<Option<GroupHandle>>,
+    sequencer: Sequencer,
+    speculation: SpeculationState,
     cluster: Rc<Cluster>,
     /// The highest engine version seen in an applied entry, and at least the baseline.
     logged_version: Cell<u32>,
@@ -192,7 +201,9 @@ impl Shard {
         } = parts;
         let now_ms = clock.unix_ms();
         Rc::new(Shard {
-            engine: RefCell::new(engine),
+            engine: EngineCell::new(engine),
+            sequencer: Sequencer::default(),
+            speculation: SpeculationState::default(),
             interests: Cell::default(),
             stats: ShardStats::default(),
             background_stats: BackgroundStats::default(),
@@ -250,6 +261,7 @@ impl Shard {
         tasks.spawn_local(migration::run(Rc::clone(self)));
         tasks.spawn_local(migration::purge_dropped_slots(Rc::clone(self)));
         tasks.spawn_local(poison::run(Rc::clone(self)));
+        tasks.spawn_local(speculation::reload_on_request(Rc::clone(self)));
         tasks.spawn_local(saves::run(Rc::clone(self)));
         tasks.spawn_local(verify::compute_digests(Rc::clone(self)));
         tasks.spawn_local(verify::run(Rc::clone(self)));
@@ -304,7 +316,9 @@ impl Shard {
     /// and saved.
     #[inline]
     pub fn has_valid_state(&self) -> bool {
-        !self.verifier.has_diverged() && !self.is_installing_snapshot.get()
+        !self.verifier.has_diverged()
+            && !self.is_installing_snapshot.get()
+            && !self.engine.is_invalid()
     }
 
     /// Whether entries have to reach other nodes before they commit.
@@ -313,11 +327,12 @@ impl Shard {
     }
 
     /// Whether this node may serve clients as the leader: its settings have been replicated, its
-    /// state has not diverged, and it has joined its cluster and has not been removed.
+    /// state is valid, and it has joined its cluster and has not been removed.
     #[inline]
     pub fn can_serve(&self) -> bool {
         self.pending_settings.is_empty()
             && !self.verifier.has_diverged()
+            && !self.engine.is_invalid()
             && self.cluster.membership_error().is_none()
     }
 
@@ -333,9 +348,7 @@ impl Shard {
 
     /// Keys over all databases.
     pub fn key_count(&self) -> usize {
-        let engine = self.engine.borrow();
-        let keyspace = engine.keyspace();
-        (0..keyspace.database_count()).map(|number| keyspace.database(number).len()).sum()
+        self.engine.key_counts().iter().map(|count| count.keys).sum()
     }
 
     /// The wall clock at `now`, in milliseconds since the Unix epoch.
@@ -356,28 +369,11 @@ impl Shard {
     /// lets a leader that restarted while other members are down keep the version. It is never
     /// below [`quoris_engine::version::STAMPED_VERSION_MIN`].
     pub fn engine_version(&self) -> u32 {
-        if let Ok(engine) = self.engine.try_borrow() {
+        if let Ok(engine) = self.engine.try_borrow_uncommitted() {
             let logged = engine.last_stamp().engine_version;
             self.logged_version.set(self.logged_version.get().max(logged));
         }
         self.cluster.engine_version().max(self.logged_version.get())
-    }
-
-    /// Proposes RESP-encoded commands as an entry with the given [tag](tags).
-    pub fn propose(&self, tag: u64, payload: Bytes) {
-        self.propose_at(tag, payload, self.now_ms());
-    }
-
-    /// Like [`Shard::propose`], with a timestamp that [`Shard::now_ms`] has just returned.
-    pub fn propose_at(&self, tag: u64, payload: Bytes, now_ms: u64) {
-        self.time.observe_timestamp(now_ms);
-        let seed = self.rng.borrow_mut().next_u64();
-        let engine_version = self.engine_version();
-        let stamp = quoris_consensus::Stamp { now_ms, seed, engine_version };
-        self.stats.entries_proposed.set(self.stats.entries_proposed.get() + 1);
-        if let Some(group) = self.try_group() {
-            group.propose(Proposal { tag, stamp, payload });
-        }
     }
 
     /// Reports that the proposal with `tag` was rejected or that its outcome is unknown.

@@ -15,7 +15,7 @@ use quoris_consensus::{
 use quoris_engine::effects::{Effect, Effects};
 use quoris_engine::snapshot::{Loader, SnapshotChecker};
 use quoris_engine::version::is_obsolete;
-use quoris_engine::{Engine, Seeds, Settings, Stamp, UnknownCommand};
+use quoris_engine::{Engine, PayloadError, Seeds, Settings, Stamp};
 
 use crate::budget::BackgroundTask;
 use crate::{Shard, expiry, functions, migration, settings, verify};
@@ -99,6 +99,14 @@ impl StateMachine for ShardMachine {
         shard.eviction.on_proposal_done(entry.tag);
         let stamp = to_engine_stamp(entry.stamp);
         shard.time.observe_timestamp(stamp.now_ms);
+        let is_done = shard.settle_speculation(&entry) || shard.engine.is_invalid();
+        if entry.tag.is_some() {
+            shard.sequencer.on_proposal_done();
+        }
+        // A node with an invalid state applies the entry after its restart.
+        if is_done {
+            return;
+        }
         shard.engine.borrow_mut().set_term(entry.position.term);
         shard.limit_pre_images();
         shard.frontend().release_freed_memory();
@@ -132,12 +140,24 @@ impl StateMachine for ShardMachine {
         }
         let failed_commands = match result {
             Ok(failed_commands) => failed_commands,
-            Err(UnknownCommand(name)) => {
+            Err(PayloadError::VerbatimScript) => {
+                self.fatal_error = Some(format!(
+                    "entry {} has a script that an older build logged: start that build on this \
+                     data directory and run SAVE, then upgrade; nothing is lost",
+                    entry.position
+                ));
+                return;
+            }
+            Err(PayloadError::UnknownCommand(name)) => {
                 self.fatal_error =
                     Some(upgrade_required(entry.position, &format!("command {name:?}")));
                 return;
             }
         };
+        if effects.is_skipped {
+            let index = entry.position.index;
+            tracing::warn!(index, "skipped an entry that was executed against another state");
+        }
         if effects.replay_error.is_some() {
             shard.replay_error.set(effects.replay_error.take());
         }
@@ -153,6 +173,14 @@ impl StateMachine for ShardMachine {
 
     fn skip(&mut self, position: LogPosition) {
         self.advance_to(position);
+        self.shard().settle_speculation_at_no_op(position);
+    }
+
+    fn poll_snapshot_ready(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        match self.running_shard() {
+            Some(shard) if shard.has_valid_state() => shard.engine.poll_committed(cx),
+            _ => Poll::Ready(()),
+        }
     }
 
     fn apply_done(&mut self) {
@@ -190,7 +218,7 @@ impl StateMachine for ShardMachine {
             return SnapshotProgress::Busy;
         }
         shard.limit_step_bytes();
-        match shard.engine.try_borrow_mut() {
+        match shard.engine.try_borrow_for_maintenance() {
             // A full resync may have started after this snapshot was abandoned.
             Ok(_) if shard.is_writing_full_resync() => SnapshotProgress::Replaced,
             Ok(mut engine) if engine.is_writing_snapshot() => {
@@ -198,13 +226,17 @@ impl StateMachine for ShardMachine {
                 shard.step(&SNAPSHOT, |work| {
                     let has_more = engine.write_snapshot(out);
                     work.charge_bytes(out.len() - start_len);
+                    shard.speculation.is_snapshot_exclusive.update(|is_set| is_set && has_more);
                     snapshot_progress(has_more)
                 })
             }
             Ok(engine) if engine.last_pass_had_oversized_element() => {
                 SnapshotProgress::RecordTooLarge
             }
-            Ok(engine) if engine.last_pass_exceeded_limit() => SnapshotProgress::OutOfMemory,
+            Ok(engine) if engine.last_pass_exceeded_limit() => {
+                shard.speculation.is_snapshot_exclusive.set(true);
+                SnapshotProgress::OutOfMemory
+            }
             Ok(_) => SnapshotProgress::Replaced,
             Err(_) => SnapshotProgress::Busy,
         }
@@ -213,7 +245,7 @@ impl StateMachine for ShardMachine {
     fn is_inside_record(&self) -> bool {
         let shard = self.running_shard();
         shard.is_some_and(|shard| {
-            shard.engine.try_borrow().is_ok_and(|engine| engine.is_inside_record())
+            shard.engine.try_borrow_uncommitted().is_ok_and(|engine| engine.is_inside_record())
         })
     }
 
@@ -231,7 +263,8 @@ impl StateMachine for ShardMachine {
         let shard = self.shard();
         tracing::info!("installing a snapshot from the leader");
         shard.is_installing_snapshot.set(true);
-        let keys = shard.engine.borrow_mut().discard_keys();
+        shard.discard_speculation();
+        let keys = shard.engine.engine.borrow_mut().discard_keys();
         shard.lazy_free.free(vec![keys]);
     }
 
@@ -249,9 +282,9 @@ impl StateMachine for ShardMachine {
             loaded.downcast::<EngineLoader>().expect("the loader was created by this machine");
         let mut restored = loaded.0.finish().context("read the snapshot")?;
         let shard = self.shard();
-        restored.inherit_script_host(&mut shard.engine.borrow_mut());
+        restored.inherit_script_host(&mut shard.engine.engine.borrow_mut());
         shard.time.reset(restored.last_stamp().now_ms);
-        let old_engine = shard.engine.replace(restored);
+        let old_engine = shard.engine.engine.replace(restored);
         shard.lazy_free.free(vec![old_engine.into_garbage()]);
         shard.is_installing_snapshot.set(false);
         shard.sync_settings();
@@ -301,7 +334,7 @@ fn upgrade_required(position: LogPosition, feature: &str) -> String {
     )
 }
 
-fn to_engine_stamp(stamp: quoris_consensus::Stamp) -> Stamp {
+pub(crate) fn to_engine_stamp(stamp: quoris_consensus::Stamp) -> Stamp {
     let quoris_consensus::Stamp { now_ms, seed, engine_version } = stamp;
     Stamp { now_ms, seed, engine_version }
 }

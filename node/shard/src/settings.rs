@@ -121,7 +121,7 @@ pub(crate) async fn run(shard: Rc<Shard>) {
     let mut raft_state = shard.group().watch();
     let (group, pending) = (shard.group(), &shard.pending_settings);
     let propose = || {
-        let payload = pending.payload_for(shard.engine.borrow().settings());
+        let payload = pending.payload_for(shard.engine.borrow_uncommitted().settings());
         match payload {
             Some(payload) => shard.propose(SETTINGS, payload),
             None => pending.clear(),
@@ -145,7 +145,7 @@ pub(crate) async fn run(shard: Rc<Shard>) {
 /// Copies the replicated settings into the node's configuration, and returns the names that
 /// differed.
 fn sync_config(shard: &Shard) -> Vec<&'static str> {
-    let engine = shard.engine.borrow();
+    let engine = shard.engine.borrow_uncommitted();
     shard.frontend().sync_settings(engine.settings())
 }
 

@@ -141,7 +141,7 @@ impl Shard {
             if is_still_leader { Ok(()) } else { Err(ResetTimeError::LeadershipLost) }
         };
         ensure_leader(self.commit_current_time().await)?;
-        let applied_ms = self.engine.borrow().last_stamp().now_ms;
+        let applied_ms = self.engine.borrow_uncommitted().last_stamp().now_ms;
         if applied_ms <= self.now_ms() {
             return Ok(0);
         }

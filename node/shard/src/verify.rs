@@ -147,7 +147,7 @@ pub(crate) async fn compute_digests(shard: Rc<Shard>) {
 fn step_digest(shard: &Shard, index: u64, buffer: &mut Vec<u8>) {
     shard.limit_step_bytes();
     // A paused script borrows the engine.
-    let Ok(mut engine) = shard.engine.try_borrow_mut() else { return };
+    let Ok(mut engine) = shard.engine.try_borrow_for_maintenance() else { return };
     if !engine.is_digesting() {
         // The state has been replaced, or memory ran out. This replica skips the round.
         if engine.last_pass_had_oversized_element() {

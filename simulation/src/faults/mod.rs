@@ -19,6 +19,7 @@ pub mod memory;
 pub mod migrations;
 pub mod network;
 pub mod redis_replica;
+pub mod scripts;
 pub mod secrets;
 pub mod snapshots;
 pub mod stalls;
@@ -125,7 +126,7 @@ mod tests {
             ),
             (
                 FaultProfile::Outages,
-                &["Kill", "Partition", "Delay", "Snapshot", "TransferLeadership"],
+                &["Kill", "Partition", "Delay", "Snapshot", "TransferLeadership", "RunawayScript"],
             ),
             (
                 FaultProfile::Storage,

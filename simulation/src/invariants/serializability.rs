@@ -187,16 +187,22 @@ impl Model {
         let args = Args::new(&request, &spans);
         let command = self.0.resolve(&args).expect("the workload uses known commands");
         let stamp = Stamp { now_ms: START_TIME_MS, seed: 0, engine_version: VERSION };
-        let mut entry = self.0.begin_entry(stamp, Interests::default());
         let writer = &mut Writer::new(&mut reply, Protocol::Resp2);
         let read =
             ReadParams { db: 0, now_ms: 0, expiry_cutoff_ms: 0, seed: 0, updates_access: false };
         // An error is part of the reply.
-        let _ = match command.run {
-            Run::Read(_) => entry.read(read, command, args, writer),
-            _ => entry.run(0, command, args, writer),
-        };
-        entry.finish();
+        if let Run::Script(_) = command.run {
+            self.0.execute_and_commit(stamp, Interests::default(), |entry, engine| {
+                let _ = entry.run(engine, (0, None), command, args, writer);
+            });
+        } else {
+            let mut entry = self.0.begin_entry(stamp, Interests::default());
+            let _ = match command.run {
+                Run::Read(_) => entry.read(read, command, args, writer),
+                _ => entry.run(0, command, args, writer),
+            };
+            entry.finish();
+        }
         Reply::parse(&reply).ok().flatten().expect("a command has one complete reply").0
     }
 }

@@ -20,7 +20,9 @@ pub async fn run(context: &mut Context) {
             sequence += 1;
             let value = context.unique_value(sequence);
             let operation = context.record_invocation(&key, Invocation::Append(value));
-            let outcome = client.request(&["RPUSH", &key, &value.to_string()]).await;
+            let outcome = client
+                .request(&context.maybe_in_script(&["RPUSH", &key, &value.to_string()]))
+                .await;
             context.history.record_completion(&operation, completion_of(outcome, parse_lengths));
         }
         context.think().await;

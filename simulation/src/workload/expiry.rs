@@ -37,6 +37,7 @@ async fn write(context: &mut Context) {
             1 | 2 => (Invocation::WriteExpiring(value), vec!["SET", &key, &text, "PX", &ttl_ms]),
             _ => (Invocation::Expire, vec!["PEXPIRE", &key, &ttl_ms]),
         };
+        let args = context.maybe_in_script(&args);
         let operation = context.record_invocation(&key, invocation);
         let completion =
             completion_of(client.request_with_timeout(&args, WRITE_TIMEOUT).await, |reply| {
@@ -55,7 +56,7 @@ async fn read(context: &mut Context) {
     while !context.stop.get() {
         let key = current_key();
         let operation = context.record_invocation(&key, Invocation::Read);
-        let outcome = client.request(&["GET", &key]).await;
+        let outcome = client.request(&context.maybe_in_script(&["GET", &key])).await;
         context.history.record_completion(&operation, completion_of(outcome, parse_value));
         context.think().await;
     }

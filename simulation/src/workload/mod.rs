@@ -156,6 +156,12 @@ impl Context {
         Context { rng: self.rng.fork(stream), ..self.clone() }
     }
 
+    /// Returns `command`, whose only key is its first argument, or sometimes a script that calls it.
+    fn maybe_in_script<'a>(&mut self, command: &[&'a str]) -> Vec<&'a str> {
+        let script = ["EVAL", "return redis.call(unpack(ARGV))", "1", command[1]];
+        if self.rng.percent(25) { [&script, command].concat() } else { command.to_vec() }
+    }
+
     fn record_invocation(&self, key: &str, invocation: Invocation) -> PendingOperation {
         self.history.record_invocation(self.client, key, invocation)
     }

@@ -15,7 +15,9 @@ use turmoil::net::TcpStream;
 use super::Context;
 use crate::client::connect;
 
-const CHANNEL: &str = "channel";
+pub const CHANNEL: &str = "channel";
+/// The message of a script that is rolled back, which no subscriber may receive.
+pub const ROLLED_BACK: &str = "rolled-back 0";
 /// A subscriber moves to another node after this long without a message.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(300);
 
@@ -68,7 +70,9 @@ async fn receive(context: &mut Context) {
         };
         let mut last_by_session = BTreeMap::new();
         while let Ok(Ok(push)) = timeout(IDLE_TIMEOUT, subscriber.receive()).await {
-            let message = push.as_slice().and_then(|parts| parts.get(2)?.as_str()?.split_once(' '));
+            let message = push.as_slice().and_then(|parts| parts.get(2)?.as_str());
+            assert_ne!(message, Some(ROLLED_BACK), "a script's message was never committed");
+            let message = message.and_then(|text| text.split_once(' '));
             let (session, sequence) = message.expect("a message has a session and a number");
             let sequence: u64 = sequence.parse().expect("a message has a number");
             let last = last_by_session.insert(session.to_owned(), sequence);

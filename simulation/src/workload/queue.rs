@@ -53,7 +53,7 @@ async fn produce(context: &mut Context) {
         let operation =
             context.record_invocation(QUEUES, Invocation::Push { queue, value, at_ms: now_ms() });
         let args = [COMMANDS[queue].push, &queue_key(queue), &value.to_string()];
-        let outcome = client.request(&args).await;
+        let outcome = client.request(&context.maybe_in_script(&args)).await;
         context.history.record_completion(&operation, completion_of(outcome, |_| Completion::Ok));
         context.think().await;
     }

@@ -19,13 +19,14 @@ pub async fn run(context: &mut Context) {
         if context.rng.percent(50) {
             let value = context.unique_value(sequence);
             let operation = context.record_invocation(&key, Invocation::Write(value));
-            let outcome = client.request(&["SET", &key, &value.to_string()]).await;
+            let outcome =
+                client.request(&context.maybe_in_script(&["SET", &key, &value.to_string()])).await;
             context
                 .history
                 .record_completion(&operation, completion_of(outcome, |_| Completion::Ok));
         } else {
             let operation = context.record_invocation(&key, Invocation::Read);
-            let outcome = client.request(&["GET", &key]).await;
+            let outcome = client.request(&context.maybe_in_script(&["GET", &key])).await;
             context.history.record_completion(&operation, completion_of(outcome, parse_value));
         }
         context.think().await;

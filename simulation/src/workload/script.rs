@@ -14,11 +14,16 @@ use crate::history::{Completion, Invocation};
 
 /// The number of list pairs.
 const PAIRS: u64 = 2;
-/// Appends to both lists, increments a counter, and stores a random number that must be equal on
-/// all replicas.
+/// Appends to both lists and increments a counter. It also stores values that differ between nodes
+/// and must become equal on all replicas, and every 64th run is long enough to yield between the
+/// two appends.
 const APPEND: &str = "local lengths = {redis.call('INCR', KEYS[3])} \
-    redis.call('SET', KEYS[4], math.random(1000000)) \
-    for i = 1, 2 do lengths[i + 1] = redis.call('RPUSH', KEYS[i], ARGV[1]) end \
+    redis.call('SADD', KEYS[4], math.random(1000000), redis.call('CLUSTER', 'MYID')) \
+    redis.call('SADD', KEYS[4], redis.call('SRANDMEMBER', KEYS[4]):sub(2)) \
+    redis.call('SPOP', KEYS[4], 2) \
+    lengths[2] = redis.call('RPUSH', KEYS[1], ARGV[1]) \
+    if lengths[1] % 64 == 0 then for i = 1, 1100000 do end end \
+    lengths[3] = redis.call('RPUSH', KEYS[2], ARGV[1]) \
     return lengths";
 /// Reads the lists.
 const READ: &str = "local lists = {} \
@@ -119,7 +124,14 @@ async fn append(context: &mut Context, script_client: &mut ScriptClient, pair: u
 /// Reads both lists of a pair and returns whether a reply arrived.
 async fn read(context: &mut Context, script_client: &mut ScriptClient, pair: u64) -> bool {
     let operation = context.record_invocation(&hash_tag(pair), Invocation::ReadLists);
-    let outcome = script_client.run_script(context, (READ, pair), "").await;
+    let outcome = if context.rng.percent(70) {
+        script_client.run_script(context, (READ, pair), "").await
+    } else {
+        let [first, second, ..] = keys(pair);
+        let ranges: [&[&str]; 2] =
+            [&["LRANGE", &first, "0", "-1"], &["LRANGE", &second, "0", "-1"]];
+        script_client.client.transaction(&ranges).await
+    };
     let has_reply = matches!(outcome, Outcome::Reply(_));
     let to_completion = |reply: &Reply| {
         let replies = reply.as_slice().expect("the script returns a table");
@@ -133,6 +145,6 @@ fn hash_tag(pair: u64) -> String {
     format!("{{script:{pair}}}")
 }
 
-fn keys(pair: u64) -> [String; 4] {
+pub fn keys(pair: u64) -> [String; 4] {
     ["one", "other", "counter", "dice"].map(|key| format!("{}:{key}", hash_tag(pair)))
 }

@@ -17,6 +17,11 @@ const RELEASE_SCRIPT: &str = "if redis.call('get', KEYS[1]) == ARGV[1] then \
     return redis.call('del', KEYS[1]) else return 0 end";
 const RELEASE_DIGEST: &str = "e9f69f2beb755be68b5e456ee2ce9aadfbc4ebf4";
 
+/// A fixed-window rate limiter.
+const LIMITER_SCRIPT: &str = "local count = redis.call('INCR', KEYS[1]) \
+    if count == 1 then redis.call('PEXPIRE', KEYS[1], ARGV[1]) end return count";
+const LIMITER_DIGEST: &str = "d23a0b21133209c713b679bf36cbb42db77bf6e6";
+
 /// A typical session store update: ten commands on six keys.
 const SESSION_SCRIPT: &str = "redis.call('SET', KEYS[1], ARGV[1]) \
     redis.call('EXPIRE', KEYS[1], 100) \
@@ -54,6 +59,14 @@ const CASES: &[Case] = &[
             let key = format!("lock:{random:020}");
             request(out, &["SET", &key, "token"]);
             request(out, &["EVALSHA", RELEASE_DIGEST, "1", &key, "token"]);
+        },
+    },
+    Case {
+        name: "EVALSHA, rate limiter",
+        reply_lines: 1,
+        encode: |out, random| {
+            let key = format!("rate:{:06}", random % KEYS);
+            request(out, &["EVALSHA", LIMITER_DIGEST, "1", &key, "60000"]);
         },
     },
     Case {
@@ -119,7 +132,11 @@ pub fn run(options: BenchOptions) -> Result<()> {
 
 /// Loads the scripts and creates the locks for the mismatch case.
 fn prepare(server: &Server) -> Result<()> {
-    for (script, digest) in [(RELEASE_SCRIPT, RELEASE_DIGEST), (SESSION_SCRIPT, SESSION_DIGEST)] {
+    for (script, digest) in [
+        (RELEASE_SCRIPT, RELEASE_DIGEST),
+        (LIMITER_SCRIPT, LIMITER_DIGEST),
+        (SESSION_SCRIPT, SESSION_DIGEST),
+    ] {
         let reply = quoris_tests::client::RespConnection::connect(server.address)?
             .call(&["SCRIPT", "LOAD", script])?;
         ensure!(reply.as_str() == Some(digest), "the digest of a script is {reply:?}");

@@ -1,6 +1,5 @@
-//! ACL rules: an invalid rule changes nothing, and permissions make the same decisions after each
-//! of the two ways in which they are replicated: as the description in the user record and the ACL
-//! file, and as the encoding that precedes a script in a log entry.
+//! ACL rules: an invalid rule changes nothing, and permissions make the same decisions after they
+//! have been described and parsed again, as for the user record and the ACL file.
 //!
 //! An input has one rule per line. The first line is instead one string that serves as the key,
 //! the channel and the first argument of the requests on which the decisions are compared.
@@ -31,10 +30,6 @@ pub fn check(input: &[u8]) -> bool {
             Err(_) => assert_eq!(permissions, before, "an invalid rule has had an effect"),
         }
     }
-    let encoded = permissions.encode(&CATALOG);
-    let decoded = Permissions::decode(encoded.iter().map(Vec::as_slice), &CATALOG);
-    assert_same_decisions(&decoded, &permissions, argument);
-
     let description = permissions.describe(RuleFormat::Exact);
     let parsed = parse_description(&description);
     assert_eq!(escape(&parsed.describe(RuleFormat::Exact)), escape(&description));

@@ -1,11 +1,12 @@
 //! Scripts: the interpreter is memory-safe, a script stays within its memory limit and yields one
-//! well-formed reply, and the interpreter remains usable.
+//! well-formed reply, a replica without an interpreter reaches the same state from the recorded
+//! writes, and the interpreter remains usable.
 //!
 //! An input is the source of a script.
 
 use quoris_engine::Rng;
 
-use crate::replica::{Replica, escape};
+use crate::replica::{INTERESTS, Replica, assert_same_state, escape};
 use crate::{commands, pick, words};
 
 /// Templates in which `$e` stands for an expression, `$f` for a function and `$s` for a statement.
@@ -41,6 +42,12 @@ pub fn check(input: &[u8]) -> bool {
     if replica.call(&request).starts_with(b"-ERR Error compiling") {
         return false;
     }
+    let (stamp, payload) = replica.recorded.take().expect("EVAL is executed on the leader");
+    let mut follower = Replica::default().engine;
+    let mut entry = follower.begin_entry(stamp, INTERESTS);
+    entry.run_payload(&payload).expect("the record holds only writes");
+    entry.finish();
+    assert_same_state(&follower, &replica.engine);
     let reply =
         replica.call(&["EVAL", "return ('x'):rep(2) .. redis.call('ECHO', #_VERSION)", "0"]);
     assert_eq!(escape(&reply), escape(b"$3\r\nxx7\r\n"), "the script has damaged the interpreter");

@@ -7,7 +7,9 @@ use quoris_engine::spec::Group;
 use quoris_engine::{
     Args, CommandError, Engine, Interests, ReadParams, Result, Run, Seeds, Settings, Stamp, VERSION,
 };
-use quoris_resp::{Protocol, Reply, ReplyError, ReplyScanner, Span, Writer, encode_command};
+use quoris_resp::{
+    Limits, Protocol, Reply, ReplyError, ReplyScanner, RequestParser, Span, Writer, encode_command,
+};
 use quoris_script::LuaHost;
 
 use crate::{with_memory_limit, words};
@@ -20,6 +22,8 @@ const BUDGET_BYTES: usize = 256 << 10;
 const REQUEST_BYTES_MAX: usize = 8 << 20;
 const SCRIPT_BYTES_MAX: usize = 2 << 20;
 const SCRIPT_STEPS_MAX: u32 = 30_000;
+pub const INTERESTS: Interests =
+    Interests { touched: true, notifications: true, script_reads: false };
 
 /// The connection state and the inputs of the next log entry.
 #[derive(Clone, Copy)]
@@ -41,6 +45,8 @@ pub struct Replica {
     pub client: Client,
     /// The replication stream for Redis replicas.
     pub propagated: Vec<u8>,
+    /// The log entry of the last script.
+    pub recorded: Option<(Stamp, Vec<u8>)>,
 }
 
 impl Default for Replica {
@@ -53,7 +59,7 @@ impl Default for Replica {
 
 impl Replica {
     pub fn new(engine: Engine) -> Self {
-        Replica { engine, client: Client::default(), propagated: Vec::new() }
+        Replica { engine, client: Client::default(), propagated: Vec::new(), recorded: None }
     }
 
     /// Installs a Lua interpreter with low limits on steps and memory.
@@ -96,6 +102,11 @@ impl Replica {
             Ok((_, command)) => command,
             Err(error) => return writer.error(error.as_str()),
         };
+        let total = self.engine.charged_bytes() + BUDGET_BYTES as u64;
+        let budget_args = ["quoris.budget".into(), total.to_string(), SCRIPT_BYTES_MAX.to_string()];
+        let mut budget = Vec::new();
+        encode_command(&mut budget, budget_args.iter().map(String::as_bytes));
+        let stamp = Stamp { now_ms, seed, engine_version: VERSION };
         // The engine writes its errors to the reply.
         match command.run {
             Run::Read(_) => {
@@ -105,18 +116,26 @@ impl Replica {
                     self.engine.read(params, command, args, &mut writer.with_limit(BUDGET_BYTES));
             }
             Run::Write(_) => {
-                let total = self.engine.charged_bytes() + BUDGET_BYTES as u64;
-                let budget =
-                    ["quoris.budget".into(), total.to_string(), SCRIPT_BYTES_MAX.to_string()];
-                let mut payload = Vec::new();
-                encode_command(&mut payload, budget.iter().map(String::as_bytes));
-                let stamp = Stamp { now_ms, seed, engine_version: VERSION };
-                let interests =
-                    Interests { touched: true, notifications: true, ..Interests::default() };
-                let mut entry = self.engine.begin_entry(stamp, interests);
-                assert_eq!(entry.run_payload(&payload), Ok(0));
+                let mut entry = self.engine.begin_entry(stamp, INTERESTS);
+                assert_eq!(entry.run_payload(&budget), Ok(0));
                 let _ = entry.run(db, command, args, &mut writer);
                 self.propagated.append(&mut entry.finish().replication.take());
+            }
+            Run::Script(_) => {
+                let (payload, mut effects) =
+                    self.engine.execute_and_commit(stamp, INTERESTS, |entry, engine| {
+                        let mut spans = Vec::new();
+                        RequestParser::default()
+                            .next(&budget, &Limits::default(), &mut spans, &mut Vec::new())
+                            .expect("an encoded command can be parsed");
+                        let budget = Args::new(&budget, &spans);
+                        let budget_command =
+                            engine.borrow().resolve(&budget).expect("it is declared");
+                        entry.configure(&mut engine.borrow_mut(), budget_command, budget);
+                        let _ = entry.run(engine, (db, None), command, args, &mut writer);
+                    });
+                self.propagated.append(&mut effects.replication.take());
+                self.recorded = Some((stamp, payload));
             }
             Run::Container(_) | Run::Node => writer.error("ERR not a command of the engine"),
         }
@@ -172,12 +191,24 @@ pub(crate) fn escape(bytes: &[u8]) -> String {
     bytes.escape_ascii().to_string()
 }
 
-/// Gives read-only scripts the memory limit that the log entry gives to the others.
+/// Gives scripts a low memory limit.
 struct MemoryLimitHooks;
 
 impl ScriptHooks for MemoryLimitHooks {
     fn script_memory_limit(&self) -> usize {
         SCRIPT_BYTES_MAX
+    }
+
+    fn admits_writes(&self, _: usize, _: bool) -> bool {
+        true
+    }
+
+    fn was_stopped(&self) -> bool {
+        false
+    }
+
+    fn subscriber_count(&self, _: &[u8], _: bool) -> usize {
+        0
     }
 
     fn is_observing(&self) -> bool {

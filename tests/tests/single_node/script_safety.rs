@@ -133,7 +133,7 @@ fn library_functions_survive_boundary_arguments() {
         '', 'a', '2147483647', '\0', '%', '%0', '[', '(', '%b', '%99.99f', 'c0', 'i0', '!64i32', '\221',
         '[[', {}, {1, 2, 3}, {[2^31] = 1}, {{}}, true, cjson.null, type, function() end";
     let node = start_memory_limited_node();
-    assert_eq!(query_text(node.address(), "CONFIG SET script-steps-max 1000000"), "OK");
+    assert_eq!(query_text(node.address(), "CONFIG SET script-time-limit 200"), "OK");
     let names = eval(&node, NAMES);
     let names: Vec<String> =
         names.as_slice().expect("the value is an array").iter().map(text).collect();

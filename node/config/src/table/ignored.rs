@@ -507,5 +507,5 @@ const DIRECTIVES: &[Directive] = &[
     )
     .ignored("see list-max-listpack-size"),
     flag("lua-replicate-commands", true, "Replicate the effects of scripts.")
-        .ignored("scripts run on every replica"),
+        .ignored("scripts are always replicated by their effects"),
 ];

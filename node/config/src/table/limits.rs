@@ -108,18 +108,17 @@ const DIRECTIVES: &[Directive] = &[
         "busy-reply-threshold",
         I64,
         5000,
-        "Time in milliseconds that a read-only script may run before other commands are \
-         rejected with `BUSY`. With 0, they wait for the script to finish. Scripts that may \
-         write are limited by a deterministic step budget instead; see `script-steps-max`.",
+        "Time in milliseconds that a script may run before other commands are rejected with \
+         `BUSY`. With 0, they wait for the script to finish.",
     )
     .alias("lua-time-limit"),
     integer(
-        "script-steps-max",
-        (1_000_000, i64::MAX),
-        500_000_000,
-        "Step budget after which a script that may write is aborted. A Lua instruction costs \
-         1 step, and a command call costs 100 steps plus 1 per 64 bytes. Such a script blocks \
-         its shard and cannot be killed, so this budget bounds how long an infinite loop can \
-         stall the shard.",
+        "script-time-limit",
+        I64,
+        30_000,
+        "Time in milliseconds after which a script is killed, or 0 for no limit. If the script \
+         has written, its writes are rolled back, which costs a failover.",
     ),
+    integer("script-steps-max", (1_000_000, i64::MAX), 500_000_000, "Step budget of a script.")
+        .ignored("`script-time-limit` bounds scripts"),
 ];

@@ -129,8 +129,13 @@ impl GroupHandle {
     /// remain valid if it commits. The result is reported with the proposal's ID (its `tag`), to
     /// [`StateMachine::apply`](crate::StateMachine::apply) or as an [`Outcome`](crate::Outcome).
     pub fn propose(&self, proposal: Proposal) {
-        let (term, queued_at) = (self.0.lease.leader_term(), Instant::now());
-        let queued = proposer::QueuedProposal { term, queued_at, proposal };
+        self.propose_in_term(self.leader_term(), proposal);
+    }
+
+    /// Like [`GroupHandle::propose`], for a proposal that was made when
+    /// [`GroupHandle::leader_term`] returned `term`. With `None` it is never appended.
+    pub fn propose_in_term(&self, term: Option<u64>, proposal: Proposal) {
+        let queued = proposer::QueuedProposal { term, queued_at: Instant::now(), proposal };
         // The proposer task lives as long as this handle.
         let _ = self.0.proposals.send(queued);
     }
@@ -138,7 +143,12 @@ impl GroupHandle {
     /// Whether this node considers itself the leader. It may already have been deposed, so reads
     /// must use [`GroupHandle::can_read`].
     pub fn is_leader(&self) -> bool {
-        self.0.lease.leader_term().is_some()
+        self.leader_term().is_some()
+    }
+
+    /// The term in which this node considers itself the leader, if it does.
+    pub fn leader_term(&self) -> Option<u64> {
+        self.0.lease.leader_term()
     }
 
     pub fn has_other_voters(&self) -> bool {

@@ -138,27 +138,6 @@ impl Permissions {
     pub fn allows_channel(&self, channel: &[u8], is_pattern: bool) -> bool {
         self.selectors().any(|selector| selector.allows_channel(channel, is_pattern))
     }
-
-    /// Serializes each selector for a log entry, naming commands instead of categories.
-    pub fn encode(&self, catalog: &CommandCatalog) -> Vec<Vec<u8>> {
-        self.selectors().map(|selector| selector.encode(catalog)).collect()
-    }
-
-    /// Parses the output of [`encode`](Self::encode). Rules for commands that this release lacks
-    /// are ignored.
-    pub fn decode<'a>(texts: impl Iterator<Item = &'a [u8]>, catalog: &CommandCatalog) -> Self {
-        let parse = |text: &[u8]| {
-            let mut selector = Selector::new(false);
-            for rule in text.split(|byte| *byte == b' ').filter(|rule| !rule.is_empty()) {
-                let _ = selector.apply_rule(rule, catalog);
-            }
-            selector
-        };
-        let mut selectors: vec::IntoIter<Selector> =
-            texts.map(parse).collect::<Vec<_>>().into_iter();
-        let root = selectors.next().unwrap_or_else(|| Selector::new(false));
-        Permissions { root, additional: selectors.collect() }
-    }
 }
 
 /// Rejects whitespace in the first argument of `+command|argument`. Rules are replicated and saved

@@ -5,12 +5,11 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
-use core::fmt::Write as _;
 
 use super::catalog::CommandCatalog;
 use super::patterns::{Access, KeyPattern, Pattern, RuleFormat};
 use super::{AclParseError, Denial, has_whitespace};
-use crate::command::{Args, Command, Run};
+use crate::command::{Args, Command};
 use crate::spec::{Categories, Channels, Flags};
 
 const WORD_BITS: usize = u64::BITS as usize;
@@ -302,41 +301,5 @@ impl Selector {
         let reset: &[u8] = if self.all_channels { b"" } else { b"resetchannels" };
         let parts = [&keys, reset, &channels, commands.as_bytes()];
         parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(&b' ')
-    }
-
-    /// Like `describe`, but names every command, so that a release with different categories
-    /// interprets it identically.
-    pub(super) fn encode(&self, catalog: &CommandCatalog) -> Vec<u8> {
-        let entries = catalog.entries().iter().enumerate();
-        let is_allowed = |number: usize| {
-            self.commands
-                .get(number / WORD_BITS)
-                .is_some_and(|word| word >> (number % WORD_BITS) & 1 == 1)
-        };
-        // Start from `+@all` or `-@all` and list the commands that differ from it.
-        let mut commands = self.format_commands()[..5].to_owned();
-        // A rule for a container also covers its subcommands, so each of them must follow
-        // explicitly.
-        let mut last_container = None;
-        for (number, entry) in entries {
-            let (command, container) =
-                (entry.command, entry.container.map(|parent| parent.spec.name));
-            let is_implied = container.is_some() && container == last_container;
-            if command.spec.flags.has(Flags::INTERNAL)
-                || is_allowed(number) == self.begins_with_all && !is_implied
-            {
-                continue;
-            }
-            if matches!(command.run, Run::Container(_)) {
-                last_container = Some(command.spec.name);
-            }
-            let sign = if is_allowed(number) { '+' } else { '-' };
-            let _ = write!(commands, " {sign}{}", entry.full_name());
-        }
-        for (number, first_arg) in &self.first_args {
-            let name = catalog.entries()[usize::from(*number)].command.spec.name;
-            let _ = write!(commands, " +{name}|{first_arg}");
-        }
-        self.describe_with_commands(&commands, RuleFormat::Exact)
     }
 }

@@ -198,10 +198,6 @@ fn one_selector_must_allow_the_whole_request() {
         let permissions =
             parse_rules(rules, &catalog).unwrap_or_else(|error| panic!("{rules}: {error}"));
         assert_eq!(check_request(&permissions, line, &catalog), expected, "{rules}: {line}");
-        // A replica that decodes the permissions from the log reaches the same decision.
-        let texts = permissions.encode(&catalog);
-        let decoded = Permissions::decode(texts.iter().map(Vec::as_slice), &catalog);
-        assert_eq!(check_request(&decoded, line, &catalog), expected, "{rules}, decoded: {line}");
     }
 }
 
@@ -211,31 +207,4 @@ fn format_denied(action: &str, name: &str, kind: &str) -> String {
 
 fn denied_option(name: &str) -> String {
     alloc::format!("ERR {name} option of SORT denied due to insufficient ACL permissions.")
-}
-
-#[test]
-fn encoded_permissions_round_trip_for_every_command() {
-    let catalog = catalog();
-    for rules in [
-        "+@all -@write -get",
-        "+@read -object|freq +set|a",
-        "+object -object|freq",
-        "-@all",
-        "+@all",
-    ] {
-        let permissions = parse_rules(&[rules, " ~* &*"].concat(), &catalog).unwrap();
-        let texts = permissions.encode(&catalog);
-        let decoded = Permissions::decode(texts.iter().map(Vec::as_slice), &catalog);
-        for (number, entry) in catalog.entries().iter().enumerate() {
-            if entry.command.spec.flags.has(Flags::INTERNAL) {
-                continue;
-            }
-            let (bytes, spans) = (b"x", [quoris_resp::Span { start: 0, len: 1 }]);
-            let args = Args::new(bytes, &spans);
-            let request = (number as u16, entry.command);
-            let (expected, actual) =
-                (permissions.check(request, &args), decoded.check(request, &args));
-            assert_eq!(expected, actual, "{rules}: {}", entry.full_name());
-        }
-    }
 }

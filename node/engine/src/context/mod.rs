@@ -18,10 +18,13 @@
 
 mod fields;
 mod read;
+mod script;
 mod write;
 
 pub use fields::HasElementTtls;
 pub use read::{LookupStats, ReadCx};
 pub use write::WriteCx;
 
+pub use self::script::ScriptCx;
+pub(crate) use self::script::recorded_bytes;
 pub use crate::keyspace::Expiry;

@@ -7,11 +7,10 @@ use alloc::format;
 use alloc::string::String;
 
 use super::library::LibraryHeader;
-use super::{Functions, Library};
+use super::{Functions, Library, LibraryLoader};
 use crate::command::Args;
-use crate::error::{CommandError, Result};
+use crate::error::{CommandError, Result, SYNTAX};
 use crate::rdb::{FUNCTION, FUNCTION_PRE_GA, Input, RdbError, payload_body};
-use crate::scripting::ScriptHost;
 
 const NOT_FOUND: CommandError = CommandError::fixed("ERR Library not found");
 const FLUSH_OPTIONS: CommandError =
@@ -76,8 +75,7 @@ impl<'a> Change<'a> {
         if is_subcommand("flush") {
             return Self::parse_flush(args);
         }
-        assert!(is_subcommand("restore"), "no other subcommand changes functions");
-        Self::parse_restore(args)
+        if is_subcommand("restore") { Self::parse_restore(args) } else { Err(SYNTAX) }
     }
 
     fn parse_load(args: &Args<'a>) -> Result<Self> {
@@ -126,13 +124,13 @@ impl Functions {
     pub(crate) fn apply(
         &mut self,
         change: Change<'_>,
-        host: &mut dyn ScriptHost,
+        loader: &mut dyn LibraryLoader,
     ) -> Result<ChangeReply> {
         match change {
-            Change::Load { source, replace } => return self.load(source, replace, host),
+            Change::Load { source, replace } => return self.load(source, replace, loader),
             Change::Delete { name } => self.delete(name)?,
             Change::Flush => self.clear(),
-            Change::Restore { payload, policy } => self.restore_payload(payload, policy, host)?,
+            Change::Restore { payload, policy } => self.restore_payload(payload, policy, loader)?,
         }
         Ok(ChangeReply::Done)
     }
@@ -141,7 +139,7 @@ impl Functions {
         &mut self,
         source: &[u8],
         replace: bool,
-        host: &mut dyn ScriptHost,
+        loader: &mut dyn LibraryLoader,
     ) -> Result<ChangeReply> {
         let header = LibraryHeader::parse(source)?;
         let name = String::from(header.name());
@@ -151,7 +149,7 @@ impl Functions {
             }
             self.loads_awaiting_request.remove(&name);
         } else {
-            self.install(header.load(host)?)?;
+            self.install(header.load(loader)?)?;
         }
         Ok(ChangeReply::Loaded(name))
     }
@@ -170,9 +168,9 @@ impl Functions {
         &mut self,
         payload: &[u8],
         policy: RestorePolicy,
-        host: &mut dyn ScriptHost,
+        loader: &mut dyn LibraryLoader,
     ) -> Result {
-        let restored = read_payload(payload, host)?;
+        let restored = read_payload(payload, loader)?;
         if policy == RestorePolicy::Flush {
             self.clear();
         }
@@ -194,7 +192,7 @@ impl Functions {
 }
 
 /// Loads the libraries in a `FUNCTION DUMP` payload.
-fn read_payload(payload: &[u8], host: &mut dyn ScriptHost) -> Result<Functions> {
+fn read_payload(payload: &[u8], loader: &mut dyn LibraryLoader) -> Result<Functions> {
     let mut input = Input::new(payload_body(payload).map_err(|_| BAD_PAYLOAD)?);
     input.decompression_budget = DECOMPRESSED_BYTES_MAX;
     let mut restored = Functions::default();
@@ -208,7 +206,7 @@ fn read_payload(payload: &[u8], host: &mut dyn ScriptHost) -> Result<Functions> 
             RdbError::TooLarge => TOO_LARGE,
             _ => TRUNCATED,
         })?;
-        restored.load(&source, false, host)?;
+        restored.load(&source, false, loader)?;
     }
     Ok(restored)
 }

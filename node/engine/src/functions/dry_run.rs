@@ -8,12 +8,18 @@
 
 use alloc::vec::Vec;
 
-use quoris_resp::Writer;
+use quoris_resp::{Writer, encode_command};
 
-use super::{Change, ChangeReply, Functions};
-use crate::command::Args;
+use super::{Change, ChangeReply, Functions, ManifestBuilder};
+use crate::command::{Args, Command};
+use crate::commands::functions::APPLY_CHANGE;
+use crate::commands::scripts::effects::CACHE;
 use crate::engine::Engine;
-use crate::error::Result;
+use crate::error::{CommandError, Result};
+
+const VERBATIM_SCRIPT: CommandError = CommandError::fixed(
+    "a script instead of its writes: enable lua-replicate-commands and rewrite the AOF",
+);
 
 /// The result of a successful dry run.
 #[derive(Debug)]
@@ -69,7 +75,8 @@ impl Engine {
         let change = Change::parse(args)?;
         let current = &self.scripting.functions;
         let mut next = current.clone();
-        let change_reply = next.apply(change, self.scripting.borrow_host()?.get())?;
+        let change_reply =
+            next.apply(change, &mut ManifestBuilder::new(self.scripting.borrow_host()?.get()))?;
         if !next.has_same_libraries(current) {
             let sources = next.sources().map(<[u8]>::to_vec).collect();
             return Ok(FunctionDryRun {
@@ -91,11 +98,49 @@ impl Engine {
     /// # Errors
     /// Returns the error of the first library that fails to load.
     pub fn check_libraries_load(&self, other: &Engine) -> Result {
+        self.function_manifest(other.scripting.functions.sources()).map(drop)
+    }
+
+    /// Runs libraries, and returns the manifest with which a log entry can install them.
+    ///
+    /// # Errors
+    /// Returns the error of the first library that fails to load, or an error if a paused script
+    /// holds the interpreter.
+    pub fn function_manifest<'a>(
+        &self,
+        sources: impl Iterator<Item = &'a [u8]>,
+    ) -> Result<Vec<u8>> {
+        self.manifest_of(sources.map(|source| Change::Load { source, replace: false }))
+    }
+
+    fn manifest_of<'a>(&self, changes: impl Iterator<Item = Change<'a>>) -> Result<Vec<u8>> {
         let mut host = self.scripting.borrow_host()?;
-        let mut trial = Functions::default();
-        other.scripting.functions.sources().try_for_each(|source| {
-            trial.apply(Change::Load { source, replace: false }, host.get()).map(|_| ())
-        })
+        let (mut trial, mut builder) = (Functions::default(), ManifestBuilder::new(host.get()));
+        for change in changes {
+            trial.apply(change, &mut builder)?;
+        }
+        Ok(builder.manifest.encode())
+    }
+
+    /// Appends the logged form of a [`Run::Script`](crate::Run::Script) command that a Redis master
+    /// has executed.
+    ///
+    /// # Errors
+    /// Fails if the command runs a script, or as [`Engine::function_manifest`].
+    pub fn encode_replayed(&self, command: &Command, args: &Args<'_>, out: &mut Vec<u8>) -> Result {
+        if args[0].eq_ignore_ascii_case(b"function") {
+            let manifest = self.manifest_of([Change::parse(args)?].into_iter())?;
+            let head = [APPLY_CHANGE.spec.name.as_bytes(), &manifest];
+            encode_command(
+                out,
+                [&head[..], &args.from(1).collect::<Vec<_>>()].concat().into_iter(),
+            );
+        } else if command.spec.name == "load" {
+            encode_command(out, [CACHE.spec.name.as_bytes(), b"LOAD", &args[2]].into_iter());
+        } else {
+            return Err(VERBATIM_SCRIPT);
+        }
+        Ok(())
     }
 
     /// Clears the state tied to the original cluster: the multi-shard flag, slot migration states

@@ -7,9 +7,10 @@ use alloc::rc::Rc;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use super::LibraryLoader;
 use crate::command::Args;
 use crate::error::{CommandError, Result};
-use crate::scripting::{RegisteredFunction, Script, ScriptFlags, ScriptHost, ScriptKind, Sha};
+use crate::scripting::{RegisteredFunction, Script, ScriptFlags, ScriptKind, Sha};
 
 const NO_METADATA: CommandError = CommandError::fixed("ERR Missing library metadata");
 const BAD_METADATA: CommandError = CommandError::fixed("ERR Invalid library metadata");
@@ -88,25 +89,18 @@ impl<'a> LibraryHeader<'a> {
         &self.name
     }
 
-    /// Compiles and runs the library so that it registers its functions.
+    /// Creates the library with the functions that `loader` reports for it.
     ///
     /// # Errors
     /// Fails if compilation or registration fails, or if no function is registered.
-    pub(crate) fn load(self, host: &mut dyn ScriptHost) -> Result<Library> {
+    pub(crate) fn load(self, loader: &mut dyn LibraryLoader) -> Result<Library> {
         let source: Rc<[u8]> = self.source.into();
         let sha = Sha::digest(&source);
         let script = |kind, flags| {
             let (source, body_offset) = (Rc::clone(&source), self.body_offset);
             Rc::new(Script { sha, source, body_offset, flags, kind })
         };
-        let program = script(ScriptKind::Library, ScriptFlags::NONE);
-        let load_error = |action: &str, reason: String| {
-            CommandError::text(format!("ERR Error {action}: {reason}"))
-        };
-        host.compile(&program).map_err(|reason| load_error("compiling function", reason))?;
-        let registered = host.load(&program);
-        let registered =
-            registered.map_err(|reason| load_error("registering functions", reason))?;
+        let registered = loader.load(&script(ScriptKind::Library, ScriptFlags::NONE))?;
         if registered.is_empty() {
             return Err(NO_FUNCTIONS);
         }

@@ -1,8 +1,8 @@
 //! Redis Functions: the libraries loaded by `FUNCTION LOAD`.
 //!
 //! Loading a library runs its source once, in an environment that offers little more than
-//! `redis.register_function`. The registered functions depend only on the source, so snapshots,
-//! digests and `FUNCTION DUMP` store nothing else. Libraries are ordered by name, which makes
+//! `redis.register_function`. The leader records the registered functions in a [`Manifest`],
+//! which the log and snapshots store with the source. Libraries are ordered by name, which makes
 //! `FUNCTION LIST` identical on all replicas regardless of load order.
 //!
 //! A [`Change`] is applied to a copy, which replaces the original only on success. The copy is
@@ -23,6 +23,7 @@
 mod change;
 mod dry_run;
 mod library;
+mod manifest;
 mod persist;
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -33,8 +34,10 @@ use alloc::vec::Vec;
 pub(crate) use self::change::{Change, ChangeReply};
 pub use self::dry_run::FunctionDryRun;
 pub(crate) use self::library::Library;
+use self::manifest::LibraryLoader;
+pub(crate) use self::manifest::{Manifest, ManifestBuilder};
 use crate::error::Result;
-use crate::scripting::{Script, ScriptHost};
+use crate::scripting::Script;
 
 /// Maximum number of names kept in `deletes_awaiting_request`.
 const DELETES_AWAITING_REQUEST_MAX: usize = 1000;
@@ -45,7 +48,7 @@ pub(crate) struct Functions {
     libraries: BTreeMap<String, Rc<Library>>,
     /// All functions by lowercase name, since function names are case-insensitive.
     by_name: BTreeMap<String, Rc<Script>>,
-    /// Sources restored from a snapshot, waiting for a script host to load them.
+    /// Sources from a snapshot or an RDB file without a manifest, waiting for a script host.
     pending_sources: Vec<Vec<u8>>,
     /// Version of the cluster-wide library set that this shard has applied, or 0 if none.
     version: u64,
@@ -151,7 +154,7 @@ impl Functions {
         version: u64,
         is_local_origin: bool,
         sources: impl Iterator<Item = &'a [u8]>,
-        host: &mut dyn ScriptHost,
+        loader: &mut dyn LibraryLoader,
     ) -> Result<bool> {
         if version <= self.version {
             return Ok(false);
@@ -175,7 +178,7 @@ impl Functions {
             }
             next.install(match existing {
                 Some(existing) => Library::clone(existing),
-                None => header.load(host)?,
+                None => header.load(loader)?,
             })?;
         }
         let deleted = self.libraries.keys().filter(|name| !next.libraries.contains_key(*name));

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! 0xF5 source                    one per library, in Redis's format, ordered by name
+//! quoris-functions-manifest      the functions of all libraries; see `Manifest`
 //! quoris-functions-version       version of the cluster-wide library set, in decimal
 //! quoris-functions-unasked       one name in `loads_awaiting_request`
 //! quoris-functions-departed      one name in `deletes_awaiting_request`
@@ -13,10 +14,12 @@
 use alloc::string::{String, ToString as _};
 use alloc::vec::Vec;
 
-use super::{Functions, library::LibraryHeader};
-use crate::rdb::{FUNCTION, RdbError, save_string};
-use crate::scripting::ScriptHost;
+use super::library::{Function, LibraryHeader};
+use super::{Functions, LibraryLoader, Manifest, ManifestBuilder};
+use crate::rdb::{FUNCTION, Input, RdbError, save_string};
+use crate::scripting::{RegisteredFunction, ScriptHost};
 
+const MANIFEST: &str = "quoris-functions-manifest";
 const VERSION: &str = "quoris-functions-version";
 const LOAD_AWAITING_REQUEST: &str = "quoris-functions-unasked";
 const DELETE_AWAITING_REQUEST: &str = "quoris-functions-departed";
@@ -30,8 +33,25 @@ impl Functions {
         }
     }
 
-    /// Emits the cluster synchronization state as auxiliary fields.
+    fn manifest(&self) -> Manifest {
+        let mut manifest = Manifest::default();
+        for library in self.libraries() {
+            let describe = |Function { name, description, script }: &Function| RegisteredFunction {
+                name: name.clone(),
+                description: description.clone(),
+                flags: script.flags,
+            };
+            let sha = library.functions[0].script.sha;
+            manifest.insert(sha, library.functions.iter().map(describe).collect());
+        }
+        manifest
+    }
+
+    /// Emits the manifest and the cluster synchronization state as auxiliary fields.
     pub(crate) fn save_fields(&self, emit: &mut dyn FnMut(&str, &[u8])) {
+        if !self.libraries.is_empty() {
+            emit(MANIFEST, &self.manifest().encode());
+        }
         if self.version > 0 {
             emit(VERSION, self.version.to_string().as_bytes());
         }
@@ -43,12 +63,16 @@ impl Functions {
             .for_each(|name| emit(DELETE_AWAITING_REQUEST, name.as_bytes()));
     }
 
-    /// Loads an auxiliary field. Returns false if the field is not about functions.
+    /// Loads an auxiliary field, after the libraries have been queued. Returns false if the field is not about functions.
     ///
     /// # Errors
     /// Fails if the value is not in the format that [`Functions::save_fields`] writes.
     pub(crate) fn load_field(&mut self, name: &str, value: &[u8]) -> Result<bool, RdbError> {
         const CORRUPT: RdbError = RdbError::Corrupt("function metadata field");
+        if name == MANIFEST {
+            self.install_pending(&mut Manifest::read(Input::new(value))?).map_err(|_| CORRUPT)?;
+            return Ok(true);
+        }
         if !matches!(name, VERSION | LOAD_AWAITING_REQUEST | DELETE_AWAITING_REQUEST) {
             return Ok(false);
         }
@@ -61,23 +85,28 @@ impl Functions {
         Ok(true)
     }
 
-    /// Queues a library from a snapshot. It becomes callable after [`Functions::load_pending`].
+    /// Queues a library from a snapshot. It becomes callable with the manifest field, or
+    /// after [`Functions::load_pending`].
     pub(crate) fn restore(&mut self, source: &[u8]) {
         self.pending_sources.push(source.to_vec());
     }
 
-    /// Loads the libraries queued by [`Functions::restore`].
+    /// Runs the queued libraries, which a snapshot without a manifest has left.
     ///
     /// # Panics
     /// Panics if a library fails to load. It loaded when its log entry was applied, so continuing
     /// without it would make this replica diverge.
     pub(crate) fn load_pending(&mut self, host: &mut dyn ScriptHost) {
+        let result = self.install_pending(&mut ManifestBuilder::new(host));
+        result.expect("a previously loaded library must load again");
+    }
+
+    fn install_pending(&mut self, loader: &mut dyn LibraryLoader) -> crate::Result {
         let loads_awaiting_request = core::mem::take(&mut self.loads_awaiting_request);
         for source in core::mem::take(&mut self.pending_sources) {
-            let loaded = LibraryHeader::parse(&source).and_then(|header| header.load(host));
-            let installed = loaded.and_then(|library| self.install(library));
-            installed.expect("a previously loaded library must load again");
+            self.install(LibraryHeader::parse(&source)?.load(loader)?)?;
         }
         self.loads_awaiting_request = loads_awaiting_request;
+        Ok(())
     }
 }

@@ -1,7 +1,7 @@
 //! Translates applied writes into the replication stream for Redis replicas (redis-server or
 //! valkey-server attached with PSYNC).
 //!
-//! The effect of a request can depend on the log entry's time and random seed, on script logic and
+//! The effect of a request can depend on the log entry's time and random seed and
 //! on expiration, so requests cannot simply be forwarded. While a [`ReplicationStream`] exists,
 //! every write goes through [`run`], which propagates its effect according to the command's
 //! [`Strategy`]:
@@ -75,16 +75,8 @@ pub(crate) fn run(
     let Run::Write(handler) = command.run else {
         unreachable!("only write commands are propagated")
     };
-    if !cx.in_script {
-        cx.effects.replication.allow_for_request(&args);
-    }
+    cx.effects.replication.allow_for_request(&args);
     let strategy = Strategy::for_command(command, &args);
-    if matches!(strategy, Strategy::ScriptEffects) {
-        cx.effects.replication.begin_transaction();
-        let result = handler(cx, args, reply);
-        end_transaction(cx);
-        return result;
-    }
     if strategy.needs_expired_deleted() {
         propagate_expired_keys(cx, command, &args);
     }
@@ -107,7 +99,7 @@ pub(crate) fn run(
         return result;
     }
     match strategy {
-        Strategy::Skip | Strategy::Functions | Strategy::ScriptEffects => {}
+        Strategy::Skip | Strategy::Functions => {}
         _ if result.is_err() => values::propagate_modified(cx, command, &args),
         Strategy::Verbatim | Strategy::BlindWrite => {
             cx.effects.replication.propagate_verbatim(cx.db, &args)

@@ -24,8 +24,6 @@ pub(super) enum Strategy {
     Rewritten(fn(&mut WriteCx<'_>, &Args<'_>)),
     /// As other commands, which this function produces from the arguments and the encoded reply.
     FromReply(fn(&mut WriteCx<'_>, &Args<'_>, &[u8])),
-    /// As the commands that the script calls, in one transaction.
-    ScriptEffects,
     /// As the complete set of function libraries.
     Functions,
     /// Not propagated, because it affects only the shard's own state.
@@ -104,8 +102,7 @@ fn for_stream_command(name: &str) -> Strategy {
 
 fn for_server_command(name: &str, args: &Args<'_>) -> Strategy {
     match name {
-        "eval" | "evalsha" | "fcall" => Strategy::ScriptEffects,
-        "quoris.functions" => Strategy::Functions,
+        "quoris.function" | "quoris.libraries" => Strategy::Functions,
         _ if is(args.get(0), "function") => Strategy::Functions,
         _ if is(args.get(0), "script") || name.starts_with("quoris.") => Strategy::Skip,
         _ => for_data_command(name, args),

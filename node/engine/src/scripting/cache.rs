@@ -2,13 +2,15 @@
 //!
 //! Scripts added by `SCRIPT LOAD` are *pinned*: they stay until `SCRIPT FLUSH`. Applications that
 //! interpolate values into the source create many `EVAL` scripts, so only the 500 most recently
-//! used are kept, as in Redis 7.4 and later. Recency is a use counter, not a time, so every replica
-//! evicts the same script.
+//! used are kept, as in Redis 7.4 and later. Only the node that runs a script knows its recency, so
+//! the log names the scripts to evict.
 //!
 //! Besides the replicated cache, each node has a *local* one for scripts that reached it only
 //! through reads.
 
 use alloc::rc::Rc;
+use alloc::vec::Vec;
+use core::cell::Cell;
 
 use super::{Script, ScriptFlags, Sha};
 use indexmap::IndexMap;
@@ -42,17 +44,18 @@ impl core::hash::Hasher for IdentityHasher {
 #[derive(Clone, Debug)]
 pub(crate) struct CachedScript {
     pub script: Rc<Script>,
-    /// Sequence number of the last use, or 0 if added by `SCRIPT LOAD` and never evicted.
-    pub last_use: u64,
+    /// Whether `SCRIPT LOAD` added it, so that it is never evicted.
+    pub is_pinned: bool,
+    /// Sequence number of the last use on this node. Not replicated.
+    last_use: Cell<u64>,
 }
 
 /// Scripts by SHA-1, in insertion order.
 #[derive(Debug, Default)]
 pub(crate) struct ScriptCache {
     scripts: IndexMap<Sha, CachedScript, ShaBuildHasher>,
-    eval_count: usize,
     /// The last sequence number assigned.
-    use_counter: u64,
+    use_counter: Cell<u64>,
     /// Whether a `no-writes` script was ever added.
     may_have_no_writes_script: bool,
 }
@@ -70,62 +73,57 @@ impl ScriptCache {
 
     /// Returns whether the script was added by `SCRIPT LOAD` rather than `EVAL`.
     pub(crate) fn is_pinned(&self, sha: &Sha) -> bool {
-        self.scripts.get(sha).is_some_and(|cached| cached.last_use == 0)
+        self.scripts.get(sha).is_some_and(|cached| cached.is_pinned)
     }
 
     /// The total size of the scripts added by `SCRIPT LOAD`.
     pub(crate) fn pinned_bytes(&self) -> usize {
-        let pinned = self.iter().filter(|cached| cached.last_use == 0);
+        let pinned = self.iter().filter(|cached| cached.is_pinned);
         pinned.map(|cached| cached.script.source.len()).sum()
     }
 
     /// Looks up a script and marks it as recently used.
-    pub(crate) fn touch(&mut self, sha: &Sha) -> Option<Rc<Script>> {
-        let cached = self.scripts.get_mut(sha)?;
-        if cached.last_use > 0 {
-            self.use_counter += 1;
-            cached.last_use = self.use_counter;
-        }
+    pub(crate) fn touch(&self, sha: &Sha) -> Option<Rc<Script>> {
+        let cached = self.scripts.get(sha)?;
+        cached.last_use.set(self.next_use());
         Some(cached.script.clone())
+    }
+
+    fn next_use(&self) -> u64 {
+        self.use_counter.update(|count| count + 1);
+        self.use_counter.get()
     }
 
     /// Adds a script that is never evicted.
     pub(crate) fn insert_pinned(&mut self, script: Rc<Script>) {
-        let sha = script.sha;
-        self.may_have_no_writes_script |= script.flags.has(ScriptFlags::NO_WRITES);
-        if let Some(replaced) = self.scripts.insert(sha, CachedScript { script, last_use: 0 }) {
-            self.eval_count -= usize::from(replaced.last_use > 0);
-        }
+        self.insert(script, true);
     }
 
-    /// Adds a new `EVAL` script, evicting the least recently used one if there are too many.
-    pub(crate) fn insert_evaluated(&mut self, script: Rc<Script>) {
-        self.use_counter += 1;
-        self.restore(script, self.use_counter);
-        if self.eval_count > EVAL_SCRIPTS_MAX {
-            self.evict_oldest();
+    /// Returns the least recently used `EVAL` scripts that must make room for another one.
+    pub(crate) fn victims(&self) -> Vec<Sha> {
+        let mut evaluated: Vec<_> = self.iter().filter(|cached| !cached.is_pinned).collect();
+        let mut bytes: usize = evaluated.iter().map(|cached| cached.script.source.len()).sum();
+        let mut victims = Vec::new();
+        while evaluated.len() >= EVAL_SCRIPTS_MAX || bytes > EVAL_BYTES_MAX {
+            let oldest = (0..evaluated.len()).min_by_key(|index| evaluated[*index].last_use.get());
+            let script =
+                &evaluated.swap_remove(oldest.expect("the cache is over its limit")).script;
+            bytes -= script.source.len();
+            victims.push(script.sha);
         }
+        victims
     }
 
-    /// Evicts `EVAL` scripts until their sources fit the size limit. Call it before an insertion.
-    pub(crate) fn enforce_size_limit(&mut self) {
-        let evaluated = self.scripts.values().filter(|cached| cached.last_use > 0);
-        let mut bytes: usize = evaluated.map(|cached| cached.script.source.len()).sum();
-        while bytes > EVAL_BYTES_MAX {
-            bytes -= self.evict_oldest();
+    /// Evicts `victims` and adds a new `EVAL` script.
+    pub(crate) fn insert_evaluated(
+        &mut self,
+        script: Rc<Script>,
+        victims: impl IntoIterator<Item = Sha>,
+    ) {
+        for sha in victims {
+            self.scripts.shift_remove(&sha);
         }
-    }
-
-    /// Evicts the least recently used `EVAL` script and returns the length of its source.
-    fn evict_oldest(&mut self) -> usize {
-        let evaluated = self.scripts.values().enumerate().filter(|(_, cached)| cached.last_use > 0);
-        let (oldest, cached) = evaluated
-            .min_by_key(|(_, cached)| cached.last_use)
-            .expect("the cache is over its limit");
-        let len = cached.script.source.len();
-        self.scripts.shift_remove_index(oldest);
-        self.eval_count -= 1;
-        len
+        self.insert(script, false);
     }
 
     /// `SCRIPT LOAD` into a node's local cache. Beyond the size limit, the script can be evicted.
@@ -141,17 +139,14 @@ impl ScriptCache {
     /// Adds an evictable script to a node's local cache.
     pub(crate) fn insert_evaluated_local(&mut self, script: Rc<Script>) {
         if self.touch(&script.sha).is_none() {
-            self.enforce_size_limit();
-            self.insert_evaluated(script);
+            self.insert_evaluated(script, self.victims());
         }
     }
 
-    /// Adds a script from a snapshot.
-    pub(crate) fn restore(&mut self, script: Rc<Script>, last_use: u64) {
-        self.use_counter = self.use_counter.max(last_use);
+    fn insert(&mut self, script: Rc<Script>, is_pinned: bool) {
         self.may_have_no_writes_script |= script.flags.has(ScriptFlags::NO_WRITES);
-        self.eval_count += usize::from(last_use > 0);
-        self.scripts.insert(script.sha, CachedScript { script, last_use });
+        let last_use = Cell::new(self.next_use());
+        self.scripts.insert(script.sha, CachedScript { script, is_pinned, last_use });
     }
 
     /// All scripts, in order.
@@ -177,16 +172,16 @@ mod tests {
         let mut cache = ScriptCache::default();
         cache.insert_pinned(script(0));
         for number in 1..=EVAL_SCRIPTS_MAX {
-            cache.insert_evaluated(script(number));
+            cache.insert_evaluated(script(number), cache.victims());
         }
         assert!(cache.touch(&script(1).sha).is_some());
-        cache.insert_evaluated(script(1000));
+        cache.insert_evaluated(script(1000), cache.victims());
         assert!(cache.get(&script(2).sha).is_none(), "the least recently used script is evicted");
         for kept in [0, 1, 3, 1000] {
             assert!(cache.get(&script(kept).sha).is_some(), "{kept}");
         }
         cache.insert_pinned(script(3));
-        cache.insert_evaluated(script(1001));
+        cache.insert_evaluated(script(1001), cache.victims());
         assert_eq!(
             cache.iter().len(),
             EVAL_SCRIPTS_MAX + 2,

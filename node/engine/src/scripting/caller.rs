@@ -1,8 +1,4 @@
 //! The ACL user on whose behalf a script runs, if that user is restricted.
-//!
-//! Inside a log entry, permissions must be the same on every replica, whatever its current user
-//! table says. The leader therefore writes the caller's permissions into the entry before the
-//! script, with every command listed by name.
 
 use alloc::format;
 use alloc::rc::Rc;
@@ -43,45 +39,5 @@ impl Caller {
             CommandError::text(format!("{ACL_DENIED_PREFIX}{}", denial.message(&self.name, entry)))
         })?;
         self.permissions.check_pattern_options(resolved_command, args)
-    }
-}
-
-/// Tracks the ACL user for the following scripts of a log entry.
-#[derive(Default)]
-pub(crate) struct CallerState {
-    current: Option<Rc<Caller>>,
-    /// The last decoded caller and its encoding. Consecutive entries usually have the same one.
-    cached: Option<(Vec<Vec<u8>>, Rc<Caller>)>,
-}
-
-impl CallerState {
-    /// Returns the caller of the next script, or `None` if it is unrestricted.
-    pub(crate) fn current(&self) -> Option<Rc<Caller>> {
-        self.current.clone()
-    }
-
-    /// Makes the following scripts unrestricted.
-    #[inline]
-    pub(crate) fn clear(&mut self) {
-        self.current = None;
-    }
-
-    /// Sets the caller from a user name followed by the output of [`Permissions::encode`].
-    pub(crate) fn set<'a>(
-        &mut self,
-        args: impl Iterator<Item = &'a [u8]> + Clone,
-        catalog: &CommandCatalog,
-    ) {
-        let cached = self.cached.as_ref().filter(|(encoded, _)| args.clone().eq(encoded.iter()));
-        if let Some((_, caller)) = cached {
-            self.current = Some(caller.clone());
-            return;
-        }
-        let mut rest = args.clone();
-        let Some(name) = rest.next() else { return self.clear() };
-        let permissions = Rc::new(Permissions::decode(rest, catalog));
-        let caller = Rc::new(Caller { name: name.to_vec(), permissions });
-        self.cached = Some((args.map(<[u8]>::to_vec).collect(), caller.clone()));
-        self.current = Some(caller);
     }
 }

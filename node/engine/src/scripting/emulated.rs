@@ -1,6 +1,4 @@
-//! Deterministic versions of the connection and node commands that scripts may call.
-
-use alloc::vec::Vec;
+//! The connection and node commands that behave differently when a script calls them.
 
 use quoris_resp::Writer;
 
@@ -10,11 +8,6 @@ use crate::error::{
     DB_OUT_OF_RANGE, MUST_BE_POSITIVE, NOT_INTEGER, OUT_OF_RANGE, Result, TIMEOUT_NEGATIVE,
     TIMEOUT_NOT_INTEGER,
 };
-use crate::keyspace::Entry;
-use crate::rdb::save_value;
-
-/// Approximate overhead of an entry in addition to its key and value.
-const ENTRY_OVERHEAD_BYTES: usize = 24;
 
 /// A command that is emulated for scripts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,8 +21,6 @@ pub(super) enum EmulatedCommand {
     Time,
     Wait,
     WaitAof,
-    /// `MEMORY USAGE` in a log entry, where all replicas must return the same value.
-    MemoryUsage,
     /// `READONLY`, `READWRITE` and `ASKING`. They do nothing, because a script's commands are not
     /// redirected.
     RoutingHint,
@@ -77,28 +68,6 @@ pub(super) fn time(now_ms: u64, reply: &mut Writer<'_>) {
 pub(super) fn select(args: &Args<'_>, database_count: u16) -> Result<u16> {
     let number = quoris_resp::parse_i64(&args[1]).ok_or(NOT_INTEGER)?;
     u16::try_from(number).ok().filter(|number| *number < database_count).ok_or(DB_OUT_OF_RANGE)
-}
-
-/// Channel and message of a `PUBLISH`.
-pub(super) fn publish_args(args: &Args<'_>) -> (Vec<u8>, Vec<u8>) {
-    (args[1].to_vec(), args[2].to_vec())
-}
-
-/// Whether a request is `MEMORY USAGE key`, with or without options.
-pub(super) fn is_memory_usage(args: &Args<'_>) -> bool {
-    let arg_is = |index: usize, name: &[u8]| {
-        args.try_get(index).is_some_and(|arg| arg.eq_ignore_ascii_case(name))
-    };
-    arg_is(0, b"memory") && arg_is(1, b"usage") && args.len() > 2
-}
-
-/// Writes the reply to `MEMORY USAGE`, based on the serialized size, which is equal on all
-/// replicas.
-pub(super) fn memory_usage(entry: Option<&Entry>, reply: &mut Writer<'_>) {
-    let Some(entry) = entry else { return reply.null() };
-    let mut bytes = Vec::new();
-    save_value(entry, &mut bytes);
-    reply.count(ENTRY_OVERHEAD_BYTES + entry.key().len() + bytes.len());
 }
 
 /// Writes the reply to `WAIT`. A script cannot block, so it is always 0.

@@ -1,23 +1,25 @@
 //! Callbacks from running scripts into the node.
-//!
-//! A script that may write runs on every replica, so it must not observe node-local state such as
-//! `INFO`, `SLOWLOG` or key access times. If it requests such state before it has changed anything,
-//! it is aborted on all replicas: every further call fails, and [`EntryApplier::needs_node_state`]
-//! returns true. The node that received the request then reruns the script as a read. A script that
-//! has already written gets an error instead.
-//!
-//! [`EntryApplier::needs_node_state`]: crate::EntryApplier::needs_node_state
 
 use quoris_resp::Writer;
 
 use crate::command::Args;
 use crate::error::{CommandError, Result};
 
-/// Implemented by the node to observe the commands that scripts call, and to execute node commands
-/// for read-only scripts.
+/// Implemented by the node to observe the commands that scripts call, and to execute the node
+/// commands among them.
 pub trait ScriptHooks {
-    /// The [`memory_limit`](super::memory_limit) of scripts that run on this node only, in bytes.
+    /// The [`memory_limit`](super::memory_limit) of a script that starts now, in bytes.
     fn script_memory_limit(&self) -> usize;
+
+    /// Notes that the script has written about `bytes` more, and returns whether it may go on. A
+    /// script with the `allow-oom` flag may exceed `maxmemory`, but not the memory of the process.
+    fn admits_writes(&self, bytes: usize, allows_oom: bool) -> bool;
+
+    /// Returns whether the script that has just ended was stopped by the node.
+    fn was_stopped(&self) -> bool;
+
+    /// Returns the number of this node's subscriptions that match a channel.
+    fn subscriber_count(&self, channel: &[u8], sharded: bool) -> usize;
 
     /// Returns whether the calls of the script that is starting should be reported.
     fn is_observing(&self) -> bool;
@@ -50,6 +52,4 @@ pub enum ReadOnlyReason {
     Declared,
     /// The node is not the leader.
     NotLeader,
-    /// It is being rerun because it needs node-local state.
-    NeedsNodeState,
 }

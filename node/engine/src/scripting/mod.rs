@@ -1,17 +1,16 @@
 //! The script cache, and the interface between the engine and the script runtime.
 //!
-//! The engine has no Lua interpreter. It holds the script cache, which is replicated state: `EVAL`
-//! and `SCRIPT LOAD` add to it when their log entry is applied, so `EVALSHA` works on every
-//! replica, after a failover and after a restore from a snapshot. To run a script, the engine calls
-//! a [`ScriptHost`] and passes it a [`ScriptContext`], through which the script executes commands.
+//! The engine has no Lua interpreter. It holds the script cache, which is replicated state, so
+//! `EVALSHA` works after a failover and after a restore from a snapshot. To run a script, it calls a
+//! [`ScriptHost`] and passes it a [`ScriptContext`], through which the script executes commands.
 //!
-//! A script that may write runs in a log entry on every replica. The host must therefore be a
-//! deterministic function of its inputs: source, keys, arguments, command replies and
-//! [`ScriptContext::now_ms`]. It may cache compiled code, which can be derived again.
+//! A script runs on one node, and never while the log is applied. One that may write runs on the
+//! leader in a [`SpeculativeEntry`](crate::SpeculativeEntry), which records its write commands for
+//! the other replicas.
 //!
 //! ```text
-//! EVAL     log entry ──► WriteCx ──► ScriptHost::run ──► ScriptContext::call ──► handlers
-//! EVAL_RO  read      ──► ReadCx  ──► ScriptHost::run ──► ScriptContext::call ──► read handlers
+//! EVAL     ScriptCx ──► ScriptHost::run ──► ScriptContext::call ──► handlers, and the record
+//! EVAL_RO  ReadCx   ──► ScriptHost::run ──► ScriptContext::call ──► read handlers
 //! ```
 
 mod cache;
@@ -34,7 +33,6 @@ use core::cell::{OnceCell, RefCell};
 use quoris_resp::{Protocol, Writer};
 
 pub(crate) use cache::ScriptCache;
-pub(crate) use caller::CallerState;
 pub use caller::{ACL_DENIED_PREFIX, Caller};
 pub(crate) use calls::{ReadDispatcher, ReadScriptState, WriteDispatcher};
 pub use hooks::{ReadOnlyReason, ScriptHooks};
@@ -165,8 +163,7 @@ pub fn memory_limit(headroom: u64) -> usize {
 
 /// Runs scripts: one per engine.
 pub trait ScriptHost {
-    /// Sets the [`memory_limit`] for the calls that follow. In an entry it comes from the log, so
-    /// it is the same on every replica.
+    /// Sets the [`memory_limit`] for the calls that follow.
     fn set_memory_limit(&mut self, bytes: usize);
 
     /// Compiles a script without running it.
@@ -175,8 +172,7 @@ pub trait ScriptHost {
     /// Returns the compiler's message, starting with the location (`user_script:1: …`).
     fn compile(&mut self, script: &Rc<Script>) -> Result<(), String>;
 
-    /// Runs a compiled library and returns the functions it registers. The result must depend only
-    /// on the source.
+    /// Runs a compiled library and returns the functions it registers.
     ///
     /// # Errors
     /// Returns the error that the library raised.
@@ -217,25 +213,15 @@ pub trait ScriptContext {
     /// of more than `limit` bytes is replaced by an error.
     fn call(&mut self, args: Args<'_>, protocol: Protocol, limit: usize, reply: &mut Vec<u8>);
 
-    /// Whether the script may write, and so runs on every replica.
-    fn may_write(&self) -> bool;
-
     /// Returns whether the caller's ACL allows a command, for `redis.acl_check_cmd`. `None` if the
     /// command is unknown.
     fn permits(&self, args: &Args<'_>) -> Option<bool>;
 
-    /// Returns the script's random seed. It is the same on every replica if the script writes.
+    /// Returns the script's random seed.
     fn seed(&self) -> u64;
 
     /// Returns the script's fixed time, in milliseconds since the Unix epoch.
     fn now_ms(&self) -> u64;
-
-    /// Returns whether Lua numbers are passed to commands with 17 significant digits, as in older
-    /// engine versions, instead of the shortest round-trip form.
-    fn uses_17_digit_numbers(&self) -> bool;
-
-    /// Returns the step limit for a script that cannot be killed.
-    fn steps_max(&self) -> u64;
 
     /// Reports an error in the script's reply, for statistics. `from_command` means that a command
     /// produced it.
@@ -247,15 +233,12 @@ pub trait ScriptContext {
 pub(crate) struct Scripting {
     /// Replicated.
     pub cache: ScriptCache,
-    /// Scripts that reached this node only through reads. Not replicated, so log entries must not
-    /// depend on it.
+    /// Scripts that reached this node only through reads. Not replicated.
     pub local_cache: RefCell<ScriptCache>,
     /// Replicated.
     pub functions: Functions,
     /// State of the script that is running as a read.
     pub reads: ReadScriptState,
-    /// The ACL user of the scripts in the current log entry.
-    pub callers: CallerState,
     /// All commands, including those outside the engine.
     catalog: OnceCell<Rc<CommandCatalog>>,
     /// Callbacks into the node.
@@ -293,20 +276,20 @@ impl Scripting {
     /// Borrows the host until the guard is dropped. Scripts cannot call scripts, so borrows never
     /// nest.
     pub(crate) fn borrow_host(&self) -> Result<HostGuard<'_>> {
-        let mut host = self.host.borrow_mut().take().ok_or(NO_HOST)?;
+        Ok(HostGuard { cell: &self.host, host: Some(self.take_host()?) })
+    }
+
+    /// Takes the host, so that it can run while the engine is not borrowed. The caller must pass it
+    /// to [`Scripting::return_host`].
+    pub(crate) fn take_host(&self) -> Result<Box<dyn ScriptHost>> {
+        let mut host = self.host.take().ok_or(NO_HOST)?;
         let hooks = self.hooks.as_ref();
         host.set_memory_limit(hooks.map_or(MEMORY_LIMIT_MAX, |hooks| hooks.script_memory_limit()));
-        Ok(HostGuard { cell: &self.host, host: Some(host) })
+        Ok(host)
     }
 
-    /// Takes the host for a write, which needs mutable access to the rest of the state. The caller
-    /// must call [`Scripting::check_in_host`].
-    pub(crate) fn check_out_host(&mut self) -> Result<Box<dyn ScriptHost>> {
-        self.host.get_mut().take().ok_or(NO_HOST)
-    }
-
-    pub(crate) fn check_in_host(&mut self, host: Box<dyn ScriptHost>) {
-        *self.host.get_mut() = Some(host);
+    pub(crate) fn return_host(&self, host: Box<dyn ScriptHost>) {
+        self.host.replace(Some(host));
     }
 
     /// Looks up a script for a read, in the replicated cache and then the local one.

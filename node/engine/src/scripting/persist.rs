@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! quoris-script-loaded      added by SCRIPT LOAD: the source
-//! quoris-script-evaluated   added by EVAL: the use counter at its last use (8 bytes), the source
+//! quoris-script-evaluated   added by EVAL: 8 unused bytes, the source
 //! ```
 //!
 //! Libraries of functions have records of their own: see [`crate::functions`].
@@ -20,9 +20,10 @@ impl Scripting {
     pub(crate) fn save(&self, emit: &mut dyn FnMut(&str, &[u8])) {
         for cached in self.cache.iter() {
             let source = &cached.script.source;
-            match cached.last_use {
-                0 => emit(LOADED, source),
-                last_use => emit(EVALUATED, &[&last_use.to_le_bytes(), &source[..]].concat()),
+            if cached.is_pinned {
+                emit(LOADED, source);
+            } else {
+                emit(EVALUATED, &[&[0; 8], &source[..]].concat());
             }
         }
         self.functions.save_fields(emit);
@@ -34,16 +35,12 @@ impl Scripting {
     /// Fails if the value is not in the format that [`Scripting::save`] writes.
     pub(crate) fn load(&mut self, name: &str, value: &[u8]) -> Result<bool, RdbError> {
         const CORRUPT: RdbError = RdbError::Corrupt("script");
-        let (last_use, source) = match name {
-            LOADED => (0, value),
-            EVALUATED => {
-                let (last_use, source) = value.split_first_chunk::<8>().ok_or(CORRUPT)?;
-                (u64::from_le_bytes(*last_use), source)
-            }
+        let parse = |source| Script::new(source).map(Rc::new).map_err(|_| CORRUPT);
+        match name {
+            LOADED => self.cache.insert_pinned(parse(value)?),
+            EVALUATED => self.cache.insert_evaluated(parse(value.get(8..).ok_or(CORRUPT)?)?, []),
             _ => return self.functions.load_field(name, value),
-        };
-        let script = Script::new(source).map_err(|_| CORRUPT)?;
-        self.cache.restore(Rc::new(script), last_use);
+        }
         Ok(true)
     }
 }

@@ -29,11 +29,6 @@ const OTHER_SLOT: CommandError =
     CommandError::fixed("ERR Script attempted to access keys that do not hash to the same slot");
 const NOT_LOCAL: CommandError =
     CommandError::fixed("ERR Script attempted to access a non local key in a cluster node");
-/// A script in a log entry called a command whose reply depends on the node.
-pub(super) const NODE_LOCAL_COMMAND: CommandError = CommandError::fixed(
-    "ERR the reply of this command depends on the node, so a script that writes cannot call \
-     it",
-);
 /// A script tried to write on a node that is not the leader.
 pub(crate) const READ_ONLY_REPLICA: CommandError =
     CommandError::fixed("READONLY You can't write against a read only replica.");
@@ -88,17 +83,16 @@ pub(super) fn resolve_call(
     table: &CommandTable,
     settings: &Settings,
     args: &Args<'_>,
-    in_log_entry: bool,
 ) -> Result<Option<&'static Command>> {
     let Some((_, command)) = table.find(&args[0]) else {
         return resolve_node_command(settings, args);
     };
-    let (container, command) = match command.run {
+    let command = match command.run {
         Run::Container(subcommands) => {
             let arg = args.try_get(1).ok_or(WRONG_ARITY)?;
-            (command.spec.name, find_subcommand(subcommands, arg).ok_or(UNKNOWN_COMMAND)?)
+            find_subcommand(subcommands, arg).ok_or(UNKNOWN_COMMAND)?
         }
-        _ => ("", command),
+        _ => command,
     };
     let flags = command.spec.flags;
     if flags.has(Flags::INTERNAL) {
@@ -108,13 +102,11 @@ pub(super) fn resolve_call(
         return Err(WRONG_ARITY);
     }
     if flags.has(Flags::NOSCRIPT) && !settings.allow_denied_script_commands
-        || matches!(command.run, Run::Node | Run::Container(_))
+        || matches!(command.run, Run::Node | Run::Container(_) | Run::Script(_))
     {
         return Err(NOT_ALLOWED);
     }
-    let reads_access_metadata =
-        container == "object" && matches!(command.spec.name, "idletime" | "freq");
-    Ok((!in_log_entry || !reads_access_metadata).then_some(command))
+    Ok(Some(command))
 }
 
 fn resolve_node_command(settings: &Settings, args: &Args<'_>) -> Result<Option<&'static Command>> {
@@ -134,12 +126,6 @@ fn resolve_node_command(settings: &Settings, args: &Args<'_>) -> Result<Option<&
     }
 }
 
-/// Returns whether a command that does not allocate was nevertheless rejected with `OOM` before
-/// [`REDIS_8_8_BEHAVIOR`](crate::version::REDIS_8_8_BEHAVIOR).
-pub(super) fn was_denyoom(command: &'static Command) -> bool {
-    matches!(command.spec.name, "hexpire" | "hpexpire" | "hexpireat" | "hpexpireat")
-}
-
 /// Returns the argument indexes of a request's keys.
 pub(super) fn key_indexes(command: &'static Command, args: &Args<'_>) -> Vec<usize> {
     let mut indexes = Vec::new();
@@ -154,8 +140,7 @@ pub(super) fn key_indexes(command: &'static Command, args: &Args<'_>) -> Vec<usi
 ///
 /// With a single shard, every key is local and there is no restriction. With several, the shard's
 /// log does not record which slots it owns. The request was routed here by the slot of its declared
-/// keys, so that is the only slot the script may access. Whether there are several shards is a
-/// replicated setting, because an entry must have the same result on every replica.
+/// keys, so that is the only slot the script may access.
 #[derive(Clone, Copy)]
 pub(super) struct SlotRestriction {
     /// The slot of the declared keys, if there are several shards.

@@ -53,6 +53,14 @@ impl ScriptFlags {
     pub fn names(self) -> impl Iterator<Item = &'static str> + Clone {
         Self::NAMES.iter().filter(move |(_, flag)| self.has(*flag)).map(|(name, _)| *name)
     }
+
+    pub(crate) const fn to_byte(self) -> u8 {
+        self.0
+    }
+
+    pub(crate) const fn from_byte(byte: u8) -> ScriptFlags {
+        ScriptFlags(byte)
+    }
 }
 
 /// Returns the flags of a script and the offset of the code after its shebang line.

@@ -403,10 +403,10 @@ impl Metadata {
 
     fn into_engine(self, keyspace: Keyspace) -> Result<Engine, RdbError> {
         let mut scripting = Scripting::default();
+        self.libraries.iter().for_each(|source| scripting.functions.restore(source));
         for (name, value) in &self.scripts {
             scripting.load(name, value)?;
         }
-        self.libraries.iter().for_each(|source| scripting.functions.restore(source));
         let mut engine = Engine::new(self.settings, Seeds { hash: keyspace.hasher().seed() });
         engine.keyspace = keyspace;
         engine.keyspace.set_slots(self.slots);

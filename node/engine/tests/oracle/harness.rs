@@ -76,7 +76,7 @@ pub struct Harness {
 
 impl Harness {
     pub fn new(product: Product, server: Server) -> Harness {
-        let session = Session::new(7);
+        let session = Session { checks_follower: true, ..Session::new(7) };
         let (pipelined, clock_stopped_at) = (VecDeque::new(), Instant::now());
         let (recorded, reply_cache, has_run_sort) = (None, None, false);
         Harness {
@@ -105,7 +105,7 @@ impl Harness {
         self.server.pipeline::<&str>(&setup);
         self.pipelined.clear();
         self.has_run_sort = false;
-        self.session = Session::new(7);
+        self.session = Session { checks_follower: true, ..Session::new(7) };
         self.session.engine = Engine::new(settings, Seeds { hash: [7; 16] });
         self.session.engine.set_script_host(Box::new(LuaHost::new()));
         self.session.protocol = if profile.resp3 { Protocol::Resp3 } else { Protocol::Resp2 };

@@ -1,9 +1,14 @@
 //! A test client that runs commands on one engine the way a node does: reads directly, and each
 //! write as a Raft log entry of its own.
 
+use std::rc::Rc;
+
 use quoris_engine::effects::Effect;
 use quoris_engine::error::OUT_OF_MEMORY;
-use quoris_engine::{Args, Engine, Interests, ReadParams, Run, Seeds, Settings, Stamp, VERSION};
+use quoris_engine::scripting::Caller;
+use quoris_engine::{
+    Args, Command, Engine, Interests, ReadParams, Run, Seeds, Settings, Stamp, VERSION,
+};
 use quoris_resp::{Protocol, Writer, split_words};
 use quoris_script::LuaHost;
 
@@ -43,6 +48,10 @@ pub struct Session {
     pub propagated: Vec<u8>,
     /// The memory budget of each write that gets one, and the limit of each reply, in bytes.
     pub limit: Option<usize>,
+    /// The ACL user of scripts, if it is restricted.
+    pub caller: Option<Rc<Caller>>,
+    /// Whether the writes of each script are applied to a copy of the engine and compared.
+    pub checks_follower: bool,
 }
 
 impl Session {
@@ -63,6 +72,8 @@ impl Session {
             changes: 0,
             propagated: Vec::new(),
             limit: None,
+            caller: None,
+            checks_follower: false,
         }
     }
 
@@ -105,13 +116,17 @@ impl Session {
 
     /// Runs a command given as a list of arguments.
     pub fn call(&mut self, command: &[&[u8]]) -> Reply {
+        self.call_with_effects(command).0
+    }
+
+    fn call_with_effects(&mut self, command: &[&[u8]]) -> (Reply, Vec<Effect>) {
         let (mut bytes, mut spans) = (Vec::new(), Vec::new());
         for arg in command {
             let start = bytes.len() as u32;
             spans.push(quoris_resp::Span { start, len: arg.len() as u32 });
             bytes.extend_from_slice(arg);
         }
-        self.run(Args::new(&bytes, &spans)).0
+        self.run(Args::new(&bytes, &spans))
     }
 
     fn run(&mut self, args: Args<'_>) -> (Reply, Vec<Effect>) {
@@ -120,6 +135,17 @@ impl Session {
             let number = quoris_resp::parse_i64(number).expect("the database should be a number");
             self.db = u16::try_from(number).expect("the database number should fit in 16 bits");
             return (Reply::Simple("OK".into()), Vec::new());
+        }
+        if args.get(0) == b"quoris.libraries" && args.try_get(3) == Some(b"@manifest") {
+            // A leader determines the manifest before it proposes the command.
+            return match self.engine.function_manifest(args.from(4)) {
+                Ok(manifest) => {
+                    let mut command: Vec<&[u8]> = args.from(0).collect();
+                    command[3] = &manifest;
+                    self.call_with_effects(&command)
+                }
+                Err(error) => (Reply::Error(error.as_str().into()), Vec::new()),
+            };
         }
         self.changes = 0;
         let mut out = Vec::new();
@@ -170,6 +196,7 @@ impl Session {
                     self.changes = finished.changes;
                     effects = finished.list;
                 }
+                Run::Script(_) => effects = self.run_script(command, args, &mut writer),
                 Run::Container(_) | Run::Node => panic!("not a command of the engine"),
             },
         }
@@ -177,6 +204,50 @@ impl Session {
         let (reply, rest) = Reply::decode(&out);
         assert!(rest.is_empty(), "one reply per command, but {} follows", quote(rest));
         (reply, effects)
+    }
+
+    /// Runs a script as a leader does, and checks that a follower without an interpreter reaches the
+    /// same state from the recorded writes.
+    fn run_script(
+        &mut self,
+        command: &'static Command,
+        args: Args<'_>,
+        reply: &mut Writer<'_>,
+    ) -> Vec<Effect> {
+        let Session { db, now_ms, seed, version: engine_version, interests, .. } = *self;
+        let stamp = Stamp { now_ms, seed, engine_version };
+        let is_traversed = self.engine.is_writing_snapshot() || self.engine.is_digesting();
+        let follower = (self.checks_follower && !is_traversed)
+            .then(|| Engine::restore(&self.engine.snapshot()));
+        let budget = self
+            .limit
+            .map(|limit| format!("quoris.budget {}", self.engine.charged_bytes() + limit as u64));
+        let (payload, mut effects) =
+            self.engine.execute_and_commit(stamp, interests, |entry, engine| {
+                if let Some(line) = budget {
+                    let (mut spans, mut bytes) = (Vec::new(), Vec::new());
+                    split_words(line.as_bytes(), &mut spans, &mut bytes)
+                        .expect("the line has no quotes");
+                    let (args, mut engine) = (Args::new(&bytes, &spans), engine.borrow_mut());
+                    let command = engine.resolve(&args).expect("the engine declares this command");
+                    entry.configure(&mut engine, command, args);
+                }
+                // The error has already been written as the reply.
+                let _ = entry.run(engine, (db, self.caller.clone()), command, args, reply);
+            });
+        let propagated = effects.replication.take();
+        if let Some(follower) = follower {
+            let mut follower = follower.expect("an engine should load its own snapshot");
+            let mut applier = follower.begin_entry(stamp, interests);
+            applier.run_payload(&payload).expect("the record should hold only writes");
+            let mut follower_effects = applier.finish();
+            assert_eq!(follower_effects.list, effects.list, "the effects of the follower");
+            assert_eq!(follower_effects.replication.take(), propagated, "the follower's stream");
+            assert_eq!(follower.digest(), self.engine.digest(), "the state of the follower");
+        }
+        self.propagated.extend(propagated);
+        (self.garbage, self.changes) = (effects.garbage.len(), effects.changes);
+        effects.list
     }
 
     fn apply_directive(&mut self, line: &str) {

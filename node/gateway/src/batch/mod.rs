@@ -11,8 +11,10 @@
 //! A transaction joins as a whole: one item for `EXEC`, followed by the items that it counts. In
 //! the payload, its writes are enclosed in `MULTI` and `EXEC` for readers of the log.
 //! The payload may also hold *internal commands*: the gateway adds them to set up state for later
-//! commands, such as the user of a script, and they have no client or reply.
+//! commands, such as a memory budget, and they have no client or reply.
 //!
+//! A batch with scripts is [executed](crate::scripts::execute) first, and its entry holds the writes
+//! that were recorded then instead of the payload.
 //!
 //! The offsets of all arguments are kept, so the proposer does not parse the entry again to apply
 //! it.
@@ -30,9 +32,9 @@ use tokio::time::Instant;
 
 pub(crate) use self::pending::{Failure, PendingBatches};
 use crate::observe::traces::BatchTimes;
+use crate::scripts::execute::Execution;
 use crate::session::Session;
 use crate::transactions::Transaction;
-use crate::users::SCRIPT_USER_COMMAND;
 
 /// A batch of this size is proposed even while another is in flight.
 pub(crate) const LARGE_BATCH_BYTES: usize = 1 << 20;
@@ -73,6 +75,12 @@ impl ItemKind {
     #[inline]
     pub(crate) fn is_logged(self) -> bool {
         matches!(self, ItemKind::Write | ItemKind::BlockedWrite)
+    }
+
+    /// Whether the item repeats a blocked command, which has already been counted.
+    #[inline]
+    pub(crate) fn is_retry(self) -> bool {
+        matches!(self, ItemKind::BlockedWrite | ItemKind::BlockedRead)
     }
 }
 
@@ -134,8 +142,10 @@ pub(crate) struct Batch {
     pub(crate) memory_budget: Option<u64>,
     /// Internal commands of the payload, each with the index of the item that it precedes.
     pub(crate) internal_commands: Vec<(u32, Item)>,
-    /// The last command that set the script caller; empty for an unrestricted one.
-    script_caller: Vec<u8>,
+    /// Whether an item uses the Lua interpreter.
+    pub(crate) has_scripts: bool,
+    /// The results of a batch with scripts, once it has been executed.
+    pub(crate) execution: Option<Execution>,
 }
 
 impl Batch {
@@ -156,24 +166,6 @@ impl Batch {
 
     pub(crate) fn payload_bytes(&self) -> usize {
         self.payload.len()
-    }
-
-    /// Whether scripts currently run as a restricted user.
-    pub(crate) fn has_restricted_caller(&self) -> bool {
-        !self.script_caller.is_empty()
-    }
-
-    /// Sets the user for the scripts that join from here on. `caller` is the encoded internal
-    /// command with registry index `command_index`, or `None` for an unrestricted user.
-    pub(crate) fn set_script_caller(&mut self, caller: Option<&[u8]>, command_index: u16) {
-        if self.script_caller == caller.unwrap_or_default() {
-            return;
-        }
-        self.script_caller = caller.unwrap_or_default().to_vec();
-        self.push_internal(command_index, |payload| match caller {
-            Some(caller) => payload.extend_from_slice(caller),
-            None => encode_command(payload, std::iter::once(SCRIPT_USER_COMMAND)),
-        });
     }
 
     /// Adds an internal command with registry index `command_index`. Its reply is discarded.
@@ -339,7 +331,7 @@ impl Batch {
         self.items.clear();
         self.client_ranges.clear();
         self.internal_commands.clear();
-        self.script_caller.clear();
+        (self.has_scripts, self.execution) = (false, None);
         (self.reserved_bytes, self.memory_budget) = (0, None);
         self.proposed = Bytes::new();
         self.times = None;

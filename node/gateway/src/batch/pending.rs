@@ -17,6 +17,8 @@ pub(crate) struct PendingBatches {
     /// The sum of [`Batch::request_bytes`] over `batches`.
     request_bytes: usize,
     last_tag: u64,
+    /// Whether a batch has been removed from `batches` while its scripts run.
+    is_executing: bool,
     /// Tags of timed-out batches. Their clients have been answered, but they may still be applied.
     in_doubt: BTreeSet<u64>,
     /// Emptied batches, kept for their allocations.
@@ -42,6 +44,19 @@ impl PendingBatches {
         };
         self.request_bytes -= batch.request_bytes();
         Some(batch)
+    }
+
+    /// Like [`PendingBatches::take`], but the batch still counts as in flight.
+    pub(crate) fn begin_execution(&mut self, tag: u64) -> Option<Batch> {
+        self.take(tag).inspect(|_| self.is_executing = true)
+    }
+
+    /// Puts back the batch from [`PendingBatches::begin_execution`].
+    pub(crate) fn end_execution(&mut self, tag: u64, batch: Batch) {
+        self.is_executing = false;
+        self.request_bytes += batch.request_bytes();
+        let index = self.batches.partition_point(|(other, _)| *other < tag);
+        self.batches.insert(index, (tag, batch));
     }
 
     /// Returns the total size of the requests in flight.
@@ -82,7 +97,7 @@ impl PendingBatches {
 
     /// Returns the number of batches in flight.
     pub(crate) fn len(&self) -> usize {
-        self.batches.len()
+        self.batches.len() + usize::from(self.is_executing)
     }
 
     /// Returns an empty batch, reusing a finished one if possible.

@@ -113,6 +113,10 @@ impl Gateway {
 
     /// Serves or schedules attempts for the waiters on keys that were signaled as ready.
     pub(crate) fn serve_ready_keys(&self) {
+        if !self.shard.engine.is_committed() {
+            // The keys are checked when the speculative entry commits.
+            return;
+        }
         let mut ready = self.blocked_clients.ready_keys.take();
         if ready.is_empty() {
             return;

@@ -143,7 +143,7 @@ fn resetstat(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result
     cx.gateway.shard.stats.reset();
     cx.gateway.shard.lazy_free.reset_stats();
     cx.gateway.shard.background_stats.reset();
-    cx.gateway.shard.engine.borrow().lookups().reset();
+    cx.gateway.shard.engine.borrow_uncommitted().lookups().reset();
     reply.ok();
     Ok(Outcome::Done)
 }
@@ -356,7 +356,7 @@ fn to_command_error(error: SetError) -> CommandError {
 
 /// Rejects changes to replicated settings, which only the leader can make.
 fn reject_replicated_change(gateway: &Gateway, change: &Change) -> Result<(), SetError> {
-    let engine = gateway.shard.engine.borrow();
+    let engine = gateway.shard.engine.borrow_uncommitted();
     let is_replicated =
         |name: &&str| change.includes(name) && engine.settings().get(name).is_some();
     let Some(name) = Settings::NAMES.into_iter().find(is_replicated) else { return Ok(()) };

@@ -66,10 +66,7 @@ const STATS: NodeCommand = NodeCommand::new(
 /// `MEMORY USAGE key [SAMPLES count]`
 const USAGE: NodeCommand = NodeCommand::reading(
     subcommand_spec("usage", "Returns the memory usage of a key and its value.")
-        .redis_difference(
-            "Exact regardless of `SAMPLES`, because collections track their size. In a script \
-         that may write, it is an estimate that is identical on every replica.",
-        )
+        .redis_difference("Exact regardless of `SAMPLES`, because collections track their size.")
         .sub_args(&[
             key("key").access(KeyAccess::PEEK),
             integer("count").after("SAMPLES").optional(),

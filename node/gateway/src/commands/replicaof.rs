@@ -106,7 +106,7 @@ fn replicaof(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Res
 
 /// Whether the node has no keys, no function libraries and no writes in flight.
 fn is_node_empty(gateway: &Gateway) -> bool {
-    let libraries = gateway.shard.engine.borrow().scripting_stats().libraries;
+    let libraries = gateway.shard.engine.borrow_uncommitted().scripting_stats().libraries;
     gateway.shard.key_count() == 0 && libraries == 0 && gateway.is_idle()
 }
 

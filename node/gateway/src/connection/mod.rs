@@ -185,7 +185,10 @@ impl Connection<'_> {
     #[inline]
     fn is_reading_while_parked(&self) -> bool {
         match self.session.park_reason() {
-            ParkReason::NotParked | ParkReason::Lease | ParkReason::Expiry => false,
+            ParkReason::NotParked
+            | ParkReason::Lease
+            | ParkReason::Expiry
+            | ParkReason::Speculation => false,
             ParkReason::Batch => self.session.block_state.borrow().is_first_attempt(),
             _ => true,
         }

@@ -7,7 +7,7 @@ use super::run::{Runner, StepResult};
 use crate::node_error;
 use crate::registry::{CommandEntry, MultiRole};
 use crate::session::ParkReason;
-use crate::users::{Context, SCRIPT_USER_COMMAND};
+use crate::users::Context;
 
 impl Runner<'_> {
     /// Rejects the command if the client may not run it. Returns `None` if it may.
@@ -40,22 +40,5 @@ impl Runner<'_> {
         let context = if is_in_multi { Context::Multi } else { Context::TopLevel };
         self.gateway.log_denied_command(session, entry, args, &denial, context);
         Some(self.reject(entry, &denial.error, output))
-    }
-
-    /// Makes the scripts that join the open batch (the next log entry) from here on run with this
-    /// client's permissions.
-    pub(super) fn set_script_caller(&self) {
-        let mut open_batch = self.gateway.open_batch.borrow_mut();
-        let user = self.session.user().filter(|user| !user.script_permissions.is_unrestricted());
-        if user.is_none() && !open_batch.has_restricted_caller() {
-            return;
-        }
-        let command_index = self.gateway.registry.index_of(SCRIPT_USER_COMMAND);
-        let command_index = command_index.expect("the engine declares this command");
-        let catalog = self.gateway.registry.catalog();
-        open_batch.set_script_caller(
-            user.as_ref().map(|user| user.script_user_command(catalog)),
-            command_index,
-        );
     }
 }

@@ -46,7 +46,7 @@ impl Runner<'_> {
         if request_bytes > LARGE_REQUEST_BYTES && self.has_oversized_element(entry, args) {
             return RouteDecision::Reject(error::OUT_OF_MEMORY);
         }
-        let engine = self.gateway.shard.engine.borrow();
+        let engine = self.gateway.shard.engine.borrow_uncommitted();
         let mut estimate = engine.estimate_growth(self.session.db.get(), entry.command, args);
         drop(engine);
         if entry.has(Flags::DENYOOM) {
@@ -108,7 +108,7 @@ impl Runner<'_> {
     }
 
     fn estimate(&self, transaction: &Transaction) -> Estimate {
-        let engine = self.gateway.shard.engine.borrow();
+        let engine = self.gateway.shard.engine.borrow_uncommitted();
         // Each estimate is relative to the applied state, so those for one key overlap.
         let mut by_key = BTreeMap::<_, u64>::new();
         let mut total = Estimate::default();
@@ -188,7 +188,7 @@ impl Gateway {
         if self.shard.engine_version() < version::RESOURCE_LIMITS {
             return;
         }
-        let charged = self.shard.engine.borrow().charged_bytes();
+        let charged = self.shard.engine.borrow_uncommitted().charged_bytes();
         let total = charged.saturating_add(self.shard.writable_bytes()).min(i64::MAX as u64);
         let mut open_batch = self.open_batch.borrow_mut();
         if open_batch.memory_budget.is_some_and(|budget| total <= budget + BUDGET_STEP_BYTES) {

@@ -46,7 +46,13 @@ impl Runner<'_> {
         !self.has_joined_batch
             && !self.session.time_committed.get()
             && self.decides_expiry()
-            && may_observe_expiry(&self.gateway.shard.engine.borrow(), entry, args, db, self.now_ms)
+            && may_observe_expiry(
+                &self.gateway.shard.engine.borrow_uncommitted(),
+                entry,
+                args,
+                db,
+                self.now_ms,
+            )
     }
 }
 

@@ -24,6 +24,7 @@ mod expiry;
 mod route;
 mod run;
 mod script;
+mod speculation;
 mod transaction;
 
 use std::rc::Rc;
@@ -73,10 +74,16 @@ pub(crate) fn process_input(
     let has_output = !output.is_empty();
     gateway.restore_output(session, output);
     let park_reason = if has_batch { ParkReason::Batch } else { park_reason };
-    session.time_committed.set(false);
+    if park_reason != ParkReason::Speculation {
+        session.time_committed.set(false);
+    }
     if !matches!(
         park_reason,
-        ParkReason::Lease | ParkReason::Expiry | ParkReason::Leader | ParkReason::InFlight
+        ParkReason::Lease
+            | ParkReason::Expiry
+            | ParkReason::Leader
+            | ParkReason::InFlight
+            | ParkReason::Speculation
     ) {
         session.leaderless_since.set(None);
     }
@@ -107,7 +114,12 @@ fn dispatch_commands(
         let state = &mut *session.input.borrow_mut();
         let parse_stop =
             chunk.parse(state, &limits, &gateway.registry, (input, offset), commands_max);
-        chunk.prepare(&gateway.shard.engine.borrow(), &gateway.registry, input, session.db.get());
+        chunk.prepare(
+            &gateway.shard.engine.borrow_uncommitted(),
+            &gateway.registry,
+            input,
+            session.db.get(),
+        );
         for parsed in chunk.parsed() {
             let reply_start = output.len();
             let step = runner.run_command(parsed, input, output);

@@ -27,7 +27,8 @@ impl Runner<'_> {
         self.check_memory(decision, entry, writes)
     }
 
-    /// Routes a command that is about to run. A read also waits for due expiries.
+    /// Routes a command that is about to run. A read also waits for uncommitted writes to its keys, and
+    /// for due expiries.
     #[inline(always)]
     #[expect(clippy::inline_always, reason = "measured: it runs for every request")]
     pub(super) fn route_to_run(
@@ -38,6 +39,13 @@ impl Runner<'_> {
         writes: bool,
     ) -> RouteDecision {
         match self.route_command(entry, args, first_slot, writes) {
+            RouteDecision::Execute
+                if !writes
+                    && self.is_speculative()
+                    && self.may_observe_speculation(entry, args) =>
+            {
+                self.wait(ParkReason::Speculation)
+            }
             RouteDecision::Execute if !writes => self.check_expiry(entry, args),
             decision => decision,
         }

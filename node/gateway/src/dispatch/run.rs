@@ -26,7 +26,7 @@ use crate::gateway::Gateway;
 use crate::node_error;
 use crate::observe::ExecutedCommand;
 use crate::registry::{CommandEntry, Keys, MultiRole, NodeCx, Outcome};
-use crate::scripts::ReadOnlyVariant;
+use crate::scripts::{ReadOnlyVariant, ScriptCall};
 use crate::session::{ParkReason, Session};
 
 /// How the pipeline continues after a command.
@@ -152,10 +152,10 @@ impl<'a> Runner<'a> {
         let variant = self.read_only_variant(entry, &args);
         let writes = match entry.command.run {
             Run::Read(_) if entry.handler.is_none() => false,
-            Run::Write(_) if self.gateway.is_cluster_wide(entry) => {
+            Run::Write(_) | Run::Script(_) if self.gateway.is_cluster_wide(entry) => {
                 return self.run_node_command(entry, args, output);
             }
-            Run::Write(_) => variant.is_none(),
+            Run::Write(_) | Run::Script(_) => variant.is_none(),
             _ => return self.run_node_command(entry, args, output),
         };
         match self.route_to_run(entry, &args, parsed.prepared.map(|key| key.slot), writes) {
@@ -167,7 +167,7 @@ impl<'a> Runner<'a> {
             return StepResult::ParkAndRetry(ParkReason::Paused);
         }
         if self.has_joined_batch && variant.is_some() {
-            // Run the script after the batch: it can yield there, but not inside an entry.
+            // The script needs no entry, so it runs after the batch.
             return StepResult::ParkAndRetry(ParkReason::Batch);
         }
         if (writes || self.has_joined_batch)
@@ -193,8 +193,8 @@ impl<'a> Runner<'a> {
         }
         self.command_count += 1;
         self.last_command = Some(command_index);
-        if let Some(variant) = variant {
-            return self.run_script(entry, variant, args, output);
+        if variant.is_some() {
+            return self.run_script(entry, args, output);
         }
         if !writes && !self.has_joined_batch {
             return self.execute_read(entry, args, output);
@@ -218,10 +218,8 @@ impl<'a> Runner<'a> {
         request: &Request<'_>,
         writes: bool,
     ) -> StepResult {
-        if writes && entry.read_variant.is_some() {
-            self.set_script_caller();
-        }
         let mut open_batch = self.gateway.open_batch.borrow_mut();
+        open_batch.has_scripts |= entry.uses_interpreter;
         let push = if writes { Batch::push_write } else { Batch::push_read };
         let first_item = open_batch.items.len();
         push(&mut open_batch, self.session, request);
@@ -248,7 +246,12 @@ impl<'a> Runner<'a> {
     ) -> Option<ReadOnlyVariant> {
         let command = entry.read_variant?;
         let is_declared = !entry.command.is_write()
-            || self.gateway.shard.engine.borrow().is_read_only_script(entry.command, args);
+            || self
+                .gateway
+                .shard
+                .engine
+                .borrow_uncommitted()
+                .is_read_only_script(entry.command, args);
         if is_declared {
             return Some(ReadOnlyVariant { command, reason: ReadOnlyReason::Declared });
         }
@@ -291,8 +294,11 @@ impl<'a> Runner<'a> {
             let group =
                 gateway.shard.try_group().expect("the group starts before the first client");
             let is_leader = gateway.accepts_writes(&group) && gateway.shard.can_serve();
-            let has_pending_expiry =
-                gateway.shard.engine.borrow().has_pending_expiry(session.db.get(), now_ms);
+            let has_pending_expiry = gateway
+                .shard
+                .engine
+                .borrow_uncommitted()
+                .has_pending_expiry(session.db.get(), now_ms);
             LeaderState {
                 is_leader,
                 has_lease: is_leader && group.can_read(now),
@@ -304,7 +310,7 @@ impl<'a> Runner<'a> {
     #[inline(always)]
     #[expect(clippy::inline_always, reason = "measured: it runs for every request")]
     /// Runs a top-level read. Blocks the client if it is an `XREAD BLOCK` that finds nothing.
-    fn execute_read(
+    pub(super) fn execute_read(
         &mut self,
         entry: &CommandEntry,
         args: Args<'_>,
@@ -335,7 +341,7 @@ impl<'a> Runner<'a> {
         // The slow log check happens when the client is served.
         let (session, db) = (self.session, self.session.db.get());
         self.gateway.after_command(&ExecutedCommand { session, entry, args, db, duration: None });
-        let engine = self.gateway.shard.engine.borrow();
+        let engine = self.gateway.shard.engine.borrow_uncommitted();
         let expiry_ms = self.gateway.expiry_ms(self.now_ms);
         let waiter = Waiter::new(entry, &args, db, (&engine, self.now, expiry_ms));
         self.gateway.block_client(self.session, waiter, None);
@@ -377,8 +383,12 @@ impl<'a> Runner<'a> {
         let mut reply = Writer::new(output, self.session.protocol.get()).with_limit(limit);
         let params = self.gateway.read_params(self.session, entry, db, self.now_ms);
         self.timer.before_command(entry);
-        let result =
-            self.gateway.shard.engine.borrow().read(params, entry.command, args, &mut reply);
+        let result = self.gateway.shard.engine.borrow_uncommitted().read(
+            params,
+            entry.command,
+            args,
+            &mut reply,
+        );
         let duration = self.timer.after_command(entry);
         if let Err(error) = result {
             self.gateway.stats.record_failed(entry.command_index);
@@ -387,7 +397,7 @@ impl<'a> Runner<'a> {
         duration
     }
 
-    /// Runs a read-only script to completion, without yielding.
+    /// Runs a read-only script. Must be called on a fiber.
     fn timed_read_script(
         &mut self,
         db: u16,
@@ -401,15 +411,11 @@ impl<'a> Runner<'a> {
             .read_only_variant(entry, &args)
             .map_or(ReadOnlyReason::NotLeader, |script| script.reason);
         self.timer.before_command(entry);
-        self.gateway.monitor_script(self.session, entry, args, db);
         let params = self.gateway.read_params(self.session, entry, db, self.now_ms);
-        self.gateway.read_script(
-            self.session,
-            (entry, ReadOnlyVariant { command, reason }),
-            params,
-            args,
-            output,
-        );
+        let call = ScriptCall { session: self.session, entry, args, db };
+        let keys =
+            self.gateway.read_script(call, ReadOnlyVariant { command, reason }, params, output);
+        self.gateway.track_script_reads(self.session, &keys);
         self.timer.after_command(entry)
     }
 
@@ -431,6 +437,7 @@ impl<'a> Runner<'a> {
         }
         let deletes_keys = entry.deletes_keys();
         let decision = match entry.multi_role {
+            _ if entry.observes_data && self.is_speculative() => self.wait(ParkReason::Speculation),
             _ if entry.keys == Keys::None => RouteDecision::Execute,
             MultiRole::Watch if self.session.is_in_multi() => RouteDecision::Execute,
             MultiRole::Watch => self.route_to_run(entry, &args, None, false),
@@ -567,7 +574,7 @@ impl<'a> Runner<'a> {
         StepResult::Next
     }
 
-    fn write_error(&mut self, error: &CommandError, output: &mut Vec<u8>) {
+    pub(super) fn write_error(&mut self, error: &CommandError, output: &mut Vec<u8>) {
         let reply_start = output.len();
         Writer::new(output, self.session.protocol.get()).error(error.as_str());
         self.gateway.count_error(error);

@@ -1,52 +1,75 @@
-//! Dispatch of read-only scripts, and of other commands while such a script runs.
+//! Dispatch of reads that run scripts, and of other commands while a script runs.
 
-use quoris_engine::{Args, Run};
+use std::rc::Rc;
+
+use quoris_engine::{Args, CommandError, Run};
+use quoris_resp::encode_command;
 use tokio::time::Instant;
 
-use super::apply_reply_mode;
 use super::chunk::ParsedCommand;
 use super::run::{RouteDecision, Runner, StepResult};
-use crate::observe::ExecutedCommand;
+use crate::batch::parse_spans;
+use crate::command_timer::CommandTimer;
 use crate::registry::CommandEntry;
-use crate::scripts::{FirstSlice, ReadOnlyVariant, ScriptCall, ScriptOutput};
+use crate::scripts::ScriptFiber;
 use crate::session::ParkReason;
 
 impl Runner<'_> {
-    /// Runs a read-only script. Parks the connection if the script needs more than one time slice.
+    /// Runs a read-only script.
     pub(super) fn run_script(
         &mut self,
         entry: &CommandEntry,
-        variant: ReadOnlyVariant,
         args: Args<'_>,
         output: &mut Vec<u8>,
     ) -> StepResult {
-        let db = self.session.db.get();
-        let params = self.gateway.read_params(self.session, entry, db, self.now_ms);
-        self.timer.before_command(entry);
-        let call = ScriptCall::new(&args, entry, variant, params);
-        self.gateway.monitor_script(self.session, entry, args, db);
-        match self.gateway.start_script(self.session, call, Instant::now()) {
-            FirstSlice::Finished(ScriptOutput { reply, result, reply_info, keys }) => {
-                let duration = self.timer.after_command(entry);
-                self.gateway.count_script(entry.command_index, &result, reply_info);
-                self.gateway.track_script_reads(self.session, &keys);
-                self.gateway.after_command(&ExecutedCommand {
-                    session: self.session,
-                    entry,
-                    args,
-                    db,
-                    duration,
-                });
-                let reply_start = output.len();
-                output.extend_from_slice(&reply);
-                apply_reply_mode(self.session, output, reply_start);
-                StepResult::Next
+        let (command_index, mut request) = (entry.command_index, Vec::new());
+        encode_command(&mut request, args.from(0));
+        self.run_on_fiber(output, move |runner, output| {
+            let (entry, spans) =
+                (runner.gateway.registry.entry(command_index), parse_spans(&request));
+            runner.execute_read(entry, Args::new(&request, &spans), output);
+        })
+    }
+
+    /// Runs reads that include scripts. `read` appends their reply. Parks the connection if they
+    /// need more than one time slice.
+    pub(super) fn run_on_fiber(
+        &mut self,
+        output: &mut Vec<u8>,
+        read: impl FnOnce(&mut Runner<'_>, &mut Vec<u8>) + 'static,
+    ) -> StepResult {
+        let (gateway, session, now) = (Rc::clone(self.gateway), Rc::clone(self.session), self.now);
+        let body = move || {
+            let (mut runner, mut reply) = (Runner::new(&gateway, &session, now), Vec::new());
+            runner.timer = CommandTimer::new(&gateway, Instant::now());
+            read(&mut runner, &mut reply);
+            runner.timer.flush();
+            reply
+        };
+        let mut fiber = match ScriptFiber::new(self.gateway, body) {
+            Ok(fiber) => fiber,
+            Err(error) => {
+                let text = format!("ERR failed to allocate the script's stack: {error}");
+                self.write_error(&CommandError::text(text), output);
+                return StepResult::Next;
             }
-            FirstSlice::Yielded(future) => {
-                *self.session.async_command.borrow_mut() = Some(future);
-                StepResult::ParkAfter(ParkReason::AsyncCommand)
-            }
+        };
+        self.timer.flush();
+        let reply = fiber.run_slice();
+        self.timer = CommandTimer::new(self.gateway, Instant::now());
+        if let Some(reply) = reply {
+            output.extend_from_slice(&reply);
+            return StepResult::Next;
         }
+        let (gateway, session) = (Rc::clone(self.gateway), Rc::clone(self.session));
+        *self.session.async_command.borrow_mut() = Some(Box::pin(async move {
+            let reply = fiber.finish().await;
+            if !reply.is_empty() {
+                gateway.reply(&session, |output| output.raw(&reply));
+            }
+            Ok(())
+        }));
+        StepResult::ParkAfter(ParkReason::AsyncCommand)
     }
 
     /// Handles a command while a script is running. Routing errors are returned immediately;
@@ -62,7 +85,7 @@ impl Runner<'_> {
         if self.has_joined_batch {
             return Some(StepResult::ParkAndRetry(ParkReason::Batch));
         }
-        if let Run::Read(_) | Run::Write(_) = entry.command.run
+        if let Run::Read(_) | Run::Write(_) | Run::Script(_) = entry.command.run
             && !self.session.is_in_multi()
         {
             let first_slot = parsed.prepared.map(|key| key.slot);

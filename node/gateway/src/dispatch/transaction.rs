@@ -60,10 +60,12 @@ impl Runner<'_> {
         let variant = self.read_only_variant(entry, &args);
         let kind = match entry.command.run {
             Run::Read(_) => ItemKind::Read,
-            Run::Write(_) if variant.is_some_and(|script| stays_read_only(entry, script)) => {
+            Run::Write(_) | Run::Script(_)
+                if variant.is_some_and(|script| stays_read_only(entry, script)) =>
+            {
                 ItemKind::Read
             }
-            Run::Write(_) => ItemKind::Write,
+            Run::Write(_) | Run::Script(_) => ItemKind::Write,
             Run::Node | Run::Container(_) => ItemKind::Node,
         };
         let decision = match kind {
@@ -129,6 +131,7 @@ impl Runner<'_> {
         } else {
             transaction.push(&request, kind, slot);
         }
+        transaction.has_scripts |= entry.uses_interpreter;
         transaction.pauses_as_write |= pauses_as_write;
         transaction.is_denyoom |= kind == ItemKind::Write && entry.has(Flags::DENYOOM);
         transaction.needs_budget |= kind == ItemKind::Write && entry.needs_budget;
@@ -238,6 +241,10 @@ impl Runner<'_> {
             other => other,
         };
         let decision = match decision {
+            RouteDecision::Execute => self.check_transaction_speculation(transaction, has_checks),
+            other => other,
+        };
+        let decision = match decision {
             RouteDecision::Execute if !writes => self.check_transaction_expiry(transaction),
             other => other,
         };
@@ -296,9 +303,7 @@ impl Runner<'_> {
         self.gateway.unwatch(self.session);
         self.count_call(entry);
         if !writes && !self.has_joined_batch {
-            self.exec_read_only(&transaction, output);
-            self.gateway.monitor_exec(self.session, entry, *args);
-            return StepResult::Next;
+            return self.start_read_only(transaction, entry, args, output);
         }
         self.join_batch(&transaction, entry, args);
         if ends_batch {
@@ -316,8 +321,8 @@ impl Runner<'_> {
 
     /// Adds a transaction to the open batch. `entry` and `args` are those of its `EXEC`.
     fn join_batch(&mut self, transaction: &Transaction, entry: &CommandEntry, args: &Args<'_>) {
-        self.set_script_caller();
         let mut open_batch = self.gateway.open_batch.borrow_mut();
+        open_batch.has_scripts |= transaction.has_scripts;
         let first_item = open_batch.items.len();
         let recheck = |request: &Request<'_>| self.recheck_permissions(request);
         open_batch.push_transaction(
@@ -428,7 +433,31 @@ impl Runner<'_> {
         StepResult::Next
     }
 
-    /// Runs a read-only transaction immediately, without a log entry.
+    /// Runs a read-only transaction immediately, without a log entry. `entry` and `args` are those
+    /// of its `EXEC`.
+    fn start_read_only(
+        &mut self,
+        transaction: Box<Transaction>,
+        entry: &CommandEntry,
+        args: &Args<'_>,
+        output: &mut Vec<u8>,
+    ) -> StepResult {
+        if !transaction.has_scripts {
+            self.exec_read_only(&transaction, output);
+            self.gateway.monitor_exec(self.session, entry, *args);
+            return StepResult::Next;
+        }
+        let (command_index, mut request) = (entry.command_index, Vec::new());
+        encode_command(&mut request, args.from(0));
+        self.invalidate_leader_state();
+        self.run_on_fiber(output, move |runner, output| {
+            runner.exec_read_only(&transaction, output);
+            let (entry, spans) =
+                (runner.gateway.registry.entry(command_index), parse_spans(&request));
+            runner.gateway.monitor_exec(runner.session, entry, Args::new(&request, &spans));
+        })
+    }
+
     fn exec_read_only(&mut self, transaction: &Transaction, output: &mut Vec<u8>) {
         let reply_start = output.len();
         Writer::new(output, self.session.protocol.get()).array(transaction.len());

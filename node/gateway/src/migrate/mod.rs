@@ -154,8 +154,7 @@ impl MigrateTask {
     async fn drain_writes(&self) -> Result {
         let gateway = &self.gateway;
         let deadline = Instant::now() + COMMIT_TIMEOUT;
-        while !gateway.open_batch.borrow().is_empty() || gateway.pending_batches.borrow().len() > 0
-        {
+        while !gateway.is_idle() || !gateway.shard.engine.is_committed() {
             if Instant::now() > deadline {
                 return Err(node_error::TRY_AGAIN);
             }

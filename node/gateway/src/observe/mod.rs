@@ -66,6 +66,7 @@ pub struct Instruments {
     pub memory_baseline: Cell<u64>,
     process: RefCell<Rc<dyn Process>>,
     monitors: RefCell<Vec<Rc<Session>>>,
+    held_monitor_lines: RefCell<Option<HeldLines>>,
     is_monitored: Cell<bool>,
     /// The lower of the slow log and latency monitor thresholds.
     slow_threshold: Cell<Duration>,
@@ -95,6 +96,7 @@ impl Instruments {
             memory_baseline: Cell::new(0),
             process: RefCell::new(Rc::new(NoProcess)),
             monitors: RefCell::default(),
+            held_monitor_lines: RefCell::default(),
             is_monitored: Cell::new(false),
             slow_threshold: Cell::new(Duration::MAX),
             slowlog_threshold: Cell::new(Duration::MAX),
@@ -226,11 +228,29 @@ impl Instruments {
         self.retain_monitors(|monitor| monitor.id != session.id);
     }
 
+    /// Collects the lines for monitors instead of sending them, because their commands may be
+    /// rolled back.
+    pub(crate) fn hold_monitor_lines(&self) {
+        self.held_monitor_lines.replace(Some(HeldLines::default()));
+    }
+
+    /// Ends [`Instruments::hold_monitor_lines`].
+    pub(crate) fn take_monitor_lines(&self) -> Vec<String> {
+        self.held_monitor_lines.take().unwrap_or_default().lines
+    }
+
     fn retain_monitors(&self, keep: impl Fn(&Session) -> bool) {
         let mut monitors = self.monitors.borrow_mut();
         monitors.retain(|monitor| keep(monitor));
         self.is_monitored.set(!monitors.is_empty());
     }
+}
+
+/// Lines for `MONITOR` clients that may not be sent yet.
+#[derive(Default)]
+struct HeldLines {
+    lines: Vec<String>,
+    bytes: usize,
 }
 
 /// The caller of a command.
@@ -274,18 +294,9 @@ impl Gateway {
 
     /// Shows a script to monitors before it runs, so that it precedes the commands that it calls.
     #[inline]
-    pub(crate) fn monitor_script(
-        &self,
-        session: &Session,
-        entry: &CommandEntry,
-        args: Args<'_>,
-        db: u16,
-    ) {
-        if self.instruments.is_monitored.get() && entry.has(Flags::SKIP_MONITOR) {
-            self.show_to_monitors(
-                &ExecutedCommand { session, entry, args, db, duration: None },
-                Source::Client,
-            );
+    pub(crate) fn monitor_script(&self, executed: &ExecutedCommand<'_>) {
+        if self.instruments.is_monitored.get() && executed.entry.has(Flags::SKIP_MONITOR) {
+            self.show_to_monitors(executed, Source::Client);
         }
     }
 
@@ -369,10 +380,23 @@ impl Gateway {
 
     fn show_to_monitors(&self, executed: &ExecutedCommand<'_>, source: Source) {
         let instruments = &self.instruments;
-        instruments.retain_monitors(|monitor| monitor.close_state() == CloseState::Open);
         let line = monitor::format_line(executed, source, self.clock.unix_us());
-        for session in &*instruments.monitors.borrow() {
-            self.reply(session, |reply| reply.simple(&line));
+        let mut held_lines = instruments.held_monitor_lines.borrow_mut();
+        let Some(held) = &mut *held_lines else { return self.send_to_monitors(&line) };
+        self.shard.note_allocation(line.len());
+        held.bytes += line.len();
+        held.lines.push(line);
+        if held.bytes > self.shard.script_memory_limit() {
+            // These clients would exceed their output buffers anyway.
+            instruments.monitors.borrow().iter().for_each(|monitor| monitor.kill());
+            instruments.retain_monitors(|_| false);
+        }
+    }
+
+    pub(crate) fn send_to_monitors(&self, line: &str) {
+        self.instruments.retain_monitors(|monitor| monitor.close_state() == CloseState::Open);
+        for session in &*self.instruments.monitors.borrow() {
+            self.reply(session, |reply| reply.simple(line));
         }
     }
 

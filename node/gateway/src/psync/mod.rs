@@ -75,8 +75,12 @@ impl Gateway {
     /// Appends `stream_bytes` to the backlog and sends them to all Redis replicas.
     pub(crate) fn feed_replicas(&self, stream_bytes: &[u8]) {
         let psync = &self.psync;
-        let term =
-            self.shard.engine.borrow().replication_stream().map_or(0, ReplicationStream::term);
+        let term = self
+            .shard
+            .engine
+            .borrow_uncommitted()
+            .replication_stream()
+            .map_or(0, ReplicationStream::term);
         if psync.term.replace(term) != term {
             self.disconnect_online_replicas();
         }
@@ -126,12 +130,21 @@ impl Gateway {
             tracing::info!(client = session.id, "replica needs a full resync");
             session.kill();
         }
-        let end = self.shard.engine.borrow().replication_stream().map(|stream| stream.end_offset);
+        let end = self
+            .shard
+            .engine
+            .borrow_uncommitted()
+            .replication_stream()
+            .map(|stream| stream.end_offset);
         *psync.backlog.borrow_mut() =
             end.map_or_else(Backlog::default, |end| Backlog::new(self.backlog_bytes(), end));
         psync.checkpoints.take();
         psync.term.set(
-            self.shard.engine.borrow().replication_stream().map_or(0, ReplicationStream::term),
+            self.shard
+                .engine
+                .borrow_uncommitted()
+                .replication_stream()
+                .map_or(0, ReplicationStream::term),
         );
         self.update_message_forwarding();
     }

@@ -284,6 +284,16 @@ impl Hub {
         sent
     }
 
+    /// Returns the number of deliveries that [`Hub::deliver`] would attempt.
+    pub(crate) fn receiver_count(&self, kind: Kind, channel: &[u8]) -> usize {
+        let patterns = self.tables[Kind::Pattern as usize].borrow();
+        let matching = patterns
+            .iter()
+            .filter(|(pattern, _)| kind == Kind::Channel && pattern_matches(pattern, channel));
+        let by_pattern: usize = matching.map(|(_, subscribers)| subscribers.clients.len()).sum();
+        self.subscriber_count(kind, channel) + by_pattern
+    }
+
     /// Returns the sorted names that have subscribers, optionally filtered by `pattern`.
     pub(crate) fn names(&self, kind: Kind, pattern: Option<&[u8]>) -> Vec<Rc<[u8]>> {
         let table = self.tables[kind as usize].borrow();

@@ -81,6 +81,10 @@ pub struct CommandEntry {
     pub keys: Keys,
     /// The read-only variant of a scripting command, used for read-only scripts and on followers.
     pub(crate) read_variant: Option<&'static Command>,
+    /// It may run Lua, so a batch that contains it is executed before it is proposed.
+    pub(crate) uses_interpreter: bool,
+    /// It is a node command whose reply or effect depends on the stored data.
+    pub(crate) observes_data: bool,
     /// `CLIENT PAUSE WRITE` applies to it.
     pub(crate) pauses_as_write: bool,
     /// The minimum engine version of the shard; 0 for any.
@@ -322,7 +326,7 @@ fn new_entry(
     handler: Option<Handler>,
 ) -> CommandEntry {
     let spec = &command.spec;
-    let is_data_command = matches!(command.run, Run::Read(_) | Run::Write(_));
+    let is_data_command = matches!(command.run, Run::Read(_) | Run::Write(_) | Run::Script(_));
     let is_cheap = spec.flags.has(Flags::FAST) || is_data_command && spec.complexity == "O(1)";
     let multi_role = MultiRole::for_command(command, container);
     let handler = handler.or_else(|| crate::functions::cluster_wide_handler(container, spec.name));
@@ -336,12 +340,24 @@ fn new_entry(
         container,
         keys,
         read_variant,
+        uses_interpreter: read_variant.is_some() || matches!(command.run, Run::Script(_)),
+        observes_data: observes_data(container, spec.name),
         pauses_as_write,
         min_engine_version,
         needs_budget,
         is_cheap,
         multi_role,
         handler,
+    }
+}
+
+/// See [`CommandEntry::observes_data`]. `INFO` must answer without a quorum, so it reports the
+/// committed key counts instead of waiting.
+fn observes_data(container: Option<&str>, name: &str) -> bool {
+    match container {
+        Some("cluster") => matches!(name, "countkeysinslot" | "getkeysinslot" | "slot-stats"),
+        Some(container) => matches!(container, "debug" | "memory"),
+        None => name == "debug",
     }
 }
 
@@ -353,7 +369,7 @@ fn is_paused_as_write(command: &Command, container: Option<&str>) -> bool {
         specs.clone().any(|keys| keys.access == KeyAccess::READ_DELETE)
     };
     match command.run {
-        Run::Write(_) => container != Some("script"),
+        Run::Write(_) | Run::Script(_) => container != Some("script"),
         Run::Node => matches!(command.spec.name, "publish" | "spublish") || deletes_keys(),
         _ => command.spec.name == "pfcount",
     }

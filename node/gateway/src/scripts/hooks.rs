@@ -1,5 +1,5 @@
 //! Hooks for the commands that scripts call. They are counted and monitored like the client's own,
-//! and read-only scripts can also call node commands.
+//! and may include node commands.
 //!
 //! Reading the clock twice would add a tenth to the cost of a short call. Only one cheap call is
 //! therefore timed, and the script's following cheap calls are assumed to take as long.
@@ -18,6 +18,7 @@ use tokio::time::Instant;
 use crate::gateway::Gateway;
 use crate::node_error;
 use crate::observe::{ExecutedCommand, Source};
+use crate::pubsub::Kind;
 use crate::registry::{NodeCx, Outcome};
 use crate::session::Session;
 
@@ -25,7 +26,7 @@ use crate::session::Session;
 const GROUP_SIZE: usize = 16;
 
 /// The node's script hooks. Only one script runs at a time.
-pub(crate) struct NodeScriptHooks {
+pub(super) struct NodeScriptHooks {
     /// Dangling for an engine outside a node.
     shard: Weak<Shard>,
     script: RefCell<Option<ActiveScript>>,
@@ -40,7 +41,7 @@ impl NodeScriptHooks {
 
 /// Error accounting for a script's reply.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct ScriptReplyInfo {
+pub(super) struct ScriptReplyInfo {
     /// The reply is or contains an error.
     has_error: bool,
     /// The error has already been counted.
@@ -78,7 +79,7 @@ impl ActiveScript {
 
 impl Gateway {
     /// Attaches the hooks to a script that `session` is starting.
-    pub(crate) fn enter_script(self: &Rc<Self>, session: &Rc<Session>) {
+    pub(super) fn enter_script(self: &Rc<Self>, session: &Rc<Session>) {
         let hooks = &self.scripts.hooks;
         hooks.reply_info.take();
         *hooks.script.borrow_mut() = Some(ActiveScript {
@@ -93,7 +94,7 @@ impl Gateway {
     }
 
     /// Detaches the hooks after the script has ended.
-    pub(crate) fn exit_script(&self) -> ScriptReplyInfo {
+    pub(super) fn exit_script(&self) -> ScriptReplyInfo {
         let hooks = &self.scripts.hooks;
         if let Some(mut script) = hooks.script.take() {
             script.flush();
@@ -102,7 +103,7 @@ impl Gateway {
     }
 
     /// Counts a script's failure and error reply, unless the error was already counted.
-    pub(crate) fn count_script(
+    pub(super) fn count_script(
         &self,
         command_index: u16,
         result: &Result,
@@ -122,6 +123,23 @@ impl Gateway {
 impl ScriptHooks for NodeScriptHooks {
     fn script_memory_limit(&self) -> usize {
         self.shard.upgrade().map_or(MEMORY_LIMIT_MAX, |shard| shard.script_memory_limit())
+    }
+
+    fn admits_writes(&self, bytes: usize, allows_oom: bool) -> bool {
+        self.shard.upgrade().is_none_or(|shard| shard.admits_script_writes(bytes, allows_oom))
+    }
+
+    fn was_stopped(&self) -> bool {
+        self.script.borrow().as_ref().is_some_and(|script| {
+            let scripts = &script.gateway.scripts;
+            scripts.is_aborted.get() || scripts.stop_reason.get().is_some()
+        })
+    }
+
+    fn subscriber_count(&self, channel: &[u8], sharded: bool) -> usize {
+        let kind = if sharded { Kind::Shard } else { Kind::Channel };
+        let script = self.script.borrow();
+        script.as_ref().map_or(0, |script| script.gateway.pubsub.receiver_count(kind, channel))
     }
 
     fn is_observing(&self) -> bool {
@@ -226,7 +244,9 @@ impl ScriptHooks for NodeScriptHooks {
         let handler = entry.handler.ok_or(rejections::NOT_ALLOWED)?;
         // As in a transaction, commands must not block.
         let (was_in_exec, mark) = (session.in_exec.replace(true), reply.mark());
+        let session_db = session.db.replace(db);
         let outcome = handler(&mut NodeCx { gateway: &gateway, session: &session }, args, reply);
+        session.db.set(session_db);
         session.in_exec.set(was_in_exec);
         match outcome? {
             Outcome::Done | Outcome::Pushed => {

@@ -3,6 +3,8 @@
 use quoris_engine::{Args, CommandError, Result};
 use quoris_resp::Writer;
 
+use super::StopReason;
+use crate::batch::parse_spans;
 use crate::node_error;
 use crate::registry::{Handler, NodeCx, Outcome};
 
@@ -27,40 +29,40 @@ fn kill_function(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Re
     kill(cx, reply, true)
 }
 
-/// Only read-only scripts can be killed. Writing scripts never yield, so they finish before this
-/// runs.
 fn kill(cx: &NodeCx<'_>, reply: &mut Writer<'_>, is_function: bool) -> Result<Outcome> {
     let scripts = &cx.gateway.scripts;
-    let running = scripts.running.get().ok_or(NOT_BUSY)?;
+    let running = scripts.current.get().ok_or(NOT_BUSY)?;
     if running.is_function != is_function {
         return Err(node_error::busy(running.is_function));
     }
-    scripts.fiber_control.kill();
+    scripts.stop(StopReason::Killed);
     reply.ok();
     Ok(Outcome::Done)
 }
 
 fn function_stats(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let scripts = &cx.gateway.scripts;
-    let running = scripts.running.get();
+    let running = scripts.current.get();
     if running.is_some_and(|running| !running.is_function) {
         return Err(node_error::busy(false));
     }
     reply.map(2);
     reply.bulk(b"running_script");
     if let Some(running) = running {
-        let args = scripts.args.borrow();
+        let request = scripts.function_request.borrow();
+        let spans = parse_spans(&request);
+        let args = Args::new(&request, &spans);
         reply.map(3);
         reply.bulk(b"name");
         reply.bulk(&args[1]);
         reply.bulk(b"command");
         reply.array(args.len());
-        args.iter().for_each(|arg| reply.bulk(arg));
+        args.from(0).for_each(|arg| reply.bulk(arg));
         reply.bulk(b"duration_ms");
         reply.integer(running.started_at.elapsed().as_millis() as i64);
     } else {
         reply.null();
     }
-    cx.gateway.shard.engine.borrow().write_function_engines(reply);
+    cx.gateway.shard.engine.borrow_uncommitted().write_function_engines(reply);
     Ok(Outcome::Done)
 }

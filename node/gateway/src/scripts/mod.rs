@@ -1,23 +1,28 @@
-//! Time-sliced execution of long read-only scripts.
+//! Runs scripts without blocking the node thread.
 //!
-//! A script that may write runs inside a log entry on every replica and is aborted when it exhausts
-//! its instruction budget. A read-only script affects only its client and this node. It runs on a
-//! fiber and yields every few milliseconds, so that the node can do other work.
+//! Every script runs on a [fiber](ScriptFiber) and yields every few milliseconds.
 //!
 //! ```text
-//! EVAL_RO ──► first slice ──► reply                                      almost always
-//!                         └─► parked ──► slice ──► slice ──► reply
-//! meanwhile   other clients are parked, and get -BUSY after busy-reply-threshold;
-//!             SCRIPT KILL aborts it; heartbeats are sent; no entry is applied
+//! first slice ──► done                                                   almost always
+//!             └─► slice ──► slice ──► done
+//! meanwhile       other clients are parked, and get -BUSY after busy-reply-threshold;
+//!                 heartbeats are sent; no entry is applied;
+//!                 SCRIPT KILL and script-time-limit stop the script
 //! ```
 //!
-//! A script reads a single state, the one at its start, so entries are not applied until it ends.
-//! Its result was true at that moment, which lies between the request and the reply. It is
-//! therefore a linearizable read, whichever node leads when the reply is sent. A node that gains or
-//! loses leadership has entries to apply and aborts the script instead of delaying them.
+//! A script that may write joins a batch, which the leader [executes](execute) before it proposes
+//! the writes. If the script is stopped after a write, the batch is discarded and the node reloads
+//! its data.
 //!
-//! The `-BUSY` threshold is local to this node; nothing in the log depends on it.
+//! A read-only script reads a single state, the one at its start. Its result was true at that
+//! moment, which lies between the request and the reply, so it is a linearizable read whichever
+//! node leads when the reply is sent.
+//!
+//! A node that gains or loses leadership has entries to apply, and aborts its scripts instead of
+//! delaying them.
 
+pub(crate) mod execute;
+mod fiber;
 mod hooks;
 mod kill;
 mod run;
@@ -33,9 +38,10 @@ use quoris_script::{FiberControl, LuaHost};
 use quoris_shard::Shard;
 use tokio::time::Instant;
 
-pub(crate) use self::hooks::{NodeScriptHooks, ScriptReplyInfo};
+pub(crate) use self::fiber::ScriptFiber;
+use self::hooks::NodeScriptHooks;
 pub(crate) use self::kill::{NODE_SUBCOMMANDS, NodeSubcommand};
-pub(crate) use self::run::{FirstSlice, ReadOnlyVariant, ScriptCall, ScriptOutput};
+pub(crate) use self::run::{ReadOnlyVariant, ScriptCall};
 use crate::gateway::Gateway;
 use crate::node_error;
 use crate::registry::Registry;
@@ -46,17 +52,24 @@ const TIME_SLICE: Duration = Duration::from_millis(5);
 /// runs.
 const TIME_SLICE_STEPS: u64 = 1_000_000;
 
-/// The state of the long-running script, if there is one.
+/// The state of the running scripts.
 pub(crate) struct Scripts {
     fiber_control: Rc<FiberControl>,
     slice_started_at: Rc<Cell<Instant>>,
-    running: Cell<Option<RunningScript>>,
-    /// The command that started it.
-    args: RefCell<Vec<Vec<u8>>>,
+    /// Whether a fiber has yielded and not finished yet.
+    has_yielded: Cell<bool>,
+    /// Whether all remaining scripts of that fiber must end.
+    is_aborted: Cell<bool>,
+    /// `None` between two scripts.
+    current: Cell<Option<CurrentScript>>,
+    /// Why the current script must end.
+    stop_reason: Cell<Option<StopReason>>,
+    /// The encoded request of the current script, if it is a function.
+    function_request: RefCell<Vec<u8>>,
     /// Waker of the task that is waiting to apply entries.
     apply_waker: RefCell<Option<Waker>>,
     /// Callbacks from scripts into the node.
-    pub(crate) hooks: Rc<NodeScriptHooks>,
+    hooks: Rc<NodeScriptHooks>,
 }
 
 /// Equips a standalone engine, outside any node, to run scripts.
@@ -65,13 +78,19 @@ pub fn host_scripts(engine: &mut Engine) {
     Scripts::new(Weak::new()).attach(engine, registry.catalog());
 }
 
-/// A script that has yielded.
 #[derive(Clone, Copy)]
-struct RunningScript {
+struct CurrentScript {
     started_at: Instant,
     is_function: bool,
-    /// It was aborted because of a leadership change.
-    is_aborted: bool,
+}
+
+/// Why the node ends a script.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum StopReason {
+    /// `SCRIPT KILL` or `FUNCTION KILL`.
+    Killed,
+    /// `script-time-limit`.
+    TimeLimit,
 }
 
 impl Scripts {
@@ -84,8 +103,11 @@ impl Scripts {
         Scripts {
             fiber_control,
             slice_started_at,
-            running: Cell::new(None),
-            args: RefCell::default(),
+            has_yielded: Cell::new(false),
+            is_aborted: Cell::new(false),
+            current: Cell::new(None),
+            stop_reason: Cell::new(None),
+            function_request: RefCell::default(),
             apply_waker: RefCell::default(),
             hooks: Rc::new(NodeScriptHooks::new(shard)),
         }
@@ -101,7 +123,7 @@ impl Scripts {
     /// Whether a script has yielded and not finished yet.
     #[inline]
     pub(crate) fn is_running(&self) -> bool {
-        self.running.get().is_some()
+        self.has_yielded.get()
     }
 
     /// Completes when entries may be applied.
@@ -113,33 +135,25 @@ impl Scripts {
         Poll::Pending
     }
 
-    /// Aborts the running script, if any, because this node gained or lost leadership.
-    pub(crate) fn abort_for_leadership_change(&self) {
-        if let Some(running) = self.running.get() {
-            self.running.set(Some(RunningScript { is_aborted: true, ..running }));
-            self.fiber_control.kill();
+    /// Ends the script that has yielded, if any, and all later ones of its batch or transaction.
+    pub(crate) fn abort(&self) {
+        if self.is_running() {
+            self.is_aborted.set(true);
+            self.fiber_control.kill_all();
         }
     }
 
-    fn mark_running(&self, started_at: Instant, is_function: bool, args: Vec<Vec<u8>>) {
-        *self.args.borrow_mut() = args;
-        self.running.set(Some(RunningScript { started_at, is_function, is_aborted: false }));
-    }
-
-    /// Marks the script as finished. Returns `true` if it was aborted, so that its reply must be
-    /// discarded.
-    fn mark_finished(&self) -> bool {
-        if let Some(applier) = self.apply_waker.take() {
-            applier.wake();
-        }
-        self.running.take().is_some_and(|running| running.is_aborted)
+    /// Ends the current script, which has yielded.
+    fn stop(&self, reason: StopReason) {
+        self.stop_reason.update(|first| first.or(Some(reason)));
+        self.fiber_control.kill();
     }
 }
 
 impl Gateway {
     /// Returns the `BUSY` error if a script has been running for longer than the threshold.
     pub(crate) fn busy_error(&self, now: Instant) -> Option<CommandError> {
-        let running = self.scripts.running.get()?;
+        let running = self.scripts.current.get()?;
         let threshold = self.busy_threshold()?;
         let is_busy = now.saturating_duration_since(running.started_at) >= threshold;
         is_busy.then(|| node_error::busy(running.is_function))
@@ -147,9 +161,9 @@ impl Gateway {
 
     /// Like `busy_error`, but also returns the error once `deadline` has passed.
     pub(crate) fn busy_or_timed_out(&self, deadline: Instant) -> Option<CommandError> {
-        let (now, running) = (Instant::now(), self.scripts.running.get()?);
-        let timed_out = now >= deadline;
-        self.busy_error(now).or_else(|| timed_out.then(|| node_error::busy(running.is_function)))
+        let (now, running) = (Instant::now(), self.scripts.current.get());
+        let is_function = running.is_some_and(|running| running.is_function);
+        self.busy_error(now).or_else(|| (now >= deadline).then(|| node_error::busy(is_function)))
     }
 
     /// Returns `busy-reply-threshold`, or `None` if it is 0.

@@ -205,7 +205,7 @@ impl Gateway {
             let state = self
                 .shard
                 .engine
-                .try_borrow()
+                .try_borrow_uncommitted()
                 .map(|engine| engine.key_state(executed.db, key, now_ms));
             if matches!(state, Ok(KeyState::Expired)) {
                 let readers = self.tracking.table.borrow_mut().take(key);

@@ -23,6 +23,8 @@ pub(crate) struct Transaction {
     pub(crate) is_denyoom: bool,
     /// At least one write can allocate much more than the size of its request.
     pub(crate) needs_budget: bool,
+    /// A queued command uses the Lua interpreter.
+    pub(crate) has_scripts: bool,
     is_aborted: bool,
     writes: bool,
     reads: bool,

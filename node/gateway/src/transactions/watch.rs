@@ -121,7 +121,7 @@ impl Gateway {
         }
         // A key whose expiration time is at or before the cutoff counts as expired.
         let expiry_cutoff_ms = self.expiry_ms(self.shard.now_ms());
-        let state = self.shard.engine.borrow().key_state(db, key, expiry_cutoff_ms);
+        let state = self.shard.engine.borrow_uncommitted().key_state(db, key, expiry_cutoff_ms);
         watch_state.keys.push(WatchedKey::new(db, key, state));
         let mut by_key = self.watches.by_key.borrow_mut();
         let watcher = Watcher { db, session: Rc::clone(session) };
@@ -180,7 +180,7 @@ impl Gateway {
 
     /// Invalidates the watchers affected by a flush or swap of `db` (`None` for all databases).
     pub(crate) fn invalidate_watchers_of_db(&self, db: Option<u16>) {
-        let engine = self.shard.engine.borrow();
+        let engine = self.shard.engine.borrow_uncommitted();
         let changed = self.watchers(|session| {
             let watch_state = session.watching.borrow();
             watch_state.iter().flat_map(|watch_state| &watch_state.keys).any(|watched| {

@@ -46,7 +46,7 @@ pub(crate) use self::memory::admit_rules;
 pub(crate) use self::role::Role;
 pub(crate) use self::table::AclTable;
 use self::table::parse_record_key;
-pub(crate) use self::user::{DEFAULT_USER, RuleContext, RuleError, SCRIPT_USER_COMMAND, User};
+pub(crate) use self::user::{DEFAULT_USER, RuleContext, RuleError, User};
 use crate::gateway::Gateway;
 use crate::pubsub::Hub;
 use crate::registry::Registry;

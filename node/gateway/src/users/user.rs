@@ -1,12 +1,10 @@
 //! An ACL user: its credentials and permissions, and the parsing and formatting of its rules.
 
-use std::cell::OnceCell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use quoris_config::PrincipalKind;
 use quoris_engine::acl::{AclParseError, CommandCatalog, Permissions, RuleFormat};
-use quoris_resp::encode_command;
 use sha2::{Digest as _, Sha256};
 use subtle::ConstantTimeEq as _;
 
@@ -15,9 +13,6 @@ use crate::registry::Registry;
 
 /// The name of the user that connections start as.
 pub(crate) const DEFAULT_USER: &[u8] = b"default";
-/// The internal command that precedes scripts in a log entry and sets their user. Without arguments
-/// it means unrestricted.
-pub(crate) const SCRIPT_USER_COMMAND: &[u8] = b"quoris.user";
 /// Prefix of the rule that assigns roles.
 pub(super) const ROLES_PREFIX: &[u8] = b"role=";
 /// Length of a password's SHA-256 digest in hex digits.
@@ -42,8 +37,6 @@ pub(crate) struct User {
     pub(crate) permissions: Rc<Permissions>,
     /// `permissions` without the renamed commands.
     pub(crate) script_permissions: Rc<Permissions>,
-    /// Cache for [`User::script_user_command`].
-    script_user_command: OnceCell<Vec<u8>>,
 }
 
 /// The context for parsing ACL rules.
@@ -111,7 +104,6 @@ impl User {
             roles: Vec::new(),
             script_permissions: Rc::clone(&permissions),
             permissions,
-            script_user_command: OnceCell::new(),
         }
     }
 
@@ -151,12 +143,7 @@ impl User {
         for command in registry.renamed.commands() {
             Rc::make_mut(&mut script_permissions).forbid(command, registry.catalog());
         }
-        User {
-            permissions,
-            script_permissions,
-            script_user_command: OnceCell::new(),
-            ..self.clone()
-        }
+        User { permissions, script_permissions, ..self.clone() }
     }
 
     /// Looks up the user's roles in `roles`.
@@ -171,18 +158,6 @@ impl User {
 
     fn roles_rule(&self) -> Vec<u8> {
         [ROLES_PREFIX, &self.roles.join(&b',')].concat()
-    }
-
-    /// Returns the encoded internal command that gives every replica the permissions for this
-    /// user's scripts.
-    pub(crate) fn script_user_command(&self, catalog: &CommandCatalog) -> &[u8] {
-        self.script_user_command.get_or_init(|| {
-            let (mut bytes, selectors) = (Vec::new(), self.script_permissions.encode(catalog));
-            let args = [SCRIPT_USER_COMMAND, &self.name].into_iter();
-            let args = args.chain(selectors.iter().map(Vec::as_slice)).collect::<Vec<_>>();
-            encode_command(&mut bytes, args.into_iter());
-            bytes
-        })
     }
 
     fn apply_rule(
@@ -376,11 +351,7 @@ mod tests {
                     .with_rules(rules_text, other_context)
                     .expect("valid rules");
                 assert!(reparsed.has_same_rules(&user), "{rules}");
-                let catalog = registry.catalog();
-                assert_eq!(
-                    reparsed.own_permissions.encode(catalog),
-                    user.own_permissions.encode(catalog)
-                );
+                assert_eq!(reparsed.describe(RuleFormat::Exact), written);
             }
         }
     }

@@ -10,6 +10,7 @@ mod leader_change;
 mod lifecycle;
 mod node;
 mod pubsub;
+mod scripts;
 
 use std::time::Duration;
 

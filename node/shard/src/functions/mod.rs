@@ -7,7 +7,7 @@
 //! ```text
 //! FUNCTION LOAD       on any node: computes the new libraries from this shard's state
 //!   ──► SetFunctions  proposes the next version; starts over after a concurrent change
-//!   ──► each leader   sees the record and proposes `quoris.functions` to its shard
+//!   ──► each leader   sees the record and proposes `quoris.libraries` to its shard
 //!   ──► each leader   reports with FollowFunctions that it has applied the record
 //!   ──► the client    gets its reply once all shards have the record, or after a timeout;
 //!                     a leaderless shard catches up when it has a new leader

@@ -44,6 +44,7 @@ pub async fn change_functions(
             return Err(TOPOLOGY_UNAVAILABLE);
         }
         wait_for_scripts(deadline).await?;
+        timeout_at(deadline, shard.engine.committed()).await.map_err(|_| TOPOLOGY_UNAVAILABLE)?;
         let mut plan = shard.engine.borrow().dry_run_function_change(args)?;
         let Some(sources) = plan.sources.take() else {
             record_requested(shard, &plan.already_applied_libraries).await;
@@ -119,13 +120,15 @@ async fn record_requested(shard: &Shard, names: &[Vec<u8>]) {
     let argv = std::iter::once(&b"quoris.asked"[..]).chain(names.iter().map(Vec::as_slice));
     encode_command(&mut payload, argv.collect::<Vec<_>>().into_iter());
     shard.propose(FUNCTIONS, Bytes::from(payload));
-    let is_recorded = |shard: &Shard| shard.engine.borrow().are_function_requests_recorded(names);
+    let is_recorded =
+        |shard: &Shard| shard.engine.borrow_uncommitted().are_function_requests_recorded(names);
     wait_until(shard, Instant::now() + shard.cluster().timing().rpc_timeout(), is_recorded).await;
 }
 
 /// Whether this shard has the latest version of the libraries known to this node.
 fn has_latest_version(shard: &Shard) -> bool {
-    shard.engine.borrow().function_version() == shard.cluster().topology().function_version()
+    shard.engine.borrow_uncommitted().function_version()
+        == shard.cluster().topology().function_version()
 }
 
 /// Whether every shard has installed at least this version.
@@ -133,7 +136,7 @@ fn is_installed_on_all_shards(shard: &Shard, version: u64) -> bool {
     let topology = shard.cluster().topology();
     let has_version = |shard: &quoris_topology::Shard| shard.function_version >= version;
     topology.shards().iter().all(|shard| has_version(shard) || shard.members.is_empty())
-        && shard.engine.borrow().function_version() >= version
+        && shard.engine.borrow_uncommitted().function_version() >= version
 }
 
 /// Waits for a condition on the topology or on this shard's functions. Returns false if it does not

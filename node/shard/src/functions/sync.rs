@@ -57,7 +57,7 @@ fn next_action(shard: &Shard) -> SyncAction {
     if !shard.group().is_leader() {
         return SyncAction::None;
     }
-    let engine = shard.engine.borrow();
+    let engine = shard.engine.borrow_uncommitted();
     let (cluster, installed) = (shard.cluster(), engine.function_version());
     let topology = cluster.topology();
     let newest = topology.function_version();
@@ -94,18 +94,23 @@ async fn install(shard: &Shard) {
     }
     let topology = shard.cluster().topology();
     let Some(functions) = topology.functions() else { return };
-    if functions.version <= shard.engine.borrow().function_version() {
+    if functions.version <= shard.engine.borrow_uncommitted().function_version() {
         return;
     }
     let is_origin = functions.origin == shard.cluster().bootstrap_config().shard().id;
-    shard.propose(FUNCTIONS, install_entry(functions, is_origin));
+    let sources = functions.libraries.iter().map(|source| source.0.as_slice());
+    let manifest = shard.engine.borrow_uncommitted().function_manifest(sources);
+    match manifest {
+        Ok(manifest) => shard.propose(FUNCTIONS, install_entry(functions, is_origin, &manifest)),
+        Err(error) => tracing::warn!(%error, "failed to load the cluster's function libraries"),
+    }
 }
 
 /// Builds the entry that installs `functions` in a shard.
-fn install_entry(functions: &Functions, is_origin: bool) -> Bytes {
+fn install_entry(functions: &Functions, is_origin: bool, manifest: &[u8]) -> Bytes {
     let version = functions.version.to_string();
     let origin: &[u8] = if is_origin { b"ours" } else { b"theirs" };
-    let mut args = vec![&b"quoris.functions"[..], version.as_bytes(), origin];
+    let mut args = vec![&b"quoris.libraries"[..], version.as_bytes(), origin, manifest];
     args.extend(functions.libraries.iter().map(|source| source.0.as_slice()));
     let mut payload = Vec::new();
     encode_command(&mut payload, args.into_iter());
@@ -126,6 +131,7 @@ async fn publish(shard: &Shard, version: u64) {
     if shard.group().renew_lease().await.is_err() {
         return;
     }
+    shard.engine.committed().await;
     let sources = shard.engine.borrow().function_sources();
     if let Err(error) =
         propose_libraries(shard, version, sources, Instant::now() + RETRY_INTERVAL).await
@@ -137,7 +143,7 @@ async fn publish(shard: &Shard, version: u64) {
 /// Logs an error if an install entry was applied without bringing the shard up to date.
 pub(crate) fn on_entry_applied(shard: &Shard, tag: Option<u64>) {
     let newest = shard.cluster().topology().function_version();
-    if tag == Some(FUNCTIONS) && shard.engine.borrow().function_version() < newest {
+    if tag == Some(FUNCTIONS) && shard.engine.borrow_uncommitted().function_version() < newest {
         tracing::error!(version = newest, "failed to load the cluster's function libraries");
     }
 }
@@ -152,7 +158,7 @@ mod tests {
     fn install_entry_encodes_version_origin_and_sources() {
         let libraries = vec![ByteString(b"#!lua name=a\n\xff".to_vec())];
         let functions = Functions { version: 7, origin: ShardId::new([1; 20]), libraries };
-        let expected = b"*4\r\n$16\r\nquoris.functions\r\n$1\r\n7\r\n$6\r\ntheirs\r\n$14\r\n#!lua name=a\n\xff\r\n";
-        assert_eq!(install_entry(&functions, false), &expected[..]);
+        let expected = b"*5\r\n$16\r\nquoris.libraries\r\n$1\r\n7\r\n$6\r\ntheirs\r\n$1\r\nm\r\n$14\r\n#!lua name=a\n\xff\r\n";
+        assert_eq!(install_entry(&functions, false, b"m"), &expected[..]);
     }
 }

@@ -137,7 +137,8 @@ impl CommandSplitter {
                             .ok_or_else(|| {
                                 let name = String::from_utf8_lossy(&args[0]);
                                 invalid(&format!("an unknown command, \"{name:.64}\""))
-                            })?,
+                            })?
+                            .map_err(|error| invalid(error.as_str()))?,
                     }
                     consumed
                 }
@@ -156,14 +157,15 @@ impl CommandSplitter {
 }
 
 /// Appends the engine's commands that have the effect of a propagated command, whose name is given
-/// in lower case. Returns `None` if its effect cannot be reproduced.
+/// in lower case. Returns `None` if the command is unknown, and an error if it needs the interpreter
+/// and that fails.
 fn translate(
     name: &[u8],
     args: &Args<'_>,
     request: &[u8],
     engine: &Engine,
     payload: &mut Vec<u8>,
-) -> Option<()> {
+) -> Option<quoris_engine::Result> {
     let is_subcommand =
         |name: &[u8]| args.try_get(1).is_some_and(|arg| arg.eq_ignore_ascii_case(name));
     let slot_at = |index| number_at(args, index).and_then(Slot::new);
@@ -192,7 +194,12 @@ fn translate(
         }
         b"restore" | b"restore-asking" if args.len() > 3 => encode_with_checksum(payload, args, 3),
         b"function" if is_subcommand(b"restore") && args.len() > 2 => {
-            encode_with_checksum(payload, args, 2);
+            let (mut request, mut spans) = (Vec::new(), Vec::new());
+            encode_with_checksum(&mut request, args, 2);
+            let limits = Limits { bulk_bytes_max: u32::MAX, ..Limits::default() };
+            RequestParser::default().next(&request, &limits, &mut spans, &mut Vec::new()).ok()?;
+            let args = Args::new(&request, &spans);
+            return Some(engine.encode_replayed(engine.resolve(&args)?, &args, payload));
         }
         _ => {
             let command = engine.resolve(args).filter(|command| {
@@ -200,12 +207,13 @@ fn translate(
             })?;
             match command.run {
                 Run::Write(_) => payload.extend_from_slice(request),
+                Run::Script(_) => return Some(engine.encode_replayed(command, args, payload)),
                 Run::Read(_) => {}
                 _ => return None,
             }
         }
     }
-    Some(())
+    Some(Ok(()))
 }
 
 /// Appends a command whose argument at `index` is a `DUMP` payload, and fills in its checksum if

@@ -4,6 +4,7 @@
 //! Each entry is a [replay](quoris_engine::REPLAY), so only the master's deletions remove a key or
 //! a field. Reads use the clock and do not see an expired key, as on a Redis replica.
 
+use std::future::poll_fn;
 use std::rc::Rc;
 
 use quoris_engine::Settings;
@@ -110,9 +111,11 @@ impl ReplicationImporter {
         if !self.shard.admits_replicated_writes(self.buffered_bytes() + requests.len()) {
             return Err("the master's data does not fit into the memory of this process".to_owned());
         }
+        // Function libraries are loaded in the interpreter, which a paused script holds.
+        poll_fn(|cx| self.shard.frontend().poll_ready(cx)).await;
         let start_offset = self.applied_offset();
-        let payload = self.splitter.feed(requests, &self.shard.engine.borrow())?;
-        if self.splitter.db_max >= self.shard.engine.borrow().settings().databases {
+        let payload = self.splitter.feed(requests, &self.shard.engine.borrow_uncommitted())?;
+        if self.splitter.db_max >= self.shard.engine.borrow_uncommitted().settings().databases {
             return Err(format!(
                 "there is no database {} here, see databases",
                 self.splitter.db_max

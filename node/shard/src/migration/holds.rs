@@ -18,7 +18,7 @@ impl Shard {
     /// Whether this shard's log lets it serve `slot`, and no seal is in flight.
     #[inline]
     pub fn serves(&self, slot: Slot) -> bool {
-        self.engine.borrow().keyspace().slots().serves(slot)
+        self.engine.borrow_uncommitted().keyspace().slots().serves(slot)
             && !self.migration.sealing.borrow().contains(slot)
     }
 
@@ -27,7 +27,7 @@ impl Shard {
         if self.migration.sealing.borrow().contains(slot) {
             return true;
         }
-        let engine = self.engine.borrow();
+        let engine = self.engine.borrow_uncommitted();
         let slots = engine.keyspace().slots();
         let is_local = matches!(route, Route::Local);
         match slots.state(slot) {

@@ -237,7 +237,7 @@ impl LeaderJobContext {
 
     /// Returns the job's state according to this shard's log, and the slots that are in that state.
     fn local_slot_state(&self, job: &Migration) -> (LocalSlotState, SlotSet) {
-        let engine = self.shard.engine.borrow();
+        let engine = self.shard.engine.borrow_uncommitted();
         let slots = engine.keyspace().slots();
         let mut local_state = LocalSlotState::None;
         let job_slots = job.slots().filter_map(|slot| {
@@ -263,7 +263,7 @@ pub(crate) async fn purge_dropped_slots(shard: Rc<Shard>) {
         signal.mark_seen();
         while shard.migration.has_garbage.get() {
             let is_clean = shard.step(&PURGE_TASK, |work| {
-                shard.engine.try_borrow_mut().is_ok_and(|mut engine| engine.purge(work))
+                shard.engine.try_borrow_for_maintenance().is_ok_and(|mut engine| engine.purge(work))
             });
             shard.migration.has_garbage.set(!is_clean);
             sleep(PAUSE).await;

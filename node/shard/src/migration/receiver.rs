@@ -169,7 +169,7 @@ async fn admit(shard: &Shard, chunk: &MigrationChunk) -> Result<(), String> {
     if chunk.now_ms > 0 {
         shard.adopt_time(chunk.now_ms)?;
     }
-    let databases = shard.engine.borrow().settings().databases;
+    let databases = shard.engine.borrow_uncommitted().settings().databases;
     if chunk.databases > u32::from(databases) {
         return Err(format!(
             "the source has keys in database {}, but the target has 'databases {databases}'",

@@ -82,7 +82,7 @@ impl Shard {
     /// Whether a recovery that has not been completed has emptied the slot in order to restore it.
     pub fn is_restoring(&self, slot: Slot) -> bool {
         let completed = self.cluster.topology().fence().generation;
-        let engine = self.engine.borrow();
+        let engine = self.engine.borrow_uncommitted();
         let slots = engine.keyspace().slots();
         let job = slots.attempt(slot).map(|attempt| JobId::new(attempt.job));
         slots.serves(slot) && job.and_then(|job| job.recovery_generation()) > Some(completed)
@@ -96,6 +96,7 @@ impl Shard {
             return Err(SlotRecoveryError::Busy);
         }
         self.group().renew_lease().await.map_err(|_| SlotRecoveryError::NotLeader)?;
+        self.engine.committed().await;
         let engine = self.engine.try_borrow().map_err(|_| SlotRecoveryError::Busy)?;
         Ok(read(&engine))
     }

@@ -136,7 +136,7 @@ pub(super) async fn run(ctx: &LeaderJobContext) {
             SourceAction::Done => break,
         }
     }
-    if let Ok(mut engine) = ctx.shard.engine.try_borrow_mut() {
+    if let Ok(mut engine) = ctx.shard.engine.try_borrow_for_maintenance() {
         engine.end_export(*ctx.id.as_bytes());
     }
 }
@@ -162,8 +162,10 @@ impl LeaderJobContext {
             return None;
         }
         // Wait while a paused script borrows the engine.
-        while let Err(_busy) = shard.engine.try_borrow_mut() {
+        shard.engine.committed().await;
+        while shard.engine.try_borrow_mut().is_err() {
             sleep(PAUSE).await;
+            shard.engine.committed().await;
         }
         shard.engine.borrow_mut().begin_export(*job.id.as_bytes(), job.slots().collect());
         let channel = Rc::<TransferChannel>::default();
@@ -262,6 +264,7 @@ impl LeaderJobContext {
     async fn export(&self, active: &mut ActiveAttempt) -> Result<Option<ExportProgress>, String> {
         let (shard, mut chunk) = (&self.shard, Vec::new());
         let task = BackgroundTask::new("slot-export", shard.migration.limits.chunk_work);
+        shard.engine.committed().await;
         shard.limit_step_bytes();
         let exported = shard.step(&task, |work| {
             let Ok(mut engine) = shard.engine.try_borrow_mut() else { return Some(None) };
@@ -474,7 +477,7 @@ async fn run_stream(
     let chunks = chunks.map(move |mut chunk| {
         if let Some(shard) = weak_shard.upgrade() {
             chunk.now_ms = shard.now_ms();
-            let engine = shard.engine.borrow();
+            let engine = shard.engine.borrow_uncommitted();
             let keyspace = engine.keyspace();
             let last =
                 (0..keyspace.database_count()).rfind(|db| !keyspace.database(*db).is_empty());

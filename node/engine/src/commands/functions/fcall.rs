@@ -6,7 +6,7 @@ use quoris_resp::Writer;
 
 use crate::command::{Args, Command, Run};
 use crate::commands::scripts::eval::{run_as_read, run_as_write};
-use crate::context::{ReadCx, WriteCx};
+use crate::context::{ReadCx, ScriptCx};
 use crate::error::{CommandError, Result};
 use crate::functions::Functions;
 use crate::growth::MemoryGrowth;
@@ -26,8 +26,8 @@ const ARGS: &[Arg] = &[
     string("arg").optional().multiple(),
 ];
 
-const STATELESS_NOTE: &str = "A library's local variables do not persist between calls, because its source is executed \
- again for each call.";
+const LOCAL_STATE_NOTE: &str =
+    "A library's local variables belong to one node, and are reset by a failover or a restart.";
 
 /// `FCALL function numkeys [key ...] [arg ...]`
 pub(super) const FCALL: Command = Command {
@@ -35,9 +35,9 @@ pub(super) const FCALL: Command = Command {
         .args(ARGS)
         .complexity("Depends on the function that is executed.")
         .flags(FLAGS)
-        .redis_difference(STATELESS_NOTE)
+        .redis_difference(LOCAL_STATE_NOTE)
         .growth(MemoryGrowth::Unknown),
-    run: Run::Write(fcall),
+    run: Run::Script(fcall),
 };
 
 /// `FCALL_RO` function numkeys [key ...] [arg ...]
@@ -46,15 +46,15 @@ pub(in crate::commands) const FCALL_RO: Command = Command {
         .args(ARGS)
         .complexity("Depends on the function that is executed.")
         .flags(FLAGS)
-        .redis_difference(STATELESS_NOTE),
+        .redis_difference(LOCAL_STATE_NOTE),
     run: Run::Read(fcall_ro),
 };
 
 const NOT_FOUND: CommandError = CommandError::fixed("ERR Function not found");
 const INVALID_NUMKEYS: CommandError = CommandError::fixed("ERR Bad number of keys provided");
 
-fn fcall(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let function = find_function(&cx.scripting.functions, &args)?;
+fn fcall(cx: &mut ScriptCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
+    let function = find_function(&cx.engine().scripting.functions, &args)?;
     run_as_write(cx, &function, ScriptParams::parse_with_error(args, INVALID_NUMKEYS)?, reply)
 }
 

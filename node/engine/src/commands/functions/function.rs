@@ -4,11 +4,10 @@ use quoris_resp::Writer;
 
 use crate::command::{Args, Command, Run};
 use crate::commands::help;
-use crate::commands::scripts::eval::with_host;
 use crate::commands::scripts::script::NOT_BUSY;
-use crate::context::{ReadCx, WriteCx};
+use crate::context::{ReadCx, ScriptCx, WriteCx};
 use crate::error::{CommandError, Result};
-use crate::functions::{Change, Library};
+use crate::functions::{Change, Library, Manifest, ManifestBuilder};
 use crate::growth::MemoryGrowth;
 use crate::rdb::dump_functions;
 use crate::spec::{Categories, Flags, Group, Spec, one_of, string, token};
@@ -31,7 +30,7 @@ const DELETE: Command = Command {
         .flags(Flags::NOSCRIPT)
         .categories(Categories::WRITE)
         .tips(ALL_SHARDS),
-    run: Run::Write(modify_libraries),
+    run: Run::Write(remove_libraries),
 };
 
 /// FUNCTION DUMP
@@ -58,7 +57,7 @@ const FLUSH: Command = Command {
         .flags(Flags::NOSCRIPT)
         .categories(Categories::WRITE)
         .tips(ALL_SHARDS),
-    run: Run::Write(modify_libraries),
+    run: Run::Write(remove_libraries),
 };
 
 /// FUNCTION HELP
@@ -66,7 +65,7 @@ const HELP: Command = Command { spec: help::spec(Group::Scripting, "7.0.0"), run
 
 /// FUNCTION KILL
 const KILL: Command = Command {
-    spec: Spec::new("kill", Group::Scripting, "7.0.0", "Terminates a running read-only function.")
+    spec: Spec::new("kill", Group::Scripting, "7.0.0", "Terminates the running function.").redis_difference("A function that has written is killed too. Its writes are rolled back, which costs a failover.")
         .sub_args(&[])
         .flags(Flags::NOSCRIPT.or(Flags::ALLOW_BUSY))
         .tips(&["request_policy:all_shards", "response_policy:one_succeeded"]),
@@ -97,7 +96,7 @@ const LOAD: Command = Command {
         .categories(Categories::WRITE)
         .tips(ALL_SHARDS)
         .redis_difference("A library loaded on one shard is propagated to all shards (ADR 9)."),
-    run: Run::Write(modify_libraries),
+    run: Run::Script(load_libraries),
 };
 
 /// `FUNCTION RESTORE serialized-value [FLUSH | APPEND | REPLACE]`
@@ -116,7 +115,22 @@ const RESTORE: Command = Command {
         .growth(MemoryGrowth::Unknown)
         .categories(Categories::WRITE)
         .tips(ALL_SHARDS),
-    run: Run::Write(modify_libraries),
+    run: Run::Script(load_libraries),
+};
+
+/// `QUORIS.FUNCTION manifest <LOAD | RESTORE> argument [argument ...]`
+///
+/// The form in which `FUNCTION LOAD` and `FUNCTION RESTORE` are logged.
+pub(crate) const APPLY_CHANGE: Command = Command {
+    spec: Spec::new(
+        "quoris.function",
+        Group::Scripting,
+        "0.1.0",
+        "Loads libraries whose functions the leader has determined.",
+    )
+    .args(&[string("manifest"), string("subcommand"), string("argument").multiple()])
+    .flags(Flags::INTERNAL.or(Flags::NOSCRIPT)),
+    run: Run::Write(apply_logged_change),
 };
 
 /// FUNCTION STATS
@@ -177,11 +191,36 @@ const HELP_TEXT: &[&str] = &[
 
 const NO_PATTERN: CommandError = CommandError::fixed("ERR library name argument was not given");
 
-/// Handles `LOAD`, `DELETE`, `FLUSH` and `RESTORE`. Each is atomic.
-fn modify_libraries(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
+/// Handles `LOAD` and `RESTORE`: tries the change on a copy, and logs it with its manifest.
+fn load_libraries(cx: &mut ScriptCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let change = Change::parse(&args)?;
+    let mut trial = cx.engine().scripting.functions.clone();
+    let manifest = cx.with_host(|_, host| {
+        let mut builder = ManifestBuilder::new(host);
+        trial.apply(change, &mut builder)?;
+        Ok(builder.manifest.encode())
+    })?;
+    cx.write_internal(&APPLY_CHANGE, [&manifest[..]].into_iter().chain(args.from(1)), reply)
+}
+
+/// Handles `DELETE` and `FLUSH`.
+fn remove_libraries(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
+    apply_change(cx, Change::parse(&args)?, Manifest::default(), reply)
+}
+
+fn apply_logged_change(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
+    apply_change(cx, Change::parse(&args.subrequest(1))?, Manifest::decode(&args[1])?, reply)
+}
+
+/// Applies a change atomically.
+fn apply_change(
+    cx: &mut WriteCx<'_>,
+    change: Change<'_>,
+    mut manifest: Manifest,
+    reply: &mut Writer<'_>,
+) -> Result {
     let mut updated = cx.scripting.functions.clone();
-    let outcome = with_host(cx, |_, host| updated.apply(change, host))?;
+    let outcome = updated.apply(change, &mut manifest)?;
     cx.scripting.functions = updated;
     cx.record_silent_change();
     outcome.write(reply);

@@ -8,21 +8,21 @@
 use quoris_resp::Writer;
 
 use crate::command::{Args, Command, Run};
-use crate::commands::scripts::eval::with_host;
 use crate::context::WriteCx;
 use crate::effects::Effect;
 use crate::error::{NOT_INTEGER, Result, SYNTAX};
+use crate::functions::Manifest;
 use crate::spec::{Flags, Group, Spec, integer, one_of, string, token};
 
 const FLAGS: Flags = Flags::INTERNAL.or(Flags::NOSCRIPT);
 
-/// `QUORIS.FUNCTIONS version <OURS | THEIRS> [source ...]`
+/// `QUORIS.LIBRARIES version <OURS | THEIRS> manifest [source ...]`
 ///
 /// `OURS` means that this version of the record originated in this shard, and `THEIRS` that it
 /// originated in another.
 pub(super) const SYNC_LIBRARIES: Command = Command {
     spec: Spec::new(
-        "quoris.functions",
+        "quoris.libraries",
         Group::Scripting,
         "0.1.0",
         "Replaces the shard's function libraries with the cluster-wide record.",
@@ -30,6 +30,7 @@ pub(super) const SYNC_LIBRARIES: Command = Command {
     .args(&[
         integer("version"),
         one_of("origin", &[token("ours", "OURS"), token("theirs", "THEIRS")]),
+        string("manifest"),
         string("source").optional().multiple(),
     ])
     .flags(FLAGS),
@@ -60,10 +61,8 @@ fn sync_libraries(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) 
         b"theirs" => false,
         _ => return Err(SYNTAX),
     };
-    let has_changed = with_host(cx, |cx, host| {
-        cx.scripting.functions.sync_to_version(version, is_local_origin, args.from(3), host)
-    })?;
-    if has_changed {
+    let (functions, mut manifest) = (&mut cx.scripting.functions, Manifest::decode(&args[3])?);
+    if functions.sync_to_version(version, is_local_origin, args.from(4), &mut manifest)? {
         cx.effects.list.push(Effect::Functions);
     }
     reply.ok();

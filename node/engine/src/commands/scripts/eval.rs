@@ -1,18 +1,19 @@
 //! `EVAL`, `EVALSHA` and their read-only variants.
 //!
-//! Writes run on every replica and use the replicated script cache. Reads run on one node, so the
-//! scripts that they compile go into that node's local cache. The "host" is the Lua interpreter.
+//! Scripts that may write run on the leader and use the replicated script cache. The scripts that
+//! reads compile go into the node's local cache. The "host" is the Lua interpreter.
 
 use alloc::format;
 use alloc::rc::Rc;
+use alloc::vec::Vec;
 
-use quoris_resp::Writer;
+use quoris_resp::{Protocol, Writer};
 
+use super::effects::CACHE;
 use crate::command::{Args, Command, Run};
-use crate::context::{ReadCx, WriteCx};
+use crate::context::{ReadCx, ScriptCx};
 use crate::error::{CommandError, Result};
 use crate::growth::MemoryGrowth;
-use crate::scripting::MEMORY_LIMIT_MAX;
 use crate::scripting::{
     READ_ONLY_REPLICA, ReadDispatcher, ReadOnlyReason, Script, ScriptFlags, ScriptHost,
     ScriptParams, Sha, WriteDispatcher,
@@ -36,7 +37,7 @@ pub(super) const EVAL: Command = Command {
         .complexity("Depends on the script that is executed.")
         .flags(FLAGS)
         .growth(MemoryGrowth::Unknown),
-    run: Run::Write(eval),
+    run: Run::Script(eval),
 };
 
 /// `EVALSHA sha1 numkeys [key ...] [arg ...]`
@@ -51,7 +52,7 @@ pub(super) const EVALSHA: Command = Command {
     .complexity("Depends on the script that is executed.")
     .flags(FLAGS)
     .growth(MemoryGrowth::Unknown),
-    run: Run::Write(evalsha),
+    run: Run::Script(evalsha),
 };
 
 /// `EVAL_RO` script numkeys [key ...] [arg ...]
@@ -93,27 +94,34 @@ const NO_CLUSTER: CommandError =
 /// Length of a SHA-1 digest in hexadecimal.
 const SHA_HEX_LEN: usize = 40;
 
-fn eval(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
+fn eval(cx: &mut ScriptCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let parameters = ScriptParams::parse(args)?;
-    let sha = Sha::digest(&args[1]);
-    let script = if let Some(script) = cx.scripting.cache.touch(&sha) {
-        script
-    } else {
-        let script = Rc::new(Script::new(&args[1])?);
-        with_host(cx, |_, host| compile(host, &script))?;
-        if cx.version >= crate::version::RESOURCE_LIMITS {
-            cx.scripting.cache.enforce_size_limit();
-        }
-        cx.scripting.cache.insert_evaluated(script.clone());
-        script
-    };
-    run_as_write(cx, &script, parameters, reply)
+    let cached = cx.engine().scripting.cache.touch(&Sha::digest(&args[1]));
+    if let Some(script) = cached {
+        return run_as_write(cx, &script, parameters, reply);
+    }
+    let script = Rc::new(Script::new(&args[1])?);
+    cx.with_host(|_, host| compile(host, &script))?;
+    let result = run_as_write(cx, &script, parameters, reply);
+    // Caching is a write, which a script that is stopped should not have to roll back.
+    if !cx.hooks().is_some_and(|hooks| hooks.was_stopped()) {
+        add_to_cache(cx, &script);
+    }
+    result
 }
 
-fn evalsha(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
+fn add_to_cache(cx: &mut ScriptCx<'_>, script: &Script) {
+    let victims: Vec<_> = cx.engine().scripting.cache.victims().iter().map(Sha::hex).collect();
+    let arguments =
+        [b"EVAL", &*script.source].into_iter().chain(victims.iter().map(|sha| &sha[..]));
+    let mut discarded = Vec::new();
+    // If the entry is full, the script stays out of the cache and `EVALSHA` reports that.
+    let _ = cx.write_internal(&CACHE, arguments, &mut Writer::new(&mut discarded, Protocol::Resp2));
+}
+
+fn evalsha(cx: &mut ScriptCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let (sha, parameters) = parse_evalsha(args)?;
-    let sha = sha.ok_or(NO_SCRIPT)?;
-    let script = cx.scripting.cache.touch(&sha).ok_or(NO_SCRIPT)?;
+    let script = sha.and_then(|sha| cx.engine().scripting.cache.touch(&sha)).ok_or(NO_SCRIPT)?;
     run_as_write(cx, &script, parameters, reply)
 }
 
@@ -148,20 +156,20 @@ fn parse_evalsha(args: Args<'_>) -> Result<(Option<Sha>, ScriptParams<'_>)> {
 /// Looks up a script for a read: first in the replicated cache, then in this node's local cache.
 fn find_for_read(cx: &ReadCx<'_>, sha: &Sha) -> Option<Rc<Script>> {
     let cached = cx.scripting.cache.get(sha);
-    cached.or_else(|| cx.scripting.local_cache.borrow_mut().touch(sha))
+    cached.or_else(|| cx.scripting.local_cache.borrow().touch(sha))
 }
 
 pub(in crate::commands) fn run_as_write(
-    cx: &mut WriteCx<'_>,
+    cx: &mut ScriptCx<'_>,
     script: &Rc<Script>,
     parameters: ScriptParams<'_>,
     reply: &mut Writer<'_>,
 ) -> Result {
-    check_no_cluster_flag(cx.settings, script.flags)?;
-    if is_denied_by_oom(cx.settings, script.flags) {
+    check_no_cluster_flag(&cx.engine().settings, script.flags)?;
+    if is_denied_by_oom(&cx.engine().settings, script.flags) {
         return Err(SCRIPT_OOM);
     }
-    with_host(cx, |cx, host| {
+    cx.with_host(|cx, host| {
         let mut dispatcher = WriteDispatcher::new(cx, &parameters, script.flags);
         // The script's memory limit bounds its result, and is enforced by measuring the reply.
         reply.remove_limit();
@@ -181,7 +189,6 @@ pub(in crate::commands) fn run_as_read(
         match cx.scripting.reads.read_only_reason() {
             ReadOnlyReason::Declared => return Err(WRITE_SCRIPT_IN_RO_COMMAND),
             ReadOnlyReason::NotLeader => return Err(READ_ONLY_REPLICA),
-            ReadOnlyReason::NeedsNodeState => {}
         }
     }
     let mut dispatcher = ReadDispatcher::new(cx, &parameters);
@@ -197,18 +204,6 @@ fn is_denied_by_oom(settings: &Settings, flags: ScriptFlags) -> bool {
 fn check_no_cluster_flag(settings: &Settings, flags: ScriptFlags) -> Result {
     let is_rejected = settings.multi_shard && flags.has(ScriptFlags::NO_CLUSTER);
     if is_rejected { Err(NO_CLUSTER) } else { Ok(()) }
-}
-
-/// Takes the script host out of the context for the duration of `f`, so that `f` can borrow both.
-pub(in crate::commands) fn with_host<T>(
-    cx: &mut WriteCx<'_>,
-    f: impl FnOnce(&mut WriteCx<'_>, &mut dyn ScriptHost) -> Result<T>,
-) -> Result<T> {
-    let mut host = cx.scripting.check_out_host()?;
-    host.set_memory_limit(cx.effects.script_memory_limit.unwrap_or(MEMORY_LIMIT_MAX));
-    let result = f(cx, &mut *host);
-    cx.scripting.check_in_host(host);
-    result
 }
 
 pub(super) fn compile(host: &mut dyn ScriptHost, script: &Rc<Script>) -> Result {

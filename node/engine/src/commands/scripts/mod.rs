@@ -1,13 +1,20 @@
 //! Lua scripting commands: the `EVAL` family and `SCRIPT`.
 
+pub(crate) mod effects;
 pub(super) mod eval;
 pub(super) mod script;
-mod user;
 
 use crate::command::{Command, Run};
 
-pub(super) const COMMANDS: &[Command] =
-    &[eval::EVAL, eval::EVALSHA, eval::EVAL_RO, eval::EVALSHA_RO, script::SCRIPT, user::USER];
+pub(super) const COMMANDS: &[Command] = &[
+    eval::EVAL,
+    eval::EVALSHA,
+    eval::EVAL_RO,
+    eval::EVALSHA_RO,
+    script::SCRIPT,
+    effects::CACHE,
+    effects::PUBLISH,
+];
 
 /// Returns the read-only variant of a scripting command. It replaces the command when the script
 /// never writes, or when the node is not its shard's leader.

@@ -7,10 +7,11 @@ use alloc::rc::Rc;
 
 use quoris_resp::Writer;
 
-use super::eval::{compile, with_host};
+use super::effects::CACHE;
+use super::eval::compile;
 use crate::command::{Args, Command, Run};
 use crate::commands::help;
-use crate::context::{ReadCx, WriteCx};
+use crate::context::{ReadCx, ScriptCx, WriteCx};
 use crate::error::{CommandError, Result};
 use crate::growth::MemoryGrowth;
 use crate::scripting::{Script, Sha};
@@ -66,7 +67,7 @@ const HELP: Command = Command { spec: help::spec(Group::Scripting, "5.0.0"), run
 
 /// SCRIPT KILL
 const KILL: Command = Command {
-    spec: Spec::new("kill", Group::Scripting, "2.6.0", "Terminates a running read-only script.")
+    spec: Spec::new("kill", Group::Scripting, "2.6.0", "Terminates the running script.").redis_difference("A script that has written is killed too. Its writes are rolled back, which costs a failover.")
         .sub_args(&[])
         .flags(Flags::NOSCRIPT.or(Flags::ALLOW_BUSY))
         .tips(&["request_policy:all_shards", "response_policy:one_succeeded"]),
@@ -84,7 +85,7 @@ pub(super) const LOAD: Command = Command {
         .flags(Flags::NOSCRIPT.or(Flags::STALE))
         .growth(MemoryGrowth::Unknown)
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
-    run: Run::Write(load),
+    run: Run::Script(load),
 };
 
 /// SCRIPT SHOW sha1
@@ -101,7 +102,7 @@ pub(in crate::commands) const NOT_BUSY: CommandError =
 const INVALID_FLUSH_MODE: CommandError =
     CommandError::fixed("ERR SCRIPT FLUSH only support SYNC|ASYNC option");
 const DEBUG_UNSUPPORTED: CommandError =
-    CommandError::fixed("ERR scripts cannot be debugged because they run on every replica");
+    CommandError::fixed("ERR the script debugger is not supported");
 const INVALID_DEBUG_MODE: CommandError = CommandError::fixed("ERR Use SCRIPT DEBUG YES/SYNC/NO");
 
 const HELP_TEXT: &[&str] = &[
@@ -172,30 +173,19 @@ fn help(_: &ReadCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result {
     help::write(reply, HELP_TEXT)
 }
 
-/// A script occupies the node thread until it finishes or exceeds its execution limit, so none can
-/// be running when this handler is reached.
+/// Reached only inside a transaction, where no script can be running concurrently.
 fn kill(_: &ReadCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result {
     Err(NOT_BUSY)
 }
 
-fn load(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let sha = Sha::digest(&args[2]);
-    let script = if let Some(script) = cx.scripting.cache.get(&sha) {
-        script
-    } else {
-        let script = Rc::new(Script::new(&args[2])?);
-        with_host(cx, |_, host| compile(host, &script))?;
-        script
-    };
-    // A newly loaded script counts against the size limit of the script cache, which a snapshot
-    // encodes in one piece, and against the log entry's memory budget.
-    if !cx.scripting.cache.is_pinned(&sha) {
-        cx.check_snapshot_record_size(cx.scripting.cache.pinned_bytes() + script.source.len())?;
-        cx.charge_retained(1, script.source.len())?;
+fn load(cx: &mut ScriptCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
+    let script = Rc::new(Script::new(&args[2])?);
+    if cx.engine().scripting.cache.is_pinned(&script.sha) {
+        reply.bulk(&script.sha.hex());
+        return Ok(());
     }
-    cx.scripting.cache.insert_pinned(script);
-    reply.bulk(&sha.hex());
-    Ok(())
+    cx.with_host(|_, host| compile(host, &script))?;
+    cx.write_internal(&CACHE, [b"LOAD", args.get(2)], reply)
 }
 
 /// `SCRIPT LOAD` into this node's local cache, without replication.

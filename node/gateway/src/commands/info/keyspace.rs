@@ -2,6 +2,8 @@
 
 use std::fmt::Write as _;
 
+use quoris_shard::KeyCount;
+
 use super::context::InfoContext;
 use super::{Section, fields, no_lines};
 
@@ -30,12 +32,7 @@ fields! { FIELDS:
 }
 
 fn write_databases(cx: &InfoContext<'_>, out: &mut String) {
-    let engine = cx.gateway.shard.engine.borrow();
-    for db in 0..engine.keyspace().database_count() {
-        let database = engine.keyspace().database(db);
-        let (keys, expiring) = (database.len(), database.expiring_len());
-        if keys > 0 {
-            let _ = write!(out, "db{db}:keys={keys},expires={expiring},avg_ttl=0\r\n");
-        }
+    for KeyCount { db, keys, expiring } in cx.gateway.shard.engine.key_counts() {
+        let _ = write!(out, "db{db}:keys={keys},expires={expiring},avg_ttl=0\r\n");
     }
 }

@@ -79,7 +79,7 @@ fields! { FIELDS:
     "lazyfree_pending_objects" => |cx| cx.gateway.shard.lazy_free.pending(),
     "lazyfreed_objects" => |cx| cx.gateway.shard.lazy_free.freed(),
     "quoris_available_memory" => |cx| cx.gateway.shard.headroom().min(i64::MAX as u64),
-    "quoris_entry_bytes" => |cx| cx.gateway.shard.engine.borrow().keyspace().used_bytes(),
+    "quoris_entry_bytes" => |cx| cx.gateway.shard.engine.borrow_uncommitted().keyspace().used_bytes(),
 }
 
 /// Returns the memory allocated since startup.
@@ -88,7 +88,7 @@ fn dataset_bytes(allocated: u64, baseline: u64) -> u64 {
 }
 
 fn scripting(gateway: &Gateway) -> ScriptingStats {
-    gateway.shard.engine.borrow().scripting_stats()
+    gateway.shard.engine.borrow_uncommitted().scripting_stats()
 }
 
 /// Returns the memory of cached scripts and functions, excluding the interpreter.

@@ -97,7 +97,7 @@ fn last_save_status(cx: &InfoContext<'_>, kind: SaveKind) -> &'static str {
 
 /// Returns the keys written so far and the total keys of the snapshot in progress.
 fn snapshot_key_progress(cx: &InfoContext<'_>) -> (u64, u64) {
-    let progress = cx.gateway.shard.engine.borrow().snapshot_progress();
+    let progress = cx.gateway.shard.engine.borrow_uncommitted().snapshot_progress();
     progress.filter(|_| cx.snapshot.started_at.is_some()).unwrap_or_default()
 }
 

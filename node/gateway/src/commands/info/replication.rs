@@ -55,10 +55,10 @@ fields! { FIELDS:
         Role::Stopped => "stopped",
     },
     "quoris_stream_id" => |cx| {
-        cx.gateway.shard.engine.borrow().replication_stream().map_or("none", |stream| stream.name()).to_owned()
+        cx.gateway.shard.engine.borrow_uncommitted().replication_stream().map_or("none", |stream| stream.name()).to_owned()
     },
     "quoris_stream_offset" => |cx| {
-        cx.gateway.shard.engine.borrow().replication_stream().map_or(0, |stream| stream.end_offset)
+        cx.gateway.shard.engine.borrow_uncommitted().replication_stream().map_or(0, |stream| stream.end_offset)
     },
     "quoris_draining" => |cx| cx.gateway.cluster().is_drained(),
     "quoris_clock_skew_ms" => |cx| {

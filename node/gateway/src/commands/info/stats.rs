@@ -86,8 +86,8 @@ fields! { FIELDS:
     "evicted_keys" => |cx| cx.gateway.shard.stats.evicted_keys.get(),
     "blessed_keys" => |cx| blessed_keys(cx),
     "expired_stale_perc" => |_| "0.00",
-    "keyspace_hits" => |cx| cx.gateway.shard.engine.borrow().lookups().hits.get(),
-    "keyspace_misses" => |cx| cx.gateway.shard.engine.borrow().lookups().misses.get(),
+    "keyspace_hits" => |cx| cx.gateway.shard.engine.borrow_uncommitted().lookups().hits.get(),
+    "keyspace_misses" => |cx| cx.gateway.shard.engine.borrow_uncommitted().lookups().misses.get(),
     "tracking_total_keys" => |cx| cx.gateway.tracking.key_count(),
     "tracking_total_items" => |cx| cx.gateway.tracking.item_count(),
     "tracking_total_prefixes" => |cx| cx.gateway.tracking.prefix_count(),
@@ -119,7 +119,7 @@ fn acl_denials(cx: &InfoContext<'_>, reason: Reason) -> u64 {
 
 /// Returns the number of keys that are exempt from eviction.
 fn blessed_keys(cx: &InfoContext<'_>) -> usize {
-    let engine = cx.gateway.shard.engine.borrow();
+    let engine = cx.gateway.shard.engine.borrow_uncommitted();
     let keyspace = engine.keyspace();
     (0..keyspace.database_count()).map(|db| keyspace.database(db).blessed_len()).sum()
 }

@@ -13,7 +13,6 @@ pub(super) const PUBLISH: NodeCommand = NodeCommand::new(
     pubsub_spec("publish", "2.0.0", "Sends a message to the subscribers of a channel.")
         .args(&[string("channel"), string("message")])
         .channels(Channels::One)
-        .redis_difference("Returns 0 in a script, because the number of subscribers differs between replicas.")
         .complexity("O(N+M) where N is the number of clients subscribed to the receiving channel and M is the total number of subscribed patterns (by any client).")
         .flags(FLAGS.or(Flags::FAST)),
     publish,
@@ -25,9 +24,6 @@ pub(super) const SPUBLISH: NodeCommand = NodeCommand::new(
         .args(&[SHARD_CHANNEL, string("message")])
         .keys(shard_channels(0))
         .channels(Channels::One)
-        .redis_difference(
-            "Returns 0 in a script, because the number of subscribers differs between replicas.",
-        )
         .complexity(
             "O(N) where N is the number of clients subscribed to the receiving shard channel.",
         )

@@ -9,6 +9,8 @@ use std::collections::BTreeMap;
 
 use quoris_topology::format::Liveness;
 
+use quoris_shard::KeyCount;
+
 use self::definitions::{
     BACKGROUND_STEP_MAX, BACKGROUND_TASK_TIME, CALLS, CERTIFICATE_EXPIRY, CLUSTER_FIELDS,
     COMMAND_DURATION, DB_EXPIRING, DB_KEYS, ERRORS, FAILED, FIELDS, FOLLOWER_LAG, FOLLOWER_UP,
@@ -96,14 +98,14 @@ pub(crate) fn samples(gateway: &Gateway) -> Vec<Sample> {
         add(&CERTIFICATE_EXPIRY, &[], Value::Number((expiry_ms / 1000) as f64));
     }
 
-    let engine = gateway.shard.engine.borrow();
-    for db in 0..engine.keyspace().database_count() {
-        let database = engine.keyspace().database(db);
-        if db == 0 || !database.is_empty() {
-            let label = [("db", &*format!("db{db}"))];
-            add(&DB_KEYS, &label, Value::Number(database.len() as f64));
-            add(&DB_EXPIRING, &label, Value::Number(database.expiring_len() as f64));
-        }
+    let mut key_counts = gateway.shard.engine.key_counts();
+    if key_counts.first().is_none_or(|count| count.db != 0) {
+        key_counts.insert(0, KeyCount { db: 0, keys: 0, expiring: 0 });
+    }
+    for KeyCount { db, keys, expiring } in key_counts {
+        let label = [("db", &*format!("db{db}"))];
+        add(&DB_KEYS, &label, Value::Number(keys as f64));
+        add(&DB_EXPIRING, &label, Value::Number(expiring as f64));
     }
     gateway.stats.for_each_command(|command_index, stats| {
         let name = gateway.registry.entry(command_index).full_name();

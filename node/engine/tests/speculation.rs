@@ -1,0 +1,133 @@
+//! The record of an entry that the leader has executed before proposing it.
+
+use std::cell::RefCell;
+
+use quoris_engine::{Args, Engine, Interests, PayloadError, SpeculativeEntry, Stamp, VERSION};
+use quoris_resp::{Protocol, Writer, encode_command, split_words};
+
+use crate::support::session::{START_MS, Session};
+
+const TERM: u64 = 7;
+
+fn stamp(seed: u64) -> Stamp {
+    Stamp { now_ms: START_MS + 1000, seed, engine_version: VERSION }
+}
+
+fn with_args<T>(line: &str, use_args: impl FnOnce(Args<'_>) -> T) -> T {
+    let (mut spans, mut bytes) = (Vec::new(), Vec::new());
+    split_words(line.as_bytes(), &mut spans, &mut bytes).expect("the quotes are balanced");
+    use_args(Args::new(&bytes, &spans))
+}
+
+/// An engine with a set, and a key that expires before the entries of these tests.
+fn engine() -> Engine {
+    let mut session = Session::new(1);
+    session.run_line("SADD set a b c d e f g h i j k l m n o p", false);
+    session.run_line("SET volatile 1 PX 500", false);
+    session.engine
+}
+
+/// Executes `lines` as one entry. Returns the entry and its payload.
+fn execute(engine: &RefCell<Engine>, lines: &[&str]) -> (SpeculativeEntry, Vec<u8>) {
+    let mut entry = SpeculativeEntry::begin(
+        &mut engine.borrow_mut(),
+        TERM,
+        stamp(99),
+        Interests::default(),
+        1 << 20,
+    );
+    for line in lines {
+        with_args(line, |args| {
+            let command = engine.borrow().resolve(&args).expect("the command exists");
+            let mut reply = Vec::new();
+            let result = entry.run(
+                engine,
+                (0, None),
+                command,
+                args,
+                &mut Writer::new(&mut reply, Protocol::Resp2),
+            );
+            assert_eq!(result, Ok(()), "{line}");
+        });
+    }
+    let payload = entry.close(&mut engine.borrow_mut());
+    (entry, payload)
+}
+
+fn apply(
+    engine: &mut Engine,
+    term: u64,
+    stamp: Stamp,
+    payload: &[u8],
+) -> Result<bool, PayloadError> {
+    engine.set_term(term);
+    let mut applier = engine.begin_entry(stamp, Interests::default());
+    applier.run_payload(payload)?;
+    Ok(applier.finish().is_skipped)
+}
+
+#[test]
+fn random_reads_of_a_script_do_not_change_the_random_writes() {
+    let leader = RefCell::new(engine());
+    let script = r#"EVAL "for i = 1, 3 do math.random() redis.call('SRANDMEMBER', 'set') redis.call('SPOP', 'set') end" 0"#;
+    let (entry, payload) = execute(&leader, &[script, "SPOP set 2", script]);
+    entry.commit(&mut leader.borrow_mut());
+    let mut follower = engine();
+    assert_eq!(apply(&mut follower, TERM, stamp(99), &payload), Ok(false));
+    assert_eq!(follower.digest(), leader.borrow().digest());
+}
+
+#[test]
+fn entry_is_skipped_in_another_term_or_after_another_entry() {
+    let (_, payload) = execute(&RefCell::new(engine()), &["SET key 1"]);
+    let (mut in_other_term, mut after_other_entry) = (engine(), engine());
+    assert_eq!(apply(&mut in_other_term, TERM + 1, stamp(99), &payload), Ok(true));
+    assert_eq!(apply(&mut after_other_entry, TERM, stamp(98), b""), Ok(false));
+    assert_eq!(apply(&mut after_other_entry, TERM, stamp(99), &payload), Ok(true));
+    for engine in [in_other_term, after_other_entry] {
+        assert_eq!(engine.holds_string(0, b"key", b"1"), Ok(false));
+    }
+}
+
+#[test]
+fn written_keys_cover_undeclared_keys_of_scripts_and_flushes() {
+    let is_written = |lines: &[&str], key: &str| {
+        let engine = RefCell::new(engine());
+        let (entry, _) = execute(&engine, lines);
+        with_args(key, |args| entry.may_have_written(&engine.borrow(), &args, 0))
+    };
+    let rename = r#"EVAL "redis.call('RENAME', 'set', 'target')" 0"#;
+    assert!(is_written(&[rename], "set") && is_written(&[rename], "target"));
+    assert!(!is_written(&[rename], "other"));
+    assert!(is_written(&["SORT set ALPHA STORE target"], "target"));
+    assert!(is_written(&[r#"EVAL "redis.call('FLUSHALL')" 0"#], "other"));
+}
+
+#[test]
+fn expiry_that_a_script_has_seen_needs_a_commit_and_stays_pending() {
+    let engine = RefCell::new(engine());
+    let (entry, _) = execute(&engine, &[]);
+    assert!(entry.needs_commit() && !entry.has_written());
+    assert!(engine.borrow().key_has_pending_expiry(0, b"volatile", stamp(0).now_ms));
+}
+
+#[test]
+fn scripts_that_an_older_build_logged_are_refused() {
+    for line in [
+        "EVAL x 0",
+        "EVALSHA x 0",
+        "FCALL f 0",
+        "SCRIPT LOAD x",
+        "FUNCTION LOAD x",
+        "quoris.user",
+        "quoris.functions 1 ours",
+    ] {
+        let mut payload = Vec::new();
+        with_args(line, |args| encode_command(&mut payload, args.from(0)));
+        assert_eq!(
+            apply(&mut engine(), TERM, stamp(99), &payload),
+            Err(PayloadError::VerbatimScript),
+            "{line}"
+        );
+    }
+}

@@ -1,0 +1,217 @@
+//! Access to the engine, which depends on whether its state is committed.
+//!
+//! While the leader [speculates](crate::speculation), the engine holds writes that may never commit.
+//! Each user of the engine states what it needs:
+//!
+//! | Need | Method | During a speculation |
+//! |---|---|---|
+//! | The committed state | [`EngineCell::committed`], then [`EngineCell::borrow`] | Waits |
+//! | The same, if available | [`EngineCell::try_borrow`], [`EngineCell::try_borrow_mut`] | Fails |
+//! | Certain keys | [`EngineCell::is_key_committed`], then [`EngineCell::borrow_uncommitted`] | Only unwritten keys |
+//! | Estimates, settings, slot states | [`EngineCell::borrow_uncommitted`] | Succeeds |
+//! | Work that leaves the data as it is | [`EngineCell::try_borrow_for_maintenance`] | Succeeds |
+
+use std::cell::{Cell, Ref, RefCell, RefMut};
+use std::future::poll_fn;
+use std::task::{Context, Poll, Waker};
+
+use quoris_engine::{Args, Engine, SpeculativeEntry};
+
+/// The engine is borrowed, or holds uncommitted writes.
+#[derive(Clone, Copy, Debug)]
+pub struct EngineBusy;
+
+/// How the engine's state relates to the applied log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Phase {
+    /// The state is the result of the applied entries.
+    Committed,
+    /// A speculative entry is running on the current stack, and may see its own writes.
+    Executing,
+    /// A speculative entry has yielded or is waiting to commit.
+    Speculative,
+    /// A speculative entry was not committed. The node must reload its state.
+    Invalid,
+}
+
+/// The number of keys in a database.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct KeyCount {
+    pub db: u16,
+    pub keys: usize,
+    /// Keys with an expiration time.
+    pub expiring: usize,
+}
+
+/// Owns the engine.
+pub struct EngineCell {
+    pub(crate) engine: RefCell<Engine>,
+    phase: Cell<Phase>,
+    /// The speculative entry once it has been proposed, with its tag.
+    pub(crate) proposed: RefCell<Option<(u64, SpeculativeEntry)>>,
+    /// The key counts before the current speculation.
+    key_counts: RefCell<Vec<KeyCount>>,
+    /// The tasks that wait for the committed state.
+    waiters: RefCell<Vec<Waker>>,
+    /// Whether such tasks were woken and may not have run yet.
+    has_woken_waiters: Cell<bool>,
+}
+
+impl EngineCell {
+    pub(crate) fn new(engine: Engine) -> Self {
+        EngineCell {
+            engine: RefCell::new(engine),
+            phase: Cell::new(Phase::Committed),
+            proposed: RefCell::default(),
+            key_counts: RefCell::default(),
+            waiters: RefCell::default(),
+            has_woken_waiters: Cell::new(false),
+        }
+    }
+
+    /// Whether the state is the result of the applied entries.
+    #[inline]
+    pub fn is_committed(&self) -> bool {
+        self.phase.get() == Phase::Committed
+    }
+
+    #[inline]
+    pub(crate) fn is_invalid(&self) -> bool {
+        self.phase.get() == Phase::Invalid
+    }
+
+    /// Whether the key at `index` of a request has its committed value in every database.
+    #[inline]
+    pub fn is_key_committed(&self, args: &Args<'_>, index: usize) -> bool {
+        let is_unwritten = |(_, entry): &(u64, SpeculativeEntry)| {
+            !entry.may_have_written(&self.engine.borrow(), args, index)
+        };
+        self.is_committed() || self.proposed.borrow().as_ref().is_some_and(is_unwritten)
+    }
+
+    /// Waits until the state is committed. It stays so until the caller yields, and the next
+    /// speculation does not begin before the caller has run.
+    pub async fn committed(&self) {
+        poll_fn(|cx| self.poll_committed(cx)).await;
+    }
+
+    pub(crate) fn poll_committed(&self, cx: &Context<'_>) -> Poll<()> {
+        if self.is_committed() {
+            return Poll::Ready(());
+        }
+        let mut waiters = self.waiters.borrow_mut();
+        if !waiters.iter().any(|waker| waker.will_wake(cx.waker())) {
+            waiters.push(cx.waker().clone());
+        }
+        Poll::Pending
+    }
+
+    /// Borrows the committed state, or from inside a speculation that speculation's own state.
+    #[inline]
+    #[track_caller]
+    pub fn borrow(&self) -> Ref<'_, Engine> {
+        debug_assert!(
+            matches!(self.phase.get(), Phase::Committed | Phase::Executing),
+            "the state is not committed"
+        );
+        self.engine.borrow()
+    }
+
+    /// Borrows the committed state in order to change it.
+    ///
+    /// # Panics
+    /// Panics during a speculation.
+    #[inline]
+    #[track_caller]
+    pub fn borrow_mut(&self) -> RefMut<'_, Engine> {
+        assert!(self.is_committed(), "the state is not committed");
+        self.engine.borrow_mut()
+    }
+
+    /// # Errors
+    /// Fails during a speculation and while an entry is applied.
+    pub fn try_borrow(&self) -> Result<Ref<'_, Engine>, EngineBusy> {
+        self.try_borrow_uncommitted().ok().filter(|_| self.is_committed()).ok_or(EngineBusy)
+    }
+
+    /// # Errors
+    /// Fails during a speculation, and while an entry is applied or a read-only script runs.
+    pub fn try_borrow_mut(&self) -> Result<RefMut<'_, Engine>, EngineBusy> {
+        self.try_borrow_for_maintenance().ok().filter(|_| self.is_committed()).ok_or(EngineBusy)
+    }
+
+    /// Borrows the state with any speculative writes, which must not reach a client or a file.
+    #[inline]
+    #[track_caller]
+    pub fn borrow_uncommitted(&self) -> Ref<'_, Engine> {
+        self.engine.borrow()
+    }
+
+    /// Like [`EngineCell::borrow_uncommitted`].
+    ///
+    /// # Errors
+    /// Fails while an entry is applied.
+    pub fn try_borrow_uncommitted(&self) -> Result<Ref<'_, Engine>, EngineBusy> {
+        self.engine.try_borrow().map_err(|_| EngineBusy)
+    }
+
+    /// Borrows the engine for work that neither changes nor reveals its current data, such as
+    /// defragmentation or the next step of a snapshot that began earlier.
+    ///
+    /// # Errors
+    /// Fails while an entry is applied or a read-only script runs.
+    pub fn try_borrow_for_maintenance(&self) -> Result<RefMut<'_, Engine>, EngineBusy> {
+        self.engine.try_borrow_mut().map_err(|_| EngineBusy)
+    }
+
+    /// Returns the key counts of the databases that have keys, for the state that
+    /// [`EngineCell::borrow`] describes. Never waits.
+    pub fn key_counts(&self) -> Vec<KeyCount> {
+        match self.phase.get() {
+            Phase::Committed | Phase::Executing => count_keys(&self.engine.borrow()).collect(),
+            Phase::Speculative | Phase::Invalid => self.key_counts.borrow().clone(),
+        }
+    }
+
+    /// Runs a part of the current speculation.
+    pub fn execute<T>(&self, run: impl FnOnce() -> T) -> T {
+        assert_eq!(self.phase.replace(Phase::Executing), Phase::Speculative);
+        let result = run();
+        self.phase.set(Phase::Speculative);
+        result
+    }
+
+    pub(crate) fn begin_speculation(&self) {
+        assert_eq!(self.phase.replace(Phase::Speculative), Phase::Committed);
+        let mut key_counts = self.key_counts.borrow_mut();
+        key_counts.clear();
+        key_counts.extend(count_keys(&self.engine.borrow()));
+    }
+
+    /// Marks the state as committed and wakes the tasks that wait for that.
+    pub(crate) fn end_speculation(&self) {
+        self.phase.set(Phase::Committed);
+        for waker in self.waiters.take() {
+            self.has_woken_waiters.set(true);
+            waker.wake();
+        }
+    }
+
+    pub(crate) fn invalidate(&self) {
+        self.phase.set(Phase::Invalid);
+    }
+
+    /// Returns whether tasks were woken since the last call.
+    pub(crate) fn take_woken_waiters(&self) -> bool {
+        self.has_woken_waiters.take()
+    }
+}
+
+fn count_keys(engine: &Engine) -> impl Iterator<Item = KeyCount> {
+    let keyspace = engine.keyspace();
+    let count = |db| {
+        let database = keyspace.database(db);
+        KeyCount { db, keys: database.len(), expiring: database.expiring_len() }
+    };
+    (0..keyspace.database_count()).filter(|db| !keyspace.database(*db).is_empty()).map(count)
+}

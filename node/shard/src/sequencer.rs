@@ -1,0 +1,139 @@
+//! Orders all proposals of this node.
+//!
+//! A proposal normally goes to the Raft group at once. A batch with scripts has no payload until it
+//! has been [executed](crate::speculation), which requires all earlier proposals to be applied. It
+//! therefore *reserves* its position, and later proposals queue behind it.
+
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use quoris_consensus::{Proposal, Stamp};
+use tokio::sync::Notify;
+
+use crate::Shard;
+
+/// A position in the log for an entry that has yet to be executed.
+#[derive(Clone, Copy)]
+pub(crate) struct Reservation {
+    /// The term that this node led when it made the reservation.
+    pub(crate) term: Option<u64>,
+    pub(crate) tag: u64,
+    pub(crate) stamp: Stamp,
+    /// The size of the requests that the entry will execute.
+    pub(crate) request_bytes: usize,
+}
+
+enum Queued {
+    Reservation(Reservation),
+    /// A proposal, and the term that this node led when it was made.
+    Proposal(Option<u64>, Proposal),
+}
+
+#[derive(Default)]
+pub(crate) struct Sequencer {
+    /// Empty, or starts with a reservation.
+    queue: RefCell<VecDeque<Queued>>,
+    /// Proposals that the group has received, and that have been neither applied nor failed.
+    in_flight: Cell<usize>,
+    /// Signals that the first reservation may be ready.
+    pub(crate) changed: Notify,
+}
+
+impl Sequencer {
+    pub(crate) fn first_reservation(&self) -> Option<Reservation> {
+        match self.queue.borrow().front()? {
+            Queued::Reservation(reservation) => Some(*reservation),
+            Queued::Proposal(..) => unreachable!("a proposal only queues behind a reservation"),
+        }
+    }
+
+    pub(crate) fn has_in_flight(&self) -> bool {
+        self.in_flight.get() > 0
+    }
+
+    /// Records that a proposal has been applied or has failed.
+    #[inline]
+    pub(crate) fn on_proposal_done(&self) {
+        self.in_flight.update(|count| count.saturating_sub(1));
+        self.notify();
+    }
+
+    #[inline]
+    pub(crate) fn notify(&self) {
+        if !self.queue.borrow().is_empty() {
+            self.changed.notify_one();
+        }
+    }
+}
+
+impl Shard {
+    /// Proposes RESP-encoded commands as an entry with the given [tag](crate::tags). The entry is
+    /// appended only in the current term.
+    pub fn propose(&self, tag: u64, payload: Bytes) {
+        self.propose_at(tag, payload, self.now_ms());
+    }
+
+    /// Like [`Shard::propose`], with a timestamp that [`Shard::now_ms`] has just returned.
+    pub fn propose_at(&self, tag: u64, payload: Bytes, now_ms: u64) {
+        let (term, proposal) =
+            (self.leader_term(), Proposal { tag, stamp: self.stamp(now_ms), payload });
+        let mut queue = self.sequencer.queue.borrow_mut();
+        if queue.is_empty() {
+            self.submit(term, proposal);
+        } else {
+            queue.push_back(Queued::Proposal(term, proposal));
+        }
+    }
+
+    /// Like [`Shard::propose_at`], for requests of `request_bytes` that must be executed first.
+    /// [`Shard::begin_speculation`] returns the tag when it is their turn.
+    pub fn reserve_at(&self, tag: u64, request_bytes: usize, now_ms: u64) {
+        let (term, stamp) = (self.leader_term(), self.stamp(now_ms));
+        let reservation = Reservation { term, tag, stamp, request_bytes };
+        self.sequencer.queue.borrow_mut().push_back(Queued::Reservation(reservation));
+        self.sequencer.notify();
+    }
+
+    /// Removes the first reservation and proposes `payload` in its place, if there is one. Then
+    /// submits the proposals that waited for it.
+    pub(crate) fn fill_reservation(&self, payload: Option<Bytes>) {
+        let mut queue = self.sequencer.queue.borrow_mut();
+        let Some(Queued::Reservation(Reservation { term, tag, stamp, .. })) = queue.pop_front()
+        else {
+            unreachable!("the queue starts with a reservation");
+        };
+        if let Some(payload) = payload {
+            self.submit(term, Proposal { tag, stamp, payload });
+        }
+        let is_proposal = |queued: &mut Queued| matches!(queued, Queued::Proposal(..));
+        while let Some(Queued::Proposal(term, proposal)) = queue.pop_front_if(is_proposal) {
+            self.submit(term, proposal);
+        }
+    }
+
+    /// Removes the first reservation, and has it reported as not appended.
+    pub(crate) fn reject_reservation(&self) {
+        if let Some(Queued::Reservation(first)) = self.sequencer.queue.borrow_mut().front_mut() {
+            first.term = None;
+        }
+        self.fill_reservation(Some(Bytes::new()));
+    }
+
+    pub(crate) fn leader_term(&self) -> Option<u64> {
+        self.try_group()?.leader_term()
+    }
+
+    fn stamp(&self, now_ms: u64) -> Stamp {
+        self.time.observe_timestamp(now_ms);
+        let seed = self.rng.borrow_mut().next_u64();
+        Stamp { now_ms, seed, engine_version: self.engine_version() }
+    }
+
+    fn submit(&self, term: Option<u64>, proposal: Proposal) {
+        let Some(group) = self.try_group() else { return };
+        self.stats.entries_proposed.update(|count| count + 1);
+        self.sequencer.in_flight.update(|count| count + 1);
+        group.propose_in_term(term.filter(|_| !self.engine.is_invalid()), proposal);
+    }
+}
