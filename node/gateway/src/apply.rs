@@ -113,7 +113,17 @@ pub(crate) fn deliver_batch(gateway: &Rc<Gateway>, batch: &Batch, execution: Exe
             // The replies of a client that was evicted have been discarded.
             output.extend(replies.get(stored_start..executed.reply_end).unwrap_or_default());
             (stored_start, effect_count) = (executed.reply_end, executed.effect_count);
-            executed.monitor_lines.iter().for_each(|line| gateway.send_to_monitors(line));
+            if let Some(calls) = executed.calls {
+                let (entry, args) = (gateway.registry.entry(item.command_index), batch.args(item));
+                gateway.monitor_script(&ExecutedCommand {
+                    session,
+                    entry,
+                    args,
+                    db: item.db,
+                    duration: None,
+                });
+                calls.report(gateway, session);
+            }
             if session.tracks_reads.get() {
                 gateway.track_script_reads(session, &executed.script_reads);
             }

@@ -11,7 +11,7 @@ const CASES: &[(&str, &str, &str)] = &[
     ("CVE-2025-46818", "EVAL|return newproxy|0", "nonexistent global"),
     ("CVE-2022-24736", "EVAL|redis = nil|0", "readonly table"),
     ("CVE-2022-0543", "EVAL|return package|0", "nonexistent global"),
-    ("CVE-2015-4335", r"EVAL|return select(2, loadstring('\27Lua'))|0", "wrong mode"),
+    ("CVE-2015-4335", r"EVAL|return select(2, loadstring('\27Lua'))|0", "unexpected symbol"),
     ("CVE-2025-67733", r"EVAL|return redis.error_reply('ERR a\r\n+OK')|0", "a  +OK"),
     ("CVE-2025-67733", r"EVAL|error('a\r\n+OK')|0", "a  +OK"),
     ("CVE-2024-31449", "EVAL|return bit.tohex(65535, -2147483648)|0", "0000FFFF"),

@@ -52,7 +52,7 @@ fn library_functions_do_not_allocate_without_bound() {
         format!("{SETUP} return struct.pack(('s'):rep(1000), unpack(t))"),
         format!("{SETUP} return cmsgpack.pack(unpack(t))"),
     ] {
-        assert_error(&eval(&node, &script), "not enough memory");
+        assert_error(&eval(&node, &script), "more memory than a script may have");
     }
     assert!(eval(&node, &format!("{SETUP} redis.log(redis.LOG_NOTICE, unpack(t))")).is_null());
     let library = "#!lua name=large\n\

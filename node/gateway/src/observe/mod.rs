@@ -66,7 +66,6 @@ pub struct Instruments {
     pub memory_baseline: Cell<u64>,
     process: RefCell<Rc<dyn Process>>,
     monitors: RefCell<Vec<Rc<Session>>>,
-    held_monitor_lines: RefCell<Option<HeldLines>>,
     is_monitored: Cell<bool>,
     /// The lower of the slow log and latency monitor thresholds.
     slow_threshold: Cell<Duration>,
@@ -96,7 +95,6 @@ impl Instruments {
             memory_baseline: Cell::new(0),
             process: RefCell::new(Rc::new(NoProcess)),
             monitors: RefCell::default(),
-            held_monitor_lines: RefCell::default(),
             is_monitored: Cell::new(false),
             slow_threshold: Cell::new(Duration::MAX),
             slowlog_threshold: Cell::new(Duration::MAX),
@@ -228,15 +226,10 @@ impl Instruments {
         self.retain_monitors(|monitor| monitor.id != session.id);
     }
 
-    /// Collects the lines for monitors instead of sending them, because their commands may be
-    /// rolled back.
-    pub(crate) fn hold_monitor_lines(&self) {
-        self.held_monitor_lines.replace(Some(HeldLines::default()));
-    }
-
-    /// Ends [`Instruments::hold_monitor_lines`].
-    pub(crate) fn take_monitor_lines(&self) -> Vec<String> {
-        self.held_monitor_lines.take().unwrap_or_default().lines
+    /// Disconnects all monitors, which could not be shown every command.
+    pub(crate) fn close_monitors(&self) {
+        self.monitors.borrow().iter().for_each(|monitor| monitor.kill());
+        self.retain_monitors(|_| false);
     }
 
     fn retain_monitors(&self, keep: impl Fn(&Session) -> bool) {
@@ -244,13 +237,6 @@ impl Instruments {
         monitors.retain(|monitor| keep(monitor));
         self.is_monitored.set(!monitors.is_empty());
     }
-}
-
-/// Lines for `MONITOR` clients that may not be sent yet.
-#[derive(Default)]
-struct HeldLines {
-    lines: Vec<String>,
-    bytes: usize,
 }
 
 /// The caller of a command.
@@ -380,23 +366,10 @@ impl Gateway {
 
     fn show_to_monitors(&self, executed: &ExecutedCommand<'_>, source: Source) {
         let instruments = &self.instruments;
+        instruments.retain_monitors(|monitor| monitor.close_state() == CloseState::Open);
         let line = monitor::format_line(executed, source, self.clock.unix_us());
-        let mut held_lines = instruments.held_monitor_lines.borrow_mut();
-        let Some(held) = &mut *held_lines else { return self.send_to_monitors(&line) };
-        self.shard.note_allocation(line.len());
-        held.bytes += line.len();
-        held.lines.push(line);
-        if held.bytes > self.shard.script_memory_limit() {
-            // These clients would exceed their output buffers anyway.
-            instruments.monitors.borrow().iter().for_each(|monitor| monitor.kill());
-            instruments.retain_monitors(|_| false);
-        }
-    }
-
-    pub(crate) fn send_to_monitors(&self, line: &str) {
-        self.instruments.retain_monitors(|monitor| monitor.close_state() == CloseState::Open);
-        for session in &*self.instruments.monitors.borrow() {
-            self.reply(session, |reply| reply.simple(line));
+        for session in &*instruments.monitors.borrow() {
+            self.reply(session, |reply| reply.simple(&line));
         }
     }
 

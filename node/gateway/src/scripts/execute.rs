@@ -12,7 +12,7 @@ use quoris_resp::Writer;
 use quoris_shard::{Speculation, SpeculationEnd};
 use tokio::time::Instant;
 
-use super::{ReadOnlyVariant, ScriptCall, ScriptFiber};
+use super::{HeldCalls, ReadOnlyVariant, ScriptCall, ScriptFiber};
 use crate::apply::{ItemResult, read_params};
 use crate::batch::{Batch, Item, ItemKind};
 use crate::command_timer::CommandTimer;
@@ -44,8 +44,8 @@ pub(crate) struct ExecutedItem {
     pub(crate) effect_count: usize,
     /// The keys that a script read, for client-side caching.
     pub(crate) script_reads: Vec<Vec<u8>>,
-    /// The lines for `MONITOR` clients that a script has caused.
-    pub(crate) monitor_lines: Vec<String>,
+    /// `Some` for a scripting command.
+    pub(crate) calls: Option<HeldCalls>,
 }
 
 /// Executes each batch that has reserved its position in the log. Runs until dropped.
@@ -155,7 +155,7 @@ impl<'a> Executor<'a> {
     ) -> ExecutedItem {
         let (gateway, item) = (self.gateway, &self.batch.items[index]);
         let entry = gateway.registry.entry(item.command_index);
-        let (mut script_reads, mut monitor_lines) = (Vec::new(), Vec::new());
+        let (mut script_reads, mut calls) = (Vec::new(), None);
         let result = match item.kind {
             ItemKind::Exec(_) | ItemKind::ReadyReply => None,
             ItemKind::Node if !entry.observes_data && entry.command.spec.name != "info" => None,
@@ -168,19 +168,19 @@ impl<'a> Executor<'a> {
                 Ok(())
             })),
             _ if entry.uses_interpreter => {
-                gateway.instruments.hold_monitor_lines();
+                gateway.scripts.held_calls.replace(Some(HeldCalls::default()));
                 let result = self.timed(item, |executor| {
                     script_reads = executor.run_script(index, session, output);
                     Ok(())
                 });
-                monitor_lines = gateway.instruments.take_monitor_lines();
+                calls = gateway.scripts.held_calls.take();
                 Some(result)
             }
             _ => Some(self.timed(item, |executor| executor.run_command(item, session, output))),
         };
         self.track_transaction(item);
         let effect_count = self.speculation.entry().effect_count();
-        ExecutedItem { result, reply_end: output.len(), effect_count, script_reads, monitor_lines }
+        ExecutedItem { result, reply_end: output.len(), effect_count, script_reads, calls }
     }
 
     fn timed(&mut self, item: &Item, run: impl FnOnce(&mut Self) -> Result) -> ItemResult {

@@ -186,7 +186,10 @@ impl ScriptHooks for NodeScriptHooks {
             let session = Rc::clone(&script.session);
             drop(guard);
             let executed = ExecutedCommand { session: &session, entry, args: *args, db, duration };
-            gateway.record_command(&executed, Source::Script);
+            match &mut *gateway.scripts.held_calls.borrow_mut() {
+                Some(held) => held.push(&gateway, &executed),
+                None => gateway.record_command(&executed, Source::Script),
+            }
         }
     }
 

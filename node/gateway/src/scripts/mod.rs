@@ -23,6 +23,7 @@
 
 pub(crate) mod execute;
 mod fiber;
+mod held_calls;
 mod hooks;
 mod kill;
 mod run;
@@ -39,6 +40,7 @@ use quoris_shard::Shard;
 use tokio::time::Instant;
 
 pub(crate) use self::fiber::ScriptFiber;
+pub(crate) use self::held_calls::HeldCalls;
 use self::hooks::NodeScriptHooks;
 pub(crate) use self::kill::{NODE_SUBCOMMANDS, NodeSubcommand};
 pub(crate) use self::run::{ReadOnlyVariant, ScriptCall};
@@ -64,6 +66,8 @@ pub(crate) struct Scripts {
     current: Cell<Option<CurrentScript>>,
     /// Why the current script must end.
     stop_reason: Cell<Option<StopReason>>,
+    /// `Some` while the calls of scripts may not be reported yet.
+    held_calls: RefCell<Option<HeldCalls>>,
     /// The encoded request of the current script, if it is a function.
     function_request: RefCell<Vec<u8>>,
     /// Waker of the task that is waiting to apply entries.
@@ -107,6 +111,7 @@ impl Scripts {
             is_aborted: Cell::new(false),
             current: Cell::new(None),
             stop_reason: Cell::new(None),
+            held_calls: RefCell::default(),
             function_request: RefCell::default(),
             apply_waker: RefCell::default(),
             hooks: Rc::new(NodeScriptHooks::new(shard)),

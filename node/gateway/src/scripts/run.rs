@@ -45,7 +45,9 @@ impl Gateway {
         if is_function {
             encode_command(&mut scripts.function_request.borrow_mut(), args.from(0));
         }
-        self.monitor_script(&ExecutedCommand { session, entry, args, db, duration: None });
+        if scripts.held_calls.borrow().is_none() {
+            self.monitor_script(&ExecutedCommand { session, entry, args, db, duration: None });
+        }
         scripts.current.set(Some(CurrentScript { started_at: Instant::now(), is_function }));
         self.enter_script(session);
         let mut reply = Writer::new(output, session.protocol.get());
