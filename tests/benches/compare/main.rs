@@ -15,6 +15,7 @@
 //! - `single`: one node without fsync
 //! - `collections`: collection commands on one node
 //! - `messages`: scripts, transactions, pub/sub and blocking commands on one node
+//! - `scripts`: expensive scripts on one node, and a job queue on three
 //! - `idle`: memory used by 10,000 connections
 //! - `replicated`: a three-node shard
 //! - `memory`: bytes per key and per element
@@ -44,6 +45,7 @@ mod migration;
 mod replicated;
 mod requests;
 mod scale;
+mod scripts;
 mod servers;
 mod single;
 mod snapshots;
@@ -77,8 +79,8 @@ fn main() -> Result<()> {
         }
     }
     if suites.is_empty() {
-        let all = "single collections messages idle replicated memory eviction snapshots catch-up \
-                   migration failover features sustained scale";
+        let all = "single collections messages scripts idle replicated memory eviction snapshots \
+                   catch-up migration failover features sustained scale";
         suites = all.split_whitespace().map(str::to_owned).collect();
     }
     println!(
@@ -92,6 +94,7 @@ fn main() -> Result<()> {
             "single" => single::run(options)?,
             "collections" => collections::run(options)?,
             "messages" => messages::run(options)?,
+            "scripts" => scripts::run(options)?,
             "idle" => idle::run()?,
             "replicated" => replicated::run(options)?,
             "memory" => memory::run(options)?,
