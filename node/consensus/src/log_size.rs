@@ -114,6 +114,12 @@ impl LogSizeTracker {
         }
     }
 
+    /// Requests a purge of the whole log up to the snapshot at `index`.
+    pub(crate) fn purge_through_snapshot(&self, index: u64) {
+        // This is the first task, so the channel has room.
+        let _ = self.tasks.try_send(CompactionTask::Purge { upto: index, snapshot: index });
+    }
+
     /// Records a completed snapshot at `index`, and requests a purge of the log that need not be
     /// retained.
     pub(crate) fn on_snapshot_saved(&mut self, index: u64, snapshot_bytes: u64) {

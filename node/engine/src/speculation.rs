@@ -16,7 +16,7 @@
 //! The engine is borrowed only while a command runs. A script can therefore yield, and can call
 //! node commands that read the engine.
 //!
-//! Source: script effects replication in Redis 5; Taleb et al., "Amazon MemoryDB", SIGMOD 2024.
+//! Source: script effects replication in Redis 5; Taleb et al., "Amazon `MemoryDB`", SIGMOD 2024.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
@@ -184,6 +184,10 @@ impl SpeculativeEntry {
     }
 
     /// Ends the transaction that [`SpeculativeEntry::begin_atomic`] started.
+    #[expect(
+        clippy::redundant_closure_for_method_calls,
+        reason = "the method is not generic over the applier's lifetime"
+    )]
     pub fn end_atomic(&mut self, engine: &mut Engine) {
         self.atomic_depth -= 1;
         if self.atomic_depth == 0 && core::mem::take(&mut self.is_in_multi) {

@@ -1,4 +1,4 @@
-//! What outlives a call: the upvalues of a library and the settings of `cjson`.
+//! State that persists between calls: the upvalues of a library and the settings of `cjson`.
 //!
 //! This state is not in snapshots, so the golden scripts cannot test it.
 

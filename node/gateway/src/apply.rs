@@ -12,7 +12,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use quoris_engine::effects::Effects;
+use quoris_engine::effects::{Effect, Effects};
 use quoris_engine::spec::Flags;
 use quoris_engine::{
     Engine, EntryApplier, PREFETCH_BATCH, PrefetchTarget, ReadParams, Result, Stamp,
@@ -25,6 +25,7 @@ use crate::blocking::{Waiter, is_null_reply, may_block};
 use crate::client_limits::LARGE_OUTPUT_BYTES;
 use crate::command_timer::CommandTimer;
 use crate::dispatch::{OUTPUT_PAUSE_BYTES, apply_reply_mode};
+use crate::frontend::publish_effect;
 use crate::gateway::Gateway;
 use crate::observe::ExecutedCommand;
 use crate::scripts::execute::Execution;
@@ -44,8 +45,8 @@ pub(crate) fn apply_batch(
     let mut applier = engine.begin_entry(stamp, gateway.shard.interests.get());
     let (mut start, mut writers) = (0, Writers::new());
     for range in &batch.client_ranges {
-        let mut output = gateway.take_output(&range.session);
-        let end = range.end as usize;
+        let (session, end) = (&range.session, range.end as usize);
+        let mut output = gateway.take_output(session);
         for index in start..end {
             if index.is_multiple_of(PREFETCH_BATCH) {
                 let items = &batch.items[index..batch.items.len().min(index + PREFETCH_BATCH)];
@@ -59,37 +60,32 @@ pub(crate) fn apply_batch(
             if matches!(item.kind, ItemKind::Exec(_)) {
                 applier.begin_atomic();
             }
+            let command = runner.command(item, session);
             if item.kind == ItemKind::Node {
                 // Release the engine, because the command may borrow it.
                 let suspended = applier.suspend();
                 drop(engine);
-                runner.run_node_command(item, &range.session, &mut output);
+                runner.run_node_command(&command, session, &mut output);
                 engine = gateway.shard.engine.borrow_mut();
                 applier = engine.resume(suspended);
-            } else if let Some(result) =
-                runner.run_item(&mut applier, item, &range.session, &mut output)
+            } else if let Some(result) = runner.run_item(&mut applier, item, &command, &mut output)
             {
-                runner.complete_item(
-                    applier.engine(),
-                    item,
-                    &range.session,
-                    result,
-                    (&mut output, reply_start),
-                );
+                let reply = (&mut output, reply_start);
+                runner.complete_item(applier.engine(), (item, &command), session, result, reply);
             }
             let was_exec = runner.exec.is_some() || matches!(item.kind, ItemKind::Exec(_));
-            runner.finish_reply(item, &range.session, &mut output, reply_start);
+            runner.finish_reply(item, &command, &mut output, reply_start);
             if was_exec && runner.exec.is_none() {
                 applier.end_atomic();
             }
             if output.len() > OUTPUT_PAUSE_BYTES {
-                gateway.check_output(&range.session, &mut output);
+                gateway.check_output(session, &mut output);
             }
         }
-        return_output(gateway, &range.session, output);
+        return_output(gateway, session, output);
         start = end;
         if gateway.tracking.is_on() {
-            writers.push((applier.effect_count(), range.session.id));
+            writers.push((applier.effect_count(), session.id));
         }
     }
     runner.finish();
@@ -97,8 +93,14 @@ pub(crate) fn apply_batch(
 }
 
 /// Appends the replies of a batch that has been executed to its sessions' outputs, and runs its
-/// remaining node commands. Returns which client caused which effects of the entry.
-pub(crate) fn deliver_batch(gateway: &Rc<Gateway>, batch: &Batch, execution: Execution) -> Writers {
+/// remaining node commands. Publishes the messages among the entry's `effects` in order with those
+/// commands. Returns which client caused which effects.
+pub(crate) fn deliver_batch(
+    gateway: &Rc<Gateway>,
+    batch: &Batch,
+    execution: Execution,
+    effects: &[Effect],
+) -> Writers {
     let mut runner = BatchRunner::new(gateway, batch);
     let mut items = batch.items.iter().zip(execution.items);
     let (mut start, mut effect_count, mut writers) = (0, 0, Writers::new());
@@ -112,16 +114,13 @@ pub(crate) fn deliver_batch(gateway: &Rc<Gateway>, batch: &Batch, execution: Exe
             let reply_start = output.len();
             // The replies of a client that was evicted have been discarded.
             output.extend(replies.get(stored_start..executed.reply_end).unwrap_or_default());
+            effects[effect_count..executed.effect_count]
+                .iter()
+                .for_each(|it| publish_effect(gateway, it));
             (stored_start, effect_count) = (executed.reply_end, executed.effect_count);
+            let command = runner.command(item, session);
             if let Some(calls) = executed.calls {
-                let (entry, args) = (gateway.registry.entry(item.command_index), batch.args(item));
-                gateway.monitor_script(&ExecutedCommand {
-                    session,
-                    entry,
-                    args,
-                    db: item.db,
-                    duration: None,
-                });
+                gateway.monitor_script(&command);
                 calls.report(gateway, session);
             }
             if session.tracks_reads.get() {
@@ -129,21 +128,17 @@ pub(crate) fn deliver_batch(gateway: &Rc<Gateway>, batch: &Batch, execution: Exe
             }
             match executed.result {
                 Some(result) => {
-                    let engine = gateway.shard.engine.borrow();
-                    runner.complete_item(
-                        &engine,
-                        item,
-                        session,
-                        result,
-                        (&mut output, reply_start),
-                    );
+                    // Exclusive, so that no notification is derived from the batch's final state.
+                    let (engine, reply) =
+                        (gateway.shard.engine.borrow_mut(), (&mut output, reply_start));
+                    runner.complete_item(&engine, (item, &command), session, result, reply);
                 }
                 None if item.kind == ItemKind::Node => {
-                    runner.run_node_command(item, session, &mut output)
+                    runner.run_node_command(&command, session, &mut output)
                 }
-                None => runner.write_fixed_reply(item, session, &mut output),
+                None => write_fixed_reply(item, &command, &mut output),
             }
-            runner.finish_reply(item, session, &mut output, reply_start);
+            runner.finish_reply(item, &command, &mut output, reply_start);
             if output.len() > OUTPUT_PAUSE_BYTES {
                 gateway.check_output(session, &mut output);
             }
@@ -157,6 +152,16 @@ pub(crate) fn deliver_batch(gateway: &Rc<Gateway>, batch: &Batch, execution: Exe
     }
     runner.finish();
     writers
+}
+
+/// Writes the reply of an item that has no command to run.
+fn write_fixed_reply(item: &Item, command: &ExecutedCommand<'_>, output: &mut Vec<u8>) {
+    let mut reply = Writer::new(output, command.session.protocol.get());
+    match item.kind {
+        ItemKind::ReadyReply => reply.raw(&command.args[0]),
+        ItemKind::Exec(count) => reply.array(count as usize),
+        _ => {}
+    }
 }
 
 #[inline]
@@ -272,17 +277,24 @@ impl<'a> BatchRunner<'a> {
         }
     }
 
+    /// Returns the command of an item, without a duration.
+    #[inline]
+    fn command(&self, item: &Item, session: &'a Session) -> ExecutedCommand<'a> {
+        let (entry, args) =
+            (self.gateway.registry.entry(item.command_index), self.batch.args(item));
+        ExecutedCommand { session, entry, args, db: item.db, duration: None }
+    }
+
     /// Runs an item inside the entry. Returns `None` if it has no command to complete.
     #[inline]
     fn run_item(
         &mut self,
         applier: &mut EntryApplier<'_>,
         item: &Item,
-        session: &Rc<Session>,
+        command: &ExecutedCommand<'_>,
         output: &mut Vec<u8>,
     ) -> Option<ItemResult> {
-        let (entry, args) =
-            (self.gateway.registry.entry(item.command_index), self.batch.args(item));
+        let ExecutedCommand { session, entry, args, .. } = *command;
         let reply_start = output.len();
         let result = match item.kind {
             ItemKind::Write | ItemKind::BlockedWrite => {
@@ -308,22 +320,12 @@ impl<'a> BatchRunner<'a> {
                 applier.read(params, entry.command, args, &mut reply)
             }
             ItemKind::ReadyReply | ItemKind::Exec(_) | ItemKind::Node => {
-                self.write_fixed_reply(item, session, output);
+                write_fixed_reply(item, command, output);
                 return None;
             }
         };
         let duration = self.timer.after_item(item.kind, entry);
         Some(ItemResult { result, would_block: applier.would_block(), duration })
-    }
-
-    /// Writes the reply of an item that has no command to run.
-    fn write_fixed_reply(&self, item: &Item, session: &Session, output: &mut Vec<u8>) {
-        let mut reply = Writer::new(output, session.protocol.get());
-        match item.kind {
-            ItemKind::ReadyReply => reply.raw(&self.batch.args(item)[0]),
-            ItemKind::Exec(count) => reply.array(count as usize),
-            _ => {}
-        }
     }
 
     /// Reports a command whose reply starts at `reply_start`, or blocks its client.
@@ -332,15 +334,13 @@ impl<'a> BatchRunner<'a> {
     fn complete_item(
         &self,
         engine: &Engine,
-        item: &Item,
+        (item, command): (&Item, &ExecutedCommand<'_>),
         session: &Rc<Session>,
         ItemResult { result, would_block, duration }: ItemResult,
         (output, reply_start): (&mut Vec<u8>, usize),
     ) {
-        let (entry, args) =
-            (self.gateway.registry.entry(item.command_index), self.batch.args(item));
-        let executed = ExecutedCommand { session, entry, args, db: item.db, duration };
-        if entry.has(Flags::BLOCKING) && self.exec.is_none() {
+        let executed = ExecutedCommand { duration, ..*command };
+        if command.entry.has(Flags::BLOCKING) && self.exec.is_none() {
             let is_served = if item.kind.is_logged() {
                 !would_block
             } else {
@@ -403,35 +403,31 @@ impl<'a> BatchRunner<'a> {
     }
 
     /// Runs a node command of a transaction. The engine must not be borrowed.
-    fn run_node_command(&mut self, item: &Item, session: &Rc<Session>, output: &mut Vec<u8>) {
-        let entry = self.gateway.registry.entry(item.command_index);
-        let args = self.batch.args(item);
-        self.timer.before_command(entry);
-        run_queued_node_command(self.gateway, session, entry, args, output);
-        let duration = self.timer.after_command(entry);
-        self.gateway.after_command(&ExecutedCommand {
-            session,
-            entry,
-            args,
-            db: item.db,
-            duration,
-        });
+    fn run_node_command(
+        &mut self,
+        command: &ExecutedCommand<'_>,
+        session: &Rc<Session>,
+        output: &mut Vec<u8>,
+    ) {
+        self.timer.before_command(command.entry);
+        run_queued_node_command(self.gateway, session, command.entry, command.args, output);
+        let duration = self.timer.after_command(command.entry);
+        self.gateway.after_command(&ExecutedCommand { duration, ..*command });
     }
 
     /// Completes the reply that starts at `reply_start`. The `EXEC` reply ends with that of its
     /// last command.
-    #[inline]
+    #[inline(always)]
+    #[expect(clippy::inline_always, reason = "it runs for every write")]
     fn finish_reply(
         &mut self,
         item: &'a Item,
-        session: &Session,
+        command: &ExecutedCommand<'_>,
         output: &mut Vec<u8>,
         reply_start: usize,
     ) {
-        let (entry, args) =
-            (self.gateway.registry.entry(item.command_index), self.batch.args(item));
-        let executed = ExecutedCommand { session, entry, args, db: item.db, duration: None };
-        self.gateway.record_reply_size(output.len() - reply_start, &executed);
+        let session = command.session;
+        self.gateway.record_reply_size(output.len() - reply_start, command);
         if let ItemKind::Exec(count) = item.kind {
             self.exec = Some(ExecProgress { exec_item: item, reply_start, remaining: count });
             session.in_exec.set(true);

@@ -21,6 +21,7 @@ use crate::batch_failure::fail_batch;
 use crate::flush;
 use crate::gateway::Gateway;
 use crate::parking::Pause;
+use crate::pubsub::Kind;
 use crate::session::{CloseState, ParkReason};
 use crate::tracking::Writers;
 
@@ -78,7 +79,7 @@ impl Frontend for Gateway {
         }
         let (effects, writers) =
             gateway.traced(&batch, position, || apply_batch(gateway, stamp, &batch));
-        handle_own_effects(gateway, effects, (tag, stamp), &writers);
+        handle_own_effects(gateway, effects, (tag, stamp), &writers, Messages::Pending);
         finish_batch(gateway, batch, Some(position));
         true
     }
@@ -93,18 +94,19 @@ impl Frontend for Gateway {
         let own_batch = self.pending_batches.borrow_mut().take(tag);
         let Some(mut batch) = own_batch else {
             self.pending_batches.borrow_mut().resolve_in_doubt(tag);
-            handle_own_effects(&self, effects, (tag, stamp), &Writers::new());
+            handle_own_effects(&self, effects, (tag, stamp), &Writers::new(), Messages::Pending);
             return self.parked.resume_in_flight();
         };
         let execution = batch.execution.take().expect("the batch has been executed");
-        let writers = self.traced(&batch, position, || deliver_batch(&self, &batch, execution));
-        handle_own_effects(&self, effects, (tag, stamp), &writers);
+        let writers = self
+            .traced(&batch, position, || deliver_batch(&self, &batch, execution, &effects.list));
+        handle_own_effects(&self, effects, (tag, stamp), &writers, Messages::Published);
         finish_batch(&self, batch, Some(position));
     }
 
     /// Handles the effects of an entry that the shard has applied itself.
     fn on_entry_applied(&self, effects: Effects, tag: Option<u64>, stamp: Stamp) {
-        handle_effects(self, effects, (tag, stamp), &Writers::new());
+        handle_effects(self, effects, (tag, stamp), &Writers::new(), Messages::Pending);
         self.parked.resume_in_flight();
     }
 
@@ -201,7 +203,7 @@ fn memory_limit(config: &Config) -> Option<MemoryLimit> {
 pub(crate) fn deliver_read_batch(gateway: &Rc<Gateway>, tag: u64) {
     let mut batch = gateway.pending_batches.borrow_mut().take(tag).expect("the batch is in flight");
     let execution = batch.execution.take().expect("the batch has been executed");
-    let writers = deliver_batch(gateway, &batch, execution);
+    let writers = deliver_batch(gateway, &batch, execution, &[]);
     if gateway.tracking.is_on() {
         gateway.invalidate(&[], &writers);
     }
@@ -232,11 +234,12 @@ fn handle_own_effects(
     effects: Effects,
     (tag, stamp): (u64, Stamp),
     writers: &Writers,
+    messages: Messages,
 ) {
     if effects.charged > 0 {
         gateway.shard.record_growth(effects.charged);
     }
-    handle_effects(gateway, effects, (Some(tag), stamp), writers);
+    handle_effects(gateway, effects, (Some(tag), stamp), writers, messages);
 }
 
 /// Resumes a connection whose batch has finished. If the client has blocked meanwhile, only sends
@@ -257,12 +260,32 @@ pub(crate) fn resume_after_batch(gateway: &Gateway, range: &ClientRange) {
     gateway.flusher.mark_dirty(session);
 }
 
+/// Whether the notifications and messages among an entry's effects have been sent.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Messages {
+    Pending,
+    Published,
+}
+
+/// Publishes an effect if it is a keyspace notification or a script's message.
+pub(crate) fn publish_effect(gateway: &Gateway, effect: &Effect) {
+    match effect {
+        Effect::Notify { class, event, db, key } => gateway.notify(*class, event, *db, key),
+        Effect::Publish { channel, message, sharded } => {
+            let kind = if *sharded { Kind::Shard } else { Kind::Channel };
+            gateway.publish(kind, channel, message, None);
+        }
+        _ => {}
+    }
+}
+
 /// Carries out the effects of an applied entry.
 fn handle_effects(
     gateway: &Gateway,
     mut effects: Effects,
     (tag, stamp): (Option<u64>, Stamp),
     writers: &Writers,
+    messages: Messages,
 ) {
     gateway.shard.record_effects(&mut effects);
     gateway.feed_replicas(&effects.replication.take());
@@ -280,13 +303,11 @@ fn handle_effects(
                 gateway.invalidate_watchers_of_db(db);
                 gateway.signal_all_keys_ready();
             }
-            Effect::Notify { class, event, db, key } => gateway.notify(class, event, db, &key),
-            Effect::Publish { channel, message, sharded } => {
-                // Every replica applies the message, but only the proposer publishes.
-                if tag.is_some() {
-                    use crate::pubsub::Kind::{Channel, Shard};
-                    let kind = if sharded { Shard } else { Channel };
-                    gateway.publish(kind, &channel, &message, None);
+            // Every replica applies a script's message, but only the proposer publishes it.
+            Effect::Publish { .. } if tag.is_none() => {}
+            Effect::Notify { .. } | Effect::Publish { .. } => {
+                if messages == Messages::Pending {
+                    publish_effect(gateway, &effect);
                 }
             }
             Effect::ReplicationStream => gateway.restart_replicas(),

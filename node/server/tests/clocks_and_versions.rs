@@ -4,7 +4,8 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use quoris_consensus::{Proposal, Stamp};
+use quoris_consensus::{GroupStatus, Proposal, Stamp};
+use quoris_engine::version::SCRIPT_EFFECTS;
 use quoris_engine::version::STAMPED_VERSION_MIN;
 use quoris_env::{Clock, Exit};
 use quoris_gateway::Gateway;
@@ -130,5 +131,38 @@ fn large_value_round_trips() {
         client.assert_reply("STRLEN k", &format!(":{}\r\n", value.len())).await;
         client.send(b"GET k\r\n").await;
         assert!(client.read_bulk().await == value);
+    });
+}
+
+#[test]
+fn script_that_an_older_build_logged_stops_the_node() {
+    let payload = b"*3\r\n$4\r\nEVAL\r\n$8\r\nreturn 1\r\n$1\r\n0\r\n";
+    assert_entry_stops_node(SCRIPT_EFFECTS - 1, payload, "run SAVE");
+}
+
+/// The leader would otherwise send these entries to a new member, which could not apply them.
+#[test]
+fn log_before_the_snapshot_of_an_older_build_is_purged() {
+    run_local(async {
+        let mut env = quoris_env::Env { engine_version: SCRIPT_EFFECTS - 1, ..test_env() };
+        let running = start_node(&env, &[]).await;
+        let mut client = Client::connect(&running.gateway).await;
+        client.assert_reply("SET a 1", "+OK\r\n").await;
+        client.assert_reply("SAVE", "+OK\r\n").await;
+        assert_eq!(running.gateway.shard.status().purged, None);
+        running.gateway.stop(Exit::Shutdown);
+        running.task.await.expect("the node stops without a panic");
+        drop(running.gateway);
+
+        env.engine_version = SCRIPT_EFFECTS;
+        let running = start_node(&env, &[]).await;
+        let is_purged =
+            |status: GroupStatus| status.purged.is_some() && status.purged == status.snapshot;
+        while !is_purged(running.gateway.shard.status()) {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        Client::connect(&running.gateway).await.assert_reply("GET a", "$1\r\n1\r\n").await;
+        running.gateway.stop(Exit::Shutdown);
+        running.task.await.expect("the node stops without a panic");
     });
 }

@@ -244,6 +244,24 @@ fn script_sees_node_state_and_subscribers_after_a_write() {
 }
 
 #[test]
+fn messages_of_scripts_and_transactions_arrive_in_order() {
+    with_node(&[], |gateway| async move {
+        let (mut client, mut subscriber) =
+            (Client::connect(&gateway).await, Client::connect(&gateway).await);
+        subscriber.assert_reply("SUBSCRIBE c", "*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n").await;
+        let script = "EVAL \"return redis.call('PUBLISH', 'c', ARGV[1])\" 0";
+        let requests =
+            format!("{script} 1\r\nMULTI\r\nPUBLISH c 2\r\n{script} 3\r\nPUBLISH c 4\r\nEXEC\r\n");
+        client.send(requests.as_bytes()).await;
+        for number in 1..=4 {
+            subscriber
+                .expect(&format!("*3\r\n$7\r\nmessage\r\n$1\r\nc\r\n$1\r\n{number}\r\n"))
+                .await;
+        }
+    });
+}
+
+#[test]
 fn script_that_only_reads_needs_no_log_entry() {
     with_node(&[], |gateway| async move {
         let mut client = Client::connect(&gateway).await;

@@ -14,7 +14,7 @@ use quoris_consensus::{
 };
 use quoris_engine::effects::{Effect, Effects};
 use quoris_engine::snapshot::{Loader, SnapshotChecker};
-use quoris_engine::version::is_obsolete;
+use quoris_engine::version::{SCRIPT_EFFECTS, is_obsolete};
 use quoris_engine::{Engine, PayloadError, Seeds, Settings, Stamp};
 
 use crate::budget::BackgroundTask;
@@ -253,6 +253,10 @@ impl StateMachine for ShardMachine {
         Some(Box::new(EngineVerifier(SnapshotChecker::new(
             self.running_shard()?.snapshot_verify_bytes_max(),
         ))))
+    }
+
+    fn can_apply_entries_before_snapshot(&self) -> bool {
+        self.shard().engine.borrow().last_stamp().engine_version >= SCRIPT_EFFECTS
     }
 
     fn loader(&self) -> Box<dyn SnapshotLoader> {

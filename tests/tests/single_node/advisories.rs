@@ -19,12 +19,13 @@ const CASES: &[(&str, &str, &str)] = &[
     ("CVE-2018-11219", "EVAL|return struct.unpack('f', 'abcd', -4)|0", "must be 1 or greater"),
     (
         "CVE-2025-49844",
-        "EVAL|local weak, pieces = setmetatable({{}}, {__mode = 'v'}), 0 \
-         load(function() \
-             collectgarbage('restart') collectgarbage('collect') pieces = pieces + 1 \
-             return pieces < 1000 and ('do end '):rep(100) or nil end) \
-         return weak[1] and 'not collected'|0",
-        "not collected",
+        // If the collector freed the chunk name, the new strings would take its place.
+        "EVAL|local strings = {} \
+         return select(2, load(function() \
+             collectgarbage('collect') \
+             for i = 1, 1000 do strings[i] = tostring(1000000 + i) end \
+             return ') ' end))|0",
+        "(load):1: unexpected symbol",
     ),
     ("CVE-2021-32672", "SCRIPT|DEBUG|YES", "cannot be debugged"),
     ("CVE-2022-35977", "SETRANGE|string|9223372036854775807|x", "maximum allowed size"),

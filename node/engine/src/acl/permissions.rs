@@ -142,8 +142,6 @@ impl Permissions {
 
 /// Rejects whitespace in the first argument of `+command|argument`. Rules are replicated and saved
 /// with spaces between them, so the rest of the argument would become a rule of its own.
-///
-/// [`Permissions::decode`] omits this check, because a log entry must always apply in the same way.
 fn apply_to_selector(
     selector: &mut Selector,
     rule: &[u8],

@@ -72,6 +72,7 @@ impl MultiRole {
 }
 
 /// An executable command or subcommand, with the properties that dispatch needs.
+#[expect(clippy::struct_excessive_bools, reason = "the properties are independent")]
 pub struct CommandEntry {
     /// Its index in the registry and in the command statistics.
     pub command_index: u16,

@@ -22,7 +22,7 @@ use crate::gateway::Gateway;
 use crate::session::{CloseState, Session};
 use crate::transactions::run_queued_node_command;
 
-/// What the items of a batch have produced.
+/// The results of the items of a batch.
 #[derive(Default)]
 pub(crate) struct Execution {
     /// The replies of each client range.
@@ -34,7 +34,7 @@ pub(crate) struct Execution {
     pub(crate) stopped_script: Option<(usize, CommandError)>,
 }
 
-/// What one item has produced.
+/// The result of one item.
 pub(crate) struct ExecutedItem {
     /// `None` if the item does not depend on the engine, and runs when the batch is delivered.
     pub(crate) result: Option<ItemResult>,

@@ -26,8 +26,7 @@ const ARGS: &[Arg] = &[
     string("arg").optional().multiple(),
 ];
 
-const LOCAL_STATE_NOTE: &str =
-    "A library's local variables belong to one node, and are reset by a failover or a restart.";
+const LOCAL_STATE_NOTE: &str = "A library's local variables belong to one node, and are reset by a failover, a restart, or when all libraries together exceed the script memory limit.";
 
 /// `FCALL function numkeys [key ...] [arg ...]`
 pub(super) const FCALL: Command = Command {
