@@ -35,11 +35,24 @@ function checks.cjson()
   return true
 end
 
+-- Whether a table that is `depth` levels below `value` is used as a key.
+local function has_table_key(value, depth)
+  if type(value) ~= "table" then return false end
+  for key, element in pairs(value) do
+    if depth == 1 then
+      if type(key) == "table" then return true end
+    elseif has_table_key(key, depth - 1) or has_table_key(element, depth - 1) then
+      return true
+    end
+  end
+  return false
+end
+
 function checks.cmsgpack()
   local decoded, _, value = pcall(cmsgpack.unpack_one, data)
-  -- `pack` replaces tables below 16 levels by nil.
+  -- As in Redis, `pack` replaces tables below 16 levels by nil, which `unpack` rejects as a key.
   local encoded, bytes = pcall(cmsgpack.pack, value)
-  if not (decoded and encoded) then return false end
+  if not (decoded and encoded) or has_table_key(value, 16) then return false end
   assert(same(value, cmsgpack.unpack(bytes), 17, 15), "the value has changed")
   return true
 end

@@ -27,7 +27,7 @@ const CASES: &[(&str, &str, &str)] = &[
              return ') ' end))|0",
         "(load):1: unexpected symbol",
     ),
-    ("CVE-2021-32672", "SCRIPT|DEBUG|YES", "cannot be debugged"),
+    ("CVE-2021-32672", "SCRIPT|DEBUG|YES", "debugger is not supported"),
     ("CVE-2022-35977", "SETRANGE|string|9223372036854775807|x", "maximum allowed size"),
     ("CVE-2021-32761", "BITFIELD|string|SET|i64|#144115188075855872|1", "out of range"),
     ("CVE-2023-25155", "SRANDMEMBER|set|-9223372036854775808", "out of range"),
