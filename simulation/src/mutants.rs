@@ -35,7 +35,7 @@ const MUTANTS: &[Mutant] = &[
         arguments: "--profile migrations",
         file: "node/shard/src/migration/source.rs",
         original: "let is_sealed = matches!(local_state, LocalSlotState::Sealed(_))",
-        replacement: "ORIGINAL || ENABLED && active.is_ready_to_seal(u64::from(u32::MAX))",
+        replacement: "ORIGINAL || ENABLED && active.is_ready_to_seal(MigrationLimits { tail_bytes: 1 << 32, ..Default::default() })",
     },
     Mutant {
         description: "the migration source misses a key that changed after it was sent",
