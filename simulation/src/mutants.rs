@@ -245,7 +245,7 @@ const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         description: "speculation: a read sees an uncommitted write",
-        arguments: "--profile elections --workload registers",
+        arguments: "--profile outages --workload commands",
         file: "node/engine/src/speculation.rs",
         original: "self.written.may_contain(prepare_key(engine, args, index).hash)",
         replacement: "ORIGINAL && !ENABLED",
