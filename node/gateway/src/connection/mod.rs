@@ -39,7 +39,7 @@ use crate::session::{CloseState, ParkReason, Session};
 
 /// Limit on input buffered while a command waits to run or runs asynchronously.
 const READ_AHEAD_BYTES: usize = 1 << 20;
-/// The same limit while a command waits for the batches in flight.
+/// Limit on buffered input while a command waits for pending batches to commit.
 const THROTTLED_BYTES: usize = 4 << 10;
 
 /// Serves a connection until it ends.
