@@ -171,7 +171,7 @@ fn visit_cost(entry: &Entry) -> usize {
         ValueRef::Set(set) => set.len(),
         ValueRef::SortedSet(set) => set.len(),
         ValueRef::Hash(hash) => hash.len(),
-        ValueRef::Stream(stream) => stream.len() as usize,
+        ValueRef::Boxed(boxed) => boxed.0.element_count(),
     }
 }
 
@@ -357,7 +357,7 @@ pub(crate) fn logical_bytes(value: ValueRef<'_>) -> usize {
             set.ascend(0, set.len(), |member, _| bytes += member.len() + SORTED_SET_OVERHEAD);
             bytes
         }
-        ValueRef::Stream(stream) => stream_bytes(stream),
+        ValueRef::Boxed(boxed) => boxed.0.logical_bytes(),
     }
 }
 
@@ -374,23 +374,6 @@ pub(crate) fn has_longer_element(value: &Value, bytes: usize) -> bool {
         Value::SortedSet(set) => {
             set.iter_ranks(0, set.len()).any(|element| element.member().len() > bytes)
         }
-        Value::Stream(stream) => {
-            stream.nodes().any(|(_, node)| node.listpack_bytes() as usize > bytes)
-        }
+        Value::Boxed(boxed) => boxed.0.has_longer_element(bytes),
     }
-}
-
-fn stream_bytes(stream: &Stream) -> usize {
-    let mut bytes: usize = stream.nodes().map(|(_, node)| node.listpack_bytes() as usize).sum();
-    for (name, group) in stream.groups() {
-        bytes += name.len() + (1 + group.pending().len()) * PENDING_BYTES;
-        bytes +=
-            group.consumers().map(|consumer| consumer.name().len() + PENDING_BYTES).sum::<usize>();
-    }
-    for (name, entries) in
-        stream.producers().into_iter().flat_map(crate::types::stream::Producers::iter)
-    {
-        bytes += name.len() + entries.map(|(id, _)| id.len() + PENDING_BYTES).sum::<usize>();
-    }
-    bytes
 }

@@ -58,7 +58,7 @@ pub fn memory_bytes(entry: &Entry) -> usize {
         ValueRef::Set(set) => set.memory_bytes(),
         ValueRef::SortedSet(set) => set.memory_bytes(),
         ValueRef::Hash(hash) => hash.memory_bytes(),
-        ValueRef::Stream(stream) => stream.memory_bytes(),
+        ValueRef::Boxed(boxed) => boxed.0.memory_bytes(),
     };
     entry.allocated_bytes() + value_bytes
 }

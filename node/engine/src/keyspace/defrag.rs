@@ -68,7 +68,7 @@ fn reallocate(entry: &mut Entry, work: &mut WorkBudget) {
         ValueRef::SortedSet(set) => set.allocation_count(),
         ValueRef::Hash(hash) => hash.allocation_count(),
         ValueRef::String(_) => 0,
-        ValueRef::Stream(_) => usize::MAX,
+        ValueRef::Boxed(boxed) => boxed.0.allocation_count(),
     };
     let bytes = (allocations <= ALLOCATIONS_MAX).then(|| memory_bytes(entry));
     let bytes = bytes.filter(|bytes| *bytes <= BYTES_MAX);

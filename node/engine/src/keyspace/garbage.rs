@@ -57,7 +57,7 @@ fn is_slow_to_free(value: ValueRef<'_>) -> bool {
         ValueRef::Set(set) => set.allocation_count(),
         ValueRef::SortedSet(set) => set.allocation_count(),
         ValueRef::Hash(hash) => hash.allocation_count(),
-        ValueRef::Stream(stream) => stream.allocation_count(),
+        ValueRef::Boxed(boxed) => boxed.0.allocation_count(),
     };
     allocations > INLINE_FREE_ALLOCATIONS_MAX
 }

@@ -22,7 +22,8 @@ pub(super) enum Kind {
     Set,
     SortedSet,
     Hash,
-    Stream,
+    /// Any type of [`crate::boxed`].
+    Boxed,
 }
 
 /// The header word of an entry.
@@ -82,7 +83,7 @@ impl Header {
             4 => Kind::Set,
             5 => Kind::SortedSet,
             6 => Kind::Hash,
-            _ => Kind::Stream,
+            _ => Kind::Boxed,
         }
     }
 

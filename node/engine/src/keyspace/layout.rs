@@ -45,7 +45,8 @@ use super::rank::EvictionRank;
 use super::tagged_ptr::TaggedPtr;
 use super::usage;
 use super::value::{Collection, Content, StringRef, StringValue, Value, ValueMut, ValueRef};
-use crate::types::{Hash, List, Set, SortedSet, Stream};
+use crate::boxed::Boxed;
+use crate::types::{Hash, List, Set, SortedSet};
 
 /// Value of the expiry word for a key without a TTL.
 const NO_EXPIRY: u64 = u64::MAX;
@@ -95,8 +96,8 @@ impl Entry {
                 Self::with_word(key, Kind::SortedSet, Box::into_raw(set), has_expiry)
             }
             Value::Hash(hash) => Self::with_word(key, Kind::Hash, Box::into_raw(hash), has_expiry),
-            Value::Stream(stream) => {
-                Self::with_word(key, Kind::Stream, Box::into_raw(stream), has_expiry)
+            Value::Boxed(boxed) => {
+                Self::with_word(key, Kind::Boxed, Box::into_raw(boxed), has_expiry)
             }
         }
     }
@@ -264,6 +265,9 @@ impl Entry {
                 Kind::Set if with_collection => self.reallocate_box::<Set>(),
                 Kind::SortedSet if with_collection => self.reallocate_box::<SortedSet>(),
                 Kind::Hash if with_collection => self.reallocate_box::<Hash>(),
+                Kind::Boxed if with_collection => {
+                    (**self.value_word::<*mut Boxed>()).0.defragment()
+                }
                 _ => {}
             }
         }
@@ -367,7 +371,7 @@ impl Entry {
             ValueRef::Set(_) => size_of::<Set>(),
             ValueRef::SortedSet(_) => size_of::<SortedSet>(),
             ValueRef::Hash(_) => size_of::<Hash>(),
-            ValueRef::Stream(_) => size_of::<Stream>(),
+            ValueRef::Boxed(boxed) => boxed.struct_bytes(),
         };
         header.size(self.key_len()) + heap_bytes
     }
@@ -457,14 +461,14 @@ impl Entry {
                 Kind::Set => ValueRef::Set(&**self.value_word::<*mut Set>()),
                 Kind::SortedSet => ValueRef::SortedSet(&**self.value_word::<*mut SortedSet>()),
                 Kind::Hash => ValueRef::Hash(&**self.value_word::<*mut Hash>()),
-                Kind::Stream => ValueRef::Stream(&**self.value_word::<*mut Stream>()),
+                Kind::Boxed => ValueRef::Boxed(&**self.value_word::<*mut Boxed>()),
             }
         }
     }
 
     /// Returns the collection for modification. Strings are modified with [`Entry::grow_string`].
     #[inline]
-    fn value_mut(&mut self) -> Option<ValueMut<'_>> {
+    pub(crate) fn value_mut(&mut self) -> Option<ValueMut<'_>> {
         // SAFETY: as in `value`, with the entry borrowed exclusively.
         unsafe {
             Some(match self.header().kind() {
@@ -473,7 +477,7 @@ impl Entry {
                 Kind::Set => ValueMut::Set(&mut **self.value_word::<*mut Set>()),
                 Kind::SortedSet => ValueMut::SortedSet(&mut **self.value_word::<*mut SortedSet>()),
                 Kind::Hash => ValueMut::Hash(&mut **self.value_word::<*mut Hash>()),
-                Kind::Stream => ValueMut::Stream(&mut **self.value_word::<*mut Stream>()),
+                Kind::Boxed => ValueMut::Boxed(&mut **self.value_word::<*mut Boxed>()),
             })
         }
     }
@@ -596,7 +600,7 @@ impl Entry {
                 Kind::Set => Value::Set(Box::from_raw(*self.value_word())),
                 Kind::SortedSet => Value::SortedSet(Box::from_raw(*self.value_word())),
                 Kind::Hash => Value::Hash(Box::from_raw(*self.value_word())),
-                Kind::Stream => Value::Stream(Box::from_raw(*self.value_word())),
+                Kind::Boxed => Value::Boxed(Box::from_raw(*self.value_word())),
             }
         };
         self.free();
@@ -620,7 +624,7 @@ impl Entry {
                 Kind::Set => Some(self.boxed_copy(Set::snapshot_copy)),
                 Kind::SortedSet => Some(self.boxed_copy(SortedSet::snapshot_copy)),
                 Kind::Hash => Some(self.boxed_copy(Hash::snapshot_copy)),
-                Kind::Stream => Some(self.boxed_copy(Stream::clone)),
+                Kind::Boxed => Some(self.boxed_copy(|boxed: &Boxed| boxed.0.copy())),
             }
         };
         let mut copy = Self::allocate(header, self.key());
@@ -663,7 +667,7 @@ impl Drop for Entry {
                 Kind::Set => drop(Box::<Set>::from_raw(*self.value_word())),
                 Kind::SortedSet => drop(Box::<SortedSet>::from_raw(*self.value_word())),
                 Kind::Hash => drop(Box::<Hash>::from_raw(*self.value_word())),
-                Kind::Stream => drop(Box::<Stream>::from_raw(*self.value_word())),
+                Kind::Boxed => drop(Box::<Boxed>::from_raw(*self.value_word())),
             }
             dealloc(self.ptr.get().cast(), layout_of(self.header(), self.key_len()));
         }

@@ -111,7 +111,7 @@ impl Entry {
         match self.value() {
             ValueRef::String(_) => memory_bytes(self),
             value if !is_large(value) => memory_bytes(self),
-            ValueRef::Stream(stream) => stream.clone_bytes(),
+            ValueRef::Boxed(boxed) => boxed.0.copy_bytes(),
             // The expiration times of elements are copied.
             ValueRef::Hash(hash) if hash.is_timed() => 24 * hash.len(),
             ValueRef::Set(set) if set.is_timed() => 24 * set.len(),

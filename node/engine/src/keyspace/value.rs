@@ -4,7 +4,8 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use super::prefetch_whole;
-use crate::types::{Hash, List, Set, SortedSet, Stream};
+use crate::boxed::Boxed;
+use crate::types::{Hash, List, Set, SortedSet};
 
 /// An owned value.
 #[derive(Debug)]
@@ -14,7 +15,8 @@ pub enum Value {
     Set(Box<Set>),
     SortedSet(Box<SortedSet>),
     Hash(Box<Hash>),
-    Stream(Box<Stream>),
+    /// The second box makes the pointer fit into the value word of an entry.
+    Boxed(Box<Boxed>),
 }
 
 /// An owned string.
@@ -66,7 +68,7 @@ pub enum ValueRef<'a> {
     Set(&'a Set),
     SortedSet(&'a SortedSet),
     Hash(&'a Hash),
-    Stream(&'a Stream),
+    Boxed(&'a Boxed),
 }
 
 /// A mutably borrowed collection.
@@ -76,7 +78,7 @@ pub enum ValueMut<'a> {
     Set(&'a mut Set),
     SortedSet(&'a mut SortedSet),
     Hash(&'a mut Hash),
-    Stream(&'a mut Stream),
+    Boxed(&'a mut Boxed),
 }
 
 /// A borrowed string.
@@ -133,8 +135,8 @@ pub enum ValueKind {
     SortedSet,
     /// `hash`
     Hash,
-    /// `stream`
-    Stream,
+    /// A boxed type, such as `stream`, with its name.
+    Boxed(&'static str),
 }
 
 impl ValueKind {
@@ -146,7 +148,7 @@ impl ValueKind {
             Self::Set => "set",
             Self::SortedSet => "zset",
             Self::Hash => "hash",
-            Self::Stream => "stream",
+            Self::Boxed(name) => name,
         }
     }
 }
@@ -167,7 +169,7 @@ impl ValueRef<'_> {
             Self::Set(set) => set.encoding().name(),
             Self::SortedSet(set) => set.encoding(),
             Self::Hash(hash) => hash.encoding().name(),
-            Self::Stream(_) => "stream",
+            Self::Boxed(boxed) => boxed.0.type_name(),
         }
     }
 
@@ -180,18 +182,18 @@ impl ValueRef<'_> {
             Self::Set(set) => prefetch_whole(*set),
             Self::SortedSet(set) => prefetch_whole(*set),
             Self::Hash(hash) => prefetch_whole(*hash),
-            Self::Stream(stream) => prefetch_whole(*stream),
+            Self::Boxed(boxed) => prefetch_whole(*boxed),
         }
     }
 
-    pub const fn kind(&self) -> ValueKind {
+    pub fn kind(&self) -> ValueKind {
         match self {
             Self::String(_) => ValueKind::String,
             Self::List(_) => ValueKind::List,
             Self::Set(_) => ValueKind::Set,
             Self::SortedSet(_) => ValueKind::SortedSet,
             Self::Hash(_) => ValueKind::Hash,
-            Self::Stream(_) => ValueKind::Stream,
+            Self::Boxed(boxed) => ValueKind::Boxed(boxed.0.type_name()),
         }
     }
 }
@@ -249,4 +251,3 @@ collection!(List);
 collection!(Set);
 collection!(SortedSet);
 collection!(Hash);
-collection!(Stream);

@@ -150,7 +150,7 @@ impl ValueBuilder {
             ValueRef::List(list) => Value::List(Box::new(self.copy_list(list))),
             ValueRef::Set(set) => Value::Set(Box::new(set.clone())),
             ValueRef::Hash(hash) => Value::Hash(Box::new(hash.clone())),
-            ValueRef::Stream(stream) => Value::Stream(Box::new(stream.clone())),
+            ValueRef::Boxed(boxed) => boxed.0.copy().into_value(),
             ValueRef::SortedSet(set) => Value::SortedSet(Box::new(set.clone())),
         }
     }

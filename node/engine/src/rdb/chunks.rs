@@ -6,7 +6,7 @@
 //! set          1 if all are integers, else 0 │ [earliest expiration] │ member count │ members
 //! hash         [earliest expiration] │ field count │ fields and values
 //! sorted set   member count │ members and scores, in descending order
-//! stream       see `stream/chunks.rs`
+//! boxed type   defined by the type; for streams, see `stream/chunks.rs`
 //! ```
 //!
 //! Slot migration uses this format; it is not part of RDB. A value is the concatenation of its
@@ -19,10 +19,10 @@ use alloc::vec::Vec;
 use super::input::Input;
 use super::load::require_non_empty;
 use super::output::{Output, StepLimit};
-use super::stream::StreamChunkCursor;
-use super::{RdbError, hash, kind, list, set, set_with_ttls, sorted_set, stream, type_of};
-use crate::keyspace::{Entry, StringRef, StringValue, Value, ValueBuilder, ValueRef};
-use crate::types::{Encoding, Hash, List, Set, SortedSet, Stream};
+use super::{RdbError, hash, kind, list, set, set_with_ttls, sorted_set, type_of};
+use crate::boxed::{Boxed, Cursor, Purpose};
+use crate::keyspace::{Entry, StringRef, StringValue, Value, ValueBuilder, ValueMut, ValueRef};
+use crate::types::{Encoding, Hash, List, Set, SortedSet};
 
 /// A chunk ends after this many elements or bytes, but has at least one element.
 const CHUNK_ELEMENTS_MAX: usize = 256;
@@ -33,7 +33,7 @@ const STRING_CHUNK_BYTES: usize = 1 << 17;
 pub(crate) fn needs_chunks(value: ValueRef<'_>) -> bool {
     super::is_large(value)
         && match value {
-            ValueRef::String(_) | ValueRef::Stream(_) => true,
+            ValueRef::String(_) | ValueRef::Boxed(_) => true,
             ValueRef::List(list) => list.encoding() == Encoding::Quicklist,
             ValueRef::Set(set) => set.encoding() != Encoding::Listpack,
             ValueRef::SortedSet(set) => !set.is_listpack(),
@@ -46,13 +46,14 @@ pub(crate) fn needs_chunks(value: ValueRef<'_>) -> bool {
 pub(crate) struct ChunkWriter {
     /// Number of elements or bytes written.
     offset: usize,
-    stream: StreamChunkCursor,
+    /// The position within a boxed value.
+    boxed: Option<Cursor>,
 }
 
 impl ChunkWriter {
     /// Whether nothing has been written yet.
     pub(crate) fn is_at_start(&self) -> bool {
-        self.offset == 0 && matches!(self.stream, StreamChunkCursor::Start)
+        self.offset == 0 && self.boxed.is_none()
     }
 
     /// Appends the next chunk. The value must satisfy [`needs_chunks`] and must not change between
@@ -98,9 +99,10 @@ impl ChunkWriter {
                     });
                 })
             }
-            ValueRef::Stream(stream) => {
-                let count = stream::save_chunk(stream, &mut self.stream, CHUNK_BYTES_MAX, out);
-                return (count, matches!(self.stream, StreamChunkCursor::Start));
+            ValueRef::Boxed(boxed) => {
+                let (count, next) = boxed.0.save_chunk(self.boxed.as_ref(), CHUNK_BYTES_MAX, out);
+                self.boxed = next;
+                return (count, self.boxed.is_none());
             }
         };
         self.offset = if end < len { end } else { 0 };
@@ -150,7 +152,7 @@ fn save_header(entry: &Entry, out: &mut Vec<u8>) {
 /// Returns the type byte of a value's chunks.
 pub(crate) fn chunk_type(entry: &Entry) -> u8 {
     match entry.value() {
-        ValueRef::Stream(_) => kind::STREAM,
+        ValueRef::Boxed(boxed) => boxed.0.rdb_type(Purpose::Chunks),
         _ => type_of(entry),
     }
 }
@@ -200,12 +202,12 @@ pub(crate) fn load_first_chunk(
             let len = set.len();
             Ok(Value::SortedSet(Box::new(require_non_empty(set, len)?)))
         }
-        kind::STREAM => {
-            let mut stream = Stream::default();
-            stream::load_chunk(&mut stream, input)?;
-            Ok(Value::Stream(Box::new(stream)))
+        _ => {
+            let boxed = Boxed::for_rdb_type(kind).filter(|boxed| has_chunk_type(boxed, kind));
+            let mut boxed = boxed.ok_or(RdbError::UnknownType(kind))?;
+            boxed.0.load_chunk(input)?;
+            Ok(boxed.into_value())
         }
-        unknown => Err(RdbError::UnknownType(unknown)),
     }
 }
 
@@ -238,11 +240,17 @@ pub(crate) fn load_next_chunk(
         kind::SORTED_SET => {
             load_sorted_set(entry.collection_mut::<SortedSet>().ok_or(MISMATCH)?, input, builder)
         }
-        kind::STREAM => {
-            stream::load_chunk(entry.collection_mut::<Stream>().ok_or(MISMATCH)?, input)
-        }
-        unknown => Err(RdbError::UnknownType(unknown)),
+        _ => match entry.value_mut() {
+            Some(ValueMut::Boxed(boxed)) if has_chunk_type(boxed, kind) => {
+                boxed.0.load_chunk(input)
+            }
+            _ => Err(MISMATCH),
+        },
     }
+}
+
+fn has_chunk_type(boxed: &Boxed, kind: u8) -> bool {
+    boxed.0.rdb_type(Purpose::Chunks) == kind
 }
 
 /// Returns the bytes in a later chunk of a string.

@@ -3,7 +3,8 @@
 use alloc::vec::Vec;
 
 use super::{RdbError, dump_compatible, kind, restore, type_of};
-use crate::keyspace::{Content, Entry, KeyHasher, ValueBuilder, ValueRef};
+use crate::keyspace::{Collection as _, Content, Entry, KeyHasher, ValueBuilder, ValueRef};
+use crate::types::Stream;
 
 /// A value in the format of Redis 7.0, and what that format cannot hold.
 #[derive(Debug)]
@@ -28,11 +29,10 @@ pub fn downgrade(payload: &[u8], limit: usize) -> Result<Downgraded, RdbError> {
         ValueRef::Set(set) if set.earliest_ms().is_some() => {
             return Err(RdbError::Unsupported("a set whose members expire"));
         }
-        ValueRef::Stream(_) if type_of(&entry) == kind::STREAM_8_8 => {
+        _ if type_of(&entry) == kind::STREAM_8_8 => {
             return Err(RdbError::Unsupported("a stream with entries released by XNACK"));
         }
-        ValueRef::Stream(stream) => stream.producers().is_some(),
-        _ => false,
+        value => Stream::in_ref(value).is_some_and(|stream| stream.producers().is_some()),
     };
     let mut field_ttls = Vec::new();
     let payload = dump_compatible(&entry, &mut field_ttls);

@@ -8,9 +8,9 @@ use alloc::vec::Vec;
 
 use super::output::{Dialect, Output, SaveOptions};
 use super::save::{save_as, type_in_dialect};
-use super::{hash, kind, list, set, set_with_ttls, stream};
+use super::{hash, kind, list, set, set_with_ttls};
+use crate::boxed::Cursor;
 use crate::keyspace::{Entry, StringRef, ValueRef};
-use crate::types::stream::{Stream, StreamId};
 use crate::types::{Encoding, List};
 
 /// Values with at most this many allocations are encoded in one step.
@@ -42,8 +42,8 @@ pub(crate) fn is_large(value: ValueRef<'_>) -> bool {
         ValueRef::Hash(hash) => {
             exceeds(hash.allocation_count(), ALLOCATIONS_MAX, &|| hash.memory_bytes())
         }
-        ValueRef::Stream(stream) => {
-            exceeds(stream.allocation_count(), ALLOCATIONS_MAX, &|| stream.memory_bytes())
+        ValueRef::Boxed(boxed) => {
+            exceeds(boxed.0.allocation_count(), ALLOCATIONS_MAX, &|| boxed.0.memory_bytes())
         }
     }
 }
@@ -66,8 +66,8 @@ enum Stage {
     Nodes(usize),
     /// Writing a collection, from this element.
     Elements(usize),
-    /// Writing a stream, after the node with this ID or from the start.
-    Stream(Option<StreamId>),
+    /// Writing a boxed value, from this position.
+    Boxed(Cursor),
 }
 
 /// Progress of counting a list's nodes. The count precedes the nodes in the format.
@@ -93,8 +93,10 @@ impl IncrementalWriter {
             (ValueRef::List(list), stage) if list.encoding() == Encoding::Quicklist => {
                 write_list(list, stage, out)
             }
-            (ValueRef::Stream(stream), stage) => {
-                write_stream(stream, type_in_dialect(out.dialect, entry), &stage, out)
+            (ValueRef::Boxed(boxed), stage) => {
+                let from = if let Stage::Boxed(cursor) = &stage { Some(cursor) } else { None };
+                let kind = type_in_dialect(out.dialect, entry);
+                boxed.0.save_part(kind, from, STEP_BYTES_MAX, out).map(Stage::Boxed)
             }
             (value, Stage::Elements(from)) => write_elements(value, from, out),
             (value, _) => begin_elements(value, entry, out),
@@ -189,33 +191,18 @@ fn len_of(value: ValueRef<'_>) -> usize {
     }
 }
 
-fn write_stream(stream: &Stream, kind: u8, stage: &Stage, out: &mut Output<'_>) -> Option<Stage> {
-    let Stage::Stream(mut last_master_id) = *stage else {
-        out.length(stream.node_count() as u64);
-        return Some(Stage::Stream(None));
-    };
-    let byte_limit = out.bytes.len() + STEP_BYTES_MAX;
-    for (master, node) in stream.nodes_after(last_master_id) {
-        if out.bytes.len() >= byte_limit {
-            return Some(Stage::Stream(last_master_id));
-        }
-        stream::save_node(master, node, out);
-        last_master_id = Some(master);
-    }
-    stream::save_metadata(stream, kind, out);
-    None
-}
-
 #[cfg(test)]
 mod tests {
     use alloc::boxed::Box;
     use alloc::format;
 
     use super::*;
+    use crate::boxed::Boxed;
     use crate::keyspace::{Content, KeyHasher, Value, ValueBuilder};
     use crate::rdb::save_value;
     use crate::settings::Settings;
     use crate::types::stream::StreamLimits;
+    use crate::types::stream::{Stream, StreamId};
     use crate::types::{Element, End};
 
     /// Checks that incremental and one-step encoding produce the same bytes.
@@ -268,6 +255,6 @@ mod tests {
             let pairs = [(Element::from_bytes(b"field"), Element::from_bytes(&value))];
             stream.push(id, pairs.into_iter(), value.len() as u64 + 5, limits);
         }
-        assert_same_output(Value::Stream(Box::new(stream)));
+        assert_same_output(Boxed::new(stream).into_value());
     }
 }

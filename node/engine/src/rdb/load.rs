@@ -4,7 +4,8 @@ use alloc::boxed::Box;
 
 use super::input::{Input, LengthForm, RdbString};
 use super::module::ModuleName;
-use super::{LoadedValue, RdbError, hash, kind, list, set, set_with_ttls, sorted_set, stream};
+use super::{LoadedValue, RdbError, hash, kind, list, set, set_with_ttls, sorted_set};
+use crate::boxed::Boxed;
 use crate::keyspace::{Content, Entry, StringRef, StringValue, Value, ValueBuilder};
 use crate::types::Element;
 
@@ -73,15 +74,14 @@ fn load_content(
         | kind::SORTED_SET_LISTPACK => {
             Value::SortedSet(Box::new(sorted_set::load(kind, input, builder)?))
         }
-        kind::STREAM_5_0
-        | kind::STREAM_7_0
-        | kind::STREAM
-        | kind::STREAM_8_6
-        | kind::STREAM_8_8 => Value::Stream(Box::new(stream::load(kind, input)?)),
         kind::MODULE_PRE_GA | kind::MODULE => {
             return Err(RdbError::Module(ModuleName::from_type_id(input.length()?)));
         }
-        unknown => return Err(RdbError::UnknownType(unknown)),
+        _ => {
+            let mut boxed = Boxed::for_rdb_type(kind).ok_or(RdbError::UnknownType(kind))?;
+            boxed.0.load(kind, input)?;
+            boxed.into_value()
+        }
     };
     Ok((Content::Owned(value), false))
 }

@@ -76,7 +76,7 @@ mod save;
 mod set;
 mod set_with_ttls;
 mod sorted_set;
-mod stream;
+pub(crate) mod stream;
 mod ziplist;
 mod zipmap;
 
@@ -93,7 +93,7 @@ pub(crate) use input::Input;
 pub(crate) use load::{load_entry, load_value};
 pub(crate) use lzf::Compressor;
 pub use module::ModuleName;
-pub(crate) use output::{Dialect, SaveOptions, StepLimit, save_length, save_string};
+pub(crate) use output::{Dialect, Output, SaveOptions, StepLimit, save_length, save_string};
 pub(crate) use partial::PartialValue;
 pub(crate) use quoris_types::crc64;
 pub(crate) use record::{
@@ -104,6 +104,7 @@ pub(crate) use save::{save_value, save_value_with, type_in_dialect, type_of};
 use alloc::vec::Vec;
 use core::fmt;
 
+use crate::boxed::Purpose;
 use crate::keyspace::{Entry, ValueBuilder, ValueRef};
 
 /// The RDB version that introduced function libraries (Redis 7.0).
@@ -206,11 +207,9 @@ impl core::error::Error for RdbError {}
 
 /// Builds a `DUMP` payload: type, value, version, checksum.
 pub fn dump(entry: &Entry) -> Vec<u8> {
-    let kind = match (entry.value(), type_of(entry)) {
-        (ValueRef::Stream(stream), kind::STREAM_7_0) if stream::has_active_times(stream) => {
-            kind::STREAM
-        }
-        (_, kind) => kind,
+    let kind = match entry.value() {
+        ValueRef::Boxed(boxed) => boxed.0.rdb_type(Purpose::Dump),
+        _ => type_of(entry),
     };
     let mut out = Vec::new();
     out.push(kind);

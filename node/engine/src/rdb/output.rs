@@ -93,8 +93,8 @@ pub(crate) struct SaveOptions<'a> {
 
 /// An RDB output buffer with its options.
 #[derive(Debug)]
-pub(super) struct Output<'a> {
-    pub(super) bytes: &'a mut Vec<u8>,
+pub(crate) struct Output<'a> {
+    pub(crate) bytes: &'a mut Vec<u8>,
     compressor: Option<&'a mut Compressor>,
     pub(super) dialect: Dialect,
     field_ttls: Option<&'a mut Vec<(Vec<u8>, u64)>>,
@@ -132,7 +132,7 @@ impl<'a> Output<'a> {
 
     /// Appends a length in its shortest form.
     #[inline]
-    pub(super) fn length(&mut self, length: u64) {
+    pub(crate) fn length(&mut self, length: u64) {
         save_length(length, self.bytes);
     }
 

@@ -8,9 +8,10 @@ use alloc::vec::Vec;
 
 use super::input::{Input, LengthForm};
 use super::load::require_unique;
-use super::{RdbError, hash, kind, list, set_with_ttls, sorted_set, stream};
+use super::{RdbError, hash, kind, list, set_with_ttls, sorted_set};
+use crate::boxed::Boxed;
 use crate::keyspace::{StringValue, Value, ValueBuilder};
-use crate::types::{Encoding, Hash, List, Set, SortedSet, Stream};
+use crate::types::{Encoding, Hash, List, Set, SortedSet};
 
 /// Shorter strings are decoded in one piece.
 const STRING_BYTES_MIN: u64 = 1 << 16;
@@ -22,7 +23,7 @@ const RESERVED_BYTES_MAX: u64 = 512 << 20;
 pub(crate) struct PartialValue {
     /// The value's type byte.
     kind: u8,
-    /// Bytes of a string, nodes of a list or stream, or elements that are still to be read.
+    /// Bytes of a string, nodes of a list, parts of a boxed value, or elements that are still to be read.
     remaining: u64,
     content: Content,
 }
@@ -35,7 +36,7 @@ enum Content {
     SetWithTtls { set: Box<Set>, earliest_ms: u64 },
     Hash { hash: Box<Hash>, earliest_ms: u64 },
     SortedSet(Box<SortedSet>),
-    Stream(Box<Stream>),
+    Boxed(Boxed),
 }
 
 impl PartialValue {
@@ -67,10 +68,7 @@ impl PartialValue {
                 Content::Hash { hash: Box::new(builder.new_hash(Encoding::Hashtable)), earliest_ms }
             }
             kind::SORTED_SET => Content::SortedSet(Box::default()),
-            kind::STREAM_7_0 | kind::STREAM | kind::STREAM_8_6 | kind::STREAM_8_8 => {
-                Content::Stream(Box::default())
-            }
-            _ => return None,
+            _ => Content::Boxed(Boxed::for_rdb_type(kind)?),
         };
         Some(PartialValue { kind, remaining, content })
     }
@@ -102,14 +100,14 @@ impl PartialValue {
                 hash::load_fields(self.kind, *earliest_ms, 1, hash, input)?;
             }
             Content::SortedSet(set) => sorted_set::load_members(self.kind, 1, set, input, builder)?,
-            Content::Stream(stream) if self.remaining == 0 => {
-                stream::load_metadata(self.kind, stream, input)?;
-                return Ok(true);
+            Content::Boxed(boxed) => {
+                let is_complete = boxed.0.load_part(self.kind, self.remaining, input)?;
+                self.remaining = self.remaining.saturating_sub(1);
+                return Ok(is_complete);
             }
-            Content::Stream(stream) => stream::load_next_node(stream, input)?,
         }
         self.remaining -= count;
-        Ok(self.remaining == 0 && !matches!(self.content, Content::Stream(_)))
+        Ok(self.remaining == 0)
     }
 
     /// Returns the complete value.
@@ -124,7 +122,7 @@ impl PartialValue {
             Content::Set(set) | Content::SetWithTtls { set, .. } => Value::Set(set),
             Content::Hash { hash, .. } => Value::Hash(hash),
             Content::SortedSet(set) => Value::SortedSet(set),
-            Content::Stream(stream) => Value::Stream(stream),
+            Content::Boxed(boxed) => boxed.into_value(),
         })
     }
 }

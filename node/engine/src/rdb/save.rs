@@ -3,7 +3,8 @@
 use alloc::vec::Vec;
 
 use super::output::{Dialect, Output, SaveOptions, save_length_32, save_length_64};
-use super::{hash, kind, list, set, set_with_ttls, sorted_set, stream};
+use super::{hash, kind, list, set, set_with_ttls, sorted_set};
+use crate::boxed::Purpose;
 use crate::keyspace::{Entry, StringRef, ValueRef};
 
 /// Strings beyond this length are `raw` anyway.
@@ -14,7 +15,7 @@ pub(crate) fn type_in_dialect(dialect: Dialect, entry: &Entry) -> u8 {
     match entry.value() {
         ValueRef::Set(_) if dialect == Dialect::Redis7 => kind::SET,
         ValueRef::Hash(hash) if dialect == Dialect::Redis7 => hash::type_without_ttls(hash),
-        ValueRef::Stream(_) if dialect == Dialect::Redis7 => kind::STREAM_7_0,
+        ValueRef::Boxed(boxed) => boxed.0.rdb_type(Purpose::File(dialect)),
         _ => type_of(entry),
     }
 }
@@ -27,7 +28,7 @@ pub(crate) fn type_of(entry: &Entry) -> u8 {
         ValueRef::Set(set) => set::type_of(set),
         ValueRef::Hash(hash) => hash::type_of(hash),
         ValueRef::SortedSet(set) => sorted_set::type_of(set),
-        ValueRef::Stream(stream) => stream::type_of(stream),
+        ValueRef::Boxed(boxed) => boxed.0.rdb_type(Purpose::File(Dialect::Newest)),
     }
 }
 
@@ -50,7 +51,7 @@ pub(super) fn save_as(kind: u8, entry: &Entry, out: &mut Output<'_>) {
         ValueRef::Set(set) => set::save(set, kind, out),
         ValueRef::Hash(hash) => hash::save(hash, out),
         ValueRef::SortedSet(set) => sorted_set::save(set, out),
-        ValueRef::Stream(stream) => stream::save(stream, kind, out),
+        ValueRef::Boxed(boxed) => boxed.0.save(kind, out),
     }
 }
 

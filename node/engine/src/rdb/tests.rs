@@ -149,7 +149,8 @@ fn describe(value: &Value) -> String {
             }
             format!("hash {}:", hash.encoding().name())
         }
-        Value::Stream(stream) => {
+        Value::Boxed(boxed) => {
+            let stream: &crate::types::Stream = boxed.downcast_ref().unwrap();
             let ids = stream.range(StreamId::MIN, StreamId::MAX).map(|entry| entry.id);
             tokens.extend(ids.map(|id| id.with_text(text)));
             String::from("stream:")

@@ -369,7 +369,7 @@ fn estimated_bytes(entry: &Entry) -> u64 {
         ValueRef::Set(set) => 16 * set.len(),
         ValueRef::SortedSet(set) => 24 * set.len(),
         ValueRef::Hash(hash) => 32 * hash.len(),
-        ValueRef::Stream(stream) => 4096 * stream.node_count(),
+        ValueRef::Boxed(boxed) => boxed.0.encoded_bytes_estimate(),
     };
     bytes as u64
 }

@@ -10,10 +10,10 @@ use crate::context::{Expiry, ReadCx, WriteCx};
 use crate::effects::EventClass;
 use crate::error::{CommandError, OUT_OF_MEMORY, Result, SYNTAX};
 use crate::growth::{MemoryGrowth, has_longer_element, logical_bytes};
-use crate::keyspace::{Key, Value, ValueBuilder, ValueRef};
+use crate::keyspace::{Collection as _, Key, Value, ValueBuilder, ValueRef};
 use crate::rdb::{self, RdbError};
 use crate::spec::{Categories, Flags, Group, KeyAccess, Spec, integer, key, string, token};
-use crate::types::{Encoding, Hash, HashLimits, SetLimits, SortedSetLimits};
+use crate::types::{Encoding, Hash, HashLimits, SetLimits, SortedSetLimits, Stream};
 use crate::version::{BACKUP_COMMANDS, RESOURCE_LIMITS, UPGRADE_PENDING};
 
 /// DUMP key
@@ -201,7 +201,8 @@ fn decode_payload(cx: &mut WriteCx<'_>, payload: &[u8]) -> Result<rdb::LoadedVal
         _ => BAD_DATA,
     })?;
     // Engine versions below `RESOURCE_LIMITS` reject such streams, and replicas must agree.
-    if matches!(&loaded.value, Value::Stream(stream) if !cx.supports(RESOURCE_LIMITS) && stream.needs_lenient_restore())
+    if !cx.supports(RESOURCE_LIMITS)
+        && Stream::in_mut(&mut loaded.value).is_some_and(|stream| stream.needs_lenient_restore())
     {
         return Err(BAD_DATA);
     }

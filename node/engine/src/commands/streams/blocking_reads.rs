@@ -15,7 +15,7 @@ use core::ops::Range;
 use super::read_args::{ReadArgs, ReadKind};
 use crate::command::Args;
 use crate::engine::Engine;
-use crate::keyspace::ValueRef;
+use crate::keyspace::Collection as _;
 use crate::types::Stream;
 use crate::types::stream::StreamId;
 
@@ -95,10 +95,7 @@ fn live_stream<'e>(engine: &'e Engine, db: u16, now_ms: u64, key: &[u8]) -> Opti
     let now_ms = now_ms.max(engine.last_stamp().now_ms);
     let entry = keyspace.database(db).get(&keyspace.key(key));
     let live = entry.filter(|entry| entry.expire_at_ms().is_none_or(|at_ms| at_ms > now_ms));
-    match live?.value() {
-        ValueRef::Stream(stream) => Some(stream),
-        _ => None,
-    }
+    Stream::in_ref(live?.value())
 }
 
 #[cfg(test)]

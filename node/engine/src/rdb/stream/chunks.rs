@@ -37,7 +37,7 @@ const BAD_CHUNK: RdbError = RdbError::Corrupt("stream chunk");
 
 /// Where the next chunk of a stream starts.
 #[derive(Clone, Debug, Default)]
-pub(in crate::rdb) enum StreamChunkCursor {
+pub(crate) enum StreamChunkCursor {
     #[default]
     Start,
     /// After the node with this ID.
@@ -50,7 +50,7 @@ pub(in crate::rdb) enum StreamChunkCursor {
 
 /// Appends the next chunk of about `byte_limit` bytes and returns its element count. After the last
 /// chunk, `cursor` is reset to `Start`.
-pub(in crate::rdb) fn save_chunk(
+pub(crate) fn save_chunk(
     stream: &Stream,
     cursor: &mut StreamChunkCursor,
     byte_limit: usize,
@@ -177,10 +177,7 @@ fn save_released(
 }
 
 /// Reads a chunk into `stream`.
-pub(in crate::rdb) fn load_chunk(
-    stream: &mut Stream,
-    input: &mut Input<'_>,
-) -> Result<(), RdbError> {
+pub(crate) fn load_chunk(stream: &mut Stream, input: &mut Input<'_>) -> Result<(), RdbError> {
     match input.byte()? {
         NODES => (0..input.count()?).try_for_each(|_| load_next_node(stream, input)),
         METADATA => load_metadata(stream, input),

@@ -15,7 +15,7 @@ const BAD_NODE: RdbError = RdbError::Corrupt("stream node");
 const BAD_GROUP: RdbError = RdbError::Corrupt("consumer group");
 
 /// Reads a stream. `version` is its type byte.
-pub(in crate::rdb) fn load(version: u8, input: &mut Input<'_>) -> Result<Stream, RdbError> {
+pub(crate) fn load(version: u8, input: &mut Input<'_>) -> Result<Stream, RdbError> {
     let mut stream = Stream::default();
     (0..input.count()?).try_for_each(|_| load_next_node(&mut stream, input))?;
     load_metadata(version, &mut stream, input)?;
@@ -24,7 +24,7 @@ pub(in crate::rdb) fn load(version: u8, input: &mut Input<'_>) -> Result<Stream,
 
 /// Reads what follows the nodes of a stream: its IDs, consumer groups and producers. It can be
 /// repeated after [`RdbError::Truncated`], because the groups are added last.
-pub(in crate::rdb) fn load_metadata(
+pub(crate) fn load_metadata(
     version: u8,
     stream: &mut Stream,
     input: &mut Input<'_>,
@@ -59,10 +59,7 @@ pub(in crate::rdb) fn load_metadata(
 }
 
 /// Reads a node and appends it to a stream, whose last id becomes that of its last live entry.
-pub(in crate::rdb) fn load_next_node(
-    stream: &mut Stream,
-    input: &mut Input<'_>,
-) -> Result<(), RdbError> {
+pub(crate) fn load_next_node(stream: &mut Stream, input: &mut Input<'_>) -> Result<(), RdbError> {
     let master = (*input.string()?).try_into().map_err(|_| BAD_NODE)?;
     let master = StreamId::from_bytes(master);
     let listpack_bytes = input.string()?;

@@ -63,9 +63,9 @@ mod save;
 #[cfg(test)]
 mod tests;
 
-pub(super) use chunks::{StreamChunkCursor, load_chunk, save_chunk};
-pub(super) use load::{load, load_metadata, load_next_node};
-pub(super) use save::{has_active_times, save, save_metadata, save_node, type_of};
+pub(crate) use chunks::{StreamChunkCursor, load_chunk, save_chunk};
+pub(crate) use load::{load, load_metadata, load_next_node};
+pub(crate) use save::{has_active_times, save, save_metadata, save_node, type_of};
 
 /// Name of the auxiliary field that holds consumers' active times.
 const ACTIVE_TIMES: &[u8] = b"quoris-active-times";

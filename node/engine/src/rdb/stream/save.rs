@@ -18,7 +18,7 @@ const PENDING_ENTRY_BYTES: usize = 2 * 16 + 8 + 1;
 
 /// Returns the oldest type that can represent the stream, given that active times can follow in an
 /// auxiliary field.
-pub(in crate::rdb) fn type_of(stream: &Stream) -> u8 {
+pub(crate) fn type_of(stream: &Stream) -> u8 {
     if stream.groups().any(|(_, group)| group.released().len() > 0) {
         kind::STREAM_8_8
     } else if stream.producers().is_some() {
@@ -29,20 +29,20 @@ pub(in crate::rdb) fn type_of(stream: &Stream) -> u8 {
 }
 
 /// Returns whether any consumer's active time differs from its seen time.
-pub(in crate::rdb) fn has_active_times(stream: &Stream) -> bool {
+pub(crate) fn has_active_times(stream: &Stream) -> bool {
     let has_own_active_time = |consumer: &Consumer| consumer.active_at_ms != consumer.seen_at_ms;
     stream.groups().any(|(_, group)| group.consumers().any(has_own_active_time))
 }
 
 /// Appends a stream with type byte `version`.
-pub(in crate::rdb) fn save(stream: &Stream, version: u8, out: &mut Output<'_>) {
+pub(crate) fn save(stream: &Stream, version: u8, out: &mut Output<'_>) {
     out.length(stream.node_count() as u64);
     stream.nodes().for_each(|(master, node)| save_node(master, node, out));
     save_metadata(stream, version, out);
 }
 
 /// Appends one node.
-pub(in crate::rdb) fn save_node(master: StreamId, node: &Node, out: &mut Output<'_>) {
+pub(crate) fn save_node(master: StreamId, node: &Node, out: &mut Output<'_>) {
     if !out.admits(node.listpack_bytes() as usize) {
         return;
     }
@@ -56,7 +56,7 @@ pub(in crate::rdb) fn save_node(master: StreamId, node: &Node, out: &mut Output<
 }
 
 /// Appends everything after the nodes: IDs, counters, groups and producers.
-pub(in crate::rdb) fn save_metadata(stream: &Stream, version: u8, out: &mut Output<'_>) {
+pub(crate) fn save_metadata(stream: &Stream, version: u8, out: &mut Output<'_>) {
     out.length(stream.len());
     for id in [stream.last_id(), stream.first_id(), stream.max_deleted_id()] {
         save_id(id, out);

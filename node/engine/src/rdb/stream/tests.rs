@@ -66,11 +66,12 @@ fn encode_as(version: u8, stream: &Stream) -> Vec<u8> {
 #[test]
 fn loads_stream_from_redis() {
     let builder = ValueBuilder::new(&KeyHasher::new([3; 16]));
-    let Ok(Value::Stream(stream)) =
+    let Ok(Value::Boxed(boxed)) =
         restore(REDIS_PAYLOAD, &builder, usize::MAX, usize::MAX).map(|(loaded, _)| loaded.value)
     else {
         panic!("expected a stream");
     };
+    let stream: Stream = boxed.downcast_ref().cloned().unwrap();
     let expected =
         ["1-1 temp=21 unit=C", "2-0 other=xxxxxxxxxxxxxxxxxxxxxxxxxxxxxx", "5-7 temp=4 unit=F"];
     assert_eq!(format_entries(&stream), expected);

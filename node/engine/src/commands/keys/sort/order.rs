@@ -122,7 +122,7 @@ fn copy_elements(
             let members = set.at(now_ms).at_indexes(range);
             members.for_each(|member| member.with_bytes(|text| result.push(text)));
         }
-        ValueRef::String(_) | ValueRef::Hash(_) | ValueRef::Stream(_) => {
+        ValueRef::String(_) | ValueRef::Hash(_) | ValueRef::Boxed(_) => {
             unreachable!("the type was checked")
         }
     }
