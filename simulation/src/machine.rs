@@ -10,9 +10,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use quoris_consensus::{Durability, Offload, SyncerFactory};
 use quoris_env::event_log::NoopEventLog;
-use quoris_env::{Clock, Entropy, Env, Exit};
+use quoris_env::{Clock, Durability, Entropy, Env, Exit, Offload, SyncerFactory};
 use quoris_gateway::Gateway;
 use quoris_server::Node;
 use quoris_storage::{Compaction, DataDir, Disk, MemoryDisk, PendingSync, Syncer, open_meta};

@@ -148,7 +148,7 @@ const MUTANTS: &[Mutant] = &[
     Mutant {
         description: "a node that has lost its log votes before it has caught up",
         arguments: "--profile file-loss",
-        file: "node/consensus/src/bus/raft.rs",
+        file: "node/consensus/src/service/mod.rs",
         original: "if member.election_gate.is_recovering()",
         replacement: "ORIGINAL && !ENABLED",
     },
@@ -162,7 +162,7 @@ const MUTANTS: &[Mutant] = &[
     Mutant {
         description: "a leader computes its lease from its own timeout",
         arguments: "--profile clocks",
-        file: "node/consensus/src/timing.rs",
+        file: "node/bus/src/timing.rs",
         original: "granted.min(self.election_max) * 9 / 10",
         replacement: "if ENABLED { self.election_max * 9 / 10 } else { ORIGINAL }",
     },
@@ -198,7 +198,7 @@ const MUTANTS: &[Mutant] = &[
         description: "a diverged replica is not rebuilt",
         arguments: "--profile divergence",
         file: "node/shard/src/verify.rs",
-        original: "if comparison.diverged.contains(&shard.cluster().raft_id())",
+        original: "if comparison.diverged.contains(&shard.cluster().view.raft_id())",
         replacement: "ORIGINAL && !ENABLED",
     },
     Mutant {
@@ -291,7 +291,7 @@ const MUTANTS: &[Mutant] = &[
     Mutant {
         description: "disaster recovery does not tell a returning node that it is lost",
         arguments: "--profile disasters",
-        file: "node/cluster/src/recovery.rs",
+        file: "node/cluster/src/membership/fence.rs",
         original: "self.is_lost(node).then(",
         replacement: "(self.is_lost(node) && !ENABLED).then(",
     },

@@ -187,7 +187,7 @@ impl Nodes {
     pub fn all_are_voters(&self) -> bool {
         let is_voter = |node: &Gateway| {
             node.shard.try_group().is_some_and(|group| group.is_voter())
-                && node.cluster().topology_group().is_some_and(|group| group.is_voter())
+                && node.cluster().groups.topology_group().is_some_and(|group| group.is_voter())
         };
         self.members().filter(|(_, node)| is_voter(node)).count() == self.machines.len()
     }
@@ -204,8 +204,8 @@ impl Nodes {
     pub fn describe(&self) -> Vec<String> {
         let describe_node = |(node_index, node): (usize, Rc<Gateway>)| {
             let shard = node.shard.try_group().map(|group| group.status());
-            let topology = node.cluster().topology_group().map(|group| group.status());
-            let applied = node.cluster().topology();
+            let topology = node.cluster().groups.topology_group().map(|group| group.status());
+            let applied = node.cluster().view.topology();
             let members: Vec<&str> = applied.nodes().map(|member| member.host.as_str()).collect();
             let (name, epoch) = (&self.machines[node_index].name, applied.epoch());
             format!("{name}: epoch {epoch} with {members:?}, {shard:?}, topology {topology:?}")
@@ -217,13 +217,13 @@ impl Nodes {
     pub fn members(&self) -> impl Iterator<Item = (usize, Rc<Gateway>)> + '_ {
         self.running().filter(|(_, node)| {
             let cluster = node.cluster();
-            !cluster.bootstrap_config().is_standalone() && !cluster.is_removed()
+            !cluster.view.bootstrap_config().is_standalone() && !cluster.membership.is_removed()
         })
     }
 
     /// Returns the topology with the highest epoch among the running members.
     pub fn topology(&self) -> Option<Rc<Topology>> {
-        let topology = self.members().map(|(_, node)| node.cluster().topology());
+        let topology = self.members().map(|(_, node)| node.cluster().view.topology());
         topology
             .filter(|topology| topology.cluster_id().is_some())
             .max_by_key(|topology| topology.epoch())
@@ -232,13 +232,14 @@ impl Nodes {
     /// Returns the ID of a node if it is a running member.
     pub fn member_id(&self, node_index: usize) -> Option<String> {
         let (_, node) = self.members().find(|(member, _)| *member == node_index)?;
-        Some(node.cluster().bootstrap_config().node_id().to_string())
+        Some(node.cluster().view.local_id().to_string())
     }
 
     /// Returns the running nodes that belong to no cluster.
     pub fn spares(&self) -> Vec<usize> {
-        let standalone =
-            self.running().filter(|(_, node)| node.cluster().bootstrap_config().is_standalone());
+        let standalone = self
+            .running()
+            .filter(|(_, node)| node.cluster().view.bootstrap_config().is_standalone());
         standalone.map(|(node_index, _)| node_index).collect()
     }
 
@@ -253,7 +254,8 @@ impl Nodes {
     /// Returns whether all members are running and have the same topology.
     pub fn agree_on_topology(&self) -> bool {
         self.topology().is_some_and(|topology| {
-            let is_current = |node: &Gateway| node.cluster().topology().epoch() == topology.epoch();
+            let is_current =
+                |node: &Gateway| node.cluster().view.topology().epoch() == topology.epoch();
             self.members().filter(|(_, node)| is_current(node)).count() == topology.nodes().len()
         })
     }
@@ -292,7 +294,7 @@ impl Nodes {
 
     /// Returns whether no running member knows of a slot migration in progress.
     pub fn migrations_finished(&self) -> bool {
-        self.members().all(|(_, node)| node.cluster().topology().migrations().is_empty())
+        self.members().all(|(_, node)| node.cluster().view.topology().migrations().is_empty())
     }
 
     /// Reports each member's applied index and slot states to the ownership checker.
@@ -405,5 +407,5 @@ impl Nodes {
 
 /// Returns the ID of the node's shard.
 pub fn shard_of(node: &Gateway) -> String {
-    node.cluster().bootstrap_config().shard().id.to_string()
+    node.cluster().view.shard_id().to_string()
 }

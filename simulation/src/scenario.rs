@@ -254,7 +254,9 @@ impl Run<'_> {
         let lost = self.harness.nodes.return_lost(&mut self.harness.sim);
         self.step_until("the lost nodes are fenced", |run| {
             let nodes = lost.iter().map(|node| run.harness.nodes.machine(*node).running_gateway());
-            nodes.into_iter().all(|node| node.is_some_and(|node| node.cluster().is_fenced()))
+            nodes
+                .into_iter()
+                .all(|node| node.is_some_and(|node| node.cluster().membership.is_fenced()))
         })?;
         migrations::send_for_all_migrations(&mut self.harness, "RESUME");
         self.step_until("all migrations have finished", |run| {

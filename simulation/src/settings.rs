@@ -10,8 +10,7 @@
 use std::collections::BTreeMap;
 
 use quoris_config::Config;
-use quoris_consensus::ReplicationLimits;
-use quoris_env::{MigrationLimits, SizeLimits};
+use quoris_env::{MigrationLimits, ReplicationLimits, SizeLimits};
 use quoris_storage::LogOptions;
 
 use crate::disk::{ARCHIVE_DIR, DATA_DIR};

@@ -5,7 +5,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use quoris_consensus::Transport;
+use quoris_env::Transport;
 use turmoil::net::{TcpListener, TcpStream};
 
 /// TCP over turmoil.

@@ -4,9 +4,9 @@ use std::io;
 use std::time::Duration;
 
 use quoris_client::Connection;
-use quoris_consensus::{Tcp, Transport as _};
 use quoris_diagnostics::endpoint::{Endpoint, Identity};
 use quoris_diagnostics::status::parse_info;
+use quoris_env::{Tcp, Transport as _};
 use quoris_resp::{Reply, encode_command};
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream};
 use tokio::time::timeout;

@@ -19,8 +19,8 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use quoris_consensus::{Tcp, Transport as _};
 use quoris_diagnostics::health::Exclusions;
+use quoris_env::{Tcp, Transport as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 

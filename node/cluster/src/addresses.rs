@@ -2,7 +2,7 @@
 //!
 //! A node's *preferred* address is the one it last announced in a ping, or else the one in the
 //! topology. The announcement comes first because nodes must reach each other before they can
-//! commit a new address. When the preferred address does not work, [`super::discovery`] tests the
+//! commit a new address. When the preferred address does not work, [`crate::gossip`] tests the
 //! other *candidates* and sets a *fallback*. Traffic is never sent to an untested candidate.
 //!
 //! Removed nodes keep their entries, because a Raft group may need their votes to drop them.
@@ -11,8 +11,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use quoris_consensus::{AddressBook, RaftId};
+use quoris_bus::AddressBook;
 use quoris_topology::{Address, Topology};
+use quoris_types::RaftId;
 
 /// Relayed addresses that are kept per node.
 const RELAYED_MAX: usize = 4;
@@ -25,7 +26,7 @@ const RELAYED_MAX: usize = 4;
 ///
 /// ```
 /// use quoris_cluster::Addresses;
-/// use quoris_consensus::AddressBook;
+/// use quoris_bus::AddressBook;
 /// use quoris_topology::{Address, Change, ClusterId, NodeId, Plan, ShardId, Topology};
 ///
 /// let (node, shard) = (NodeId::new([1; 20]), ShardId::new([2; 20]));

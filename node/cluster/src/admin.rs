@@ -6,20 +6,22 @@ use std::rc::Rc;
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;
-use quoris_consensus::{Admin, Announcement, GroupHandle, GroupId, ProposeError, RaftId};
+use quoris_bus::{Admin, Announcement, ProposeError};
+use quoris_consensus::GroupHandle;
+use quoris_types::{GroupId, RaftId};
 
-use super::Cluster;
+use crate::cluster::Cluster;
 
 /// The [`Admin`] service of the cluster bus.
 pub struct ClusterAdmin(pub Rc<Cluster>);
 
 impl Admin for ClusterAdmin {
     fn cluster_id(&self) -> String {
-        self.0.cluster_id()
+        self.0.view.cluster_id()
     }
 
     fn raft_id(&self) -> RaftId {
-        self.0.raft_id()
+        self.0.view.raft_id()
     }
 
     fn propose(
@@ -34,23 +36,23 @@ impl Admin for ClusterAdmin {
                     "only the topology group accepts forwarded proposals".into(),
                 ));
             }
-            cluster.propose_local(payload).await
+            cluster.proposer.propose_local(payload).await
         }
         .boxed_local()
     }
 
     fn announce(&self, announcement: Announcement) {
-        self.0.on_announcement(&announcement);
+        self.0.leaders.on_announcement(&announcement);
     }
 
     fn ping(&self, from: RaftId, source: IpAddr, payload: Bytes) -> Bytes {
-        self.0.on_ping(from, source, &payload)
+        self.0.gossip.on_ping(from, source, &payload)
     }
 
     /// Handles a ping from another cluster that expects one of its members at this address.
     fn on_ping_from_other_cluster(&self, cluster_id: &str) {
         if let Ok(cluster) = cluster_id.parse()
-            && let Err(error) = self.0.record_claim(cluster)
+            && let Err(error) = self.0.membership.record_claim(cluster)
         {
             tracing::error!(%error, "failed to store that a cluster expects a member at this address");
         }
@@ -61,7 +63,7 @@ impl Admin for ClusterAdmin {
         group: GroupId,
         to: RaftId,
     ) -> LocalBoxFuture<'static, Result<(), String>> {
-        let shard = self.0.shard_group().filter(|shard| *shard.group() == group);
+        let shard = self.0.groups.shard_group().filter(|shard| *shard.group() == group);
         let cluster = Rc::clone(&self.0);
         async move {
             let shard = shard.ok_or_else(|| format!("group {group} is not on this node"))?;
@@ -81,7 +83,7 @@ impl Cluster {
         if !shard.is_leader() {
             return Err("this node is not the shard's leader".to_owned());
         }
-        if to == self.raft_id() || !shard.watch().borrow().voters.contains(&to) {
+        if to == self.view.raft_id() || !shard.watch().borrow().voters.contains(&to) {
             return Err(format!("{to:016x} is not another voter of the shard"));
         }
         let shard = shard.clone();

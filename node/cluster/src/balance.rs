@@ -16,7 +16,7 @@ use quoris_consensus::GroupHandle;
 use quoris_topology::{LeaderHints, NodeId, next_leader_transfer};
 use tokio::time::{Instant, sleep};
 
-use super::Cluster;
+use crate::cluster::Cluster;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -41,9 +41,9 @@ pub(super) async fn balance_leaders(cluster: Rc<Cluster>, group: GroupHandle) {
         if inputs != stable_since.0 {
             stable_since = (inputs, Instant::now());
         }
-        let options = cluster.options();
-        let is_stable =
-            stable_since.1.elapsed() >= cluster.timing().failure_timeout() * QUIET_PERIOD_FACTOR;
+        let options = cluster.view.options();
+        let is_stable = stable_since.1.elapsed()
+            >= cluster.peers.timing().failure_timeout() * QUIET_PERIOD_FACTOR;
         if !options.balances_leaders || !is_stable || !group.is_leader() {
             continue;
         }
@@ -63,23 +63,23 @@ pub(super) async fn balance_leaders(cluster: Rc<Cluster>, group: GroupHandle) {
 
 impl Cluster {
     fn balance_inputs(&self) -> BalanceInputs {
-        let (health, now) = (self.health.borrow(), Instant::now());
+        let (health, now) = (self.monitor.detector(), Instant::now());
         let is_eligible = |node: &NodeId| {
-            health.unresponsive_for(*node, now).is_zero() && self.may_lead(node.raft_id())
+            health.unresponsive_for(*node, now).is_zero() && self.drain.may_lead(node.raft_id())
         };
         let mut eligible: BTreeSet<NodeId> =
-            self.peer_ids().into_iter().filter(is_eligible).collect();
-        if !self.is_drained() {
-            eligible.insert(self.bootstrap_config.node_id());
+            self.view.peer_ids().into_iter().filter(is_eligible).collect();
+        if !self.drain.is_drained() {
+            eligible.insert(self.view.local_id());
         }
-        BalanceInputs { leaders: self.hints.borrow().clone(), eligible }
+        BalanceInputs { leaders: self.leaders.hints().clone(), eligible }
     }
 
     /// Returns the new leader if the next transfer in the cluster concerns this node's shard.
     fn balance_target(&self, inputs: &BalanceInputs) -> Option<NodeId> {
         let leader_of = |shard: &_| inputs.leaders.leader_of(shard);
         let may_lead = |node| inputs.eligible.contains(&node);
-        let (shard, successor) = next_leader_transfer(&self.topology(), leader_of, may_lead)?;
-        (shard == self.bootstrap_config.shard().id).then_some(successor)
+        let (shard, successor) = next_leader_transfer(&self.view.topology(), leader_of, may_lead)?;
+        (shard == self.view.shard_id()).then_some(successor)
     }
 }

@@ -8,7 +8,7 @@
 use quoris_consensus::{GroupError, GroupHandle};
 use quoris_topology::NodeId;
 
-use super::Cluster;
+use crate::cluster::Cluster;
 
 impl Cluster {
     /// Bootstraps the groups that the plan assigns to this node.
@@ -16,11 +16,11 @@ impl Cluster {
     /// # Errors
     /// Returns an error if a group's storage fails.
     pub(super) async fn bootstrap_groups(&self, shard: &GroupHandle) -> Result<(), GroupError> {
-        let config = self.bootstrap_config();
+        let config = self.view.bootstrap_config();
         if config.bootstraps_shard() {
             bootstrap_group(shard, &config.shard().members).await?;
         }
-        let topology = self.topology_group().expect("the group was started");
+        let topology = self.groups.topology_group().expect("the group was started");
         if config.bootstraps_topology() {
             bootstrap_group(&topology, &config.plan().topology_voters).await?;
         }

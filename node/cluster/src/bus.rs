@@ -4,7 +4,9 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use quoris_consensus::{Bus, Transport};
+use quoris_bus::Bus;
+use quoris_consensus::Registry;
+use quoris_env::Transport;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -23,7 +25,7 @@ impl BusListeners {
         transport: &T,
         addresses: &[(IpAddr, bool)],
         port: u16,
-        new_bus: impl Fn() -> Bus,
+        new_bus: impl Fn() -> Bus<Registry>,
     ) -> Result<Self, (SocketAddr, io::Error)> {
         let (shutdown, shutdown_signal) = watch::channel(false);
         let mut servers = JoinSet::new();

@@ -11,12 +11,15 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use quoris_consensus::{AddressBook as _, LogPosition, RaftId};
-use quoris_env::event_log::{Event, EventNode};
+use quoris_consensus::LogPosition;
+use quoris_env::event_log::{Event, EventLog, EventNode};
+use quoris_types::RaftId;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::Cluster;
+use crate::groups::Groups;
+use crate::tasks::Tasks;
+use crate::view::ClusterView;
 
 /// A restart changes the instance once, and a delayed ping of the old process twice more.
 const RETURNS_MIN: u32 = 4;
@@ -34,11 +37,6 @@ pub(super) struct CopyCheck {
     synced: Option<(u64, u64)>,
     /// The highest `synced` that the sender has received from the recipient.
     recipient_synced: Option<(u64, u64)>,
-}
-
-pub(super) struct CopyDetector {
-    instance: u64,
-    peers: RefCell<BTreeMap<RaftId, PeerRecord>>,
 }
 
 #[derive(Default)]
@@ -69,53 +67,57 @@ impl PeerRecord {
     }
 }
 
-impl CopyDetector {
-    pub(super) fn new(instance: u64) -> Self {
-        Self { instance, peers: RefCell::default() }
-    }
+/// Detects clones and rollbacks from the [`CopyCheck`] of each ping.
+pub(crate) struct CopyDetector {
+    view: Rc<ClusterView>,
+    groups: Rc<Groups>,
+    event_log: Rc<dyn EventLog>,
+    tasks: Rc<Tasks>,
+    instance: u64,
+    records: RefCell<BTreeMap<RaftId, PeerRecord>>,
 }
 
-impl Cluster {
-    /// Returns this node's recorded bus address if a process with this node's ID answers there. Must
-    /// be called before this node opens its own bus.
-    pub async fn find_running_original(&self) -> Option<String> {
-        if self.is_single_node() {
-            return None;
-        }
-        let address = self.addresses.bus_address(self.raft_id())?;
-        self.test_address(self.raft_id(), address, self.timing().connect_timeout()).await.ok()
+impl CopyDetector {
+    pub(crate) fn new(
+        view: Rc<ClusterView>,
+        groups: Rc<Groups>,
+        event_log: Rc<dyn EventLog>,
+        tasks: Rc<Tasks>,
+        instance: u64,
+    ) -> Self {
+        Self { view, groups, event_log, tasks, instance, records: RefCell::default() }
     }
 
     /// The [`CopyCheck`] for a message to `node`.
     pub(super) fn copy_check_for(&self, node: RaftId) -> CopyCheck {
-        let synced = self.shard_group().and_then(|group| group.durable_commit());
+        let synced = self.groups.shard_group().and_then(|group| group.durable_commit());
         CopyCheck {
-            instance: self.copies.instance,
+            instance: self.instance,
             synced: synced.map(|position| (position.term, position.index)),
-            recipient_synced: self.copies.peers.borrow().get(&node).and_then(|peer| peer.synced),
+            recipient_synced: self.records.borrow().get(&node).and_then(|peer| peer.synced),
         }
     }
 
     /// Handles the [`CopyCheck`] from `node`, which may be another process with this node's ID.
     /// `is_for_me` is false if the sender expected a different node at this address.
-    pub(super) fn on_copy_check(self: &Rc<Self>, node: RaftId, check: &CopyCheck, is_for_me: bool) {
-        if node == self.raft_id() {
-            if check.instance != self.copies.instance {
+    pub(super) fn on_copy_check(&self, node: RaftId, check: &CopyCheck, is_for_me: bool) {
+        if node == self.view.raft_id() {
+            if check.instance != self.instance {
                 self.report_clone(node);
             }
             return;
         }
-        if self.node_id(node).is_none() {
+        if self.view.node_id(node).is_none() {
             return;
         }
-        let mut peers = self.copies.peers.borrow_mut();
+        let mut peers = self.records.borrow_mut();
         let peer = peers.entry(node).or_default();
         peer.synced = peer.synced.max(check.synced);
         if peer.observe(check.instance, Instant::now()) {
             self.report_clone(node);
         }
         let had = check.recipient_synced.map(|(term, index)| LogPosition { term, index });
-        if let Some((had, group)) = had.filter(|_| is_for_me).zip(self.shard_group())
+        if let Some((had, group)) = had.filter(|_| is_for_me).zip(self.groups.shard_group())
             && group.durable_commit() < Some(had)
         {
             self.tasks.spawn(async move { group.check_for_rollback(had).await });
@@ -124,13 +126,13 @@ impl Cluster {
 
     /// The IDs of the peers that two processes are using.
     pub(super) fn cloned_peers(&self) -> Vec<String> {
-        let (peers, now) = (self.copies.peers.borrow(), Instant::now());
+        let (peers, now) = (self.records.borrow(), Instant::now());
         let cloned = peers.iter().filter(|(_, peer)| peer.is_cloned(now));
-        cloned.filter_map(|(node, _)| Some(self.node_id(*node)?.to_string())).collect()
+        cloned.filter_map(|(node, _)| Some(self.view.node_id(*node)?.to_string())).collect()
     }
 
     fn report_clone(&self, node: RaftId) {
-        if let Some(node) = self.topology().node_by_raft_id(node).map(EventNode::from_node) {
+        if let Some(node) = self.view.topology().node_by_raft_id(node).map(EventNode::from_node) {
             tracing::error!(node = node.id, "two processes run with the same node ID");
             self.event_log.record(Event::DuplicateNode { node });
         }

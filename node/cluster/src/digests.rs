@@ -5,13 +5,16 @@
 //! disagreement between two voters, the faulty replica cannot be identified and an operator has to
 //! decide.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
-use quoris_consensus::RaftId;
-use quoris_env::event_log::{Event, EventNode};
+use quoris_env::event_log::{Event, EventLog, EventNode};
+use quoris_types::RaftId;
 use serde::{Deserialize, Serialize};
 
-use super::Cluster;
+use crate::groups::Groups;
+use crate::view::ClusterView;
 
 /// The digest of a replica's state at one log index.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,34 +83,50 @@ impl DigestReports {
     }
 }
 
-impl Cluster {
+/// The latest state digest of each replica of this node's shard.
+pub struct Digests {
+    view: Rc<ClusterView>,
+    groups: Rc<Groups>,
+    event_log: Rc<dyn EventLog>,
+    reports: RefCell<DigestReports>,
+}
+
+impl Digests {
+    pub(crate) fn new(
+        view: Rc<ClusterView>,
+        groups: Rc<Groups>,
+        event_log: Rc<dyn EventLog>,
+    ) -> Self {
+        Self { view, groups, event_log, reports: RefCell::default() }
+    }
+
     /// Records the digest of this node's state at `index`.
     pub fn report_digest(&self, index: u64, digest: u128) {
         let report = DigestReport { index, digest: format!("{digest:032x}") };
-        self.digests.borrow_mut().update(self.raft_id(), Some(report));
+        self.reports.borrow_mut().update(self.view.raft_id(), Some(report));
     }
 
     pub(super) fn own_digest(&self) -> Option<DigestReport> {
-        self.digests.borrow().0.get(&self.raft_id()).cloned()
+        self.reports.borrow().0.get(&self.view.raft_id()).cloned()
     }
 
     /// Records the digest from a ping of another member of this shard.
     pub(super) fn on_peer_digest(&self, from: RaftId, report: Option<DigestReport>) {
-        self.digests.borrow_mut().update(from, report);
+        self.reports.borrow_mut().update(from, report);
     }
 
     /// Compares the digests currently known for this node's shard.
     pub fn compare_digests(&self) -> DigestComparison {
-        let Some(group) = self.shard_group() else { return DigestComparison::default() };
+        let Some(group) = self.groups.shard_group() else { return DigestComparison::default() };
         let raft_state = group.watch();
         let raft_state = raft_state.borrow();
-        let reports = self.digests.borrow();
-        reports.compare(self.raft_id(), &raft_state.voters, &raft_state.learners)
+        let reports = self.reports.borrow();
+        reports.compare(self.view.raft_id(), &raft_state.voters, &raft_state.learners)
     }
 
     /// Writes a divergence to the event log.
     pub fn record_divergence(&self, comparison: &DigestComparison) {
-        let topology = self.topology();
+        let topology = self.view.topology();
         let event_nodes = |nodes: &[RaftId]| {
             nodes
                 .iter()
@@ -122,15 +141,6 @@ impl Cluster {
             diverged,
             undecided,
         });
-    }
-
-    /// Formats Raft IDs as comma-separated node IDs.
-    pub fn format_node_ids(&self, nodes: &[RaftId]) -> String {
-        let format_id = |id: &RaftId| match self.node_id(*id) {
-            Some(node) => node.to_string(),
-            None => format!("{id:016x}"),
-        };
-        nodes.iter().map(format_id).collect::<Vec<_>>().join(",")
     }
 }
 

@@ -13,42 +13,53 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
-use quoris_consensus::{GroupHandle, RaftId};
+use quoris_bus::Timing;
+use quoris_consensus::GroupHandle;
 use quoris_topology::NodeId;
+use quoris_types::RaftId;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::{Cluster, pings};
+use crate::groups::Groups;
+use crate::membership::Membership;
 
 /// How often a drained node checks whether it has become leader.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-#[derive(Debug, Default)]
-pub(super) struct DrainState {
+/// Which nodes are drained.
+pub struct Drain {
+    groups: Rc<Groups>,
+    membership: Rc<Membership>,
+    timing: Timing,
     /// Whether this node is drained.
     local: watch::Sender<bool>,
     /// Peers that have reported being drained.
-    peers: RefCell<BTreeSet<NodeId>>,
+    drained_peers: RefCell<BTreeSet<NodeId>>,
 }
 
-impl Cluster {
-    pub fn is_drained(&self) -> bool {
-        *self.drain_state.local.borrow()
+impl Drain {
+    pub(crate) fn new(groups: Rc<Groups>, membership: Rc<Membership>, timing: Timing) -> Self {
+        Self {
+            groups,
+            membership,
+            timing,
+            local: watch::Sender::default(),
+            drained_peers: RefCell::default(),
+        }
     }
 
-    /// Sets or clears the drain flag, and notifies all peers if it changed.
-    pub fn set_drained(self: &Rc<Self>, is_drained: bool) {
-        if self.drain_state.local.send_replace(is_drained) == is_drained {
-            return;
-        }
-        for node in self.peer_ids() {
-            self.tasks.spawn(pings::ping(Rc::clone(self), node));
-        }
+    /// Sets the drain flag and returns whether it changed.
+    pub(crate) fn set_local(&self, is_drained: bool) -> bool {
+        self.local.send_replace(is_drained) != is_drained
+    }
+
+    pub fn is_drained(&self) -> bool {
+        *self.local.borrow()
     }
 
     /// Records the drain flag from a peer's ping.
     pub(super) fn set_peer_drained(&self, node: NodeId, is_drained: bool) {
-        let mut drained_peers = self.drain_state.peers.borrow_mut();
+        let mut drained_peers = self.drained_peers.borrow_mut();
         if is_drained {
             drained_peers.insert(node);
         } else {
@@ -59,14 +70,14 @@ impl Cluster {
     /// Whether a peer is eligible for a leadership transfer, that is, has not reported being
     /// drained.
     pub fn may_lead(&self, node: RaftId) -> bool {
-        let drained_peers = self.drain_state.peers.borrow();
+        let drained_peers = self.drained_peers.borrow();
         !drained_peers.iter().any(|drained| drained.raft_id() == node)
     }
 
     /// Transfers leadership of both groups, where this node holds it. A drained peer is chosen only
     /// as a last resort.
     pub async fn transfer_all_leadership(&self) {
-        for group in self.shard_group().into_iter().chain(self.topology_group()) {
+        for group in self.groups.both() {
             if !group.is_leader() || !group.has_other_voters() {
                 continue;
             }
@@ -82,11 +93,11 @@ impl Cluster {
 }
 
 /// Background task that keeps a drained node from leading `group`.
-pub(super) async fn enforce_drain(cluster: Rc<Cluster>, group: GroupHandle) {
-    let mut drain_flag = cluster.drain_state.local.subscribe();
+pub(super) async fn enforce_drain(drain: Rc<Drain>, group: GroupHandle) {
+    let mut drain_flag = drain.local.subscribe();
     // A drained node *abstains* (does not campaign) while the group has had a leader recently.
     let (mut leader_seen_at, mut is_abstaining) = (Instant::now(), false);
-    let leaderless_timeout = cluster.timing().leaderless_timeout();
+    let leaderless_timeout = drain.timing.leaderless_timeout();
     let mut has_logged_failure = false;
     loop {
         let is_drained = *drain_flag.borrow_and_update();
@@ -97,7 +108,7 @@ pub(super) async fn enforce_drain(cluster: Rc<Cluster>, group: GroupHandle) {
         leader_seen_at =
             leader_contact.map_or(leader_seen_at, |contact_at| contact_at.max(leader_seen_at));
         let should_abstain = is_drained && leader_seen_at.elapsed() < leaderless_timeout;
-        if should_abstain != is_abstaining && !cluster.is_removed() {
+        if should_abstain != is_abstaining && !drain.membership.is_removed() {
             group.set_campaign_disabled(should_abstain);
             is_abstaining = should_abstain;
         }
@@ -109,7 +120,7 @@ pub(super) async fn enforce_drain(cluster: Rc<Cluster>, group: GroupHandle) {
         }
         if group.is_leader()
             && group.has_other_voters()
-            && let Err(error) = group.transfer_to_best_voter(|node| cluster.may_lead(node)).await
+            && let Err(error) = group.transfer_to_best_voter(|node| drain.may_lead(node)).await
             && !std::mem::replace(&mut has_logged_failure, true)
         {
             tracing::info!(group = %group.group(), %error, "drained node could not transfer leadership");

@@ -1,42 +1,23 @@
-//! Writes cluster events to the event log: elections, peer failures and recoveries, and topology
-//! changes.
+//! Writes cluster events to the event log: topology changes, and the loss of Raft state.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use quoris_consensus::{GroupHandle, IntegrityEvent};
-use quoris_env::event_log::{Event, EventNode};
-use quoris_topology::format::Liveness;
+use quoris_env::event_log::{Event, EventLog, EventNode};
 use quoris_topology::migration::Phase;
-use quoris_topology::{Migration, NodeId, ShardId, Slot, SlotSet, Topology};
-use tokio::time::Instant;
-
-use super::Cluster;
-
-/// The number of consecutive ping rounds in which a peer must be failed before that is logged. A
-/// single ping can fail because this node was busy.
-const FAILED_ROUNDS_MIN: u32 = 2;
-
-#[derive(Clone, Copy, Debug)]
-pub(super) struct FailedPeer {
-    /// The number of ping rounds in which the peer was found to have failed.
-    rounds: u32,
-    /// When the peer last responded, in Unix milliseconds.
-    last_seen_ms: u64,
-}
-
-pub(super) type FailedPeers = BTreeMap<NodeId, FailedPeer>;
+use quoris_topology::{Migration, ShardId, Slot, SlotSet, Topology};
 
 /// Records when this node loses or recovers its state in a Raft group, for as long as the node
 /// runs.
-pub(super) async fn record_integrity_events(cluster: Rc<Cluster>, group: GroupHandle) {
+pub(super) async fn record_integrity_events(event_log: Rc<dyn EventLog>, group: GroupHandle) {
     let (mut events, mut recorded_count) = (group.integrity_events(), 0);
     loop {
         let new_events = events.borrow_and_update()[recorded_count..].to_vec();
         recorded_count += new_events.len();
         for event in new_events {
             let group = group.group().to_string();
-            cluster.event_log.record(match event {
+            event_log.record(match event {
                 IntegrityEvent::StateLost { reason } => Event::StateLost { group, reason },
                 IntegrityEvent::CaughtUp => Event::CaughtUp { group },
                 IntegrityEvent::DivergentEntriesSaved { path, were_committed } => {
@@ -55,75 +36,13 @@ pub(super) async fn record_integrity_events(cluster: Rc<Cluster>, group: GroupHa
     }
 }
 
-impl Cluster {
-    /// Logs that this node has been elected and is ready to serve its shard.
-    pub(super) fn record_election(&self, group: &GroupHandle, term: u64) {
-        let me = self.bootstrap_config.node_id();
-        let address = self.address();
-        let last_contact = group.last_leader_contact();
-        tracing::info!(group = %group.group(), term, "elected leader");
-        self.event_log.record(Event::LeaderElected {
-            node: EventNode {
-                id: me.to_string(),
-                address: format!("{}:{}", address.host, address.port),
-            },
-            shard: self.bootstrap_config.shard().id,
-            term,
-            leaderless_ms: last_contact.map(|at| (Instant::now() - at).as_millis() as u64),
-        });
-    }
-
-    /// Logs when this node loses or regains the quorum of a group that it leads. Called once per
-    /// ping round.
-    pub(super) fn log_quorum_changes(&self) {
-        let groups = [self.shard_group(), self.topology_group()];
-        for (group, was_lost) in groups.iter().flatten().zip(&self.was_quorum_lost) {
-            let is_lost = group.is_leader() && !group.has_quorum();
-            match (was_lost.replace(is_lost), is_lost) {
-                (false, true) => {
-                    tracing::warn!(group = %group.group(), "quorum lost: too few voters respond to this leader")
-                }
-                (true, false) if group.is_leader() => {
-                    tracing::info!(group = %group.group(), "quorum restored")
-                }
-                _ => {}
-            }
-        }
-    }
-
-    /// Logs the peers that have failed or recovered. Called once per ping round.
-    pub(super) fn record_liveness_changes(&self) {
-        let topology = self.topology();
-        let now_ms = self.clock.unix_ms();
-        let mut failed_peers = self.failed_peers.borrow_mut();
-        failed_peers.retain(|node, _| topology.node(*node).is_some());
-        for node in topology.nodes().filter(|node| node.id != self.bootstrap_config.node_id()) {
-            let health = self.health_of(node.id);
-            if health.liveness == Liveness::Failed {
-                let failure = failed_peers
-                    .entry(node.id)
-                    .or_insert(FailedPeer { rounds: 0, last_seen_ms: health.pong_received_ms });
-                failure.rounds += 1;
-                if failure.rounds == FAILED_ROUNDS_MIN {
-                    self.event_log.record(Event::NodeLost { node: EventNode::from_node(node) });
-                }
-            } else if health.liveness == Liveness::Alive
-                && let Some(failure) = failed_peers.remove(&node.id)
-                && failure.rounds >= FAILED_ROUNDS_MIN
-            {
-                // The downtime is unknown if the peer has not responded since this node started.
-                let silent_ms =
-                    (failure.last_seen_ms > 0).then(|| now_ms.saturating_sub(failure.last_seen_ms));
-                self.event_log
-                    .record(Event::NodeFound { node: EventNode::from_node(node), silent_ms });
-            }
-        }
-    }
-
-    pub(super) fn record_topology_changes(&self, before: &Topology, after: &Topology) {
-        if self.event_log.is_enabled() {
-            diff_topology(before, after).into_iter().for_each(|event| self.event_log.record(event));
-        }
+pub(super) fn record_topology_changes(
+    event_log: &dyn EventLog,
+    before: &Topology,
+    after: &Topology,
+) {
+    if event_log.is_enabled() {
+        diff_topology(before, after).into_iter().for_each(|event| event_log.record(event));
     }
 }
 

@@ -7,7 +7,7 @@ use quoris_topology::NodeId;
 use quoris_topology::format::{Direction, Link, Liveness, MessageCount, PeerHealth};
 use tokio::time::Instant;
 
-use crate::probe::QuorumLoss;
+use crate::groups::QuorumLoss;
 
 /// One point in time on both the monotonic clock and the wall clock.
 #[derive(Clone, Copy, Debug)]

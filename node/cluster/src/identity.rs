@@ -1,8 +1,8 @@
 //! A node's IDs and hash seed.
 
-use quoris_consensus::{GroupId, RaftId};
 use quoris_env::Entropy;
 use quoris_storage::{Meta, MetaError};
+use quoris_types::{GroupId, RaftId};
 
 use super::BootstrapConfig;
 

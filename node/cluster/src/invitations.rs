@@ -6,21 +6,14 @@
 //! from the topology, so a lost one can be requested again. An unused invitation leaves an
 //! unreachable node in the topology, which can be forgotten like any other.
 
-use std::rc::Rc;
-
 use futures::future::join_all;
-use quoris_consensus::ProposeError;
 use quoris_topology::format::Liveness;
 use quoris_topology::{
     Address, Change, ChangeError, Node, NodeId, Plan, Secret, Shard, ShardId, Topology,
 };
-use tokio::time::{sleep, timeout};
 
-use super::Cluster;
-use super::pings::ping;
-
-const TOPOLOGY_UNAVAILABLE: &str = "the topology group has no reachable leader; a quorum of its voters must be up. The change \
- may still be applied";
+use crate::cluster::Cluster;
+use crate::gossip::ping;
 
 /// The shard that a new node joins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,7 +50,7 @@ impl Cluster {
         local_host: String,
         hash_seed: [u8; 16],
     ) -> Result<Plan, String> {
-        if self.awaits_join() {
+        if self.membership.awaits_join() {
             return Err(
                 "this node has not joined its cluster yet; send the command to a member".to_owned()
             );
@@ -66,30 +59,30 @@ impl Cluster {
             return Ok(plan);
         }
         // A node accepts clients shortly before its topology group has applied the plan.
-        self.wait_for_topology(|_| self.is_formed()).await?;
+        self.proposer.wait_for_topology(|_| self.view.is_formed()).await?;
         self.ensure_host_recorded(local_host).await?;
-        let topology = self.topology();
+        let topology = self.view.topology();
         let is_added = |topology: &Topology| topology.node(node).is_some();
         let mut is_known = is_added(&topology);
         if !is_known {
             let change = change_for_new_node(&topology, (node, address.clone()), choice)?;
-            match self.commit_change(&change).await {
+            match self.proposer.commit_change(&change).await {
                 // An earlier request has added it, and the local topology lags.
                 Err(reason) if reason == ChangeError::NodeExists(node).to_string() => {
                     is_known = true
                 }
                 result => result?,
             }
-            self.wait_for_topology(is_added).await?;
+            self.proposer.wait_for_topology(is_added).await?;
         }
-        if is_known && let Some(existing) = self.topology().node(node) {
-            self.commit_change(&change_for_known_node(existing, address, choice)?).await?;
+        if is_known && let Some(existing) = self.view.topology().node(node) {
+            self.proposer.commit_change(&change_for_known_node(existing, address, choice)?).await?;
         }
-        let secret = Secret(self.bootstrap_config.secret().reveal().to_owned());
+        let secret = Secret(self.view.bootstrap_config().secret().reveal().to_owned());
         let plan = Plan::invitation(
-            &self.topology(),
+            &self.view.topology(),
             node,
-            (secret, self.bootstrap_config.is_bus_encrypted()),
+            (secret, self.view.bootstrap_config().is_bus_encrypted()),
             hash_seed,
         );
         plan.ok_or_else(|| format!("node {node} was removed in the meantime"))
@@ -98,10 +91,11 @@ impl Cluster {
     /// The plan that formed the cluster, if `node` is in it but seems not to have received it. That
     /// needs no quorum, which a cluster whose creation was interrupted may not have.
     fn bootstrap_plan_for(&self, node: NodeId) -> Option<Plan> {
-        let plan = self.bootstrap_config.plan();
+        let plan = self.view.bootstrap_config().plan();
         let is_planned = plan.invitee.is_none() && plan.node(node).is_some();
-        let is_missing = node != self.bootstrap_config.node_id() && !self.has_seen_peer(node);
-        (is_planned && is_missing && self.topology().node(node).is_some()).then(|| plan.clone())
+        let is_missing = node != self.view.local_id() && !self.monitor.has_seen_peer(node);
+        (is_planned && is_missing && self.view.topology().node(node).is_some())
+            .then(|| plan.clone())
     }
 
     /// Records that `successor` is to replace `node`, so that the replacement can be resumed.
@@ -109,15 +103,15 @@ impl Cluster {
     /// # Errors
     /// Returns the reason if the change is rejected or times out.
     pub async fn set_successor(&self, node: NodeId, successor: NodeId) -> Result<(), String> {
-        self.commit_change(&Change::SetSuccessor { node, successor }).await
+        self.proposer.commit_change(&Change::SetSuccessor { node, successor }).await
     }
 
     /// Removes a node permanently, provided that its shard keeps a quorum or owns no slots.
     ///
     /// # Errors
     /// See [`ForgetError`].
-    pub async fn forget(self: &Rc<Self>, node: NodeId) -> Result<(), ForgetError> {
-        let topology = self.topology();
+    pub async fn forget(&self, node: NodeId) -> Result<(), ForgetError> {
+        let topology = self.view.topology();
         let Some(existing) = topology.node(node) else {
             let was_removed = topology.was_removed(node.raft_id());
             return if was_removed { Ok(()) } else { Err(ForgetError::Unknown(node.to_string())) };
@@ -125,41 +119,45 @@ impl Cluster {
         let shard = topology.shard(existing.shard).expect("a node has a shard");
         if !topology.slots_of(shard.id).is_empty() {
             // Ping again, because a member may have failed since the last round.
-            let me = self.bootstrap_config.node_id();
+            let me = self.view.local_id();
             let others = shard.members.iter().filter(|member| **member != me);
-            join_all(others.map(|member| ping(Rc::clone(self), *member))).await;
+            join_all(others.map(|member| ping(self.gossip.clone(), *member))).await;
             self.check_quorum_without(shard, node).map_err(ForgetError::Rejected)?;
         }
-        self.commit_change(&Change::RemoveNode { node }).await.map_err(ForgetError::Rejected)?;
-        let applied = self.wait_for_topology(|topology| topology.node(node).is_none()).await;
+        self.proposer
+            .commit_change(&Change::RemoveNode { node })
+            .await
+            .map_err(ForgetError::Rejected)?;
+        let applied =
+            self.proposer.wait_for_topology(|topology| topology.node(node).is_none()).await;
         applied.map_err(ForgetError::Rejected)
     }
 
     /// Records `local_host` as this node's host if it has none. A standalone node may not know its
     /// address, but joining nodes need it.
     async fn ensure_host_recorded(&self, local_host: String) -> Result<(), String> {
-        let me = self.bootstrap_config.node_id();
-        let mut address = self.address();
+        let me = self.view.local_id();
+        let mut address = self.own_address.address();
         if !address.host.is_empty() {
             return Ok(());
         }
         address.host = local_host;
-        self.commit_change(&Change::SetAddress { node: me, address }).await?;
-        self.wait_for_topology(|topology| {
-            topology.node(me).is_some_and(|node| !node.host.is_empty())
-        })
-        .await
+        self.proposer.commit_change(&Change::SetAddress { node: me, address }).await?;
+        self.proposer
+            .wait_for_topology(|topology| {
+                topology.node(me).is_some_and(|node| !node.host.is_empty())
+            })
+            .await
     }
 
     /// Checks that a quorum of the shard's voters is reachable, both with and without `node`.
     fn check_quorum_without(&self, shard: &Shard, node: NodeId) -> Result<(), String> {
         let is_reachable = |member: &NodeId| {
-            let health = self.health_of(*member);
-            let was_seen =
-                *member == self.bootstrap_config.node_id() || health.pong_received_ms > 0;
+            let health = self.monitor.health_of(*member);
+            let was_seen = *member == self.view.local_id() || health.pong_received_ms > 0;
             was_seen && health.liveness == Liveness::Alive
         };
-        let voters = self.voters_of(shard);
+        let voters = self.leaders.voters_of(shard);
         let alive = voters.iter().filter(|member| is_reachable(member)).count();
         let (id, count) = (shard.id, voters.len());
         if alive * 2 <= count {
@@ -179,54 +177,6 @@ impl Cluster {
             )),
             _ => Ok(()),
         }
-    }
-
-    /// Returns a shard's voters according to the local Raft group or the shard's leader. Falls back
-    /// to all members.
-    fn voters_of(&self, shard: &Shard) -> Vec<NodeId> {
-        let local_group =
-            self.shard_group().filter(|_| shard.id == self.bootstrap_config.shard().id);
-        let voters = match local_group {
-            Some(group) => Some(group.watch().borrow().voters.clone()),
-            None => self.shard_voters.borrow().get(&shard.id).cloned(),
-        };
-        let members = shard.members.iter().copied();
-        match voters {
-            Some(voters) => members.filter(|member| voters.contains(&member.raft_id())).collect(),
-            None => members.collect(),
-        }
-    }
-
-    /// Commits an idempotent change, retrying until the quorum timeout.
-    pub(super) async fn commit_change(&self, change: &Change) -> Result<(), String> {
-        let commit = async {
-            let mut backoff = self.retry_backoff();
-            loop {
-                match self.propose(change).await {
-                    Ok(()) => return Ok(()),
-                    Err(ProposeError::Refused(reason)) => {
-                        return Err(String::from_utf8_lossy(&reason).into_owned());
-                    }
-                    Err(ProposeError::NotAppended { .. } | ProposeError::Unknown) => {}
-                }
-                sleep(backoff.next_delay()).await;
-            }
-        };
-        timeout(self.timing().quorum_timeout(), commit)
-            .await
-            .unwrap_or_else(|_| Err(TOPOLOGY_UNAVAILABLE.to_owned()))
-    }
-
-    /// Waits until the local topology satisfies `condition`, up to the quorum timeout.
-    async fn wait_for_topology(&self, condition: impl Fn(&Topology) -> bool) -> Result<(), String> {
-        let mut changes = self.changes();
-        let applied = async {
-            // The sender lives as long as this node.
-            while !condition(&self.topology()) && changes.changed().await.is_ok() {}
-        };
-        timeout(self.timing().quorum_timeout(), applied)
-            .await
-            .map_err(|_| TOPOLOGY_UNAVAILABLE.to_owned())
     }
 }
 

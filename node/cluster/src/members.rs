@@ -14,11 +14,12 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
-use quoris_consensus::{DesiredMembership, GroupHandle, RaftId};
-use quoris_topology::{Change, NodeId, revise_voters};
+use quoris_consensus::{DesiredMembership, GroupHandle};
+use quoris_topology::{Change, Epoch, NodeId, revise_voters};
+use quoris_types::RaftId;
 use tokio::time::{Instant, sleep};
 
-use super::Cluster;
+use crate::cluster::Cluster;
 
 /// How often to poll for changes that trigger no notification: members that caught up or failed.
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(250);
@@ -29,12 +30,12 @@ const VOTER_REVIEW_INTERVAL: Duration = Duration::from_secs(1);
 /// Background task that reconciles the shard group's membership.
 pub(super) async fn reconcile_shard_members(cluster: Rc<Cluster>, group: GroupHandle) {
     reconcile(&cluster, &group, |cluster| {
-        let topology = cluster.topology();
-        let shard = topology.shard(cluster.bootstrap_config().shard().id)?;
+        let topology = cluster.view.topology();
+        let shard = topology.shard(cluster.view.shard_id())?;
         let voters = cluster.without_lost(&shard.members);
         Some(DesiredMembership {
             voters,
-            never_seen: cluster.never_seen_peers(),
+            never_seen: cluster.monitor.never_seen_peers(),
             ..DesiredMembership::default()
         })
     })
@@ -43,18 +44,18 @@ pub(super) async fn reconcile_shard_members(cluster: Rc<Cluster>, group: GroupHa
 
 /// Background task that reconciles the topology group's membership.
 pub(super) async fn reconcile_topology_members(cluster: Rc<Cluster>) {
-    let Some(group) = cluster.topology_group() else { return };
+    let Some(group) = cluster.groups.topology_group() else { return };
     reconcile(&cluster, &group, |cluster| {
-        let topology = cluster.topology();
+        let topology = cluster.view.topology();
         let voters = cluster.without_lost(topology.voters());
         let learners = &cluster.without_lost(topology.nodes().map(|node| &node.id)) - &voters;
         // The removal of a voter leaves an even number until its successor has been chosen.
         // Demoting it before then would lower the fault tolerance, to none in a group of three.
         let is_revised = topology.voters().len() % 2 == 1;
-        (cluster.is_formed() && is_revised).then(|| DesiredMembership {
+        (cluster.view.is_formed() && is_revised).then(|| DesiredMembership {
             voters,
             learners,
-            never_seen: cluster.never_seen_peers(),
+            never_seen: cluster.monitor.never_seen_peers(),
         })
     })
     .await;
@@ -68,7 +69,7 @@ async fn reconcile(
     desired: impl Fn(&Cluster) -> Option<DesiredMembership>,
 ) {
     let mut raft_state = group.watch();
-    let mut topology_changes = cluster.changes();
+    let mut topology_changes = cluster.view.changes();
     let started_at = Instant::now();
     // The term in which this node last became leader, and when.
     let (mut leader_term, mut leader_since) = (0, started_at);
@@ -78,18 +79,19 @@ async fn reconcile(
         if state.is_ready_leader && leader_term != state.term {
             (leader_term, leader_since) = (state.term, Instant::now());
         }
-        let desired = if cluster.is_removed() {
+        let desired = if cluster.membership.is_removed() {
             let since_contact = group
                 .last_leader_contact()
                 .map_or(started_at.elapsed(), |contact_at| contact_at.elapsed());
             // A removed node may be the only one with the complete log. It then leads until another
             // member has caught up.
             group.set_campaign_disabled(
-                state.is_ready_leader || since_contact < cluster.timing().leaderless_timeout(),
+                state.is_ready_leader
+                    || since_contact < cluster.peers.timing().leaderless_timeout(),
             );
             // Nodes that were removed earlier are not valid successors either.
-            let me = cluster.bootstrap_config().node_id().raft_id();
-            let topology = cluster.topology();
+            let me = cluster.view.local_id().raft_id();
+            let topology = cluster.view.topology();
             Some(DesiredMembership::current_without(&state, |node| {
                 node == me || topology.was_removed(node)
             }))
@@ -116,7 +118,7 @@ async fn reconcile(
         tokio::select! {
             changed = raft_state.changed() => if changed.is_err() { return },
             changed = topology_changes.changed() => if changed.is_err() { return },
-            () = sleep(RECONCILE_INTERVAL), if state.is_ready_leader || cluster.is_removed() => {}
+            () = sleep(RECONCILE_INTERVAL), if state.is_ready_leader || cluster.membership.is_removed() => {}
         }
     }
 }
@@ -124,17 +126,18 @@ async fn reconcile(
 /// Background task of the topology group's leader: *forms* a new cluster by committing its
 /// bootstrap plan, and revises the topology voters.
 pub(super) async fn maintain_topology(cluster: Rc<Cluster>) {
-    let Some(group) = cluster.topology_group() else { return };
+    let Some(group) = cluster.groups.topology_group() else { return };
     let mut raft_state = group.watch();
-    let mut topology_changes = cluster.changes();
-    let mut backoff = cluster.background_backoff();
+    let mut topology_changes = cluster.view.changes();
+    let mut backoff = cluster.peers.background_backoff();
+    let mut checked_epoch = None;
     loop {
         topology_changes.borrow_and_update();
         let is_ready_leader = raft_state.borrow_and_update().is_ready_leader;
         let mut delay = VOTER_REVIEW_INTERVAL;
         if is_ready_leader
-            && let Some(change) = cluster.next_maintenance_change()
-            && let Err(error) = cluster.propose(&change).await
+            && let Some(change) = cluster.next_maintenance_change(&mut checked_epoch)
+            && let Err(error) = cluster.proposer.propose(&change).await
         {
             tracing::debug!(%error, "failed to update the topology");
             delay = backoff.next_delay();
@@ -151,17 +154,19 @@ pub(super) async fn maintain_topology(cluster: Rc<Cluster>) {
 
 impl Cluster {
     /// Returns the change that the topology group's leader should propose next, if any.
-    fn next_maintenance_change(&self) -> Option<Change> {
-        if !self.is_formed() {
+    /// `checked_epoch` is the epoch at which the voters were last found to be optimal.
+    fn next_maintenance_change(&self, checked_epoch: &mut Option<Epoch>) -> Option<Change> {
+        if !self.view.is_formed() {
             // A node that leads before the first entry is the one that bootstrapped the group.
-            return Some(Change::form(self.bootstrap_config().plan()));
+            return Some(Change::form(self.view.bootstrap_config().plan()));
         }
-        let (topology, now) = (self.topology(), Instant::now());
-        let health = self.health.borrow();
-        let is_alive =
-            |node| health.unresponsive_for(node, now) < self.timing().voter_replacement_timeout();
+        let (topology, now) = (self.view.topology(), Instant::now());
+        let health = self.monitor.detector();
+        let is_alive = |node| {
+            health.unresponsive_for(node, now) < self.peers.timing().voter_replacement_timeout()
+        };
         // Revising the voters is expensive in a large cluster, so skip it if nothing changed.
-        let is_checked = self.voters_checked_epoch.get() == Some(topology.epoch());
+        let is_checked = *checked_epoch == Some(topology.epoch());
         if is_checked && topology.voters().iter().all(|voter| is_alive(*voter)) {
             return None;
         }
@@ -169,30 +174,27 @@ impl Cluster {
         if voters != topology.voters() {
             return Some(Change::SetVoters { voters });
         }
-        self.voters_checked_epoch.set(Some(topology.epoch()));
+        *checked_epoch = Some(topology.epoch());
         None
     }
 
     /// Returns the Raft IDs of those `nodes` that no recovery has declared lost. The topology lists
     /// lost nodes until the recovery is complete.
     fn without_lost<'a>(&self, nodes: impl IntoIterator<Item = &'a NodeId>) -> BTreeSet<RaftId> {
-        nodes.into_iter().map(NodeId::raft_id).filter(|node| !self.is_lost(*node)).collect()
-    }
-
-    /// Returns the peers that this node has never seen, such as nodes that were added to the
-    /// topology but have not started. Replicating to them would only fail many times per second.
-    fn never_seen_peers(&self) -> BTreeSet<RaftId> {
-        let health = self.health.borrow();
-        let never_seen = self.peer_ids().into_iter().filter(|node| !health.was_ever_seen(*node));
-        never_seen.map(|node| node.raft_id()).collect()
+        nodes
+            .into_iter()
+            .map(NodeId::raft_id)
+            .filter(|node| !self.membership.is_lost(*node))
+            .collect()
     }
 
     /// Whether this node leads the topology group or has recently heard from its leader, so that
     /// the local topology is nearly current.
     fn has_topology_contact(&self) -> bool {
-        let Some(group) = self.topology_group() else { return false };
-        let is_recent =
-            |contact_at: Instant| contact_at.elapsed() < self.timing().leader_contact_timeout();
+        let Some(group) = self.groups.topology_group() else { return false };
+        let is_recent = |contact_at: Instant| {
+            contact_at.elapsed() < self.peers.timing().leader_contact_timeout()
+        };
         group.is_leader() || group.last_leader_contact().is_some_and(is_recent)
     }
 }

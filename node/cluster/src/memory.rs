@@ -3,11 +3,14 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
-use quoris_consensus::RaftId;
+use quoris_types::RaftId;
 use serde::{Deserialize, Serialize};
 
-use super::Cluster;
+use crate::addresses::Addresses;
+use crate::groups::Groups;
+use crate::view::ClusterView;
 
 /// The number of a peer's reports that are compared, which spans about three seconds.
 const REPORTS: usize = 6;
@@ -40,14 +43,6 @@ pub struct VoterMemory {
     pub free_bytes: u64,
 }
 
-/// The latest memory measurements of this node and its peers.
-#[derive(Debug, Default)]
-pub(super) struct MemoryReports {
-    /// `None` until it has been measured.
-    pub(super) local: Cell<Option<ProcessMemory>>,
-    by_peer: RefCell<BTreeMap<RaftId, PeerMemory>>,
-}
-
 #[derive(Clone, Copy, Debug)]
 struct PeerMemory {
     memory: ProcessMemory,
@@ -57,23 +52,41 @@ struct PeerMemory {
     extra_bytes: [u64; REPORTS],
 }
 
-impl Cluster {
+/// The latest memory measurements of this node and its peers.
+pub struct MemoryReports {
+    view: Rc<ClusterView>,
+    groups: Rc<Groups>,
+    addresses: Addresses,
+    /// `None` until it has been measured.
+    local: Cell<Option<ProcessMemory>>,
+    by_peer: RefCell<BTreeMap<RaftId, PeerMemory>>,
+}
+
+impl MemoryReports {
+    pub(crate) fn new(view: Rc<ClusterView>, groups: Rc<Groups>, addresses: Addresses) -> Self {
+        Self { view, groups, addresses, local: Cell::default(), by_peer: RefCell::default() }
+    }
+
+    pub(crate) fn local_memory(&self) -> Option<ProcessMemory> {
+        self.local.get()
+    }
+
     /// Records a measurement of this node's memory.
     pub fn set_memory(&self, memory: ProcessMemory) {
-        self.memory_reports.local.set(Some(memory));
+        self.local.set(Some(memory));
     }
 
     /// Returns the least free memory in bytes that another node has reported, or `u64::MAX`.
     pub fn peer_free_memory_min(&self) -> u64 {
-        let (topology, by_peer) = (self.topology(), self.memory_reports.by_peer.borrow());
+        let (topology, by_peer) = (self.view.topology(), self.by_peer.borrow());
         let peers = topology.nodes().filter_map(|node| by_peer.get(&node.id.raft_id()));
         peers.map(|peer| peer.memory.free_bytes()).min().unwrap_or(u64::MAX)
     }
 
     pub(super) fn set_peer_memory(&self, node: RaftId, memory: ProcessMemory) {
-        let local = self.memory_reports.local.get().unwrap_or(memory);
+        let local = self.local.get().unwrap_or(memory);
         let extra = memory.used_bytes.saturating_sub(memory.buffer_bytes + local.used_bytes);
-        let mut by_peer = self.memory_reports.by_peer.borrow_mut();
+        let mut by_peer = self.by_peer.borrow_mut();
         let peer =
             by_peer.entry(node).or_insert(PeerMemory { memory, extra_bytes: [extra; REPORTS] });
         peer.memory = memory;
@@ -86,8 +99,8 @@ impl Cluster {
     /// far too small for the data that is already stored.
     pub fn voter_memory(&self, used_bytes: u64) -> VoterMemory {
         let mut least = VoterMemory { capacity_bytes: u64::MAX, free_bytes: u64::MAX };
-        let Some(group) = self.shard_group() else { return least };
-        let (state, by_peer) = (group.watch(), self.memory_reports.by_peer.borrow());
+        let Some(group) = self.groups.shard_group() else { return least };
+        let (state, by_peer) = (group.watch(), self.by_peer.borrow());
         for id in &state.borrow().voters {
             let Some(peer) = by_peer.get(id) else { continue };
             let capacity = peer.memory.capacity_bytes;

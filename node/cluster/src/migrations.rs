@@ -1,15 +1,21 @@
 //! Cluster support for slot migration jobs: streams to the target shard, and job progress.
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::io;
+use std::rc::Rc;
 
 use futures::Stream;
-use quoris_consensus::ChunkAckStream;
+use quoris_bus::{ChunkAckStream, Peers};
+use quoris_env::Clock;
 use quoris_proto::migration::{MigrationChunk, MigrationHeader};
 use quoris_topology::migration::{Side, Step};
-use quoris_topology::{Change, JobId, Migration, NodeId, ShardId};
+use quoris_topology::{Change, JobId, Migration, NodeId};
 use serde::{Deserialize, Serialize};
 
-use super::Cluster;
+use crate::groups::Groups;
+use crate::proposals::Proposer;
+use crate::view::ClusterView;
 
 /// A job's progress as reported by its source leader. Carried in pings.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,7 +35,27 @@ pub struct MigrationProgress {
     pub last_error: String,
 }
 
-impl Cluster {
+/// The progress of the slot migration jobs, and the means to advance them.
+pub struct Migrations {
+    view: Rc<ClusterView>,
+    groups: Rc<Groups>,
+    peers: Peers,
+    proposer: Rc<Proposer>,
+    clock: Rc<dyn Clock>,
+    progress: RefCell<BTreeMap<JobId, MigrationProgress>>,
+}
+
+impl Migrations {
+    pub(crate) fn new(
+        view: Rc<ClusterView>,
+        groups: Rc<Groups>,
+        peers: Peers,
+        proposer: Rc<Proposer>,
+        clock: Rc<dyn Clock>,
+    ) -> Self {
+        Self { view, groups, peers, proposer, clock, progress: RefCell::default() }
+    }
+
     /// Opens a stream of migration chunks to the target leader, and returns its acknowledgments.
     ///
     /// # Errors
@@ -41,20 +67,13 @@ impl Cluster {
         chunks: impl Stream<Item = MigrationChunk> + Send + 'static,
     ) -> io::Result<ChunkAckStream> {
         let header = MigrationHeader {
-            cluster_id: self.cluster_id(),
-            from: self.raft_id(),
+            cluster_id: self.view.cluster_id(),
+            from: self.view.raft_id(),
             to: to.raft_id(),
             job: job.as_bytes().to_vec().into(),
             attempt: attempt.into(),
         };
-        self.peers().open_migration_stream(header, chunks).await
-    }
-
-    /// Returns a shard's last known leader.
-    pub fn leader_of(&self, shard: ShardId) -> Option<NodeId> {
-        let topology = self.topology();
-        let shard = topology.shard(shard)?;
-        self.hints.borrow().leader_of(shard)
+        self.peers.open_migration_stream(header, chunks).await
     }
 
     /// Builds the topology change for a migration step, with the current time.
@@ -68,8 +87,8 @@ impl Cluster {
             Side::Source => !job.source_settled,
             Side::Target => !job.target_settled,
         };
-        let should_retry = || self.topology().migration(id).is_some_and(is_unsettled);
-        self.propose_with_retry(&Change::SettleMigration { id, side }, should_retry).await;
+        let should_retry = || self.view.topology().migration(id).is_some_and(is_unsettled);
+        self.proposer.propose_with_retry(&Change::SettleMigration { id, side }, should_retry).await;
     }
 
     /// Returns a job's last known progress.
@@ -84,17 +103,17 @@ impl Cluster {
 
     /// Returns the progress of the jobs whose source shard this node leads.
     pub(super) fn own_progress(&self) -> Vec<(JobId, MigrationProgress)> {
-        if !self.is_leader() {
+        if !self.groups.is_leader() {
             return Vec::new();
         }
-        let (topology, own_shard) = (self.topology(), self.bootstrap_config().shard().id);
+        let (topology, own_shard) = (self.view.topology(), self.view.shard_id());
         let own_jobs = topology.migrations().iter().filter(|job| job.from == own_shard);
         own_jobs.filter_map(|job| Some((job.id, self.progress_of(job.id)?))).collect()
     }
 
     /// Merges the progress from a peer's ping and drops unknown jobs.
     pub(super) fn merge_progress(&self, reported: Vec<(JobId, MigrationProgress)>) {
-        let topology = self.topology();
+        let topology = self.view.topology();
         let mut progress_by_job = self.progress.borrow_mut();
         progress_by_job.retain(|job, _| topology.migration(*job).is_some());
         progress_by_job

@@ -9,21 +9,26 @@
 //! sent to, and the node adopts that host when no peer reaches it at the recorded one any more. A
 //! recorded DNS name is never replaced by an IP address.
 
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::rc::Rc;
+use std::sync::Arc;
 
+use quoris_bus::Timing;
 use quoris_storage::{Meta, MetaError};
 use quoris_topology::{Address, Change, Node};
 use tokio::time::Instant;
 
-use super::options::{AddressPart, LocalAddress};
-use super::{Cluster, bootstrap_config};
+use crate::bootstrap_config;
+use crate::options::{AddressPart, LocalAddress};
+use crate::proposals::Proposer;
+use crate::view::ClusterView;
 
-/// Metadata key of [`OwnAddress::changed`].
+/// Metadata key of [`AddressState::changed`].
 const CHANGED_KEY: &[u8] = b"cluster/address-changes";
 
-pub(super) struct OwnAddress {
+struct AddressState {
     /// The configured address at the time the topology was last known to be up to date.
     baseline: Option<Address>,
     /// The parts that have differed from `baseline` at any time since.
@@ -34,23 +39,18 @@ pub(super) struct OwnAddress {
     dialed_elsewhere_since: Option<Instant>,
 }
 
-impl OwnAddress {
-    pub(super) fn load(meta: &dyn Meta, local: &LocalAddress) -> Result<Self, MetaError> {
+impl AddressState {
+    fn load(meta: &dyn Meta, local: &LocalAddress) -> Result<Self, MetaError> {
         let baseline = bootstrap_config::last_local_address(meta)?;
         let changed = meta.get(CHANGED_KEY)?.and_then(|bytes| serde_json::from_slice(&bytes).ok());
         let changed = changed.unwrap_or_default();
-        let mut own_address =
-            Self { baseline, changed, discovered: None, dialed_elsewhere_since: None };
-        own_address.track_changes(meta, local)?;
-        Ok(own_address)
+        let mut state = Self { baseline, changed, discovered: None, dialed_elsewhere_since: None };
+        state.track_changes(meta, local)?;
+        Ok(state)
     }
 
     /// Must be called before a new configuration takes effect.
-    pub(super) fn track_changes(
-        &mut self,
-        meta: &dyn Meta,
-        local: &LocalAddress,
-    ) -> Result<(), MetaError> {
+    fn track_changes(&mut self, meta: &dyn Meta, local: &LocalAddress) -> Result<(), MetaError> {
         let Some(baseline) = &self.baseline else { return Ok(()) };
         let previous_count = self.changed.len();
         self.changed.extend(local.changes_since(baseline));
@@ -79,24 +79,25 @@ impl OwnAddress {
 }
 
 /// Keeps this node's address in the topology up to date.
-pub(super) async fn sync_recorded_address(cluster: Rc<Cluster>) {
-    let mut changes = cluster.changes();
+pub(super) async fn sync_recorded_address(own_address: Rc<OwnAddress>) {
+    let mut changes = own_address.view.changes();
     // The address of the latest proposal that completed.
     let mut proposed = None;
     loop {
         changes.borrow_and_update();
-        let address = cluster.address();
-        let is_current = || cluster.address() == address;
-        let is_recorded = || cluster.recorded_address().as_ref() == Some(&address);
-        if cluster.is_formed() && cluster.recorded_address().is_some() {
+        let address = own_address.address();
+        let is_current = || own_address.address() == address;
+        let is_recorded = || own_address.recorded_address().as_ref() == Some(&address);
+        if own_address.view.is_formed() && own_address.recorded_address().is_some() {
             // After a change, a matching local copy proves nothing: the log may hold a proposal
             // from before the restart that has not been applied here yet.
-            let must_propose = !cluster.own_address.borrow().changed.is_empty()
+            let must_propose = !own_address.state.borrow().changed.is_empty()
                 && proposed.as_ref() != Some(&address);
             if must_propose || !is_recorded() {
-                let node = cluster.bootstrap_config().node_id();
+                let node = own_address.view.local_id();
                 let change = Change::SetAddress { node, address: address.clone() };
-                cluster
+                own_address
+                    .proposer
                     .propose_with_retry(&change, || {
                         is_current() && (must_propose || !is_recorded())
                     })
@@ -104,8 +105,8 @@ pub(super) async fn sync_recorded_address(cluster: Rc<Cluster>) {
                 proposed = is_current().then(|| address.clone());
             }
             if is_current() && is_recorded() {
-                let local = cluster.options().address.to_address();
-                let result = cluster.own_address.borrow_mut().set_baseline(&*cluster.meta, local);
+                let local = own_address.view.options().address.to_address();
+                let result = own_address.state.borrow_mut().set_baseline(&*own_address.meta, local);
                 if let Err(error) = result {
                     tracing::warn!(%error, "failed to store the node's address");
                 }
@@ -117,33 +118,59 @@ pub(super) async fn sync_recorded_address(cluster: Rc<Cluster>) {
     }
 }
 
-impl Cluster {
+/// The address that this node announces to its cluster.
+pub(crate) struct OwnAddress {
+    view: Rc<ClusterView>,
+    proposer: Rc<Proposer>,
+    meta: Arc<dyn Meta>,
+    timing: Timing,
+    state: RefCell<AddressState>,
+}
+
+impl OwnAddress {
+    pub(crate) fn load(
+        view: Rc<ClusterView>,
+        proposer: Rc<Proposer>,
+        meta: Arc<dyn Meta>,
+        timing: Timing,
+    ) -> Result<Self, MetaError> {
+        let state = RefCell::new(AddressState::load(&*meta, &view.options().address)?);
+        Ok(Self { view, proposer, meta, timing, state })
+    }
+
+    /// Must be called before a new configuration takes effect.
+    pub(crate) fn prepare_change(&self, local: &LocalAddress) {
+        if let Err(error) = self.state.borrow_mut().track_changes(&*self.meta, local) {
+            tracing::warn!(%error, "failed to store the node's address");
+        }
+    }
+
     /// The address that this node announces.
     pub(super) fn address(&self) -> Address {
-        let (own_address, options) = (self.own_address.borrow(), self.options());
+        let (state, options) = (self.state.borrow(), self.view.options());
         let recorded = self.recorded_address();
-        let changed = own_address.baseline.is_some().then_some(&own_address.changed);
+        let changed = state.baseline.is_some().then_some(&state.changed);
         let mut address = options.address.resolve(changed, recorded.as_ref());
-        if let Some(host) = own_address.discovered.filter(|_| options.address.host.is_none()) {
+        if let Some(host) = state.discovered.filter(|_| options.address.host.is_none()) {
             address.host = host.to_string();
         }
         address
     }
 
     fn recorded_address(&self) -> Option<Address> {
-        self.topology().node(self.bootstrap_config.node_id()).map(Node::address)
+        self.view.topology().node(self.view.local_id()).map(Node::address)
     }
 
     /// A peer has reached this node at the IP address `dialed`, or by name if `None`.
     pub(super) fn on_dialed(&self, dialed: Option<IpAddr>) {
-        let local = &self.options().address;
+        let local = &self.view.options().address;
         let announced = self.address().host.parse::<IpAddr>().ok().filter(|_| local.host.is_none());
-        let mut own_address = self.own_address.borrow_mut();
+        let mut state = self.state.borrow_mut();
         let Some((dialed, announced)) = dialed
             .zip(announced)
             .filter(|(dialed_host, announced_host)| dialed_host != announced_host)
         else {
-            own_address.dialed_elsewhere_since = None;
+            state.dialed_elsewhere_since = None;
             return;
         };
         // A peer on the same machine may use loopback, which would be useless to the others.
@@ -151,11 +178,11 @@ impl Cluster {
         if dialed.is_loopback() && !is_local_only {
             return;
         }
-        let since = *own_address.dialed_elsewhere_since.get_or_insert_with(Instant::now);
-        if since.elapsed() >= self.timing().ping_interval() * 2 {
+        let since = *state.dialed_elsewhere_since.get_or_insert_with(Instant::now);
+        if since.elapsed() >= self.timing.ping_interval() * 2 {
             tracing::info!(old = %announced, new = %dialed, "peers reach this node at a new address");
-            (own_address.discovered, own_address.dialed_elsewhere_since) = (Some(dialed), None);
-            self.changes.send_replace(());
+            (state.discovered, state.dialed_elsewhere_since) = (Some(dialed), None);
+            self.view.notify_change();
         }
     }
 }
@@ -173,13 +200,13 @@ mod tests {
         let meta = DiskMeta::open(MemoryDisk::new().mount(), Path::new("meta")).unwrap();
         let local_at = |port| LocalAddress { port, bus_port: 17000, ..LocalAddress::default() };
         bootstrap_config::store_local_address(&meta, &local_at(7000).to_address()).unwrap();
-        OwnAddress::load(&meta, &local_at(7001)).unwrap();
+        AddressState::load(&meta, &local_at(7001)).unwrap();
 
-        let mut own_address = OwnAddress::load(&meta, &local_at(7000)).unwrap();
+        let mut state = AddressState::load(&meta, &local_at(7000)).unwrap();
         let recorded = local_at(7001).to_address();
-        assert_eq!(local_at(7000).resolve(Some(&own_address.changed), Some(&recorded)).port, 7000);
+        assert_eq!(local_at(7000).resolve(Some(&state.changed), Some(&recorded)).port, 7000);
 
-        own_address.set_baseline(&meta, local_at(7000).to_address()).unwrap();
-        assert!(OwnAddress::load(&meta, &local_at(7000)).unwrap().changed.is_empty());
+        state.set_baseline(&meta, local_at(7000).to_address()).unwrap();
+        assert!(AddressState::load(&meta, &local_at(7000)).unwrap().changed.is_empty());
     }
 }

@@ -1,14 +1,24 @@
 //! Proposes topology changes, forwarding them to the topology group's leader if necessary.
 
+use std::rc::Rc;
+
 use bytes::{Buf as _, Bytes};
-use quoris_consensus::{GroupId, Proposal, ProposeError, RaftId, Stamp};
-use quoris_topology::{Change, ChangeOutcome};
+use quoris_bus::{Peers, ProposeError};
+use quoris_consensus::{Proposal, Stamp};
+use quoris_env::Clock;
+use quoris_topology::{Change, ChangeOutcome, Topology};
+use quoris_types::{GroupId, RaftId};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::Cluster;
+use crate::groups::Groups;
+use crate::state_machine::PendingProposals;
+use crate::view::ClusterView;
 
 /// The engine version in the header of every topology entry.
 const ENGINE_VERSION: u32 = 1;
+
+const TOPOLOGY_UNAVAILABLE: &str = "the topology group has no reachable leader; a quorum of its voters must be up. The change \
+ may still be applied";
 
 /// The versions of the user record and of the function libraries in a topology.
 struct RecordVersions {
@@ -29,7 +39,61 @@ impl RecordVersions {
     }
 }
 
-impl Cluster {
+/// Changes the topology through its Raft group.
+pub struct Proposer {
+    view: Rc<ClusterView>,
+    groups: Rc<Groups>,
+    peers: Peers,
+    clock: Rc<dyn Clock>,
+    pending_proposals: PendingProposals,
+}
+
+impl Proposer {
+    pub(crate) fn new(
+        view: Rc<ClusterView>,
+        groups: Rc<Groups>,
+        peers: Peers,
+        clock: Rc<dyn Clock>,
+        pending_proposals: PendingProposals,
+    ) -> Self {
+        Self { view, groups, peers, clock, pending_proposals }
+    }
+
+    /// Commits an idempotent change, retrying until the quorum timeout.
+    pub(super) async fn commit_change(&self, change: &Change) -> Result<(), String> {
+        let commit = async {
+            let mut backoff = self.peers.retry_backoff();
+            loop {
+                match self.propose(change).await {
+                    Ok(()) => return Ok(()),
+                    Err(ProposeError::Refused(reason)) => {
+                        return Err(String::from_utf8_lossy(&reason).into_owned());
+                    }
+                    Err(ProposeError::NotAppended { .. } | ProposeError::Unknown) => {}
+                }
+                sleep(backoff.next_delay()).await;
+            }
+        };
+        timeout(self.peers.timing().quorum_timeout(), commit)
+            .await
+            .unwrap_or_else(|_| Err(TOPOLOGY_UNAVAILABLE.to_owned()))
+    }
+
+    /// Waits until the local topology satisfies `condition`, up to the quorum timeout.
+    pub(crate) async fn wait_for_topology(
+        &self,
+        condition: impl Fn(&Topology) -> bool,
+    ) -> Result<(), String> {
+        let mut changes = self.view.changes();
+        let applied = async {
+            // The sender lives as long as this node.
+            while !condition(&self.view.topology()) && changes.changed().await.is_ok() {}
+        };
+        timeout(self.peers.timing().quorum_timeout(), applied)
+            .await
+            .map_err(|_| TOPOLOGY_UNAVAILABLE.to_owned())
+    }
+
     /// Proposes an encoded change on the topology group's leader, which must be this node, and
     /// waits until it is applied. The reply is the encoded [`RecordVersions`] after the change.
     ///
@@ -40,7 +104,7 @@ impl Cluster {
         if let Err(error) = Change::decode(&payload) {
             return Err(ProposeError::Refused(error.to_string().into()));
         }
-        let Some(group) = self.topology_group() else {
+        let Some(group) = self.groups.topology_group() else {
             return Err(ProposeError::NotAppended { leader: None });
         };
         // The tag (proposal ID) matches the applied entry, or its failure, to this caller.
@@ -77,8 +141,8 @@ impl Cluster {
     /// A request that would change nothing according to the local topology must call this before
     /// it is acknowledged, because the local topology may be stale.
     pub async fn catch_up_on_records(&self, deadline: Instant) -> bool {
-        let no_op = Change::FollowFunctions { shard: self.bootstrap_config.shard().id, version: 0 };
-        let (mut backoff, mut changes) = (self.retry_backoff(), self.changes());
+        let no_op = Change::FollowFunctions { shard: self.view.shard_id(), version: 0 };
+        let (mut backoff, mut changes) = (self.peers.retry_backoff(), self.view.changes());
         let catch_up = async {
             let leader = loop {
                 match self.propose_for_reply(&no_op).await {
@@ -92,22 +156,22 @@ impl Cluster {
             };
             changes.wait_for(is_current).await.is_ok()
         };
-        self.is_single_node() || timeout_at(deadline, catch_up).await == Ok(true)
+        self.view.is_single_node() || timeout_at(deadline, catch_up).await == Ok(true)
     }
 
     fn record_versions(&self) -> RecordVersions {
-        let topology = self.topology();
+        let topology = self.view.topology();
         RecordVersions { users: topology.user_version(), functions: topology.function_version() }
     }
 
     async fn propose_for_reply(&self, change: &Change) -> Result<Bytes, ProposeError> {
         let payload = Bytes::from(change.encode());
-        let group = self.topology_group();
+        let group = self.groups.topology_group();
         let Some(leader) = group.and_then(|group| group.leader()) else {
             return Err(ProposeError::NotAppended { leader: None });
         };
-        let time_limit = self.timing().quorum_timeout();
-        let result = if leader == self.raft_id() {
+        let time_limit = self.peers.timing().quorum_timeout();
+        let result = if leader == self.view.raft_id() {
             timeout(time_limit, self.propose_local(payload)).await
         } else {
             timeout(time_limit, self.forward(leader, payload)).await
@@ -117,7 +181,7 @@ impl Cluster {
 
     async fn forward(&self, leader: RaftId, payload: Bytes) -> Result<Bytes, ProposeError> {
         let group = GroupId::topology();
-        self.peers().propose(leader, &self.cluster_id(), &group, payload).await
+        self.peers.propose(leader, &self.view.cluster_id(), &group, payload).await
     }
 
     /// Retries a proposal until it is applied or rejected, or `should_retry` returns false. The
@@ -127,7 +191,7 @@ impl Cluster {
         change: &Change,
         should_retry: impl Fn() -> bool,
     ) {
-        let mut backoff = self.background_backoff();
+        let mut backoff = self.peers.background_backoff();
         while should_retry() {
             match self.propose(change).await {
                 Ok(()) => return,

@@ -1,10 +1,10 @@
 //! Role, replication and peer status for `HELLO`, `ROLE`, `INFO` and `CLUSTER`.
 
 use quoris_consensus::GroupStatus;
-use quoris_topology::format::{Link, MessageCount, PeerHealth};
-use quoris_topology::{LeaderHints, NodeId, View};
+use quoris_topology::format::{ClusterSummary, InfoInputs};
+use quoris_topology::{LeaderHints, Node, NodeId, View};
 
-use super::Cluster;
+use crate::cluster::Cluster;
 
 /// A follower's leader, as `ROLE` and `INFO replication` report it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,52 +30,43 @@ pub struct Replica {
 }
 
 impl Cluster {
-    /// `mode` of `HELLO` and `redis_mode` of `INFO`.
-    pub fn mode(&self) -> &'static str {
-        if self.options().is_enabled { "cluster" } else { "standalone" }
-    }
-
-    /// Whether this node is the leader of its shard.
-    pub fn is_leader(&self) -> bool {
-        self.shard_group().is_some_and(|group| group.is_leader())
-    }
-
-    /// `role` of `HELLO`: clients know `master` and `replica`.
-    pub fn role(&self) -> &'static str {
-        if self.is_leader() { "master" } else { "replica" }
-    }
-
-    /// The section `Cluster` of `INFO`, without its title.
-    pub fn info(&self) -> String {
-        format!("cluster_enabled:{}\r\n", u8::from(self.options().is_enabled))
+    /// The members that do not answer pings and to whose addresses this node should send a claim:
+    /// those of its own shard, and all others if it is a leader.
+    pub fn unresponsive_members(&self) -> Vec<Node> {
+        if self.membership.is_removed() {
+            return Vec::new();
+        }
+        let (topology, health) = (self.view.topology(), self.monitor.detector());
+        let is_leader = self.groups.shard_group().is_some_and(|group| group.is_leader());
+        let shard = self.view.shard_id();
+        let monitored = topology.nodes().filter(|node| is_leader || node.shard == shard);
+        monitored.filter(|node| health.is_unresponsive(node.id)).cloned().collect()
     }
 
     /// Returns the shard's leader, or `None` if that is this node or is unknown.
     pub fn primary(&self) -> Option<Primary> {
-        let leader = self.leader().filter(|leader| *leader != self.bootstrap_config.node_id())?;
-        let health = self.health_of(leader);
-        let topology = self.topology();
+        let leader = self.leaders.leader().filter(|leader| *leader != self.view.local_id())?;
+        let health = self.monitor.health_of(leader);
+        let topology = self.view.topology();
         let node = topology.node(leader)?;
         Some(Primary {
             host: node.host.clone(),
             port: node.client_port(false),
             is_connected: health.is_connected,
-            offset: self.offset(),
+            offset: self.groups.offset(),
         })
     }
 
     /// Returns the other members of this node's shard, in join order. Offsets are exact on the
     /// leader; elsewhere they come from the last ping.
     pub fn replicas(&self) -> Vec<Replica> {
-        let topology = self.topology();
-        let status = self.shard_group().map(|group| group.status());
-        let members =
-            topology.shard_of_node(self.bootstrap_config.node_id()).map(|shard| &shard.members);
-        let others =
-            members.into_iter().flatten().filter(|node| **node != self.bootstrap_config.node_id());
+        let topology = self.view.topology();
+        let status = self.groups.shard_group().map(|group| group.status());
+        let members = topology.shard_of_node(self.view.local_id()).map(|shard| &shard.members);
+        let others = members.into_iter().flatten().filter(|node| **node != self.view.local_id());
         let replicas = others.filter_map(|id| {
             let node = topology.node(*id)?;
-            let health = self.health_of(*id);
+            let health = self.monitor.health_of(*id);
             Some(Replica {
                 id: *id,
                 host: node.host.clone(),
@@ -87,72 +78,40 @@ impl Cluster {
         replicas.collect()
     }
 
-    /// Returns the leader of this node's shard, if known.
-    pub fn leader(&self) -> Option<NodeId> {
-        if self.is_leader() {
-            return Some(self.bootstrap_config.node_id());
-        }
-        let topology = self.topology();
-        let shard = topology.shard_of_node(self.bootstrap_config.node_id())?;
-        self.hints.borrow().leader_of(shard)
+    /// The standard fields of `CLUSTER INFO`, as `name:value` lines.
+    pub fn info_text(&self) -> String {
+        let messages = self.monitor.message_counts();
+        let inputs = InfoInputs { messages: &messages, ..self.info_inputs() };
+        self.with_view(false, |view| view.info(&inputs))
     }
 
-    /// Returns the local failure detector's view of a node.
-    pub fn health_of(&self, node: NodeId) -> PeerHealth {
-        let now = self.now();
-        if node == self.bootstrap_config.node_id() {
-            return PeerHealth {
-                is_connected: true,
-                offset: self.advertised_offset(),
-                ..PeerHealth::default()
-            };
-        }
-        self.health.borrow().health(node, now.at, self.timing().failure_timeout())
+    pub fn summary(&self) -> ClusterSummary {
+        self.with_view(false, |view| view.summary(&self.info_inputs()))
     }
 
-    /// Returns the bus connections that carry pings, for `CLUSTER LINKS`.
-    pub fn links(&self) -> Vec<Link> {
-        self.health.borrow().links()
-    }
-
-    /// Returns the ping and pong counters, for `CLUSTER INFO`.
-    pub fn message_counts(&self) -> [MessageCount; 2] {
-        self.health.borrow().message_counts()
-    }
-
-    /// Asks the leader of this node's shard to make this node the leader.
-    ///
-    /// # Errors
-    /// Returns an error if the leader is unreachable or rejects the request.
-    pub async fn request_leadership(&self, leader: NodeId) -> std::io::Result<()> {
-        let (cluster_id, group) = (self.cluster_id(), self.bootstrap_config.shard_group());
-        self.peers()
-            .request_leader_transfer(leader.raft_id(), &cluster_id, &group, self.raft_id())
-            .await
-    }
-
-    /// Starts an election in this node's shard. The shard must have lost its leader.
-    pub async fn campaign(&self) {
-        if let Some(group) = self.shard_group() {
-            group.campaign().await;
+    fn info_inputs(&self) -> InfoInputs<'static> {
+        InfoInputs {
+            require_full_coverage: self.view.options().require_full_coverage,
+            is_removed: self.membership.is_removed(),
+            ..InfoInputs::default()
         }
     }
 
     /// Calls `render` with the topology as presented to TLS or plaintext clients.
     pub fn with_view<R>(&self, tls: bool, render: impl FnOnce(&View<'_>) -> R) -> R {
-        let topology = &if self.awaits_join() {
-            self.topology_without_slots().into()
+        let topology = &if self.membership.awaits_join() {
+            self.view.topology_without_slots().into()
         } else {
-            self.topology()
+            self.view.topology()
         };
-        let hints: &LeaderHints = &self.hints.borrow();
+        let hints: &LeaderHints = &self.leaders.hints();
         render(&View {
             topology,
             hints,
-            myself: self.bootstrap_config.node_id(),
-            preferred: self.options().preferred_endpoint,
+            myself: self.view.local_id(),
+            preferred: self.view.options().preferred_endpoint,
             tls,
-            health: &|node| self.health_of(node),
+            health: &|node| self.monitor.health_of(node),
         })
     }
 }

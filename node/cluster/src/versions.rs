@@ -9,11 +9,13 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
 
 use quoris_storage::{Meta, MetaError};
 use quoris_topology::{NodeId, Topology};
 
-use super::Cluster;
+use crate::view::ClusterView;
 
 /// Stands for the version of a member that has not reported one. The shard raises it to the oldest
 /// supported version.
@@ -23,7 +25,7 @@ const UNREPORTED: u32 = 0;
 const PEER_VERSIONS_KEY: &[u8] = b"cluster/versions";
 
 /// The engine versions of this node and its peers.
-pub(super) struct Versions {
+struct Versions {
     /// The newest version that this node supports.
     newest: u32,
     by_peer: RefCell<BTreeMap<NodeId, u32>>,
@@ -32,12 +34,12 @@ pub(super) struct Versions {
 
 impl Versions {
     /// Creates the state for a node that supports all versions up to `newest`.
-    pub(super) fn new(newest: u32) -> Self {
+    fn new(newest: u32) -> Self {
         Self { newest, by_peer: RefCell::default(), negotiated: Cell::new(UNREPORTED) }
     }
 
     /// Like [`Versions::new`], with the peer versions stored before the last restart.
-    pub(super) fn load(newest: u32, meta: &dyn Meta) -> Result<Self, MetaError> {
+    fn load(newest: u32, meta: &dyn Meta) -> Result<Self, MetaError> {
         let stored: Option<Vec<(NodeId, u32)>> =
             meta.get(PEER_VERSIONS_KEY)?.and_then(|bytes| serde_json::from_slice(&bytes).ok());
         let versions = Self::new(newest);
@@ -54,17 +56,17 @@ impl Versions {
         )
     }
 
-    pub(super) fn newest(&self) -> u32 {
+    fn newest(&self) -> u32 {
         self.newest
     }
 
     /// Records a peer's version. Returns whether it changed.
-    pub(super) fn set_peer(&self, node: NodeId, version: u32) -> bool {
+    fn set_peer(&self, node: NodeId, version: u32) -> bool {
         self.by_peer.borrow_mut().insert(node, version) != Some(version)
     }
 
     /// Recomputes the minimum version over the members of this node's shard.
-    pub(super) fn negotiate(&self, me: NodeId, topology: &Topology) {
+    fn negotiate(&self, me: NodeId, topology: &Topology) {
         let peer_versions = self.by_peer.borrow();
         let shard = topology.node(me).map(|node| node.shard);
         let members = topology.nodes().filter(|node| Some(node.shard) == shard && node.id != me);
@@ -74,7 +76,29 @@ impl Versions {
     }
 }
 
-impl Cluster {
+/// The engine version of this node's shard.
+pub struct EngineVersions {
+    view: Rc<ClusterView>,
+    meta: Arc<dyn Meta>,
+    versions: Versions,
+}
+
+impl EngineVersions {
+    pub(crate) fn load(
+        view: Rc<ClusterView>,
+        meta: Arc<dyn Meta>,
+        newest: u32,
+    ) -> Result<Self, MetaError> {
+        let versions = Versions::load(newest, &*meta)?;
+        versions.negotiate(view.local_id(), &view.topology());
+        Ok(Self { view, meta, versions })
+    }
+
+    /// Must be called when the members of the shard may have changed.
+    pub(crate) fn renegotiate(&self) {
+        self.versions.negotiate(self.view.local_id(), &self.view.topology());
+    }
+
     /// Returns the newest engine version that all members of the shard support, or 0 while the
     /// version of a member is unknown.
     pub fn engine_version(&self) -> u32 {
@@ -88,7 +112,7 @@ impl Cluster {
 
     /// Returns the known engine versions of the other members of this node's shard.
     pub(super) fn shard_versions(&self) -> Vec<(NodeId, u32)> {
-        let (topology, shard) = (self.topology(), self.bootstrap_config.shard().id);
+        let (topology, shard) = (self.view.topology(), self.view.shard_id());
         let is_member = |id: NodeId| topology.node(id).is_some_and(|node| node.shard == shard);
         let peer_versions = self.versions.by_peer.borrow();
         peer_versions
@@ -101,9 +125,7 @@ impl Cluster {
     /// Adopts relayed versions, but only for members whose version is still unknown.
     pub(super) fn learn_relayed_versions(&self, versions: Vec<(NodeId, u32)>) {
         for (node, version) in versions {
-            if node != self.bootstrap_config.node_id()
-                && !self.versions.by_peer.borrow().contains_key(&node)
-            {
+            if node != self.view.local_id() && !self.versions.by_peer.borrow().contains_key(&node) {
                 self.learn_version(node, version);
             }
         }
@@ -112,7 +134,7 @@ impl Cluster {
     /// Records and persists a peer's engine version.
     pub(super) fn learn_version(&self, node: NodeId, version: u32) {
         if self.versions.set_peer(node, version) {
-            self.versions.negotiate(self.bootstrap_config.node_id(), &self.topology());
+            self.renegotiate();
             if let Err(error) = self.versions.store(&*self.meta) {
                 tracing::warn!(%error, "failed to store the engine versions of peers");
             }

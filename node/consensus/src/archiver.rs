@@ -17,13 +17,14 @@ use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
 use quoris_backoff::Backoff;
+use quoris_env::Offload;
 use quoris_storage::{Archive, ArchiveWatermarks, Disk, LogError, TERMS_PER_GENERATION, Timeline};
+use quoris_types::RaftId;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 
-use crate::env::Offload;
 use crate::log::SegmentStore;
-use crate::types::{Raft, RaftId};
+use crate::machine_adapter::Raft;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 

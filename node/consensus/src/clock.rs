@@ -9,27 +9,12 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use quoris_env::Clock;
+use quoris_types::RaftId;
 use send_wrapper::SendWrapper;
-
-use crate::types::RaftId;
 
 /// Wall clocks that differ by more than this many milliseconds disagree.
 pub const CLOCK_SKEW_MAX_MS: u64 = 2000;
-
-/// The clocks that a node reads besides tokio's monotonic one.
-pub trait Clock {
-    /// Milliseconds since the Unix epoch. May step in either direction.
-    fn unix_ms(&self) -> u64;
-
-    /// Microseconds since the Unix epoch, for `TIME`.
-    fn unix_us(&self) -> u64 {
-        self.unix_ms() * 1000
-    }
-
-    /// Time since an arbitrary origin, including time for which the machine was suspended. Never
-    /// decreases. Leases are measured with it.
-    fn boot_time(&self) -> Duration;
-}
 
 /// A [`Clock`] for tasks that must be `Send`. Using it on another thread than the node's panics.
 #[derive(Clone)]

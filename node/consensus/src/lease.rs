@@ -7,7 +7,7 @@
 //! promises of a quorum do, so it never depends on the nodes having equal timeouts. A follower
 //! keeps its promise across a restart: see [`crate::election_gate`].
 //!
-//! The leader measures the lease with [`Clock::boot_time`](crate::Clock::boot_time), which includes
+//! The leader measures the lease with [`Clock::boot_time`](quoris_env::Clock::boot_time), which includes
 //! time spent suspended. Followers use the monotonic clock, which can only lengthen a promise.
 //!
 //! Three events end a lease early, each *before* another node can act on it:
@@ -28,12 +28,14 @@ use std::time::Duration;
 
 use openraft::RaftMetrics;
 use openraft::async_runtime::watch::WatchReceiver as _;
+use quoris_bus::Timing;
+use quoris_types::RaftId;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::clock::NodeClock;
-use crate::timing::Timing;
-use crate::types::{Raft, RaftId, TypeConfig, Vote};
+use crate::types::{TypeConfig, Vote};
+use crate::watch::Receiver;
 
 /// No term or no deadline. Terms are stored plus one, so that zero is free for this.
 const NONE: u64 = 0;
@@ -109,13 +111,18 @@ impl Lease {
 
     /// Whether reads that have already arrived may be served. `now` only ages the cached deadline.
     #[inline]
-    pub(crate) fn is_valid(&self, raft: &Raft, clock: &NodeClock, now: Instant) -> bool {
+    pub(crate) fn is_valid(
+        &self,
+        metrics: impl FnOnce() -> Receiver<RaftMetrics<TypeConfig>>,
+        clock: &NodeClock,
+        now: Instant,
+    ) -> bool {
         let now = nanos(now.saturating_duration_since(self.0.created_at));
         let is_cached = now < self.0.cached_until.load(Ordering::Relaxed);
         if is_cached && self.is_unexpired(|| clock.boot_time()) {
             return true;
         }
-        let metrics = raft.metrics();
+        let metrics = metrics();
         let metrics = metrics.borrow_watched();
         if !self.has_applied_own_term(&metrics) {
             return false;

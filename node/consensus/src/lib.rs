@@ -81,16 +81,12 @@
 //! The log can also be archived for point-in-time recovery. Followers normally do the copying, and
 //! purging waits for the archive.
 //!
-//! # Cluster bus
+//! # Replication
 //!
-//! Nodes communicate over gRPC. One pipelined stream per follower carries all appends, and replies
-//! arrive in order. The commit index is sent with the next entries, or alone if none follow within
-//! a millisecond. Large entries are sent in chunks, and heartbeats and votes use a separate
-//! connection. Connections can be encrypted ([`BusTls`]). Every call carries the cluster secret and
-//! identifies the cluster, the group and both nodes, so a node rejects unauthenticated callers as
-//! well as calls that reach it because an address was reassigned. This crate stores no addresses:
-//! it queries the [`AddressBook`] for every connection. A node without a secret has no peers and
-//! rejects all calls.
+//! Groups communicate over the [cluster bus](quoris_bus). One pipelined stream per follower carries
+//! all appends, and replies arrive in order. The commit index is sent with the next entries, or
+//! alone if none follow within a millisecond. Large entries are sent in chunks, and heartbeats and
+//! votes use a separate connection. The [`Registry`] routes each incoming call to its group.
 //!
 //! # Threading
 //!
@@ -100,17 +96,18 @@
 //! the [`StallWatchdog`] sends the leader's heartbeats. Randomness and time are injected
 //! ([`RngScope`], tokio's clock), so that simulation runs are reproducible.
 //!
+//! [`Clock::boot_time`]: quoris_env::Clock::boot_time
+//! [`Durability::Always`]: quoris_env::Durability::Always
 //! [openraft]: https://docs.rs/openraft
 //! [`NotAppended`]: Outcome::NotAppended
 //! [`Unknown`]: Outcome::Unknown
 
 mod archiver;
-mod bus;
 mod cache_retention;
 mod clock;
 mod codec;
 mod election_gate;
-mod env;
+mod error;
 mod fault;
 mod group;
 mod integrity;
@@ -121,47 +118,36 @@ mod log_size;
 mod machine;
 mod machine_adapter;
 mod network;
+mod options;
 mod outcome;
+mod raft_state;
 mod runtime;
+mod service;
 mod snapshot_status;
 mod snapshot_store;
 mod timeline;
-mod timing;
-mod tls;
-mod transport;
 mod types;
 mod watch;
 mod watchdog;
 
 pub use archiver::{ArchiveOptions, ArchiveStatus};
-pub use bus::{
-    Admin, Admission, Announcement, Bus, ChunkAckStream, InterestStream, MigrationChunkStream,
-    MigrationHandler, ProposeError, PubSubHandler, PublishStream, Registry, Secret,
-    UNAUTHENTICATED_MAX,
-};
-pub use clock::{CLOCK_SKEW_MAX_MS, Clock, ClockSkew, NodeClock};
-pub use env::{
-    GroupEnv, Offload, ReplicationLimits, SyncerFactory, ThreadSpawner, spawn_thread, sync_inline,
-    sync_on_threads,
-};
+pub use clock::{CLOCK_SKEW_MAX_MS, ClockSkew, NodeClock};
+pub use error::{GroupError, NotLeader};
 pub use group::{
-    DesiredMembership, ExportWriter, GroupError, GroupHandle, GroupOptions, GroupStatus, LogKind,
-    MembershipStep, NotLeader, RaftState, Role,
+    DesiredMembership, ExportWriter, GroupEnv, GroupHandle, GroupStatus, MembershipStep,
 };
 pub use integrity::IntegrityEvent;
 pub use load_progress::LoadProgress;
 pub use log_size::CompactionLimits;
 pub use machine::{SnapshotProgress, StateMachine};
-pub use network::peers::Peers;
+pub use options::{GroupOptions, LogKind};
 pub use outcome::{Outcome, OutcomeCallback};
-pub use quoris_backoff::Backoff;
 pub use quoris_storage::Stamp;
+pub use raft_state::{RaftState, Role};
 pub use runtime::RngScope;
+pub use service::Registry;
 pub use snapshot_status::SnapshotStatus;
 pub use snapshot_store::{BufferLoader, SnapshotLoader, SnapshotVerifier};
 pub use timeline::{EntryTimeline, Stage};
-pub use timing::{Durability, Timing};
-pub use tls::{BusTls, Encryption};
-pub use transport::{AddressBook, Tcp, Transport};
-pub use types::{Committed, ENTRY_BYTES_MAX, GroupId, LogPosition, Proposal, RaftId};
+pub use types::{Committed, ENTRY_BYTES_MAX, LogPosition, Proposal};
 pub use watchdog::StallWatchdog;

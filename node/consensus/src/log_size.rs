@@ -10,9 +10,10 @@
 
 use std::collections::VecDeque;
 
+use quoris_types::RaftId;
 use tokio::sync::{mpsc, watch};
 
-use crate::types::{Membership, RaftId};
+use crate::types::Membership;
 
 /// A snapshot is due once the log has grown by this multiple of the last snapshot's size.
 const SNAPSHOT_RATIO: u64 = 2;

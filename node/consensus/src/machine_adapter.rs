@@ -27,6 +27,9 @@ use crate::snapshot_status::SnapshotTracker;
 use crate::snapshot_store::{SnapshotData, SnapshotStore};
 use crate::types::{Committed, Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig};
 
+/// A running openraft instance.
+pub(crate) type Raft = openraft::Raft<TypeConfig, MachineAdapter>;
+
 type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotData>;
 
 /// The apply loop yields after this long, mainly for heartbeats. A single entry is never

@@ -17,8 +17,9 @@ use openraft::OptionalSend;
 use openraft::errors::ClientWriteError;
 use openraft::raft::ClientWriteResult;
 use openraft::raft::responder::Responder;
+use quoris_types::RaftId;
 
-use crate::types::{LogId, RaftId, TypeConfig};
+use crate::types::{LogId, TypeConfig};
 
 /// The outcome of a proposal whose tag never reached the state machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,8 +9,6 @@
 
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -18,6 +16,7 @@ use openraft::{AsyncRuntime, OptionalSend};
 use openraft_rt::Instant as _;
 use openraft_rt::deterministic_rng::DeterministicRng;
 use openraft_rt_tokio::{TokioInstant, TokioRuntime};
+use quoris_env::SeedSequence;
 
 use crate::watch::Watch;
 
@@ -130,25 +129,16 @@ impl AsyncRuntime for YieldingRuntime {
 
 /// Deterministic source of seeds for a node's Raft tasks.
 #[derive(Clone, Debug)]
-pub struct RngScope {
-    state: Arc<AtomicU64>,
-}
+pub struct RngScope(SeedSequence);
 
 impl RngScope {
     /// Equal seeds yield equal sequences.
     pub fn new(seed: u64) -> Self {
-        Self { state: Arc::new(AtomicU64::new(seed)) }
+        Self(SeedSequence::new(seed))
     }
 
-    /// Returns the next pseudo-random number.
     pub(crate) fn next_seed(&self) -> u64 {
-        // SplitMix64: the odd increment visits all 2^64 states, and the mixing decorrelates
-        // consecutive ones.
-        const STEP: u64 = 0x9e37_79b9_7f4a_7c15;
-        let z = self.state.fetch_add(STEP, Ordering::Relaxed);
-        let z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
+        self.0.next_seed()
     }
 
     /// Runs a future that may call into Raft.
@@ -180,15 +170,5 @@ mod tests {
     #[test]
     fn passes_openraft_runtime_suite() {
         openraft_rt::testing::Suite::<YieldingRuntime>::test_all();
-    }
-
-    #[test]
-    fn same_seed_yields_same_sequence() {
-        let seeds_from = |seed| {
-            let scope = RngScope::new(seed);
-            [scope.next_seed(), scope.next_seed(), scope.next_seed()]
-        };
-        assert_eq!(seeds_from(7), seeds_from(7));
-        assert_ne!(seeds_from(7), seeds_from(8));
     }
 }

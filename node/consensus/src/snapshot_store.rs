@@ -11,15 +11,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
+use quoris_env::Offload;
 use quoris_proto::raft as wire;
 use quoris_storage::{Meta, SnapshotError, SnapshotFile, SnapshotWriter, Snapshots};
+use quoris_types::GroupId;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 
 use crate::codec::{self, MalformedMessage};
-use crate::env::Offload;
 use crate::load_progress::LoadProgress;
-use crate::types::{GroupId, LogId, SnapshotMeta};
+use crate::types::{LogId, SnapshotMeta};
 
 /// The previous snapshot is kept as a fallback, in case the newest is corrupt and the log still
 /// reaches back far enough.

@@ -8,9 +8,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use quoris_types::RaftId;
 use tokio::time::Instant;
-
-use crate::types::RaftId;
 
 const EVENTS_MAX: usize = 4096;
 

@@ -8,32 +8,13 @@ use bytes::Bytes;
 use openraft::impls::leader_id_std::LeaderId;
 use openraft::vote::RaftLeaderId;
 use openraft::{EmptyNode, OptionalSend};
-
-pub use quoris_storage::Stamp;
+use quoris_storage::Position;
+use quoris_types::RaftId;
 
 use crate::outcome::ProposalResponder;
 use crate::runtime::Runtime;
 
-/// A node's Raft id: the first 16 hex digits of its 40-digit node id. Never reused for another data
-/// directory.
-pub type RaftId = u64;
-
-/// Identifies a Raft group: `"topology"`, or the 40-digit hex id of a shard.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct GroupId(pub String);
-
-impl GroupId {
-    /// The group that spans the whole cluster.
-    pub fn topology() -> Self {
-        Self("topology".to_owned())
-    }
-}
-
-impl fmt::Display for GroupId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
+pub use quoris_storage::Stamp;
 
 /// A position in a group's log. Ordered by term, then index, as Raft orders logs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -129,8 +110,6 @@ pub(crate) type Payload = openraft::alias::PayloadOf<TypeConfig>;
 pub(crate) type Membership = openraft::Membership<RaftId, EmptyNode>;
 pub(crate) type StoredMembership = openraft::alias::StoredMembershipOf<TypeConfig>;
 pub(crate) type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
-pub(crate) type Raft = openraft::Raft<TypeConfig, crate::machine_adapter::MachineAdapter>;
-
 impl From<LogId> for LogPosition {
     fn from(id: LogId) -> Self {
         Self { term: id.committed_leader_id().term, index: id.index }
@@ -147,4 +126,8 @@ impl From<LogPosition> for LogId {
 /// the same or a lower index.
 pub(crate) fn supersedes(newer: LogId, older: LogId) -> bool {
     newer.leader_id.term > older.leader_id.term && newer.index <= older.index
+}
+
+pub(crate) fn to_position(id: LogId) -> Position {
+    Position { term: id.leader_id.term, index: id.index }
 }

@@ -20,15 +20,15 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use quoris_bus::{Peers, Timing, TrafficClass};
+use quoris_env::ThreadSpawner;
 use quoris_proto::raft as wire;
+use quoris_types::{GroupId, RaftId};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
 use crate::election_gate::ElectionGate;
-use crate::env::ThreadSpawner;
-use crate::network::peers::{Peers, TrafficClass};
-use crate::timing::Timing;
-use crate::types::{GroupId, Raft, RaftId};
+use crate::machine_adapter::Raft;
 
 /// How often the node thread ticks, and how often the watchdog checks the tick.
 const TICK_INTERVAL: Duration = Duration::from_millis(20);

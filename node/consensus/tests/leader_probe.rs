@@ -7,7 +7,9 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use quoris_consensus::{RaftId, Timing, Transport};
+use quoris_bus::Timing;
+use quoris_env::Transport;
+use quoris_types::RaftId;
 use tokio::io::DuplexStream;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::LocalSet;

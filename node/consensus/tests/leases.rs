@@ -5,9 +5,11 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
-use quoris_consensus::{GroupHandle, GroupStatus, NotLeader, Outcome, RaftId, Timing};
+use quoris_bus::Timing;
+use quoris_consensus::{GroupHandle, GroupStatus, NotLeader, Outcome};
 use quoris_proto::raft as wire;
 use quoris_proto::raft::raft_client::RaftClient;
+use quoris_types::RaftId;
 use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};

@@ -1,6 +1,7 @@
 //! Membership changes and node failures under write load.
 
-use quoris_consensus::{DesiredMembership, RaftId};
+use quoris_consensus::DesiredMembership;
+use quoris_types::RaftId;
 use tokio::time::Instant;
 
 use crate::common::cluster::Cluster;

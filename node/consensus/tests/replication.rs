@@ -4,12 +4,13 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use quoris_consensus::{
-    Announcement, Durability, GroupError, GroupId, Outcome, ProposeError, Role, Secret,
-};
+use quoris_bus::{Announcement, ProposeError, Secret};
+use quoris_consensus::{GroupError, Outcome, Role};
+use quoris_env::Durability;
 use quoris_proto::raft::VoteRequest;
 use quoris_proto::raft::raft_client::RaftClient;
 use quoris_storage::disk::Fault;
+use quoris_types::GroupId;
 use tokio::time::Instant;
 use tonic::Code;
 use tonic::transport::Endpoint;

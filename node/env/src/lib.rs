@@ -6,17 +6,38 @@
 //! All wall-clock reads and random numbers must go through [`Clock`] and [`Entropy`].
 
 pub mod event_log;
+mod seeds;
+mod threads;
+mod transport;
 
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use quoris_consensus::Clock;
-use quoris_consensus::{Offload, ReplicationLimits, SyncerFactory, ThreadSpawner, Transport};
 use quoris_storage::{DataDir, Disk, LogOptions, Meta};
 use tokio::sync::watch;
 
 use self::event_log::EventLog;
+pub use self::seeds::SeedSequence;
+pub use self::threads::{
+    Durability, Offload, SyncerFactory, ThreadSpawner, spawn_thread, sync_inline, sync_on_threads,
+};
+pub use self::transport::{Tcp, Transport};
+
+/// The clocks that a node reads besides tokio's monotonic one.
+pub trait Clock {
+    /// Milliseconds since the Unix epoch. May step in either direction.
+    fn unix_ms(&self) -> u64;
+
+    /// Microseconds since the Unix epoch, for `TIME`.
+    fn unix_us(&self) -> u64 {
+        self.unix_ms() * 1000
+    }
+
+    /// Time since an arbitrary origin, including time for which the machine was suspended. Never
+    /// decreases. Leases are measured with it.
+    fn boot_time(&self) -> Duration;
+}
 
 /// A source of random numbers.
 pub trait Entropy {
@@ -75,6 +96,24 @@ pub struct SizeLimits {
     pub log: LogOptions,
     pub replication: ReplicationLimits,
     pub migration: MigrationLimits,
+}
+
+/// The sizes of the pieces in which entries and snapshots are sent and written. None may be zero.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReplicationLimits {
+    /// Maximum number of entries in one append request.
+    pub entries_per_append: u64,
+    /// Size of the messages that carry a snapshot, or an entry of more than twice this size. Many
+    /// should fit into the window of a stream.
+    pub message_bytes: usize,
+    /// Approximate size of the chunks that are passed to the snapshot writer.
+    pub snapshot_chunk_bytes: usize,
+}
+
+impl Default for ReplicationLimits {
+    fn default() -> Self {
+        Self { entries_per_append: 64, message_bytes: 256 << 10, snapshot_chunk_bytes: 256 << 10 }
+    }
 }
 
 /// The sizes with which the source shard of a slot migration sends its keys. None may be zero.

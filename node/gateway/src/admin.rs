@@ -31,7 +31,7 @@ pub struct Member {
 impl Gateway {
     /// Returns the cluster's nodes according to the local copy of the topology.
     pub fn members(&self) -> Vec<Member> {
-        let topology = self.cluster().topology();
+        let topology = self.cluster().view.topology();
         let to_member = |node: &Node| Member {
             id: node.id.to_string(),
             cluster: self.identity.cluster_id.clone(),
@@ -81,26 +81,26 @@ impl Gateway {
     pub fn health(&self) -> NodeHealth {
         let health = self.cluster().raft_health();
         let is_ready_before_join =
-            self.cluster().awaits_join() && !self.blocks_readiness_until_joined();
+            self.cluster().membership.awaits_join() && !self.blocks_readiness_until_joined();
         if is_ready_before_join { health } else { self.with_service_state(health) }
     }
 
     /// Adds the application-level conditions that keep this node from serving.
     pub(crate) fn with_service_state(&self, health: NodeHealth) -> NodeHealth {
         let shard = &self.shard;
-        let unavailable_reason = if self.cluster().is_fenced() {
+        let unavailable_reason = if self.cluster().membership.is_fenced() {
             Some("was declared lost by a disaster recovery")
-        } else if self.cluster().is_in_safe_mode() {
+        } else if self.cluster().membership.is_in_safe_mode() {
             Some("is in safe mode")
         } else if shard.loading.status(shard).is_some() {
             Some("is loading its data, or needs a leader to commit its log")
         } else if shard.is_installing_snapshot() {
             Some("is loading a snapshot from the leader")
-        } else if self.cluster().is_recovering() {
+        } else if self.cluster().groups.is_recovering() {
             Some("has lost state and is catching up")
-        } else if self.cluster().awaits_join() {
+        } else if self.cluster().membership.awaits_join() {
             Some("has not joined its cluster")
-        } else if self.cluster().is_removed() {
+        } else if self.cluster().membership.is_removed() {
             Some("was removed from its cluster")
         } else if shard.verifier.has_diverged() {
             Some("has diverged from the other replicas")
@@ -138,7 +138,7 @@ impl Gateway {
         let config = self.config.borrow();
         let is_first =
             config.process_ports().is_none_or(|ports| *ports.start() == config.main_port());
-        self.cluster().awaits_join() && is_first
+        self.cluster().membership.awaits_join() && is_first
     }
 }
 

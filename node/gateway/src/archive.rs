@@ -57,7 +57,7 @@ async fn write_watermarks(gateway: &Gateway) {
 /// Appends the users and settings to the log whenever they or the term change, while this node is
 /// the leader.
 async fn log_config(gateway: &Gateway) {
-    let (group, mut changes) = (gateway.shard.group(), gateway.cluster().changes());
+    let (group, mut changes) = (gateway.shard.group(), gateway.cluster().view.changes());
     let mut last_logged = None;
     loop {
         let current = Some((group.term(), gateway.users.version(), gateway.changed_settings()));
@@ -76,9 +76,9 @@ async fn log_config(gateway: &Gateway) {
 /// Flushes the archive repeatedly for [`FLUSH_PERIOD`] after each change of the topology epoch.
 async fn flush_after_topology_changes(gateway: &Gateway) {
     let (group, cluster) = (gateway.shard.group(), gateway.cluster());
-    let (mut changes, mut epoch) = (cluster.changes(), cluster.topology().epoch());
+    let (mut changes, mut epoch) = (cluster.view.changes(), cluster.view.topology().epoch());
     while changes.changed().await.is_ok() {
-        let previous = std::mem::replace(&mut epoch, cluster.topology().epoch());
+        let previous = std::mem::replace(&mut epoch, cluster.view.topology().epoch());
         let deadline = Instant::now() + FLUSH_PERIOD;
         while previous != epoch
             && group.is_leader()
@@ -106,7 +106,7 @@ impl Gateway {
     /// and should not leave a directory in the archive.
     fn is_in_use(&self) -> bool {
         let archived = self.shard.group().archive_status().and_then(|status| status.last);
-        !self.cluster().is_single_node() || archived.is_some() || self.shard.key_count() > 0
+        !self.cluster().view.is_single_node() || archived.is_some() || self.shard.key_count() > 0
     }
 
     /// The last applied index, which includes every write acknowledged before the call. `None`
@@ -140,12 +140,12 @@ impl Gateway {
             usable.copied().into_iter().chain([ArchiveWatermark { index, time_ms }]).collect();
         let cluster = self.identity.cluster_id.clone();
         let (marks, skipped) = (watermarks.clone(), self.skipped_commands());
-        let recoveries = self.cluster().topology().recoveries().to_vec();
+        let recoveries = self.cluster().view.topology().recoveries().to_vec();
         group.write_watermarks(ArchiveWatermarks { cluster, marks, recoveries, skipped }).await
     }
 
     fn skipped_commands(&self) -> Vec<SkippedCommand> {
-        let (topology, shard) = (self.cluster().topology(), &self.identity.shard_id);
+        let (topology, shard) = (self.cluster().view.topology(), &self.identity.shard_id);
         let own = topology.skipped_commands().iter().filter(|it| it.shard.to_string() == *shard);
         own.map(|it| SkippedCommand { index: it.index, term: it.term, offset: it.offset }).collect()
     }

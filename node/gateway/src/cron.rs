@@ -94,7 +94,7 @@ pub(crate) async fn watch_leadership(gateway: Rc<Gateway>) {
 async fn redirect_blocked_to_new_leader(gateway: Rc<Gateway>) {
     let group = gateway.shard.group();
     let mut raft_state = group.watch();
-    let deadline = Instant::now() + gateway.cluster().timing().leaderless_timeout();
+    let deadline = Instant::now() + gateway.cluster().peers.timing().leaderless_timeout();
     while gateway.blocked_clients.any_needs_leader() {
         if group.is_leader() {
             // Leader again: retry for any keys that were written in the meantime.

@@ -34,6 +34,7 @@ impl Gateway {
     pub(crate) fn check_membership(&self) -> Result {
         self.shard
             .cluster()
+            .membership
             .membership_error()
             .map_or(Ok(()), |text| Err(CommandError::fixed(text)))
     }
@@ -72,10 +73,11 @@ pub(crate) async fn claim_loop(gateway: Rc<Gateway>) {
 /// Sends `CLUSTER CLAIM` to the client port of `member`. Fails if no server answers.
 async fn send_claim(gateway: &Gateway, member: &Node) -> Result {
     let address = host_and_port(&member.host, member.port);
-    let timeout = gateway.cluster().timing().rpc_timeout();
+    let timeout = gateway.cluster().peers.timing().rpc_timeout();
     let mut server = RespClient::connect(&gateway.dial, address, timeout, &[]).await?;
     // An invited node is standalone until it restarts, so do not claim a server that has its ID.
-    let invited_id = (!gateway.cluster().has_seen_peer(member.id)).then(|| member.id.to_string());
+    let invited_id =
+        (!gateway.cluster().monitor.has_seen_peer(member.id)).then(|| member.id.to_string());
     let myid_reply = server.call(&[b"CLUSTER", b"MYID"]).await?;
     let cluster = &gateway.identity.cluster_id;
     if myid_reply.as_error().is_some_and(|error| error.starts_with("NOAUTH")) {

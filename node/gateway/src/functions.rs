@@ -28,7 +28,7 @@ impl Gateway {
         entry.handler.is_some()
             && entry.command.is_write()
             && (!self.is_single_shard.get()
-                || self.shard.cluster().topology().function_version() > 0)
+                || self.shard.cluster().view.topology().function_version() > 0)
     }
 }
 

@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use quoris_cluster::{Cluster, Identity};
 use quoris_config::{AppendFsync, Config};
-use quoris_consensus::{GroupHandle, Transport};
+use quoris_consensus::GroupHandle;
 use quoris_engine::{Interests, ReadParams, SlotSet};
 use quoris_env::event_log::EventLog;
-use quoris_env::{Clock, Entropy, Env, Exit, StopHandle};
+use quoris_env::{Clock, Entropy, Env, Exit, StopHandle, Transport};
 use quoris_resp::{Limits, Writer};
 use quoris_shard::Shard;
 use tokio::sync::watch;

@@ -4,8 +4,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quoris_bus::PubSubHandler;
 use quoris_cluster::RoutingChange;
-use quoris_consensus::{Outcome, OutcomeCallback, PubSubHandler, RaftId};
+use quoris_consensus::{Outcome, OutcomeCallback};
+use quoris_types::RaftId;
 use send_wrapper::SendWrapper;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -97,7 +99,7 @@ impl Gateway {
     /// Returns the shard's leader if it is another node.
     fn other_leader(&self) -> Option<RaftId> {
         let leader = self.shard.status().raft_state.leader;
-        leader.filter(|leader| *leader != self.cluster().raft_id())
+        leader.filter(|leader| *leader != self.cluster().view.raft_id())
     }
 
     /// Whether a recently active client has sent nothing since `started_ms`, and so has not been

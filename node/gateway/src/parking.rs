@@ -226,7 +226,7 @@ async fn commit_current_time(gateway: Rc<Gateway>) {
             gateway.parked.is_committing_time.set(false);
             return;
         }
-        let commit_timeout = gateway.cluster().timing().leaderless_timeout();
+        let commit_timeout = gateway.cluster().peers.timing().leaderless_timeout();
         let is_committed =
             timeout(commit_timeout, gateway.shard.commit_current_time()).await == Ok(true);
         for session in waiting.iter().filter(|session| session.park_reason() == ParkReason::Expiry)

@@ -22,7 +22,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) async fn run(gateway: Rc<Gateway>) {
     // Proposals are numbered by increasing tags. `recent_tags` holds the newest tag at each of the
     // recent checks, oldest first, so its front is the newest proposal that has timed out.
-    let proposal_timeout = gateway.cluster().timing().leaderless_timeout();
+    let proposal_timeout = gateway.cluster().peers.timing().leaderless_timeout();
     let mut recent_tags = VecDeque::from(vec![
         0;
         (proposal_timeout.as_millis() / CHECK_INTERVAL.as_millis())
@@ -55,7 +55,7 @@ pub(crate) async fn run(gateway: Rc<Gateway>) {
 async fn has_quorum(gateway: &Gateway) -> bool {
     let group = gateway.shard.group();
     matches!(
-        timeout(gateway.cluster().timing().leaderless_timeout(), group.renew_lease()).await,
+        timeout(gateway.cluster().peers.timing().leaderless_timeout(), group.renew_lease()).await,
         Ok(Ok(()))
     )
 }

@@ -4,8 +4,8 @@
 //! [`quoris_cluster`].
 
 use quoris_cluster::{Cluster, Route};
-use quoris_consensus::RaftId;
 use quoris_engine::{Slot, SlotSet};
+use quoris_types::RaftId;
 
 /// Routing queries against the topology.
 pub trait Routes {
@@ -30,7 +30,7 @@ pub trait Routes {
 
 impl Routes for Cluster {
     fn is_single_shard(&self) -> bool {
-        self.is_single_shard()
+        self.view.is_single_shard()
     }
 
     fn owns(&self, slot: Slot) -> bool {
@@ -42,6 +42,6 @@ impl Routes for Cluster {
     }
 
     fn client_address(&self, node: RaftId, tls: bool) -> Option<(String, u16)> {
-        self.client_address(node, tls)
+        self.view.client_address(node, tls)
     }
 }

@@ -2,9 +2,11 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use quoris_bus::{Encryption, Timing};
 use quoris_cluster::{ClusterOptions, LocalAddress};
 use quoris_config::{self as config, AppendFsync, BusEncryption, Config};
-use quoris_consensus::{ArchiveOptions, CompactionLimits, Durability, Encryption, Timing};
+use quoris_consensus::{ArchiveOptions, CompactionLimits};
+use quoris_env::Durability;
 use quoris_topology::EndpointType;
 
 use crate::connection::Ports;

@@ -9,9 +9,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quoris_consensus::{GroupHandle, Offload};
-use quoris_env::Exit;
+use quoris_consensus::GroupHandle;
 use quoris_env::event_log::Event;
+use quoris_env::{Exit, Offload};
 use quoris_storage::{Disk, Meta, disk};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -29,7 +29,7 @@ pub(crate) struct Storage {
 
 /// Watches both groups until one of them fails.
 pub(crate) async fn run(gateway: Rc<Gateway>) {
-    let topology = gateway.cluster().topology_group().expect("the group has started");
+    let topology = gateway.cluster().groups.topology_group().expect("the group has started");
     let shard = gateway.shard.group();
     let topology_out_of_space = async {
         wait_for_fault(&topology).await;
@@ -50,7 +50,7 @@ pub(crate) async fn run(gateway: Rc<Gateway>) {
     tracing::error!("the disk is full; this node resumes when space is freed");
     let full_since = Instant::now();
     // Without a quorum the transfer cannot succeed, and must not delay the resumption.
-    let _ = timeout(TRANSFER_TIMEOUT, gateway.cluster().transfer_all_leadership()).await;
+    let _ = timeout(TRANSFER_TIMEOUT, gateway.cluster().drain.transfer_all_leadership()).await;
     loop {
         sleep(SPACE_POLL_INTERVAL).await;
         if !is_disk_full(&gateway).await && gateway.storage.meta.resume().is_ok() {

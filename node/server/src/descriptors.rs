@@ -4,8 +4,9 @@
 //! for files is also enforced directly, by [`Tcp::reserve_descriptors_from`]: connections of any
 //! kind cannot keep a node from opening its next segment.
 
+use quoris_bus::UNAUTHENTICATED_MAX;
 use quoris_config::Config;
-use quoris_consensus::{Tcp, UNAUTHENTICATED_MAX};
+use quoris_env::Tcp;
 use quoris_gateway::process::UNAUTHENTICATED_RESERVE;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 

@@ -10,18 +10,16 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use quoris_bus::{Admission, Bus, BusTls, Peers, Secret};
 use quoris_cluster::{
     Addresses, BootstrapConfig, BusListeners, Cluster, ClusterAdmin, ClusterOptions, Identity,
 };
 use quoris_config::Config;
 use quoris_consensus as consensus;
-use quoris_consensus::{
-    Admission, Bus, BusTls, GroupError, GroupHandle, GroupOptions, LogKind, Peers, RngScope,
-    Secret, StallWatchdog, ThreadSpawner, Transport,
-};
+use quoris_consensus::{GroupError, GroupHandle, GroupOptions, LogKind, RngScope, StallWatchdog};
 use quoris_engine::Seeds;
 use quoris_env::event_log::Event;
-use quoris_env::{Env, Exit, StopHandle};
+use quoris_env::{Env, Exit, StopHandle, ThreadSpawner, Transport};
 use quoris_gateway::settings::{
     archive_options, bind_addresses, bus_encryption, cluster_bus_port, cluster_options,
     compaction_limits, durability, raft_timing,
@@ -52,7 +50,7 @@ impl Node {
     /// Returns a [`StartError`] if the configuration is invalid, a port cannot be bound, or the
     /// stored data cannot be loaded.
     pub async fn start<T: Transport>(config: Config, env: &Env<T>) -> Result<Node, StartError> {
-        Self::start_with_bus_limit(config, env, consensus::UNAUTHENTICATED_MAX).await
+        Self::start_with_bus_limit(config, env, quoris_bus::UNAUTHENTICATED_MAX).await
     }
 
     /// Like [`Node::start`], with a limit on unauthenticated connections to the cluster bus.
@@ -72,11 +70,11 @@ impl Node {
         let options = cluster_options(&config, ports);
         let stop = StopHandle::default();
         let (cluster, peers) = load_cluster(&config, options, stop.clone(), env)?;
-        if let Some(address) = cluster.find_running_original().await {
+        if let Some(address) = cluster.gossip.find_running_original().await {
             return Err(StartError::Cloned { dir: config.dir().to_owned(), address });
         }
         // The persistent record of the node's cluster, its shard and the bus secret.
-        let bootstrap_config = cluster.bootstrap_config();
+        let bootstrap_config = cluster.view.bootstrap_config();
         let identity = Identity::load(bootstrap_config, &*env.meta, &*env.entropy)?;
         let (bus_port, timing) = (cluster_bus_port(&config, ports), raft_timing(&config));
 
@@ -106,7 +104,7 @@ impl Node {
             stop,
         };
         let gateway = Gateway::new(gateway_parts, env)?;
-        if !cluster.is_single_node() {
+        if !cluster.view.is_single_node() {
             // The shard's replicated settings override the node's configuration.
             shard.sync_settings();
         }
@@ -121,7 +119,7 @@ impl Node {
             syncers: Arc::clone(&env.syncers),
             offload: env.offload,
             peers,
-            registry: cluster.registry(),
+            registry: cluster.membership.registry(),
             clock: consensus::NodeClock::new(Rc::clone(&env.clock)),
             scope: RngScope::new(env.entropy.next_u64()),
             watchdog,
@@ -190,15 +188,17 @@ impl Node {
         // The sender lives as long as the node.
         let exit = stopped.wait_for(Option::is_some).await.map_or(None, |exit| *exit);
         let exit = exit.unwrap_or(Exit::Shutdown);
-        let timing = self.gateway.cluster().timing();
+        let timing = self.gateway.cluster().peers.timing();
         if exit == Exit::Shutdown {
             self.gateway.finish_archive().await;
             // The node stops even if the leadership transfer fails.
             let cluster = self.gateway.cluster();
-            let _ =
-                tokio::time::timeout(timing.handover_timeout(), cluster.transfer_all_leadership())
-                    .await;
-            cluster.announce_successor().await;
+            let _ = tokio::time::timeout(
+                timing.handover_timeout(),
+                cluster.drain.transfer_all_leadership(),
+            )
+            .await;
+            cluster.leaders.announce_successor().await;
         }
         if exit != Exit::Failed {
             self.gateway.drain().await;
@@ -219,9 +219,9 @@ impl Node {
 /// Returns the configured settings that the shard proposes once it has a leader.
 fn pending_settings(config: &Config, cluster: &Cluster) -> PendingSettings {
     let settings =
-        PendingSettings::new(|name| config.explicit_value(name), cluster.is_single_shard());
+        PendingSettings::new(|name| config.explicit_value(name), cluster.view.is_single_shard());
     // A standalone node discards the data of a full sync from Redis that a crash interrupted.
-    if cluster.is_single_node() { settings.discarding_incomplete_sync() } else { settings }
+    if cluster.view.is_single_node() { settings.discarding_incomplete_sync() } else { settings }
 }
 
 /// Warns about each saved copy of acknowledged writes that the shard lost. The warning repeats at
@@ -336,8 +336,8 @@ async fn start_shard(
 /// from any of them works if the local log reaches back to it.
 fn recovery_instructions(gateway: &Gateway, dir: &Path) -> String {
     let cluster = gateway.cluster();
-    let (topology, node_id) = (cluster.topology(), cluster.bootstrap_config().node_id());
-    let members = topology.shard(cluster.bootstrap_config().shard().id).map(|shard| &shard.members);
+    let (topology, node_id) = (cluster.view.topology(), cluster.view.local_id());
+    let members = topology.shard(cluster.view.shard_id()).map(|shard| &shard.members);
     let peer_ids = members.into_iter().flatten().filter(|member| **member != node_id);
     let peer_addresses =
         peer_ids.filter_map(|member| topology.node(*member).map(quoris_topology::Node::address));
@@ -356,11 +356,12 @@ fn recovery_instructions(gateway: &Gateway, dir: &Path) -> String {
 
 fn group_options(gateway: &Gateway, log_options: LogOptions) -> GroupOptions {
     let (config, cluster) = (gateway.config.borrow(), gateway.cluster());
-    let topology = cluster.topology();
-    let shard = topology.shard(cluster.bootstrap_config().shard().id);
+    let topology = cluster.view.topology();
+    let shard = topology.shard(cluster.view.shard_id());
     GroupOptions {
         data_dir: config.dir().to_owned(),
-        has_replicas: shard.is_some_and(|shard| shard.members.len() > 1) || cluster.is_removed(),
+        has_replicas: shard.is_some_and(|shard| shard.members.len() > 1)
+            || cluster.membership.is_removed(),
         group: gateway.identity.shard_group(),
         cluster_id: gateway.identity.cluster_id.clone(),
         raft_id: gateway.identity.raft_id(),

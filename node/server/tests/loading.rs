@@ -4,8 +4,7 @@ use std::io;
 use std::path::Path;
 use std::sync::{Arc, Condvar, Mutex};
 
-use quoris_consensus::Offload;
-use quoris_env::Exit;
+use quoris_env::{Exit, Offload};
 use quoris_storage::{Disk, DiskFile, DiskLock, OpenMode};
 
 use crate::support::{Client, free_port, run_local, start_node, test_env};

@@ -132,10 +132,10 @@ impl Shard {
     /// # Errors
     /// `-OOM` if a node could not hold the resulting topology with its log.
     pub fn admit_topology_change(&self, bytes: usize, decoded_bytes: u64) -> quoris_engine::Result {
-        let total = self.cluster().topology().snapshot().len() + bytes;
+        let total = self.cluster().view.topology().snapshot().len() + bytes;
         let needed = total as u64 * TOPOLOGY_AMPLIFICATION + decoded_bytes;
         self.eviction.headroom.invalidate();
-        let free = self.headroom().min(self.cluster().peer_free_memory_min());
+        let free = self.headroom().min(self.cluster().memory.peer_free_memory_min());
         if needed <= free.max(SMALL_TOPOLOGY_BYTES * TOPOLOGY_AMPLIFICATION) {
             Ok(())
         } else {
@@ -298,8 +298,8 @@ impl Shard {
     #[cold]
     pub(crate) fn measure_headroom(&self) -> u64 {
         let (headroom, memory) = (&self.eviction.headroom, self.frontend().process_memory());
-        self.cluster().set_memory(memory);
-        let voters = self.cluster().voter_memory(memory.used_bytes);
+        self.cluster().memory.set_memory(memory);
+        let voters = self.cluster().memory.voter_memory(memory.used_bytes);
         let bytes = memory.free_bytes().min(voters.free_bytes);
         headroom.is_limited_by_voter.set(memory.free_bytes() - bytes > memory.capacity_bytes / 8);
         let capacity = memory.capacity_bytes.min(voters.capacity_bytes);

@@ -7,10 +7,11 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
 
-use quoris_consensus::Offload;
+use quoris_env::Offload;
 
 /// Capacity of the queue. When it is full, the node thread frees values itself, so that memory
 /// cannot grow without bound.

@@ -333,7 +333,7 @@ impl Shard {
         self.pending_settings.is_empty()
             && !self.verifier.has_diverged()
             && !self.engine.is_invalid()
-            && self.cluster.membership_error().is_none()
+            && self.cluster.membership.membership_error().is_none()
     }
 
     /// Bytes of the log that are in memory.
@@ -373,7 +373,7 @@ impl Shard {
             let logged = engine.last_stamp().engine_version;
             self.logged_version.set(self.logged_version.get().max(logged));
         }
-        self.cluster.engine_version().max(self.logged_version.get())
+        self.cluster.versions.engine_version().max(self.logged_version.get())
     }
 
     /// Reports that the proposal with `tag` was rejected or that its outcome is unknown.

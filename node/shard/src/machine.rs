@@ -80,7 +80,7 @@ impl StateMachine for ShardMachine {
 
     fn apply(&mut self, entry: Committed<'_>) {
         let shard = self.shard();
-        let max_supported_version = shard.cluster().newest_version();
+        let max_supported_version = shard.cluster().versions.newest_version();
         if self.fatal_error.is_none() && entry.stamp.engine_version > max_supported_version {
             self.fatal_error = Some(upgrade_required(entry.position, "behavior"));
         }

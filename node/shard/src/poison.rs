@@ -152,7 +152,7 @@ impl Shard {
             monitor.clear();
         }
         if let Some(poison) = self.unskipped_poison() {
-            self.cluster.set_poison(Some(poison));
+            self.cluster.membership.set_poison(Some(poison));
         }
     }
 
@@ -177,10 +177,10 @@ impl Shard {
     /// The payload offsets of the commands that must be skipped in the entry at `position`.
     #[inline]
     pub(crate) fn skipped_offsets(&self, position: LogPosition) -> Vec<usize> {
-        let topology = self.cluster.topology();
+        let topology = self.cluster.view.topology();
         let skipped = topology.skipped_commands().iter().filter(|command| {
             (command.index, command.term) == (position.index, position.term)
-                && command.shard == self.cluster.bootstrap_config().shard().id
+                && command.shard == self.cluster.view.shard_id()
         });
         skipped.map(|command| command.offset).collect()
     }
@@ -189,7 +189,7 @@ impl Shard {
         let Marker { position, command } = self.apply_monitor.suspect.borrow().clone()?;
         let (offset, text) = command?;
         let LogPosition { term, index } = position;
-        let shard = self.cluster.bootstrap_config().shard().id;
+        let shard = self.cluster.view.shard_id();
         let is_skipped = self.skipped_offsets(position).contains(&offset);
         (!is_skipped).then_some(PoisonCommand { shard, index, term, offset, text })
     }
@@ -197,11 +197,11 @@ impl Shard {
 
 /// Ends safe mode once the topology skips the command.
 pub(crate) async fn run(shard: Rc<Shard>) {
-    let mut changes = shard.cluster.changes();
+    let mut changes = shard.cluster.view.changes();
     let is_skipped = |(): &()| shard.unskipped_poison().is_none();
-    if shard.cluster.is_in_safe_mode() && changes.wait_for(is_skipped).await.is_ok() {
+    if shard.cluster.membership.is_in_safe_mode() && changes.wait_for(is_skipped).await.is_ok() {
         tracing::warn!("leaving safe mode; the command is skipped");
-        shard.cluster.set_poison(None);
+        shard.cluster.membership.set_poison(None);
         shard.apply_monitor.waker.take().into_iter().for_each(Waker::wake);
     }
 }

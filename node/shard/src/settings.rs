@@ -132,7 +132,7 @@ pub(crate) async fn run(shard: Rc<Shard>) {
         pending.replicate(|| group.is_leader(), renew_lease, propose).await;
         if shard.group().is_leader() {
             shard.frontend().retry_parked();
-        } else if !shard.cluster().is_single_node() {
+        } else if !shard.cluster().view.is_single_node() {
             // Revert local changes that were never committed.
             sync_config(&shard);
         }

@@ -186,7 +186,7 @@ impl Shard {
             } else if confirmed_tag == Some(reservation.tag) || group.can_read(Instant::now()) {
                 return (reservation, term);
             } else {
-                let limit = self.cluster.timing().leaderless_timeout();
+                let limit = self.cluster.peers.timing().leaderless_timeout();
                 match timeout(limit, group.renew_lease()).await {
                     Ok(Ok(())) => confirmed_tag = Some(reservation.tag),
                     _ => self.reject_reservation(),
@@ -270,7 +270,9 @@ pub(crate) async fn reload_on_request(shard: Rc<Shard>) {
     shard.speculation.reload_requested.notified().await;
     let cluster = shard.cluster();
     // The node restarts even if the leadership transfer fails.
-    let _ = timeout(cluster.timing().handover_timeout(), cluster.transfer_all_leadership()).await;
-    cluster.announce_successor().await;
+    let _ =
+        timeout(cluster.peers.timing().handover_timeout(), cluster.drain.transfer_all_leadership())
+            .await;
+    cluster.leaders.announce_successor().await;
     shard.stop.request(Exit::Restart);
 }

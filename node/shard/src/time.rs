@@ -200,8 +200,8 @@ pub(crate) async fn run(shard: Rc<Shard>) {
             tracing::warn!(ahead_ms, "shard time is ahead of the clock; see CLUSTER RESETTIME");
         }
         (was_skewed, was_ahead) = (is_skewed, is_ahead);
-        let may_lead = |node| !skew.is_outlier(node) && cluster.may_lead(node);
-        if skew.is_outlier(cluster.bootstrap_config().node_id().raft_id())
+        let may_lead = |node| !skew.is_outlier(node) && cluster.drain.may_lead(node);
+        if skew.is_outlier(cluster.view.local_id().raft_id())
             && let Err(error) = group.transfer_to_best_voter(may_lead).await
         {
             tracing::debug!(%error, "failed to transfer leadership away from a skewed clock");

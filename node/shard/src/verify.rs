@@ -24,9 +24,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quoris_backoff::Backoff;
 use quoris_cluster::DigestComparison;
-use quoris_consensus::{Backoff, GroupHandle, LogPosition, RaftId};
+use quoris_consensus::{GroupHandle, LogPosition};
 use quoris_env::Exit;
+use quoris_types::RaftId;
 use tokio::sync::Notify;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep};
@@ -165,7 +167,7 @@ fn step_digest(shard: &Shard, index: u64, buffer: &mut Vec<u8>) {
     });
     if let Some(digest) = digest {
         shard.verifier.digest_index.set(None);
-        shard.cluster().report_digest(index, digest);
+        shard.cluster().digests.report_digest(index, digest);
         tracing::info!(index, digest = %format_args!("{digest:032x}"), "computed state digest");
     }
 }
@@ -178,13 +180,13 @@ pub(crate) async fn run(shard: Rc<Shard>) {
     let mut is_unconfirmed = false;
     loop {
         sleep(COMPARE_INTERVAL).await;
-        let comparison = shard.cluster().compare_digests();
+        let comparison = shard.cluster().digests.compare_digests();
         if (&comparison.diverged, &comparison.undecided)
             != (&previous.diverged, &previous.undecided)
         {
             report_divergence(&shard, &comparison);
         }
-        if comparison.diverged.contains(&shard.cluster().raft_id()) {
+        if comparison.diverged.contains(&shard.cluster().view.raft_id()) {
             rebuild(&shard, &comparison).await;
             return;
         }
@@ -212,13 +214,13 @@ fn report_divergence(shard: &Shard, comparison: &DigestComparison) {
     let DigestComparison { index, diverged, undecided, .. } = comparison;
     let cluster = shard.cluster();
     if !(diverged.is_empty() && undecided.is_empty()) {
-        cluster.record_divergence(comparison);
+        cluster.digests.record_divergence(comparison);
     }
     if !diverged.is_empty() {
-        let diverged = cluster.format_node_ids(diverged);
+        let diverged = cluster.view.format_node_ids(diverged);
         tracing::error!(index, nodes = %diverged, "replica state differs from the shard's majority; it will be rebuilt automatically");
     } else if !undecided.is_empty() {
-        let undecided = cluster.format_node_ids(undecided);
+        let undecided = cluster.view.format_node_ids(undecided);
         tracing::error!(index, nodes = %undecided, "replica states differ and no majority agrees");
     }
 }
@@ -229,8 +231,8 @@ async fn rebuild(shard: &Rc<Shard>, comparison: &DigestComparison) {
     shard.frontend().retry_parked();
     let group = shard.group();
     tokio::select! {
-        () = avoid_leadership(&group, &comparison.matching, shard.cluster().retry_backoff()) => {}
-        () = fetch_snapshot(&group, &comparison.matching, shard.cluster().background_backoff()) => {}
+        () = avoid_leadership(&group, &comparison.matching, shard.cluster().peers.retry_backoff()) => {}
+        () = fetch_snapshot(&group, &comparison.matching, shard.cluster().peers.background_backoff()) => {}
     }
     tracing::warn!("restarting from the snapshot of another replica");
     shard.stop.request(Exit::Restart);

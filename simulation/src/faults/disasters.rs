@@ -134,7 +134,7 @@ impl Fault for Poison {
 
 /// Starts a recovery if a node is in safe mode, as `cluster-cli doctor` advises.
 pub fn recover_from_safe_mode(harness: &mut Harness) {
-    let is_in_safe_mode = |(_, node): (_, Rc<Gateway>)| node.cluster().is_in_safe_mode();
+    let is_in_safe_mode = |(_, node): (_, Rc<Gateway>)| node.cluster().membership.is_in_safe_mode();
     if !harness.is_recovering.get() && harness.nodes.members().any(is_in_safe_mode) {
         start_recovery(harness, None, harness.sim.elapsed().as_millis() as u64);
     }
@@ -177,7 +177,7 @@ fn start_recovery(harness: &mut Harness, backup: Option<Vec<SavedKey>>, seed: u6
     let survivors = (0..machines.len()).filter(|node| {
         let machine = &machines[*node];
         !machine.is_lost.get()
-            && machine.running_gateway().is_none_or(|it| !it.cluster().is_removed())
+            && machine.running_gateway().is_none_or(|it| !it.cluster().membership.is_removed())
     });
     let survivors: Vec<usize> = survivors.collect();
     let (is_recovering, trace) = (Rc::clone(&harness.is_recovering), harness.trace.clone());
@@ -208,7 +208,7 @@ fn majority_of(nodes: &Nodes, shard: &str) -> Vec<usize> {
     };
     // So does a follower that has matched its whole log. It is preferred, as the harder case.
     let complete = |node: usize| {
-        let id = members.iter().find(|(index, _)| *index == node)?.1.cluster().raft_id();
+        let id = members.iter().find(|(index, _)| *index == node)?.1.cluster().view.raft_id();
         leader.replicated.get(&id)?.filter(|matched| Some(matched.index) == leader.last_index)
     };
     let survivor = statuses.iter().find(|(node, _)| complete(*node).is_some());

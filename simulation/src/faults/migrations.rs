@@ -127,7 +127,8 @@ impl Fault for InterruptCutover {
 }
 
 fn has_sealed_slots(node: &Gateway) -> bool {
-    let (topology, engine) = (node.cluster().topology(), node.shard.engine.borrow_uncommitted());
+    let (topology, engine) =
+        (node.cluster().view.topology(), node.shard.engine.borrow_uncommitted());
     let mut first_slots = topology.migrations().iter().filter_map(|job| job.slots().next());
     first_slots.any(|slot| engine.keyspace().slots().state(slot) == SlotState::Sealed)
 }

@@ -31,7 +31,10 @@ pub fn rotate(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
 
 impl Fault for RotateSecret {
     fn begin(&self, harness: &mut Harness) {
-        let versions = harness.nodes.members().map(|(_, node)| node.cluster().secret_versions().1);
+        let versions = harness
+            .nodes
+            .members()
+            .map(|(_, node)| node.cluster().view.bootstrap_config().secret_versions().1);
         let versions: Vec<_> = versions.collect();
         if versions.len() < self.node_count {
             return;

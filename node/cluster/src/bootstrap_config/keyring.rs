@@ -18,13 +18,12 @@
 
 use std::collections::BTreeMap;
 
-use quoris_consensus as consensus;
+use quoris_bus::BusTls;
 use quoris_storage::{DataDir, Meta, MetaError};
 use quoris_topology::{Plan, Secret};
 use serde::{Deserialize, Serialize};
 
-use super::BootstrapConfigError;
-use crate::Cluster;
+use super::{BootstrapConfig, BootstrapConfigError};
 
 const KEYRING_KEY: &[u8] = b"node/keyring";
 
@@ -70,7 +69,7 @@ impl Keyring {
     pub(super) fn load(
         meta: &dyn Meta,
         data: &DataDir,
-        initial: &consensus::Secret,
+        initial: &quoris_bus::Secret,
         is_from_file: bool,
     ) -> Result<Self, BootstrapConfigError> {
         let initial = Secret(initial.reveal().to_owned());
@@ -95,7 +94,7 @@ impl Keyring {
     pub(super) fn reset(
         meta: &dyn Meta,
         plan: &Plan,
-        configured: Option<&consensus::Secret>,
+        configured: Option<&quoris_bus::Secret>,
     ) -> Result<(), MetaError> {
         match (&plan.secret, configured) {
             (Some(secret), Some(file)) if plan.invitee.is_some() && secret.0 != file.reveal() => {
@@ -106,10 +105,10 @@ impl Keyring {
     }
 
     /// The accepted secrets without duplicates, starting with the presented one.
-    pub(super) fn secrets(&self) -> Vec<consensus::Secret> {
+    pub(super) fn secrets(&self) -> Vec<quoris_bus::Secret> {
         let mut secrets = Vec::new();
         for secret in [&self.accepted[&self.presented]].into_iter().chain(self.accepted.values()) {
-            let secret = consensus::Secret::new(&*secret.0).expect("the secret was validated");
+            let secret = quoris_bus::Secret::new(&*secret.0).expect("the secret was validated");
             if !secrets.contains(&secret) {
                 secrets.push(secret);
             }
@@ -119,7 +118,7 @@ impl Keyring {
 
     fn is_valid(&self) -> bool {
         self.accepted.contains_key(&self.presented)
-            && self.accepted.values().all(|secret| consensus::Secret::new(&*secret.0).is_some())
+            && self.accepted.values().all(|secret| quoris_bus::Secret::new(&*secret.0).is_some())
     }
 
     fn encode(&self) -> Vec<u8> {
@@ -152,10 +151,10 @@ impl Keyring {
     }
 }
 
-impl Cluster {
+impl BootstrapConfig {
     /// The version of the presented secret, and the accepted versions in ascending order.
     pub fn secret_versions(&self) -> (u64, Vec<u64>) {
-        let keyring = self.bootstrap_config.keyring.borrow();
+        let keyring = self.keyring.borrow();
         (keyring.presented, keyring.accepted.keys().copied().collect())
     }
 
@@ -163,12 +162,18 @@ impl Cluster {
     ///
     /// # Errors
     /// See [`RotationError`]. The secrets in use are unchanged.
-    pub fn rotate_secret(&self, version: u64, step: RotationStep) -> Result<(), RotationError> {
-        let mut keyring = self.bootstrap_config.keyring.borrow().clone();
+    pub(crate) fn rotate_secret(
+        &self,
+        version: u64,
+        step: RotationStep,
+        meta: &dyn Meta,
+        tls: &BusTls,
+    ) -> Result<(), RotationError> {
+        let mut keyring = self.keyring.borrow().clone();
         keyring.apply(version, step)?;
-        self.meta.put_durable(KEYRING_KEY, &keyring.encode())?;
-        self.peers.tls().set_secrets(&keyring.secrets());
-        self.bootstrap_config.keyring.replace(keyring);
+        meta.put_durable(KEYRING_KEY, &keyring.encode())?;
+        tls.set_secrets(&keyring.secrets());
+        self.keyring.replace(keyring);
         let (presented, accepted) = self.secret_versions();
         tracing::info!(presented, ?accepted, "changed the versions of the cluster secret");
         Ok(())

@@ -41,7 +41,7 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::sync::Arc;
 
-use quoris_consensus::{GroupId, RaftId, Secret};
+use quoris_bus::Secret;
 use quoris_env::Entropy;
 use quoris_storage::{
     DataDir, Disk, IdentityError, Meta, MetaError, read_file, replace_private_file,
@@ -49,6 +49,7 @@ use quoris_storage::{
 use quoris_topology::{
     Address, ClusterId, NodeId, Plan, PlanError, PlannedShard, ShardId, Topology,
 };
+use quoris_types::{GroupId, RaftId};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use quoris_storage::{Disk, SnapshotMeta, SnapshotWriter, Snapshots};
 
-use super::{GroupOptions, LogKind};
 use crate::codec;
+use crate::options::{GroupOptions, LogKind};
 use crate::types::{LogId, Membership, StoredMembership};
 
 impl GroupOptions {

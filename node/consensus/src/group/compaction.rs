@@ -12,37 +12,19 @@ use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::sync::{mpsc, watch};
 
-use super::options::LogStore;
-use super::{GroupOptions, LogKind};
 use crate::archiver::{ArchiveHandle, Archiver};
-use crate::env::GroupEnv;
-use crate::log::SegmentStore;
+use crate::group::GroupEnv;
+use crate::log::{LogStore, SegmentStore};
 use crate::log_size::CompactionTask;
-use crate::types::{Raft, TypeConfig};
+use crate::machine_adapter::Raft;
+use crate::network::ReplicationCutoff;
+use crate::options::{GroupOptions, LogKind};
+use crate::types::TypeConfig;
 
 type Metrics = openraft::RaftMetrics<TypeConfig>;
 
 /// How long to wait for a purge after slow followers have been cut off.
 const PURGE_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The index below which replication streams are aborted, so that the log can be purged. Cheap to
-/// clone.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct ReplicationCutoff(watch::Sender<u64>);
-
-impl ReplicationCutoff {
-    /// Completes once `next_index` is below the cutoff, whether or not the follower still responds.
-    /// Never completes for `None`.
-    pub(crate) async fn wait_until_cut_off(&self, next_index: Option<u64>) {
-        let Some(index) = next_index else { return std::future::pending().await };
-        // `self` keeps the sender alive.
-        let _ = self.0.subscribe().wait_for(|cutoff| index < *cutoff).await;
-    }
-
-    fn set(&self, cutoff: u64) {
-        self.0.send_replace(cutoff);
-    }
-}
 
 /// Holds back purges until the entries are archived.
 pub(super) struct ArchiveHold {

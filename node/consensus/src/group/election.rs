@@ -7,12 +7,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use quoris_types::RaftId;
 use tokio::sync::watch;
 
-use super::status::{RaftState, Role};
 use crate::election_gate::ElectionGate;
 use crate::log::VoteStore;
-use crate::types::{Raft, RaftId, Vote};
+use crate::machine_adapter::Raft;
+use crate::raft_state::{RaftState, Role};
+use crate::types::Vote;
 
 /// Whether a node with this stored `vote` may have granted a lease to another node. A node without
 /// a vote has never acknowledged a leader. A sole voter has no other leader, unless its last vote

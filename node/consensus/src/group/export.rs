@@ -5,7 +5,8 @@ use std::io;
 use bytes::Bytes;
 use quoris_storage::{SnapshotError, SnapshotFile, Snapshots};
 
-use super::{GroupError, GroupHandle, stopped_error};
+use super::{GroupHandle, stopped_error};
+use crate::error::GroupError;
 use crate::snapshot_store::{SnapshotData, SnapshotSink, SnapshotStore};
 use crate::types::{LogId, SnapshotMeta};
 

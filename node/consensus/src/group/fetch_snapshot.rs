@@ -6,14 +6,14 @@
 
 use std::io;
 
+use quoris_bus::{Peers, TrafficClass};
 use quoris_proto::raft as wire;
 use quoris_proto::raft::snapshot_chunk::Part;
+use quoris_types::RaftId;
 use tonic::Status;
 
 use super::GroupHandle;
-use crate::bus::SnapshotReceiver;
-use crate::network::peers::{Peers, TrafficClass};
-use crate::types::RaftId;
+use crate::service::SnapshotReceiver;
 
 /// The resources needed to fetch a snapshot.
 pub(super) struct SnapshotFetcher {

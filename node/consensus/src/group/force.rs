@@ -12,9 +12,11 @@ use std::collections::BTreeSet;
 
 use openraft::EntryPayload;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use quoris_types::RaftId;
 
-use super::{GroupError, GroupHandle, stopped_error};
-use crate::types::{Entry, LogId, LogPosition, Membership, RaftId, Vote};
+use super::{GroupHandle, stopped_error};
+use crate::error::GroupError;
+use crate::types::{Entry, LogId, LogPosition, Membership, Vote};
 
 /// The leader of a forced term. No node has this ID.
 const NO_LEADER: RaftId = 0;

@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver as _;
+use quoris_types::RaftId;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::GroupHandle;
-use crate::types::RaftId;
 
 /// How often a probe checks the members' match indexes.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);

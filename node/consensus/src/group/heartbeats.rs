@@ -3,13 +3,13 @@
 //! openraft's heartbeat interval is fixed when the group starts. Without these, such voters would
 //! time out between two heartbeats, and the lease that they grant would keep lapsing.
 
+use quoris_bus::Timing;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::status::{RaftState, Role};
 use crate::lease::Lease;
-use crate::timing::Timing;
-use crate::types::Raft;
+use crate::machine_adapter::Raft;
+use crate::raft_state::{RaftState, Role};
 
 /// Sends heartbeats at the rate that the voter with the shortest timeout needs, until the group
 /// stops.

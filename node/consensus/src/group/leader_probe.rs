@@ -18,17 +18,17 @@
 
 use std::time::Duration;
 
+use quoris_bus::{Peers, Timing};
+use quoris_types::{GroupId, RaftId};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::options::GroupOptions;
-use super::status::{RaftState, Role};
-use crate::bus::LeaderContact;
 use crate::election_gate::ElectionGate;
-use crate::env::GroupEnv;
-use crate::network::peers::Peers;
-use crate::timing::Timing;
-use crate::types::{GroupId, Raft, RaftId};
+use crate::group::GroupEnv;
+use crate::machine_adapter::Raft;
+use crate::options::GroupOptions;
+use crate::raft_state::{RaftState, Role};
+use crate::service::LeaderContact;
 
 /// The leader is probed after this many heartbeat intervals without contact.
 const MISSED_HEARTBEATS: f64 = 2.4;

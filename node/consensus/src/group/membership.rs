@@ -31,10 +31,12 @@ use std::fmt;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::{ChangeMembers, Instant as _};
+use quoris_types::RaftId;
 use tokio::time::Instant;
 
-use super::{GroupError, GroupHandle, RaftState};
-use crate::types::RaftId;
+use super::GroupHandle;
+use crate::error::GroupError;
+use crate::raft_state::RaftState;
 
 /// A member with at most this replication lag counts as caught up.
 const LAG_BYTES_MAX: u64 = 8 << 20;

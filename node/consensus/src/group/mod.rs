@@ -1,8 +1,9 @@
 //! [`GroupHandle`], the server's interface to one Raft group: a shard or the topology group.
 
 mod bootstrap;
-pub(crate) mod compaction;
+mod compaction;
 mod election;
+mod env;
 mod export;
 mod fetch_snapshot;
 mod force;
@@ -10,9 +11,9 @@ mod health;
 mod heartbeats;
 mod leader_probe;
 mod membership;
-mod options;
 mod proposer;
 mod stall_heartbeats;
+mod start;
 mod status;
 mod transfer;
 
@@ -25,67 +26,31 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{ClientWriteError, LinearizableReadError, RaftError};
 use openraft::raft::ClientWriteResponse;
 use openraft::{EmptyNode, ReadPolicy};
+use quoris_bus::Timing;
+use quoris_env::{Durability, Offload, SyncerFactory};
 use quoris_storage::Disk;
-use thiserror::Error;
+use quoris_types::{GroupId, RaftId};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
+pub use self::env::GroupEnv;
 pub use self::export::ExportWriter;
 pub use self::membership::{DesiredMembership, MembershipStep};
-pub(crate) use self::options::LogStore;
-pub use self::options::{GroupOptions, LogKind};
-pub use self::status::{GroupStatus, RaftState, Role};
+pub use self::status::GroupStatus;
 use crate::archiver::{ArchiveHandle, ArchiveStatus};
-use crate::bus::{LeaderContact, Registration};
 use crate::clock::{ClockSkew, FollowerClocks, NodeClock};
 use crate::election_gate::ElectionGate;
-use crate::env::{Offload, SyncerFactory};
+use crate::error::{GroupError, NotLeader};
 use crate::integrity::{Integrity, IntegrityEvent};
 use crate::lease::Lease;
+use crate::log::LogStore;
+use crate::machine_adapter::Raft;
+use crate::raft_state::RaftState;
 use crate::runtime::RngScope;
+use crate::service::{LeaderContact, Registration};
 use crate::snapshot_status::{SnapshotStatus, SnapshotTracker};
 use crate::timeline::EntryTimeline;
-use crate::timing::{Durability, Timing};
-use crate::types::{GroupId, LogPosition, Proposal, Raft, RaftId, TypeConfig};
-
-/// This node does not lead the group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("not the leader")]
-pub struct NotLeader {
-    /// The leader known to this node, if any. Never this node itself.
-    pub leader: Option<RaftId>,
-}
-
-/// Why a group could not be started or changed.
-#[derive(Debug, Error)]
-pub enum GroupError {
-    /// The operation requires leadership.
-    #[error(transparent)]
-    NotLeader(#[from] NotLeader),
-    /// The group rejected the operation for the given reason.
-    #[error("{0}")]
-    Refused(String),
-    /// The group's storage failed.
-    #[error("{operation}: {source}")]
-    Storage {
-        /// The failed operation, as a verb phrase.
-        operation: &'static str,
-        source: io::Error,
-    },
-    /// Entries are missing between the newest intact snapshot and the log.
-    #[error("{0}")]
-    Gap(String),
-    /// A part of the data directory is missing or outdated, and there is no replica to catch up
-    /// from.
-    #[error(
-        "state has been lost: {0}. This node has no replica: restore the directory from a backup, \
-         or, if some data is left, start with that after cluster-cli repair --accept-loss"
-    )]
-    LostState(String),
-    /// The group has stopped.
-    #[error("the group has stopped: {0}")]
-    Stopped(String),
-}
+use crate::types::{LogPosition, Proposal, TypeConfig};
 
 /// Handle to a running group. Cheap to clone.
 #[derive(Clone)]
@@ -241,7 +206,7 @@ impl GroupHandle {
     /// Whether the lease is valid, so that requests that arrived before this call may be answered
     /// from the applied state. `now` is a recent reading of the monotonic clock.
     pub fn can_read(&self, now: Instant) -> bool {
-        self.0.lease.is_valid(&self.0.raft, &self.0.clock, now)
+        self.0.lease.is_valid(|| self.0.raft.metrics(), &self.0.clock, now)
     }
 
     /// Compares this node's wall clock, which shows `own_ms`, with those of the other voters.

@@ -8,13 +8,15 @@ use std::time::Duration;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::raft::ClientWriteResult;
 use openraft::{Instant as _, LinearizerOption};
+use quoris_bus::Timing;
+use quoris_types::RaftId;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::GroupOptions;
+use crate::machine_adapter::Raft;
+use crate::options::GroupOptions;
 use crate::outcome::{CommittedTags, Outcome, OutcomeCallback, ProposalResponder};
-use crate::timing::Timing;
-use crate::types::{Batch, CommittedLeaderId, Proposal, Raft, RaftId, TypeConfig};
+use crate::types::{Batch, CommittedLeaderId, Proposal, TypeConfig};
 
 /// Processing a batch of this size can block a node thread for longer than the lease: the leader's
 /// before the proposal, and the followers' after it.

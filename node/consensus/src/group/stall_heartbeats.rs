@@ -3,10 +3,10 @@
 //! The watchdog is a thread that sends a leader's heartbeats while the node thread is stalled.
 
 use quoris_proto::raft as wire;
+use quoris_types::{GroupId, RaftId};
 
-use super::RaftState;
 use crate::lease::Lease;
-use crate::types::{GroupId, RaftId};
+use crate::raft_state::RaftState;
 use crate::watchdog::{Heartbeat, StallWatchdog};
 
 /// Configures the watchdog, if there is one, for one group.

@@ -18,10 +18,11 @@ use std::time::Duration;
 
 use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver as _;
+use quoris_types::RaftId;
 use tokio::time::{Instant, sleep};
 
-use super::{GroupError, GroupHandle, stopped_error};
-use crate::types::RaftId;
+use super::{GroupHandle, stopped_error};
+use crate::error::GroupError;
 
 /// Time for the target to catch up, in election timeouts. Clients are not blocked meanwhile.
 const CATCH_UP_ELECTION_TIMEOUTS: u32 = 12;

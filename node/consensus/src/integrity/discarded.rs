@@ -17,8 +17,7 @@ use std::path::PathBuf;
 use quoris_storage::{DiscardedEntries, LostWrites, Position, RecordKind};
 
 use super::{Integrity, IntegrityEvent};
-use crate::group::LogStore;
-use crate::log::SegmentStore;
+use crate::log::{LogStore, SegmentStore};
 use crate::snapshot_store::SnapshotData;
 
 const UNCONFIRMED_PREFIX: &str = "unconfirmed-";

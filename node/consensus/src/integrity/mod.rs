@@ -28,19 +28,22 @@ use std::time::Duration;
 
 use openraft::RaftMetrics;
 use openraft::async_runtime::watch::WatchReceiver as _;
+use quoris_env::Offload;
 use quoris_proto::raft as wire;
 use quoris_storage::{GroupWatermark, LostWrites, Meta, Position};
+use quoris_types::{GroupId, RaftId};
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 
 pub(crate) use self::startup::{StartupCheck, check_at_startup};
 use crate::codec;
 use crate::election_gate::ElectionGate;
-use crate::env::Offload;
 use crate::fault::GroupFault;
-use crate::group::{LogStore, RaftState, Role};
+use crate::log::LogStore;
+use crate::machine_adapter::Raft;
+use crate::raft_state::{RaftState, Role};
 use crate::snapshot_store::SnapshotStore;
-use crate::types::{GroupId, LogId, Raft, RaftId, TypeConfig, Vote};
+use crate::types::{LogId, TypeConfig, Vote, to_position};
 
 /// How often a changed watermark is synced. Bounds the watermark's lag after a power failure.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
@@ -338,10 +341,6 @@ impl LeaderViewSource {
             term_starts: starts.into_iter().map(to_wire).collect(),
         }
     }
-}
-
-pub(crate) fn to_position(id: LogId) -> Position {
-    Position { term: id.leader_id.term, index: id.index }
 }
 
 /// Where the metadata store keeps the sequence number of the last synced watermark.

@@ -7,10 +7,11 @@ use std::io;
 
 use quoris_storage::{GroupWatermark, Meta, Position, WatermarkContents};
 
-use super::{log_state_loss, sequence_key, sync_watermark, to_position};
-use crate::group::{GroupError, GroupOptions, LogStore};
-use crate::log::VoteStore;
-use crate::types::{LogId, Vote};
+use super::{log_state_loss, sequence_key, sync_watermark};
+use crate::error::GroupError;
+use crate::log::{LogStore, VoteStore};
+use crate::options::GroupOptions;
+use crate::types::{LogId, Vote, to_position};
 
 /// The outcome of [`check_at_startup`].
 pub(crate) struct StartupCheck {

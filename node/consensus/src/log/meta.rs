@@ -15,12 +15,12 @@ use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader};
 use prost::Message;
 use quoris_proto::raft as wire;
+use quoris_types::GroupId;
 
 use super::{AsyncMeta, LogBounds, VoteStore, clamp_range};
 use crate::codec::{self, MalformedMessage};
 use crate::fault::GroupFault;
-use crate::integrity::to_position;
-use crate::types::{Entry, GroupId, LogId, TypeConfig, Vote};
+use crate::types::{Entry, LogId, TypeConfig, Vote, to_position};
 
 /// A log store backed by the metadata store. Cheap to clone.
 #[derive(Clone)]

@@ -12,12 +12,46 @@ use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use quoris_env::Offload;
 use quoris_storage::Meta;
 
 pub(crate) use self::meta::MetaLogStore;
 pub(crate) use self::segments::SegmentStore;
 pub(crate) use self::vote::VoteStore;
-use crate::env::Offload;
+use crate::timeline::EntryTimeline;
+
+/// A group's log store.
+#[derive(Clone)]
+pub(crate) enum LogStore {
+    Segments(SegmentStore),
+    Meta(MetaLogStore),
+}
+
+impl LogStore {
+    /// The last purged index. Always `None` for the metadata store.
+    pub(crate) fn purged(&self) -> Option<u64> {
+        match self {
+            Self::Segments(store) => store.purged(),
+            Self::Meta(_) => None,
+        }
+    }
+
+    /// The entry timeline. Nothing is recorded for the metadata store.
+    pub(crate) fn timeline(&self) -> EntryTimeline {
+        match self {
+            Self::Segments(store) => store.timeline(),
+            Self::Meta(_) => EntryTimeline::default(),
+        }
+    }
+
+    /// Approximate size of the log after `index`. Always 0 for the metadata store.
+    pub(crate) fn bytes_after(&self, index: Option<u64>) -> u64 {
+        match self {
+            Self::Segments(store) => store.bytes_after(index),
+            Self::Meta(_) => 0,
+        }
+    }
+}
 
 /// The metadata store, with syncs offloaded from the node thread.
 #[derive(Clone)]

@@ -7,17 +7,18 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use futures::TryStreamExt;
-use openraft::StorageError;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::type_config::TypeConfigExt;
-use openraft::{EntryPayload, RaftLogReader};
+use openraft::{EntryPayload, RaftLogReader, StorageError};
+use quoris_env::Offload;
 use quoris_storage::{DiskMeta, GroupWatermark, Log, LogOptions, MemoryDisk, Snapshots, Syncer};
+use quoris_types::{GroupId, RaftId};
 use tokio::sync::mpsc;
 
 use super::{AsyncMeta, MetaLogStore, SegmentStore, VoteStore, clamp_range};
+use crate::Stamp;
 use crate::cache_retention::LogCacheRetention;
-use crate::env::Offload;
 use crate::fault::GroupFault;
 use crate::lease::Lease;
 use crate::log_size::{CompactionLimits, LogSizeTracker};
@@ -25,8 +26,7 @@ use crate::machine::{SnapshotProgress, StateMachine};
 use crate::machine_adapter::{MachineAdapter, SnapshotPacing, snapshot_backoff};
 use crate::outcome::CommittedTags;
 use crate::snapshot_store::{BufferLoader, SnapshotLoader, SnapshotStore};
-use crate::types::{Batch, Committed, Entry, GroupId, LogId, LogPosition, TypeConfig, Vote};
-use crate::{RaftId, Stamp};
+use crate::types::{Batch, Committed, Entry, LogId, LogPosition, TypeConfig, Vote};
 
 const ME: RaftId = 1;
 

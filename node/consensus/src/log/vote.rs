@@ -6,12 +6,13 @@ use std::time::Duration;
 use prost::Message;
 use quoris_proto::raft as wire;
 use quoris_storage::{GroupWatermark, SavedVote};
+use quoris_types::GroupId;
 
 use super::AsyncMeta;
 use crate::codec;
 use crate::fault::GroupFault;
 use crate::lease::Lease;
-use crate::types::{GroupId, Vote};
+use crate::types::Vote;
 
 /// Stores a group's vote and its *promise*: the longest lease that this node may have granted.
 #[derive(Clone)]

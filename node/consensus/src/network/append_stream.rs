@@ -14,19 +14,19 @@ use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
 use prost::Message;
+use quoris_bus::{Channel, Timing};
 use quoris_proto::raft as wire;
 use quoris_proto::raft::raft_client::RaftClient;
+use quoris_types::RaftId;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status, Streaming};
 
 use super::chunking;
-use super::link::Channel;
 use crate::clock::{ClockSample, FollowerClocks, NodeClock};
 use crate::codec::{self, MalformedMessage};
 use crate::lease::{Grant, Lease};
-use crate::timing::Timing;
-use crate::types::{RaftId, TypeConfig};
+use crate::types::TypeConfig;
 
 /// Maximum number of requests in flight.
 const WINDOW_REQUESTS: usize = 64;

@@ -1,14 +1,9 @@
-//! The client side of the cluster bus, including openraft's network implementation.
+//! openraft's network implementation, on top of the cluster bus.
 
-mod admin;
 mod append_stream;
 pub(crate) mod chunking;
-mod dial;
-mod link;
-mod migration;
+mod cutoff;
 mod pacer;
-pub(crate) mod peers;
-mod pubsub;
 pub(crate) mod snapshot;
 
 use std::future::{Future, poll_fn};
@@ -26,22 +21,23 @@ use openraft::raft::{
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{EmptyNode, OptionalSend, RaftNetworkFactory, RaftNetworkV2};
+use quoris_bus::{Peers, TrafficClass};
+use quoris_env::Offload;
 use quoris_proto::raft as wire;
+use quoris_types::{GroupId, RaftId};
 use tonic::Status;
 
 pub(crate) use self::append_stream::AckRecorder;
 use self::append_stream::AppendStream;
+pub(crate) use self::cutoff::ReplicationCutoff;
 use self::pacer::Pacer;
-use self::peers::{Peers, TrafficClass};
 use crate::codec;
-use crate::env::Offload;
-use crate::group::compaction::ReplicationCutoff;
 use crate::integrity::LeaderViewSource;
 use crate::lease::Lease;
 use crate::log::LogBounds;
 use crate::snapshot_store::SnapshotData;
 use crate::timeline::{EntryTimeline, Stage};
-use crate::types::{GroupId, RaftId, TypeConfig, Vote};
+use crate::types::{TypeConfig, Vote};
 
 pub(crate) type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotData>;
 type RpcError = RPCError<TypeConfig>;
@@ -58,7 +54,7 @@ pub(crate) struct NetworkFactory {
     pub(crate) acks: AckRecorder,
     /// Where snapshot files are read.
     pub(crate) offload: Offload,
-    /// See [`ReplicationLimits::message_bytes`](crate::ReplicationLimits::message_bytes).
+    /// See [`ReplicationLimits::message_bytes`](quoris_env::ReplicationLimits::message_bytes).
     pub(crate) message_bytes: usize,
     pub(crate) log_bounds: LogBounds,
     pub(crate) timeline: EntryTimeline,

@@ -4,12 +4,12 @@ use std::io;
 
 use bytes::Bytes;
 use futures::stream::{self, Stream, StreamExt as _};
+use quoris_env::Offload;
 use quoris_proto::raft as wire;
 use quoris_proto::raft::snapshot_chunk::Part;
 
 use super::Snapshot;
 use crate::codec;
-use crate::env::Offload;
 use crate::snapshot_store::SnapshotData;
 use crate::types::Vote;
 

@@ -14,15 +14,21 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::LocalBoxFuture;
+use quoris_bus::{
+    AddressBook, Admin, Admission, Announcement, Bus, BusTls, Encryption, Peers, ProposeError,
+    Secret, Timing,
+};
 use quoris_consensus::{
-    AddressBook, Admin, Admission, Announcement, ArchiveOptions, BufferLoader, Bus, BusTls, Clock,
-    Committed, CompactionLimits, Durability, Encryption, GroupEnv, GroupHandle, GroupId,
-    GroupOptions, LogKind, LogPosition, NodeClock, Offload, Outcome, Peers, Proposal, ProposeError,
-    RaftId, RaftState, Registry, ReplicationLimits, RngScope, Secret, SnapshotLoader,
-    SnapshotProgress, StallWatchdog, Stamp, StateMachine, Tcp, Timing, Transport, spawn_thread,
-    sync_inline, sync_on_threads,
+    ArchiveOptions, BufferLoader, Committed, CompactionLimits, GroupEnv, GroupHandle, GroupOptions,
+    LogKind, LogPosition, NodeClock, Outcome, Proposal, RaftState, Registry, RngScope,
+    SnapshotLoader, SnapshotProgress, StallWatchdog, Stamp, StateMachine,
+};
+use quoris_env::{
+    Clock, Durability, Offload, ReplicationLimits, Tcp, Transport, spawn_thread, sync_inline,
+    sync_on_threads,
 };
 use quoris_storage::{Compaction, Disk, DiskMeta, LogOptions, MemoryDisk, Meta, RealDisk};
+use quoris_types::{GroupId, RaftId};
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 use tokio::task::LocalSet;

@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use quoris_consensus::RaftId;
 use quoris_engine::{Args, CommandError};
+use quoris_types::RaftId;
 
 use super::{Batch, ItemKind};
 

@@ -281,7 +281,7 @@ fn set_password(cx: &NodeCx<'_>, change: Change) -> Outcome {
                 .with_rules(rules, gateway.rule_context())
                 .expect("every password is valid");
             // In a cluster, the current password may be known only to this node.
-            let is_single_node = gateway.cluster().is_single_node();
+            let is_single_node = gateway.cluster().view.is_single_node();
             let set = users::AclTable::from_entries(
                 Some(user).filter(|user| !(is_single_node && user.has_same_rules(&current_user))),
                 Vec::new(),
@@ -308,7 +308,7 @@ fn complete_change(gateway: &Gateway, change: &Change) {
         let mut options = cluster_options(&config, gateway.ports.get());
         if !change.includes("cluster-announce-bus-port") {
             // The bus does not follow a change of `port`.
-            options.address.bus_port = cluster.options().address.bus_port;
+            options.address.bus_port = cluster.view.options().address.bus_port;
         }
         cluster.configure(options);
     }
@@ -342,7 +342,7 @@ async fn rebind_listeners(gateway: &Rc<Gateway>, ports: Ports) -> Option<()> {
     gateway.ports.set(ports);
     let cluster = gateway.cluster();
     // The bus port does not change.
-    let bus_port = cluster.options().address.bus_port;
+    let bus_port = cluster.view.options().address.bus_port;
     let mut options = cluster_options(&config, ports);
     options.address.bus_port = bus_port;
     cluster.configure(options);
@@ -386,7 +386,9 @@ fn roll_back(gateway: &Gateway, change: &Change) {
 fn apply_bus_encryption(gateway: &Gateway, config: &Config) {
     let cluster = gateway.cluster();
     cluster
-        .set_bus_encryption(bus_encryption(config, cluster.bootstrap_config().is_bus_encrypted()));
+        .peers
+        .tls()
+        .set_encryption(bus_encryption(config, cluster.view.bootstrap_config().is_bus_encrypted()));
 }
 
 /// Applies the directives that components cache instead of reading them on use. If `reload_tls` is

@@ -212,7 +212,7 @@ fn start(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
         return Err(ALREADY_TRACKING);
     }
     let options = parse_start_options(&args)?;
-    if options.slots.is_some() && !gateway.cluster().options().is_enabled {
+    if options.slots.is_some() && !gateway.cluster().view.options().is_enabled {
         return Err(NO_CLUSTER);
     }
     let cpu = gateway.instruments.process().cpu();

@@ -77,7 +77,7 @@ fn replicaof(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Res
             Ok(())
         })));
     }
-    if !gateway.cluster().is_single_node() {
+    if !gateway.cluster().view.is_single_node() {
         return Err(node_error::REPLICAOF_IN_CLUSTER);
     }
     if !is_no_one {

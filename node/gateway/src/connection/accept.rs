@@ -6,8 +6,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures::future::{AbortHandle, Abortable};
-use quoris_consensus::Transport;
 use quoris_engine::CommandError;
+use quoris_env::Transport;
 use tokio::io::{AsyncWriteExt as _, DuplexStream};
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::Instant;

@@ -8,7 +8,7 @@ use std::rc::Rc;
 
 use futures::future::LocalBoxFuture;
 use quoris_config::Config;
-use quoris_consensus::Transport;
+use quoris_env::Transport;
 use tokio::task::JoinSet;
 
 use super::accept::listen;

@@ -300,7 +300,7 @@ impl Runner<'_> {
     pub(super) fn wait_timed_out(&self) -> bool {
         let since = self.session.leaderless_since.get().unwrap_or(self.now);
         self.session.leaderless_since.set(Some(since));
-        let timeout = self.gateway.cluster().timing().leaderless_timeout();
+        let timeout = self.gateway.cluster().peers.timing().leaderless_timeout();
         let timed_out = self.now.saturating_duration_since(since) > timeout;
         if timed_out {
             self.session.leaderless_since.set(None);

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
 use quoris_client::Connection;
-use quoris_consensus::Transport;
 use quoris_engine::{CommandError, MigratingKey, Result};
+use quoris_env::Transport;
 use quoris_resp::Reply;
 use tokio::time::timeout;
 

@@ -264,7 +264,7 @@ impl Gateway {
     }
 
     fn address_of(&self, node: u64) -> Option<String> {
-        let topology = self.cluster().topology();
+        let topology = self.cluster().view.topology();
         let node = topology.node_by_raft_id(node)?;
         Some(host_and_port(&node.host, node.client_port(false)))
     }

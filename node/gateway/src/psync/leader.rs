@@ -69,7 +69,7 @@ impl Gateway {
             (config.repl_backlog_ttl(), config.repl_ping_replica_period())
         };
         let is_due = |last: Option<Instant>, period| last.is_none_or(|last| now - last >= period);
-        let last_report = self.cluster().redis_replicas_last_seen();
+        let last_report = self.cluster().redis_replicas.redis_replicas_last_seen();
         let has_replicas = !is_due(last_report, REPORT_TTL);
         if !self.has_stream() {
             if has_replicas && is_due(leader.start_proposed_at.get(), START_RETRY_INTERVAL) {

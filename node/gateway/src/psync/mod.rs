@@ -186,7 +186,7 @@ impl Gateway {
         let psync = &self.psync;
         let has_replicas =
             !psync.replicas.borrow().is_empty() || !psync.waiting.borrow().is_empty();
-        self.cluster().set_has_redis_replicas(has_replicas);
+        self.cluster().gossip.set_has_redis_replicas(has_replicas);
         self.maintain_stream();
         if psync.replicas.borrow().is_empty() {
             return;

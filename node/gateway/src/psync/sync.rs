@@ -205,7 +205,7 @@ async fn take_snapshots(gateway: Rc<Gateway>) {
         if gateway.replication_stream().is_none()
             && !gateway.psync.waiting.borrow().iter().any(PendingSync::is_rdb_only)
         {
-            gateway.cluster().set_has_redis_replicas(true);
+            gateway.cluster().gossip.set_has_redis_replicas(true);
             gateway.maintain_stream();
             sleep(POLL_INTERVAL).await;
             continue;

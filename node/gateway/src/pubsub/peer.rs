@@ -5,9 +5,9 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, VecDeque};
 use std::task::{Context, Poll, Waker};
 
-use quoris_consensus::RaftId;
 use quoris_proto::pubsub as wire;
 use quoris_proto::pubsub::change::Kind as WireKind;
+use quoris_types::RaftId;
 
 use super::{Kind, pattern_matches};
 

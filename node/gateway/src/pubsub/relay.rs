@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 
 use bytes::Bytes;
-use futures::StreamExt as _;
-use futures::stream;
+use futures::{StreamExt as _, stream};
+use quoris_bus::{InterestStream, PubSubHandler, PublishStream};
 use quoris_cluster::Cluster;
-use quoris_consensus::{InterestStream, PubSubHandler, PublishStream, RaftId};
 use quoris_proto::pubsub as wire;
+use quoris_types::RaftId;
 use send_wrapper::SendWrapper;
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
@@ -60,7 +60,7 @@ impl Relay {
 /// Maintains a stream to every other node and serves their streams, until dropped.
 pub(crate) async fn run(gateway: Rc<Gateway>) {
     let Some(mut accepted_rx) = gateway.relay.accepted_rx.take() else { return };
-    let mut topology = gateway.cluster().changes();
+    let mut topology = gateway.cluster().view.changes();
     let mut streams = JoinSet::new();
     let mut outgoing: BTreeMap<RaftId, AbortHandle> = BTreeMap::new();
     loop {
@@ -83,7 +83,7 @@ fn reconcile_peers(
     streams: &mut JoinSet<()>,
     outgoing: &mut BTreeMap<RaftId, AbortHandle>,
 ) {
-    let members = gateway.cluster().pubsub_peers();
+    let members = gateway.cluster().view.pubsub_peers();
     let mut peers = gateway.relay.peers.borrow_mut();
     peers.retain(|id, _| members.contains_key(id));
     outgoing.retain(|id, stream| {
@@ -104,7 +104,7 @@ fn reconcile_peers(
 
 /// Keeps a stream open to one node, reconnecting with backoff.
 async fn maintain_stream(gateway: Rc<Gateway>, peer: Rc<Peer>) {
-    let mut backoff = gateway.cluster().retry_backoff();
+    let mut backoff = gateway.cluster().peers.retry_backoff();
     loop {
         let generation = peer.begin_stream();
         match run_stream(&gateway, &peer, generation).await {
@@ -168,11 +168,11 @@ impl InboundStreams {
 
 impl PubSubHandler for InboundStreams {
     fn cluster_id(&self) -> String {
-        self.cluster.bootstrap_config().cluster_id()
+        self.cluster.view.bootstrap_config().cluster_id()
     }
 
     fn raft_id(&self) -> RaftId {
-        self.cluster.raft_id()
+        self.cluster.view.raft_id()
     }
 
     fn accept(&self, from: RaftId, batches: PublishStream) -> InterestStream {

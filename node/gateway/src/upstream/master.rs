@@ -11,8 +11,8 @@ use std::convert::Infallible;
 use std::io;
 use std::time::Duration;
 
+use quoris_backoff::Backoff;
 use quoris_client::Connection;
-use quoris_consensus::Backoff;
 use quoris_shard::ReplicationImporter;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -216,5 +216,5 @@ impl<'a> Master<'a> {
 /// forbidden.
 fn check_standalone(gateway: &Gateway) -> Result<(), ReplicationError> {
     let not_standalone = || ReplicationError::Fatal("other nodes have joined this one".into());
-    gateway.cluster().is_single_node().then_some(()).ok_or_else(not_standalone)
+    gateway.cluster().view.is_single_node().then_some(()).ok_or_else(not_standalone)
 }

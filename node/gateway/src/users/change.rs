@@ -9,8 +9,8 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use quoris_bus::ProposeError;
 use quoris_config::PrincipalKind;
-use quoris_consensus::ProposeError;
 use quoris_engine::acl::RuleFormat;
 use quoris_engine::{CommandError, Result};
 use quoris_topology::codec::CHANGE_BYTES_MAX;
@@ -50,28 +50,31 @@ pub(crate) async fn commit_change(
     edit: impl Fn(&Gateway) -> Result<Edit>,
 ) -> Result<Edit> {
     let cluster = gateway.cluster();
-    let timing = cluster.timing();
+    let timing = cluster.peers.timing();
     let deadline = Instant::now() + timing.quorum_timeout();
     let mut has_caught_up = false;
     loop {
-        let (version, edit) = (cluster.topology().user_version() + 1, edit(gateway)?);
+        let (version, edit) = (cluster.view.topology().user_version() + 1, edit(gateway)?);
         let Some(proposal) = diff_record(gateway, version, &edit) else {
             if has_caught_up {
                 return Ok(edit);
             }
-            has_caught_up = cluster.catch_up_on_records(deadline).await;
+            has_caught_up = cluster.proposer.catch_up_on_records(deadline).await;
             if !has_caught_up {
                 return Err(node_error::ACL_NOT_COMMITTED);
             }
             continue;
         };
-        if cluster.awaits_join() {
+        if cluster.membership.awaits_join() {
             gateway.check_membership()?;
         }
         let result = propose(gateway, &proposal, deadline).await?;
         wait_for_version(gateway, version, deadline).await?;
         if matches!(result, ProposalResult::Committed) {
-            cluster.wait_for_user_version(version, Instant::now() + timing.rpc_timeout()).await;
+            cluster
+                .gossip
+                .wait_for_user_version(version, Instant::now() + timing.rpc_timeout())
+                .await;
             return Ok(edit);
         }
     }
@@ -79,7 +82,7 @@ pub(crate) async fn commit_change(
 
 /// Returns the topology change for `edit`, or `None` if the record already matches it.
 fn diff_record(gateway: &Gateway, version: u64, edit: &Edit) -> Option<Change> {
-    let topology = gateway.cluster().topology();
+    let topology = gateway.cluster().view.topology();
     let record = topology.users();
     let set = edit
         .set
@@ -110,10 +113,10 @@ async fn propose(gateway: &Gateway, change: &Change, deadline: Instant) -> Resul
     if !set.is_empty() {
         gateway.shard.admit_topology_change(bytes, record_memory(gateway, set))?;
     }
-    let mut backoff = cluster.retry_backoff();
+    let mut backoff = cluster.peers.retry_backoff();
     loop {
         // Proposing the same change twice is harmless, because it is idempotent.
-        match cluster.propose(change).await {
+        match cluster.proposer.propose(change).await {
             Ok(()) => return Ok(ProposalResult::Committed),
             Err(ProposeError::Refused(reason)) => {
                 let is_superseded = |gateway: &Gateway| has_version(gateway, *version);
@@ -149,11 +152,11 @@ async fn wait_for_version(gateway: &Gateway, version: u64, deadline: Instant) ->
 }
 
 fn has_version(gateway: &Gateway, version: u64) -> bool {
-    gateway.cluster().topology().user_version() >= version
+    gateway.cluster().view.topology().user_version() >= version
 }
 
 async fn wait_until(gateway: &Gateway, condition: impl Fn(&Gateway) -> bool) {
-    let mut changes = gateway.cluster().changes();
+    let mut changes = gateway.cluster().view.changes();
     while !condition(gateway) {
         if changes.changed().await.is_err() {
             std::future::pending::<()>().await;

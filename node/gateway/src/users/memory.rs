@@ -42,7 +42,7 @@ pub(crate) fn admit_rules(gateway: &Gateway, args: &Args<'_>) -> Result {
 
 /// The peak bytes for all users and roles, once the entries in `set` are in the user record.
 pub(super) fn record_memory(gateway: &Gateway, set: &[(ByteString, ByteString)]) -> u64 {
-    let topology = gateway.cluster().topology();
+    let topology = gateway.cluster().view.topology();
     let current = topology.users().into_iter().flat_map(|record| &record.rules);
     let entries = current.chain(set.iter().map(|(key, rules)| (key, rules)));
     let record: BTreeMap<_, _> =

@@ -178,7 +178,7 @@ impl Gateway {
 
     /// Applies the topology's user record if it has changed.
     pub(crate) fn apply_replicated_acl(&self) {
-        let topology = self.cluster().topology();
+        let topology = self.cluster().view.topology();
         let applied_version = self.users.record.borrow().version;
         let Some(record) = topology.users().filter(|record| record.version != applied_version)
         else {

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use quoris_admin::NodeRegistry;
+use quoris_backoff::Backoff;
 use quoris_config::Config;
-use quoris_consensus::Backoff;
 use quoris_env::{Entropy as _, Exit};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::watch;

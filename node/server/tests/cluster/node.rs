@@ -10,10 +10,9 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::thread::JoinHandle;
 
 use quoris_config::Config;
-use quoris_consensus::{Offload, Tcp, sync_inline};
 use quoris_engine::Interests;
 use quoris_env::event_log::NoopEventLog;
-use quoris_env::{Entropy, Env, Exit};
+use quoris_env::{Entropy, Env, Exit, Offload, Tcp, sync_inline};
 use quoris_gateway::Gateway;
 use quoris_resp::encode_command;
 use quoris_server::{Node, SystemClock};

@@ -4,7 +4,7 @@
 use std::future::pending;
 
 use bytes::Bytes;
-use quoris_consensus::ProposeError;
+use quoris_bus::ProposeError;
 use quoris_engine::functions::FunctionDryRun;
 use quoris_engine::{Args, CommandError, Result};
 use quoris_resp::encode_command;
@@ -32,10 +32,10 @@ pub async fn change_functions(
     args: &Args<'_>,
     wait_for_scripts: impl AsyncFn(Instant) -> Result,
 ) -> Result<FunctionDryRun> {
-    let timing = shard.cluster().timing();
+    let timing = shard.cluster().peers.timing();
     let deadline = Instant::now() + timing.quorum_timeout();
     // Otherwise a stale node could acknowledge a request that only seems to change nothing.
-    if !shard.cluster().catch_up_on_records(deadline).await {
+    if !shard.cluster().proposer.catch_up_on_records(deadline).await {
         return Err(TOPOLOGY_UNAVAILABLE);
     }
     loop {
@@ -50,7 +50,7 @@ pub async fn change_functions(
             record_requested(shard, &plan.already_applied_libraries).await;
             return Ok(plan);
         };
-        let version = shard.cluster().topology().function_version() + 1;
+        let version = shard.cluster().view.topology().function_version() + 1;
         if propose_libraries(shard, version, sources, deadline).await? {
             wait_until(shard, Instant::now() + timing.rpc_timeout(), |shard| {
                 is_installed_on_all_shards(shard, version)
@@ -60,7 +60,7 @@ pub async fn change_functions(
         }
         // Wait for the concurrent change to reach this node.
         wait_until(shard, deadline, |shard| {
-            shard.cluster().topology().function_version() >= version
+            shard.cluster().view.topology().function_version() >= version
         })
         .await;
     }
@@ -75,12 +75,12 @@ pub(super) async fn propose_libraries(
     deadline: Instant,
 ) -> Result<bool> {
     let cluster = shard.cluster();
-    let origin = cluster.bootstrap_config().shard().id;
+    let origin = cluster.view.shard_id();
     let libraries: Vec<_> = sources.into_iter().map(ByteString).collect();
-    let removes_only = cluster
-        .topology()
-        .functions()
-        .is_some_and(|current| libraries.iter().all(|library| current.libraries.contains(library)));
+    let removes_only =
+        cluster.view.topology().functions().is_some_and(|current| {
+            libraries.iter().all(|library| current.libraries.contains(library))
+        });
     let change = Change::SetFunctions(Functions { version, origin, libraries });
     let bytes = change.encode().len();
     if bytes > CHANGE_BYTES_MAX {
@@ -92,10 +92,10 @@ pub(super) async fn propose_libraries(
     if !removes_only {
         shard.admit_topology_change(bytes, 0)?;
     }
-    let (mut is_in_doubt, mut backoff) = (false, cluster.retry_backoff());
+    let (mut is_in_doubt, mut backoff) = (false, cluster.peers.retry_backoff());
     loop {
         // Retrying is safe, because the change is idempotent.
-        match cluster.propose(&change).await {
+        match cluster.proposer.propose(&change).await {
             Ok(()) => return Ok(true),
             Err(ProposeError::Refused(_)) => return Ok(false),
             Err(ProposeError::NotAppended { .. }) => {}
@@ -122,18 +122,19 @@ async fn record_requested(shard: &Shard, names: &[Vec<u8>]) {
     shard.propose(FUNCTIONS, Bytes::from(payload));
     let is_recorded =
         |shard: &Shard| shard.engine.borrow_uncommitted().are_function_requests_recorded(names);
-    wait_until(shard, Instant::now() + shard.cluster().timing().rpc_timeout(), is_recorded).await;
+    wait_until(shard, Instant::now() + shard.cluster().peers.timing().rpc_timeout(), is_recorded)
+        .await;
 }
 
 /// Whether this shard has the latest version of the libraries known to this node.
 fn has_latest_version(shard: &Shard) -> bool {
     shard.engine.borrow_uncommitted().function_version()
-        == shard.cluster().topology().function_version()
+        == shard.cluster().view.topology().function_version()
 }
 
 /// Whether every shard has installed at least this version.
 fn is_installed_on_all_shards(shard: &Shard, version: u64) -> bool {
-    let topology = shard.cluster().topology();
+    let topology = shard.cluster().view.topology();
     let has_version = |shard: &quoris_topology::Shard| shard.function_version >= version;
     topology.shards().iter().all(|shard| has_version(shard) || shard.members.is_empty())
         && shard.engine.borrow_uncommitted().function_version() >= version
@@ -143,7 +144,7 @@ fn is_installed_on_all_shards(shard: &Shard, version: u64) -> bool {
 /// hold by `deadline`.
 async fn wait_until(shard: &Shard, deadline: Instant, condition: impl Fn(&Shard) -> bool) -> bool {
     let (mut topology_changes, mut function_changes) =
-        (shard.cluster().changes(), shard.function_changes.changes());
+        (shard.cluster().view.changes(), shard.function_changes.changes());
     let wait = async {
         while !condition(shard) {
             tokio::select! {

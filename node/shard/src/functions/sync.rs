@@ -33,8 +33,8 @@ enum SyncAction {
 pub(crate) async fn run(shard: Rc<Shard>) {
     let mut raft_state = shard.group().watch();
     let (mut topology_changes, mut function_changes) =
-        (shard.cluster().changes(), shard.function_changes.changes());
-    let mut backoff = shard.cluster().backoff(RETRY_INTERVAL, RETRY_INTERVAL * 4);
+        (shard.cluster().view.changes(), shard.function_changes.changes());
+    let mut backoff = shard.cluster().peers.backoff(RETRY_INTERVAL, RETRY_INTERVAL * 4);
     loop {
         let action = next_action(&shard);
         match action {
@@ -59,7 +59,7 @@ fn next_action(shard: &Shard) -> SyncAction {
     }
     let engine = shard.engine.borrow_uncommitted();
     let (cluster, installed) = (shard.cluster(), engine.function_version());
-    let topology = cluster.topology();
+    let topology = cluster.view.topology();
     let newest = topology.function_version();
     if newest > installed {
         return SyncAction::Install;
@@ -68,14 +68,13 @@ fn next_action(shard: &Shard) -> SyncAction {
     if installed > newest && topology.fence().generation > 0 {
         return SyncAction::Publish(newest + 1);
     }
-    let reported =
-        topology.shard(cluster.bootstrap_config().shard().id).map(|shard| shard.function_version);
+    let reported = topology.shard(cluster.view.shard_id()).map(|shard| shard.function_version);
     match reported {
         // The shard's log can be ahead of this node's copy of the topology.
         Some(reported) if reported < installed.min(newest) => {
             SyncAction::Report(installed.min(newest))
         }
-        Some(_) if newest == 0 && !cluster.is_single_shard() => {
+        Some(_) if newest == 0 && !cluster.view.is_single_shard() => {
             if engine.function_sources().is_empty() {
                 SyncAction::None
             } else {
@@ -92,12 +91,12 @@ async fn install(shard: &Shard) {
     if shard.group().renew_lease().await.is_err() {
         return;
     }
-    let topology = shard.cluster().topology();
+    let topology = shard.cluster().view.topology();
     let Some(functions) = topology.functions() else { return };
     if functions.version <= shard.engine.borrow_uncommitted().function_version() {
         return;
     }
-    let is_origin = functions.origin == shard.cluster().bootstrap_config().shard().id;
+    let is_origin = functions.origin == shard.cluster().view.shard_id();
     let sources = functions.libraries.iter().map(|source| source.0.as_slice());
     let manifest = shard.engine.borrow_uncommitted().function_manifest(sources);
     match manifest {
@@ -120,8 +119,8 @@ fn install_entry(functions: &Functions, is_origin: bool, manifest: &[u8]) -> Byt
 /// Reports the installed version to the topology group.
 async fn report(shard: &Shard, version: u64) {
     let cluster = shard.cluster();
-    let change = Change::FollowFunctions { shard: cluster.bootstrap_config().shard().id, version };
-    if let Err(error) = cluster.propose(&change).await {
+    let change = Change::FollowFunctions { shard: cluster.view.shard_id(), version };
+    if let Err(error) = cluster.proposer.propose(&change).await {
         tracing::debug!(?error, "failed to report the function version to the topology group");
     }
 }
@@ -142,7 +141,7 @@ async fn publish(shard: &Shard, version: u64) {
 
 /// Logs an error if an install entry was applied without bringing the shard up to date.
 pub(crate) fn on_entry_applied(shard: &Shard, tag: Option<u64>) {
-    let newest = shard.cluster().topology().function_version();
+    let newest = shard.cluster().view.topology().function_version();
     if tag == Some(FUNCTIONS) && shard.engine.borrow_uncommitted().function_version() < newest {
         tracing::error!(version = newest, "failed to load the cluster's function libraries");
     }

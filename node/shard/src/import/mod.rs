@@ -60,7 +60,7 @@ pub async fn import_redis_data(
     let Some(data_set) = found.aof.as_ref().or(found.rdb.as_ref()) else { return Ok(()) };
     let path = data_set.path();
     let to_import_error = |error: std::io::Error| import_error(path, error.to_string());
-    if !shard.cluster().bootstrap_config().is_standalone()
+    if !shard.cluster().view.bootstrap_config().is_standalone()
         || options.has_stored_state(&**disk).map_err(to_import_error)?
     {
         tracing::info!(path = %path.display(), "ignoring Redis data: only a new standalone node imports it");

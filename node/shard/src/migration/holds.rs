@@ -47,8 +47,8 @@ impl Shard {
     /// Whether a job that has imported slots, according to the log, is still undecided in this
     /// node's copy of the topology.
     fn is_topology_behind(&self, job: [u8; 20]) -> bool {
-        let topology = self.cluster.topology();
-        let own_shard = self.cluster.bootstrap_config().shard().id;
+        let topology = self.cluster.view.topology();
+        let own_shard = self.cluster.view.shard_id();
         let job = topology.migration(JobId::new(job));
         job.is_some_and(|job| job.to == own_shard && !job.is_decided())
     }

@@ -46,7 +46,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-use quoris_consensus::Backoff;
+use quoris_backoff::Backoff;
 use quoris_engine::{SlotSet, SlotState};
 use quoris_env::MigrationLimits;
 use quoris_topology::migration::{LocalSlotState, Side};
@@ -141,7 +141,7 @@ enum TaskId {
 /// dropped.
 pub(crate) async fn run(shard: Rc<Shard>) {
     let Some(mut stream_receiver) = shard.migration.stream_receiver.take() else { return };
-    let (mut raft_state, mut topology) = (shard.group().watch(), shard.cluster().changes());
+    let (mut raft_state, mut topology) = (shard.group().watch(), shard.cluster().view.changes());
     let mut tasks: JoinSet<TaskId> = JoinSet::new();
     let mut running = BTreeSet::new();
     loop {
@@ -176,11 +176,11 @@ pub(crate) async fn run(shard: Rc<Shard>) {
 /// Returns the unsettled job sides of this shard, if this node is its leader and no disaster
 /// recovery is pending.
 fn unsettled_jobs(shard: &Shard) -> Vec<(JobId, Side)> {
-    if !shard.group().is_leader() || shard.cluster().is_recovery_pending() {
+    if !shard.group().is_leader() || shard.cluster().membership.is_recovery_pending() {
         return Vec::new();
     }
     let cluster = shard.cluster();
-    let (topology, own_shard) = (cluster.topology(), cluster.bootstrap_config().shard().id);
+    let (topology, own_shard) = (cluster.view.topology(), cluster.view.shard_id());
     let sides = |job: &Migration| {
         let source =
             (job.from == own_shard && !job.source_settled).then_some((job.id, Side::Source));
@@ -215,7 +215,7 @@ struct LeaderJobContext {
 impl LeaderJobContext {
     fn new(shard: Rc<Shard>, id: JobId) -> Self {
         let term = shard.group().term();
-        let backoff = RefCell::new(shard.cluster().retry_backoff());
+        let backoff = RefCell::new(shard.cluster().peers.retry_backoff());
         Self { shard, id, term, backoff }
     }
 
@@ -231,8 +231,8 @@ impl LeaderJobContext {
         let group = self.shard.group();
         let is_leader = group.is_leader() && group.term() == self.term;
         let cluster = self.shard.cluster();
-        let is_active = is_leader && !cluster.is_recovery_pending();
-        is_active.then(|| cluster.topology().migration(self.id).cloned()).flatten()
+        let is_active = is_leader && !cluster.membership.is_recovery_pending();
+        is_active.then(|| cluster.view.topology().migration(self.id).cloned()).flatten()
     }
 
     /// Returns the job's state according to this shard's log, and the slots that are in that state.

@@ -9,9 +9,8 @@ use std::cell::Cell;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
-use futures::StreamExt as _;
-use futures::stream;
-use quoris_consensus::{ChunkAckStream, MigrationChunkStream, MigrationHandler};
+use futures::{StreamExt as _, stream};
+use quoris_bus::{ChunkAckStream, MigrationChunkStream, MigrationHandler};
 use quoris_engine::growth::Estimate;
 use quoris_proto::migration::chunk_ack::Status;
 use quoris_proto::migration::{ChunkAck, MigrationChunk, MigrationHeader};
@@ -263,7 +262,7 @@ async fn prepare_import(
         ProposalOutcome::Applied => {
             let progress = ImportProgress::new(attempt, ctx.term);
             let mut imports = ctx.shard.migration.imports.borrow_mut();
-            let topology = ctx.shard.cluster().topology();
+            let topology = ctx.shard.cluster().view.topology();
             imports.retain(|id, _| topology.migrations().iter().any(|job| job.id == *id));
             imports.insert(ctx.id, Rc::clone(&progress));
             Ok(progress)

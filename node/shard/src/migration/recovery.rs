@@ -69,7 +69,7 @@ impl Shard {
         action: SlotAction,
         slots: &SlotSet,
     ) -> Result<(), SlotRecoveryError> {
-        let job = JobId::for_recovery(self.cluster.generation());
+        let job = JobId::for_recovery(self.cluster.membership.generation());
         let payload = self.read_settled_engine(|engine| transitions(engine, job, action, slots));
         match self.propose_and_wait(payload.await?).await {
             ProposalOutcome::Applied => Ok(()),
@@ -81,7 +81,7 @@ impl Shard {
 
     /// Whether a recovery that has not been completed has emptied the slot in order to restore it.
     pub fn is_restoring(&self, slot: Slot) -> bool {
-        let completed = self.cluster.topology().fence().generation;
+        let completed = self.cluster.view.topology().fence().generation;
         let engine = self.engine.borrow_uncommitted();
         let slots = engine.keyspace().slots();
         let job = slots.attempt(slot).map(|attempt| JobId::new(attempt.job));

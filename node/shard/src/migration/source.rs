@@ -13,10 +13,9 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures::StreamExt as _;
-use futures::stream;
+use futures::{StreamExt as _, stream};
+use quoris_bus::ProposeError;
 use quoris_cluster::MigrationProgress;
-use quoris_consensus::ProposeError;
 use quoris_engine::{ExportProgress, SlotSet};
 use quoris_env::MigrationLimits;
 use quoris_proto::migration::ChunkAck;
@@ -130,7 +129,7 @@ pub(super) async fn run(ctx: &LeaderJobContext) {
                 ctx.shard.clear_released(&slots);
             }
             SourceAction::Settle => {
-                ctx.shard.cluster().settle_migration(job.id, Side::Source).await;
+                ctx.shard.cluster().migrations.settle_migration(job.id, Side::Source).await;
                 signal.wait().await;
             }
             SourceAction::Done => break,
@@ -173,7 +172,7 @@ impl LeaderJobContext {
         let route = (job.id, attempt, job.to);
         streams.spawn_local(maintain_stream(Rc::clone(shard), route, Rc::clone(&channel)));
         // The cause of the previous attempt's failure may persist.
-        let mut backoff = shard.cluster().backoff(ATTEMPT_DELAY, ATTEMPT_DELAY * 2);
+        let mut backoff = shard.cluster().peers.backoff(ATTEMPT_DELAY, ATTEMPT_DELAY * 2);
         let delay = (1..attempt.min(4)).map(|_| backoff.next_delay()).last().unwrap_or_default();
         Some(ActiveAttempt {
             attempt,
@@ -314,7 +313,7 @@ impl LeaderJobContext {
     /// record.
     pub(super) async fn propose_step(&self, step: Step) {
         let cluster = self.shard.cluster();
-        match cluster.propose(&cluster.migration_step(self.id, step)).await {
+        match cluster.proposer.propose(&cluster.migrations.migration_step(self.id, step)).await {
             Ok(()) => self.backoff.borrow_mut().reset(),
             Err(ProposeError::Refused(reason)) => {
                 let reason = String::from_utf8_lossy(&reason);
@@ -356,7 +355,7 @@ impl LeaderJobContext {
             bytes_per_second: active.meter.bytes_per_second,
             last_error: active.channel.last_error.borrow().clone(),
         };
-        self.shard.cluster().set_progress(self.id, progress);
+        self.shard.cluster().migrations.set_progress(self.id, progress);
     }
 }
 
@@ -448,7 +447,7 @@ async fn maintain_stream(
     route: (JobId, u32, ShardId),
     channel: Rc<TransferChannel>,
 ) {
-    let mut backoff = shard.cluster().retry_backoff();
+    let mut backoff = shard.cluster().peers.retry_backoff();
     loop {
         let error = match run_stream(&shard, route, &channel).await {
             Ok(()) => {
@@ -470,7 +469,7 @@ async fn run_stream(
     channel: &Rc<TransferChannel>,
 ) -> Result<(), String> {
     let cluster = shard.cluster();
-    let leader = cluster.leader_of(target_shard).ok_or("the target has no leader")?;
+    let leader = cluster.leaders.leader_of(target_shard).ok_or("the target has no leader")?;
     let (stream_id, shared_channel) = (channel.outbox.begin_stream(), Rc::clone(channel));
     let chunks = stream::poll_fn(move |cx| shared_channel.outbox.poll_chunk(stream_id, cx));
     let weak_shard = Rc::downgrade(shard);
@@ -485,7 +484,10 @@ async fn run_stream(
         }
         chunk
     });
-    let acks = cluster.open_migration_stream(leader, (id, attempt), SendWrapper::new(chunks)).await;
+    let acks = cluster
+        .migrations
+        .open_migration_stream(leader, (id, attempt), SendWrapper::new(chunks))
+        .await;
     let mut acks = acks.map_err(|error| format!("failed to reach node {leader}: {error}"))?;
     while let Some(ack) = acks.next().await {
         channel.on_ack(ack)?;

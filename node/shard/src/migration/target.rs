@@ -40,7 +40,7 @@ pub(super) async fn run(ctx: &LeaderJobContext) {
             }
             TargetAction::Discard => SlotTransition::Drop,
             TargetAction::Settle => {
-                ctx.shard.cluster().settle_migration(ctx.id, Side::Target).await;
+                ctx.shard.cluster().migrations.settle_migration(ctx.id, Side::Target).await;
                 signal.wait().await;
                 continue;
             }

@@ -7,6 +7,7 @@ use core::fmt::{self, Write};
 use quoris_types::SLOT_COUNT;
 
 use super::{Liveness, View};
+use crate::Epoch;
 use crate::topology::Shard;
 
 /// Node-local inputs to `CLUSTER INFO`.
@@ -32,6 +33,24 @@ pub struct MessageCount {
     pub received: u64,
 }
 
+/// The state of the cluster, as `CLUSTER INFO` and the metrics report it.
+#[derive(Clone, Copy, Debug)]
+pub struct ClusterSummary {
+    /// Whether `cluster_state` is `ok`.
+    pub is_ok: bool,
+    pub slots_assigned: u16,
+    /// Assigned slots whose leader responds.
+    pub slots_ok: u16,
+    /// Assigned slots whose leader has missed a ping.
+    pub slots_suspected: u16,
+    /// Assigned slots whose leader has failed or is unknown.
+    pub slots_failed: u16,
+    pub nodes: u64,
+    /// Shards that own slots.
+    pub serving_shards: u64,
+    pub epoch: Epoch,
+}
+
 /// Slot counts by the liveness of the owning shard.
 #[derive(Default)]
 struct Coverage {
@@ -41,6 +60,20 @@ struct Coverage {
 }
 
 impl View<'_> {
+    pub fn summary(&self, inputs: &InfoInputs<'_>) -> ClusterSummary {
+        let coverage = self.coverage();
+        ClusterSummary {
+            is_ok: coverage.is_ok(inputs.require_full_coverage) && !inputs.is_removed,
+            slots_assigned: coverage.assigned,
+            slots_ok: coverage.ok_count(),
+            slots_suspected: coverage.suspected,
+            slots_failed: coverage.failed,
+            nodes: self.topology.nodes().len() as u64,
+            serving_shards: self.serving_shard_count(),
+            epoch: self.topology.epoch(),
+        }
+    }
+
     /// Formats the reply to `CLUSTER INFO`.
     pub fn info(&self, inputs: &InfoInputs<'_>) -> String {
         let mut text = String::new();
@@ -56,19 +89,17 @@ impl View<'_> {
     }
 
     fn write_info(&self, text: &mut String, inputs: &InfoInputs<'_>) -> fmt::Result {
-        let coverage = self.coverage();
-        let is_ok = coverage.is_ok(inputs.require_full_coverage) && !inputs.is_removed;
-        let state = if is_ok { "ok" } else { "fail" };
+        let summary = self.summary(inputs);
         let my_epoch = self.topology.shard_of_node(self.myself).map(|shard| shard.config_epoch);
-        write!(text, "cluster_state:{state}\r\n")?;
+        write!(text, "cluster_state:{}\r\n", if summary.is_ok { "ok" } else { "fail" })?;
         let mut line = |name: &str, value: u64| write!(text, "{name}:{value}\r\n");
-        line("cluster_slots_assigned", coverage.assigned.into())?;
-        line("cluster_slots_ok", coverage.ok_count().into())?;
-        line("cluster_slots_pfail", coverage.suspected.into())?;
-        line("cluster_slots_fail", coverage.failed.into())?;
-        line("cluster_known_nodes", self.topology.nodes().len() as u64)?;
-        line("cluster_size", self.serving_shard_count())?;
-        line("cluster_current_epoch", self.topology.epoch().0)?;
+        line("cluster_slots_assigned", summary.slots_assigned.into())?;
+        line("cluster_slots_ok", summary.slots_ok.into())?;
+        line("cluster_slots_pfail", summary.slots_suspected.into())?;
+        line("cluster_slots_fail", summary.slots_failed.into())?;
+        line("cluster_known_nodes", summary.nodes)?;
+        line("cluster_size", summary.serving_shards)?;
+        line("cluster_current_epoch", summary.epoch.0)?;
         line("cluster_my_epoch", my_epoch.unwrap_or_default().0)?;
         write_message_counts(text, "sent", inputs.messages, |count| count.sent)?;
         write_message_counts(text, "received", inputs.messages, |count| count.received)?;

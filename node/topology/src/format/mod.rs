@@ -18,7 +18,7 @@ mod tests;
 
 use alloc::string::String;
 
-pub use info::{InfoInputs, MessageCount};
+pub use info::{ClusterSummary, InfoInputs, MessageCount};
 pub use links::{Direction, Link};
 pub use nodes::ReplicasError;
 pub use shards::{ShardEntry, ShardNode};

@@ -33,13 +33,13 @@ fn drain(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Out
     if !cx.gateway.shard.group().has_other_voters() {
         return Err(SOLE_VOTER);
     }
-    cluster.set_drained(true);
+    cluster.gossip.set_drained(true);
     reply.ok();
     Ok(Outcome::Done)
 }
 
 fn undrain(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    require_cluster(cx)?.set_drained(false);
+    require_cluster(cx)?.gossip.set_drained(false);
     reply.ok();
     Ok(Outcome::Done)
 }

@@ -51,16 +51,16 @@ pub(super) const FAILOVER: NodeCommand = NodeCommand::new(
 fn failover(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     let cluster = require_cluster(cx)?;
     let is_forced = parse_force_option(&args)?;
-    if cluster.is_leader() {
+    if cluster.groups.is_leader() {
         return Err(NOT_A_REPLICA);
     }
-    if cluster.is_drained() {
+    if cluster.drain.is_drained() {
         return Err(DRAINED);
     }
     if cx.gateway.shard.is_recovering() {
         return Err(RECOVERING);
     }
-    let leader = cluster.leader();
+    let leader = cluster.leaders.leader();
     if leader.is_none() && !is_forced {
         return Err(MASTER_UNKNOWN);
     }
@@ -93,10 +93,10 @@ fn parse_force_option(args: &Args<'_>) -> Result<bool> {
 
 /// Requests a leadership transfer, and campaigns if the leader is unknown or unresponsive.
 async fn force_failover(cluster: &Cluster) -> Result {
-    let deadline = Instant::now() + cluster.timing().quorum_timeout();
-    let mut backoff = cluster.retry_backoff();
-    while !cluster.is_leader() {
-        if let Some(leader) = cluster.leader() {
+    let deadline = Instant::now() + cluster.peers.timing().quorum_timeout();
+    let mut backoff = cluster.peers.retry_backoff();
+    while !cluster.groups.is_leader() {
+        if let Some(leader) = cluster.leaders.leader() {
             match request_transfer(cluster, leader).await {
                 Err(error) if error == MASTER_DOWN => {}
                 result => return result,
@@ -105,14 +105,19 @@ async fn force_failover(cluster: &Cluster) -> Result {
         if Instant::now() >= deadline {
             return Err(NO_QUORUM);
         }
-        cluster.campaign().await;
+        cluster.groups.campaign().await;
         sleep(backoff.next_delay()).await;
     }
     Ok(())
 }
 
 async fn request_transfer(cluster: &Cluster, leader: NodeId) -> Result {
-    match timeout(cluster.timing().failure_timeout(), cluster.request_leadership(leader)).await {
+    match timeout(
+        cluster.peers.timing().failure_timeout(),
+        cluster.leaders.request_leadership(leader),
+    )
+    .await
+    {
         Ok(Ok(())) => Ok(()),
         Ok(Err(rejection)) if rejection.kind() == ErrorKind::PermissionDenied => {
             Err(CommandError::text(format!(

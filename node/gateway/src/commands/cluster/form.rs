@@ -60,7 +60,7 @@ pub(super) const SAVECONFIG: NodeCommand = NodeCommand::new(
 );
 
 fn handle_form(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
-    let plan = require_cluster(cx)?.plan_key().decode_plan(&args[2]);
+    let plan = require_cluster(cx)?.membership.plan_key().decode_plan(&args[2]);
     let plan = plan.map_err(|error| CommandError::text(format!("ERR {error}")))?;
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
     Ok(Outcome::Async(Box::pin(async move {
@@ -74,7 +74,7 @@ fn handle_form(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Resul
 }
 
 fn plan_key(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    reply.bulk(require_cluster(cx)?.plan_key().public_key().as_bytes());
+    reply.bulk(require_cluster(cx)?.membership.plan_key().public_key().as_bytes());
     Ok(Outcome::Done)
 }
 
@@ -111,7 +111,7 @@ async fn accept_if_empty(
     let key_count = gateway.shard.key_count();
     // A claimed node lost its data and was then identified as a member by a former peer. Its keys
     // are preserved in `lost-writes/` at its restart.
-    if key_count > 0 && !matches!(cluster.join_state(), JoinState::Claimed(_)) {
+    if key_count > 0 && !matches!(cluster.membership.join_state(), JoinState::Claimed(_)) {
         return Err(CommandError::text(format!(
             "ERR this node holds {key_count} keys, but only an empty node can accept a plan: \
              empty it with FLUSHALL"
@@ -121,7 +121,7 @@ async fn accept_if_empty(
     if check_plan(cluster, &plan)? == PlanCheckResult::AlreadyAccepted {
         return Ok(PlanCheckResult::AlreadyAccepted);
     }
-    cluster.accept_plan(plan).map_err(|error| {
+    cluster.membership.accept_plan(plan).map_err(|error| {
         if error.is_in_doubt {
             gateway.stop(Exit::Failed);
         }
@@ -131,7 +131,7 @@ async fn accept_if_empty(
 }
 
 fn check_plan(cluster: &Cluster, plan: &Plan) -> Result<PlanCheckResult> {
-    cluster.check_plan(plan).map_err(|error| CommandError::text(format!("ERR {error}")))
+    cluster.membership.check_plan(plan).map_err(|error| CommandError::text(format!("ERR {error}")))
 }
 
 /// Waits until no write is in flight and the data is loaded. A node that is still loading appears

@@ -121,7 +121,7 @@ fn claim(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
     let id = String::from_utf8_lossy(&args[2]).parse();
     let id = id.map_err(|error| to_command_error(format!("Invalid cluster: {error}")))?;
     if args.try_get(4) != Some(cx.gateway.identity.node_id.as_bytes()) {
-        require_cluster(cx)?.record_claim(id).map_err(to_command_error)?;
+        require_cluster(cx)?.membership.record_claim(id).map_err(to_command_error)?;
     }
     reply.ok();
     Ok(Outcome::Done)
@@ -166,18 +166,21 @@ pub(super) const DEPARTURES: NodeCommand = NodeCommand::new(
 
 fn departures(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let cluster = require_cluster(cx)?;
-    let topology = cluster.topology();
+    let topology = cluster.view.topology();
     reply.array(topology.departures().len());
     for Departure { node, shard_position, successor } in topology.departures() {
         let fields = [
             ("id", node.id.to_string()),
-            ("endpoint", node.endpoint(cluster.options().preferred_endpoint).to_owned()),
+            ("endpoint", node.endpoint(cluster.view.options().preferred_endpoint).to_owned()),
             ("ip", node.host.clone()),
             ("port", node.client_port(cx.session.is_encrypted.get()).to_string()),
             ("shard", node.shard.to_string()),
             ("shard-position", shard_position.to_string()),
             ("successor", successor.map(|id| id.to_string()).unwrap_or_default()),
-            ("raft-member", u8::from(cluster.may_have_member(node.id.raft_id())).to_string()),
+            (
+                "raft-member",
+                u8::from(cluster.groups.may_have_member(node.id.raft_id())).to_string(),
+            ),
         ];
         reply.map(fields.len());
         for (name, value) in fields {
@@ -287,12 +290,12 @@ fn meet(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outco
         return Err(to_command_error(format!("Invalid node address specified: {host}:{port}")));
     };
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
-    if !cluster.bootstrap_config().is_standalone() || !cluster.is_single_node() {
+    if !cluster.view.bootstrap_config().is_standalone() || !cluster.view.is_single_node() {
         let bus_port = if args.len() > 4 { number(4) } else { Some(i64::from(port) + 10_000) };
         let bus_port =
             bus_port.and_then(|port| u16::try_from(port).ok()).ok_or(ALREADY_IN_CLUSTER)?;
         return Ok(Outcome::Async(Box::pin(async move {
-            if !gateway.cluster().reconnect_at((ip, bus_port).into()).await {
+            if !gateway.cluster().gossip.reconnect_at((ip, bus_port).into()).await {
                 return Err(ALREADY_IN_CLUSTER);
             }
             gateway.reply(&session, |reply| reply.simple("OK"));
@@ -322,10 +325,10 @@ async fn request_invitation(gateway: &Gateway, address: String, local_ip: String
     // The nodes of a cluster usually share one password.
     let password = gateway.config.borrow().requirepass().map(|secret| secret.as_bytes().to_vec());
     let auth_args: Vec<_> = password.into_iter().collect();
-    let timeout = gateway.cluster().timing().membership_timeout();
+    let timeout = gateway.cluster().peers.timing().membership_timeout();
     let mut peer = Target::connect(&gateway.dial, address, timeout, &auth_args).await?;
     let cluster = gateway.cluster();
-    let own_address = cluster.options().address.to_address();
+    let own_address = cluster.view.options().address.to_address();
     let host = if own_address.host.is_empty() { local_ip } else { own_address.host };
     let (port, bus_port) = (own_address.port.to_string(), own_address.bus_port.to_string());
     let mut command = vec!["CLUSTER", "INVITE", &gateway.identity.node_id, &host, &port, &bus_port];
@@ -337,7 +340,7 @@ async fn request_invitation(gateway: &Gateway, address: String, local_ip: String
     if let Some(zone) = &own_address.zone {
         command.extend(["ZONE", zone]);
     }
-    let key = cluster.plan_key().public_key();
+    let key = cluster.membership.plan_key().public_key();
     command.extend(["KEY", &key]);
     let command: Vec<_> = command.into_iter().map(str::as_bytes).collect();
     let response = peer.call(&command).await?;
@@ -345,7 +348,7 @@ async fn request_invitation(gateway: &Gateway, address: String, local_ip: String
     match (error, response) {
         (Some(error), _) => Err(to_command_error(error)),
         (None, Reply::Bulk(text)) => {
-            cluster.plan_key().decode_plan(&text).map_err(to_command_error)
+            cluster.membership.plan_key().decode_plan(&text).map_err(to_command_error)
         }
         (None, _) => Err(to_command_error("the other node did not reply with an invitation")),
     }
@@ -355,7 +358,7 @@ fn forget(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Out
     let cluster = require_cluster(cx)?;
     let text = String::from_utf8_lossy(&args[2]).into_owned();
     let id: NodeId = text.parse().map_err(|_| to_command_error(ForgetError::Unknown(text)))?;
-    if id == cluster.bootstrap_config().node_id() {
+    if id == cluster.view.local_id() {
         return Err(CANNOT_FORGET_SELF);
     }
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
@@ -378,14 +381,14 @@ fn reset(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
     if args.try_get(2).is_some_and(|arg| !is_keyword(arg, "hard") && !is_keyword(arg, "soft")) {
         return Err(error::SYNTAX);
     }
-    if matches!(cluster.join_state(), JoinState::Claimed(_)) {
-        cluster.release_claim().map_err(to_command_error)?;
+    if matches!(cluster.membership.join_state(), JoinState::Claimed(_)) {
+        cluster.membership.release_claim().map_err(to_command_error)?;
         reply.ok();
         return Ok(Outcome::Done);
     }
-    if cluster.bootstrap_config().is_standalone()
-        && cluster.is_single_node()
-        && !cluster.is_removed()
+    if cluster.view.bootstrap_config().is_standalone()
+        && cluster.view.is_single_node()
+        && !cluster.membership.is_removed()
     {
         // A standalone node is already in the state that a reset produces.
         if cx.gateway.shard.key_count() > 0 {
@@ -396,13 +399,21 @@ fn reset(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
     }
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
     Ok(Outcome::Async(Box::pin(async move {
-        if !wait_until(cluster.timing().ping_interval() * 3, || cluster.is_removed()).await {
+        if !wait_until(cluster.peers.timing().ping_interval() * 3, || {
+            cluster.membership.is_removed()
+        })
+        .await
+        {
             return Err(STILL_A_MEMBER);
         }
-        if !wait_until(cluster.timing().membership_timeout(), || cluster.can_reset()).await {
+        if !wait_until(cluster.peers.timing().membership_timeout(), || {
+            cluster.membership.can_reset()
+        })
+        .await
+        {
             return Err(REMOVAL_INCOMPLETE);
         }
-        cluster.schedule_reset().map_err(to_command_error)?;
+        cluster.membership.schedule_reset().map_err(to_command_error)?;
         gateway.reply(&session, |reply| reply.simple("OK"));
         gateway.restart_after_reply(&session);
         Ok(())

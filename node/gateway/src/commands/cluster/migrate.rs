@@ -7,8 +7,8 @@
 
 use std::time::Duration;
 
+use quoris_bus::ProposeError;
 use quoris_cluster::Cluster;
-use quoris_consensus::ProposeError;
 use quoris_engine::spec::{Arg, block, integer, one_of, string, token};
 use quoris_engine::{Args, CommandError, Result, error};
 use quoris_resp::{Writer, parse_i64};
@@ -94,7 +94,7 @@ struct MigrationRequest {
 
 fn migrate_slots(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     let cluster = require_cluster(cx)?;
-    let topology = cluster.topology();
+    let topology = cluster.view.topology();
     let (mut index, mut requests) = (2, Vec::new());
     while index < args.len() {
         if !args[index].eq_ignore_ascii_case(b"slotsrange") {
@@ -140,7 +140,7 @@ fn migration(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Res
         return Err(error::SYNTAX);
     }
     let text = String::from_utf8_lossy(&args[4]);
-    let topology = cluster.topology();
+    let topology = cluster.view.topology();
     let known_id = text.parse().ok().filter(|id| topology.migration(*id).is_some());
     let id: JobId =
         known_id.ok_or_else(|| CommandError::text(format!("ERR migration {text} is not known")))?;
@@ -153,7 +153,7 @@ fn migration(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Res
         let step = if is_keyword(2, "pause") { Step::Pause } else { Step::Resume };
         let (gateway, session) = (cx.gateway.clone(), cx.session.clone());
         Ok(Outcome::Async(Box::pin(async move {
-            commit_change(&cluster, &cluster.migration_step(id, step)).await?;
+            commit_change(&cluster, &cluster.migrations.migration_step(id, step)).await?;
             gateway.reply(&session, |reply| reply.simple("OK"));
             Ok(())
         })))
@@ -168,7 +168,7 @@ fn import(cx: &mut NodeCx<'_>, args: &Args<'_>) -> Result<Outcome> {
     if end != args.len() {
         return Err(BAD_SLOT);
     }
-    let (topology, target_shard) = (cluster.topology(), cluster.bootstrap_config().shard().id);
+    let (topology, target_shard) = (cluster.view.topology(), cluster.view.shard_id());
     for slot in slots.iter().flat_map(|range| range.slots()) {
         let owner = topology.shard_of(slot).map(|shard| shard.id);
         let error = match owner {
@@ -285,8 +285,9 @@ fn append_slot(ranges: &mut Vec<SlotRange>, slot: quoris_topology::Slot) {
 
 /// Fails if the shard has no live leader.
 fn check_has_leader(cluster: &Cluster, shard: ShardId, side: &str) -> Result {
-    let is_alive = |leader: &NodeId| cluster.health_of(*leader).liveness != Liveness::Failed;
-    if cluster.leader_of(shard).is_some_and(|leader| is_alive(&leader)) {
+    let is_alive =
+        |leader: &NodeId| cluster.monitor.health_of(*leader).liveness != Liveness::Failed;
+    if cluster.leaders.leader_of(shard).is_some_and(|leader| is_alive(&leader)) {
         return Ok(());
     }
     Err(CommandError::text(format!("CLUSTERDOWN the {side}, shard {shard}, has no leader now")))
@@ -313,8 +314,8 @@ fn start_jobs(
         let at_ms = gateway.clock.unix_ms();
         commit_change(&cluster, &Change::StartMigrations { specs, at_ms }).await?;
         // Wait for the local topology to catch up, so that the client's next command sees the jobs.
-        let deadline = Instant::now() + cluster.timing().quorum_timeout();
-        while last_job_id.is_some_and(|id| cluster.topology().migration(id).is_none())
+        let deadline = Instant::now() + cluster.peers.timing().quorum_timeout();
+        while last_job_id.is_some_and(|id| cluster.view.topology().migration(id).is_none())
             && Instant::now() < deadline
         {
             sleep(Duration::from_millis(1)).await;
@@ -325,7 +326,7 @@ fn start_jobs(
 }
 
 fn undecided_jobs(cluster: &Cluster) -> Vec<JobId> {
-    let topology = cluster.topology();
+    let topology = cluster.view.topology();
     let jobs = topology.migrations().iter().filter(|job| !job.is_decided());
     jobs.map(|job| job.id).collect()
 }
@@ -342,7 +343,7 @@ fn cancel_jobs(
         let (mut count, is_single) = (0, jobs.len() == 1);
         for id in jobs {
             let step = Step::Cancel { reason: String::new() };
-            match commit_change(&cluster, &cluster.migration_step(id, step)).await {
+            match commit_change(&cluster, &cluster.migrations.migration_step(id, step)).await {
                 Ok(()) => count += 1,
                 Err(error) if is_single || error.code() == "CLUSTERDOWN" => return Err(error),
                 Err(_) => {}
@@ -355,10 +356,10 @@ fn cancel_jobs(
 
 /// Proposes an idempotent change to the topology group, retrying until the quorum timeout.
 async fn commit_change(cluster: &Cluster, change: &Change) -> Result {
-    let deadline = Instant::now() + cluster.timing().quorum_timeout();
-    let mut backoff = cluster.retry_backoff();
+    let deadline = Instant::now() + cluster.peers.timing().quorum_timeout();
+    let mut backoff = cluster.peers.retry_backoff();
     loop {
-        match cluster.propose(change).await {
+        match cluster.proposer.propose(change).await {
             Ok(()) => return Ok(()),
             Err(ProposeError::Refused(reason)) => {
                 let reason = String::from_utf8_lossy(&reason);

@@ -42,7 +42,7 @@ fn write_fields(fields: &Fields, reply: &mut Writer<'_>) {
 
 /// Returns the running and recently finished jobs, newest first.
 fn jobs(cluster: &Cluster) -> Vec<Migration> {
-    let topology = cluster.topology();
+    let topology = cluster.view.topology();
     let all = topology.migrations().iter().chain(topology.finished_migrations());
     let mut all: Vec<_> = all.cloned().collect();
     all.sort_by_key(|job| std::cmp::Reverse(job.started_ms));
@@ -56,7 +56,7 @@ pub(super) fn write_all_statuses(cluster: &Cluster, reply: &mut Writer<'_>) {
 }
 
 pub(super) fn write_status(cluster: &Cluster, id: JobId, reply: &mut Writer<'_>) {
-    let job = cluster.topology().migration(id).cloned();
+    let job = cluster.view.topology().migration(id).cloned();
     reply.array(usize::from(job.is_some()));
     job.iter().for_each(|job| write_fields(&status_fields(cluster, job), reply));
 }
@@ -67,7 +67,8 @@ fn join_ranges(slots: &[SlotRange], format: impl Fn(SlotRange) -> String) -> Str
 
 /// Returns the progress of the job's current attempt, which is not part of the topology.
 fn progress(cluster: &Cluster, job: &Migration) -> MigrationProgress {
-    let reported = cluster.progress_of(job.id).filter(|reported| reported.attempt == job.attempt);
+    let reported =
+        cluster.migrations.progress_of(job.id).filter(|reported| reported.attempt == job.attempt);
     let mut progress = reported.unwrap_or_default();
     if job.phase == Phase::Moved {
         (progress.keys_total, progress.keys_sent) = (job.keys, job.keys);
@@ -93,14 +94,15 @@ fn last_error(job: &Migration, progress: &MigrationProgress) -> String {
 
 /// The node IDs of the source and target shard's leaders; empty if unknown.
 fn leaders(cluster: &Cluster, job: &Migration) -> [String; 2] {
-    [job.from, job.to]
-        .map(|shard| cluster.leader_of(shard).map_or_else(String::new, |leader| leader.to_string()))
+    [job.from, job.to].map(|shard| {
+        cluster.leaders.leader_of(shard).map_or_else(String::new, |leader| leader.to_string())
+    })
 }
 
 /// Returns the fields of `CLUSTER MIGRATION STATUS`: Redis's, plus progress counters.
 fn status_fields(cluster: &Cluster, job: &Migration) -> Fields {
     let progress = progress(cluster, job);
-    let is_import = job.to == cluster.bootstrap_config().shard().id;
+    let is_import = job.to == cluster.view.shard_id();
     let [source_node, dest_node] = leaders(cluster, job);
     vec![
         ("id", text(&job.id)),
@@ -133,7 +135,7 @@ fn get_slot_migrations(
     reply.array(jobs.len());
     for job in &jobs {
         let progress = progress(&cluster, job);
-        let is_import = job.to == cluster.bootstrap_config().shard().id;
+        let is_import = job.to == cluster.view.shard_id();
         let [source, target] = leaders(&cluster, job);
         let state = match job.phase {
             Phase::Moved => "success",

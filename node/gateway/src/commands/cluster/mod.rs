@@ -31,7 +31,6 @@ use quoris_engine::{Args, Result};
 use quoris_resp::Writer;
 
 pub(crate) use self::backup::BackupTransfer;
-pub(crate) use self::views::cluster_info_text;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 use crate::{node_error, subcommands};
 
@@ -118,7 +117,7 @@ const fn admin_spec(name: &'static str, since: &'static str, summary: &'static s
 /// Returns the cluster handle, or an error with `cluster-enabled no`.
 fn require_cluster(cx: &NodeCx<'_>) -> Result<Rc<Cluster>> {
     let cluster = cx.gateway.cluster();
-    if cluster.options().is_enabled { Ok(cluster) } else { Err(node_error::CLUSTER_DISABLED) }
+    if cluster.view.options().is_enabled { Ok(cluster) } else { Err(node_error::CLUSTER_DISABLED) }
 }
 
 /// CLUSTER HELP

@@ -40,7 +40,7 @@ pub(super) const RECOVER: NodeCommand = NodeCommand::new(
 fn recover(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     let Envelope { to, request } = serde_json::from_slice(&args[2])
         .map_err(|error| CommandError::text(format!("ERR Invalid request: {error}")))?;
-    let me = cx.gateway.cluster().bootstrap_config().node_id();
+    let me = cx.gateway.cluster().view.local_id();
     if to.map_or(request != Request::Status, |to| to != me) {
         return Err(WRONG_NODE);
     }
@@ -54,13 +54,13 @@ fn recover(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Ou
 
 async fn handle_request(gateway: &Gateway, session: &Session, request: Request) -> Result<Vec<u8>> {
     let cluster = gateway.cluster();
-    if cluster.topology_group().is_none() {
+    if cluster.groups.topology_group().is_none() {
         return Err(failure(RecoveryError::Starting));
     }
     let local_host = session.local.ip().to_canonical().to_string();
     match request {
         Request::Status => encode(cluster.recovery_status(local_host).await),
-        _ if cluster.is_removed() || cluster.awaits_join() => {
+        _ if cluster.membership.is_removed() || cluster.membership.awaits_join() => {
             gateway.check_membership().map(|()| Vec::new())
         }
         Request::Probe => encode(Ok::<_, RecoveryError>(cluster.answering_peers().await)),
@@ -73,13 +73,19 @@ async fn handle_request(gateway: &Gateway, session: &Session, request: Request) 
             encode(cluster.recovery_status(local_host).await)
         }
         Request::Skip(command) => encode(cluster.skip_command(command).await),
-        Request::InGeneration { generation, .. } if generation != cluster.generation() => {
-            Err(failure(RecoveryError::Superseded(cluster.generation())))
+        Request::InGeneration { generation, .. }
+            if generation != cluster.membership.generation() =>
+        {
+            Err(failure(RecoveryError::Superseded(cluster.membership.generation())))
         }
-        Request::InGeneration { step: Step::Complete(_), .. } if !cluster.is_recovery_pending() => {
+        Request::InGeneration { step: Step::Complete(_), .. }
+            if !cluster.membership.is_recovery_pending() =>
+        {
             Ok(DONE.to_vec())
         }
-        Request::InGeneration { .. } if !cluster.is_recovery_pending() => Err(NOT_PENDING),
+        Request::InGeneration { .. } if !cluster.membership.is_recovery_pending() => {
+            Err(NOT_PENDING)
+        }
         Request::InGeneration { step, .. } => handle_step(gateway, session, step).await,
     }
 }
@@ -111,8 +117,10 @@ async fn handle_step(gateway: &Gateway, session: &Session, step: Step) -> Result
             session.restores_slots.set(true);
             Ok(DONE.to_vec())
         }
-        Step::Complete(completion) if completion.fence.generation != cluster.generation() => {
-            Err(failure(RecoveryError::Superseded(cluster.generation())))
+        Step::Complete(completion)
+            if completion.fence.generation != cluster.membership.generation() =>
+        {
+            Err(failure(RecoveryError::Superseded(cluster.membership.generation())))
         }
         Step::Complete(completion) => encode(cluster.complete_recovery(completion).await),
     }
@@ -127,7 +135,7 @@ async fn save_snapshot(gateway: &Gateway) -> io::Result<()> {
     let snapshot = gateway.shard.group().newest_snapshot().await.map_err(io::Error::other)?;
     let (snapshot, cluster) = (snapshot.ok_or_else(failed)?, gateway.cluster());
     let name = format!("shard-index-{}.rdb", snapshot.meta().index);
-    let path = cluster.recovery_dir(cluster.generation()).join(name);
+    let path = cluster.recovery_dir(cluster.membership.generation()).join(name);
     tracing::warn!(path = %path.display(), "saving outdated keys before they are deleted");
     let disk = Arc::clone(&gateway.storage.disk);
     gateway.storage.offload.run(move || snapshot.copy_to(&*disk, &path)).await?

@@ -36,7 +36,7 @@ fn secret(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
     let cluster = require_cluster(cx)?;
     let step = match (args[2].to_ascii_lowercase().as_slice(), args.len()) {
         (b"status", 3) => {
-            let (presented, accepted) = cluster.secret_versions();
+            let (presented, accepted) = cluster.view.bootstrap_config().secret_versions();
             reply.map(2);
             reply.bulk(b"presented");
             reply.integer(presented as i64);
@@ -45,9 +45,9 @@ fn secret(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
             accepted.into_iter().for_each(|version| reply.integer(version as i64));
             return Ok(Outcome::Done);
         }
-        (b"accept", 5) => {
-            RotationStep::Accept(cluster.plan_key().decode_secret(&args[4]).ok_or(NOT_SEALED)?)
-        }
+        (b"accept", 5) => RotationStep::Accept(
+            cluster.membership.plan_key().decode_secret(&args[4]).ok_or(NOT_SEALED)?,
+        ),
         (b"present", 4) => RotationStep::Present,
         (b"retire", 4) => RotationStep::Retire,
         _ => return Err(error::SYNTAX),

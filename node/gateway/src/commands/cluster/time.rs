@@ -47,7 +47,7 @@ fn reset_time(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Ou
         let _pause = gateway.pause_writes();
         // Expired keys that were removed by then stay removed, so a repeated command makes
         // progress.
-        let reset_timeout = gateway.cluster().timing().quorum_timeout();
+        let reset_timeout = gateway.cluster().peers.timing().quorum_timeout();
         let rewound_ms = match timeout(reset_timeout, gateway.shard.reset_time()).await {
             Ok(Ok(rewound_ms)) => rewound_ms,
             Ok(Err(ResetTimeError::Unsupported)) => return Err(version::UPGRADE_PENDING),

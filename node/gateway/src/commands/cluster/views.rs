@@ -7,7 +7,7 @@ use quoris_engine::spec::{Arg, Flags, Spec, string};
 use quoris_engine::{Args, CommandError, Result};
 use quoris_resp::Writer;
 use quoris_topology::NodeId;
-use quoris_topology::format::{Field, InfoInputs, Liveness, ShardEntry, SlotsEntry, SlotsNode};
+use quoris_topology::format::{Field, Liveness, ShardEntry, SlotsEntry, SlotsNode};
 
 use super::{info_spec, require_cluster};
 use crate::registry::{NodeCommand, NodeCx, Outcome};
@@ -89,7 +89,7 @@ pub(super) const COUNT_FAILURE_REPORTS: NodeCommand = NodeCommand::new(
 /// another one.
 fn cluster_if_member(cx: &NodeCx<'_>) -> Result<Rc<Cluster>> {
     let cluster = require_cluster(cx)?;
-    if cluster.is_removed() {
+    if cluster.membership.is_removed() {
         cx.gateway.check_membership()?;
     }
     Ok(cluster)
@@ -166,30 +166,18 @@ fn nodes(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Out
     Ok(Outcome::Done)
 }
 
-/// Returns the standard `CLUSTER INFO` fields as `name:value` lines.
-pub(crate) fn cluster_info_text(cluster: &Cluster, tls: bool) -> String {
-    let messages = cluster.message_counts();
-    let inputs = InfoInputs {
-        require_full_coverage: cluster.options().require_full_coverage,
-        is_removed: cluster.is_removed(),
-        messages: &messages,
-        links_over_limit: 0,
-    };
-    cluster.with_view(tls, |view| view.info(&inputs))
-}
-
 fn info(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let cluster = require_cluster(cx)?;
-    let mut text = cluster_info_text(&cluster, cx.session.is_encrypted.get());
+    let mut text = cluster.info_text();
     // Append the result of the last replica verification, and this node's join state.
-    let comparison = cluster.compare_digests();
+    let comparison = cluster.digests.compare_digests();
     let fields = [
         ("cluster_verified_index", comparison.index.to_string()),
         ("cluster_replicas_matching", comparison.matching.len().to_string()),
-        ("cluster_replicas_diverged", cluster.format_node_ids(&comparison.diverged)),
-        ("cluster_replicas_undecided", cluster.format_node_ids(&comparison.undecided)),
-        ("cluster_join_state", cluster.join_state().as_str().to_owned()),
-        ("cluster_node_released", u8::from(cluster.can_reset()).to_string()),
+        ("cluster_replicas_diverged", cluster.view.format_node_ids(&comparison.diverged)),
+        ("cluster_replicas_undecided", cluster.view.format_node_ids(&comparison.undecided)),
+        ("cluster_join_state", cluster.membership.join_state().as_str().to_owned()),
+        ("cluster_node_released", u8::from(cluster.membership.can_reset()).to_string()),
     ];
     for (name, value) in fields {
         text.extend([name, ":", &value, "\r\n"]);
@@ -199,12 +187,12 @@ fn info(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outc
 }
 
 fn my_id(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    reply.bulk(require_cluster(cx)?.bootstrap_config().node_id().to_string().as_bytes());
+    reply.bulk(require_cluster(cx)?.view.local_id().to_string().as_bytes());
     Ok(Outcome::Done)
 }
 
 fn my_shard_id(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    reply.bulk(require_cluster(cx)?.bootstrap_config().shard().id.to_string().as_bytes());
+    reply.bulk(require_cluster(cx)?.view.shard_id().to_string().as_bytes());
     Ok(Outcome::Done)
 }
 
@@ -219,7 +207,7 @@ fn replicas(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
 }
 
 fn links(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    let links = require_cluster(cx)?.links();
+    let links = require_cluster(cx)?.monitor.links();
     reply.array(links.len());
     links.iter().for_each(|link| write_fields(&link.fields(), reply));
     Ok(Outcome::Done)
@@ -233,8 +221,9 @@ fn count_failure_reports(
 ) -> Result<Outcome> {
     let cluster = require_cluster(cx)?;
     let text = String::from_utf8_lossy(&args[2]);
-    let id: Option<NodeId> = text.parse().ok().filter(|id| cluster.topology().node(*id).is_some());
+    let id: Option<NodeId> =
+        text.parse().ok().filter(|id| cluster.view.topology().node(*id).is_some());
     let id = id.ok_or_else(|| CommandError::text(format!("ERR Unknown node {text}")))?;
-    reply.integer((cluster.health_of(id).liveness == Liveness::Failed).into());
+    reply.integer((cluster.monitor.health_of(id).liveness == Liveness::Failed).into());
     Ok(Outcome::Done)
 }

@@ -6,6 +6,7 @@ use quoris_config::Config;
 use quoris_consensus::{ArchiveStatus, GroupStatus, SnapshotStatus};
 use quoris_shard::LoadingStatus;
 
+use super::value::FieldValue;
 use crate::gateway::Gateway;
 use crate::process::{CpuUse, MemoryUse, Process};
 
@@ -66,10 +67,10 @@ pub(super) fn human_bytes(bytes: u64) -> String {
     format!("{size:.2}{}", UNITS[unit as usize - 1])
 }
 
-/// Formats a quotient with two decimals, or zero if the divisor is zero.
-pub(super) fn format_ratio(numerator: u64, denominator: u64) -> String {
+/// A quotient with two decimals, or zero if the divisor is zero.
+pub(super) fn ratio(numerator: u64, denominator: u64) -> FieldValue {
     let quotient = if denominator == 0 { 0.0 } else { numerator as f64 / denominator as f64 };
-    format!("{quotient:.2}")
+    FieldValue::Decimal { value: quotient, digits: 2 }
 }
 
 #[cfg(test)]
@@ -89,7 +90,7 @@ mod tests {
         for (bytes, expected) in table {
             assert_eq!(human_bytes(bytes), expected, "{bytes}");
         }
-        assert_eq!(format_ratio(12_439_552, 1_048_576), "11.86");
-        assert_eq!(format_ratio(1, 0), "0.00");
+        assert_eq!(ratio(12_439_552, 1_048_576).to_string(), "11.86");
+        assert_eq!(ratio(1, 0).to_string(), "0.00");
     }
 }

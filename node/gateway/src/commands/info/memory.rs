@@ -5,7 +5,7 @@
 
 use quoris_engine::scripting::ScriptingStats;
 
-use super::context::{format_ratio, human_bytes};
+use super::context::{human_bytes, ratio};
 use super::{Section, fields, no_lines};
 use crate::gateway::Gateway;
 
@@ -63,13 +63,13 @@ fields! { FIELDS:
     "maxmemory" => |cx| cx.config.maxmemory(),
     "maxmemory_human" => |cx| human_bytes(cx.config.maxmemory()),
     "maxmemory_policy" => |cx| cx.config.maxmemory_policy().as_str(),
-    "allocator_frag_ratio" => |cx| format_ratio(cx.memory.active, cx.memory.allocated),
+    "allocator_frag_ratio" => |cx| ratio(cx.memory.active, cx.memory.allocated),
     "allocator_frag_bytes" => |cx| difference(cx.memory.active, cx.memory.allocated),
-    "allocator_rss_ratio" => |cx| format_ratio(cx.memory.resident, cx.memory.active),
+    "allocator_rss_ratio" => |cx| ratio(cx.memory.resident, cx.memory.active),
     "allocator_rss_bytes" => |cx| difference(cx.memory.resident, cx.memory.active),
-    "rss_overhead_ratio" => |cx| format_ratio(cx.memory.rss, cx.memory.resident),
+    "rss_overhead_ratio" => |cx| ratio(cx.memory.rss, cx.memory.resident),
     "rss_overhead_bytes" => |cx| difference(cx.memory.rss, cx.memory.resident),
-    "mem_fragmentation_ratio" => |cx| format_ratio(cx.memory.rss, cx.memory.allocated),
+    "mem_fragmentation_ratio" => |cx| ratio(cx.memory.rss, cx.memory.allocated),
     "mem_fragmentation_bytes" => |cx| difference(cx.memory.rss, cx.memory.allocated),
     "mem_not_counted_for_evict" => |cx| cx.gateway.transient_bytes(),
     "mem_replication_backlog" => |cx| cx.gateway.shard.log_memory_bytes(),

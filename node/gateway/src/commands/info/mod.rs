@@ -14,6 +14,7 @@ mod persistence;
 mod replication;
 mod server;
 mod stats;
+mod value;
 
 use std::fmt::Write as _;
 
@@ -22,6 +23,7 @@ use quoris_engine::{Args, Result};
 use quoris_resp::Writer;
 
 use self::context::InfoContext;
+use self::value::FieldValue;
 use crate::gateway::Gateway;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 
@@ -39,7 +41,7 @@ const INFO: NodeCommand = NodeCommand::new(
 );
 
 /// A field's name and getter. The getter returns `None` if the field does not currently apply.
-struct Field(&'static str, fn(&InfoContext<'_>) -> Option<String>);
+struct Field(&'static str, fn(&InfoContext<'_>) -> Option<FieldValue>);
 
 /// Declares a list of fields: `fields![NAME: "name" => |cx| value, …]`.
 macro_rules! fields {
@@ -47,44 +49,12 @@ macro_rules! fields {
         const $list: &[$crate::commands::info::Field] = &[
             $($crate::commands::info::Field($name, |cx| {
                 let value: fn(&$crate::commands::info::InfoContext<'_>) -> _ = $value;
-                $crate::commands::info::InfoValue::render(value(cx))
+                $crate::commands::info::value::IntoFieldValue::into_field_value(value(cx))
             })),+
         ];
     };
 }
 pub(super) use fields;
-
-/// Formats a field's value, or returns `None` to omit the field.
-trait InfoValue {
-    fn render(self) -> Option<String>;
-}
-
-/// A value whose field is omitted if it is `None`.
-struct Optional<T>(Option<T>);
-
-macro_rules! impl_info_value {
-    ($($type:ty),+) => {
-        $(impl InfoValue for $type {
-            fn render(self) -> Option<String> {
-                Some(self.to_string())
-            }
-        })+
-    };
-}
-
-impl_info_value!(&str, String, u16, u32, u64, i64, usize);
-
-impl InfoValue for bool {
-    fn render(self) -> Option<String> {
-        Some(if self { "1" } else { "0" }.to_owned())
-    }
-}
-
-impl<T: InfoValue> InfoValue for Optional<T> {
-    fn render(self) -> Option<String> {
-        self.0.and_then(InfoValue::render)
-    }
-}
 
 struct Section {
     /// The argument that selects it.

@@ -7,7 +7,8 @@ use std::time::Duration;
 use quoris_shard::SaveKind;
 
 use super::context::InfoContext;
-use super::{Optional, Section, fields, no_lines};
+use super::value::FieldValue;
+use super::{Section, fields, no_lines};
 use crate::process::DiskUse;
 
 pub(super) const SECTION: Section = Section {
@@ -53,27 +54,27 @@ fields! { FIELDS:
     "aof_current_rewrite_time_sec" => |cx| current_duration_s(cx, SaveKind::Rewrite),
     "aof_last_bgrewrite_status" => |cx| last_save_status(cx, SaveKind::Rewrite),
     "aof_rewrites" => |cx| cx.gateway.shard.saves.stats(SaveKind::Rewrite).count,
-    "aof_last_write_status" => |cx| if cx.status.raft_state.fault.is_none() { "ok" } else { "err" },
-    "quoris_disk_total_bytes" => |cx| Optional(disk(cx).map(|disk| disk.total)),
-    "quoris_disk_free_bytes" => |cx| Optional(disk(cx).map(|disk| disk.free)),
+    "aof_last_write_status" => |cx| FieldValue::Status { is_ok: cx.status.raft_state.fault.is_none() },
+    "quoris_disk_total_bytes" => |cx| disk(cx).map(|disk| disk.total),
+    "quoris_disk_free_bytes" => |cx| disk(cx).map(|disk| disk.free),
     "quoris_appendfsync" => |cx| cx.config.appendfsync().as_str(),
     "quoris_snapshot_index" => |cx| cx.status.snapshot.map_or(0, |position| position.index),
     "quoris_purged_index" => |cx| cx.status.purged.map_or(0, |position| position.index),
     "quoris_archive_status" => |cx| {
-        Optional(cx.archive.map(|archive| if archive.is_failing { "err" } else { "ok" }))
+        cx.archive.map(|archive| FieldValue::Status { is_ok: !archive.is_failing })
     },
     "quoris_archived_index" => |cx| {
-        Optional(cx.archive.map(|archive| archive.last.unwrap_or(0)))
+        cx.archive.map(|archive| archive.last.unwrap_or(0))
     },
-    "quoris_archive_lag" => |cx| Optional(cx.archive.map(|archive| {
+    "quoris_archive_lag" => |cx| cx.archive.map(|archive| {
         let applied = cx.status.applied.map_or(0, |applied| applied.index + 1);
         applied.saturating_sub(archive.last.map_or(0, |last| last + 1))
-    })),
-    "loading_start_time" => |cx| Optional(cx.loading.map(|_| cx.gateway.shard.started_ms / 1000)),
-    "loading_total_bytes" => |cx| Optional(cx.loading.map(|status| status.total_bytes)),
-    "loading_loaded_bytes" => |cx| Optional(cx.loading.map(|status| status.loaded_bytes)),
-    "loading_loaded_perc" => |cx| Optional(cx.loading.map(|status| format!("{:.2}", status.percent()))),
-    "loading_eta_seconds" => |cx| Optional(cx.loading.map(|status| status.eta().as_secs())),
+    }),
+    "loading_start_time" => |cx| cx.loading.map(|_| cx.gateway.shard.started_ms / 1000),
+    "loading_total_bytes" => |cx| cx.loading.map(|status| status.total_bytes),
+    "loading_loaded_bytes" => |cx| cx.loading.map(|status| status.loaded_bytes),
+    "loading_loaded_perc" => |cx| cx.loading.map(|status| FieldValue::Decimal { value: status.percent(), digits: 2 }),
+    "loading_eta_seconds" => |cx| cx.loading.map(|status| status.eta().as_secs()),
 }
 
 /// Returns the usage of the file system that holds the data directory.
@@ -90,9 +91,9 @@ fn in_progress_for(cx: &InfoContext<'_>, kind: SaveKind) -> Option<Duration> {
     Some(started_at?.elapsed())
 }
 
-fn last_save_status(cx: &InfoContext<'_>, kind: SaveKind) -> &'static str {
+fn last_save_status(cx: &InfoContext<'_>, kind: SaveKind) -> FieldValue {
     let is_failing = kind == SaveKind::Save && cx.snapshot.is_failing;
-    if is_failing || cx.gateway.shard.saves.stats(kind).failed { "err" } else { "ok" }
+    FieldValue::Status { is_ok: !is_failing && !cx.gateway.shard.saves.stats(kind).failed }
 }
 
 /// Returns the keys written so far and the total keys of the snapshot in progress.

@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 use quoris_consensus::{LogPosition, Role};
 
 use super::context::InfoContext;
-use super::{Optional, Section, fields};
+use super::{Section, fields};
 use crate::upstream::MasterLink;
 
 pub(super) const SECTION: Section = Section {
@@ -28,7 +28,7 @@ fields! { FIELDS:
         if_replica(cx, if is_up { "up" } else { "down" })
     },
     "master_sync_in_progress" => |cx| if_replica(cx, master_link(cx) == Some(MasterLink::Syncing)),
-    "quoris_master_link_error" => |cx| Optional(cx.gateway.upstream.last_error.borrow().clone()),
+    "quoris_master_link_error" => |cx| cx.gateway.upstream.last_error.borrow().clone(),
     "slave_read_repl_offset" => |cx| offset(cx, cx.status.last_index.unwrap_or(0)),
     "slave_repl_offset" => |cx| offset(cx, index(cx.status.applied)),
     "slave_priority" => |cx| if_replica(cx, 100_u32),
@@ -60,10 +60,10 @@ fields! { FIELDS:
     "quoris_stream_offset" => |cx| {
         cx.gateway.shard.engine.borrow_uncommitted().replication_stream().map_or(0, |stream| stream.end_offset)
     },
-    "quoris_draining" => |cx| cx.gateway.cluster().is_drained(),
+    "quoris_draining" => |cx| cx.gateway.cluster().drain.is_drained(),
     "quoris_clock_skew_ms" => |cx| {
         let skew = cx.gateway.shard.clock_skew();
-        Optional(skew.map(|skew| skew.quorum_offset_ms().saturating_neg().to_string()))
+        skew.map(|skew| skew.quorum_offset_ms().saturating_neg())
     },
     "quoris_time_ahead_ms" => |cx| cx.gateway.shard.time_ahead_ms(),
     "quoris_term" => |cx| cx.status.raft_state.term,
@@ -72,17 +72,17 @@ fields! { FIELDS:
     "quoris_last_index" => |cx| cx.status.last_index.unwrap_or(0),
     "quoris_commit_index" => |cx| index(cx.status.committed),
     "quoris_applied_index" => |cx| index(cx.status.applied),
-    "quoris_verified_index" => |cx| cx.gateway.cluster().compare_digests().index,
-    "quoris_replicas_diverged" => |cx| cx.gateway.cluster().compare_digests().diverged.len(),
-    "quoris_replicas_undecided" => |cx| cx.gateway.cluster().compare_digests().undecided.len(),
+    "quoris_verified_index" => |cx| cx.gateway.cluster().digests.compare_digests().index,
+    "quoris_replicas_diverged" => |cx| cx.gateway.cluster().digests.compare_digests().diverged.len(),
+    "quoris_replicas_undecided" => |cx| cx.gateway.cluster().digests.compare_digests().undecided.len(),
 }
 
 fn index(position: Option<LogPosition>) -> u64 {
     position.map_or(0, |position| position.index)
 }
 
-fn if_replica<T>(cx: &InfoContext<'_>, value: T) -> Optional<T> {
-    Optional((!is_master(cx)).then_some(value))
+fn if_replica<T>(cx: &InfoContext<'_>, value: T) -> Option<T> {
+    (!is_master(cx)).then_some(value)
 }
 
 fn is_master(cx: &InfoContext<'_>) -> bool {
@@ -94,7 +94,7 @@ fn master_link(cx: &InfoContext<'_>) -> Option<MasterLink> {
 }
 
 /// A follower's log index, or after `REPLICAOF` its offset in the master's replication stream.
-fn offset(cx: &InfoContext<'_>, index: u64) -> Optional<u64> {
+fn offset(cx: &InfoContext<'_>, index: u64) -> Option<u64> {
     if_replica(cx, master_link(cx).map_or(index, |_| cx.gateway.upstream.offset.get()))
 }
 

@@ -6,7 +6,8 @@ use std::time::Duration;
 use quoris_engine::REDIS_VERSION;
 
 use super::context::InfoContext;
-use super::{Optional, Section, fields, no_lines};
+use super::value::FieldValue;
+use super::{Section, fields, no_lines};
 
 pub(super) const SECTION: Section = Section {
     name: "server",
@@ -56,7 +57,7 @@ fields! { SERVER:
     "process_supervised" => |_| "no",
     "run_id" => |cx| cx.gateway.identity.node_id.clone(),
     "tcp_port" => |cx| cx.gateway.ports.get().main(),
-    "quoris_host_ports" => |cx| Optional(cx.config.process_ports().map(|ports| format!("{}-{}", ports.start(), ports.end()))),
+    "quoris_host_ports" => |cx| cx.config.process_ports().map(|ports| format!("{}-{}", ports.start(), ports.end())),
     "server_time_usec" => |cx| cx.now_us,
     "uptime_in_seconds" => |cx| cx.uptime_s(),
     "uptime_in_days" => |cx| cx.uptime_s() / 86400,
@@ -89,6 +90,6 @@ fn write_listeners(cx: &InfoContext<'_>, out: &mut String) {
     }
 }
 
-fn seconds(duration: Duration) -> Optional<String> {
-    Optional(Some(format!("{:.6}", duration.as_secs_f64())))
+fn seconds(duration: Duration) -> FieldValue {
+    FieldValue::Decimal { value: duration.as_secs_f64(), digits: 6 }
 }

@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 
 use super::context::InfoContext;
+use super::value::FieldValue;
 use super::{Section, fields};
 use crate::gateway::Gateway;
 use crate::observe::rate::Counter;
@@ -148,6 +149,6 @@ fn rate(gateway: &Gateway, counter: Counter) -> u64 {
     gateway.instruments.rates.borrow().per_second(counter)
 }
 
-fn kilobytes(bytes: u64) -> String {
-    format!("{:.2}", bytes as f64 / 1024.0)
+fn kilobytes(bytes: u64) -> FieldValue {
+    FieldValue::Decimal { value: bytes as f64 / 1024.0, digits: 2 }
 }

@@ -19,8 +19,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use quoris_config::Config;
-use quoris_consensus::{Offload, Transport};
-use quoris_env::{Clock, Env};
+use quoris_env::{Clock, Env, Offload, Transport};
 use quoris_storage::Disk;
 use rustls::ServerConfig;
 use tokio::io::{AsyncRead, AsyncWrite};

@@ -3,6 +3,8 @@
 //! The Prometheus endpoint and the alert rules and dashboard in `deploy/monitoring/` are generated
 //! from these definitions.
 
+use quoris_topology::format::ClusterSummary;
+
 /// The Prometheus metric type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -105,15 +107,29 @@ pub(super) const FIELDS: Fields = &[
     ),
 ];
 
+type ClusterValue = fn(&ClusterSummary) -> f64;
+
 /// Metrics that mirror a `CLUSTER INFO` field.
-pub(super) const CLUSTER_FIELDS: Fields = &[
-    ("cluster_state", gauge("redis_cluster_state", "1 if the cluster state is ok")),
-    ("cluster_slots_assigned", gauge("redis_cluster_slots_assigned", "Slots assigned to a shard")),
-    ("cluster_slots_ok", gauge("redis_cluster_slots_ok", "Slots with a responsive leader")),
-    ("cluster_slots_fail", gauge("redis_cluster_slots_fail", "Slots that are not served")),
-    ("cluster_known_nodes", gauge("redis_cluster_known_nodes", "Nodes in the cluster")),
-    ("cluster_size", gauge("redis_cluster_size", "Shards that own slots")),
-    ("cluster_current_epoch", gauge("redis_cluster_current_epoch", "Current topology epoch")),
+pub(super) const CLUSTER_FIELDS: &[(ClusterValue, Metric)] = &[
+    (|cluster| cluster.is_ok.into(), gauge("redis_cluster_state", "1 if the cluster state is ok")),
+    (
+        |cluster| cluster.slots_assigned.into(),
+        gauge("redis_cluster_slots_assigned", "Slots assigned to a shard"),
+    ),
+    (
+        |cluster| cluster.slots_ok.into(),
+        gauge("redis_cluster_slots_ok", "Slots with a responsive leader"),
+    ),
+    (
+        |cluster| cluster.slots_failed.into(),
+        gauge("redis_cluster_slots_fail", "Slots that are not served"),
+    ),
+    (|cluster| cluster.nodes as f64, gauge("redis_cluster_known_nodes", "Nodes in the cluster")),
+    (|cluster| cluster.serving_shards as f64, gauge("redis_cluster_size", "Shards that own slots")),
+    (
+        |cluster| cluster.epoch.0 as f64,
+        gauge("redis_cluster_current_epoch", "Current topology epoch"),
+    ),
 ];
 
 /// Declares metrics that are computed individually instead of from a field: `NAME: metric;`.
@@ -156,6 +172,6 @@ computed_metrics! {
 
 /// Returns every metric definition.
 pub fn all() -> impl Iterator<Item = &'static Metric> {
-    let fields = FIELDS.iter().chain(CLUSTER_FIELDS).map(|(_, metric)| metric);
-    fields.chain(COMPUTED_METRICS)
+    let fields = FIELDS.iter().map(|(_, metric)| metric);
+    fields.chain(CLUSTER_FIELDS.iter().map(|(_, metric)| metric)).chain(COMPUTED_METRICS)
 }

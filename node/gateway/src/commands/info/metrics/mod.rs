@@ -7,9 +7,8 @@ mod definitions;
 
 use std::collections::BTreeMap;
 
-use quoris_topology::format::Liveness;
-
 use quoris_shard::KeyCount;
+use quoris_topology::format::Liveness;
 
 use self::definitions::{
     BACKGROUND_STEP_MAX, BACKGROUND_TASK_TIME, CALLS, CERTIFICATE_EXPIRY, CLUSTER_FIELDS,
@@ -18,9 +17,9 @@ use self::definitions::{
 };
 pub use self::definitions::{Kind, Metric, all};
 use super::context::InfoContext;
+use super::value::FieldValue;
 use super::{Field, SECTIONS};
 use crate::admin::host_and_port;
-use crate::commands::cluster;
 use crate::gateway::Gateway;
 use crate::stats::CommandStats;
 
@@ -64,11 +63,11 @@ pub(crate) fn samples(gateway: &Gateway) -> Vec<Sample> {
     add(&UP, &[], Value::Number(1.0));
     let fields = field_getters();
     for (name, metric) in FIELDS {
-        if let Some(value) = fields[name](&cx).as_deref().and_then(parse_number) {
+        if let Some(value) = fields[name](&cx).and_then(|value| value.to_number()) {
             add(metric, &[], Value::Number(value));
         }
     }
-    let text = |name| fields[name](&cx).unwrap_or_default();
+    let text = |name| fields[name](&cx).map(|value| value.to_string()).unwrap_or_default();
     let label_names =
         ["role", "redis_version", "quoris_version", "redis_mode", "maxmemory_policy", "run_id"];
     let label_values = label_names.map(|name| (name, text(name)));
@@ -79,17 +78,14 @@ pub(crate) fn samples(gateway: &Gateway) -> Vec<Sample> {
     add(&IS_LEADER, &[], Value::Number(f64::from(u8::from(cx.is_leader))));
     let has_leader = gateway.cluster().raft_health().shard.has_quorum;
     add(&HAS_LEADER, &[], Value::Number(f64::from(u8::from(has_leader))));
-    let state = cluster::cluster_info_text(&gateway.cluster(), false);
-    let lines: BTreeMap<_, _> = state.lines().filter_map(|line| line.split_once(':')).collect();
-    for (name, metric) in CLUSTER_FIELDS {
-        if let Some(value) = lines.get(name).and_then(|text| parse_number(text)) {
-            add(metric, &[], Value::Number(value));
-        }
+    let summary = gateway.cluster().summary();
+    for (value, metric) in CLUSTER_FIELDS {
+        add(metric, &[], Value::Number(value(&summary)));
     }
     for follower in gateway.cluster().replicas().iter().filter(|_| cx.is_leader) {
         let address = host_and_port(&follower.host, follower.port);
         let label = [("follower", &*address)];
-        let is_up = gateway.cluster().health_of(follower.id).liveness != Liveness::Failed;
+        let is_up = gateway.cluster().monitor.health_of(follower.id).liveness != Liveness::Failed;
         add(&FOLLOWER_UP, &label, Value::Number(f64::from(u8::from(is_up))));
         let log_len = cx.status.last_index.map_or(0, |index| index + 1);
         add(&FOLLOWER_LAG, &label, Value::Number(log_len.saturating_sub(follower.offset) as f64));
@@ -130,18 +126,9 @@ pub(crate) fn samples(gateway: &Gateway) -> Vec<Sample> {
 }
 
 /// Returns the getters of all `INFO` fields, by name.
-fn field_getters() -> BTreeMap<&'static str, fn(&InfoContext<'_>) -> Option<String>> {
+fn field_getters() -> BTreeMap<&'static str, fn(&InfoContext<'_>) -> Option<FieldValue>> {
     let fields = SECTIONS.iter().flat_map(|section| section.fields);
     fields.map(|Field(name, value)| (*name, *value)).collect()
-}
-
-/// Converts a field's text to a number: `ok` is 1, and `err` or `fail` is 0.
-fn parse_number(text: &str) -> Option<f64> {
-    match text {
-        "ok" => Some(1.0),
-        "err" | "fail" => Some(0.0),
-        number => number.parse().ok(),
-    }
 }
 
 fn latency_histogram(stats: &CommandStats) -> Option<Value> {

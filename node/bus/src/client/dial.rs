@@ -1,0 +1,119 @@
+//! A single connection attempt: TCP, TLS and the HTTP/2 preface, each with a timeout.
+
+use std::io;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use hyper::client::conn::http2::{Builder, SendRequest};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use quoris_env::Transport;
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+use tonic::body::Body;
+
+use super::peers::{CONNECTION_WINDOW, STREAM_WINDOW, TrafficClass};
+use crate::timing::Timing;
+use crate::tls::{BusTls, Credential};
+
+/// Concurrent outgoing handshakes per traffic class. Classes do not share the limit, so that the
+/// many pub/sub connections of a large cluster cannot delay replication.
+const HANDSHAKES_MAX: usize = 8;
+
+/// A [`Dialer`] as a trait object, which hides its transport type.
+pub(super) trait Dial: Send + Sync {
+    fn dial<'a>(
+        &'a self,
+        address: &'a str,
+        class: TrafficClass,
+        credential: Option<&'a Credential>,
+    ) -> BoxFuture<'a, io::Result<SendRequest<Body>>>;
+
+    /// Opens a TCP connection and closes it again.
+    fn probe<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<()>>;
+}
+
+pub(super) struct Dialer<T> {
+    transport: T,
+    tls: BusTls,
+    timing: Timing,
+    handshakes: [Semaphore; TrafficClass::COUNT],
+}
+
+impl<T: Transport> Dialer<T> {
+    pub(super) fn new(transport: T, tls: BusTls, timing: Timing) -> Self {
+        let handshakes = std::array::from_fn(|_| Semaphore::new(HANDSHAKES_MAX));
+        Self { transport, tls, timing, handshakes }
+    }
+
+    async fn connect(
+        &self,
+        address: &str,
+        class: TrafficClass,
+        credential: Option<&Credential>,
+    ) -> io::Result<SendRequest<Body>> {
+        let timing = self.timing;
+        // Name resolution can take much longer than a TCP handshake.
+        let is_hostname = address.parse::<SocketAddr>().is_err();
+        let limit = if is_hostname { timing.handshake_timeout() } else { timing.connect_timeout() };
+        let stream = with_timeout(limit, self.transport.connect(address)).await?;
+
+        let permit = self.handshakes[class as usize].acquire().await.map_err(io::Error::other)?;
+        let mut handshake = pin!(with_timeout(
+            timing.handshake_timeout(),
+            self.tls.connect(stream, address, credential)
+        ));
+        // A frozen peer accepts TCP connections but never replies. Its handshake continues without
+        // the permit, so that it does not keep this node from reaching healthy peers.
+        let result_with_permit = timeout(timing.handshake_slot_timeout(), &mut handshake).await;
+        drop(permit);
+        let stream = match result_with_permit {
+            Ok(result) => result?,
+            Err(_) => handshake.await?,
+        };
+
+        let keepalive = if class == TrafficClass::Control {
+            timing.control_keepalive()
+        } else {
+            timing.keepalive()
+        };
+        let http2 = Builder::new(TokioExecutor::new())
+            .timer(TokioTimer::new())
+            .keep_alive_interval(keepalive.interval)
+            .keep_alive_timeout(keepalive.timeout)
+            .keep_alive_while_idle(true)
+            .initial_stream_window_size(STREAM_WINDOW)
+            .initial_connection_window_size(CONNECTION_WINDOW)
+            .handshake(TokioIo::new(stream));
+        let (sender, connection) = http2.await.map_err(io::Error::other)?;
+        tokio::spawn(async move {
+            if let Err(error) = connection.await {
+                tracing::debug!(%error, "bus connection failed");
+            }
+        });
+        Ok(sender)
+    }
+}
+
+impl<T: Transport> Dial for Dialer<T> {
+    fn dial<'a>(
+        &'a self,
+        address: &'a str,
+        class: TrafficClass,
+        credential: Option<&'a Credential>,
+    ) -> BoxFuture<'a, io::Result<SendRequest<Body>>> {
+        Box::pin(self.connect(address, class, credential))
+    }
+
+    fn probe<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<()>> {
+        Box::pin(async move { self.transport.connect(address).await.map(drop) })
+    }
+}
+
+async fn with_timeout<T>(
+    limit: Duration,
+    future: impl Future<Output = io::Result<T>>,
+) -> io::Result<T> {
+    timeout(limit, future).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+}

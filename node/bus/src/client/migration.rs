@@ -1,0 +1,33 @@
+//! Client for the migration service of the cluster bus, used by the source shard.
+
+use std::io;
+
+use futures::stream::{self, Stream, StreamExt as _};
+use quoris_proto::migration as wire;
+
+use super::admin::rpc_error;
+use super::peers::Peers;
+use crate::server::ChunkAckStream;
+
+impl Peers {
+    /// Opens a stream for one attempt of a migration job and sends `chunks` on it. Returns the
+    /// target's acknowledgments, which end when the connection closes.
+    ///
+    /// # Errors
+    /// Returns an error if the target is unreachable or rejects the stream.
+    pub async fn open_migration_stream(
+        &self,
+        header: wire::MigrationHeader,
+        chunks: impl Stream<Item = wire::MigrationChunk> + Send + 'static,
+    ) -> io::Result<ChunkAckStream> {
+        let target = header.to;
+        let first =
+            wire::MigrationChunk { header: Some(header), ..wire::MigrationChunk::default() };
+        let outbound = stream::once(std::future::ready(first)).chain(chunks);
+        let response = self.migration_client(target)?.transfer(outbound).await;
+        let response = response.map_err(|status| rpc_error(&status))?;
+        let acks = response.into_inner();
+        let acks = acks.take_while(|item| std::future::ready(item.is_ok()));
+        Ok(acks.filter_map(|item| std::future::ready(item.ok())).boxed_local())
+    }
+}

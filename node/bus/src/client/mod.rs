@@ -1,0 +1,8 @@
+//! The client side of the cluster bus.
+
+mod admin;
+mod dial;
+pub(crate) mod link;
+mod migration;
+pub(crate) mod peers;
+mod pubsub;

@@ -1,0 +1,256 @@
+//! Outgoing connections to the other nodes, shared by all groups of this node.
+//!
+//! A connection is opened on first use and reopened when it breaks, each time with a new lookup in
+//! the address book ([`super::link`]). Entries, snapshots, Pub/Sub messages and slot migrations
+//! each use their own connection, so that bulk traffic never delays a heartbeat.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use hyper::client::conn::http2::SendRequest;
+use quoris_backoff::Backoff;
+use quoris_env::{SeedSequence, Transport};
+use quoris_proto::admin::admin_client::AdminClient;
+use quoris_proto::migration::migration_client::MigrationClient;
+use quoris_proto::pubsub::pub_sub_client::PubSubClient;
+use quoris_proto::raft::raft_client::RaftClient;
+use quoris_types::RaftId;
+use tonic::body::Body;
+use tonic::codegen::http::Uri;
+
+use super::dial::{Dial, Dialer};
+use super::link::{Channel, Link};
+use crate::timing::Timing;
+use crate::tls::{BusTls, Credential};
+
+/// HTTP/2 flow-control windows of one stream and of one connection, in bytes.
+pub(crate) const STREAM_WINDOW: u32 = 4 << 20;
+pub(crate) const CONNECTION_WINDOW: u32 = 16 << 20;
+/// Maximum size of a gRPC message. Large entries are split.
+pub(crate) const MESSAGE_BYTES_MAX: usize = 1 << 30;
+/// Maximum size of an HTTP/2 frame, which bounds how long one stream blocks the others.
+pub(crate) const FRAME_BYTES: u32 = 256 << 10;
+
+/// A kind of bus traffic. Each has its own connection to a peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum TrafficClass {
+    /// Votes, heartbeats and other small RPCs.
+    Control,
+    /// Log replication.
+    Entries,
+    Snapshots,
+    PubSub,
+    /// Slot migration.
+    Migration,
+}
+
+impl TrafficClass {
+    pub(super) const COUNT: usize = Self::Migration as usize + 1;
+}
+
+/// Resolves node ids to addresses. Queried for every connection, so a node can restart at a new
+/// address.
+pub trait AddressBook: Send + Sync {
+    /// The bus address of `node` as `"host:port"`, if it is known.
+    fn bus_address(&self, node: RaftId) -> Option<String>;
+}
+
+/// Client for calls to the other nodes. Cheap to clone.
+#[derive(Clone)]
+pub struct Peers(Arc<Inner>);
+
+struct Inner {
+    tls: BusTls,
+    address_book: Arc<dyn AddressBook>,
+    /// See [`Peers::at_address`].
+    is_candidate_address: bool,
+    dialer: Arc<dyn Dial>,
+    timing: Timing,
+    /// Seeds the jitter of backoffs.
+    seeds: SeedSequence,
+    links: Mutex<BTreeMap<RaftId, BTreeMap<TrafficClass, Arc<Link>>>>,
+}
+
+impl Peers {
+    /// Creates a client that connects over `transport` and `tls` to the addresses in
+    /// `address_book`. `seed` must come from the node's entropy; it seeds the jitter of retries.
+    pub fn new<T: Transport>(
+        transport: T,
+        address_book: Arc<dyn AddressBook>,
+        tls: BusTls,
+        timing: Timing,
+        seed: u64,
+    ) -> Self {
+        Self(Arc::new(Inner {
+            dialer: Arc::new(Dialer::new(transport, tls.clone(), timing)),
+            tls,
+            address_book,
+            is_candidate_address: false,
+            timing,
+            seeds: SeedSequence::new(seed),
+            links: Mutex::default(),
+        }))
+    }
+
+    /// Returns a client for the same peers with its own connections, for use in another runtime.
+    #[must_use]
+    pub fn with_new_connections(&self) -> Self {
+        self.with_address_book(Arc::clone(&self.0.address_book), false)
+    }
+
+    /// Sends all RPCs to `address` (`"host:port"`) over new connections, which close when the
+    /// result is dropped. Used to test a candidate address without disturbing other traffic.
+    #[must_use]
+    pub fn at_address(&self, address: String) -> Self {
+        self.with_address_book(Arc::new(FixedAddress(address)), true)
+    }
+
+    fn with_address_book(
+        &self,
+        address_book: Arc<dyn AddressBook>,
+        is_candidate_address: bool,
+    ) -> Self {
+        Self(Arc::new(Inner {
+            tls: self.0.tls.clone(),
+            address_book,
+            is_candidate_address,
+            dialer: Arc::clone(&self.0.dialer),
+            timing: self.0.timing,
+            seeds: self.0.seeds.clone(),
+            links: Mutex::default(),
+        }))
+    }
+
+    /// Whether the address is only a candidate, at which an unrelated node may be running.
+    pub(super) fn is_candidate_address(&self) -> bool {
+        self.0.is_candidate_address
+    }
+
+    pub fn tls(&self) -> &BusTls {
+        &self.0.tls
+    }
+
+    /// The node's timeouts.
+    pub fn timing(&self) -> Timing {
+        self.0.timing
+    }
+
+    /// A new seed for a [`Backoff`].
+    pub fn next_seed(&self) -> u64 {
+        self.0.seeds.next_seed()
+    }
+
+    /// A freshly seeded [`Timing::retry_backoff`].
+    pub fn retry_backoff(&self) -> Backoff {
+        self.0.timing.retry_backoff(self.next_seed())
+    }
+
+    /// A freshly seeded [`Timing::background_backoff`].
+    pub fn background_backoff(&self) -> Backoff {
+        self.0.timing.background_backoff(self.next_seed())
+    }
+
+    /// A freshly seeded backoff with other bounds.
+    pub fn backoff(&self, initial: Duration, max: Duration) -> Backoff {
+        Backoff::new(initial, max, self.next_seed())
+    }
+
+    /// Skips the reconnect delays for `target`. Call it when that node has contacted this one or
+    /// its address has changed.
+    pub fn retry_now(&self, target: RaftId) {
+        self.retry_now_for_classes(target, |_| true);
+    }
+
+    pub(super) fn retry_now_for_classes(
+        &self,
+        target: RaftId,
+        is_selected: impl Fn(TrafficClass) -> bool,
+    ) {
+        let links = self.0.links.lock().expect("the mutex is not poisoned");
+        for (class, link) in links.get(&target).into_iter().flatten() {
+            if is_selected(*class) {
+                link.retry_now();
+            }
+        }
+    }
+
+    /// Whether a TCP connection to `target` is refused, which means that no process listens there.
+    pub async fn refuses_connections(&self, target: RaftId) -> bool {
+        let Ok(address) = self.address(target) else { return false };
+        let result = self.0.dialer.probe(&address).await;
+        result.is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
+    }
+
+    /// # Errors
+    /// [`io::ErrorKind::NotFound`] if the address of `target` is unknown.
+    pub fn raft_client(
+        &self,
+        target: RaftId,
+        class: TrafficClass,
+    ) -> io::Result<RaftClient<Channel>> {
+        Ok(RaftClient::with_origin(self.channel(target, class)?, origin())
+            .max_decoding_message_size(MESSAGE_BYTES_MAX)
+            .max_encoding_message_size(MESSAGE_BYTES_MAX))
+    }
+
+    pub(crate) fn admin_client(&self, target: RaftId) -> io::Result<AdminClient<Channel>> {
+        Ok(AdminClient::with_origin(self.channel(target, TrafficClass::Control)?, origin())
+            .max_decoding_message_size(MESSAGE_BYTES_MAX)
+            .max_encoding_message_size(MESSAGE_BYTES_MAX))
+    }
+
+    pub(super) fn pubsub_client(&self, target: RaftId) -> io::Result<PubSubClient<Channel>> {
+        let client =
+            PubSubClient::with_origin(self.channel(target, TrafficClass::PubSub)?, origin());
+        Ok(client.max_decoding_message_size(MESSAGE_BYTES_MAX))
+    }
+
+    pub(super) fn migration_client(&self, target: RaftId) -> io::Result<MigrationClient<Channel>> {
+        Ok(MigrationClient::with_origin(self.channel(target, TrafficClass::Migration)?, origin())
+            .max_encoding_message_size(MESSAGE_BYTES_MAX))
+    }
+
+    /// The bus address of `target`, as `"host:port"`.
+    ///
+    /// # Errors
+    /// [`io::ErrorKind::NotFound`] if it is unknown.
+    pub fn address(&self, target: RaftId) -> io::Result<String> {
+        self.0.address_book.bus_address(target).ok_or_else(|| {
+            let message = format!("no bus address known for node {target:016x}");
+            io::Error::new(io::ErrorKind::NotFound, message)
+        })
+    }
+
+    pub(super) async fn dial(
+        &self,
+        address: &str,
+        class: TrafficClass,
+        credential: Option<&Credential>,
+    ) -> io::Result<SendRequest<Body>> {
+        self.0.dialer.dial(address, class, credential).await
+    }
+
+    fn channel(&self, target: RaftId, class: TrafficClass) -> io::Result<Channel> {
+        self.address(target)?;
+        let mut links = self.0.links.lock().expect("the mutex is not poisoned");
+        let new_link = || Arc::new(Link::new(target, class, self.background_backoff()));
+        let link =
+            Arc::clone(links.entry(target).or_default().entry(class).or_insert_with(new_link));
+        Ok(Channel { link, peers: self.clone() })
+    }
+}
+
+/// HTTP/2 requires an authority. It is never resolved.
+fn origin() -> Uri {
+    Uri::from_static("http://quoris-bus")
+}
+
+struct FixedAddress(String);
+
+impl AddressBook for FixedAddress {
+    fn bus_address(&self, _: RaftId) -> Option<String> {
+        Some(self.0.clone())
+    }
+}

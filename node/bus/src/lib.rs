@@ -1,0 +1,30 @@
+//! The cluster bus: authenticated gRPC between the nodes of a cluster.
+//!
+//! [`Bus`] is a node's endpoint and [`Peers`] its client for all other nodes. They carry four
+//! services: Raft, administration, Pub/Sub and slot migration. The crates above implement them as
+//! [`RaftHandler`], [`Admin`], [`PubSubHandler`] and [`MigrationHandler`].
+//!
+//! Each [`TrafficClass`] has its own connection to a peer, so that bulk data never delays a
+//! heartbeat. Connections can be encrypted ([`BusTls`]). Every call carries the cluster [`Secret`]
+//! and identifies the cluster and both nodes, so a node rejects unauthenticated callers as well as
+//! calls that reach it because an address was reassigned. A node without a secret has no peers and
+//! rejects all calls.
+//!
+//! This crate stores no addresses: it queries the [`AddressBook`] for every connection.
+
+mod client;
+mod secret;
+mod server;
+mod timing;
+mod tls;
+
+pub use client::link::Channel;
+pub use client::peers::{AddressBook, Peers, TrafficClass};
+pub use secret::Secret;
+pub use server::{
+    Admin, Admission, Announcement, Bus, ChunkAckStream, InterestStream, MigrationChunkStream,
+    MigrationHandler, ProposeError, PubSubHandler, PublishStream, RaftHandler, UNAUTHENTICATED_MAX,
+    wait_until_true,
+};
+pub use timing::Timing;
+pub use tls::{BusTls, Encryption};

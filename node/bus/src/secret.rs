@@ -1,0 +1,51 @@
+//! The cluster secret, which authenticates calls and from which the TLS keys are derived.
+
+use std::fmt;
+
+use tonic::codegen::http::{HeaderMap, HeaderValue};
+
+pub(crate) const SECRET_HEADER: &str = "quoris-secret";
+
+/// The secret that all nodes of a cluster share.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Secret(String);
+
+impl Secret {
+    /// Returns `None` unless `text` is a non-empty string of ASCII letters, digits and punctuation.
+    pub fn new(text: impl Into<String>) -> Option<Self> {
+        let text = text.into();
+        let is_valid = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic());
+        is_valid.then_some(Self(text))
+    }
+
+    /// Returns the secret in plain text.
+    pub fn reveal(&self) -> &str {
+        &self.0
+    }
+
+    /// Adds the secret to the headers of an outgoing call.
+    pub(crate) fn add_to(&self, headers: &mut HeaderMap) {
+        let mut value = HeaderValue::from_str(&self.0).expect("a secret is graphic ASCII");
+        value.set_sensitive(true);
+        headers.insert(SECRET_HEADER, value);
+    }
+}
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Secret(..)")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_secret_is_graphic_ascii_and_is_not_printed() {
+        for bad in ["", "a b", "a\n", "ä"] {
+            assert!(Secret::new(bad).is_none(), "{bad:?}");
+        }
+        assert!(!format!("{:?}", Secret::new("hunter2")).contains("hunter2"));
+    }
+}

@@ -1,0 +1,76 @@
+//! The migration service of the cluster bus, which receives slots from a source shard.
+
+use std::pin::Pin;
+use std::rc::Rc;
+
+use futures::stream::{LocalBoxStream, Stream, StreamExt as _};
+use quoris_proto::migration as wire;
+use quoris_proto::migration::migration_server::Migration as MigrationRpc;
+use send_wrapper::SendWrapper;
+use tokio::sync::watch;
+use tonic::{Request, Response, Status, Streaming};
+
+use super::wait_until_true;
+
+/// The chunks that the source shard sends, in order. Ends when the connection closes.
+pub type MigrationChunkStream = LocalBoxStream<'static, wire::MigrationChunk>;
+
+/// The target shard's acknowledgments.
+pub type ChunkAckStream = LocalBoxStream<'static, wire::ChunkAck>;
+
+/// Handler for incoming slot migrations, implemented by the server. Runs on the node thread.
+pub trait MigrationHandler: 'static {
+    /// Accepts a stream from the leader of a source shard, after its cluster and target node have
+    /// been checked. The returned stream is sent back while the connection lasts.
+    fn accept(&self, header: wire::MigrationHeader, chunks: MigrationChunkStream)
+    -> ChunkAckStream;
+}
+
+pub(super) struct MigrationService {
+    pub(super) handler: SendWrapper<Rc<dyn MigrationHandler>>,
+    pub(super) admin: SendWrapper<Rc<dyn super::Admin>>,
+    /// Becomes true when the bus shuts down.
+    pub(super) closed: watch::Receiver<bool>,
+}
+
+type AckResponseStream = Pin<Box<dyn Stream<Item = Result<wire::ChunkAck, Status>> + Send>>;
+
+#[tonic::async_trait]
+impl MigrationRpc for MigrationService {
+    type TransferStream = AckResponseStream;
+
+    async fn transfer(
+        &self,
+        request: Request<Streaming<wire::MigrationChunk>>,
+    ) -> Result<Response<AckResponseStream>, Status> {
+        let mut inbound = request.into_inner();
+        let first = inbound.message().await?;
+        let header = self.check_header(first.and_then(|first| first.header))?;
+        // Any error ends the stream.
+        let chunks = inbound.take_while(|chunk| std::future::ready(chunk.is_ok()));
+        let chunks = chunks.filter_map(|chunk| std::future::ready(chunk.ok()));
+        let chunks = chunks.take_until(wait_until_true(self.closed.clone()));
+        let acks = self.handler.accept(header, chunks.boxed_local());
+        let acks = acks.take_until(wait_until_true(self.closed.clone()));
+        Ok(Response::new(Box::pin(SendWrapper::new(acks.map(Ok)))))
+    }
+}
+
+impl MigrationService {
+    fn check_header(
+        &self,
+        header: Option<wire::MigrationHeader>,
+    ) -> Result<wire::MigrationHeader, Status> {
+        let Some(header) = header else {
+            return Err(Status::invalid_argument("a migration stream must start with a header"));
+        };
+        if header.cluster_id != self.admin.cluster_id() {
+            return Err(Status::failed_precondition("this node is in another cluster"));
+        }
+        let me = self.admin.raft_id();
+        if header.to != me {
+            return Err(Status::failed_precondition(format!("this is node {me:016x}")));
+        }
+        Ok(header)
+    }
+}

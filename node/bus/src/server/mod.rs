@@ -1,0 +1,138 @@
+//! The server side of the cluster bus: the gRPC endpoint through which peers reach all groups of a
+//! node.
+
+mod accept;
+mod admin;
+mod admission;
+mod auth;
+mod migration;
+mod pubsub;
+
+use std::future::Future;
+use std::io;
+use std::rc::Rc;
+
+use quoris_env::Transport;
+use quoris_proto::admin::admin_server::AdminServer;
+use quoris_proto::migration::migration_server::MigrationServer;
+use quoris_proto::pubsub::pub_sub_server::PubSubServer;
+use quoris_proto::raft::raft_server::{Raft, RaftServer};
+use quoris_types::RaftId;
+use send_wrapper::SendWrapper;
+use tokio::sync::watch;
+use tonic::body::Body;
+use tonic::codegen::http::{HeaderMap, HeaderValue, Response};
+use tonic::service::interceptor::InterceptedService;
+use tonic::transport::Server;
+use tower::util::MapResponseLayer;
+
+pub(crate) use self::admin::decode_propose_result;
+pub use self::admin::{Admin, Announcement, ProposeError};
+pub use self::admission::{Admission, UNAUTHENTICATED_MAX};
+pub use self::migration::{ChunkAckStream, MigrationChunkStream, MigrationHandler};
+pub use self::pubsub::{InterestStream, PubSubHandler, PublishStream};
+use crate::client::peers::{
+    CONNECTION_WINDOW, FRAME_BYTES, MESSAGE_BYTES_MAX, Peers, STREAM_WINDOW,
+};
+
+/// Names the responding node, so that a caller notices when an address has been reused.
+const RESPONDER_HEADER: &str = "quoris-node";
+
+/// Provides the Raft service, whose messages the bus does not interpret.
+pub trait RaftHandler {
+    type Service: Raft;
+
+    /// Creates the service. It must end its streams when `closed` becomes true, because the bus
+    /// waits for them before it shuts down.
+    fn into_service(self, closed: watch::Receiver<bool>) -> Self::Service;
+}
+
+/// The services of the cluster bus. Run them with [`Bus::serve`].
+pub struct Bus<G> {
+    /// The groups that peers can call. Groups may be added and removed while serving.
+    pub groups: G,
+    /// Handles the RPCs other than replication.
+    pub admin: Rc<dyn Admin>,
+    /// Receives Pub/Sub messages from other nodes. If `None`, such streams are rejected.
+    pub pubsub: Option<Rc<dyn PubSubHandler>>,
+    /// Receives slots that migrate to this node's shard. If `None`, such streams are rejected.
+    pub migrations: Option<Rc<dyn MigrationHandler>>,
+    /// Supplies the secrets, TLS settings and timeouts, which are the same in both directions.
+    pub peers: Peers,
+    /// Limits unauthenticated connections. Shared by all listeners of the node.
+    pub admission: Admission,
+}
+
+impl<G: RaftHandler> Bus<G> {
+    /// Serves until `shutdown` completes, then ends the open streams.
+    ///
+    /// # Errors
+    /// Returns an error if the server fails. A failed connection is only closed.
+    pub async fn serve<T: Transport>(
+        self,
+        listener: T::Listener,
+        shutdown: impl Future<Output = ()> + 'static,
+    ) -> io::Result<()> {
+        let (close, closed) = watch::channel(false);
+        let authenticator = auth::Authenticator(self.peers.tls().clone());
+        let connections = accept::connections::<T>(
+            listener,
+            self.peers.tls().clone(),
+            self.admission,
+            self.peers.retry_backoff(),
+        );
+        let me = HeaderValue::from(self.admin.raft_id());
+        let add_responder_header = MapResponseLayer::new(move |mut response: Response<Body>| {
+            response.headers_mut().insert(RESPONDER_HEADER, me.clone());
+            response
+        });
+        let raft = RaftServer::new(self.groups.into_service(closed.clone()))
+            .max_decoding_message_size(MESSAGE_BYTES_MAX)
+            .max_encoding_message_size(MESSAGE_BYTES_MAX);
+        let migration = self.migrations.map(|migrations| {
+            let (migrations, admin) = (SendWrapper::new(migrations), Rc::clone(&self.admin));
+            let admin = SendWrapper::new(admin);
+            let service =
+                migration::MigrationService { handler: migrations, admin, closed: closed.clone() };
+            let server = MigrationServer::new(service).max_decoding_message_size(MESSAGE_BYTES_MAX);
+            InterceptedService::new(server, authenticator.clone())
+        });
+        let admin = AdminServer::new(admin::AdminService(SendWrapper::new(self.admin)))
+            .max_decoding_message_size(MESSAGE_BYTES_MAX)
+            .max_encoding_message_size(MESSAGE_BYTES_MAX);
+        let pubsub = self.pubsub.map(|messages| {
+            let service = pubsub::PubSubService { handler: SendWrapper::new(messages), closed };
+            let server = PubSubServer::new(service).max_decoding_message_size(MESSAGE_BYTES_MAX);
+            InterceptedService::new(server, authenticator.clone())
+        });
+        let shutdown_signal = SendWrapper::new(async move {
+            shutdown.await;
+            let _ = close.send(true);
+        });
+        let keepalive = self.peers.timing().keepalive();
+        Server::builder()
+            .http2_keepalive_interval(Some(keepalive.interval))
+            .http2_keepalive_timeout(Some(keepalive.timeout))
+            .initial_stream_window_size(STREAM_WINDOW)
+            .initial_connection_window_size(CONNECTION_WINDOW)
+            .max_frame_size(FRAME_BYTES)
+            .layer(add_responder_header)
+            .add_service(InterceptedService::new(raft, authenticator.clone()))
+            .add_service(InterceptedService::new(admin, authenticator))
+            .add_optional_service(pubsub)
+            .add_optional_service(migration)
+            .serve_with_incoming_shutdown(connections, shutdown_signal)
+            .await
+            .map_err(io::Error::other)
+    }
+}
+
+/// The node that sent a response, if its headers name one.
+pub(crate) fn responder(headers: &HeaderMap) -> Option<RaftId> {
+    headers.get(RESPONDER_HEADER)?.to_str().ok()?.parse().ok()
+}
+
+/// Completes when `flag` is true or its sender is dropped.
+pub async fn wait_until_true(mut flag: watch::Receiver<bool>) {
+    let _ = flag.wait_for(|is_true| *is_true).await;
+}

@@ -1,0 +1,379 @@
+//! Periodic pings to every peer, and the gossip that they carry.
+//!
+//! Both the ping and its reply carry the sender's address, replication offset and, for a leader,
+//! its term. A node that has moved or was suspended is therefore up to date within one ping
+//! interval (a second by default). A stable cluster does not depend on any of this.
+
+mod discovery;
+mod users;
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::IpAddr;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use quoris_bus::Peers;
+use quoris_consensus::GroupHandle;
+use quoris_topology::recovery::Fence;
+use quoris_topology::{Address, JobId, NodeId, ShardId, Term, Topology};
+use quoris_types::RaftId;
+use serde::{Deserialize, Serialize};
+use tokio::time::{MissedTickBehavior, interval, timeout};
+
+use self::discovery::Discovery;
+pub(crate) use self::discovery::contact_seeds;
+use crate::addresses::Addresses;
+use crate::copies::{CopyCheck, CopyDetector};
+use crate::digests::{DigestReport, Digests};
+use crate::drain::Drain;
+use crate::groups::{Groups, QuorumLoss};
+use crate::health::Timestamp;
+use crate::leaders::Leaders;
+use crate::membership::{Membership, RemovalNotice};
+use crate::memory::{MemoryReports, ProcessMemory};
+use crate::migrations::{MigrationProgress, Migrations};
+use crate::monitor::PeerMonitor;
+use crate::own_address::OwnAddress;
+use crate::redis_replicas::RedisReplicas;
+use crate::tasks::Tasks;
+use crate::versions::EngineVersions;
+use crate::view::ClusterView;
+
+/// The sender's status, in a ping or its reply. Fields may be added; older releases ignore unknown
+/// ones.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct PingPayload {
+    address: Address,
+    discovery: Discovery,
+    /// The sender's shard, or its former shard if it was removed.
+    shard: Option<ShardId>,
+    /// The sender's replication offset (its applied log index plus one); 0 if it has no data.
+    applied: u64,
+    /// The sender's term, if it is its shard's leader.
+    leader_term: Option<Term>,
+    /// The shard's voters, if the sender is its leader.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    voters: BTreeSet<RaftId>,
+    /// The newest engine version (the version of the replicated command semantics) that the sender
+    /// supports.
+    engine_version: u32,
+    /// The known engine versions of the other members of the sender's shard.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    shard_versions: Vec<(NodeId, u32)>,
+    /// The sender's ACL version.
+    users: u64,
+    /// The sender's latest state digest.
+    verified: Option<DigestReport>,
+    /// In a reply: the recipient was removed from the cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    removed: Option<RemovalNotice>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_drained: bool,
+    /// The sender has Redis replicas (PSYNC).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_followed: bool,
+    /// The progress of the migrations that the sender runs as source leader.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    moves: Vec<(JobId, MigrationProgress)>,
+    quorum_loss: QuorumLoss,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    memory: Option<ProcessMemory>,
+    /// The sender's fence, if the recipient was declared lost.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    fence: Option<Fence>,
+    /// The recoveries in the sender's topology, unless the sender is fenced.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    recoveries: Option<Vec<(u64, u64)>>,
+    #[serde(default)]
+    copy_check: CopyCheck,
+}
+
+/// Background task that pings every peer once per ping interval.
+pub(crate) async fn ping_loop(gossip: Rc<Gossip>) {
+    let mut rounds = interval(gossip.peers.timing().ping_interval());
+    rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        rounds.tick().await;
+        gossip.monitor.record_liveness_changes();
+        gossip.monitor.log_quorum_changes();
+        gossip.state.unreachable.replace(gossip.unreachable_peers());
+        for node in gossip.unlisted_members() {
+            gossip.tasks.spawn(ping_unlisted(Rc::clone(&gossip), node));
+        }
+        for node in gossip.view.peer_ids() {
+            let now = gossip.monitor.now();
+            if gossip.monitor.detector_mut().begin_ping(node, now) {
+                gossip.tasks.spawn(ping(Rc::clone(&gossip), node));
+            }
+        }
+    }
+}
+
+/// Pings a peer, waits for the reply and updates the failure detector.
+pub(crate) async fn ping(gossip: Rc<Gossip>, node: NodeId) {
+    let result = gossip.exchange_ping(node.raft_id()).await;
+    let now = gossip.monitor.now();
+    gossip.on_ping_outcome(node.raft_id(), result.is_ok());
+    match result {
+        Ok(payload) => {
+            let offset = gossip.apply_gossip(node, payload, true);
+            gossip.monitor.detector_mut().on_pong(node, offset, now);
+        }
+        Err(error) => {
+            tracing::debug!(%node, %error, "ping failed");
+            gossip.on_ping_failed(node, now);
+        }
+    }
+}
+
+/// Pings a group member that is not in the topology, only to keep track of its address.
+async fn ping_unlisted(gossip: Rc<Gossip>, node: RaftId) {
+    let is_answered = gossip.exchange_ping(node).await.is_ok();
+    gossip.on_ping_outcome(node, is_answered);
+}
+
+/// Sends and answers pings. It collects their contents from the other components, and passes what a
+/// peer reports on to them.
+pub struct Gossip {
+    pub(crate) view: Rc<ClusterView>,
+    pub(crate) groups: Rc<Groups>,
+    pub(crate) membership: Rc<Membership>,
+    pub(crate) monitor: Rc<PeerMonitor>,
+    pub(crate) leaders: Rc<Leaders>,
+    pub(crate) own_address: Rc<OwnAddress>,
+    pub(crate) copies: Rc<CopyDetector>,
+    pub(crate) digests: Rc<Digests>,
+    pub(crate) drain: Rc<Drain>,
+    pub(crate) memory: Rc<MemoryReports>,
+    pub(crate) migrations: Rc<Migrations>,
+    pub(crate) redis_replicas: Rc<RedisReplicas>,
+    pub(crate) versions: Rc<EngineVersions>,
+    pub(crate) tasks: Rc<Tasks>,
+    pub(crate) peers: Peers,
+    pub(crate) addresses: Addresses,
+    pub(crate) state: GossipState,
+}
+
+/// The state that [`Gossip`] owns.
+#[derive(Default)]
+pub(crate) struct GossipState {
+    /// The peers that were unreachable when the current round of pings began.
+    unreachable: RefCell<Vec<RaftId>>,
+    address_searches: RefCell<discovery::AddressSearches>,
+    /// The ACL version that each peer last reported.
+    peer_user_versions: RefCell<BTreeMap<NodeId, u64>>,
+}
+
+impl Gossip {
+    /// Sets or clears the drain flag, and notifies all peers if it changed.
+    pub fn set_drained(self: &Rc<Self>, is_drained: bool) {
+        if self.drain.set_local(is_drained) {
+            self.ping_all();
+        }
+    }
+
+    /// Records whether this node has Redis replicas, and notifies all peers of its first one.
+    pub fn set_has_redis_replicas(self: &Rc<Self>, has_replicas: bool) {
+        if self.redis_replicas.set_has_local(has_replicas) {
+            self.ping_all();
+        }
+    }
+
+    fn ping_all(self: &Rc<Self>) {
+        for node in self.view.peer_ids() {
+            self.tasks.spawn(ping(Rc::clone(self), node));
+        }
+    }
+
+    /// Forgets the nodes that are not in `topology`.
+    pub(crate) fn retain_peers(&self, topology: &Topology) {
+        self.state.peer_user_versions.borrow_mut().retain(|node, _| topology.node(*node).is_some());
+    }
+
+    /// Sends a ping. The reply is `None` if this release cannot parse it.
+    async fn exchange_ping(self: &Rc<Self>, node: RaftId) -> io::Result<Option<PingPayload>> {
+        let (cluster_id, payload) =
+            (self.view.cluster_id(), self.encode_ping(node, None, self.discovery_for(node)));
+        let reply = self.peers.exchange_status(self.view.raft_id(), node, &cluster_id, payload);
+        let reply = timeout(self.peers.timing().rpc_timeout(), reply).await??;
+        let payload: Option<PingPayload> = serde_json::from_slice(&reply).ok();
+        if let Some(payload) = &payload {
+            self.on_reply_addresses(node, &payload.address, &payload.discovery);
+            self.copies.on_copy_check(node, &payload.copy_check, true);
+        }
+        Ok(payload)
+    }
+
+    /// Handles an incoming ping and returns the encoded reply.
+    pub(crate) fn on_ping(self: &Rc<Self>, from: RaftId, source: IpAddr, payload: &[u8]) -> Bytes {
+        let payload: Option<PingPayload> = serde_json::from_slice(payload).ok();
+        if let Some(payload) = &payload {
+            self.copies.on_copy_check(
+                from,
+                &payload.copy_check,
+                payload.discovery.is_for(self.view.raft_id()),
+            );
+        }
+        // This node may be one of its own seeds, or have a clone.
+        if from == self.view.raft_id() {
+            return Bytes::new();
+        }
+        if let Some(payload) = &payload {
+            self.on_recoveries(from, payload);
+        }
+        let discovery = payload.as_ref().map_or_else(Discovery::default, |payload| {
+            self.on_ping_addresses(from, source, &payload.address, &payload.discovery)
+        });
+        let shard = payload.as_ref().and_then(|payload| payload.shard);
+        if let Some(node) = self.view.node_id(from) {
+            let offset = self.apply_gossip(node, payload, false);
+            self.monitor.detector_mut().on_ping_received(node, offset, self.monitor.now());
+        }
+        let notice = self
+            .view
+            .topology()
+            .was_removed(from)
+            .then(|| self.membership.removal_notice_for(from, shard));
+        self.encode_ping(from, notice, discovery)
+    }
+
+    /// Handles the encoded reply of a node that was declared lost.
+    pub(crate) fn on_lost_node_reply(&self, from: RaftId, reply: &[u8]) {
+        if let Ok(payload) = serde_json::from_slice(reply) {
+            self.on_recoveries(from, &payload);
+        }
+    }
+
+    /// Records a split, or else accepts a fence against this node. Unlike other gossip, it is
+    /// accepted from unknown nodes, which may have joined after the recovery.
+    fn on_recoveries(&self, from: RaftId, payload: &PingPayload) {
+        let Some(recoveries) = payload.recoveries.as_ref().filter(|_| !self.membership.is_fenced())
+        else {
+            return;
+        };
+        let fence = payload.fence.as_ref().filter(|fence| fence.excludes(self.view.raft_id()));
+        let has_diverged = self
+            .view
+            .topology()
+            .recoveries()
+            .iter()
+            .zip(recoveries)
+            .any(|(own, other)| own != other);
+        match (self.membership.is_lost(from), fence) {
+            (true, Some(_)) => self.membership.record_split(&payload.address),
+            (true, None) | (false, Some(_)) if has_diverged => {
+                self.membership.record_split(&payload.address)
+            }
+            (false, Some(fence)) => self.membership.learn_fence(fence),
+            (_, None) => {}
+        }
+    }
+
+    fn on_ping_failed(&self, node: NodeId, now: Timestamp) {
+        self.monitor.detector_mut().on_ping_failed(node, now);
+        self.membership.expire_removal_notice(node);
+    }
+
+    pub(crate) fn encode_ping(
+        &self,
+        to: RaftId,
+        removed: Option<RemovalNotice>,
+        discovery: Discovery,
+    ) -> Bytes {
+        let shard = self.groups.shard_group();
+        let led_group = shard.filter(GroupHandle::is_leader);
+        let leader_term = led_group.as_ref().map(|group| Term(group.term()));
+        let voters =
+            led_group.map(|group| group.watch().borrow().voters.clone()).unwrap_or_default();
+        let (address, applied, verified) = (
+            self.own_address.address(),
+            self.groups.advertised_offset(),
+            self.digests.own_digest(),
+        );
+        let engine_version = self.versions.newest_version();
+        let (is_drained, moves) = (self.drain.is_drained(), self.migrations.own_progress());
+        let users = self.view.topology().user_version();
+        let payload = PingPayload {
+            address,
+            discovery,
+            shard: Some(self.view.shard_id()),
+            applied,
+            leader_term,
+            voters,
+            engine_version,
+            shard_versions: self.versions.shard_versions(),
+            users,
+            verified,
+            removed,
+            is_drained,
+            is_followed: self.redis_replicas.has_local(),
+            moves,
+            quorum_loss: self.groups.quorum_loss(),
+            memory: self.memory.local_memory(),
+            fence: self.membership.fence_for(to),
+            recoveries: (!self.membership.is_fenced())
+                .then(|| self.view.topology().recoveries().to_vec()),
+            copy_check: self.copies.copy_check_for(to),
+        };
+        serde_json::to_vec(&payload).expect("all map keys are strings").into()
+    }
+
+    /// Applies a peer's gossip and returns its replication offset. A payload that could not be
+    /// parsed is ignored and yields 0. Removal notices are accepted only from replies.
+    fn apply_gossip(&self, node: NodeId, payload: Option<PingPayload>, is_reply: bool) -> u64 {
+        let Some(payload) = payload else { return 0 };
+        let PingPayload {
+            address: _,
+            discovery: _,
+            shard: _,
+            applied,
+            leader_term,
+            voters,
+            engine_version,
+            shard_versions,
+            users,
+            verified,
+            removed,
+            is_drained,
+            is_followed,
+            moves,
+            quorum_loss,
+            memory,
+            fence,
+            recoveries: _,
+            copy_check: _,
+        } = payload;
+        if let Some(fence) = fence.filter(|fence| fence.excludes(self.view.raft_id())) {
+            self.membership.learn_fence(&fence);
+        }
+        if self.membership.is_lost(node.raft_id()) {
+            return 0;
+        }
+        self.monitor.detector_mut().set_quorum_loss(node, quorum_loss, self.monitor.now());
+        self.set_peer_user_version(node, users);
+        self.migrations.merge_progress(moves);
+        self.drain.set_peer_drained(node, is_drained);
+        if is_reply {
+            self.membership.on_removal_notice(node, removed);
+        }
+        self.versions.learn_version(node, engine_version);
+        let shard = self.view.topology().node(node).map(|node| node.shard);
+        if let (Some(shard), Some(term)) = (shard, leader_term) {
+            self.leaders.record_leader_hint(shard, node, term);
+            self.leaders.record_voters(shard, voters);
+        }
+        if let Some(memory) = memory {
+            self.memory.set_peer_memory(node.raft_id(), memory);
+        }
+        if shard == Some(self.view.shard_id()) {
+            self.versions.learn_relayed_versions(shard_versions);
+            self.digests.on_peer_digest(node.raft_id(), verified);
+            if is_followed {
+                self.redis_replicas.mark_redis_replicas_seen();
+            }
+        }
+        applied
+    }
+}

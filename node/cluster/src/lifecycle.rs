@@ -1,0 +1,273 @@
+//! Builds, starts, reconfigures and stops the components, and passes them each new topology.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use quoris_bus::{Peers, Timing};
+use quoris_consensus::{
+    CompactionLimits, GroupEnv, GroupError, GroupHandle, GroupOptions, LogKind,
+};
+use quoris_env::event_log::Event;
+use quoris_env::{Durability, Env, StopHandle, Transport};
+use quoris_storage::MetaError;
+use quoris_topology::Topology;
+use quoris_types::GroupId;
+
+use crate::addresses::Addresses;
+use crate::bootstrap_config::{self, BootstrapConfig, RotationError, RotationStep};
+use crate::cluster::Cluster;
+use crate::copies::CopyDetector;
+use crate::digests::Digests;
+use crate::drain::{self, Drain};
+use crate::gossip::{self, Gossip, GossipState};
+use crate::groups::Groups;
+use crate::leaders::{self, Leaders};
+use crate::membership::Membership;
+use crate::memory::MemoryReports;
+use crate::migrations::Migrations;
+use crate::monitor::PeerMonitor;
+use crate::options::ClusterOptions;
+use crate::own_address::{self, OwnAddress};
+use crate::proposals::Proposer;
+use crate::state_machine::{PendingProposals, TopologyMachine};
+use crate::tasks::Tasks;
+use crate::versions::EngineVersions;
+use crate::view::{ClusterView, RoutingChange};
+use crate::{balance, events, members, recovery};
+
+/// The topology group's log is compacted when it has grown by this much.
+const SNAPSHOT_LOG_BYTES: u64 = 1 << 20;
+
+impl Cluster {
+    /// Builds the initial state from the data directory, without contacting any peer. `addresses`
+    /// is the address book that `peers` uses.
+    ///
+    /// # Errors
+    /// Returns an error if the metadata cannot be read or written.
+    pub fn new<T: Transport>(
+        bootstrap_config: BootstrapConfig,
+        options: ClusterOptions,
+        (addresses, peers): (Addresses, Peers),
+        stop: StopHandle,
+        env: &Env<T>,
+    ) -> Result<Rc<Self>, MetaError> {
+        let (meta, clock, event_log, timing) =
+            (&env.meta, &env.clock, &env.event_log, peers.timing());
+        if let Some(path) = bootstrap_config.preserved_writes() {
+            event_log.record(Event::WritesLost { path: path.display().to_string() });
+        }
+        let topology = bootstrap_config.initial_topology(&**meta)?;
+        addresses.record(&topology);
+        let view = Rc::new(ClusterView::new(bootstrap_config, options, topology));
+        let (groups, tasks) = (Rc::new(Groups::default()), Rc::new(Tasks::default()));
+        let pending_proposals = PendingProposals::default();
+        let proposer = Rc::new(Proposer::new(
+            view.clone(),
+            groups.clone(),
+            peers.clone(),
+            clock.clone(),
+            pending_proposals.clone(),
+        ));
+        let monitor = Rc::new(PeerMonitor::new(
+            view.clone(),
+            groups.clone(),
+            clock.clone(),
+            event_log.clone(),
+            timing,
+        ));
+        let membership =
+            Rc::new(Membership::load(view.clone(), groups.clone(), timing, stop, env)?);
+        let gossip = Rc::new(Gossip {
+            leaders: Rc::new(Leaders::new(
+                view.clone(),
+                groups.clone(),
+                peers.clone(),
+                proposer.clone(),
+                monitor.clone(),
+                event_log.clone(),
+                tasks.clone(),
+            )),
+            own_address: Rc::new(OwnAddress::load(
+                view.clone(),
+                proposer.clone(),
+                meta.clone(),
+                timing,
+            )?),
+            copies: Rc::new(CopyDetector::new(
+                view.clone(),
+                groups.clone(),
+                event_log.clone(),
+                tasks.clone(),
+                env.entropy.next_u64(),
+            )),
+            digests: Rc::new(Digests::new(view.clone(), groups.clone(), event_log.clone())),
+            drain: Rc::new(Drain::new(groups.clone(), membership.clone(), timing)),
+            memory: Rc::new(MemoryReports::new(view.clone(), groups.clone(), addresses.clone())),
+            migrations: Rc::new(Migrations::new(
+                view.clone(),
+                groups.clone(),
+                peers.clone(),
+                proposer.clone(),
+                clock.clone(),
+            )),
+            redis_replicas: Rc::default(),
+            versions: Rc::new(EngineVersions::load(
+                view.clone(),
+                meta.clone(),
+                env.engine_version,
+            )?),
+            view,
+            groups,
+            membership,
+            monitor,
+            tasks,
+            peers: peers.clone(),
+            addresses: addresses.clone(),
+            state: GossipState::default(),
+        });
+        Ok(Rc::new(Self {
+            view: gossip.view.clone(),
+            groups: gossip.groups.clone(),
+            membership: gossip.membership.clone(),
+            monitor: gossip.monitor.clone(),
+            leaders: gossip.leaders.clone(),
+            own_address: gossip.own_address.clone(),
+            copies: gossip.copies.clone(),
+            digests: gossip.digests.clone(),
+            drain: gossip.drain.clone(),
+            memory: gossip.memory.clone(),
+            migrations: gossip.migrations.clone(),
+            redis_replicas: gossip.redis_replicas.clone(),
+            versions: gossip.versions.clone(),
+            tasks: gossip.tasks.clone(),
+            proposer,
+            gossip,
+            peers,
+            addresses,
+            pending_proposals,
+            clock: clock.clone(),
+            event_log: event_log.clone(),
+            meta: meta.clone(),
+            disk: env.disk.clone(),
+            dir: env.data.path().to_owned(),
+        }))
+    }
+
+    /// Starts the topology group, bootstraps the groups that the plan assigns to this node, and
+    /// spawns the background tasks. `on_routing_change` is called whenever an input to command
+    /// routing changes.
+    ///
+    /// # Errors
+    /// Returns an error if the topology group cannot start or a group cannot be bootstrapped.
+    pub async fn start(
+        self: &Rc<Self>,
+        shard: GroupHandle,
+        timing: Timing,
+        env: &GroupEnv,
+        on_routing_change: impl Fn(RoutingChange) + 'static,
+    ) -> Result<(), GroupError> {
+        self.view.set_routing_callback(Box::new(on_routing_change));
+        let weak_self = Rc::downgrade(self);
+        let machine = TopologyMachine::new(self.pending_proposals.clone(), move |topology| {
+            if let Some(cluster) = weak_self.upgrade() {
+                cluster.on_topology_applied(topology);
+            }
+        });
+        let machine = Rc::new(RefCell::new(machine));
+        let outcomes = self.pending_proposals.outcome_callback();
+        let options = self.group_options(timing);
+        let topology = GroupHandle::start(options, machine, outcomes, env).await?;
+        self.groups.set_running(shard.clone(), topology);
+        self.membership.update_suspension();
+        self.bootstrap_groups(&shard).await?;
+        if self.membership.is_removed() {
+            self.groups.stop_campaigning();
+        }
+        self.tasks.spawn(members::maintain_topology(Rc::clone(self)));
+        self.tasks.spawn(members::reconcile_topology_members(Rc::clone(self)));
+        self.tasks.spawn(members::reconcile_shard_members(Rc::clone(self), shard.clone()));
+        self.tasks.spawn(leaders::watch_shard_leader(
+            self.leaders.clone(),
+            self.own_address.clone(),
+            shard.clone(),
+        ));
+        self.tasks.spawn(balance::balance_leaders(Rc::clone(self), shard));
+        for group in self.groups.both() {
+            self.tasks
+                .spawn(events::record_integrity_events(self.event_log.clone(), group.clone()));
+            self.tasks.spawn(drain::enforce_drain(self.drain.clone(), group));
+        }
+        self.tasks.spawn(own_address::sync_recorded_address(self.own_address.clone()));
+        self.tasks.spawn(gossip::contact_seeds(self.gossip.clone()));
+        self.tasks.spawn(recovery::contact_lost_nodes(Rc::clone(self)));
+        self.tasks.spawn(gossip::ping_loop(self.gossip.clone()));
+        Ok(())
+    }
+
+    fn group_options(&self, timing: Timing) -> GroupOptions {
+        GroupOptions {
+            group: GroupId::topology(),
+            cluster_id: self.view.cluster_id(),
+            raft_id: self.view.raft_id(),
+            timing,
+            durability: Durability::Always,
+            log: LogKind::Meta,
+            data_dir: self.dir.clone(),
+            has_replicas: !self.view.is_single_node(),
+            // Keep a log tail so that slightly lagging nodes need no snapshot.
+            compaction: CompactionLimits {
+                snapshot_after: SNAPSHOT_LOG_BYTES,
+                retained: SNAPSHOT_LOG_BYTES / 16,
+            },
+        }
+    }
+
+    /// Stops the background tasks and the topology group. The caller stops the shard's group.
+    pub async fn stop(&self) {
+        self.tasks.stop().await;
+        self.groups.shut_down().await;
+    }
+
+    /// Replaces the cluster configuration after `CONFIG SET`.
+    pub fn configure(&self, options: ClusterOptions) {
+        self.own_address.prepare_change(&options.address);
+        self.view.set_options(options);
+        self.membership.refresh_join_state();
+        self.view.notify_change();
+        self.view.notify_routing_change(RoutingChange::Topology);
+    }
+
+    /// Adopts a topology that the topology group has applied.
+    fn on_topology_applied(&self, topology: &Topology) {
+        if self.view.is_stale_topology(topology) {
+            return;
+        }
+        self.addresses.record(topology);
+        self.leaders.retain_known(topology);
+        self.monitor.detector_mut().retain(|node| topology.node(node).is_some());
+        self.gossip.retain_peers(topology);
+        if let Err(error) = bootstrap_config::store_topology(&*self.meta, topology) {
+            tracing::warn!(%error, "failed to store the topology for the next start");
+        }
+        // Do not log changes made while this node was down; the other nodes have logged them.
+        if let Some(previous) = self.view.set_topology(topology.clone()) {
+            events::record_topology_changes(&*self.event_log, &previous, topology);
+        }
+        self.versions.renegotiate();
+        self.membership.refresh_join_state();
+        self.membership.learn_fence(topology.fence());
+        if topology.was_removed(self.view.raft_id()) {
+            self.membership.on_removed();
+        }
+        self.view.notify_change();
+        self.view.notify_routing_change(RoutingChange::Topology);
+    }
+
+    /// Stores one step of the rotation to `version` durably, then applies it to the cluster bus.
+    ///
+    /// # Errors
+    /// See [`RotationError`]. The secrets in use are unchanged.
+    pub fn rotate_secret(&self, version: u64, step: RotationStep) -> Result<(), RotationError> {
+        self.view.bootstrap_config().rotate_secret(version, step, &*self.meta, self.peers.tls())
+    }
+}

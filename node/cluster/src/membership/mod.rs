@@ -1,0 +1,100 @@
+//! Whether this node is a member of its cluster and may serve data.
+//!
+//! A node starts standalone or waiting to join ([`joining`]), and becomes a member by accepting a
+//! plan ([`accept_plan`]). It stops being one when it is removed ([`removal`]) or declared lost
+//! ([`fence`]).
+
+use std::cell::{Cell, RefCell};
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use quoris_bus::Timing;
+use quoris_consensus::Registry;
+use quoris_env::event_log::EventLog;
+use quoris_env::{Env, StopHandle, Transport};
+use quoris_storage::{Disk, Meta, MetaError};
+use quoris_topology::{ClusterId, Plan, PlanKey};
+
+use crate::bootstrap_config;
+use crate::groups::Groups;
+use crate::view::ClusterView;
+
+mod accept_plan;
+mod fence;
+mod joining;
+mod removal;
+
+pub use self::accept_plan::{AcceptPlanError, PlanCheckResult};
+pub(crate) use self::fence::LOST_PING_INTERVALS;
+pub use self::joining::JoinState;
+pub(crate) use self::removal::RemovalNotice;
+
+/// This node's membership in its cluster.
+pub struct Membership {
+    view: Rc<ClusterView>,
+    groups: Rc<Groups>,
+    registry: Registry,
+    timing: Timing,
+    stop: StopHandle,
+    meta: Arc<dyn Meta>,
+    disk: Arc<dyn Disk>,
+    dir: PathBuf,
+    event_log: Rc<dyn EventLog>,
+    /// Decrypts plans sent to this node. Regenerated at every start.
+    plan_key: PlanKey,
+    /// The plan that takes effect at the next start.
+    accepted_plan: RefCell<Option<Plan>>,
+    /// The cluster that expects a member at this node's address.
+    claimed_by: Cell<Option<ClusterId>>,
+    /// Derived from [`Membership::join_state`], because every batch of commands checks it.
+    awaits_join: Cell<bool>,
+    removal: removal::Removal,
+    recovery: fence::RecoveryState,
+}
+
+impl Membership {
+    /// Restores the membership from the metadata store and enforces its fence.
+    pub(crate) fn load<T: Transport>(
+        view: Rc<ClusterView>,
+        groups: Rc<Groups>,
+        timing: Timing,
+        stop: StopHandle,
+        env: &Env<T>,
+    ) -> Result<Self, MetaError> {
+        let meta = &*env.meta;
+        let membership = Self {
+            view,
+            groups,
+            registry: Registry::new(),
+            timing,
+            stop,
+            meta: Arc::clone(&env.meta),
+            disk: Arc::clone(&env.disk),
+            dir: env.data.path().to_owned(),
+            event_log: Rc::clone(&env.event_log),
+            plan_key: PlanKey::new(env.entropy.next_key()),
+            accepted_plan: RefCell::default(),
+            claimed_by: Cell::new(bootstrap_config::stored_claim(meta)?),
+            awaits_join: Cell::new(false),
+            removal: removal::Removal::new(bootstrap_config::was_removed(meta)?),
+            recovery: fence::RecoveryState::load(meta)?,
+        };
+        membership.refresh_join_state();
+        membership.enforce_fence();
+        if membership.is_fenced() {
+            membership.on_removed();
+        }
+        Ok(membership)
+    }
+
+    /// Returns the registry through which the cluster bus finds this node's Raft groups.
+    pub fn registry(&self) -> Registry {
+        self.registry.clone()
+    }
+
+    /// Returns the key that decrypts plans sent to this node.
+    pub fn plan_key(&self) -> &PlanKey {
+        &self.plan_key
+    }
+}

@@ -1,0 +1,161 @@
+//! Tracks which peers respond, and logs when a peer or a quorum is lost or returns.
+
+use std::cell::{Cell, Ref, RefCell, RefMut};
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+use quoris_bus::Timing;
+use quoris_env::Clock;
+use quoris_env::event_log::{Event, EventLog, EventNode};
+use quoris_topology::NodeId;
+use quoris_topology::format::{Link, Liveness, MessageCount, PeerHealth};
+use quoris_types::RaftId;
+use tokio::time::Instant;
+
+use crate::groups::Groups;
+use crate::health::{FailureDetector, Timestamp};
+use crate::view::ClusterView;
+
+/// The number of consecutive ping rounds in which a peer must be failed before that is logged. A
+/// single ping can fail because this node was busy.
+const FAILED_ROUNDS_MIN: u32 = 2;
+
+#[derive(Clone, Copy, Debug)]
+struct FailedPeer {
+    /// The number of ping rounds in which the peer was found to have failed.
+    rounds: u32,
+    /// When the peer last responded, in Unix milliseconds.
+    last_seen_ms: u64,
+}
+
+/// The liveness of the peers, as observed through pings.
+pub struct PeerMonitor {
+    view: Rc<ClusterView>,
+    groups: Rc<Groups>,
+    clock: Rc<dyn Clock>,
+    event_log: Rc<dyn EventLog>,
+    timing: Timing,
+    health: RefCell<FailureDetector>,
+    /// Failed peers, tracked for the event log.
+    failed_peers: RefCell<BTreeMap<NodeId, FailedPeer>>,
+    /// Whether the last ping round found this node leading its shard, and the topology group,
+    /// without a quorum.
+    was_quorum_lost: [Cell<bool>; 2],
+}
+
+impl PeerMonitor {
+    pub(crate) fn new(
+        view: Rc<ClusterView>,
+        groups: Rc<Groups>,
+        clock: Rc<dyn Clock>,
+        event_log: Rc<dyn EventLog>,
+        timing: Timing,
+    ) -> Self {
+        Self {
+            view,
+            groups,
+            clock,
+            event_log,
+            timing,
+            health: RefCell::default(),
+            failed_peers: RefCell::default(),
+            was_quorum_lost: Default::default(),
+        }
+    }
+
+    pub(crate) fn now(&self) -> Timestamp {
+        Timestamp { at: Instant::now(), unix_ms: self.clock.unix_ms() }
+    }
+
+    /// Returns the local failure detector's view of a node.
+    pub fn health_of(&self, node: NodeId) -> PeerHealth {
+        let now = self.now();
+        if node == self.view.local_id() {
+            return PeerHealth {
+                is_connected: true,
+                offset: self.groups.advertised_offset(),
+                ..PeerHealth::default()
+            };
+        }
+        self.health.borrow().health(node, now.at, self.timing.failure_timeout())
+    }
+
+    /// Returns the bus connections that carry pings, for `CLUSTER LINKS`.
+    pub fn links(&self) -> Vec<Link> {
+        self.health.borrow().links()
+    }
+
+    /// Returns the ping and pong counters, for `CLUSTER INFO`.
+    pub fn message_counts(&self) -> [MessageCount; 2] {
+        self.health.borrow().message_counts()
+    }
+
+    /// Whether `node` has answered on the bus since this node started.
+    pub fn has_seen_peer(&self, node: NodeId) -> bool {
+        self.health.borrow().was_ever_seen(node)
+    }
+
+    /// Returns the peers that this node has never seen, such as nodes that were added to the
+    /// topology but have not started. Replicating to them would only fail many times per second.
+    pub(crate) fn never_seen_peers(&self) -> BTreeSet<RaftId> {
+        let health = self.health.borrow();
+        let never_seen =
+            self.view.peer_ids().into_iter().filter(|node| !health.was_ever_seen(*node));
+        never_seen.map(|node| node.raft_id()).collect()
+    }
+
+    /// Logs when this node loses or regains the quorum of a group that it leads. Called once per
+    /// ping round.
+    pub(super) fn log_quorum_changes(&self) {
+        let groups = [self.groups.shard_group(), self.groups.topology_group()];
+        for (group, was_lost) in groups.iter().flatten().zip(&self.was_quorum_lost) {
+            let is_lost = group.is_leader() && !group.has_quorum();
+            match (was_lost.replace(is_lost), is_lost) {
+                (false, true) => {
+                    tracing::warn!(group = %group.group(), "quorum lost: too few voters respond to this leader")
+                }
+                (true, false) if group.is_leader() => {
+                    tracing::info!(group = %group.group(), "quorum restored")
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Logs the peers that have failed or recovered. Called once per ping round.
+    pub(super) fn record_liveness_changes(&self) {
+        let topology = self.view.topology();
+        let now_ms = self.clock.unix_ms();
+        let mut failed_peers = self.failed_peers.borrow_mut();
+        failed_peers.retain(|node, _| topology.node(*node).is_some());
+        for node in topology.nodes().filter(|node| node.id != self.view.local_id()) {
+            let health = self.health_of(node.id);
+            if health.liveness == Liveness::Failed {
+                let failure = failed_peers
+                    .entry(node.id)
+                    .or_insert(FailedPeer { rounds: 0, last_seen_ms: health.pong_received_ms });
+                failure.rounds += 1;
+                if failure.rounds == FAILED_ROUNDS_MIN {
+                    self.event_log.record(Event::NodeLost { node: EventNode::from_node(node) });
+                }
+            } else if health.liveness == Liveness::Alive
+                && let Some(failure) = failed_peers.remove(&node.id)
+                && failure.rounds >= FAILED_ROUNDS_MIN
+            {
+                // The downtime is unknown if the peer has not responded since this node started.
+                let silent_ms =
+                    (failure.last_seen_ms > 0).then(|| now_ms.saturating_sub(failure.last_seen_ms));
+                self.event_log
+                    .record(Event::NodeFound { node: EventNode::from_node(node), silent_ms });
+            }
+        }
+    }
+
+    pub(crate) fn detector(&self) -> Ref<'_, FailureDetector> {
+        self.health.borrow()
+    }
+
+    pub(crate) fn detector_mut(&self) -> RefMut<'_, FailureDetector> {
+        self.health.borrow_mut()
+    }
+}

@@ -1,0 +1,408 @@
+//! Starts a group: opens its storage, restores its state machine and spawns its tasks.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::io;
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::sync::{Arc, Mutex};
+
+use futures::future::LocalBoxFuture;
+use openraft::storage::RaftLogStorage;
+use openraft::{Config, SnapshotPolicy};
+use quoris_bus::Timing;
+use quoris_storage::{Disk, GroupWatermark, Log, LostWrites, Snapshots};
+use quoris_types::RaftId;
+use tokio::sync::{mpsc, watch};
+
+use super::compaction::{Compactor, start_archiver};
+use super::fetch_snapshot::SnapshotFetcher;
+use super::leader_probe::LeaderProbe;
+use super::proposer::Proposer;
+use super::stall_heartbeats::StallHeartbeats;
+use super::transfer::LeaderTransfer;
+use super::{GroupHandle, Inner, election, heartbeats, status};
+use crate::cache_retention::LogCacheRetention;
+use crate::clock::FollowerClocks;
+use crate::election_gate::ElectionGate;
+use crate::error::GroupError;
+use crate::fault::GroupFault;
+use crate::group::GroupEnv;
+use crate::integrity::{self, Integrity, LeaderViewSource, check_at_startup};
+use crate::lease::Lease;
+use crate::log::{AsyncMeta, LogStore, MetaLogStore, SegmentStore, VoteStore};
+use crate::log_size::LogSizeTracker;
+use crate::machine::StateMachine;
+use crate::machine_adapter::{
+    MachineAdapter, Raft, RestoreError, SnapshotPacing, snapshot_backoff,
+};
+use crate::network::{AckRecorder, NetworkFactory, ReplicationCutoff};
+use crate::options::{GroupOptions, LogKind};
+use crate::outcome::{CommittedTags, OutcomeCallback};
+use crate::raft_state::RaftState;
+use crate::service::{LeaderContact, Member, SnapshotReceiver};
+use crate::snapshot_store::SnapshotStore;
+use crate::types::{TypeConfig, supersedes};
+
+impl LogKind {
+    /// Disk and directory for exported snapshots.
+    fn export_dir(&self, env: &GroupEnv) -> Option<(Arc<dyn Disk>, PathBuf)> {
+        let Self::Segments { snapshot_dir, .. } = self else { return None };
+        Some((env.disk.clone(), snapshot_dir.with_file_name("copies")))
+    }
+}
+
+/// The storage components of a group, which are opened first.
+struct StorageParts {
+    lease: Lease,
+    fault: GroupFault,
+    vote_store: VoteStore,
+    store: LogStore,
+    snapshot_store: SnapshotStore,
+    cache_retention: LogCacheRetention,
+}
+
+impl From<RestoreError> for GroupError {
+    fn from(error: RestoreError) -> Self {
+        match error {
+            RestoreError::Failed(error) => storage_error("read the snapshots")(error),
+            RestoreError::Gap(missing) => GroupError::Gap(missing),
+        }
+    }
+}
+
+impl GroupHandle {
+    /// Restores `machine`, which must be empty, from the newest snapshot and starts the group. On
+    /// return, the group is reachable over the cluster bus.
+    ///
+    /// # Errors
+    /// [`GroupError::Storage`] if the stored state cannot be read. [`GroupError::Gap`] or
+    /// [`GroupError::LostState`] if it is incomplete. [`GroupError::Refused`] if the machine is not
+    /// empty or the group is already running on this node.
+    // With a boxed future, openraft is compiled once here instead of in every crate that calls this.
+    #[inline(never)]
+    pub fn start(
+        options: GroupOptions,
+        machine: Rc<RefCell<dyn StateMachine>>,
+        on_outcome: OutcomeCallback,
+        env: &GroupEnv,
+    ) -> LocalBoxFuture<'_, Result<Self, GroupError>> {
+        Box::pin(Self::restore_and_start(options, machine, on_outcome, env))
+    }
+
+    #[expect(clippy::too_many_lines, reason = "it only connects the parts of a group")]
+    async fn restore_and_start(
+        options: GroupOptions,
+        machine: Rc<RefCell<dyn StateMachine>>,
+        on_outcome: OutcomeCallback,
+        env: &GroupEnv,
+    ) -> Result<Self, GroupError> {
+        if machine.borrow().applied().is_some() {
+            return Err(GroupError::Refused("a group starts with an empty machine".to_owned()));
+        }
+        let parts = open_storage(&options, env).await?;
+        let timeout = options.timing.election_max;
+        let longest_lease = parts.vote_store.extend_promise(timeout).await;
+        let longest_lease = longest_lease.map_err(storage_error("record the lease duration"))?;
+        let tags = CommittedTags::default();
+        let StorageParts { lease, fault, store, snapshot_store, cache_retention, vote_store } =
+            parts;
+        let (task_sender, tasks) = mpsc::channel(COMPACTION_TASKS_MAX);
+        let compaction_limits = watch::Sender::new(options.compaction);
+        let log_size =
+            LogSizeTracker::new(options.raft_id, compaction_limits.subscribe(), task_sender);
+        let mut adapter = MachineAdapter::new(
+            machine,
+            tags.clone(),
+            log_size,
+            snapshot_store.clone(),
+            cache_retention,
+            fault.clone(),
+            SnapshotPacing {
+                chunk_bytes: env.limits.snapshot_chunk_bytes,
+                backoff: snapshot_backoff(env.scope.next_seed()),
+            },
+        );
+        adapter.recover(store.purged(), |index| store.bytes_after(index)).await?;
+        let startup_check =
+            check_at_startup(&options, (&store, adapter.applied()), (&*env.meta, &vote_store));
+        let startup = startup_check.await?;
+        let vote = vote_store.read().map_err(storage_error("read the vote"))?;
+        let snapshot_tracker = adapter.snapshot_tracker();
+        let cutoff = ReplicationCutoff::default();
+        let follower_clocks = FollowerClocks::default();
+        let acks = AckRecorder {
+            lease: lease.clone(),
+            timing: options.timing,
+            clock: env.clock.clone(),
+            follower_clocks: follower_clocks.clone(),
+        };
+        let start_future = start_raft(&options, env, (acks, &cutoff), &store, adapter);
+        let (raft, voters) = env.scope.run(start_future).await?;
+
+        let is_quarantined = election::may_have_promised(options.raft_id, vote.as_ref(), &voters);
+        let election_gate = ElectionGate::new(is_quarantined);
+        election_gate.set_recovering(startup.loss.is_some());
+        let integrity = Arc::new(Integrity {
+            group: options.group.clone(),
+            raft: raft.clone(),
+            store: store.clone(),
+            snapshots: snapshot_store.clone(),
+            meta: env.meta.clone(),
+            watermark: vote_store.watermark().clone(),
+            lost_writes: LostWrites::new(env.disk.clone(), &options.data_dir),
+            election_gate: election_gate.clone(),
+            fault: fault.clone(),
+            offload: env.offload,
+            state: integrity::IntegrityState::new(startup),
+        });
+        let leader_contact = LeaderContact::default();
+        let fetcher = SnapshotFetcher {
+            cluster_id: options.cluster_id.clone(),
+            peers: env.peers.clone(),
+            receiver: SnapshotReceiver::new(snapshot_store, env.limits.message_bytes),
+        };
+        let registration = env.registry.register(options.group.clone(), |unregistered| Member {
+            cluster_id: options.cluster_id.clone(),
+            me: options.raft_id,
+            raft: raft.clone(),
+            election_gate: election_gate.clone(),
+            lease_duration: timeout,
+            clock: env.clock.clone(),
+            scope: env.scope.clone(),
+            snapshot_receiver: fetcher.receiver.clone(),
+            integrity: Arc::clone(&integrity),
+            leader_contact: leader_contact.clone(),
+            fault: fault.clone(),
+            unregistered,
+        });
+        let Some(registration) = registration else {
+            let _ = env.scope.run(raft.shutdown()).await;
+            return Err(GroupError::Refused(format!(
+                "group {} is already running on this node",
+                options.group
+            )));
+        };
+        if let Some(watchdog) = &env.watchdog {
+            watchdog.register(&options.group, raft.clone(), election_gate.clone());
+        }
+        if is_quarantined {
+            let lift_quarantine =
+                election::lift_quarantine_after(raft.clone(), election_gate.clone(), longest_lease);
+            tokio::spawn(env.scope.run(lift_quarantine));
+        } else {
+            election::lift_quarantine(&raft, &election_gate);
+        }
+
+        let (archive_hold, archive_handle) = start_archiver(&options, (&raft, &store), env).unzip();
+        let compactor = Compactor { raft: raft.clone(), archive_hold, cutoff };
+        tokio::spawn(env.scope.run(compactor.run(tasks)));
+        let (state_sender, raft_state) = watch::channel(RaftState::from_raft(&raft, &lease, None));
+        let stall_heartbeats = StallHeartbeats {
+            watchdog: env.watchdog.clone(),
+            group: options.group.clone(),
+            cluster_id: options.cluster_id.clone(),
+            me: options.raft_id,
+        };
+        let publish_task = status::publish_state(
+            raft.clone(),
+            lease.clone(),
+            fault,
+            stall_heartbeats.clone(),
+            state_sender,
+        );
+        tokio::spawn(env.scope.run(publish_task));
+        tokio::spawn(env.scope.run(Arc::clone(&integrity).run(raft_state.clone())));
+        let leader_probe =
+            LeaderProbe::new(&options, env, &raft, (&leader_contact, &election_gate));
+        tokio::spawn(env.scope.run(leader_probe.run(raft_state.clone())));
+        let extra_heartbeats =
+            heartbeats::run(raft.clone(), lease.clone(), options.timing, raft_state.clone());
+        tokio::spawn(env.scope.run(extra_heartbeats));
+        if longest_lease > timeout {
+            tokio::spawn(election::record_shorter_promise(
+                vote_store,
+                longest_lease,
+                timeout,
+                raft_state.clone(),
+            ));
+        }
+        let (proposals, proposal_queue) = mpsc::unbounded_channel();
+        let proposer = Proposer::new(&options, &raft, tags, on_outcome);
+        tokio::spawn(env.scope.run(proposer.run(proposal_queue)));
+        Ok(Self(Arc::new(Inner {
+            export_dir: options.log.export_dir(env),
+            group: options.group,
+            me: options.raft_id,
+            timing: options.timing,
+            raft,
+            store,
+            syncers: env.syncers.clone(),
+            offload: env.offload,
+            lease,
+            clock: env.clock.clone(),
+            follower_clocks,
+            scope: env.scope.clone(),
+            stall_heartbeats,
+            election_gate,
+            integrity,
+            proposals,
+            raft_state,
+            leader_contact,
+            transfer: LeaderTransfer::default(),
+            snapshot_tracker,
+            compaction_limits,
+            archive: archive_handle,
+            registration: Mutex::new(Some(registration)),
+            fetcher,
+        })))
+    }
+}
+
+async fn open_storage(options: &GroupOptions, env: &GroupEnv) -> Result<StorageParts, GroupError> {
+    let lease = Lease::new(options.raft_id);
+    let fault = GroupFault::new(lease.clone());
+    let cache_retention = LogCacheRetention::default();
+    let group = &options.group;
+    let async_meta = AsyncMeta { meta: env.meta.clone(), offload: env.offload };
+    let watermark = GroupWatermark::open(&*env.disk, &options.watermark_path());
+    let watermark = watermark.map_err(storage_error("open the watermark"))?;
+    let vote_store =
+        VoteStore::new(async_meta.clone(), group, lease.clone(), fault.clone(), watermark);
+    let (store, snapshot_store) = match &options.log {
+        LogKind::Segments { log_dir, snapshot_dir, options: log_options, .. } => {
+            let (disk, dir, log_options) = (env.disk.clone(), log_dir.clone(), *log_options);
+            // Opening scans the whole log, so it is offloaded.
+            let log = env.offload.run(move || Log::open(disk, &dir, log_options)).await;
+            let log = log
+                .map_err(storage_error("open the log"))?
+                .map_err(storage_error("open the log"))?;
+            let syncer =
+                (env.syncers)(options.durability).map_err(storage_error("start the log thread"))?;
+            let snapshots = Snapshots::open(env.disk.clone(), snapshot_dir, &group.0)
+                .map_err(storage_error("open the snapshots"))?;
+            let syncer_and_offload = (syncer, env.offload);
+            let store = SegmentStore::new(
+                log,
+                syncer_and_offload,
+                vote_store.clone(),
+                cache_retention.clone(),
+                fault.clone(),
+            );
+            let snapshot_store = SnapshotStore::in_files(snapshots, group.clone(), env.offload);
+            (LogStore::Segments(store), snapshot_store)
+        }
+        LogKind::Meta => {
+            let store = MetaLogStore::open(async_meta, group, vote_store.clone(), fault.clone())
+                .map_err(storage_error("read the log"))?;
+            (LogStore::Meta(store), SnapshotStore::in_meta(env.meta.clone(), group))
+        }
+    };
+    Ok(StorageParts { lease, fault, vote_store, store, snapshot_store, cache_retention })
+}
+
+/// Capacity of the compactor's task queue.
+const COMPACTION_TASKS_MAX: usize = 8;
+
+/// Starts openraft with elections disabled, and returns it with the current voters.
+async fn start_raft(
+    options: &GroupOptions,
+    env: &GroupEnv,
+    (acks, cutoff): (AckRecorder, &ReplicationCutoff),
+    store: &LogStore,
+    adapter: MachineAdapter,
+) -> Result<(Raft, BTreeSet<RaftId>), GroupError> {
+    let views = LeaderViewSource::new(store.clone());
+    let network = NetworkFactory {
+        views: views.clone(),
+        cluster_id: options.cluster_id.clone(),
+        group: options.group.clone(),
+        me: options.raft_id,
+        peers: env.peers.clone(),
+        lease: acks.lease.clone(),
+        acks,
+        offload: env.offload,
+        message_bytes: env.limits.message_bytes,
+        cutoff: cutoff.clone(),
+        timeline: store.timeline(),
+        log_bounds: match store {
+            LogStore::Segments(log) => log.bounds(),
+            LogStore::Meta(log) => log.bounds(),
+        },
+    };
+    let config = Arc::new(raft_config(options, env.limits.entries_per_append)?);
+    let raft = match store {
+        LogStore::Segments(log) => {
+            build_raft(options.raft_id, config, network, log.clone(), adapter).await
+        }
+        LogStore::Meta(log) => {
+            build_raft(options.raft_id, config, network, log.clone(), adapter).await
+        }
+    }?;
+    views.attach_raft(&raft);
+    let voters =
+        raft.with_raft_state(|state| state.membership_state.effective().voter_ids().collect());
+    let voters = voters.await.map_err(super::stopped_error)?;
+    Ok((raft, voters))
+}
+
+async fn build_raft<L: RaftLogStorage<TypeConfig>>(
+    me: RaftId,
+    config: Arc<Config>,
+    network: NetworkFactory,
+    mut log: L,
+    adapter: MachineAdapter,
+) -> Result<Raft, GroupError> {
+    // The node may have crashed after storing a leader's snapshot, but before truncating
+    // conflicting entries of an earlier term beyond its index. openraft would treat that as
+    // corruption.
+    let log_state = log.get_log_state().await.map_err(storage_error("read the log"))?;
+    if adapter
+        .applied()
+        .zip(log_state.last_log_id)
+        .is_some_and(|(applied, last)| supersedes(applied, last))
+    {
+        log.truncate_after(log_state.last_purged_log_id)
+            .await
+            .map_err(storage_error("truncate the log"))?;
+    }
+    Raft::new(me, config, network, log, adapter)
+        .await
+        .map_err(|fatal| storage_error("recover the group")(io::Error::other(fatal.to_string())))
+}
+
+fn raft_config(options: &GroupOptions, entries_per_append: u64) -> Result<Config, GroupError> {
+    let millis = |duration: std::time::Duration| duration.as_millis() as u64;
+    let config = Config {
+        cluster_name: options.group.0.clone(),
+        heartbeat_interval: millis(options.timing.heartbeat),
+        election_timeout_min: millis(options.timing.election_min),
+        election_timeout_max: millis(options.timing.election_max),
+        // Entries that have just been acknowledged make a heartbeat superfluous. The cap lets the
+        // extra heartbeats for followers with shorter timeouts through.
+        heartbeat_min_interval: Some(
+            millis(options.timing.heartbeat.min(Timing::default().heartbeat)) / 2,
+        ),
+        max_payload_entries: entries_per_append,
+        snapshot_policy: SnapshotPolicy::Never,
+        // Retention is measured in bytes; see `log_size`.
+        max_in_snapshot_log_to_keep: u64::MAX,
+        purge_batch_size: 1,
+        api_batch_capacity: 1,
+        api_batch_linger_ms: 0,
+        broadcast_submitted_on_append: Some(true),
+        enable_pre_vote: Some(true),
+        // A restarted leader has lost its applied state and its followers' promises.
+        enable_leader_restore: Some(false),
+        // Unless `appendfsync` is `always`, a follower can lose acknowledged entries in a power
+        // failure.
+        allow_log_reversion: Some(true),
+        enable_elect: false,
+        ..Config::default()
+    };
+    config.validate().map_err(|error| GroupError::Refused(error.to_string()))
+}
+
+fn storage_error<E: Into<io::Error>>(operation: &'static str) -> impl FnOnce(E) -> GroupError {
+    move |error| GroupError::Storage { operation, source: error.into() }
+}

@@ -1,0 +1,354 @@
+//! The Raft service of the cluster bus: routes each request to its group, decodes it and passes it
+//! to openraft.
+
+mod leader_contact;
+mod registry;
+mod snapshot_receiver;
+
+use std::io;
+use std::pin::Pin;
+use std::time::Duration;
+
+use futures::stream::{self, Stream, StreamExt};
+use openraft::RaftMetrics;
+use openraft::async_runtime::watch::WatchReceiver as _;
+use openraft::errors::Fatal;
+use openraft::metrics::WaitError;
+use openraft::raft::{
+    AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderRequest,
+    VoteRequest, VoteResponse,
+};
+use quoris_bus::{RaftHandler, wait_until_true};
+use quoris_proto::raft as wire;
+use quoris_proto::raft::raft_server::Raft;
+use tokio::sync::watch;
+use tonic::{Request, Response, Status, Streaming};
+
+pub(crate) use self::leader_contact::LeaderContact;
+pub use self::registry::Registry;
+pub(crate) use self::registry::{Member, Registration};
+pub(crate) use self::snapshot_receiver::SnapshotReceiver;
+use crate::codec::{self, MalformedMessage};
+use crate::network::{Snapshot, chunking, snapshot};
+use crate::types::{LogId, SnapshotMeta, TypeConfig, Vote, supersedes};
+
+/// Poll interval while waiting for a snapshot that a peer has requested.
+const SNAPSHOT_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+pub struct RaftService {
+    groups: Registry,
+    /// Becomes true when the bus shuts down.
+    closed: watch::Receiver<bool>,
+}
+
+impl RaftHandler for Registry {
+    type Service = RaftService;
+
+    fn into_service(self, closed: watch::Receiver<bool>) -> RaftService {
+        RaftService { groups: self, closed }
+    }
+}
+
+type AppendReplyStream = Pin<Box<dyn Stream<Item = Result<wire::AppendReply, Status>> + Send>>;
+
+type SnapshotChunkStream = Pin<Box<dyn Stream<Item = Result<wire::SnapshotChunk, Status>> + Send>>;
+
+#[tonic::async_trait]
+impl Raft for RaftService {
+    type AppendStreamStream = AppendReplyStream;
+    type FetchSnapshotStream = SnapshotChunkStream;
+
+    async fn append_stream(
+        &self,
+        request: Request<Streaming<wire::AppendRequest>>,
+    ) -> Result<Response<AppendReplyStream>, Status> {
+        let mut inbound = request.into_inner();
+        let first = inbound.message().await?;
+        let mut first =
+            first.ok_or_else(|| Status::invalid_argument("the append stream is empty"))?;
+        let member = self.groups.find(first.route.take())?;
+        check_against_leader(&member, codec::vote_from_wire(first.vote)?, first.view.take())
+            .await?;
+        let messages = stream::once(async { Ok(first) }).chain(inbound);
+        let Member { raft, scope, unregistered, lease_duration, clock, .. } = member.clone();
+        let requests = chunking::reassemble(messages).map(move |request| {
+            member.leader_contact.record();
+            let request = decode_append_request(request?)?;
+            member.integrity.observe_commit(request.vote, request.leader_commit);
+            let entries = request.entries.iter().map(|entry| entry.log_id);
+            check_applied_not_superseded(
+                &member,
+                request.vote,
+                request.prev_log_id.into_iter().chain(entries),
+            )?;
+            Ok(request)
+        });
+        let requests = requests.scan((), until_error);
+        let replies = async_stream::try_stream! {
+            let results = scope.run(async { raft.stream_append(requests) }).await;
+            for await result in results {
+                let result = result.map_err(|fatal| group_stopped_status(&fatal))?;
+                yield encode_append_reply(&result, lease_duration, clock.unix_ms());
+            }
+        };
+        let replies = replies
+            .take_until(wait_until_true(self.closed.clone()))
+            .take_until(wait_until_true(unregistered));
+        Ok(Response::new(Box::pin(replies)))
+    }
+
+    async fn vote(
+        &self,
+        request: Request<wire::VoteRequest>,
+    ) -> Result<Response<wire::VoteReply>, Status> {
+        let (member, request) = self.admit_vote_request(request.into_inner())?;
+        let reply = member.scope.run(member.raft.vote(request)).await;
+        Ok(Response::new(encode_vote_reply(&reply.map_err(unavailable)?)))
+    }
+
+    async fn pre_vote(
+        &self,
+        request: Request<wire::VoteRequest>,
+    ) -> Result<Response<wire::VoteReply>, Status> {
+        let (member, request) = self.admit_vote_request(request.into_inner())?;
+        let reply = member.scope.run(member.raft.pre_vote(request)).await;
+        Ok(Response::new(encode_vote_reply(&reply.map_err(unavailable)?)))
+    }
+
+    /// Reports how much of a snapshot has already arrived, so that the leader can resume there.
+    async fn find_snapshot(
+        &self,
+        request: Request<wire::SnapshotHeader>,
+    ) -> Result<Response<wire::FindSnapshotReply>, Status> {
+        let mut header = request.into_inner();
+        let member = self.groups.find(header.route.take())?;
+        let received = member.snapshot_receiver.received_bytes(&header).await;
+        Ok(Response::new(wire::FindSnapshotReply { received }))
+    }
+
+    async fn install_snapshot(
+        &self,
+        request: Request<Streaming<wire::SnapshotChunk>>,
+    ) -> Result<Response<wire::SnapshotReply>, Status> {
+        use wire::snapshot_chunk::Part;
+        let mut inbound = request.into_inner();
+        let Some(wire::SnapshotChunk { part: Some(Part::Header(mut header)) }) =
+            inbound.message().await?
+        else {
+            return Err(Status::invalid_argument("a snapshot stream must start with a header"));
+        };
+        let member = self.groups.find(header.route.take())?;
+        let vote = codec::vote_from_wire(header.vote)?;
+        check_against_leader(&member, vote, header.view.take()).await?;
+        let meta = SnapshotMeta {
+            last_log_id: header.last.map(codec::log_id_from_wire),
+            last_membership: codec::stored_membership_from_wire(
+                header.membership_at,
+                header.membership.take(),
+            )?,
+        };
+        check_applied_not_superseded(&member, vote, meta.last_log_id.into_iter())?;
+        let snapshot = member.snapshot_receiver.receive(&header, &mut inbound).await?;
+        let snapshot = openraft::Snapshot { meta, snapshot };
+        let install = member.raft.install_full_snapshot(vote, snapshot);
+        let response =
+            member.scope.run(install).await.map_err(|fatal| group_stopped_status(&fatal))?;
+        let vote = Some(codec::vote_to_wire(&response.vote));
+        Ok(Response::new(wire::SnapshotReply { vote }))
+    }
+
+    async fn transfer_leader(
+        &self,
+        request: Request<wire::TransferLeaderRequest>,
+    ) -> Result<Response<wire::TransferLeaderReply>, Status> {
+        let request = request.into_inner();
+        let member = self.groups.find(request.route)?;
+        if request.to_node == member.me {
+            refuse_if_recovering(&member)?;
+        }
+        let transfer = TransferLeaderRequest::new(
+            codec::vote_from_wire(request.from_leader)?,
+            request.to_node,
+            request.last.map(codec::log_id_from_wire),
+        );
+        let result = member.scope.run(member.raft.handle_transfer_leader(transfer)).await;
+        let reply = match result.map_err(|fatal| group_stopped_status(&fatal))? {
+            Ok(()) => wire::TransferLeaderReply { accepted: true, reason: String::new() },
+            Err(error) => wire::TransferLeaderReply { accepted: false, reason: error.to_string() },
+        };
+        Ok(Response::new(reply))
+    }
+
+    /// Sends a snapshot to a member that needs to replace its diverged state.
+    async fn fetch_snapshot(
+        &self,
+        request: Request<wire::FetchSnapshotRequest>,
+    ) -> Result<Response<SnapshotChunkStream>, Status> {
+        let wire::FetchSnapshotRequest { route, index } = request.into_inner();
+        let member = self.groups.find(route.clone())?;
+        let newest = member.scope.run(snapshot_covering(&member, index)).await?;
+        let header = snapshot::build_header(route.unwrap_or_default(), None, &newest);
+        let header = header.map_err(|error| Status::internal(error.to_string()))?;
+        let offload = member.snapshot_receiver.store().offload();
+        let message_bytes = member.snapshot_receiver.message_bytes;
+        let chunks =
+            snapshot::chunk_stream(header, newest.snapshot, offload, message_bytes).map(Ok);
+        Ok(Response::new(Box::pin(chunks.take_until(wait_until_true(member.unregistered)))))
+    }
+}
+
+/// Compares this node's log with the leader's summary of its own (`view`), to detect entries that
+/// either side has lost.
+async fn check_against_leader(
+    member: &Member,
+    leader: Vote,
+    view: Option<wire::LeaderView>,
+) -> Result<(), Status> {
+    member.integrity.check_against_leader(leader, view).await.map_err(unavailable)
+}
+
+fn refuse_if_recovering(member: &Member) -> Result<(), Status> {
+    if member.election_gate.is_recovering() {
+        return Err(Status::unavailable("this node has lost state and has not caught up yet"));
+    }
+    Ok(())
+}
+
+/// Stops the group if the leader's log conflicts with entries that this node has applied.
+///
+/// Raft rules this out unless a quorum loses entries that it has acknowledged. openraft does not
+/// recheck entries that it knows to be committed, and would continue with a diverged state.
+fn check_applied_not_superseded(
+    member: &Member,
+    leader: Vote,
+    mut entries: impl Iterator<Item = LogId>,
+) -> Result<(), Status> {
+    let applied = {
+        let metrics = member.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        // Conflicting entries from a deposed leader are normal.
+        metrics.last_applied.filter(|_| leader.leader_id.term >= metrics.current_term)
+    };
+    let conflict =
+        applied.and_then(|applied_id| entries.find(|entry| supersedes(*entry, applied_id)));
+    let Some(LogId { index, .. }) = conflict else { return Ok(()) };
+    let error = io::Error::other(format!(
+        "this node has writes that its shard has lost, at entry {index}: a quorum lost power \
+         before syncing them; run `cluster-cli repair` to resync it from the other replicas"
+    ));
+    Err(Status::data_loss(member.fault.raise("follow the leader", error).to_string()))
+}
+
+/// Returns this node's newest snapshot once it covers `index`, triggering a new one if necessary.
+async fn snapshot_covering(member: &Member, index: u64) -> Result<Snapshot, Status> {
+    loop {
+        let newest = member.snapshot_receiver.store().newest();
+        let newest = newest.map_err(|error| Status::internal(error.to_string()))?;
+        if let Some((meta, snapshot)) = newest
+            && meta.last_log_id.is_some_and(|last| last.index >= index)
+        {
+            return Ok(Snapshot { meta, snapshot });
+        }
+        let raft = &member.raft;
+        let wait = raft.wait(Some(SNAPSHOT_POLL_INTERVAL));
+        match wait.applied_index_at_least(Some(index), "the index is applied").await {
+            // A snapshot in progress may be too old. The next iteration then triggers another.
+            Ok(_) => {
+                raft.trigger().snapshot().await.map_err(|fatal| group_stopped_status(&fatal))?
+            }
+            Err(WaitError::Timeout(..)) => continue,
+            Err(WaitError::ShuttingDown) => {
+                return Err(Status::unavailable("the group has stopped"));
+            }
+        }
+        let has_snapshot = |metrics: &RaftMetrics<TypeConfig>| {
+            metrics.snapshot.is_some_and(|snapshot| snapshot.index >= index)
+        };
+        // The next iteration checks the result.
+        let _ = raft
+            .wait(Some(SNAPSHOT_POLL_INTERVAL))
+            .metrics(has_snapshot, "a snapshot covers the index")
+            .await;
+    }
+}
+
+impl RaftService {
+    /// Decodes a vote request, or rejects it while this node is recovering from lost state or is
+    /// quarantined. The quarantine follows a restart: the node must not vote until any lease that
+    /// it granted has expired, except in a leadership transfer.
+    fn admit_vote_request(
+        &self,
+        request: wire::VoteRequest,
+    ) -> Result<(Member, VoteRequest<TypeConfig>), Status> {
+        let member = self.groups.find(request.route)?;
+        refuse_if_recovering(&member)?;
+        if member.election_gate.is_quarantined() && !request.leadership_transfer {
+            return Err(Status::unavailable(
+                "this node has restarted and earlier leases may still be valid",
+            ));
+        }
+        let mut decoded = VoteRequest::new(
+            codec::vote_from_wire(request.vote)?,
+            request.last.map(codec::log_id_from_wire),
+        );
+        decoded.leadership_transfer = request.leadership_transfer;
+        Ok((member, decoded))
+    }
+}
+
+fn encode_vote_reply(reply: &VoteResponse<TypeConfig>) -> wire::VoteReply {
+    wire::VoteReply {
+        vote: Some(codec::vote_to_wire(&reply.vote)),
+        granted: reply.vote_granted,
+        last: reply.last_log_id.map(codec::log_id_to_wire),
+    }
+}
+
+fn decode_append_request(
+    request: wire::AppendRequest,
+) -> Result<AppendEntriesRequest<TypeConfig>, Status> {
+    let entries: Result<_, MalformedMessage> =
+        request.entries.into_iter().map(codec::entry_from_wire).collect();
+    Ok(AppendEntriesRequest {
+        vote: codec::vote_from_wire(request.vote)?,
+        prev_log_id: request.prev.map(codec::log_id_from_wire),
+        leader_commit: request.commit.map(codec::log_id_from_wire),
+        entries: entries?,
+    })
+}
+
+/// Ends the stream at the first invalid request. The leader gets no reply and opens a new stream.
+fn until_error<T>(_: &mut (), request: Result<T, Status>) -> std::future::Ready<Option<T>> {
+    std::future::ready(match request {
+        Ok(request) => Some(request),
+        Err(status) => {
+            tracing::debug!(error = status.message(), "append stream ended");
+            None
+        }
+    })
+}
+
+fn encode_append_reply(
+    result: &StreamAppendResult<TypeConfig>,
+    lease_duration: Duration,
+    unix_ms: u64,
+) -> wire::AppendReply {
+    use wire::append_reply::{Matched, Result as Outcome};
+    let outcome = match result {
+        Ok(last) => Outcome::Matched(Matched { last: last.map(codec::log_id_to_wire) }),
+        Err(StreamAppendError::Conflict(log_id)) => {
+            Outcome::Conflict(codec::log_id_to_wire(*log_id))
+        }
+        Err(StreamAppendError::HigherVote(vote)) => Outcome::HigherVote(codec::vote_to_wire(vote)),
+    };
+    let lease_ms = u32::try_from(lease_duration.as_millis()).unwrap_or(u32::MAX);
+    wire::AppendReply { result: Some(outcome), lease_ms, unix_ms }
+}
+
+fn group_stopped_status(fatal: &Fatal<TypeConfig>) -> Status {
+    Status::unavailable(format!("the group has stopped: {fatal}"))
+}
+
+fn unavailable(error: impl std::fmt::Display) -> Status {
+    Status::unavailable(error.to_string())
+}

@@ -1,0 +1,118 @@
+//! Routes cluster bus calls to the groups that this node is a member of.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use quoris_proto::raft::Route;
+use quoris_types::{GroupId, RaftId};
+use tokio::sync::watch;
+use tonic::Status;
+
+use super::LeaderContact;
+use super::snapshot_receiver::SnapshotReceiver;
+use crate::clock::NodeClock;
+use crate::election_gate::ElectionGate;
+use crate::fault::GroupFault;
+use crate::integrity::Integrity;
+use crate::machine_adapter::Raft;
+use crate::runtime::RngScope;
+
+/// The running groups of a node. Clones share the registry.
+#[derive(Clone, Default)]
+pub struct Registry {
+    groups: Arc<Mutex<BTreeMap<GroupId, Member>>>,
+    fenced: Arc<Mutex<BTreeSet<RaftId>>>,
+}
+
+impl fmt::Debug for Registry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let groups = self.groups.lock().expect("the mutex is not poisoned");
+        f.debug_set().entries(groups.keys()).finish()
+    }
+}
+
+/// This node as a member of one group: everything that the bus needs to serve the group's calls.
+#[derive(Clone)]
+pub(crate) struct Member {
+    pub(crate) cluster_id: String,
+    pub(crate) me: RaftId,
+    pub(crate) raft: Raft,
+    pub(crate) election_gate: ElectionGate,
+    /// How long this node promises not to vote, with each acknowledgment.
+    pub(crate) lease_duration: Duration,
+    pub(crate) clock: NodeClock,
+    pub(crate) scope: RngScope,
+    pub(crate) snapshot_receiver: SnapshotReceiver,
+    /// Detects lost or rolled-back Raft state.
+    pub(crate) integrity: Arc<Integrity>,
+    pub(crate) leader_contact: LeaderContact,
+    pub(crate) fault: GroupFault,
+    /// Becomes true when the group is unregistered.
+    pub(crate) unregistered: watch::Receiver<bool>,
+}
+
+/// Keeps a group in the registry until it is dropped.
+#[derive(Debug)]
+pub(crate) struct Registration {
+    registry: Registry,
+    group: GroupId,
+    unregister: watch::Sender<bool>,
+}
+
+impl Registry {
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Rejects all further Raft calls from or to these nodes.
+    pub fn fence(&self, nodes: impl IntoIterator<Item = RaftId>) {
+        self.fenced.lock().expect("the mutex is not poisoned").extend(nodes);
+    }
+
+    /// Registers a group. Returns `None` if it is already registered.
+    pub(crate) fn register(
+        &self,
+        group: GroupId,
+        make_member: impl FnOnce(watch::Receiver<bool>) -> Member,
+    ) -> Option<Registration> {
+        let mut groups = self.groups.lock().expect("the mutex is not poisoned");
+        if groups.contains_key(&group) {
+            return None;
+        }
+        let (unregister, unregistered) = watch::channel(false);
+        groups.insert(group.clone(), make_member(unregistered));
+        Some(Registration { registry: self.clone(), group, unregister })
+    }
+
+    /// Looks up the group that a call addresses. Rejects a call for another cluster, another node
+    /// or an unknown group.
+    pub(super) fn find(&self, route: Option<Route>) -> Result<Member, Status> {
+        let route = route.ok_or_else(|| Status::invalid_argument("route is missing"))?;
+        let fenced = self.fenced.lock().expect("the mutex is not poisoned");
+        if let Some(node) = [route.from, route.to].iter().find(|node| fenced.contains(node)) {
+            return Err(Status::permission_denied(format!("node {node:016x} was declared lost")));
+        }
+        let group = GroupId(route.group_id);
+        let groups = self.groups.lock().expect("the mutex is not poisoned");
+        let Some(member) = groups.get(&group) else {
+            return Err(Status::not_found(format!("group {group} is not on this node")));
+        };
+        if member.cluster_id != route.cluster_id {
+            return Err(Status::failed_precondition("this node is in another cluster"));
+        }
+        if member.me != route.to {
+            let me = member.me;
+            return Err(Status::failed_precondition(format!("this is node {me:016x}")));
+        }
+        Ok(member.clone())
+    }
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        self.registry.groups.lock().expect("the mutex is not poisoned").remove(&self.group);
+        let _ = self.unregister.send(true);
+    }
+}

@@ -1,0 +1,115 @@
+//! The network abstraction: TCP in production, a simulated network in simulation. All code above it
+//! is the same in both.
+
+use std::future::Future;
+use std::io;
+use std::net::SocketAddr;
+use std::os::fd::AsRawFd as _;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use socket2::{Domain, Protocol, Socket, Type};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, TcpStream};
+
+/// Opens and accepts connections.
+pub trait Transport: Clone + Send + Sync + 'static {
+    type Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static;
+    type Listener: Send + 'static;
+
+    /// Opens a connection to `address`, which is `"host:port"`.
+    fn connect(&self, address: &str) -> impl Future<Output = io::Result<Self::Stream>> + Send;
+
+    /// Listens at `address`.
+    fn bind(&self, address: SocketAddr) -> impl Future<Output = io::Result<Self::Listener>> + Send;
+
+    /// Accepts the next connection and returns it with the peer's address.
+    fn accept(
+        listener: &mut Self::Listener,
+    ) -> impl Future<Output = io::Result<(Self::Stream, SocketAddr)>> + Send;
+}
+
+/// Listen backlog. The kernel may cap it.
+const BACKLOG: i32 = 1024;
+
+/// TCP over tokio, with `TCP_NODELAY`.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Tcp;
+
+/// See [`Tcp::reserve_descriptors_from`]. Global because the descriptor table belongs to the
+/// process.
+static FIRST_RESERVED_DESCRIPTOR: AtomicUsize = AtomicUsize::new(usize::MAX);
+
+impl Tcp {
+    /// Reserves the descriptor numbers from `first` up to the process's limit for files.
+    ///
+    /// The kernel always assigns the lowest free number, so a connection gets a reserved one only
+    /// when all others are in use. Such a connection is closed at once, whatever its kind or
+    /// direction.
+    pub fn reserve_descriptors_from(first: usize) {
+        FIRST_RESERVED_DESCRIPTOR.store(first, Ordering::Relaxed);
+    }
+}
+
+fn has_reserved_descriptor(stream: &TcpStream) -> bool {
+    stream.as_raw_fd() as usize >= FIRST_RESERVED_DESCRIPTOR.load(Ordering::Relaxed)
+}
+
+impl Transport for Tcp {
+    type Stream = TcpStream;
+    type Listener = TcpListener;
+
+    async fn connect(&self, address: &str) -> io::Result<TcpStream> {
+        let stream = TcpStream::connect(address).await?;
+        if has_reserved_descriptor(&stream) {
+            return Err(io::Error::other("too many open connections; raise ulimit -n"));
+        }
+        stream.set_nodelay(true)?;
+        Ok(stream)
+    }
+
+    async fn bind(&self, address: SocketAddr) -> io::Result<TcpListener> {
+        let domain = Domain::for_address(address);
+        let socket = Socket::new(domain, Type::STREAM, Some(Protocol::TCP))?;
+        if domain == Domain::IPV6 {
+            // Otherwise binding `::` would also claim the port on `0.0.0.0`, and one of the two
+            // binds would fail.
+            socket.set_only_v6(true)?;
+        }
+        socket.set_reuse_address(true)?;
+        socket.set_nonblocking(true)?;
+        socket.bind(&address.into())?;
+        socket.listen(BACKLOG)?;
+        TcpListener::from_std(socket.into())
+    }
+
+    async fn accept(listener: &mut TcpListener) -> io::Result<(TcpStream, SocketAddr)> {
+        loop {
+            let (stream, peer) = listener.accept().await?;
+            if !has_reserved_descriptor(&stream) {
+                stream.set_nodelay(true)?;
+                return Ok((stream, peer));
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{Ipv4Addr, Ipv6Addr};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn ipv4_and_ipv6_can_bind_the_same_port() {
+        let ipv4_listener =
+            Tcp.bind((Ipv4Addr::UNSPECIFIED, 0).into()).await.expect("a port is free");
+        let port = ipv4_listener.local_addr().expect("the listener is bound").port();
+        // IPv6 may be unavailable on this machine, but the port must not be in use.
+        match Tcp.bind((Ipv6Addr::UNSPECIFIED, port).into()).await {
+            Ok(ipv6_listener) => {
+                assert_eq!(ipv6_listener.local_addr().expect("the listener is bound").port(), port)
+            }
+            Err(error) => assert_ne!(error.kind(), io::ErrorKind::AddrInUse),
+        }
+    }
+}
