@@ -113,7 +113,8 @@ pub(crate) fn deliver_batch(
             }
             let reply_start = output.len();
             // The replies of a client that was evicted have been discarded.
-            output.extend(replies.get(stored_start..executed.reply_end).unwrap_or_default());
+            let stored = replies.get(stored_start..executed.reply_end).unwrap_or_default();
+            Writer::new(&mut output, session.protocol.get()).raw(stored);
             effects[effect_count..executed.effect_count]
                 .iter()
                 .for_each(|it| publish_effect(gateway, it));

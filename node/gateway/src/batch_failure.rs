@@ -49,7 +49,7 @@ pub(crate) fn fail_batch(gateway: &Gateway, tag: u64, failure: &Failure) {
             gateway.finish_first_attempt(session);
             if item.kind == ItemKind::ReadyReply {
                 let reply_start = output.len();
-                output.extend_from_slice(&batch.args(item)[0]);
+                Writer::new(&mut output, session.protocol.get()).raw(&batch.args(item)[0]);
                 apply_reply_mode(session, &mut output, reply_start);
                 continue;
             }

@@ -409,7 +409,7 @@ impl Session {
         let output = &mut self.output.borrow_mut().bytes;
         let appended = std::mem::replace(output, bytes);
         if !appended.is_empty() {
-            output.extend_from_slice(&appended);
+            Writer::new(output, self.protocol.get()).raw(&appended);
         }
     }
 
@@ -511,7 +511,7 @@ impl Session {
         let output = &mut self.output.borrow_mut().bytes;
         let has_buffer = output.capacity() > 0;
         if has_buffer {
-            output.extend_from_slice(bytes);
+            Writer::new(output, self.protocol.get()).raw(bytes);
         }
         has_buffer
     }

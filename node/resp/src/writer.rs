@@ -4,6 +4,9 @@ use alloc::vec::Vec;
 
 use crate::number::DoubleText;
 
+/// A buffer that has reached its limit grows by this much for elements that cannot be dropped.
+const STEP_BEYOND_LIMIT_BYTES: usize = 4096;
+
 /// The protocol version that a connection chose with `HELLO`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Protocol {
@@ -88,6 +91,24 @@ impl<'a> Writer<'a> {
         false
     }
 
+    /// Ensures capacity for `bytes` more that are never dropped, such as the error that replaces a
+    /// truncated reply. `Vec` itself would double a buffer that is at the limit, and abort the
+    /// process if that fails.
+    #[inline]
+    fn reserve_beyond_limit(&mut self, bytes: usize) {
+        if bytes > self.out.capacity() - self.out.len() {
+            self.grow_beyond_limit(bytes);
+        }
+    }
+
+    #[cold]
+    fn grow_beyond_limit(&mut self, bytes: usize) {
+        let step = self.out.capacity().max(64).min(self.remaining().max(STEP_BEYOND_LIMIT_BYTES));
+        if self.out.try_reserve_exact(bytes.max(step)).is_err() {
+            self.out.reserve_exact(bytes);
+        }
+    }
+
     /// The protocol version in force.
     pub fn protocol(&self) -> Protocol {
         self.protocol
@@ -124,14 +145,16 @@ impl<'a> Writer<'a> {
     }
 
     /// Appends bytes that are RESP already.
+    #[inline]
     pub fn raw(&mut self, bytes: &[u8]) {
+        self.reserve_beyond_limit(bytes.len());
         self.out.extend_from_slice(bytes);
     }
 
     /// `+OK`.
     #[inline]
     pub fn ok(&mut self) {
-        self.out.extend_from_slice(b"+OK\r\n");
+        self.raw(b"+OK\r\n");
     }
 
     /// A status reply; `text` has no line break.
@@ -142,6 +165,7 @@ impl<'a> Writer<'a> {
     /// An error reply: `text` begins with its code (`ERR …`). Line breaks become blanks, since
     /// client input may be quoted in it.
     pub fn error(&mut self, text: &str) {
+        self.reserve_beyond_limit(text.len() + 3);
         self.out.push(b'-');
         self.out.extend(text.bytes().map(|b| if matches!(b, b'\r' | b'\n') { b' ' } else { b }));
         self.out.extend_from_slice(b"\r\n");
@@ -184,7 +208,7 @@ impl<'a> Writer<'a> {
 
     /// The null array, or RESP3's null.
     pub fn null_array(&mut self) {
-        self.out.extend_from_slice(if self.is_resp3() { b"_\r\n" } else { b"*-1\r\n" });
+        self.raw(if self.is_resp3() { b"_\r\n" } else { b"*-1\r\n" });
     }
 
     /// `value`, or null.
@@ -208,7 +232,7 @@ impl<'a> Writer<'a> {
     /// A boolean: its own type in RESP3, 1 or 0 in RESP2.
     pub fn boolean(&mut self, value: bool) {
         if self.is_resp3() {
-            self.out.extend_from_slice(if value { b"#t\r\n" } else { b"#f\r\n" });
+            self.raw(if value { b"#t\r\n" } else { b"#f\r\n" });
         } else {
             self.integer(i64::from(value));
         }
@@ -307,5 +331,33 @@ impl<'a> Writer<'a> {
         self.out.push(kind);
         self.out.extend_from_slice(text);
         self.out.extend_from_slice(b"\r\n");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn elements_that_are_never_dropped_do_not_double_a_full_buffer() {
+        const LIMIT: usize = 1 << 20;
+        #[expect(clippy::redundant_closure_for_method_calls, reason = "generic over the lifetime")]
+        let elements: [fn(&mut Writer<'_>); 5] = [
+            |reply| reply.error("OOM"),
+            |reply| reply.ok(),
+            |reply| reply.null_array(),
+            |reply| reply.boolean(true),
+            |reply| reply.raw(b":1\r\n"),
+        ];
+        for write in elements {
+            let mut out = alloc::vec![0; LIMIT];
+            let mut reply = Writer::new(&mut out, Protocol::Resp3).with_limit(LIMIT);
+            reply.bulk(b"dropped");
+            assert!(reply.is_truncated());
+            reply.rewind(LIMIT);
+            write(&mut reply);
+            assert!(out.len() > LIMIT);
+            assert!(out.capacity() < LIMIT + LIMIT / 16, "{}", out.capacity());
+        }
     }
 }

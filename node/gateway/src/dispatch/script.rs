@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use quoris_engine::{Args, CommandError, Run};
-use quoris_resp::encode_command;
+use quoris_resp::{Writer, encode_command};
 use tokio::time::Instant;
 
 use super::chunk::ParsedCommand;
@@ -58,7 +58,7 @@ impl Runner<'_> {
         let reply = fiber.run_slice();
         self.timer = CommandTimer::new(self.gateway, Instant::now());
         if let Some(reply) = reply {
-            output.extend_from_slice(&reply);
+            Writer::new(output, self.session.protocol.get()).raw(&reply);
             return StepResult::Next;
         }
         let (gateway, session) = (Rc::clone(self.gateway), Rc::clone(self.session));
