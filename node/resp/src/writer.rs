@@ -341,7 +341,6 @@ mod tests {
     #[test]
     fn elements_that_are_never_dropped_do_not_double_a_full_buffer() {
         const LIMIT: usize = 1 << 20;
-        #[expect(clippy::redundant_closure_for_method_calls, reason = "generic over the lifetime")]
         let elements: [fn(&mut Writer<'_>); 5] = [
             |reply| reply.error("OOM"),
             |reply| reply.ok(),
