@@ -75,11 +75,7 @@ impl Admin for ClusterAdmin {
 
 impl Cluster {
     /// Validates a leadership transfer and starts it in the background.
-    fn start_leader_transfer(
-        self: Rc<Self>,
-        shard: &GroupHandle,
-        to: RaftId,
-    ) -> Result<(), String> {
+    fn start_leader_transfer(&self, shard: &GroupHandle, to: RaftId) -> Result<(), String> {
         if !shard.is_leader() {
             return Err("this node is not the shard's leader".to_owned());
         }
@@ -87,8 +83,7 @@ impl Cluster {
             return Err(format!("{to:016x} is not another voter of the shard"));
         }
         let shard = shard.clone();
-        // Bus requests may be handled outside the node's local task set.
-        tokio::spawn(async move {
+        self.tasks.spawn(async move {
             if let Err(error) = shard.transfer_leader(to).await {
                 tracing::warn!(to = format_args!("{to:016x}"), %error, "failed to transfer leadership");
             }

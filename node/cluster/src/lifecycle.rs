@@ -59,7 +59,7 @@ impl Cluster {
         let topology = bootstrap_config.initial_topology(&**meta)?;
         addresses.record(&topology);
         let view = Rc::new(ClusterView::new(bootstrap_config, options, topology));
-        let (groups, tasks) = (Rc::new(Groups::default()), Rc::new(Tasks::default()));
+        let (groups, tasks) = (Rc::new(Groups::default()), Rc::new(Tasks::start()));
         let pending_proposals = PendingProposals::default();
         let proposer = Rc::new(Proposer::new(
             view.clone(),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quoris_tests::client::{query, query_text, text};
+use quoris_tests::client::{info, query, query_text, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::subprocess::{cli, run};
@@ -178,6 +178,54 @@ fn membership_changes_survive_full_restart() {
         );
     }
     cluster.wait_until_healthy();
+}
+
+/// The node that is removed second never learns that the first has left their shard's Raft group,
+/// and the first never learns of the second removal.
+#[test]
+fn nodes_that_leave_a_shard_together_are_both_released() {
+    let mut cluster = Cluster::start(1, 5, ARGUMENTS);
+    // A shard without slots lets its members be removed while it has no quorum.
+    cluster.invite(Node::start(ARGUMENTS), "NEWSHARD");
+    let shard = wait::until("the new shard exists", || {
+        let address = cluster.nodes[5].address();
+        let is_joined = text(&query(address, "CLUSTER INFO").ok()?).contains("join_state:joined");
+        is_joined.then(|| query_text(address, "CLUSTER MYSHARDID"))
+    });
+    for _ in 0..2 {
+        cluster.invite(Node::start(ARGUMENTS), &format!("SHARD {shard}"));
+    }
+    wait::until("the new shard has three voters", || {
+        let has_three_voters = |node: &Node| info(node.address(), "quoris_voters") == Some(3);
+        cluster.nodes[5..].iter().all(has_three_voters).then_some(())
+    });
+
+    cluster.nodes[5].kill();
+    cluster.nodes[7].kill();
+    let mut first = cluster.forget(7).expect("the node can be removed");
+    let first_port = format!(":{}@", first.address().port());
+    wait::until("the removal is applied", || {
+        let nodes = query_text(cluster.nodes[6].address(), "CLUSTER NODES");
+        (!nodes.contains(&first_port)).then_some(())
+    });
+    let second = cluster.forget(6).expect("the node can be removed");
+    cluster.nodes[5].restart();
+    let is_released =
+        |node: &Node| query_text(node.address(), "CLUSTER INFO").contains("node_released:1");
+    wait::until("the second node is released", || is_released(&second).then_some(()));
+
+    first.restart();
+    let second_port = format!(":{}@", second.address().port());
+    wait::until("the first node has a reply from the second", || {
+        let nodes = query_text(first.address(), "CLUSTER NODES");
+        let line = nodes.lines().find(|line| line.contains(&second_port));
+        line.expect("the node is still listed")
+            .split(' ')
+            .nth(5)
+            .filter(|pong| *pong != "0")
+            .map(drop)
+    });
+    wait::until("the first node is released", || is_released(&first).then_some(()));
 }
 
 #[test]

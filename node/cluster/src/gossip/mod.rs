@@ -235,7 +235,8 @@ impl Gossip {
             .view
             .topology()
             .was_removed(from)
-            .then(|| self.membership.removal_notice_for(from, shard));
+            .then(|| self.membership.removal_notice_for(from, shard))
+            .flatten();
         self.encode_ping(from, notice, discovery)
     }
 

@@ -85,9 +85,17 @@ impl Membership {
     }
 
     /// Builds the notice for a removed node that has sent a ping.
-    pub(crate) fn removal_notice_for(&self, node: RaftId, shard: Option<ShardId>) -> RemovalNotice {
+    ///
+    /// Returns `None` if this node would count it but has been released itself. Its groups then
+    /// receive no more membership changes, so the notice would block the other node forever.
+    pub(crate) fn removal_notice_for(
+        &self,
+        node: RaftId,
+        shard: Option<ShardId>,
+    ) -> Option<RemovalNotice> {
         let is_disbanded = shard.is_some_and(|shard| self.view.topology().shard(shard).is_none());
-        RemovalNotice { is_counted: self.groups.may_have_member(node), is_disbanded }
+        let is_counted = self.groups.may_have_member(node);
+        (!is_counted || !self.can_reset()).then_some(RemovalNotice { is_counted, is_disbanded })
     }
 
     /// Records the removal notice, or its absence, in a peer's reply.
