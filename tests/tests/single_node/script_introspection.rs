@@ -7,6 +7,7 @@ use quoris_resp::Reply;
 use quoris_tests::client::{RespConnection, text};
 use quoris_tests::node::Node;
 use quoris_tests::oracle::Redis;
+use quoris_tests::wait;
 
 /// The requests whose traces and statistics are compared.
 const OBSERVED_REQUESTS: &[&str] = &[
@@ -137,6 +138,25 @@ fn observe(address: SocketAddr) -> Observations {
     let (commands, errors) =
         (counters(&mut client, "commandstats"), counters(&mut client, "errorstats"));
     (read_monitor_output(&mut monitor), slowlog(&mut client), commands, errors)
+}
+
+#[test]
+fn clients_cannot_add_lines_to_info() {
+    let node = Node::start(&[]);
+    let mut client = RespConnection::connect(node.address()).expect("failed to connect");
+    for script in [r"return {err='A\r\nforged:1 text'}", "return {err='B#C:D text'}"] {
+        client.call(&["EVAL", script, "0"]).expect("the server replies");
+    }
+    let mut replica = RespConnection::connect(node.address()).expect("failed to connect");
+    replica.call(&["REPLCONF", "ip-address", "host\r\nforged:2"]).expect("the server replies");
+    replica.send(b"PSYNC ? -1\r\n").expect("failed to send");
+    let info = wait::until("the replica is listed", || {
+        Some(text(&client.call(&["INFO"]).ok()?)).filter(|info| info.contains("slave0:"))
+    });
+    assert!(!info.contains("\nforged"), "{info}");
+    for expected in ["errorstat_A:count=1", "errorstat_B_C_D:count=1", "ip=host__forged:2,"] {
+        assert!(info.contains(expected), "{expected}: {info}");
+    }
 }
 
 #[test]

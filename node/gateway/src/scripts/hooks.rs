@@ -212,7 +212,9 @@ impl ScriptHooks for NodeScriptHooks {
         if let Some(script) = &*self.script.borrow()
             && !is_known
         {
-            script.gateway.stats.record_script_error(error.split(' ').next().unwrap_or_default());
+            // The reply has spaces in place of line breaks.
+            let code = error.split([' ', '\r', '\n']).next().unwrap_or_default();
+            script.gateway.stats.record_script_error(code);
         }
     }
 

@@ -1,9 +1,8 @@
 //! The `commandstats`, `errorstats` and `latencystats` sections of `INFO`.
 
-use std::fmt::Write as _;
-
 use super::Section;
 use super::context::InfoContext;
+use super::writer::InfoWriter;
 
 pub(super) const STATS: Section = Section {
     name: "commandstats",
@@ -32,28 +31,33 @@ pub(super) const LATENCIES: Section = Section {
     lines: write_latency_stats,
 };
 
-fn write_command_stats(cx: &InfoContext<'_>, out: &mut String) {
+fn write_command_stats(cx: &InfoContext<'_>, out: &mut InfoWriter) {
     cx.gateway.stats.for_each_command(|command_index, stats| {
         let name = cx.gateway.registry.entry(command_index).full_name();
         let micros = stats.total_nanos / 1000;
-        let usec_per_call =
-            if stats.calls == 0 { 0.0 } else { stats.total_nanos as f64 / 1e3 / stats.calls as f64 };
-        let _ = write!(
-            out,
-            "cmdstat_{name}:calls={},usec={micros},usec_per_call={usec_per_call:.2},rejected_calls={},\
-             failed_calls={}\r\n",
-            stats.calls, stats.rejected, stats.failed
+        let usec_per_call = if stats.calls == 0 {
+            0.0
+        } else {
+            stats.total_nanos as f64 / 1e3 / stats.calls as f64
+        };
+        out.field(
+            format_args!("cmdstat_{name}"),
+            format_args!(
+                "calls={},usec={micros},usec_per_call={usec_per_call:.2},rejected_calls={},\
+             failed_calls={}",
+                stats.calls, stats.rejected, stats.failed
+            ),
         );
     });
 }
 
-fn write_error_stats(cx: &InfoContext<'_>, out: &mut String) {
+fn write_error_stats(cx: &InfoContext<'_>, out: &mut InfoWriter) {
     cx.gateway.stats.for_each_error(|code, count| {
-        let _ = write!(out, "errorstat_{code}:count={count}\r\n");
+        out.field(format_args!("errorstat_{code}"), format_args!("count={count}"));
     });
 }
 
-fn write_latency_stats(cx: &InfoContext<'_>, out: &mut String) {
+fn write_latency_stats(cx: &InfoContext<'_>, out: &mut InfoWriter) {
     if !cx.config.latency_tracking() {
         return;
     }
@@ -68,6 +72,6 @@ fn write_latency_stats(cx: &InfoContext<'_>, out: &mut String) {
             })
             .collect();
         let name = cx.gateway.registry.entry(command_index).full_name();
-        let _ = write!(out, "latency_percentiles_usec_{name}:{}\r\n", values.join(","));
+        out.field(format_args!("latency_percentiles_usec_{name}"), values.join(","));
     });
 }

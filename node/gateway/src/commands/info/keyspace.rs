@@ -1,10 +1,9 @@
 //! The `keyspace` and `cluster` sections of `INFO`.
 
-use std::fmt::Write as _;
-
 use quoris_shard::KeyCount;
 
 use super::context::InfoContext;
+use super::writer::InfoWriter;
 use super::{Section, fields, no_lines};
 
 pub(super) const SECTION: Section = Section {
@@ -31,8 +30,8 @@ fields! { FIELDS:
     "quoris_shard_id" => |cx| cx.gateway.identity.shard_id.clone(),
 }
 
-fn write_databases(cx: &InfoContext<'_>, out: &mut String) {
+fn write_databases(cx: &InfoContext<'_>, out: &mut InfoWriter) {
     for KeyCount { db, keys, expiring } in cx.gateway.shard.engine.key_counts() {
-        let _ = write!(out, "db{db}:keys={keys},expires={expiring},avg_ttl=0\r\n");
+        out.field(format_args!("db{db}"), format_args!("keys={keys},expires={expiring},avg_ttl=0"));
     }
 }

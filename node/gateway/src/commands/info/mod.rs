@@ -15,8 +15,7 @@ mod replication;
 mod server;
 mod stats;
 mod value;
-
-use std::fmt::Write as _;
+mod writer;
 
 use quoris_engine::spec::{Categories, Flags, Group, Spec, string};
 use quoris_engine::{Args, Result};
@@ -24,6 +23,7 @@ use quoris_resp::Writer;
 
 use self::context::InfoContext;
 use self::value::FieldValue;
+use self::writer::InfoWriter;
 use crate::gateway::Gateway;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 
@@ -68,7 +68,7 @@ struct Section {
     /// them.
     zero_fields: &'static [&'static str],
     /// Appends lines whose number varies, such as one per database.
-    lines: fn(&InfoContext<'_>, &mut String),
+    lines: fn(&InfoContext<'_>, &mut InfoWriter),
 }
 
 const SECTIONS: &[Section] = &[
@@ -89,7 +89,7 @@ const SECTIONS: &[Section] = &[
 ];
 
 /// [`Section::lines`] for a section that has only fixed fields.
-fn no_lines(_: &InfoContext<'_>, _: &mut String) {}
+fn no_lines(_: &InfoContext<'_>, _: &mut InfoWriter) {}
 
 fn info(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let section_names: Vec<&[u8]> = args.from(1).collect();
@@ -100,23 +100,20 @@ fn info(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<O
 /// Renders the sections that the arguments select, in the standard order.
 pub(crate) fn render_sections(gateway: &Gateway, section_names: &[&[u8]]) -> String {
     let cx = InfoContext::collect(gateway);
-    let mut out = String::new();
+    let mut out = InfoWriter::default();
     for section in SECTIONS.iter().filter(|section| is_selected(section, section_names)) {
-        if !out.is_empty() {
-            out.push_str("\r\n");
-        }
-        let _ = write!(out, "# {}\r\n", section.title);
+        out.begin_section(section.title);
         for Field(name, value) in section.fields {
             if let Some(value) = value(&cx) {
-                let _ = write!(out, "{name}:{value}\r\n");
+                out.field(name, value);
             }
         }
         for name in section.zero_fields {
-            let _ = write!(out, "{name}:0\r\n");
+            out.field(name, 0);
         }
         (section.lines)(&cx, &mut out);
     }
-    out
+    out.finish()
 }
 
 fn is_selected(section: &Section, section_names: &[&[u8]]) -> bool {

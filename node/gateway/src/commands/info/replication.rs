@@ -2,11 +2,10 @@
 //!
 //! Offsets are indexes in the shard's log. Redis replicas are listed after the shard's followers.
 
-use std::fmt::Write as _;
-
 use quoris_consensus::{LogPosition, Role};
 
 use super::context::InfoContext;
+use super::writer::InfoWriter;
 use super::{Section, fields};
 use crate::upstream::MasterLink;
 
@@ -114,11 +113,11 @@ fn known_followers<'a>(cx: &'a InfoContext<'_>) -> impl Iterator<Item = (String,
     })
 }
 
-fn write_replicas(cx: &InfoContext<'_>, out: &mut String) {
+fn write_replicas(cx: &InfoContext<'_>, out: &mut InfoWriter) {
     for (number, (host, port, offset)) in known_followers(cx).enumerate() {
-        let _ = write!(
-            out,
-            "slave{number}:ip={host},port={port},state=online,offset={offset},lag=0\r\n"
+        out.field(
+            format_args!("slave{number}"),
+            format_args!("ip={host},port={port},state=online,offset={offset},lag=0"),
         );
     }
     let (gateway, follower_count) = (cx.gateway, known_followers(cx).count());
@@ -130,9 +129,11 @@ fn write_replicas(cx: &InfoContext<'_>, out: &mut String) {
         let offset = gateway.replica_log_index(link);
         let lag = (cx.now_us / 1000).saturating_sub(link.last_ack_ms) / 1000;
         let lag = if link.last_ack_ms == 0 { 0 } else { lag };
-        let _ = write!(
-            out,
-            "slave{number}:ip={host},port={port},state={state},offset={offset},lag={lag},type=replica\r\n"
+        out.field(
+            format_args!("slave{number}"),
+            format_args!(
+                "ip={host},port={port},state={state},offset={offset},lag={lag},type=replica"
+            ),
         );
     }
 }

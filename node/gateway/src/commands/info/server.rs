@@ -1,12 +1,12 @@
 //! The `server`, `cpu` and `modules` sections of `INFO`.
 
-use std::fmt::Write as _;
 use std::time::Duration;
 
 use quoris_engine::REDIS_VERSION;
 
 use super::context::InfoContext;
 use super::value::FieldValue;
+use super::writer::InfoWriter;
 use super::{Section, fields, no_lines};
 
 pub(super) const SECTION: Section = Section {
@@ -77,16 +77,17 @@ fields! { TIMES:
     "used_cpu_user_main_thread" => |cx| seconds(cx.cpu.thread_user),
 }
 
-fn write_listeners(cx: &InfoContext<'_>, out: &mut String) {
+fn write_listeners(cx: &InfoContext<'_>, out: &mut InfoWriter) {
     let ports = cx.gateway.ports.get();
     let open_ports =
         [("tcp", ports.plain), ("tls", ports.tls)].into_iter().filter(|(_, port)| *port != 0);
     for (number, (name, port)) in open_ports.enumerate() {
-        let _ = write!(out, "listener{number}:name={name}");
-        for address in cx.config.bind() {
-            let _ = write!(out, ",bind={address}");
-        }
-        let _ = write!(out, ",port={port}\r\n");
+        let binds: Vec<_> =
+            cx.config.bind().iter().map(|address| format!("bind={address},")).collect();
+        out.field(
+            format_args!("listener{number}"),
+            format_args!("name={name},{}port={port}", binds.concat()),
+        );
     }
 }
 

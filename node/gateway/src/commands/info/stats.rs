@@ -1,9 +1,8 @@
 //! The `stats` and `hotkeys` sections of `INFO`.
 
-use std::fmt::Write as _;
-
 use super::context::InfoContext;
 use super::value::FieldValue;
+use super::writer::InfoWriter;
 use super::{Section, fields};
 use crate::gateway::Gateway;
 use crate::observe::rate::Counter;
@@ -54,12 +53,13 @@ pub(super) const HOTKEYS: Section = Section {
 
 /// Empty before the first `HOTKEYS START` and after `HOTKEYS RESET`. The overhead of tracking is
 /// not measured.
-fn hotkeys(cx: &InfoContext<'_>, out: &mut String) {
+fn hotkeys(cx: &InfoContext<'_>, out: &mut InfoWriter) {
     cx.gateway.stop_hotkeys_if_due();
     let hotkeys = &cx.gateway.instruments.hotkeys;
     if hotkeys.tracker.borrow().is_some() {
         let active = u8::from(hotkeys.is_on());
-        let _ = write!(out, "hotkeys-tracking-active:{active}\r\nhotkeys-cmd-cpu-time:0\r\n");
+        out.field("hotkeys-tracking-active", active);
+        out.field("hotkeys-cmd-cpu-time", 0);
     }
 }
 
@@ -131,16 +131,18 @@ fn busy_micros(cx: &InfoContext<'_>) -> u64 {
 }
 
 /// Appends a line with the time spent on each background task.
-fn write_background_tasks(cx: &InfoContext<'_>, out: &mut String) {
+fn write_background_tasks(cx: &InfoContext<'_>, out: &mut InfoWriter) {
     cx.gateway.shard.background_stats.for_each(|name, usage| {
-        let _ = write!(
-            out,
-            "quoris_steps_{name}:steps={},usec={},usec_max={},units={},units_max={}\r\n",
-            usage.steps,
-            usage.total_time.as_micros(),
-            usage.time_max.as_micros(),
-            usage.units,
-            usage.units_max
+        out.field(
+            format_args!("quoris_steps_{name}"),
+            format_args!(
+                "steps={},usec={},usec_max={},units={},units_max={}",
+                usage.steps,
+                usage.total_time.as_micros(),
+                usage.time_max.as_micros(),
+                usage.units,
+                usage.units_max
+            ),
         );
     });
 }
