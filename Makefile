@@ -52,12 +52,12 @@ test: tools dashboard ## Run the tests that need no root, Docker or browser; TES
 test-clients: tools dashboard ## Test client libraries, the examples, the manual and the dashboard in a browser
 	$(call nextest,clients)
 
-# The scripts exit with 77 if this machine cannot run containers.
+# The scripts exit with 77 if this machine cannot run containers. Any other failure stops the loop.
 test-deploy: tools dashboard ## Test the container image, the Compose files and the Helm chart (requires root)
 	$(CARGO) test --workspace --locked --no-run --quiet
 	deploy/check.sh
 	for script in deploy/test.sh deploy/test-chart.sh; do \
-	    QUORIS_BIN_DIR=target/debug $$script || { [ $$? = 77 ] && echo "SKIPPED $$script"; }; \
+	    QUORIS_BIN_DIR=target/debug $$script || { [ $$? = 77 ] || exit 1; echo "SKIPPED $$script"; }; \
 	done
 
 test-all: test test-clients test-deploy ## Run all tests
@@ -85,8 +85,10 @@ run: dashboard ## Run a local cluster of three shards with three nodes each on p
 	$(CARGO) build --profile demo --locked -p quoris-server -p quoris-cluster-cli
 	exec target/demo/cluster-cli demo --port $(PORT)
 
+ORACLE = $(CARGO) test --profile sim --locked -p quoris-engine --test integration -- oracle::$(FAMILY)
 oracle: tools ## Test the engine against real servers with random commands; SEEDS=200 FROM=7 FAMILY=sets SERVER=Redis8
-	SEEDS=$(SEEDS) FROM=$(FROM) SERVER=$(SERVER) $(CARGO) test --profile sim --locked -p quoris-engine --test integration -- oracle::$(FAMILY)
+	@$(ORACLE) --list | grep ': test$$' >/dev/null || { echo "FAMILY=$(FAMILY) selects no test" >&2; exit 2; }
+	SEEDS=$(SEEDS) FROM=$(FROM) SERVER=$(SERVER) $(ORACLE)
 
 differential: tools ## Run multi-connection differential tests against redis-server; SEEDS=200 FROM=7
 	SEEDS=$(SEEDS) FROM=$(FROM) $(CARGO) test --locked -p quoris-tests --test integration -- differential::
@@ -103,7 +105,7 @@ bench: tools ## Benchmark against redis-server; BENCH='single --quick' runs a su
 sim: ## Run the deterministic cluster simulation; SEEDS=100 (count) FROM=7 (first seed) PROFILE=name ARGS=--help
 	$(CARGO) run --profile sim --locked -p quoris-simulation --bin simulate -- --seeds $(SEEDS) --from $(FROM) $(PROFILE:%=--profile %) $(ARGS)
 
-coverage: ## Measure the line coverage of consensus, shard and cluster under the simulation; SEEDS=200
+coverage: ## Measure the line coverage of bus, consensus, shard and cluster under the simulation; SEEDS=200
 	simulation/coverage --seeds $(SEEDS) --from $(FROM)
 
 mutants: ## Mutation testing: check that the simulation detects each injected bug; MUTANTS=name selects some

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Checks the alert rules, the systemd units and the Helm chart, and that deploy/kubernetes.yaml matches the rendered chart.
 #
-#   deploy/check.sh             runs the checks; reports those skipped because a tool is missing
+#   deploy/check.sh             runs the checks; a missing tool is reported as skipped, and fails in CI
 #   deploy/check.sh --write     regenerates deploy/kubernetes.yaml
 #
 # Downloads promtool (as root on Debian) and helm (with micromamba) if needed. If kubectl can reach an API server, as
@@ -55,13 +55,13 @@ promtool=$(command -v promtool || echo target/promtool/usr/bin/promtool)
 if [ ! -x "$promtool" ] && [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
     mkdir -p target/promtool
     # Extract the package instead of installing it, which would start a Prometheus server.
-    (cd target/promtool && apt-get download -qq prometheus && dpkg -x prometheus_*.deb . && rm prometheus_*.deb) || true
+    (cd target/promtool && apt-get download -qq prometheus && dpkg -x prometheus_*.deb . && rm prometheus_*.deb)
 fi
 if [ -x "$promtool" ]; then
     "$promtool" check rules deploy/monitoring/alerts.yaml
     "$promtool" test rules deploy/monitoring/alerts.test.yaml
 else
-    echo "deploy: alert rules not checked, promtool is not installed"
+    .ci/skip "alert rules" "promtool is not installed"
 fi
 
 if command -v systemd-analyze >/dev/null; then
@@ -76,16 +76,16 @@ if command -v systemd-analyze >/dev/null; then
         exit 1
     fi
 else
-    echo "deploy: systemd units not checked, systemd-analyze is not installed"
+    .ci/skip "systemd units" "systemd-analyze is not installed"
 fi
 
 if ! command -v helm >/dev/null && [ ! -x target/helm/bin/helm ] && command -v micromamba >/dev/null; then
     micromamba create --quiet --yes --no-rc --prefix target/helm \
-        --override-channels --channel conda-forge kubernetes-helm=4.1.1 || true
+        --override-channels --channel conda-forge kubernetes-helm=4.1.1
 fi
 PATH="$PATH:$PWD/target/helm/bin"
 if ! command -v helm >/dev/null; then
-    echo "deploy: chart not checked, helm is not installed"
+    .ci/skip "Helm chart" "helm is not installed"
     exit
 fi
 if [ "${1:-}" = --write ]; then

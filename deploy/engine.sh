@@ -14,13 +14,19 @@ skip() {
     exit 77
 }
 
+# Like skip, but a failure in CI, which installs the prerequisites.
+missing() {
+    "$(dirname "$0")/../.ci/skip" Docker "$1" >&2
+    exit 77
+}
+
 if [ -z "${SANDBOX:-}" ]; then
-    command -v docker >/dev/null || skip "docker is not installed"
+    command -v docker >/dev/null || missing "docker is not installed"
     if docker info >/dev/null 2>&1; then
         exec "$@"
     fi
-    command -v dockerd >/dev/null || skip "no daemon is running and dockerd is not installed"
-    [ "$(id -u)" = 0 ] || skip "no daemon is running and starting one requires root"
+    command -v dockerd >/dev/null || missing "no daemon is running and dockerd is not installed"
+    [ "$(id -u)" = 0 ] || missing "no daemon is running and starting one requires root"
     exec "$(dirname "$0")/sandbox.sh" "$0" "$@"
 fi
 

@@ -16,12 +16,18 @@ skip() {
     exit 77
 }
 
+# Like skip, but a failure in CI, which installs the prerequisites.
+missing() {
+    .ci/skip Kubernetes "$1" >&2
+    exit 77
+}
+
 if [ -z "${SANDBOX:-}" ]; then
-    [ "$(id -u)" = 0 ] || skip "starting a cluster requires root"
-    command -v containerd >/dev/null || skip "containerd is not installed"
-    [ -x /usr/lib/cni/bridge ] || skip "containernetworking-plugins is not installed"
+    [ "$(id -u)" = 0 ] || missing "starting a cluster requires root"
+    command -v containerd >/dev/null || missing "containerd is not installed"
+    [ -x /usr/lib/cni/bridge ] || missing "containernetworking-plugins is not installed"
     if [ ! -x "$tools/bin/coredns" ]; then
-        command -v micromamba >/dev/null || skip "micromamba is not installed"
+        command -v micromamba >/dev/null || missing "micromamba is not installed"
         micromamba create --quiet --yes --no-rc --prefix "$tools" --override-channels --channel conda-forge \
             kubernetes-server=1.34 kubernetes-client=1.34 kubernetes-helm=4.1 etcd=3.4 coredns
     fi

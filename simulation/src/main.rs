@@ -30,14 +30,14 @@ struct Options {
     #[arg(long, default_value_t = 1)]
     from: u64,
     /// Start no further seed after this many seconds
-    #[arg(long, value_name = "SECONDS")]
+    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..))]
     duration: Option<u64>,
     /// Fault profile [default: chosen by the seed]
     #[arg(long)]
     profile: Option<FaultProfile>,
     /// Number of shards [default: set by the fault profile]
-    #[arg(long)]
-    shards: Option<usize>,
+    #[arg(long, value_parser = clap::value_parser!(u8).range(1..))]
+    shards: Option<u8>,
     /// Run only this workload [default: several, chosen by the seed]
     #[arg(long)]
     workload: Option<Workload>,
@@ -181,7 +181,7 @@ fn scenario(options: &Options, seed: u64) -> Scenario {
     Scenario {
         seed,
         profile: options.profile,
-        shards: options.shards,
+        shards: options.shards.map(usize::from),
         workload: options.workload,
         skipped_faults: options.skip.clone(),
         fsync_works: !options.lying_disks,

@@ -25,5 +25,6 @@ pub mod ports;
 pub mod prerequisite;
 pub mod program;
 pub mod replica_check;
+pub mod seeds;
 pub mod subprocess;
 pub mod wait;

@@ -8,6 +8,7 @@ use quoris_engine::slots::SlotSet;
 use quoris_engine::snapshot::SnapshotChecker;
 use quoris_engine::spec::{Flags, Group};
 use quoris_engine::{Engine, Rng, Slot, WorkBudget};
+use quoris_tests::seeds;
 
 use crate::support::allocator::measure;
 use crate::support::generate::{commands, request};
@@ -31,15 +32,6 @@ const TEXTS: &str =
     "i64 u63 i1 u8 #4294967295 [a (z - + m1 STORE STOREDIST STREAMS streams GET KEYS";
 /// The allocation budget of one request, in bytes.
 const LIMIT_BYTES: usize = 1 << 20;
-
-fn seed_range(default_count: u64) -> std::ops::Range<u64> {
-    let env_number = |name, fallback| {
-        std::env::var(name)
-            .map_or(fallback, |text| text.parse().expect("the variable should be a number"))
-    };
-    let first_seed = env_number("FROM", 0);
-    first_seed..first_seed + env_number("SEEDS", default_count)
-}
 
 /// The seed and the requests run so far. Prints the seed and the last requests if the test fails.
 struct History(u64, Vec<String>);
@@ -209,7 +201,7 @@ fn assert_round_trips(session: &mut Session) {
 
 #[test]
 fn every_reachable_state_can_be_saved_and_loaded() {
-    for seed in seed_range(24) {
+    for seed in seeds::range(0, 24) {
         let (mut rng, mut history) = (Rng::new(seed), History(seed, Vec::new()));
         let (mut session, group) = (Session::new(1), GROUPS[seed as usize % GROUPS.len()]);
         run_line(&mut session, "quoris.setting proto-max-bulk-len 400000");
@@ -311,7 +303,7 @@ fn run_limited(session: &mut Session, history: &mut History, args: &[String]) ->
 #[test]
 fn no_command_allocates_much_more_than_its_limit() {
     let value = "v".repeat(100_000);
-    for seed in seed_range(12) {
+    for seed in seeds::range(0, 12) {
         let (mut rng, mut history) = (Rng::new(seed), History(seed, Vec::new()));
         let (mut session, group) = (Session::new(1), GROUPS[seed as usize % GROUPS.len()]);
         for step in 0..200 {

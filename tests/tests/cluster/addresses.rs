@@ -9,6 +9,7 @@ use quoris_tests::client::{RespConnection, info, query, query_text, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::ports::free_port;
+use quoris_tests::seeds;
 use quoris_tests::wait;
 
 const TIMEOUT_ARGS: [&str; 2] = ["--cluster-node-timeout", "1000"];
@@ -188,15 +189,10 @@ fn a_removed_node_is_reached_until_its_shard_has_dropped_it() {
     });
 }
 
-fn env_number(name: &str, default: u64) -> u64 {
-    std::env::var(name).map_or(default, |text| text.parse().expect("the value is a number"))
-}
-
 /// The environment variables `FROM` (the first seed) and `SEEDS` (their number) select the runs.
 #[test]
 fn random_address_changes_converge() {
-    let first_seed = env_number("FROM", 1);
-    for seed in first_seed..first_seed + env_number("SEEDS", 1) {
+    for seed in seeds::range(1, 1) {
         println!("seed {seed}");
         let mut rng = fastrand::Rng::with_seed(seed);
         let mut shard = Shard::start(rng.bool());

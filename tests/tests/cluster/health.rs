@@ -20,6 +20,7 @@ use quoris_tests::client::{RespConnection, query, query_text, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::ports::free_port;
+use quoris_tests::seeds;
 use quoris_tests::subprocess::{ProcessOutput, cli};
 use quoris_tests::{http, wait};
 use serde_json::{Value, json};
@@ -475,12 +476,9 @@ impl FaultyCluster {
 #[test]
 fn check_agrees_with_ground_truth_under_random_faults() {
     use Fault::{BlockInboundBus, Kill, Restart, Suspend, WrongSecret};
-    let number =
-        |name| std::env::var(name).ok().map(|text| text.parse().expect("the value is a number"));
-    // The default seeds include every kind of fault.
-    let first: u64 = number("FROM").unwrap_or(7);
     let mut faulty_cluster = FaultyCluster::start();
-    for seed in first..first + number("SEEDS").unwrap_or(6) {
+    // The default seeds include every kind of fault.
+    for seed in seeds::range(7, 6) {
         let mut rng = Rng::new(seed);
         let mut intact: Vec<usize> = (0..6).collect();
         let mut faults = Vec::new();

@@ -17,6 +17,7 @@ use quoris_resp::{Reply, encode_command};
 use quoris_tests::client::{RespConnection, info, query, query_text, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
+use quoris_tests::seeds;
 use quoris_tests::subprocess::{ProcessOutput, cli};
 use quoris_tests::{migration, wait};
 use serde_json::Value;
@@ -475,9 +476,7 @@ fn restore_survives_migration_and_node_loss() {
 /// environment variables `FROM` (the first seed) and `SEEDS` (their number) select the runs.
 #[test]
 fn random_histories_are_restored_exactly() {
-    let number = |name: &str| std::env::var(name).ok().map(|value| value.parse::<u64>().unwrap());
-    let first_seed = number("FROM").unwrap_or(1);
-    for seed in first_seed..first_seed + number("SEEDS").unwrap_or(1) {
+    for seed in seeds::range(1, 1) {
         println!("seed {seed}");
         Scenario::start(seed).run();
     }

@@ -12,6 +12,7 @@ use quoris_tests::cluster::Cluster;
 use quoris_tests::migration::jobs;
 use quoris_tests::node::Node;
 use quoris_tests::ports::free_port;
+use quoris_tests::seeds;
 use quoris_tests::subprocess::{Process, cli};
 use quoris_tests::{binaries, wait};
 
@@ -193,9 +194,7 @@ impl Interrupter {
 #[test]
 #[expect(clippy::many_single_char_names, reason = "the nodes are named a to g")]
 fn every_membership_command_can_be_interrupted_and_rerun() {
-    let number = |name| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
-    let first_seed = number("FROM").unwrap_or(1);
-    for seed in first_seed..first_seed + number("SEEDS").unwrap_or(1) {
+    for seed in seeds::range(1, 1) {
         println!("seed {seed}");
         let mut interrupter = Interrupter(seed);
         let mut nodes: Vec<Node> = (0..7).map(|_| Node::start(ARGUMENTS)).collect();

@@ -26,17 +26,13 @@ use std::net::SocketAddr;
 use grammar::Grammar;
 use quoris_tests::node::Node;
 use quoris_tests::oracle::Redis;
+use quoris_tests::seeds;
 use scenario::{Step, generate, shrink};
 
 /// The default number of scenarios.
 const SEEDS: u64 = 150;
 /// The maximum number of failures that are shrunk and printed.
 const REPORTED_FAILURES_MAX: usize = 12;
-
-fn env_number(name: &str) -> Option<u64> {
-    let text = std::env::var(name).ok()?;
-    Some(text.parse().unwrap_or_else(|_| panic!("{name}={text} is not a number")))
-}
 
 /// Prints the seed if a scenario panics.
 struct SeedGuard(u64);
@@ -93,9 +89,8 @@ fn every_connection_receives_same_bytes_as_from_redis() {
     let redis = Redis::start(&[]);
     let servers = [node.address(), redis.address()];
     let grammar = Grammar::parse(&[include_str!("grammar")]);
-    let first = env_number("FROM").unwrap_or(1);
     let (mut reported, mut failed_seeds) = (BTreeSet::new(), Vec::new());
-    for seed in first..first + env_number("SEEDS").unwrap_or(SEEDS) {
+    for seed in seeds::range(1, SEEDS) {
         let _guard = SeedGuard(seed);
         let (connection_count, steps) = generate(&grammar, seed);
         let check = |steps: &[Step]| compare(servers, connection_count, steps);

@@ -7,8 +7,7 @@ use quoris_resp::Reply;
 use quoris_tests::client::{RespConnection, text};
 use quoris_tests::node::Node;
 use quoris_tests::oracle::Redis;
-
-use super::env_number;
+use quoris_tests::seeds;
 
 /// The default total number of rules.
 const RULES: u64 = 400;
@@ -200,7 +199,7 @@ fn comparable_fields(reply: &Reply, strictness: Strictness) -> String {
 }
 
 fn compare(node: &Node, server: &Redis, strictness: Strictness) {
-    let seed = env_number("FROM").unwrap_or(1);
+    let seed = seeds::range(1, 1).start;
     let mut generator = RuleGenerator(seed);
     let [mut node_conn, mut server_conn] = [node.address(), server.address()]
         .map(|address| RespConnection::connect(address).expect("failed to connect"));
@@ -208,7 +207,7 @@ fn compare(node: &Node, server: &Redis, strictness: Strictness) {
         [&mut node_conn, &mut server_conn].map(|conn| conn.call(args).expect("the server replies"))
     };
     let mut history = Vec::new();
-    for round in 0..env_number("RULES").unwrap_or(RULES) {
+    for round in 0..seeds::count("RULES", RULES) {
         let name = format!("user{}", round / RULES_PER_USER);
         let rule = generator.rule();
         if strictness == Strictness::Partial && rule.contains('@') && !rule.contains("@all") {

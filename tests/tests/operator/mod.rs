@@ -40,6 +40,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, anyhow, bail, ensure};
 use fastrand::Rng;
 use quoris_tests::client::query;
+use quoris_tests::seeds;
 use tempfile::TempDir;
 
 use self::cli::{Cli, TRANSCRIPT};
@@ -139,11 +140,6 @@ fn random_delay(rng: &mut Rng) -> Duration {
     Duration::from_millis(rng.u64(..limit_ms))
 }
 
-fn env_number(name: &str) -> Option<u64> {
-    let text = std::env::var(name).ok()?;
-    Some(text.parse().unwrap_or_else(|_| panic!("{name}={text} is not a number")))
-}
-
 /// Turns a panic of the test kit into an error, so that the run can be reported and saved.
 fn catch_panic(body: impl FnOnce() -> Result<()>) -> Result<()> {
     catch_unwind(AssertUnwindSafe(body)).unwrap_or_else(|_| Err(anyhow!("panicked, see above")))
@@ -195,10 +191,9 @@ fn run_seed(seed: u64, count: usize) -> Option<String> {
 /// select the runs.
 #[test]
 fn cluster_recovers_from_random_operations_and_faults() {
-    let first = env_number("FROM").unwrap_or(2);
-    let count = env_number("STEPS").map_or(Operation::ALL.len(), |count| count as usize);
+    let count = seeds::count("STEPS", Operation::ALL.len() as u64) as usize;
     let mut failed_seeds = Vec::new();
-    for seed in first..first + env_number("SEEDS").unwrap_or(1) {
+    for seed in seeds::range(2, 1) {
         if let Some(report) = run_seed(seed, count) {
             eprintln!("{report}");
             failed_seeds.push(seed);

@@ -15,6 +15,7 @@ use quoris_tests::certificates::Authority;
 use quoris_tests::client::{RespConnection, query_text, text};
 use quoris_tests::node::Node;
 use quoris_tests::ports::free_port;
+use quoris_tests::seeds;
 use quoris_tests::{http, wait};
 use serde_json::json;
 
@@ -237,9 +238,7 @@ impl Random {
 
 #[test]
 fn clients_probes_and_storage_keep_working_under_random_hostile_traffic() {
-    let variable = |name, default| std::env::var(name).map_or(default, |it| it.parse().unwrap());
-    let (from, seeds): (u64, u64) = (variable("FROM", 1), variable("SEEDS", 2));
-    for seed in from..from + seeds {
+    for seed in seeds::range(1, 2) {
         println!("seed {seed}");
         let mut rng = Random(seed);
         let target = Target::start(&FEW_DESCRIPTORS, &["--aof-segment-size", "16kb"]);

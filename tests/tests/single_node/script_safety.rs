@@ -3,6 +3,7 @@
 use quoris_resp::Reply;
 use quoris_tests::client::{RespConnection, query_text, text};
 use quoris_tests::node::Node;
+use quoris_tests::seeds;
 
 /// Starts a node whose address space is limited, so that an unbounded allocation aborts it.
 fn start_memory_limited_node() -> Node {
@@ -138,9 +139,7 @@ fn library_functions_survive_boundary_arguments() {
     let names: Vec<String> =
         names.as_slice().expect("the value is an array").iter().map(text).collect();
     assert!(names.len() > 100, "{names:?}");
-    let seeds =
-        std::env::var("SEEDS").map_or(1, |seeds| seeds.parse().expect("the value is a number"));
-    for seed in 1..=seeds {
+    for seed in seeds::range(1, 1) {
         // `insert` and `rep` do work in proportion to a numeric argument; other tests cover them.
         for name in names.iter().filter(|name| !["table.insert", "string.rep"].contains(&&***name))
         {

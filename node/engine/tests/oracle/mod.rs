@@ -37,6 +37,7 @@ use std::collections::BTreeSet;
 use grammar::{Grammar, Request};
 use harness::{Harness, Profile};
 use quoris_engine::Rng;
+use quoris_tests::seeds;
 use scripted::wrap_in_script;
 
 use crate::support::server::{Product, Server};
@@ -67,11 +68,6 @@ const FAMILIES: [&str; 12] = [
 /// Maximum number of failures to shrink and print.
 const REPORTED_FAILURES_MAX: usize = 30;
 
-fn env_number(name: &str) -> Option<u64> {
-    let text = std::env::var(name).ok()?;
-    Some(text.parse().unwrap_or_else(|_| panic!("{name}={text} is not a number")))
-}
-
 fn read_rules_file(family: &str) -> Option<String> {
     let path = format!("{}/tests/oracle/grammar/{family}", env!("CARGO_MANIFEST_DIR"));
     std::fs::read_to_string(path).ok()
@@ -95,10 +91,13 @@ fn grammar(product: Product, family: &str) -> Grammar {
 /// Runs all seeds against the servers whose names contain the value of `SERVER`.
 fn check_family(family: &str) {
     let server_filter = std::env::var("SERVER").unwrap_or_default();
-    let products =
-        Product::ALL.iter().filter(|product| format!("{product:?}").contains(&server_filter));
-    let failed: Vec<String> =
-        products.filter_map(|product| check_family_against(*product, family).err()).collect();
+    let mut products = Product::ALL.to_vec();
+    products.retain(|product| format!("{product:?}").contains(&server_filter));
+    assert!(!products.is_empty(), "SERVER={server_filter} matches none of {:?}", Product::ALL);
+    let failed: Vec<String> = products
+        .iter()
+        .filter_map(|product| check_family_against(*product, family).err())
+        .collect();
     assert!(failed.is_empty(), "{family}: {}", failed.join("; "));
 }
 
@@ -109,10 +108,9 @@ fn check_family_against(product: Product, family: &str) -> Result<(), String> {
     let server = Server::start(product, &settings, None);
     let mut harness = Harness::new(product, server);
     let grammar = grammar(product, family);
-    let first_seed = env_number("FROM").unwrap_or(1);
     // Failures are deduplicated by their last command and their text.
     let (mut reported, mut failed) = (BTreeSet::new(), Vec::new());
-    for seed in first_seed..first_seed + env_number("SEEDS").unwrap_or(SEEDS) {
+    for seed in seeds::range(1, SEEDS) {
         let (profile, mut rng) = (Profile::from_seed(seed), Rng::new(seed));
         let requests: Vec<Request> = (0..REQUESTS)
             .map(|_| {
@@ -242,8 +240,7 @@ fn check_replication(product: Product) {
     let server = Server::start(product, &settings, None);
     let mut harness = Harness::new(product, server);
     let (mut propagated, mut failed) = (BTreeSet::new(), Vec::new());
-    let first_seed = env_number("FROM").unwrap_or(1);
-    let seeds = first_seed..first_seed + env_number("SEEDS").unwrap_or(REPLICATION_SEEDS);
+    let seeds = seeds::range(1, REPLICATION_SEEDS);
     for seed in seeds.clone() {
         for family in FAMILIES {
             let (grammar, mut rng) = (grammar(product, family), Rng::new(seed));
@@ -274,7 +271,7 @@ fn check_replication(product: Product) {
     assert!(failed.is_empty(), "{product:?}: {} fail\n{}", failed.len(), failed.join("\n"));
     // A small number of sequences does not cover every command.
     let never_propagated: Vec<&String> = all_commands.difference(&propagated).collect();
-    let is_thorough = env_number("SEEDS").unwrap_or(REPLICATION_SEEDS) >= 20;
+    let is_thorough = seeds::count("SEEDS", REPLICATION_SEEDS) >= 20;
     assert!(
         never_propagated.is_empty() || !is_thorough,
         "these commands were never propagated: {never_propagated:?}"

@@ -11,6 +11,7 @@ use quoris_tests::client::{RespConnection, info, query, query_text, text};
 use quoris_tests::oracle::Redis;
 use quoris_tests::ports::free_port;
 pub use quoris_tests::prerequisite::Product;
+use quoris_tests::seeds;
 use quoris_tests::subprocess::run;
 use quoris_tests::{binaries, wait};
 use tempfile::TempDir;
@@ -23,10 +24,7 @@ pub fn start_server(product: Product, arguments: &[&str]) -> Redis {
 /// Returns the seeds of a randomized test. The environment variables `FROM` (the first seed) and
 /// `SEEDS` (their number) select them; both default to 1.
 pub fn seeds() -> impl Iterator<Item = u64> {
-    let number = |name| {
-        std::env::var(name).map_or(1, |text| text.parse::<u64>().expect("the value is a number"))
-    };
-    (number("FROM")..number("FROM") + number("SEEDS")).inspect(|seed| eprintln!("seed {seed}"))
+    seeds::range(1, 1).inspect(|seed| eprintln!("seed {seed}"))
 }
 
 /// Sends a command that must succeed.
