@@ -62,7 +62,10 @@ impl Cluster {
         let invite = format!("CLUSTER INVITE {id} {host} {port} {bus_port} {placement}");
         let inviter = self.nodes.iter().find(|node| node.pid().is_some());
         let inviter = inviter.expect("a node is running").address();
-        let invitation = query(inviter, invite.trim_end()).expect("the server replies");
+        let invitation = wait::until("the shard has elected its first leader", || {
+            let reply = query(inviter, invite.trim_end()).expect("the server replies");
+            (!text(&reply).contains("has not elected its first leader")).then_some(reply)
+        });
         assert_eq!(invitation.as_error(), None);
         let mut conn = RespConnection::connect(node.address()).expect("failed to connect");
         let reply =
