@@ -6,7 +6,7 @@ use std::rc::Weak;
 
 use quoris_gateway::Gateway;
 use quoris_gateway::process::{MemoryUse, Process};
-use quoris_shard::ProcessMemory;
+use quoris_shard::{ProcessMemory, testing};
 
 /// The memory usage and the memory limit of one machine.
 #[derive(Default)]
@@ -21,7 +21,7 @@ pub struct Memory {
 
 /// Returns the bytes that count towards `maxmemory`, or `None` while the engine is borrowed.
 fn data_bytes(gateway: &Gateway) -> Option<usize> {
-    let engine = gateway.shard.engine.try_borrow_uncommitted().ok()?;
+    let engine = testing::engine(&gateway.shard).try_borrow_uncommitted().ok()?;
     let keyspace = engine.keyspace();
     Some((0..keyspace.database_count()).map(|db| keyspace.database(db).entry_bytes()).sum())
 }
@@ -30,8 +30,9 @@ impl Process for Memory {
     fn memory(&self) -> MemoryUse {
         let Some(gateway) = self.gateway.borrow().upgrade() else { return MemoryUse::default() };
         if let Some(bytes) = data_bytes(&gateway) {
-            self.engine_bytes
-                .set(bytes + gateway.shard.engine.borrow_uncommitted().pre_image_bytes());
+            self.engine_bytes.set(
+                bytes + testing::engine(&gateway.shard).borrow_uncommitted().pre_image_bytes(),
+            );
         }
         let buffer_bytes = gateway.shard.log_memory_bytes() + gateway.sessions.memory_bytes();
         MemoryUse {

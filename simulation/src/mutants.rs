@@ -204,16 +204,16 @@ const MUTANTS: &[Mutant] = &[
     Mutant {
         description: "a write with an unknown outcome is reported as not executed",
         arguments: "--profile outages",
-        file: "node/gateway/src/batch/pending.rs",
-        original: "(Failure::Unknown, _) if kind != ItemKind::Read =>",
-        replacement: "(Failure::Unknown, _) if ENABLED => crate::node_error::TRY_AGAIN, ORIGINAL",
+        file: "node/shard/src/service/failure.rs",
+        original: "Outcome::Unknown if kind != ItemKind::Read =>",
+        replacement: "Outcome::Unknown if ENABLED => Rejection::NotAppended { redirect: None }, ORIGINAL",
     },
     Mutant {
         description: "EXEC ignores changes to watched keys",
         arguments: "--profile outages",
-        file: "node/gateway/src/dispatch/transaction.rs",
-        original: "if watching.is_changed()",
-        replacement: "ORIGINAL && !ENABLED",
+        file: "node/shard/src/service/watch.rs",
+        original: "Some(Watcher::Invalidated) => return KeyCheck::Failed,",
+        replacement: "Some(Watcher::Invalidated) if ENABLED => return KeyCheck::Passed { has_ttl: false }, ORIGINAL",
     },
     Mutant {
         description: "a follower serves reads without READONLY",
@@ -225,7 +225,7 @@ const MUTANTS: &[Mutant] = &[
     Mutant {
         description: "a volatile eviction policy evicts keys without a TTL",
         arguments: "--profile memory",
-        file: "node/gateway/src/frontend.rs",
+        file: "node/gateway/src/shard_host.rs",
         original: "let samples_per_victim =",
         replacement: "let volatile_only = volatile_only && !ENABLED; ORIGINAL",
     },

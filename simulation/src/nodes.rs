@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quoris_gateway::Gateway;
-use quoris_shard::ENGINE_VERSION;
+use quoris_shard::{ENGINE_VERSION, testing};
 use quoris_storage::{Disk as _, MemoryDisk};
 use quoris_topology::Topology;
 use turmoil::Sim;
@@ -280,15 +280,14 @@ impl Nodes {
             node: self.machines[node_index].name.clone(),
             shard: shard_of(&node),
             index: node.shard.status().applied.map_or(0, |position| position.index),
-            digest: node.shard.engine.borrow_uncommitted().digest(),
+            digest: testing::engine(&node.shard).borrow_uncommitted().digest(),
         };
         self.members().map(replica).collect()
     }
 
     /// Returns a node that has found its state to differ from that of its shard.
     pub fn diverged(&self) -> Option<usize> {
-        let (node_index, _) =
-            self.running().find(|(_, node)| node.shard.verifier.has_diverged())?;
+        let (node_index, _) = self.running().find(|(_, node)| node.shard.has_diverged())?;
         Some(node_index)
     }
 
@@ -307,7 +306,7 @@ impl Nodes {
             else {
                 continue;
             };
-            let Ok(engine) = node.shard.engine.try_borrow() else { continue };
+            let Ok(engine) = testing::engine(&node.shard).try_borrow() else { continue };
             owners.observe(&shard_of(&node), index.index, &engine)?;
         }
         Ok(())
@@ -319,7 +318,7 @@ impl Nodes {
     /// See [`SlotOwnership::check_keys`].
     pub fn check_keys(&self, owners: &SlotOwnership) -> Result<(), String> {
         self.members().try_for_each(|(_, node)| {
-            owners.check_keys(&shard_of(&node), &node.shard.engine.borrow_uncommitted())
+            owners.check_keys(&shard_of(&node), &testing::engine(&node.shard).borrow_uncommitted())
         })
     }
 

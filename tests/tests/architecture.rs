@@ -142,6 +142,16 @@ fn release_builds_keep_debug_events() {
 }
 
 #[test]
+fn only_tests_reach_the_engine_of_a_shard() {
+    let mut sources = Vec::new();
+    for name in ["admin", "gateway", "server"] {
+        collect_sources(&root().join("node").join(name).join("src"), &mut sources);
+    }
+    sources.retain(|path| read(path).contains("testing::"));
+    assert!(sources.is_empty(), "these files use quoris_shard::testing: {sources:?}");
+}
+
+#[test]
 fn every_source_file_has_module_docs() {
     let mut sources = Vec::new();
     for dir in ["proto", "node", "cluster-cli", "simulation", "tests"] {

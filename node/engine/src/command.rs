@@ -12,6 +12,7 @@ use quoris_types::Slot;
 
 use crate::context::{ReadCx, ScriptCx, WriteCx};
 use crate::error::{CommandError, Result};
+use crate::keyspace::{Key, KeyHasher};
 use crate::spec::{BeginSearch, Categories, FindKeys, Flags, Group, KeyAccess, Spec};
 
 /// Handler of a read-only command.
@@ -147,6 +148,15 @@ pub struct PreparedKey {
     pub slot: Slot,
     /// Hash of the key under the engine's seed.
     pub hash: u64,
+}
+
+impl PreparedKey {
+    /// Prepares `key`, which is the argument at `arg_index`.
+    #[inline]
+    pub fn new(hasher: &KeyHasher, arg_index: usize, key: &[u8]) -> Self {
+        let Key { slot, hash, .. } = Key::new(key, hasher);
+        PreparedKey { arg_index: arg_index as u32, slot, hash }
+    }
 }
 
 impl<'a> Args<'a> {

@@ -137,7 +137,7 @@ pub struct Effects {
     pub is_skipped: bool,
     /// The new value of the shard's replicated clock, if the entry set it back.
     pub time_reset_ms: Option<u64>,
-    /// What the current command has recorded about how to propagate it to Redis replicas.
+    /// The form in which the current command is propagated to Redis replicas.
     pub(crate) notes: PropagationNotes,
     /// The last command would have blocked if blocking were allowed.
     pub(crate) would_block: bool,

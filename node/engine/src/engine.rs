@@ -3,14 +3,13 @@
 //! Every entry carries a [`Stamp`]: the time, random seed and engine version that the leader chose
 //! for it.
 
-use core::cell::RefCell;
-
-use quoris_resp::Writer;
-
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::rc::Rc;
 use alloc::vec::Vec;
+use core::cell::RefCell;
+
+use quoris_resp::Writer;
 
 use crate::acl::CommandCatalog;
 use crate::command::{Args, Command, CommandTable, PreparedKey, Run, find_subcommand};
@@ -19,7 +18,7 @@ use crate::context::{LookupStats, ReadCx, WriteCx};
 use crate::effects::{Effects, Interests};
 use crate::error::{CommandError, DB_OUT_OF_RANGE, REPLY_TOO_LARGE, Result, WRONG_TYPE};
 use crate::growth::{REPEATED_ARGS_MIN, check_repeated_sources};
-use crate::keyspace::{DefragCursor, Entry, Garbage, Key, KeyHasher, Keyspace, ValueRef};
+use crate::keyspace::{DefragCursor, Entry, Garbage, KeyHasher, Keyspace, ValueRef};
 use crate::propagation::{self, ReplicationBuffer, ReplicationStream};
 use crate::rng::Rng;
 use crate::scripting::{Caller, ReadOnlyReason, ScriptHooks, ScriptHost, Scripting};
@@ -256,8 +255,7 @@ impl Engine {
     /// Computes the slot and hash of a key, for [`Args::with_prepared_key`] and prefetching.
     #[inline]
     pub fn prepare_key(&self, arg_index: usize, key: &[u8]) -> PreparedKey {
-        let Key { slot, hash, .. } = self.keyspace.key(key);
-        PreparedKey { arg_index: arg_index as u32, slot, hash }
+        PreparedKey::new(self.keyspace.hasher(), arg_index, key)
     }
 
     /// Returns the state of the replication stream for Redis replicas, if it is enabled.

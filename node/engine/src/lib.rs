@@ -47,6 +47,7 @@
 extern crate alloc;
 
 pub mod acl;
+mod apply;
 mod boxed;
 pub mod command;
 pub mod commands;
@@ -80,6 +81,7 @@ mod work;
 /// The Redis version that the server reports. Clients use it for feature detection.
 pub const REDIS_VERSION: &str = "8.8.0";
 
+pub use apply::{EntrySource, Step};
 pub use boxed::Boxed;
 pub use command::{Args, Command, CommandTable, PreparedKey, Run};
 pub use context::{LookupStats, ReadCx, ScriptCx, WriteCx};

@@ -8,9 +8,9 @@ use alloc::vec::Vec;
 
 use quoris_resp::{Limits, Parsed, Protocol, RequestParser, Span, Writer};
 
+use crate::apply::{EntrySource, Step};
 use crate::command::{Args, Command, PreparedKey, Run};
 use crate::engine::{Engine, EntryApplier};
-use crate::error::CommandError;
 use crate::prefetch::{PREFETCH_BATCH, PrefetchTarget};
 use crate::spec::{BeginSearch, Spec};
 
@@ -56,67 +56,61 @@ impl EntryApplier<'_> {
     pub fn run_payload_filtered(
         &mut self,
         payload: &[u8],
-        mut should_run: impl FnMut(usize, Args<'_>) -> bool,
+        should_run: impl FnMut(usize, Args<'_>) -> bool,
     ) -> Result<usize, PayloadError> {
-        let mut reader = PayloadReader::new(payload);
-        let (mut discarded_reply, mut failure_count) = (Vec::new(), 0);
-        let (mut is_replay, mut in_transaction) = (false, false);
-        while reader.read_batch(self.engine())? {
-            reader.prefetch(self.engine());
-            for parsed_command in &reader.batch {
-                if !should_run(parsed_command.start, reader.args(parsed_command)) {
-                    continue;
-                }
-                discarded_reply.clear();
-                let mut reply = Writer::new(&mut discarded_reply, Protocol::Resp2).with_limit(0);
-                // A command that fails here failed on the leader in the same way.
-                let result = self.run(
-                    parsed_command.db,
-                    parsed_command.command,
-                    reader.args(parsed_command),
-                    &mut reply,
-                );
-                if let Err(error) = result {
-                    failure_count += 1;
-                    if is_replay {
-                        self.fail_replay(describe_failure(&reader.args(parsed_command), &error));
-                        if in_transaction {
-                            self.end_atomic();
-                        }
-                        return Ok(failure_count);
-                    }
-                }
-            }
-            match reader.marker {
-                Some(Marker::Multi) => {
-                    in_transaction = true;
-                    self.begin_atomic();
-                }
-                Some(Marker::Exec) => {
-                    in_transaction = false;
-                    self.end_atomic();
-                }
-                Some(Marker::Replay) => {
-                    is_replay = true;
-                    self.begin_replay();
-                }
-                Some(Marker::Executed { term, previous_seed })
-                    if !self.check_predecessor(term, previous_seed) =>
-                {
-                    break;
-                }
-                Some(Marker::Executed { .. }) | None => {}
-            }
-        }
-        Ok(failure_count)
+        let mut source = PayloadSource {
+            reader: PayloadReader::new(payload),
+            next_command: 0,
+            should_run,
+            discarded_reply: Vec::new(),
+            error: None,
+        };
+        let failure_count = self.run_steps(&mut source);
+        source.error.map_or(Ok(failure_count), Err)
     }
 }
 
-/// Describes a failed command by its first two arguments, normally its name and key.
-#[cold]
-fn describe_failure(args: &Args<'_>, error: &CommandError) -> String {
-    let arg = |index| String::from_utf8_lossy(args.try_get(index).unwrap_or_default());
-    alloc::format!("{:.64} {:.64} failed: {}", arg(0), arg(1), error.as_str())
+/// The commands of a payload as the steps of its entry.
+struct PayloadSource<'p, F> {
+    reader: PayloadReader<'p>,
+    /// Index of the next command in the reader's batch.
+    next_command: usize,
+    should_run: F,
+    discarded_reply: Vec<u8>,
+    /// Why the rest of the payload cannot be applied.
+    error: Option<PayloadError>,
+}
+
+impl<F: FnMut(usize, Args<'_>) -> bool> EntrySource for PayloadSource<'_, F> {
+    #[inline]
+    fn next_step(&mut self, entry: &EntryApplier<'_>) -> Option<Step<'_>> {
+        let index = loop {
+            if let Some(parsed) = self.reader.batch.get(self.next_command) {
+                self.next_command += 1;
+                if (self.should_run)(parsed.start, self.reader.args(parsed)) {
+                    break self.next_command - 1;
+                }
+            } else if let Some(marker) = self.reader.marker.take() {
+                return Some(marker);
+            } else {
+                let has_more = self.reader.read_batch(entry.engine());
+                if !has_more.map_err(|error| self.error = Some(error)).ok()? {
+                    return None;
+                }
+                self.reader.prefetch(entry.engine());
+                self.next_command = 0;
+            }
+        };
+        let parsed = &self.reader.batch[index];
+        self.discarded_reply.clear();
+        let reply = Writer::new(&mut self.discarded_reply, Protocol::Resp2).with_limit(0);
+        let (db, command, args) = (parsed.db, parsed.command, self.reader.args(parsed));
+        Some(Step::Write { db, command, args, reply })
+    }
+
+    /// A command that fails here failed on the leader in the same way.
+    #[inline]
+    fn on_result(&mut self, _: &EntryApplier<'_>, _: crate::Result, _: bool) {}
 }
 
 /// Why a log entry cannot be applied.
@@ -138,17 +132,8 @@ struct PayloadReader<'p> {
     /// Argument spans of the commands in `batch`.
     spans: Vec<Span>,
     batch: Vec<ParsedCommand>,
-    /// The marker that follows `batch`, if the caller needs to handle it.
-    marker: Option<Marker>,
-}
-
-/// Marks the start or end of a transaction, or the kind of the payload.
-#[derive(Clone, Copy)]
-enum Marker {
-    Replay,
-    Executed { term: u64, previous_seed: u64 },
-    Multi,
-    Exec,
+    /// The start or end of a transaction, or the kind of the payload, if that follows `batch`.
+    marker: Option<Step<'static>>,
 }
 
 struct ParsedCommand {
@@ -205,7 +190,7 @@ impl<'p> PayloadReader<'p> {
                 self.db = number as u16;
             } else if let Some(marker) = parse_marker(&args) {
                 let is_needed = engine.replication_stream().is_some()
-                    || !matches!(marker, Marker::Multi | Marker::Exec);
+                    || !matches!(marker, Step::BeginTransaction | Step::EndTransaction);
                 self.marker = is_needed.then_some(marker);
             } else {
                 let command = match engine.resolve(&args) {
@@ -260,15 +245,15 @@ fn unsupported(command: Option<&Command>, name: &[u8]) -> PayloadError {
     PayloadError::UnknownCommand(String::from_utf8_lossy(name).into_owned())
 }
 
-fn parse_marker(args: &Args<'_>) -> Option<Marker> {
+fn parse_marker(args: &Args<'_>) -> Option<Step<'static>> {
     let number = |index| core::str::from_utf8(args.try_get(index)?).ok()?.parse().ok();
     let name = &args[0];
     match name.len() {
-        5 if name.eq_ignore_ascii_case(b"multi") => Some(Marker::Multi),
-        4 if name.eq_ignore_ascii_case(b"exec") => Some(Marker::Exec),
-        13 if name == REPLAY => Some(Marker::Replay),
+        5 if name.eq_ignore_ascii_case(b"multi") => Some(Step::BeginTransaction),
+        4 if name.eq_ignore_ascii_case(b"exec") => Some(Step::EndTransaction),
+        13 if name == REPLAY => Some(Step::BeginReplay),
         15 if name == EXECUTED => {
-            Some(Marker::Executed { term: number(1)?, previous_seed: number(2)? })
+            Some(Step::ExpectPredecessor { term: number(1)?, previous_seed: number(2)? })
         }
         _ => None,
     }

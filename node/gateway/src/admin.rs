@@ -92,7 +92,7 @@ impl Gateway {
             Some("was declared lost by a disaster recovery")
         } else if self.cluster().membership.is_in_safe_mode() {
             Some("is in safe mode")
-        } else if shard.loading.status(shard).is_some() {
+        } else if shard.loading().status(shard).is_some() {
             Some("is loading its data, or needs a leader to commit its log")
         } else if shard.is_installing_snapshot() {
             Some("is loading a snapshot from the leader")
@@ -102,7 +102,7 @@ impl Gateway {
             Some("has not joined its cluster")
         } else if self.cluster().membership.is_removed() {
             Some("was removed from its cluster")
-        } else if shard.verifier.has_diverged() {
+        } else if shard.has_diverged() {
             Some("has diverged from the other replicas")
         } else if self.busy_error(tokio::time::Instant::now()).is_some() {
             Some("is busy running a script")

@@ -126,7 +126,7 @@ impl Gateway {
         &self,
         watermarks: &mut Vec<ArchiveWatermark>,
     ) -> std::io::Result<()> {
-        let (group, time_ms) = (self.shard.group(), self.shard.now_ms());
+        let (group, time_ms) = (self.shard.group(), self.service.now_ms());
         if !self.is_in_use() {
             return Ok(());
         }

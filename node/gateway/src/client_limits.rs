@@ -23,19 +23,16 @@ const LOW_MEMORY_CLIENT_BYTES_MAX: usize = 16 << 20;
 /// A smaller output buffer is counted only when its connection's task runs.
 pub(crate) const LARGE_OUTPUT_BYTES: usize = 16 << 10;
 
-/// Writes never wait while at most this many bytes of requests are in flight.
-const BACKLOG_BYTES_MIN: u64 = 2 << 20;
-
 impl Gateway {
     /// Records the client's current memory usage and evicts the largest clients if the total
     /// exceeds the limit.
     pub(crate) fn update_client_memory(&self, session: &Session) {
-        if !session.authenticated.get() {
+        if !session.is_authenticated() {
             self.limit_unauthenticated(session);
         }
         let bytes =
             if session.close_state() == CloseState::Now { 0 } else { session.memory_usage() };
-        self.shard.note_allocation(bytes.saturating_sub(session.memory_bytes.get()));
+        self.service.note_allocation(bytes.saturating_sub(session.memory_bytes.get()));
         self.sessions.set_memory_usage(session, bytes);
         self.evict_clients();
     }
@@ -44,7 +41,7 @@ impl Gateway {
     /// `maxmemory-clients` and the memory of the process.
     pub(crate) fn evict_clients(&self) {
         let is_low_on_memory = self.sessions.memory_bytes() > LOW_MEMORY_CLIENT_BYTES_MAX
-            && self.shard.headroom() == 0;
+            && self.service.headroom() == 0;
         let limits = self
             .client_memory_limit()
             .into_iter()
@@ -56,7 +53,7 @@ impl Gateway {
         let mut clients = self.sessions.list();
         clients.retain(|client| !client.no_evict.get());
         clients.sort_unstable_by_key(|client| {
-            (client.authenticated.get(), Reverse(client.memory_bytes.get()))
+            (client.is_authenticated(), Reverse(client.memory_bytes.get()))
         });
         for client in clients {
             if self.sessions.memory_bytes() <= limit {
@@ -67,7 +64,7 @@ impl Gateway {
     }
 
     fn evict_client(&self, client: &Session, bytes: usize) {
-        if client.authenticated.get() || self.unauthenticated.may_warn(Instant::now()) {
+        if client.is_authenticated() || self.unauthenticated.may_warn(Instant::now()) {
             warn!(
                 client = client.id,
                 bytes, "closing a client over maxmemory-clients or the available memory"
@@ -89,7 +86,7 @@ impl Gateway {
             enforce_output_limit(self, client, bytes);
         }
         let exceeds_limit = || {
-            bytes > self.shard.output_bytes_max()
+            bytes > self.service.output_bytes_max()
                 || !client.no_evict.get()
                     && self.client_memory_limit().is_some_and(|limit| bytes > limit)
         };
@@ -125,22 +122,14 @@ impl Gateway {
         if session.close_state() == CloseState::Now {
             return session.discard_output();
         }
-        self.shard.note_allocation(capacity - session.memory_bytes.get());
+        self.service.note_allocation(capacity - session.memory_bytes.get());
         self.sessions.set_memory_usage(session, capacity);
-        if capacity / 2 > self.shard.output_bytes_max() {
+        if capacity / 2 > self.service.output_bytes_max() {
             // One command can append to a client many times, and the buffer could not double again.
             self.evict_client(session, capacity);
-        } else if self.shard.headroom() == 0 {
+        } else if self.service.headroom() == 0 {
             self.evict_clients();
         }
-    }
-
-    /// Whether new writes must wait, because those in flight take a large part of the free memory.
-    /// A request is copied several times between its proposal and its application.
-    #[inline]
-    pub(crate) fn has_write_backlog(&self) -> bool {
-        let bytes = self.pending_batches.borrow().request_bytes() as u64;
-        bytes > BACKLOG_BYTES_MIN && bytes > self.shard.headroom() / 16
     }
 
     /// Admits a command that keeps its arguments for as long as the client is connected, such as
@@ -151,13 +140,13 @@ impl Gateway {
     pub(crate) fn admit_client_state(&self, args: &Args<'_>) -> Result {
         // Each name is copied into several tables, and may be sent to other nodes.
         let bytes: usize = args.from(1).map(|name| 4 * name.len() + 256).sum();
-        self.shard.note_allocation(bytes);
-        if bytes as u64 > self.shard.headroom() { Err(error::OUT_OF_MEMORY) } else { Ok(()) }
+        self.service.note_allocation(bytes);
+        if bytes as u64 > self.service.headroom() { Err(error::OUT_OF_MEMORY) } else { Ok(()) }
     }
 
     /// Returns the size limit for an incomplete request or a queued transaction.
     pub(crate) fn query_bytes_max(&self) -> usize {
-        self.config.borrow().client_query_buffer_limit().min(self.shard.request_bytes_max())
+        self.config.borrow().client_query_buffer_limit().min(self.service.request_bytes_max())
     }
 
     /// `maxmemory-clients` in bytes. A negative setting is a percentage of `maxmemory`.

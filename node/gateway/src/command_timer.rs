@@ -5,11 +5,10 @@
 
 use std::time::Duration;
 
+use quoris_shard_api::{CommandInfo, ItemKind};
 use tokio::time::Instant;
 
-use crate::batch::ItemKind;
 use crate::gateway::Gateway;
-use crate::registry::CommandEntry;
 use crate::stats::Stats;
 
 /// Maximum number of cheap commands that share one clock reading.
@@ -42,7 +41,7 @@ impl<'a> CommandTimer<'a> {
 
     /// Call before a command runs.
     #[inline]
-    pub(crate) fn before_command(&mut self, entry: &CommandEntry) {
+    pub(crate) fn before_command(&mut self, entry: &CommandInfo) {
         if !entry.is_cheap && self.len > 0 {
             self.flush();
         }
@@ -50,7 +49,7 @@ impl<'a> CommandTimer<'a> {
 
     /// Call after a command has run. Returns its duration if it was timed individually.
     #[inline]
-    pub(crate) fn after_command(&mut self, entry: &CommandEntry) -> Option<Duration> {
+    pub(crate) fn after_command(&mut self, entry: &CommandInfo) -> Option<Duration> {
         self.command_indexes[self.len] = entry.command_index;
         self.len += 1;
         if self.len == GROUP_SIZE || self.time_individually || !entry.is_cheap {
@@ -61,7 +60,7 @@ impl<'a> CommandTimer<'a> {
 
     /// Call before an item of a batch runs.
     #[inline]
-    pub(crate) fn before_item(&mut self, kind: ItemKind, entry: &CommandEntry) {
+    pub(crate) fn before_item(&mut self, kind: ItemKind, entry: &CommandInfo) {
         if kind.is_retry() {
             self.flush();
         }
@@ -70,12 +69,12 @@ impl<'a> CommandTimer<'a> {
 
     /// Call after an item of a batch has run. Returns its duration if it was timed individually.
     #[inline]
-    pub(crate) fn after_item(&mut self, kind: ItemKind, entry: &CommandEntry) -> Option<Duration> {
+    pub(crate) fn after_item(&mut self, kind: ItemKind, entry: &CommandInfo) -> Option<Duration> {
         if kind.is_retry() { Some(self.after_retry(entry)) } else { self.after_command(entry) }
     }
 
     /// Adds the retry's duration to the command's total without counting a call, and returns it.
-    pub(crate) fn after_retry(&mut self, entry: &CommandEntry) -> Duration {
+    pub(crate) fn after_retry(&mut self, entry: &CommandInfo) -> Duration {
         let now = Instant::now();
         let elapsed = now.saturating_duration_since(self.last_read_at);
         self.stats.record_calls(entry.command_index, 0, elapsed);

@@ -9,12 +9,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_engine::keyspace::DefragCursor;
-use quoris_shard::BackgroundTask;
+use quoris_shard::DefragStep;
 use tokio::time::sleep;
 
 use crate::gateway::Gateway;
 
-const DEFRAG_TASK: BackgroundTask = BackgroundTask::new("active-defrag-cycle", 8000);
 /// Interval between fragmentation checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay between steps, during which clients are served.
@@ -64,13 +63,10 @@ fn fragmentation_and_threshold(gateway: &Gateway) -> (u64, u64) {
 async fn run_pass(gateway: &Gateway) -> bool {
     let (_guard, mut cursor) = (PassGuard::new(gateway), DefragCursor::default());
     while gateway.config.borrow().activedefrag() {
-        // A script that has yielded still borrows the engine, so its keys must not move.
-        if let Ok(mut engine) = gateway.shard.engine.try_borrow_for_maintenance() {
-            let moved =
-                gateway.shard.step(&DEFRAG_TASK, |budget| engine.defragment(&mut cursor, budget));
-            let Some(moved) = moved else { return true };
-            gateway.defrag.keys_moved.update(|before| before + moved as u64);
-        }
+        let DefragStep::Moved(moved) = gateway.shard.defragment_step(&mut cursor) else {
+            return true;
+        };
+        gateway.defrag.keys_moved.update(|before| before + moved as u64);
         sleep(STEP_DELAY).await;
     }
     false

@@ -1,7 +1,5 @@
-//! The flusher task. At the end of each event loop iteration it proposes the open batch and sends
-//! pending output, once for all connections.
-//! The open batch holds the writes that will become the next log entry.
-//!
+//! The flusher task. At the end of each event loop iteration it lets the shard propose the writes
+//! that have arrived, and sends pending output, once for all connections.
 //!
 //! The first connection that has work for the task wakes it. The runtime polls tasks in wake order,
 //! so the flusher runs after all connections that were ready at that time.
@@ -16,10 +14,8 @@ use quoris_config::ClientClass;
 use tokio::task::yield_now;
 use tokio::time::Instant;
 
-use crate::batch::LARGE_BATCH_BYTES;
 use crate::client_limits::LARGE_OUTPUT_BYTES;
 use crate::gateway::Gateway;
-use crate::group_commit::{BatchLoad, Decision, GroupCommit};
 use crate::session::{CloseState, Session};
 
 /// The sessions with pending output, and the flusher task's waker.
@@ -31,7 +27,6 @@ pub(crate) struct Flusher {
     spare: RefCell<Vec<Rc<Session>>>,
     is_woken: Cell<bool>,
     waker: RefCell<Option<Waker>>,
-    pub(crate) group_commit: GroupCommit,
 }
 
 impl Flusher {
@@ -77,11 +72,7 @@ pub(crate) fn run(gateway: Rc<Gateway>) -> impl Future<Output = ()> {
             gateway.propose_messages();
         }
         if is_woken || is_lingering {
-            let decision = batch_decision(&gateway);
-            if decision == Decision::Propose {
-                propose_batch(&gateway);
-            }
-            is_lingering = decision == Decision::Linger;
+            is_lingering = gateway.service.flush();
         }
         if is_woken {
             gateway.stats.event_loop_cycles.set(gateway.stats.event_loop_cycles.get() + 1);
@@ -97,64 +88,6 @@ pub(crate) fn run(gateway: Rc<Gateway>) -> impl Future<Output = ()> {
     });
     // Disable cooperative scheduling: one flush may send to thousands of connections.
     tokio::task::unconstrained(flushes)
-}
-
-/// Decides whether to propose the open batch now.
-fn batch_decision(gateway: &Gateway) -> Decision {
-    let (mut open_batch, pending) =
-        (gateway.open_batch.borrow_mut(), gateway.pending_batches.borrow());
-    let (clients, bytes) = (open_batch.client_ranges.len(), open_batch.payload_bytes());
-    if clients > 0 {
-        open_batch.received_at.get_or_insert_with(Instant::now);
-    }
-    let fsync_always = gateway.syncs_every_batch();
-    // Scripts cannot be executed before the batches in flight have been applied.
-    if (fsync_always || open_batch.has_scripts) && pending.len() > 0 && bytes < LARGE_BATCH_BYTES {
-        return Decision::Defer;
-    }
-    // Without followers or fsync, a batch is so cheap that delaying it gains nothing.
-    if clients == 0 || !(fsync_always || gateway.shard.has_followers()) {
-        return Decision::Propose;
-    }
-    let count_clients = || pending.batches().map(|batch| batch.client_ranges.len()).sum();
-    let in_flight_clients = (pending.len() > 0).then(count_clients);
-    gateway
-        .flusher
-        .group_commit
-        .decide(&BatchLoad { clients, bytes, in_flight_clients }, Instant::now)
-}
-
-/// Proposes the open batch unless it is empty.
-pub(crate) fn propose_batch(gateway: &Gateway) {
-    propose_batch_at(gateway, gateway.shard.now_ms());
-}
-
-/// Like [`propose_batch`], with a shard time that the caller has just read.
-pub(crate) fn propose_batch_at(gateway: &Gateway, now_ms: u64) {
-    let mut open_batch = gateway.open_batch.borrow_mut();
-    if open_batch.is_empty() {
-        return;
-    }
-    let mut pending = gateway.pending_batches.borrow_mut();
-    gateway.flusher.group_commit.on_proposed(open_batch.client_ranges.len());
-    let (bytes, commands, has_scripts) =
-        (open_batch.payload_bytes(), open_batch.items.len(), open_batch.has_scripts);
-    if !has_scripts {
-        gateway.shard.evict_for_batch(bytes, commands);
-    }
-    let payload = open_batch.close();
-    open_batch.received_at.get_or_insert_with(Instant::now);
-    open_batch.times = gateway.instruments.traces.on_batch_proposed();
-    let empty_batch = pending.empty_batch();
-    let tag = pending.push(std::mem::replace(&mut *open_batch, empty_batch));
-    drop((open_batch, pending));
-    if has_scripts {
-        gateway.shard.reserve_at(tag, bytes, now_ms);
-        // An eviction ahead of the batch would delay it by a commit.
-        gateway.shard.evict_for_batch(bytes, commands);
-    } else {
-        gateway.shard.propose_at(tag, payload, now_ms);
-    }
 }
 
 /// Sends the output of all dirty sessions. Connection tasks send whatever their sockets do not

@@ -1,320 +1,268 @@
 //! The gateway's implementation of [`Frontend`]: the callbacks through which the shard delivers
-//! committed entries and their effects.
-//!
-//! A `tag` identifies a proposal of this node, and is `None` for entries that another node
-//! proposed. A `stamp` is the timestamp and random seed that the leader assigned to an entry.
+//! replies and events.
 
 use std::rc::Rc;
-use std::task::{Context, Poll};
-use std::time::Duration;
 
-use quoris_config::{Config, MaxMemoryPolicy};
-use quoris_consensus::LogPosition;
-use quoris_engine::effects::{Effect, Effects};
-use quoris_engine::{EvictionOrder, EvictionPolicy, Settings, SlotSet, Stamp};
-use quoris_resp::Limits;
-use quoris_shard::{Frontend, MemoryLimit, ShardOptions};
+use quoris_cluster::Route;
+use quoris_config::AppendFsync;
+use quoris_engine::effects::Effect;
+use quoris_engine::scripting::Caller;
+use quoris_engine::{CommandError, Interests, ReadParams, Result};
+use quoris_resp::Protocol;
+use quoris_shard_api::{
+    BatchTimes, BatchTrace, Call, Client, ClientEvent, ClientId, CommandInfo, Frontend,
+    ServiceOptions, ShardEvent, UnblockReason, Writers,
+};
+use tokio::time::Instant;
 
-use crate::apply::{apply_batch, deliver_batch};
-use crate::batch::{Batch, ClientRange, Failure};
-use crate::batch_failure::fail_batch;
-use crate::flush;
 use crate::gateway::Gateway;
-use crate::parking::Pause;
+use crate::node_error;
+use crate::observe::ExecutedCommand;
 use crate::pubsub::Kind;
-use crate::session::{CloseState, ParkReason};
-use crate::tracking::Writers;
+use crate::replies::Replies;
+use crate::scripts::HeldCalls;
+use crate::session::{CloseState, ConnectionState, Session};
+
+impl Client for Session {
+    #[inline]
+    fn id(&self) -> ClientId {
+        self.id
+    }
+
+    #[inline]
+    fn protocol(&self) -> Protocol {
+        self.protocol.get()
+    }
+
+    #[inline]
+    fn is_open(&self) -> bool {
+        self.close_state() == CloseState::Open
+    }
+
+    #[inline]
+    fn is_closed(&self) -> bool {
+        self.close_state() == CloseState::Now
+    }
+
+    fn is_readonly(&self) -> bool {
+        self.readonly.get()
+    }
+
+    fn tracks_reads(&self) -> bool {
+        self.tracks_reads.get()
+    }
+
+    fn script_caller(&self) -> Option<Rc<Caller>> {
+        self.script_caller()
+    }
+}
 
 impl Frontend for Gateway {
-    fn options(&self) -> ShardOptions {
+    type Client = Session;
+    type Sink<'a> = Replies<'a>;
+    type ScriptCalls = HeldCalls;
+
+    #[inline]
+    fn options(&self) -> ServiceOptions {
         let config = self.config.borrow();
-        ShardOptions {
-            hz: config.hz(),
-            compresses_snapshots: config.rdbcompression(),
-            verify_period: config.verify_period(),
-            migration_bytes_per_sec: config.migration_max_bytes_per_sec(),
-            memory: memory_limit(&config),
+        ServiceOptions {
+            syncs_every_batch: config.appendfsync() == AppendFsync::Always,
+            script_time_limit: config.script_time_limit(),
         }
     }
 
-    fn data_bytes(&self) -> u64 {
-        self.instruments.process().allocated_bytes().saturating_sub(self.transient_bytes() as u64)
+    #[inline]
+    fn interests(&self) -> Interests {
+        let (is_tracking, notifications) = (self.tracking.is_on(), self.notifications.is_enabled());
+        Interests { touched: is_tracking, script_reads: is_tracking, notifications }
     }
 
-    fn process_memory(&self) -> quoris_shard::ProcessMemory {
-        let buffer_bytes = self.buffer_bytes() as u64;
-        quoris_shard::ProcessMemory { buffer_bytes, ..self.instruments.process().memory_share() }
+    #[inline]
+    fn read_params(
+        &self,
+        session: &Session,
+        command: &CommandInfo,
+        db: u16,
+        now_ms: u64,
+    ) -> ReadParams {
+        self.read_params(session, command, db, now_ms)
     }
 
-    fn release_freed_memory(&self) {
-        self.instruments.process().purge_if_needed();
+    fn expiry_cutoff_ms(&self, now_ms: u64) -> u64 {
+        self.expiry_ms(now_ms)
     }
 
-    fn poll_ready(&self, cx: &mut Context<'_>) -> Poll<()> {
-        self.scripts.poll_idle(cx)
+    #[inline]
+    fn reply_sink(self: &Rc<Self>, now: Instant) -> Replies<'_> {
+        Replies::new(self, now)
     }
 
-    /// False while a script has yielded (it must see a stable state), during a client pause, and
-    /// while replicating from a Redis master, which controls the data.
-    fn allows_background_writes(&self) -> bool {
-        !self.scripts.is_running()
-            && self.current_pause() == Pause::Off
-            && !self.upstream.is_replica()
-    }
-
-    /// Runs the entry if it is a pending batch of this node, and replies to its clients. Returns
-    /// `false` if no batch with `tag` is pending.
-    fn apply_client_batch(self: Rc<Self>, tag: u64, stamp: Stamp, position: LogPosition) -> bool {
-        let gateway = &self;
-        let own_batch = gateway.pending_batches.borrow_mut().take(tag);
-        let Some(batch) = own_batch else {
-            gateway.pending_batches.borrow_mut().resolve_in_doubt(tag);
-            return false;
-        };
-        if batch.has_scripts {
-            // Its speculation was canceled, so it has written nothing and the entry is skipped.
-            gateway.pending_batches.borrow_mut().end_execution(tag, batch);
-            fail_batch(gateway, tag, &Failure::NotAppended(None));
-            return false;
-        }
-        let (effects, writers) =
-            gateway.traced(&batch, position, || apply_batch(gateway, stamp, &batch));
-        handle_own_effects(gateway, effects, (tag, stamp), &writers, Messages::Pending);
-        finish_batch(gateway, batch, Some(position));
-        true
-    }
-
-    fn on_speculation_committed(
-        self: Rc<Self>,
-        tag: u64,
-        effects: Effects,
-        stamp: Stamp,
-        position: LogPosition,
-    ) {
-        let own_batch = self.pending_batches.borrow_mut().take(tag);
-        let Some(mut batch) = own_batch else {
-            self.pending_batches.borrow_mut().resolve_in_doubt(tag);
-            handle_own_effects(&self, effects, (tag, stamp), &Writers::new(), Messages::Pending);
-            return self.parked.resume_in_flight();
-        };
-        let execution = batch.execution.take().expect("the batch has been executed");
-        let writers = self
-            .traced(&batch, position, || deliver_batch(&self, &batch, execution, &effects.list));
-        handle_own_effects(&self, effects, (tag, stamp), &writers, Messages::Published);
-        finish_batch(&self, batch, Some(position));
-    }
-
-    /// Handles the effects of an entry that the shard has applied itself.
-    fn on_entry_applied(&self, effects: Effects, tag: Option<u64>, stamp: Stamp) {
-        handle_effects(self, effects, (tag, stamp), &Writers::new(), Messages::Pending);
-        self.parked.resume_in_flight();
-    }
-
-    fn on_state_replaced(&self) {
-        self.restart_replicas();
-        self.invalidate_all_watchers();
-        self.invalidate_all();
-        self.signal_all_keys_ready();
-        self.serve_ready_keys();
-    }
-
-    fn retry_parked(&self) {
-        self.parked.resume_leaderless();
-    }
-
-    fn sync_settings(&self, settings: &Settings) -> Vec<&'static str> {
-        let mut config = self.config.borrow_mut();
-        let mut changed = Vec::new();
-        for name in Settings::NAMES {
-            let value = settings.get(name);
-            if value.is_some_and(|value| config.apply_replicated(name, &value)) {
-                changed.push(name);
+    #[inline]
+    fn on_client_event(&self, session: &Rc<Session>, event: ClientEvent) {
+        match event {
+            ClientEvent::BatchAnswered { log_index } => {
+                if log_index.is_some() {
+                    session.last_write_index.set(log_index);
+                }
+                self.resume_after_batch(session);
             }
+            ClientEvent::Blocked { memory_bytes } => {
+                let memory_bytes = u32::try_from(memory_bytes).unwrap_or(u32::MAX);
+                session.state.set(ConnectionState::Blocked { memory_bytes });
+                session.wake_if_stalled();
+            }
+            ClientEvent::Unblocked(reason) => self.resume_blocked_client(session, reason),
         }
-        let bulk_bytes_max = config.proto_max_bulk_len();
-        self.limits.set(Limits { bulk_bytes_max, ..self.limits.get() });
-        changed
     }
 
-    fn close_batch(&self) {
-        flush::propose_batch(self);
+    #[inline]
+    fn on_event(&self, event: ShardEvent) {
+        match event {
+            ShardEvent::FlushNeeded => self.flusher.wake(),
+            ShardEvent::ProposalSettled => self.parked.resume_in_flight(),
+            ShardEvent::ScriptYielded if self.busy_error(Instant::now()).is_none() => {}
+            ShardEvent::ScriptYielded | ShardEvent::ScriptEnded => {
+                self.parked.resume_after_script()
+            }
+            ShardEvent::StateReplaced => {
+                self.restart_replicas();
+                self.invalidate_all();
+            }
+            ShardEvent::SlotsMigrated if !self.tracking.is_on() => {}
+            ShardEvent::LeadershipLost | ShardEvent::SlotsMigrated => self.invalidate_all(),
+            ShardEvent::RaftStateChanged => self.parked.resume_leaderless(),
+            ShardEvent::BlockedWithoutLeader => self.redirect_blocked_clients(),
+            ShardEvent::ReplicationStreamChanged => self.restart_replicas(),
+        }
     }
 
-    fn on_ownership_change(&self) {
-        self.refresh_owned_slots();
+    #[inline]
+    fn replicate(&self, stream_bytes: &[u8]) {
+        self.feed_replicas(stream_bytes);
     }
 
-    fn on_slots_migrated(&self, slots: &SlotSet) {
-        self.invalidate_watchers_of_slots(slots);
+    #[inline]
+    fn invalidate_caches(&self, effects: &[Effect], writers: &Writers) {
         if self.tracking.is_on() {
-            self.invalidate_all();
+            self.invalidate(effects, writers);
         }
     }
 
-    fn record_latency(&self, event: &'static str, duration: Duration) {
-        self.record_latency(event, duration);
+    fn publish_effect(&self, effect: &Effect) {
+        match effect {
+            Effect::Notify { class, event, db, key } => self.notify(*class, event, *db, key),
+            Effect::Publish { channel, message, sharded } => {
+                let kind = if *sharded { Kind::Shard } else { Kind::Channel };
+                self.publish(kind, channel, message, None);
+            }
+            _ => {}
+        }
+    }
+
+    fn begin_script(self: &Rc<Self>, call: &Call<'_, Session>, is_speculative: bool) {
+        if !is_speculative {
+            self.monitor_script(&ExecutedCommand::of(call, None));
+        }
+        self.enter_script(call.client, is_speculative.then(HeldCalls::default));
+    }
+
+    fn end_script(&self, call: &Call<'_, Session>, result: &Result) -> Option<HeldCalls> {
+        self.exit_script(call.command.command_index, result)
+    }
+
+    fn on_script_committed(
+        &self,
+        call: &Call<'_, Session>,
+        calls: HeldCalls,
+        read_keys: &[Vec<u8>],
+    ) {
+        self.monitor_script(&ExecutedCommand::of(call, None));
+        calls.report(self, call.client);
+        if call.client.tracks_reads.get() {
+            self.track_script_reads(call.client, read_keys);
+        }
+    }
+
+    #[inline]
+    fn on_batch_proposed(&self) -> Option<BatchTimes> {
+        self.instruments.traces.on_batch_proposed()
+    }
+
+    fn trace_batch<'a, T>(
+        &self,
+        trace: BatchTrace,
+        calls: impl Iterator<Item = Call<'a, Session>>,
+        answer: impl FnOnce() -> T,
+    ) -> T {
+        self.traced(trace, calls, answer)
     }
 }
 
 impl Gateway {
-    /// Returns the transient memory that eviction cannot free: cached log entries, client buffers
-    /// and snapshot copy-on-write data.
-    pub(crate) fn transient_bytes(&self) -> usize {
-        self.shard.log_memory_bytes() + self.buffer_bytes()
-    }
-
-    /// Bytes of client buffers and of copy-on-write data for snapshots.
-    fn buffer_bytes(&self) -> usize {
-        let pre_image_bytes =
-            self.shard.engine.try_borrow_uncommitted().map_or(0, |engine| engine.pre_image_bytes());
-        self.sessions.memory_bytes() + pre_image_bytes
-    }
-}
-
-/// Whether reads update a key's eviction metadata. The LRM policies count only writes.
-pub(crate) fn reads_touch_keys(config: &Config) -> bool {
-    use MaxMemoryPolicy::{AllKeysLrm, VolatileLrm};
-    !matches!(config.maxmemory_policy(), AllKeysLrm | VolatileLrm)
-}
-
-/// Translates `maxmemory` and the related directives.
-fn memory_limit(config: &Config) -> Option<MemoryLimit> {
-    use EvictionOrder::{Lfu, Lru, Random, Ttl};
-    let bytes = config.maxmemory();
-    let (order, volatile_only) = match config.maxmemory_policy() {
-        _ if bytes == 0 => return None,
-        MaxMemoryPolicy::NoEviction => return Some(MemoryLimit { bytes, policy: None }),
-        MaxMemoryPolicy::AllKeysLru | MaxMemoryPolicy::AllKeysLrm => (Lru, false),
-        MaxMemoryPolicy::AllKeysLfu => (Lfu, false),
-        MaxMemoryPolicy::AllKeysRandom => (Random, false),
-        MaxMemoryPolicy::VolatileLru | MaxMemoryPolicy::VolatileLrm => (Lru, true),
-        MaxMemoryPolicy::VolatileLfu => (Lfu, true),
-        MaxMemoryPolicy::VolatileRandom => (Random, true),
-        MaxMemoryPolicy::VolatileTtl => (Ttl, true),
-    };
-    // Redis keeps a pool of the best earlier candidates. Sampling more keys compensates for having
-    // none.
-    let samples_per_victim = 2 * config.maxmemory_samples();
-    let policy = EvictionPolicy { order, volatile_only, samples_per_victim };
-    Some(MemoryLimit { bytes, policy: Some(policy) })
-}
-
-/// Replies to a batch whose scripts have only read, and which therefore has no entry.
-pub(crate) fn deliver_read_batch(gateway: &Rc<Gateway>, tag: u64) {
-    let mut batch = gateway.pending_batches.borrow_mut().take(tag).expect("the batch is in flight");
-    let execution = batch.execution.take().expect("the batch has been executed");
-    let writers = deliver_batch(gateway, &batch, execution, &[]);
-    if gateway.tracking.is_on() {
-        gateway.invalidate(&[], &writers);
-    }
-    gateway.serve_ready_keys();
-    finish_batch(gateway, batch, None);
-}
-
-/// Resumes the clients of a batch that has been answered. `position` is that of its entry.
-#[inline]
-fn finish_batch(gateway: &Gateway, batch: Batch, position: Option<LogPosition>) {
-    for range in &batch.client_ranges {
-        if let Some(position) = position {
-            range.session.last_write_index.set(Some(position.index));
+    /// Resumes a connection whose batch has been answered. If the client has blocked meanwhile, only
+    /// sends the replies to its earlier commands.
+    #[inline]
+    fn resume_after_batch(&self, session: &Rc<Session>) {
+        match session.state() {
+            ConnectionState::Batch | ConnectionState::FirstAttempt if !session.is_closed() => {
+                session.state.set(ConnectionState::Ready)
+            }
+            ConnectionState::Blocked { .. } if session.output_bytes() > 0 => {}
+            _ => return,
         }
-        resume_after_batch(gateway, range);
+        self.flusher.mark_dirty(session);
     }
-    let open_clients = gateway.open_batch.borrow().client_ranges.len();
-    gateway.flusher.group_commit.on_applied(batch.client_ranges.len(), open_clients);
-    gateway.pending_batches.borrow_mut().reuse(batch);
-    gateway.parked.resume_in_flight();
-    gateway.flusher.wake();
-}
 
-/// Carries out the effects of a client batch of this node.
-#[inline]
-fn handle_own_effects(
-    gateway: &Gateway,
-    effects: Effects,
-    (tag, stamp): (u64, Stamp),
-    writers: &Writers,
-    messages: Messages,
-) {
-    if effects.charged > 0 {
-        gateway.shard.record_growth(effects.charged);
-    }
-    handle_effects(gateway, effects, (Some(tag), stamp), writers, messages);
-}
-
-/// Resumes a connection whose batch has finished. If the client has blocked meanwhile, only sends
-/// the replies to its earlier commands.
-pub(crate) fn resume_after_batch(gateway: &Gateway, range: &ClientRange) {
-    let session = &range.session;
-    let should_flush = match session.park_reason() {
-        ParkReason::Batch => session.close_state() != CloseState::Now,
-        ParkReason::Blocked => session.output_bytes() > 0,
-        _ => false,
-    };
-    if !should_flush {
-        return;
-    }
-    if session.park_reason() == ParkReason::Batch {
-        session.park_reason.set(ParkReason::NotParked);
-    }
-    gateway.flusher.mark_dirty(session);
-}
-
-/// Whether the notifications and messages among an entry's effects have been sent.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Messages {
-    Pending,
-    Published,
-}
-
-/// Publishes an effect if it is a keyspace notification or a script's message.
-pub(crate) fn publish_effect(gateway: &Gateway, effect: &Effect) {
-    match effect {
-        Effect::Notify { class, event, db, key } => gateway.notify(*class, event, *db, key),
-        Effect::Publish { channel, message, sharded } => {
-            let kind = if *sharded { Kind::Shard } else { Kind::Channel };
-            gateway.publish(kind, channel, message, None);
+    /// Resumes a blocked client. Without a reason it was served; otherwise this writes its reply.
+    fn resume_blocked_client(&self, session: &Rc<Session>, reason: Option<UnblockReason>) {
+        let closes =
+            matches!(reason, Some(UnblockReason::RoleChange | UnblockReason::Disconnected));
+        let error = match reason {
+            None | Some(UnblockReason::Disconnected) => None,
+            Some(UnblockReason::Timeout) => {
+                #[expect(
+                    clippy::redundant_closure_for_method_calls,
+                    reason = "generic over the lifetime"
+                )]
+                self.reply(session, |reply| reply.null_array());
+                None
+            }
+            Some(UnblockReason::Error(error)) => Some(error),
+            Some(UnblockReason::OutcomeUnknown) => Some(node_error::OUTCOME_UNKNOWN),
+            // The connection closes too, so that the client looks for the new leader.
+            Some(UnblockReason::RoleChange) => Some(node_error::UNBLOCKED_BY_ROLE_CHANGE),
+        };
+        if let Some(error) = error {
+            self.reply(session, |reply| reply.error(error.as_str()));
+            self.count_error(&error);
         }
-        _ => {}
-    }
-}
-
-/// Carries out the effects of an applied entry.
-fn handle_effects(
-    gateway: &Gateway,
-    mut effects: Effects,
-    (tag, stamp): (Option<u64>, Stamp),
-    writers: &Writers,
-    messages: Messages,
-) {
-    gateway.shard.record_effects(&mut effects);
-    gateway.feed_replicas(&effects.replication.take());
-    if gateway.tracking.is_on() {
-        gateway.invalidate(&effects.list, writers);
-    }
-    for effect in effects.list {
-        match effect {
-            Effect::Touched { db, key } => {
-                gateway.invalidate_watchers_of_key(db, &key);
-                gateway.signal_key_ready(db, key);
-            }
-            Effect::Ready { db, key } => gateway.signal_key_ready(db, key),
-            Effect::Flushed { db } => {
-                gateway.invalidate_watchers_of_db(db);
-                gateway.signal_all_keys_ready();
-            }
-            // Every replica applies a script's message, but only the proposer publishes it.
-            Effect::Publish { .. } if tag.is_none() => {}
-            Effect::Notify { .. } | Effect::Publish { .. } => {
-                if messages == Messages::Pending {
-                    publish_effect(gateway, &effect);
-                }
-            }
-            Effect::ReplicationStream => gateway.restart_replicas(),
-            Effect::Functions | Effect::Verify | Effect::Settings | Effect::Slots => {
-                gateway.shard.handle_effect(&effect, tag, stamp);
-            }
+        if closes {
+            session.close_after_reply();
         }
+        if matches!(session.state(), ConnectionState::Blocked { .. }) {
+            session.state.set(ConnectionState::Ready);
+        }
+        session
+            .has_pending_commands
+            .update(|has_commands| has_commands || session.input_bytes() > 0);
+        self.flusher.mark_dirty(session);
     }
-    gateway.serve_ready_keys();
+
+    /// Redirects blocked clients whose slot is served elsewhere after a topology or leader change.
+    pub(crate) fn redirect_blocked_clients(&self) {
+        let (routes, is_leader) = (self.routes(), self.service.replica_state().is_elected);
+        self.service.unblock_matching(&|request| {
+            let (slot, uses_tls) = (request.slot?, request.client.is_encrypted.get());
+            let route = routes.route_slot(slot, is_leader, request.is_follower_servable, uses_tls);
+            if self.service.must_hold(slot, is_leader, route == Route::Local) {
+                return None;
+            }
+            let error = match route {
+                Route::Local | Route::LeaderUnknown => return None,
+                Route::Moved { host, port } => node_error::moved(slot, &host, port),
+                Route::Down(reason) => CommandError::text(reason),
+            };
+            Some(UnblockReason::Error(error))
+        });
+    }
 }

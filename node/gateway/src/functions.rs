@@ -7,9 +7,9 @@ use std::time::Duration;
 use quoris_engine::{Args, Result};
 use quoris_resp::{Writer, encode_command};
 use quoris_shard::functions;
+use quoris_shard_api::parse_spans;
 use tokio::time::{Instant, sleep};
 
-use crate::batch::parse_spans;
 use crate::gateway::Gateway;
 use crate::registry::{CommandEntry, Handler, NodeCx, Outcome};
 
@@ -49,7 +49,7 @@ fn change_functions(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> 
 /// Waits until no script is running. A running script holds the interpreter and must see a stable
 /// state.
 async fn wait_for_script_end(gateway: &Gateway, deadline: Instant) -> Result {
-    while gateway.is_running_script() {
+    while gateway.service.is_running_script() {
         if let Some(error) = gateway.busy_or_timed_out(deadline) {
             return Err(error);
         }

@@ -3,43 +3,40 @@
 //! executes commands, so it uses `Cell` and `RefCell` instead of locks.
 
 use std::cell::{Cell, RefCell};
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
 use quoris_cluster::{Cluster, Identity};
-use quoris_config::{AppendFsync, Config};
-use quoris_consensus::GroupHandle;
-use quoris_engine::{Interests, ReadParams, SlotSet};
+use quoris_config::Config;
+use quoris_engine::{ReadParams, SlotSet};
 use quoris_env::event_log::EventLog;
 use quoris_env::{Clock, Entropy, Env, Exit, StopHandle, Transport};
 use quoris_resp::{Limits, Writer};
-use quoris_shard::Shard;
+use quoris_shard::{CommandSet, Service, Shard};
+use quoris_shard_api::{CommandInfo, ShardService};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::batch::{Batch, PendingBatches};
-use crate::blocking::BlockedClients;
 use crate::commands;
 use crate::connection::{Listeners, Ports, Tls, Unauthenticated};
 use crate::defrag::Defrag;
 use crate::dispatch::Chunk;
 use crate::flush::Flusher;
-use crate::frontend::reads_touch_keys;
 use crate::migrate::{Dial, dial};
 use crate::notifications::Notifications;
 use crate::observe::Instruments;
 use crate::parking::ParkedClients;
 use crate::psync::PsyncState;
 use crate::pubsub::{Hub, Kind, Publisher, Relay};
-use crate::registry::{CommandEntry, Registry, RenamedCommands};
+use crate::registry::{Registry, RenamedCommands};
 use crate::routes::Routes;
-use crate::scripts::Scripts;
+use crate::scripts::NodeScriptHooks;
 use crate::session::Session;
 use crate::sessions::Sessions;
+use crate::shard_host::reads_touch_keys;
 use crate::stats::Stats;
 use crate::storage_faults::Storage;
 use crate::tracking::Tracking;
-use crate::transactions::WatchTable;
 use crate::upstream::Upstream;
 use crate::users::{AclConfigError, AclState};
 
@@ -57,7 +54,9 @@ pub struct Gateway {
     pub identity: Identity,
     /// The command table.
     pub registry: Registry,
-    /// This node's replica of its shard, which holds the data.
+    /// Runs the requests for data.
+    pub service: Rc<dyn ShardService<Session>>,
+    /// This node's replica of its shard, for administration and statistics.
     pub shard: Rc<Shard>,
     pub sessions: Sessions,
     /// ACL users and roles.
@@ -71,15 +70,10 @@ pub struct Gateway {
     pub ports: Cell<Ports>,
     pub clock: Rc<dyn Clock>,
     pub entropy: Rc<dyn Entropy>,
-    /// The features that need touched-key effects: a bit set of [`KeyEventConsumer`].
-    key_event_consumers: Cell<u8>,
     /// Clients that wait for a leader, a lease or the end of a pause.
     pub(crate) parked: ParkedClients,
     /// The tasks from [`Gateway::spawn`]; `None` once the gateway is closed.
     pub(crate) tasks: RefCell<Option<JoinSet<()>>>,
-    /// The keys that clients `WATCH`.
-    pub(crate) watches: WatchTable,
-    pub(crate) blocked_clients: BlockedClients,
     pub(crate) notifications: Notifications,
     pub(crate) pubsub: Hub,
     /// Client-side caching.
@@ -91,7 +85,7 @@ pub struct Gateway {
     /// The Redis master that this node replicates from (`REPLICAOF`).
     pub(crate) upstream: Upstream,
     pub(crate) defrag: Defrag,
-    pub(crate) scripts: Scripts,
+    pub(crate) script_hooks: Rc<NodeScriptHooks>,
     pub(crate) flusher: Flusher,
     /// Opens outbound client connections, for example for `MIGRATE`.
     pub(crate) dial: Dial,
@@ -105,10 +99,6 @@ pub struct Gateway {
     pub(crate) limits: Cell<Limits>,
     /// Whether reads update eviction metadata, which depends on `maxmemory-policy`.
     pub(crate) reads_touch_keys: Cell<bool>,
-    /// The commands that will be proposed as the next log entry.
-    pub(crate) open_batch: RefCell<Batch>,
-    /// Batches that have been proposed but not yet applied.
-    pub(crate) pending_batches: RefCell<PendingBatches>,
     /// Random seed of the most recent read. Consecutive seeds produce unrelated sequences.
     read_seed: Cell<u64>,
     /// The slots that the topology assigns to this shard.
@@ -117,22 +107,9 @@ pub struct Gateway {
     /// checks.
     pub(crate) owned_slots: RefCell<SlotSet>,
     pub(crate) is_single_shard: Cell<bool>,
-    /// This node is the leader and a quorum has acknowledged its term.
-    pub(crate) is_leader_confirmed: Cell<bool>,
     routes: RefCell<Rc<dyn Routes>>,
     buffer_pool: RefCell<Vec<Vec<u8>>>,
     stop: StopHandle,
-}
-
-/// A feature that needs to know which keys an entry touched.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum KeyEventConsumer {
-    /// `WATCH`.
-    Watch = 1,
-    /// Client-side caching.
-    Tracking = 2,
-    /// Clients blocked on keys.
-    Blocked = 4,
 }
 
 /// Arguments of [`Gateway::new`].
@@ -150,81 +127,86 @@ pub struct GatewayParts {
 }
 
 impl Gateway {
-    /// Creates the gateway and registers it as the shard's frontend.
+    /// Creates the gateway and the service through which it sends requests to its shard.
     ///
     /// # Errors
     /// Fails if the configuration has invalid ACL users or `rename-command` directives.
     pub fn new<T: Transport>(
         parts: GatewayParts,
         env: &Env<T>,
-    ) -> Result<Rc<Self>, AclConfigError> {
+    ) -> Result<(Rc<Self>, Rc<Service<Self>>), AclConfigError> {
         let GatewayParts { config, identity, shard, listeners, ports, tls, stop } = parts;
         let mut registry = Registry::new(commands::FAMILIES);
         registry.renamed = RenamedCommands::new(config.renamed_commands(), registry.table())
             .map_err(AclConfigError)?;
-        let scripts = Scripts::new(Rc::downgrade(&shard));
-        scripts.attach(&mut shard.engine.borrow_mut(), registry.catalog());
         let users = AclState::new(&config, &registry)?;
         let routes: Rc<dyn Routes> = shard.cluster().clone();
         let limits = Limits { bulk_bytes_max: config.proto_max_bulk_len(), ..Limits::default() };
         let stats = Stats::new(registry.entries().len());
         stats.tracks_latency.set(config.latency_tracking());
-        let gateway = Rc::new(Gateway {
-            shard,
-            stop,
-            stats,
-            storage: Storage {
-                disk: Arc::clone(&env.disk),
-                meta: Arc::clone(&env.meta),
-                offload: env.offload,
-            },
-            read_seed: Cell::new(env.entropy.next_u64()),
-            assigned_slots: RefCell::new(routes.owned_slots()),
-            owned_slots: RefCell::new(routes.owned_slots()),
-            is_single_shard: Cell::new(routes.is_single_shard()),
-            is_leader_confirmed: Cell::new(false),
-            routes: RefCell::new(routes),
-            instruments: Instruments::new(&config),
-            reads_touch_keys: Cell::new(reads_touch_keys(&config)),
-            config: RefCell::new(config),
-            identity,
-            registry,
-            sessions: Sessions::default(),
-            users,
-            event_log: Rc::clone(&env.event_log),
-            ports: Cell::new(ports),
-            clock: Rc::clone(&env.clock),
-            entropy: Rc::clone(&env.entropy),
-            key_event_consumers: Cell::new(0),
-            parked: ParkedClients::default(),
-            tasks: RefCell::new(Some(JoinSet::new())),
-            watches: WatchTable::default(),
-            blocked_clients: BlockedClients::default(),
-            notifications: Notifications::default(),
-            pubsub: Hub::default(),
-            tracking: Tracking::default(),
-            relay: Relay::default(),
-            psync: PsyncState::default(),
-            upstream: Upstream::default(),
-            defrag: Defrag::default(),
-            scripts,
-            flusher: Flusher::default(),
-            dial: dial(&env.transport),
-            listeners,
-            tls,
-            unauthenticated: Unauthenticated::default(),
-            chunk: RefCell::default(),
-            read_buffer: RefCell::new(vec![0; READ_BUFFER_BYTES].into_boxed_slice()),
-            limits: Cell::new(limits),
-            open_batch: RefCell::default(),
-            pending_batches: RefCell::default(),
-            buffer_pool: RefCell::default(),
+        let mut created = None;
+        let gateway = Rc::new_cyclic(|gateway| {
+            let script_hooks = Rc::new(NodeScriptHooks::new(Weak::clone(gateway)));
+            let commands = CommandSet {
+                commands: registry.entries().iter().map(|entry| **entry).collect(),
+                catalog: Rc::clone(registry.catalog()),
+                script_hooks: Some(script_hooks.clone()),
+            };
+            let service = created
+                .insert(Service::new(Rc::clone(&shard), Weak::clone(gateway), commands))
+                .clone();
+            Gateway {
+                shard,
+                stop,
+                stats,
+                storage: Storage {
+                    disk: Arc::clone(&env.disk),
+                    meta: Arc::clone(&env.meta),
+                    offload: env.offload,
+                },
+                read_seed: Cell::new(env.entropy.next_u64()),
+                assigned_slots: RefCell::new(routes.owned_slots()),
+                owned_slots: RefCell::new(routes.owned_slots()),
+                is_single_shard: Cell::new(routes.is_single_shard()),
+                routes: RefCell::new(routes),
+                instruments: Instruments::new(&config),
+                reads_touch_keys: Cell::new(reads_touch_keys(&config)),
+                config: RefCell::new(config),
+                identity,
+                registry,
+                sessions: Sessions::default(),
+                users,
+                event_log: Rc::clone(&env.event_log),
+                ports: Cell::new(ports),
+                clock: Rc::clone(&env.clock),
+                entropy: Rc::clone(&env.entropy),
+                parked: ParkedClients::default(),
+                tasks: RefCell::new(Some(JoinSet::new())),
+                notifications: Notifications::default(),
+                pubsub: Hub::default(),
+                tracking: Tracking::default(),
+                relay: Relay::default(),
+                psync: PsyncState::default(),
+                upstream: Upstream::default(),
+                defrag: Defrag::default(),
+                script_hooks,
+                service,
+                flusher: Flusher::default(),
+                dial: dial(&env.transport),
+                listeners,
+                tls,
+                unauthenticated: Unauthenticated::default(),
+                chunk: RefCell::default(),
+                read_buffer: RefCell::new(vec![0; READ_BUFFER_BYTES].into_boxed_slice()),
+                limits: Cell::new(limits),
+                buffer_pool: RefCell::default(),
+            }
         });
-        let frontend = Rc::downgrade(&gateway);
-        gateway.shard.set_frontend(frontend);
+        let host = Rc::downgrade(&gateway);
+        gateway.shard.set_host(host);
         gateway.configure_notifications();
         gateway.apply_replicated_acl();
-        Ok(gateway)
+        Ok((gateway, created.expect("the gateway has been created")))
     }
 
     /// Returns the context for a client's read, with a fresh random seed.
@@ -232,7 +214,7 @@ impl Gateway {
     pub(crate) fn read_params(
         &self,
         session: &Session,
-        entry: &CommandEntry,
+        entry: &CommandInfo,
         db: u16,
         now_ms: u64,
     ) -> ReadParams {
@@ -264,16 +246,6 @@ impl Gateway {
         self.upstream.is_replica()
     }
 
-    /// Sets whether `consumer` needs touched-key effects from the engine.
-    pub(crate) fn set_key_event_interest(&self, consumer: KeyEventConsumer, is_on: bool) {
-        let others = self.key_event_consumers.get() & !(consumer as u8);
-        let consumers = if is_on { others | consumer as u8 } else { others };
-        self.key_event_consumers.set(consumers);
-        let script_reads = consumers & KeyEventConsumer::Tracking as u8 != 0;
-        let interests = self.shard.interests.get();
-        self.shard.interests.set(Interests { touched: consumers != 0, script_reads, ..interests });
-    }
-
     pub fn cluster(&self) -> Rc<Cluster> {
         Rc::clone(self.shard.cluster())
     }
@@ -297,10 +269,10 @@ impl Gateway {
     /// retries parked requests and redirects blocked clients.
     pub(crate) fn refresh_owned_slots(&self) {
         let owned =
-            self.assigned_slots.borrow().iter().filter(|slot| self.shard.serves(*slot)).collect();
+            self.assigned_slots.borrow().iter().filter(|slot| self.service.serves(*slot)).collect();
         *self.owned_slots.borrow_mut() = owned;
         self.parked.resume_leaderless();
-        self.redirect_waiters();
+        self.redirect_blocked_clients();
     }
 
     /// Appends a reply or push message to a client's output and schedules it to be sent.
@@ -376,27 +348,9 @@ impl Gateway {
         session.kill();
     }
 
-    /// Whether `appendfsync` is `always`. The next batch then accumulates while the previous one is
-    /// synced.
-    pub(crate) fn syncs_every_batch(&self) -> bool {
-        self.config.borrow().appendfsync() == AppendFsync::Always
-    }
-
-    /// Whether a write proposed now will be appended: this node is the leader, a quorum has
-    /// acknowledged its term, and no leadership transfer is in progress.
-    #[inline]
-    pub(crate) fn accepts_writes(&self, group: &GroupHandle) -> bool {
-        group.is_leader() && self.is_leader_confirmed.get() && !group.is_transferring_leadership()
-    }
-
-    /// Whether no batch is open or in flight.
-    pub(crate) fn is_idle(&self) -> bool {
-        self.open_batch.borrow().is_empty() && self.pending_batches.borrow().len() == 0
-    }
-
-    /// Whether the gateway is idle and no output is waiting for the flusher.
+    /// Whether no write is in flight and no output is waiting for the flusher.
     pub(crate) fn is_drained(&self) -> bool {
-        self.is_idle() && self.flusher.is_idle()
+        self.service.is_idle() && self.flusher.is_idle()
     }
 
     /// Counts an error reply for `INFO errorstats`.

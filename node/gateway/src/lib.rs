@@ -7,45 +7,36 @@
 //!
 //! 1. The connection task (`connection`) reads into a buffer shared by all connections and passes
 //!    the input to `dispatch`.
-//! 2. Commands are parsed sixteen at a time, checked in the same order as in Redis, and routed. A
-//!    read runs immediately while this node holds the leader lease. A write joins the open batch
-//!    (`batch`). Its connection runs nothing else until the batch is applied, and reads pipelined
-//!    after the write join the batch too.
-//! 3. After all ready connections have been polled, the flusher (`flush`) proposes the batch to the
-//!    [shard](quoris_shard) as one log entry and sends each connection its replies with one system
-//!    call.
-//! 4. When the entry is committed, `apply` runs its commands and appends the replies to the
-//!    sessions. The next flush sends them.
+//! 2. Commands are parsed sixteen at a time, checked in the same order as in Redis, and routed to
+//!    the [shard](quoris_shard_api). A read is answered immediately while this node holds the leader
+//!    lease. A write joins the shard's open batch. Its connection runs nothing else until the batch
+//!    is answered, and reads pipelined after the write join the batch too.
+//! 3. After all ready connections have been polled, the flusher (`flush`) lets the shard propose the
+//!    batch, and sends each connection its replies with one system call.
+//! 4. When the entry is committed, the shard appends the replies to the sessions (`replies`) and
+//!    resumes them (`frontend`). The next flush sends them.
 //!
 //! # Loss of leadership
 //!
 //! A batch that provably never reached the log is answered with `-MOVED` or `-TRYAGAIN`. Any other
-//! failed batch gets an "outcome unknown" error. The gateway never retries on a client's behalf and
-//! never acknowledges a write before it is committed and applied.
+//! failed batch gets an "outcome unknown" error. The gateway never retries on a client's behalf.
 //!
 //! # Terms
 //!
 //! - A *batch* holds the commands that become one log entry. It is *open* while it collects
 //!   commands, and *pending* from its proposal until it is applied or fails.
-//! - A *tag* is the number that identifies a proposal of this node when its entry is applied.
-//! - A *stamp* is the timestamp and random seed that the leader assigns to an entry.
 //! - A *node command* is handled by the gateway (`CLIENT`, `INFO`) instead of the engine.
 //! - A client is *parked* while the gateway does not run its input.
 //!
 //! # Layout
 //!
 //! [`commands`] declares the commands that the node handles itself, one file per command group.
-//! `parking` holds requests that wait for a leader, a lease or the end of a pause, and `blocking`
-//! holds clients blocked on keys. [`Gateway`] is the shared state, and `lifecycle` starts and stops
-//! it. The gateway does not know how the shard replicates: it proposes entries and receives
-//! callbacks.
+//! `parking` holds requests that wait for a leader, a lease or the end of a pause. [`Gateway`] is the
+//! shared state, and `lifecycle` starts and stops it. Requests for data use only
+//! [`Gateway::service`]; server commands and Redis replication also use [`Gateway::shard`].
 
 pub mod admin;
-mod apply;
 mod archive;
-mod batch;
-mod batch_failure;
-mod blocking;
 mod client_limits;
 mod command_timer;
 pub mod commands;
@@ -58,7 +49,6 @@ mod flush;
 mod frontend;
 mod functions;
 mod gateway;
-mod group_commit;
 mod lifecycle;
 mod migrate;
 pub mod node_error;
@@ -66,16 +56,17 @@ mod notifications;
 pub mod observe;
 mod parking;
 pub mod process;
-mod proposal_timeout;
 mod psync;
 mod pubsub;
 pub mod registry;
+mod replies;
 mod routes;
 mod samples;
 mod scripts;
 mod session;
 mod sessions;
 pub mod settings;
+mod shard_host;
 mod stats;
 mod storage_faults;
 mod tracking;
@@ -88,7 +79,7 @@ pub use self::gateway::{Gateway, GatewayParts};
 pub use self::parking::Pause;
 pub use self::routes::Routes;
 pub use self::scripts::host_scripts;
-pub use self::session::{CloseState, ParkReason, ReplyMode, Session};
+pub use self::session::{CloseState, ConnectionState, ReplyMode, Session};
 pub use self::sessions::Sessions;
 pub use self::stats::{CommandStats, Histogram, Stats};
 pub use self::users::AclConfigError;

@@ -1,25 +1,19 @@
 //! Gateway startup and graceful shutdown, driven by the node that owns it.
 
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 
 use quoris_bus::PubSubHandler;
 use quoris_cluster::RoutingChange;
-use quoris_consensus::{Outcome, OutcomeCallback};
 use quoris_types::RaftId;
-use send_wrapper::SendWrapper;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::batch::Failure;
 use crate::connection::{Listener, close_listeners_on_drop, enforce_authentication_timeout};
 use crate::gateway::Gateway;
 use crate::parking::Pause;
 use crate::pubsub::{self, InboundStreams};
-use crate::{
-    batch_failure, blocking, cron, defrag, fencing, flush, proposal_timeout, samples, upstream,
-};
+use crate::{cron, defrag, fencing, flush, samples, upstream};
 
 /// How long a stopping node waits for commands in flight.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -48,19 +42,12 @@ impl Gateway {
     /// Starts the remaining tasks. The shard's Raft group must be running.
     pub fn start_background_tasks(self: &Rc<Self>, tasks: &mut JoinSet<()>) {
         tasks.spawn_local(cron::run(Rc::clone(self)));
-        tasks.spawn_local(crate::scripts::execute::run(Rc::clone(self)));
-        tasks.spawn_local(blocking::run(Rc::clone(self)));
         tasks.spawn_local(fencing::claim_loop(Rc::clone(self)));
-        tasks.spawn_local(proposal_timeout::run(Rc::clone(self)));
-        tasks.spawn_local(cron::watch_leadership(Rc::clone(self)));
         tasks.spawn_local(crate::storage_faults::run(Rc::clone(self)));
         tasks.spawn_local(defrag::run(Rc::clone(self)));
         tasks.spawn_local(upstream::run(Rc::clone(self)));
         tasks.spawn_local(samples::run(Rc::clone(self)));
         tasks.spawn_local(crate::archive::run(Rc::clone(self)));
-        let gateway = SendWrapper::new(Rc::downgrade(self));
-        let is_idle = move || gateway.upgrade().is_none_or(|gateway| gateway.is_idle());
-        self.shard.group().set_idle_check(is_idle);
         self.init_tracing();
     }
 
@@ -74,7 +61,7 @@ impl Gateway {
     /// Otherwise new commands are paused.
     pub async fn drain(self: &Rc<Self>) {
         let started_at = Instant::now();
-        let (started_ms, deadline) = (self.shard.unix_ms(started_at), started_at + DRAIN_TIMEOUT);
+        let (started_ms, deadline) = (self.service.unix_ms(started_at), started_at + DRAIN_TIMEOUT);
         let grace =
             if self.expects_requests(started_ms) { REDIRECT_GRACE_PERIOD } else { Duration::ZERO };
         if self.other_leader().is_none() {
@@ -108,7 +95,8 @@ impl Gateway {
         if self.other_leader().is_none() {
             return false;
         }
-        let recent_ms = self.shard.unix_ms(Instant::now()).saturating_sub(ACTIVE_CLIENT_WINDOW_MS);
+        let recent_ms =
+            self.service.unix_ms(Instant::now()).saturating_sub(ACTIVE_CLIENT_WINDOW_MS);
         let is_expected = |active_ms: u64| (recent_ms..started_ms).contains(&active_ms);
         self.sessions.list().iter().any(|session| is_expected(session.last_active_ms.get()))
     }
@@ -152,19 +140,5 @@ impl Gateway {
                 RoutingChange::Leaders => gateway.parked.resume_leaderless(),
             }
         }
-    }
-
-    /// Returns a callback that replies to the clients of a failed proposal.
-    pub fn proposal_failure_handler(self: &Rc<Self>) -> OutcomeCallback {
-        let gateway = SendWrapper::new(Rc::downgrade(self));
-        Arc::new(move |tag, outcome| {
-            let Some(gateway) = gateway.upgrade() else { return };
-            gateway.shard.on_outcome(tag, outcome);
-            let failure = match outcome {
-                Outcome::NotAppended { leader } => Failure::NotAppended(leader),
-                Outcome::Unknown => Failure::Unknown,
-            };
-            batch_failure::fail_batch(&gateway, tag, &failure);
-        })
     }
 }

@@ -106,10 +106,6 @@ errors! {
     BUSY_SCRIPT = "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.";
     /// A command while a function has exceeded the busy threshold.
     BUSY_FUNCTION = "BUSY Redis is busy running a script. You can only call FUNCTION KILL or SHUTDOWN NOSAVE.";
-    /// A script exceeded `script-time-limit`. It has left no writes.
-    SCRIPT_TIME_LIMIT = "ERR Script killed because it exceeded script-time-limit";
-    /// A long script was aborted because the node gained or lost leadership. It has left no writes.
-    SCRIPT_ABORTED = "TRYAGAIN The script was aborted because the leader is changing";
     /// `DEBUG SET-DISABLE-DENY-SCRIPTS` on a follower.
     DEBUG_ON_LEADER = "ERR this setting applies to the whole shard: set it on the shard's leader";
     /// `CONFIG SET` with several directives that each have to be applied on their own.

@@ -9,7 +9,7 @@ use std::io::Write as _;
 
 use quoris_config::KeyspaceEvents;
 use quoris_engine::effects::EventClass;
-use quoris_engine::{Interests, Run};
+use quoris_engine::{KeyState, Run};
 
 use crate::gateway::Gateway;
 use crate::observe::ExecutedCommand;
@@ -29,6 +29,12 @@ pub(crate) struct Notifications {
 }
 
 impl Notifications {
+    /// Whether any event is enabled.
+    #[inline]
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.events.get().is_enabled()
+    }
+
     /// Whether `keymiss` events are enabled.
     #[inline]
     pub(crate) fn is_keymiss_enabled(&self) -> bool {
@@ -64,8 +70,6 @@ impl Gateway {
         self.notifications.configured.set(requested);
         let events = if requested.is_enabled() { requested } else { KeyspaceEvents::default() };
         self.notifications.events.set(events);
-        let interests = self.shard.interests.get();
-        self.shard.interests.set(Interests { notifications: events.is_enabled(), ..interests });
     }
 
     /// Publishes a keyspace event if its class is enabled.
@@ -103,17 +107,12 @@ impl Gateway {
         if !matches!(definition.command.run, Run::Read(_)) || NO_KEYMISS_COMMANDS.contains(&name) {
             return;
         }
-        // If a log entry is being applied, the engine is already borrowed and the keys cannot be
-        // checked.
-        let Ok(engine) = self.shard.engine.try_borrow_uncommitted() else { return };
-        let now_ms = self.expiry_ms(self.shard.now_ms()).max(engine.last_stamp().now_ms);
-        let keyspace = engine.keyspace();
+        let now_ms = self.expiry_ms(self.service.now_ms());
         // The closure always returns false, so that every key is visited.
         definition.any_key(&executed.args, |index| {
             let key = executed.args.get(index);
-            let found = keyspace.database(executed.db).get(&keyspace.key(key));
-            let is_live = |expire_at_ms: u64| expire_at_ms > now_ms;
-            if !found.is_some_and(|entry| entry.expire_at_ms().is_none_or(is_live)) {
+            let state = self.service.key_state(executed.db, key, now_ms);
+            if matches!(state, Some(KeyState::Missing | KeyState::Expired)) {
                 self.publish_key_event(KeyspaceEvents::KEY_MISS, "keymiss", executed.db, key);
             }
             false

@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::gateway::Gateway;
-use crate::session::{ParkReason, Session};
+use crate::session::{ConnectionState, Session};
 
 /// Retry interval for requests that wait for a leader. They are also retried on every leadership
 /// change.
@@ -54,7 +54,7 @@ impl ParkedClients {
     /// Retries the requests that wait for a leader, a topology change or the end of a speculation.
     pub(crate) fn resume_leaderless(&self) {
         for session in self.leaderless.take() {
-            if matches!(session.park_reason(), ParkReason::Leader | ParkReason::Speculation) {
+            if matches!(session.state(), ConnectionState::Leader | ConnectionState::Speculation) {
                 session.unpark();
             }
         }
@@ -63,13 +63,13 @@ impl ParkedClients {
     /// Retries the requests that wait for a batch in flight.
     pub(crate) fn resume_in_flight(&self) {
         if !self.in_flight.borrow().is_empty() {
-            unpark_all(self.in_flight.take(), ParkReason::InFlight);
+            unpark_all(self.in_flight.take(), ConnectionState::InFlight);
         }
     }
 
     /// Retries the requests that wait for a script, which has ended or exceeded the busy threshold.
     pub(crate) fn resume_after_script(&self) {
-        unpark_all(self.script.take(), ParkReason::Script);
+        unpark_all(self.script.take(), ConnectionState::Script);
     }
 }
 
@@ -80,13 +80,13 @@ pub(crate) struct WritePauseGuard<'a>(&'a ParkedClients);
 impl Drop for WritePauseGuard<'_> {
     fn drop(&mut self) {
         self.0.write_pauses.set(self.0.write_pauses.get() - 1);
-        unpark_all(self.0.paused.take(), ParkReason::Paused);
+        unpark_all(self.0.paused.take(), ConnectionState::Paused);
     }
 }
 
-fn unpark_all(sessions: Vec<Rc<Session>>, reason: ParkReason) {
+fn unpark_all(sessions: Vec<Rc<Session>>, reason: ConnectionState) {
     for session in sessions {
-        if session.park_reason() == reason {
+        if session.state() == reason {
             session.unpark();
         }
     }
@@ -94,35 +94,36 @@ fn unpark_all(sessions: Vec<Rc<Session>>, reason: ParkReason) {
 
 impl Gateway {
     /// Parks a connection and, if necessary, starts the task that will unpark it.
-    pub(crate) fn park(self: &Rc<Self>, session: &Rc<Session>, reason: ParkReason) {
-        session.park_reason.set(reason);
+    pub(crate) fn park(self: &Rc<Self>, session: &Rc<Session>, reason: ConnectionState) {
+        session.state.set(reason);
         let parked_session = Rc::clone(session);
         match reason {
-            ParkReason::Lease => {
+            ConnectionState::Lease => {
                 self.parked.lease.borrow_mut().push(parked_session);
                 if !self.parked.is_renewing_lease.replace(true) {
                     self.spawn(renew_lease(Rc::clone(self)));
                 }
             }
-            ParkReason::Expiry => {
+            ConnectionState::Expiry => {
                 self.parked.expiry.borrow_mut().push(parked_session);
                 if !self.parked.is_committing_time.replace(true) {
                     self.spawn(commit_current_time(Rc::clone(self)));
                 }
             }
-            ParkReason::Leader | ParkReason::Speculation => {
+            ConnectionState::Leader | ConnectionState::Speculation => {
                 self.parked.leaderless.borrow_mut().push(parked_session);
                 if !self.parked.is_polling_leader.replace(true) {
                     self.spawn(poll_for_leader(Rc::clone(self)));
                 }
             }
-            ParkReason::Paused => self.parked.paused.borrow_mut().push(parked_session),
-            ParkReason::InFlight => self.parked.in_flight.borrow_mut().push(parked_session),
-            ParkReason::Script => self.parked.script.borrow_mut().push(parked_session),
-            ParkReason::NotParked
-            | ParkReason::Batch
-            | ParkReason::AsyncCommand
-            | ParkReason::Blocked => {}
+            ConnectionState::Paused => self.parked.paused.borrow_mut().push(parked_session),
+            ConnectionState::InFlight => self.parked.in_flight.borrow_mut().push(parked_session),
+            ConnectionState::Script => self.parked.script.borrow_mut().push(parked_session),
+            ConnectionState::Ready
+            | ConnectionState::Batch
+            | ConnectionState::FirstAttempt
+            | ConnectionState::AsyncCommand { .. }
+            | ConnectionState::Blocked { .. } => {}
         }
     }
 
@@ -154,7 +155,7 @@ impl Gateway {
     /// `CLIENT UNPAUSE`.
     pub fn unpause(&self) {
         self.parked.pause.set(Pause::Off);
-        unpark_all(self.parked.paused.take(), ParkReason::Paused);
+        unpark_all(self.parked.paused.take(), ConnectionState::Paused);
     }
 
     /// Pauses client writes until the returned guard is dropped.
@@ -200,18 +201,17 @@ async fn renew_lease(gateway: Rc<Gateway>) {
             gateway.parked.is_renewing_lease.set(false);
             return;
         }
-        let group = gateway.shard.group();
-        let is_renewed =
-            matches!(timeout(LEASE_RENEWAL_TIMEOUT, group.renew_lease()).await, Ok(Ok(())));
+        let confirmation = gateway.service.confirm_leadership();
+        let is_renewed = timeout(LEASE_RENEWAL_TIMEOUT, confirmation).await == Ok(true);
         for session in waiting {
-            if session.park_reason() != ParkReason::Lease {
+            if session.state() != ConnectionState::Lease {
                 continue;
             }
             if is_renewed {
                 session.read_index_confirmed.set(true);
                 session.unpark();
             } else {
-                gateway.park(&session, ParkReason::Leader);
+                gateway.park(&session, ConnectionState::Leader);
             }
         }
     }
@@ -228,16 +228,15 @@ async fn commit_current_time(gateway: Rc<Gateway>) {
         }
         let commit_timeout = gateway.cluster().peers.timing().leaderless_timeout();
         let is_committed =
-            timeout(commit_timeout, gateway.shard.commit_current_time()).await == Ok(true);
-        for session in waiting.iter().filter(|session| session.park_reason() == ParkReason::Expiry)
-        {
+            timeout(commit_timeout, gateway.service.commit_current_time()).await == Ok(true);
+        for session in waiting.iter().filter(|session| session.state() == ConnectionState::Expiry) {
             if is_committed {
                 // The commit has also confirmed leadership.
                 session.read_index_confirmed.set(true);
                 session.time_committed.set(true);
                 session.unpark();
             } else {
-                gateway.park(session, ParkReason::Leader);
+                gateway.park(session, ConnectionState::Leader);
             }
         }
     }
@@ -245,13 +244,8 @@ async fn commit_current_time(gateway: Rc<Gateway>) {
 
 /// Periodically retries requests that wait for a leader, so that they notice a new one or time out.
 async fn poll_for_leader(gateway: Rc<Gateway>) {
-    let mut raft_state = gateway.shard.group().watch();
     while !gateway.parked.leaderless.borrow().is_empty() {
-        tokio::select! {
-            // The channel is closed once the group has stopped, for example on a full disk.
-            Ok(()) = raft_state.changed() => {}
-            () = sleep(LEADER_POLL_INTERVAL) => {}
-        }
+        sleep(LEADER_POLL_INTERVAL).await;
         gateway.parked.resume_leaderless();
         tokio::task::yield_now().await;
     }

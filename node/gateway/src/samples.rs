@@ -53,8 +53,7 @@ struct Counters {
 impl Counters {
     fn collect(gateway: &Gateway) -> Self {
         let stats = &gateway.stats;
-        let engine = gateway.shard.engine.borrow_uncommitted();
-        let lookups = engine.lookups();
+        let engine = gateway.shard.engine_stats();
         let mut latency = Histogram::default();
         stats.for_each_command(|_, command| {
             command.latency.iter().for_each(|histogram| latency.add(histogram))
@@ -63,8 +62,8 @@ impl Counters {
             commands: stats.commands_processed.get(),
             bytes_in: stats.bytes_in.get(),
             bytes_out: stats.bytes_out.get(),
-            hits: lookups.hits.get(),
-            misses: lookups.misses.get(),
+            hits: engine.hits,
+            misses: engine.misses,
             latency,
             commit_latency: stats.commit_latency.borrow().clone(),
         }

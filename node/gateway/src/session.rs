@@ -3,7 +3,7 @@
 //! A session holds only state; the task that reads its socket is in [`crate::connection`]. Any
 //! holder of an `Rc<Session>` may append replies, kill the connection or unpark it.
 //!
-//! A session is *parked* while it may not run further commands (see [`ParkReason`]). The flusher is
+//! A session is *parked* while it may not run further commands (see [`ConnectionState`]). The flusher is
 //! the task that sends the output of all sessions once per event loop iteration.
 
 use std::cell::{Cell, RefCell};
@@ -14,29 +14,30 @@ use std::task::{Context, Poll, Waker};
 use futures::future::LocalBoxFuture;
 use quoris_engine::{CommandError, Result};
 use quoris_resp::{Protocol, RequestParser, Span, Writer};
+use quoris_shard_api::Transaction;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::blocking::BlockState;
 use crate::commands::cluster::BackupTransfer;
 use crate::connection::{Socket, UnauthenticatedGuard};
 use crate::observe::traces::TraceParent;
 use crate::psync::ReplicaLink;
 use crate::pubsub::Subscriptions;
 use crate::tracking::ClientTracking;
-use crate::transactions::{Transaction, WatchState};
 use crate::users::{DEFAULT_USER, User};
 
 /// Sent bytes may stay at the front of the output buffer up to this size before it is compacted.
 const SENT_PREFIX_BYTES_MAX: usize = 64 * 1024;
 
-/// Why a connection is currently not running further commands.
+/// Whether a connection may run further commands, or else what it is parked for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum ParkReason {
+pub enum ConnectionState {
     #[default]
-    NotParked,
+    Ready,
     /// Its writes are in a batch (a log entry) that is waiting to be committed and applied.
     Batch,
+    /// Like `Batch`, and its last command in that batch may block.
+    FirstAttempt,
     /// A `ReadIndex` round is confirming that this node is still the leader.
     Lease,
     /// Its read must see an expiry that the leader has yet to commit.
@@ -52,9 +53,33 @@ pub enum ParkReason {
     /// Its read could observe the uncommitted writes of a batch with scripts.
     Speculation,
     /// An asynchronous command has not replied yet.
-    AsyncCommand,
+    AsyncCommand {
+        /// It completes after the client has closed its side, as a command does that Redis runs
+        /// synchronously.
+        completes_after_eof: bool,
+    },
     /// It is blocked on a key.
-    Blocked,
+    Blocked {
+        /// The memory that the shard holds for it.
+        memory_bytes: u32,
+    },
+}
+
+impl ConnectionState {
+    /// Whether `CLIENT LIST` and `INFO` report the client as blocked.
+    pub(crate) fn counts_as_blocked(self) -> bool {
+        matches!(self, Self::AsyncCommand { .. } | Self::Blocked { .. } | Self::Paused)
+    }
+}
+
+/// Which commands a client may run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Access {
+    Unauthenticated,
+    /// The user's ACL rules are checked for each command.
+    Restricted,
+    /// The user may run every command, so ACL checks are skipped.
+    Unrestricted,
 }
 
 /// Whether and when a connection closes.
@@ -122,9 +147,7 @@ pub struct Session {
     pub library_version: RefCell<Vec<u8>>,
     /// `CLIENT SETINFO TRACEPARENT`.
     pub(crate) trace_parent: Cell<Option<TraceParent>>,
-    pub authenticated: Cell<bool>,
-    /// Authenticated as a user without restrictions, so ACL checks are skipped.
-    pub(crate) acl_unrestricted: Cell<bool>,
+    access: Cell<Access>,
     /// Present until the client authenticates for the first time.
     pub(crate) auth_guard: RefCell<Option<UnauthenticatedGuard>>,
     /// An ACL change has revoked its access. The connection closes after the current command's
@@ -158,8 +181,8 @@ pub struct Session {
     pub bytes_out: Cell<u64>,
     /// The log index of its last write.
     pub(crate) last_write_index: Cell<Option<u64>>,
-    pub(crate) park_reason: Cell<ParkReason>,
-    /// The command that has not replied yet; see [`ParkReason::AsyncCommand`].
+    pub(crate) state: Cell<ConnectionState>,
+    /// The command that has not replied yet; see [`ConnectionState::AsyncCommand`].
     pub(crate) async_command: RefCell<Option<LocalBoxFuture<'static, Result>>>,
     /// Interrupts `WAIT` or `WAITAOF`, optionally with an error.
     pub(crate) unblock: Cell<Option<oneshot::Sender<Option<CommandError>>>>,
@@ -172,27 +195,21 @@ pub struct Session {
     pub(crate) tracks_reads: Cell<bool>,
     /// The commands queued since `MULTI`.
     pub(crate) transaction: RefCell<Option<Box<Transaction>>>,
-    pub(crate) watching: RefCell<Option<Box<WatchState>>>,
     /// The backup or restore transfer in progress.
     pub(crate) backup_transfer: RefCell<Option<Box<BackupTransfer>>>,
     /// Replication state if the client is a Redis replica.
     pub(crate) replica_link: RefCell<Option<Box<ReplicaLink>>>,
-    /// State of its blocking command.
-    pub(crate) block_state: RefCell<BlockState>,
     /// One of its commands is running inside `EXEC`, where blocking is not allowed.
     pub(crate) in_exec: Cell<bool>,
     /// When its next command started waiting for a leader.
     pub(crate) leaderless_since: Cell<Option<Instant>>,
-    /// Whether the asynchronous command completes after the client has closed its side, as a
-    /// command does that Redis runs synchronously.
-    pub(crate) completes_after_eof: Cell<bool>,
     /// Whether the client closed its side of the connection while a command was waiting.
     pub(crate) has_input_ended: Cell<bool>,
     /// A `ReadIndex` round confirmed leadership after this input arrived, so its reads are
     /// linearizable without a lease.
     pub(crate) read_index_confirmed: Cell<bool>,
     /// An entry that advances the shard's replicated clock was committed for this connection, so
-    /// its next reads need no [`ParkReason::Expiry`].
+    /// its next reads need no [`ConnectionState::Expiry`].
     pub(crate) time_committed: Cell<bool>,
     pub(crate) input: RefCell<Input>,
     /// The input buffer may contain complete commands.
@@ -236,8 +253,7 @@ impl Session {
             library_name: RefCell::default(),
             library_version: RefCell::default(),
             trace_parent: Cell::new(None),
-            authenticated: Cell::new(false),
-            acl_unrestricted: Cell::new(false),
+            access: Cell::new(Access::Unauthenticated),
             auth_guard: RefCell::default(),
             access_revoked: Cell::new(false),
             user: RefCell::default(),
@@ -254,7 +270,7 @@ impl Session {
             running_bytes: Cell::new(0),
             bytes_out: Cell::new(0),
             last_write_index: Cell::new(None),
-            park_reason: Cell::default(),
+            state: Cell::default(),
             async_command: RefCell::default(),
             unblock: Cell::default(),
             subscriptions: RefCell::default(),
@@ -262,13 +278,10 @@ impl Session {
             tracking: RefCell::default(),
             tracks_reads: Cell::new(false),
             transaction: RefCell::default(),
-            watching: RefCell::default(),
             backup_transfer: RefCell::default(),
             replica_link: RefCell::default(),
-            block_state: RefCell::default(),
             in_exec: Cell::new(false),
             leaderless_since: Cell::new(None),
-            completes_after_eof: Cell::new(false),
             has_input_ended: Cell::new(false),
             read_index_confirmed: Cell::new(false),
             time_committed: Cell::new(false),
@@ -304,8 +317,8 @@ impl Session {
         self.close_state.get()
     }
 
-    pub fn park_reason(&self) -> ParkReason {
-        self.park_reason.get()
+    pub fn state(&self) -> ConnectionState {
+        self.state.get()
     }
 
     #[inline]
@@ -329,8 +342,8 @@ impl Session {
         let queued = self.transaction.borrow().as_ref().map_or(0, |queued| queued.bytes());
         let names = [&self.name, &self.library_name, &self.library_version];
         let names: usize = names.iter().map(|name| name.borrow().capacity()).sum();
-        let blocked = match &*self.block_state.borrow() {
-            BlockState::Blocked(waiter) => waiter.memory_usage(),
+        let blocked = match self.state() {
+            ConnectionState::Blocked { memory_bytes } => memory_bytes as usize,
             _ => 0,
         };
         let stream = self.replica_link.borrow().as_ref().map_or(0, |link| link.buffer_capacity());
@@ -358,7 +371,7 @@ impl Session {
 
     /// Lets the connection run commands again.
     pub(crate) fn unpark(&self) {
-        self.park_reason.set(ParkReason::NotParked);
+        self.state.set(ConnectionState::Ready);
         self.wake_if_stalled();
     }
 
@@ -519,12 +532,33 @@ impl Session {
     /// Sets the client's user. The client is authenticated if `is_authenticated` is set or the user
     /// needs no password.
     pub(crate) fn set_user(&self, user: Rc<User>, is_authenticated: bool) {
-        self.authenticated.set(is_authenticated || user.is_passwordless());
-        self.acl_unrestricted.set(self.authenticated.get() && user.is_unlimited());
+        self.access.set(if !is_authenticated && !user.is_passwordless() {
+            Access::Unauthenticated
+        } else if user.is_unlimited() {
+            Access::Unrestricted
+        } else {
+            Access::Restricted
+        });
         *self.user.borrow_mut() = Some(user);
-        if self.authenticated.get() {
+        if self.is_authenticated() {
             self.auth_guard.take();
         }
+    }
+
+    #[inline]
+    pub fn is_authenticated(&self) -> bool {
+        self.access.get() != Access::Unauthenticated
+    }
+
+    /// Whether it has authenticated as a user without restrictions.
+    #[inline]
+    pub(crate) fn is_unrestricted(&self) -> bool {
+        self.access.get() == Access::Unrestricted
+    }
+
+    /// Rejects all further commands that require authentication.
+    pub(crate) fn deauthenticate(&self) {
+        self.access.set(Access::Unauthenticated);
     }
 
     pub(crate) fn user(&self) -> Option<Rc<User>> {

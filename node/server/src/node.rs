@@ -79,21 +79,7 @@ impl Node {
         let (bus_port, timing) = (cluster_bus_port(&config, ports), raft_timing(&config));
 
         // Create the shard, still empty, and the gateway that serves its clients.
-        let failed_to = |operation| move |source| StartError::System { operation, source };
-        let lazy_free = LazyFree::start(env.offload);
-        let apply_monitor = ApplyMonitor::open(&*env.disk, env.data.path());
-        let shard = Shard::new(quoris_shard::ShardParts {
-            engine: empty_engine(identity.hash_seed),
-            cluster: Rc::clone(&cluster),
-            lazy_free: lazy_free.map_err(failed_to("start the thread that frees memory"))?,
-            pending_settings: pending_settings(&config, &cluster),
-            clock: Rc::clone(&env.clock),
-            entropy: Rc::clone(&env.entropy),
-            event_log: Rc::clone(&env.event_log),
-            stop: stop.clone(),
-            migration_limits: env.limits.migration,
-            apply_monitor: apply_monitor.map_err(failed_to("open apply.marker"))?,
-        });
+        let shard = new_shard(&config, &cluster, &identity, stop.clone(), env)?;
         let gateway_parts = GatewayParts {
             config,
             identity,
@@ -103,7 +89,7 @@ impl Node {
             tls,
             stop,
         };
-        let gateway = Gateway::new(gateway_parts, env)?;
+        let (gateway, service) = Gateway::new(gateway_parts, env)?;
         if !cluster.view.is_single_node() {
             // The shard's replicated settings override the node's configuration.
             shard.sync_settings();
@@ -141,18 +127,21 @@ impl Node {
         tasks.spawn_local(Loading::run(Rc::clone(&shard)));
         let (dir, redis_files) = data_paths(&gateway);
         let accept_while_loading =
-            gateway.shard.loading.begin(bytes_on_disk(&*env.disk, &dir, &redis_files));
+            gateway.shard.loading().begin(bytes_on_disk(&*env.disk, &dir, &redis_files));
         if accept_while_loading {
             gateway.accept(std::mem::take(&mut bound_listeners));
         }
-        let group = match start_shard(&gateway, &group_env, env.limits.log).await {
-            Ok(group) => group,
-            Err(error) => {
-                tasks.shutdown().await;
-                gateway.close().await;
-                return Err(error);
-            }
-        };
+        let group =
+            match start_shard(&gateway, service.outcome_callback(), &group_env, env.limits.log)
+                .await
+            {
+                Ok(group) => group,
+                Err(error) => {
+                    tasks.shutdown().await;
+                    gateway.close().await;
+                    return Err(error);
+                }
+            };
         shard.set_group(group.clone());
         let result =
             cluster.start(group, timing, &group_env, gateway.cluster_change_handler()).await;
@@ -163,6 +152,7 @@ impl Node {
 
         // Start the background tasks and serve clients.
         shard.spawn_tasks(&mut tasks);
+        service.spawn_tasks(&mut tasks);
         gateway.start_background_tasks(&mut tasks);
         gateway.accept(bound_listeners);
         gateway.event_log.open();
@@ -214,6 +204,31 @@ impl Node {
         self.gateway.event_log.record(Event::Stopped { reason: exit.as_str().to_owned() });
         exit
     }
+}
+
+/// Creates an empty shard.
+fn new_shard<T: Transport>(
+    config: &Config,
+    cluster: &Rc<Cluster>,
+    identity: &Identity,
+    stop: StopHandle,
+    env: &Env<T>,
+) -> Result<Rc<Shard>, StartError> {
+    let failed_to = |operation| move |source| StartError::System { operation, source };
+    let lazy_free = LazyFree::start(env.offload);
+    let apply_monitor = ApplyMonitor::open(&*env.disk, env.data.path());
+    Ok(Shard::new(quoris_shard::ShardParts {
+        engine: empty_engine(identity.hash_seed),
+        cluster: Rc::clone(cluster),
+        lazy_free: lazy_free.map_err(failed_to("start the thread that frees memory"))?,
+        pending_settings: pending_settings(config, cluster),
+        clock: Rc::clone(&env.clock),
+        entropy: Rc::clone(&env.entropy),
+        event_log: Rc::clone(&env.event_log),
+        stop,
+        migration_limits: env.limits.migration,
+        apply_monitor: apply_monitor.map_err(failed_to("open apply.marker"))?,
+    }))
 }
 
 /// Returns the configured settings that the shard proposes once it has a leader.
@@ -299,13 +314,13 @@ fn data_paths(gateway: &Gateway) -> (PathBuf, RedisFiles) {
 /// cancels the loading.
 async fn start_shard(
     gateway: &Rc<Gateway>,
+    on_proposal_failure: consensus::OutcomeCallback,
     env: &consensus::GroupEnv,
     log_options: LogOptions,
 ) -> Result<GroupHandle, StartError> {
     let (dir, redis_files) = data_paths(gateway);
     let state_machine = Rc::new(RefCell::new(ShardMachine::new(&gateway.shard)));
-    let (options, on_proposal_failure) =
-        (group_options(gateway, log_options), gateway.proposal_failure_handler());
+    let options = group_options(gateway, log_options);
     let seeds = Seeds { hash: gateway.identity.hash_seed };
     let start = async {
         let imported =
@@ -320,7 +335,7 @@ async fn start_shard(
         biased;
         started = start => started?,
         _ = stopped.wait_for(Option::is_some) => {
-            gateway.shard.loading.progress.cancel();
+            gateway.shard.loading().progress.cancel();
             return Err(StartError::Stopped);
         }
     };

@@ -190,9 +190,9 @@ fn info_returns_requested_sections_without_duplicates() {
 fn config_set_applies_replicated_and_local_directives() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
-        let before = gateway.shard.stats.entries_proposed.get();
+        let before = gateway.shard.stats().entries_proposed.get();
         client.assert_reply("CONFIG SET maxclients 77 slowlog-max-len 3", "+OK\r\n").await;
-        assert_eq!(gateway.shard.stats.entries_proposed.get(), before);
+        assert_eq!(gateway.shard.stats().entries_proposed.get(), before);
         client
             .send(b"CONFIG SET hash-max-ziplist-entries 2 timeout 9\r\nHSET h a 1 b 2 c 3\r\n")
             .await;

@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 use std::rc::Rc;
 
 use quoris_env::Exit;
+use quoris_shard::testing;
 
 use crate::support::{Client, run_local, start_node, test_env, with_node};
 
@@ -12,7 +13,7 @@ fn pipelined_writes_share_one_log_entry() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client.assert_reply("SET warm up", "+OK\r\n").await;
-        let before = gateway.shard.stats.entries_proposed.get();
+        let before = gateway.shard.stats().entries_proposed.get();
         let pipeline = b"INCR n\r\nGET n\r\nINCR n\r\n".repeat(100);
         client.send(&pipeline).await;
         let mut expected = String::new();
@@ -23,7 +24,7 @@ fn pipelined_writes_share_one_log_entry() {
                 .expect("writing to a String cannot fail");
         }
         client.expect(&expected).await;
-        assert_eq!(gateway.shard.stats.entries_proposed.get() - before, 1);
+        assert_eq!(gateway.shard.stats().entries_proposed.get() - before, 1);
     });
 }
 
@@ -83,7 +84,7 @@ fn concurrent_connections_share_log_entries() {
         for client in &mut clients {
             client.assert_reply("PING", "+PONG\r\n").await;
         }
-        let before = gateway.shard.stats.entries_proposed.get();
+        let before = gateway.shard.stats().entries_proposed.get();
         for client in &mut clients {
             client.send(b"INCR n\r\n").await;
         }
@@ -96,7 +97,7 @@ fn concurrent_connections_share_log_entries() {
         replies.sort_by_key(|reply| (reply.len(), reply.clone()));
         let expected: Vec<_> = (1..=20).map(|n| format!(":{n}\r\n")).collect();
         assert_eq!(replies, expected);
-        assert!(gateway.shard.stats.entries_proposed.get() - before < 20);
+        assert!(gateway.shard.stats().entries_proposed.get() - before < 20);
     });
 }
 
@@ -133,11 +134,11 @@ fn active_expiry_deletes_unaccessed_keys() {
         client.assert_reply("SET lives x", "+OK\r\n").await;
         client.assert_reply("SELECT 5", "+OK\r\n").await;
         client.assert_reply("SET dies x PX 20", "+OK\r\n").await;
-        let before = gateway.shard.stats.entries_proposed.get();
-        while !gateway.shard.engine.borrow().keyspace().database(5).is_empty() {
+        let before = gateway.shard.stats().entries_proposed.get();
+        while !testing::engine(&gateway.shard).borrow().keyspace().database(5).is_empty() {
             tokio::task::yield_now().await;
         }
-        assert_eq!(gateway.shard.stats.entries_proposed.get() - before, 1);
-        assert_eq!(gateway.shard.engine.borrow().keyspace().database(0).len(), 1);
+        assert_eq!(gateway.shard.stats().entries_proposed.get() - before, 1);
+        assert_eq!(testing::engine(&gateway.shard).borrow().keyspace().database(0).len(), 1);
     });
 }

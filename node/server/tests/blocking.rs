@@ -4,7 +4,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_env::Exit;
-use quoris_gateway::ParkReason;
+use quoris_gateway::ConnectionState;
+use quoris_shard::testing;
 
 use crate::support::{
     Client, SplitRoutes, run_local, start_node, test_env, wait_until_blocked, wait_until_parked,
@@ -49,7 +50,7 @@ fn timeouts_and_errors_match_redis() {
         while client.read_line().await != "*0" {}
         client.assert_reply("BLPOP l 0.01", "_\r\n").await;
         assert!(
-            !gateway.shard.interests.get().touched,
+            !testing::collects_touched_keys(&gateway.shard),
             "key events are still requested although no client is blocked"
         );
     });
@@ -66,12 +67,12 @@ fn push_serves_blocked_clients_in_fifo_order() {
             clients.push(client);
         }
         let mut pusher = Client::connect(&gateway).await;
-        let before = gateway.shard.stats.entries_proposed.get();
+        let before = gateway.shard.stats().entries_proposed.get();
         pusher.assert_reply("RPUSH l a b", ":2\r\n").await;
         clients[0].expect("*2\r\n$1\r\nl\r\n$1\r\na\r\n+PONG\r\n").await;
         clients[1].expect("*2\r\n$1\r\nl\r\n$1\r\nb\r\n+PONG\r\n").await;
         assert_eq!(
-            gateway.shard.stats.entries_proposed.get() - before,
+            gateway.shard.stats().entries_proposed.get() - before,
             1,
             "the push and the pops share one log entry"
         );
@@ -234,7 +235,12 @@ fn client_unblock_wakes_blocked_client() {
         let error = "-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n";
         for (reason, reply) in [("", ":0\r\n"), (" ERROR", error)] {
             client.send(b"WAIT 1 0\r\nPING\r\n").await;
-            wait_until_parked(&gateway, ParkReason::AsyncCommand, 1).await;
+            wait_until_parked(
+                &gateway,
+                |state| matches!(state, ConnectionState::AsyncCommand { .. }),
+                1,
+            )
+            .await;
             other.assert_reply(&format!("CLIENT UNBLOCK 2{reason}"), ":1\r\n").await;
             client.expect(reply).await;
             client.expect("+PONG\r\n").await;
@@ -377,14 +383,14 @@ fn clients_blocked_on_other_type_are_skipped() {
         other.assert_reply("RPUSH k a b", ":2\r\n").await;
         list_client.expect("*2\r\n$1\r\nk\r\n$1\r\na\r\n").await;
         other.assert_reply("RPUSH o c", ":1\r\n").await;
-        let before = gateway.shard.stats.entries_proposed.get();
+        let before = gateway.shard.stats().entries_proposed.get();
         other.assert_reply("RENAME o k", "+OK\r\n").await;
         other.assert_reply("PING", "+PONG\r\n").await;
         other.send(b"SET x 1\r\nDEL k\r\nZADD k 1 a\r\n").await;
         other.expect("+OK\r\n:1\r\n:1\r\n").await;
         zset_client.expect("*3\r\n$1\r\nk\r\n$1\r\na\r\n$1\r\n1\r\n").await;
         assert!(
-            gateway.shard.stats.entries_proposed.get() - before < 10,
+            gateway.shard.stats().entries_proposed.get() - before < 10,
             "the blocked client was retried in a loop"
         );
     });
@@ -403,10 +409,10 @@ fn blmovem_waits_for_enough_elements() {
         pusher.assert_reply("RPUSH l a b", ":2\r\n").await;
         count_client.expect("*2\r\n$1\r\na\r\n$1\r\nb\r\n").await;
         pusher.assert_reply("RPUSH l c d", ":2\r\n").await;
-        let before = gateway.shard.stats.entries_proposed.get();
+        let before = gateway.shard.stats().entries_proposed.get();
         pusher.assert_reply("LRANGE l 0 -1", "*2\r\n$1\r\nc\r\n$1\r\nd\r\n").await;
         assert_eq!(
-            gateway.shard.stats.entries_proposed.get(),
+            gateway.shard.stats().entries_proposed.get(),
             before,
             "an unsatisfiable pop was proposed"
         );

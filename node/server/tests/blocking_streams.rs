@@ -4,6 +4,7 @@ use std::rc::Rc;
 
 use quoris_env::Exit;
 use quoris_gateway::Gateway;
+use quoris_shard::testing;
 
 use crate::support::{
     Client, SplitRoutes, run_local, start_node, test_env, wait_until_blocked, with_node,
@@ -96,7 +97,7 @@ fn timeouts_and_errors_match_redis() {
         client.assert_reply("XREAD BLOCK 1 STREAMS s $", "_\r\n").await;
         client.assert_reply("XREADGROUP GROUP g c BLOCK 1 STREAMS s >", "_\r\n").await;
         assert!(
-            !gateway.shard.interests.get().touched,
+            !testing::collects_touched_keys(&gateway.shard),
             "key events are still requested although no client is blocked"
         );
     });
@@ -116,7 +117,7 @@ fn entry_reaches_all_readers_and_one_consumer_per_group() {
         let mut other =
             blocked_client(&gateway, "XREADGROUP GROUP h one BLOCK 0 STREAMS s >", 4).await;
         let mut reader_after_7_0 = blocked_client(&gateway, "XREAD BLOCK 0 STREAMS s 7-0", 5).await;
-        let before = gateway.shard.stats.entries_proposed.get();
+        let before = gateway.shard.stats().entries_proposed.get();
         producer.assert_reply("XADD s 2-0 f new", "$3\r\n2-0\r\n").await;
         let new_entry = xread_reply("s", &[("2-0", "new")]);
         for client in [&mut consumer_one, &mut reader] {
@@ -124,7 +125,7 @@ fn entry_reaches_all_readers_and_one_consumer_per_group() {
         }
         other.expect(&new_entry).await;
         assert_eq!(
-            gateway.shard.stats.entries_proposed.get() - before,
+            gateway.shard.stats().entries_proposed.get() - before,
             1,
             "the XADD and the deliveries share one log entry"
         );
@@ -268,7 +269,7 @@ fn unrelated_writes_do_not_retry_blocked_clients() {
         let consumer =
             blocked_client(&gateway, "XREADGROUP GROUP g c BLOCK 0 STREAMS s >", 2).await;
         let reader = blocked_client(&gateway, "XREAD BLOCK 0 STREAMS s $", 3).await;
-        let before = gateway.shard.stats.entries_proposed.get();
+        let before = gateway.shard.stats().entries_proposed.get();
         other.assert_reply("XACK s g 1-0", ":1\r\n").await;
         other
             .assert_reply("XREADGROUP GROUP h c STREAMS s >", &xread_reply("s", &[("1-0", "v")]))
@@ -277,7 +278,7 @@ fn unrelated_writes_do_not_retry_blocked_clients() {
         other.assert_reply("XADD s 0-1 f v", "-ERR The ID specified in XADD is equal or smaller than the target stream top item\r\n").await;
         other.assert_reply("PING", "+PONG\r\n").await;
         // One log entry for each of the four writes, and none to serve the blocked clients.
-        assert_eq!(gateway.shard.stats.entries_proposed.get() - before, 4);
+        assert_eq!(gateway.shard.stats().entries_proposed.get() - before, 4);
         wait_until_blocked(&gateway, 3).await;
         other.send(b"DEL s\r\nRPUSH s v\r\n").await;
         popper.expect("*2\r\n$1\r\ns\r\n$1\r\nv\r\n").await;

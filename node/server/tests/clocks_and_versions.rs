@@ -5,11 +5,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_consensus::{GroupStatus, Proposal, Stamp};
-use quoris_engine::version::SCRIPT_EFFECTS;
-use quoris_engine::version::STAMPED_VERSION_MIN;
+use quoris_engine::version::{SCRIPT_EFFECTS, STAMPED_VERSION_MIN};
 use quoris_env::{Clock, Exit};
 use quoris_gateway::Gateway;
 use quoris_server::SystemClock;
+use quoris_shard::testing;
 
 use crate::support::{Client, run_local, start_node, test_env, with_node};
 
@@ -53,7 +53,7 @@ fn keys_expire_after_clock_jumps_back() {
         clock.0.set(0);
         wait_for_clock_sync(&gateway, &clock).await;
         // A key written while the clock was ahead still expires, even without further writes.
-        while !gateway.shard.engine.borrow().keyspace().database(0).is_empty() {
+        while !testing::engine(&gateway.shard).borrow().keyspace().database(0).is_empty() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         client.assert_reply("SET new 1 PX 50", "+OK\r\n").await;

@@ -3,7 +3,7 @@
 
 use std::rc::Rc;
 
-use quoris_gateway::{Gateway, ParkReason};
+use quoris_gateway::{ConnectionState, Gateway};
 
 use crate::support::{Client, wait_until_parked, with_node};
 
@@ -28,7 +28,7 @@ async fn start_script(gateway: &Rc<Gateway>, script: &[u8]) -> Client {
 
 /// Waits until `is_running_script` equals `expected`.
 async fn wait_for_script(gateway: &Gateway, expected: bool) {
-    while gateway.is_running_script() != expected {
+    while gateway.service.is_running_script() != expected {
         tokio::task::yield_now().await;
     }
 }
@@ -152,7 +152,8 @@ fn client_that_disconnects_during_its_first_blocking_attempt_pops_nothing() {
         producer.send(b"RPUSH queue job\r\n").await;
         reader.send(INFINITE_LOOP).await;
         wait_for_script(&gateway, true).await;
-        wait_until_parked(&gateway, ParkReason::Batch, 2).await;
+        wait_until_parked(&gateway, |state| state == ConnectionState::FirstAttempt, 1).await;
+        wait_until_parked(&gateway, |state| state == ConnectionState::Batch, 1).await;
         drop(consumer);
         // Each round trip lets the node poll all of its sockets.
         for _ in 0..20 {
@@ -268,9 +269,9 @@ fn script_that_only_reads_needs_no_log_entry() {
         let script = "EVAL \"return redis.call('EXISTS', 'a')\" 0";
         client.assert_reply(script, ":0\r\n").await;
         client.assert_reply("SET a 1", "+OK\r\n").await;
-        let entries = gateway.shard.stats.entries_proposed.get();
+        let entries = gateway.shard.stats().entries_proposed.get();
         client.assert_reply(script, ":1\r\n").await;
-        assert_eq!(gateway.shard.stats.entries_proposed.get(), entries);
+        assert_eq!(gateway.shard.stats().entries_proposed.get(), entries);
     });
 }
 

@@ -17,6 +17,7 @@ mod persistence;
 mod pubsub;
 mod restricted_commands;
 mod routing;
+mod shard_service;
 mod slot_stats;
 mod support;
 mod tls;

@@ -122,7 +122,7 @@ fn allkeys_lru_evicts_keys() {
         while gateway.shard.key_count() > 100 {
             tokio::task::yield_now().await;
         }
-        let evicted = gateway.shard.stats.evicted_keys.get();
+        let evicted = gateway.shard.stats().evicted_keys.get();
         assert_eq!(evicted as usize, 1000 - gateway.shard.key_count());
         subscriber.expect("*3\r\n$7\r\nmessage\r\n$22\r\n__keyevent@0__:evicted\r\n").await;
     });

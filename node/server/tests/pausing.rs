@@ -2,14 +2,14 @@
 
 use std::rc::Rc;
 
-use quoris_gateway::{Gateway, ParkReason, Session};
+use quoris_gateway::{ConnectionState, Gateway, Session};
 
 use crate::support::{Client, wait_until_blocked, with_node};
 
 const OK: &str = "+OK\r\n";
 
 async fn wait_for_paused(gateway: &Gateway, count: usize) {
-    let is_paused = |session: &Rc<Session>| session.park_reason() == ParkReason::Paused;
+    let is_paused = |session: &Rc<Session>| session.state() == ConnectionState::Paused;
     while gateway.sessions.list().iter().filter(|session| is_paused(session)).count() != count {
         tokio::task::yield_now().await;
     }
@@ -117,9 +117,9 @@ fn active_expiry_stops_during_write_pause() {
             tokio::task::yield_now().await;
         }
         operator.assert_reply("GET key", "$-1\r\n").await;
-        assert_eq!(gateway.shard.stats.expired_keys.get(), 0);
+        assert_eq!(gateway.shard.stats().expired_keys.get(), 0);
         operator.assert_reply("CLIENT UNPAUSE", OK).await;
-        while gateway.shard.stats.expired_keys.get() == 0 {
+        while gateway.shard.stats().expired_keys.get() == 0 {
             tokio::task::yield_now().await;
         }
     });

@@ -80,7 +80,7 @@ fn only_one_snapshot_runs_at_a_time() {
 fn lastsave_defaults_to_start_time() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
-        let started_at = (gateway.shard.started_ms / 1000) as i64;
+        let started_at = (gateway.shard.started_ms() / 1000) as i64;
         client.assert_reply("LASTSAVE", &format!(":{started_at}\r\n")).await;
         client.assert_reply("SAVE", "+OK\r\n").await;
         let saved_at = persistence_field(&mut client, "rdb_last_save_time").await;

@@ -16,9 +16,9 @@ fn queued_commands_commit_as_one_entry() {
         client.assert_reply("LPUSH a x", "+QUEUED\r\n").await;
         client.assert_reply("INCR a", "+QUEUED\r\n").await;
         let wrong_type = "-WRONGTYPE Operation against a key holding the wrong kind of value\r\n";
-        let before = gateway.shard.stats.entries_proposed.get();
+        let before = gateway.shard.stats().entries_proposed.get();
         client.assert_reply("EXEC", &format!("*4\r\n+OK\r\n$1\r\n1\r\n{wrong_type}:2\r\n")).await;
-        assert_eq!(gateway.shard.stats.entries_proposed.get() - before, 1);
+        assert_eq!(gateway.shard.stats().entries_proposed.get() - before, 1);
         client.assert_reply("GET a", "$1\r\n2\r\n").await;
         client.assert_reply("MULTI", "+OK\r\n").await;
         client.assert_reply("EXEC", "*0\r\n").await;
@@ -30,7 +30,7 @@ fn pipelined_transactions_share_one_entry() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client.assert_reply("SET a 0", "+OK\r\n").await;
-        let before = gateway.shard.stats.entries_proposed.get();
+        let before = gateway.shard.stats().entries_proposed.get();
         let transaction = "MULTI\r\nINCR a\r\nGET a\r\nEXEC\r\n";
         client
             .send(
@@ -44,7 +44,7 @@ fn pipelined_transactions_share_one_entry() {
         client.expect("-ERR unknown command 'NOSUCH'\r\n").await;
         client.expect("-EXECABORT Transaction discarded because of previous errors.\r\n").await;
         client.expect("$1\r\n2\r\n").await;
-        assert_eq!(gateway.shard.stats.entries_proposed.get() - before, 1);
+        assert_eq!(gateway.shard.stats().entries_proposed.get() - before, 1);
     });
 }
 
@@ -53,11 +53,11 @@ fn read_only_transaction_skips_log() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client.assert_reply("SET a 1", "+OK\r\n").await;
-        let before = gateway.shard.stats.entries_proposed.get();
+        let before = gateway.shard.stats().entries_proposed.get();
         client.send(b"MULTI\r\nGET a\r\nECHO x\r\nDBSIZE\r\nEXEC\r\n").await;
         client.expect("+OK\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n").await;
         client.expect("*3\r\n$1\r\n1\r\n$1\r\nx\r\n:1\r\n").await;
-        assert_eq!(gateway.shard.stats.entries_proposed.get(), before);
+        assert_eq!(gateway.shard.stats().entries_proposed.get(), before);
     });
 }
 

@@ -3,6 +3,7 @@
 use std::rc::Rc;
 
 use quoris_gateway::Gateway;
+use quoris_shard::testing;
 
 use crate::support::{Client, with_node};
 
@@ -96,7 +97,7 @@ fn expiry_aborts_only_if_key_was_live_when_watched() {
             other.assert_reply("WATCH a", "+OK\r\n").await;
             if active_expiry {
                 client.assert_reply("DEBUG SET-ACTIVE-EXPIRE 1", "+OK\r\n").await;
-                while !gateway.shard.engine.borrow().keyspace().database(0).is_empty() {
+                while !testing::engine(&gateway.shard).borrow().keyspace().database(0).is_empty() {
                     tokio::task::yield_now().await;
                 }
             }
@@ -165,7 +166,7 @@ fn optimistic_increments_are_not_lost() {
         client.send(b"INFO clients\r\n").await;
         client.read_bulk().await;
         assert!(
-            !gateway.shard.interests.get().touched,
+            !testing::collects_touched_keys(&gateway.shard),
             "key events are still requested although no client watches a key"
         );
     });

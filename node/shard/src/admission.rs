@@ -17,10 +17,11 @@ use std::time::Duration;
 
 use quoris_engine::error::OUT_OF_MEMORY;
 use quoris_engine::growth::Estimate;
+use quoris_shard_api::Admission;
 use tokio::time::Instant;
 
 use crate::Shard;
-use crate::frontend::MemoryLimit;
+use crate::host::MemoryLimit;
 
 /// The minimum distance between `maxmemory` and the hard limit, in bytes.
 const OVERSHOOT_BYTES_MIN: u64 = 32 << 20;
@@ -86,22 +87,11 @@ impl Headroom {
     }
 }
 
-/// The admission decision for a write.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Admission {
-    /// Propose it.
-    Admit,
-    /// Retry when an entry in flight has been applied.
-    Wait,
-    /// Answer `-OOM`.
-    Reject,
-}
-
 impl Shard {
     /// Decides whether to propose a write, given an estimate of the bytes it allocates.
     /// `in_flight_bytes_max` is the sum of [`Estimate::max`] over the writes in flight.
     pub fn admit(&self, estimate: Estimate, in_flight_bytes_max: u64) -> Admission {
-        let (writable, limit) = (self.writable_bytes(), self.frontend().options().memory);
+        let (writable, limit) = (self.writable_bytes(), self.host().options().memory);
         if estimate.transient > 0 && estimate.transient + estimate.min > self.headroom() {
             return Admission::Reject;
         }
@@ -145,7 +135,7 @@ impl Shard {
 
     /// Bytes that writes may add to the applied state.
     pub fn writable_bytes(&self) -> u64 {
-        let below_hard_limit = self.frontend().options().memory.map_or(u64::MAX, |limit| {
+        let below_hard_limit = self.host().options().memory.map_or(u64::MAX, |limit| {
             (limit.bytes + overshoot_bytes_max(limit)).saturating_sub(self.used_bytes(limit.bytes))
         });
         below_hard_limit.min(self.headroom() / 2)
@@ -219,7 +209,7 @@ impl Shard {
     /// The maximum bytes that the verification of a snapshot may buffer for one value. The decoded
     /// value can be ten times as large, and counts towards `maxmemory` while it exists.
     pub(crate) fn snapshot_verify_bytes_max(&self) -> usize {
-        let limit = self.frontend().options().memory.map_or(u64::MAX, |limit| limit.bytes);
+        let limit = self.host().options().memory.map_or(u64::MAX, |limit| limit.bytes);
         (limit / 128).min(self.headroom() / 32).max(1 << 20) as usize
     }
 
@@ -233,7 +223,7 @@ impl Shard {
             && limited_at.get().is_none_or(|at| at.elapsed() >= PRE_IMAGE_LIMIT_INTERVAL)
         {
             limited_at.set(Some(Instant::now()));
-            let memory = self.frontend().process_memory();
+            let memory = self.host().process_memory();
             engine.limit_pre_images((memory.free_bytes() / 2) as usize);
         }
     }
@@ -281,7 +271,7 @@ impl Shard {
 
     /// Warns once per value if the process limit may be reached before `maxmemory`.
     pub(crate) fn check_maxmemory(&self) {
-        let Some(MemoryLimit { bytes, policy: Some(_) }) = self.frontend().options().memory else {
+        let Some(MemoryLimit { bytes, policy: Some(_) }) = self.host().options().memory else {
             return;
         };
         let headroom = &self.eviction.headroom;
@@ -297,7 +287,7 @@ impl Shard {
 
     #[cold]
     pub(crate) fn measure_headroom(&self) -> u64 {
-        let (headroom, memory) = (&self.eviction.headroom, self.frontend().process_memory());
+        let (headroom, memory) = (&self.eviction.headroom, self.host().process_memory());
         self.cluster().memory.set_memory(memory);
         let voters = self.cluster().memory.voter_memory(memory.used_bytes);
         let bytes = memory.free_bytes().min(voters.free_bytes);

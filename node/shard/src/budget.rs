@@ -99,7 +99,7 @@ impl Shard {
         let result = run(&mut work);
         let elapsed = started_at.elapsed();
         self.background_stats.record(task, elapsed, work.used());
-        self.frontend().record_latency(task.name, elapsed);
+        self.host().record_latency(task.name, elapsed);
         result
     }
 }

@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep};
 use crate::admission::Headroom;
 use crate::budget::BackgroundTask;
 use crate::expiry::removal_payload;
-use crate::frontend::MemoryLimit;
+use crate::host::MemoryLimit;
 use crate::tags::EVICTION;
 use crate::{Shard, expiry};
 
@@ -97,7 +97,7 @@ impl Shard {
     #[inline]
     pub fn evict_for_batch(&self, bytes: usize, commands: usize) {
         self.note_allocation(bytes + commands * COMMAND_BYTES);
-        if let Some(limit) = self.frontend().options().memory {
+        if let Some(limit) = self.host().options().memory {
             self.eviction
                 .used_bytes_estimate
                 .set(self.eviction.used_bytes_estimate.get() + bytes as u64);
@@ -211,7 +211,7 @@ impl Shard {
             if self.lazy_free.pending() == 0 {
                 eviction.pending_free_bytes.set(0);
             }
-            let bytes = self.frontend().data_bytes();
+            let bytes = self.host().data_bytes();
             eviction
                 .used_bytes_estimate
                 .set(bytes.saturating_sub(eviction.pending_free_bytes.get()));
@@ -256,7 +256,7 @@ pub(crate) async fn run(shard: Rc<Shard>) {
             shard.eviction.is_full.set(None);
             continue;
         }
-        match shard.frontend().options().memory {
+        match shard.host().options().memory {
             Some(limit) => {
                 while shard.evict_step(limit, STEP_KEYS) {
                     sleep(STEP_PAUSE).await;

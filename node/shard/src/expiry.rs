@@ -52,7 +52,7 @@ impl Expiry {
 pub(crate) async fn run(shard: Rc<Shard>) {
     let mut cursor = ExpiryCursor::default();
     loop {
-        let hz = shard.frontend().options().hz.clamp(1, 500);
+        let hz = shard.host().options().hz.clamp(1, 500);
         sleep(Duration::from_secs(1) / hz).await;
         let mut has_more_fields = false;
         while may_scan(&shard) {
@@ -131,7 +131,9 @@ fn may_scan(shard: &Shard) -> bool {
 
 /// Whether this node may remove keys in the background.
 pub(crate) fn may_remove_keys(shard: &Shard) -> bool {
-    shard.is_leader() && shard.frontend().allows_background_writes()
+    shard.is_leader()
+        && !shard.clients().is_running_script()
+        && shard.host().allows_background_writes()
 }
 
 /// Builds an entry payload from `(database, key)` pairs: `SELECT db` and `command key…` for each

@@ -59,7 +59,7 @@ impl Shard {
             return false;
         }
         engine.begin_full_resync(
-            self.frontend().options().compresses_snapshots,
+            self.host().options().compresses_snapshots,
             self.request_bytes_max(),
         );
         self.is_writing_full_resync.set(true);

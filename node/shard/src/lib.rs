@@ -3,7 +3,7 @@
 //!
 //! # Structure
 //!
-//! [`Shard`] holds the [engine](Shard::engine) and the [group](Shard::group). The group passes
+//! [`Shard`] holds the engine and the [group](Shard::group). The group passes
 //! committed entries to [`ShardMachine`], which applies them to the engine. [`Shard::spawn_tasks`]
 //! starts the background tasks, each in its own module:
 //!
@@ -22,26 +22,28 @@
 //! RESP-encoded commands and a [tag](tags), a node-local proposal ID that identifies the entry when
 //! it is applied. The entry's header (its *stamp*) holds the shard's replicated time and a random
 //! seed, which are the only time and randomness that its commands see. A batch with scripts is
-//! the exception: the leader executes it first and proposes its writes (`speculation`). Reads borrow
-//! the engine through [`EngineCell`], which hides uncommitted writes. Long-running work is split into steps with [`Shard::step`], because one thread serves
+//! the exception: the leader executes it first and proposes its writes (`speculation`). Reads
+//! borrow the engine through [`EngineCell`](engine_cell::EngineCell), which hides uncommitted
+//! writes. Long-running work is split into steps with [`Shard::step`], because one thread serves
 //! all clients.
 //!
 //! # Clients
 //!
-//! This crate knows nothing about sockets, sessions or connections. The gateway batches client
-//! requests and proposes them like any other entry. The replica calls back through [`Frontend`],
-//! with each committed client batch and with the effects of other entries. There is one call per
-//! entry, never one per command, so the indirection has no measurable cost.
+//! This crate has no access to sockets, sessions or users. Requests arrive through [`Service`],
+//! which implements [`quoris_shard_api`]. The replica gets its configuration and the memory usage
+//! of the process from its [`Host`].
 
 mod admission;
 mod budget;
+mod clients;
 mod engine_cell;
 mod eviction;
 mod expiry;
-mod frontend;
 mod full_resync;
 pub mod functions;
+mod host;
 mod import;
+mod inspect;
 mod lazy_free;
 mod loading;
 mod machine;
@@ -49,47 +51,53 @@ mod migration;
 mod poison;
 mod saves;
 mod sequencer;
+mod service;
 mod settings;
 mod speculation;
 pub mod tags;
+pub mod testing;
 mod time;
 mod verify;
 
-use std::cell::{Cell, Ref, RefCell};
+use std::cell::{Cell, OnceCell, Ref, RefCell};
 use std::rc::{Rc, Weak};
 
 use quoris_cluster::Cluster;
 use quoris_consensus::{GroupHandle, GroupStatus};
-pub use quoris_engine::VERSION as ENGINE_VERSION;
-use quoris_engine::{Engine, Interests, Rng};
+use quoris_engine::{Engine, Rng};
 use quoris_env::event_log::EventLog;
 use quoris_env::{Clock, Entropy, MigrationLimits, StopHandle};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-pub use self::admission::Admission;
-pub use self::budget::{BackgroundStats, BackgroundTask, StepStats};
-pub use self::engine_cell::{EngineBusy, EngineCell, KeyCount};
-pub use self::eviction::Eviction;
-pub use self::expiry::Expiry;
-pub use self::frontend::{Frontend, MemoryLimit, ShardOptions};
-pub use self::full_resync::ResyncSnapshot;
+use self::clients::Clients;
+use self::engine_cell::EngineCell;
+use self::eviction::Eviction;
+use self::expiry::Expiry;
 use self::functions::FunctionChanges;
+use self::migration::MigrationState;
+use self::sequencer::Sequencer;
+use self::speculation::SpeculationState;
+use self::time::ShardTime;
+use self::verify::ReplicaVerifier;
+
+pub use quoris_engine::VERSION as ENGINE_VERSION;
+
+pub use self::budget::{BackgroundStats, BackgroundTask, StepStats};
+pub use self::engine_cell::KeyCount;
+pub use self::full_resync::ResyncSnapshot;
+pub use self::host::{Host, MemoryLimit, ShardOptions};
 pub use self::import::{ImportError, RedisFiles, ReplicationImporter, import_redis_data};
+pub use self::inspect::{DefragStep, EngineStats, ReloadError};
 pub use self::lazy_free::LazyFree;
 pub use self::loading::{Loading, LoadingStatus, bytes_on_disk};
 pub use self::machine::{ShardMachine, empty_engine};
-use self::migration::MigrationState;
 pub use self::migration::{ShardMigrationHandler, SlotRecoveryError};
 pub use self::poison::ApplyMonitor;
 pub use self::saves::{SaveJob, SaveKind, SaveState, SaveStats};
-use self::sequencer::Sequencer;
+pub use self::service::{CommandSet, REQUEST_BYTES_MAX, Service};
 pub use self::settings::PendingSettings;
-use self::speculation::SpeculationState;
-pub use self::speculation::{Speculation, SpeculationEnd};
 pub use self::time::ResetTimeError;
-use self::time::ShardTime;
-pub use self::verify::ReplicaVerifier;
 pub use quoris_cluster::ProcessMemory;
 
 /// The wall clock is read again after this many milliseconds, and extrapolated from the monotonic
@@ -98,33 +106,27 @@ const CLOCK_CACHE_MS: u128 = 100;
 
 /// One replica of one shard. Confined to the node thread.
 pub struct Shard {
-    pub engine: EngineCell,
-    /// The kinds of effects, such as key events, that the frontend needs from applied entries.
-    pub interests: Cell<Interests>,
-    pub stats: ShardStats,
-    /// Time that background tasks have spent on the node thread.
-    pub background_stats: BackgroundStats,
-    /// Frees large values in the background.
-    pub lazy_free: LazyFree,
-    pub expiry: Expiry,
-    pub eviction: Eviction,
-    /// State of `SAVE`, `BGSAVE` and `BGREWRITEAOF`.
-    pub saves: SaveState,
-    /// Progress of loading the data at startup.
-    pub loading: Loading,
+    engine: EngineCell,
+    stats: ShardStats,
+    background_stats: BackgroundStats,
+    lazy_free: LazyFree,
+    expiry: Expiry,
+    eviction: Eviction,
+    saves: SaveState,
+    loading: Loading,
     /// State of replica verification.
-    pub verifier: ReplicaVerifier,
+    verifier: ReplicaVerifier,
     /// Shard settings from this node's configuration that have not been replicated yet.
-    pub pending_settings: PendingSettings,
-    /// Start time in milliseconds since the Unix epoch.
-    pub started_ms: u64,
+    pending_settings: PendingSettings,
+    started_ms: u64,
     group: RefCell<Option<GroupHandle>>,
     sequencer: Sequencer,
     speculation: SpeculationState,
     cluster: Rc<Cluster>,
     /// The highest engine version seen in an applied entry, and at least the baseline.
     logged_version: Cell<u32>,
-    frontend: RefCell<Option<Weak<dyn Frontend>>>,
+    host: OnceCell<Weak<dyn Host>>,
+    clients: OnceCell<Weak<dyn Clients>>,
     function_changes: FunctionChanges,
     migration: MigrationState,
     apply_monitor: ApplyMonitor,
@@ -151,7 +153,7 @@ pub struct ShardParts {
     pub cluster: Rc<Cluster>,
     /// See [`Shard::lazy_free`].
     pub lazy_free: LazyFree,
-    /// See [`Shard::pending_settings`].
+    /// Shard settings from this node's configuration, which it proposes once it leads.
     pub pending_settings: PendingSettings,
     pub clock: Rc<dyn Clock>,
     pub entropy: Rc<dyn Entropy>,
@@ -204,7 +206,6 @@ impl Shard {
             engine: EngineCell::new(engine),
             sequencer: Sequencer::default(),
             speculation: SpeculationState::default(),
-            interests: Cell::default(),
             stats: ShardStats::default(),
             background_stats: BackgroundStats::default(),
             lazy_free: reclaim,
@@ -218,7 +219,8 @@ impl Shard {
             group: RefCell::default(),
             cluster,
             logged_version: Cell::new(quoris_engine::version::STAMPED_VERSION_MIN),
-            frontend: RefCell::default(),
+            host: OnceCell::new(),
+            clients: OnceCell::new(),
             function_changes: FunctionChanges::default(),
             is_writing_full_resync: Cell::new(false),
             is_installing_snapshot: Cell::new(false),
@@ -234,9 +236,30 @@ impl Shard {
         })
     }
 
-    /// Must be called before any other method.
-    pub fn set_frontend(&self, frontend: Weak<dyn Frontend>) {
-        *self.frontend.borrow_mut() = Some(frontend);
+    /// Must be called once, and a [`Service`] created, before the group starts.
+    pub fn set_host(&self, host: Weak<dyn Host>) {
+        assert!(self.host.set(host).is_ok(), "the shard already has a host");
+    }
+
+    fn set_clients(&self, clients: Weak<dyn Clients>) {
+        assert!(self.clients.set(clients).is_ok(), "the shard already has a service");
+    }
+
+    /// # Panics
+    /// Panics if the host has been dropped. The node stops its group before that.
+    fn host(&self) -> Rc<dyn Host> {
+        self.host.get().and_then(Weak::upgrade).expect("the host outlives the shard's group")
+    }
+
+    /// # Panics
+    /// Like [`Shard::host`].
+    fn clients(&self) -> Rc<dyn Clients> {
+        self.clients.get().and_then(Weak::upgrade).expect("the service outlives the shard's group")
+    }
+
+    /// Whether the host still exists.
+    fn is_attached(&self) -> bool {
+        self.host.get().is_some_and(|host| host.strong_count() > 0)
     }
 
     /// Attaches the Raft group once it has started.
@@ -267,16 +290,48 @@ impl Shard {
         tasks.spawn_local(verify::run(Rc::clone(self)));
     }
 
-    /// # Panics
-    /// Panics if the frontend has been dropped. The node stops its group before that.
-    fn frontend(&self) -> Rc<dyn Frontend> {
-        let frontend = self.frontend.borrow();
-        let frontend = frontend.as_ref().and_then(Weak::upgrade);
-        frontend.expect("the node stops its group before it is dropped")
+    pub fn stats(&self) -> &ShardStats {
+        &self.stats
     }
 
-    fn has_frontend(&self) -> bool {
-        self.frontend.borrow().as_ref().is_some_and(|frontend| frontend.strong_count() > 0)
+    /// Time that background tasks have spent on the node thread.
+    pub fn background_stats(&self) -> &BackgroundStats {
+        &self.background_stats
+    }
+
+    /// Frees large values in the background.
+    pub fn lazy_free(&self) -> &LazyFree {
+        &self.lazy_free
+    }
+
+    /// State of `SAVE`, `BGSAVE` and `BGREWRITEAOF`.
+    pub fn saves(&self) -> &SaveState {
+        &self.saves
+    }
+
+    /// Progress of loading the data at startup.
+    pub fn loading(&self) -> &Loading {
+        &self.loading
+    }
+
+    /// Start time in milliseconds since the Unix epoch.
+    pub fn started_ms(&self) -> u64 {
+        self.started_ms
+    }
+
+    /// Whether replica verification has found that this node's state differs from its shard's.
+    pub fn has_diverged(&self) -> bool {
+        self.verifier.has_diverged()
+    }
+
+    /// Whether settings from this node's configuration have yet to be replicated.
+    pub fn has_pending_settings(&self) -> bool {
+        !self.pending_settings.is_empty()
+    }
+
+    /// `DEBUG SET-ACTIVE-EXPIRE`.
+    pub fn set_active_expiry(&self, is_enabled: bool) {
+        self.expiry.is_enabled.set(is_enabled);
     }
 
     pub fn cluster(&self) -> &Rc<Cluster> {

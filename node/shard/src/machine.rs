@@ -12,7 +12,7 @@ use quoris_consensus::{
     Committed, LoadProgress, LogPosition, SnapshotLoader, SnapshotProgress, SnapshotVerifier,
     StateMachine,
 };
-use quoris_engine::effects::{Effect, Effects};
+use quoris_engine::effects::Effects;
 use quoris_engine::snapshot::{Loader, SnapshotChecker};
 use quoris_engine::version::{SCRIPT_EFFECTS, is_obsolete};
 use quoris_engine::{Engine, PayloadError, Seeds, Settings, Stamp};
@@ -55,7 +55,7 @@ impl ShardMachine {
 
     /// Returns the shard unless the node has stopped, which the snapshot builder may notice late.
     fn running_shard(&self) -> Option<Rc<Shard>> {
-        self.shard.upgrade().filter(|shard| shard.has_frontend())
+        self.shard.upgrade().filter(|shard| shard.is_attached())
     }
 }
 
@@ -71,7 +71,7 @@ impl StateMachine for ShardMachine {
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let shard = self.shard();
         std::task::ready!(shard.poll_past_poison(self.applied, cx));
-        shard.frontend().poll_ready(cx)
+        shard.clients().poll_ready(cx)
     }
 
     fn fatal_error(&self) -> Option<String> {
@@ -109,11 +109,8 @@ impl StateMachine for ShardMachine {
         }
         shard.engine.borrow_mut().set_term(entry.position.term);
         shard.limit_pre_images();
-        shard.frontend().release_freed_memory();
-        if entry
-            .tag
-            .is_some_and(|tag| shard.frontend().apply_client_batch(tag, stamp, entry.position))
-        {
+        shard.host().release_freed_memory();
+        if entry.tag.is_some_and(|tag| shard.clients().apply_batch(tag, stamp, entry.position)) {
             return;
         }
         let is_suspect = shard.apply_monitor.begin_entry(entry.position);
@@ -121,7 +118,7 @@ impl StateMachine for ShardMachine {
         let mut result = Ok(0);
         let mut effects = expiry::apply_entry(&shard, entry.tag, || {
             let mut engine = shard.engine.borrow_mut();
-            let mut entry_cx = engine.begin_entry(stamp, shard.interests.get());
+            let mut entry_cx = engine.begin_entry(stamp, shard.clients().interests());
             result = if is_suspect || !skipped.is_empty() {
                 entry_cx.run_payload_filtered(entry.payload, |offset, args| {
                     let should_run = !skipped.contains(&offset);
@@ -164,7 +161,7 @@ impl StateMachine for ShardMachine {
         if let Some(now_ms) = effects.time_reset_ms {
             shard.time.reset(now_ms);
         }
-        shard.frontend().on_entry_applied(effects, entry.tag, stamp);
+        shard.clients().on_entry_applied(effects, entry.tag, stamp);
         settings::on_entry_applied(&shard, entry.tag);
         functions::on_entry_applied(&shard, entry.tag);
         migration::on_entry_applied(&shard, entry.tag, failed_commands);
@@ -208,7 +205,7 @@ impl StateMachine for ShardMachine {
             engine.write_snapshot(&mut Vec::new());
             return SnapshotProgress::Busy;
         }
-        engine.begin_snapshot(shard.frontend().options().compresses_snapshots);
+        engine.begin_snapshot(shard.host().options().compresses_snapshots);
         snapshot_progress(engine.write_snapshot(out))
     }
 
@@ -294,7 +291,7 @@ impl StateMachine for ShardMachine {
         shard.sync_settings();
         shard.function_changes.notify();
         shard.on_slots_changed();
-        shard.frontend().on_state_replaced();
+        shard.clients().on_state_replaced();
         self.applied = position;
         Ok(())
     }
@@ -353,21 +350,5 @@ impl Shard {
         stats.expired_fields.set(stats.expired_fields.get() + effects.expired_fields);
         stats.evicted_keys.set(stats.evicted_keys.get() + effects.evicted);
         self.lazy_free.free(std::mem::take(&mut effects.garbage));
-    }
-
-    /// Handles an effect that concerns the replica itself. Effects for clients are ignored here.
-    pub fn handle_effect(&self, effect: &Effect, tag: Option<u64>, stamp: Stamp) {
-        match effect {
-            Effect::Functions => self.function_changes.notify(),
-            Effect::Verify => self.verifier.request(),
-            Effect::Settings => settings::on_settings_changed(self, tag, stamp.now_ms),
-            Effect::Slots => self.on_slots_changed(),
-            Effect::Touched { .. }
-            | Effect::Ready { .. }
-            | Effect::Flushed { .. }
-            | Effect::Notify { .. }
-            | Effect::ReplicationStream
-            | Effect::Publish { .. } => {}
-        }
     }
 }

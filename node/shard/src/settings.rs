@@ -131,7 +131,7 @@ pub(crate) async fn run(shard: Rc<Shard>) {
         let renew_lease = async || group.renew_lease().await.is_ok();
         pending.replicate(|| group.is_leader(), renew_lease, propose).await;
         if shard.group().is_leader() {
-            shard.frontend().retry_parked();
+            shard.host().retry_parked();
         } else if !shard.cluster().view.is_single_node() {
             // Revert local changes that were never committed.
             sync_config(&shard);
@@ -146,7 +146,7 @@ pub(crate) async fn run(shard: Rc<Shard>) {
 /// differed.
 fn sync_config(shard: &Shard) -> Vec<&'static str> {
     let engine = shard.engine.borrow_uncommitted();
-    shard.frontend().sync_settings(engine.settings())
+    shard.host().sync_settings(engine.settings())
 }
 
 impl Shard {

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! From its execution until its commit, the entry's writes are in the engine but may still be lost.
-//! [`EngineCell`](crate::EngineCell) keeps them from being observed. There is one speculation at a
+//! [`EngineCell`](crate::engine_cell::EngineCell) keeps them from being observed. There is one speculation at a
 //! time, and the tasks that need the committed state run between two of them.
 //!
 //! Writes are never undone in memory, because a copy of a large collection would cost O(n). If the
@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use quoris_consensus::{Committed, ENTRY_BYTES_MAX, LogPosition, Outcome};
 use quoris_engine::scripting::Caller;
-use quoris_engine::{Args, Command, Result, SpeculativeEntry};
+use quoris_engine::{Args, Command, Interests, Result, SpeculativeEntry};
 use quoris_env::Exit;
 use quoris_resp::Writer;
 use tokio::sync::Notify;
@@ -47,7 +47,7 @@ pub(crate) struct SpeculationState {
 
 /// An entry that is being executed. Dropping it reports the entry as not appended, and reloads the
 /// state if it has written.
-pub struct Speculation {
+pub(crate) struct Speculation {
     shard: Rc<Shard>,
     tag: u64,
     /// `None` once it has finished.
@@ -56,8 +56,8 @@ pub struct Speculation {
 
 /// How a [`Speculation`] ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SpeculationEnd {
-    /// The replies must wait for [`Frontend::on_speculation_committed`](crate::Frontend).
+pub(crate) enum SpeculationEnd {
+    /// The replies must wait for the commit.
     Proposed,
     /// The batch was a linearizable read, so its replies may be sent.
     Read,
@@ -65,11 +65,11 @@ pub enum SpeculationEnd {
 
 impl Speculation {
     /// The tag that was passed to [`Shard::reserve_at`].
-    pub fn tag(&self) -> u64 {
+    pub(crate) fn tag(&self) -> u64 {
         self.tag
     }
 
-    pub fn entry(&mut self) -> &mut SpeculativeEntry {
+    pub(crate) fn entry(&mut self) -> &mut SpeculativeEntry {
         self.entry.as_mut().expect("the speculation has not finished")
     }
 
@@ -77,7 +77,7 @@ impl Speculation {
     ///
     /// # Errors
     /// Returns the command's error, which has also been written to `reply`.
-    pub fn run(
+    pub(crate) fn run(
         &mut self,
         db_and_caller: (u16, Option<Rc<Caller>>),
         command: &'static Command,
@@ -89,19 +89,19 @@ impl Speculation {
     }
 
     /// See [`SpeculativeEntry::configure`].
-    pub fn configure(&mut self, command: &'static Command, args: Args<'_>) {
+    pub(crate) fn configure(&mut self, command: &'static Command, args: Args<'_>) {
         let entry = self.entry.as_mut().expect("the speculation has not finished");
         entry.configure(&mut self.shard.engine.engine.borrow_mut(), command, args);
     }
 
     /// See [`SpeculativeEntry::end_atomic`].
-    pub fn end_atomic(&mut self) {
+    pub(crate) fn end_atomic(&mut self) {
         let entry = self.entry.as_mut().expect("the speculation has not finished");
         entry.end_atomic(&mut self.shard.engine.engine.borrow_mut());
     }
 
     /// Proposes the recorded writes, if the replies depend on their commit.
-    pub fn finish(mut self) -> SpeculationEnd {
+    pub(crate) fn finish(mut self) -> SpeculationEnd {
         let (mut entry, shard) = (self.entry.take().expect("it finishes once"), &self.shard);
         if !entry.needs_commit() {
             shard.roll_back(entry, "");
@@ -128,11 +128,14 @@ impl Drop for Speculation {
 impl Shard {
     /// Waits until the first [reservation](Shard::reserve_at) can be executed. Reservations that
     /// cannot be, because this node has lost its leadership or its quorum, fail as not appended.
-    pub async fn begin_speculation(self: &Rc<Self>) -> Speculation {
+    pub(crate) async fn begin_speculation(
+        self: &Rc<Self>,
+        interests: impl FnOnce() -> Interests,
+    ) -> Speculation {
         let (reservation, term) = self.next_reservation().await;
         let Reservation { tag, stamp, request_bytes, .. } = reservation;
         self.limit_pre_images();
-        self.frontend().release_freed_memory();
+        self.host().release_freed_memory();
         let room = ENTRY_BYTES_MAX.saturating_sub(request_bytes + HEADER_BYTES);
         let script_bytes_max = (request_bytes + self.script_memory_limit()).min(room);
         self.engine.begin_speculation();
@@ -140,7 +143,7 @@ impl Shard {
             &mut self.engine.engine.borrow_mut(),
             term,
             to_engine_stamp(stamp),
-            self.interests.get(),
+            interests(),
             script_bytes_max,
         );
         Speculation { shard: Rc::clone(self), tag, entry: Some(entry) }
@@ -177,7 +180,7 @@ impl Shard {
                 yield_now().await;
             } else if self.engine.try_borrow_mut().is_err() {
                 // A read-only script has yielded.
-                poll_fn(|cx| self.frontend().poll_ready(cx)).await;
+                poll_fn(|cx| self.clients().poll_ready(cx)).await;
                 yield_now().await;
             } else if self.speculation.is_snapshot_exclusive.get()
                 && self.engine.borrow().is_writing_snapshot()
@@ -196,7 +199,7 @@ impl Shard {
     }
 
     /// Reports what became of a proposal that this node will not apply under its tag.
-    pub fn on_outcome(&self, tag: u64, outcome: Outcome) {
+    pub(crate) fn on_outcome(&self, tag: u64, outcome: Outcome) {
         if matches!(outcome, Outcome::NotAppended { .. }) {
             let proposed = self.engine.proposed.borrow_mut().take_if(|(own, _)| *own == tag);
             if let Some((_, entry)) = proposed {
@@ -218,7 +221,7 @@ impl Shard {
         }
         let effects = entry.commit(&mut self.engine.engine.borrow_mut());
         self.end_speculation();
-        self.frontend().on_speculation_committed(tag, effects, stamp, committed.position);
+        self.clients().on_speculation_committed(tag, effects, stamp, committed.position);
         true
     }
 
@@ -258,8 +261,8 @@ impl Shard {
 
     /// Wakes the waiting clients, and only then the next batch, so that they run before it.
     fn retry_waiting(&self) {
-        if self.has_frontend() {
-            self.frontend().retry_parked();
+        if self.is_attached() {
+            self.host().retry_parked();
         }
         self.sequencer.notify();
     }

@@ -129,7 +129,7 @@ impl Shard {
         if self.engine_version() < TIME_RESET {
             return Err(ResetTimeError::Unsupported);
         }
-        self.frontend().close_batch();
+        self.clients().close_batch();
         if self.time.is_resetting.replace(true) {
             return Err(ResetTimeError::Busy);
         }

@@ -193,8 +193,7 @@ pub(crate) async fn run(shard: Rc<Shard>) {
         is_unconfirmed |= !comparison.diverged.is_empty();
         let elapsed = shard.verifier.last_round_at.get().elapsed();
         let has_recovered = is_unconfirmed && comparison.diverged.is_empty();
-        let is_due =
-            shard.frontend().options().verify_period.is_some_and(|period| elapsed >= period);
+        let is_due = shard.host().options().verify_period.is_some_and(|period| elapsed >= period);
         let should_start = is_due || has_recovered && elapsed >= RECHECK_DELAY;
         if should_start && is_leader_with_peers(&shard.group()) {
             shard.propose_verification();
@@ -228,7 +227,7 @@ fn report_divergence(shard: &Shard, comparison: &DigestComparison) {
 /// Stops serving, fetches a snapshot from a correct replica and restarts the node.
 async fn rebuild(shard: &Rc<Shard>, comparison: &DigestComparison) {
     shard.verifier.has_diverged.set(true);
-    shard.frontend().retry_parked();
+    shard.host().retry_parked();
     let group = shard.group();
     tokio::select! {
         () = avoid_leadership(&group, &comparison.matching, shard.cluster().peers.retry_backoff()) => {}

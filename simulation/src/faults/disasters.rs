@@ -18,6 +18,7 @@ use quoris_engine::{Engine, Slot, SlotState, rdb};
 use quoris_gateway::Gateway;
 use quoris_recovery::{Error, Ownership, Recovery, Transport};
 use quoris_resp::Reply;
+use quoris_shard::testing;
 use quoris_topology::{Node, Topology};
 use tokio::time::{sleep, timeout};
 
@@ -103,7 +104,7 @@ impl Fault for LoseShard {
                     .all(|it| it.shard.status().raft_state.term <= status.raft_state.term)
         };
         let Some(leader) = members.iter().find(is_current) else { return };
-        let Ok(engine) = leader.shard.engine.try_borrow() else { return };
+        let Ok(engine) = testing::engine(&leader.shard).try_borrow() else { return };
         // The recovery would prefer the source's outdated copy of slots that were just received.
         let mut received = topology.migrations().iter().filter(|job| job.to == shard);
         let is_served = |slot| engine.keyspace().slots().state(slot) == SlotState::Served;

@@ -5,6 +5,7 @@ use std::rc::Rc;
 
 use quoris_engine::SlotState;
 use quoris_gateway::Gateway;
+use quoris_shard::testing;
 use quoris_topology::{SLOT_COUNT, Slot, Topology};
 
 use super::Fault;
@@ -128,7 +129,7 @@ impl Fault for InterruptCutover {
 
 fn has_sealed_slots(node: &Gateway) -> bool {
     let (topology, engine) =
-        (node.cluster().view.topology(), node.shard.engine.borrow_uncommitted());
+        (node.cluster().view.topology(), testing::engine(&node.shard).borrow_uncommitted());
     let mut first_slots = topology.migrations().iter().filter_map(|job| job.slots().next());
     first_slots.any(|slot| engine.keyspace().slots().state(slot) == SlotState::Sealed)
 }

@@ -17,7 +17,7 @@ use crate::keyspace::{Collection, Value, ValueMut, ValueRef};
 use crate::rdb::{Dialect, Input, Output, RdbError, kind};
 use crate::types::Stream;
 
-/// What the engine needs from a boxed data type. Results that are not described as *local* must
+/// The interface of a boxed data type. Results that are not described as *local* must
 /// be equal on all replicas, because they can decide the outcome of a command.
 pub(crate) trait BoxedType: Any + Debug + Send {
     /// The reply to `TYPE` and `OBJECT ENCODING`.

@@ -15,15 +15,14 @@ use quoris_resp::Writer;
 
 use super::help;
 use crate::connection::Ports;
-use crate::frontend::reads_touch_keys;
 use crate::gateway::Gateway;
-use crate::node_error;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 use crate::settings::{
     bind_addresses, bus_encryption, cluster_options, compaction_limits, durability,
 };
-use crate::subcommands;
+use crate::shard_host::reads_touch_keys;
 use crate::users::{self, Edit};
+use crate::{node_error, subcommands};
 
 pub(super) const COMMANDS: &[NodeCommand] = &[CONFIG];
 
@@ -112,14 +111,9 @@ const HELP_LINES: &[&str] = &[
 ];
 
 fn get(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    let shard = &cx.gateway.shard;
     // An earlier command of this transaction may have changed a replicated setting.
-    if cx.session.in_exec.get()
-        && shard.pending_settings.is_empty()
-        && shard.try_group().is_some()
-        && shard.engine.try_borrow().is_ok()
-    {
-        shard.sync_settings();
+    if cx.session.in_exec.get() {
+        cx.gateway.shard.sync_committed_settings();
     }
     let patterns: Vec<_> = args.from(2).map(String::from_utf8_lossy).collect();
     let directives = cx.gateway.config.borrow().get(patterns.iter().map(AsRef::as_ref));
@@ -140,10 +134,7 @@ fn resetstat(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result
     cx.gateway.stats.reset();
     cx.gateway.instruments.slots.reset();
     cx.gateway.defrag.keys_moved.set(0);
-    cx.gateway.shard.stats.reset();
-    cx.gateway.shard.lazy_free.reset_stats();
-    cx.gateway.shard.background_stats.reset();
-    cx.gateway.shard.engine.borrow_uncommitted().lookups().reset();
+    cx.gateway.shard.reset_stats();
     reply.ok();
     Ok(Outcome::Done)
 }
@@ -356,9 +347,7 @@ fn to_command_error(error: SetError) -> CommandError {
 
 /// Rejects changes to replicated settings, which only the leader can make.
 fn reject_replicated_change(gateway: &Gateway, change: &Change) -> Result<(), SetError> {
-    let engine = gateway.shard.engine.borrow_uncommitted();
-    let is_replicated =
-        |name: &&str| change.includes(name) && engine.settings().get(name).is_some();
+    let is_replicated = |name: &&str| change.includes(name) && gateway.shard.has_setting(name);
     let Some(name) = Settings::NAMES.into_iter().find(is_replicated) else { return Ok(()) };
     let leader = gateway.shard.group().leader();
     let leader = match leader.and_then(|leader| gateway.routes().client_address(leader, false)) {

@@ -45,7 +45,7 @@ fn hello(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
     if let Some((user, password)) = credentials {
         authenticate(cx, user, password, &args[0])?;
     }
-    if !cx.session.authenticated.get() {
+    if !cx.session.is_authenticated() {
         return Err(node_error::HELLO_NO_AUTH);
     }
     if let Some(name) = name {

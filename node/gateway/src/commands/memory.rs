@@ -155,12 +155,9 @@ fn stats(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Out
     let instruments = &cx.gateway.instruments;
     let memory = instruments.measure_memory(cx.gateway.clock.unix_ms());
     let (baseline, peak) = (instruments.memory_baseline.get(), instruments.memory_peak.get());
-    let engine = cx.gateway.shard.engine.borrow();
-    let keyspace = engine.keyspace();
-    let databases = (0..keyspace.database_count()).map(|number| keyspace.database(number));
-    let keys: usize = databases.map(quoris_engine::keyspace::Database::len).sum();
+    let (shard, keys) = (&cx.gateway.shard, cx.gateway.shard.key_count());
     let dataset = memory.allocated.saturating_sub(baseline);
-    let scripting = engine.scripting_stats();
+    let scripting = shard.scripting_stats();
     let difference = |of: u64, base: u64| StatValue::Bytes(of as i64 - base as i64);
     let ratio = |numerator, denominator| StatValue::Ratio(ratio_or_zero(numerator, denominator));
     let bytes = |bytes: u64| StatValue::Bytes(bytes as i64);
@@ -168,7 +165,7 @@ fn stats(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Out
         ("peak.allocated", bytes(peak)),
         ("total.allocated", bytes(memory.allocated)),
         ("startup.allocated", bytes(baseline)),
-        ("replication.backlog", bytes(cx.gateway.shard.group().log_memory_bytes() as u64)),
+        ("replication.backlog", bytes(shard.log_memory_bytes() as u64)),
         ("replica.fullsync.buffer", bytes(0)),
         ("clients.slaves", bytes(0)),
         ("clients.normal", bytes(cx.gateway.sessions.memory_bytes() as u64)),
@@ -198,7 +195,7 @@ fn stats(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Out
         ("rss-overhead.bytes", difference(memory.rss, memory.resident)),
         ("fragmentation", ratio(memory.rss, memory.allocated)),
         ("fragmentation.bytes", difference(memory.rss, memory.allocated)),
-        ("quoris.entry.bytes", bytes(keyspace.used_bytes() as u64)),
+        ("quoris.entry.bytes", bytes(shard.engine_stats().entry_bytes as u64)),
     ];
     reply.map(fields.len());
     for (name, value) in fields {

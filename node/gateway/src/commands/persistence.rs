@@ -53,7 +53,7 @@ const BGREWRITEAOF: NodeCommand = NodeCommand::new(
 );
 
 fn save(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
-    let saves = &cx.gateway.shard.saves;
+    let saves = cx.gateway.shard.saves();
     if saves.job().is_some() {
         return Err(node_error::SAVE_IN_PROGRESS);
     }
@@ -63,7 +63,7 @@ fn save(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome>
     Ok(Outcome::Async(Box::pin(async move {
         // Cannot fail: the sender lives as long as the node.
         let _ = finished.changed().await;
-        if gateway.shard.saves.stats(SaveKind::Save).failed {
+        if gateway.shard.saves().stats(SaveKind::Save).failed {
             return Err(node_error::SAVE_FAILED);
         }
         gateway.reply(&session, |reply| reply.simple("OK"));
@@ -77,7 +77,7 @@ fn bgsave(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
         2 if args[1].eq_ignore_ascii_case(b"schedule") => true,
         _ => return Err(error::SYNTAX),
     };
-    let saves = &cx.gateway.shard.saves;
+    let saves = cx.gateway.shard.saves();
     match saves.job().map(|job| job.kind) {
         None => {
             saves.begin(SaveKind::Save);
@@ -94,12 +94,12 @@ fn bgsave(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
 }
 
 fn lastsave(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    reply.integer((cx.gateway.shard.saves.last_save_ms() / 1000) as i64);
+    reply.integer((cx.gateway.shard.saves().last_save_ms() / 1000) as i64);
     Ok(Outcome::Done)
 }
 
 fn bgrewriteaof(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    let saves = &cx.gateway.shard.saves;
+    let saves = cx.gateway.shard.saves();
     match saves.job().map(|job| job.kind) {
         None => {
             saves.begin(SaveKind::Rewrite);

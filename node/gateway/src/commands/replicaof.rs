@@ -90,8 +90,8 @@ fn replicaof(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Res
             return Ok(Outcome::Done);
         }
         // A node that has not applied its log yet only appears to be empty.
-        if gateway.shard.loading.status(&gateway.shard).is_some()
-            || !gateway.is_leader_confirmed.get()
+        if gateway.shard.loading().status(&gateway.shard).is_some()
+            || !gateway.service.accepts_writes()
         {
             return Err(node_error::LOADING);
         }
@@ -106,8 +106,8 @@ fn replicaof(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Res
 
 /// Whether the node has no keys, no function libraries and no writes in flight.
 fn is_node_empty(gateway: &Gateway) -> bool {
-    let libraries = gateway.shard.engine.borrow_uncommitted().scripting_stats().libraries;
-    gateway.shard.key_count() == 0 && libraries == 0 && gateway.is_idle()
+    let libraries = gateway.shard.scripting_stats().libraries;
+    gateway.shard.key_count() == 0 && libraries == 0 && gateway.service.is_idle()
 }
 
 fn failover(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {

@@ -169,7 +169,7 @@ fn start_session(gateway: &Rc<Gateway>, stream: impl Socket + 'static, info: Con
     if gateway.protected_mode_denies(info.peer.ip()) {
         return reject(gateway, stream, node_error::PROTECTED);
     }
-    let now_ms = gateway.shard.unix_ms(Instant::now());
+    let now_ms = gateway.service.unix_ms(Instant::now());
     let id = gateway.sessions.next_id();
     let session = Session::new(id, Box::new(stream), info.peer, info.local, now_ms);
     session.descriptor.set(info.descriptor);
@@ -180,7 +180,7 @@ fn start_session(gateway: &Rc<Gateway>, stream: impl Socket + 'static, info: Con
         gateway.authenticate_by_certificate(&session, name);
     }
     gateway.sessions.insert(&session);
-    if !session.authenticated.get() {
+    if !session.is_authenticated() {
         let close_handle = CloseHandle::Session(Rc::downgrade(&session));
         session.auth_guard.replace(Some(match info.guard {
             Some(guard) => guard.transfer(&session),

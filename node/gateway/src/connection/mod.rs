@@ -21,6 +21,7 @@ use std::io;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 
+use quoris_shard_api::UnblockReason;
 use tokio::io::ReadBuf;
 use tokio::time::Instant;
 
@@ -32,10 +33,9 @@ pub use self::tls::{Tls, TlsError};
 pub(crate) use self::unauthenticated::{
     Unauthenticated, UnauthenticatedGuard, enforce_authentication_timeout,
 };
-use crate::blocking::UnblockReason;
 use crate::dispatch::process_input;
 use crate::gateway::{Gateway, READ_BUFFER_BYTES};
-use crate::session::{CloseState, ParkReason, Session};
+use crate::session::{CloseState, ConnectionState, Session};
 
 /// Limit on input buffered while a command waits to run or runs asynchronously.
 const READ_AHEAD_BYTES: usize = 1 << 20;
@@ -60,7 +60,7 @@ pub(crate) async fn serve(gateway: Rc<Gateway>, session: Rc<Session>) {
     gateway.pubsub.unsubscribe_all(&session);
     gateway.stop_tracking(&session);
     gateway.discard_transaction(&session);
-    gateway.leave_queues(&session);
+    gateway.service.cancel_blocking(session.id);
     gateway.remove_replica(&session);
     session.auth_guard.take();
     gateway.sessions.remove(session.id);
@@ -100,13 +100,13 @@ impl Connection<'_> {
                 session.mark_stalled();
                 return Poll::Pending;
             }
-            match session.park_reason() {
-                ParkReason::NotParked => {}
-                ParkReason::AsyncCommand => {
-                    ready!(self.poll_async_command(cx))?;
+            match session.state() {
+                ConnectionState::Ready => {}
+                ConnectionState::AsyncCommand { completes_after_eof } => {
+                    ready!(self.poll_async_command(cx, completes_after_eof))?;
                     continue;
                 }
-                ParkReason::Blocked => {
+                ConnectionState::Blocked { .. } => {
                     // The wait has no time limit, so a disconnect must be seen behind any backlog.
                     let input_bytes_max = self.gateway.query_bytes_max();
                     if self.poll_eof(cx, input_bytes_max)?.is_pending() {
@@ -116,26 +116,26 @@ impl Connection<'_> {
                         self.gateway.close_on_query_buffer_limit(session);
                         return Poll::Ready(Ok(()));
                     }
-                    self.gateway.unblock_client(session, UnblockReason::Disconnected);
-                    if session.park_reason() == ParkReason::Blocked {
+                    self.gateway.service.unblock(session.id, UnblockReason::Disconnected);
+                    if matches!(session.state(), ConnectionState::Blocked { .. }) {
                         // The command is in a batch, and may still get a reply.
                         return Poll::Pending;
                     }
                     continue;
                 }
-                ParkReason::Batch if session.block_state.borrow().is_first_attempt() => {
+                ConnectionState::FirstAttempt => {
                     // If the attempt finds nothing, the next entry could serve the client before
                     // this task runs again.
                     ready!(self.poll_eof(cx, READ_AHEAD_BYTES))?;
-                    self.gateway.unblock_client(session, UnblockReason::Disconnected);
+                    self.gateway.service.unblock(session.id, UnblockReason::Disconnected);
                     return Poll::Pending;
                 }
-                reason @ (ParkReason::Leader
-                | ParkReason::Paused
-                | ParkReason::Script
-                | ParkReason::InFlight) => {
+                reason @ (ConnectionState::Leader
+                | ConnectionState::Paused
+                | ConnectionState::Script
+                | ConnectionState::InFlight) => {
                     // A write backlog must keep throttling the clients that caused it.
-                    let is_throttled = reason == ParkReason::InFlight;
+                    let is_throttled = reason == ConnectionState::InFlight;
                     let bytes_max = if is_throttled { THROTTLED_BYTES } else { READ_AHEAD_BYTES };
                     ready!(self.poll_eof(cx, bytes_max))?;
                     session.has_input_ended.set(true);
@@ -152,7 +152,7 @@ impl Connection<'_> {
             }
             if session.has_pending_commands.get() {
                 self.run_input();
-                if session.park_reason() == ParkReason::NotParked && !session.dirty.get() {
+                if session.state() == ConnectionState::Ready && !session.dirty.get() {
                     continue;
                 }
                 session.mark_stalled();
@@ -165,7 +165,7 @@ impl Connection<'_> {
             if session.close_state() != CloseState::Open || self.is_reading_while_parked() {
                 continue;
             }
-            let is_waiting = session.park_reason() != ParkReason::NotParked || session.dirty.get();
+            let is_waiting = session.state() != ConnectionState::Ready || session.dirty.get();
             if filled_buffer || session.has_pending_commands.get() {
                 if is_waiting {
                     session.mark_stalled();
@@ -184,14 +184,14 @@ impl Connection<'_> {
     /// a disconnect must be detected.
     #[inline]
     fn is_reading_while_parked(&self) -> bool {
-        match self.session.park_reason() {
-            ParkReason::NotParked
-            | ParkReason::Lease
-            | ParkReason::Expiry
-            | ParkReason::Speculation => false,
-            ParkReason::Batch => self.session.block_state.borrow().is_first_attempt(),
-            _ => true,
-        }
+        !matches!(
+            self.session.state(),
+            ConnectionState::Ready
+                | ConnectionState::Batch
+                | ConnectionState::Lease
+                | ConnectionState::Expiry
+                | ConnectionState::Speculation
+        )
     }
 
     /// Reads once and executes the input. Returns `true` if the read filled the buffer, so more may
@@ -228,7 +228,7 @@ impl Connection<'_> {
             return Poll::Ready(Ok(false));
         };
         self.record_input(count);
-        self.gateway.shard.note_allocation(count);
+        self.gateway.service.note_allocation(count);
         let limit = self.gateway.query_bytes_max();
         if self.session.input_bytes() > limit {
             self.gateway.close_on_query_buffer_limit(self.session);
@@ -280,7 +280,11 @@ impl Connection<'_> {
     }
 
     /// Polls the asynchronous command, and detects a disconnect in the meantime.
-    fn poll_async_command(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    fn poll_async_command(
+        &self,
+        cx: &mut Context<'_>,
+        completes_after_eof: bool,
+    ) -> Poll<io::Result<()>> {
         let session = self.session;
         let mut async_command = session.async_command.borrow_mut();
         let future = async_command
@@ -289,8 +293,7 @@ impl Connection<'_> {
         if let Poll::Ready(result) = future.as_mut().poll(cx) {
             *async_command = None;
             drop(async_command);
-            session.completes_after_eof.set(false);
-            session.park_reason.set(ParkReason::NotParked);
+            session.state.set(ConnectionState::Ready);
             session.has_pending_commands.set(session.input_bytes() > 0);
             if let Err(error) = result {
                 self.gateway.count_error(&error);
@@ -303,7 +306,7 @@ impl Connection<'_> {
         }
         while session.input_bytes() < READ_AHEAD_BYTES {
             let Received::Bytes(count) = ready!(self.poll_append(cx))? else {
-                if session.completes_after_eof.get() && session.replica_link.borrow().is_none() {
+                if completes_after_eof && session.replica_link.borrow().is_none() {
                     session.has_input_ended.set(true);
                     return Poll::Pending;
                 }
@@ -325,7 +328,7 @@ impl Connection<'_> {
                 return Poll::Ready(Ok(()));
             };
             self.record_input(count);
-            self.gateway.shard.note_allocation(count);
+            self.gateway.service.note_allocation(count);
         }
         Poll::Pending
     }
@@ -339,7 +342,7 @@ impl Connection<'_> {
         // Leadership was confirmed only for the input that had arrived before.
         session.read_index_confirmed.set(false);
         let now = Instant::now();
-        session.last_active_ms.set(self.gateway.shard.unix_ms(now));
+        session.last_active_ms.set(self.gateway.service.unix_ms(now));
         now
     }
 }

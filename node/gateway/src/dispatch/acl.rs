@@ -6,7 +6,7 @@ use quoris_engine::spec::Flags;
 use super::run::{Runner, StepResult};
 use crate::node_error;
 use crate::registry::{CommandEntry, MultiRole};
-use crate::session::ParkReason;
+use crate::session::ConnectionState;
 use crate::users::Context;
 
 impl Runner<'_> {
@@ -19,7 +19,7 @@ impl Runner<'_> {
         output: &mut Vec<u8>,
     ) -> Option<StepResult> {
         let session = self.session;
-        if !session.authenticated.get() {
+        if !session.is_authenticated() {
             let needs_no_auth =
                 entry.has(Flags::NO_AUTH) || self.gateway.is_authenticated_claim(entry, args);
             return (!needs_no_auth).then(|| self.reject(entry, &node_error::NO_AUTH, output));
@@ -35,7 +35,7 @@ impl Runner<'_> {
         };
         if self.has_joined_batch && !is_in_multi {
             // Wait for the batch, so that the denial is sent in order and logged only once.
-            return Some(StepResult::ParkAndRetry(ParkReason::Batch));
+            return Some(StepResult::ParkAndRetry(ConnectionState::Batch));
         }
         let context = if is_in_multi { Context::Multi } else { Context::TopLevel };
         self.gateway.log_denied_command(session, entry, args, &denial, context);

@@ -1,8 +1,9 @@
 //! Parses commands in chunks, so that the memory of their keys can be prefetched while the first
 //! one runs.
 
-use quoris_engine::{Args, Engine, PREFETCH_BATCH, PrefetchTarget, PreparedKey};
+use quoris_engine::{Args, PREFETCH_BATCH, PrefetchTarget, PreparedKey};
 use quoris_resp::{Limits, Parsed, ProtocolError, Span};
+use quoris_shard_api::Reads;
 
 use crate::registry::{Registry, RenamedCommands, ResolvedName};
 use crate::session::Input;
@@ -126,15 +127,21 @@ impl Chunk {
 
     /// Computes the slot and hash of each command's first key, and prefetches memory for reads.
     /// Writes are prefetched when they are applied.
-    pub(super) fn prepare(&mut self, engine: &Engine, registry: &Registry, input: &[u8], db: u16) {
-        let is_pipeline = self.len > 1;
+    pub(super) fn prepare(
+        &mut self,
+        shard: &dyn Reads,
+        registry: &Registry,
+        input: &[u8],
+        db: u16,
+    ) {
+        let (is_pipeline, hasher) = (self.len > 1, shard.key_hasher());
         let (mut upcoming, mut reads) = ([None; PREFETCH_BATCH], 0);
         for parsed_command in &mut self.commands[..self.len] {
             let Some(command_index) = parsed_command.command_index else { continue };
             let entry = registry.entry(command_index);
             let Some(key_index) = entry.keys.first() else { continue };
             let Some(key) = parsed_command.args(input).try_get(key_index) else { continue };
-            parsed_command.prepared = Some(engine.prepare_key(key_index, key));
+            parsed_command.prepared = Some(PreparedKey::new(&hasher, key_index, key));
             if is_pipeline && !entry.command.is_write() {
                 let group = entry.command.spec.group;
                 upcoming[reads] = PrefetchTarget::new(db, group, &parsed_command.args(input));
@@ -142,7 +149,7 @@ impl Chunk {
             }
         }
         if reads > 0 {
-            engine.prefetch(&upcoming[..reads]);
+            shard.prefetch(&upcoming[..reads]);
         }
     }
 }

@@ -4,17 +4,15 @@
 //! clock would not be linearizable: an entry that is still replicating, or the next leader with a
 //! slower clock, could extend the key's lifetime afterwards. An expiry is *pending* when the clock
 //! has passed it but the last applied timestamp has not. If a read could observe one, the
-//! connection waits ([`ParkReason::Expiry`]) until an entry with the current time has been applied.
+//! connection waits ([`ConnectionState::Expiry`]) until an entry with the current time has been applied.
 //! Followers never wait: they see an expiry when it reaches them through the log.
 
-use quoris_engine::commands::sort_pattern_acl_error;
-use quoris_engine::spec::Group;
-use quoris_engine::{Args, Engine};
+use quoris_engine::Args;
+use quoris_shard_api::Transaction;
 
 use super::run::{RouteDecision, Runner};
-use crate::registry::{CommandEntry, Keys};
-use crate::session::ParkReason;
-use crate::transactions::Transaction;
+use crate::registry::CommandEntry;
+use crate::session::ConnectionState;
 
 impl Runner<'_> {
     /// Decides whether a read that may otherwise run here must wait for an expiry.
@@ -22,7 +20,7 @@ impl Runner<'_> {
     pub(super) fn check_expiry(&mut self, entry: &CommandEntry, args: &Args<'_>) -> RouteDecision {
         let needs_check = self.leader_state().has_pending_expiry || entry.read_variant.is_some();
         if needs_check && self.sees_pending_expiry(entry, args, self.session.db.get()) {
-            return self.wait(ParkReason::Expiry);
+            return self.wait(ConnectionState::Expiry);
         }
         RouteDecision::Execute
     }
@@ -33,7 +31,7 @@ impl Runner<'_> {
             let entry = self.gateway.registry.entry(request.command_index);
             entry.handler.is_none() && self.sees_pending_expiry(entry, &request.args, request.db)
         });
-        if must_wait { self.wait(ParkReason::Expiry) } else { RouteDecision::Execute }
+        if must_wait { self.wait(ConnectionState::Expiry) } else { RouteDecision::Execute }
     }
 
     /// Whether this node decides when keys expire.
@@ -46,37 +44,6 @@ impl Runner<'_> {
         !self.has_joined_batch
             && !self.session.time_committed.get()
             && self.decides_expiry()
-            && may_observe_expiry(
-                &self.gateway.shard.engine.borrow_uncommitted(),
-                entry,
-                args,
-                db,
-                self.now_ms,
-            )
-    }
-}
-
-/// Whether the command's reply might change if an entry stamped `now_ms` were applied first.
-fn may_observe_expiry(
-    engine: &Engine,
-    entry: &CommandEntry,
-    args: &Args<'_>,
-    db: u16,
-    now_ms: u64,
-) -> bool {
-    let is_pending = |index: usize| engine.key_has_pending_expiry(db, args.get(index), now_ms);
-    match entry.keys {
-        // A script can read undeclared keys of any database.
-        _ if entry.read_variant.is_some() => {
-            (0..engine.keyspace().database_count()).any(|db| engine.has_pending_expiry(db, now_ms))
-        }
-        // DBSIZE counts expired keys until they are removed.
-        Keys::None if entry.command.spec.group == Group::Server => false,
-        Keys::None => engine.has_pending_expiry(db, now_ms),
-        _ if sort_pattern_acl_error(entry.command, args).is_some() => {
-            engine.has_pending_expiry(db, now_ms)
-        }
-        Keys::One(index) => is_pending(index.into()),
-        Keys::Several(_) => entry.any_key(args, is_pending),
+            && self.gateway.service.may_observe_expiry(entry, args, db, self.state.now_ms)
     }
 }

@@ -40,7 +40,7 @@ use self::run::{Runner, StepResult};
 use crate::gateway::Gateway;
 use crate::observe::ExecutedCommand;
 use crate::observe::slots::ResourceUsage;
-use crate::session::{ParkReason, ReplyMode, Session};
+use crate::session::{ConnectionState, ReplyMode, Session};
 
 /// A pipeline pauses after producing this many bytes of output, until they are sent.
 pub(crate) const OUTPUT_PAUSE_BYTES: usize = 1 << 20;
@@ -73,21 +73,25 @@ pub(crate) fn process_input(
     session.running_bytes.set(0);
     let has_output = !output.is_empty();
     gateway.restore_output(session, output);
-    let park_reason = if has_batch { ParkReason::Batch } else { park_reason };
-    if park_reason != ParkReason::Speculation {
+    let park_reason = if has_batch && park_reason != ConnectionState::FirstAttempt {
+        ConnectionState::Batch
+    } else {
+        park_reason
+    };
+    if park_reason != ConnectionState::Speculation {
         session.time_committed.set(false);
     }
     if !matches!(
         park_reason,
-        ParkReason::Lease
-            | ParkReason::Expiry
-            | ParkReason::Leader
-            | ParkReason::InFlight
-            | ParkReason::Speculation
+        ConnectionState::Lease
+            | ConnectionState::Expiry
+            | ConnectionState::Leader
+            | ConnectionState::InFlight
+            | ConnectionState::Speculation
     ) {
         session.leaderless_since.set(None);
     }
-    if park_reason != ParkReason::NotParked {
+    if park_reason != ConnectionState::Ready {
         gateway.park(session, park_reason);
     }
     // Output that precedes a batch is sent together with the batch's replies.
@@ -103,23 +107,18 @@ fn dispatch_commands(
     input: &[u8],
     runner: &mut Runner<'_>,
     output: &mut Vec<u8>,
-) -> (Progress, ParkReason) {
+) -> (Progress, ConnectionState) {
     let mut chunk = gateway.chunk.borrow_mut();
-    let (mut offset, arguments_max) = (0, gateway.shard.request_arguments_max());
+    let (mut offset, arguments_max) = (0, gateway.service.request_arguments_max());
     loop {
         // Before a client has authenticated, every command can change what is allowed next.
-        let authenticated = session.authenticated.get();
+        let authenticated = session.is_authenticated();
         let commands_max = if authenticated { PREFETCH_BATCH } else { 1 };
         let limits = quoris_resp::Limits { authenticated, arguments_max, ..gateway.limits.get() };
         let state = &mut *session.input.borrow_mut();
         let parse_stop =
             chunk.parse(state, &limits, &gateway.registry, (input, offset), commands_max);
-        chunk.prepare(
-            &gateway.shard.engine.borrow_uncommitted(),
-            &gateway.registry,
-            input,
-            session.db.get(),
-        );
+        chunk.prepare(&*gateway.service, &gateway.registry, input, session.db.get());
         for parsed in chunk.parsed() {
             let reply_start = output.len();
             let step = runner.run_command(parsed, input, output);
@@ -134,11 +133,11 @@ fn dispatch_commands(
             }
             match step {
                 StepResult::Next if output.len() > OUTPUT_PAUSE_BYTES => {
-                    gateway.shard.note_allocation(output.len());
+                    gateway.service.note_allocation(output.len());
                     state.parser = RequestParser::default();
                     return (
                         Progress { consumed: parsed.end, needs_input: false },
-                        ParkReason::NotParked,
+                        ConnectionState::Ready,
                     );
                 }
                 StepResult::Next => {}
@@ -154,7 +153,7 @@ fn dispatch_commands(
                     session.close_after_reply();
                     return (
                         Progress { consumed: input.len(), needs_input: true },
-                        ParkReason::NotParked,
+                        ConnectionState::Ready,
                     );
                 }
             }
@@ -162,11 +161,11 @@ fn dispatch_commands(
         offset = chunk.end;
         match parse_stop {
             ParseStop::Incomplete => {
-                return (Progress { consumed: offset, needs_input: true }, ParkReason::NotParked);
+                return (Progress { consumed: offset, needs_input: true }, ConnectionState::Ready);
             }
             ParseStop::Invalid(_) if runner.has_joined_batch() => {
                 state.parser = RequestParser::default();
-                return (Progress { consumed: offset, needs_input: false }, ParkReason::Batch);
+                return (Progress { consumed: offset, needs_input: false }, ConnectionState::Batch);
             }
             ParseStop::Invalid(error) => {
                 let text = format!("ERR {error}");
@@ -175,11 +174,11 @@ fn dispatch_commands(
                 session.close_after_reply();
                 return (
                     Progress { consumed: input.len(), needs_input: true },
-                    ParkReason::NotParked,
+                    ConnectionState::Ready,
                 );
             }
             ParseStop::More if !authenticated && output.len() > UNAUTHENTICATED_OUTPUT_PAUSE => {
-                return (Progress { consumed: offset, needs_input: false }, ParkReason::NotParked);
+                return (Progress { consumed: offset, needs_input: false }, ConnectionState::Ready);
             }
             ParseStop::More => {}
         }

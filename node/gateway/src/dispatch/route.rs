@@ -4,12 +4,12 @@ use quoris_cluster::Route;
 use quoris_engine::commands::check_sort_pattern_slots;
 use quoris_engine::spec::Flags;
 use quoris_engine::{Args, CommandError, Slot, version};
+use quoris_shard_api::{CommandInfo, Keys, LeaderState, ReplicaState, Transaction};
 
-use super::run::{LeaderState, RouteDecision, Runner};
+use super::run::{RouteDecision, Runner};
 use crate::node_error;
-use crate::registry::{CommandEntry, Keys};
-use crate::session::ParkReason;
-use crate::transactions::Transaction;
+use crate::registry::CommandEntry;
+use crate::session::ConnectionState;
 
 impl Runner<'_> {
     /// Routes an engine command. `first_slot` is the slot of its first key, if known.
@@ -42,9 +42,9 @@ impl Runner<'_> {
             RouteDecision::Execute
                 if !writes
                     && self.is_speculative()
-                    && self.may_observe_speculation(entry, args) =>
+                    && self.gateway.service.may_observe_speculation(entry, args) =>
             {
-                self.wait(ParkReason::Speculation)
+                self.wait(ConnectionState::Speculation)
             }
             RouteDecision::Execute if !writes => self.check_expiry(entry, args),
             decision => decision,
@@ -64,7 +64,7 @@ impl Runner<'_> {
         let decision = self.check_engine_version(decision, entry);
         // Queuing any command takes memory.
         match decision {
-            RouteDecision::Execute if self.gateway.shard.is_out_of_memory() => {
+            RouteDecision::Execute if self.gateway.service.is_out_of_memory() => {
                 self.wait_for_eviction_or_reject()
             }
             decision => decision,
@@ -78,7 +78,7 @@ impl Runner<'_> {
         match decision {
             RouteDecision::Execute
                 if entry.min_engine_version > 0
-                    && self.gateway.shard.engine_version() < entry.min_engine_version =>
+                    && self.gateway.service.engine_version() < entry.min_engine_version =>
             {
                 RouteDecision::Reject(version::UPGRADE_PENDING)
             }
@@ -96,7 +96,7 @@ impl Runner<'_> {
     ) -> RouteDecision {
         let is_denyoom = writes && entry.has(Flags::DENYOOM);
         match decision {
-            RouteDecision::Execute if is_denyoom && self.gateway.shard.is_out_of_memory() => {
+            RouteDecision::Execute if is_denyoom && self.gateway.service.is_out_of_memory() => {
                 self.wait_for_eviction_or_reject()
             }
             decision => decision,
@@ -130,7 +130,7 @@ impl Runner<'_> {
             {
                 return RouteDecision::Execute;
             }
-            return self.wait(ParkReason::Lease);
+            return self.wait(ConnectionState::Lease);
         }
         self.route_slow_path(entry, args, first_slot, writes, leader_state)
     }
@@ -160,13 +160,18 @@ impl Runner<'_> {
         needs_lease: bool,
         leader_state: LeaderState,
     ) -> RouteDecision {
-        let shard = &self.gateway.shard;
+        let shard = &self.gateway.service;
         if self.session.restores_slots.get() && leader_state.is_leader && shard.is_restoring(slot) {
             return RouteDecision::Execute;
         }
         // A learner has only part of the data.
-        let has_full_data = shard.has_valid_state() && shard.group().is_voter();
-        let may_read = self.session.readonly.get() && has_full_data;
+        let has_full_data = || {
+            matches!(
+                shard.replica_state(),
+                ReplicaState { has_valid_state: true, is_voter: true, .. }
+            )
+        };
+        let may_read = self.session.readonly.get() && has_full_data();
         let readonly = may_read && !writes;
         let route = self.gateway.routes().route_slot(
             slot,
@@ -174,8 +179,8 @@ impl Runner<'_> {
             readonly,
             self.session.is_encrypted.get(),
         );
-        if self.gateway.shard.must_hold(slot, leader_state.is_leader, &route) {
-            return self.wait(ParkReason::Leader);
+        if shard.must_hold(slot, leader_state.is_leader, route == Route::Local) {
+            return self.wait(ConnectionState::Leader);
         }
         match route {
             Route::Local if !leader_state.is_leader => RouteDecision::Execute,
@@ -183,11 +188,11 @@ impl Runner<'_> {
             Route::Local if self.has_joined_batch() || self.session.read_index_confirmed.get() => {
                 RouteDecision::Execute
             }
-            Route::Local => self.wait(ParkReason::Lease),
+            Route::Local => self.wait(ConnectionState::Lease),
             Route::Moved { host, port } => {
                 RouteDecision::Reject(node_error::moved(slot, &host, port))
             }
-            Route::LeaderUnknown => self.wait(ParkReason::Leader),
+            Route::LeaderUnknown => self.wait(ConnectionState::Leader),
             Route::Down(reason) => RouteDecision::Reject(CommandError::text(reason)),
         }
     }
@@ -196,7 +201,8 @@ impl Runner<'_> {
     /// node. They wait while there is no leader, which includes a starting node that has not
     /// applied its log yet.
     fn route_keyless(&mut self, writes: bool, leader_state: LeaderState) -> RouteDecision {
-        if self.gateway.shard.verifier.has_diverged() {
+        let replica = self.gateway.service.replica_state();
+        if replica.has_diverged {
             return RouteDecision::Reject(node_error::DIVERGED);
         }
         if let Err(error) = self.gateway.check_membership() {
@@ -205,22 +211,21 @@ impl Runner<'_> {
         if leader_state.is_leader {
             return RouteDecision::Execute;
         }
-        if self.gateway.shard.is_installing_snapshot() {
+        if replica.is_installing_snapshot {
             return RouteDecision::Reject(node_error::LOADING);
         }
-        let group = self.gateway.shard.group();
-        if group.is_leader() {
+        if replica.is_elected {
             // Leadership is not confirmed yet, or is being transferred.
-            return self.wait(ParkReason::Leader);
+            return self.wait(ConnectionState::Leader);
         }
-        match (group.leader().is_some(), writes) {
-            (true, false) if !group.is_voter() => RouteDecision::Reject(node_error::LOADING),
+        match (replica.knows_leader, writes) {
+            (true, false) if !replica.is_voter => RouteDecision::Reject(node_error::LOADING),
             (true, false) => RouteDecision::Execute,
             (true, true) => RouteDecision::Reject(node_error::READ_ONLY),
-            (false, false) if self.session.readonly.get() && !group.is_recovering() => {
+            (false, false) if self.session.readonly.get() && !replica.is_recovering => {
                 RouteDecision::Execute
             }
-            (false, _) => self.wait(ParkReason::Leader),
+            (false, _) => self.wait(ConnectionState::Leader),
         }
     }
 
@@ -247,7 +252,7 @@ impl Runner<'_> {
             Route::Moved { host, port } => {
                 RouteDecision::Reject(node_error::moved(slot, &host, port))
             }
-            Route::LeaderUnknown => self.wait(ParkReason::Leader),
+            Route::LeaderUnknown => self.wait(ConnectionState::Leader),
             Route::Down(reason) => RouteDecision::Reject(CommandError::text(reason)),
         }
     }
@@ -277,7 +282,7 @@ impl Runner<'_> {
                 && !self.has_joined_batch()
                 && !self.session.read_index_confirmed.get() =>
             {
-                self.wait(ParkReason::Lease)
+                self.wait(ConnectionState::Lease)
             }
             None => self.route_keyless(writes, leader_state),
         }
@@ -285,9 +290,9 @@ impl Runner<'_> {
 
     /// Parks the command, or rejects it with `CLUSTERDOWN` if it has waited too long.
     #[cold]
-    pub(super) fn wait(&mut self, park_reason: ParkReason) -> RouteDecision {
+    pub(super) fn wait(&mut self, park_reason: ConnectionState) -> RouteDecision {
         if self.has_joined_batch() {
-            return RouteDecision::Wait(ParkReason::Batch);
+            return RouteDecision::Wait(ConnectionState::Batch);
         }
         if self.wait_timed_out() {
             return RouteDecision::Reject(node_error::CLUSTER_DOWN);
@@ -311,7 +316,7 @@ impl Runner<'_> {
 
 /// Returns the common slot of a command's keys, or `None` if it has no keys.
 pub(crate) fn common_slot(
-    entry: &CommandEntry,
+    entry: &CommandInfo,
     args: &Args<'_>,
     first_slot: Option<Slot>,
     is_single_shard: bool,

@@ -11,32 +11,30 @@ use quoris_engine::scripting::ReadOnlyReason;
 use quoris_engine::spec::{Flags, Group};
 use quoris_engine::{Args, Command, CommandError, Run, error};
 use quoris_resp::{Writer, encode_command};
+use quoris_shard_api::{
+    Call, ItemKind, Keys, LeaderState, NoRoom, ReadOnlyVariant, Request, ServiceState,
+    is_null_reply, parse_spans,
+};
 use tokio::time::Instant;
 
-use super::admission::LARGE_REQUEST_BYTES;
 use super::apply_reply_mode;
 use super::chunk::ParsedCommand;
 use super::route::common_slot;
-use crate::batch::{Batch, Request, parse_spans};
-use crate::blocking::{Waiter, is_null_reply, may_block};
 use crate::command_timer::CommandTimer;
-use crate::commands;
-use crate::flush;
 use crate::gateway::Gateway;
-use crate::node_error;
 use crate::observe::ExecutedCommand;
-use crate::registry::{CommandEntry, Keys, MultiRole, NodeCx, Outcome};
-use crate::scripts::{ReadOnlyVariant, ScriptCall};
-use crate::session::{ParkReason, Session};
+use crate::registry::{CommandEntry, MultiRole, NodeCx, Outcome};
+use crate::session::{ConnectionState, Session};
+use crate::{commands, node_error};
 
 /// How the pipeline continues after a command.
 pub(super) enum StepResult {
     /// The command was consumed; continue with the next one.
     Next,
     /// The command did not run. Park the connection and retry the command later.
-    ParkAndRetry(ParkReason),
+    ParkAndRetry(ConnectionState),
     /// The command was consumed. Park the connection before the next one.
-    ParkAfter(ParkReason),
+    ParkAfter(ConnectionState),
     /// Close the connection after the reply.
     Close,
 }
@@ -45,17 +43,7 @@ pub(super) enum StepResult {
 pub(super) enum RouteDecision {
     Execute,
     Reject(CommandError),
-    Wait(ParkReason),
-}
-
-/// A snapshot of this node's leadership, cached while a connection's input is processed.
-#[derive(Clone, Copy)]
-pub(super) struct LeaderState {
-    pub(super) is_leader: bool,
-    /// The leader lease is valid, so reads are linearizable.
-    pub(super) has_lease: bool,
-    /// Something in the selected database may be due to expire.
-    pub(super) has_pending_expiry: bool,
+    Wait(ConnectionState),
 }
 
 /// Runs the commands that a connection has received by `now`.
@@ -63,7 +51,8 @@ pub(super) struct Runner<'a> {
     pub(super) gateway: &'a Rc<Gateway>,
     pub(super) session: &'a Rc<Session>,
     pub(super) now: Instant,
-    pub(super) now_ms: u64,
+    /// The state of the shard at `now`.
+    pub(super) state: ServiceState,
     leader_state: Option<LeaderState>,
     /// A write of this pipeline is in the open batch.
     pub(super) has_joined_batch: bool,
@@ -79,7 +68,7 @@ impl<'a> Runner<'a> {
             gateway,
             session,
             now,
-            now_ms: gateway.shard.time_ms_at(now),
+            state: gateway.service.state(now),
             leader_state: None,
             has_joined_batch: false,
             timer: CommandTimer::new(gateway, now),
@@ -121,7 +110,7 @@ impl<'a> Runner<'a> {
             return self.reject_unknown(&args, output);
         };
         let entry = self.gateway.registry.entry(command_index);
-        if !self.session.acl_unrestricted.get()
+        if !self.session.is_unrestricted()
             && let Some(step) = self.check_acl(entry, &args, output)
         {
             return step;
@@ -131,10 +120,10 @@ impl<'a> Runner<'a> {
         {
             return self.reject(entry, &error, output);
         }
-        if self.gateway.shard.loading.rejects_commands() && needs_data(self.gateway, entry) {
+        if self.state.is_loading && needs_data(self.gateway, entry) {
             return self.reject(entry, &node_error::LOADING, output);
         }
-        if self.gateway.scripts.is_running()
+        if self.state.is_running_script
             && !entry.has(Flags::ALLOW_BUSY)
             && let Some(step) = self.dispatch_during_script(parsed, entry, args, output)
         {
@@ -164,11 +153,11 @@ impl<'a> Runner<'a> {
             RouteDecision::Wait(park_reason) => return StepResult::ParkAndRetry(park_reason),
         }
         if self.gateway.is_paused(writes, entry.pauses_as_write && variant.is_none()) {
-            return StepResult::ParkAndRetry(ParkReason::Paused);
+            return StepResult::ParkAndRetry(ConnectionState::Paused);
         }
         if self.has_joined_batch && variant.is_some() {
             // The script needs no entry, so it runs after the batch.
-            return StepResult::ParkAndRetry(ParkReason::Batch);
+            return StepResult::ParkAndRetry(ConnectionState::Batch);
         }
         if (writes || self.has_joined_batch)
             && let Some(reason) = self.prepare_to_join_batch()
@@ -178,14 +167,24 @@ impl<'a> Runner<'a> {
         if entry.has(Flags::BLOCKING) && writes && self.session.has_input_ended.get() {
             // It could remove an element that was pushed after its client had left.
             return if self.has_joined_batch {
-                StepResult::ParkAndRetry(ParkReason::Batch)
+                StepResult::ParkAndRetry(ConnectionState::Batch)
             } else {
                 StepResult::Close
             };
         }
+        let db = self.session.db.get();
+        let request = || Request {
+            args,
+            encoded: parsed.encoded(input),
+            command_index,
+            db,
+            prepared: parsed.prepared,
+        };
         let request_bytes = parsed.end - parsed.start;
-        if writes && (entry.needs_budget || request_bytes > LARGE_REQUEST_BYTES) {
-            match self.admit_command(entry, &args, request_bytes) {
+        if writes && entry.needs_admission(request_bytes) {
+            match self.admit(|is_overdue| {
+                self.gateway.service.admit(&request(), request_bytes, is_overdue)
+            }) {
                 RouteDecision::Execute => {}
                 RouteDecision::Reject(error) => return self.reject(entry, &error, output),
                 RouteDecision::Wait(park_reason) => return StepResult::ParkAndRetry(park_reason),
@@ -199,14 +198,7 @@ impl<'a> Runner<'a> {
         if !writes && !self.has_joined_batch {
             return self.execute_read(entry, args, output);
         }
-        let request = Request {
-            args,
-            encoded: parsed.encoded(input),
-            command_index,
-            db: self.session.db.get(),
-            prepared: parsed.prepared,
-        };
-        self.add_to_batch(entry, &request, writes)
+        self.add_to_batch(entry, &request(), writes)
     }
 
     /// Adds a command to the open batch.
@@ -218,19 +210,10 @@ impl<'a> Runner<'a> {
         request: &Request<'_>,
         writes: bool,
     ) -> StepResult {
-        let mut open_batch = self.gateway.open_batch.borrow_mut();
-        open_batch.has_scripts |= entry.uses_interpreter;
-        let push = if writes { Batch::push_write } else { Batch::push_read };
-        let first_item = open_batch.items.len();
-        push(&mut open_batch, self.session, request);
-        drop(open_batch);
+        self.gateway.service.submit(self.session, request, writes);
         self.has_joined_batch = true;
-        if writes {
-            self.gateway.enqueue_wakeups(first_item);
-        }
-        if may_block(entry, &request.args) {
-            self.gateway.mark_first_attempt(self.session);
-            return StepResult::ParkAfter(ParkReason::Batch);
+        if entry.may_block(&request.args) {
+            return StepResult::ParkAfter(ConnectionState::FirstAttempt);
         }
         StepResult::Next
     }
@@ -245,42 +228,31 @@ impl<'a> Runner<'a> {
         args: &Args<'_>,
     ) -> Option<ReadOnlyVariant> {
         let command = entry.read_variant?;
-        let is_declared = !entry.command.is_write()
-            || self
-                .gateway
-                .shard
-                .engine
-                .borrow_uncommitted()
-                .is_read_only_script(entry.command, args);
+        let is_declared =
+            !entry.command.is_write() || self.gateway.service.is_read_only_script(entry, args);
         if is_declared {
             return Some(ReadOnlyVariant { command, reason: ReadOnlyReason::Declared });
         }
-        let is_follower = self.gateway.shard.try_group().is_some_and(|group| !group.is_leader());
-        (is_follower && self.may_run_on_follower(entry, args) || self.gateway.upstream.is_replica())
+        (self.may_run_on_follower(entry, args) || self.gateway.upstream.is_replica())
             .then_some(ReadOnlyVariant { command, reason: ReadOnlyReason::NotLeader })
     }
 
-    /// Whether a follower runs this script itself: a leader is known, and the script has no keys or
+    /// Whether this node runs the script as a follower: another leader is known, and the script has no keys or
     /// the connection is `READONLY`.
-    #[cold]
     fn may_run_on_follower(&self, entry: &CommandEntry, args: &Args<'_>) -> bool {
         let has_keys = || !matches!(common_slot(entry, args, None, true), Ok(None));
-        self.gateway.shard.group().leader().is_some()
-            && (self.session.readonly.get() || !has_keys())
+        let replica = self.gateway.service.replica_state();
+        !replica.is_elected && replica.knows_leader && (self.session.readonly.get() || !has_keys())
     }
 
     /// Proposes the open batch if it is full. Returns why the connection must wait before its next
     /// command can join, if it must.
     #[inline]
-    pub(super) fn prepare_to_join_batch(&self) -> Option<ParkReason> {
-        let is_full = self.gateway.open_batch.borrow().is_full();
-        if self.has_joined_batch {
-            return is_full.then_some(ParkReason::Batch);
-        }
-        if is_full {
-            flush::propose_batch(self.gateway);
-        }
-        self.gateway.has_write_backlog().then_some(ParkReason::InFlight)
+    pub(super) fn prepare_to_join_batch(&self) -> Option<ConnectionState> {
+        self.gateway.service.make_room(self.has_joined_batch).err().map(|reason| match reason {
+            NoRoom::BatchFull => ConnectionState::Batch,
+            NoRoom::Backlog => ConnectionState::InFlight,
+        })
     }
 
     /// Discards the cached [`LeaderState`] after a command that may have changed it.
@@ -289,21 +261,9 @@ impl<'a> Runner<'a> {
     }
 
     pub(super) fn leader_state(&mut self) -> LeaderState {
-        let Runner { gateway, session, now, now_ms, .. } = *self;
+        let Runner { gateway, session, now, state, .. } = *self;
         *self.leader_state.get_or_insert_with(|| {
-            let group =
-                gateway.shard.try_group().expect("the group starts before the first client");
-            let is_leader = gateway.accepts_writes(&group) && gateway.shard.can_serve();
-            let has_pending_expiry = gateway
-                .shard
-                .engine
-                .borrow_uncommitted()
-                .has_pending_expiry(session.db.get(), now_ms);
-            LeaderState {
-                is_leader,
-                has_lease: is_leader && group.can_read(now),
-                has_pending_expiry,
-            }
+            gateway.service.leader_state(now, state.now_ms, session.db.get())
         })
     }
 
@@ -320,7 +280,7 @@ impl<'a> Runner<'a> {
         let duration = self.timed_read(db, entry, args, output);
         if entry.has(Flags::BLOCKING)
             && is_null_reply(&output[reply_start..])
-            && may_block(entry, &args)
+            && entry.may_block(&args)
         {
             output.truncate(reply_start);
             return self.block_on_streams(entry, args);
@@ -341,11 +301,9 @@ impl<'a> Runner<'a> {
         // The slow log check happens when the client is served.
         let (session, db) = (self.session, self.session.db.get());
         self.gateway.after_command(&ExecutedCommand { session, entry, args, db, duration: None });
-        let engine = self.gateway.shard.engine.borrow_uncommitted();
-        let expiry_ms = self.gateway.expiry_ms(self.now_ms);
-        let waiter = Waiter::new(entry, &args, db, (&engine, self.now, expiry_ms));
-        self.gateway.block_client(self.session, waiter, None);
-        StepResult::ParkAfter(ParkReason::Blocked)
+        let call = Call { client: session, command: entry, kind: ItemKind::Read, args, db };
+        self.gateway.service.block_read(&call, self.now, self.state.now_ms);
+        StepResult::ParkAfter(self.session.state())
     }
 
     /// Runs a read of a read-only transaction.
@@ -379,16 +337,11 @@ impl<'a> Runner<'a> {
         if let Some(command) = entry.read_variant {
             return self.timed_read_script(db, entry, command, args, output);
         }
-        let limit = self.gateway.shard.output_bytes_max();
+        let limit = self.gateway.service.output_bytes_max();
         let mut reply = Writer::new(output, self.session.protocol.get()).with_limit(limit);
-        let params = self.gateway.read_params(self.session, entry, db, self.now_ms);
+        let params = self.gateway.read_params(self.session, entry, db, self.state.now_ms);
         self.timer.before_command(entry);
-        let result = self.gateway.shard.engine.borrow_uncommitted().read(
-            params,
-            entry.command,
-            args,
-            &mut reply,
-        );
+        let result = self.gateway.service.read(entry, &args, &params, &mut reply);
         let duration = self.timer.after_command(entry);
         if let Err(error) = result {
             self.gateway.stats.record_failed(entry.command_index);
@@ -411,10 +364,9 @@ impl<'a> Runner<'a> {
             .read_only_variant(entry, &args)
             .map_or(ReadOnlyReason::NotLeader, |script| script.reason);
         self.timer.before_command(entry);
-        let params = self.gateway.read_params(self.session, entry, db, self.now_ms);
-        let call = ScriptCall { session: self.session, entry, args, db };
-        let keys =
-            self.gateway.read_script(call, ReadOnlyVariant { command, reason }, params, output);
+        let call = Call { client: self.session, command: entry, kind: ItemKind::Read, args, db };
+        let variant = ReadOnlyVariant { command, reason };
+        let keys = self.gateway.service.read_script(&call, variant, self.state.now_ms, output);
         self.gateway.track_script_reads(self.session, &keys);
         self.timer.after_command(entry)
     }
@@ -432,12 +384,14 @@ impl<'a> Runner<'a> {
                 MultiRole::SessionOnly if !self.gateway.instruments.is_monitored() => {
                     self.run_session_command(entry, handler, args)
                 }
-                _ => StepResult::ParkAndRetry(ParkReason::Batch),
+                _ => StepResult::ParkAndRetry(ConnectionState::Batch),
             };
         }
         let deletes_keys = entry.deletes_keys();
         let decision = match entry.multi_role {
-            _ if entry.observes_data && self.is_speculative() => self.wait(ParkReason::Speculation),
+            _ if entry.observes_data && self.is_speculative() => {
+                self.wait(ConnectionState::Speculation)
+            }
             _ if entry.keys == Keys::None => RouteDecision::Execute,
             MultiRole::Watch if self.session.is_in_multi() => RouteDecision::Execute,
             MultiRole::Watch => self.route_to_run(entry, &args, None, false),
@@ -450,14 +404,14 @@ impl<'a> Runner<'a> {
             RouteDecision::Wait(park_reason) => return StepResult::ParkAndRetry(park_reason),
         }
         if self.gateway.is_paused(deletes_keys, entry.pauses_as_write) {
-            return StepResult::ParkAndRetry(ParkReason::Paused);
+            return StepResult::ParkAndRetry(ConnectionState::Paused);
         }
         self.command_count += 1;
         self.last_command = Some(entry.command_index);
         self.session.last_command.set(self.last_command);
         let db = self.session.db.get();
         let reply_start = output.len();
-        let limit = self.gateway.shard.output_bytes_max();
+        let limit = self.gateway.service.output_bytes_max();
         let mut reply = Writer::new(output, self.session.protocol.get()).with_limit(limit);
         let mut cx = NodeCx { gateway: self.gateway, session: self.session };
         self.timer.before_command(entry);
@@ -492,11 +446,11 @@ impl<'a> Runner<'a> {
             Ok(Outcome::Async(future)) => {
                 *self.session.async_command.borrow_mut() = Some(future);
                 // The others can wait without a time limit, as `WAIT` does.
-                self.session.completes_after_eof.set(matches!(
+                let completes_after_eof = matches!(
                     entry.command.spec.group,
                     Group::Server | Group::Scripting | Group::PubSub
-                ));
-                StepResult::ParkAfter(ParkReason::AsyncCommand)
+                );
+                StepResult::ParkAfter(ConnectionState::AsyncCommand { completes_after_eof })
             }
             Ok(Outcome::Write(command)) => {
                 self.write_internal(&command);
@@ -527,7 +481,7 @@ impl<'a> Runner<'a> {
             db: self.session.db.get(),
             prepared: None,
         };
-        self.gateway.open_batch.borrow_mut().push_write(self.session, &request);
+        self.gateway.service.submit(self.session, &request, true);
         self.has_joined_batch = true;
     }
 
@@ -542,7 +496,7 @@ impl<'a> Runner<'a> {
             return self.reject_in_multi(Some(entry), error, output);
         }
         if self.has_joined_batch {
-            return StepResult::ParkAndRetry(ParkReason::Batch);
+            return StepResult::ParkAndRetry(ConnectionState::Batch);
         }
         self.gateway.stats.record_rejected(entry.command_index);
         self.write_error(error, output);
@@ -555,7 +509,7 @@ impl<'a> Runner<'a> {
             return self.reject_unknown_in_multi(args, output);
         }
         if self.has_joined_batch {
-            return StepResult::ParkAndRetry(ParkReason::Batch);
+            return StepResult::ParkAndRetry(ConnectionState::Batch);
         }
         if is_http(&args[0]) {
             let (client, peer) = (self.session.id, self.session.peer);
@@ -585,7 +539,7 @@ impl<'a> Runner<'a> {
 /// Whether a command must be rejected while the data is loading.
 #[cold]
 fn needs_data(gateway: &Gateway, entry: &CommandEntry) -> bool {
-    let is_reading = gateway.shard.loading.is_reading();
+    let is_reading = gateway.service.replica_state().is_reading_snapshot;
     !entry.has(Flags::LOADING) || is_reading && entry.keys != Keys::None
 }
 

@@ -4,15 +4,14 @@ use std::rc::Rc;
 
 use quoris_engine::{Args, CommandError, Run};
 use quoris_resp::{Writer, encode_command};
+use quoris_shard_api::{FiberResult, parse_spans};
 use tokio::time::Instant;
 
 use super::chunk::ParsedCommand;
 use super::run::{RouteDecision, Runner, StepResult};
-use crate::batch::parse_spans;
 use crate::command_timer::CommandTimer;
 use crate::registry::CommandEntry;
-use crate::scripts::ScriptFiber;
-use crate::session::ParkReason;
+use crate::session::ConnectionState;
 
 impl Runner<'_> {
     /// Runs a read-only script.
@@ -46,30 +45,30 @@ impl Runner<'_> {
             runner.timer.flush();
             reply
         };
-        let mut fiber = match ScriptFiber::new(self.gateway, body) {
-            Ok(fiber) => fiber,
+        self.timer.flush();
+        let result = Rc::clone(&self.gateway.service).run_on_fiber(Box::new(body));
+        self.timer = CommandTimer::new(self.gateway, Instant::now());
+        let rest = match result {
+            Ok(FiberResult::Yielded(rest)) => rest,
+            Ok(FiberResult::Done(reply)) => {
+                Writer::new(output, self.session.protocol.get()).raw(&reply);
+                return StepResult::Next;
+            }
             Err(error) => {
                 let text = format!("ERR failed to allocate the script's stack: {error}");
                 self.write_error(&CommandError::text(text), output);
                 return StepResult::Next;
             }
         };
-        self.timer.flush();
-        let reply = fiber.run_slice();
-        self.timer = CommandTimer::new(self.gateway, Instant::now());
-        if let Some(reply) = reply {
-            Writer::new(output, self.session.protocol.get()).raw(&reply);
-            return StepResult::Next;
-        }
         let (gateway, session) = (Rc::clone(self.gateway), Rc::clone(self.session));
         *self.session.async_command.borrow_mut() = Some(Box::pin(async move {
-            let reply = fiber.finish().await;
+            let reply = rest.await;
             if !reply.is_empty() {
                 gateway.reply(&session, |output| output.raw(&reply));
             }
             Ok(())
         }));
-        StepResult::ParkAfter(ParkReason::AsyncCommand)
+        StepResult::ParkAfter(ConnectionState::AsyncCommand { completes_after_eof: false })
     }
 
     /// Handles a command while a script is running. Routing errors are returned immediately;
@@ -83,7 +82,7 @@ impl Runner<'_> {
         output: &mut Vec<u8>,
     ) -> Option<StepResult> {
         if self.has_joined_batch {
-            return Some(StepResult::ParkAndRetry(ParkReason::Batch));
+            return Some(StepResult::ParkAndRetry(ConnectionState::Batch));
         }
         if let Run::Read(_) | Run::Write(_) | Run::Script(_) = entry.command.run
             && !self.session.is_in_multi()
@@ -91,8 +90,8 @@ impl Runner<'_> {
             let first_slot = parsed.prepared.map(|key| key.slot);
             match self.route_command(entry, &args, first_slot, entry.command.is_write()) {
                 RouteDecision::Reject(error) => return Some(self.reject(entry, &error, output)),
-                RouteDecision::Wait(ParkReason::Leader) => {
-                    return Some(StepResult::ParkAndRetry(ParkReason::Leader));
+                RouteDecision::Wait(ConnectionState::Leader) => {
+                    return Some(StepResult::ParkAndRetry(ConnectionState::Leader));
                 }
                 // No entries are applied while the script runs, so do not wait for the lease.
                 RouteDecision::Execute | RouteDecision::Wait(_) => {}
@@ -100,7 +99,7 @@ impl Runner<'_> {
         }
         Some(match self.gateway.busy_error(self.now) {
             Some(error) => self.reject(entry, &error, output),
-            None => StepResult::ParkAndRetry(ParkReason::Script),
+            None => StepResult::ParkAndRetry(ConnectionState::Script),
         })
     }
 }

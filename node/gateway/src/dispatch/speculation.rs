@@ -1,38 +1,19 @@
 //! Keeps reads from observing the uncommitted writes of a batch with scripts.
 //!
 //! A read whose keys that batch has not written runs at once. Any other waits
-//! ([`ParkReason::Speculation`]) and runs before the next such batch.
+//! ([`ConnectionState::Speculation`]) and runs before the next such batch.
 
-use quoris_engine::Args;
-use quoris_engine::commands::sort_pattern_acl_error;
+use quoris_shard_api::{Request, Transaction};
 
 use super::run::{RouteDecision, Runner};
-use crate::batch::Request;
-use crate::registry::{CommandEntry, Keys};
-use crate::session::ParkReason;
-use crate::transactions::Transaction;
+use crate::session::ConnectionState;
 
 impl Runner<'_> {
     /// Whether the engine holds uncommitted writes that this connection's next read could see. A
     /// read that follows a pipelined write runs in that write's entry instead.
     #[inline]
     pub(super) fn is_speculative(&self) -> bool {
-        !self.gateway.shard.engine.is_committed() && !self.has_joined_batch
-    }
-
-    /// Whether a read might depend on an uncommitted write.
-    pub(super) fn may_observe_speculation(&self, entry: &CommandEntry, args: &Args<'_>) -> bool {
-        let engine = &self.gateway.shard.engine;
-        let is_written = |index: usize| !engine.is_key_committed(args, index);
-        match entry.keys {
-            _ if entry.read_variant.is_some() => true,
-            Keys::None => true,
-            Keys::One(index) => is_written(index.into()),
-            Keys::Several(_) => {
-                sort_pattern_acl_error(entry.command, args).is_some()
-                    || entry.any_key(args, is_written)
-            }
-        }
+        self.state.is_speculative && !self.has_joined_batch
     }
 
     /// Decides whether a transaction must wait before it reads. `has_checks` is set if it has
@@ -46,14 +27,14 @@ impl Runner<'_> {
             let entry = self.gateway.registry.entry(request.command_index);
             match entry.handler {
                 Some(_) => entry.observes_data,
-                None => self.may_observe_speculation(entry, &request.args),
+                None => self.gateway.service.may_observe_speculation(entry, &request.args),
             }
         };
-        let must_wait = !self.gateway.shard.engine.is_committed()
+        let must_wait = self.state.is_speculative
             && (has_checks
                 || !transaction.writes()
                     && !self.has_joined_batch
                     && transaction.requests().any(may_observe));
-        if must_wait { self.wait(ParkReason::Speculation) } else { RouteDecision::Execute }
+        if must_wait { self.wait(ConnectionState::Speculation) } else { RouteDecision::Execute }
     }
 }

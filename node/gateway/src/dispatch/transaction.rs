@@ -4,35 +4,25 @@
 //! `WATCH` is checked before that, against the applied state, so `EXEC` first waits for any batch
 //! in flight that may change a watched key.
 
+use std::ops::ControlFlow;
+
 use quoris_engine::scripting::ReadOnlyReason;
 use quoris_engine::spec::Flags;
 use quoris_engine::{Args, CommandError, Run, Slot, error};
 use quoris_resp::{Writer, encode_command, parse_i64};
+use quoris_shard_api::{
+    Condition, ItemKind, KeyCheck, Keys, ReadOnlyVariant, Request, Transaction, parse_spans,
+};
 
 use super::chunk::ParsedCommand;
 use super::route::common_slot;
 use super::run::{RouteDecision, Runner, StepResult};
 use super::{OUTPUT_PAUSE_BYTES, apply_reply_mode};
-use crate::batch::{ItemKind, Request, parse_spans};
 use crate::commands::config::{SETTING_COMMAND, as_replicated_write};
-use crate::flush;
 use crate::node_error;
-use crate::registry::{CommandEntry, Handler, Keys, MultiRole, NodeCx};
-use crate::scripts::ReadOnlyVariant;
-use crate::session::ParkReason;
-use crate::transactions::{
-    Conditions, Transaction, WatchedKey, may_touch, run_queued_node_command,
-};
-
-/// The result of checking watched keys or conditions at `EXEC`.
-enum WatchCheck {
-    /// The transaction runs.
-    Unchanged,
-    /// `EXEC` replies with null.
-    Changed,
-    /// The result is not known yet.
-    Wait(ParkReason),
-}
+use crate::registry::{CommandEntry, Handler, MultiRole, NodeCx};
+use crate::session::ConnectionState;
+use crate::transactions::{parse_conditions, run_queued_node_command};
 
 /// Whether a command that is read-only when queued is still read-only at `EXEC`. A function may be
 /// replaced by one that writes in the meantime.
@@ -82,10 +72,10 @@ impl Runner<'_> {
         }
         let pauses_as_write = entry.pauses_as_write && variant.is_none();
         if self.gateway.is_paused(kind == ItemKind::Write, pauses_as_write) {
-            return StepResult::ParkAndRetry(ParkReason::Paused);
+            return StepResult::ParkAndRetry(ConnectionState::Paused);
         }
-        if self.has_joined_batch && self.gateway.open_batch.borrow().is_full() {
-            return StepResult::ParkAndRetry(ParkReason::Batch);
+        if self.has_joined_batch && self.gateway.service.make_room(true).is_err() {
+            return StepResult::ParkAndRetry(ConnectionState::Batch);
         }
         // All keys of a command share a slot, except with a single shard, where it does not matter.
         let slot = match kind {
@@ -94,7 +84,7 @@ impl Runner<'_> {
         };
         if self.add_to_transaction(parsed, entry, input, (kind, slot), pauses_as_write) {
             self.gateway.close_on_query_buffer_limit(self.session);
-            return StepResult::ParkAfter(ParkReason::NotParked);
+            return StepResult::ParkAfter(ConnectionState::Ready);
         }
         self.last_command = Some(entry.command_index);
         self.reply_in_order(output, |reply| reply.simple("QUEUED"));
@@ -141,7 +131,7 @@ impl Runner<'_> {
             transaction.selected_db =
                 number.filter(|number| *number < db_count).or(transaction.selected_db);
         }
-        self.gateway.shard.note_allocation(parsed.end - parsed.start);
+        self.gateway.service.note_allocation(parsed.end - parsed.start);
         transaction.bytes() > self.gateway.query_bytes_max()
     }
 
@@ -176,10 +166,6 @@ impl Runner<'_> {
         let (error, command_index) = self.gateway.registry.lookup_error(args);
         let entry = command_index.map(|number| self.gateway.registry.entry(number));
         self.reject_in_multi(entry, &error, output)
-    }
-
-    fn watches_key_with_ttl(&self) -> bool {
-        self.session.watching.borrow().as_ref().is_some_and(|watching| watching.has_ttl())
     }
 
     /// Discards the transaction and replies with `-EXECABORT`, naming `cause`.
@@ -225,10 +211,11 @@ impl Runner<'_> {
             self.gateway.stats.record_failed(entry.command_index);
             return self.abort_with_error(None, &node_error::EXEC_ABORT, output);
         }
-        let (has_watches, slot) = (self.session.watching.borrow().is_some(), transaction.slot());
+        let (has_watches, slot) =
+            (self.gateway.service.watch_status(self.session.id).is_some(), transaction.slot());
         let (writes, is_denyoom) = (transaction.writes(), transaction.is_denyoom);
         let is_paused = self.gateway.is_paused(writes, transaction.pauses_as_write);
-        let conditions = match Conditions::parse(args, self.session.db.get()) {
+        let conditions = match parse_conditions(args, self.session.db.get()) {
             Ok(conditions) => conditions,
             Err(error) => {
                 drop(queued);
@@ -250,7 +237,7 @@ impl Runner<'_> {
         };
         drop(queued);
         match decision {
-            RouteDecision::Execute if is_denyoom && self.gateway.shard.is_out_of_memory() => {
+            RouteDecision::Execute if is_denyoom && self.gateway.service.is_out_of_memory() => {
                 return match self.wait_for_eviction_or_reject() {
                     RouteDecision::Wait(reason) => StepResult::ParkAndRetry(reason),
                     _ => self.abort_with_cause(entry, &error::OUT_OF_MEMORY, output),
@@ -266,41 +253,31 @@ impl Runner<'_> {
             RouteDecision::Wait(reason) => return StepResult::ParkAndRetry(reason),
         }
         if is_paused {
-            return StepResult::ParkAndRetry(ParkReason::Paused);
+            return StepResult::ParkAndRetry(ConnectionState::Paused);
         }
         if (writes || self.has_joined_batch)
             && let Some(reason) = self.prepare_to_join_batch()
         {
             return StepResult::ParkAndRetry(reason);
         }
-        let now_ms = self.gateway.shard.now_ms();
-        let mut ends_batch = false;
-        if has_watches {
-            match self.check_watched_keys(writes, now_ms) {
-                WatchCheck::Unchanged => {}
-                WatchCheck::Changed => {
-                    self.gateway.monitor_exec(self.session, entry, *args);
-                    return self.reply_exec_null(entry, output);
-                }
-                WatchCheck::Wait(reason) => return StepResult::ParkAndRetry(reason),
-            }
-            ends_batch = writes && self.watches_key_with_ttl();
-        }
-        if !conditions.is_empty() {
-            match self.check_conditions(&conditions, writes, now_ms) {
-                Ok((WatchCheck::Unchanged, has_ttl)) => ends_batch |= writes && has_ttl,
-                Ok((WatchCheck::Changed, _)) => return self.reply_exec_null(entry, output),
-                Ok((WatchCheck::Wait(reason), _)) => return StepResult::ParkAndRetry(reason),
-                Err(error) => return self.abort_with_cause(entry, &error, output),
-            }
-        }
-        match self.admit_transaction() {
+        let service = &self.gateway.service;
+        let now_ms = service.now_ms();
+        let checks = (has_watches, &conditions[..]);
+        let ends_batch = match self.check_keys((entry, args), checks, (writes, now_ms), output) {
+            ControlFlow::Continue(has_ttl) => writes && has_ttl,
+            ControlFlow::Break(step) => return step,
+        };
+        let decision = self.admit(|is_overdue| {
+            let queued = self.session.transaction.borrow();
+            service.admit_transaction(queued.as_ref().expect("it is still queued"), is_overdue)
+        });
+        match decision {
             RouteDecision::Execute => {}
             RouteDecision::Reject(error) => return self.abort_with_cause(entry, &error, output),
             RouteDecision::Wait(reason) => return StepResult::ParkAndRetry(reason),
         }
         let transaction = self.session.transaction.take().expect("the transaction is still queued");
-        self.gateway.unwatch(self.session);
+        service.unwatch(self.session.id);
         self.count_call(entry);
         if !writes && !self.has_joined_batch {
             return self.start_read_only(transaction, entry, args, output);
@@ -309,11 +286,11 @@ impl Runner<'_> {
         if ends_batch {
             // Stamp the entry with the time of the check, so that no watched key expires in
             // between.
-            flush::propose_batch_at(self.gateway, now_ms);
+            service.propose_at(now_ms);
         }
         // Later commands must see the effect of node commands such as `SELECT`.
         if ends_batch || transaction.has_node_command() {
-            StepResult::ParkAfter(ParkReason::Batch)
+            StepResult::ParkAfter(ConnectionState::Batch)
         } else {
             StepResult::Next
         }
@@ -321,65 +298,77 @@ impl Runner<'_> {
 
     /// Adds a transaction to the open batch. `entry` and `args` are those of its `EXEC`.
     fn join_batch(&mut self, transaction: &Transaction, entry: &CommandEntry, args: &Args<'_>) {
-        let mut open_batch = self.gateway.open_batch.borrow_mut();
-        open_batch.has_scripts |= transaction.has_scripts;
-        let first_item = open_batch.items.len();
+        let (command_index, db) = (entry.command_index, self.session.db.get());
+        let exec = Request { args: *args, encoded: None, command_index, db, prepared: None };
         let recheck = |request: &Request<'_>| self.recheck_permissions(request);
-        open_batch.push_transaction(
-            self.session,
-            transaction,
-            (entry.command_index, &args[0]),
-            recheck,
-        );
-        drop(open_batch);
+        self.gateway.service.submit_transaction(self.session, transaction, &exec, &recheck);
         self.has_joined_batch = true;
-        self.gateway.enqueue_wakeups(first_item);
     }
 
-    /// Checks whether any watched key has changed.
-    fn check_watched_keys(&self, writes: bool, now_ms: u64) -> WatchCheck {
-        let watching = self.session.watching.borrow();
-        let Some(watching) = &*watching else { return WatchCheck::Unchanged };
-        if watching.is_changed()
-            || watching.has_expired(&self.gateway.shard.engine.borrow(), now_ms)
-        {
-            return WatchCheck::Changed;
+    /// Checks the watched keys and the conditions of an `EXEC` at `now_ms`. If it may run, continues
+    /// with whether that depends on an expiration time.
+    fn check_keys(
+        &mut self,
+        (entry, args): (&CommandEntry, &Args<'_>),
+        (has_watches, conditions): (bool, &[Condition]),
+        (writes, now_ms): (bool, u64),
+        output: &mut Vec<u8>,
+    ) -> ControlFlow<StepResult, bool> {
+        let (service, mut has_ttl) = (&self.gateway.service, false);
+        if has_watches {
+            let check =
+                service.check_watches(self.session.id, writes && !self.has_joined_batch, now_ms);
+            if let Some(watches_ttl) = self.resolve_check(check)? {
+                has_ttl = watches_ttl;
+            } else {
+                self.gateway.monitor_exec(self.session, entry, *args);
+                return ControlFlow::Break(self.reply_exec_null(entry, output));
+            }
+        }
+        if conditions.is_empty() {
+            return ControlFlow::Continue(has_ttl);
         }
         if self.has_joined_batch {
-            return WatchCheck::Wait(ParkReason::Batch);
+            return ControlFlow::Break(StepResult::ParkAndRetry(ConnectionState::Batch));
         }
-        if !writes || !self.may_change(watching.keys()) {
-            return WatchCheck::Unchanged;
-        }
-        // Writes that might touch the key could keep arriving forever. Aborting is always safe.
-        if self.wait_timed_out() {
-            WatchCheck::Changed
-        } else {
-            WatchCheck::Wait(ParkReason::InFlight)
+        match service.check_conditions(conditions, writes, self.decides_expiry(), now_ms) {
+            Ok(check) => match self.resolve_check(check)? {
+                Some(conditions_ttl) => ControlFlow::Continue(has_ttl || conditions_ttl),
+                None => ControlFlow::Break(self.reply_exec_null(entry, output)),
+            },
+            Err(error) => ControlFlow::Break(self.abort_with_cause(entry, &error, output)),
         }
     }
 
-    /// Whether a write that is open or in flight may change one of the keys.
-    fn may_change(&self, keys: &[WatchedKey]) -> bool {
-        let (pending, open_batch) =
-            (self.gateway.pending_batches.borrow(), self.gateway.open_batch.borrow());
-        let mut in_flight = pending.batches().chain(std::iter::once(&*open_batch));
-        let may_touch = |batch| may_touch(batch, &self.gateway.registry, keys);
-        pending.has_in_doubt() || in_flight.any(may_touch)
+    /// Turns the shard's check of watched keys or conditions into a decision: `None` if `EXEC`
+    /// replies with null, otherwise whether the result depends on an expiration time.
+    /// Breaks if the connection must wait and check again.
+    fn resolve_check(&self, check: KeyCheck) -> ControlFlow<StepResult, Option<bool>> {
+        let wait = |reason| ControlFlow::Break(StepResult::ParkAndRetry(reason));
+        let reason = match check {
+            KeyCheck::Failed => return ControlFlow::Continue(None),
+            // The connection's own writes in the open batch may change a key.
+            _ if self.has_joined_batch => return wait(ConnectionState::Batch),
+            KeyCheck::Passed { has_ttl } => return ControlFlow::Continue(Some(has_ttl)),
+            KeyCheck::WriteInFlight => ConnectionState::InFlight,
+            KeyCheck::ExpiryPending => ConnectionState::Expiry,
+        };
+        // Writes that might touch a key could keep arriving forever. Aborting is always safe.
+        if self.wait_timed_out() { ControlFlow::Continue(None) } else { wait(reason) }
     }
 
     /// Routes by the keys of the `EXEC` conditions. With several shards they must all be in one
     /// slot, which is the transaction's if it has one.
     fn route_conditions(
         &mut self,
-        conditions: &Conditions,
+        conditions: &[Condition],
         slot: Option<Slot>,
         writes: bool,
     ) -> RouteDecision {
-        let Some(first_slot) = conditions.slots().next() else { return RouteDecision::Execute };
+        let mut slots = conditions.iter().map(|condition| Slot::of_key(&condition.key)).peekable();
+        let Some(&first_slot) = slots.peek() else { return RouteDecision::Execute };
         let is_single_shard = self.gateway.is_single_shard.get();
-        if !is_single_shard && !conditions.slots().all(|other| other == slot.unwrap_or(first_slot))
-        {
+        if !is_single_shard && !slots.all(|other| other == slot.unwrap_or(first_slot)) {
             return RouteDecision::Reject(node_error::CROSS_SLOT);
         }
         if slot.is_some() {
@@ -387,38 +376,6 @@ impl Runner<'_> {
         }
         let leader_state = self.leader_state();
         self.route_by_slot(first_slot, writes, true, leader_state)
-    }
-
-    /// Evaluates the `EXEC` conditions. Also returns whether the result depends on an expiration
-    /// time.
-    fn check_conditions(
-        &mut self,
-        conditions: &Conditions,
-        writes: bool,
-        now_ms: u64,
-    ) -> Result<(WatchCheck, bool), CommandError> {
-        if self.has_joined_batch {
-            return Ok((WatchCheck::Wait(ParkReason::Batch), false));
-        }
-        let decides_expiry = self.decides_expiry();
-        let engine = self.gateway.shard.engine.borrow();
-        let wait = if writes && self.may_change(conditions.keys()) {
-            Some(ParkReason::InFlight)
-        } else {
-            (decides_expiry && conditions.has_pending_expiry(&engine, now_ms))
-                .then_some(ParkReason::Expiry)
-        };
-        if let Some(reason) = wait {
-            // As with watched keys, aborting the transaction is always safe.
-            let timed_out = self.wait_timed_out();
-            return Ok((
-                if timed_out { WatchCheck::Changed } else { WatchCheck::Wait(reason) },
-                false,
-            ));
-        }
-        let (satisfied, depends_on_ttl) =
-            conditions.evaluate(&engine, self.gateway.expiry_ms(now_ms))?;
-        Ok((if satisfied { WatchCheck::Unchanged } else { WatchCheck::Changed }, depends_on_ttl))
     }
 
     /// Answers EXEC with null, because a watched key has changed or a condition does not hold.
@@ -512,8 +469,8 @@ impl Runner<'_> {
         handler: Handler,
         args: Args<'_>,
     ) -> StepResult {
-        if self.gateway.open_batch.borrow().is_full() {
-            return StepResult::ParkAndRetry(ParkReason::Batch);
+        if self.gateway.service.make_room(true).is_err() {
+            return StepResult::ParkAndRetry(ConnectionState::Batch);
         }
         self.count_call(entry);
         let mut encoded = Vec::new();
@@ -524,17 +481,18 @@ impl Runner<'_> {
             self.gateway.stats.record_failed(entry.command_index);
             self.gateway.count_error(&error);
         }
-        self.gateway.open_batch.borrow_mut().push_reply(self.session, |reply| reply.raw(&encoded));
+        self.gateway.service.submit_reply(self.session, &encoded);
         StepResult::Next
     }
 
     /// Writes a reply, or queues it in the open batch if it follows a pipelined write.
     fn reply_in_order(&self, output: &mut Vec<u8>, write: impl FnOnce(&mut Writer<'_>)) {
+        let reply_start = output.len();
+        write(&mut Writer::new(output, self.session.protocol.get()));
         if self.has_joined_batch {
-            self.gateway.open_batch.borrow_mut().push_reply(self.session, write);
+            self.gateway.service.submit_reply(self.session, &output[reply_start..]);
+            output.truncate(reply_start);
         } else {
-            let reply_start = output.len();
-            write(&mut Writer::new(output, self.session.protocol.get()));
             apply_reply_mode(self.session, output, reply_start);
         }
     }

@@ -34,9 +34,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// How long to wait for entries to be committed and applied.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// As `now_ms`, makes the engine evaluate expiry at the time of the last applied log entry.
-const AT_LAST_APPLIED_TIME: u64 = 0;
-
 /// The internal command that deletes keys whose digests are unchanged. Its name is part of the log
 /// format.
 const DELETE_IF_DIGEST_COMMAND: &[u8] = b"quoris.departed";
@@ -125,21 +122,17 @@ impl MigrateTask {
         let keys: Vec<&[u8]> = self.request.keys.iter().map(Vec::as_slice).collect();
         let shard = &self.gateway.shard;
         // Like any read, this sees an expiry only once it is committed.
-        let has_pending_expiry = shard.engine.borrow().has_pending_expiry(self.db, shard.now_ms());
-        if has_pending_expiry
+        if shard.has_pending_expiry(self.db)
             && tokio::time::timeout(COMMIT_TIMEOUT, shard.commit_current_time()).await != Ok(true)
         {
             return Err(node_error::TRY_AGAIN);
         }
-        let exists = |key| shard.engine.borrow().is_live(self.db, key, AT_LAST_APPLIED_TIME);
-        if !keys.iter().copied().any(exists) {
+        let Some(bytes_max) = keys.iter().filter_map(|key| shard.dump_bytes(self.db, key)).max()
+        else {
             return Ok("NOKEY");
-        }
+        };
         // Peak memory is twice the largest `DUMP` payload, which is copied into the request.
-        let bytes = keys
-            .iter()
-            .map(|key| shard.engine.borrow().payload_bytes(self.db, key, AT_LAST_APPLIED_TIME));
-        if bytes.max().is_some_and(|bytes| 2 * bytes > shard.output_bytes_max()) {
+        if 2 * bytes_max > shard.output_bytes_max() {
             return Err(quoris_engine::error::OUT_OF_MEMORY);
         }
         let mut target = Target::open(&self.gateway.dial, &self.request).await?;
@@ -154,17 +147,13 @@ impl MigrateTask {
     async fn drain_writes(&self) -> Result {
         let gateway = &self.gateway;
         let deadline = Instant::now() + COMMIT_TIMEOUT;
-        while !gateway.is_idle() || !gateway.shard.engine.is_committed() {
+        while !gateway.service.is_idle() || !gateway.shard.is_committed() {
             if Instant::now() > deadline {
                 return Err(node_error::TRY_AGAIN);
             }
             sleep(POLL_INTERVAL).await;
         }
         gateway.shard.group().renew_lease().await.map_err(|_| node_error::TRY_AGAIN)
-    }
-
-    fn dump_key(&self, key: &[u8]) -> Option<quoris_engine::MigratingKey> {
-        self.gateway.shard.engine.borrow().dump_for_migrate(self.db, key, AT_LAST_APPLIED_TIME)
     }
 
     /// Sends the existing keys. Returns the ones that the target accepted, and any error.
@@ -175,8 +164,8 @@ impl MigrateTask {
     ) -> (Vec<Transferred<'a>>, Option<CommandError>) {
         let mut sent = Vec::new();
         for key in keys {
-            let Some(dump) = self.dump_key(key) else { continue };
-            let now_ms = self.gateway.shard.now_ms();
+            let Some(dump) = self.gateway.shard.dump_key(self.db, key) else { continue };
+            let now_ms = self.gateway.service.now_ms();
             let ttl_ms = dump
                 .expire_at_ms
                 .map_or(0, |expire_at_ms| expire_at_ms.saturating_sub(now_ms).max(1));
@@ -202,9 +191,8 @@ impl MigrateTask {
         let gateway = &self.gateway;
         gateway.shard.propose(MIGRATE_COMMAND_DELETE, deletion_payload(self.db, transferred));
         let deadline = Instant::now() + COMMIT_TIMEOUT;
-        let is_still_present = |(key, digest): &Transferred<'_>| {
-            gateway.shard.engine.borrow().is_unchanged(self.db, key, *digest, AT_LAST_APPLIED_TIME)
-        };
+        let is_still_present =
+            |(key, digest): &Transferred<'_>| gateway.shard.is_key_unchanged(self.db, key, *digest);
         while transferred.iter().any(is_still_present) {
             if !gateway.shard.group().is_leader() || Instant::now() > deadline {
                 return Err(node_error::OUTCOME_UNKNOWN);

@@ -9,11 +9,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quoris_engine::{Args, Slot, SlotSet};
+use quoris_shard_api::CommandInfo;
 use tokio::time::Instant;
 
 use super::slots::ResourceUsage;
 use crate::process::CpuUse;
-use crate::registry::CommandEntry;
 
 /// The table is pruned to at most this many keys when it exceeds twice as many.
 const KEYS_RETAINED: usize = 2000;
@@ -173,7 +173,7 @@ impl HotKeys {
 
     /// Records a command's cost.
     #[cold]
-    pub(super) fn add(&self, entry: &CommandEntry, args: &Args<'_>, usage: ResourceUsage) {
+    pub(super) fn add(&self, entry: &CommandInfo, args: &Args<'_>, usage: ResourceUsage) {
         let mut key_indexes = Vec::new();
         for spec in entry.command.spec.key_specs.iter().flatten() {
             // A malformed command counts as having no keys.

@@ -18,22 +18,22 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
-use quoris_config::Config;
-use quoris_engine::Args;
-use quoris_engine::spec::Flags;
-use tokio::time::Instant;
-
-use crate::gateway::Gateway;
-use crate::process::{NoProcess, Process};
-use crate::registry::CommandEntry;
-use crate::session::{CloseState, Session};
 use hotkeys::{HotKeys, HotKeysTracker};
 use large::LargeLog;
 use latency::Latency;
+use quoris_config::Config;
+use quoris_engine::Args;
+use quoris_engine::spec::Flags;
+use quoris_shard_api::{Call, CommandInfo};
 use rate::Rates;
 use slots::{ResourceUsage, SlotStats};
 use slowlog::CommandLog;
+use tokio::time::Instant;
 use traces::Traces;
+
+use crate::gateway::Gateway;
+use crate::process::{NoProcess, Process};
+use crate::session::{CloseState, Session};
 
 /// If the slow log threshold is below this, cheap commands are timed individually too.
 const FINE_TIMING_THRESHOLD_US: u64 = 1000;
@@ -150,7 +150,7 @@ impl Instruments {
     #[cold]
     pub(crate) fn record_key_usage(
         &self,
-        entry: &CommandEntry,
+        entry: &CommandInfo,
         args: &Args<'_>,
         usage: ResourceUsage,
     ) {
@@ -251,12 +251,25 @@ pub(crate) enum Source {
 #[derive(Clone, Copy)]
 pub(crate) struct ExecutedCommand<'a> {
     pub(crate) session: &'a Session,
-    pub(crate) entry: &'a CommandEntry,
+    pub(crate) entry: &'a CommandInfo,
     pub(crate) args: Args<'a>,
     /// The selected database.
     pub(crate) db: u16,
     /// The execution time, if it was measured individually.
     pub(crate) duration: Option<Duration>,
+}
+
+impl<'a> ExecutedCommand<'a> {
+    #[inline]
+    pub(crate) fn of(call: &Call<'a, Session>, duration: Option<Duration>) -> Self {
+        ExecutedCommand {
+            session: call.client,
+            entry: call.command,
+            args: call.args,
+            db: call.db,
+            duration,
+        }
+    }
 }
 
 impl Gateway {
@@ -267,7 +280,7 @@ impl Gateway {
         if self.instruments.should_record(executed.duration) {
             self.record_command(executed, Source::Client);
         }
-        if !self.shard.expiry.is_enabled.get() && self.tracking.is_on() {
+        if self.tracking.is_on() && !self.service.expires_actively() {
             self.invalidate_expired(executed);
         }
         if executed.session.tracks_reads.get() {
@@ -287,7 +300,7 @@ impl Gateway {
     }
 
     /// Shows `EXEC` to monitors. It bypasses the normal execution path.
-    pub(crate) fn monitor_exec(&self, session: &Session, entry: &CommandEntry, args: Args<'_>) {
+    pub(crate) fn monitor_exec(&self, session: &Session, entry: &CommandInfo, args: Args<'_>) {
         if self.instruments.is_monitored.get() {
             let executed =
                 ExecutedCommand { session, entry, args, db: session.db.get(), duration: None };
@@ -319,18 +332,16 @@ impl Gateway {
     }
 
     /// Reports a blocked command that was just served. Monitors already saw it when it blocked.
-    pub(crate) fn after_blocked_command(&self, executed: &ExecutedCommand<'_>) {
-        let state = executed.session.block_state.borrow();
-        if let (Some(waiter), Some(duration)) = (state.waiter(), executed.duration)
+    /// `original` is the command as the client sent it.
+    pub(crate) fn after_blocked_command(&self, executed: &ExecutedCommand<'_>, original: Args<'_>) {
+        if let Some(duration) = executed.duration
             && duration >= self.instruments.slow_threshold.get()
         {
-            waiter.with_original_args(|args| {
-                self.record_duration(
-                    &ExecutedCommand { args, ..*executed },
-                    duration,
-                    Source::Client,
-                )
-            });
+            self.record_duration(
+                &ExecutedCommand { args: original, ..*executed },
+                duration,
+                Source::Client,
+            );
         }
         if executed.session.tracks_reads.get() {
             self.track_read(executed);

@@ -8,9 +8,9 @@ use std::ops::AddAssign;
 use std::time::Duration;
 
 use quoris_engine::{Args, SLOT_COUNT, Slot};
+use quoris_shard_api::CommandInfo;
 
 use crate::dispatch::common_slot;
-use crate::registry::CommandEntry;
 
 /// Resource usage attributed to a slot or key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -92,7 +92,7 @@ impl SlotStats {
     }
 
     /// Attributes a command's cost to the slot of its first key, if it has one.
-    pub(super) fn add(&self, entry: &CommandEntry, args: &Args<'_>, usage: ResourceUsage) {
+    pub(super) fn add(&self, entry: &CommandInfo, args: &Args<'_>, usage: ResourceUsage) {
         if let Ok(Some(slot)) = common_slot(entry, args, None, true)
             && let Some(total) = self.by_slot.borrow_mut().get_mut(slot.index())
         {

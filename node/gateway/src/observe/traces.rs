@@ -20,14 +20,13 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use quoris_consensus::{LogPosition, Stage};
+use quoris_consensus::Stage;
+use quoris_shard_api::{BatchTimes, BatchTrace, Call, CommandInfo, ItemKind};
 use tokio::time::Instant;
 
 use super::{ExecutedCommand, Source};
 use crate::admin::host_and_port;
-use crate::batch::{Batch, Item, ItemKind};
 use crate::gateway::Gateway;
-use crate::registry::CommandEntry;
 use crate::session::Session;
 
 /// Minimum time between traces of slow commands, since a slow disk makes every command slow.
@@ -85,9 +84,6 @@ pub struct Traces {
     is_applying: Cell<bool>,
     next_slow_trace_at: Cell<Option<Instant>>,
 }
-
-/// When a batch received its first command, and when it was proposed.
-pub(crate) type BatchTimes = (Instant, Instant);
 
 impl Traces {
     /// `otlp-trace-one-in`.
@@ -171,67 +167,46 @@ impl Gateway {
         }
     }
 
-    /// Applies a batch through `run` and exports traces for its selected commands.
-    #[inline]
-    pub(crate) fn traced<T>(
+    /// Answers a batch through `answer` and exports traces for its selected commands.
+    pub(crate) fn traced<'a, T>(
         &self,
-        batch: &Batch,
-        position: LogPosition,
-        run: impl FnOnce() -> T,
+        BatchTrace { times, log_index, call_count }: BatchTrace,
+        calls: impl Iterator<Item = Call<'a, Session>>,
+        answer: impl FnOnce() -> T,
     ) -> T {
-        let Some(times) = batch.times else { return run() };
         let traces = &self.instruments.traces;
         let apply_start = Instant::now();
         traces.is_applying.set(true);
-        let result = run();
+        let result = answer();
         traces.is_applying.set(false);
         let now = Instant::now();
-        let sampled = traces.sample(batch.items.len());
+        let sampled = traces.sample(call_count);
         let is_slow = now - times.0 >= self.instruments.slowlog_threshold.get();
-        if sampled.is_some() || is_slow || traces.has_parents.get() {
-            self.trace_batch(batch, sampled, is_slow, (times, apply_start, now), position.index);
+        if sampled.is_none() && !is_slow && !traces.has_parents.get() {
+            return result;
         }
-        result
-    }
-
-    #[cold]
-    fn trace_batch(
-        &self,
-        batch: &Batch,
-        sampled: Option<usize>,
-        is_slow: bool,
-        (times, apply_start, now): (BatchTimes, Instant, Instant),
-        index: u64,
-    ) {
-        let mut selected: Vec<(&Item, Option<TraceParent>)> = Vec::new();
-        let mut first = 0;
-        for range in &batch.client_ranges {
-            let items = &batch.items[first..range.end as usize];
-            first = range.end as usize;
-            let parent = range.session.trace_parent.get();
-            if parent.is_some() {
-                selected.extend(items.iter().map(|item| (item, parent)));
-            }
-        }
+        let calls: Vec<_> = calls.collect();
+        let mut selected: Vec<_> =
+            calls.iter().map(|call| (call, call.client.trace_parent.get())).collect();
+        selected.retain(|(_, parent)| parent.is_some());
         let extra = sampled.or_else(|| {
-            (is_slow && selected.is_empty() && self.instruments.traces.may_trace_slow(now))
-                .then_some(0)
+            (is_slow && selected.is_empty() && traces.may_trace_slow(now)).then_some(0)
         });
-        selected.extend(extra.map(|item_index| (&batch.items[item_index], None)));
+        selected.extend(extra.map(|index| (&calls[index], None)));
         // A precomputed reply has no command to trace.
-        selected.retain(|(item, _)| item.kind != ItemKind::ReadyReply);
+        selected.retain(|(call, _)| call.kind != ItemKind::ReadyReply);
         if selected.is_empty() {
-            return;
+            return result;
         }
-        let stages = self.entry_stages(times, (apply_start, now), index);
-        for (item, parent) in selected {
-            let entry = self.registry.entry(item.command_index);
-            let mut trace = self.new_trace(entry, (times.0, now), parent);
-            trace.db = item.db;
-            trace.entry = Some((index, batch.items.len()));
+        let stages = self.entry_stages(times, (apply_start, now), log_index);
+        for (call, parent) in selected {
+            let mut trace = self.new_trace(call.command, (times.0, now), parent);
+            trace.db = call.db;
+            trace.entry = Some((log_index, call_count));
             trace.stages.clone_from(&stages);
             self.instruments.process().export_trace(trace);
         }
+        result
     }
 
     /// Returns the stages of the log entry at `index`.
@@ -291,7 +266,7 @@ impl Gateway {
 
     fn new_trace(
         &self,
-        entry: &CommandEntry,
+        entry: &CommandInfo,
         time: (Instant, Instant),
         parent: Option<TraceParent>,
     ) -> Trace {

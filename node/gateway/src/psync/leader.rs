@@ -54,7 +54,7 @@ impl Default for StreamLeader {
 
 impl Gateway {
     fn has_stream(&self) -> bool {
-        self.shard.engine.borrow_uncommitted().replication_stream().is_some()
+        self.shard.replication_stream(|_| ()).is_some()
     }
 
     /// On the leader, starts the stream, ends it after `repl-backlog-ttl`, or proposes a heartbeat.

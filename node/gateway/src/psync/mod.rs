@@ -75,12 +75,7 @@ impl Gateway {
     /// Appends `stream_bytes` to the backlog and sends them to all Redis replicas.
     pub(crate) fn feed_replicas(&self, stream_bytes: &[u8]) {
         let psync = &self.psync;
-        let term = self
-            .shard
-            .engine
-            .borrow_uncommitted()
-            .replication_stream()
-            .map_or(0, ReplicationStream::term);
+        let term = self.shard.replication_stream(ReplicationStream::term).unwrap_or(0);
         if psync.term.replace(term) != term {
             self.disconnect_online_replicas();
         }
@@ -130,22 +125,11 @@ impl Gateway {
             tracing::info!(client = session.id, "replica needs a full resync");
             session.kill();
         }
-        let end = self
-            .shard
-            .engine
-            .borrow_uncommitted()
-            .replication_stream()
-            .map(|stream| stream.end_offset);
+        let end = self.shard.replication_stream(|stream| stream.end_offset);
         *psync.backlog.borrow_mut() =
             end.map_or_else(Backlog::default, |end| Backlog::new(self.backlog_bytes(), end));
         psync.checkpoints.take();
-        psync.term.set(
-            self.shard
-                .engine
-                .borrow_uncommitted()
-                .replication_stream()
-                .map_or(0, ReplicationStream::term),
-        );
+        psync.term.set(self.shard.replication_stream(ReplicationStream::term).unwrap_or(0));
         self.update_message_forwarding();
     }
 
@@ -197,7 +181,7 @@ impl Gateway {
         }
         checkpoints.push_back((psync.backlog.borrow().end(), self.applied_index()));
         let (timeout, now_ms) =
-            (self.config.borrow().repl_timeout(), self.shard.unix_ms(Instant::now()));
+            (self.config.borrow().repl_timeout(), self.service.unix_ms(Instant::now()));
         for session in &*psync.replicas.borrow() {
             let idle = Duration::from_millis(now_ms.saturating_sub(session.last_active_ms.get()));
             let has_timed_out = |link: &ReplicaLink| link.expects_acks() && idle > timeout;

@@ -65,7 +65,7 @@ impl Gateway {
     }
 
     fn replication_stream(&self) -> Option<ReplicationStream> {
-        self.shard.engine.borrow_uncommitted().replication_stream().cloned()
+        self.shard.replication_stream(ReplicationStream::clone)
     }
 }
 
@@ -210,7 +210,7 @@ async fn take_snapshots(gateway: Rc<Gateway>) {
             sleep(POLL_INTERVAL).await;
             continue;
         }
-        gateway.shard.engine.committed().await;
+        gateway.shard.committed().await;
         if !gateway.shard.begin_full_resync() {
             sleep(POLL_INTERVAL).await;
             continue;

@@ -57,7 +57,7 @@ impl<'a> Message<'a> {
             Some(publisher) if publisher.id == session.id => {
                 publisher.messages.extend_from_slice(encoded);
                 // The messages are copied to the output afterwards.
-                if publisher.messages.len() > gateway.shard.output_bytes_max() / 2 {
+                if publisher.messages.len() > gateway.service.output_bytes_max() / 2 {
                     gateway.evict_for_oversized_reply(session, publisher.messages.len());
                     *publisher.messages = Vec::new();
                 }

@@ -4,39 +4,19 @@ mod declare;
 mod renamed;
 
 use std::cell::Cell;
+use std::ops::Deref;
 use std::rc::Rc;
 
 use quoris_engine::acl::CommandCatalog;
-use quoris_engine::commands::{FAMILIES, read_only_variant};
-use quoris_engine::growth::MemoryGrowth;
-use quoris_engine::spec::{BeginSearch, FindKeys, Flags, Group, KeyAccess, Spec};
+use quoris_engine::commands::FAMILIES;
+use quoris_engine::spec::{Flags, KeyAccess};
 use quoris_engine::{Args, Command, CommandTable, Run};
+use quoris_shard_api::CommandInfo;
 
 use self::declare::Handlers;
 pub use self::declare::{Handler, NodeCommand, NodeCx, Outcome, Subcommands, declarations};
 pub(crate) use self::renamed::{RenamedCommands, ResolvedName};
 use crate::scripts::{NODE_SUBCOMMANDS, NodeSubcommand};
-
-/// The key positions of a command, precomputed for routing.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Keys {
-    None,
-    /// Exactly one key, at this argument index.
-    One(u8),
-    /// Found through the key specifications. Holds the first key's index if it is fixed.
-    Several(Option<u8>),
-}
-
-impl Keys {
-    /// Returns the first key's argument index if it is fixed.
-    #[inline]
-    pub fn first(self) -> Option<usize> {
-        match self {
-            Keys::One(index) | Keys::Several(Some(index)) => Some(index as usize),
-            Keys::None | Keys::Several(None) => None,
-        }
-    }
-}
 
 /// How a command behaves with respect to `MULTI`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,29 +52,12 @@ impl MultiRole {
 }
 
 /// An executable command or subcommand, with the properties that dispatch needs.
-#[expect(clippy::struct_excessive_bools, reason = "the properties are independent")]
 pub struct CommandEntry {
-    /// Its index in the registry and in the command statistics.
-    pub command_index: u16,
-    pub command: &'static Command,
-    /// The parent command's name, for a subcommand.
-    pub container: Option<&'static str>,
-    pub keys: Keys,
-    /// The read-only variant of a scripting command, used for read-only scripts and on followers.
-    pub(crate) read_variant: Option<&'static Command>,
-    /// It may run Lua, so a batch that contains it is executed before it is proposed.
-    pub(crate) uses_interpreter: bool,
-    /// It is a node command whose reply or effect depends on the stored data.
-    pub(crate) observes_data: bool,
+    info: CommandInfo,
     /// `CLIENT PAUSE WRITE` applies to it.
     pub(crate) pauses_as_write: bool,
     /// The minimum engine version of the shard; 0 for any.
     pub(crate) min_engine_version: u32,
-    /// It can allocate much more than the size of its request, so its log entry needs a memory
-    /// limit (budget).
-    pub(crate) needs_budget: bool,
-    /// It runs in short, constant time, so it need not be timed individually.
-    pub is_cheap: bool,
     pub(crate) multi_role: MultiRole,
     /// The node's handler, or `None` if the engine runs the command. An engine write with a handler
     /// is cluster-wide: see [`Gateway::is_cluster_wide`].
@@ -103,41 +66,12 @@ pub struct CommandEntry {
     pub(crate) handler: Option<Handler>,
 }
 
-impl CommandEntry {
-    /// `get`, or `config|get`.
-    pub fn full_name(&self) -> String {
-        match self.container {
-            Some(container) => format!("{container}|{}", self.command.spec.name),
-            None => self.command.spec.name.to_owned(),
-        }
-    }
-
-    /// Calls `visit` with the argument index of each key until it returns `true`. Returns whether
-    /// it did.
-    pub(crate) fn any_key(&self, args: &Args<'_>, visit: impl FnMut(usize) -> bool) -> bool {
-        let mut key_indexes = Vec::new();
-        for spec in self.command.spec.key_specs.iter().flatten() {
-            // A malformed command fails in its handler, with the handler's error message.
-            let _ = spec.find_in(args.len(), |index| args.get(index), &mut key_indexes);
-        }
-        key_indexes.into_iter().any(visit)
-    }
-
-    /// Whether the command may access keys that it does not declare.
-    pub(crate) fn may_access_undeclared_keys(&self) -> bool {
-        self.keys == Keys::None || self.command.spec.group == Group::Scripting
-    }
-
-    /// Whether this is a node command that deletes keys, such as `MIGRATE`.
-    pub(crate) fn deletes_keys(&self) -> bool {
-        let specs = &self.command.spec.key_specs;
-        matches!(self.command.run, Run::Node)
-            && specs.iter().flatten().any(|keys| keys.access == KeyAccess::READ_DELETE)
-    }
+impl Deref for CommandEntry {
+    type Target = CommandInfo;
 
     #[inline]
-    pub fn has(&self, flag: Flags) -> bool {
-        self.command.spec.flags.has(flag)
+    fn deref(&self) -> &CommandInfo {
+        &self.info
     }
 }
 
@@ -150,7 +84,8 @@ impl CommandEntry {
 /// ```
 /// use quoris_engine::Args;
 /// use quoris_gateway::commands::FAMILIES;
-/// use quoris_gateway::registry::{Keys, Registry};
+/// use quoris_gateway::registry::Registry;
+/// use quoris_shard_api::Keys;
 ///
 /// let registry = Registry::new(FAMILIES);
 /// let find = |request: &str| {
@@ -245,7 +180,7 @@ impl Registry {
     }
 
     /// Returns the command catalog that ACL rules refer to.
-    pub(crate) fn catalog(&self) -> &Rc<CommandCatalog> {
+    pub fn catalog(&self) -> &Rc<CommandCatalog> {
         &self.catalog
     }
 
@@ -326,39 +261,13 @@ fn new_entry(
     container: Option<&'static str>,
     handler: Option<Handler>,
 ) -> CommandEntry {
-    let spec = &command.spec;
-    let is_data_command = matches!(command.run, Run::Read(_) | Run::Write(_) | Run::Script(_));
-    let is_cheap = spec.flags.has(Flags::FAST) || is_data_command && spec.complexity == "O(1)";
-    let multi_role = MultiRole::for_command(command, container);
-    let handler = handler.or_else(|| crate::functions::cluster_wide_handler(container, spec.name));
-    let (keys, read_variant) = (key_positions(spec), read_only_variant(container, spec.name));
-    let (pauses_as_write, min_engine_version) =
-        (is_paused_as_write(command, container), spec.min_engine_version);
-    let needs_budget = !matches!(spec.growth, MemoryGrowth::Proportional);
+    let name = command.spec.name;
     CommandEntry {
-        command_index,
-        command,
-        container,
-        keys,
-        read_variant,
-        uses_interpreter: read_variant.is_some() || matches!(command.run, Run::Script(_)),
-        observes_data: observes_data(container, spec.name),
-        pauses_as_write,
-        min_engine_version,
-        needs_budget,
-        is_cheap,
-        multi_role,
-        handler,
-    }
-}
-
-/// See [`CommandEntry::observes_data`]. `INFO` must answer without a quorum, so it reports the
-/// committed key counts instead of waiting.
-fn observes_data(container: Option<&str>, name: &str) -> bool {
-    match container {
-        Some("cluster") => matches!(name, "countkeysinslot" | "getkeysinslot" | "slot-stats"),
-        Some(container) => matches!(container, "debug" | "memory"),
-        None => name == "debug",
+        info: CommandInfo::new(command_index, command, container),
+        pauses_as_write: is_paused_as_write(command, container),
+        min_engine_version: command.spec.min_engine_version,
+        multi_role: MultiRole::for_command(command, container),
+        handler: handler.or_else(|| crate::functions::cluster_wide_handler(container, name)),
     }
 }
 
@@ -376,22 +285,6 @@ fn is_paused_as_write(command: &Command, container: Option<&str>) -> bool {
     }
 }
 
-fn key_positions(spec: &Spec) -> Keys {
-    let [first, second, _] = &spec.key_specs;
-    match (first, second) {
-        (None, _) => Keys::None,
-        (Some(first), second) => match (first.begin, first.find, second) {
-            (BeginSearch::Index(index), FindKeys::Range { last: 0, .. }, None) => {
-                Keys::One(index as u8)
-            }
-            (BeginSearch::Index(index), FindKeys::Range { .. }, _) => {
-                Keys::Several(Some(index as u8))
-            }
-            _ => Keys::Several(None),
-        },
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use quoris_resp::split_words;
@@ -402,7 +295,7 @@ mod tests {
     fn find_name(registry: &Registry, line: &str) -> Option<String> {
         let (mut spans, mut buffer) = (Vec::new(), Vec::new());
         split_words(line.as_bytes(), &mut spans, &mut buffer).expect("balanced quotes");
-        registry.find(&Args::new(&buffer, &spans)).map(CommandEntry::full_name)
+        registry.find(&Args::new(&buffer, &spans)).map(|entry| entry.full_name())
     }
 
     #[test]

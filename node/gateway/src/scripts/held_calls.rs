@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use quoris_engine::Args;
 use quoris_resp::encode_command;
+use quoris_shard_api::parse_spans;
 
-use crate::batch::parse_spans;
 use crate::gateway::Gateway;
 use crate::observe::{ExecutedCommand, Source};
 use crate::session::Session;
@@ -21,7 +21,7 @@ struct HeldCall {
 
 /// The calls of one script that some instrument wants to see.
 #[derive(Default)]
-pub(crate) struct HeldCalls {
+pub struct HeldCalls {
     calls: Vec<HeldCall>,
     bytes: usize,
 }
@@ -29,14 +29,14 @@ pub(crate) struct HeldCalls {
 impl HeldCalls {
     /// Adds a call. Beyond the script memory limit, drops it and disconnects the monitors.
     pub(super) fn push(&mut self, gateway: &Gateway, executed: &ExecutedCommand<'_>) {
-        if self.bytes > gateway.shard.script_memory_limit() {
+        if self.bytes > gateway.service.script_memory_limit() {
             return gateway.instruments.close_monitors();
         }
         let (ExecutedCommand { entry, args, db, duration, .. }, mut request) =
             (*executed, Vec::new());
         encode_command(&mut request, args.from(0));
         let bytes = size_of::<HeldCall>() + request.capacity();
-        gateway.shard.note_allocation(bytes);
+        gateway.service.note_allocation(bytes);
         self.bytes += bytes;
         self.calls.push(HeldCall { command_index: entry.command_index, db, duration, request });
     }

@@ -12,9 +12,9 @@ use quoris_engine::scripting::{MEMORY_LIMIT_MAX, ScriptHooks, rejections};
 use quoris_engine::spec::Flags;
 use quoris_engine::{Args, CommandError, Result, Run};
 use quoris_resp::Writer;
-use quoris_shard::Shard;
 use tokio::time::Instant;
 
+use super::HeldCalls;
 use crate::gateway::Gateway;
 use crate::node_error;
 use crate::observe::{ExecutedCommand, Source};
@@ -26,22 +26,29 @@ use crate::session::Session;
 const GROUP_SIZE: usize = 16;
 
 /// The node's script hooks. Only one script runs at a time.
-pub(super) struct NodeScriptHooks {
+pub(crate) struct NodeScriptHooks {
     /// Dangling for an engine outside a node.
-    shard: Weak<Shard>,
+    gateway: Weak<Gateway>,
     script: RefCell<Option<ActiveScript>>,
     reply_info: Cell<ScriptReplyInfo>,
+    /// `Some` while the calls of the script may not be reported yet.
+    held_calls: RefCell<Option<HeldCalls>>,
 }
 
 impl NodeScriptHooks {
-    pub(super) fn new(shard: Weak<Shard>) -> Self {
-        NodeScriptHooks { shard, script: RefCell::default(), reply_info: Cell::default() }
+    pub(crate) fn new(gateway: Weak<Gateway>) -> Self {
+        NodeScriptHooks {
+            gateway,
+            held_calls: RefCell::default(),
+            script: RefCell::default(),
+            reply_info: Cell::default(),
+        }
     }
 }
 
 /// Error accounting for a script's reply.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct ScriptReplyInfo {
+struct ScriptReplyInfo {
     /// The reply is or contains an error.
     has_error: bool,
     /// The error has already been counted.
@@ -78,9 +85,15 @@ impl ActiveScript {
 }
 
 impl Gateway {
-    /// Attaches the hooks to a script that `session` is starting.
-    pub(super) fn enter_script(self: &Rc<Self>, session: &Rc<Session>) {
-        let hooks = &self.scripts.hooks;
+    /// Attaches the hooks to a script that `session` is starting. Its calls are added to
+    /// `held_calls` if that is given, and otherwise reported at once.
+    pub(crate) fn enter_script(
+        self: &Rc<Self>,
+        session: &Rc<Session>,
+        held_calls: Option<HeldCalls>,
+    ) {
+        let hooks = &self.script_hooks;
+        hooks.held_calls.replace(held_calls);
         hooks.reply_info.take();
         *hooks.script.borrow_mut() = Some(ActiveScript {
             gateway: Rc::clone(self),
@@ -93,22 +106,14 @@ impl Gateway {
         });
     }
 
-    /// Detaches the hooks after the script has ended.
-    pub(super) fn exit_script(&self) -> ScriptReplyInfo {
-        let hooks = &self.scripts.hooks;
+    /// Detaches the hooks after the script has ended, and counts its failure and error reply.
+    /// Returns the calls that were held.
+    pub(crate) fn exit_script(&self, command_index: u16, result: &Result) -> Option<HeldCalls> {
+        let hooks = &self.script_hooks;
         if let Some(mut script) = hooks.script.take() {
             script.flush();
         }
-        hooks.reply_info.take()
-    }
-
-    /// Counts a script's failure and error reply, unless the error was already counted.
-    pub(super) fn count_script(
-        &self,
-        command_index: u16,
-        result: &Result,
-        reply_info: ScriptReplyInfo,
-    ) {
+        let reply_info = hooks.reply_info.take();
         if result.is_err() || reply_info.has_error {
             self.stats.record_failed(command_index);
         }
@@ -117,23 +122,28 @@ impl Gateway {
         {
             self.count_error(error);
         }
+        hooks.held_calls.take()
     }
 }
 
 impl ScriptHooks for NodeScriptHooks {
     fn script_memory_limit(&self) -> usize {
-        self.shard.upgrade().map_or(MEMORY_LIMIT_MAX, |shard| shard.script_memory_limit())
+        self.gateway
+            .upgrade()
+            .map_or(MEMORY_LIMIT_MAX, |gateway| gateway.service.script_memory_limit())
     }
 
     fn admits_writes(&self, bytes: usize, allows_oom: bool) -> bool {
-        self.shard.upgrade().is_none_or(|shard| shard.admits_script_writes(bytes, allows_oom))
+        self.gateway
+            .upgrade()
+            .is_none_or(|gateway| gateway.service.admits_script_writes(bytes, allows_oom))
     }
 
     fn was_stopped(&self) -> bool {
-        self.script.borrow().as_ref().is_some_and(|script| {
-            let scripts = &script.gateway.scripts;
-            scripts.is_aborted.get() || scripts.stop_reason.get().is_some()
-        })
+        self.script
+            .borrow()
+            .as_ref()
+            .is_some_and(|script| script.gateway.service.is_script_stopped())
     }
 
     fn subscriber_count(&self, channel: &[u8], sharded: bool) -> usize {
@@ -186,7 +196,7 @@ impl ScriptHooks for NodeScriptHooks {
             let session = Rc::clone(&script.session);
             drop(guard);
             let executed = ExecutedCommand { session: &session, entry, args: *args, db, duration };
-            match &mut *gateway.scripts.held_calls.borrow_mut() {
+            match &mut *self.held_calls.borrow_mut() {
                 Some(held) => held.push(&gateway, &executed),
                 None => gateway.record_command(&executed, Source::Script),
             }
@@ -232,20 +242,18 @@ impl ScriptHooks for NodeScriptHooks {
                 rejections::UNKNOWN_COMMAND
             });
         };
-        let engine = gateway.shard.engine.borrow();
         // These would change how the client's replies are delivered.
         let changes_client =
             entry.has(Flags::PUBSUB) || matches!(entry.command.spec.name, "monitor" | "multi");
         if entry.has(Flags::NOSCRIPT)
-            && (changes_client || !engine.settings().allow_denied_script_commands)
+            && (changes_client || !gateway.service.allows_denied_script_commands())
         {
             return Err(rejections::NOT_ALLOWED);
         }
         if let (Run::Read(_), None) = (entry.command.run, entry.handler) {
-            let params = gateway.read_params(&session, entry, db, gateway.shard.now_ms());
-            return engine.read(params, entry.command, args, reply);
+            let params = gateway.read_params(&session, entry, db, gateway.service.now_ms());
+            return gateway.service.read(entry, &args, &params, reply);
         }
-        drop(engine);
         let handler = entry.handler.ok_or(rejections::NOT_ALLOWED)?;
         // As in a transaction, commands must not block.
         let (was_in_exec, mark) = (session.in_exec.replace(true), reply.mark());

@@ -2,9 +2,8 @@
 
 use quoris_engine::{Args, CommandError, Result};
 use quoris_resp::Writer;
+use quoris_shard_api::parse_spans;
 
-use super::StopReason;
-use crate::batch::parse_spans;
 use crate::node_error;
 use crate::registry::{Handler, NodeCx, Outcome};
 
@@ -30,26 +29,26 @@ fn kill_function(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Re
 }
 
 fn kill(cx: &NodeCx<'_>, reply: &mut Writer<'_>, is_function: bool) -> Result<Outcome> {
-    let scripts = &cx.gateway.scripts;
-    let running = scripts.current.get().ok_or(NOT_BUSY)?;
+    let service = &cx.gateway.service;
+    let running = service.running_script().ok_or(NOT_BUSY)?;
     if running.is_function != is_function {
         return Err(node_error::busy(running.is_function));
     }
-    scripts.stop(StopReason::Killed);
+    service.kill_script();
     reply.ok();
     Ok(Outcome::Done)
 }
 
 fn function_stats(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    let scripts = &cx.gateway.scripts;
-    let running = scripts.current.get();
+    let service = &cx.gateway.service;
+    let running = service.running_script();
     if running.is_some_and(|running| !running.is_function) {
         return Err(node_error::busy(false));
     }
     reply.map(2);
     reply.bulk(b"running_script");
     if let Some(running) = running {
-        let request = scripts.function_request.borrow();
+        let request = service.running_function_request();
         let spans = parse_spans(&request);
         let args = Args::new(&request, &spans);
         reply.map(3);
@@ -63,6 +62,6 @@ fn function_stats(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> R
     } else {
         reply.null();
     }
-    cx.gateway.shard.engine.borrow_uncommitted().write_function_engines(reply);
+    service.write_function_engines(reply);
     Ok(Outcome::Done)
 }

@@ -26,12 +26,13 @@ use std::collections::VecDeque;
 
 use quoris_engine::effects::Effect;
 use quoris_engine::{KeyState, Run};
+use quoris_shard_api::Writers;
 
 pub(crate) use self::client::{ClientTracking, Mode, Options};
 use self::prefixes::Prefixes;
 use self::send::Invalidation;
 use self::table::Table;
-use crate::gateway::{Gateway, KeyEventConsumer};
+use crate::gateway::Gateway;
 use crate::observe::ExecutedCommand;
 use crate::session::{CloseState, Session};
 
@@ -48,10 +49,6 @@ pub(crate) struct Tracking {
     /// effects of the entry must not invalidate them.
     entry_reads: RefCell<VecDeque<(usize, Vec<u8>, u64)>>,
 }
-
-/// Which client caused which effects of a log entry. Each pair is the end of a range of effects and
-/// the client's ID.
-pub(crate) type Writers = Vec<(usize, u64)>;
 
 impl Tracking {
     /// Marks the start of an item, after the entry has produced `effect_count` effects. Its reads
@@ -115,7 +112,6 @@ impl Gateway {
         state.redirect = options.redirect;
         state.is_redirect_broken = false;
         session.tracks_reads.set(state.mode != Mode::Broadcast);
-        self.set_key_event_interest(KeyEventConsumer::Tracking, true);
     }
 
     pub(crate) fn stop_tracking(&self, session: &Session) {
@@ -129,7 +125,6 @@ impl Gateway {
         if !tracking.is_on() {
             tracking.table.take();
             tracking.entry_reads.take();
-            self.set_key_event_interest(KeyEventConsumer::Tracking, false);
         }
     }
 
@@ -183,7 +178,7 @@ impl Gateway {
             0 => usize::MAX,
             keys => keys,
         };
-        if self.shard.headroom() == 0 {
+        if self.service.headroom() == 0 {
             // Without free memory, the table shrinks instead of growing.
             keys_max = keys_max.min(self.tracking.key_count().saturating_sub(2));
         }
@@ -198,16 +193,10 @@ impl Gateway {
     /// deleted them.
     #[cold]
     pub(crate) fn invalidate_expired(&self, executed: &ExecutedCommand<'_>) {
-        let now_ms = self.shard.now_ms();
+        let now_ms = self.service.now_ms();
         executed.entry.any_key(&executed.args, |index| {
             let key = executed.args.get(index);
-            // The engine is borrowed while an entry is applied, so the key cannot be checked.
-            let state = self
-                .shard
-                .engine
-                .try_borrow_uncommitted()
-                .map(|engine| engine.key_state(executed.db, key, now_ms));
-            if matches!(state, Ok(KeyState::Expired)) {
+            if self.service.key_state(executed.db, key, now_ms) == Some(KeyState::Expired) {
                 let readers = self.tracking.table.borrow_mut().take(key);
                 self.invalidate_key(key, &readers.unwrap_or_default(), None);
             }

@@ -6,8 +6,10 @@ use quoris_engine::{Args, Result};
 use quoris_resp::Writer;
 
 use super::conditions::CONDITIONS;
+use crate::gateway::Gateway;
 use crate::node_error;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
+use crate::session::Session;
 
 pub(crate) const COMMANDS: &[NodeCommand] = &[DISCARD, EXEC, MULTI, UNWATCH, WATCH];
 
@@ -85,13 +87,21 @@ fn watch(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
         return Err(node_error::WATCH_INSIDE_MULTI);
     }
     cx.gateway.admit_client_state(&args)?;
-    args.from(1).for_each(|key| cx.gateway.watch_key(cx.session, key));
+    args.from(1).for_each(|key| cx.gateway.service.watch(cx.session.id, cx.session.db.get(), key));
     reply.ok();
     Ok(Outcome::Done)
 }
 
 fn unwatch(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    cx.gateway.unwatch(cx.session);
+    cx.gateway.service.unwatch(cx.session.id);
     reply.ok();
     Ok(Outcome::Done)
+}
+
+impl Gateway {
+    /// Discards the transaction and unwatches all keys.
+    pub(crate) fn discard_transaction(&self, session: &Session) {
+        session.transaction.take();
+        self.service.unwatch(session.id);
+    }
 }

@@ -26,7 +26,7 @@ pub(crate) fn run_queued_node_command(
     session.last_command.set(Some(entry.command_index));
     let was_in_exec = session.in_exec.replace(true);
     let mut reply =
-        Writer::new(output, session.protocol.get()).with_limit(gateway.shard.output_bytes_max());
+        Writer::new(output, session.protocol.get()).with_limit(gateway.service.output_bytes_max());
     let outcome = handler(&mut NodeCx { gateway, session }, args, &mut reply);
     session.in_exec.set(was_in_exec);
     let error = match outcome {

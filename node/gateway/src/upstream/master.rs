@@ -174,7 +174,7 @@ impl<'a> Master<'a> {
             ));
         }
         check_standalone(self.gateway)?;
-        if !self.gateway.shard.pending_settings.is_empty() {
+        if self.gateway.shard.has_pending_settings() {
             return Err(ReplicationError::Transient("this node is still starting".into()));
         }
         self.gateway.upstream.link.set(Some(MasterLink::Syncing));

@@ -15,9 +15,9 @@ use std::future::pending;
 use std::rc::Rc;
 
 use quoris_engine::CommandError;
+use quoris_shard_api::UnblockReason;
 use tokio::sync::watch;
 
-use crate::blocking::UnblockReason;
 use crate::gateway::Gateway;
 use crate::node_error;
 
@@ -71,9 +71,7 @@ impl Gateway {
     pub(crate) fn set_master(&self, master: Option<(String, u16)>) {
         if master.is_some() && !self.upstream.is_replica() {
             self.upstream.link.set(Some(MasterLink::Down));
-            self.unblock_clients(|_, _| {
-                Some(UnblockReason::ErrorAndClose(node_error::UNBLOCKED_BY_ROLE_CHANGE))
-            });
+            self.service.unblock_matching(&|_| Some(UnblockReason::RoleChange));
         }
         self.upstream.master_address.send_replace(master);
     }

@@ -5,9 +5,9 @@ use std::rc::Rc;
 use quoris_engine::acl::Denial;
 use quoris_engine::scripting::{ACL_DENIED_PREFIX, Caller};
 use quoris_engine::{Args, CommandError};
+use quoris_shard_api::UnblockReason;
 
 use super::log::{Context, Reason, Record};
-use crate::blocking::UnblockReason;
 use crate::commands::client::describe_client;
 use crate::gateway::Gateway;
 use crate::registry::CommandEntry;
@@ -77,7 +77,7 @@ impl Gateway {
         entry: &CommandEntry,
         args: &Args<'_>,
     ) -> Option<CommandError> {
-        if session.acl_unrestricted.get() {
+        if session.is_unrestricted() {
             return None;
         }
         let Err(acl_error) = self.check_permissions(session, entry, args) else {
@@ -154,14 +154,15 @@ impl Gateway {
 
     /// Unblocks, with an error, the clients that may no longer run their blocked command.
     pub(super) fn unblock_denied_clients(&self) {
-        self.unblock_clients(|session, waiter| {
-            if session.acl_unrestricted.get() {
+        self.service.unblock_matching(&|request| {
+            let session = request.client;
+            if session.is_unrestricted() {
                 return None;
             }
-            let entry = self.registry.entry(waiter.command_index);
-            let result = self.check_permissions(session, entry, &waiter.args());
+            let entry = self.registry.entry(request.command_index);
+            let result = self.check_permissions(session, entry, &request.args);
             let acl_error = result.err()?;
-            self.log_denied_command(session, entry, &waiter.args(), &acl_error, Context::TopLevel);
+            self.log_denied_command(session, entry, &request.args, &acl_error, Context::TopLevel);
             Some(UnblockReason::Error(acl_error.error))
         });
     }

@@ -50,7 +50,7 @@ pub(crate) use self::user::{DEFAULT_USER, RuleContext, RuleError, User};
 use crate::gateway::Gateway;
 use crate::pubsub::Hub;
 use crate::registry::Registry;
-use crate::session::{ParkReason, Session};
+use crate::session::{ConnectionState, Session};
 
 /// The users, roles and `ACL LOG` of this node.
 pub(crate) struct AclState {
@@ -198,13 +198,13 @@ impl Gateway {
                     if session.user().is_some_and(|current| current.shares_permissions(&user)) => {}
                 // Removing the password must not let in remote clients that were waiting for it.
                 Some(_)
-                    if !session.authenticated.get()
+                    if !session.is_authenticated()
                         && self.protected_mode_denies(session.peer.ip()) =>
                 {
                     revoke_access(&session);
                 }
                 Some(user) => {
-                    session.set_user(user, session.authenticated.get());
+                    session.set_user(user, session.is_authenticated());
                     disconnect_if_subscription_denied(&session);
                 }
                 None => revoke_access(&session),
@@ -225,9 +225,8 @@ pub(crate) fn disconnect_if_subscription_denied(session: &Session) {
 /// Closes a client's connection after an ACL change. An asynchronous command in progress, which may
 /// be the change itself, still gets its reply.
 fn revoke_access(session: &Session) {
-    session.authenticated.set(false);
-    session.acl_unrestricted.set(false);
-    if session.park_reason() == ParkReason::AsyncCommand {
+    session.deauthenticate();
+    if matches!(session.state(), ConnectionState::AsyncCommand { .. }) {
         session.access_revoked.set(true);
     } else {
         session.kill();

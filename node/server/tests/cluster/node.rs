@@ -16,6 +16,7 @@ use quoris_env::{Entropy, Env, Exit, Offload, Tcp, sync_inline};
 use quoris_gateway::Gateway;
 use quoris_resp::encode_command;
 use quoris_server::{Node, SystemClock};
+use quoris_shard::testing;
 use quoris_storage::{DataDir, DiskMeta, MemoryDisk};
 use tokio::sync::{mpsc, oneshot};
 
@@ -192,7 +193,7 @@ async fn run_node(
 /// Applies the commands from [`Machine::corrupt_state`] directly to the engine.
 async fn apply_corruptions(gateway: &Gateway, injected: &mut mpsc::UnboundedReceiver<Vec<u8>>) {
     while let Some(payload) = injected.recv().await {
-        let mut engine = gateway.shard.engine.borrow_mut();
+        let mut engine = testing::engine(&gateway.shard).borrow_mut();
         let stamp = engine.last_stamp();
         let mut applier = engine.begin_entry(stamp, Interests::default());
         assert!(applier.run_payload(&payload).is_ok(), "the engine knows the command");

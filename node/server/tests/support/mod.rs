@@ -10,7 +10,7 @@ use quoris_config::Config;
 use quoris_engine::Slot;
 use quoris_env::event_log::NoopEventLog;
 use quoris_env::{Entropy, Env, Exit, Offload, Tcp, sync_inline};
-use quoris_gateway::{Gateway, ParkReason, Routes, Session};
+use quoris_gateway::{ConnectionState, Gateway, Routes, Session};
 use quoris_resp::Reply;
 use quoris_server::{Node, SystemClock};
 use quoris_storage::{DataDir, Disk, DiskMeta, MemoryDisk};
@@ -100,12 +100,17 @@ pub fn free_port() -> u16 {
 
 /// Waits until exactly `count` clients are blocked on keys.
 pub async fn wait_until_blocked(gateway: &Gateway, count: usize) {
-    wait_until_parked(gateway, ParkReason::Blocked, count).await;
+    wait_until_parked(gateway, |state| matches!(state, ConnectionState::Blocked { .. }), count)
+        .await;
 }
 
-/// Waits until exactly `count` clients are parked (suspended by the node) for the given reason.
-pub async fn wait_until_parked(gateway: &Gateway, reason: ParkReason, count: usize) {
-    let is_parked = |session: &Rc<Session>| session.park_reason() == reason;
+/// Waits until exactly `count` clients are parked (suspended by the node) in a matching state.
+pub async fn wait_until_parked(
+    gateway: &Gateway,
+    is_match: fn(ConnectionState) -> bool,
+    count: usize,
+) {
+    let is_parked = |session: &Rc<Session>| is_match(session.state());
     while gateway.sessions.list().iter().filter(|session| is_parked(session)).count() != count {
         tokio::task::yield_now().await;
     }

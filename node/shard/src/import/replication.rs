@@ -112,7 +112,7 @@ impl ReplicationImporter {
             return Err("the master's data does not fit into the memory of this process".to_owned());
         }
         // Function libraries are loaded in the interpreter, which a paused script holds.
-        poll_fn(|cx| self.shard.frontend().poll_ready(cx)).await;
+        poll_fn(|cx| self.shard.clients().poll_ready(cx)).await;
         let start_offset = self.applied_offset();
         let payload = self.splitter.feed(requests, &self.shard.engine.borrow_uncommitted())?;
         if self.splitter.db_max >= self.shard.engine.borrow_uncommitted().settings().databases {

@@ -8,7 +8,6 @@
 //! *releases* the held commands with a redirect once the target serves it. Until then the target
 //! has the slot *staged*: stored, but hidden from clients.
 
-use quoris_cluster::Route;
 use quoris_engine::{Slot, SlotSet, SlotState};
 use quoris_topology::JobId;
 
@@ -22,14 +21,13 @@ impl Shard {
             && !self.migration.sealing.borrow().contains(slot)
     }
 
-    /// Whether a command for `slot`, which the topology routes to `route`, must wait.
-    pub fn must_hold(&self, slot: Slot, is_leader: bool, route: &Route) -> bool {
+    /// Whether a command for `slot` must wait. `is_local` is set if the topology routes it here.
+    pub fn must_hold(&self, slot: Slot, is_leader: bool, is_local: bool) -> bool {
         if self.migration.sealing.borrow().contains(slot) {
             return true;
         }
         let engine = self.engine.borrow_uncommitted();
         let slots = engine.keyspace().slots();
-        let is_local = matches!(route, Route::Local);
         match slots.state(slot) {
             // A redirect before the release would be bounced back by the target.
             SlotState::Sealed if is_leader => !self.migration.released.borrow().contains(slot),
@@ -58,7 +56,7 @@ impl Shard {
         slots.iter().for_each(|slot| {
             self.migration.sealing.borrow_mut().insert(slot);
         });
-        self.frontend().on_ownership_change();
+        self.host().on_ownership_change();
     }
 
     /// Undoes [`Shard::begin_sealing`].
@@ -66,7 +64,7 @@ impl Shard {
         slots.iter().for_each(|slot| {
             self.migration.sealing.borrow_mut().remove(slot);
         });
-        self.frontend().on_ownership_change();
+        self.host().on_ownership_change();
     }
 
     /// Redirects the held commands for `slots`, which the target now serves.
@@ -74,8 +72,8 @@ impl Shard {
         slots.iter().for_each(|slot| {
             self.migration.released.borrow_mut().insert(slot);
         });
-        self.frontend().on_ownership_change();
-        self.frontend().on_slots_migrated(slots);
+        self.host().on_ownership_change();
+        self.clients().on_slots_migrated(slots);
     }
 
     /// Undoes [`Shard::release_slots`], so that only the log decides about these slots.
@@ -88,7 +86,7 @@ impl Shard {
     /// Called when an entry or a snapshot has changed which slots the shard serves.
     pub(crate) fn on_slots_changed(&self) {
         self.migration.has_garbage.set(true);
-        self.frontend().on_ownership_change();
+        self.host().on_ownership_change();
         self.migration.notify();
     }
 }

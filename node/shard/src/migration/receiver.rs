@@ -14,6 +14,7 @@ use quoris_bus::{ChunkAckStream, MigrationChunkStream, MigrationHandler};
 use quoris_engine::growth::Estimate;
 use quoris_proto::migration::chunk_ack::Status;
 use quoris_proto::migration::{ChunkAck, MigrationChunk, MigrationHeader};
+use quoris_shard_api::Admission;
 use quoris_topology::migration::{LocalSlotState, Phase, Step};
 use quoris_topology::{JobId, Migration};
 use tokio::sync::mpsc::UnboundedSender;
@@ -21,7 +22,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::entries::{ProposalOutcome, SlotTransition, import_entry};
 use super::{ChangeSignal, LeaderJobContext, PAUSE};
-use crate::{Admission, Shard};
+use crate::Shard;
 
 /// How long a new stream waits for its attempt to appear in this node's copy of the topology.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);

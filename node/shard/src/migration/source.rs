@@ -298,7 +298,7 @@ impl LeaderJobContext {
     async fn seal(&self, job: &Migration, attempt: u32) -> Result<(), String> {
         let (shard, slots) = (&self.shard, job.slots().collect::<SlotSet>());
         // Pending client writes must precede the seal in the log.
-        shard.frontend().close_batch();
+        shard.clients().close_batch();
         shard.begin_sealing(&slots);
         let outcome = shard.transition_slots(SlotTransition::Seal, (job.id, attempt), &slots).await;
         shard.end_sealing(&slots);
@@ -412,7 +412,7 @@ impl RateLimiter {
 
     /// The earliest time for the next chunk.
     fn next_send_time(&self, shard: &Shard) -> Instant {
-        let rate = shard.frontend().options().migration_bytes_per_sec;
+        let rate = shard.host().options().migration_bytes_per_sec;
         let wait =
             rate.map(|rate| Duration::from_secs_f64(self.last_chunk_bytes as f64 / rate as f64));
         self.last_sent_at + wait.unwrap_or_default()

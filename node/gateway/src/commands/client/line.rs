@@ -8,7 +8,7 @@ use super::LineContext;
 use crate::gateway::READ_BUFFER_BYTES;
 use crate::pubsub::Kind;
 use crate::registry::Registry;
-use crate::session::{CloseState, ParkReason, Session};
+use crate::session::{CloseState, Session};
 use crate::tracking::Mode;
 
 /// Appends a client's line, with all fields of Redis 8 in its order.
@@ -30,7 +30,7 @@ pub(super) fn write_client_line(
         if running_bytes > 0 { READ_BUFFER_BYTES.saturating_sub(running_bytes) } else { 0 };
     let output_capacity = session.output_capacity().max(output_bytes);
     let watched_count =
-        session.watching.borrow().as_ref().map_or(0, |watching| watching.keys().len());
+        context.watches.watch_status(session.id).map_or(0, |status| status.key_count);
     let command =
         session.last_command.get().map(|command_index| registry.entry(command_index).full_name());
     let resp = match session.protocol.get() {
@@ -99,17 +99,11 @@ fn flags(session: &Session, context: &LineContext<'_>) -> String {
         ('S', session.replica_link.borrow().is_some()),
         ('P', session.is_subscriber.get()),
         ('x', session.is_in_multi()),
-        (
-            'b',
-            matches!(
-                session.park_reason(),
-                ParkReason::AsyncCommand | ParkReason::Blocked | ParkReason::Paused
-            ),
-        ),
+        ('b', session.state().counts_as_blocked()),
         ('t', tracking.is_some()),
         ('R', tracking.as_ref().is_some_and(|tracking| tracking.is_redirect_broken)),
         ('B', tracking.as_ref().is_some_and(|tracking| tracking.mode == Mode::Broadcast)),
-        ('d', session.watching.borrow().as_ref().is_some_and(|keys| keys.is_changed())),
+        ('d', context.watches.watch_status(session.id).is_some_and(|status| status.is_changed)),
         ('c', session.close_state() == CloseState::AfterReply),
         ('A', session.close_state() == CloseState::Now),
         ('r', session.readonly.get()),

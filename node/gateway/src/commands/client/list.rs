@@ -78,8 +78,7 @@ fn write_client_lines(
     sessions: impl Iterator<Item = Rc<Session>>,
     reply: &mut Writer<'_>,
 ) -> Result {
-    let context =
-        LineContext { instruments: &cx.gateway.instruments, now_ms: cx.gateway.clock.unix_ms() };
+    let context = LineContext::new(cx.gateway);
     let mut text = String::new();
     for session in sessions {
         line::write_client_line(&session, &cx.gateway.registry, &context, &mut text);

@@ -11,6 +11,7 @@ mod unblock;
 use quoris_engine::spec::{Flags, Group, Spec};
 use quoris_engine::{Args, CommandError, Result};
 use quoris_resp::Writer;
+use quoris_shard_api::Watches;
 
 use super::help;
 use crate::gateway::Gateway;
@@ -176,8 +177,7 @@ impl ClientType {
 
 /// Returns a client's `CLIENT LIST` line without the trailing newline.
 pub(crate) fn describe_client(gateway: &Gateway, session: &Session) -> String {
-    let context =
-        LineContext { instruments: &gateway.instruments, now_ms: gateway.clock.unix_ms() };
+    let context = LineContext::new(gateway);
     let mut text = String::new();
     line::write_client_line(session, &gateway.registry, &context, &mut text);
     text.truncate(text.trim_end().len());
@@ -187,5 +187,16 @@ pub(crate) fn describe_client(gateway: &Gateway, session: &Session) -> String {
 /// Node state needed to format a client's line.
 struct LineContext<'a> {
     instruments: &'a Instruments,
+    watches: &'a dyn Watches,
     now_ms: u64,
+}
+
+impl<'a> LineContext<'a> {
+    fn new(gateway: &'a Gateway) -> Self {
+        LineContext {
+            instruments: &gateway.instruments,
+            watches: &*gateway.service,
+            now_ms: gateway.clock.unix_ms(),
+        }
+    }
 }

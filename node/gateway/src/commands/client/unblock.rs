@@ -3,9 +3,9 @@
 use quoris_engine::spec::{integer, one_of, token};
 use quoris_engine::{Args, CommandError, Result, error};
 use quoris_resp::{Writer, parse_i64};
+use quoris_shard_api::UnblockReason;
 
 use super::{ADMIN, subcommand_spec};
-use crate::blocking::UnblockReason;
 use crate::node_error;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 
@@ -37,7 +37,8 @@ fn unblock(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
         Some(wait_interrupt) => wait_interrupt.send(error).is_ok(),
         None => cx
             .gateway
-            .unblock_client(&session, error.map_or(UnblockReason::Timeout, UnblockReason::Error)),
+            .service
+            .unblock(session.id, error.map_or(UnblockReason::Timeout, UnblockReason::Error)),
     });
     reply.integer(i64::from(unblocked));
     Ok(Outcome::Done)

@@ -131,7 +131,7 @@ fn start_backup(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Resu
                 ("index", meta.index),
                 ("term", meta.term),
                 ("bytes", snapshot.file_bytes()),
-                ("time-ms", gateway.shard.now_ms()),
+                ("time-ms", gateway.service.now_ms()),
             ];
             for (name, value) in numbers {
                 reply.bulk(name.as_bytes());

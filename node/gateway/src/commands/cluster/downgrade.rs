@@ -20,7 +20,7 @@ pub(super) const DOWNGRADE: NodeCommand = NodeCommand::new(
 );
 
 fn downgrade(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    let value = quoris_engine::downgrade(&args[2], cx.gateway.shard.request_bytes_max())
+    let value = quoris_engine::downgrade(&args[2], cx.gateway.service.request_bytes_max())
         .map_err(|error| CommandError::text(format!("ERR {error}")))?;
     reply.array(3);
     reply.bulk(&value.payload);

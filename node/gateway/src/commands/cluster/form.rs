@@ -137,17 +137,12 @@ fn check_plan(cluster: &Cluster, plan: &Plan) -> Result<PlanCheckResult> {
 /// Waits until no write is in flight and the data is loaded. A node that is still loading appears
 /// empty.
 async fn wait_until_drained(gateway: &Gateway) {
-    while gateway.has_writes_in_flight() || gateway.shard.loading.status(&gateway.shard).is_some() {
+    while !gateway.service.is_idle() || gateway.shard.loading().status(&gateway.shard).is_some() {
         sleep(POLL_INTERVAL).await;
     }
 }
 
 impl Gateway {
-    /// Whether a write has been accepted and is not answered yet.
-    fn has_writes_in_flight(&self) -> bool {
-        !self.open_batch.borrow().is_empty() || self.pending_batches.borrow().len() > 0
-    }
-
     /// Restarts the node once the reply has been sent, or after [`REPLY_TIMEOUT`].
     pub(super) fn restart_after_reply(self: &Rc<Self>, session: &Rc<Session>) {
         let (gateway, session) = (Rc::clone(self), Rc::clone(session));

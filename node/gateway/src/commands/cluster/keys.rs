@@ -67,8 +67,7 @@ fn count_keys_in_slot(
     require_cluster(cx)?;
     let number = parse_i64(&args[2]).ok_or(error::NOT_INTEGER)?;
     let slot = checked_slot(number).ok_or(INVALID_SLOT)?;
-    let engine = cx.gateway.shard.engine.borrow();
-    reply.count(engine.keyspace().database(cx.session.db.get()).slot_len(slot));
+    reply.count(cx.gateway.shard.slot_key_count(Some(cx.session.db.get()), slot));
     Ok(Outcome::Done)
 }
 
@@ -81,13 +80,10 @@ fn get_keys_in_slot(
     let number = parse_i64(&args[2]).ok_or(error::NOT_INTEGER)?;
     let count = parse_i64(&args[3]).ok_or(error::NOT_INTEGER)?;
     let slot = checked_slot(number).filter(|_| count >= 0).ok_or(INVALID_SLOT_OR_COUNT)?;
-    let engine = cx.gateway.shard.engine.borrow();
-    let database = engine.keyspace().database(cx.session.db.get());
-    let limit = database.slot_len(slot).min(count as usize);
+    let (shard, db) = (&cx.gateway.shard, cx.session.db.get());
+    let limit = shard.slot_key_count(Some(db), slot).min(count as usize);
     reply.array(limit);
-    for entry in database.slot_entries(slot).take(limit) {
-        reply.bulk(entry.key());
-    }
+    shard.for_each_slot_key(db, slot, limit, |key| reply.bulk(key));
     Ok(Outcome::Done)
 }
 

@@ -3,7 +3,6 @@
 
 use std::cmp::Reverse;
 
-use quoris_engine::inspect::memory_bytes;
 use quoris_engine::spec::{Arg, block, integer, one_of, string, token};
 use quoris_engine::{Args, CommandError, Result, SLOT_COUNT, Slot, error};
 use quoris_resp::{Writer, parse_i64};
@@ -91,32 +90,13 @@ impl Metric {
     fn value(self, gateway: &Gateway, slot: Slot, sample_size: usize) -> u64 {
         let ResourceUsage { time, bytes_in, bytes_out } = gateway.instruments.slots.get(slot);
         match self {
-            Metric::KeyCount => key_count(gateway, slot),
+            Metric::KeyCount => gateway.shard.slot_key_count(None, slot) as u64,
             Metric::CpuUsec => time.as_micros() as u64,
             Metric::NetworkBytesIn => bytes_in,
             Metric::NetworkBytesOut => bytes_out,
-            Metric::MemoryBytes => estimate_memory(gateway, slot, sample_size),
+            Metric::MemoryBytes => gateway.shard.estimate_slot_bytes(slot, sample_size),
         }
     }
-}
-
-fn key_count(gateway: &Gateway, slot: Slot) -> u64 {
-    let engine = gateway.shard.engine.borrow();
-    let keyspace = engine.keyspace();
-    let databases = (0..keyspace.database_count()).map(|number| keyspace.database(number));
-    databases.map(|database| database.slot_len(slot) as u64).sum()
-}
-
-fn estimate_memory(gateway: &Gateway, slot: Slot, sample_size: usize) -> u64 {
-    let engine = gateway.shard.engine.borrow();
-    let keyspace = engine.keyspace();
-    let database_bytes = |number| {
-        let database = keyspace.database(number);
-        let sampled = database.slot_len(slot).min(sample_size);
-        let bytes: usize = database.slot_entries(slot).take(sampled).map(memory_bytes).sum();
-        bytes as u64 * database.slot_len(slot) as u64 / sampled.max(1) as u64
-    };
-    (0..keyspace.database_count()).map(database_bytes).sum()
 }
 
 /// Which slots to report, and in which order.

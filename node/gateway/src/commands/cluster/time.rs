@@ -35,7 +35,7 @@ fn reset_time(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Ou
     if !group.is_leader() {
         return Err(NOT_THE_LEADER);
     }
-    if !cx.gateway.accepts_writes(&group) {
+    if !cx.gateway.service.accepts_writes() {
         return Err(node_error::TRY_AGAIN);
     }
     if cx.gateway.upstream.is_replica() {

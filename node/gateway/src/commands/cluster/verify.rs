@@ -26,7 +26,7 @@ fn start_verification(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) 
     if !cx.gateway.shard.group().is_leader() {
         return Err(NOT_THE_LEADER);
     }
-    if !cx.gateway.accepts_writes(&cx.gateway.shard.group()) {
+    if !cx.gateway.service.accepts_writes() {
         return Err(node_error::TRY_AGAIN);
     }
     cx.gateway.shard.propose_verification();

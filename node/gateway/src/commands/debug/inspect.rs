@@ -10,9 +10,7 @@ use crate::registry::NodeCx;
 const NO_SUCH_KEY: CommandError = CommandError::fixed("ERR no such key");
 
 fn inspect_key(cx: &NodeCx<'_>, key: &[u8]) -> Option<KeyInfo> {
-    cx.gateway.shard.limit_step_bytes();
-    let engine = cx.gateway.shard.engine.borrow();
-    engine.inspect(cx.session.db.get(), key, cx.gateway.clock.unix_ms())
+    cx.gateway.shard.inspect_key(cx.session.db.get(), key, cx.gateway.clock.unix_ms())
 }
 
 /// `DEBUG OBJECT`. The address in the reply is always 0, because there is no meaningful one.
@@ -34,8 +32,7 @@ pub(super) fn object(cx: &NodeCx<'_>, key: &[u8], reply: &mut Writer<'_>) -> Res
 
 /// Replies with 40 hex digits, as Redis does; all zeros for an empty keyspace.
 pub(super) fn digest(cx: &NodeCx<'_>, reply: &mut Writer<'_>) -> Result {
-    cx.gateway.shard.limit_step_bytes();
-    let digest = cx.gateway.shard.engine.borrow().content_digest().ok_or(OUT_OF_MEMORY)?;
+    let digest = cx.gateway.shard.content_digest().ok_or(OUT_OF_MEMORY)?;
     reply.simple(&format!("{digest:040x}"));
     Ok(())
 }

@@ -6,8 +6,9 @@ mod protocol;
 use std::time::Duration;
 
 use quoris_engine::spec::{Flags, Group, Spec, string};
-use quoris_engine::{Args, CommandError, Engine, Result, Settings};
+use quoris_engine::{Args, CommandError, Result, Settings};
 use quoris_resp::{Writer, parse_double, parse_i64};
+use quoris_shard::ReloadError;
 
 use super::help;
 use crate::node_error;
@@ -111,7 +112,7 @@ fn debug(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
             return Err(CommandError::text(String::from_utf8_lossy(&args[2]).into_owned()));
         }
         (b"set-active-expire", 3) => {
-            cx.gateway.shard.expiry.is_enabled.set(is_on(&args[2]));
+            cx.gateway.shard.set_active_expiry(is_on(&args[2]));
             reply.ok();
         }
         (b"set-disable-deny-scripts", 3) => {
@@ -188,27 +189,16 @@ fn reload(cx: &NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
         return Err(if is_known { UNSUPPORTED_RELOAD_OPTION } else { UNKNOWN_RELOAD_OPTION });
     }
     // The snapshot, with spare capacity, and the second engine exist next to the first.
-    if 3 * cx.gateway.instruments.process().allocated_bytes() > cx.gateway.shard.headroom() {
+    if 3 * cx.gateway.instruments.process().allocated_bytes() > cx.gateway.service.headroom() {
         return Err(quoris_engine::error::OUT_OF_MEMORY);
     }
-    // The engine is borrowed if a script called this command, and cannot be replaced then.
-    let mut engine =
-        cx.gateway.shard.engine.try_borrow_mut().map_err(|_| node_error::NOT_IN_EXEC)?;
-    if engine.is_writing_snapshot() || engine.is_digesting() {
-        return Err(SCAN_IN_PROGRESS);
-    }
-    let snapshot = engine.snapshot();
-    match Engine::restore(&snapshot) {
-        Ok(mut restored) => {
-            restored.inherit_script_host(&mut engine);
-            let replaced = std::mem::replace(&mut *engine, restored);
-            cx.gateway.shard.lazy_free.free(vec![replaced.into_garbage()]);
-        }
-        Err(error) => {
-            let text = format!("ERR Error trying to load the snapshot just taken: {error}");
-            return Err(CommandError::text(text));
-        }
-    }
+    cx.gateway.shard.reload().map_err(|error| match error {
+        ReloadError::Busy => node_error::NOT_IN_EXEC,
+        ReloadError::ScanInProgress => SCAN_IN_PROGRESS,
+        ReloadError::Load(reason) => CommandError::text(format!(
+            "ERR Error trying to load the snapshot just taken: {reason}"
+        )),
+    })?;
     reply.ok();
     Ok(())
 }

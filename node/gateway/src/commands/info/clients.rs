@@ -1,7 +1,7 @@
 //! The `clients` section of `INFO`.
 
 use super::{Section, fields, no_lines};
-use crate::session::{ParkReason, Session};
+use crate::session::{ConnectionState, Session};
 
 pub(super) const SECTION: Section = Section {
     name: "clients",
@@ -19,19 +19,19 @@ fields! { FIELDS:
     "client_recent_max_output_buffer" => |cx| max_over_clients(cx.gateway, Session::output_bytes),
     "tracking_clients" => |cx| cx.gateway.tracking.client_count(),
     "pubsub_clients" => |cx| count_clients(cx.gateway, |session| session.is_subscriber.get()),
-    "blocked_clients" => |cx| count_clients(cx.gateway, |session| matches!(session.park_reason(), ParkReason::AsyncCommand | ParkReason::Blocked | ParkReason::Paused)),
-    "watching_clients" => |cx| count_clients(cx.gateway, |session| session.watching.borrow().is_some()),
-    "clients_in_timeout_table" => |cx| cx.gateway.blocked_clients.timeout_count(),
-    "total_watched_keys" => |cx| cx.gateway.watches.len(),
-    "total_blocking_keys" => |cx| cx.gateway.blocked_clients.key_count(false),
-    "total_blocking_keys_on_nokey" => |cx| cx.gateway.blocked_clients.key_count(true),
-    "quoris_paused_clients" => |cx| count_clients(cx.gateway, |session| session.park_reason() == ParkReason::Paused),
+    "blocked_clients" => |cx| count_clients(cx.gateway, |session| session.state().counts_as_blocked()),
+    "watching_clients" => |cx| count_clients(cx.gateway, |session| cx.gateway.service.watch_status(session.id).is_some()),
+    "clients_in_timeout_table" => |cx| cx.gateway.service.blocking_stats().clients_with_timeout,
+    "total_watched_keys" => |cx| cx.gateway.service.watched_key_count(),
+    "total_blocking_keys" => |cx| cx.gateway.service.blocking_stats().keys,
+    "total_blocking_keys_on_nokey" => |cx| cx.gateway.service.blocking_stats().consumer_keys,
+    "quoris_paused_clients" => |cx| count_clients(cx.gateway, |session| session.state() == ConnectionState::Paused),
 }
 
 fn max_over_clients(gateway: &crate::gateway::Gateway, bytes: fn(&Session) -> usize) -> usize {
     gateway.sessions.list().iter().map(|session| bytes(session)).max().unwrap_or(0)
 }
 
-fn count_clients(gateway: &crate::gateway::Gateway, predicate: fn(&Session) -> bool) -> usize {
+fn count_clients(gateway: &crate::gateway::Gateway, predicate: impl Fn(&Session) -> bool) -> usize {
     gateway.sessions.list().iter().filter(|session| predicate(session)).count()
 }

@@ -39,7 +39,7 @@ impl<'a> InfoContext<'a> {
             process,
             status: gateway.shard.status(),
             is_leader: gateway.shard.is_leader(),
-            loading: gateway.shard.loading.status(&gateway.shard),
+            loading: gateway.shard.loading().status(&gateway.shard),
             snapshot: gateway
                 .shard
                 .try_group()
@@ -52,7 +52,7 @@ impl<'a> InfoContext<'a> {
 
     /// How long the node has been running.
     pub(super) fn uptime_s(&self) -> u64 {
-        (self.now_us / 1000).saturating_sub(self.gateway.shard.started_ms) / 1000
+        (self.now_us / 1000).saturating_sub(self.gateway.shard.started_ms()) / 1000
     }
 }
 

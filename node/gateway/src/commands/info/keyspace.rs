@@ -31,7 +31,7 @@ fields! { FIELDS:
 }
 
 fn write_databases(cx: &InfoContext<'_>, out: &mut InfoWriter) {
-    for KeyCount { db, keys, expiring } in cx.gateway.shard.engine.key_counts() {
+    for KeyCount { db, keys, expiring } in cx.gateway.shard.key_counts() {
         out.field(format_args!("db{db}"), format_args!("keys={keys},expires={expiring},avg_ttl=0"));
     }
 }

@@ -76,10 +76,10 @@ fields! { FIELDS:
     "mem_clients_normal" => |cx| cx.gateway.sessions.memory_bytes(),
     "mem_allocator" => |cx| cx.process.allocator(),
     "active_defrag_running" => |cx| cx.gateway.defrag.is_running.get(),
-    "lazyfree_pending_objects" => |cx| cx.gateway.shard.lazy_free.pending(),
-    "lazyfreed_objects" => |cx| cx.gateway.shard.lazy_free.freed(),
-    "quoris_available_memory" => |cx| cx.gateway.shard.headroom().min(i64::MAX as u64),
-    "quoris_entry_bytes" => |cx| cx.gateway.shard.engine.borrow_uncommitted().keyspace().used_bytes(),
+    "lazyfree_pending_objects" => |cx| cx.gateway.shard.lazy_free().pending(),
+    "lazyfreed_objects" => |cx| cx.gateway.shard.lazy_free().freed(),
+    "quoris_available_memory" => |cx| cx.gateway.service.headroom().min(i64::MAX as u64),
+    "quoris_entry_bytes" => |cx| cx.gateway.shard.engine_stats().entry_bytes,
 }
 
 /// Returns the memory allocated since startup.
@@ -88,7 +88,7 @@ fn dataset_bytes(allocated: u64, baseline: u64) -> u64 {
 }
 
 fn scripting(gateway: &Gateway) -> ScriptingStats {
-    gateway.shard.engine.borrow_uncommitted().scripting_stats()
+    gateway.shard.scripting_stats()
 }
 
 /// Returns the memory of cached scripts and functions, excluding the interpreter.

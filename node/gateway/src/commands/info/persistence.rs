@@ -39,21 +39,21 @@ fields! { FIELDS:
     "current_save_keys_total" => |cx| snapshot_key_progress(cx).1,
     "quoris_current_save_bytes" => |cx| cx.snapshot.started_at.map_or(0, |_| cx.snapshot.bytes),
     "rdb_changes_since_last_save" => |cx| {
-        cx.gateway.shard.stats.changes.get().saturating_sub(cx.gateway.shard.saves.changes_at_save())
+        cx.gateway.shard.stats().changes.get().saturating_sub(cx.gateway.shard.saves().changes_at_save())
     },
     "rdb_bgsave_in_progress" => |cx| in_progress_for(cx, SaveKind::Save).is_some(),
-    "rdb_last_save_time" => |cx| cx.gateway.shard.saves.last_save_ms() / 1000,
+    "rdb_last_save_time" => |cx| cx.gateway.shard.saves().last_save_ms() / 1000,
     "rdb_last_bgsave_status" => |cx| last_save_status(cx, SaveKind::Save),
     "rdb_last_bgsave_time_sec" => |cx| last_duration_s(cx, SaveKind::Save),
     "rdb_current_bgsave_time_sec" => |cx| current_duration_s(cx, SaveKind::Save),
-    "rdb_saves" => |cx| cx.gateway.shard.saves.stats(SaveKind::Save).count,
+    "rdb_saves" => |cx| cx.gateway.shard.saves().stats(SaveKind::Save).count,
     "aof_enabled" => |_| true,
     "aof_rewrite_in_progress" => |cx| in_progress_for(cx, SaveKind::Rewrite).is_some(),
-    "aof_rewrite_scheduled" => |cx| cx.gateway.shard.saves.scheduled() == Some(SaveKind::Rewrite),
+    "aof_rewrite_scheduled" => |cx| cx.gateway.shard.saves().scheduled() == Some(SaveKind::Rewrite),
     "aof_last_rewrite_time_sec" => |cx| last_duration_s(cx, SaveKind::Rewrite),
     "aof_current_rewrite_time_sec" => |cx| current_duration_s(cx, SaveKind::Rewrite),
     "aof_last_bgrewrite_status" => |cx| last_save_status(cx, SaveKind::Rewrite),
-    "aof_rewrites" => |cx| cx.gateway.shard.saves.stats(SaveKind::Rewrite).count,
+    "aof_rewrites" => |cx| cx.gateway.shard.saves().stats(SaveKind::Rewrite).count,
     "aof_last_write_status" => |cx| FieldValue::Status { is_ok: cx.status.raft_state.fault.is_none() },
     "quoris_disk_total_bytes" => |cx| disk(cx).map(|disk| disk.total),
     "quoris_disk_free_bytes" => |cx| disk(cx).map(|disk| disk.free),
@@ -70,7 +70,7 @@ fields! { FIELDS:
         let applied = cx.status.applied.map_or(0, |applied| applied.index + 1);
         applied.saturating_sub(archive.last.map_or(0, |last| last + 1))
     }),
-    "loading_start_time" => |cx| cx.loading.map(|_| cx.gateway.shard.started_ms / 1000),
+    "loading_start_time" => |cx| cx.loading.map(|_| cx.gateway.shard.started_ms() / 1000),
     "loading_total_bytes" => |cx| cx.loading.map(|status| status.total_bytes),
     "loading_loaded_bytes" => |cx| cx.loading.map(|status| status.loaded_bytes),
     "loading_loaded_perc" => |cx| cx.loading.map(|status| FieldValue::Decimal { value: status.percent(), digits: 2 }),
@@ -84,7 +84,7 @@ fn disk(cx: &InfoContext<'_>) -> Option<DiskUse> {
 
 /// Returns how long a snapshot of this kind has been running. Automatic snapshots count as saves.
 fn in_progress_for(cx: &InfoContext<'_>, kind: SaveKind) -> Option<Duration> {
-    let started_at = match cx.gateway.shard.saves.job() {
+    let started_at = match cx.gateway.shard.saves().job() {
         Some(job) => (job.kind == kind).then_some(job.started_at),
         None => cx.snapshot.started_at.filter(|_| kind == SaveKind::Save),
     };
@@ -93,18 +93,18 @@ fn in_progress_for(cx: &InfoContext<'_>, kind: SaveKind) -> Option<Duration> {
 
 fn last_save_status(cx: &InfoContext<'_>, kind: SaveKind) -> FieldValue {
     let is_failing = kind == SaveKind::Save && cx.snapshot.is_failing;
-    FieldValue::Status { is_ok: !is_failing && !cx.gateway.shard.saves.stats(kind).failed }
+    FieldValue::Status { is_ok: !is_failing && !cx.gateway.shard.saves().stats(kind).failed }
 }
 
 /// Returns the keys written so far and the total keys of the snapshot in progress.
 fn snapshot_key_progress(cx: &InfoContext<'_>) -> (u64, u64) {
-    let progress = cx.gateway.shard.engine.borrow_uncommitted().snapshot_progress();
+    let progress = cx.gateway.shard.engine_stats().snapshot_progress;
     progress.filter(|_| cx.snapshot.started_at.is_some()).unwrap_or_default()
 }
 
 /// Returns the duration of the last snapshot in seconds, or -1.
 fn last_duration_s(cx: &InfoContext<'_>, kind: SaveKind) -> i64 {
-    seconds_or_minus_one(cx.gateway.shard.saves.stats(kind).last_duration)
+    seconds_or_minus_one(cx.gateway.shard.saves().stats(kind).last_duration)
 }
 
 /// Returns the duration of the running snapshot in seconds, or -1.

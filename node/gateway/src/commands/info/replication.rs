@@ -54,10 +54,10 @@ fields! { FIELDS:
         Role::Stopped => "stopped",
     },
     "quoris_stream_id" => |cx| {
-        cx.gateway.shard.engine.borrow_uncommitted().replication_stream().map_or("none", |stream| stream.name()).to_owned()
+        cx.gateway.shard.replication_stream(|stream| stream.name().to_owned()).unwrap_or_else(|| "none".to_owned())
     },
     "quoris_stream_offset" => |cx| {
-        cx.gateway.shard.engine.borrow_uncommitted().replication_stream().map_or(0, |stream| stream.end_offset)
+        cx.gateway.shard.replication_stream(|stream| stream.end_offset).unwrap_or(0)
     },
     "quoris_draining" => |cx| cx.gateway.cluster().drain.is_drained(),
     "quoris_clock_skew_ms" => |cx| {

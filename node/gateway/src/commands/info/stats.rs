@@ -82,13 +82,13 @@ fields! { FIELDS:
     "pubsub_channels" => |cx| cx.gateway.pubsub.len(Kind::Channel),
     "pubsub_patterns" => |cx| cx.gateway.pubsub.len(Kind::Pattern),
     "pubsubshard_channels" => |cx| cx.gateway.pubsub.len(Kind::Shard),
-    "expired_keys" => |cx| cx.gateway.shard.stats.expired_keys.get(),
-    "expired_subkeys" => |cx| cx.gateway.shard.stats.expired_fields.get(),
-    "evicted_keys" => |cx| cx.gateway.shard.stats.evicted_keys.get(),
-    "blessed_keys" => |cx| blessed_keys(cx),
+    "expired_keys" => |cx| cx.gateway.shard.stats().expired_keys.get(),
+    "expired_subkeys" => |cx| cx.gateway.shard.stats().expired_fields.get(),
+    "evicted_keys" => |cx| cx.gateway.shard.stats().evicted_keys.get(),
+    "blessed_keys" => |cx| cx.gateway.shard.engine_stats().blessed_keys,
     "expired_stale_perc" => |_| "0.00",
-    "keyspace_hits" => |cx| cx.gateway.shard.engine.borrow_uncommitted().lookups().hits.get(),
-    "keyspace_misses" => |cx| cx.gateway.shard.engine.borrow_uncommitted().lookups().misses.get(),
+    "keyspace_hits" => |cx| cx.gateway.shard.engine_stats().hits,
+    "keyspace_misses" => |cx| cx.gateway.shard.engine_stats().misses,
     "tracking_total_keys" => |cx| cx.gateway.tracking.key_count(),
     "tracking_total_items" => |cx| cx.gateway.tracking.item_count(),
     "tracking_total_prefixes" => |cx| cx.gateway.tracking.prefix_count(),
@@ -109,20 +109,13 @@ fields! { FIELDS:
     "acl_access_denied_cmd" => |cx| acl_denials(cx, Reason::Command),
     "acl_access_denied_key" => |cx| acl_denials(cx, Reason::Key),
     "acl_access_denied_channel" => |cx| acl_denials(cx, Reason::Channel),
-    "quoris_entries_proposed" => |cx| cx.gateway.shard.stats.entries_proposed.get(),
-    "quoris_changes" => |cx| cx.gateway.shard.stats.changes.get(),
+    "quoris_entries_proposed" => |cx| cx.gateway.shard.stats().entries_proposed.get(),
+    "quoris_changes" => |cx| cx.gateway.shard.stats().changes.get(),
 }
 
 /// Returns the number of ACL denials with this reason.
 fn acl_denials(cx: &InfoContext<'_>, reason: Reason) -> u64 {
     cx.gateway.stats.acl_denials[reason as usize].get()
-}
-
-/// Returns the number of keys that are exempt from eviction.
-fn blessed_keys(cx: &InfoContext<'_>) -> usize {
-    let engine = cx.gateway.shard.engine.borrow_uncommitted();
-    let keyspace = engine.keyspace();
-    (0..keyspace.database_count()).map(|db| keyspace.database(db).blessed_len()).sum()
 }
 
 /// Returns the event loop's busy time, which is the CPU time of the node thread.
@@ -132,7 +125,7 @@ fn busy_micros(cx: &InfoContext<'_>) -> u64 {
 
 /// Appends a line with the time spent on each background task.
 fn write_background_tasks(cx: &InfoContext<'_>, out: &mut InfoWriter) {
-    cx.gateway.shard.background_stats.for_each(|name, usage| {
+    cx.gateway.shard.background_stats().for_each(|name, usage| {
         out.field(
             format_args!("quoris_steps_{name}"),
             format_args!(

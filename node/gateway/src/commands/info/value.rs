@@ -43,7 +43,7 @@ impl fmt::Display for FieldValue {
     }
 }
 
-/// What the getter of a field may return. `None` omits the field.
+/// A return type of a field's getter. `None` omits the field.
 pub(super) trait IntoFieldValue {
     fn into_field_value(self) -> Option<FieldValue>;
 }

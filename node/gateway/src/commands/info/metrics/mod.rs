@@ -94,7 +94,7 @@ pub(crate) fn samples(gateway: &Gateway) -> Vec<Sample> {
         add(&CERTIFICATE_EXPIRY, &[], Value::Number((expiry_ms / 1000) as f64));
     }
 
-    let mut key_counts = gateway.shard.engine.key_counts();
+    let mut key_counts = gateway.shard.key_counts();
     if key_counts.first().is_none_or(|count| count.db != 0) {
         key_counts.insert(0, KeyCount { db: 0, keys: 0, expiring: 0 });
     }
@@ -117,7 +117,7 @@ pub(crate) fn samples(gateway: &Gateway) -> Vec<Sample> {
     gateway.stats.for_each_error(|code, count| {
         add(&ERRORS, &[("err", code)], Value::Number(count as f64));
     });
-    gateway.shard.background_stats.for_each(|name, usage| {
+    gateway.shard.background_stats().for_each(|name, usage| {
         let label = [("task", name)];
         add(&BACKGROUND_TASK_TIME, &label, Value::Number(usage.total_time.as_secs_f64()));
         add(&BACKGROUND_STEP_MAX, &label, Value::Number(usage.time_max.as_secs_f64()));

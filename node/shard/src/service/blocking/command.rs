@@ -1,73 +1,26 @@
-//! The state of one blocked command (a *waiter*). An *attempt* is one execution of that command.
+//! The command of a blocked client.
 
 use quoris_engine::commands::blocking;
 use quoris_engine::commands::streams::blocking_reads;
-use quoris_engine::spec::{BeginSearch, FindKeys, Flags, Group};
-use quoris_engine::{Args, CommandError, Engine, Run};
+use quoris_engine::spec::{BeginSearch, FindKeys, Group};
+use quoris_engine::{Args, Command, Engine, Run};
 use quoris_resp::{Span, encode_command};
+use quoris_shard_api::{CommandInfo, parse_spans};
 use tokio::time::{Duration, Instant};
-
-use crate::batch::parse_spans;
-use crate::registry::CommandEntry;
 
 /// Approximate size of a key's queue with one waiter, without the key's name.
 const QUEUE_ENTRY_BYTES: usize = 512;
 
-/// Why a client is unblocked without being served, which determines its reply.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum UnblockReason {
-    /// Reply with a null array.
-    Timeout,
-    /// Reply with this error.
-    Error(CommandError),
-    /// Reply with this error and close the connection, so that the client looks for the new leader.
-    ErrorAndClose(CommandError),
-    /// The client has closed its side. Send only the replies to its earlier commands, and close.
-    Disconnected,
-}
-
-/// Whether a session is blocked on keys.
-#[derive(Default)]
-pub(crate) enum BlockState {
-    #[default]
-    None,
-    /// Its blocking command is in a batch. Holds the reason if it has already been unblocked.
-    FirstAttempt(Option<UnblockReason>),
-    /// The first attempt found nothing, and the session is queued on its keys.
-    Blocked(Box<Waiter>),
-}
-
-impl BlockState {
-    pub(crate) fn is_first_attempt(&self) -> bool {
-        matches!(self, BlockState::FirstAttempt(_))
-    }
-
-    pub(crate) fn waiter(&self) -> Option<&Waiter> {
-        match self {
-            BlockState::Blocked(waiter) => Some(waiter),
-            BlockState::None | BlockState::FirstAttempt(_) => None,
-        }
-    }
-
-    pub(crate) fn waiter_mut(&mut self) -> Option<&mut Waiter> {
-        match self {
-            BlockState::Blocked(waiter) => Some(waiter),
-            BlockState::None | BlockState::FirstAttempt(_) => None,
-        }
-    }
-}
-
 /// A blocked command.
-pub(crate) struct Waiter {
-    /// The command's registry index.
+pub(crate) struct BlockedCommand {
+    /// The command's index.
     pub(crate) command_index: u16,
+    command: &'static Command,
     pub(crate) db: u16,
     /// The command's group. Values of other types cannot serve it.
     pub(crate) group: Group,
     /// The command only reads, so serving it does not affect other waiters.
     pub(crate) is_read_command: bool,
-    /// It is a read on a `READONLY` connection, which a follower may serve.
-    pub(crate) is_follower_servable: bool,
     /// The consumer group of `XREADGROUP`.
     pub(crate) consumer_group: Option<Vec<u8>>,
     /// The RESP encoding of the command to retry, and the offsets of its arguments.
@@ -79,60 +32,52 @@ pub(crate) struct Waiter {
     key_indexes: Vec<usize>,
     /// Number of elements that a key must hold to serve it.
     pub(crate) elements_min: usize,
-    /// Arrival order within the key queues.
-    pub(crate) sequence: u64,
     pub(crate) deadline: Option<Instant>,
-    pub(crate) attempt_in_flight: bool,
-    /// Takes effect if the attempt in flight finds nothing.
-    pub(crate) pending_unblock: Option<UnblockReason>,
 }
 
-impl Waiter {
+impl BlockedCommand {
     /// Approximate bytes held for the blocked command, including its entries in the key queues.
     pub(crate) fn memory_usage(&self) -> usize {
         let command_bytes = self.bytes.capacity() + self.original.capacity();
         command_bytes + self.bytes.len() + self.key_indexes.len() * QUEUE_ENTRY_BYTES
     }
 
-    /// Creates the waiter for a command that just found nothing. Its timeout starts at `now`.
+    /// Records a command that just found nothing. Its timeout starts at `now`.
     pub(crate) fn new(
-        entry: &CommandEntry,
+        entry: &CommandInfo,
         args: &Args<'_>,
         db: u16,
         (engine, now, now_ms): (&Engine, Instant, u64),
-    ) -> Waiter {
-        let mut waiter = Waiter {
+    ) -> BlockedCommand {
+        let mut command = BlockedCommand {
             command_index: entry.command_index,
+            command: entry.command,
             db,
             group: entry.command.spec.group,
             is_read_command: matches!(entry.command.run, Run::Read(_)),
-            is_follower_servable: false,
             consumer_group: None,
             bytes: Vec::new(),
             spans: Vec::new(),
             original: Vec::new(),
             key_indexes: Vec::new(),
             elements_min: 1,
-            sequence: 0,
             deadline: None,
-            attempt_in_flight: false,
-            pending_unblock: None,
         };
-        let timeout_ms = if waiter.group == Group::Stream {
-            waiter.init_stream_read(args, blocking_reads::blocked_read(engine, db, now_ms, *args))
+        let timeout_ms = if command.group == Group::Stream {
+            command.init_stream_read(args, blocking_reads::blocked_read(engine, db, now_ms, *args))
         } else {
-            waiter.init_pop(entry, args)
+            command.init_pop(entry, args)
         };
         // A deadline that overflows the clock means no timeout.
-        waiter.deadline =
+        command.deadline =
             timeout_ms.and_then(|timeout_ms| now.checked_add(Duration::from_millis(timeout_ms)));
-        waiter.spans = parse_spans(&waiter.bytes);
-        waiter
+        command.spans = parse_spans(&command.bytes);
+        command
     }
 
-    /// Initializes the waiter for a list or sorted set command. Returns its timeout in
+    /// Parses a list or sorted set command. Returns its timeout in
     /// milliseconds.
-    fn init_pop(&mut self, entry: &CommandEntry, args: &Args<'_>) -> Option<u64> {
+    fn init_pop(&mut self, entry: &CommandInfo, args: &Args<'_>) -> Option<u64> {
         encode_command(&mut self.bytes, args.from(0));
         if let Some(spec) = &entry.command.spec.key_specs[0] {
             // The command has run once, so its arguments are valid.
@@ -143,7 +88,7 @@ impl Waiter {
         blocking::parse_timeout(args.get(timeout_index), 0).ok().flatten()
     }
 
-    /// Initializes the waiter for a stream command. Returns its timeout in milliseconds.
+    /// Parses a stream command. Returns its timeout in milliseconds.
     fn init_stream_read(
         &mut self,
         args: &Args<'_>,
@@ -176,12 +121,12 @@ impl Waiter {
     }
 
     /// Returns the command rewritten to name only `key`. Stream commands keep all of their keys.
-    pub(crate) fn attempt_args(&self, entry: &CommandEntry, key: &[u8]) -> Vec<Vec<u8>> {
+    pub(crate) fn attempt_args(&self, key: &[u8]) -> Vec<Vec<u8>> {
         let args = self.args();
         if self.group == Group::Stream {
             return args.from(0).map(<[u8]>::to_vec).collect();
         }
-        let has_numkeys = entry.command.spec.key_specs[0].is_some_and(|spec| {
+        let has_numkeys = self.command.spec.key_specs[0].is_some_and(|spec| {
             matches!((spec.begin, spec.find), (BeginSearch::Index(_), FindKeys::Count { .. }))
         });
         let first = self.key_indexes.first().copied().unwrap_or(args.len());
@@ -196,32 +141,23 @@ impl Waiter {
     }
 }
 
-/// Whether this command can block with these arguments.
-#[inline]
-pub(crate) fn may_block(entry: &CommandEntry, args: &Args<'_>) -> bool {
-    let group = entry.command.spec.group;
-    entry.has(Flags::BLOCKING) && (group != Group::Stream || blocking_reads::has_block_option(args))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands;
-    use crate::registry::Registry;
-    use quoris_shard::empty_engine;
+    use crate::empty_engine;
 
-    fn waiter(registry: &Registry, line: &str) -> Waiter {
+    fn waiter(line: &str) -> BlockedCommand {
         let (mut spans, mut buffer) = (Vec::new(), Vec::new());
         quoris_resp::split_words(line.as_bytes(), &mut spans, &mut buffer)
             .expect("the line splits into arguments");
         let args = Args::new(&buffer, &spans);
-        let entry = registry.find(&args).expect("the command is registered");
-        Waiter::new(entry, &args, 0, (&empty_engine([0; 16]), Instant::now(), 1))
+        let engine = empty_engine([0; 16]);
+        let entry = CommandInfo::new(0, engine.resolve(&args).expect("the command exists"), None);
+        BlockedCommand::new(&entry, &args, 0, (&engine, Instant::now(), 1))
     }
 
     #[test]
     fn attempt_names_a_single_key() {
-        let registry = Registry::new(commands::FAMILIES);
         let table = [
             ("BLPOP a b c 2.5", "b", "BLPOP b 2.5"),
             ("BRPOP b 0", "b", "BRPOP b 0"),
@@ -239,8 +175,8 @@ mod tests {
             ),
         ];
         for (line, key, expected) in table {
-            let waiter = waiter(&registry, line);
-            let args = waiter.attempt_args(registry.entry(waiter.command_index), key.as_bytes());
+            let waiter = waiter(line);
+            let args = waiter.attempt_args(key.as_bytes());
             let args: Vec<_> = args.iter().map(|arg| String::from_utf8_lossy(arg)).collect();
             assert_eq!(args.join(" "), expected);
         }
@@ -248,15 +184,13 @@ mod tests {
 
     #[test]
     fn blmove_waits_only_on_its_source() {
-        let registry = Registry::new(commands::FAMILIES);
-        let waiter = waiter(&registry, "BLMOVE a b LEFT LEFT 0");
+        let waiter = waiter("BLMOVE a b LEFT LEFT 0");
         assert!(waiter.keys().eq([b"a"]));
         assert_eq!(waiter.deadline, None);
     }
 
     #[test]
     fn blmovem_exactly_waits_for_the_requested_count() {
-        let registry = Registry::new(commands::FAMILIES);
         for (line, elements_min) in [
             ("BLMOVEM a b LEFT LEFT 1 EXACTLY 3 BULK", 3),
             ("BLMOVEM a b LEFT LEFT 1 COUNT 3 BULK", 1),
@@ -264,7 +198,7 @@ mod tests {
             ("BLMPOP 1 2 exactly 7 LEFT", 1),
             ("BLPOP exactly 7", 1),
         ] {
-            let waiter = waiter(&registry, line);
+            let waiter = waiter(line);
             assert_eq!(
                 (waiter.elements_min, waiter.deadline.is_some()),
                 (elements_min, true),
@@ -275,13 +209,12 @@ mod tests {
 
     #[test]
     fn xread_waits_on_all_of_its_streams() {
-        let registry = Registry::new(commands::FAMILIES);
-        let plain = waiter(&registry, "XREAD BLOCK 0 STREAMS a b 0 $");
+        let plain = waiter("XREAD BLOCK 0 STREAMS a b 0 $");
         assert!(plain.keys().eq([b"a", b"b"]) && plain.is_read_command);
         assert_eq!((plain.deadline, &plain.consumer_group), (None, &None));
         plain.with_original_args(|args| assert_eq!(args.get(6), b"0"));
         plain.with_original_args(|args| assert_eq!(args.get(7), b"$"));
-        let consumer = waiter(&registry, "XREADGROUP GROUP g c BLOCK 10 STREAMS a >");
+        let consumer = waiter("XREADGROUP GROUP g c BLOCK 10 STREAMS a >");
         assert!(consumer.deadline.is_some() && !consumer.is_read_command);
         assert_eq!(consumer.consumer_group.as_deref(), Some(&b"g"[..]));
     }

@@ -1,9 +1,9 @@
-//! The commands that a session has queued since `MULTI`.
+//! The commands that a client has queued since `MULTI`, and the conditions of `EXEC`.
 
 use quoris_engine::{Args, PreparedKey, Slot};
 use quoris_resp::{Span, encode_command};
 
-use crate::batch::{ItemKind, Request, parse_spans};
+use crate::{ItemKind, Request, parse_spans};
 
 /// The commands between `MULTI` and `EXEC`.
 #[derive(Default)]
@@ -11,20 +11,20 @@ use crate::batch::{ItemKind, Request, parse_spans};
     clippy::struct_excessive_bools,
     reason = "each is an independent property of the commands"
 )]
-pub(crate) struct Transaction {
+pub struct Transaction {
     bytes: Vec<u8>,
     spans: Vec<Span>,
     queued: Vec<QueuedCommand>,
     /// The database chosen by a queued `SELECT`, which applies to the commands after it.
-    pub(crate) selected_db: Option<u16>,
+    pub selected_db: Option<u16>,
     /// `CLIENT PAUSE WRITE` applies to at least one command.
-    pub(crate) pauses_as_write: bool,
+    pub pauses_as_write: bool,
     /// At least one write has the `denyoom` flag.
-    pub(crate) is_denyoom: bool,
+    pub is_denyoom: bool,
     /// At least one write can allocate much more than the size of its request.
-    pub(crate) needs_budget: bool,
+    pub needs_budget: bool,
     /// A queued command uses the Lua interpreter.
-    pub(crate) has_scripts: bool,
+    pub has_scripts: bool,
     is_aborted: bool,
     writes: bool,
     reads: bool,
@@ -45,7 +45,7 @@ struct QueuedCommand {
 
 impl Transaction {
     /// Adds a command, whose first key is in `slot`.
-    pub(crate) fn push(&mut self, request: &Request<'_>, kind: ItemKind, slot: Option<Slot>) {
+    pub fn push(&mut self, request: &Request<'_>, kind: ItemKind, slot: Option<Slot>) {
         let (start, first_span) = (self.bytes.len(), self.spans.len());
         if let Some((bytes, spans)) = request.encoded {
             self.bytes.extend_from_slice(bytes);
@@ -72,52 +72,56 @@ impl Transaction {
     }
 
     /// Records that a command was rejected, so that `EXEC` fails with `EXECABORT`.
-    pub(crate) fn mark_aborted(&mut self) {
+    pub fn mark_aborted(&mut self) {
         self.is_aborted = true;
     }
 
-    pub(crate) fn is_aborted(&self) -> bool {
+    pub fn is_aborted(&self) -> bool {
         self.is_aborted
     }
 
     /// Whether any command writes.
-    pub(crate) fn writes(&self) -> bool {
+    pub fn writes(&self) -> bool {
         self.writes
     }
 
     /// Whether any command reads or writes the keyspace.
-    pub(crate) fn needs_data(&self) -> bool {
+    pub fn needs_data(&self) -> bool {
         self.writes || self.reads
     }
 
-    /// Whether it contains a node command, which may change the session's state.
-    pub(crate) fn has_node_command(&self) -> bool {
+    /// Whether it contains a node command, which may change the client's state.
+    pub fn has_node_command(&self) -> bool {
         self.has_node_command
     }
 
     /// The slot of the first key.
-    pub(crate) fn slot(&self) -> Option<Slot> {
+    pub fn slot(&self) -> Option<Slot> {
         self.slot
     }
 
     /// Whether its keys are in more than one slot.
-    pub(crate) fn is_cross_slot(&self) -> bool {
+    pub fn is_cross_slot(&self) -> bool {
         self.is_cross_slot
     }
 
-    pub(crate) fn len(&self) -> usize {
+    pub fn len(&self) -> usize {
         self.queued.len()
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.queued.is_empty()
+    }
+
     /// Returns the memory used by the queued commands.
-    pub(crate) fn bytes(&self) -> usize {
+    pub fn bytes(&self) -> usize {
         self.bytes.len()
             + self.spans.len() * size_of::<Span>()
             + self.queued.len() * size_of::<QueuedCommand>()
     }
 
     /// The commands in the order in which they were queued.
-    pub(crate) fn requests(&self) -> impl Iterator<Item = (ItemKind, Request<'_>)> {
+    pub fn requests(&self) -> impl Iterator<Item = (ItemKind, Request<'_>)> {
         self.queued.iter().enumerate().map(|(index, queued)| {
             let next = self.queued.get(index + 1);
             let end = next.map_or(self.bytes.len(), |next| next.start);
@@ -134,6 +138,24 @@ impl Transaction {
             (queued.kind, request)
         })
     }
+}
+
+/// A condition on a key, which must hold for a transaction to run.
+#[derive(Debug)]
+pub struct Condition {
+    pub db: u16,
+    pub key: Vec<u8>,
+    pub predicate: Predicate,
+}
+
+#[derive(Debug)]
+pub enum Predicate {
+    /// The key holds this string.
+    Equal(Vec<u8>),
+    /// The key is missing or holds another string.
+    Different(Vec<u8>),
+    Missing,
+    Present,
 }
 
 #[cfg(test)]

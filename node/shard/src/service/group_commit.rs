@@ -11,7 +11,7 @@
 //! as with the commit delay of other databases, a batch
 //!
 //! - is not proposed while another one is in flight, and
-//! - then lingers for as many sessions as have just received replies, as long as they keep
+//! - then lingers for as many clients as have just received replies, as long as they keep
 //!   arriving.
 //!
 //! A small number of clients never waits. If clients do not return promptly after their replies,
@@ -22,16 +22,16 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// With fewer sessions than this, batches are small anyway and do not linger.
+/// With fewer clients than this, batches are small anyway and do not linger.
 const LINGER_CLIENTS_MIN: usize = 8;
 
-/// How long the batch lingers after the latest session joined. In a closed loop the next request is
+/// How long the batch lingers after the latest client joined. In a closed loop the next request is
 /// microseconds away, but its sender may be waiting for a CPU core.
 const LINGER_IDLE_TIMEOUT: Duration = Duration::from_micros(100);
 
 const LINGER_TOTAL_TIMEOUT: Duration = Duration::from_micros(400);
 
-/// Limit on consecutive socket polls without a new session. This bound does not need the clock,
+/// Limit on consecutive socket polls without a new client. This bound does not need the clock,
 /// which stands still in the simulation while any task is runnable.
 const POLLS_MAX: u32 = 1000;
 
@@ -54,23 +54,23 @@ pub(crate) enum Decision {
 /// The inputs of a [`Decision`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BatchLoad {
-    /// Number of sessions in the open batch.
+    /// Number of clients in the open batch.
     pub(crate) clients: usize,
     /// Payload size of the open batch.
     pub(crate) bytes: usize,
-    /// Number of sessions in batches in flight; `None` if no batch is in flight.
+    /// Number of clients in batches in flight; `None` if no batch is in flight.
     pub(crate) in_flight_clients: Option<usize>,
 }
 
 #[derive(Default)]
 pub(crate) struct GroupCommit {
-    /// Number of sessions that the open batch is expected to reach.
+    /// Number of clients that the open batch is expected to reach.
     expected_clients: Cell<usize>,
-    /// Number of sessions that had joined at the previous poll.
+    /// Number of clients that had joined at the previous poll.
     clients_at_last_poll: Cell<usize>,
-    /// When lingering started, and when the latest session joined.
+    /// When lingering started, and when the latest client joined.
     linger_times: Cell<Option<(Instant, Instant)>>,
-    /// Socket polls since the latest session joined.
+    /// Socket polls since the latest client joined.
     polls: Cell<u32>,
     /// Number of upcoming batches that skip lingering.
     backoff_batches: Cell<u32>,
@@ -85,7 +85,7 @@ impl GroupCommit {
         self.expected_clients.set(self.expected_clients.get().max(open_clients) + clients);
     }
 
-    /// Records that the open batch was proposed with `clients` sessions.
+    /// Records that the open batch was proposed with `clients` clients.
     pub(crate) fn on_proposed(&self, clients: usize) {
         let missing = self.expected_clients.take().saturating_sub(clients);
         let backoff = self.backoff_batches.get();
@@ -163,9 +163,9 @@ mod tests {
             self.group_commit.decide(&load, || self.now.get())
         }
 
-        /// Replies to `sessions` clients, of which `returning` return before lingering times out.
-        fn run_round(&self, sessions: usize, returning: usize) {
-            self.group_commit.on_applied(sessions, 0);
+        /// Replies to `clients` clients, of which `returning` return before lingering times out.
+        fn run_round(&self, clients: usize, returning: usize) {
+            self.group_commit.on_applied(clients, 0);
             self.decide_idle(returning);
             self.advance(LINGER_IDLE_TIMEOUT * 2);
             assert_eq!(self.decide_idle(returning), Decision::Propose);

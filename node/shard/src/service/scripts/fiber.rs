@@ -4,34 +4,35 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_script::Fiber;
+use quoris_shard_api::{Frontend, ShardEvent};
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep};
 
 use super::StopReason;
-use crate::gateway::Gateway;
+use crate::service::Service;
 
 /// A closure that runs scripts and can be suspended. Only one exists at a time. Dropping it aborts
 /// the scripts and lets the closure return.
-pub(crate) struct ScriptFiber<T: 'static> {
-    gateway: Rc<Gateway>,
+pub(super) struct ScriptFiber<F: Frontend, T: 'static> {
+    service: Rc<Service<F>>,
     /// `None` once the closure has returned.
     fiber: Option<Fiber<T>>,
 }
 
-impl<T> ScriptFiber<T> {
+impl<F: Frontend, T> ScriptFiber<F, T> {
     /// # Errors
     /// Fails if the stack cannot be allocated.
-    pub(crate) fn new(
-        gateway: &Rc<Gateway>,
+    pub(super) fn new(
+        service: Rc<Service<F>>,
         body: impl FnOnce() -> T + 'static,
     ) -> std::io::Result<Self> {
-        let fiber = Fiber::start(&gateway.scripts.fiber_control, body)?;
-        Ok(ScriptFiber { gateway: Rc::clone(gateway), fiber: Some(fiber) })
+        let fiber = Fiber::start(&service.scripts.fiber_control, body)?;
+        Ok(ScriptFiber { service, fiber: Some(fiber) })
     }
 
     /// Runs one time slice, and returns the result if the closure has returned.
-    pub(crate) fn run_slice(&mut self) -> Option<T> {
-        let (scripts, engine) = (&self.gateway.scripts, &self.gateway.shard.engine);
+    pub(super) fn run_slice(&mut self) -> Option<T> {
+        let (scripts, engine) = (&self.service.scripts, &self.service.shard.engine);
         let fiber = self.fiber.as_mut().expect("the closure has not returned");
         scripts.slice_started_at.set(Instant::now());
         let result =
@@ -44,22 +45,23 @@ impl<T> ScriptFiber<T> {
         if scripts.has_yielded.take() {
             scripts.is_aborted.set(false);
             scripts.apply_waker.take().into_iter().for_each(std::task::Waker::wake);
-            self.gateway.parked.resume_after_script();
+            self.service.frontend().on_event(ShardEvent::ScriptEnded);
         }
         result
     }
 
     /// Runs the remaining slices, and enforces the time limit between them.
-    pub(crate) async fn finish(mut self) -> T {
+    pub(super) async fn finish(mut self) -> T {
         loop {
-            let scripts = &self.gateway.scripts;
+            let scripts = &self.service.scripts;
             if Instant::now() == scripts.slice_started_at.get() {
                 // A simulated clock advances only while all tasks sleep.
                 sleep(Duration::from_millis(1)).await;
             } else {
                 yield_now().await;
             }
-            let (now, limit) = (Instant::now(), self.gateway.config.borrow().script_time_limit());
+            let (now, limit) =
+                (Instant::now(), self.service.frontend().options().script_time_limit);
             if scripts
                 .current
                 .get()
@@ -67,9 +69,7 @@ impl<T> ScriptFiber<T> {
             {
                 scripts.stop(StopReason::TimeLimit);
             }
-            if self.gateway.busy_error(now).is_some() {
-                self.gateway.parked.resume_after_script();
-            }
+            self.service.frontend().on_event(ShardEvent::ScriptYielded);
             if let Some(result) = self.run_slice() {
                 return result;
             }
@@ -77,11 +77,11 @@ impl<T> ScriptFiber<T> {
     }
 }
 
-impl<T> Drop for ScriptFiber<T> {
+impl<F: Frontend, T> Drop for ScriptFiber<F, T> {
     fn drop(&mut self) {
-        while self.fiber.is_some() && self.gateway.scripts.is_running() && !std::thread::panicking()
+        while self.fiber.is_some() && self.service.scripts.is_running() && !std::thread::panicking()
         {
-            self.gateway.scripts.abort();
+            self.service.scripts.abort();
             self.run_slice();
         }
     }

@@ -1,19 +1,17 @@
-//! Batches in flight, and the replies for those that fail.
+//! Batches in flight.
 //!
 //! A batch is in flight from its proposal until it is applied or fails. Its *tag* is a sequence
 //! number that is proposed with it, and identifies it when the outcome is known.
 
 use std::collections::{BTreeSet, VecDeque};
 
-use quoris_engine::{Args, CommandError};
-use quoris_types::RaftId;
+use quoris_shard_api::Client;
 
-use super::{Batch, ItemKind};
+use super::Batch;
 
 /// Batches that have been proposed, in the order of their tags.
-#[derive(Default)]
-pub(crate) struct PendingBatches {
-    batches: VecDeque<(u64, Batch)>,
+pub(crate) struct PendingBatches<C, S> {
+    batches: VecDeque<(u64, Batch<C, S>)>,
     /// The sum of [`Batch::request_bytes`] over `batches`.
     request_bytes: usize,
     last_tag: u64,
@@ -22,12 +20,25 @@ pub(crate) struct PendingBatches {
     /// Tags of timed-out batches. Their clients have been answered, but they may still be applied.
     in_doubt: BTreeSet<u64>,
     /// Emptied batches, kept for their allocations.
-    spare: Vec<Batch>,
+    spare: Vec<Batch<C, S>>,
 }
 
-impl PendingBatches {
+impl<C, S> Default for PendingBatches<C, S> {
+    fn default() -> Self {
+        PendingBatches {
+            batches: VecDeque::new(),
+            request_bytes: 0,
+            last_tag: 0,
+            is_executing: false,
+            in_doubt: BTreeSet::new(),
+            spare: Vec::new(),
+        }
+    }
+}
+
+impl<C: Client, S> PendingBatches<C, S> {
     /// Registers a proposed batch and returns its tag.
-    pub(crate) fn push(&mut self, batch: Batch) -> u64 {
+    pub(crate) fn push(&mut self, batch: Batch<C, S>) -> u64 {
         self.last_tag += 1;
         self.request_bytes += batch.request_bytes();
         self.batches.push_back((self.last_tag, batch));
@@ -35,7 +46,7 @@ impl PendingBatches {
     }
 
     /// Removes and returns the batch with this tag.
-    pub(crate) fn take(&mut self, tag: u64) -> Option<Batch> {
+    pub(crate) fn take(&mut self, tag: u64) -> Option<Batch<C, S>> {
         let (_, batch) = if self.batches.front().is_some_and(|(front, _)| *front == tag) {
             self.batches.pop_front()?
         } else {
@@ -47,12 +58,12 @@ impl PendingBatches {
     }
 
     /// Like [`PendingBatches::take`], but the batch still counts as in flight.
-    pub(crate) fn begin_execution(&mut self, tag: u64) -> Option<Batch> {
+    pub(crate) fn begin_execution(&mut self, tag: u64) -> Option<Batch<C, S>> {
         self.take(tag).inspect(|_| self.is_executing = true)
     }
 
     /// Puts back the batch from [`PendingBatches::begin_execution`].
-    pub(crate) fn end_execution(&mut self, tag: u64, batch: Batch) {
+    pub(crate) fn end_execution(&mut self, tag: u64, batch: Batch<C, S>) {
         self.is_executing = false;
         self.request_bytes += batch.request_bytes();
         let index = self.batches.partition_point(|(other, _)| *other < tag);
@@ -65,7 +76,7 @@ impl PendingBatches {
     }
 
     /// Returns the batches in flight, in proposal order.
-    pub(crate) fn batches(&self) -> impl Iterator<Item = &Batch> {
+    pub(crate) fn batches(&self) -> impl Iterator<Item = &Batch<C, S>> {
         self.batches.iter().map(|(_, batch)| batch)
     }
 
@@ -101,89 +112,26 @@ impl PendingBatches {
     }
 
     /// Returns an empty batch, reusing a finished one if possible.
-    pub(crate) fn empty_batch(&mut self) -> Batch {
+    pub(crate) fn empty_batch(&mut self) -> Batch<C, S> {
         self.spare.pop().unwrap_or_default()
     }
 
     /// Keeps a finished batch's allocations for reuse.
-    pub(crate) fn reuse(&mut self, batch: Batch) {
+    pub(crate) fn reuse(&mut self, batch: Batch<C, S>) {
         if self.spare.len() < 8 {
             self.spare.push(batch.recycle());
         }
     }
 }
 
-/// Why a proposed batch failed.
-#[derive(Clone, Debug)]
-pub(crate) enum Failure {
-    /// It provably never reached the log. Holds the current leader, if known.
-    NotAppended(Option<RaftId>),
-    /// It may or may not be committed.
-    Unknown,
-}
-
-impl Failure {
-    /// Returns the current leader, if known.
-    pub(crate) fn leader(&self) -> Option<RaftId> {
-        if let Failure::NotAppended(leader) = self { *leader } else { None }
-    }
-
-    /// Returns the error reply for one command of the batch. `leader` is the current leader's
-    /// client address.
-    pub(crate) fn error_reply(
-        &self,
-        kind: ItemKind,
-        args: &Args<'_>,
-        key_index: Option<usize>,
-        leader: Option<&(String, u16)>,
-    ) -> CommandError {
-        match (self, leader) {
-            (Failure::Unknown, _) if kind != ItemKind::Read => crate::node_error::OUTCOME_UNKNOWN,
-            // The command had no effect, so it is safe to retry.
-            (Failure::Unknown, _) | (_, None) => crate::node_error::TRY_AGAIN,
-            (Failure::NotAppended(_), Some((host, port))) => {
-                match key_index.and_then(|index| args.try_get(index)) {
-                    Some(key) => {
-                        let slot = quoris_engine::Slot::of_key(key);
-                        crate::node_error::moved(slot, host, *port)
-                    }
-                    None => crate::node_error::TRY_AGAIN,
-                }
-            }
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use quoris_engine::Slot;
-
-    use super::super::tests::mixed_batch;
+    use super::super::tests::TestClient;
     use super::*;
-    use crate::node_error;
-
-    #[test]
-    fn error_reply_depends_on_whether_the_write_may_have_committed() {
-        let mut batch = mixed_batch();
-        batch.close();
-        let (write, read) = (&batch.items[0], &batch.items[1]);
-        let leader = ("10.0.0.2".to_owned(), 7);
-        let reply = |failure: &Failure, item: &super::super::Item| {
-            let leader = failure.leader().map(|_| &leader);
-            failure.error_reply(item.kind, &batch.args(item), Some(1), leader)
-        };
-        let moved = Failure::NotAppended(Some(2));
-        let slot = Slot::of_key(b"a");
-        assert_eq!(reply(&Failure::Unknown, write), node_error::OUTCOME_UNKNOWN);
-        assert_eq!(reply(&Failure::Unknown, read), node_error::TRY_AGAIN);
-        assert_eq!(reply(&Failure::NotAppended(None), write), node_error::TRY_AGAIN);
-        assert_eq!(reply(&moved, write), node_error::moved(slot, "10.0.0.2", 7));
-        assert_eq!(reply(&moved, read), node_error::moved(slot, "10.0.0.2", 7));
-    }
 
     #[test]
     fn batches_are_found_by_tag_in_any_order() {
-        let mut pending = PendingBatches::default();
+        let mut pending = PendingBatches::<TestClient, ()>::default();
         let tags: Vec<_> = (0..4).map(|_| pending.push(Batch::default())).collect();
         assert!(pending.take(tags[2]).is_some());
         assert!(pending.take(tags[2]).is_none());

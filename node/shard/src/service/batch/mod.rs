@@ -5,15 +5,15 @@
 //! pipelined_reads  GET a                                    reads that follow a write on the
 //!                                                           same connection; not replicated
 //! items            SET a 1   GET a   INCR b   SET c 2       execution order
-//! client_ranges    └ session 7 ────┘ └ session 9 ───┘       who gets the replies
+//! client_ranges    └ client 7 ─────┘ └ client 9 ────┘       who gets the replies
 //! ```
 //!
 //! A transaction joins as a whole: one item for `EXEC`, followed by the items that it counts. In
 //! the payload, its writes are enclosed in `MULTI` and `EXEC` for readers of the log.
-//! The payload may also hold *internal commands*: the gateway adds them to set up state for later
+//! The payload may also hold *internal commands*: the shard adds them to set up state for later
 //! commands, such as a memory budget, and they have no client or reply.
 //!
-//! A batch with scripts is [executed](crate::scripts::execute) first, and its entry holds the writes
+//! A batch with scripts is [executed](super::scripts) first, and its entry holds the writes
 //! that were recorded then instead of the payload.
 //!
 //! The offsets of all arguments are kept, so the proposer does not parse the entry again to apply
@@ -21,20 +21,18 @@
 
 mod pending;
 
+use std::ops::Range;
 use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use quoris_config::REQUEST_BYTES_MAX;
 use quoris_consensus::ENTRY_BYTES_MAX;
 use quoris_engine::{Args, CommandError, PreparedKey};
-use quoris_resp::{Limits, Parsed, RequestParser, Span, Writer, encode_command};
+use quoris_resp::{Span, Writer, encode_command};
+use quoris_shard_api::{BatchTimes, Client, ItemKind, Request, Transaction, parse_spans};
 use tokio::time::Instant;
 
-pub(crate) use self::pending::{Failure, PendingBatches};
-use crate::observe::traces::BatchTimes;
-use crate::scripts::execute::Execution;
-use crate::session::Session;
-use crate::transactions::Transaction;
+pub(crate) use self::pending::PendingBatches;
 
 /// A batch of this size is proposed even while another is in flight.
 pub(crate) const LARGE_BATCH_BYTES: usize = 1 << 20;
@@ -47,46 +45,13 @@ pub(crate) const BATCH_COMMANDS_MAX: usize = 4096;
 /// The bytes that each command adds to [`Batch::request_bytes`].
 const COMMAND_OVERHEAD_BYTES: usize = 512;
 
-// A batch that is not yet full plus the largest request still fits into an entry, and offsets into
-// it fit into 32 bits.
-const _: () = assert!(REQUEST_BYTES_MAX == ENTRY_BYTES_MAX - 2 * BATCH_BYTES_MAX);
-
-/// The kind of a batch item, which determines whether it is logged.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ItemKind {
-    /// A write. Logged.
-    Write,
-    /// An attempt to serve a blocked client with a write; see [`crate::blocking`]. Logged.
-    BlockedWrite,
-    /// A read that follows a write on its connection.
-    Read,
-    /// An attempt to serve a blocked client with a read.
-    BlockedRead,
-    /// A node command inside a transaction.
-    Node,
-    /// A precomputed reply that must be sent after the preceding ones.
-    ReadyReply,
-    /// `EXEC`, with the number of following items that form its reply.
-    Exec(u32),
-}
-
-impl ItemKind {
-    /// Whether the item is part of the log entry's payload.
-    #[inline]
-    pub(crate) fn is_logged(self) -> bool {
-        matches!(self, ItemKind::Write | ItemKind::BlockedWrite)
-    }
-
-    /// Whether the item repeats a blocked command, which has already been counted.
-    #[inline]
-    pub(crate) fn is_retry(self) -> bool {
-        matches!(self, ItemKind::BlockedWrite | ItemKind::BlockedRead)
-    }
-}
+/// The size limit of a request or transaction. Together with a batch that is not yet full it fits
+/// into an entry, and offsets into it fit into 32 bits.
+pub const REQUEST_BYTES_MAX: usize = ENTRY_BYTES_MAX - 2 * BATCH_BYTES_MAX;
 
 /// A command of a batch.
 pub(crate) struct Item {
-    /// The command's registry index.
+    /// The command's index.
     pub(crate) command_index: u16,
     /// The selected database.
     pub(crate) db: u16,
@@ -100,33 +65,23 @@ pub(crate) struct Item {
     span_count: u32,
 }
 
-/// Consecutive items that belong to one session.
-pub(crate) struct ClientRange {
-    pub(crate) session: Rc<Session>,
+/// Consecutive items that belong to one client.
+pub(crate) struct ClientRange<C> {
+    pub(crate) client: Rc<C>,
     /// The index after its last item.
     pub(crate) end: u32,
 }
 
-/// A command to be added to a batch.
-pub(crate) struct Request<'a> {
-    pub(crate) args: Args<'a>,
-    /// The RESP encoding as received; `None` for an inline request.
-    pub(crate) encoded: Option<(&'a [u8], &'a [Span])>,
-    pub(crate) command_index: u16,
-    pub(crate) db: u16,
-    pub(crate) prepared: Option<PreparedKey>,
-}
-
-/// Writes that are proposed together, and the reads between them.
-#[derive(Default)]
-pub(crate) struct Batch {
+/// Writes that are proposed together, and the reads between them. `C` is the frontend's
+/// client, and `S` its record of the calls of a script.
+pub(crate) struct Batch<C, S> {
     payload: Vec<u8>,
     /// The bytes of all items that are not logged.
     pipelined_reads: Vec<u8>,
     /// The argument offsets of all items, relative to the start of their item.
     spans: Vec<Span>,
     pub(crate) items: Vec<Item>,
-    pub(crate) client_ranges: Vec<ClientRange>,
+    pub(crate) client_ranges: Vec<ClientRange<C>>,
     /// Timestamps for tracing, if it is enabled.
     pub(crate) times: Option<BatchTimes>,
     /// The end of the event loop iteration that received its first command.
@@ -145,10 +100,74 @@ pub(crate) struct Batch {
     /// Whether an item uses the Lua interpreter.
     pub(crate) has_scripts: bool,
     /// The results of a batch with scripts, once it has been executed.
-    pub(crate) execution: Option<Execution>,
+    pub(crate) execution: Option<Execution<S>>,
 }
 
-impl Batch {
+/// The results of the items of a batch with scripts. Nothing of them may reach a client before the
+/// entry commits.
+pub(crate) struct Execution<S> {
+    /// The replies of each client range.
+    pub(crate) replies: Vec<Vec<u8>>,
+    /// One element per item.
+    pub(crate) items: Vec<ExecutedItem<S>>,
+    /// The index and error of a script that was stopped after it had written. The batch ends there
+    /// and is not proposed.
+    pub(crate) stopped_script: Option<(usize, CommandError)>,
+}
+
+/// The result of one item of an [`Execution`].
+pub(crate) struct ExecutedItem<S> {
+    /// `None` if the item does not depend on the engine, and runs when the batch is delivered.
+    pub(crate) result: Option<ItemResult>,
+    /// The end of its reply in the replies of its client range.
+    pub(crate) reply_end: usize,
+    /// The number of effects of the entry after the item.
+    pub(crate) effect_count: usize,
+    /// For a scripting command, its calls and the keys that it read.
+    pub(crate) script: Option<(S, Vec<Vec<u8>>)>,
+}
+
+/// The result of an item's command.
+pub(crate) struct ItemResult {
+    /// An error that has yet to be counted.
+    pub(crate) result: quoris_engine::Result,
+    /// A blocking write found no data.
+    pub(crate) would_block: bool,
+    /// The execution time, if it was measured individually.
+    pub(crate) duration: Option<Duration>,
+}
+
+impl<C, S> Default for Batch<C, S> {
+    fn default() -> Self {
+        Batch {
+            payload: Vec::new(),
+            pipelined_reads: Vec::new(),
+            spans: Vec::new(),
+            items: Vec::new(),
+            client_ranges: Vec::new(),
+            times: None,
+            received_at: None,
+            proposed: Bytes::new(),
+            db: 0,
+            reserved_bytes: 0,
+            memory_budget: None,
+            internal_commands: Vec::new(),
+            has_scripts: false,
+            execution: None,
+        }
+    }
+}
+
+impl<C: Client, S> Batch<C, S> {
+    /// Returns each client range as its client and the indexes of its items.
+    pub(crate) fn clients(&self) -> impl Iterator<Item = (&Rc<C>, Range<usize>)> {
+        let mut start = 0;
+        self.client_ranges.iter().map(move |range| {
+            let end = range.end as usize;
+            (&range.client, std::mem::replace(&mut start, end)..end)
+        })
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.items.is_empty()
     }
@@ -168,7 +187,7 @@ impl Batch {
         self.payload.len()
     }
 
-    /// Adds an internal command with registry index `command_index`. Its reply is discarded.
+    /// Adds an internal command with index `command_index`. Its reply is discarded.
     pub(crate) fn push_internal(&mut self, command_index: u16, encode: impl FnOnce(&mut Vec<u8>)) {
         let (start, first_span) = (self.payload.len(), self.spans.len());
         encode(&mut self.payload);
@@ -178,60 +197,39 @@ impl Batch {
         self.internal_commands.push((self.items.len() as u32, item));
     }
 
-    pub(crate) fn push_write(&mut self, session: &Rc<Session>, request: &Request<'_>) {
-        self.encode_request(request, ItemKind::Write);
-        self.assign_to(session);
+    #[inline]
+    pub(crate) fn push(&mut self, client: &Rc<C>, request: &Request<'_>, kind: ItemKind) {
+        self.encode_request(request, kind);
+        self.assign_to(client);
     }
 
-    pub(crate) fn push_blocked_write(&mut self, session: &Rc<Session>, request: &Request<'_>) {
-        self.encode_request(request, ItemKind::BlockedWrite);
-        self.assign_to(session);
+    /// Adds an encoded reply that follows a write of its client. It is sent even if the batch fails.
+    pub(crate) fn push_reply(&mut self, client: &Rc<C>, reply: &[u8]) {
+        self.push_reply_item(client, |writer| writer.raw(reply));
+        self.assign_to(client);
     }
 
-    /// Adds a read for a blocked client, after the write that may serve it.
-    pub(crate) fn push_blocked_read(&mut self, session: &Rc<Session>, request: &Request<'_>) {
-        self.encode_request(request, ItemKind::BlockedRead);
-        self.assign_to(session);
-    }
-
-    /// Adds a read that follows a write of its own connection.
-    pub(crate) fn push_read(&mut self, session: &Rc<Session>, request: &Request<'_>) {
-        self.encode_request(request, ItemKind::Read);
-        self.assign_to(session);
-    }
-
-    /// Adds a precomputed reply that follows a write of its connection. It is sent even if the
-    /// batch fails.
-    pub(crate) fn push_reply(
-        &mut self,
-        session: &Rc<Session>,
-        write: impl FnOnce(&mut Writer<'_>),
-    ) {
-        self.push_reply_item(session, write);
-        self.assign_to(session);
-    }
-
-    fn push_reply_item(&mut self, session: &Session, write: impl FnOnce(&mut Writer<'_>)) {
+    fn push_reply_item(&mut self, client: &C, write: impl FnOnce(&mut Writer<'_>)) {
         let start = self.pipelined_reads.len();
-        write(&mut Writer::new(&mut self.pipelined_reads, session.protocol.get()));
+        write(&mut Writer::new(&mut self.pipelined_reads, client.protocol()));
         let len = (self.pipelined_reads.len() - start) as u32;
         self.spans.push(Span { start: 0, len });
         self.push_item(ItemKind::ReadyReply, (0, 0), None, (start, self.spans.len() - 1));
     }
 
-    /// Adds a whole transaction. `exec` is the registry index of `EXEC`, and `name` its name as
-    /// sent. A command for which `rejection_for` returns an error is replaced by that error reply.
+    /// Adds a whole transaction. `exec` is its `EXEC`. A command for which `rejection_for` returns an error is replaced by that error reply.
     pub(crate) fn push_transaction(
         &mut self,
-        session: &Rc<Session>,
+        client: &Rc<C>,
         transaction: &Transaction,
-        (exec, name): (u16, &[u8]),
+        exec: &Request<'_>,
         rejection_for: impl Fn(&Request<'_>) -> Option<CommandError>,
     ) {
         let (start, first_span) = (self.pipelined_reads.len(), self.spans.len());
+        let name = &exec.args[0];
         self.pipelined_reads.extend_from_slice(name);
         self.spans.push(Span { start: 0, len: name.len() as u32 });
-        let command_and_db = (exec, session.db.get());
+        let command_and_db = (exec.command_index, exec.db);
         self.push_item(
             ItemKind::Exec(transaction.len() as u32),
             command_and_db,
@@ -243,14 +241,14 @@ impl Batch {
         }
         for (kind, request) in transaction.requests() {
             match rejection_for(&request) {
-                Some(error) => self.push_reply_item(session, |reply| reply.error(error.as_str())),
+                Some(error) => self.push_reply_item(client, |reply| reply.error(error.as_str())),
                 None => self.encode_request(&request, kind),
             }
         }
         if transaction.writes() {
             encode_command(&mut self.payload, std::iter::once(&b"EXEC"[..]));
         }
-        self.assign_to(session);
+        self.assign_to(client);
     }
 
     /// Copies the request to the payload or the pipelined reads, and adds its item.
@@ -291,12 +289,12 @@ impl Batch {
         });
     }
 
-    /// Assigns the items added since the last call to `session`.
-    fn assign_to(&mut self, session: &Rc<Session>) {
+    /// Assigns the items added since the last call to `client`.
+    fn assign_to(&mut self, client: &Rc<C>) {
         let end = self.items.len() as u32;
         match self.client_ranges.last_mut() {
-            Some(range) if range.session.id == session.id => range.end = end,
-            _ => self.client_ranges.push(ClientRange { session: Rc::clone(session), end }),
+            Some(range) if range.client.id() == client.id() => range.end = end,
+            _ => self.client_ranges.push(ClientRange { client: Rc::clone(client), end }),
         }
     }
 
@@ -320,7 +318,7 @@ impl Batch {
     }
 
     /// Empties the batch, keeping its memory unless that has become large.
-    pub(crate) fn recycle(mut self) -> Batch {
+    pub(crate) fn recycle(mut self) -> Self {
         if self.spans.capacity() > LARGE_BATCH_BYTES / size_of::<Span>()
             || self.pipelined_reads.capacity() > LARGE_BATCH_BYTES
         {
@@ -341,28 +339,50 @@ impl Batch {
     }
 }
 
-/// Returns the argument offsets of an encoded command.
-pub(crate) fn parse_spans(encoded: &[u8]) -> Vec<Span> {
-    let (mut spans, mut unescaped) = (Vec::new(), Vec::new());
-    let limits = Limits { bulk_bytes_max: u32::MAX, ..Limits::default() };
-    let parsed = RequestParser::default().next(encoded, &limits, &mut spans, &mut unescaped);
-    assert!(matches!(parsed, Ok(Parsed::Command { .. })), "an encoded command can be parsed");
-    spans
-}
-
 #[cfg(test)]
-pub(crate) mod tests {
+mod tests {
+    use quoris_engine::scripting::Caller;
+    use quoris_resp::Protocol;
+    use quoris_shard_api::ClientId;
+
     use super::*;
 
-    pub(super) fn session(id: u64) -> Rc<Session> {
-        let address = ([127, 0, 0, 1], 1).into();
-        let (socket, _) = tokio::io::duplex(1);
-        Rc::new(Session::new(id, Box::new(socket), address, address, 0))
+    /// A client that only has an ID.
+    pub(super) struct TestClient(ClientId);
+
+    impl Client for TestClient {
+        fn id(&self) -> ClientId {
+            self.0
+        }
+
+        fn protocol(&self) -> Protocol {
+            Protocol::Resp2
+        }
+
+        fn is_open(&self) -> bool {
+            true
+        }
+
+        fn is_closed(&self) -> bool {
+            false
+        }
+
+        fn is_readonly(&self) -> bool {
+            false
+        }
+
+        fn tracks_reads(&self) -> bool {
+            false
+        }
+
+        fn script_caller(&self) -> Option<Rc<Caller>> {
+            None
+        }
     }
 
-    pub(super) fn push_command(
-        batch: &mut Batch,
-        session: &Rc<Session>,
+    fn push_command(
+        batch: &mut Batch<TestClient, ()>,
+        client: &Rc<TestClient>,
         db: u16,
         line: &str,
         writes: bool,
@@ -372,15 +392,11 @@ pub(crate) mod tests {
             .expect("the line splits into arguments");
         let args = Args::new(&unescaped, &spans);
         let request = Request { args, encoded: None, command_index: 0, db, prepared: None };
-        if writes {
-            batch.push_write(session, &request);
-        } else {
-            batch.push_read(session, &request);
-        }
+        batch.push(client, &request, if writes { ItemKind::Write } else { ItemKind::Read });
     }
 
-    pub(super) fn mixed_batch() -> Batch {
-        let (first, second) = (session(1), session(2));
+    fn mixed_batch() -> Batch<TestClient, ()> {
+        let (first, second) = (Rc::new(TestClient(1)), Rc::new(TestClient(2)));
         let mut batch = Batch::default();
         push_command(&mut batch, &first, 0, "SET a 1", true);
         push_command(&mut batch, &first, 0, "GET a", false);
@@ -400,7 +416,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn items_keep_their_arguments_and_sessions() {
+    fn items_keep_their_arguments_and_clients() {
         let mut batch = mixed_batch();
         batch.close();
         let line = |item| {
@@ -410,7 +426,7 @@ pub(crate) mod tests {
         let lines: Vec<_> = batch.items.iter().map(line).collect();
         assert_eq!(lines, ["SET a 1", "GET a", "INCR b", "INCR c"]);
         let ranges: Vec<_> =
-            batch.client_ranges.iter().map(|range| (range.session.id, range.end)).collect();
+            batch.client_ranges.iter().map(|range| (range.client.id(), range.end)).collect();
         assert_eq!(ranges, [(1, 2), (2, 4)]);
     }
 }

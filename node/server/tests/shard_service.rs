@@ -1,0 +1,517 @@
+//! Requests to a shard through its service interface alone. There is no gateway, and no socket is
+//! opened.
+
+use std::cell::RefCell;
+use std::rc::{Rc, Weak};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use quoris_bus::{BusTls, Peers};
+use quoris_cluster::{Addresses, BootstrapConfig, Cluster, Identity};
+use quoris_config::Config;
+use quoris_consensus::{GroupEnv, GroupHandle, GroupOptions, LogKind, NodeClock, RngScope};
+use quoris_engine::effects::Effect;
+use quoris_engine::scripting::Caller;
+use quoris_engine::{Args, Interests, ReadParams, Result, Settings};
+use quoris_env::StopHandle;
+use quoris_gateway::registry::Registry;
+use quoris_gateway::{Ports, settings};
+use quoris_resp::{Protocol, Writer, encode_command};
+use quoris_shard::{
+    ApplyMonitor, CommandSet, Host, LazyFree, PendingSettings, ProcessMemory, Service, Shard,
+    ShardMachine, ShardOptions, ShardParts, empty_engine,
+};
+use quoris_shard_api::{
+    BatchTimes, BatchTrace, Call, Client, ClientEvent, ClientId, CommandInfo, Frontend, ItemKind,
+    KeyCheck, Outcome, Rejection, ReplySink, Request, ServiceOptions, ShardEvent, ShardService,
+    Transaction, UnblockReason, Writers, parse_spans,
+};
+use quoris_storage::{PendingSync, Syncer};
+use tokio::task::{JoinSet, yield_now};
+use tokio::time::Instant;
+
+use crate::support::{run_local, test_env};
+
+/// Collects what the shard sends to one client.
+#[derive(Default)]
+struct TestClient {
+    id: ClientId,
+    output: RefCell<Vec<u8>>,
+    events: RefCell<Vec<ClientEvent>>,
+}
+
+impl TestClient {
+    fn new(id: ClientId) -> Rc<Self> {
+        Rc::new(TestClient { id, ..TestClient::default() })
+    }
+
+    fn take_output(&self) -> String {
+        String::from_utf8(self.output.take()).expect("the replies are text")
+    }
+}
+
+impl Client for TestClient {
+    fn id(&self) -> ClientId {
+        self.id
+    }
+
+    fn protocol(&self) -> Protocol {
+        Protocol::Resp2
+    }
+
+    fn is_open(&self) -> bool {
+        true
+    }
+
+    fn is_closed(&self) -> bool {
+        false
+    }
+
+    fn is_readonly(&self) -> bool {
+        false
+    }
+
+    fn tracks_reads(&self) -> bool {
+        false
+    }
+
+    fn script_caller(&self) -> Option<Rc<Caller>> {
+        None
+    }
+}
+
+/// A frontend and host without limits, statistics or node commands.
+struct TestNode;
+
+impl Frontend for TestNode {
+    type Client = TestClient;
+    type Sink<'a> = TestSink;
+    type ScriptCalls = ();
+
+    fn options(&self) -> ServiceOptions {
+        ServiceOptions { syncs_every_batch: true, script_time_limit: Duration::ZERO }
+    }
+
+    fn interests(&self) -> Interests {
+        Interests::default()
+    }
+
+    fn read_params(&self, _: &TestClient, _: &CommandInfo, db: u16, now_ms: u64) -> ReadParams {
+        ReadParams { db, now_ms, expiry_cutoff_ms: 0, seed: 0, updates_access: false }
+    }
+
+    fn expiry_cutoff_ms(&self, _: u64) -> u64 {
+        0
+    }
+
+    fn reply_sink(self: &Rc<Self>, _: Instant) -> TestSink {
+        TestSink
+    }
+
+    fn on_client_event(&self, client: &Rc<TestClient>, event: ClientEvent) {
+        client.events.borrow_mut().push(event);
+    }
+
+    fn on_event(&self, _: ShardEvent) {}
+    fn replicate(&self, _: &[u8]) {}
+    fn invalidate_caches(&self, _: &[Effect], _: &Writers) {}
+    fn publish_effect(&self, _: &Effect) {}
+    fn begin_script(self: &Rc<Self>, _: &Call<'_, TestClient>, _: bool) {}
+    fn on_script_committed(&self, _: &Call<'_, TestClient>, (): (), _: &[Vec<u8>]) {}
+
+    fn end_script(&self, _: &Call<'_, TestClient>, _: &Result) -> Option<()> {
+        None
+    }
+
+    fn on_batch_proposed(&self) -> Option<BatchTimes> {
+        None
+    }
+
+    fn trace_batch<'a, T>(
+        &self,
+        _: BatchTrace,
+        _: impl Iterator<Item = Call<'a, TestClient>>,
+        answer: impl FnOnce() -> T,
+    ) -> T {
+        answer()
+    }
+}
+
+impl Host for TestNode {
+    fn options(&self) -> ShardOptions {
+        ShardOptions {
+            hz: 10,
+            compresses_snapshots: false,
+            verify_period: None,
+            migration_bytes_per_sec: None,
+            memory: None,
+        }
+    }
+
+    fn allocated_bytes(&self) -> u64 {
+        0
+    }
+
+    fn data_bytes(&self) -> u64 {
+        0
+    }
+
+    fn process_memory(&self) -> ProcessMemory {
+        ProcessMemory { capacity_bytes: 1 << 30, used_bytes: 0, buffer_bytes: 0 }
+    }
+
+    fn allows_background_writes(&self) -> bool {
+        true
+    }
+
+    fn sync_settings(&self, _: &Settings) -> Vec<&'static str> {
+        Vec::new()
+    }
+
+    fn release_freed_memory(&self) {}
+    fn retry_parked(&self) {}
+    fn on_ownership_change(&self) {}
+    fn record_latency(&self, _: &'static str, _: Duration) {}
+}
+
+struct TestSink;
+
+impl ReplySink<TestClient> for TestSink {
+    fn take_output(&mut self, client: &TestClient) -> Vec<u8> {
+        client.output.take()
+    }
+
+    fn return_output(&mut self, client: &TestClient, output: Vec<u8>, _: usize) {
+        client.output.replace(output);
+    }
+
+    fn take_buffer(&mut self) -> Vec<u8> {
+        Vec::new()
+    }
+
+    fn send(&mut self, call: &Call<'_, TestClient>, reply: &[u8]) {
+        call.client.output.borrow_mut().extend_from_slice(reply);
+    }
+
+    fn stop_timer(&mut self, _: &Call<'_, TestClient>) -> Option<Duration> {
+        None
+    }
+
+    fn reject(&mut self, _: &Call<'_, TestClient>, rejection: Rejection, output: &mut Vec<u8>) {
+        output.extend_from_slice(format!("{rejection:?}").as_bytes());
+    }
+
+    fn finish(self, _: Option<(usize, Instant)>) -> Writers {
+        Writers::new()
+    }
+
+    fn recycle_buffer(&mut self, _: Vec<u8>) {}
+    fn limit_output(&mut self, _: &TestClient, _: &mut Vec<u8>) {}
+    fn on_truncated_write(&mut self, _: &TestClient, _: usize) {}
+    fn begin_call(&mut self, _: usize) {}
+    fn start_timer(&mut self, _: &Call<'_, TestClient>) {}
+    fn run_node_command(&mut self, _: &Call<'_, TestClient>, _: &mut Vec<u8>) {}
+    fn run_node_command_early(&mut self, _: &Call<'_, TestClient>, _: &mut Vec<u8>) {}
+    fn on_outcome(&mut self, _: &Call<'_, TestClient>, _: Outcome<'_>) {}
+    fn end_call(&mut self, _: &Call<'_, TestClient>, _: usize) {}
+    fn begin_transaction(&mut self, _: &TestClient) {}
+    fn end_transaction(&mut self, _: &Call<'_, TestClient>) {}
+    fn end_reply(&mut self, _: &TestClient, _: &mut Vec<u8>, _: usize) {}
+}
+
+/// Runs the syncs of the log immediately, or holds them back so that no entry can commit.
+#[derive(Clone, Default)]
+struct SyncControl(Arc<Mutex<Option<Vec<PendingSync>>>>);
+
+impl SyncControl {
+    fn syncer(&self) -> Syncer {
+        let held = Arc::clone(&self.0);
+        Syncer::external(move |sync| match &mut *held.lock().unwrap() {
+            Some(held) => held.push(sync),
+            None => PendingSync::run(vec![sync]),
+        })
+    }
+
+    fn hold(&self) {
+        *self.0.lock().unwrap() = Some(Vec::new());
+    }
+
+    fn has_held_sync(&self) -> bool {
+        self.0.lock().unwrap().as_ref().is_some_and(|held| !held.is_empty())
+    }
+
+    fn release(&self) {
+        let held = self.0.lock().unwrap().take();
+        PendingSync::run(held.unwrap_or_default());
+    }
+}
+
+/// A shard of one replica that leads it.
+struct TestShard {
+    syncs: SyncControl,
+    service: Rc<dyn ShardService<TestClient>>,
+    shard: Rc<Shard>,
+    registry: Registry,
+    _node: Rc<TestNode>,
+}
+
+impl TestShard {
+    async fn start(tasks: &mut JoinSet<()>) -> TestShard {
+        let (env, stop) = (test_env(), StopHandle::default());
+        let config = Config::from_flags(&["--dir", "/node"]).expect("the flags are valid");
+        let (options, timing) = (
+            settings::cluster_options(&config, Ports::from_config(&config)),
+            settings::raft_timing(&config),
+        );
+        let address = options.address.to_address();
+        let bootstrap =
+            BootstrapConfig::load(&env.disk, &*env.meta, &env.data, &address, None, &*env.entropy)
+                .expect("the directory is empty");
+        let identity = Identity::load(&bootstrap, &*env.meta, &*env.entropy).expect("it is new");
+        let encryption = settings::bus_encryption(&config, false);
+        let (addresses, tls) =
+            (Addresses::default(), BusTls::new(&bootstrap.secrets(), encryption, env.offload));
+        let peers = Peers::new(env.transport, Arc::new(addresses.clone()), tls, timing, 0);
+        let cluster =
+            Cluster::new(bootstrap, options, (addresses, peers.clone()), stop.clone(), &env)
+                .expect("the metadata is readable");
+        let shard = Shard::new(ShardParts {
+            engine: empty_engine(identity.hash_seed),
+            cluster: Rc::clone(&cluster),
+            lazy_free: LazyFree::start(env.offload).expect("it needs no thread"),
+            pending_settings: PendingSettings::new(|_| None, true),
+            clock: Rc::clone(&env.clock),
+            entropy: Rc::clone(&env.entropy),
+            event_log: Rc::clone(&env.event_log),
+            stop,
+            migration_limits: env.limits.migration,
+            apply_monitor: ApplyMonitor::open(&*env.disk, env.data.path()).expect("it is new"),
+        });
+        let (node, registry) = (Rc::new(TestNode), Registry::new(&[]));
+        shard.set_host(Rc::downgrade(&node) as Weak<dyn Host>);
+        let commands = CommandSet {
+            commands: registry.entries().iter().map(|entry| **entry).collect(),
+            catalog: Rc::clone(registry.catalog()),
+            script_hooks: None,
+        };
+        let service = Service::new(Rc::clone(&shard), Rc::downgrade(&node), commands);
+        let syncs = SyncControl::default();
+        let syncer = syncs.syncer();
+        let group_env = GroupEnv {
+            disk: Arc::clone(&env.disk),
+            meta: Arc::clone(&env.meta),
+            syncers: Arc::new(move |_| Ok(syncer.clone())),
+            offload: env.offload,
+            peers,
+            registry: cluster.membership.registry(),
+            clock: NodeClock::new(Rc::clone(&env.clock)),
+            scope: RngScope::new(0),
+            watchdog: None,
+            limits: env.limits.replication,
+        };
+        let options = GroupOptions {
+            data_dir: "/node".into(),
+            has_replicas: false,
+            group: identity.shard_group(),
+            cluster_id: identity.cluster_id.clone(),
+            raft_id: identity.raft_id(),
+            timing,
+            durability: settings::durability(&config),
+            log: LogKind::Segments {
+                log_dir: "/node/aof".into(),
+                snapshot_dir: "/node/snapshots".into(),
+                options: env.limits.log,
+                archive: None,
+            },
+            compaction: settings::compaction_limits(&config),
+        };
+        let machine = Rc::new(RefCell::new(ShardMachine::new(&shard)));
+        let group = GroupHandle::start(options, machine, service.outcome_callback(), &group_env);
+        let group = group.await.expect("the group starts");
+        shard.set_group(group.clone());
+        cluster.start(group, timing, &group_env, |_| {}).await.expect("the cluster starts");
+        shard.spawn_tasks(tasks);
+        service.spawn_tasks(tasks);
+        let shard = TestShard { syncs, service, shard, registry, _node: node };
+        shard.run_until(|| shard.service.leader_state(Instant::now(), 0, 0).has_lease).await;
+        shard
+    }
+
+    /// Lets the shard propose its batches until `condition` holds.
+    async fn run_until(&self, condition: impl Fn() -> bool) {
+        while !condition() {
+            self.service.flush();
+            yield_now().await;
+        }
+    }
+
+    async fn settle(&self) {
+        self.run_until(|| self.service.is_idle()).await;
+    }
+
+    fn with_request<T>(&self, words: &[&str], use_it: impl FnOnce(&Request<'_>) -> T) -> T {
+        let mut bytes = Vec::new();
+        encode_command(&mut bytes, words.iter().map(|word| word.as_bytes()));
+        let spans = parse_spans(&bytes);
+        let args = Args::new(&bytes, &spans);
+        let command_index = self.registry.find(&args).expect("the command exists").command_index;
+        use_it(&Request { args, encoded: None, command_index, db: 0, prepared: None })
+    }
+
+    fn submit(&self, client: &Rc<TestClient>, words: &[&str]) {
+        self.with_request(words, |request| {
+            let is_write = self.registry.entry(request.command_index).command.is_write();
+            self.service.submit(client, request, is_write);
+        });
+    }
+
+    fn read(&self, words: &[&str]) -> String {
+        self.with_request(words, |request| {
+            let (command, mut output) = (self.registry.entry(request.command_index), Vec::new());
+            let params =
+                TestNode.read_params(&TestClient::default(), command, 0, self.service.now_ms());
+            let mut reply = Writer::new(&mut output, Protocol::Resp2);
+            self.service
+                .read(command, &request.args, &params, &mut reply)
+                .expect("the read succeeds");
+            String::from_utf8(output).expect("the reply is text")
+        })
+    }
+
+    fn entries_proposed(&self) -> u64 {
+        self.shard.stats().entries_proposed.get()
+    }
+}
+
+fn with_shard(test: impl AsyncFnOnce(&TestShard)) {
+    run_local(async {
+        let mut tasks = JoinSet::new();
+        let shard = TestShard::start(&mut tasks).await;
+        test(&shard).await;
+        tasks.shutdown().await;
+        shard.shard.cluster().stop().await;
+        shard.shard.take_group().expect("the group is running").shutdown().await;
+    });
+}
+
+#[test]
+fn writes_of_several_clients_share_an_entry_and_are_answered_after_its_commit() {
+    with_shard(async |shard| {
+        let (first, second, before) =
+            (TestClient::new(1), TestClient::new(2), shard.entries_proposed());
+        shard.submit(&first, &["SET", "key", "1"]);
+        shard.submit(&first, &["GET", "key"]);
+        shard.submit(&second, &["INCR", "key"]);
+        shard.service.flush();
+        assert_eq!(
+            (first.take_output().as_str(), shard.read(&["GET", "key"]).as_str()),
+            ("", "$-1\r\n")
+        );
+
+        shard.settle().await;
+        assert_eq!(first.take_output(), "+OK\r\n$1\r\n1\r\n");
+        assert_eq!(second.take_output(), ":2\r\n");
+        assert_eq!(shard.read(&["GET", "key"]), "$1\r\n2\r\n");
+        assert_eq!(shard.entries_proposed() - before, 1);
+        assert!(matches!(
+            first.events.take()[..],
+            [ClientEvent::BatchAnswered { log_index: Some(_) }]
+        ));
+    });
+}
+
+#[test]
+fn blocked_pops_are_served_in_order_by_the_entry_of_the_push() {
+    with_shard(async |shard| {
+        let [first, second, pusher] = [1, 2, 3].map(TestClient::new);
+        shard.submit(&first, &["BLPOP", "list", "0"]);
+        shard.submit(&second, &["BLPOP", "list", "0"]);
+        shard.settle().await;
+        for client in [&first, &second] {
+            assert_eq!(client.take_output(), "");
+            assert!(matches!(client.events.take()[0], ClientEvent::Blocked { .. }));
+        }
+
+        let before = shard.entries_proposed();
+        shard.submit(&pusher, &["RPUSH", "list", "a"]);
+        shard.settle().await;
+        assert_eq!(first.take_output(), "*2\r\n$4\r\nlist\r\n$1\r\na\r\n");
+        assert_eq!(first.events.take()[0], ClientEvent::Unblocked(None));
+        assert_eq!(shard.entries_proposed() - before, 1);
+
+        assert!(shard.service.unblock(second.id, UnblockReason::Timeout));
+        assert_eq!(second.events.take(), [ClientEvent::Unblocked(Some(UnblockReason::Timeout))]);
+        shard.submit(&pusher, &["RPUSH", "list", "b"]);
+        shard.settle().await;
+        assert_eq!(
+            (second.take_output().as_str(), shard.read(&["LLEN", "list"]).as_str()),
+            ("", ":1\r\n")
+        );
+    });
+}
+
+#[test]
+fn watch_waits_for_a_write_in_flight_and_fails_after_it() {
+    with_shard(async |shard| {
+        let (watcher, writer) = (TestClient::new(1), TestClient::new(2));
+        let check = || shard.service.check_watches(watcher.id, true, shard.service.now_ms());
+        shard.service.watch(watcher.id, 0, b"key");
+        shard.submit(&writer, &["SET", "other", "1"]);
+        assert_eq!(check(), KeyCheck::Passed { has_ttl: false });
+        shard.submit(&writer, &["SET", "key", "1"]);
+        assert_eq!(check(), KeyCheck::WriteInFlight);
+        shard.settle().await;
+        assert_eq!(check(), KeyCheck::Failed);
+
+        shard.service.unwatch(watcher.id);
+        shard.service.watch(watcher.id, 0, b"key");
+        assert_eq!(check(), KeyCheck::Passed { has_ttl: false });
+        let mut transaction = Transaction::default();
+        shard.with_request(&["INCR", "key"], |it| transaction.push(it, ItemKind::Write, None));
+        shard.with_request(&["GET", "key"], |it| transaction.push(it, ItemKind::Read, None));
+        // The shard does not run the command that stands for `EXEC`.
+        shard.with_request(&["DBSIZE"], |exec| {
+            shard.service.submit_transaction(&watcher, &transaction, exec, &|_| None)
+        });
+        shard.settle().await;
+        assert_eq!(watcher.take_output(), "*2\r\n:2\r\n$1\r\n2\r\n");
+    });
+}
+
+#[test]
+fn script_is_answered_only_after_its_writes_have_committed() {
+    with_shard(async |shard| {
+        let client = TestClient::new(1);
+        shard.syncs.hold();
+        shard.submit(&client, &["EVAL", "return redis.call('INCRBY', KEYS[1], 5)", "1", "key"]);
+        let is_speculative = || shard.service.state(Instant::now()).is_speculative;
+        shard.run_until(|| is_speculative() && shard.syncs.has_held_sync()).await;
+        assert_eq!(client.take_output(), "");
+        let must_wait = |key| {
+            shard.with_request(&["GET", key], |request| {
+                let command = shard.registry.entry(request.command_index);
+                shard.service.may_observe_speculation(command, &request.args)
+            })
+        };
+        assert!(must_wait("key") && !must_wait("other"));
+
+        shard.syncs.release();
+        shard.settle().await;
+        assert!(!is_speculative());
+        assert_eq!(client.take_output(), ":5\r\n");
+        assert_eq!(shard.read(&["GET", "key"]), "$1\r\n5\r\n");
+
+        // The first call adds the script to the replicated script cache. Later ones need no entry.
+        let read = ["EVAL", "return redis.call('GET', KEYS[1])", "1", "key"];
+        shard.submit(&client, &read);
+        shard.settle().await;
+        assert_eq!(client.take_output(), "$1\r\n5\r\n");
+        let before = shard.entries_proposed();
+        shard.submit(&client, &read);
+        shard.settle().await;
+        assert_eq!(
+            (client.take_output().as_str(), shard.entries_proposed()),
+            ("$1\r\n5\r\n", before)
+        );
+    });
+}

@@ -1,0 +1,160 @@
+//! The properties of commands that both the frontend and the shard need.
+
+use quoris_engine::commands::read_only_variant;
+use quoris_engine::commands::streams::blocking_reads;
+use quoris_engine::growth::MemoryGrowth;
+use quoris_engine::scripting::ReadOnlyReason;
+use quoris_engine::spec::{BeginSearch, FindKeys, Flags, Group, KeyAccess, Spec};
+use quoris_engine::{Args, Command, Run};
+
+/// The key positions of a command, precomputed for routing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Keys {
+    None,
+    /// Exactly one key, at this argument index.
+    One(u8),
+    /// Found through the key specifications. Holds the first key's index if it is fixed.
+    Several(Option<u8>),
+}
+
+impl Keys {
+    /// Returns the first key's argument index if it is fixed.
+    #[inline]
+    pub fn first(self) -> Option<usize> {
+        match self {
+            Keys::One(index) | Keys::Several(Some(index)) => Some(index as usize),
+            Keys::None | Keys::Several(None) => None,
+        }
+    }
+}
+
+/// The read-only variant of a scripting command, and why it is used.
+#[derive(Clone, Copy)]
+pub struct ReadOnlyVariant {
+    pub command: &'static Command,
+    pub reason: ReadOnlyReason,
+}
+
+/// An executable command or subcommand.
+#[derive(Clone, Copy)]
+#[expect(clippy::struct_excessive_bools, reason = "the properties are independent")]
+pub struct CommandInfo {
+    /// Its index in the frontend's command table and in the command statistics.
+    pub command_index: u16,
+    pub command: &'static Command,
+    /// The parent command's name, for a subcommand.
+    pub container: Option<&'static str>,
+    pub keys: Keys,
+    /// The read-only variant of a scripting command, used for read-only scripts and on followers.
+    pub read_variant: Option<&'static Command>,
+    /// It may run Lua, so a batch that contains it is executed before it is proposed.
+    pub uses_interpreter: bool,
+    /// It is a node command whose reply or effect depends on the stored data.
+    pub observes_data: bool,
+    /// It can allocate much more than the size of its request, so its log entry needs a memory
+    /// limit (budget).
+    pub needs_budget: bool,
+    /// It runs in short, constant time, so it need not be timed individually.
+    pub is_cheap: bool,
+}
+
+impl CommandInfo {
+    /// A request or transaction of more bytes than this is admitted by its size.
+    pub const LARGE_REQUEST_BYTES: usize = 1 << 20;
+
+    pub fn new(
+        command_index: u16,
+        command: &'static Command,
+        container: Option<&'static str>,
+    ) -> Self {
+        let spec = &command.spec;
+        let is_data_command = matches!(command.run, Run::Read(_) | Run::Write(_) | Run::Script(_));
+        let read_variant = read_only_variant(container, spec.name);
+        CommandInfo {
+            command_index,
+            command,
+            container,
+            keys: key_positions(spec),
+            read_variant,
+            uses_interpreter: read_variant.is_some() || matches!(command.run, Run::Script(_)),
+            observes_data: observes_data(container, spec.name),
+            needs_budget: !matches!(spec.growth, MemoryGrowth::Proportional),
+            is_cheap: spec.flags.has(Flags::FAST) || is_data_command && spec.complexity == "O(1)",
+        }
+    }
+
+    /// Whether a write of `request_bytes` must pass [`Writes::admit`](crate::Writes::admit).
+    #[inline]
+    pub fn needs_admission(&self, request_bytes: usize) -> bool {
+        self.needs_budget || request_bytes > Self::LARGE_REQUEST_BYTES
+    }
+
+    /// Whether the command can block with these arguments.
+    #[inline]
+    pub fn may_block(&self, args: &Args<'_>) -> bool {
+        self.has(Flags::BLOCKING)
+            && (self.command.spec.group != Group::Stream || blocking_reads::has_block_option(args))
+    }
+
+    /// `get`, or `config|get`.
+    pub fn full_name(&self) -> String {
+        match self.container {
+            Some(container) => format!("{container}|{}", self.command.spec.name),
+            None => self.command.spec.name.to_owned(),
+        }
+    }
+
+    /// Calls `visit` with the argument index of each key until it returns `true`. Returns whether
+    /// it did.
+    pub fn any_key(&self, args: &Args<'_>, visit: impl FnMut(usize) -> bool) -> bool {
+        let mut key_indexes = Vec::new();
+        for spec in self.command.spec.key_specs.iter().flatten() {
+            // A malformed command fails in its handler, with the handler's error message.
+            let _ = spec.find_in(args.len(), |index| args.get(index), &mut key_indexes);
+        }
+        key_indexes.into_iter().any(visit)
+    }
+
+    /// Whether the command may access keys that it does not declare.
+    pub fn may_access_undeclared_keys(&self) -> bool {
+        self.keys == Keys::None || self.command.spec.group == Group::Scripting
+    }
+
+    /// Whether this is a node command that deletes keys, such as `MIGRATE`.
+    pub fn deletes_keys(&self) -> bool {
+        let specs = &self.command.spec.key_specs;
+        matches!(self.command.run, Run::Node)
+            && specs.iter().flatten().any(|keys| keys.access == KeyAccess::READ_DELETE)
+    }
+
+    #[inline]
+    pub fn has(&self, flag: Flags) -> bool {
+        self.command.spec.flags.has(flag)
+    }
+}
+
+/// See [`CommandInfo::observes_data`]. `INFO` must answer without a quorum, so it reports the
+/// committed key counts instead of waiting.
+fn observes_data(container: Option<&str>, name: &str) -> bool {
+    match container {
+        Some("cluster") => matches!(name, "countkeysinslot" | "getkeysinslot" | "slot-stats"),
+        Some(container) => matches!(container, "debug" | "memory"),
+        None => name == "debug",
+    }
+}
+
+fn key_positions(spec: &Spec) -> Keys {
+    let [first, second, _] = &spec.key_specs;
+    match (first, second) {
+        (None, _) => Keys::None,
+        (Some(first), second) => match (first.begin, first.find, second) {
+            (BeginSearch::Index(index), FindKeys::Range { last: 0, .. }, None) => {
+                Keys::One(index as u8)
+            }
+            (BeginSearch::Index(index), FindKeys::Range { .. }, _) => {
+                Keys::Several(Some(index as u8))
+            }
+            _ => Keys::Several(None),
+        },
+    }
+}

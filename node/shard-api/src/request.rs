@@ -1,0 +1,62 @@
+//! The commands that a frontend submits.
+
+use quoris_engine::{Args, PreparedKey};
+use quoris_resp::{Limits, Parsed, RequestParser, Span};
+
+/// The kind of a batch item, which determines whether it is logged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ItemKind {
+    /// A write. Logged.
+    Write,
+    /// An attempt to serve a blocked client with a write. Logged.
+    BlockedWrite,
+    /// A read that follows a write on its connection.
+    Read,
+    /// An attempt to serve a blocked client with a read.
+    BlockedRead,
+    /// A node command inside a transaction.
+    Node,
+    /// A precomputed reply that must be sent after the preceding ones.
+    ReadyReply,
+    /// `EXEC`, with the number of following items that form its reply.
+    Exec(u32),
+}
+
+impl ItemKind {
+    /// Whether the item is part of the log entry's payload.
+    #[inline]
+    pub fn is_logged(self) -> bool {
+        matches!(self, ItemKind::Write | ItemKind::BlockedWrite)
+    }
+
+    /// Whether the item repeats a blocked command, which has already been counted.
+    #[inline]
+    pub fn is_retry(self) -> bool {
+        matches!(self, ItemKind::BlockedWrite | ItemKind::BlockedRead)
+    }
+}
+
+/// A command to be added to a batch.
+pub struct Request<'a> {
+    pub args: Args<'a>,
+    /// The RESP encoding as received; `None` for an inline request.
+    pub encoded: Option<(&'a [u8], &'a [Span])>,
+    /// See [`CommandInfo::command_index`](crate::CommandInfo::command_index).
+    pub command_index: u16,
+    pub db: u16,
+    pub prepared: Option<PreparedKey>,
+}
+
+/// Returns the argument offsets of an encoded command.
+pub fn parse_spans(encoded: &[u8]) -> Vec<Span> {
+    let (mut spans, mut unescaped) = (Vec::new(), Vec::new());
+    let limits = Limits { bulk_bytes_max: u32::MAX, ..Limits::default() };
+    let parsed = RequestParser::default().next(encoded, &limits, &mut spans, &mut unescaped);
+    assert!(matches!(parsed, Ok(Parsed::Command { .. })), "an encoded command can be parsed");
+    spans
+}
+
+/// Whether an `XREAD` reply is the RESP2 or RESP3 null.
+pub fn is_null_reply(reply: &[u8]) -> bool {
+    matches!(reply, b"*-1\r\n" | b"_\r\n")
+}

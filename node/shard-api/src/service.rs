@@ -1,0 +1,386 @@
+//! The requests that a shard accepts.
+//!
+//! Times named `now_ms` are readings of the shard's clock, in milliseconds since the Unix epoch.
+
+use std::io;
+use std::rc::Rc;
+
+use futures::future::LocalBoxFuture;
+use quoris_engine::{
+    Args, CommandError, KeyHasher, KeyState, PrefetchTarget, ReadParams, Result, Slot,
+};
+use quoris_resp::Writer;
+use tokio::time::Instant;
+
+use crate::UnblockReason;
+use crate::{Call, ClientId, CommandInfo, Condition, ReadOnlyVariant, Request, Transaction};
+
+/// A shard as its frontend sees it. `C` is the frontend's [`Client`](crate::Client).
+pub trait ShardService<C>:
+    Leadership + Reads + Writes<C> + Watches + Blocking<C> + Scripts<C> + Memory
+{
+}
+
+/// The execution state of the shard. It does not change until the caller yields or runs a script.
+#[derive(Clone, Copy, Debug)]
+pub struct ServiceState {
+    pub now_ms: u64,
+    /// The data is being loaded, so most commands must be rejected.
+    pub is_loading: bool,
+    /// A script has yielded and not finished yet.
+    pub is_running_script: bool,
+    /// The engine holds writes of scripts that have not been committed.
+    pub is_speculative: bool,
+}
+
+/// This node's leadership at one instant.
+#[derive(Clone, Copy, Debug)]
+pub struct LeaderState {
+    /// This node leads the shard and may serve clients.
+    pub is_leader: bool,
+    /// The leader lease is valid, so reads are linearizable.
+    pub has_lease: bool,
+    /// Something in the selected database may be due to expire.
+    pub has_pending_expiry: bool,
+}
+
+/// The state of the local replica, for requests that the leader's fast path does not cover.
+#[derive(Clone, Copy, Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "the properties are independent")]
+pub struct ReplicaState {
+    /// It has won an election, which a quorum may not have acknowledged yet.
+    pub is_elected: bool,
+    pub knows_leader: bool,
+    pub is_voter: bool,
+    /// Its data is what its applied log describes.
+    pub has_valid_state: bool,
+    pub has_diverged: bool,
+    pub is_installing_snapshot: bool,
+    /// It has lost state and has not caught up yet.
+    pub is_recovering: bool,
+    /// It is still reading its snapshot at startup.
+    pub is_reading_snapshot: bool,
+}
+
+/// Leadership, the lease and the ownership of slots.
+pub trait Leadership {
+    fn state(&self, now: Instant) -> ServiceState;
+
+    /// `now_ms` is the shard's time at `now`, and `db` the client's database.
+    fn leader_state(&self, now: Instant, now_ms: u64, db: u16) -> LeaderState;
+
+    fn replica_state(&self) -> ReplicaState;
+
+    /// Whether a write proposed now will be appended: this node is the leader, a quorum has
+    /// acknowledged its term, and no leadership transfer is in progress.
+    fn accepts_writes(&self) -> bool;
+
+    /// Confirms leadership with a `ReadIndex` round. If this returns true, reads that arrived
+    /// before the call are linearizable without a lease. May wait indefinitely without a quorum.
+    fn confirm_leadership(&self) -> LocalBoxFuture<'_, bool>;
+
+    /// Commits an entry with the current time, so that due keys expire. Like
+    /// [`Leadership::confirm_leadership`] otherwise.
+    fn commit_current_time(&self) -> LocalBoxFuture<'_, bool>;
+
+    /// Whether the shard's log assigns `slot` to it.
+    fn serves(&self, slot: Slot) -> bool;
+
+    /// Whether a command for `slot` must wait for a migration. `is_local` is set if the topology
+    /// routes it to this node.
+    fn must_hold(&self, slot: Slot, is_leader: bool, is_local: bool) -> bool;
+
+    /// Whether a disaster recovery is restoring `slot`.
+    fn is_restoring(&self, slot: Slot) -> bool;
+
+    /// The engine version of new entries. Older replicas could not apply newer commands.
+    fn engine_version(&self) -> u32;
+
+    fn now_ms(&self) -> u64;
+
+    /// The wall clock at `now`, in milliseconds since the Unix epoch.
+    fn unix_ms(&self, now: Instant) -> u64;
+}
+
+/// Reads outside a batch. The caller checks leadership first.
+pub trait Reads {
+    /// Returns the hasher with which the keys of requests are prepared.
+    fn key_hasher(&self) -> KeyHasher;
+
+    /// Starts loading the memory that the next reads will access.
+    fn prefetch(&self, targets: &[Option<PrefetchTarget>]);
+
+    /// Whether a read might depend on an uncommitted write, and must therefore wait.
+    fn may_observe_speculation(&self, command: &CommandInfo, args: &Args<'_>) -> bool;
+
+    /// Whether a read's reply might change if an entry stamped `now_ms` were applied first.
+    fn may_observe_expiry(
+        &self,
+        command: &CommandInfo,
+        args: &Args<'_>,
+        db: u16,
+        now_ms: u64,
+    ) -> bool;
+
+    /// Runs a read and writes its reply.
+    ///
+    /// # Errors
+    /// Returns the command's error, which has also been written to `reply`.
+    fn read(
+        &self,
+        command: &CommandInfo,
+        args: &Args<'_>,
+        params: &ReadParams,
+        reply: &mut Writer<'_>,
+    ) -> Result;
+
+    /// Returns the state of a key at `now_ms`, or `None` while an entry is being applied.
+    fn key_state(&self, db: u16, key: &[u8], now_ms: u64) -> Option<KeyState>;
+
+    /// Whether keys are removed in the background when they expire.
+    fn expires_actively(&self) -> bool;
+}
+
+/// Why no command can join the open batch now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NoRoom {
+    /// The batch is full, and the client must wait for its own commands in it.
+    BatchFull,
+    /// The writes in flight take too much memory.
+    Backlog,
+}
+
+/// Whether a write fits into memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Admission {
+    Admit,
+    /// It may fit once the writes or evictions in flight have been applied.
+    Wait,
+    Reject,
+}
+
+/// Writes. They are collected in the *open batch*, which becomes the next log entry.
+///
+/// A client that has commands in a batch sends all further ones through that batch, or waits for
+/// [`ClientEvent::BatchAnswered`](crate::ClientEvent::BatchAnswered).
+pub trait Writes<C> {
+    /// Proposes the open batch if it is full and the client has not joined it.
+    ///
+    /// # Errors
+    /// Returns why the client must wait before it submits another command.
+    fn make_room(&self, has_joined: bool) -> Result<(), NoRoom>;
+
+    /// Decides about a write for which [`CommandInfo::needs_admission`] holds, and reserves its
+    /// memory. With `is_overdue`, it is admitted instead of waiting.
+    fn admit(&self, request: &Request<'_>, request_bytes: usize, is_overdue: bool) -> Admission;
+
+    /// Like [`Writes::admit`], for a whole transaction.
+    fn admit_transaction(&self, transaction: &Transaction, is_overdue: bool) -> Admission;
+
+    /// Adds a write to the open batch, or a read that follows a write of the same client.
+    fn submit(&self, client: &Rc<C>, request: &Request<'_>, is_write: bool);
+
+    /// Adds a transaction to the open batch. `exec` is its `EXEC`. A command for which
+    /// `rejection_for` returns an error is replaced by that error reply.
+    fn submit_transaction(
+        &self,
+        client: &Rc<C>,
+        transaction: &Transaction,
+        exec: &Request<'_>,
+        rejection_for: &dyn Fn(&Request<'_>) -> Option<CommandError>,
+    );
+
+    /// Adds an encoded reply that must follow those of the client's commands in the open batch. It
+    /// is delivered even if the batch fails.
+    fn submit_reply(&self, client: &Rc<C>, reply: &[u8]);
+
+    /// Lets group commit decide whether to propose the open batch. Returns true if the batch waits
+    /// for more clients, in which case the caller polls its sockets and calls again.
+    fn flush(&self) -> bool;
+
+    /// Proposes the open batch with a timestamp that [`Leadership::now_ms`] has just returned.
+    fn propose_at(&self, now_ms: u64);
+
+    /// Whether no batch is open or in flight.
+    fn is_idle(&self) -> bool;
+}
+
+/// The result of checking the watched keys or the conditions of a transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyCheck {
+    /// The transaction may run. If `has_ttl`, it must be proposed with the time of the check, so
+    /// that no key expires in between.
+    Passed {
+        has_ttl: bool,
+    },
+    Failed,
+    /// A write in flight may change a key.
+    WriteInFlight,
+    /// A key is due to expire, which requires [`Leadership::commit_current_time`].
+    ExpiryPending,
+}
+
+/// The keys that a client watches.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WatchStatus {
+    pub key_count: usize,
+    /// One is known to have changed. They are then no longer counted.
+    pub is_changed: bool,
+}
+
+/// `WATCH`, and the conditions of `EXEC`. The checks require the lease and a committed state.
+pub trait Watches {
+    /// Records the current state of a key. A later change fails [`Watches::check_watches`].
+    fn watch(&self, client: ClientId, db: u16, key: &[u8]);
+
+    fn unwatch(&self, client: ClientId);
+
+    /// Returns `None` if the client has not called [`Watches::watch`] since it last unwatched.
+    fn watch_status(&self, client: ClientId) -> Option<WatchStatus>;
+
+    /// The number of watched keys, counted once per database.
+    fn watched_key_count(&self) -> usize;
+
+    /// Checks a client's watched keys. `writes` is set if its transaction needs a log entry.
+    fn check_watches(&self, client: ClientId, writes: bool, now_ms: u64) -> KeyCheck;
+
+    /// Evaluates conditions. `decides_expiry` is set if this node decides when keys expire.
+    ///
+    /// # Errors
+    /// `WRONGTYPE` if a value is compared with a key that is not a string.
+    fn check_conditions(
+        &self,
+        conditions: &[Condition],
+        writes: bool,
+        decides_expiry: bool,
+        now_ms: u64,
+    ) -> Result<KeyCheck>;
+}
+
+/// The command of a blocked client.
+pub struct BlockedRequest<'a, C> {
+    pub client: &'a C,
+    pub command_index: u16,
+    pub args: Args<'a>,
+    /// The slot of the first key that it waits on.
+    pub slot: Option<Slot>,
+    /// It is a read of a `READONLY` client, which a follower may serve.
+    pub is_follower_servable: bool,
+}
+
+/// Counts for `INFO clients`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BlockingStats {
+    pub clients_with_timeout: usize,
+    pub keys: usize,
+    /// The keys that `XREADGROUP` clients wait on, who are unblocked when the key is deleted.
+    pub consumer_keys: usize,
+}
+
+/// Clients that wait for keys. A submitted command blocks by itself if it finds nothing.
+pub trait Blocking<C> {
+    /// Blocks a client whose read at `now` found nothing.
+    fn block_read(&self, call: &Call<'_, C>, now: Instant, now_ms: u64);
+
+    /// Unblocks a client without serving it. If its command is in flight, this takes effect only
+    /// if that finds nothing. Returns false if the client has no blocking command.
+    fn unblock(&self, client: ClientId, reason: UnblockReason) -> bool;
+
+    /// Unblocks every client for which `reason_for` returns a reason.
+    fn unblock_matching(
+        &self,
+        reason_for: &dyn Fn(&BlockedRequest<'_, C>) -> Option<UnblockReason>,
+    );
+
+    /// Forgets the blocking command of a client that has disconnected.
+    fn cancel_blocking(&self, client: ClientId);
+
+    fn blocking_stats(&self) -> BlockingStats;
+}
+
+/// A script that has started and not finished.
+#[derive(Clone, Copy, Debug)]
+pub struct RunningScript {
+    pub started_at: Instant,
+    pub is_function: bool,
+}
+
+/// The reply of a closure that runs scripts.
+pub enum FiberResult {
+    Done(Vec<u8>),
+    /// It needs more time slices. Dropping the future aborts the scripts.
+    Yielded(LocalBoxFuture<'static, Vec<u8>>),
+}
+
+/// Read-only scripts, and control of the running script. Other scripts are submitted as writes.
+pub trait Scripts<C> {
+    /// Whether a scripting command is declared not to write.
+    fn is_read_only_script(&self, command: &CommandInfo, args: &Args<'_>) -> bool;
+
+    /// Runs the first time slice of `body`, which may call [`Scripts::read_script`]. No other
+    /// script may be running.
+    ///
+    /// # Errors
+    /// Fails if no stack can be allocated.
+    fn run_on_fiber(self: Rc<Self>, body: Box<dyn FnOnce() -> Vec<u8>>) -> io::Result<FiberResult>;
+
+    /// Runs a script as a read and appends its reply. Returns the keys that it read, if the client
+    /// tracks them.
+    fn read_script(
+        &self,
+        call: &Call<'_, C>,
+        variant: ReadOnlyVariant,
+        now_ms: u64,
+        output: &mut Vec<u8>,
+    ) -> Vec<Vec<u8>>;
+
+    /// Whether a script has yielded and not finished yet.
+    fn is_running_script(&self) -> bool;
+
+    /// Returns `None` between two scripts.
+    fn running_script(&self) -> Option<RunningScript>;
+
+    /// The encoded request of the running script if it is a function, and otherwise nothing.
+    fn running_function_request(&self) -> Vec<u8>;
+
+    /// Ends the running script. If it has written, its batch is discarded.
+    fn kill_script(&self);
+
+    /// Whether the running script has been told to end.
+    fn is_script_stopped(&self) -> bool;
+
+    /// Whether scripts may call commands with the `noscript` flag.
+    fn allows_denied_script_commands(&self) -> bool;
+
+    /// Writes the `engines` field of `FUNCTION STATS`.
+    fn write_function_engines(&self, reply: &mut Writer<'_>);
+
+    /// The bytes that a script may allocate.
+    fn script_memory_limit(&self) -> usize;
+
+    /// Accounts for `bytes` that a script has written, and returns whether it may write more.
+    fn admits_script_writes(&self, bytes: usize, allows_oom: bool) -> bool;
+}
+
+/// The memory that is available to clients.
+pub trait Memory {
+    /// The bytes that the process can still allocate.
+    fn headroom(&self) -> u64;
+
+    /// Accounts for an allocation of the frontend.
+    fn note_allocation(&self, bytes: usize);
+
+    /// The limit of one client's output buffer.
+    fn output_bytes_max(&self) -> usize;
+
+    /// The limit of one request or queued transaction.
+    fn request_bytes_max(&self) -> usize;
+
+    fn request_arguments_max(&self) -> u32;
+
+    /// Whether `denyoom` writes must be rejected or wait.
+    fn is_out_of_memory(&self) -> bool;
+
+    /// Whether an eviction has been proposed and not yet applied.
+    fn is_evicting(&self) -> bool;
+}

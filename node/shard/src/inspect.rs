@@ -1,0 +1,218 @@
+//! Queries and maintenance for server commands, which have no access to the engine.
+//!
+//! A query that is described as needing the committed state may be called only while
+//! [`Shard::is_committed`] holds, or from inside the running speculation.
+
+use quoris_engine::inspect::{KeyInfo, memory_bytes};
+use quoris_engine::keyspace::{Database, DefragCursor};
+use quoris_engine::scripting::ScriptingStats;
+use quoris_engine::{Engine, MigratingKey, ReplicationStream, Slot};
+
+use crate::Shard;
+use crate::budget::BackgroundTask;
+use crate::engine_cell::KeyCount;
+
+const DEFRAG_TASK: BackgroundTask = BackgroundTask::new("active-defrag-cycle", 8000);
+
+/// As `now_ms`, makes the engine evaluate expiry at the time of the last applied log entry.
+const AT_LAST_APPLIED_TIME: u64 = 0;
+
+/// Statistics of the engine. They may include uncommitted writes.
+#[derive(Clone, Copy, Debug)]
+pub struct EngineStats {
+    /// Key lookups of reads that found their key, and that did not.
+    pub hits: u64,
+    pub misses: u64,
+    /// Bytes of the keyspace's entries.
+    pub entry_bytes: usize,
+    /// Keys that are exempt from eviction.
+    pub blessed_keys: usize,
+    /// The keys written so far and the total keys of the snapshot in progress.
+    pub snapshot_progress: Option<(u64, u64)>,
+}
+
+/// Why [`Shard::reload`] failed. The state is unchanged.
+#[derive(Debug)]
+pub enum ReloadError {
+    /// A script or a transaction is running.
+    Busy,
+    /// A snapshot or a verification is reading the state.
+    ScanInProgress,
+    /// The snapshot could not be loaded.
+    Load(String),
+}
+
+/// The result of [`Shard::defragment_step`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DefragStep {
+    /// This many keys were moved, and the pass continues.
+    Moved(usize),
+    Finished,
+}
+
+impl Shard {
+    /// Whether the engine holds no uncommitted writes of scripts.
+    pub fn is_committed(&self) -> bool {
+        self.engine.is_committed()
+    }
+
+    /// Waits until [`Shard::is_committed`] holds. It stays so until the caller yields.
+    pub async fn committed(&self) {
+        self.engine.committed().await;
+    }
+
+    /// The committed key counts of the databases that have keys.
+    pub fn key_counts(&self) -> Vec<KeyCount> {
+        self.engine.key_counts()
+    }
+
+    pub fn engine_stats(&self) -> EngineStats {
+        let engine = self.engine.borrow_uncommitted();
+        EngineStats {
+            hits: engine.lookups().hits.get(),
+            misses: engine.lookups().misses.get(),
+            entry_bytes: engine.keyspace().used_bytes(),
+            blessed_keys: databases(&engine).map(Database::blessed_len).sum(),
+            snapshot_progress: engine.snapshot_progress(),
+        }
+    }
+
+    pub fn scripting_stats(&self) -> ScriptingStats {
+        self.engine.borrow_uncommitted().scripting_stats()
+    }
+
+    /// Bytes of copy-on-write data for snapshots; 0 while an entry is applied.
+    pub fn pre_image_bytes(&self) -> usize {
+        self.engine.try_borrow_uncommitted().map_or(0, |engine| engine.pre_image_bytes())
+    }
+
+    /// `CONFIG RESETSTAT`.
+    pub fn reset_stats(&self) {
+        self.stats.reset();
+        self.lazy_free.reset_stats();
+        self.background_stats.reset();
+        self.engine.borrow_uncommitted().lookups().reset();
+    }
+
+    /// Calls `read` with the state of the stream for Redis replicas, if that is enabled.
+    #[inline]
+    pub fn replication_stream<T>(&self, read: impl FnOnce(&ReplicationStream) -> T) -> Option<T> {
+        self.engine.borrow_uncommitted().replication_stream().map(read)
+    }
+
+    /// Whether the shard replicates the setting with this name.
+    pub fn has_setting(&self, name: &str) -> bool {
+        self.engine.borrow_uncommitted().settings().get(name).is_some()
+    }
+
+    /// Like [`Shard::sync_settings`], unless the settings are pending or may be uncommitted.
+    pub fn sync_committed_settings(&self) {
+        if self.pending_settings.is_empty()
+            && self.try_group().is_some()
+            && self.engine.try_borrow().is_ok()
+        {
+            self.sync_settings();
+        }
+    }
+
+    /// Describes a key for `DEBUG`. Needs the committed state.
+    pub fn inspect_key(&self, db: u16, key: &[u8], now_ms: u64) -> Option<KeyInfo> {
+        self.limit_step_bytes();
+        self.engine.borrow().inspect(db, key, now_ms)
+    }
+
+    /// `DEBUG DIGEST`, or `None` if an element does not fit into memory. Needs the committed state.
+    pub fn content_digest(&self) -> Option<u128> {
+        self.limit_step_bytes();
+        self.engine.borrow().content_digest()
+    }
+
+    /// The number of keys in a slot of one database, or of all. Needs the committed state.
+    pub fn slot_key_count(&self, db: Option<u16>, slot: Slot) -> usize {
+        let engine = self.engine.borrow();
+        match db {
+            Some(db) => engine.keyspace().database(db).slot_len(slot),
+            None => databases(&engine).map(|database| database.slot_len(slot)).sum(),
+        }
+    }
+
+    /// Visits the names of the first `limit` keys in a slot. Needs the committed state.
+    pub fn for_each_slot_key(
+        &self,
+        db: u16,
+        slot: Slot,
+        limit: usize,
+        mut visit: impl FnMut(&[u8]),
+    ) {
+        let engine = self.engine.borrow();
+        let entries = engine.keyspace().database(db).slot_entries(slot);
+        entries.take(limit).for_each(|entry| visit(entry.key()));
+    }
+
+    /// Estimates the bytes of a slot from `sample_size` keys per database. Needs the committed
+    /// state.
+    pub fn estimate_slot_bytes(&self, slot: Slot, sample_size: usize) -> u64 {
+        let database_bytes = |database: &Database| {
+            let sampled = database.slot_len(slot).min(sample_size);
+            let bytes: usize = database.slot_entries(slot).take(sampled).map(memory_bytes).sum();
+            bytes as u64 * database.slot_len(slot) as u64 / sampled.max(1) as u64
+        };
+        databases(&self.engine.borrow()).map(database_bytes).sum()
+    }
+
+    /// Whether something in `db` is due to expire. Needs the committed state.
+    pub fn has_pending_expiry(&self, db: u16) -> bool {
+        self.engine.borrow().has_pending_expiry(db, self.now_ms())
+    }
+
+    /// The approximate size of a key's `DUMP` payload, or `None` if the key does not exist. Needs
+    /// the committed state.
+    pub fn dump_bytes(&self, db: u16, key: &[u8]) -> Option<usize> {
+        let engine = self.engine.borrow();
+        let is_live = engine.is_live(db, key, AT_LAST_APPLIED_TIME);
+        is_live.then(|| engine.payload_bytes(db, key, AT_LAST_APPLIED_TIME))
+    }
+
+    /// Serializes a key for `MIGRATE`. Needs the committed state.
+    pub fn dump_key(&self, db: u16, key: &[u8]) -> Option<MigratingKey> {
+        self.engine.borrow().dump_for_migrate(db, key, AT_LAST_APPLIED_TIME)
+    }
+
+    /// Whether a key still has the value that [`Shard::dump_key`] returned with `digest`. Needs the
+    /// committed state.
+    pub fn is_key_unchanged(&self, db: u16, key: &[u8], digest: u128) -> bool {
+        self.engine.borrow().is_unchanged(db, key, digest, AT_LAST_APPLIED_TIME)
+    }
+
+    /// `DEBUG RELOAD`: replaces the state with the result of loading its snapshot.
+    ///
+    /// # Errors
+    /// See [`ReloadError`].
+    pub fn reload(&self) -> Result<(), ReloadError> {
+        let mut engine = self.engine.try_borrow_mut().map_err(|_| ReloadError::Busy)?;
+        if engine.is_writing_snapshot() || engine.is_digesting() {
+            return Err(ReloadError::ScanInProgress);
+        }
+        let mut restored = Engine::restore(&engine.snapshot())
+            .map_err(|error| ReloadError::Load(error.to_string()))?;
+        restored.inherit_script_host(&mut engine);
+        let replaced = std::mem::replace(&mut *engine, restored);
+        self.lazy_free.free(vec![replaced.into_garbage()]);
+        Ok(())
+    }
+
+    /// Moves some allocations of the keys from `cursor` onward.
+    pub fn defragment_step(&self, cursor: &mut DefragCursor) -> DefragStep {
+        // A script that has yielded still borrows the engine, so its keys must not move.
+        let Ok(mut engine) = self.engine.try_borrow_for_maintenance() else {
+            return DefragStep::Moved(0);
+        };
+        let moved = self.step(&DEFRAG_TASK, |budget| engine.defragment(cursor, budget));
+        moved.map_or(DefragStep::Finished, DefragStep::Moved)
+    }
+}
+
+fn databases(engine: &Engine) -> impl Iterator<Item = &Database> {
+    let keyspace = engine.keyspace();
+    (0..keyspace.database_count()).map(|db| keyspace.database(db))
+}

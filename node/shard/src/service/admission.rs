@@ -1,0 +1,174 @@
+//! Memory admission for writes that can allocate much more than the size of their request, and for
+//! large requests. Other writes only check whether the shard is full.
+//!
+//! The leader estimates the minimum and maximum allocation of such a write, and reserves memory for
+//! it in its batch (the next log entry). If the real size is only known when the write is applied,
+//! the batch also gets a *budget*: an internal command that gives every replica the same limit on
+//! the bytes that writes are charged.
+
+use std::collections::BTreeMap;
+
+use quoris_engine::growth::Estimate;
+use quoris_engine::spec::{Flags, Group};
+use quoris_engine::{Args, version};
+use quoris_resp::encode_command;
+use quoris_shard_api::{Admission, CommandInfo, Frontend, ItemKind, Request, Transaction};
+
+use super::Service;
+use super::batch::BATCH_COMMANDS_MAX;
+
+const LARGE_REQUEST_BYTES: usize = CommandInfo::LARGE_REQUEST_BYTES;
+
+/// Approximate bytes that an argument takes in a collection, in addition to its text.
+const ARGUMENT_OVERHEAD_BYTES: usize = 32;
+
+/// Approximate bytes that a compact collection gains when it is converted.
+const CONVERSION_BYTES: u64 = 4 << 10;
+
+pub(super) const BUDGET_COMMAND: &[u8] = b"quoris.budget";
+/// A batch gets another budget only if the available memory has grown by more bytes than this.
+const BUDGET_STEP_BYTES: u64 = 1 << 20;
+
+impl<F: Frontend> Service<F> {
+    /// Decides whether a write may join the batch, and reserves its memory if so.
+    pub(super) fn admit_command(
+        &self,
+        request: &Request<'_>,
+        request_bytes: usize,
+        is_overdue: bool,
+    ) -> Admission {
+        let (entry, args) = (self.command(request.command_index), &request.args);
+        if request_bytes > LARGE_REQUEST_BYTES && self.has_oversized_element(entry, args) {
+            return Admission::Reject;
+        }
+        let mut estimate =
+            self.shard.engine.borrow_uncommitted().estimate_growth(request.db, entry.command, args);
+        if entry.has(Flags::DENYOOM) {
+            include_request(&mut estimate, request_bytes + args.len() * ARGUMENT_OVERHEAD_BYTES);
+        }
+        let needs_budget = entry.command.spec.growth.needs_budget(args);
+        if !needs_budget && estimate == Estimate::default() {
+            return Admission::Admit;
+        }
+        self.reserve(estimate, needs_budget, is_overdue)
+    }
+
+    /// Whether a write may store a key name or an element that a snapshot could not hold.
+    fn has_oversized_element(&self, entry: &CommandInfo, args: &Args<'_>) -> bool {
+        let (spec, bytes_max) = (&entry.command.spec, self.shard.element_bytes_max());
+        let is_oversized = |index| args.get(index).len() > bytes_max;
+        // The other arguments of these commands are strings, payloads or scripts.
+        if matches!(spec.group, Group::String | Group::Generic | Group::Scripting) {
+            entry
+                .command
+                .find_key(args, |index, access| access.writes() && is_oversized(index))
+                .is_some()
+        } else if spec.name == "xadd" {
+            // All fields and values form one element.
+            args.from(1).map(<[u8]>::len).sum::<usize>() > bytes_max
+        } else if spec.group == Group::Hash {
+            // A field and its value form one element.
+            let pair_bytes = |index| args.get(index - 1).len() + args.get(index).len();
+            is_oversized(1) || (3..args.len()).any(|index| pair_bytes(index) > bytes_max)
+        } else {
+            (1..args.len()).any(is_oversized)
+        }
+    }
+
+    /// Decides about a transaction, which is admitted or rejected as a whole.
+    pub(super) fn admit_commands(&self, transaction: &Transaction, is_overdue: bool) -> Admission {
+        let is_large = transaction.bytes() > LARGE_REQUEST_BYTES;
+        let is_oversized = |(kind, request): (ItemKind, Request<'_>)| {
+            kind == ItemKind::Write
+                && self.has_oversized_element(self.command(request.command_index), &request.args)
+        };
+        if is_large && transaction.requests().any(is_oversized) {
+            Admission::Reject
+        } else if transaction.needs_budget
+            || transaction.len() > BATCH_COMMANDS_MAX
+            || transaction.is_denyoom && is_large
+        {
+            self.reserve(self.estimate(transaction), transaction.needs_budget, is_overdue)
+        } else {
+            Admission::Admit
+        }
+    }
+
+    fn estimate(&self, transaction: &Transaction) -> Estimate {
+        let engine = self.shard.engine.borrow_uncommitted();
+        // Each estimate is relative to the applied state, so those for one key overlap.
+        let mut by_key = BTreeMap::<_, u64>::new();
+        let mut total = Estimate::default();
+        for (_, request) in transaction.requests().filter(|(kind, _)| *kind == ItemKind::Write) {
+            let (command, args) = (self.command(request.command_index).command, request.args);
+            let Estimate { min, max, transient } =
+                engine.estimate_growth(request.db, command, &args);
+            total.transient = total.transient.max(transient);
+            total.max = total.max.saturating_add(max);
+            if min > 0
+                && let Some(index) = command.find_key(&args, |_, access| access.writes())
+            {
+                let largest = by_key.entry((request.db, args.get(index))).or_default();
+                *largest = min.max(*largest);
+            }
+        }
+        total.min = by_key.values().sum();
+        if transaction.is_denyoom && transaction.len() > BATCH_COMMANDS_MAX {
+            // Each command may convert a compact collection, which multiplies its size.
+            let converted_bytes = 4 * self.shard.host().allocated_bytes();
+            total.transient += converted_bytes.min(transaction.len() as u64 * CONVERSION_BYTES);
+        }
+        if transaction.is_denyoom {
+            include_request(&mut total, transaction.bytes());
+        }
+        total
+    }
+
+    fn reserve(&self, estimate: Estimate, needs_budget: bool, is_overdue: bool) -> Admission {
+        let reserved_in_flight: u64 =
+            self.pending_batches.borrow().batches().map(|batch| batch.reserved_bytes).sum();
+        let reserved = reserved_in_flight + self.open_batch.borrow().reserved_bytes;
+        match self.shard.admit(estimate, reserved) {
+            Admission::Admit => {}
+            // Other clients keep the memory reserved. The budget still bounds this write.
+            Admission::Wait if is_overdue => {}
+            refusal => return refusal,
+        }
+        if needs_budget {
+            self.add_budget();
+        }
+        self.open_batch.borrow_mut().reserved_bytes +=
+            estimate.max.min(self.shard.writable_bytes());
+        Admission::Admit
+    }
+
+    /// Adds a memory budget that limits the writes that join the batch from here on.
+    pub(super) fn add_budget(&self) {
+        if self.shard.engine_version() < version::RESOURCE_LIMITS {
+            return;
+        }
+        let charged = self.shard.engine.borrow_uncommitted().charged_bytes();
+        let total = charged.saturating_add(self.shard.writable_bytes()).min(i64::MAX as u64);
+        let mut open_batch = self.open_batch.borrow_mut();
+        if open_batch.memory_budget.is_some_and(|budget| total <= budget + BUDGET_STEP_BYTES) {
+            return;
+        }
+        open_batch.memory_budget = Some(total);
+        let (command_index, total) = (self.budget_command, total.to_string());
+        let limit = self.shard.script_memory_limit().to_string();
+        open_batch.push_internal(command_index, |payload| {
+            encode_command(
+                payload,
+                [BUDGET_COMMAND, total.as_bytes(), limit.as_bytes()].into_iter(),
+            );
+        });
+    }
+}
+
+/// Adds the size of a large request. A short one is left to the check for a full shard.
+fn include_request(estimate: &mut Estimate, bytes: usize) {
+    if bytes > LARGE_REQUEST_BYTES {
+        estimate.min = estimate.min.max(bytes as u64);
+        estimate.max = estimate.max.max(bytes as u64);
+    }
+}

@@ -1,0 +1,173 @@
+//! Clients blocked on keys: `BLPOP` and related commands, `XREAD` and `XREADGROUP`.
+//!
+//! A *waiter* is a blocked client, an *attempt* is one execution of its command, and a *batch*
+//! holds the commands that become one log entry.
+//!
+//! ```text
+//! the request     joins a batch like any write; this is the first attempt
+//! nothing found   the client blocks and is queued on each of its keys
+//! a push          joins a batch; attempts for the first waiters are added right after it
+//! the entry       is applied; the result is the same on every replica and after a failover
+//! ```
+//!
+//! An attempt is an ordinary command in the log, such as `BLPOP key 0` for one of the waiter's
+//! keys. A pop for a blocked client therefore has the same outcome on all replicas, and nothing is
+//! popped for a client that has disconnected or timed out by the time the attempt would be
+//! proposed. If an attempt finds nothing, because another client was faster or the push failed, the
+//! waiter keeps its position in the queue. Each waiter has at most one attempt in flight, since
+//! that attempt may serve it.
+//!
+//! Command declarations state which writes can serve a waiter. For all other writes, and for
+//! leftover elements, the keys that an entry touched are checked after it is applied.
+//!
+//! Stream readers use the same queues; [`streams`] describes the differences.
+//!
+//! While an attempt is in flight, a timeout, `CLIENT UNBLOCK` or the loss of the slot must wait for
+//! its outcome, because the client may have been served.
+
+mod command;
+mod queues;
+mod serve;
+mod streams;
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use quoris_engine::error::OUT_OF_MEMORY;
+use quoris_engine::{Args, Engine, Result, Slot};
+use quoris_shard_api::{
+    BlockedRequest, Blocking, BlockingStats, Call, Client as _, ClientEvent, ClientId, Frontend,
+    Outcome, ReplySink, UnblockReason,
+};
+use tokio::time::{Instant, sleep_until};
+
+use self::command::BlockedCommand;
+use self::queues::Attempt;
+pub(super) use self::queues::BlockedClients;
+use super::Service;
+
+/// A client may block with a command of this size even if the process has no memory left.
+const SMALL_WAITER_BYTES: usize = 16 << 10;
+
+impl<F: Frontend> Blocking<F::Client> for Service<F> {
+    fn block_read(&self, call: &Call<'_, F::Client>, now: Instant, now_ms: u64) {
+        self.block(&self.shard.engine.borrow_uncommitted(), call, (now, now_ms), None);
+    }
+
+    fn unblock(&self, client: ClientId, reason: UnblockReason) -> bool {
+        if let Some(early_unblock) = self.blocked.first_attempts.borrow_mut().get_mut(&client) {
+            early_unblock.get_or_insert(reason);
+            return true;
+        }
+        let Some(waiter) = self.blocked.get(client) else { return false };
+        if let Attempt::InFlight { pending_unblock } = &mut *waiter.attempt.borrow_mut() {
+            pending_unblock.get_or_insert(reason);
+            return true;
+        }
+        self.blocked.remove(client);
+        self.frontend().on_client_event(&waiter.client, ClientEvent::Unblocked(Some(reason)));
+        true
+    }
+
+    fn unblock_matching(
+        &self,
+        reason_for: &dyn Fn(&BlockedRequest<'_, F::Client>) -> Option<UnblockReason>,
+    ) {
+        for waiter in self.blocked.all() {
+            let request = BlockedRequest {
+                client: &*waiter.client,
+                command_index: waiter.command.command_index,
+                args: waiter.command.args(),
+                slot: waiter.command.keys().next().map(Slot::of_key),
+                is_follower_servable: waiter.is_follower_servable,
+            };
+            if let Some(reason) = reason_for(&request) {
+                self.unblock(waiter.client.id(), reason);
+            }
+        }
+    }
+
+    fn cancel_blocking(&self, client: ClientId) {
+        self.blocked.end_first_attempt(client);
+        self.blocked.remove(client);
+    }
+
+    fn blocking_stats(&self) -> BlockingStats {
+        self.blocked.stats()
+    }
+}
+
+impl<F: Frontend> Service<F> {
+    /// Blocks a client whose first attempt found nothing at `now`. If `early_unblock` is set,
+    /// unblocks it again immediately.
+    pub(super) fn block(
+        &self,
+        engine: &Engine,
+        call: &Call<'_, F::Client>,
+        (now, now_ms): (Instant, u64),
+        early_unblock: Option<UnblockReason>,
+    ) {
+        let frontend = self.frontend();
+        let time = (engine, now, frontend.expiry_cutoff_ms(now_ms));
+        let command = BlockedCommand::new(call.command, &call.args, call.db, time);
+        // One batch can block hundreds of clients, before any of them could be evicted.
+        let memory_bytes = command.memory_usage();
+        self.blocked.add(call.client, command);
+        self.shard.note_allocation(memory_bytes);
+        let fits =
+            memory_bytes <= SMALL_WAITER_BYTES || memory_bytes as u64 <= self.shard.headroom();
+        frontend.on_client_event(call.client, ClientEvent::Blocked { memory_bytes });
+        if let Some(reason) =
+            early_unblock.or((!fits).then_some(UnblockReason::Error(OUT_OF_MEMORY)))
+        {
+            self.unblock(call.client.id(), reason);
+        }
+    }
+
+    /// Resumes a blocked client whose reply has been written.
+    pub(super) fn on_served(
+        &self,
+        sink: &mut impl ReplySink<F::Client>,
+        call: &Call<'_, F::Client>,
+        result: Result,
+        duration: Option<Duration>,
+    ) {
+        let report = |original: Args<'_>| {
+            sink.on_outcome(call, Outcome::Served { result, duration, original })
+        };
+        match self.blocked.remove(call.client.id()) {
+            Some(waiter) => waiter.command.with_original_args(report),
+            // The client has disconnected.
+            None => report(call.args),
+        }
+        self.frontend().on_client_event(call.client, ClientEvent::Unblocked(None));
+    }
+
+    /// Handles an attempt that found nothing or did not run. The waiter keeps its queue position.
+    pub(super) fn on_attempt_failed(&self, client: ClientId) {
+        let Some(waiter) = self.blocked.get(client) else { return };
+        // Writes to its other keys were ignored while the attempt was in flight.
+        let keys = waiter.command.keys().map(|key| (waiter.command.db, key.to_vec()));
+        self.blocked.ready_keys.borrow_mut().extend(keys);
+        if let Attempt::InFlight { pending_unblock: Some(reason) } = waiter.attempt.take() {
+            self.unblock(client, reason);
+        }
+    }
+
+    /// Unblocks clients when they time out. Runs until dropped.
+    pub(super) async fn time_out_blocked_clients(self: Rc<Self>) {
+        let blocked = &self.blocked;
+        loop {
+            match blocked.next_deadline() {
+                Some(deadline) => tokio::select! {
+                    () = sleep_until(deadline) => {}
+                    () = blocked.deadline_changed.notified() => {}
+                },
+                None => blocked.deadline_changed.notified().await,
+            }
+            for client in blocked.take_timed_out(Instant::now()) {
+                self.unblock(client, UnblockReason::Timeout);
+            }
+        }
+    }
+}

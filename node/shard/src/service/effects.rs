@@ -1,0 +1,193 @@
+//! Answers committed batches and carries out the effects of all entries.
+
+use std::task::{Context, Poll};
+
+use quoris_consensus::{LogPosition, Outcome};
+use quoris_engine::effects::{Effect, Effects};
+use quoris_engine::{Interests, SlotSet, Stamp};
+use quoris_shard_api::{BatchTrace, ClientEvent, Frontend, ShardEvent, Writers, Writes as _};
+
+use super::{Batch, Service};
+use crate::clients::Clients;
+
+/// Whether the notifications and messages among an entry's effects have been sent.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Messages {
+    Pending,
+    Published,
+}
+
+impl<F: Frontend> Clients for Service<F> {
+    fn interests(&self) -> Interests {
+        let interests = self.frontend().interests();
+        let has_waiters = !self.watches.borrow().is_empty() || self.blocked.needs_key_events();
+        Interests { touched: interests.touched || has_waiters, ..interests }
+    }
+
+    fn is_running_script(&self) -> bool {
+        self.scripts.is_running()
+    }
+
+    fn poll_ready(&self, cx: &mut Context<'_>) -> Poll<()> {
+        self.scripts.poll_idle(cx)
+    }
+
+    fn apply_batch(&self, tag: u64, stamp: Stamp, position: LogPosition) -> bool {
+        let Some(batch) = self.take_pending(tag) else { return false };
+        if batch.has_scripts {
+            // Its speculation was canceled, so it has written nothing and the entry is skipped.
+            self.pending_batches.borrow_mut().end_execution(tag, batch);
+            self.fail_batch(tag, Outcome::NotAppended { leader: None });
+            return false;
+        }
+        let (effects, writers) = self.traced(&batch, position, || self.run_batch(stamp, &batch));
+        self.handle_own_effects(effects, (tag, stamp), &writers, Messages::Pending);
+        self.finish_batch(batch, Some(position));
+        true
+    }
+
+    fn on_speculation_committed(
+        &self,
+        tag: u64,
+        effects: Effects,
+        stamp: Stamp,
+        position: LogPosition,
+    ) {
+        let Some(mut batch) = self.take_pending(tag) else {
+            self.handle_own_effects(effects, (tag, stamp), &Writers::new(), Messages::Pending);
+            return self.frontend().on_event(ShardEvent::ProposalSettled);
+        };
+        let execution = batch.execution.take().expect("the batch has been executed");
+        let writers =
+            self.traced(&batch, position, || self.deliver_batch(&batch, execution, &effects.list));
+        self.handle_own_effects(effects, (tag, stamp), &writers, Messages::Published);
+        self.finish_batch(batch, Some(position));
+    }
+
+    fn on_entry_applied(&self, effects: Effects, tag: Option<u64>, stamp: Stamp) {
+        self.handle_effects(effects, (tag, stamp), &Writers::new(), Messages::Pending);
+        self.frontend().on_event(ShardEvent::ProposalSettled);
+    }
+
+    fn on_state_replaced(&self) {
+        self.watches.borrow_mut().invalidate_all();
+        self.frontend().on_event(ShardEvent::StateReplaced);
+        self.blocked.signal_all_keys_ready();
+        self.serve_ready_keys();
+    }
+
+    fn on_slots_migrated(&self, slots: &SlotSet) {
+        self.watches.borrow_mut().invalidate_slots(slots);
+        self.frontend().on_event(ShardEvent::SlotsMigrated);
+    }
+
+    fn close_batch(&self) {
+        self.propose_at(self.shard.now_ms());
+    }
+}
+
+impl<F: Frontend> Service<F> {
+    /// Removes the batch whose outcome is now known. Returns `None` if it has timed out, or if
+    /// `tag` is not that of a batch.
+    pub(super) fn take_pending(&self, tag: u64) -> Option<Batch<F>> {
+        let mut pending = self.pending_batches.borrow_mut();
+        let batch = pending.take(tag);
+        if batch.is_none() {
+            pending.resolve_in_doubt(tag);
+        }
+        batch
+    }
+
+    /// Replies to a batch whose scripts have only read, and which therefore has no entry.
+    pub(super) fn deliver_read_batch(&self, tag: u64) {
+        let mut batch = self.take_pending(tag).expect("the batch is in flight");
+        let execution = batch.execution.take().expect("the batch has been executed");
+        let writers = self.deliver_batch(&batch, execution, &[]);
+        self.frontend().invalidate_caches(&[], &writers);
+        self.serve_ready_keys();
+        self.finish_batch(batch, None);
+    }
+
+    #[inline]
+    fn traced<T>(&self, batch: &Batch<F>, position: LogPosition, answer: impl FnOnce() -> T) -> T {
+        let Some(times) = batch.times else { return answer() };
+        let trace = BatchTrace { times, log_index: position.index, call_count: batch.items.len() };
+        let calls = batch.clients().flat_map(|(client, items)| {
+            batch.items[items].iter().map(move |item| self.call(batch, client, item))
+        });
+        self.frontend().trace_batch(trace, calls, answer)
+    }
+
+    /// Resumes the clients of a batch that has been answered. `position` is that of its entry.
+    #[inline]
+    fn finish_batch(&self, batch: Batch<F>, position: Option<LogPosition>) {
+        let (frontend, log_index) = (self.frontend(), position.map(|position| position.index));
+        for range in &batch.client_ranges {
+            frontend.on_client_event(&range.client, ClientEvent::BatchAnswered { log_index });
+        }
+        let open_clients = self.open_batch.borrow().client_ranges.len();
+        self.group_commit.on_applied(batch.client_ranges.len(), open_clients);
+        self.pending_batches.borrow_mut().reuse(batch);
+        frontend.on_event(ShardEvent::ProposalSettled);
+        frontend.on_event(ShardEvent::FlushNeeded);
+    }
+
+    /// Carries out the effects of a client batch of this node.
+    #[inline]
+    fn handle_own_effects(
+        &self,
+        effects: Effects,
+        (tag, stamp): (u64, Stamp),
+        writers: &Writers,
+        messages: Messages,
+    ) {
+        if effects.charged > 0 {
+            self.shard.record_growth(effects.charged);
+        }
+        self.handle_effects(effects, (Some(tag), stamp), writers, messages);
+    }
+
+    fn handle_effects(
+        &self,
+        mut effects: Effects,
+        (tag, stamp): (Option<u64>, Stamp),
+        writers: &Writers,
+        messages: Messages,
+    ) {
+        let frontend = self.frontend();
+        self.shard.record_effects(&mut effects);
+        frontend.replicate(&effects.replication.take());
+        frontend.invalidate_caches(&effects.list, writers);
+        for effect in effects.list {
+            match effect {
+                Effect::Touched { db, key } => {
+                    self.watches.borrow_mut().invalidate_key(db, &key);
+                    self.blocked.signal_key_ready(db, key);
+                }
+                Effect::Ready { db, key } => self.blocked.signal_key_ready(db, key),
+                Effect::Flushed { db } => {
+                    let engine = self.shard.engine.borrow_uncommitted();
+                    self.watches.borrow_mut().invalidate_db(&engine, db);
+                    self.blocked.signal_all_keys_ready();
+                }
+                // Every replica applies a script's message, but only the proposer publishes it.
+                Effect::Publish { .. } if tag.is_none() => {}
+                Effect::Notify { .. } | Effect::Publish { .. } => {
+                    if messages == Messages::Pending {
+                        frontend.publish_effect(&effect);
+                    }
+                }
+                Effect::ReplicationStream => {
+                    frontend.on_event(ShardEvent::ReplicationStreamChanged)
+                }
+                Effect::Functions => self.shard.function_changes.notify(),
+                Effect::Verify => self.shard.verifier.request(),
+                Effect::Settings => {
+                    crate::settings::on_settings_changed(&self.shard, tag, stamp.now_ms)
+                }
+                Effect::Slots => self.shard.on_slots_changed(),
+            }
+        }
+        self.serve_ready_keys();
+    }
+}

@@ -1,0 +1,103 @@
+//! Rejects the commands of a batch that was not appended or whose outcome is unknown.
+
+use quoris_consensus::Outcome;
+use quoris_engine::Slot;
+use quoris_shard_api::{
+    Blocking as _, Client as _, ClientEvent, Frontend, ItemKind, Rejection, ReplySink as _,
+    ShardEvent, UnblockReason,
+};
+use tokio::time::Instant;
+
+use super::apply::write_fixed_reply;
+use super::batch::Item;
+use super::{Batch, Service};
+
+impl<F: Frontend> Service<F> {
+    /// Answers the pending batch whose proposal is identified by `tag`, if there is one.
+    pub(super) fn fail_batch(&self, tag: u64, outcome: Outcome) {
+        let frontend = self.frontend();
+        self.shard.proposal_failed(tag);
+        let Some(batch) = self.take_pending(tag) else {
+            return frontend.on_event(ShardEvent::ProposalSettled);
+        };
+        let stopped_script = batch.execution.as_ref().and_then(|it| it.stopped_script.as_ref());
+        let mut sink = frontend.reply_sink(Instant::now());
+        for (client, mut indexes) in batch.clients() {
+            let mut output = sink.take_output(client);
+            while let Some(index) = indexes.next() {
+                let call = self.call(&batch, client, &batch.items[index]);
+                if let ItemKind::Exec(count) = call.kind {
+                    indexes.start += count as usize;
+                }
+                if call.kind.is_retry() {
+                    self.on_attempt_failed(client.id());
+                    if outcome == Outcome::Unknown && call.kind.is_logged() {
+                        self.unblock(client.id(), UnblockReason::OutcomeUnknown);
+                    }
+                    continue;
+                }
+                self.blocked.end_first_attempt(client.id());
+                let (reply_start, request) = (output.len(), index..indexes.start);
+                if call.kind == ItemKind::ReadyReply {
+                    write_fixed_reply(&call, &mut output);
+                } else {
+                    let rejection = match stopped_script {
+                        Some((at, error)) if request.contains(at) => {
+                            Rejection::Stopped(error.clone())
+                        }
+                        _ => {
+                            let slot = self.first_slot(&batch, &batch.items[request]);
+                            rejection_for(outcome, call.kind, slot)
+                        }
+                    };
+                    sink.reject(&call, rejection, &mut output);
+                }
+                sink.end_reply(client, &mut output, reply_start);
+            }
+            sink.return_output(client, output, 0);
+            frontend.on_client_event(client, ClientEvent::BatchAnswered { log_index: None });
+        }
+        drop(sink);
+        self.pending_batches.borrow_mut().reuse(batch);
+        frontend.on_event(ShardEvent::ProposalSettled);
+        self.serve_ready_keys();
+        frontend.on_event(ShardEvent::FlushNeeded);
+    }
+
+    /// The slot of the first key of a command or transaction, by which it is redirected.
+    fn first_slot(&self, batch: &Batch<F>, items: &[Item]) -> Option<Slot> {
+        let (item, key_index) = items
+            .iter()
+            .filter(|item| item.kind != ItemKind::ReadyReply)
+            .find_map(|item| Some((item, self.command(item.command_index).keys.first()?)))?;
+        batch.args(item).try_get(key_index).map(Slot::of_key)
+    }
+}
+
+fn rejection_for(outcome: Outcome, kind: ItemKind, slot: Option<Slot>) -> Rejection {
+    match outcome {
+        Outcome::Unknown if kind != ItemKind::Read => Rejection::Unknown,
+        // A read has no effect, so it is safe to retry.
+        Outcome::Unknown => Rejection::NotAppended { redirect: None },
+        Outcome::NotAppended { leader } => Rejection::NotAppended { redirect: leader.zip(slot) },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rejection_depends_on_whether_the_command_may_have_committed() {
+        let slot = Slot::of_key(b"a");
+        let rejection = |outcome, kind| rejection_for(outcome, kind, Some(slot));
+        let not_appended = |leader| Outcome::NotAppended { leader };
+        let retry = Rejection::NotAppended { redirect: None };
+        let moved = Rejection::NotAppended { redirect: Some((2, slot)) };
+        assert_eq!(rejection(Outcome::Unknown, ItemKind::Write), Rejection::Unknown);
+        assert_eq!(rejection(Outcome::Unknown, ItemKind::Read), retry);
+        assert_eq!(rejection(not_appended(None), ItemKind::Write), retry);
+        assert_eq!(rejection(not_appended(Some(2)), ItemKind::Write), moved);
+        assert_eq!(rejection(not_appended(Some(2)), ItemKind::Read), moved);
+    }
+}

@@ -1,0 +1,152 @@
+//! The leader lease, and the handling of leadership changes.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures::future::LocalBoxFuture;
+use quoris_consensus::GroupHandle;
+use quoris_engine::Slot;
+use quoris_shard_api::{
+    Blocking as _, Frontend, LeaderState, Leadership, ReplicaState, ServiceState, ShardEvent,
+    UnblockReason,
+};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use super::Service;
+
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(25);
+
+impl<F: Frontend> Leadership for Service<F> {
+    fn state(&self, now: Instant) -> ServiceState {
+        ServiceState {
+            now_ms: self.shard.time_ms_at(now),
+            is_loading: self.shard.loading.rejects_commands(),
+            is_running_script: self.scripts.is_running(),
+            is_speculative: !self.shard.engine.is_committed(),
+        }
+    }
+
+    fn leader_state(&self, now: Instant, now_ms: u64, db: u16) -> LeaderState {
+        let group = self.shard.try_group().expect("the group starts before the first client");
+        let is_leader = self.is_writable(&group) && self.shard.can_serve();
+        LeaderState {
+            is_leader,
+            has_lease: is_leader && group.can_read(now),
+            has_pending_expiry: self
+                .shard
+                .engine
+                .borrow_uncommitted()
+                .has_pending_expiry(db, now_ms),
+        }
+    }
+
+    fn replica_state(&self) -> ReplicaState {
+        let (shard, group) = (&self.shard, self.shard.try_group());
+        ReplicaState {
+            is_elected: shard.is_leader(),
+            knows_leader: group.as_ref().is_some_and(|group| group.leader().is_some()),
+            is_voter: group.as_ref().is_some_and(|group| group.is_voter()),
+            has_valid_state: shard.has_valid_state(),
+            has_diverged: shard.verifier.has_diverged(),
+            is_installing_snapshot: shard.is_installing_snapshot(),
+            is_recovering: shard.is_recovering(),
+            is_reading_snapshot: shard.loading.is_reading(),
+        }
+    }
+
+    fn accepts_writes(&self) -> bool {
+        self.shard.try_group().is_some_and(|group| self.is_writable(&group))
+    }
+
+    fn confirm_leadership(&self) -> LocalBoxFuture<'_, bool> {
+        Box::pin(async { self.shard.group().renew_lease().await.is_ok() })
+    }
+
+    fn commit_current_time(&self) -> LocalBoxFuture<'_, bool> {
+        Box::pin(self.shard.commit_current_time())
+    }
+
+    fn serves(&self, slot: Slot) -> bool {
+        self.shard.serves(slot)
+    }
+
+    fn must_hold(&self, slot: Slot, is_leader: bool, is_local: bool) -> bool {
+        self.shard.must_hold(slot, is_leader, is_local)
+    }
+
+    fn is_restoring(&self, slot: Slot) -> bool {
+        self.shard.is_restoring(slot)
+    }
+
+    fn engine_version(&self) -> u32 {
+        self.shard.engine_version()
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.shard.now_ms()
+    }
+
+    fn unix_ms(&self, now: Instant) -> u64 {
+        self.shard.unix_ms(now)
+    }
+}
+
+impl<F: Frontend> Service<F> {
+    #[inline]
+    fn is_writable(&self, group: &GroupHandle) -> bool {
+        group.is_leader() && self.is_leader_confirmed.get() && !group.is_transferring_leadership()
+    }
+
+    /// Reacts to leadership changes until the group stops.
+    pub(super) async fn watch_leadership(self: Rc<Self>) {
+        let group = self.shard.group();
+        let mut raft_state = group.watch();
+        let current_leader_term = || group.is_leader().then(|| group.term());
+        let (mut leader_term, mut redirections) = (current_leader_term(), JoinSet::new());
+        self.is_leader_confirmed.set(raft_state.borrow().is_ready_leader);
+        while raft_state.changed().await.is_ok() {
+            self.is_leader_confirmed.set(raft_state.borrow_and_update().is_ready_leader);
+            let term = current_leader_term();
+            if leader_term != term {
+                self.scripts.abort();
+            }
+            if leader_term.is_some() && leader_term != term {
+                self.watches.borrow_mut().invalidate_all();
+                self.frontend().on_event(ShardEvent::LeadershipLost);
+                while redirections.try_join_next().is_some() {}
+                redirections.spawn_local(Rc::clone(&self).redirect_blocked_clients(group.clone()));
+            }
+            if term.is_some() && leader_term != term {
+                self.shard.engine.borrow_uncommitted().clear_local_scripts();
+            }
+            leader_term = term;
+            self.frontend().on_event(ShardEvent::RaftStateChanged);
+        }
+        redirections.join_all().await;
+    }
+
+    /// Has blocked clients redirected once the new leader is known, or unblocks them with an error
+    /// after a timeout.
+    async fn redirect_blocked_clients(self: Rc<Self>, group: GroupHandle) {
+        let mut raft_state = group.watch();
+        let deadline = Instant::now() + self.shard.cluster().peers.timing().leaderless_timeout();
+        while self.blocked.any_needs_leader() {
+            if group.is_leader() {
+                // Leader again: retry for any keys that were written in the meantime.
+                self.blocked.signal_all_keys_ready();
+                return self.serve_ready_keys();
+            }
+            if Instant::now() >= deadline {
+                return self.unblock_matching(&|request| {
+                    (!request.is_follower_servable).then_some(UnblockReason::RoleChange)
+                });
+            }
+            self.frontend().on_event(ShardEvent::BlockedWithoutLeader);
+            tokio::select! {
+                changed = raft_state.changed() => if changed.is_err() { return },
+                () = sleep(LEADER_POLL_INTERVAL) => {}
+            }
+        }
+    }
+}

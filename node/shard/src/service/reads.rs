@@ -1,0 +1,104 @@
+//! Reads outside a batch, and the memory limits of clients.
+
+use quoris_engine::commands::sort_pattern_acl_error;
+use quoris_engine::spec::Group;
+use quoris_engine::{Args, KeyHasher, KeyState, PrefetchTarget, ReadParams, Result};
+use quoris_resp::Writer;
+use quoris_shard_api::{CommandInfo, Frontend, Keys, Memory, Reads};
+
+use super::Service;
+
+impl<F: Frontend> Reads for Service<F> {
+    fn key_hasher(&self) -> KeyHasher {
+        self.shard.engine.borrow_uncommitted().keyspace().hasher().clone()
+    }
+
+    fn prefetch(&self, targets: &[Option<PrefetchTarget>]) {
+        self.shard.engine.borrow_uncommitted().prefetch(targets);
+    }
+
+    fn may_observe_speculation(&self, command: &CommandInfo, args: &Args<'_>) -> bool {
+        let is_written = |index: usize| !self.shard.engine.is_key_committed(args, index);
+        match command.keys {
+            _ if command.read_variant.is_some() => true,
+            Keys::None => true,
+            Keys::One(index) => is_written(index.into()),
+            Keys::Several(_) => {
+                sort_pattern_acl_error(command.command, args).is_some()
+                    || command.any_key(args, is_written)
+            }
+        }
+    }
+
+    fn may_observe_expiry(
+        &self,
+        command: &CommandInfo,
+        args: &Args<'_>,
+        db: u16,
+        now_ms: u64,
+    ) -> bool {
+        let engine = self.shard.engine.borrow_uncommitted();
+        let is_pending = |index: usize| engine.key_has_pending_expiry(db, args.get(index), now_ms);
+        match command.keys {
+            // A script can read undeclared keys of any database.
+            _ if command.read_variant.is_some() => (0..engine.keyspace().database_count())
+                .any(|db| engine.has_pending_expiry(db, now_ms)),
+            // DBSIZE counts expired keys until they are removed.
+            Keys::None if command.command.spec.group == Group::Server => false,
+            Keys::None => engine.has_pending_expiry(db, now_ms),
+            _ if sort_pattern_acl_error(command.command, args).is_some() => {
+                engine.has_pending_expiry(db, now_ms)
+            }
+            Keys::One(index) => is_pending(index.into()),
+            Keys::Several(_) => command.any_key(args, is_pending),
+        }
+    }
+
+    fn read(
+        &self,
+        command: &CommandInfo,
+        args: &Args<'_>,
+        params: &ReadParams,
+        reply: &mut Writer<'_>,
+    ) -> Result {
+        self.shard.engine.borrow_uncommitted().read(*params, command.command, *args, reply)
+    }
+
+    fn key_state(&self, db: u16, key: &[u8], now_ms: u64) -> Option<KeyState> {
+        Some(self.shard.engine.try_borrow_uncommitted().ok()?.key_state(db, key, now_ms))
+    }
+
+    fn expires_actively(&self) -> bool {
+        self.shard.expiry.is_enabled.get()
+    }
+}
+
+impl<F: Frontend> Memory for Service<F> {
+    fn headroom(&self) -> u64 {
+        self.shard.headroom()
+    }
+
+    fn note_allocation(&self, bytes: usize) {
+        self.shard.note_allocation(bytes);
+    }
+
+    fn output_bytes_max(&self) -> usize {
+        self.shard.output_bytes_max()
+    }
+
+    fn request_bytes_max(&self) -> usize {
+        self.shard.request_bytes_max()
+    }
+
+    fn request_arguments_max(&self) -> u32 {
+        self.shard.request_arguments_max()
+    }
+
+    fn is_out_of_memory(&self) -> bool {
+        self.shard.is_out_of_memory()
+    }
+
+    fn is_evicting(&self) -> bool {
+        self.shard.is_evicting()
+    }
+}

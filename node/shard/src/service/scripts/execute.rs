@@ -1,0 +1,221 @@
+//! Executes the batches that contain scripts, before their entries are proposed.
+//!
+//! All items of such a batch run in a [`Speculation`]. Nothing that they produce may reach a client
+//! before the entry commits, so their replies and results are stored in an [`Execution`], which
+//! [`Service::deliver_batch`] hands out afterwards.
+
+use std::rc::Rc;
+
+use quoris_engine::Result;
+use quoris_engine::scripting::ReadOnlyReason;
+use quoris_resp::Writer;
+use quoris_shard_api::{Call, Client as _, Frontend, ItemKind, ReadOnlyVariant, ReplySink as _};
+use tokio::time::Instant;
+
+use super::fiber::ScriptFiber;
+use crate::clients::Clients as _;
+use crate::service::batch::{ExecutedItem, Execution, ItemResult};
+use crate::service::{Batch, Service};
+use crate::speculation::{Speculation, SpeculationEnd};
+
+impl<F: Frontend> Service<F> {
+    /// Executes each batch that has reserved its position in the log. Runs until dropped.
+    pub(in crate::service) async fn execute_script_batches(self: Rc<Self>) {
+        loop {
+            let speculation = self.shard.begin_speculation(|| self.interests()).await;
+            let tag = speculation.tag();
+            // The batch is missing if it has timed out.
+            let Some(batch) = self.pending_batches.borrow_mut().begin_execution(tag) else {
+                continue;
+            };
+            let batch = Rc::new(batch);
+            let executed = self.execute(Rc::clone(&batch), speculation).await;
+            let mut batch = Rc::into_inner(batch).expect("the fiber has ended");
+            // A speculation that is dropped reports its batch as not appended.
+            let end = executed.and_then(|(speculation, execution)| {
+                let is_complete = execution.items.len() == batch.items.len();
+                batch.execution = Some(execution);
+                is_complete.then(|| speculation.finish())
+            });
+            self.pending_batches.borrow_mut().end_execution(tag, batch);
+            if end == Some(SpeculationEnd::Read) {
+                self.deliver_read_batch(tag);
+            }
+        }
+    }
+
+    /// Runs the batch on a fiber. Returns `None` if no fiber can be created.
+    async fn execute(
+        self: &Rc<Self>,
+        batch: Rc<Batch<F>>,
+        mut speculation: Speculation,
+    ) -> Option<(Speculation, Execution<F::ScriptCalls>)> {
+        let service = Rc::clone(self);
+        let fiber = ScriptFiber::new(Rc::clone(self), move || {
+            let frontend = service.frontend();
+            let execution = Executor::new(&service, &frontend, &mut speculation).run(&batch);
+            (speculation, execution)
+        });
+        let mut fiber = fiber
+            .inspect_err(|error| tracing::warn!(%error, "failed to allocate a stack for scripts"))
+            .ok()?;
+        Some(match fiber.run_slice() {
+            Some(executed) => executed,
+            None => fiber.finish().await,
+        })
+    }
+}
+
+struct Executor<'a, F: Frontend> {
+    service: &'a Service<F>,
+    frontend: &'a F,
+    sink: F::Sink<'a>,
+    speculation: &'a mut Speculation,
+    now_ms: u64,
+    /// The number of commands of the current transaction that have not run yet.
+    queued_left: u32,
+    execution: Execution<F::ScriptCalls>,
+}
+
+impl<'a, F: Frontend> Executor<'a, F> {
+    fn new(service: &'a Service<F>, frontend: &'a Rc<F>, speculation: &'a mut Speculation) -> Self {
+        let now = Instant::now();
+        let (now_ms, sink) = (service.shard.time_ms_at(now), frontend.reply_sink(now));
+        let execution = Execution { replies: Vec::new(), items: Vec::new(), stopped_script: None };
+        Executor { service, frontend, sink, speculation, now_ms, queued_left: 0, execution }
+    }
+
+    /// Runs all items, or stops early if the batch must be discarded.
+    fn run(mut self, batch: &Batch<F>) -> Execution<F::ScriptCalls> {
+        let service = self.service;
+        self.execution.replies.reserve(batch.client_ranges.len());
+        self.execution.items.reserve(batch.items.len());
+        let mut internal_commands = batch.internal_commands.iter().peekable();
+        'batch: for (client, indexes) in batch.clients() {
+            let mut output = self.sink.take_buffer();
+            for index in indexes {
+                while let Some((_, item)) =
+                    internal_commands.next_if(|(at, _)| *at as usize == index)
+                {
+                    let command = service.command(item.command_index).command;
+                    self.speculation.configure(command, batch.args(item));
+                }
+                let call = service.call(batch, client, &batch.items[index]);
+                let executed = self.run_item(index, &call, &mut output);
+                if self.execution.stopped_script.is_some() || service.scripts.is_aborted.get() {
+                    break 'batch;
+                }
+                self.execution.items.push(executed);
+                self.sink.limit_output(client, &mut output);
+            }
+            service.shard.note_allocation(output.len());
+            self.execution.replies.push(output);
+        }
+        self.sink.finish(None);
+        self.execution
+    }
+
+    fn run_item(
+        &mut self,
+        index: usize,
+        call: &Call<'_, F::Client>,
+        output: &mut Vec<u8>,
+    ) -> ExecutedItem<F::ScriptCalls> {
+        let mut script = None;
+        let depends_on_engine = match call.kind {
+            ItemKind::Exec(_) | ItemKind::ReadyReply => false,
+            ItemKind::Node => {
+                call.command.observes_data || call.command.command.spec.name == "info"
+            }
+            ItemKind::Read => !call.client.is_closed(),
+            ItemKind::Write | ItemKind::BlockedWrite | ItemKind::BlockedRead => true,
+        };
+        let result = depends_on_engine.then(|| {
+            self.sink.start_timer(call);
+            // The errors of node commands and scripts are counted as they run.
+            let mut result = Ok(());
+            if call.kind == ItemKind::Node {
+                self.sink.run_node_command_early(call, output);
+            } else if call.command.uses_interpreter {
+                script = self.run_script(index, call, output);
+            } else {
+                result = self.run_command(call, output);
+            }
+            let duration = self.sink.stop_timer(call);
+            ItemResult { result, would_block: self.speculation.entry().would_block(), duration }
+        });
+        self.track_transaction(call.kind);
+        let effect_count = self.speculation.entry().effect_count();
+        ExecutedItem { result, reply_end: output.len(), effect_count, script }
+    }
+
+    /// Runs a write or a read of the engine.
+    fn run_command(&mut self, call: &Call<'_, F::Client>, output: &mut Vec<u8>) -> Result {
+        let (shard, command, reply_start) =
+            (&self.service.shard, call.command.command, output.len());
+        let mut reply =
+            Writer::new(output, call.client.protocol()).with_limit(shard.output_bytes_max());
+        if !call.kind.is_logged() {
+            let params =
+                self.frontend.read_params(call.client, call.command, call.db, self.read_time_ms());
+            return shard.engine.borrow().read(params, command, call.args, &mut reply);
+        }
+        let result = self.speculation.run((call.db, None), command, call.args, &mut reply);
+        if reply.is_truncated() {
+            self.sink.on_truncated_write(call.client, reply_start);
+        }
+        result
+    }
+
+    /// Runs a scripting command. Returns its calls and the keys that it read.
+    fn run_script(
+        &mut self,
+        index: usize,
+        call: &Call<'_, F::Client>,
+        output: &mut Vec<u8>,
+    ) -> Option<(F::ScriptCalls, Vec<Vec<u8>>)> {
+        let service = self.service;
+        if let (ItemKind::Read, Some(command)) = (call.kind, call.command.read_variant) {
+            let variant = ReadOnlyVariant { command, reason: ReadOnlyReason::Declared };
+            let (keys, calls) =
+                service.run_read_script(call, variant, (self.read_time_ms(), true), output);
+            return calls.zip(Some(keys));
+        }
+        let end = service.run_script(call, true, output, |reply| {
+            let db_and_caller = (call.db, call.client.script_caller());
+            self.speculation.run(db_and_caller, call.command.command, call.args, reply)
+        });
+        if let Err(error) = end.result
+            && end.is_stopped
+            && self.speculation.entry().has_script_written()
+        {
+            self.execution.stopped_script = Some((index, error));
+        }
+        let keys = self.speculation.entry().take_script_reads();
+        // Many short scripts must not hold the node thread either.
+        service.scripts.fiber_control.yield_if_due();
+        end.calls.zip(Some(keys))
+    }
+
+    /// Reads inside a transaction use the entry's timestamp.
+    fn read_time_ms(&self) -> u64 {
+        if self.queued_left > 0 { 0 } else { self.now_ms }
+    }
+
+    /// Opens or closes a transaction after an item.
+    fn track_transaction(&mut self, kind: ItemKind) {
+        match (kind, self.queued_left) {
+            (ItemKind::Exec(count @ 1..), _) => {
+                self.queued_left = count;
+                self.speculation.entry().begin_atomic();
+            }
+            (_, 0) => {}
+            (_, left) => {
+                self.queued_left = left - 1;
+                if left == 1 {
+                    self.speculation.end_atomic();
+                }
+            }
+        }
+    }
+}

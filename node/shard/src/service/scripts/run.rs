@@ -1,0 +1,145 @@
+//! Runs one script, and controls the one that is running.
+
+use std::io;
+use std::rc::Rc;
+
+use quoris_engine::{Args, Result};
+use quoris_resp::{Writer, encode_command};
+use quoris_shard_api::{
+    Call, Client as _, CommandInfo, FiberResult, Frontend, ReadOnlyVariant, RunningScript, Scripts,
+    error,
+};
+use tokio::time::Instant;
+
+use super::StopReason;
+use super::fiber::ScriptFiber;
+use crate::service::Service;
+
+/// The result of a script. Its reply has been written.
+pub(super) struct ScriptEnd<F: Frontend> {
+    pub(super) result: Result,
+    /// It was killed, timed out or was aborted.
+    pub(super) is_stopped: bool,
+    /// `Some` if it was speculative.
+    pub(super) calls: Option<F::ScriptCalls>,
+}
+
+impl<F: Frontend> Service<F> {
+    /// Calls `run`, which executes the command and appends its reply to `output`. Must be called on
+    /// a [`ScriptFiber`].
+    pub(super) fn run_script(
+        &self,
+        call: &Call<'_, F::Client>,
+        is_speculative: bool,
+        output: &mut Vec<u8>,
+        run: impl FnOnce(&mut Writer<'_>) -> Result,
+    ) -> ScriptEnd<F> {
+        let (scripts, frontend) = (&self.scripts, self.frontend());
+        let is_function = call.command.command.spec.name.starts_with("fcall");
+        if is_function {
+            encode_command(&mut scripts.function_request.borrow_mut(), call.args.from(0));
+        }
+        frontend.begin_script(call, is_speculative);
+        scripts.current.set(Some(RunningScript { started_at: Instant::now(), is_function }));
+        let mut reply = Writer::new(output, call.client.protocol());
+        let mark = reply.mark();
+        let mut result = run(&mut reply);
+        scripts.current.set(None);
+        if is_function {
+            let mut request = scripts.function_request.borrow_mut();
+            request.clear();
+            request.shrink_to(1 << 10);
+        }
+        let (stop_reason, is_aborted) = (scripts.stop_reason.take(), scripts.is_aborted.get());
+        let replacement = match stop_reason {
+            _ if is_aborted => Some(error::SCRIPT_ABORTED),
+            Some(StopReason::TimeLimit) => Some(error::SCRIPT_TIME_LIMIT),
+            Some(StopReason::Killed) | None => None,
+        };
+        if let Some(error) = replacement {
+            reply.rewind(mark);
+            reply.error(error.as_str());
+            result = Err(error);
+        }
+        let calls = frontend.end_script(call, &result);
+        ScriptEnd { result, is_stopped: is_aborted || stop_reason.is_some(), calls }
+    }
+
+    /// Runs a script as a read at `now_ms`. Returns the keys that it read, if its client tracks
+    /// them, and its calls if it is speculative.
+    pub(super) fn run_read_script(
+        &self,
+        call: &Call<'_, F::Client>,
+        variant: ReadOnlyVariant,
+        (now_ms, is_speculative): (u64, bool),
+        output: &mut Vec<u8>,
+    ) -> (Vec<Vec<u8>>, Option<F::ScriptCalls>) {
+        let (engine, client) = (self.shard.engine.borrow(), call.client);
+        let params = self.frontend().read_params(client, call.command, call.db, now_ms);
+        engine.begin_script_reads(client.tracks_reads(), variant.reason, client.script_caller());
+        let end = self.run_script(call, is_speculative, output, |reply| {
+            engine.read(params, variant.command, call.args, reply)
+        });
+        (engine.end_script_reads(), end.calls)
+    }
+}
+
+impl<F: Frontend> Scripts<F::Client> for Service<F> {
+    fn is_read_only_script(&self, command: &CommandInfo, args: &Args<'_>) -> bool {
+        self.shard.engine.borrow_uncommitted().is_read_only_script(command.command, args)
+    }
+
+    fn run_on_fiber(self: Rc<Self>, body: Box<dyn FnOnce() -> Vec<u8>>) -> io::Result<FiberResult> {
+        let mut fiber = ScriptFiber::new(self, body)?;
+        Ok(match fiber.run_slice() {
+            Some(reply) => FiberResult::Done(reply),
+            None => FiberResult::Yielded(Box::pin(fiber.finish())),
+        })
+    }
+
+    fn read_script(
+        &self,
+        call: &Call<'_, F::Client>,
+        variant: ReadOnlyVariant,
+        now_ms: u64,
+        output: &mut Vec<u8>,
+    ) -> Vec<Vec<u8>> {
+        self.run_read_script(call, variant, (now_ms, false), output).0
+    }
+
+    fn is_running_script(&self) -> bool {
+        self.scripts.is_running()
+    }
+
+    fn running_script(&self) -> Option<RunningScript> {
+        self.scripts.current.get()
+    }
+
+    fn running_function_request(&self) -> Vec<u8> {
+        self.scripts.function_request.borrow().clone()
+    }
+
+    fn kill_script(&self) {
+        self.scripts.stop(StopReason::Killed);
+    }
+
+    fn is_script_stopped(&self) -> bool {
+        self.scripts.is_aborted.get() || self.scripts.stop_reason.get().is_some()
+    }
+
+    fn allows_denied_script_commands(&self) -> bool {
+        self.shard.engine.borrow().settings().allow_denied_script_commands
+    }
+
+    fn write_function_engines(&self, reply: &mut Writer<'_>) {
+        self.shard.engine.borrow_uncommitted().write_function_engines(reply);
+    }
+
+    fn script_memory_limit(&self) -> usize {
+        self.shard.script_memory_limit()
+    }
+
+    fn admits_script_writes(&self, bytes: usize, allows_oom: bool) -> bool {
+        self.shard.admits_script_writes(bytes, allows_oom)
+    }
+}

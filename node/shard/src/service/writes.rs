@@ -1,0 +1,143 @@
+//! Collects writes in the open batch and proposes it.
+
+use std::rc::Rc;
+
+use quoris_engine::CommandError;
+use quoris_shard_api::{
+    Admission, Client as _, Frontend, ItemKind, NoRoom, Request, Transaction, Writes,
+};
+use tokio::time::Instant;
+
+use super::Service;
+use super::batch::LARGE_BATCH_BYTES;
+use super::group_commit::{BatchLoad, Decision};
+
+/// Writes never wait while at most this many bytes of requests are in flight.
+const BACKLOG_BYTES_MIN: u64 = 2 << 20;
+
+impl<F: Frontend> Writes<F::Client> for Service<F> {
+    fn make_room(&self, has_joined: bool) -> Result<(), NoRoom> {
+        let is_full = self.open_batch.borrow().is_full();
+        if has_joined {
+            return if is_full { Err(NoRoom::BatchFull) } else { Ok(()) };
+        }
+        if is_full {
+            self.propose_at(self.shard.now_ms());
+        }
+        // A request is copied several times between its proposal and its application.
+        let bytes = self.pending_batches.borrow().request_bytes() as u64;
+        let has_backlog = bytes > BACKLOG_BYTES_MIN && bytes > self.shard.headroom() / 16;
+        if has_backlog { Err(NoRoom::Backlog) } else { Ok(()) }
+    }
+
+    fn admit(&self, request: &Request<'_>, request_bytes: usize, is_overdue: bool) -> Admission {
+        self.admit_command(request, request_bytes, is_overdue)
+    }
+
+    fn admit_transaction(&self, transaction: &Transaction, is_overdue: bool) -> Admission {
+        self.admit_commands(transaction, is_overdue)
+    }
+
+    fn submit(&self, client: &Rc<F::Client>, request: &Request<'_>, is_write: bool) {
+        let command = self.command(request.command_index);
+        let mut open_batch = self.open_batch.borrow_mut();
+        open_batch.has_scripts |= command.uses_interpreter;
+        let first_item = open_batch.items.len();
+        open_batch.push(client, request, if is_write { ItemKind::Write } else { ItemKind::Read });
+        drop(open_batch);
+        if is_write && !self.blocked.is_empty() {
+            self.enqueue_wakeups(first_item);
+        }
+        if command.may_block(&request.args) {
+            self.blocked.begin_first_attempt(client.id());
+        }
+    }
+
+    fn submit_transaction(
+        &self,
+        client: &Rc<F::Client>,
+        transaction: &Transaction,
+        exec: &Request<'_>,
+        rejection_for: &dyn Fn(&Request<'_>) -> Option<CommandError>,
+    ) {
+        let mut open_batch = self.open_batch.borrow_mut();
+        open_batch.has_scripts |= transaction.has_scripts;
+        let first_item = open_batch.items.len();
+        open_batch.push_transaction(client, transaction, exec, rejection_for);
+        drop(open_batch);
+        if !self.blocked.is_empty() {
+            self.enqueue_wakeups(first_item);
+        }
+    }
+
+    fn submit_reply(&self, client: &Rc<F::Client>, reply: &[u8]) {
+        self.open_batch.borrow_mut().push_reply(client, reply);
+    }
+
+    fn flush(&self) -> bool {
+        let decision = self.batch_decision();
+        if decision == Decision::Propose {
+            self.propose_at(self.shard.now_ms());
+        }
+        decision == Decision::Linger
+    }
+
+    fn propose_at(&self, now_ms: u64) {
+        let mut open_batch = self.open_batch.borrow_mut();
+        if open_batch.is_empty() {
+            return;
+        }
+        let mut pending = self.pending_batches.borrow_mut();
+        self.group_commit.on_proposed(open_batch.client_ranges.len());
+        let (bytes, commands, has_scripts) =
+            (open_batch.payload_bytes(), open_batch.items.len(), open_batch.has_scripts);
+        if !has_scripts {
+            self.shard.evict_for_batch(bytes, commands);
+        }
+        let payload = open_batch.close();
+        open_batch.received_at.get_or_insert_with(Instant::now);
+        open_batch.times = self.frontend().on_batch_proposed();
+        let empty_batch = pending.empty_batch();
+        let tag = pending.push(std::mem::replace(&mut *open_batch, empty_batch));
+        drop((open_batch, pending));
+        if has_scripts {
+            self.shard.reserve_at(tag, bytes, now_ms);
+            // An eviction ahead of the batch would delay it by a commit.
+            self.shard.evict_for_batch(bytes, commands);
+        } else {
+            self.shard.propose_at(tag, payload, now_ms);
+        }
+    }
+
+    fn is_idle(&self) -> bool {
+        self.open_batch.borrow().is_empty() && self.pending_batches.borrow().len() == 0
+    }
+}
+
+impl<F: Frontend> Service<F> {
+    /// Decides whether to propose the open batch now.
+    fn batch_decision(&self) -> Decision {
+        let (mut open_batch, pending) =
+            (self.open_batch.borrow_mut(), self.pending_batches.borrow());
+        let (clients, bytes) = (open_batch.client_ranges.len(), open_batch.payload_bytes());
+        if clients == 0 {
+            return Decision::Defer;
+        }
+        open_batch.received_at.get_or_insert_with(Instant::now);
+        let fsync_always = self.frontend().options().syncs_every_batch;
+        // Scripts cannot be executed before the batches in flight have been applied.
+        if (fsync_always || open_batch.has_scripts)
+            && pending.len() > 0
+            && bytes < LARGE_BATCH_BYTES
+        {
+            return Decision::Defer;
+        }
+        // Without followers or fsync, a batch is so cheap that delaying it gains nothing.
+        if !(fsync_always || self.shard.has_followers()) {
+            return Decision::Propose;
+        }
+        let count_clients = || pending.batches().map(|batch| batch.client_ranges.len()).sum();
+        let in_flight_clients = (pending.len() > 0).then(count_clients);
+        self.group_commit.decide(&BatchLoad { clients, bytes, in_flight_clients }, Instant::now)
+    }
+}
