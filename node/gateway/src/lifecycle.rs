@@ -61,9 +61,8 @@ impl Gateway {
     /// Otherwise new commands are paused.
     pub async fn drain(self: &Rc<Self>) {
         let started_at = Instant::now();
-        let (started_ms, deadline) = (self.service.unix_ms(started_at), started_at + DRAIN_TIMEOUT);
-        let grace =
-            if self.expects_requests(started_ms) { REDIRECT_GRACE_PERIOD } else { Duration::ZERO };
+        let deadline = started_at + DRAIN_TIMEOUT;
+        let grace = if self.expects_requests() { REDIRECT_GRACE_PERIOD } else { Duration::ZERO };
         if self.other_leader().is_none() {
             self.pause(Pause::All(deadline));
         }
@@ -74,8 +73,7 @@ impl Gateway {
             if receives != last_activity.0 || !self.is_drained() {
                 last_activity = (receives, now);
             }
-            let is_quiet =
-                now - last_activity.1 >= QUIET_PERIOD && !self.expects_requests(started_ms);
+            let is_quiet = now - last_activity.1 >= QUIET_PERIOD && !self.expects_requests();
             if now >= deadline || is_quiet && now >= started_at + grace {
                 return;
             }
@@ -89,16 +87,15 @@ impl Gateway {
         leader.filter(|leader| *leader != self.cluster().view.raft_id())
     }
 
-    /// Whether a recently active client has sent nothing since `started_ms`, and so has not been
-    /// redirected to the new leader yet.
-    fn expects_requests(&self, started_ms: u64) -> bool {
+    /// Whether a recently active client may need a redirect to the new leader. That includes a
+    /// client that has had one, because its new slot map can come from a node that is out of date.
+    fn expects_requests(&self) -> bool {
         if self.other_leader().is_none() {
             return false;
         }
         let recent_ms =
             self.service.unix_ms(Instant::now()).saturating_sub(ACTIVE_CLIENT_WINDOW_MS);
-        let is_expected = |active_ms: u64| (recent_ms..started_ms).contains(&active_ms);
-        self.sessions.list().iter().any(|session| is_expected(session.last_active_ms.get()))
+        self.sessions.list().iter().any(|session| session.last_active_ms.get() >= recent_ms)
     }
 
     /// Stops listening and closes all connections. Waits for their tasks to end, because their

@@ -2,7 +2,10 @@
 //!
 //! Exit code of `cluster-cli` checked here: 4 (rejected, nothing changed).
 
-use quoris_tests::client::{info, query, query_text, text};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use quoris_tests::client::{RespConnection, info, query, query_text, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::subprocess::cli;
@@ -83,6 +86,36 @@ fn graceful_leader_shutdown_causes_no_client_errors() {
     cluster.wait_until_healthy();
     writer.wait_for_rounds(1);
     writer.finish().assert_no_errors().assert_present(cluster);
+}
+
+/// A redirected client can fetch its new slot map from a node that still names the old leader, so
+/// having been redirected once does not mean that it will not return.
+#[test]
+fn stopping_leader_waits_for_a_client_that_stays_active_after_a_redirect() {
+    let mut cluster = Cluster::start(1, 3, &[]);
+    let leader = cluster.leader_of("key");
+    let mut client = RespConnection::connect(cluster.nodes[leader].address()).expect("connects");
+    let signaled_at = Instant::now();
+    thread::scope(|scope| {
+        scope.spawn(|| cluster.nodes[leader].terminate().expect("failed to send SIGTERM"));
+        let (mut redirects, mut last_request_at) = (0, signaled_at);
+        while redirects < 10 {
+            let sent_at = Instant::now();
+            // On a slow machine the node can time out first.
+            let Ok(reply) = client.call(&["GET", "key"]) else { break };
+            last_request_at = sent_at;
+            redirects += usize::from(text(&reply).starts_with("MOVED"));
+            thread::sleep(Duration::from_millis(20));
+        }
+        // The connection ends with either EOF or a reset.
+        let _ = client.read_to_end();
+        // Only lower bounds are checked, which hold at any machine speed.
+        let (idle, total) = (last_request_at.elapsed(), signaled_at.elapsed());
+        assert!(
+            idle >= Duration::from_millis(900) || total >= Duration::from_secs(2),
+            "closed {idle:?} after the last request and {total:?} after the signal"
+        );
+    });
 }
 
 #[test]
