@@ -21,7 +21,7 @@ use std::{
 
 use futures::future::join_all;
 use quoris_resp::Reply;
-use quoris_types::CRC64;
+use quoris_types::{CRC64, LogIndex, Term};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
@@ -339,7 +339,7 @@ async fn take_stale_snapshot(
     shard: &Shard,
     password: Option<&str>,
 ) -> Option<RemoteSnapshot> {
-    let applied_index = |member: &Member| -> Option<u64> {
+    let applied_index = |member: &Member| -> Option<LogIndex> {
         info_number(&status.report(&member.id)?.server_info, "quoris_applied_index")
     };
     let mut members: Vec<&Member> =
@@ -373,8 +373,8 @@ async fn take_snapshot_on(
             shard: id,
             slots: shard.slots.clone(),
             node: address.to_string(),
-            index: number("index")?,
-            term: number("term")?,
+            index: LogIndex(number("index")?),
+            term: Term(number("term")?),
             taken_ms: number("time-ms")?,
             bytes: number("bytes")?,
             crc64: text("crc64")?,

@@ -9,7 +9,7 @@ use std::{
     path::Path,
 };
 
-use quoris_types::{CRC64, SlotRange};
+use quoris_types::{CRC64, LogIndex, SlotRange, Term};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -90,9 +90,9 @@ pub struct ShardFile {
     /// The address of the node that took the snapshot.
     pub node: String,
     /// The index of the last log entry included.
-    pub index: u64,
+    pub index: LogIndex,
     /// The term of that entry.
-    pub term: u64,
+    pub term: Term,
     /// When the snapshot was taken, in Unix milliseconds by that node's clock.
     pub taken_ms: u64,
     /// The file size.

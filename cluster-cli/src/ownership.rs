@@ -18,6 +18,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use quoris_topology::JobId;
+use quoris_types::LogIndex;
 
 use crate::view::{SLOT_COUNT, Slot, SlotRange, slots_in};
 
@@ -29,11 +30,11 @@ enum SlotState {
     /// The shard does not have the slot, or is only staging it.
     Absent,
     /// Served since this Unix time in milliseconds; 0 if it already was in the backup.
-    Served(u64),
+    Served(LogIndex),
     /// Read-only while this attempt hands it over.
     Sealed(Attempt),
     /// Dropped or staged again after it was sealed. `index` is the last entry with the sealed data.
-    HandedOver { attempt: Attempt, index: u64 },
+    HandedOver { attempt: Attempt, index: LogIndex },
 }
 
 /// The migration states of one shard, from its backup or first entry up to `index`.
@@ -47,7 +48,7 @@ pub struct SlotHistory {
     /// All attempts that this shard took part in.
     attempts: BTreeSet<Attempt>,
     /// The last known log index.
-    pub index: u64,
+    pub index: LogIndex,
     /// Whether `index` includes every write that the shard acknowledged up to the recovery time.
     pub is_complete: bool,
     /// The last disaster recovery that is known to be complete. Slots that a later one has assigned
@@ -62,14 +63,14 @@ pub struct SlotSource {
     /// The position of the history.
     pub shard: usize,
     /// The last log entry to apply.
-    pub index: u64,
+    pub index: LogIndex,
 }
 
 impl SlotHistory {
     /// A complete history of a shard that serves `slots` unless a migration state says otherwise.
-    pub fn new(slots: &[SlotRange], index: u64) -> Self {
+    pub fn new(slots: &[SlotRange], index: LogIndex) -> Self {
         let mut states = vec![SlotState::Absent; SLOT_COUNT];
-        slots_in(slots).for_each(|slot| states[slot.index()] = SlotState::Served(0));
+        slots_in(slots).for_each(|slot| states[slot.index()] = SlotState::Served(LogIndex::FIRST));
         let (staged, served, attempts) = Default::default();
         SlotHistory {
             slots: states,
@@ -84,7 +85,7 @@ impl SlotHistory {
 
     /// Records the migration states after the entry `index`, given as lines of
     /// `<state> <job> <attempt> <slot ranges>`. Returns `None` if the text is malformed.
-    pub fn update(&mut self, index: u64, time_ms: u64, states: &str) -> Option<()> {
+    pub fn update(&mut self, index: LogIndex, time_ms: u64, states: &str) -> Option<()> {
         for line in states.lines() {
             let mut fields = line.split(' ');
             let name = fields.next()?;
@@ -105,10 +106,10 @@ impl SlotHistory {
                         ("served", SlotState::Served(_))
                         | ("staged" | "dropped", SlotState::HandedOver { .. }) => continue,
                         ("served", _) if is_restoring => continue,
-                        ("served", _) => SlotState::Served(time_ms),
+                        ("served", _) => SlotState::Served(LogIndex(time_ms)),
                         ("sealed", _) => SlotState::Sealed(attempt.clone()),
                         (_, SlotState::Sealed(attempt)) => {
-                            let index = index.checked_sub(1)?;
+                            let index = index.previous()?;
                             SlotState::HandedOver { attempt: attempt.clone(), index }
                         }
                         _ => SlotState::Absent,
@@ -214,9 +215,9 @@ mod tests {
     /// Slot 5 goes through these states at the indexes 1, 2, ...
     fn history(owns: bool, states: &[&str], is_complete: bool) -> SlotHistory {
         let slots = slot_ranges(if owns { &[(5, 5)] } else { &[] });
-        let mut history = SlotHistory::new(&slots, 0);
+        let mut history = SlotHistory::new(&slots, LogIndex(0));
         for (index, state) in (1..).zip(states) {
-            history.update(index, index, &format!("{state} job 1 5\n")).unwrap();
+            history.update(LogIndex(index), index, &format!("{state} job 1 5\n")).unwrap();
         }
         SlotHistory { is_complete, ..history }
     }
@@ -249,7 +250,8 @@ mod tests {
         ];
         for (source, target, expected) in table {
             let histories = [history(true, source.0, source.1), history(false, target.0, target.1)];
-            let actual = resolve_sources(&histories)[5].map(|source| (source.shard, source.index));
+            let actual =
+                resolve_sources(&histories)[5].map(|source| (source.shard, source.index.0));
             assert_eq!(actual, *expected, "{source:?} {target:?}");
         }
     }
@@ -260,6 +262,9 @@ mod tests {
             [history(true, &["sealed", "dropped"], true), history(false, &[], true)];
         assert_eq!(resolve_sources(&histories)[5], None);
         histories[1].record_later_staging("job 1");
-        assert_eq!(resolve_sources(&histories)[5], Some(SlotSource { shard: 0, index: 1 }));
+        assert_eq!(
+            resolve_sources(&histories)[5],
+            Some(SlotSource { shard: 0, index: LogIndex(1) })
+        );
     }
 }

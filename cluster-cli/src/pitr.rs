@@ -22,6 +22,7 @@ use std::{
 use quoris_storage::{
     Archive, ArchiveWatermark, ArchiveWatermarks, RealDisk, SnapshotFile, Timeline, utc,
 };
+use quoris_types::LogIndex;
 use serde::Deserialize;
 use tempfile::TempDir;
 use tokio::{
@@ -54,7 +55,7 @@ const CLOCK_SKEW_MAX_MS: u64 = 60_000;
 #[derive(Debug, Deserialize)]
 struct ReplayReport {
     file: PathBuf,
-    index: u64,
+    index: LogIndex,
     time_ms: u64,
     next_ms: Option<u64>,
     reset_ms: Option<u64>,
@@ -67,7 +68,7 @@ struct ReplayReport {
 /// A log entry that changed the migration state of slots.
 #[derive(Debug, Deserialize)]
 struct Transition {
-    index: u64,
+    index: LogIndex,
     time_ms: u64,
     slot_states: String,
 }
@@ -81,7 +82,7 @@ struct ArchivedShard {
     /// Whether the manifest or a watermark shows that it belongs to the cluster of the backup.
     is_member: bool,
     /// The lowest index that a watermark has shown to cover the target time.
-    needed_index: Option<u64>,
+    needed_index: Option<LogIndex>,
     /// The time of the disaster recovery that abandoned its timeline, unless that is after the target
     /// time.
     abandoned_ms: Option<u64>,
@@ -284,7 +285,7 @@ impl Recovery<'_> {
             let report = shard.replayed();
             let base =
                 shard.manifest_position.map(|position| self.backup.histories[position].clone());
-            let mut history = base.unwrap_or_else(|| SlotHistory::new(&[], 0));
+            let mut history = base.unwrap_or_else(|| SlotHistory::new(&[], LogIndex::FIRST));
             history.completed_generation = self.completed_generation;
             for Transition { index, time_ms, slot_states } in &report.transitions {
                 history
@@ -313,7 +314,7 @@ impl Recovery<'_> {
         for (_, history) in
             shards.iter().zip(&mut build_histories).filter(|(shard, _)| !shard.is_member)
         {
-            *history = SlotHistory::new(&[], 0);
+            *history = SlotHistory::new(&[], LogIndex::FIRST);
         }
         Ok(build_histories)
     }
@@ -349,7 +350,7 @@ impl Recovery<'_> {
                 shard.update_needed_index(self.until_ms);
                 let segments = shard.archive.segments().unwrap_or_default();
                 let archived = segments.iter().map(|segment| segment.last).max();
-                let available = archived.unwrap_or(0).max(shard.replayed().index);
+                let available = archived.unwrap_or(LogIndex::FIRST).max(shard.replayed().index);
                 if shard.needed_index.is_some_and(|needed| needed <= available) {
                     (shard.report, has_grown) = (None, true);
                     return false;
@@ -389,7 +390,7 @@ impl Recovery<'_> {
     }
 
     /// Replays the shard up to exactly `index`, and returns the path of the resulting snapshot.
-    async fn replay_to(&self, shard: &ArchivedShard, index: u64) -> CliResult<PathBuf> {
+    async fn replay_to(&self, shard: &ArchivedShard, index: LogIndex) -> CliResult<PathBuf> {
         let report = self.replay(shard, Some(index)).await?;
         if report.index != index {
             let dir = shard.archive.dir().display();
@@ -404,7 +405,7 @@ impl Recovery<'_> {
     async fn replay(
         &self,
         shard: &ArchivedShard,
-        last_index: Option<u64>,
+        last_index: Option<LogIndex>,
     ) -> CliResult<ReplayReport> {
         let ShardFile { file, taken_ms, .. } =
             &self.backup.manifest.shards[shard.manifest_position.unwrap_or(0)];

@@ -332,7 +332,7 @@ pub mod fixture {
         let commits = has_quorum && leader.as_ref() == Some(&reporter.id);
         let probe = commits.then(|| running(members));
         GroupHealth {
-            term: 1,
+            term: quoris_topology::Term(1),
             leader,
             has_quorum,
             voters: ids(&voters),

@@ -285,7 +285,7 @@ const MUTANTS: &[Mutant] = &[
         description: "a lagging follower serves a backup without catching up",
         arguments: "--profile outages",
         file: "node/gateway/src/commands/cluster/backup.rs",
-        original: "position.index + 1) < offset",
+        original: "position.index.0 + 1) < offset",
         replacement: "ORIGINAL && !ENABLED",
     },
     Mutant {

@@ -11,6 +11,7 @@ use quoris_gateway::Gateway;
 use quoris_shard::{ENGINE_VERSION, testing};
 use quoris_storage::{Disk as _, MemoryDisk};
 use quoris_topology::Topology;
+use quoris_types::LogIndex;
 use turmoil::Sim;
 
 use crate::corruption::Corruption;
@@ -279,7 +280,7 @@ impl Nodes {
         let replica = |(node_index, node): (usize, Rc<Gateway>)| Replica {
             node: self.machines[node_index].name.clone(),
             shard: shard_of(&node),
-            index: node.shard.status().applied.map_or(0, |position| position.index),
+            index: node.shard.status().applied.map_or(LogIndex::FIRST, |position| position.index),
             digest: testing::engine(&node.shard).borrow_uncommitted().digest(),
         };
         self.members().map(replica).collect()

@@ -323,6 +323,8 @@ pub(crate) fn disconnected_pairs<'a>(
 mod tests {
     use quoris_topology::ClusterId;
     use quoris_topology::recovery::protocol::{LogStatus, NodeStatus};
+    use quoris_types::LogIndex;
+    use quoris_types::Term;
 
     use super::*;
 
@@ -343,7 +345,7 @@ mod tests {
             fence: Fence::default(),
             topology: Topology::unformed(),
             shard_log: LogStatus {
-                last: Some(last),
+                last: Some((Term(last.0), LogIndex(last.1))),
                 voters: voters.collect(),
                 ..LogStatus::default()
             },

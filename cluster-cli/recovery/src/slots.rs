@@ -58,7 +58,7 @@ impl<'a> ShardSlots<'a> {
         }
         ShardSlots {
             id,
-            was_forced: report.term / TERMS_PER_GENERATION > topology.fence().generation,
+            was_forced: report.term.0 / TERMS_PER_GENERATION > topology.fence().generation,
             changed,
             occupied: report.occupied.iter().flat_map(|range| range.slots()).collect(),
         }
@@ -195,6 +195,7 @@ impl Ownership {
 mod tests {
     use quoris_topology::migration::{MigrationSpec, Step};
     use quoris_topology::{Address, Change, ClusterId, JobId, Node, NodeId, Plan, SlotRange};
+    use quoris_types::Term;
 
     use super::*;
 
@@ -235,7 +236,7 @@ mod tests {
         let changed =
             state.map(|state| ChangedSlots { state, job: JOB, attempt: 1, slots: slots() });
         SlotReport {
-            term: if was_forced { TERMS_PER_GENERATION + 1 } else { 1 },
+            term: if was_forced { Term(TERMS_PER_GENERATION + 1) } else { Term(1) },
             changed: changed.into_iter().collect(),
             occupied: if has_keys { slots() } else { Vec::new() },
         }

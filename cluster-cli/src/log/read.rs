@@ -9,6 +9,7 @@ use std::{
 
 use quoris_resp::Reply;
 use quoris_storage::{LogItem, LogTail, RealDisk, Record, RecordKind};
+use quoris_types::LogIndex;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
@@ -83,7 +84,7 @@ fn print_item(item: &LogItem, args: &PrintArgs) {
         LogItem::Record(record) => record.index,
         LogItem::Truncated { from } => *from,
     };
-    if index < args.from {
+    if index < LogIndex(args.from) {
         return;
     }
     if args.json {
@@ -165,6 +166,7 @@ fn format_command(args: &[Vec<u8>]) -> String {
 #[cfg(test)]
 mod tests {
     use quoris_storage::Stamp;
+    use quoris_types::Term;
 
     use super::*;
 
@@ -173,8 +175,8 @@ mod tests {
         let payload =
             b"*2\r\n$3\r\nDEL\r\n$1\r\na\r\n*3\r\n$3\r\nSET\r\n$3\r\na b\r\n$2\r\n\x00'\r\n";
         let record = Record {
-            index: 7,
-            term: 2,
+            index: LogIndex(7),
+            term: Term(2),
             kind: RecordKind::Batch,
             stamp: Stamp { now_ms: 1500, seed: 0, engine_version: 1 },
             payload: payload.to_vec().into(),

@@ -11,6 +11,7 @@ use std::{
 };
 
 use quoris_storage::{Archive, LogItem, LogTail, RealDisk, Timeline};
+use quoris_types::{LogIndex, Term};
 use tempfile::TempDir;
 
 use super::{
@@ -29,7 +30,7 @@ pub const ARCHIVE: &str = "archive";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ArchiveFile {
-    Segment { first: u64, last: u64 },
+    Segment { first: LogIndex, last: LogIndex },
     Watermarks,
 }
 
@@ -71,18 +72,20 @@ impl Staging {
     /// Whether all checksums match, and a segment has exactly the entries that its name states.
     fn is_valid(&self, file: ArchiveFile) -> bool {
         let ArchiveFile::Segment { first, last } = file else {
-            return !open_timeline(self.dir.path(), &Timeline::of(".", 0)).watermarks().is_empty();
+            return !open_timeline(self.dir.path(), &Timeline::of(".", Term(0)))
+                .watermarks()
+                .is_empty();
         };
         let mut next = Some(first);
         let result = LogTail::new(Arc::new(RealDisk), self.dir.path()).read(|item| {
             next = match item {
                 LogItem::Record(record) if Some(record.index) == next => {
-                    record.index.checked_add(1)
+                    record.index.0.checked_add(1).map(LogIndex)
                 }
                 LogItem::Record(_) | LogItem::Truncated { .. } => None,
             };
         });
-        result.is_ok() && next.is_some_and(|next| next.checked_sub(1) == Some(last))
+        result.is_ok() && next.is_some_and(|next| next.previous() == Some(last))
     }
 }
 

@@ -3,6 +3,7 @@
 use std::cmp::Ordering;
 
 use quoris_storage::Timeline;
+use quoris_types::LogIndex;
 
 use super::catalog::{BackupState, StoredBackup};
 use crate::manifest::{Manifest, ShardFile};
@@ -63,13 +64,13 @@ fn file_of<'a>(manifest: &'a Manifest, shard: &str) -> Option<&'a ShardFile> {
 
 /// The last log index of `timeline` that none of `backups` needs. `None` if one of them lacks the
 /// shard or is of an earlier timeline, because recovery then reads it from its first entry.
-pub fn covered_index(backups: &[&Manifest], timeline: &Timeline) -> Option<u64> {
+pub fn covered_index(backups: &[&Manifest], timeline: &Timeline) -> Option<LogIndex> {
     let covered = |manifest: &&Manifest| {
         let file = file_of(manifest, &timeline.shard)?;
         match file.timeline().cmp(timeline) {
             Ordering::Less => None,
             Ordering::Equal => Some(file.index),
-            Ordering::Greater => Some(u64::MAX),
+            Ordering::Greater => Some(LogIndex::MAX),
         }
     };
     backups.iter().map(covered).min().flatten()
@@ -78,6 +79,7 @@ pub fn covered_index(backups: &[&Manifest], timeline: &Timeline) -> Option<u64> 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quoris_types::Term;
 
     fn manifest(shards: &[(&str, u64)]) -> Manifest {
         let file = |(shard, index): &(&str, u64)| ShardFile {
@@ -85,8 +87,8 @@ mod tests {
             shard: (*shard).to_owned(),
             slots: Vec::new(),
             node: String::new(),
-            index: *index,
-            term: 1,
+            index: LogIndex(*index),
+            term: Term(1),
             taken_ms: 0,
             bytes: 0,
             crc64: String::new(),
@@ -123,20 +125,23 @@ mod tests {
     #[test]
     fn shard_added_after_a_backup_needs_its_whole_log() {
         let (older, newer) = (manifest(&[("a", 5)]), manifest(&[("a", 9), ("b", 7)]));
-        assert_eq!(covered_index(&[&newer, &older], &Timeline::of("a", 1)), Some(5));
-        assert_eq!(covered_index(&[&newer, &older], &Timeline::of("b", 1)), None);
-        assert_eq!(covered_index(&[&newer], &Timeline::of("b", 1)), Some(7));
+        assert_eq!(
+            covered_index(&[&newer, &older], &Timeline::of("a", Term(1))),
+            Some(LogIndex(5))
+        );
+        assert_eq!(covered_index(&[&newer, &older], &Timeline::of("b", Term(1))), None);
+        assert_eq!(covered_index(&[&newer], &Timeline::of("b", Term(1))), Some(LogIndex(7)));
     }
 
     #[test]
     fn backups_after_a_disaster_recovery_supersede_the_old_timeline() {
         let (older, mut newer) = (manifest(&[("a", 9)]), manifest(&[("a", 5)]));
-        newer.shards[0].term = quoris_storage::TERMS_PER_GENERATION + 1;
+        newer.shards[0].term = Term(quoris_storage::TERMS_PER_GENERATION + 1);
         let [old, new] = [&older, &newer].map(|manifest| manifest.shards[0].timeline());
         assert!(supersedes(&newer, &older) && !supersedes(&older, &newer));
-        assert_eq!(covered_index(&[&newer, &older], &old), Some(9));
+        assert_eq!(covered_index(&[&newer, &older], &old), Some(LogIndex(9)));
         assert_eq!(covered_index(&[&newer, &older], &new), None);
-        assert_eq!(covered_index(&[&newer], &old), Some(u64::MAX));
-        assert_eq!(covered_index(&[&newer], &new), Some(5));
+        assert_eq!(covered_index(&[&newer], &old), Some(LogIndex::MAX));
+        assert_eq!(covered_index(&[&newer], &new), Some(LogIndex(5)));
     }
 }

@@ -283,6 +283,7 @@ mod tests {
         status::fixture::{healthy_view, status_from_view},
         view::Role,
     };
+    use quoris_topology::Term;
 
     fn health(status: &mut ClusterStatus, node: usize) -> &mut NodeHealth {
         let report = status.nodes[node].report.as_mut().expect("the node responded");
@@ -368,7 +369,7 @@ mod tests {
         let ids: Vec<String> = status.view.members().map(|member| member.id.clone()).collect();
         health(&mut status, 3).shard.probe = None;
         let successor = &mut health(&mut status, 4).shard;
-        (successor.term, successor.leader) = (9, Some(ids[4].clone()));
+        (successor.term, successor.leader) = (Term(9), Some(ids[4].clone()));
         successor.probe = Some(ids[4..].to_vec());
         let reports = status.nodes.into_iter().map(|node| (node.member.id, node.report)).collect();
         let status = ClusterStatus::from_reports(&ids[3], reports);

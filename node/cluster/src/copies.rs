@@ -11,9 +11,8 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use quoris_consensus::LogPosition;
 use quoris_env::event_log::{Event, EventLog, EventNode};
-use quoris_types::RaftId;
+use quoris_types::{LogIndex, LogPosition, RaftId, Term};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -34,9 +33,9 @@ pub(super) struct CopyCheck {
     /// The sender's instance ID; 0 for releases that have none.
     instance: u64,
     /// A committed position that the sender has synced to its shard's log.
-    synced: Option<(u64, u64)>,
+    synced: Option<(Term, LogIndex)>,
     /// The highest `synced` that the sender has received from the recipient.
-    recipient_synced: Option<(u64, u64)>,
+    recipient_synced: Option<(Term, LogIndex)>,
 }
 
 #[derive(Default)]
@@ -45,7 +44,7 @@ struct PeerRecord {
     instances: [u64; 2],
     /// How often the previous instance has returned, and when it last did.
     returns: Option<(u32, Instant)>,
-    synced: Option<(u64, u64)>,
+    synced: Option<(Term, LogIndex)>,
 }
 
 impl PeerRecord {

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use quoris_env::event_log::{Event, EventLog, EventNode};
-use quoris_types::RaftId;
+use quoris_types::{LogIndex, RaftId};
 use serde::{Deserialize, Serialize};
 
 use crate::groups::Groups;
@@ -19,7 +19,7 @@ use crate::view::ClusterView;
 /// The digest of a replica's state at one log index.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct DigestReport {
-    index: u64,
+    index: LogIndex,
     /// 32 hex digits.
     digest: String,
 }
@@ -32,7 +32,7 @@ pub(super) struct DigestReports(BTreeMap<RaftId, DigestReport>);
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DigestComparison {
     /// The log index; 0 if there are no reports.
-    pub index: u64,
+    pub index: LogIndex,
     /// Replicas whose digest matches the quorum's.
     pub matching: Vec<RaftId>,
     /// Replicas whose digest differs from the quorum's.
@@ -101,7 +101,7 @@ impl Digests {
     }
 
     /// Records the digest of this node's state at `index`.
-    pub fn report_digest(&self, index: u64, digest: u128) {
+    pub fn report_digest(&self, index: LogIndex, digest: u128) {
         let report = DigestReport { index, digest: format!("{digest:032x}") };
         self.reports.borrow_mut().update(self.view.raft_id(), Some(report));
     }
@@ -151,8 +151,10 @@ mod tests {
     fn compare(me: RaftId, voters: RaftId, reports: &[(RaftId, u64, &str)]) -> DigestComparison {
         let mut digests = DigestReports::default();
         for (from, index, digest) in reports {
-            digests
-                .update(*from, Some(DigestReport { index: *index, digest: (*digest).to_owned() }));
+            digests.update(
+                *from,
+                Some(DigestReport { index: LogIndex(*index), digest: (*digest).to_owned() }),
+            );
         }
         digests.compare(me, &(1..=voters).collect(), &BTreeSet::from([9]))
     }
@@ -172,40 +174,55 @@ mod tests {
             }
         };
         let table: [TestCase; 10] = [
-            ("nothing is known", 3, &[], comparison(0, &[], &[], &[])),
-            ("one has reported", 3, &[(2, 7, "a")], comparison(7, &[], &[], &[])),
+            ("nothing is known", 3, &[], comparison(LogIndex(0), &[], &[], &[])),
+            ("one has reported", 3, &[(2, 7, "a")], comparison(LogIndex(7), &[], &[], &[])),
             (
                 "all are equal",
                 3,
                 &[(1, 7, "a"), (2, 7, "a"), (3, 7, "a")],
-                comparison(7, &[1, 2, 3], &[], &[]),
+                comparison(LogIndex(7), &[1, 2, 3], &[], &[]),
             ),
-            ("two are enough", 3, &[(2, 7, "a"), (3, 7, "a")], comparison(7, &[2, 3], &[], &[])),
+            (
+                "two are enough",
+                3,
+                &[(2, 7, "a"), (3, 7, "a")],
+                comparison(LogIndex(7), &[2, 3], &[], &[]),
+            ),
             (
                 "this node has diverged",
                 3,
                 &[(1, 7, "b"), (2, 7, "a"), (3, 7, "a")],
-                comparison(7, &[2, 3], &[1], &[]),
+                comparison(LogIndex(7), &[2, 3], &[1], &[]),
             ),
-            ("not yet decided", 3, &[(1, 7, "b"), (2, 7, "a")], comparison(7, &[], &[], &[2, 1])),
-            ("two cannot decide", 2, &[(1, 7, "a"), (2, 7, "b")], comparison(7, &[], &[], &[1, 2])),
+            (
+                "not yet decided",
+                3,
+                &[(1, 7, "b"), (2, 7, "a")],
+                comparison(LogIndex(7), &[], &[], &[2, 1]),
+            ),
+            (
+                "two cannot decide",
+                2,
+                &[(1, 7, "a"), (2, 7, "b")],
+                comparison(LogIndex(7), &[], &[], &[1, 2]),
+            ),
             (
                 "reports for another index are ignored",
                 3,
                 &[(1, 7, "a"), (2, 8, "b"), (3, 8, "b")],
-                comparison(7, &[], &[], &[]),
+                comparison(LogIndex(7), &[], &[], &[]),
             ),
             (
                 "a learner does not count towards the quorum",
                 3,
                 &[(1, 7, "a"), (2, 7, "b"), (9, 7, "a")],
-                comparison(7, &[], &[], &[1, 9, 2]),
+                comparison(LogIndex(7), &[], &[], &[1, 9, 2]),
             ),
             (
                 "non-members are ignored",
                 3,
                 &[(1, 7, "a"), (5, 7, "b"), (6, 7, "b")],
-                comparison(7, &[], &[], &[]),
+                comparison(LogIndex(7), &[], &[], &[]),
             ),
         ];
         for (case, voters, reports, expected) in table {

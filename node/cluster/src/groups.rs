@@ -65,7 +65,7 @@ impl Groups {
     /// `CLUSTER SHARDS`.
     pub(crate) fn offset(&self) -> u64 {
         let applied = self.shard_group().and_then(|group| group.status().applied);
-        applied.map_or(0, |position| position.index + 1)
+        applied.map_or(0, |position| position.index.next().0)
     }
 
     /// Whether this node is the leader of its shard.

@@ -86,10 +86,10 @@ impl Leaders {
     }
 
     /// Logs that this node has been elected and is ready to serve its shard.
-    pub(super) fn record_election(&self, group: &GroupHandle, term: u64, address: &Address) {
+    pub(super) fn record_election(&self, group: &GroupHandle, term: Term, address: &Address) {
         let me = self.view.local_id();
         let last_contact = group.last_leader_contact();
-        tracing::info!(group = %group.group(), term, "elected leader");
+        tracing::info!(group = %group.group(), term = term.0, "elected leader");
         self.event_log.record(Event::LeaderElected {
             node: EventNode {
                 id: me.to_string(),
@@ -164,7 +164,7 @@ impl Leaders {
     /// before it is ready; its clients wait for that.
     fn on_raft_state(&self, raft_state: &RaftState) {
         let shard = self.view.shard_id();
-        let term = Term(raft_state.term);
+        let term = raft_state.term;
         let leader = match raft_state.role {
             Role::Leader => Some(self.view.local_id()),
             _ => raft_state.leader.and_then(|leader| self.view.node_id(leader)),
@@ -182,7 +182,7 @@ impl Leaders {
 
     /// Announces to all peers, and records in the topology, that this node leads its shard in
     /// `term`.
-    async fn announce(self: Rc<Self>, group: GroupHandle, term: u64) {
+    async fn announce(self: Rc<Self>, group: GroupHandle, term: Term) {
         let shard = self.view.shard_id();
         let me = self.view.local_id();
         for node in self.view.peer_ids() {
@@ -199,7 +199,7 @@ impl Leaders {
                 }
             });
         }
-        let change = Change::SetLeader { shard, node: me, term: Term(term) };
+        let change = Change::SetLeader { shard, node: me, term };
         let should_retry = || group.is_leader() && group.term() == term;
         // The topology rejects the change until the cluster is formed.
         let mut changes = self.view.changes();
@@ -234,7 +234,7 @@ impl Leaders {
     pub(super) fn on_announcement(&self, announcement: &Announcement) {
         let Announcement { shard, leader, term } = announcement;
         if let (Ok(shard), Some(leader)) = (shard.0.parse(), self.view.node_id(*leader)) {
-            self.record_leader_hint(shard, leader, Term(*term));
+            self.record_leader_hint(shard, leader, *term);
         }
     }
 

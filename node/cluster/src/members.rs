@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use quoris_consensus::{DesiredMembership, GroupHandle};
 use quoris_topology::{Change, Epoch, NodeId, revise_voters};
-use quoris_types::RaftId;
+use quoris_types::{RaftId, Term};
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::Cluster;
@@ -72,7 +72,7 @@ async fn reconcile(
     let mut topology_changes = cluster.view.changes();
     let started_at = Instant::now();
     // The term in which this node last became leader, and when.
-    let (mut leader_term, mut leader_since) = (0, started_at);
+    let (mut leader_term, mut leader_since) = (Term(0), started_at);
     loop {
         topology_changes.borrow_and_update();
         let state = raft_state.borrow_and_update().clone();

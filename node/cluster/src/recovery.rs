@@ -15,6 +15,7 @@ use quoris_storage::{MetaError, TERMS_PER_GENERATION, replace_private_file};
 use quoris_topology::recovery::protocol::{GroupKind, LogStatus, NodeStatus};
 use quoris_topology::recovery::{Completion, Fence, PoisonCommand};
 use quoris_topology::{Change, NodeId};
+use quoris_types::Term;
 
 use crate::addresses::bus_address;
 use crate::cluster::Cluster;
@@ -141,7 +142,9 @@ impl Cluster {
         let (group, term) =
             (self.group(kind)?, self.membership.generation() * TERMS_PER_GENERATION);
         tracing::warn!(group = %group.group(), term, "continuing the group from this node's log");
-        Ok(group.force_membership(term, learners.iter().map(NodeId::raft_id).collect()).await?)
+        Ok(group
+            .force_membership(Term(term), learners.iter().map(NodeId::raft_id).collect())
+            .await?)
     }
 
     /// Commits the end of a recovery to the topology.

@@ -9,10 +9,10 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use quoris_consensus::{
-    BufferLoader, Committed, LogPosition, OutcomeCallback, SnapshotLoader, SnapshotProgress,
-    StateMachine,
+    BufferLoader, Committed, OutcomeCallback, SnapshotLoader, SnapshotProgress, StateMachine,
 };
 use quoris_topology::{Change, ChangeOutcome, Topology};
+use quoris_types::LogPosition;
 use tokio::sync::oneshot;
 
 /// The result of applying a proposal, or the reason why it was not applied under its tag.
@@ -135,6 +135,8 @@ impl StateMachine for TopologyMachine {
 
 #[cfg(test)]
 mod tests {
+    use quoris_types::LogIndex;
+    use quoris_types::Term;
     use std::cell::RefCell;
     use std::rc::Rc;
 
@@ -147,7 +149,7 @@ mod tests {
 
     fn apply_entry(machine: &mut TopologyMachine, index: u64, tag: Option<u64>, change: &Change) {
         let payload = Bytes::from(change.encode());
-        let position = LogPosition { term: 1, index };
+        let position = LogPosition { term: Term(1), index: LogIndex(index) };
         let stamp = Stamp { now_ms: 0, seed: 0, engine_version: 0 };
         machine.apply(Committed { position, stamp, tag, payload: &payload });
     }

@@ -118,5 +118,5 @@ impl Cluster {
 
 fn replicated_offset(status: Option<&GroupStatus>, node: NodeId) -> Option<u64> {
     let matched = status?.replicated.get(&node.raft_id())?;
-    Some(matched.map_or(0, |position| position.index + 1))
+    Some(matched.map_or(0, |position| position.index.next().0))
 }

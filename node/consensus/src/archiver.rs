@@ -19,7 +19,7 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use quoris_backoff::Backoff;
 use quoris_env::Offload;
 use quoris_storage::{Archive, ArchiveWatermarks, Disk, LogError, TERMS_PER_GENERATION, Timeline};
-use quoris_types::RaftId;
+use quoris_types::{LogIndex, RaftId};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 
@@ -53,7 +53,7 @@ pub struct ArchiveStatus {
     /// The generation of the current [`Timeline`].
     pub generation: u64,
     /// Index of the last archived entry in that timeline.
-    pub last: Option<u64>,
+    pub last: Option<LogIndex>,
     /// Number of failed attempts since startup.
     pub failures: u64,
     /// Whether the most recent attempt failed.
@@ -65,7 +65,7 @@ pub struct ArchiveStatus {
 pub(crate) struct ArchiveHandle {
     status: watch::Sender<ArchiveStatus>,
     /// Entries up to this index are archived without delay.
-    flush_index: watch::Sender<Option<u64>>,
+    flush_index: watch::Sender<Option<LogIndex>>,
     wakeup: Arc<Notify>,
     raft: Raft,
     disk: Arc<dyn Disk>,
@@ -86,7 +86,7 @@ impl ArchiveHandle {
 
     /// Archives the entries up to `index` now. Returns when they are archived or an attempt has
     /// failed.
-    pub(crate) async fn flush(&self, index: Option<u64>) {
+    pub(crate) async fn flush(&self, index: Option<LogIndex>) {
         let failures = self.status().failures;
         self.flush_index.send_modify(|requested| *requested = index.max(*requested));
         if self.status().last < index {
@@ -132,7 +132,7 @@ impl ArchiveHandle {
         self.status.subscribe()
     }
 
-    fn advance_to(&self, generation: u64, last: Option<u64>) {
+    fn advance_to(&self, generation: u64, last: Option<LogIndex>) {
         self.status.send_if_modified(|status| {
             let advanced = status.generation == generation && status.last < last;
             if advanced {
@@ -218,7 +218,7 @@ impl Archiver {
             return Ok(());
         }
         while last < applied && is_due(last) {
-            let (from, upto) = (last.map_or(0, |last| last + 1), applied.unwrap_or(0));
+            let (from, upto) = (LogIndex::after(last), applied.unwrap_or(LogIndex::FIRST));
             let Some(range) = self.store.archive_range(from, upto, self.segment_bytes) else {
                 break;
             };
@@ -227,8 +227,8 @@ impl Archiver {
                     break;
                 }
                 tracing::warn!(
-                    first = from,
-                    last = range.first - 1,
+                    first = from.0,
+                    last = range.first.0 - 1,
                     "entries are missing from the archive; take a new backup"
                 );
             }
@@ -258,7 +258,7 @@ impl Archiver {
     }
 
     /// Reads the index of the last archived entry from the archive.
-    async fn read_last_archived(&self, generation: u64) -> io::Result<Option<u64>> {
+    async fn read_last_archived(&self, generation: u64) -> io::Result<Option<LogIndex>> {
         let archive = self.handle.archive(generation);
         let segments = self.offload.run(move || archive.segments()).await??;
         let last = segments.iter().map(|segment| segment.last).max();
@@ -267,13 +267,13 @@ impl Archiver {
     }
 
     /// Returns the applied index and the number of members that archive before this one.
-    fn applied_and_rank(&self) -> (Option<u64>, u32) {
+    fn applied_and_rank(&self) -> (Option<LogIndex>, u32) {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let leader = metrics.current_leader;
         let followers = metrics.membership_config.voter_ids().filter(|id| Some(*id) != leader);
         let is_before = |id: &RaftId| leader == Some(self.me) || *id < self.me;
         let rank = followers.filter(is_before).count() as u32;
-        (metrics.last_applied.map(|applied| applied.index), rank)
+        (metrics.last_applied.map(|applied| applied.index).map(LogIndex), rank)
     }
 }

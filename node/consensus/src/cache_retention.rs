@@ -7,6 +7,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
+use quoris_types::LogIndex;
+
 use crate::types::Membership;
 
 /// The applied index and membership, shared by the state machine with the log store. Cheap to
@@ -22,12 +24,12 @@ struct Inner {
 }
 
 impl LogCacheRetention {
-    pub(crate) fn set_applied(&self, index: u64) {
-        self.0.next_index.store(index + 1, Relaxed);
+    pub(crate) fn set_applied(&self, index: LogIndex) {
+        self.0.next_index.store(index.next().0, Relaxed);
     }
 
-    pub(crate) fn has_applied(&self, index: u64) -> bool {
-        self.0.next_index.load(Relaxed) > index
+    pub(crate) fn has_applied(&self, index: LogIndex) -> bool {
+        self.0.next_index.load(Relaxed) > index.0
     }
 
     pub(crate) fn set_membership(&self, membership: &Membership) {
@@ -36,10 +38,10 @@ impl LogCacheRetention {
 
     /// Returns the highest index that no longer needs to be cached, or `None` if there are
     /// followers.
-    pub(crate) fn evictable_up_to(&self) -> Option<u64> {
+    pub(crate) fn evictable_up_to(&self) -> Option<LogIndex> {
         if self.0.has_followers.load(Relaxed) {
             return None;
         }
-        self.0.next_index.load(Relaxed).checked_sub(1)
+        self.0.next_index.load(Relaxed).checked_sub(1).map(LogIndex)
     }
 }

@@ -9,6 +9,7 @@ use openraft::{EmptyNode, EntryPayload};
 use prost::Message;
 use quoris_proto::raft as wire;
 use quoris_storage::log::{Record, RecordKind};
+use quoris_types::{LogIndex, Term};
 use thiserror::Error;
 
 use crate::types::{Batch, Entry, LogId, Membership, Stamp, StoredMembership, Vote};
@@ -160,7 +161,13 @@ pub(crate) fn entry_to_record(entry: Entry) -> Record {
             (RecordKind::Membership, empty_stamp, bytes.into())
         }
     };
-    Record { index: entry.log_id.index, term: entry.log_id.leader_id.term, kind, stamp, payload }
+    Record {
+        index: LogIndex(entry.log_id.index),
+        term: Term(entry.log_id.leader_id.term),
+        kind,
+        stamp,
+        payload,
+    }
 }
 
 pub(crate) fn entry_from_record(record: Record) -> Result<Entry, MalformedMessage> {
@@ -171,7 +178,7 @@ pub(crate) fn entry_from_record(record: Record) -> Result<Entry, MalformedMessag
         }
         RecordKind::Membership => membership_payload(record.payload)?,
     };
-    Ok(Entry { log_id: LogId::new_term_index(record.term, record.index), payload })
+    Ok(Entry { log_id: LogId::new_term_index(record.term.0, record.index.0), payload })
 }
 
 fn membership_payload(bytes: Bytes) -> Result<crate::types::Payload, MalformedMessage> {

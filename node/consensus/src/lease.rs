@@ -29,7 +29,7 @@ use std::time::Duration;
 use openraft::RaftMetrics;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use quoris_bus::Timing;
-use quoris_types::RaftId;
+use quoris_types::{RaftId, Term};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -87,7 +87,7 @@ struct Promise {
 pub(crate) struct Grant {
     pub(crate) follower: RaftId,
     /// The term of the request.
-    pub(crate) term: u64,
+    pub(crate) term: Term,
     /// The leader's boot time before it sent the request.
     pub(crate) sent_at: Duration,
     /// How long the follower refuses to vote; zero if it did not report that.
@@ -143,8 +143,8 @@ impl Lease {
     pub(crate) fn has_applied_own_term(&self, metrics: &RaftMetrics<TypeConfig>) -> bool {
         let Some(term) = self.leader_term() else { return false };
         metrics.running_state.is_ok()
-            && metrics.vote == Vote::new_committed(term, self.0.me)
-            && metrics.last_applied.is_some_and(|applied| applied.leader_id.term == term)
+            && metrics.vote == Vote::new_committed(term.0, self.0.me)
+            && metrics.last_applied.is_some_and(|applied| applied.leader_id.term == term.0)
     }
 
     /// Recomputes the deadline. During a membership change, each of the two voter sets needs a
@@ -193,8 +193,8 @@ impl Lease {
     }
 
     /// The term in which this node leads, if it does.
-    pub(crate) fn leader_term(&self) -> Option<u64> {
-        self.0.leader_term.load(Ordering::Relaxed).checked_sub(1)
+    pub(crate) fn leader_term(&self) -> Option<Term> {
+        self.0.leader_term.load(Ordering::Relaxed).checked_sub(1).map(Term)
     }
 
     /// Whether this node leads and has not revoked its lease in this term.
@@ -241,11 +241,11 @@ fn nanos(time: Duration) -> u64 {
 mod tests {
     use super::*;
 
-    const TERM: u64 = 5;
+    const TERM: Term = Term(5);
 
     fn leader() -> Lease {
         let lease = Lease::new(1);
-        lease.on_save_vote(&Vote::new_committed(TERM, 1));
+        lease.on_save_vote(&Vote::new_committed(TERM.0, 1));
         lease
     }
 
@@ -253,7 +253,7 @@ mod tests {
     fn grant(lease: &Lease, term: u64, follower: RaftId, timeout_ms: u64) {
         let (sent_at, timeout) = (Duration::ZERO, Duration::from_millis(timeout_ms));
         lease.record_grant(
-            Grant { follower, term, sent_at, timeout },
+            Grant { follower, term: Term(term), sent_at, timeout },
             &Timing::default().scaled(10.0),
         );
     }
@@ -269,7 +269,7 @@ mod tests {
         let lease = leader();
         assert_eq!(deadline_ms(&lease, &[&[1, 2, 3]]), 0);
         for (follower, timeout_ms) in [(2, 100), (3, 1000), (4, 60_000), (5, 0)] {
-            grant(&lease, TERM, follower, timeout_ms);
+            grant(&lease, TERM.0, follower, timeout_ms);
         }
         let table: [(&[&[RaftId]], u64); 7] = [
             (&[&[1, 2]], 90),
@@ -290,7 +290,7 @@ mod tests {
     #[test]
     fn a_lease_expires_unless_the_leader_is_the_sole_voter() {
         let lease = leader();
-        grant(&lease, TERM, 2, 100);
+        grant(&lease, TERM.0, 2, 100);
         deadline_ms(&lease, &[&[1, 2]]);
         assert!(lease.is_unexpired(|| Duration::from_millis(89)));
         assert!(!lease.is_unexpired(|| Duration::from_millis(90)));
@@ -302,12 +302,12 @@ mod tests {
     fn a_vote_for_another_node_ends_the_lease() {
         for vote in [Vote::new(6, 2), Vote::new_committed(6, 2), Vote::new(6, 1)] {
             let lease = leader();
-            grant(&lease, TERM, 2, 100);
+            grant(&lease, TERM.0, 2, 100);
             deadline_ms(&lease, &[&[1, 2]]);
             lease.on_save_vote(&vote);
             assert!(!lease.is_unexpired(|| Duration::ZERO), "{vote}");
             lease.on_save_vote(&Vote::new_committed(7, 1));
-            grant(&lease, TERM, 2, 100);
+            grant(&lease, TERM.0, 2, 100);
             assert_eq!(deadline_ms(&lease, &[&[1, 2]]), 0, "a late reply from an earlier term");
         }
     }
@@ -316,7 +316,7 @@ mod tests {
     fn a_transfer_ends_the_lease_for_the_term_but_not_for_the_next() {
         let lease = leader();
         lease.revoke();
-        grant(&lease, TERM, 2, 100);
+        grant(&lease, TERM.0, 2, 100);
         assert_eq!(deadline_ms(&lease, &[&[1, 2]]), 0);
         lease.on_save_vote(&Vote::new_committed(7, 1));
         grant(&lease, 7, 2, 100);

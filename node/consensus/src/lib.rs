@@ -149,5 +149,5 @@ pub use service::Registry;
 pub use snapshot_status::SnapshotStatus;
 pub use snapshot_store::{BufferLoader, SnapshotLoader, SnapshotVerifier};
 pub use timeline::{EntryTimeline, Stage};
-pub use types::{Committed, ENTRY_BYTES_MAX, LogPosition, Proposal};
+pub use types::{Committed, ENTRY_BYTES_MAX, Proposal};
 pub use watchdog::StallWatchdog;

@@ -10,7 +10,7 @@
 
 use std::collections::VecDeque;
 
-use quoris_types::RaftId;
+use quoris_types::{LogIndex, RaftId};
 use tokio::sync::{mpsc, watch};
 
 use crate::types::Membership;
@@ -31,8 +31,8 @@ pub(crate) enum CompactionTask {
     /// Purges the log through index `upto`, once openraft knows of the snapshot at index
     /// `snapshot`.
     Purge {
-        upto: u64,
-        snapshot: u64,
+        upto: LogIndex,
+        snapshot: LogIndex,
     },
 }
 
@@ -50,7 +50,7 @@ pub(crate) struct LogSizeTracker {
     stagger_bytes: u64,
     /// Possible purge positions: log indexes, each with the value of `applied_bytes` after that
     /// entry.
-    checkpoints: VecDeque<(u64, u64)>,
+    checkpoints: VecDeque<(LogIndex, u64)>,
     tasks: mpsc::Sender<CompactionTask>,
 }
 
@@ -88,7 +88,7 @@ impl LogSizeTracker {
     }
 
     /// Counts an applied entry, and requests a snapshot if one is due.
-    pub(crate) fn record_applied(&mut self, index: u64, payload_bytes: usize) {
+    pub(crate) fn record_applied(&mut self, index: LogIndex, payload_bytes: usize) {
         self.applied_bytes += ENTRY_OVERHEAD_BYTES + payload_bytes as u64;
         let spacing = self.limits.borrow().snapshot_after / CHECKPOINTS_PER_SNAPSHOT;
         if self.checkpoints.back().is_none_or(|(_, bytes)| self.applied_bytes - bytes >= spacing) {
@@ -116,21 +116,21 @@ impl LogSizeTracker {
     }
 
     /// Requests a purge of the whole log up to the snapshot at `index`.
-    pub(crate) fn purge_through_snapshot(&self, index: u64) {
+    pub(crate) fn purge_through_snapshot(&self, index: LogIndex) {
         // This is the first task, so the channel has room.
         let _ = self.tasks.try_send(CompactionTask::Purge { upto: index, snapshot: index });
     }
 
     /// Records a completed snapshot at `index`, and requests a purge of the log that need not be
     /// retained.
-    pub(crate) fn on_snapshot_saved(&mut self, index: u64, snapshot_bytes: u64) {
+    pub(crate) fn on_snapshot_saved(&mut self, index: LogIndex, snapshot_bytes: u64) {
         self.snapshot_bytes = snapshot_bytes;
         let mut upto = Some(index);
         if self.limits.borrow().retained > 0 {
             let purgeable_bytes = self
                 .applied_bytes
                 .saturating_sub(self.limits.borrow().retained.max(snapshot_bytes));
-            let is_purgeable = |(entry_index, applied): &(u64, u64)| {
+            let is_purgeable = |(entry_index, applied): &(LogIndex, u64)| {
                 *entry_index <= index && *applied <= purgeable_bytes
             };
             let purgeable_count = self.checkpoints.partition_point(is_purgeable);
@@ -174,18 +174,21 @@ mod tests {
         let (sender, mut tasks) = mpsc::channel(4);
         let mut tracker = LogSizeTracker::new(1, watch::channel(limits_mib(10)).1, sender);
         let payload_bytes = (1 << 20) - ENTRY_OVERHEAD_BYTES as usize;
-        (1..10).for_each(|index| tracker.record_applied(index, payload_bytes));
+        (1..10).for_each(|index| tracker.record_applied(LogIndex(index), payload_bytes));
         assert_eq!(next_task(&mut tasks), None);
-        tracker.record_applied(10, payload_bytes);
+        tracker.record_applied(LogIndex(10), payload_bytes);
         assert_eq!(next_task(&mut tasks), Some(CompactionTask::Snapshot));
-        tracker.on_snapshot_saved(10, 20 << 20);
+        tracker.on_snapshot_saved(LogIndex(10), 20 << 20);
         assert_eq!(next_task(&mut tasks), None, "the whole log is retained");
-        (11..50).for_each(|index| tracker.record_applied(index, payload_bytes));
+        (11..50).for_each(|index| tracker.record_applied(LogIndex(index), payload_bytes));
         assert_eq!(next_task(&mut tasks), None);
-        tracker.record_applied(50, payload_bytes);
+        tracker.record_applied(LogIndex(50), payload_bytes);
         assert_eq!(next_task(&mut tasks), Some(CompactionTask::Snapshot));
-        tracker.on_snapshot_saved(50, 20 << 20);
-        assert_eq!(next_task(&mut tasks), Some(CompactionTask::Purge { upto: 30, snapshot: 50 }));
+        tracker.on_snapshot_saved(LogIndex(50), 20 << 20);
+        assert_eq!(
+            next_task(&mut tasks),
+            Some(CompactionTask::Purge { upto: LogIndex(30), snapshot: LogIndex(50) })
+        );
     }
 
     #[test]
@@ -198,7 +201,7 @@ mod tests {
             tracker.stagger(&membership);
             let payload_bytes = (1 << 20) - ENTRY_OVERHEAD_BYTES as usize;
             (1..100).find(|index| {
-                tracker.record_applied(*index, payload_bytes);
+                tracker.record_applied(LogIndex(*index), payload_bytes);
                 next_task(&mut tasks).is_some()
             })
         });

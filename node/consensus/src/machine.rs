@@ -2,9 +2,11 @@
 
 use std::task::{Context, Poll};
 
+use quoris_types::LogPosition;
+
 use crate::load_progress::LoadProgress;
 use crate::snapshot_store::{SnapshotLoader, SnapshotVerifier};
-use crate::types::{Committed, LogPosition};
+use crate::types::Committed;
 
 /// Result of one step of serializing a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

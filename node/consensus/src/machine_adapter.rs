@@ -13,6 +13,7 @@ use futures::{Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use quoris_backoff::Backoff;
+use quoris_types::LogIndex;
 use send_wrapper::SendWrapper;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -25,7 +26,9 @@ use crate::machine::{SnapshotProgress, StateMachine};
 use crate::outcome::CommittedTags;
 use crate::snapshot_status::SnapshotTracker;
 use crate::snapshot_store::{SnapshotData, SnapshotStore};
-use crate::types::{Committed, Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig};
+use crate::types::{
+    Committed, Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig, to_position,
+};
 
 /// A running openraft instance.
 pub(crate) type Raft = openraft::Raft<TypeConfig, MachineAdapter>;
@@ -154,8 +157,8 @@ impl MachineAdapter {
     /// See [`RestoreError`]. Nothing that another attempt would need is removed.
     pub(crate) async fn recover(
         &mut self,
-        purged: Option<u64>,
-        log_bytes: impl Fn(Option<u64>) -> u64,
+        purged: Option<LogIndex>,
+        log_bytes: impl Fn(Option<LogIndex>) -> u64,
     ) -> Result<(), RestoreError> {
         let (snapshots, load_progress) =
             (self.state.snapshots.clone(), self.state.machine.borrow().load_progress());
@@ -163,10 +166,10 @@ impl MachineAdapter {
             let newest = snapshots.newest()?;
             let snapshot_index =
                 newest.as_ref().and_then(|(meta, _)| meta.last_log_id).map(|last| last.index);
-            if snapshot_index < purged {
+            if snapshot_index < purged.map(|index| index.0) {
                 return Err(RestoreError::Gap(describe_missing_snapshot(
                     &snapshots,
-                    snapshot_index,
+                    snapshot_index.map(LogIndex),
                     purged,
                 )?));
             }
@@ -174,13 +177,13 @@ impl MachineAdapter {
                 load_progress.reset(log_bytes(None));
                 return Ok(());
             };
-            load_progress.reset(data.len() + log_bytes(snapshot_index));
+            load_progress.reset(data.len() + log_bytes(snapshot_index.map(LogIndex)));
             let Err(corruption) = self.load_snapshot(&meta, &data, load_progress.clone()).await?
             else {
                 if !self.state.machine.borrow().can_apply_entries_before_snapshot()
                     && let Some(index) = snapshot_index
                 {
-                    self.state.log_size.borrow().purge_through_snapshot(index);
+                    self.state.log_size.borrow().purge_through_snapshot(LogIndex(index));
                 }
                 return Ok(());
             };
@@ -213,14 +216,14 @@ impl MachineAdapter {
         };
         poll_fn(|cx| self.state.machine.borrow_mut().poll_ready(cx)).await;
         let state = &**self.state;
-        let position = meta.last_log_id.map(Into::into);
+        let position = meta.last_log_id.map(to_position);
         if let Err(corruption) = state.machine.borrow_mut().restore(position, decoded) {
             return Ok(Err(corruption));
         }
         state.log_size.borrow_mut().on_snapshot_restored(data.len());
         state.applied.set(meta.last_log_id);
         if let Some(applied) = meta.last_log_id {
-            self.cache_retention.set_applied(applied.index);
+            self.cache_retention.set_applied(LogIndex(applied.index));
         }
         self.cache_retention.set_membership(meta.last_membership.membership());
         *state.membership.borrow_mut() = meta.last_membership.clone();
@@ -229,19 +232,22 @@ impl MachineAdapter {
 
     fn apply_entry(&mut self, entry: Entry) {
         let state = &**self.state;
-        let position = entry.log_id.into();
+        let position = to_position(entry.log_id);
         match entry.payload {
             EntryPayload::Normal(batch) => {
-                let tag = self.tags.take(entry.log_id.index);
+                let tag = self.tags.take(LogIndex(entry.log_id.index));
                 let payload = &batch.payload;
                 let committed = Committed { position, stamp: batch.stamp, tag, payload };
                 state.machine.borrow_mut().apply(committed);
-                state.log_size.borrow_mut().record_applied(entry.log_id.index, payload.len());
+                state
+                    .log_size
+                    .borrow_mut()
+                    .record_applied(LogIndex(entry.log_id.index), payload.len());
             }
             EntryPayload::Blank => {
                 state.machine.borrow_mut().skip(position);
                 // The log of an idle group may consist only of blank entries from health probes.
-                state.log_size.borrow_mut().record_applied(entry.log_id.index, 0);
+                state.log_size.borrow_mut().record_applied(LogIndex(entry.log_id.index), 0);
             }
             EntryPayload::Membership(membership) => {
                 self.cache_retention.set_membership(&membership);
@@ -252,7 +258,7 @@ impl MachineAdapter {
             }
         }
         state.applied.set(Some(entry.log_id));
-        self.cache_retention.set_applied(entry.log_id.index);
+        self.cache_retention.set_applied(LogIndex(entry.log_id.index));
     }
 }
 
@@ -330,8 +336,8 @@ impl RaftStateMachine<TypeConfig> for MachineAdapter {
 /// Describes the gap between the snapshots and the log, naming a quarantined file if there is one.
 fn describe_missing_snapshot(
     snapshots: &SnapshotStore,
-    snapshot_index: Option<u64>,
-    purged: Option<u64>,
+    snapshot_index: Option<LogIndex>,
+    purged: Option<LogIndex>,
 ) -> io::Result<String> {
     let gap = describe_gap(snapshot_index, purged);
     Ok(match snapshots.quarantined()?.first() {
@@ -340,8 +346,8 @@ fn describe_missing_snapshot(
     })
 }
 
-fn describe_gap(snapshot_index: Option<u64>, purged: Option<u64>) -> String {
-    let first_index = purged.map_or(0, |purged| purged + 1);
+fn describe_gap(snapshot_index: Option<LogIndex>, purged: Option<LogIndex>) -> String {
+    let first_index = LogIndex::after(purged);
     match snapshot_index {
         Some(snapshot_index) => format!(
             "the log, which begins at entry {first_index}, does not reach back to the snapshot before it, at entry {snapshot_index}"
@@ -481,6 +487,6 @@ async fn write_snapshot(state: &State, pauses_apply: bool) -> Result<Snapshot, S
     }
     let data = sink.finish().await.map_err(SnapshotBuildError::Failed)?;
     state.snapshots.persist(&meta, &data).map_err(SnapshotBuildError::Failed)?;
-    state.log_size.borrow_mut().on_snapshot_saved(last.index, data.len());
+    state.log_size.borrow_mut().on_snapshot_saved(LogIndex(last.index), data.len());
     Ok(Snapshot { meta, snapshot: data })
 }

@@ -17,7 +17,7 @@ use openraft::OptionalSend;
 use openraft::errors::ClientWriteError;
 use openraft::raft::ClientWriteResult;
 use openraft::raft::responder::Responder;
-use quoris_types::RaftId;
+use quoris_types::{LogIndex, RaftId};
 
 use crate::types::{LogId, TypeConfig};
 
@@ -40,15 +40,15 @@ pub type OutcomeCallback = Arc<dyn Fn(u64, Outcome) + Send + Sync>;
 
 /// `(index, tag)` pairs of committed entries that have not been applied yet, in log order.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct CommittedTags(Arc<Mutex<VecDeque<(u64, u64)>>>);
+pub(crate) struct CommittedTags(Arc<Mutex<VecDeque<(LogIndex, u64)>>>);
 
 impl CommittedTags {
-    fn push(&self, index: u64, tag: u64) {
+    fn push(&self, index: LogIndex, tag: u64) {
         self.0.lock().expect("the mutex is not poisoned").push_back((index, tag));
     }
 
     /// Removes and returns the tag of the entry at `index`. Must be called in log order.
-    pub(crate) fn take(&self, index: u64) -> Option<u64> {
+    pub(crate) fn take(&self, index: LogIndex) -> Option<u64> {
         let mut queue = self.0.lock().expect("the mutex is not poisoned");
         while let Some(&(entry_index, tag)) = queue.front() {
             if entry_index > index {
@@ -99,7 +99,7 @@ impl<T> ProposalResponder<T> {
 impl<T: OptionalSend + 'static> Responder<TypeConfig, T> for ProposalResponder<T> {
     fn on_commit(&mut self, log_id: LogId) {
         if let Some(pending) = &self.pending {
-            pending.tags.push(log_id.index, pending.tag);
+            pending.tags.push(LogIndex(log_id.index), pending.tag);
         }
     }
 
@@ -178,11 +178,11 @@ mod tests {
     fn tags_are_found_by_index_and_stale_ones_skipped() {
         let tags = CommittedTags::default();
         for (index, tag) in [(3, 30), (4, 40), (7, 70)] {
-            tags.push(index, tag);
+            tags.push(LogIndex(index), tag);
         }
-        assert_eq!(tags.take(4), Some(40));
-        assert_eq!(tags.take(5), None);
-        assert_eq!(tags.take(7), Some(70));
-        assert_eq!(tags.take(8), None);
+        assert_eq!(tags.take(LogIndex(4)), Some(40));
+        assert_eq!(tags.take(LogIndex(5)), None);
+        assert_eq!(tags.take(LogIndex(7)), Some(70));
+        assert_eq!(tags.take(LogIndex(8)), None);
     }
 }

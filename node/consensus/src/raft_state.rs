@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quoris_types::RaftId;
+use quoris_types::{RaftId, Term};
 
 /// This node's role in a group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub struct RaftState {
     /// The leader known to this node, if any.
     pub leader: Option<RaftId>,
     /// The newest term that this node knows of.
-    pub term: u64,
+    pub term: Term,
     /// Whether this node is the leader and has applied an entry of its own term, so that it can
     /// serve reads and announce its leadership.
     pub is_ready_leader: bool,

@@ -14,7 +14,7 @@ use prost::Message;
 use quoris_env::Offload;
 use quoris_proto::raft as wire;
 use quoris_storage::{Meta, SnapshotError, SnapshotFile, SnapshotWriter, Snapshots};
-use quoris_types::GroupId;
+use quoris_types::{GroupId, LogIndex, Term};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 
@@ -171,8 +171,8 @@ impl SnapshotStore {
         let last = meta.last_log_id.expect("a snapshot covers at least one entry");
         let meta = quoris_storage::SnapshotMeta {
             group: group.0.clone(),
-            index: last.index,
-            term: last.leader_id.term,
+            index: LogIndex(last.index),
+            term: Term(last.leader_id.term),
             membership: codec::stored_membership_to_bytes(&meta.last_membership).into(),
         };
         let writer = VerifyingWriter { file: snapshots.begin_write(&meta)?, verifier };
@@ -208,7 +208,7 @@ impl SnapshotStore {
                 let Some(file) = snapshots.latest()? else { return Ok(None) };
                 let file_meta = file.meta();
                 let meta = SnapshotMeta {
-                    last_log_id: Some(LogId::new_term_index(file_meta.term, file_meta.index)),
+                    last_log_id: Some(LogId::new_term_index(file_meta.term.0, file_meta.index.0)),
                     last_membership: codec::stored_membership_from_bytes(&file_meta.membership)?,
                 };
                 Ok(Some((meta, SnapshotData::File(file))))
@@ -221,7 +221,7 @@ impl SnapshotStore {
     }
 
     /// Returns the index of the snapshot that precedes this one.
-    pub(crate) fn previous_index(&self, snapshot: &SnapshotData) -> io::Result<Option<u64>> {
+    pub(crate) fn previous_index(&self, snapshot: &SnapshotData) -> io::Result<Option<LogIndex>> {
         match (self, snapshot) {
             (Self::Files { snapshots, .. }, SnapshotData::File(file)) => {
                 Ok(snapshots.previous_index(file)?)

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use quoris_types::RaftId;
+use quoris_types::{LogIndex, RaftId};
 use tokio::time::Instant;
 
 const EVENTS_MAX: usize = 4096;
@@ -37,7 +37,7 @@ struct Inner {
 #[derive(Clone, Copy, Debug)]
 struct StageEvent {
     stage: Stage,
-    last_index: u64,
+    last_index: LogIndex,
     at: Instant,
 }
 
@@ -48,7 +48,7 @@ impl EntryTimeline {
     }
 
     /// Returns when the entry at `index`, which was proposed at `proposed_at`, reached each stage.
-    pub fn stages_of(&self, index: u64, proposed_at: Instant) -> BTreeMap<Stage, Instant> {
+    pub fn stages_of(&self, index: LogIndex, proposed_at: Instant) -> BTreeMap<Stage, Instant> {
         let events = self.0.events.lock().unwrap_or_else(PoisonError::into_inner);
         let recent = events.iter().rev().take_while(|event| event.at >= proposed_at);
         // The oldest event that covers the entry is collected last and overwrites the others.
@@ -60,7 +60,7 @@ impl EntryTimeline {
 
     /// Records that all entries up to `last_index` have reached `stage`.
     #[inline]
-    pub(crate) fn record(&self, stage: Stage, last_index: u64) {
+    pub(crate) fn record(&self, stage: Stage, last_index: LogIndex) {
         if self.0.is_enabled.load(Ordering::Relaxed) {
             self.push(StageEvent { stage, last_index, at: Instant::now() });
         }
@@ -95,22 +95,22 @@ mod tests {
             (Stage::Durable, 6, 15),
         ];
         for (stage, last_index, millis) in events {
-            timeline.push(StageEvent { stage, last_index, at: at(millis) });
+            timeline.push(StageEvent { stage, last_index: LogIndex(last_index), at: at(millis) });
         }
         let expected =
             [(Stage::Written, at(10)), (Stage::Durable, at(12)), (Stage::Replicated(3), at(14))];
         // An event from before the proposal refers to a different entry at the same index.
-        assert_eq!(timeline.stages_of(5, at(1)), BTreeMap::from(expected));
-        assert_eq!(timeline.stages_of(7, at(1)), BTreeMap::new());
+        assert_eq!(timeline.stages_of(LogIndex(5), at(1)), BTreeMap::from(expected));
+        assert_eq!(timeline.stages_of(LogIndex(7), at(1)), BTreeMap::new());
     }
 
     #[test]
     fn nothing_is_recorded_until_enabled() {
         let (timeline, start) = (EntryTimeline::default(), Instant::now());
-        timeline.record(Stage::Written, 1);
-        assert!(timeline.stages_of(1, start).is_empty());
+        timeline.record(Stage::Written, LogIndex(1));
+        assert!(timeline.stages_of(LogIndex(1), start).is_empty());
         timeline.enable();
-        timeline.record(Stage::Written, 1);
-        assert_eq!(timeline.stages_of(1, start).len(), 1);
+        timeline.record(Stage::Written, LogIndex(1));
+        assert_eq!(timeline.stages_of(LogIndex(1), start).len(), 1);
     }
 }

@@ -8,28 +8,12 @@ use bytes::Bytes;
 use openraft::impls::leader_id_std::LeaderId;
 use openraft::vote::RaftLeaderId;
 use openraft::{EmptyNode, OptionalSend};
-use quoris_storage::Position;
-use quoris_types::RaftId;
+use quoris_types::{LogIndex, LogPosition, RaftId, Term};
 
 use crate::outcome::ProposalResponder;
 use crate::runtime::Runtime;
 
 pub use quoris_storage::Stamp;
-
-/// A position in a group's log. Ordered by term, then index, as Raft orders logs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct LogPosition {
-    /// The term of the leader that appended the entry.
-    pub term: u64,
-    /// The log index, starting at 0.
-    pub index: u64,
-}
-
-impl fmt::Display for LogPosition {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.term, self.index)
-    }
-}
 
 /// Maximum payload of an entry in bytes. The proposer must check it; the log and the cluster bus
 /// can carry any entry up to this size.
@@ -110,17 +94,6 @@ pub(crate) type Payload = openraft::alias::PayloadOf<TypeConfig>;
 pub(crate) type Membership = openraft::Membership<RaftId, EmptyNode>;
 pub(crate) type StoredMembership = openraft::alias::StoredMembershipOf<TypeConfig>;
 pub(crate) type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
-impl From<LogId> for LogPosition {
-    fn from(id: LogId) -> Self {
-        Self { term: id.committed_leader_id().term, index: id.index }
-    }
-}
-
-impl From<LogPosition> for LogId {
-    fn from(position: LogPosition) -> Self {
-        LogId::new_term_index(position.term, position.index)
-    }
-}
 
 /// Whether a log that contains `newer` cannot contain `older`, because `newer` has a higher term at
 /// the same or a lower index.
@@ -128,6 +101,10 @@ pub(crate) fn supersedes(newer: LogId, older: LogId) -> bool {
     newer.leader_id.term > older.leader_id.term && newer.index <= older.index
 }
 
-pub(crate) fn to_position(id: LogId) -> Position {
-    Position { term: id.leader_id.term, index: id.index }
+pub(crate) fn to_position(id: LogId) -> LogPosition {
+    LogPosition { term: Term(id.leader_id.term), index: LogIndex(id.index) }
+}
+
+pub(crate) fn to_log_id(position: LogPosition) -> LogId {
+    LogId::new_term_index(position.term.0, position.index.0)
 }

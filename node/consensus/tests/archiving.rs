@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quoris_consensus::ArchiveOptions;
 use quoris_storage::{Archive, LogItem, LogTail, RealDisk, RecordKind};
+use quoris_types::{LogIndex, Term};
 use tempfile::TempDir;
 
 use crate::common::cluster::Cluster;
@@ -23,7 +24,7 @@ fn archive(dir: &TempDir) -> Archive {
     Archive::new(
         Arc::new(RealDisk),
         &dir.path().join("archive"),
-        &quoris_storage::Timeline::of("shard", 0),
+        &quoris_storage::Timeline::of("shard", Term(0)),
     )
 }
 
@@ -36,7 +37,7 @@ fn archived_batches(archive: &Archive) -> Vec<Bytes> {
     let mut tail = LogTail::new(Arc::new(RealDisk), archive.dir());
     let result = tail.read(|item| {
         let LogItem::Record(record) = item else { panic!("{item:?}") };
-        assert_eq!(record.index, next_index);
+        assert_eq!(record.index, LogIndex(next_index));
         next_index += 1;
         if record.kind == RecordKind::Batch {
             batches.push(record.payload);
@@ -88,7 +89,7 @@ fn purge_waits_for_the_archive_up_to_the_backlog_limit() {
         let limit = 100_000;
         let cluster = Cluster::start(1, setup(&dir, limit)).await;
         let node = &cluster.nodes[&1];
-        let purged = || node.group.status().purged.map_or(0, |purged| purged.index);
+        let purged = || node.group.status().purged.map_or(LogIndex::FIRST, |purged| purged.index);
         let take_snapshot = async || {
             let applied = node.group.status().applied;
             node.group.trigger_snapshot().await.unwrap();
@@ -100,7 +101,7 @@ fn purge_waits_for_the_archive_up_to_the_backlog_limit() {
         cluster.write_many("entry ", 100).await;
         let first = take_snapshot().await;
         cluster.write_many("more ", 10).await;
-        assert_eq!((take_snapshot().await > first, purged()), (true, 0));
+        assert_eq!((take_snapshot().await > first, purged()), (true, LogIndex(0)));
         fs::create_dir(dir.path().join("archive")).unwrap();
         wait_until("the log is purged", || purged() >= first).await;
         assert_eq!(archived_batches(&archive(&dir)).len(), 110);

@@ -9,7 +9,7 @@ use quoris_bus::Timing;
 use quoris_consensus::{GroupHandle, GroupStatus, NotLeader, Outcome};
 use quoris_proto::raft as wire;
 use quoris_proto::raft::raft_client::RaftClient;
-use quoris_types::RaftId;
+use quoris_types::{LogPosition, RaftId, Term};
 use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
@@ -48,7 +48,7 @@ impl Candidate {
         let mut request = Request::new(wire::VoteRequest {
             route: Some(route),
             vote: Some(wire::Vote { term, node: 77, committed: false }),
-            last: Some(wire::LogId { term: last.term, index: last.index + 1000 }),
+            last: Some(wire::LogId { term: last.term.0, index: last.index.0 + 1000 }),
             leadership_transfer: is_transfer,
         });
         request.metadata_mut().insert("quoris-secret", SECRET.parse().unwrap());
@@ -88,14 +88,14 @@ fn restarted_node_does_not_vote_while_its_lease_may_be_valid() {
         let started_at = Instant::now();
         cluster.restart(follower).await;
         let mut candidate = Candidate::connect(&cluster.address_book, follower).await;
-        let error = candidate.vote(term + 10, &status, false).await.unwrap_err();
+        let error = candidate.vote(term.0 + 10, &status, false).await.unwrap_err();
         assert_eq!(error.code(), Code::Unavailable);
-        let pre_vote = candidate.vote_request(term + 10, &status, false);
+        let pre_vote = candidate.vote_request(term.0 + 10, &status, false);
         let error = candidate.client.pre_vote(pre_vote).await.unwrap_err();
         assert_eq!(error.code(), Code::Unavailable);
 
         let reply = loop {
-            match candidate.vote(term + 10, &status, false).await {
+            match candidate.vote(term.0 + 10, &status, false).await {
                 Ok(reply) => break reply,
                 Err(error) => assert_eq!(error.code(), Code::Unavailable),
             }
@@ -118,7 +118,7 @@ fn restarted_node_votes_in_a_leadership_transfer() {
         }
         cluster.restart(follower).await;
         let mut candidate = Candidate::connect(&cluster.address_book, follower).await;
-        let reply = candidate.vote(status.raft_state.term + 10, &status, true).await.unwrap();
+        let reply = candidate.vote(status.raft_state.term.0 + 10, &status, true).await.unwrap();
         assert!(reply.granted);
     });
 }
@@ -134,7 +134,7 @@ fn follower_rejects_votes_while_the_leader_is_alive() {
         let status = follower.group.status();
         let term = status.raft_state.term;
         let mut candidate = Candidate::connect(&cluster.address_book, follower.id).await;
-        let reply = candidate.vote(term + 10, &status, false).await.unwrap();
+        let reply = candidate.vote(term.0 + 10, &status, false).await.unwrap();
         assert!(!reply.granted);
         assert!(leader.group.is_leader());
         leader.propose("y").await.unwrap();
@@ -188,10 +188,10 @@ fn new_leader_serves_no_reads_before_applying_its_own_entry() {
         let handle: Rc<RefCell<Option<GroupHandle>>> = Rc::default();
         // For each entry without commands: its term, `is_leader()` and `can_read()` while it is
         // applied.
-        let observations: Rc<RefCell<Vec<(u64, bool, bool)>>> = Rc::default();
+        let observations: Rc<RefCell<Vec<(Term, bool, bool)>>> = Rc::default();
         let machine = {
             let (handle, observations) = (Rc::clone(&handle), Rc::clone(&observations));
-            let on_skip = move |position: quoris_consensus::LogPosition| {
+            let on_skip = move |position: LogPosition| {
                 let handle = handle.borrow();
                 let group = handle.as_ref().unwrap();
                 let can_read = group.can_read(Instant::now());
@@ -226,10 +226,10 @@ fn a_leader_that_votes_for_another_has_no_lease() {
         let mut candidate = Candidate::connect(&cluster.address_book, leader.id).await;
         // Only a vote request for a leadership transfer is granted.
         let term = status.raft_state.term;
-        let reply = candidate.vote(term + 10, &status, false).await.unwrap();
+        let reply = candidate.vote(term.0 + 10, &status, false).await.unwrap();
         assert!(!reply.granted);
         assert!(leader.group.can_read(now));
-        let reply = candidate.vote(term + 10, &status, true).await.unwrap();
+        let reply = candidate.vote(term.0 + 10, &status, true).await.unwrap();
         assert!(reply.granted);
         assert!(!leader.group.can_read(now));
         assert!(!leader.group.is_leader());

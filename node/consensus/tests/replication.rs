@@ -10,7 +10,7 @@ use quoris_env::Durability;
 use quoris_proto::raft::VoteRequest;
 use quoris_proto::raft::raft_client::RaftClient;
 use quoris_storage::disk::Fault;
-use quoris_types::GroupId;
+use quoris_types::{GroupId, LogIndex, Term};
 use tokio::time::Instant;
 use tonic::Code;
 use tonic::transport::Endpoint;
@@ -126,7 +126,7 @@ fn the_log_is_compacted_by_bytes_and_a_far_behind_follower_gets_the_snapshot() {
                 .group
                 .status()
                 .purged
-                .is_none_or(|position| position.index < 9)
+                .is_none_or(|position| position.index < LogIndex(9))
             {
                 cluster.write(large.clone()).await;
                 count += 1;
@@ -379,7 +379,7 @@ fn peers_forward_proposals_and_announce_leaders() {
         assert_eq!(unknown, Err(ProposeError::Unknown));
         let result = peers.propose(2, "another", &shard, Bytes::from("plan")).await;
         assert_eq!(result, Err(ProposeError::NotAppended { leader: None }));
-        let announcement = Announcement { shard, leader: 1, term: 7 };
+        let announcement = Announcement { shard, leader: 1, term: Term(7) };
         peers.announce(3, CLUSTER, announcement.clone()).await.unwrap();
         assert_eq!(*cluster.nodes[&3].announcements.borrow(), [announcement]);
     });

@@ -8,8 +8,8 @@ use std::sync::mpsc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use quoris_consensus::{LogPosition, Outcome, RaftState};
-use quoris_types::RaftId;
+use quoris_consensus::{Outcome, RaftState};
+use quoris_types::{LogPosition, RaftId};
 use tokio::sync::{mpsc as async_mpsc, oneshot, watch};
 
 use crate::common::{ClusterSetup, NodeConfig, TestAddressBook, run, wait_until};

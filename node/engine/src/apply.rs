@@ -3,6 +3,7 @@
 use alloc::string::String;
 
 use quoris_resp::Writer;
+use quoris_types::Term;
 
 use crate::command::{Args, Command};
 use crate::engine::{EntryApplier, ReadParams};
@@ -31,7 +32,7 @@ pub enum Step<'a> {
     BeginReplay,
     /// Skips the rest of the entry unless it has this term, and the preceding entry this seed.
     ExpectPredecessor {
-        term: u64,
+        term: Term,
         previous_seed: u64,
     },
 }

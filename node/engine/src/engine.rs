@@ -10,6 +10,7 @@ use alloc::vec::Vec;
 use core::cell::RefCell;
 
 use quoris_resp::Writer;
+use quoris_types::Term;
 
 use crate::acl::CommandCatalog;
 use crate::command::{Args, Command, CommandTable, PreparedKey, Run, find_subcommand};
@@ -69,7 +70,7 @@ pub struct Engine {
     /// State of the replication stream for Redis replicas, if it is enabled.
     pub(crate) replication_stream: Option<ReplicationStream>,
     /// Raft term of the entries being applied.
-    pub(crate) term: u64,
+    pub(crate) term: Term,
     /// Outgoing slot migrations, by job ID.
     pub(crate) exports: BTreeMap<[u8; 20], Export>,
 }
@@ -89,7 +90,7 @@ impl Engine {
             step_bytes_max: usize::MAX,
             last_pass_had_oversized_element: false,
             replication_stream: None,
-            term: 0,
+            term: Term(0),
             exports: BTreeMap::new(),
         }
     }
@@ -265,7 +266,7 @@ impl Engine {
 
     /// Sets the Raft term of the entries that follow.
     #[inline]
-    pub fn set_term(&mut self, term: u64) {
+    pub fn set_term(&mut self, term: Term) {
         self.term = term;
     }
 
@@ -467,7 +468,7 @@ impl EntryApplier<'_> {
 
     /// Checks that the entry has the term and the preceding entry that the leader executed it
     /// against. Otherwise marks it as skipped and returns false.
-    pub(crate) fn check_predecessor(&mut self, term: u64, previous_seed: u64) -> bool {
+    pub(crate) fn check_predecessor(&mut self, term: Term, previous_seed: u64) -> bool {
         self.effects.is_skipped = (term, previous_seed) != (self.engine.term, self.previous_seed);
         !self.effects.is_skipped
     }

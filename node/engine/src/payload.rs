@@ -7,6 +7,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use quoris_resp::{Limits, Parsed, Protocol, RequestParser, Span, Writer};
+use quoris_types::Term;
 
 use crate::apply::{EntrySource, Step};
 use crate::command::{Args, Command, PreparedKey, Run};
@@ -253,7 +254,7 @@ fn parse_marker(args: &Args<'_>) -> Option<Step<'static>> {
         4 if name.eq_ignore_ascii_case(b"exec") => Some(Step::EndTransaction),
         13 if name == REPLAY => Some(Step::BeginReplay),
         15 if name == EXECUTED => {
-            Some(Step::ExpectPredecessor { term: number(1)?, previous_seed: number(2)? })
+            Some(Step::ExpectPredecessor { term: Term(number(1)?), previous_seed: number(2)? })
         }
         _ => None,
     }

@@ -25,6 +25,7 @@ use alloc::vec::Vec;
 use core::cell::RefCell;
 
 use quoris_resp::{Protocol, Writer, encode_command};
+use quoris_types::Term;
 
 use crate::command::{Args, Command, PreparedKey, Run};
 use crate::context::ScriptCx;
@@ -72,7 +73,7 @@ impl WrittenKeys {
 pub struct SpeculativeEntry {
     /// `None` only while a command runs.
     entry: Option<SuspendedEntry>,
-    term: u64,
+    term: Term,
     /// The engine's stamp before the entry.
     base: Stamp,
     /// The entry's stamp, with a time that is not before that of `base`.
@@ -103,7 +104,7 @@ impl SpeculativeEntry {
     /// may add `script_bytes_max` to the payload; further writes fail with `-OOM`.
     pub fn begin(
         engine: &mut Engine,
-        term: u64,
+        term: Term,
         stamp: Stamp,
         interests: Interests,
         script_bytes_max: usize,
@@ -114,7 +115,7 @@ impl SpeculativeEntry {
         let mut payload = Vec::with_capacity(256);
         let (mut term_text, mut seed_text) = (itoa::Buffer::new(), itoa::Buffer::new());
         let guard =
-            [EXECUTED, term_text.format(term).as_bytes(), seed_text.format(base.seed).as_bytes()];
+            [EXECUTED, term_text.format(term.0).as_bytes(), seed_text.format(base.seed).as_bytes()];
         encode_command(&mut payload, guard.into_iter());
         SpeculativeEntry {
             entry: Some(engine.prepare_entry(stamp, interests)),
@@ -297,7 +298,7 @@ impl SpeculativeEntry {
         self.has_written() || self.may_expire
     }
 
-    pub fn term(&self) -> u64 {
+    pub fn term(&self) -> Term {
         self.term
     }
 
@@ -315,7 +316,7 @@ impl SpeculativeEntry {
     }
 
     /// Whether a committed entry of `term` with `stamp` is this one.
-    pub fn matches(&self, term: u64, stamp: Stamp) -> bool {
+    pub fn matches(&self, term: Term, stamp: Stamp) -> bool {
         (term, stamp.seed) == (self.term, self.stamp.seed)
     }
 

@@ -4,6 +4,7 @@ use std::cell::RefCell;
 
 use quoris_engine::{Args, Engine, Interests, PayloadError, SpeculativeEntry, Stamp, VERSION};
 use quoris_resp::{Protocol, Writer, encode_command, split_words};
+use quoris_types::Term;
 
 use crate::support::session::{START_MS, Session};
 
@@ -31,7 +32,7 @@ fn engine() -> Engine {
 fn execute(engine: &RefCell<Engine>, lines: &[&str]) -> (SpeculativeEntry, Vec<u8>) {
     let mut entry = SpeculativeEntry::begin(
         &mut engine.borrow_mut(),
-        TERM,
+        Term(TERM),
         stamp(99),
         Interests::default(),
         1 << 20,
@@ -60,7 +61,7 @@ fn apply(
     stamp: Stamp,
     payload: &[u8],
 ) -> Result<bool, PayloadError> {
-    engine.set_term(term);
+    engine.set_term(Term(term));
     let mut applier = engine.begin_entry(stamp, Interests::default());
     applier.run_payload(payload)?;
     Ok(applier.finish().is_skipped)

@@ -17,6 +17,7 @@ use quoris_config::Config;
 use quoris_config::table::DIRECTIVES;
 use quoris_engine::acl::RuleFormat;
 use quoris_storage::{ArchiveWatermark, ArchiveWatermarks, SkippedCommand};
+use quoris_types::LogIndex;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::gateway::Gateway;
@@ -111,7 +112,7 @@ impl Gateway {
 
     /// The last applied index, which includes every write acknowledged before the call. `None`
     /// unless a quorum confirms that this node is the leader.
-    pub(crate) async fn read_index(&self) -> Option<u64> {
+    pub(crate) async fn read_index(&self) -> Option<LogIndex> {
         let group = self.shard.group();
         if !group.is_leader() {
             return None;

@@ -3,6 +3,7 @@
 use std::rc::Rc;
 
 use quoris_env::event_log::{Query, QueryKind, SAMPLE_PERIOD, Sample};
+use quoris_types::LogIndex;
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::gateway::Gateway;
@@ -96,16 +97,15 @@ fn build_sample(gateway: &Gateway, before: &Counters, now: &Counters) -> Sample 
 /// entries are not yet applied.
 fn replication_lag(gateway: &Gateway) -> u64 {
     let status = gateway.shard.group().status();
-    let next_index = |index: Option<u64>| index.map_or(0, |index| index + 1);
     let slowest = status
         .replicated
         .values()
-        .map(|position| next_index(position.map(|position| position.index)))
+        .map(|position| LogIndex::after(position.map(|position| position.index)))
         .min();
     if let Some(slowest) = slowest {
-        return next_index(status.last_index).saturating_sub(slowest);
+        return LogIndex::after(status.last_index).entries_since(slowest);
     }
     let [committed, applied] = [status.committed, status.applied]
-        .map(|position| next_index(position.map(|position| position.index)));
-    committed.saturating_sub(applied)
+        .map(|position| LogIndex::after(position.map(|position| position.index)));
+    committed.entries_since(applied)
 }

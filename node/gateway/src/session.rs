@@ -15,6 +15,7 @@ use futures::future::LocalBoxFuture;
 use quoris_engine::{CommandError, Result};
 use quoris_resp::{Protocol, RequestParser, Span, Writer};
 use quoris_shard_api::Transaction;
+use quoris_types::LogIndex;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -180,7 +181,7 @@ pub struct Session {
     /// Bytes sent.
     pub bytes_out: Cell<u64>,
     /// The log index of its last write.
-    pub(crate) last_write_index: Cell<Option<u64>>,
+    pub(crate) last_write_index: Cell<Option<LogIndex>>,
     pub(crate) state: Cell<ConnectionState>,
     /// The command that has not replied yet; see [`ConnectionState::AsyncCommand`].
     pub(crate) async_command: RefCell<Option<LocalBoxFuture<'static, Result>>>,

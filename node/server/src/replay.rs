@@ -21,6 +21,7 @@ use quoris_storage::{
     Archive, ArchiveWatermarks, Disk, LogItem, LogTail, Record, RecordKind, SkippedCommand,
     SnapshotFile, SnapshotMeta, Snapshots, Timeline, utc,
 };
+use quoris_types::{LogIndex, Term};
 use serde::Serialize;
 
 /// The size at which buffered snapshot data is written out.
@@ -47,7 +48,7 @@ pub struct Replay {
     /// provides the hash seed of the cluster.
     pub new_shard: Option<String>,
     /// Entries after this index are not applied.
-    pub last_index: Option<u64>,
+    pub last_index: Option<LogIndex>,
 }
 
 /// The report of a replay, printed as JSON.
@@ -56,7 +57,7 @@ pub struct ReplayReport {
     /// The snapshot of the resulting state.
     pub file: PathBuf,
     /// The index of the last applied entry.
-    pub index: u64,
+    pub index: LogIndex,
     /// The Unix time of the last applied batch of writes.
     pub time_ms: u64,
     /// The time of the first batch after the target time, if the replay reached one.
@@ -79,7 +80,7 @@ pub struct ReplayReport {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Transition {
     /// The index of the entry.
-    pub index: u64,
+    pub index: LogIndex,
     /// The time of the entry.
     pub time_ms: u64,
     /// In the format of [`Preamble::slot_states`](quoris_storage::Preamble::slot_states).
@@ -150,7 +151,7 @@ impl Replay {
             "two parts of the cluster were recovered separately, and both have written here"
         );
         let end = archive.segments()?.iter().map(|segment| segment.last).max();
-        let archived_end = end.map(|end| end.min(self.last_index.unwrap_or(u64::MAX)));
+        let archived_end = end.map(|end| end.min(self.last_index.unwrap_or(LogIndex::MAX)));
         let Some(end) = archived_end.filter(|end| *end >= state.next_index) else { return Ok(()) };
         let (mut result, mut is_in_lookahead) = (Ok(()), true);
         let mut log = LogTail::starting_at(Arc::clone(disk), archive.dir(), state.next_index);
@@ -243,7 +244,7 @@ struct ReplayState {
     engine: Engine,
     /// The shard ID, and the index and term of the last applied entry.
     meta: SnapshotMeta,
-    next_index: u64,
+    next_index: LogIndex,
     skipped: Vec<SkippedCommand>,
 }
 
@@ -262,9 +263,13 @@ impl ReplayState {
     fn empty(shard: &str, sibling: &SnapshotFile) -> anyhow::Result<ReplayState> {
         let mut engine = empty_engine(sibling.preamble()?.hash_seed);
         host_scripts(&mut engine);
-        let meta =
-            SnapshotMeta { group: shard.to_owned(), index: 0, term: 0, ..sibling.meta().clone() };
-        Ok(ReplayState { engine, meta, next_index: 0, skipped: Vec::new() })
+        let meta = SnapshotMeta {
+            group: shard.to_owned(),
+            index: LogIndex::FIRST,
+            term: Term(0),
+            ..sibling.meta().clone()
+        };
+        Ok(ReplayState { engine, meta, next_index: LogIndex::FIRST, skipped: Vec::new() })
     }
 
     fn time_ms(&self) -> u64 {

@@ -7,7 +7,7 @@ use quoris_engine::effects::Effect;
 use quoris_engine::scripting::Caller;
 use quoris_engine::{Args, CommandError, Interests, ReadParams, Result, Slot};
 use quoris_resp::Protocol;
-use quoris_types::RaftId;
+use quoris_types::{LogIndex, RaftId};
 use tokio::time::Instant;
 
 use crate::{CommandInfo, ItemKind};
@@ -95,7 +95,7 @@ pub enum UnblockReason {
 pub enum ClientEvent {
     /// All its commands in a batch have been answered, except one that has blocked. `log_index` is
     /// the index of the batch's entry, if it has one.
-    BatchAnswered { log_index: Option<u64> },
+    BatchAnswered { log_index: Option<LogIndex> },
     /// It waits for a key. The shard holds `memory_bytes` for it.
     Blocked { memory_bytes: usize },
     /// It no longer waits. Without a reason it was served, and its reply has been written.
@@ -140,7 +140,7 @@ pub struct ServiceOptions {
 #[derive(Clone, Copy, Debug)]
 pub struct BatchTrace {
     pub times: BatchTimes,
-    pub log_index: u64,
+    pub log_index: LogIndex,
     pub call_count: usize,
 }
 

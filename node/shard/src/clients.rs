@@ -6,8 +6,8 @@
 
 use std::task::{Context, Poll};
 
-use quoris_consensus::LogPosition;
 use quoris_engine::{Effects, Interests, SlotSet, Stamp};
+use quoris_types::LogPosition;
 
 /// The requests of clients. Called a few times per entry, never per command.
 pub(crate) trait Clients {

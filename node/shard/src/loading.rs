@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use quoris_consensus::{GroupStatus, LoadProgress};
 use quoris_storage::{Disk, OpenMode};
+use quoris_types::LogIndex;
 use tokio::time::{Instant, sleep};
 
 use crate::Shard;
@@ -41,7 +42,7 @@ enum Stage {
     /// The snapshot is being read. The Raft group has not started yet.
     Reading,
     /// The log is being applied up to this index, its end at startup.
-    Applying(Option<u64>),
+    Applying(Option<LogIndex>),
     Done,
 }
 
@@ -138,7 +139,7 @@ impl Loading {
 
 /// Whether the log has been applied up to `end`, or up to its last index if uncommitted entries
 /// were truncated.
-fn is_applied(status: &GroupStatus, end: Option<u64>) -> bool {
+fn is_applied(status: &GroupStatus, end: Option<LogIndex>) -> bool {
     status.applied.map(|applied| applied.index) >= end.min(status.last_index)
 }
 

@@ -9,13 +9,13 @@ use std::task::{Context, Poll};
 
 use anyhow::Context as _;
 use quoris_consensus::{
-    Committed, LoadProgress, LogPosition, SnapshotLoader, SnapshotProgress, SnapshotVerifier,
-    StateMachine,
+    Committed, LoadProgress, SnapshotLoader, SnapshotProgress, SnapshotVerifier, StateMachine,
 };
 use quoris_engine::effects::Effects;
 use quoris_engine::snapshot::{Loader, SnapshotChecker};
 use quoris_engine::version::{SCRIPT_EFFECTS, is_obsolete};
 use quoris_engine::{Engine, PayloadError, Seeds, Settings, Stamp};
+use quoris_types::LogPosition;
 
 use crate::budget::BackgroundTask;
 use crate::{Shard, expiry, functions, migration, settings, verify};
@@ -153,7 +153,10 @@ impl StateMachine for ShardMachine {
         };
         if effects.is_skipped {
             let index = entry.position.index;
-            tracing::warn!(index, "skipped an entry that was executed against another state");
+            tracing::warn!(
+                index = index.0,
+                "skipped an entry that was executed against another state"
+            );
         }
         if effects.replay_error.is_some() {
             shard.replay_error.set(effects.replay_error.take());

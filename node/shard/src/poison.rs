@@ -20,10 +20,10 @@ use std::path::Path;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
-use quoris_consensus::LogPosition;
 use quoris_engine::Args;
 use quoris_storage::{Disk, DiskFile, OpenMode, read_file};
 use quoris_topology::recovery::PoisonCommand;
+use quoris_types::{LogIndex, LogPosition};
 
 use crate::Shard;
 
@@ -89,7 +89,7 @@ impl ApplyMonitor {
     /// Called before an entry is applied. Returns whether it has crashed this node before.
     #[inline]
     pub(crate) fn begin_entry(&self, position: LogPosition) -> bool {
-        position.index <= self.replay_end.get() && self.begin_replayed_entry(position)
+        position.index <= LogIndex(self.replay_end.get()) && self.begin_replayed_entry(position)
     }
 
     #[cold]
@@ -140,7 +140,7 @@ impl Shard {
     /// snapshot is loaded.
     pub(crate) fn check_for_poison(&self) {
         let (status, monitor) = (self.status(), &self.apply_monitor);
-        monitor.replay_end.set(status.last_index.unwrap_or(0));
+        monitor.replay_end.set(status.last_index.unwrap_or(LogIndex::FIRST).0);
         let applied = status.applied.map(|applied| applied.index);
         // `cluster-cli repair` may have installed a later snapshot, or the node may have been reset.
         let is_obsolete = |marker: &mut Marker| {
@@ -166,7 +166,7 @@ impl Shard {
         if self.apply_monitor.suspect.borrow().is_none() {
             return Poll::Ready(());
         }
-        let next = applied.map_or(0, |applied| applied.index + 1);
+        let next = applied.map_or(LogIndex::FIRST, |applied| applied.index + 1);
         if self.unskipped_poison().is_none_or(|poison| poison.index != next) {
             return Poll::Ready(());
         }
@@ -209,10 +209,11 @@ pub(crate) async fn run(shard: Rc<Shard>) {
 #[cfg(test)]
 mod tests {
     use quoris_storage::MemoryDisk;
+    use quoris_types::Term;
 
     use super::*;
 
-    const AT: LogPosition = LogPosition { term: 2, index: 7 };
+    const AT: LogPosition = LogPosition { term: Term(2), index: LogIndex(7) };
 
     #[test]
     fn only_a_crash_inside_an_entry_makes_it_a_suspect() {
@@ -226,10 +227,13 @@ mod tests {
         assert!(!start().begin_entry(AT), "the previous start completed the entry");
 
         let interrupted = start();
-        assert!(!interrupted.begin_entry(LogPosition { index: 6, ..AT }));
+        assert!(!interrupted.begin_entry(LogPosition { index: LogIndex(6), ..AT }));
         interrupted.clear();
         assert!(start().begin_entry(AT), "earlier entries do not erase the marker");
-        assert!(!start().begin_entry(LogPosition { term: 3, ..AT }), "the entry was replaced");
+        assert!(
+            !start().begin_entry(LogPosition { term: Term(3), ..AT }),
+            "the entry was replaced"
+        );
     }
 
     #[test]

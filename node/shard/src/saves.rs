@@ -8,8 +8,8 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use quoris_consensus::LogPosition;
 use quoris_env::event_log::Event;
+use quoris_types::{LogIndex, LogPosition};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 
@@ -48,7 +48,7 @@ pub struct SaveStats {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct NewestSnapshot {
     /// Its log index, or `None` if there is no snapshot.
-    index: Option<u64>,
+    index: Option<LogIndex>,
 }
 
 /// State of a node's snapshot commands.
@@ -181,7 +181,10 @@ pub(crate) async fn run(shard: Rc<Shard>) {
             saves.record_success(job.kind, Some(job.started_at.elapsed()));
             saves.set_last_save(shard.unix_ms(Instant::now()), changes);
             let duration_ms = Some(job.started_at.elapsed().as_millis() as u64);
-            shard.event_log.record(Event::SnapshotTaken { index: index.unwrap_or(0), duration_ms });
+            shard.event_log.record(Event::SnapshotTaken {
+                index: index.unwrap_or(LogIndex::FIRST),
+                duration_ms,
+            });
         } else {
             shard.event_log.record(Event::SnapshotFailed);
             let failed = SaveStats { failed: true, ..saves.stats(job.kind) };

@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use quoris_consensus::{Proposal, Stamp};
+use quoris_types::Term;
 use tokio::sync::Notify;
 
 use crate::Shard;
@@ -17,7 +18,7 @@ use crate::Shard;
 #[derive(Clone, Copy)]
 pub(crate) struct Reservation {
     /// The term that this node led when it made the reservation.
-    pub(crate) term: Option<u64>,
+    pub(crate) term: Option<Term>,
     pub(crate) tag: u64,
     pub(crate) stamp: Stamp,
     /// The size of the requests that the entry will execute.
@@ -27,7 +28,7 @@ pub(crate) struct Reservation {
 enum Queued {
     Reservation(Reservation),
     /// A proposal, and the term that this node led when it was made.
-    Proposal(Option<u64>, Proposal),
+    Proposal(Option<Term>, Proposal),
 }
 
 #[derive(Default)]
@@ -120,7 +121,7 @@ impl Shard {
         self.fill_reservation(Some(Bytes::new()));
     }
 
-    pub(crate) fn leader_term(&self) -> Option<u64> {
+    pub(crate) fn leader_term(&self) -> Option<Term> {
         self.try_group()?.leader_term()
     }
 
@@ -130,7 +131,7 @@ impl Shard {
         Stamp { now_ms, seed, engine_version: self.engine_version() }
     }
 
-    fn submit(&self, term: Option<u64>, proposal: Proposal) {
+    fn submit(&self, term: Option<Term>, proposal: Proposal) {
         let Some(group) = self.try_group() else { return };
         self.stats.entries_proposed.update(|count| count + 1);
         self.sequencer.in_flight.update(|count| count + 1);

@@ -19,11 +19,12 @@ use std::future::poll_fn;
 use std::rc::Rc;
 use std::time::Duration;
 
-use quoris_consensus::{Committed, ENTRY_BYTES_MAX, LogPosition, Outcome};
+use quoris_consensus::{Committed, ENTRY_BYTES_MAX, Outcome};
 use quoris_engine::scripting::Caller;
 use quoris_engine::{Args, Command, Interests, Result, SpeculativeEntry};
 use quoris_env::Exit;
 use quoris_resp::Writer;
+use quoris_types::{LogPosition, Term};
 use tokio::sync::Notify;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, timeout};
@@ -151,7 +152,7 @@ impl Shard {
 
     /// Returns the first reservation and its term, once this node has applied everything before it
     /// and has confirmed its leadership since the reservation was made.
-    async fn next_reservation(&self) -> (Reservation, u64) {
+    async fn next_reservation(&self) -> (Reservation, Term) {
         let (group, sequencer) = (self.group(), &self.sequencer);
         let mut raft_state = group.watch();
         let mut confirmed_tag = None;
@@ -164,7 +165,7 @@ impl Shard {
                 let state = raft_state.borrow_and_update();
                 state.is_ready_leader.then_some(state.term)
             };
-            let is_current = |term: &u64| {
+            let is_current = |term: &Term| {
                 [ready_term, self.leader_term()] == [Some(*term); 2] && self.has_valid_state()
             };
             let Some(term) = reservation.term.filter(is_current) else {

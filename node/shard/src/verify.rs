@@ -26,9 +26,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use quoris_backoff::Backoff;
 use quoris_cluster::DigestComparison;
-use quoris_consensus::{GroupHandle, LogPosition};
+use quoris_consensus::GroupHandle;
 use quoris_env::Exit;
-use quoris_types::RaftId;
+use quoris_types::{LogIndex, LogPosition, RaftId};
 use tokio::sync::Notify;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep};
@@ -60,7 +60,7 @@ pub struct ReplicaVerifier {
     /// The entry being applied has requested a digest.
     is_requested: Cell<bool>,
     /// Index of the entry whose state is being digested.
-    digest_index: Cell<Option<u64>>,
+    digest_index: Cell<Option<LogIndex>>,
     digest_started: Notify,
     /// A snapshot waits for the digest to be complete.
     is_expedited: Cell<bool>,
@@ -109,7 +109,7 @@ pub(crate) fn on_entry_applied(shard: &Shard, position: LogPosition) {
     let mut engine = shard.engine.borrow_mut();
     if engine.is_writing_snapshot() || engine.is_digesting() {
         tracing::info!(
-            index = position.index,
+            index = position.index.0,
             "skipping verification round: a snapshot or digest is in progress"
         );
         return;
@@ -146,7 +146,7 @@ pub(crate) async fn compute_digests(shard: Rc<Shard>) {
     }
 }
 
-fn step_digest(shard: &Shard, index: u64, buffer: &mut Vec<u8>) {
+fn step_digest(shard: &Shard, index: LogIndex, buffer: &mut Vec<u8>) {
     shard.limit_step_bytes();
     // A paused script borrows the engine.
     let Ok(mut engine) = shard.engine.try_borrow_for_maintenance() else { return };
@@ -154,7 +154,7 @@ fn step_digest(shard: &Shard, index: u64, buffer: &mut Vec<u8>) {
         // The state has been replaced, or memory ran out. This replica skips the round.
         if engine.last_pass_had_oversized_element() {
             tracing::warn!(
-                index,
+                index = index.0,
                 "skipped a state digest: too little free memory for a large element"
             );
         }
@@ -168,7 +168,7 @@ fn step_digest(shard: &Shard, index: u64, buffer: &mut Vec<u8>) {
     if let Some(digest) = digest {
         shard.verifier.digest_index.set(None);
         shard.cluster().digests.report_digest(index, digest);
-        tracing::info!(index, digest = %format_args!("{digest:032x}"), "computed state digest");
+        tracing::info!(index = index.0, digest = %format_args!("{digest:032x}"), "computed state digest");
     }
 }
 
@@ -217,10 +217,10 @@ fn report_divergence(shard: &Shard, comparison: &DigestComparison) {
     }
     if !diverged.is_empty() {
         let diverged = cluster.view.format_node_ids(diverged);
-        tracing::error!(index, nodes = %diverged, "replica state differs from the shard's majority; it will be rebuilt automatically");
+        tracing::error!(index = index.0, nodes = %diverged, "replica state differs from the shard's majority; it will be rebuilt automatically");
     } else if !undecided.is_empty() {
         let undecided = cluster.view.format_node_ids(undecided);
-        tracing::error!(index, nodes = %undecided, "replica states differ and no majority agrees");
+        tracing::error!(index = index.0, nodes = %undecided, "replica states differ and no majority agrees");
     }
 }
 
@@ -254,7 +254,8 @@ async fn avoid_leadership(group: &GroupHandle, matching_nodes: &[RaftId], mut ba
 
 /// Fetches a snapshot, and waits until this node has applied its log up to the snapshot's index.
 async fn fetch_snapshot(group: &GroupHandle, matching_nodes: &[RaftId], mut backoff: Backoff) {
-    let applied_index = || group.status().applied.map_or(0, |position| position.index);
+    let applied_index =
+        || group.status().applied.map_or(LogIndex::FIRST, |position| position.index);
     // The fetched snapshot is then at least as new as any that this node has or is writing.
     let min_index = applied_index();
     // Try the leader last, because it has the most load.

@@ -76,4 +76,4 @@ pub use snapshots::{
     PartialSnapshot, Preamble, SnapshotError, SnapshotFile, SnapshotMeta, SnapshotWriter, Snapshots,
 };
 pub use sync::{PendingSync, SyncTicket, Syncer};
-pub use watermark::{GroupWatermark, Position, SavedVote, WatermarkContents};
+pub use watermark::{GroupWatermark, SavedVote, WatermarkContents};

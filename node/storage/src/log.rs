@@ -108,6 +108,8 @@ pub(crate) use segment::SegmentFile;
 pub use tail::{LogItem, LogTail};
 pub use timeline::{TERMS_PER_GENERATION, Timeline};
 
+use quoris_types::{LogIndex, LogPosition, Term};
+
 use self::cache::Cache;
 use self::index::{Run, SparseIndex};
 use self::purge_mark::{PurgeMark, PurgeMarkFile};
@@ -116,7 +118,7 @@ use self::segment::{Segment, Spare};
 use crate::disk::Disk;
 use crate::frame::FramePosition;
 use crate::sync::{SyncState, SyncTicket};
-use crate::watermark::{Generation, GroupWatermark, Position};
+use crate::watermark::{Generation, GroupWatermark};
 
 /// The write buffer shrinks back to this after a larger append.
 const BUFFER_CAPACITY_MAX: usize = 1024 * 1024;
@@ -163,9 +165,9 @@ pub struct Log {
     index: SparseIndex,
     cache: Cache,
     /// Index and term of the last record, or `purged` if no record follows that.
-    last: Option<(u64, u64)>,
+    last: Option<(LogIndex, Term)>,
     /// Index and term of the last purged record.
-    purged: Option<(u64, u64)>,
+    purged: Option<(LogIndex, Term)>,
     purge_mark: PurgeMarkFile,
     fsync_disabled: bool,
     /// Bytes of the largest record in the newest segment.
@@ -179,7 +181,7 @@ pub struct Log {
     /// Counts truncations, so that a ticket from before one cannot raise the watermark.
     generation: Generation,
     /// The term starts of entries that have been purged since opening; see [`Log::term_starts`].
-    purged_term_starts: Vec<Position>,
+    purged_term_starts: Vec<LogPosition>,
     was_torn: bool,
 }
 
@@ -247,7 +249,7 @@ impl Log {
             self.sync_now()?;
         }
         if let Some((index, term)) = self.last.filter(|_| self.unsynced_bytes() == 0) {
-            watermark.raise(Position { term, index });
+            watermark.raise(LogPosition { term, index });
         }
         assert!(self.sync.watermark.set(watermark).is_ok(), "a log has one watermark");
         self.set_fsync_disabled(self.fsync_disabled);
@@ -288,17 +290,17 @@ impl Log {
     }
 
     /// Index and term of the last record, or of the last purged one if nothing comes after it.
-    pub fn last(&self) -> Option<(u64, u64)> {
+    pub fn last(&self) -> Option<(LogIndex, Term)> {
         self.last
     }
 
     /// Index and term of the last record that was purged.
-    pub fn purged(&self) -> Option<(u64, u64)> {
+    pub fn purged(&self) -> Option<(LogIndex, Term)> {
         self.purged
     }
 
     /// The lowest index that can be read, `None` if there is no record.
-    pub fn first_index(&self) -> Option<u64> {
+    pub fn first_index(&self) -> Option<LogIndex> {
         let (last, _) = self.last?;
         let first_indexed = self.index.first_index()?;
         let first = self.purged.map_or(first_indexed, |(purged, _)| first_indexed.max(purged + 1));
@@ -306,7 +308,7 @@ impl Log {
     }
 
     /// The term of the record at `index`, or at the purged position.
-    pub fn term_of(&self, index: u64) -> Option<u64> {
+    pub fn term_of(&self, index: LogIndex) -> Option<Term> {
         if let Some((purged, term)) = self.purged
             && purged == index
         {
@@ -318,13 +320,13 @@ impl Log {
     }
 
     /// Bytes of the log after `index`, to within 64 KiB.
-    pub fn bytes_after(&self, index: Option<u64>) -> u64 {
+    pub fn bytes_after(&self, index: Option<LogIndex>) -> u64 {
         let (Some(newest), Some((last, _))) = (self.segments.last(), self.last) else { return 0 };
-        let next = index.map_or(0, |index| index + 1);
+        let next = LogIndex::after(index);
         if next > last {
             return 0;
         }
-        let start = self.index.find(next.max(self.first_index().unwrap_or(0)));
+        let start = self.index.find(next.max(self.first_index().unwrap_or(LogIndex::FIRST)));
         start.map_or(0, |(run, _)| newest.end_offset() - run.log_offset)
     }
 
@@ -397,8 +399,11 @@ impl Log {
     ///
     /// # Errors
     /// [`LogError::OutOfOrder`] if that would discard purged records. Otherwise as [`Log::append`].
-    pub fn truncate_after(&mut self, last_kept: impl Into<Option<u64>>) -> Result<(), LogError> {
-        let first_removed = last_kept.into().map_or(0, |index| index + 1);
+    pub fn truncate_after(
+        &mut self,
+        last_kept: impl Into<Option<LogIndex>>,
+    ) -> Result<(), LogError> {
+        let first_removed = LogIndex::after(last_kept.into());
         if self.last.is_none_or(|(last, _)| last < first_removed) {
             return Ok(());
         }
@@ -411,10 +416,10 @@ impl Log {
         }
         let last_kept_segment =
             self.segments.iter().rposition(|segment| segment.first < first_removed).unwrap_or(0);
-        let kept = first_removed.checked_sub(1).and_then(|kept| Some((kept, self.term_of(kept)?)));
+        let kept = first_removed.previous().and_then(|kept| Some((kept, self.term_of(kept)?)));
         let kept = kept.or(self.purged);
         if let Some(watermark) = self.sync.watermark.get() {
-            let lowered = watermark.lower(kept.map(|(index, term)| Position { term, index }));
+            let lowered = watermark.lower(kept.map(|(index, term)| LogPosition { term, index }));
             self.generation = watermark.generation();
             lowered.map_err(LogError::io("lower the watermark", &self.dir))?;
         }
@@ -432,7 +437,7 @@ impl Log {
     ///
     /// # Errors
     /// As [`Log::append`].
-    pub fn purge_to(&mut self, index: u64, term: u64) -> Result<(), LogError> {
+    pub fn purge_to(&mut self, index: LogIndex, term: Term) -> Result<(), LogError> {
         let Some(purge) = self.begin_purge(index, term)? else { return Ok(()) };
         let purged = purge.run();
         self.end_purge(purged)
@@ -444,7 +449,7 @@ impl Log {
     ///
     /// # Errors
     /// As [`Log::append`].
-    pub fn begin_purge(&mut self, index: u64, term: u64) -> Result<Option<Purge>, LogError> {
+    pub fn begin_purge(&mut self, index: LogIndex, term: Term) -> Result<Option<Purge>, LogError> {
         if self.purged.is_some_and(|(purged, _)| index <= purged) {
             return Ok(None);
         }
@@ -491,14 +496,14 @@ impl Log {
 
     /// Evicts the oldest cached records up to `index` until at most `bytes` are cached. They remain
     /// readable from the segments.
-    pub fn evict_cached(&mut self, index: u64, bytes: usize) {
-        if let Some(written) = self.sync.written_below().checked_sub(1) {
+    pub fn evict_cached(&mut self, index: LogIndex, bytes: usize) {
+        if let Some(written) = self.sync.written_below().previous() {
             self.cache.evict(index.min(written), bytes);
         }
     }
 
     /// Evicts cached records up to `index` until the cache is within its configured size.
-    pub fn trim_cache(&mut self, index: u64) {
+    pub fn trim_cache(&mut self, index: LogIndex) {
         self.evict_cached(index, self.options.cache_bytes);
     }
 
@@ -534,7 +539,7 @@ impl Log {
 
     fn check_order(&self, records: &[Record]) -> Result<(), LogError> {
         let next = self.last.map_or(records[0].index, |(last, _)| last + 1);
-        for (expected, record) in (next..).zip(records) {
+        for (expected, record) in next.onward().zip(records) {
             if record.index != expected {
                 let (path, got) = (self.dir.clone(), record.index);
                 return Err(LogError::OutOfOrder { path, expected, got });
@@ -547,10 +552,14 @@ impl Log {
         Ok(())
     }
 
-    fn write_truncation(&mut self, segment: usize, first_removed: u64) -> Result<(), LogError> {
+    fn write_truncation(
+        &mut self,
+        segment: usize,
+        first_removed: LogIndex,
+    ) -> Result<(), LogError> {
         let Segment { sequence, len: offset, .. } = self.segments[segment];
         self.buffer.clear();
-        let header = RecordHeader::control(StoredKind::Truncate, first_removed, 0);
+        let header = RecordHeader::control(StoredKind::Truncate, first_removed, Term(0));
         let unsynced = self.unsynced_bytes();
         record::encode(
             &mut self.buffer,

@@ -13,6 +13,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use quoris_types::LogIndex;
+
 use crate::disk::{Disk, replace_file};
 use crate::log::{Log, LogOptions, Record};
 use crate::snapshots::SnapshotFile;
@@ -33,9 +35,9 @@ pub struct DiscardedEntries<'a> {
     /// One sentence for the README that says why the entries are discarded.
     pub reason: &'a str,
     /// The index of the first entry.
-    pub first: u64,
+    pub first: LogIndex,
     /// Returns consecutive entries from the given index on; an empty list ends the copy.
-    pub read: &'a dyn Fn(u64) -> io::Result<Vec<Record>>,
+    pub read: &'a dyn Fn(LogIndex) -> io::Result<Vec<Record>>,
     /// A snapshot that holds discarded writes which are no longer in the log.
     pub snapshot: Option<SnapshotFile>,
 }
@@ -46,8 +48,8 @@ impl DiscardedEntries<'_> {
     /// # Errors
     /// Returns the error of `read`.
     pub fn any_entry_matches(
-        read: &dyn Fn(u64) -> io::Result<Vec<Record>>,
-        mut first: u64,
+        read: &dyn Fn(LogIndex) -> io::Result<Vec<Record>>,
+        mut first: LogIndex,
         matches: impl Fn(&Record) -> bool,
     ) -> io::Result<bool> {
         loop {

@@ -35,7 +35,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quoris_types::CRC64;
+use quoris_types::{CRC64, LogIndex, Term};
 
 use self::format::Layout;
 pub use self::partial::PartialSnapshot;
@@ -110,9 +110,9 @@ pub struct SnapshotMeta {
     /// The Raft group.
     pub group: String,
     /// Index of the last log entry in it.
-    pub index: u64,
+    pub index: LogIndex,
     /// Term of that entry.
-    pub term: u64,
+    pub term: Term,
     /// The group's membership at that entry, opaque here.
     pub membership: Bytes,
 }
@@ -279,7 +279,10 @@ impl Snapshots {
     ///
     /// # Errors
     /// [`SnapshotError::Io`].
-    pub fn previous_index(&self, snapshot: &SnapshotFile) -> Result<Option<u64>, SnapshotError> {
+    pub fn previous_index(
+        &self,
+        snapshot: &SnapshotFile,
+    ) -> Result<Option<LogIndex>, SnapshotError> {
         let (name, names) = (file_name(&snapshot.meta), self.complete_names()?);
         let previous = names.iter().rev().find(|other| **other < name);
         Ok(previous.and_then(|previous| previous.get(..INDEX_DIGITS)?.parse().ok()))

@@ -15,8 +15,10 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use quoris_types::{LogIndex, LogPosition, Term};
+
 use crate::log::{DeferredWrite, SegmentFile};
-use crate::watermark::{Generation, GroupWatermark, Position};
+use crate::watermark::{Generation, GroupWatermark};
 
 /// State shared by a log and its tickets.
 #[derive(Debug, Default)]
@@ -64,8 +66,8 @@ impl SyncState {
     }
 
     /// All records below this index have been written to their files.
-    pub fn written_below(&self) -> u64 {
-        self.deferred().iter().map(|deferred| deferred.index).min().unwrap_or(u64::MAX)
+    pub fn written_below(&self) -> LogIndex {
+        self.deferred().iter().map(|deferred| deferred.index).min().unwrap_or(LogIndex::MAX)
     }
 
     /// Returns the file offset up to which the segment with this `sequence` number, of `len` bytes,
@@ -143,7 +145,7 @@ pub struct SyncTicket {
     state: Arc<SyncState>,
     /// The last record that it covers, as `(index, term)`, and the log's truncation count when the
     /// ticket was made. A later truncation keeps the ticket from raising the watermark.
-    last: Option<((u64, u64), Generation)>,
+    last: Option<((LogIndex, Term), Generation)>,
 }
 
 impl SyncTicket {
@@ -158,7 +160,7 @@ impl SyncTicket {
     /// Makes this ticket raise the watermark to `last` when it has run.
     pub(crate) fn with_last_entry(
         self,
-        last: Option<(u64, u64)>,
+        last: Option<(LogIndex, Term)>,
         generation: Generation,
     ) -> SyncTicket {
         SyncTicket { last: last.map(|last| (last, generation)), ..self }
@@ -181,7 +183,7 @@ impl SyncTicket {
                 if let Some(watermark) = self.state.watermark.get()
                     && let Some(((index, term), generation)) = self.last
                 {
-                    watermark.raise_if_current(generation, Position { term, index });
+                    watermark.raise_if_current(generation, LogPosition { term, index });
                 }
                 self.state.advance_to(self.end_offset);
                 Ok(())

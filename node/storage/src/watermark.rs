@@ -29,6 +29,8 @@ use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use quoris_types::{LogIndex, LogPosition, Term};
+
 use crate::disk::{Disk, DiskFile, OpenMode, parent, rewrite_in_place};
 
 const MAGIC: [u8; 8] = *b"QUORWMK\n";
@@ -37,17 +39,10 @@ const COPY_BYTES: usize = BODY_BYTES + 4;
 const COPY_STRIDE_BYTES: u64 = 4096;
 const UNSYNCED_COPY: u64 = 0;
 
-/// A log position, ordered as Raft orders logs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Position {
-    pub term: u64,
-    pub index: u64,
-}
-
 /// A Raft vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SavedVote {
-    pub term: u64,
+    pub term: Term,
     /// The candidate or leader.
     pub node: u64,
     /// Whether that node is known to have been elected.
@@ -62,9 +57,9 @@ pub struct WatermarkContents {
     /// The last vote that was synced.
     pub vote: Option<SavedVote>,
     /// The last log position that was synced.
-    pub durable: Option<Position>,
+    pub durable: Option<LogPosition>,
     /// A position that was known to be committed.
-    pub committed: Option<Position>,
+    pub committed: Option<LogPosition>,
     /// Entries are acknowledged before they are synced, so `durable` does not cover all of them.
     pub fsync_disabled: bool,
     /// State was lost, and the node has not caught up since.
@@ -151,7 +146,7 @@ impl GroupWatermark {
     }
 
     /// Raises the durable position, which the caller has synced.
-    pub fn raise(&self, durable: Position) {
+    pub fn raise(&self, durable: LogPosition) {
         self.update(|marks| marks.durable = marks.durable.max(Some(durable)));
     }
 
@@ -159,7 +154,7 @@ impl GroupWatermark {
     ///
     /// # Errors
     /// Returns the I/O error. The log must not be truncated then.
-    pub fn lower(&self, limit: Option<Position>) -> io::Result<()> {
+    pub fn lower(&self, limit: Option<LogPosition>) -> io::Result<()> {
         let mut state = self.state();
         state.generation.0 += 1;
         if state.marks.durable <= limit {
@@ -208,7 +203,7 @@ impl GroupWatermark {
     }
 
     /// [`GroupWatermark::raise`], unless the log has been truncated since `generation`.
-    pub(crate) fn raise_if_current(&self, generation: Generation, durable: Position) {
+    pub(crate) fn raise_if_current(&self, generation: Generation, durable: LogPosition) {
         let mut state = self.state();
         if state.generation == generation {
             self.update_locked(&mut state, |marks| {
@@ -247,10 +242,11 @@ fn encode(marks: &WatermarkContents) -> [u8; COPY_BYTES] {
         marks.accepts_loss,
     ];
     let flags = flags.iter().rev().fold(0, |bits, flag| bits << 1 | u64::from(*flag));
-    let pair = |position: Option<Position>| position.map_or([0; 2], |at| [at.term, at.index]);
+    let pair =
+        |position: Option<LogPosition>| position.map_or([0; 2], |at| [at.term.0, at.index.0]);
     let words = [
         [marks.sequence, flags],
-        marks.vote.map_or([0; 2], |vote| [vote.term, vote.node]),
+        marks.vote.map_or([0; 2], |vote| [vote.term.0, vote.node]),
         pair(marks.durable),
         pair(marks.committed),
     ];
@@ -270,10 +266,15 @@ fn decode(copy: &[u8; COPY_BYTES]) -> Option<WatermarkContents> {
         u64::from_le_bytes(copy[offset..offset + 8].try_into().expect("the slice has eight bytes"))
     };
     let flag = |bit: u64| word(16) & bit != 0;
-    let position = |offset: usize| Position { term: word(offset), index: word(offset + 8) };
+    let position =
+        |offset: usize| LogPosition { term: Term(word(offset)), index: LogIndex(word(offset + 8)) };
     (copy[..8] == MAGIC && copy[BODY_BYTES..] == checksum).then(|| WatermarkContents {
         sequence: word(8),
-        vote: flag(1).then(|| SavedVote { term: word(24), node: word(32), is_committed: flag(2) }),
+        vote: flag(1).then(|| SavedVote {
+            term: Term(word(24)),
+            node: word(32),
+            is_committed: flag(2),
+        }),
         durable: flag(4).then(|| position(40)),
         committed: flag(8).then(|| position(56)),
         fsync_disabled: flag(16),
@@ -287,8 +288,8 @@ mod tests {
     use super::*;
     use crate::disk::MemoryDisk;
 
-    fn position_at(index: u64) -> Position {
-        Position { term: 2, index }
+    fn position_at(index: u64) -> LogPosition {
+        LogPosition { term: Term(2), index: LogIndex(index) }
     }
 
     #[test]
@@ -316,7 +317,7 @@ mod tests {
     fn marks_survive_encoding() {
         let marks = WatermarkContents {
             sequence: 7,
-            vote: Some(SavedVote { term: 3, node: u64::MAX, is_committed: false }),
+            vote: Some(SavedVote { term: Term(3), node: u64::MAX, is_committed: false }),
             durable: Some(position_at(0)),
             is_recovering: true,
             ..WatermarkContents::default()

@@ -8,6 +8,7 @@ use quoris_storage::{
     Archive, Disk, Log, LogError, LogItem, LogOptions, LogTail, MemoryDisk, OpenMode, RealDisk,
     Record, RecordKind, Stamp, read_file,
 };
+use quoris_types::{LogIndex, Term};
 
 const SMALL: LogOptions = LogOptions {
     segment_bytes: 400,
@@ -19,7 +20,13 @@ const SMALL: LogOptions = LogOptions {
 fn record(index: u64, term: u64) -> Record {
     let payload = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$8\r\n{index:08}\r\n");
     let stamp = Stamp { now_ms: 1_700_000_000_000 + index, seed: !index, engine_version: 3 };
-    Record { index, term, kind: RecordKind::Batch, stamp, payload: Bytes::from(payload) }
+    Record {
+        index: LogIndex(index),
+        term: Term(term),
+        kind: RecordKind::Batch,
+        stamp,
+        payload: Bytes::from(payload),
+    }
 }
 
 fn records(range: std::ops::Range<u64>, term: u64) -> Vec<Record> {
@@ -40,7 +47,7 @@ impl Fixture {
         disk.create_dir_all(&archives).unwrap();
         let log = Log::open(disk.clone(), &aof, SMALL).unwrap();
         let archive =
-            Archive::new(disk.clone(), &archives, &quoris_storage::Timeline::of("shard", 0));
+            Archive::new(disk.clone(), &archives, &quoris_storage::Timeline::of("shard", Term(0)));
         Fixture { disk: disk.clone(), aof, log, archive }
     }
 
@@ -48,15 +55,15 @@ impl Fixture {
     fn archive_entries(&self, mut from: u64, upto: u64, bytes: u64) {
         // Writes may have been deferred while the real disk was under pressure.
         self.log.sync_ticket().write_deferred().unwrap();
-        while let Some(range) = self.log.archive_range(from, upto, bytes) {
+        while let Some(range) = self.log.archive_range(LogIndex(from), LogIndex(upto), bytes) {
             self.archive.add(&self.aof, &range, "n1").unwrap();
-            from = range.last + 1;
+            from = range.last.next().0;
         }
     }
 
     fn archived_records(&self, from: u64) -> Vec<Record> {
         let mut records = Vec::new();
-        let mut tail = LogTail::starting_at(self.disk.clone(), self.archive.dir(), from);
+        let mut tail = LogTail::starting_at(self.disk.clone(), self.archive.dir(), LogIndex(from));
         let read = tail.read(|item| match item {
             LogItem::Record(record) => records.push(record),
             LogItem::Truncated { .. } => panic!("an archive contains no truncate records"),
@@ -76,13 +83,13 @@ fn on_both_disks(test: impl Fn(Fixture)) {
 fn truncated_entries_are_not_archived() {
     on_both_disks(|mut fixture| {
         fixture.log.append(&records(0..30, 1)).unwrap();
-        fixture.log.truncate_after(19).unwrap();
+        fixture.log.truncate_after(LogIndex(19)).unwrap();
         fixture.log.append(&records(20..50, 2)).unwrap();
         fixture.log.append(&records(50..60, 2)).unwrap();
         fixture.archive_entries(0, 54, u64::MAX);
         let expected = [records(0..20, 1), records(20..55, 2)].concat();
         assert_eq!(fixture.archived_records(0), expected);
-        assert_eq!(fixture.log.archive_range(60, 100, 1), None);
+        assert_eq!(fixture.log.archive_range(LogIndex(60), LogIndex(100), 1), None);
     });
 }
 
@@ -123,7 +130,7 @@ fn overlapping_segments_are_deduplicated() {
         fixture.archive_entries(0, 14, u64::MAX);
         let segments = fixture.archive.segments().unwrap();
         assert_eq!(
-            segments.iter().map(|segment| (segment.first, segment.last)).collect::<Vec<_>>(),
+            segments.iter().map(|segment| (segment.first.0, segment.last.0)).collect::<Vec<_>>(),
             [(0, 19)]
         );
         assert_eq!(fixture.archived_records(0), records(0..20, 1));
@@ -138,7 +145,7 @@ fn archives_of_several_nodes_can_be_merged() {
         for (first, last) in [(0, 19), (20, 39)] {
             fixture.archive_entries(first, last, u64::MAX);
         }
-        let other = quoris_storage::Timeline::of("other", 0);
+        let other = quoris_storage::Timeline::of("other", Term(0));
         fixture.archive = Archive::new(disk.clone(), merged.dir().parent().unwrap(), &other);
         for (first, last) in [(0, 9), (10, 19), (22, 25)] {
             fixture.archive_entries(first, last, u64::MAX);
@@ -151,7 +158,7 @@ fn archives_of_several_nodes_can_be_merged() {
         fixture.archive = merged;
         for from in [0, 30] {
             let mut indexes: Vec<u64> =
-                fixture.archived_records(from).iter().map(|record| record.index).collect();
+                fixture.archived_records(from).iter().map(|record| record.index.0).collect();
             indexes.retain(|index| *index >= from);
             indexes.sort_unstable();
             indexes.dedup();
@@ -166,15 +173,15 @@ fn archiving_purged_entries_fails() {
         for first in (0..100).step_by(10) {
             fixture.log.append(&records(first..first + 10, 1)).unwrap();
         }
-        let range = fixture.log.archive_range(0, 99, u64::MAX).unwrap();
-        fixture.log.purge_to(90, 1).unwrap();
+        let range = fixture.log.archive_range(LogIndex(0), LogIndex(99), u64::MAX).unwrap();
+        fixture.log.purge_to(LogIndex(90), Term(1)).unwrap();
         fixture.log.append(&records(100..140, 1)).unwrap();
         fixture.archive.add(&fixture.aof, &range, "n1").unwrap_err();
         assert_eq!(fixture.archive.segments().unwrap(), []);
         let missing = Archive::new(
             fixture.disk.clone(),
             Path::new("/no/such/directory"),
-            &quoris_storage::Timeline::of("shard", 0),
+            &quoris_storage::Timeline::of("shard", Term(0)),
         );
         assert!(matches!(missing.segments(), Err(LogError::Io { .. })));
     });

@@ -8,6 +8,7 @@ use quoris_storage::{
     Disk, Log, LogError, LogItem, LogOptions, LogTail, MemoryDisk, OpenMode, RealDisk, Record,
     RecordKind, Stamp,
 };
+use quoris_types::{LogIndex, Term};
 
 /// Small enough that a handful of records fills a segment and the cache.
 const SMALL: LogOptions = LogOptions {
@@ -26,7 +27,13 @@ fn on_both_disks(test: impl Fn(Arc<dyn Disk>, &Path)) {
 fn record(index: u64, term: u64) -> Record {
     let payload = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$8\r\n{index:08}\r\n");
     let stamp = Stamp { now_ms: 1_700_000_000_000 + index, seed: !index, engine_version: 3 };
-    Record { index, term, kind: RecordKind::Batch, stamp, payload: Bytes::from(payload) }
+    Record {
+        index: LogIndex(index),
+        term: Term(term),
+        kind: RecordKind::Batch,
+        stamp,
+        payload: Bytes::from(payload),
+    }
 }
 
 fn records(range: std::ops::Range<u64>, term: u64) -> Vec<Record> {
@@ -34,7 +41,7 @@ fn records(range: std::ops::Range<u64>, term: u64) -> Vec<Record> {
 }
 
 fn indexes(records: &[Record]) -> Vec<u64> {
-    records.iter().map(|record| record.index).collect()
+    records.iter().map(|record| record.index.0).collect()
 }
 
 fn open(disk: &Arc<dyn Disk>, dir: &Path) -> Log {
@@ -52,7 +59,7 @@ fn an_empty_log_has_no_position() {
     on_both_disks(|disk, dir| {
         let log = open(&disk, dir);
         assert_eq!((log.last(), log.purged(), log.first_index()), (None, None, None));
-        assert_eq!(log.read(0, 100, 1000).unwrap(), []);
+        assert_eq!(log.read(LogIndex(0), LogIndex(100), 1000).unwrap(), []);
         assert_eq!(log.bytes_since_purge(), 0);
         log.sync_ticket().run().unwrap();
     });
@@ -66,13 +73,13 @@ fn appended_records_are_readable_before_and_after_reopening() {
         for batch in all.chunks(3) {
             append(&mut log, batch);
         }
-        assert_eq!(log.read(0, 40, usize::MAX).unwrap(), all);
+        assert_eq!(log.read(LogIndex(0), LogIndex(40), usize::MAX).unwrap(), all);
         assert!(disk.list(dir).unwrap().len() > 5, "segments must have rolled");
         drop(log);
         let log = open(&disk, dir);
-        assert_eq!(log.last(), Some((39, 1)));
-        assert_eq!(log.read(0, u64::MAX, usize::MAX).unwrap(), all);
-        assert_eq!(log.read(17, 19, usize::MAX).unwrap(), all[17..19]);
+        assert_eq!(log.last(), Some((LogIndex(39), Term(1))));
+        assert_eq!(log.read(LogIndex(0), LogIndex::MAX, usize::MAX).unwrap(), all);
+        assert_eq!(log.read(LogIndex(17), LogIndex(19), usize::MAX).unwrap(), all[17..19]);
     });
 }
 
@@ -84,19 +91,19 @@ fn evicted_records_are_read_from_segments() {
         let mut log = Log::open(disk.clone(), dir, large_cache).unwrap();
         append(&mut log, &all);
         let (total_bytes, record_bytes) = (log.cached_bytes(), log.cached_bytes() / 40);
-        log.evict_cached(9, 0);
+        log.evict_cached(LogIndex(9), 0);
         assert_eq!(
             log.cached_bytes(),
             total_bytes - 10 * record_bytes,
             "later records stay cached"
         );
-        log.evict_cached(39, 5 * record_bytes);
+        log.evict_cached(LogIndex(39), 5 * record_bytes);
         assert_eq!(log.cached_bytes(), 5 * record_bytes);
-        assert_eq!(log.read(0, 40, usize::MAX).unwrap(), all);
-        log.evict_cached(39, 0);
+        assert_eq!(log.read(LogIndex(0), LogIndex(40), usize::MAX).unwrap(), all);
+        log.evict_cached(LogIndex(39), 0);
         append(&mut log, &records(40..42, 1));
         assert_eq!(log.cached_bytes(), 2 * record_bytes);
-        assert_eq!(log.read(0, 42, usize::MAX).unwrap(), records(0..42, 1));
+        assert_eq!(log.read(LogIndex(0), LogIndex(42), usize::MAX).unwrap(), records(0..42, 1));
     });
 }
 
@@ -107,11 +114,14 @@ fn a_read_is_bounded_by_bytes_but_returns_at_least_one_record() {
         append(&mut log, &records(0..20, 1));
         let record_bytes = record(0, 1).disk_bytes() as usize;
         for from in [0, 15, 18] {
-            assert_eq!(indexes(&log.read(from, 20, 0).unwrap()), [from]);
-            assert_eq!(indexes(&log.read(from, 20, 2 * record_bytes).unwrap()), [from, from + 1]);
+            assert_eq!(indexes(&log.read(LogIndex(from), LogIndex(20), 0).unwrap()), [from]);
+            assert_eq!(
+                indexes(&log.read(LogIndex(from), LogIndex(20), 2 * record_bytes).unwrap()),
+                [from, from + 1]
+            );
         }
-        assert_eq!(log.read(20, 30, 1000).unwrap(), []);
-        assert_eq!(log.read(5, 5, 1000).unwrap(), []);
+        assert_eq!(log.read(LogIndex(20), LogIndex(30), 1000).unwrap(), []);
+        assert_eq!(log.read(LogIndex(5), LogIndex(5), 1000).unwrap(), []);
     });
 }
 
@@ -123,8 +133,8 @@ fn truncated_records_are_replaced_across_segments_and_reopening() {
             log.truncate_after(None).unwrap();
             append(&mut log, &records(0..10, 1));
             append(&mut log, &records(10..30, 2));
-            log.truncate_after(kept).unwrap();
-            assert_eq!(log.last(), Some((kept, if kept < 10 { 1 } else { 2 })));
+            log.truncate_after(LogIndex(kept)).unwrap();
+            assert_eq!(log.last(), Some((LogIndex(kept), Term(if kept < 10 { 1 } else { 2 }))));
             append(&mut log, &records(kept + 1..kept + 4, 3));
             let expected: Vec<Record> = (0..kept + 4)
                 .map(|index| {
@@ -132,13 +142,21 @@ fn truncated_records_are_replaced_across_segments_and_reopening() {
                     record(index, if index > kept { 3 } else { old })
                 })
                 .collect();
-            assert_eq!(log.read(0, 100, usize::MAX).unwrap(), expected, "kept {kept}");
+            assert_eq!(
+                log.read(LogIndex(0), LogIndex(100), usize::MAX).unwrap(),
+                expected,
+                "kept {kept}"
+            );
             drop(log);
             let mut log = open(&disk, dir);
-            assert_eq!(log.last(), Some((kept + 3, 3)));
-            assert_eq!(log.read(0, 100, usize::MAX).unwrap(), expected, "reopened, kept {kept}");
-            log.truncate_after(100).unwrap();
-            assert_eq!(log.last(), Some((kept + 3, 3)));
+            assert_eq!(log.last(), Some((LogIndex(kept + 3), Term(3))));
+            assert_eq!(
+                log.read(LogIndex(0), LogIndex(100), usize::MAX).unwrap(),
+                expected,
+                "reopened, kept {kept}"
+            );
+            log.truncate_after(LogIndex(100)).unwrap();
+            assert_eq!(log.last(), Some((LogIndex(kept + 3), Term(3))));
         }
     });
 }
@@ -153,7 +171,7 @@ fn purging_removes_covered_segments_and_is_remembered() {
         }
         // The number of files and the size of the log.
         let before = (disk.list(dir).unwrap().len(), log.bytes_since_purge());
-        log.purge_to(19, 1).unwrap();
+        log.purge_to(LogIndex(19), Term(1)).unwrap();
         assert_eq!(
             disk.list(dir).unwrap().len(),
             before.0 + 1,
@@ -163,15 +181,21 @@ fn purging_removes_covered_segments_and_is_remembered() {
         assert!(disk.list(dir).unwrap().len() < before.0);
         assert!(log.take_obsolete().is_empty());
         assert!(log.bytes_since_purge() < before.1);
-        log.purge_to(3, 1).unwrap();
+        log.purge_to(LogIndex(3), Term(1)).unwrap();
         for log in [log, open(&disk, dir)] {
-            assert_eq!((log.purged(), log.last()), (Some((19, 1)), Some((29, 1))));
-            assert_eq!(log.first_index(), Some(20));
             assert_eq!(
-                (log.term_of(18), log.term_of(19), log.term_of(20)),
-                (None, Some(1), Some(1))
+                (log.purged(), log.last()),
+                (Some((LogIndex(19), Term(1))), Some((LogIndex(29), Term(1))))
             );
-            assert_eq!(indexes(&log.read(0, 22, usize::MAX).unwrap()), [20, 21]);
+            assert_eq!(log.first_index(), Some(LogIndex(20)));
+            assert_eq!(
+                (log.term_of(LogIndex(18)), log.term_of(LogIndex(19)), log.term_of(LogIndex(20))),
+                (None, Some(Term(1)), Some(Term(1)))
+            );
+            assert_eq!(
+                indexes(&log.read(LogIndex(0), LogIndex(22), usize::MAX).unwrap()),
+                [20, 21]
+            );
         }
     });
 }
@@ -187,7 +211,7 @@ fn purged_segments_are_recycled_up_to_the_limit_but_not_after_restart() {
         for record in records(0..30, 1) {
             append(&mut log, &[record]);
         }
-        log.purge_to(27, 1).unwrap();
+        log.purge_to(LogIndex(27), Term(1)).unwrap();
         log.take_obsolete().remove().unwrap();
         let spares = count_files(&disk, dir, ".spare");
         assert!((2..=3).contains(&spares), "{spares} spare files");
@@ -197,10 +221,10 @@ fn purged_segments_are_recycled_up_to_the_limit_but_not_after_restart() {
         }
         assert!(count_files(&disk, dir, ".spare") < spares);
         assert_eq!(disk.list(dir).unwrap().len(), files, "a spare file was recycled");
-        assert_eq!(log.read(0, 100, usize::MAX).unwrap(), records(28..39, 1));
+        assert_eq!(log.read(LogIndex(0), LogIndex(100), usize::MAX).unwrap(), records(28..39, 1));
         drop(log);
         let log = open(&disk, dir);
-        assert_eq!(log.read(0, 100, usize::MAX).unwrap(), records(28..39, 1));
+        assert_eq!(log.read(LogIndex(0), LogIndex(100), usize::MAX).unwrap(), records(28..39, 1));
         assert_eq!(count_files(&disk, dir, ".spare"), 0);
     });
 }
@@ -211,7 +235,7 @@ fn stale_bytes_in_recycled_segment_are_not_a_torn_record() {
         on_both_disks(|disk, dir| {
             let mut log = open(&disk, dir);
             records(0..30, 1).into_iter().for_each(|record| append(&mut log, &[record]));
-            log.purge_to(27, 1).unwrap();
+            log.purge_to(LogIndex(27), Term(1)).unwrap();
             log.take_obsolete().remove().unwrap();
             // Stop at the first record in a recycled file, which stale records follow.
             let (spares, mut next) = (count_files(&disk, dir, ".spare"), 30);
@@ -251,25 +275,34 @@ fn purging_beyond_the_end_continues_the_log_after_the_purged_index() {
     on_both_disks(|disk, dir| {
         let mut log = open(&disk, dir);
         append(&mut log, &records(0..5, 1));
-        log.purge_to(100, 4).unwrap();
+        log.purge_to(LogIndex(100), Term(4)).unwrap();
         drop(log);
         let mut log = open(&disk, dir);
-        assert_eq!((log.purged(), log.last()), (Some((100, 4)), Some((100, 4))));
+        assert_eq!(
+            (log.purged(), log.last()),
+            (Some((LogIndex(100), Term(4))), Some((LogIndex(100), Term(4))))
+        );
         assert_eq!(log.first_index(), None);
         let result = log.append(&[record(5, 4)]).unwrap_err();
-        assert!(matches!(result, LogError::OutOfOrder { expected: 101, got: 5, .. }), "{result}");
+        assert!(
+            matches!(
+                result,
+                LogError::OutOfOrder { expected: LogIndex(101), got: LogIndex(5), .. }
+            ),
+            "{result}"
+        );
         append(&mut log, &records(101..103, 5));
         drop(log);
         let log = open(&disk, dir);
-        assert_eq!(indexes(&log.read(0, 200, usize::MAX).unwrap()), [101, 102]);
+        assert_eq!(indexes(&log.read(LogIndex(0), LogIndex(200), usize::MAX).unwrap()), [101, 102]);
     });
 }
 
 #[test]
 fn an_empty_log_can_be_purged_to_any_index() {
     on_both_disks(|disk, dir| {
-        open(&disk, dir).purge_to(7, 2).unwrap();
-        assert_eq!(open(&disk, dir).last(), Some((7, 2)));
+        open(&disk, dir).purge_to(LogIndex(7), Term(2)).unwrap();
+        assert_eq!(open(&disk, dir).last(), Some((LogIndex(7), Term(2))));
     });
 }
 
@@ -278,15 +311,15 @@ fn changes_out_of_order_are_refused_and_change_nothing() {
     on_both_disks(|disk, dir| {
         let mut log = open(&disk, dir);
         append(&mut log, &records(0..10, 1));
-        log.purge_to(4, 1).unwrap();
+        log.purge_to(LogIndex(4), Term(1)).unwrap();
         let gap = log.append(&[record(11, 1)]);
         let overlap = log.append(&[record(9, 1)]);
         let hole = log.append(&[record(10, 1), record(12, 1)]);
-        let below_purged = log.truncate_after(3);
+        let below_purged = log.truncate_after(LogIndex(3));
         for result in [gap, overlap, hole, below_purged] {
             assert!(matches!(result, Err(LogError::OutOfOrder { .. })), "{result:?}");
         }
-        assert_eq!(log.last(), Some((9, 1)));
+        assert_eq!(log.last(), Some((LogIndex(9), Term(1))));
         append(&mut log, &[record(10, 1)]);
     });
 }
@@ -302,8 +335,11 @@ fn the_first_record_may_have_any_index() {
         append(&mut log, &records(40..60, 2));
         drop(log);
         let log = open(&disk, dir);
-        assert_eq!((log.first_index(), log.last()), (Some(3), Some((59, 2))));
-        assert_eq!(log.read(0, 100, usize::MAX).unwrap(), records(3..60, 2));
+        assert_eq!(
+            (log.first_index(), log.last()),
+            (Some(LogIndex(3)), Some((LogIndex(59), Term(2))))
+        );
+        assert_eq!(log.read(LogIndex(0), LogIndex(100), usize::MAX).unwrap(), records(3..60, 2));
     });
 }
 
@@ -341,10 +377,10 @@ fn a_log_can_be_followed_while_it_is_written() {
             assert_eq!(new, batch.into_iter().map(LogItem::Record).collect::<Vec<_>>());
             seen.extend(new);
         }
-        log.truncate_after(37).unwrap();
-        assert_eq!(read(&mut tail), [LogItem::Truncated { from: 38 }]);
+        log.truncate_after(LogIndex(37)).unwrap();
+        assert_eq!(read(&mut tail), [LogItem::Truncated { from: LogIndex(38) }]);
         assert_eq!(read(&mut tail), []);
-        seen.push(LogItem::Truncated { from: 38 });
+        seen.push(LogItem::Truncated { from: LogIndex(38) });
         assert_eq!(read(&mut LogTail::new(disk.clone(), dir)), seen);
     });
 }

@@ -11,6 +11,7 @@ use quoris_storage::disk::Fault;
 use quoris_storage::{
     Disk, Log, LogError, LogOptions, MemoryDisk, OpenMode, Record, RecordKind, Stamp, Syncer,
 };
+use quoris_types::{LogIndex, Term};
 
 const DIR: &str = "/data/aof";
 
@@ -20,7 +21,13 @@ fn open(disk: &MemoryDisk) -> Log {
 
 fn record(index: u64) -> Record {
     let payload = Bytes::from_static(b"*1\r\n$4\r\nPING\r\n");
-    Record { index, term: 1, kind: RecordKind::Batch, stamp: Stamp::default(), payload }
+    Record {
+        index: LogIndex(index),
+        term: Term(1),
+        kind: RecordKind::Batch,
+        stamp: Stamp::default(),
+        payload,
+    }
 }
 
 #[test]
@@ -37,16 +44,16 @@ fn a_full_disk_stops_the_log_and_a_restart_finds_what_was_synced() {
             .starts_with("/data/aof/00000000000000000000-0000000001.aof: cannot append")
     );
     assert_eq!(io::Error::from(error).kind(), io::ErrorKind::StorageFull);
-    assert_eq!(log.last(), Some((0, 1)));
+    assert_eq!(log.last(), Some((LogIndex(0), Term(1))));
     let result = log.append(&[record(1)]);
     assert!(matches!(result, Err(LogError::Failed { kind: io::ErrorKind::StorageFull, .. })));
     assert_eq!(log.sync_ticket().run().unwrap_err().kind(), io::ErrorKind::StorageFull);
-    assert_eq!(log.read(0, 9, 1000).unwrap(), [record(0)]);
+    assert_eq!(log.read(LogIndex(0), LogIndex(9), 1000).unwrap(), [record(0)]);
     drop(log);
     let mut log = open(&disk);
-    assert_eq!(log.last(), Some((0, 1)));
+    assert_eq!(log.last(), Some((LogIndex(0), Term(1))));
     log.append(&[record(1)]).unwrap();
-    assert_eq!(log.read(0, 9, 1000).unwrap(), [record(0), record(1)]);
+    assert_eq!(log.read(LogIndex(0), LogIndex(9), 1000).unwrap(), [record(0), record(1)]);
 }
 
 #[test]
@@ -153,7 +160,7 @@ fn the_log_thread_completes_in_order_and_finishes_its_queue_when_dropped() {
     drop((syncer, sender));
     assert_eq!(receiver.iter().collect::<Vec<u64>>(), (0..100).collect::<Vec<u64>>());
     disk.crash(0);
-    assert_eq!(open(&disk).last(), Some((99, 1)));
+    assert_eq!(open(&disk).last(), Some((LogIndex(99), Term(1))));
 }
 
 #[test]
@@ -230,7 +237,10 @@ fn callbacks_wait_for_earlier_deferred_writes() {
         for record in [large.clone(), record(1), record(2)] {
             let index = record.index;
             log.append(&[record]).unwrap();
-            assert_eq!(log.read(0, 1, 0).unwrap(), std::slice::from_ref(&large));
+            assert_eq!(
+                log.read(LogIndex(0), LogIndex(1), 0).unwrap(),
+                std::slice::from_ref(&large)
+            );
             let (disk, sender) = (disk.clone(), sender.clone());
             syncer.submit(log.sync_ticket(), move |outcome| {
                 outcome.unwrap();
@@ -240,13 +250,16 @@ fn callbacks_wait_for_earlier_deferred_writes() {
                 file.read_exact_at(&mut length_field, 52).unwrap();
                 file.read_exact_at(&mut payload, 52 + 49).unwrap();
                 assert!(length_field != [0; 4] && payload.iter().all(|byte| *byte == 7));
-                sender.send(index).unwrap();
+                sender.send(index.0).unwrap();
             });
         }
         drop((syncer, sender));
         assert_eq!(receiver.iter().collect::<Vec<u64>>(), [0, 1, 2]);
         drop(log);
-        assert_eq!(open(&disk).read(0, 9, usize::MAX).unwrap(), [large, record(1), record(2)]);
+        assert_eq!(
+            open(&disk).read(LogIndex(0), LogIndex(9), usize::MAX).unwrap(),
+            [large, record(1), record(2)]
+        );
     }
 }
 
@@ -263,7 +276,7 @@ fn a_large_record_that_cannot_be_written_stops_the_log() {
     assert!(receiver.recv().unwrap());
     assert!(matches!(log.append(&[record(2)]), Err(LogError::Failed { .. })));
     drop(log);
-    assert_eq!(open(&disk).last(), Some((0, 1)));
+    assert_eq!(open(&disk).last(), Some((LogIndex(0), Term(1))));
 }
 
 #[test]
@@ -289,7 +302,7 @@ fn torn_record_containing_a_copy_of_the_log_is_truncated() {
     file.read_exact_at(&mut copy, 0).unwrap();
     log.append(&[Record { payload: Bytes::from(copy), ..record(2) }]).unwrap();
     file.set_len(file.len().unwrap() - 1).unwrap();
-    assert_eq!(open(&disk).last(), Some((1, 1)));
+    assert_eq!(open(&disk).last(), Some((LogIndex(1), Term(1))));
 }
 
 #[test]
@@ -307,9 +320,12 @@ fn a_truncation_that_cannot_remove_a_segment_stops_the_log_but_not_its_readers()
     }
     let names = disk.list(Path::new(DIR)).unwrap();
     disk.remove_file(&Path::new(DIR).join(names.last().unwrap())).unwrap();
-    assert!(matches!(log.truncate_after(3), Err(LogError::Io { .. })));
+    assert!(matches!(log.truncate_after(LogIndex(3)), Err(LogError::Io { .. })));
     assert!(matches!(log.append(&[record(4)]), Err(LogError::Failed { .. })));
-    assert_eq!(log.read(0, 20, 10_000).unwrap(), (0..4).map(record).collect::<Vec<_>>());
+    assert_eq!(
+        log.read(LogIndex(0), LogIndex(20), 10_000).unwrap(),
+        (0..4).map(record).collect::<Vec<_>>()
+    );
 }
 
 #[test]
@@ -318,7 +334,7 @@ fn a_wiped_log_stays_empty_and_a_foreign_directory_is_not_wiped() {
         let disk = MemoryDisk::new();
         let mut log = open(&disk);
         log.append(&[record(0)]).unwrap();
-        log.purge_to(7, 1).unwrap();
+        log.purge_to(LogIndex(7), Term(1)).unwrap();
         log.append(&[record(8)]).unwrap();
         drop(log);
         Log::wipe(&disk.mount(), Path::new(DIR)).unwrap();
@@ -343,11 +359,11 @@ fn records_recovered_after_a_failed_sync_survive_power_failure() {
         assert!(log.sync_ticket().run().is_err());
         disk.unmount();
         let mut log = open(&disk);
-        assert_eq!(log.last(), Some((2, 1)));
+        assert_eq!(log.last(), Some((LogIndex(2), Term(1))));
         log.append(&[record(3)]).unwrap();
         log.sync_ticket().run().unwrap();
         disk.crash(seed);
-        assert_eq!(open(&disk).last(), Some((3, 1)), "seed {seed}");
+        assert_eq!(open(&disk).last(), Some((LogIndex(3), Term(1))), "seed {seed}");
     }
 }
 
@@ -360,9 +376,9 @@ fn purge_mark_recovered_after_a_failed_sync_survives_power_failure() {
         let mut log = open(&disk);
         log.append(&[record(0), record(1), record(2)]).unwrap();
         log.sync_ticket().run().unwrap();
-        log.purge_to(0, 1).unwrap();
+        log.purge_to(LogIndex(0), Term(1)).unwrap();
         disk.fail_syncs(Fault::Io, 1);
-        assert!(log.purge_to(2, 1).is_err());
+        assert!(log.purge_to(LogIndex(2), Term(1)).is_err());
         disk.unmount();
         let purged = open(&disk).purged();
         disk.crash(seed);
@@ -378,14 +394,14 @@ fn log_with_pending_purge(disk: &MemoryDisk) -> (Log, quoris_storage::log::Purge
         log.append(&[record(index)]).unwrap();
         log.sync_ticket().run().unwrap();
     }
-    let purge = log.begin_purge(9, 1).unwrap().expect("nothing has been purged");
-    assert!(!purge.must_precede_append() && log.purged() == Some((9, 1)));
+    let purge = log.begin_purge(LogIndex(9), Term(1)).unwrap().expect("nothing has been purged");
+    assert!(!purge.must_precede_append() && log.purged() == Some((LogIndex(9), Term(1))));
     (log, purge)
 }
 
 fn indexes_from_10(log: &Log) -> Vec<u64> {
-    let records = log.read(10, u64::MAX, usize::MAX).unwrap();
-    records.iter().map(|record| record.index).collect()
+    let records = log.read(LogIndex(10), LogIndex::MAX, usize::MAX).unwrap();
+    records.iter().map(|record| record.index.0).collect()
 }
 
 #[test]

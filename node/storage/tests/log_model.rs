@@ -10,6 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use proptest::prelude::*;
 use quoris_storage::{Disk, Log, LogError, LogOptions, MemoryDisk, Record, RecordKind, Stamp};
+use quoris_types::{LogIndex, Term};
 
 const DIR: &str = "/data/aof";
 const OPTIONS: LogOptions =
@@ -79,16 +80,16 @@ fn ops() -> impl Strategy<Value = Vec<Op>> {
 struct Content {
     records: Vec<Record>,
     /// Index and term of the last purged record.
-    purged: Option<(u64, u64)>,
+    purged: Option<(LogIndex, Term)>,
 }
 
 impl Content {
     fn from_log(log: &Log) -> Content {
-        let records = log.read(0, u64::MAX, usize::MAX).unwrap();
+        let records = log.read(LogIndex(0), LogIndex::MAX, usize::MAX).unwrap();
         Content { records, purged: log.purged() }
     }
 
-    fn last(&self) -> Option<(u64, u64)> {
+    fn last(&self) -> Option<(LogIndex, Term)> {
         self.records.last().map(|record| (record.index, record.term)).or(self.purged)
     }
 
@@ -100,11 +101,11 @@ impl Content {
         self.records.push(record);
     }
 
-    fn truncate(&mut self, last_kept: Option<u64>) {
+    fn truncate(&mut self, last_kept: Option<LogIndex>) {
         self.records.retain(|record| last_kept.is_some_and(|kept| record.index <= kept));
     }
 
-    fn purge(&mut self, position: (u64, u64)) {
+    fn purge(&mut self, position: (LogIndex, Term)) {
         self.purged = Some(position);
         self.records.retain(|record| record.index > position.0);
     }
@@ -171,9 +172,11 @@ impl Harness {
 
     fn append(&mut self, count: u8, payload_len: u8, starts_new_term: bool) {
         self.term += u64::from(starts_new_term);
-        let first = self.current.last().map_or(0, |(last, _)| last + 1);
-        let records: Vec<Record> = (first..first + u64::from(count))
-            .map(|index| record(index, self.term, payload_len))
+        let first = self.current.last().map_or(LogIndex::FIRST, |(last, _)| last + 1);
+        let records: Vec<Record> = first
+            .onward()
+            .take(count.into())
+            .map(|index| record(index.0, self.term, payload_len))
             .collect();
         for record in &records {
             self.current.append(record.clone());
@@ -202,7 +205,10 @@ impl Harness {
         let last_purged = self.current.fraction_len(parts, 128);
         let position = match self.current.records.get(last_purged) {
             Some(record) => (record.index, record.term),
-            None => (self.current.last().map_or(0, |(last, _)| last) + u64::from(parts), self.term),
+            None => (
+                self.current.last().map_or(LogIndex::FIRST, |(last, _)| last) + u64::from(parts),
+                Term(self.term),
+            ),
         };
         if self.current.purged.is_some_and(|(purged, _)| position.0 <= purged) {
             return;
@@ -288,8 +294,8 @@ impl Harness {
     }
 
     fn read(&self, from: u8, len: u8, max_bytes: u16) {
-        let first = self.current.records.first().map_or(0, |record| record.index);
-        let from = first.saturating_sub(2) + u64::from(from);
+        let first = self.current.records.first().map_or(LogIndex::FIRST, |record| record.index);
+        let from = LogIndex(first.0.saturating_sub(2)) + u64::from(from);
         let to = from + u64::from(len);
         let mut bytes = 0;
         let in_range =
@@ -322,7 +328,7 @@ fn record(index: u64, term: u64, payload_len: u8) -> Record {
     };
     let stamp = Stamp { now_ms: index * 10, seed: term, engine_version: 1 };
     let payload = Bytes::from(vec![payload_len; usize::from(payload_len)]);
-    Record { index, term, kind, stamp, payload }
+    Record { index: LogIndex(index), term: Term(term), kind, stamp, payload }
 }
 
 proptest! {
@@ -367,7 +373,7 @@ proptest! {
         match Log::open(disk.mount(), Path::new(DIR), OPTIONS) {
             Ok(log) => {
                 prop_assert!(in_last_record);
-                prop_assert_eq!(log.read(0, 100, usize::MAX).unwrap(), &records[..records.len() - 1]);
+                prop_assert_eq!(log.read(LogIndex(0), LogIndex(100), usize::MAX).unwrap(), &records[..records.len() - 1]);
             }
             Err(error) => {
                 prop_assert!(!in_last_record);

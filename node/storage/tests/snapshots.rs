@@ -8,12 +8,18 @@ use quoris_storage::disk::Fault;
 use quoris_storage::{
     Disk, MemoryDisk, OpenMode, RealDisk, SnapshotError, SnapshotFile, SnapshotMeta, Snapshots,
 };
+use quoris_types::{LogIndex, Term};
 
 const DIR: &str = "/data/snapshots";
 
 fn meta(index: u64) -> SnapshotMeta {
     let membership = Bytes::from(vec![7; index as usize % 50]);
-    SnapshotMeta { group: "shard".to_owned(), index, term: index / 10, membership }
+    SnapshotMeta {
+        group: "shard".to_owned(),
+        index: LogIndex(index),
+        term: Term(index / 10),
+        membership,
+    }
 }
 
 fn payload(index: u64) -> Vec<u8> {
@@ -76,7 +82,7 @@ fn a_crash_at_any_step_leaves_the_old_snapshot_or_the_new() {
             disk.crash(seed);
             let snapshots = open(&disk);
             let found = snapshots.latest().unwrap().unwrap();
-            assert_snapshot(&found, if saved.is_ok() { 6 } else { found.meta().index });
+            assert_snapshot(&found, if saved.is_ok() { 6 } else { found.meta().index.0 });
             let names = disk.list(Path::new(DIR)).unwrap();
             assert!(names.iter().all(|name| Path::new(name).extension().unwrap() == "rdb"));
         }

@@ -12,12 +12,12 @@ use alloc::string::ToString;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use quoris_types::{SLOT_COUNT, Slot, SlotRange, SlotSet};
+use quoris_types::{Epoch, SLOT_COUNT, Slot, SlotRange, SlotSet, Term};
 
 use crate::change::{Change, ChangeError, ChangeOutcome};
 use crate::departure::Departure;
 use crate::functions::Functions;
-use crate::id::{Epoch, JobId, NodeId, ShardId, Term};
+use crate::id::{JobId, NodeId, ShardId};
 use crate::migration::{Migration, MigrationSpec, Phase, Side, Step};
 use crate::node::{Address, Node};
 use crate::plan::{Plan, SHARD_MEMBERS_MAX, check_voters, revise_voters};

@@ -6,11 +6,11 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
 
-use quoris_types::{Slot, SlotRange};
+use quoris_types::{Epoch, Slot, SlotRange, Term};
 use serde::{Deserialize, Serialize};
 
 use crate::functions::Functions;
-use crate::id::{Epoch, JobId, NodeId, ShardId, Term};
+use crate::id::{JobId, NodeId, ShardId};
 use crate::migration::{InvalidTransition, MigrationSpec, Side, Step};
 use crate::node::{Address, AddressError, Node};
 use crate::plan::Plan;

@@ -28,14 +28,14 @@ use alloc::vec::Vec;
 use alloc::{format, vec};
 use core::fmt;
 
-use quoris_types::{SLOT_COUNT, SlotRange};
+use quoris_types::{Epoch, SLOT_COUNT, SlotRange};
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::change::Change;
 use crate::departure::Departure;
 use crate::functions::Functions;
-use crate::id::{ClusterId, Epoch, NodeId};
+use crate::id::{ClusterId, NodeId};
 use crate::migration::Migration;
 use crate::node::{Address, Node};
 use crate::recovery::{Fence, PoisonCommand};

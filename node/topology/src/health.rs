@@ -7,6 +7,7 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use quoris_types::Term;
 use serde::{Deserialize, Serialize};
 
 use crate::recovery::PoisonCommand;
@@ -43,7 +44,7 @@ pub struct NodeHealth {
 #[serde(default)]
 pub struct GroupHealth {
     /// The node's current term.
-    pub term: u64,
+    pub term: Term,
     /// The node itself if it leads, or the leader it has heard from recently.
     pub leader: Option<String>,
     /// Whether a quorum has acknowledged that leader within the election timeout. A follower learns

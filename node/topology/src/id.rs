@@ -105,38 +105,6 @@ impl NodeId {
     }
 }
 
-macro_rules! number {
-    ($(#[$doc:meta])* $name:ident) => {
-        $(#[$doc])*
-        #[derive(
-            Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
-        )]
-        pub struct $name(pub u64);
-
-        impl fmt::Display for $name {
-            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                self.0.fmt(f)
-            }
-        }
-    };
-}
-
-number! {
-    /// Counts client-visible cluster changes: slot ownership, leaders, nodes and their addresses.
-    Epoch
-}
-number! {
-    /// A Raft term of one shard. Terms of different shards are not comparable.
-    Term
-}
-
-impl Epoch {
-    #[must_use]
-    pub fn next(self) -> Self {
-        Self(self.0 + 1)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use alloc::string::ToString;

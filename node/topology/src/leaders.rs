@@ -7,7 +7,9 @@
 
 use alloc::collections::BTreeMap;
 
-use crate::id::{NodeId, ShardId, Term};
+use quoris_types::Term;
+
+use crate::id::{NodeId, ShardId};
 use crate::topology::{Shard, Topology};
 
 /// The most recent leader hint for each shard.

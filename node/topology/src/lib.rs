@@ -88,7 +88,7 @@ pub use codec::DecodeError;
 pub use departure::{DEPARTURES_MAX, Departure};
 pub use format::View;
 pub use functions::Functions;
-pub use id::{ClusterId, Epoch, JobId, NodeId, ParseIdError, ShardId, Term};
+pub use id::{ClusterId, JobId, NodeId, ParseIdError, ShardId};
 pub use leader_balance::next_leader_transfer;
 pub use leaders::LeaderHints;
 pub use migration::Migration;
@@ -97,6 +97,7 @@ pub use plan::{
     Invitee, Plan, PlanError, PlanKey, PlanOptions, PlanWarning, PlannedShard, SHARD_MEMBERS_MAX,
     Secret, TOPOLOGY_VOTERS_MAX, choose_voters, revise_voters, split_slots_evenly,
 };
+pub use quoris_types::{Epoch, Term};
 pub use quoris_types::{InvalidSlot, SLOT_COUNT, Slot, SlotRange, SlotSet};
 pub use routing::{Down, Moved, Route, Routing};
 pub use text::ByteString;

@@ -12,10 +12,10 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
 
-use quoris_types::SlotRange;
+use quoris_types::{Epoch, LogIndex, SlotRange, Term};
 use serde::{Deserialize, Serialize};
 
-use crate::id::{Epoch, JobId, NodeId, ShardId};
+use crate::id::{JobId, NodeId, ShardId};
 
 /// How many skipped commands the topology remembers.
 pub const SKIPPED_COMMANDS_MAX: usize = 64;
@@ -87,9 +87,9 @@ pub struct Completion {
 pub struct PoisonCommand {
     pub shard: ShardId,
     /// The index of the log entry.
-    pub index: u64,
+    pub index: LogIndex,
     /// The term of the log entry.
-    pub term: u64,
+    pub term: Term,
     /// The byte offset of the command in the entry's payload.
     pub offset: usize,
     /// The command's name and first argument, abbreviated.

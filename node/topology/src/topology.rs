@@ -14,12 +14,12 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use quoris_types::{Slot, SlotRange};
+use quoris_types::{Epoch, Slot, SlotRange, Term};
 use serde::{Deserialize, Serialize};
 
 use crate::departure::Departure;
 use crate::functions::Functions;
-use crate::id::{ClusterId, Epoch, JobId, NodeId, ShardId, Term};
+use crate::id::{ClusterId, JobId, NodeId, ShardId};
 use crate::migration::Migration;
 use crate::node::{Address, Node};
 use crate::plan::Plan;

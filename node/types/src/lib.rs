@@ -1,4 +1,5 @@
-//! Hash slots, identifiers and checksums, shared by the state machines, the storage layer and the tools.
+//! Hash slots, identifiers, log positions and checksums, shared by the state machines, the storage
+//! layer and the tools.
 //!
 //! ```
 //! use quoris_types::{Slot, SlotRange};
@@ -18,12 +19,14 @@ extern crate alloc;
 
 mod crc64;
 mod ids;
+mod raft;
 mod slot;
 mod slot_range;
 mod slot_set;
 
 pub use crc64::{CRC64, Crc64Digest, crc64};
 pub use ids::{GroupId, RaftId};
+pub use raft::{Epoch, LogIndex, LogPosition, Term};
 pub use slot::{InvalidSlot, SLOT_COUNT, Slot};
 pub use slot_range::SlotRange;
 pub use slot_set::SlotSet;

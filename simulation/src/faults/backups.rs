@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_resp::Reply;
+use quoris_types::LogIndex;
 use tokio::time::timeout;
 
 use super::{Fault, pick_index};
@@ -51,7 +52,8 @@ impl Fault for TakeBackup {
             return;
         };
         let applied = peers.iter().filter_map(|(_, peer)| peer.shard.status().applied);
-        let required_index = applied.map(|position| position.index).max().unwrap_or(0);
+        let required_index =
+            applied.map(|position| position.index).max().unwrap_or(LogIndex::FIRST);
         let backups = Rc::clone(&harness.backups);
         harness.spawn_admin_task(async move |admin| {
             let (leader, source) = (admin.address(leader), admin.address(source));

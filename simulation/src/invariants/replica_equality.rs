@@ -11,6 +11,8 @@
 
 use std::collections::BTreeMap;
 
+use quoris_types::LogIndex;
+
 /// The applied index and state digest of one replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replica {
@@ -19,7 +21,7 @@ pub struct Replica {
     /// The shard ID.
     pub shard: String,
     /// The last applied log index.
-    pub index: u64,
+    pub index: LogIndex,
     /// The digest of the state at `index`.
     pub digest: u128,
 }
@@ -29,7 +31,7 @@ pub struct Replica {
 /// # Errors
 /// Returns an error with the shard, the index and each node's digest.
 pub fn check(replicas: &[Replica]) -> Result<(), String> {
-    let mut states = BTreeMap::<(&str, u64), Vec<&Replica>>::new();
+    let mut states = BTreeMap::<(&str, LogIndex), Vec<&Replica>>::new();
     for replica in replicas {
         states.entry((&replica.shard, replica.index)).or_default().push(replica);
     }
@@ -49,7 +51,7 @@ mod tests {
     use super::*;
 
     fn replica(node: &str, shard: &str, index: u64, digest: u128) -> Replica {
-        Replica { node: node.into(), shard: shard.into(), index, digest }
+        Replica { node: node.into(), shard: shard.into(), index: LogIndex(index), digest }
     }
 
     #[test]

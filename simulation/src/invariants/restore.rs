@@ -12,6 +12,7 @@ use std::sync::Arc;
 use quoris_engine::snapshot::Loader;
 use quoris_server::replay::Replay;
 use quoris_storage::{Archive, Disk, MemoryDisk, SnapshotFile, Timeline};
+use quoris_types::LogIndex;
 
 use super::replica_equality::Replica;
 use crate::disk::{ARCHIVE_DIR, write_file};
@@ -21,7 +22,7 @@ pub struct Backup {
     /// The shard ID.
     pub shard: String,
     /// The highest index that a replica had applied when the backup began.
-    pub required_index: u64,
+    pub required_index: LogIndex,
     pub bytes: Vec<u8>,
 }
 
@@ -89,7 +90,7 @@ fn check_backup(
 }
 
 /// Returns the log index and the state digest of a snapshot.
-fn load(disk: &Arc<dyn Disk>, path: &Path) -> Result<(u64, u128), Box<dyn Error>> {
+fn load(disk: &Arc<dyn Disk>, path: &Path) -> Result<(LogIndex, u128), Box<dyn Error>> {
     let (file, mut loader) = (SnapshotFile::open(&**disk, path)?, Loader::headerless());
     file.read_state(|chunk| loader.push(chunk).map_err(|error| error.to_string()))?;
     Ok((file.meta().index, loader.finish()?.digest()))

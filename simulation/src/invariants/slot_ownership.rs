@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 
 use quoris_engine::{Engine, SLOT_COUNT, Slot, SlotState, SlotStates};
 use quoris_topology::Topology;
+use quoris_types::LogIndex;
 
 /// The latest observed slot states of all shards.
 #[derive(Debug, Default)]
@@ -27,7 +28,7 @@ pub struct SlotOwnership {
 /// The slot states of one shard as of a log index.
 #[derive(Debug)]
 struct ShardSlots {
-    index: u64,
+    index: LogIndex,
     states: SlotStates,
     /// For each slot, whether the shard received it at bootstrap.
     initial: Vec<bool>,
@@ -48,7 +49,10 @@ impl SlotOwnership {
             let slots = topology.slots_of(shard.id);
             let slots = slots.iter().flat_map(|range| range.slots());
             slots.for_each(|slot| initial[slot.index()] = true);
-            (shard.id.to_string(), ShardSlots { index: 0, states: SlotStates::default(), initial })
+            (
+                shard.id.to_string(),
+                ShardSlots { index: LogIndex::FIRST, states: SlotStates::default(), initial },
+            )
         });
         SlotOwnership { shards: shards.collect(), excluded: Vec::new() }
     }
@@ -64,12 +68,16 @@ impl SlotOwnership {
     ///
     /// # Errors
     /// Returns an error if a slot has several owners or the replica holds keys of a foreign slot.
-    pub fn observe(&mut self, shard: &str, index: u64, engine: &Engine) -> Result<(), String> {
+    pub fn observe(&mut self, shard: &str, index: LogIndex, engine: &Engine) -> Result<(), String> {
         if self.excluded.iter().any(|excluded| excluded == shard) {
             return Ok(());
         }
         let initial = || vec![false; SLOT_COUNT];
-        let new = || ShardSlots { index: 0, states: SlotStates::default(), initial: initial() };
+        let new = || ShardSlots {
+            index: LogIndex::FIRST,
+            states: SlotStates::default(),
+            initial: initial(),
+        };
         let shard_slots = self.shards.entry(shard.to_owned()).or_insert_with(new);
         if index <= shard_slots.index {
             return Ok(());
@@ -148,7 +156,7 @@ mod tests {
     /// Two shards, the first of which owns all slots.
     fn owners() -> SlotOwnership {
         let shard_slots = |is_first| ShardSlots {
-            index: 0,
+            index: LogIndex(0),
             states: SlotStates::default(),
             initial: vec![is_first; SLOT_COUNT],
         };
@@ -185,7 +193,7 @@ mod tests {
             let (name, engine) =
                 if shard == 1 { ("one", &mut source) } else { ("two", &mut target) };
             transition_slots(engine, transition);
-            assert_eq!(owners.observe(name, index, engine), Ok(()), "{transition}");
+            assert_eq!(owners.observe(name, LogIndex(index), engine), Ok(()), "{transition}");
         }
     }
 
@@ -193,9 +201,11 @@ mod tests {
     fn detects_target_serving_before_source_seals() {
         let (mut owners, mut target) = (owners(), engine());
         transition_slots(&mut target, "stage");
-        assert_eq!(owners.observe("two", 1, &target), Ok(()));
+        assert_eq!(owners.observe("two", LogIndex(1), &target), Ok(()));
         transition_slots(&mut target, "serve");
-        let error = owners.observe("two", 2, &target).expect_err("the source has not sealed them");
+        let error = owners
+            .observe("two", LogIndex(2), &target)
+            .expect_err("the source has not sealed them");
         assert!(error.contains("slot 100 has several owners"), "{error}");
     }
 
@@ -203,8 +213,8 @@ mod tests {
     fn ignores_lagging_replica() {
         let (mut owners, mut source, lagging) = (owners(), engine(), engine());
         transition_slots(&mut source, "seal");
-        assert_eq!(owners.observe("one", 5, &source), Ok(()));
-        assert_eq!(owners.observe("one", 4, &lagging), Ok(()));
+        assert_eq!(owners.observe("one", LogIndex(5), &source), Ok(()));
+        assert_eq!(owners.observe("one", LogIndex(4), &lagging), Ok(()));
         assert_eq!(owners.shards["one"].states, *source.keyspace().slots());
     }
 

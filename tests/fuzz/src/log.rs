@@ -10,6 +10,7 @@ use std::path::Path;
 
 use quoris_engine::Rng;
 use quoris_storage::{Log, LogError, LogOptions, MemoryDisk, OpenMode, Record, RecordKind, Stamp};
+use quoris_types::{LogIndex, Term};
 
 const DIR: &str = "/aof";
 /// Small enough that a few operations roll, recycle and defer.
@@ -36,7 +37,13 @@ impl History {
         let serial = self.appended.len() as u64;
         let stamp = Stamp { seed: serial, ..Stamp::default() };
         let payload = vec![serial as u8; payload_len.into()].into();
-        let record = Record { index, term, kind: RecordKind::Batch, stamp, payload };
+        let record = Record {
+            index: LogIndex(index),
+            term: Term(term),
+            kind: RecordKind::Batch,
+            stamp,
+            payload,
+        };
         self.appended.push((record.clone(), self.current.last().map(|last| last.stamp.seed)));
         self.current.push(record.clone());
         self.recoverable.insert(serial);
@@ -45,8 +52,8 @@ impl History {
 
     /// Discards the records from `index` on.
     pub fn truncate(&mut self, index: u64) {
-        self.current.retain(|record| record.index < index);
-        self.durable.retain(|record| record.index < index);
+        self.current.retain(|record| record.index < LogIndex(index));
+        self.durable.retain(|record| record.index < LogIndex(index));
     }
 
     pub fn sync(&mut self) {
@@ -59,7 +66,11 @@ impl History {
         let mut previous = None;
         for (record, index) in records.iter().zip(first_index..) {
             let (original, predecessor) = &self.appended[record.stamp.seed as usize];
-            assert_eq!((record, record.index), (original, index), "a record is not as appended");
+            assert_eq!(
+                (record, record.index),
+                (original, LogIndex(index)),
+                "a record is not as appended"
+            );
             let is_successor = previous.zip(*predecessor).is_none_or(|(a, b)| a == b);
             assert!(is_successor, "two histories are mixed");
             previous = Some(record.stamp.seed);
@@ -68,7 +79,7 @@ impl History {
 
     /// Asserts that `records` reflect every append and truncation before the last sync.
     pub fn assert_durable(&self, records: &[Record], first_index: u64) {
-        for record in self.durable.iter().filter(|record| record.index >= first_index) {
+        for record in self.durable.iter().filter(|record| record.index >= LogIndex(first_index)) {
             assert!(records.contains(record), "the synced record {} is lost", record.index);
         }
         for record in records {
@@ -136,7 +147,7 @@ impl Node {
     fn truncate(&mut self, count: u8, seed: u8) {
         let index = self.next_index().saturating_sub((count % 16).into()).max(self.first_index);
         self.history.truncate(index);
-        let result = self.log.truncate_after(index.checked_sub(1));
+        let result = self.log.truncate_after(LogIndex(index).previous());
         self.succeeded(result, seed);
     }
 
@@ -144,11 +155,11 @@ impl Node {
     fn purge(&mut self, count: u8, seed: u8) {
         let count = usize::from(count % 16);
         let index = self.first_index + count as u64;
-        let term = self.history.current.get(count).map_or(self.term, |record| record.term);
-        let result = self.log.purge_to(index, term);
+        let term = self.history.current.get(count).map_or(self.term, |record| record.term.0);
+        let result = self.log.purge_to(LogIndex(index), Term(term));
         if self.succeeded(result, seed) {
             self.first_index = index + 1;
-            self.history.current.retain(|record| record.index > index);
+            self.history.current.retain(|record| record.index > LogIndex(index));
         }
     }
 
@@ -225,8 +236,9 @@ impl Node {
 
 /// Returns the records of a log, and the first index that is not purged.
 fn contents(log: &Log) -> (Vec<Record>, u64) {
-    let records = log.read(0, u64::MAX, usize::MAX).expect("a recovered log is readable");
-    (records, log.purged().map_or(0, |(index, _)| index + 1))
+    let records =
+        log.read(LogIndex::FIRST, LogIndex::MAX, usize::MAX).expect("a recovered log is readable");
+    (records, log.purged().map_or(0, |(index, _)| index.next().0))
 }
 
 pub fn seeds() -> Vec<Vec<u8>> {

@@ -52,7 +52,7 @@ impl Peers {
             cluster_id: cluster_id.to_owned(),
             shard: announcement.shard.0,
             leader: announcement.leader,
-            term: announcement.term,
+            term: announcement.term.0,
         };
         self.admin_client(target)?.announce(request).await.map_err(|status| rpc_error(&status))?;
         Ok(())

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 use quoris_proto::admin as wire;
 use quoris_proto::admin::admin_server::Admin as Service;
-use quoris_types::{GroupId, RaftId};
+use quoris_types::{GroupId, RaftId, Term};
 use send_wrapper::SendWrapper;
 use thiserror::Error;
 use tonic::{Request, Response, Status};
@@ -23,7 +23,7 @@ pub struct Announcement {
     pub shard: GroupId,
     pub leader: RaftId,
     /// The leader's term. Announcements from older terms must be ignored.
-    pub term: u64,
+    pub term: Term,
 }
 
 /// Why a forwarded proposal did not take effect.
@@ -116,7 +116,7 @@ impl Service for AdminService {
     ) -> Result<Response<wire::AnnounceReply>, Status> {
         let wire::AnnounceRequest { cluster_id, shard, leader, term } = request.into_inner();
         self.check_cluster_id(&cluster_id)?;
-        self.0.announce(Announcement { shard: GroupId(shard), leader, term });
+        self.0.announce(Announcement { shard: GroupId(shard), leader, term: Term(term) });
         Ok(Response::new(wire::AnnounceReply {}))
     }
 

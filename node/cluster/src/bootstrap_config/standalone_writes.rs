@@ -9,6 +9,7 @@ use quoris_storage::{
     DataDir, DiscardedEntries, Disk, Log, LogOptions, LostWrites, Record, RecordKind, Snapshots,
 };
 use quoris_topology::NodeId;
+use quoris_types::LogIndex;
 
 use super::standalone_shard_id;
 
@@ -24,17 +25,20 @@ pub(super) fn preserve_writes(
     node_id: NodeId,
 ) -> io::Result<Option<PathBuf>> {
     let log = Log::open(Arc::clone(disk), &data.aof_dir(), LogOptions::default())?;
-    let read = |from| Ok(log.read(from, u64::MAX, READ_BATCH_BYTES)?);
+    let read = |from| Ok(log.read(from, LogIndex::MAX, READ_BATCH_BYTES)?);
     let snapshots = Snapshots::open(
         Arc::clone(disk),
         &data.snapshots_dir(),
         &standalone_shard_id(node_id).to_string(),
     );
     let snapshot = snapshots?.latest()?;
-    if snapshot.is_none() && !DiscardedEntries::any_entry_matches(&read, 0, is_client_write)? {
+    if snapshot.is_none()
+        && !DiscardedEntries::any_entry_matches(&read, LogIndex::FIRST, is_client_write)?
+    {
         return Ok(None);
     }
-    let discarded = DiscardedEntries { reason: REASON, first: 0, read: &read, snapshot };
+    let discarded =
+        DiscardedEntries { reason: REASON, first: LogIndex::FIRST, read: &read, snapshot };
     let name = format!("{}standalone-{node_id}", LostWrites::ACKNOWLEDGED_PREFIX);
     let path = LostWrites::new(Arc::clone(disk), data.path()).preserve(&name, &discarded)?;
     tracing::error!(

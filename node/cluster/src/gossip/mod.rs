@@ -285,7 +285,7 @@ impl Gossip {
     ) -> Bytes {
         let shard = self.groups.shard_group();
         let led_group = shard.filter(GroupHandle::is_leader);
-        let leader_term = led_group.as_ref().map(|group| Term(group.term()));
+        let leader_term = led_group.as_ref().map(GroupHandle::term);
         let voters =
             led_group.map(|group| group.watch().borrow().voters.clone()).unwrap_or_default();
         let (address, applied, verified) = (

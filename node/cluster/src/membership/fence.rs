@@ -102,7 +102,7 @@ impl Membership {
     pub fn set_poison(&self, poison: Option<PoisonCommand>) {
         if let Some(PoisonCommand { index, text, .. }) = &poison {
             tracing::error!(
-                index,
+                index = index.0,
                 command = text,
                 "starting in safe mode because a command crashes this node; run `cluster-cli doctor`"
             );

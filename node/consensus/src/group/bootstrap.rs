@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use quoris_storage::{Disk, SnapshotMeta, SnapshotWriter, Snapshots};
+use quoris_types::{LogIndex, Term};
 
 use crate::codec;
 use crate::options::{GroupOptions, LogKind};
@@ -54,8 +55,8 @@ impl GroupOptions {
         let snapshots = Snapshots::open(Arc::clone(disk), snapshot_dir, &self.group.0)?;
         Ok(snapshots.begin_write(&SnapshotMeta {
             group: self.group.0.clone(),
-            index: first.index,
-            term: first.leader_id.term,
+            index: LogIndex(first.index),
+            term: Term(first.leader_id.term),
             membership: codec::stored_membership_to_bytes(&membership).into(),
         })?)
     }

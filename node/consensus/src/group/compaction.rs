@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver as _;
+use quoris_types::LogIndex;
 use tokio::sync::{mpsc, watch};
 
 use crate::archiver::{ArchiveHandle, Archiver};
@@ -36,7 +37,7 @@ pub(super) struct ArchiveHold {
 
 impl ArchiveHold {
     /// Limits a purge through `upto` to the archived entries, unless the backlog exceeds its limit.
-    fn purge_limit(&self, upto: u64) -> Option<u64> {
+    fn purge_limit(&self, upto: LogIndex) -> Option<LogIndex> {
         let archived = self.handle.status().last;
         if archived >= Some(upto) {
             return Some(upto);
@@ -115,7 +116,7 @@ impl Compactor {
                 }
                 Some(CompactionTask::Purge { upto, snapshot }) => {
                     let has_snapshot = |metrics: &Metrics| {
-                        metrics.snapshot.is_some_and(|latest| latest.index >= snapshot)
+                        metrics.snapshot.is_some_and(|latest| latest.index >= snapshot.0)
                     };
                     let wait = self.raft.wait(None);
                     if wait.metrics(has_snapshot, "the snapshot is known").await.is_err() {
@@ -133,7 +134,7 @@ impl Compactor {
                 purge_target = None;
             }
             if let Some(upto) = allowed.filter(|upto| last_requested < Some(*upto)) {
-                if self.raft.trigger().purge_log(upto).await.is_err() {
+                if self.raft.trigger().purge_log(upto.0).await.is_err() {
                     return;
                 }
                 last_requested = Some(upto);
@@ -143,10 +144,10 @@ impl Compactor {
 
     /// If the previously requested purge is still pending, aborts replication to the followers that
     /// block it.
-    async fn cut_off_slow_followers(&self, last_requested: Option<u64>) {
+    async fn cut_off_slow_followers(&self, last_requested: Option<LogIndex>) {
         let is_purged = |metrics: &Metrics| {
             metrics.state != ServerState::Leader
-                || metrics.purged.map(|purged| purged.index) >= last_requested
+                || metrics.purged.map(|purged| purged.index) >= last_requested.map(|index| index.0)
         };
         let Some(upto) =
             last_requested.filter(|_| !is_purged(&self.raft.metrics().borrow_watched()))
@@ -154,13 +155,13 @@ impl Compactor {
             return;
         };
         tracing::warn!(
-            purge_index = upto,
+            purge_index = upto.0,
             "a slow follower blocks log purging; it will receive a snapshot"
         );
         self.cutoff.set(upto + 1);
         // After a timeout, the next purge tries again.
         let _ = self.raft.wait(Some(PURGE_TIMEOUT)).metrics(is_purged, "the log is purged").await;
-        self.cutoff.set(0);
+        self.cutoff.set(LogIndex::FIRST);
     }
 }
 

@@ -9,7 +9,7 @@ use std::io;
 use quoris_bus::{Peers, TrafficClass};
 use quoris_proto::raft as wire;
 use quoris_proto::raft::snapshot_chunk::Part;
-use quoris_types::RaftId;
+use quoris_types::{LogIndex, RaftId};
 use tonic::Status;
 
 use super::GroupHandle;
@@ -32,7 +32,7 @@ impl GroupHandle {
     /// # Errors
     /// Returns an error if the member is unreachable, the transfer is interrupted or the local
     /// write fails.
-    pub async fn fetch_snapshot(&self, peer: RaftId, min_index: u64) -> io::Result<u64> {
+    pub async fn fetch_snapshot(&self, peer: RaftId, min_index: LogIndex) -> io::Result<LogIndex> {
         let SnapshotFetcher { cluster_id, peers, receiver } = &self.0.fetcher;
         let route = wire::Route {
             cluster_id: cluster_id.clone(),
@@ -40,7 +40,7 @@ impl GroupHandle {
             from: self.0.me,
             to: peer,
         };
-        let request = wire::FetchSnapshotRequest { route: Some(route), index: min_index };
+        let request = wire::FetchSnapshotRequest { route: Some(route), index: min_index.0 };
         let fetch = async {
             let mut client =
                 peers.raft_client(peer, TrafficClass::Snapshots).map_err(Status::from)?;
@@ -50,7 +50,7 @@ impl GroupHandle {
                 return Err(Status::data_loss("a snapshot stream must start with a header"));
             };
             receiver.receive(&header, &mut inbound).await?;
-            Ok(header.last.map_or(0, |last| last.index))
+            Ok(LogIndex(header.last.map_or(0, |last| last.index)))
         };
         fetch.await.map_err(|status: Status| {
             io::Error::other(format!("{:?}: {}", status.code(), status.message()))

@@ -12,11 +12,11 @@ use std::collections::BTreeSet;
 
 use openraft::EntryPayload;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
-use quoris_types::RaftId;
+use quoris_types::{LogPosition, RaftId, Term};
 
 use super::{GroupHandle, stopped_error};
 use crate::error::GroupError;
-use crate::types::{Entry, LogId, LogPosition, Membership, Vote};
+use crate::types::{Entry, LogId, Membership, Vote, to_log_id, to_position};
 
 /// The leader of a forced term. No node has this ID.
 const NO_LEADER: RaftId = 0;
@@ -31,7 +31,7 @@ impl GroupHandle {
     ) -> Result<(Option<LogPosition>, Vec<BTreeSet<RaftId>>), GroupError> {
         let read = self.0.raft.with_raft_state(|state| {
             let membership = state.membership_state.effective().membership();
-            (state.log_ids.last().copied().map(Into::into), membership.get_joint_config().clone())
+            (state.log_ids.last().copied().map(to_position), membership.get_joint_config().clone())
         });
         self.0.scope.run(read).await.map_err(stopped_error)
     }
@@ -44,7 +44,7 @@ impl GroupHandle {
     /// [`GroupError::Stopped`].
     pub async fn force_membership(
         &self,
-        term: u64,
+        term: Term,
         learners: BTreeSet<RaftId>,
     ) -> Result<(), GroupError> {
         if self.log_end_and_voters().await?.0.is_none_or(|last| last.term < term) {
@@ -53,7 +53,7 @@ impl GroupHandle {
             let last = self.log_end_and_voters().await?.0;
             let voters = vec![BTreeSet::from([self.0.me])];
             let entry = Entry {
-                log_id: LogId::new_term_index(term, last.map_or(0, |last| last.index + 1)),
+                log_id: LogId::new_term_index(term.0, last.map_or(0, |last| last.index.next().0)),
                 payload: EntryPayload::Membership(Membership::new_with_defaults(voters, learners)),
             };
             self.append_in_term(term, last, vec![entry]).await?;
@@ -71,13 +71,13 @@ impl GroupHandle {
 
     async fn append_in_term(
         &self,
-        term: u64,
+        term: Term,
         previous: Option<LogPosition>,
         entries: Vec<Entry>,
     ) -> Result<(), GroupError> {
         let request = AppendEntriesRequest {
-            vote: Vote::new_committed(term, NO_LEADER),
-            prev_log_id: previous.map(Into::into),
+            vote: Vote::new_committed(term.0, NO_LEADER),
+            prev_log_id: previous.map(to_log_id),
             leader_commit: None,
             entries,
         };

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver as _;
-use quoris_types::RaftId;
+use quoris_types::{LogIndex, RaftId};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::GroupHandle;
@@ -33,7 +33,7 @@ impl GroupHandle {
         let result = timeout(time_limit, self.0.scope.run(self.0.raft.write_blank())).await;
         let index = result.ok()?.ok()?.log_id.index;
         loop {
-            let (matched, missing) = self.partition_by_match(index)?;
+            let (matched, missing) = self.partition_by_match(LogIndex(index))?;
             let is_responsive = missing.iter().any(|member| self.is_acknowledging(*member));
             let time_limit =
                 if is_responsive { time_limit } else { time_limit / UNRESPONSIVE_TIMEOUT_DIVISOR };
@@ -72,11 +72,12 @@ impl GroupHandle {
     }
 
     /// The members whose logs reach `index`, and the others. `None` if this node no longer leads.
-    fn partition_by_match(&self, index: u64) -> Option<(BTreeSet<RaftId>, BTreeSet<RaftId>)> {
+    fn partition_by_match(&self, index: LogIndex) -> Option<(BTreeSet<RaftId>, BTreeSet<RaftId>)> {
         let metrics = self.0.raft.metrics();
         let metrics = metrics.borrow_watched();
         let progress = metrics.replication.as_ref()?;
-        let has_entry = |member: &RaftId| progress[member].is_some_and(|last| last.index >= index);
+        let has_entry =
+            |member: &RaftId| progress[member].is_some_and(|last| last.index >= index.0);
         Some(progress.keys().copied().partition(has_entry))
     }
 

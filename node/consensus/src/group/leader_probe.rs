@@ -19,7 +19,7 @@
 use std::time::Duration;
 
 use quoris_bus::{Peers, Timing};
-use quoris_types::{GroupId, RaftId};
+use quoris_types::{GroupId, RaftId, Term};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -103,10 +103,10 @@ impl LeaderProbe {
         }
     }
 
-    fn log_leader(&self, leader: RaftId, term: u64, message: &str) {
+    fn log_leader(&self, leader: RaftId, term: Term, message: &str) {
         let address = self.peers.address(leader).ok().map(tracing::field::display);
         let (group, leader) = (&self.group, format!("{leader:016x}"));
-        tracing::info!(%group, leader, address, term, "{message}");
+        tracing::info!(%group, leader, address, term = term.0, "{message}");
     }
 
     /// Returns the current leader if this node is a voting follower.

@@ -31,7 +31,7 @@ use std::fmt;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::{ChangeMembers, Instant as _};
-use quoris_types::RaftId;
+use quoris_types::{LogIndex, RaftId};
 use tokio::time::Instant;
 
 use super::GroupHandle;
@@ -173,7 +173,7 @@ impl GroupHandle {
         let is_caught_up = |node: &RaftId| {
             let matched = metrics.replication.as_ref().and_then(|matched| *matched.get(node)?);
             matched.is_some_and(|matched| {
-                self.0.store.bytes_after(Some(matched.index)) <= LAG_BYTES_MAX
+                self.0.store.bytes_after(Some(LogIndex(matched.index))) <= LAG_BYTES_MAX
             })
         };
         let is_responsive = |node: &RaftId| {

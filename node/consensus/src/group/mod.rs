@@ -29,7 +29,7 @@ use openraft::{EmptyNode, ReadPolicy};
 use quoris_bus::Timing;
 use quoris_env::{Durability, Offload, SyncerFactory};
 use quoris_storage::Disk;
-use quoris_types::{GroupId, RaftId};
+use quoris_types::{GroupId, LogIndex, LogPosition, RaftId, Term};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
@@ -50,7 +50,7 @@ use crate::runtime::RngScope;
 use crate::service::{LeaderContact, Registration};
 use crate::snapshot_status::{SnapshotStatus, SnapshotTracker};
 use crate::timeline::EntryTimeline;
-use crate::types::{LogPosition, Proposal, TypeConfig};
+use crate::types::{Proposal, TypeConfig, to_log_id};
 
 /// Handle to a running group. Cheap to clone.
 #[derive(Clone)]
@@ -99,7 +99,7 @@ impl GroupHandle {
 
     /// Like [`GroupHandle::propose`], for a proposal that was made when
     /// [`GroupHandle::leader_term`] returned `term`. With `None` it is never appended.
-    pub fn propose_in_term(&self, term: Option<u64>, proposal: Proposal) {
+    pub fn propose_in_term(&self, term: Option<Term>, proposal: Proposal) {
         let queued = proposer::QueuedProposal { term, queued_at: Instant::now(), proposal };
         // The proposer task lives as long as this handle.
         let _ = self.0.proposals.send(queued);
@@ -112,7 +112,7 @@ impl GroupHandle {
     }
 
     /// The term in which this node considers itself the leader, if it does.
-    pub fn leader_term(&self) -> Option<u64> {
+    pub fn leader_term(&self) -> Option<Term> {
         self.0.lease.leader_term()
     }
 
@@ -172,7 +172,7 @@ impl GroupHandle {
     /// data directory is rolled back.
     pub fn durable_commit(&self) -> Option<LogPosition> {
         let marks = self.0.integrity.watermark.marks();
-        let quoris_storage::Position { term, index } = marks.durable.min(marks.committed)?;
+        let LogPosition { term, index } = marks.durable.min(marks.committed)?;
         Some(LogPosition { term, index })
     }
 
@@ -180,7 +180,7 @@ impl GroupHandle {
     /// [`GroupHandle::durable_commit`].
     pub async fn check_for_rollback(&self, position: LogPosition) {
         if self.has_other_voters() && !self.is_leader() {
-            self.0.scope.run(self.0.integrity.check_for_rollback(position.into())).await;
+            self.0.scope.run(self.0.integrity.check_for_rollback(to_log_id(position))).await;
         }
     }
 
@@ -199,7 +199,7 @@ impl GroupHandle {
     }
 
     /// The newest term that this node knows of.
-    pub fn term(&self) -> u64 {
+    pub fn term(&self) -> Term {
         self.0.raft_state.borrow().term
     }
 
@@ -386,7 +386,7 @@ impl GroupHandle {
     /// Bytes of the group's log that are yet to be applied, to within 64 KiB.
     pub fn unapplied_bytes(&self) -> u64 {
         let applied = self.0.raft.metrics().borrow_watched().last_applied.map(|last| last.index);
-        self.0.store.bytes_after(applied)
+        self.0.store.bytes_after(applied.map(LogIndex))
     }
 
     /// Unregisters the group from the cluster bus and stops it. The outcome of pending proposals is

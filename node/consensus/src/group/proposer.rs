@@ -9,7 +9,7 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::raft::ClientWriteResult;
 use openraft::{Instant as _, LinearizerOption};
 use quoris_bus::Timing;
-use quoris_types::RaftId;
+use quoris_types::{RaftId, Term};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
@@ -32,7 +32,7 @@ const QUORUM_WAIT_ELECTION_TIMEOUTS: u32 = 5;
 
 /// A proposal, its creation time, and the term that this node led at that time.
 pub(super) struct QueuedProposal {
-    pub(super) term: Option<u64>,
+    pub(super) term: Option<Term>,
     pub(super) queued_at: Instant,
     pub(super) proposal: Proposal,
 }
@@ -88,7 +88,7 @@ impl Proposer {
                 ProposalResponder::new(tag, self.me, self.tags.clone(), self.on_outcome.clone());
             let write = self.raft.write(Batch { stamp, payload });
             // A stopped group drops the responder, which reports an unknown outcome.
-            let _ = write.responder(responder).with_leader(CommittedLeaderId::new(term)).await;
+            let _ = write.responder(responder).with_leader(CommittedLeaderId::new(term.0)).await;
         }
     }
 

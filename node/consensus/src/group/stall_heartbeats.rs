@@ -3,7 +3,7 @@
 //! The watchdog is a thread that sends a leader's heartbeats while the node thread is stalled.
 
 use quoris_proto::raft as wire;
-use quoris_types::{GroupId, RaftId};
+use quoris_types::{GroupId, RaftId, Term};
 
 use crate::lease::Lease;
 use crate::raft_state::RaftState;
@@ -52,13 +52,13 @@ impl StallHeartbeats {
         }
     }
 
-    fn heartbeat(&self, term: u64, to: RaftId) -> Heartbeat {
+    fn heartbeat(&self, term: Term, to: RaftId) -> Heartbeat {
         let route = wire::Route {
             cluster_id: self.cluster_id.clone(),
             group_id: self.group.0.clone(),
             from: self.me,
             to,
         };
-        Heartbeat { vote: wire::Vote { term, node: self.me, committed: true }, route }
+        Heartbeat { vote: wire::Vote { term: term.0, node: self.me, committed: true }, route }
     }
 }

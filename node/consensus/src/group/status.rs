@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::Fatal;
-use quoris_types::RaftId;
+use quoris_types::{LogIndex, LogPosition, RaftId, Term};
 use tokio::sync::watch;
 
 use super::stall_heartbeats::StallHeartbeats;
@@ -13,14 +13,14 @@ use crate::fault::GroupFault;
 use crate::lease::Lease;
 use crate::machine_adapter::Raft;
 use crate::raft_state::{RaftState, Role};
-use crate::types::LogPosition;
+use crate::types::to_position;
 
 /// A group's Raft state and log positions. The default describes a group that has not started.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupStatus {
     pub raft_state: RaftState,
     /// The last index in this node's log.
-    pub last_index: Option<u64>,
+    pub last_index: Option<LogIndex>,
     /// The last position known to be committed.
     pub committed: Option<LogPosition>,
     /// The last position applied on this node.
@@ -40,14 +40,14 @@ impl GroupStatus {
         let replicated = metrics.replication.iter().flatten();
         Self {
             raft_state,
-            last_index: metrics.last_log_index,
-            committed: metrics.local_committed.map(Into::into),
-            applied: metrics.last_applied.map(Into::into),
-            snapshot: metrics.snapshot.map(Into::into),
-            purged: metrics.purged.map(Into::into),
+            last_index: metrics.last_log_index.map(LogIndex),
+            committed: metrics.local_committed.map(to_position),
+            applied: metrics.last_applied.map(to_position),
+            snapshot: metrics.snapshot.map(to_position),
+            purged: metrics.purged.map(to_position),
             replicated: replicated
                 .filter(|(id, _)| **id != metrics.id)
-                .map(|(id, matched)| (*id, matched.map(Into::into)))
+                .map(|(id, matched)| (*id, matched.map(to_position)))
                 .collect(),
         }
     }
@@ -72,10 +72,10 @@ impl RaftState {
         Self {
             role,
             leader: metrics.current_leader.filter(|_| role != Role::Stopped),
-            term: metrics.current_term,
+            term: Term(metrics.current_term),
             is_ready_leader: role == Role::Leader
                 && leader_term.is_some()
-                && leader_term == applied_term,
+                && leader_term == applied_term.map(Term),
             voters: membership.voter_ids().collect(),
             learners: membership.learner_ids().collect(),
             is_joint: membership.get_joint_config().len() > 1,

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver as _;
-use quoris_types::RaftId;
+use quoris_types::{LogIndex, RaftId, Term};
 use tokio::time::{Instant, sleep};
 
 use super::{GroupHandle, stopped_error};
@@ -66,9 +66,9 @@ impl LeaderTransfer {
         is_acquired.then(|| TransferGuard { transfer: self, is_irrevocable: false })
     }
 
-    fn is_holding_writes(&self, leader_term: Option<u64>) -> bool {
+    fn is_holding_writes(&self, leader_term: Option<Term>) -> bool {
         let held_term = self.held_term.load(Ordering::Relaxed);
-        held_term != NONE && leader_term == Some(held_term - 1)
+        held_term != NONE && leader_term == Some(Term(held_term - 1))
     }
 
     fn is_idle(&self) -> bool {
@@ -128,7 +128,7 @@ impl GroupHandle {
             error,
         )
         .await?;
-        self.0.transfer.held_term.store(term + 1, Ordering::Relaxed);
+        self.0.transfer.held_term.store(term.0 + 1, Ordering::Relaxed);
         let is_ready = || self.0.transfer.is_idle() && self.has_whole_log(to);
         let error = || "timed out waiting for in-flight writes".to_owned();
         self.wait_as_leader(timeout * HOLD_ELECTION_TIMEOUTS, term, is_ready, error).await?;
@@ -178,7 +178,7 @@ impl GroupHandle {
     async fn wait_as_leader(
         &self,
         limit: Duration,
-        term: u64,
+        term: Term,
         condition: impl Fn() -> bool,
         error: impl Fn() -> String,
     ) -> Result<(), GroupError> {
@@ -207,17 +207,17 @@ impl GroupHandle {
         is_responsive && matched.is_some() && self.0.store.bytes_after(matched) <= LAG_BYTES_MAX
     }
 
-    fn match_index(&self, node: RaftId) -> Option<u64> {
+    fn match_index(&self, node: RaftId) -> Option<LogIndex> {
         let metrics = self.0.raft.metrics();
         let metrics = metrics.borrow_watched();
         let log_id = metrics.replication.as_ref().and_then(|matched| *matched.get(&node)?);
-        log_id.map(|log_id| log_id.index)
+        log_id.map(|log_id| log_id.index).map(LogIndex)
     }
 
     /// Whether `node` has replicated the whole log.
     fn has_whole_log(&self, node: RaftId) -> bool {
         let last = self.0.raft.metrics().borrow_watched().last_log_index;
-        self.match_index(node) >= last
+        self.match_index(node) >= last.map(LogIndex)
     }
 }
 

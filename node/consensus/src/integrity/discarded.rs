@@ -14,7 +14,8 @@
 use std::io;
 use std::path::PathBuf;
 
-use quoris_storage::{DiscardedEntries, LostWrites, Position, RecordKind};
+use quoris_storage::{DiscardedEntries, LostWrites, RecordKind};
+use quoris_types::{LogIndex, LogPosition, Term};
 
 use super::{Integrity, IntegrityEvent};
 use crate::log::{LogStore, SegmentStore};
@@ -29,15 +30,19 @@ const READ_BATCH_BYTES: usize = 1 << 20;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Divergence {
     /// The first index at which they are known to differ.
-    index: u64,
+    index: LogIndex,
     /// Whether they are known to be equal before it.
     is_exact: bool,
 }
 
 /// Finds the first difference between two logs, each given as the first position of every term
 /// (`Log::term_starts`). This node's log, `own`, ends at index `last`.
-fn find_divergence(own: &[Position], last: u64, leader: &[Position]) -> Option<Divergence> {
-    let term_at = |starts: &[Position], index| {
+fn find_divergence(
+    own: &[LogPosition],
+    last: LogIndex,
+    leader: &[LogPosition],
+) -> Option<Divergence> {
+    let term_at = |starts: &[LogPosition], index| {
         starts.iter().rfind(|start| start.index <= index).map(|start| start.term)
     };
     let known_from = own.first()?.index.max(leader.first()?.index);
@@ -50,17 +55,19 @@ fn find_divergence(own: &[Position], last: u64, leader: &[Position]) -> Option<D
 
 impl Integrity {
     /// Copies the entries that a leader with these term starts does not have.
-    pub(super) async fn back_up_divergent_entries(&self, leader: &[Position]) -> io::Result<()> {
+    pub(super) async fn back_up_divergent_entries(&self, leader: &[LogPosition]) -> io::Result<()> {
         let LogStore::Segments(store) = &self.store else { return Ok(()) };
         let (own, last) = store.with_log(|log| (log.term_starts(), log.last()));
         let Some((last, last_term)) = last else { return Ok(()) };
         let Some(divergence) = find_divergence(&own, last, leader) else { return Ok(()) };
         let first = divergence.index;
-        let term = own.iter().rfind(|start| start.index <= first).map_or(0, |start| start.term);
+        let term =
+            own.iter().rfind(|start| start.index <= first).map_or(Term(0), |start| start.term);
         // Whether a position in this log is at or after the first discarded entry. A position from
         // a log that was replaced earlier has a lower term.
-        let reaches_discarded =
-            |end: Option<Position>| end.is_some_and(|end| end.index >= first && end.term >= term);
+        let reaches_discarded = |end: Option<LogPosition>| {
+            end.is_some_and(|end| end.index >= first && end.term >= term)
+        };
         self.record_applied();
         let is_applied = reaches_discarded(self.applied());
         let were_committed = reaches_discarded(self.watermark.marks().committed);
@@ -76,16 +83,16 @@ impl Integrity {
         let path_display = path.display();
         if were_committed {
             tracing::error!(
-                first,
-                last,
+                first = first.0,
+                last = last.0,
                 path = %path_display,
                 "the shard has lost acknowledged writes; they are preserved, list them with \
                  `cluster-cli log print`"
             );
         } else {
             tracing::warn!(
-                first,
-                last,
+                first = first.0,
+                last = last.0,
                 path = %path_display,
                 "discarding entries that the new leader lacks; they were acknowledged only if a \
                  majority has lost writes, and are preserved, list them with `cluster-cli log print`"
@@ -108,10 +115,11 @@ impl Integrity {
         &self,
         store: &SegmentStore,
         name: String,
-        (divergence, last): (Divergence, u64),
+        (divergence, last): (Divergence, LogIndex),
         were_committed: bool,
     ) -> io::Result<Option<PathBuf>> {
-        let first = if were_committed && !divergence.is_exact { 0 } else { divergence.index };
+        let first =
+            if were_committed && !divergence.is_exact { LogIndex::FIRST } else { divergence.index };
         let is_purged = store.purged() >= Some(divergence.index);
         let snapshot = match self.snapshots.newest()? {
             Some((_, SnapshotData::File(file))) if is_purged => Some(file),
@@ -145,10 +153,11 @@ mod tests {
     use super::*;
 
     /// The term starts of a log, given as the term of each entry, that is purged below `from`.
-    fn term_starts(terms: &[u64], from: usize) -> Vec<Position> {
+    fn term_starts(terms: &[u64], from: usize) -> Vec<LogPosition> {
         let entries = terms.iter().zip(0..).skip(from);
-        let mut starts: Vec<_> =
-            entries.map(|(term, index)| Position { term: *term, index }).collect();
+        let mut starts: Vec<_> = entries
+            .map(|(term, index)| LogPosition { term: Term(*term), index: LogIndex(index) })
+            .collect();
         starts.dedup_by_key(|start| start.term);
         starts
     }
@@ -168,10 +177,10 @@ mod tests {
             };
             let (own, leader) = (log(&own_tail), log(&leader_tail));
             let from = (purged.0 % own.len(), purged.1 % leader.len());
-            let actual = find_divergence(&term_starts(&own, from.0), own.len() as u64 - 1, &term_starts(&leader, from.1));
+            let actual = find_divergence(&term_starts(&own, from.0), LogIndex(own.len() as u64 - 1), &term_starts(&leader, from.1));
             let first = common.len().max(from.0).max(from.1);
-            prop_assert_eq!(actual.map(|point| point.index), (first < own.len()).then_some(first as u64));
-            prop_assert!(actual.is_none_or(|point| !point.is_exact || point.index == common.len() as u64));
+            prop_assert_eq!(actual.map(|point| point.index.0), (first < own.len()).then_some(first as u64));
+            prop_assert!(actual.is_none_or(|point| !point.is_exact || point.index == LogIndex(common.len() as u64)));
         }
     }
 }

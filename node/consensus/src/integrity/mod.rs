@@ -30,8 +30,8 @@ use openraft::RaftMetrics;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use quoris_env::Offload;
 use quoris_proto::raft as wire;
-use quoris_storage::{GroupWatermark, LostWrites, Meta, Position};
-use quoris_types::{GroupId, RaftId};
+use quoris_storage::{GroupWatermark, LostWrites, Meta};
+use quoris_types::{GroupId, LogPosition, RaftId, Term};
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 
@@ -90,9 +90,9 @@ pub(crate) struct IntegrityState {
     target: Mutex<RecoveryTarget>,
     recovery_started: Notify,
     /// The last term whose leader's log has been compared with this node's.
-    compared_term: tokio::sync::Mutex<Option<u64>>,
+    compared_term: tokio::sync::Mutex<Option<Term>>,
     /// The end of the log at startup. Entries up to here may have been committed by then.
-    last_at_startup: Option<Position>,
+    last_at_startup: Option<LogPosition>,
     /// An operator has allowed this start to continue with the remaining state.
     accepts_loss: bool,
     events: watch::Sender<Vec<IntegrityEvent>>,
@@ -101,9 +101,9 @@ pub(crate) struct IntegrityState {
 /// The point that a recovering node has to reach.
 struct RecoveryTarget {
     /// The last entry that the node is known to have stored.
-    last_known: Option<Position>,
+    last_known: Option<LogPosition>,
     /// The first commit index of its own term that the current leader has sent.
-    committed: Option<Position>,
+    committed: Option<LogPosition>,
 }
 
 impl IntegrityState {
@@ -139,15 +139,17 @@ impl Integrity {
         let Some(view) = view else { return Ok(()) };
         // On a task of its own, so that a stream that breaks does not abandon a copy half-way.
         let this = Arc::clone(self);
-        tokio::spawn(async move { this.compare_with_view(leader_vote.leader_id.term, view).await })
-            .await?
+        tokio::spawn(
+            async move { this.compare_with_view(Term(leader_vote.leader_id.term), view).await },
+        )
+        .await?
     }
 
     /// Starts recovery if the log lacks an acknowledged entry. Once per term, also backs up the
     /// entries that the leader will overwrite.
     async fn compare_with_view(
         self: Arc<Self>,
-        term: u64,
+        term: Term,
         view: wire::LeaderView,
     ) -> io::Result<()> {
         let mut compared_term = self.state.compared_term.lock().await;
@@ -155,7 +157,7 @@ impl Integrity {
             (state.vote_ref().leader_id.term, state.log_ids.last().copied())
         });
         let (own_term, last) = local_state.await.map_err(io::Error::other)?;
-        if term < own_term {
+        if term < Term(own_term) {
             return Ok(());
         }
         let position_of = |id| to_position(codec::log_id_from_wire(id));
@@ -189,12 +191,12 @@ impl Integrity {
         }
         // Until a leader has committed an entry of its own term, its commit index may be too low.
         let term = leader_vote.leader_id.term;
-        let commit = commit.map(to_position).filter(|commit| commit.term == term);
+        let commit = commit.map(to_position).filter(|commit| commit.term == Term(term));
         let is_current = term >= self.raft.metrics().borrow_watched().current_term;
         let mut target = self.target();
         if is_current
             && commit.is_some()
-            && target.committed.is_none_or(|recorded| recorded.term < term)
+            && target.committed.is_none_or(|recorded| recorded.term < Term(term))
         {
             target.committed = commit;
         }
@@ -235,7 +237,7 @@ impl Integrity {
         self.watermark.close();
     }
 
-    async fn begin_recovery(&self, last_known: Position) -> io::Result<()> {
+    async fn begin_recovery(&self, last_known: LogPosition) -> io::Result<()> {
         {
             let mut target = self.target();
             target.last_known = target.last_known.max(Some(last_known));
@@ -274,7 +276,7 @@ impl Integrity {
         self.raft.runtime_config().elect(self.election_gate.may_campaign());
     }
 
-    fn applied(&self) -> Option<Position> {
+    fn applied(&self) -> Option<LogPosition> {
         self.raft.metrics().borrow_watched().last_applied.map(to_position)
     }
 
@@ -320,10 +322,11 @@ impl LeaderViewSource {
     }
 
     /// The view for `follower`. This node must be the leader of `term`.
-    pub(crate) fn view(&self, term: u64, follower: RaftId) -> wire::LeaderView {
+    pub(crate) fn view(&self, term: Term, follower: RaftId) -> wire::LeaderView {
         let acknowledged = self.metrics.get().and_then(|metrics| {
             let metrics = metrics.borrow_watched();
-            let matched = metrics.replication.as_ref().filter(|_| metrics.current_term == term)?;
+            let matched =
+                metrics.replication.as_ref().filter(|_| metrics.current_term == term.0)?;
             *matched.get(&follower)?
         });
         let mut starts = Vec::new();
@@ -332,10 +335,11 @@ impl LeaderViewSource {
             (starts, last) = log.with_log(|log| (log.term_starts(), log.last()));
             // A new leader may not have appended the first entry of its term yet.
             let last_of_earlier_term = last.filter(|(_, last_term)| *last_term < term);
-            starts
-                .extend(last_of_earlier_term.map(|(index, _)| Position { term, index: index + 1 }));
+            starts.extend(
+                last_of_earlier_term.map(|(index, _)| LogPosition { term, index: index + 1 }),
+            );
         }
-        let to_wire = |Position { term, index }| wire::LogId { term, index };
+        let to_wire = |LogPosition { term, index }| wire::LogId { term: term.0, index: index.0 };
         wire::LeaderView {
             acknowledged: acknowledged.map(codec::log_id_to_wire),
             term_starts: starts.into_iter().map(to_wire).collect(),

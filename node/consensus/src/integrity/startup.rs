@@ -5,7 +5,8 @@
 
 use std::io;
 
-use quoris_storage::{GroupWatermark, Meta, Position, WatermarkContents};
+use quoris_storage::{GroupWatermark, Meta, WatermarkContents};
+use quoris_types::{LogPosition, Term};
 
 use super::{log_state_loss, sequence_key, sync_watermark};
 use crate::error::GroupError;
@@ -18,9 +19,9 @@ pub(crate) struct StartupCheck {
     /// Why the node starts in recovery, if it does.
     pub(crate) loss: Option<String>,
     /// The last entry that the node is known to have stored.
-    pub(super) last_known: Option<Position>,
+    pub(super) last_known: Option<LogPosition>,
     /// The last entry that the node has now.
-    pub(super) last: Option<Position>,
+    pub(super) last: Option<LogPosition>,
     pub(super) accepts_loss: bool,
 }
 
@@ -33,17 +34,17 @@ struct StoredState {
     sequence: u64,
     vote: Option<Vote>,
     /// The end of the log, which may be a purged position.
-    log_end: Option<Position>,
+    log_end: Option<LogPosition>,
     /// Whether `log_end` is an entry that was appended, as opposed to a purged position.
     has_entries: bool,
     /// Whether the log ended in an incomplete record when it was opened.
     was_torn: bool,
     /// The last position in the newest snapshot.
-    snapshot: Option<Position>,
+    snapshot: Option<LogPosition>,
 }
 
 impl StoredState {
-    fn last(&self) -> Option<Position> {
+    fn last(&self) -> Option<LogPosition> {
         self.log_end.max(self.snapshot)
     }
 
@@ -52,14 +53,15 @@ impl StoredState {
         let saved = self.marks.vote?;
         let rank = self.vote.map(|vote| (vote.leader_id.term, vote.committed));
         let vote = if saved.is_committed { Vote::new_committed } else { Vote::new };
-        (rank < Some((saved.term, saved.is_committed))).then(|| vote(saved.term, saved.node))
+        (rank < Some((saved.term.0, saved.is_committed))).then(|| vote(saved.term.0, saved.node))
     }
 
     /// Describes the first inconsistency that shows that state was lost, if there is one.
     fn describe_loss(&self) -> Option<String> {
         let WatermarkContents { durable, .. } = self.marks;
         let term = self.vote.map_or(0, |vote| vote.leader_id.term);
-        let is_vote_behind = self.has_entries && self.log_end.is_some_and(|log| log.term > term);
+        let is_vote_behind =
+            self.has_entries && self.log_end.is_some_and(|log| log.term > Term(term));
         let followed_a_leader = self.vote.is_some_and(|vote| vote.committed && term > 0);
         // In a directory written before watermarks existed, only the vote shows that there was a
         // log.
@@ -71,7 +73,7 @@ impl StoredState {
         } else if self.lost_vote().is_some() || is_vote_behind {
             "meta/meta.log is older than the rest of the directory".to_owned()
         } else if let Some(synced) = durable.filter(|synced| self.last() < Some(*synced)) {
-            let end = |last: Position| format!("ends at entry {}", last.index);
+            let end = |last: LogPosition| format!("ends at entry {}", last.index);
             let end = self.last().map_or_else(|| "is missing".to_owned(), end);
             format!("the log {end}, but entry {} had been synced", synced.index)
         } else if had_log && self.log_end.is_none() && !has_exact_mark {
@@ -157,7 +159,7 @@ fn read_stored_state(
     let sequence = meta.get(&sequence_key(&options.group))?.and_then(|bytes| bytes.try_into().ok());
     let (log_end, has_entries, was_torn) = match store {
         LogStore::Segments(store) => store.with_log(|log| {
-            let last = log.last().map(|(index, term)| Position { term, index });
+            let last = log.last().map(|(index, term)| LogPosition { term, index });
             (last, log.first_index().is_some(), log.was_torn())
         }),
         LogStore::Meta(store) => (store.last().map(to_position), false, false),
@@ -188,17 +190,18 @@ fn attach_watermark(store: &LogStore, watermark: &GroupWatermark) -> io::Result<
 #[cfg(test)]
 mod tests {
     use quoris_storage::SavedVote;
+    use quoris_types::LogIndex;
 
     use super::*;
 
     #[test]
     fn every_inconsistency_is_a_loss_and_every_crash_state_is_not() {
-        let at = |term, index| Some(Position { term, index });
-        let vote = Some(SavedVote { term: 3, node: 1, is_committed: true });
+        let at = |term, index| Some(LogPosition { term, index });
+        let vote = Some(SavedVote { term: Term(3), node: 1, is_committed: true });
         let marks = WatermarkContents {
             sequence: 9,
             vote,
-            durable: at(3, 20),
+            durable: at(Term(3), LogIndex(20)),
             ..WatermarkContents::default()
         };
         let vote = Some(Vote::new_committed(3, 1));
@@ -206,18 +209,22 @@ mod tests {
             marks,
             sequence: 8,
             vote,
-            log_end: at(3, 20),
+            log_end: at(Term(3), LogIndex(20)),
             has_entries: true,
             ..StoredState::default()
         };
         let no_log = StoredState { log_end: None, has_entries: false, ..intact };
         let without_watermark =
             |stored| StoredState { marks: WatermarkContents::default(), sequence: 0, ..stored };
-        let covered = StoredState { snapshot: at(3, 20), ..no_log };
+        let covered = StoredState { snapshot: at(Term(3), LogIndex(20)), ..no_log };
         let table = [
             ("a new directory", StoredState::default(), false),
             ("intact", intact, false),
-            ("the watermark lags", StoredState { log_end: at(3, 25), ..intact }, false),
+            (
+                "the watermark lags",
+                StoredState { log_end: at(Term(3), LogIndex(25)), ..intact },
+                false,
+            ),
             ("a newer vote", StoredState { vote: Some(Vote::new(4, 2)), ..intact }, false),
             ("the snapshot covers the log", covered, false),
             ("an old release", without_watermark(intact), false),
@@ -231,8 +238,12 @@ mod tests {
                 },
                 true,
             ),
-            ("a shorter log", StoredState { log_end: at(3, 19), ..intact }, true),
-            ("a longer log of an older term", StoredState { log_end: at(2, 30), ..intact }, true),
+            ("a shorter log", StoredState { log_end: at(Term(3), LogIndex(19)), ..intact }, true),
+            (
+                "a longer log of an older term",
+                StoredState { log_end: at(Term(2), LogIndex(30)), ..intact },
+                true,
+            ),
             ("an older vote", StoredState { vote: Some(Vote::new(3, 1)), ..intact }, true),
             (
                 "no vote in an old release",

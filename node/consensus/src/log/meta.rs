@@ -15,7 +15,7 @@ use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader};
 use prost::Message;
 use quoris_proto::raft as wire;
-use quoris_types::GroupId;
+use quoris_types::{GroupId, LogIndex};
 
 use super::{AsyncMeta, LogBounds, VoteStore, clamp_range};
 use crate::codec::{self, MalformedMessage};
@@ -42,8 +42,8 @@ struct CachedLog {
 }
 
 impl CachedLog {
-    fn last_index(&self) -> Option<u64> {
-        self.entries.keys().next_back().copied()
+    fn last_index(&self) -> Option<LogIndex> {
+        self.entries.keys().next_back().copied().map(LogIndex)
     }
 }
 

@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use quoris_env::Offload;
 use quoris_storage::Meta;
+use quoris_types::LogIndex;
 
 pub(crate) use self::meta::MetaLogStore;
 pub(crate) use self::segments::SegmentStore;
@@ -29,7 +30,7 @@ pub(crate) enum LogStore {
 
 impl LogStore {
     /// The last purged index. Always `None` for the metadata store.
-    pub(crate) fn purged(&self) -> Option<u64> {
+    pub(crate) fn purged(&self) -> Option<LogIndex> {
         match self {
             Self::Segments(store) => store.purged(),
             Self::Meta(_) => None,
@@ -45,7 +46,7 @@ impl LogStore {
     }
 
     /// Approximate size of the log after `index`. Always 0 for the metadata store.
-    pub(crate) fn bytes_after(&self, index: Option<u64>) -> u64 {
+    pub(crate) fn bytes_after(&self, index: Option<LogIndex>) -> u64 {
         match self {
             Self::Segments(store) => store.bytes_after(index),
             Self::Meta(_) => 0,
@@ -77,21 +78,21 @@ pub(crate) struct LogBounds {
 
 impl LogBounds {
     /// Whether a reader has found the log to start after `index`.
-    pub(crate) fn is_purged(&self, index: u64) -> bool {
-        index < self.start.load(Ordering::Relaxed)
+    pub(crate) fn is_purged(&self, index: LogIndex) -> bool {
+        index < LogIndex(self.start.load(Ordering::Relaxed))
     }
 
-    fn set_start(&self, start: u64) {
-        self.start.store(start, Ordering::Relaxed);
+    fn set_start(&self, start: LogIndex) {
+        self.start.store(start.0, Ordering::Relaxed);
     }
 
     /// The last index plus one.
-    pub(crate) fn end(&self) -> u64 {
-        self.end.load(Ordering::Relaxed)
+    pub(crate) fn end(&self) -> LogIndex {
+        LogIndex(self.end.load(Ordering::Relaxed))
     }
 
-    pub(crate) fn set_last(&self, last: Option<u64>) {
-        self.end.store(last.map_or(0, |index| index + 1), Ordering::Relaxed);
+    pub(crate) fn set_last(&self, last: Option<LogIndex>) {
+        self.end.store(LogIndex::after(last).0, Ordering::Relaxed);
     }
 }
 

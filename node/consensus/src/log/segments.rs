@@ -13,6 +13,7 @@ use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader};
 use quoris_env::Offload;
 use quoris_storage::log::{ObsoleteFiles, Purge, Purged};
 use quoris_storage::{Log, LogError, LogRange, Syncer};
+use quoris_types::{LogIndex, LogPosition, Term};
 use tokio::sync::oneshot;
 
 use super::{LogBounds, VoteStore, clamp_range};
@@ -20,7 +21,7 @@ use crate::cache_retention::LogCacheRetention;
 use crate::codec;
 use crate::fault::GroupFault;
 use crate::timeline::{EntryTimeline, Stage};
-use crate::types::{Entry, LogId, TypeConfig, Vote};
+use crate::types::{Entry, LogId, TypeConfig, Vote, to_log_id};
 
 /// Bytes read at a time for a follower or for the state machine. At least one
 /// entry is read, however large.
@@ -83,18 +84,23 @@ impl SegmentStore {
     }
 
     /// The last index that was purged.
-    pub(crate) fn purged(&self) -> Option<u64> {
+    pub(crate) fn purged(&self) -> Option<LogIndex> {
         self.log().purged().map(|(index, _)| index)
     }
 
     /// Approximate size of the log after `index`.
-    pub(crate) fn bytes_after(&self, index: Option<u64>) -> u64 {
+    pub(crate) fn bytes_after(&self, index: Option<LogIndex>) -> u64 {
         self.log().bytes_after(index)
     }
 
     /// Locates the committed entries from `from` through `upto` for the archiver, limited to about
     /// `bytes`.
-    pub(crate) fn archive_range(&self, from: u64, upto: u64, bytes: u64) -> Option<LogRange> {
+    pub(crate) fn archive_range(
+        &self,
+        from: LogIndex,
+        upto: LogIndex,
+        bytes: u64,
+    ) -> Option<LogRange> {
         self.log().archive_range(from, upto, bytes)
     }
 
@@ -132,15 +138,15 @@ impl SegmentStore {
     }
 
     /// Entries from `start` on, up to `READ_BATCH_BYTES` but at least one.
-    fn read(&self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
+    fn read(&self, start: LogIndex, end: LogIndex) -> io::Result<Vec<Entry>> {
         let records = self.log().read(start, end, READ_BATCH_BYTES)?;
         records.into_iter().map(|record| Ok(codec::entry_from_record(record)?)).collect()
     }
 
     fn available_range(&self, requested: &impl RangeBounds<u64>) -> std::ops::Range<u64> {
         let log = self.log();
-        let end = log.last().map_or(0, |(index, _)| index + 1);
-        clamp_range(requested, log.first_index().unwrap_or(end)..end)
+        let end = log.last().map_or(LogIndex::FIRST, |(index, _)| index + 1);
+        clamp_range(requested, log.first_index().unwrap_or(end).0..end.0)
     }
 }
 
@@ -159,7 +165,7 @@ impl RaftLogReader<TypeConfig> for SegmentStore {
         let mut entries = Vec::new();
         let mut next = range.start;
         while next < range.end {
-            for mut entry in self.read(next, range.end)? {
+            for mut entry in self.read(LogIndex(next), LogIndex(range.end))? {
                 if let EntryPayload::Normal(batch) = &mut entry.payload {
                     batch.payload = Bytes::new();
                 }
@@ -180,10 +186,14 @@ impl RaftLogReader<TypeConfig> for SegmentStore {
         // replication stream that it has abandoned. That stream would send any entries returned
         // here as if there were no gap.
         if range.start > start {
-            self.0.bounds.set_start(range.start);
+            self.0.bounds.set_start(LogIndex(range.start));
             return Ok(Vec::new());
         }
-        if range.is_empty() { Ok(Vec::new()) } else { self.read(range.start, range.end) }
+        if range.is_empty() {
+            Ok(Vec::new())
+        } else {
+            self.read(LogIndex(range.start), LogIndex(range.end))
+        }
     }
 
     /// Reads in chunks, because the whole log may have to be applied after a restart.
@@ -199,7 +209,7 @@ impl RaftLogReader<TypeConfig> for SegmentStore {
             if range.is_empty() {
                 return None;
             }
-            match store.read(range.start, range.end) {
+            match store.read(LogIndex(range.start), LogIndex(range.end)) {
                 Ok(entries) => {
                     let next = entries.last().map_or(range.end, |entry| entry.log_id.index + 1);
                     let entries: Vec<_> = entries.into_iter().map(Ok).collect();
@@ -217,10 +227,10 @@ impl RaftLogStorage<TypeConfig> for SegmentStore {
 
     async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
         let log = self.log();
-        let to_log_id = |(index, term)| LogId::new_term_index(term, index);
+        let log_id = |(index, term)| to_log_id(LogPosition { term, index });
         Ok(LogState {
-            last_purged_log_id: log.purged().map(to_log_id),
-            last_log_id: log.last().map(to_log_id),
+            last_purged_log_id: log.purged().map(log_id),
+            last_log_id: log.last().map(log_id),
         })
     }
 
@@ -252,7 +262,7 @@ impl RaftLogStorage<TypeConfig> for SegmentStore {
             }
             log.sync_ticket()
         };
-        let last = records.last().map_or(0, |record| record.index);
+        let last = records.last().map_or(LogIndex::FIRST, |record| record.index);
         self.0.timeline.record(Stage::Written, last);
         let (fault, timeline) = (self.0.fault.clone(), self.timeline());
         let syncer = self.0.syncer.lock().expect("the mutex is not poisoned").clone();
@@ -266,11 +276,11 @@ impl RaftLogStorage<TypeConfig> for SegmentStore {
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
         let mut log = self.log();
         // A snapshot that supersedes the log discards all of it, applied or not.
-        let kept = last.map(|id| id.index);
+        let kept = last.map(|id| LogIndex(id.index));
         debug_assert!(
             kept == log.purged().map(|(index, _)| index)
                 || kept >= log.last().map(|(index, _)| index)
-                || !self.0.cache_retention.has_applied(kept.map_or(0, |index| index + 1)),
+                || !self.0.cache_retention.has_applied(LogIndex::after(kept)),
             "truncating the log after {kept:?} discards an applied entry"
         );
         let truncated = log.truncate_after(kept);
@@ -279,7 +289,7 @@ impl RaftLogStorage<TypeConfig> for SegmentStore {
     }
 
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
-        let pending = self.log().begin_purge(upto.index, upto.leader_id.term);
+        let pending = self.log().begin_purge(LogIndex(upto.index), Term(upto.leader_id.term));
         let pending = pending.map_err(|error| self.0.fault.raise("purge the log", error))?;
         match pending {
             None => Ok(()),
@@ -324,7 +334,7 @@ async fn remove_segments(obsolete: ObsoleteFiles, offload: Offload) {
 }
 
 /// Evicts a large entry from the cache once it has been applied.
-async fn evict_when_applied(store: Weak<Inner>, index: u64) {
+async fn evict_when_applied(store: Weak<Inner>, index: LogIndex) {
     loop {
         tokio::time::sleep(LARGE_ENTRY_RETENTION).await;
         let Some(store) = store.upgrade() else { return };

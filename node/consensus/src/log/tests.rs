@@ -13,7 +13,7 @@ use openraft::type_config::TypeConfigExt;
 use openraft::{EntryPayload, RaftLogReader, StorageError};
 use quoris_env::Offload;
 use quoris_storage::{DiskMeta, GroupWatermark, Log, LogOptions, MemoryDisk, Snapshots, Syncer};
-use quoris_types::{GroupId, RaftId};
+use quoris_types::{GroupId, LogPosition, RaftId};
 use tokio::sync::mpsc;
 
 use super::{AsyncMeta, MetaLogStore, SegmentStore, VoteStore, clamp_range};
@@ -26,7 +26,7 @@ use crate::machine::{SnapshotProgress, StateMachine};
 use crate::machine_adapter::{MachineAdapter, SnapshotPacing, snapshot_backoff};
 use crate::outcome::CommittedTags;
 use crate::snapshot_store::{BufferLoader, SnapshotLoader, SnapshotStore};
-use crate::types::{Batch, Committed, Entry, LogId, LogPosition, TypeConfig, Vote};
+use crate::types::{Batch, Committed, Entry, LogId, TypeConfig, Vote};
 
 const ME: RaftId = 1;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use prost::Message;
 use quoris_proto::raft as wire;
 use quoris_storage::{GroupWatermark, SavedVote};
-use quoris_types::GroupId;
+use quoris_types::{GroupId, Term};
 
 use super::AsyncMeta;
 use crate::codec;
@@ -96,7 +96,7 @@ impl VoteStore {
         };
         written.await.map_err(|error| self.fault.raise("write the vote", error))?;
         let (term, node) = (vote.leader_id.term, vote.leader_id.voted_for);
-        let saved = SavedVote { term, node, is_committed: vote.committed };
+        let saved = SavedVote { term: Term(term), node, is_committed: vote.committed };
         self.watermark.update(|marks| marks.vote = Some(saved));
         Ok(())
     }

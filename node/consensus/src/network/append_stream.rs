@@ -17,7 +17,7 @@ use prost::Message;
 use quoris_bus::{Channel, Timing};
 use quoris_proto::raft as wire;
 use quoris_proto::raft::raft_client::RaftClient;
-use quoris_types::RaftId;
+use quoris_types::{RaftId, Term};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status, Streaming};
@@ -80,7 +80,7 @@ enum Replies {
 struct InFlight {
     session: u64,
     bytes: usize,
-    term: u64,
+    term: Term,
     /// The leader's boot time when it sent the request.
     sent_at: Duration,
 }
@@ -144,7 +144,12 @@ impl AppendStream {
         self.requests
             .try_send(request)
             .map_err(|_| Status::unavailable("the append stream has ended"))?;
-        self.in_flight.push_back(InFlight { session: self.session, bytes, term, sent_at });
+        self.in_flight.push_back(InFlight {
+            session: self.session,
+            bytes,
+            term: Term(term),
+            sent_at,
+        });
         self.in_flight_bytes += bytes;
         Ok(())
     }

@@ -24,7 +24,7 @@ use openraft::{EmptyNode, OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use quoris_bus::{Peers, TrafficClass};
 use quoris_env::Offload;
 use quoris_proto::raft as wire;
-use quoris_types::{GroupId, RaftId};
+use quoris_types::{GroupId, LogIndex, RaftId, Term};
 use tonic::Status;
 
 pub(crate) use self::append_stream::AckRecorder;
@@ -67,7 +67,7 @@ impl NetworkFactory {
     /// lost entries. `None` once this node has been deposed, because its log may have changed
     /// since.
     fn leader_view(&self, vote: &Vote, follower: RaftId) -> Option<wire::LeaderView> {
-        let term = self.lease.leader_term().filter(|term| *term == vote.leader_id.term)?;
+        let term = self.lease.leader_term().filter(|term| *term == Term(vote.leader_id.term))?;
         Some(self.views.view(term, follower))
     }
 }
@@ -160,7 +160,7 @@ struct AppendSession<'a, S> {
     /// Decides when to take the next request, so that commit indexes are sent along with entries.
     pacer: Pacer,
     /// The first index that the follower is not known to have. `None` before the first request.
-    next_index: Option<u64>,
+    next_index: Option<LogIndex>,
     is_done: bool,
 }
 
@@ -184,9 +184,10 @@ where
                 if let Ok(matched) = &result {
                     if let Some(last) = matched {
                         let stage = Stage::Replicated(self.network.target);
-                        self.network.factory.timeline.record(stage, last.index);
+                        self.network.factory.timeline.record(stage, LogIndex(last.index));
                     }
-                    self.next_index = Some(matched.map_or(0, |log_id| log_id.index + 1));
+                    self.next_index =
+                        Some(matched.map_or(LogIndex::FIRST, |log_id| LogIndex(log_id.index + 1)));
                 } else {
                     // The follower closes the stream after a rejection.
                     self.network.close_stream();
@@ -225,13 +226,15 @@ where
                 SessionEvent::Reply(reply) => return Some(reply),
                 SessionEvent::Request(Some(request)) => {
                     let next = request.prev_log_id.map_or(0, |log_id| log_id.index + 1);
-                    if *class == TrafficClass::Entries && factory.log_bounds.is_purged(next) {
+                    if *class == TrafficClass::Entries
+                        && factory.log_bounds.is_purged(LogIndex(next))
+                    {
                         return Some(Err(Status::aborted(
                             "the entries that the follower needs have been purged",
                         )));
                     }
                     self.pacer.on_sent(&request);
-                    self.next_index.get_or_insert(next);
+                    self.next_index.get_or_insert(LogIndex(next));
                     let vote = request.vote;
                     let view = || factory.leader_view(&vote, route.to);
                     if let Err(status) = append_stream.send(request, route, view) {

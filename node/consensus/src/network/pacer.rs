@@ -16,6 +16,7 @@ use std::task::Context;
 use std::time::Duration;
 
 use openraft::raft::AppendEntriesRequest;
+use quoris_types::LogIndex;
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use crate::log::LogBounds;
@@ -29,7 +30,7 @@ const COMMIT_DELAY: Duration = Duration::from_millis(1);
 pub(super) struct Pacer {
     log_bounds: LogBounds,
     /// The last sent index plus one.
-    next_index: u64,
+    next_index: LogIndex,
     /// Whether openraft has returned `Pending` since the last request.
     is_drained: bool,
     /// Expires when openraft may be polled without new entries.
@@ -38,7 +39,7 @@ pub(super) struct Pacer {
 
 impl Pacer {
     pub(super) fn new(log_bounds: LogBounds) -> Self {
-        Self { log_bounds, next_index: 0, is_drained: false, commit_timer: None }
+        Self { log_bounds, next_index: LogIndex::FIRST, is_drained: false, commit_timer: None }
     }
 
     /// Whether to poll openraft for a request now. `is_busy` says that a request is still
@@ -60,7 +61,7 @@ impl Pacer {
 
     pub(super) fn on_sent(&mut self, request: &AppendEntriesRequest<TypeConfig>) {
         let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
-        self.next_index = last.map_or(0, |id| id.index + 1);
+        self.next_index = last.map_or(LogIndex::FIRST, |id| LogIndex(id.index + 1));
         self.is_drained = false;
         let deadline = Instant::now() + COMMIT_DELAY;
         match &mut self.commit_timer {
@@ -96,7 +97,7 @@ mod tests {
         let log_bounds = LogBounds::default();
         let mut pacer = Pacer::new(log_bounds.clone());
         assert!(pacer.should_poll(&mut cx, false), "a session begins with a request");
-        log_bounds.set_last(Some(2));
+        log_bounds.set_last(Some(LogIndex(2)));
         pacer.on_sent(&request(0..3));
         assert!(pacer.should_poll(&mut cx, true), "openraft must be polled to register the waker");
         pacer.on_pending();
@@ -110,12 +111,12 @@ mod tests {
     async fn new_entries_are_sent_without_delay() {
         let mut cx = Context::from_waker(Waker::noop());
         let log_bounds = LogBounds::default();
-        log_bounds.set_last(Some(2));
+        log_bounds.set_last(Some(LogIndex(2)));
         let mut pacer = Pacer::new(log_bounds.clone());
         pacer.on_sent(&request(0..3));
         pacer.on_pending();
         assert!(!pacer.should_poll(&mut cx, true));
-        log_bounds.set_last(Some(3));
+        log_bounds.set_last(Some(LogIndex(3)));
         assert!(pacer.should_poll(&mut cx, true));
         // An empty request implies that all earlier entries have been sent.
         pacer.on_sent(&request(4..4));

@@ -21,6 +21,7 @@ use openraft::raft::{
 use quoris_bus::{RaftHandler, wait_until_true};
 use quoris_proto::raft as wire;
 use quoris_proto::raft::raft_server::Raft;
+use quoris_types::LogIndex;
 use tokio::sync::watch;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -186,7 +187,7 @@ impl Raft for RaftService {
     ) -> Result<Response<SnapshotChunkStream>, Status> {
         let wire::FetchSnapshotRequest { route, index } = request.into_inner();
         let member = self.groups.find(route.clone())?;
-        let newest = member.scope.run(snapshot_covering(&member, index)).await?;
+        let newest = member.scope.run(snapshot_covering(&member, LogIndex(index))).await?;
         let header = snapshot::build_header(route.unwrap_or_default(), None, &newest);
         let header = header.map_err(|error| Status::internal(error.to_string()))?;
         let offload = member.snapshot_receiver.store().offload();
@@ -240,18 +241,18 @@ fn check_applied_not_superseded(
 }
 
 /// Returns this node's newest snapshot once it covers `index`, triggering a new one if necessary.
-async fn snapshot_covering(member: &Member, index: u64) -> Result<Snapshot, Status> {
+async fn snapshot_covering(member: &Member, index: LogIndex) -> Result<Snapshot, Status> {
     loop {
         let newest = member.snapshot_receiver.store().newest();
         let newest = newest.map_err(|error| Status::internal(error.to_string()))?;
         if let Some((meta, snapshot)) = newest
-            && meta.last_log_id.is_some_and(|last| last.index >= index)
+            && meta.last_log_id.is_some_and(|last| last.index >= index.0)
         {
             return Ok(Snapshot { meta, snapshot });
         }
         let raft = &member.raft;
         let wait = raft.wait(Some(SNAPSHOT_POLL_INTERVAL));
-        match wait.applied_index_at_least(Some(index), "the index is applied").await {
+        match wait.applied_index_at_least(Some(index.0), "the index is applied").await {
             // A snapshot in progress may be too old. The next iteration then triggers another.
             Ok(_) => {
                 raft.trigger().snapshot().await.map_err(|fatal| group_stopped_status(&fatal))?
@@ -262,7 +263,7 @@ async fn snapshot_covering(member: &Member, index: u64) -> Result<Snapshot, Stat
             }
         }
         let has_snapshot = |metrics: &RaftMetrics<TypeConfig>| {
-            metrics.snapshot.is_some_and(|snapshot| snapshot.index >= index)
+            metrics.snapshot.is_some_and(|snapshot| snapshot.index >= index.0)
         };
         // The next iteration checks the result.
         let _ = raft

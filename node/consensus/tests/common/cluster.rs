@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use futures::future::select_all;
-use quoris_consensus::{LogPosition, Outcome, RaftState};
-use quoris_types::RaftId;
+use quoris_consensus::{Outcome, RaftState};
+use quoris_types::{LogPosition, RaftId};
 
 use crate::common::{ClusterSetup, Node, NodeConfig, TIMEOUT, TestAddressBook};
 

@@ -20,15 +20,15 @@ use quoris_bus::{
 };
 use quoris_consensus::{
     ArchiveOptions, BufferLoader, Committed, CompactionLimits, GroupEnv, GroupHandle, GroupOptions,
-    LogKind, LogPosition, NodeClock, Outcome, Proposal, RaftState, Registry, RngScope,
-    SnapshotLoader, SnapshotProgress, StallWatchdog, Stamp, StateMachine,
+    LogKind, NodeClock, Outcome, Proposal, RaftState, Registry, RngScope, SnapshotLoader,
+    SnapshotProgress, StallWatchdog, Stamp, StateMachine,
 };
 use quoris_env::{
     Clock, Durability, Offload, ReplicationLimits, Tcp, Transport, spawn_thread, sync_inline,
     sync_on_threads,
 };
 use quoris_storage::{Compaction, Disk, DiskMeta, LogOptions, MemoryDisk, Meta, RealDisk};
-use quoris_types::{GroupId, RaftId};
+use quoris_types::{GroupId, LogPosition, RaftId};
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 use tokio::task::LocalSet;

@@ -4,6 +4,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use quoris_resp::encode_command;
+use quoris_types::Term;
 
 use super::ReplicationStream;
 use crate::command::Args;
@@ -123,7 +124,7 @@ impl ReplicationBuffer {
     pub(crate) fn advance(
         &mut self,
         stream: &mut Option<ReplicationStream>,
-        (term, seed): (u64, u64),
+        (term, seed): (Term, u64),
     ) {
         match self.pending_switch.take() {
             Some(StreamSwitch::Begin(name)) => {

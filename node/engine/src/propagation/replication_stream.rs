@@ -25,6 +25,8 @@ use alloc::vec;
 use alloc::vec::Vec;
 use core::fmt::Write as _;
 
+use quoris_types::Term;
+
 /// The initial offset. Lower offsets are reserved for the bytes sent after a full resync.
 const INITIAL_OFFSET: u64 = 1 << 40;
 
@@ -41,7 +43,7 @@ const SINCE: usize = 13;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicationStream {
     name: String,
-    terms: Vec<Term>,
+    terms: Vec<TermStart>,
     /// The current replication offset.
     pub end_offset: u64,
     /// The database last selected in the stream.
@@ -50,8 +52,8 @@ pub struct ReplicationStream {
 
 /// The part of the stream written during one Raft term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Term {
-    number: u64,
+struct TermStart {
+    number: Term,
     nonce: u64,
     /// The replication offset at which the term began.
     start_offset: u64,
@@ -69,18 +71,19 @@ pub enum ResyncStatus {
 }
 
 impl ReplicationStream {
-    pub(crate) fn new(name: String, term: u64, seed: u64) -> ReplicationStream {
-        let terms = vec![Term { number: term, nonce: nonce(seed), start_offset: INITIAL_OFFSET }];
+    pub(crate) fn new(name: String, term: Term, seed: u64) -> ReplicationStream {
+        let terms =
+            vec![TermStart { number: term, nonce: nonce(seed), start_offset: INITIAL_OFFSET }];
         ReplicationStream { name, terms, end_offset: INITIAL_OFFSET, db: None }
     }
 
     /// Starts a new term if `term` differs from the last. `seed` is the log entry's random seed.
-    pub(crate) fn enter_term(&mut self, term: u64, seed: u64) {
+    pub(crate) fn enter_term(&mut self, term: Term, seed: u64) {
         if self.terms.last().is_none_or(|last| last.number != term) {
             if self.terms.len() == TERMS_MAX {
                 self.terms.remove(0);
             }
-            self.terms.push(Term {
+            self.terms.push(TermStart {
                 number: term,
                 nonce: nonce(seed),
                 start_offset: self.end_offset,
@@ -89,8 +92,8 @@ impl ReplicationStream {
     }
 
     /// The Raft term of the last entry. The ID changes with it.
-    pub fn term(&self) -> u64 {
-        self.terms.last().map_or(0, |last| last.number)
+    pub fn term(&self) -> Term {
+        self.terms.last().map_or(Term(0), |last| last.number)
     }
 
     /// Returns the part of the ID that all terms share. It is unique to each stream.
@@ -100,8 +103,8 @@ impl ReplicationStream {
 
     /// Returns the replication ID for a Redis replica that has read up to `since`.
     pub fn id(&self, since: u64) -> String {
-        let Some(Term { number, nonce, .. }) = self.terms.last() else { return String::new() };
-        let name = &self.name;
+        let Some(TermStart { number, nonce, .. }) = self.terms.last() else { return String::new() };
+        let (name, number) = (&self.name, number.0);
         format!("{name:0>NAME$.NAME$}{number:0>TERM$x}{nonce:0>NONCE$x}{since:0>SINCE$x}")
     }
 
@@ -111,11 +114,11 @@ impl ReplicationStream {
         if offset < since {
             return ResyncStatus::Diverged;
         }
-        if number > self.term() {
+        if number > self.term().0 {
             return ResyncStatus::Ahead;
         }
         let position =
-            self.terms.iter().position(|term| term.number == number && term.nonce == nonce);
+            self.terms.iter().position(|term| term.number == Term(number) && term.nonce == nonce);
         let Some(index) = position else { return ResyncStatus::Diverged };
         match self.terms.get(index + 1) {
             Some(next) if offset > next.start_offset => ResyncStatus::Diverged,
@@ -140,7 +143,7 @@ impl ReplicationStream {
     pub(crate) fn to_text(&self) -> String {
         let mut text =
             format!("{} {} {}", self.name, self.end_offset, self.db.map_or(-1, i32::from));
-        for Term { number, nonce, start_offset: start } in &self.terms {
+        for TermStart { number, nonce, start_offset: start } in &self.terms {
             write!(text, " {number} {nonce} {start}").expect("writing to a String cannot fail");
         }
         text
@@ -155,7 +158,7 @@ impl ReplicationStream {
         let (terms, []) = terms.as_chunks::<3>() else { return None };
         let terms = terms.iter().map(|numbers| {
             let [number, nonce, start] = numbers.map(i64::cast_unsigned);
-            Term { number, nonce, start_offset: start }
+            TermStart { number: Term(number), nonce, start_offset: start }
         });
         let (name, end_offset, db) =
             (name.to_string(), end_offset.cast_unsigned(), u16::try_from(*db).ok());
@@ -174,7 +177,7 @@ mod tests {
     use super::*;
 
     fn sample_stream() -> ReplicationStream {
-        let mut stream = ReplicationStream::new("0123456789ab".into(), 3, 77);
+        let mut stream = ReplicationStream::new("0123456789ab".into(), Term(3), 77);
         stream.end_offset += 100;
         stream
     }
@@ -190,8 +193,8 @@ mod tests {
         let resumable = Resumable(id.clone());
         let expected = [Diverged, resumable.clone(), resumable, Ahead];
         assert_eq!([9, 10, 100, 101].map(|at| status_at(&stream, at)), expected);
-        stream.enter_term(3, 1);
-        stream.enter_term(5, 2);
+        stream.enter_term(Term(3), 1);
+        stream.enter_term(Term(5), 2);
         stream.end_offset += 50;
         // Offsets past the end of the old term belong to a different history.
         let resumed_with_new_id = Resumable(stream.id(INITIAL_OFFSET + 100));
@@ -213,8 +216,8 @@ mod tests {
     fn foreign_ids_need_full_resync() {
         let stream = sample_stream();
         let (other_name, other_nonce) = (
-            ReplicationStream::new("ba9876543210".into(), 3, 77),
-            ReplicationStream::new("0123456789ab".into(), 3, 78),
+            ReplicationStream::new("ba9876543210".into(), Term(3), 77),
+            ReplicationStream::new("0123456789ab".into(), Term(3), 78),
         );
         for id in [
             other_name.id(0),
@@ -231,7 +234,7 @@ mod tests {
     #[test]
     fn text_format_round_trips() {
         let mut stream = sample_stream();
-        stream.enter_term(9, u64::MAX);
+        stream.enter_term(Term(9), u64::MAX);
         stream.db = Some(3);
         assert_eq!(ReplicationStream::from_text(&stream.to_text()), Some(stream));
         assert_eq!(ReplicationStream::from_text("a 1 2 3"), None);

@@ -6,6 +6,7 @@
 use std::fmt;
 
 use quoris_topology::{JobId, Node, ShardId};
+use quoris_types::{LogIndex, Term};
 use serde::{Deserialize, Serialize};
 
 /// Client-supplied text is truncated to this length, because only the number of events is bounded.
@@ -45,7 +46,7 @@ pub enum Event {
     LeaderElected {
         node: EventNode,
         shard: ShardId,
-        term: u64,
+        term: Term,
         /// Time since the node last heard from a previous leader, if it ever did.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         leaderless_ms: Option<u64>,
@@ -109,7 +110,7 @@ pub enum Event {
     /// This node has taken a snapshot of its shard.
     SnapshotTaken {
         /// The last index of the log in it.
-        index: u64,
+        index: LogIndex,
         /// The duration, if the snapshot was requested by a command.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         #[serde(rename = "took_ms")]
@@ -121,7 +122,7 @@ pub enum Event {
     #[serde(rename = "replicas-differ")]
     ReplicaDivergence {
         /// The log index at which the states were compared.
-        index: u64,
+        index: LogIndex,
         /// The replicas that differ from the majority.
         #[serde(rename = "wrong")]
         diverged: Vec<EventNode>,
@@ -163,14 +164,14 @@ pub enum Event {
     Fenced { generation: u64 },
     /// This node does not apply its log beyond a command that has crashed it repeatedly.
     SafeMode {
-        index: u64,
+        index: LogIndex,
         /// The command's name and first argument.
         command: String,
     },
     /// An operator has made all replicas of a shard skip a command.
     CommandSkipped {
         shard: ShardId,
-        index: u64,
+        index: LogIndex,
         /// The command's name and first argument.
         command: String,
     },
@@ -366,8 +367,12 @@ mod tests {
     #[test]
     fn events_format_as_text_and_json() {
         let shard = ShardId::new([0xab; 20]);
-        let elected =
-            |leaderless_ms| Event::LeaderElected { node: node(), shard, term: 3, leaderless_ms };
+        let elected = |leaderless_ms| Event::LeaderElected {
+            node: node(),
+            shard,
+            term: Term(3),
+            leaderless_ms,
+        };
         let (id, shard_hex) = ("0a".repeat(20), "ab".repeat(20));
         let node_json = format!(r#"{{"id":"{id}","address":"10.0.0.1:6379"}}"#);
         let table = [
@@ -387,7 +392,7 @@ mod tests {
             ),
             (
                 Event::ReplicaDivergence {
-                    index: 7,
+                    index: LogIndex(7),
                     diverged: vec![node()],
                     undecided: Vec::new(),
                 },

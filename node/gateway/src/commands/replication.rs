@@ -10,10 +10,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_config::AppendFsync;
-use quoris_consensus::LogPosition;
 use quoris_engine::spec::{Categories, Flags, Group, Spec, integer};
 use quoris_engine::{Args, Result, error};
 use quoris_resp::{Writer, parse_i64};
+use quoris_types::{LogIndex, LogPosition};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -187,7 +187,7 @@ async fn unless_unblocked(session: &Session, wait: impl Future<Output = ()>) -> 
 /// How many followers have the client's last write.
 fn followers_with_last_write(gateway: &Gateway, session: &Session) -> i64 {
     let replicated = gateway.shard.group().status().replicated;
-    let index = session.last_write_index.get().unwrap_or(0);
+    let index = session.last_write_index.get().unwrap_or(LogIndex::FIRST);
     let has_write = |position: &LogPosition| position.index >= index;
     replicated.values().flatten().filter(|position| has_write(position)).count() as i64
 }
@@ -195,7 +195,7 @@ fn followers_with_last_write(gateway: &Gateway, session: &Session) -> i64 {
 fn role(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let status = cx.gateway.shard.status();
     let (routes, tls) = (cx.gateway.routes(), cx.session.is_encrypted.get());
-    let applied = status.applied.map_or(0, |position| position.index as i64);
+    let applied = status.applied.map_or(0, |position| position.index.0 as i64);
     let upstream = &cx.gateway.upstream;
     let follows_redis_master = upstream.is_replica();
     if cx.gateway.shard.is_leader() && !follows_redis_master {
@@ -212,7 +212,7 @@ fn role(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outc
             reply.array(3);
             reply.bulk(host.as_bytes());
             reply.bulk_integer(i64::from(port));
-            reply.bulk_integer(position.map_or(0, |position| position.index as i64));
+            reply.bulk_integer(position.map_or(0, |position| position.index.0 as i64));
         }
         return Ok(Outcome::Done);
     }

@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use quoris_consensus::Stage;
 use quoris_shard_api::{BatchTimes, BatchTrace, Call, CommandInfo, ItemKind};
+use quoris_types::LogIndex;
 use tokio::time::Instant;
 
 use super::{ExecutedCommand, Source};
@@ -202,7 +203,7 @@ impl Gateway {
         for (call, parent) in selected {
             let mut trace = self.new_trace(call.command, (times.0, now), parent);
             trace.db = call.db;
-            trace.entry = Some((log_index, call_count));
+            trace.entry = Some((log_index.0, call_count));
             trace.stages.clone_from(&stages);
             self.instruments.process().export_trace(trace);
         }
@@ -214,7 +215,7 @@ impl Gateway {
         &self,
         (received_at, proposed): BatchTimes,
         applied: (Instant, Instant),
-        index: u64,
+        index: LogIndex,
     ) -> Vec<TraceStage> {
         let clock = (Instant::now(), self.clock.unix_us());
         let new_stage = |name, peer, (from, to)| TraceStage {

@@ -32,6 +32,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_engine::ReplicationStream;
+use quoris_types::{LogIndex, Term};
 use tokio::time::Instant;
 
 use self::backlog::Backlog;
@@ -58,11 +59,11 @@ pub(crate) struct PsyncState {
     waiting: RefCell<Vec<PendingSync>>,
     is_snapshotting: Cell<bool>,
     /// The Raft term in the current replication ID.
-    term: Cell<u64>,
+    term: Cell<Term>,
     leader: StreamLeader,
     /// Pairs of stream offset and applied log index, one per second, for translating offsets to
     /// indexes.
-    checkpoints: RefCell<VecDeque<(u64, u64)>>,
+    checkpoints: RefCell<VecDeque<(u64, LogIndex)>>,
 }
 
 impl PsyncState {
@@ -75,7 +76,7 @@ impl Gateway {
     /// Appends `stream_bytes` to the backlog and sends them to all Redis replicas.
     pub(crate) fn feed_replicas(&self, stream_bytes: &[u8]) {
         let psync = &self.psync;
-        let term = self.shard.replication_stream(ReplicationStream::term).unwrap_or(0);
+        let term = self.shard.replication_stream(ReplicationStream::term).unwrap_or(Term(0));
         if psync.term.replace(term) != term {
             self.disconnect_online_replicas();
         }
@@ -129,7 +130,7 @@ impl Gateway {
         *psync.backlog.borrow_mut() =
             end.map_or_else(Backlog::default, |end| Backlog::new(self.backlog_bytes(), end));
         psync.checkpoints.take();
-        psync.term.set(self.shard.replication_stream(ReplicationStream::term).unwrap_or(0));
+        psync.term.set(self.shard.replication_stream(ReplicationStream::term).unwrap_or(Term(0)));
         self.update_message_forwarding();
     }
 
@@ -151,17 +152,17 @@ impl Gateway {
     }
 
     /// Converts a replica's acknowledged offset to the log index that it has fully received.
-    pub(crate) fn replica_log_index(&self, link: &ReplicaLink) -> u64 {
+    pub(crate) fn replica_log_index(&self, link: &ReplicaLink) -> LogIndex {
         if link.acked_offset >= self.psync.backlog.borrow().end() {
             return self.applied_index();
         }
         let checkpoints = self.psync.checkpoints.borrow();
         let reached = checkpoints.iter().rev().find(|(offset, _)| *offset <= link.acked_offset);
-        reached.map_or(0, |(_, index)| *index)
+        reached.map_or(LogIndex::FIRST, |(_, index)| *index)
     }
 
-    fn applied_index(&self) -> u64 {
-        self.shard.status().applied.map_or(0, |position| position.index)
+    fn applied_index(&self) -> LogIndex {
+        self.shard.status().applied.map_or(LogIndex::FIRST, |position| position.index)
     }
 
     /// Runs every second: maintains the stream, records a checkpoint and disconnects timed-out

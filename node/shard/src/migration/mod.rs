@@ -51,6 +51,7 @@ use quoris_engine::{SlotSet, SlotState};
 use quoris_env::MigrationLimits;
 use quoris_topology::migration::{LocalSlotState, Side};
 use quoris_topology::{JobId, Migration};
+use quoris_types::Term;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -208,7 +209,7 @@ async fn run_job(shard: Rc<Shard>, id: JobId, side: Side) -> TaskId {
 struct LeaderJobContext {
     shard: Rc<Shard>,
     id: JobId,
-    term: u64,
+    term: Term,
     backoff: RefCell<Backoff>,
 }
 

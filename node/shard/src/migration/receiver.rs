@@ -17,6 +17,7 @@ use quoris_proto::migration::{ChunkAck, MigrationChunk, MigrationHeader};
 use quoris_shard_api::Admission;
 use quoris_topology::migration::{LocalSlotState, Phase, Step};
 use quoris_topology::{JobId, Migration};
+use quoris_types::Term;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -40,7 +41,7 @@ pub(super) struct IncomingStream {
 pub(super) struct ImportProgress {
     attempt: u32,
     /// The term in which the slots were staged.
-    term: u64,
+    term: Term,
     /// Numbers of the last proposed chunk and of the last applied chunk.
     proposed: Cell<u64>,
     applied: Cell<u64>,
@@ -51,7 +52,7 @@ pub(super) struct ImportProgress {
 }
 
 impl ImportProgress {
-    fn new(attempt: u32, term: u64) -> Rc<ImportProgress> {
+    fn new(attempt: u32, term: Term) -> Rc<ImportProgress> {
         let (proposed, applied, in_flight_bytes) = (Cell::new(0), Cell::new(0), Cell::new(0));
         Rc::new(ImportProgress {
             attempt,

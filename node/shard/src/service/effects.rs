@@ -2,10 +2,11 @@
 
 use std::task::{Context, Poll};
 
-use quoris_consensus::{LogPosition, Outcome};
+use quoris_consensus::Outcome;
 use quoris_engine::effects::{Effect, Effects};
 use quoris_engine::{Interests, SlotSet, Stamp};
 use quoris_shard_api::{BatchTrace, ClientEvent, Frontend, ShardEvent, Writers, Writes as _};
+use quoris_types::LogPosition;
 
 use super::{Batch, Service};
 use crate::clients::Clients;

@@ -22,6 +22,8 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use quoris_types::LogIndex;
+
 use super::archive_watermark::ArchiveWatermarks;
 use super::error::LogError;
 use super::range::LogRange;
@@ -55,9 +57,9 @@ pub(super) fn is_auxiliary_file(name: &str) -> bool {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ArchivedSegment {
     /// Index of its first entry.
-    pub first: u64,
+    pub first: LogIndex,
     /// Index of its last entry.
-    pub last: u64,
+    pub last: LogIndex,
     pub path: PathBuf,
 }
 
@@ -105,7 +107,7 @@ impl Archive {
         let names = names.map_err(LogError::io("list the directory", &self.dir))?;
         let segment = |name: &String| match parse_name(name)? {
             LogFileName::Segment { first, sequence: last } => {
-                Some(ArchivedSegment { first, last, path: self.dir.join(name) })
+                Some(ArchivedSegment { first, last: LogIndex(last), path: self.dir.join(name) })
             }
             _ => None,
         };
@@ -130,7 +132,7 @@ impl Archive {
             let _ = self.disk.remove_file(&path);
         }
         copied?;
-        let name = segment_name(range.first, range.last);
+        let name = segment_name(range.first, range.last.0);
         let line = writer.manifest_line();
         let publish = || {
             self.disk.rename(&path, &self.dir.join(&name))?;
@@ -173,7 +175,7 @@ impl Archive {
 
     /// The last index that the manifest lists, if there is one. The segments end before it only if
     /// some have been deleted.
-    pub fn last_listed(&self) -> Option<u64> {
+    pub fn last_listed(&self) -> Option<LogIndex> {
         String::from_utf8_lossy(&self.manifest()).lines().filter_map(last_index_in).max()
     }
 
@@ -181,7 +183,7 @@ impl Archive {
     ///
     /// # Errors
     /// [`LogError::Io`].
-    pub fn prune(&self, index: u64) -> Result<usize, LogError> {
+    pub fn prune(&self, index: LogIndex) -> Result<usize, LogError> {
         let mut segments = self.segments()?;
         segments.retain(|segment| segment.last <= index);
         for segment in &segments {
@@ -234,7 +236,7 @@ impl Archive {
 }
 
 /// The last index of the segment that a line of the manifest describes.
-fn last_index_in(line: &str) -> Option<u64> {
+fn last_index_in(line: &str) -> Option<LogIndex> {
     line.split_ascii_whitespace().nth(1)?.parse().ok()
 }
 
@@ -247,7 +249,7 @@ struct SegmentWriter<'a> {
     /// Bytes in the file.
     written: u64,
     /// Index of the next entry.
-    next_index: u64,
+    next_index: LogIndex,
     /// Times of the first and the last batch.
     time_range_ms: Option<(u64, u64)>,
 }
@@ -264,8 +266,10 @@ impl<'a> SegmentWriter<'a> {
             predecessor.and_then(|item| disk.open(&item.path, OpenMode::Read).ok()?.len().ok());
         let header = Header {
             first: range.first,
-            sequence: range.last,
-            previous: Some(predecessor.zip(len).map_or((0, 0), |(before, len)| (before.last, len))),
+            sequence: range.last.0,
+            previous: Some(
+                predecessor.zip(len).map_or((0, 0), |(before, len)| (before.last.0, len)),
+            ),
             fsync_disabled: false,
             recycled: false,
         };
@@ -301,7 +305,7 @@ impl<'a> SegmentWriter<'a> {
 
     fn append(&mut self, record: &Record) -> Result<(), LogError> {
         let offset = self.written + self.buffer.len() as u64;
-        let position = FramePosition { file_number: self.range.last, offset };
+        let position = FramePosition { file_number: self.range.last.0, offset };
         record::encode(
             &mut self.buffer,
             &RecordHeader::from_record(record),

@@ -14,11 +14,13 @@
 
 use std::fmt::Write as _;
 
+use quoris_types::{LogIndex, Term};
+
 /// Every write that was acknowledged before `time_ms` has a log index of at most `index`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ArchiveWatermark {
     /// A committed log index. The archive may not have reached it yet.
-    pub index: u64,
+    pub index: LogIndex,
     /// Milliseconds since the Unix epoch, by the leader's clock.
     pub time_ms: u64,
 }
@@ -27,9 +29,9 @@ pub struct ArchiveWatermark {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SkippedCommand {
     /// The index of the log entry.
-    pub index: u64,
+    pub index: LogIndex,
     /// The term of the log entry.
-    pub term: u64,
+    pub term: Term,
     /// The byte offset of the command in the entry's payload.
     pub offset: usize,
 }
@@ -108,8 +110,8 @@ mod tests {
 
     #[test]
     fn a_truncated_or_modified_file_is_rejected() {
-        let marks = vec![ArchiveWatermark { index: 7, time_ms: 1000 }];
-        let skipped = vec![SkippedCommand { index: 5, term: 2, offset: 30 }];
+        let marks = vec![ArchiveWatermark { index: LogIndex(7), time_ms: 1000 }];
+        let skipped = vec![SkippedCommand { index: LogIndex(5), term: Term(2), offset: 30 }];
         let watermarks = ArchiveWatermarks {
             cluster: "c".to_owned(),
             marks,

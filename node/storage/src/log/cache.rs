@@ -2,6 +2,8 @@
 
 use std::collections::VecDeque;
 
+use quoris_types::LogIndex;
+
 use super::record::Record;
 
 /// A contiguous run of records that ends with the last of the log.
@@ -18,13 +20,13 @@ impl Cache {
     }
 
     /// The lowest cached index.
-    pub fn first_index(&self) -> Option<u64> {
+    pub fn first_index(&self) -> Option<LogIndex> {
         self.records.front().map(|record| record.index)
     }
 
     /// Adds a record, and evicts the oldest records while the rest still fill the cache. Records
     /// from index `written_below` on are not in their files yet and are never evicted.
-    pub fn push(&mut self, record: Record, written_below: u64) {
+    pub fn push(&mut self, record: Record, written_below: LogIndex) {
         let next = self.records.back().map(|last| last.index + 1);
         assert!(next.is_none_or(|next| next == record.index), "the cache has no gaps");
         self.bytes += memory_bytes(&record);
@@ -44,14 +46,14 @@ impl Cache {
     }
 
     /// Evicts the oldest records up to `index` until at most `bytes` are cached.
-    pub fn evict(&mut self, index: u64, bytes: usize) {
+    pub fn evict(&mut self, index: LogIndex, bytes: usize) {
         while self.bytes > bytes && self.first_index().is_some_and(|first| first <= index) {
             self.pop_front();
         }
     }
 
     /// Iterates over the records from `index` on. Empty if `index` is not cached.
-    pub fn iter_from(&self, index: u64) -> impl Iterator<Item = &Record> {
+    pub fn iter_from(&self, index: LogIndex) -> impl Iterator<Item = &Record> {
         let skipped = match self.first_index() {
             Some(first) if first <= index => (index - first) as usize,
             _ => self.records.len(),
@@ -60,14 +62,14 @@ impl Cache {
     }
 
     /// Forgets `index` and everything after it.
-    pub fn truncate(&mut self, index: u64) {
+    pub fn truncate(&mut self, index: LogIndex) {
         while let Some(record) = self.records.pop_back_if(|record| record.index >= index) {
             self.bytes -= memory_bytes(&record);
         }
     }
 
     /// Forgets everything up to `index`.
-    pub fn purge(&mut self, index: u64) {
+    pub fn purge(&mut self, index: LogIndex) {
         while self.first_index().is_some_and(|first| first <= index) {
             self.pop_front();
         }

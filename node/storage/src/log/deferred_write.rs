@@ -13,6 +13,7 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quoris_types::LogIndex;
 
 use super::Log;
 use super::record::{self, Record, RecordHeader};
@@ -28,7 +29,7 @@ const CHUNK_BYTES: usize = 256 * 1024;
 pub(crate) struct DeferredWrite {
     /// The log's append offset (bytes appended since opening) at the end of the record.
     pub end_offset: u64,
-    pub index: u64,
+    pub index: LogIndex,
     pub file: Arc<SegmentFile>,
     pub position: FramePosition,
     /// The bytes before the payload, without the checksum.

@@ -3,6 +3,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use quoris_types::LogIndex;
+
 /// An error of a [`Log`](super::Log) or an archive.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
@@ -65,9 +67,9 @@ pub enum LogError {
         /// The directory of the log.
         path: PathBuf,
         /// The index that would have been accepted, or the lowest such.
-        expected: u64,
+        expected: LogIndex,
         /// The index that was requested.
-        got: u64,
+        got: LogIndex,
     },
     /// A record's payload exceeds what the format can hold.
     #[error("{path}: a record of {len} bytes is larger than a log record can be; send smaller commands", path = path.display())]

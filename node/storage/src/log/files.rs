@@ -7,11 +7,12 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use quoris_types::{LogIndex, LogPosition};
+
 use super::error::LogError;
 use super::segment::{Header, Segment, SegmentFile};
 use super::{Log, Purged, recover};
 use crate::sync::SyncTicket;
-use crate::watermark::Position;
 
 /// A roll syncs on the caller's thread, so it is postponed while more than this many bytes are
 /// unsynced.
@@ -49,7 +50,7 @@ impl ObsoleteFiles {
 impl Log {
     /// Starts a segment at `next_index` if there is none, the newest is full, or fsync has been
     /// enabled or disabled.
-    pub(super) fn roll_if_due(&mut self, next_index: u64) -> Result<(), LogError> {
+    pub(super) fn roll_if_due(&mut self, next_index: LogIndex) -> Result<(), LogError> {
         let Some(newest) = self.segments.last() else { return self.roll(next_index) };
         let mode_changed = newest.fsync_disabled != self.fsync_disabled;
         // Names must ascend, and `next` may be lower after a truncation of the whole log.
@@ -64,7 +65,7 @@ impl Log {
         self.roll(next_index)
     }
 
-    fn roll(&mut self, first: u64) -> Result<(), LogError> {
+    fn roll(&mut self, first: LogIndex) -> Result<(), LogError> {
         match self.segments.last() {
             Some(newest) if newest.fsync_disabled && self.fsync_disabled => {
                 self.sync.mark_dirty(&newest.file)
@@ -75,7 +76,7 @@ impl Log {
         created.inspect_err(|error| self.sync.fail(error.kind(), &error.to_string()))
     }
 
-    fn create_segment(&mut self, first: u64) -> Result<(), LogError> {
+    fn create_segment(&mut self, first: LogIndex) -> Result<(), LogError> {
         let newest = self.segments.last();
         let spare = self.spares.pop_front();
         let header = Header {
@@ -136,7 +137,7 @@ impl Log {
         if let Some(append_offset) = purged.emptied_at {
             self.sync.advance_to(append_offset);
             if let Some((watermark, (index, term))) = self.sync.watermark.get().zip(self.purged) {
-                watermark.raise(Position { term, index });
+                watermark.raise(LogPosition { term, index });
             }
         }
         let mut bytes: u64 = self.spares.iter().map(|spare| spare.bytes).sum();

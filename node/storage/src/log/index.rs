@@ -6,6 +6,8 @@
 
 use std::collections::VecDeque;
 
+use quoris_types::{LogIndex, Term};
+
 /// A run grows to this many bytes, which bounds what a reader has to skip.
 const RUN_BYTES: u64 = 64 * 1024;
 
@@ -13,9 +15,9 @@ const RUN_BYTES: u64 = 64 * 1024;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Run {
     /// Index of its first record.
-    pub index: u64,
+    pub index: LogIndex,
     /// Term of all its records.
-    pub term: u64,
+    pub term: Term,
     /// Sequence number of the segment.
     pub segment: u64,
     /// Offset of its first record in the segment.
@@ -47,31 +49,31 @@ impl SparseIndex {
     }
 
     /// The lowest index that may still be in a segment.
-    pub fn first_index(&self) -> Option<u64> {
+    pub fn first_index(&self) -> Option<LogIndex> {
         self.runs.front().map(|run| run.index)
     }
 
     /// The run that holds `index`, and the index at which the next one starts.
-    pub fn find(&self, index: u64) -> Option<(Run, Option<u64>)> {
+    pub fn find(&self, index: LogIndex) -> Option<(Run, Option<LogIndex>)> {
         let after = self.runs.partition_point(|run| run.index <= index);
         let run = *self.runs.get(after.checked_sub(1)?)?;
         Some((run, self.runs.get(after).map(|next| next.index)))
     }
 
     /// Iterates over the runs, starting with the one that holds `index`.
-    pub fn runs_from(&self, index: u64) -> impl Iterator<Item = &Run> {
+    pub fn runs_from(&self, index: LogIndex) -> impl Iterator<Item = &Run> {
         let after = self.runs.partition_point(|run| run.index <= index);
         self.runs.range(after.saturating_sub(1)..)
     }
 
     /// Forgets `index` and everything after it.
-    pub fn truncate(&mut self, index: u64) {
+    pub fn truncate(&mut self, index: LogIndex) {
         while self.runs.pop_back_if(|run| run.index >= index).is_some() {}
         self.is_truncated = true;
     }
 
     /// Forgets the runs that end at or before `index`.
-    pub fn purge(&mut self, index: u64) {
+    pub fn purge(&mut self, index: LogIndex) {
         while self.runs.get(1).is_some_and(|next| next.index <= index + 1) {
             self.runs.pop_front();
         }

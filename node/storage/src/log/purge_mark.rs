@@ -19,6 +19,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use quoris_types::{LogIndex, Term};
+
 use super::error::LogError;
 use crate::disk::{Disk, DiskFile, OpenMode, parent, rewrite_in_place};
 
@@ -33,7 +35,7 @@ const COPY_STRIDE_BYTES: u64 = 4096;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct PurgeMark {
     /// Index and term of the last purged entry.
-    pub purged: (u64, u64),
+    pub purged: (LogIndex, Term),
     /// Whether the oldest remaining segment was written with fsync disabled. Its own header may not
     /// have reached the disk.
     pub fsync_disabled: bool,
@@ -134,8 +136,8 @@ fn encode(sequence: u64, mark: PurgeMark) -> [u8; COPY_BYTES] {
     let mut copy = [0; COPY_BYTES];
     copy[..8].copy_from_slice(&MAGIC);
     copy[8..16].copy_from_slice(&sequence.to_le_bytes());
-    copy[16..24].copy_from_slice(&mark.purged.0.to_le_bytes());
-    copy[24..32].copy_from_slice(&mark.purged.1.to_le_bytes());
+    copy[16..24].copy_from_slice(&mark.purged.0.0.to_le_bytes());
+    copy[24..32].copy_from_slice(&mark.purged.1.0.to_le_bytes());
     copy[32..36].copy_from_slice(&u32::from(mark.fsync_disabled).to_le_bytes());
     let checksum = crc32c::crc32c(&copy[..36]);
     copy[36..].copy_from_slice(&checksum.to_le_bytes());
@@ -152,7 +154,10 @@ fn decode(copy: &[u8; COPY_BYTES]) -> Option<(u64, PurgeMark)> {
     is_valid.then(|| {
         (
             read_u64(8),
-            PurgeMark { purged: (read_u64(16), read_u64(24)), fsync_disabled: copy[32] & 1 == 1 },
+            PurgeMark {
+                purged: (LogIndex(read_u64(16)), Term(read_u64(24))),
+                fsync_disabled: copy[32] & 1 == 1,
+            },
         )
     })
 }
@@ -163,7 +168,7 @@ mod tests {
     use crate::disk::MemoryDisk;
 
     fn mark_at(index: u64, term: u64) -> PurgeMark {
-        PurgeMark { purged: (index, term), fsync_disabled: index.is_multiple_of(2) }
+        PurgeMark { purged: (LogIndex(index), Term(term)), fsync_disabled: index.is_multiple_of(2) }
     }
 
     #[test]

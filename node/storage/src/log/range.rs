@@ -1,5 +1,7 @@
 //! Selects ranges of the log for archiving.
 
+use quoris_types::{LogIndex, Term};
+
 use super::Log;
 
 /// A range of consecutive entries, with the terms that distinguish them from truncated records with
@@ -7,16 +9,16 @@ use super::Log;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogRange {
     /// Index of the first entry.
-    pub first: u64,
+    pub first: LogIndex,
     /// Index of the last entry.
-    pub last: u64,
+    pub last: LogIndex,
     /// `(first index, term)` pairs. A record with a different term was truncated.
-    pub terms: Vec<(u64, u64)>,
+    pub terms: Vec<(LogIndex, Term)>,
 }
 
 impl LogRange {
     /// The term of the entry at an index.
-    pub(crate) fn term_of(&self, index: u64) -> Option<u64> {
+    pub(crate) fn term_of(&self, index: LogIndex) -> Option<Term> {
         let after = self.terms.partition_point(|(first, _)| *first <= index);
         Some(self.terms.get(after.checked_sub(1)?)?.1)
     }
@@ -25,9 +27,10 @@ impl LogRange {
 impl Log {
     /// Returns the available entries in `from..=upto`, which must be committed, limited to about
     /// `bytes` but at least one entry.
-    pub fn archive_range(&self, from: u64, upto: u64, bytes: u64) -> Option<LogRange> {
+    pub fn archive_range(&self, from: LogIndex, upto: LogIndex, bytes: u64) -> Option<LogRange> {
         let first = from.max(self.first_index()?);
-        let last = upto.min(self.last?.0).min(self.sync.written_below().saturating_sub(1));
+        let last =
+            upto.min(self.last?.0).min(self.sync.written_below().previous().unwrap_or_default());
         if first > last {
             return None;
         }

@@ -1,5 +1,7 @@
 //! Reads records from the cache, and older ones from the segments.
 
+use quoris_types::LogIndex;
+
 use super::error::LogError;
 use super::record::{self, Record};
 use super::segment::Segment;
@@ -14,8 +16,8 @@ impl Log {
     /// [`LogError::Io`], or [`LogError::Corrupt`] if a record fails validation.
     pub fn read(
         &self,
-        from: u64,
-        to_exclusive: u64,
+        from: LogIndex,
+        to_exclusive: LogIndex,
         max_bytes: usize,
     ) -> Result<Vec<Record>, LogError> {
         let mut batch =
@@ -28,7 +30,7 @@ impl Log {
         if from >= to {
             return Ok(batch.records);
         }
-        let first_cached = self.cache.first_index().unwrap_or(u64::MAX);
+        let first_cached = self.cache.first_index().unwrap_or(LogIndex::MAX);
         debug_assert!(
             from >= first_cached || to.min(first_cached) <= self.sync.written_below(),
             "a deferred record stays cached until it is written"
@@ -43,13 +45,18 @@ impl Log {
         }
         debug_assert!(
             !batch.records.is_empty()
-                && (from..to).zip(&batch.records).all(|(index, record)| record.index == index),
+                && from.onward().zip(&batch.records).all(|(index, record)| record.index == index),
             "a read from {from} returns consecutive records"
         );
         Ok(batch.records)
     }
 
-    fn read_segments(&self, from: u64, to: u64, batch: &mut ReadBatch) -> Result<(), LogError> {
+    fn read_segments(
+        &self,
+        from: LogIndex,
+        to: LogIndex,
+        batch: &mut ReadBatch,
+    ) -> Result<(), LogError> {
         // The open reader and the sequence number of its segment. It is reused while runs are
         // adjacent.
         let mut current: Option<(u64, Reader<'_>)> = None;
@@ -89,10 +96,10 @@ impl Log {
 fn read_run(
     reader: &mut Reader<'_>,
     segment: &Segment,
-    mut next: u64,
-    end: u64,
+    mut next: LogIndex,
+    end: LogIndex,
     batch: &mut ReadBatch,
-) -> Result<u64, LogError> {
+) -> Result<LogIndex, LogError> {
     while next < end && !batch.is_full {
         let offset = reader.offset();
         let corruption = |detail: &str| LogError::corrupt(segment.path(), offset, detail);

@@ -1,6 +1,7 @@
 //! Log records and their encoding.
 
 use bytes::Bytes;
+use quoris_types::{LogIndex, Term};
 
 use crate::frame::{self, FramePosition};
 
@@ -40,9 +41,9 @@ pub enum RecordKind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
     /// Position in the log; each record's is one more than its predecessor's.
-    pub index: u64,
+    pub index: LogIndex,
     /// Term of the leader that made it.
-    pub term: u64,
+    pub term: Term,
     pub kind: RecordKind,
     /// Time and randomness of the entry.
     pub stamp: Stamp,
@@ -103,14 +104,14 @@ impl StoredKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct RecordHeader {
     pub kind: StoredKind,
-    pub term: u64,
-    pub index: u64,
+    pub term: Term,
+    pub index: LogIndex,
     pub stamp: Stamp,
 }
 
 impl RecordHeader {
     /// The header of a control record, which has neither stamp nor payload.
-    pub fn control(kind: StoredKind, index: u64, term: u64) -> RecordHeader {
+    pub fn control(kind: StoredKind, index: LogIndex, term: Term) -> RecordHeader {
         RecordHeader { kind, term, index, stamp: Stamp::default() }
     }
 
@@ -154,8 +155,8 @@ pub(super) fn encode_header(
     bytes[..4].copy_from_slice(&frame::encode_length(FIXED_BODY_BYTES + payload_bytes));
     let body = &mut bytes[frame::HEADER_BYTES..];
     body[0] = header.kind as u8;
-    body[1..9].copy_from_slice(&header.term.to_le_bytes());
-    body[9..17].copy_from_slice(&header.index.to_le_bytes());
+    body[1..9].copy_from_slice(&header.term.0.to_le_bytes());
+    body[9..17].copy_from_slice(&header.index.0.to_le_bytes());
     body[17..25].copy_from_slice(&header.stamp.now_ms.to_le_bytes());
     body[25..33].copy_from_slice(&header.stamp.seed.to_le_bytes());
     body[33..37].copy_from_slice(&header.stamp.engine_version.to_le_bytes());
@@ -184,7 +185,10 @@ pub(super) fn decode(body: &[u8]) -> Result<(RecordHeader, &[u8]), &'static str>
     let engine_version =
         u32::from_le_bytes(fixed[33..37].try_into().expect("the slice has four bytes"));
     let stamp = Stamp { now_ms: read_u64(17), seed: read_u64(25), engine_version };
-    Ok((RecordHeader { kind, term: read_u64(1), index: read_u64(9), stamp }, payload))
+    Ok((
+        RecordHeader { kind, term: Term(read_u64(1)), index: LogIndex(read_u64(9)), stamp },
+        payload,
+    ))
 }
 
 #[cfg(test)]
@@ -209,8 +213,8 @@ mod tests {
         let payload = prop::collection::vec(any::<u8>(), 0..300);
         let record = (any::<u64>(), any::<u64>(), kind, stamp, payload).prop_map(
             |(index, term, kind, stamp, payload)| Record {
-                index,
-                term,
+                index: LogIndex(index),
+                term: Term(term),
                 kind,
                 stamp,
                 payload: payload.into(),
@@ -297,8 +301,8 @@ mod tests {
     #[test]
     fn encoding_matches_golden_bytes() {
         let record = Record {
-            index: 2,
-            term: 1,
+            index: LogIndex(2),
+            term: Term(1),
             kind: RecordKind::Batch,
             stamp: Stamp { now_ms: 3, seed: 4, engine_version: 5 },
             payload: Bytes::from_static(b"*1\r\n$4\r\nPING\r\n"),

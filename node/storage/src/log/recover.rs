@@ -19,6 +19,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use quoris_types::{LogIndex, Term};
+
 use super::error::LogError;
 use super::index::{Run, SparseIndex};
 use super::purge_mark::{self, PurgeMarkFile};
@@ -33,9 +35,9 @@ pub(super) struct RecoveredLog {
     pub segments: Vec<Segment>,
     pub index: SparseIndex,
     /// Index and term of the last record, or `purged` if no record follows that.
-    pub last: Option<(u64, u64)>,
+    pub last: Option<(LogIndex, Term)>,
     /// Index and term of the last purged record.
-    pub purged: Option<(u64, u64)>,
+    pub purged: Option<(LogIndex, Term)>,
     pub mark_file: PurgeMarkFile,
     pub next_sequence: u64,
     /// Whether the log contains a truncation that may not be durable.
@@ -46,14 +48,14 @@ pub(super) struct RecoveredLog {
     synced_offset: u64,
     /// The index that the next record must have. `None` before the first record, whose predecessors
     /// may be purged.
-    next_index: Option<u64>,
+    next_index: Option<LogIndex>,
 }
 
 /// The files in the directory of a log.
 #[derive(Debug, Default)]
 pub(super) struct LogFiles {
     /// First index and sequence number of each segment, in log order.
-    pub segments: Vec<(u64, u64)>,
+    pub segments: Vec<(LogIndex, u64)>,
     /// Names of the spare files: purged segments that were kept for recycling.
     pub spares: Vec<String>,
     max_sequence: u64,
@@ -129,7 +131,7 @@ impl LogFiles {
 }
 
 /// How many of the oldest segments hold nothing after `index`.
-pub(super) fn purged_segment_count(segments: &[Segment], index: u64) -> usize {
+pub(super) fn purged_segment_count(segments: &[Segment], index: LogIndex) -> usize {
     segments.partition_point(|segment| segment.first <= index.saturating_add(1)).saturating_sub(1)
 }
 
@@ -212,7 +214,7 @@ fn unchained_count(headers: &[Header]) -> usize {
 impl RecoveredLog {
     fn new(
         mark_file: PurgeMarkFile,
-        purged: Option<(u64, u64)>,
+        purged: Option<(LogIndex, Term)>,
         next_sequence: u64,
     ) -> RecoveredLog {
         let (segments, index) = (Vec::new(), SparseIndex::default());
@@ -287,7 +289,7 @@ impl RecoveredLog {
         // that they had been synced.
         let required_len = if has_truncation_past_recorded_len { None } else { recorded_len };
         let is_short = required_len.is_some_and(|len| valid_end < len);
-        let next_index = self.last.map_or(0, |(last, _)| last + 1);
+        let next_index = self.last.map_or(LogIndex::FIRST, |(last, _)| last + 1);
         let is_damaged = match invalid_reason {
             _ if is_short && !expected.is_in_unsynced_tail => true,
             Some(_) if is_short || required_len.is_none() => {
@@ -325,7 +327,7 @@ struct ExpectedSegment {
 
 /// Whether the bytes at `offset` are the head of the record with this index. Stale records in a
 /// recycled file have lower indexes.
-fn starts_record(segment: &Segment, offset: u64, index: u64) -> Result<bool, LogError> {
+fn starts_record(segment: &Segment, offset: u64, index: LogIndex) -> Result<bool, LogError> {
     let mut bytes = [0; record::OVERHEAD_BYTES];
     if segment.len - offset < bytes.len() as u64 {
         return Ok(false);
@@ -352,7 +354,7 @@ fn truncate_segment(segment: &mut Segment, len: u64, recycled: bool) -> Result<(
 pub(super) fn is_proven_synced(
     segment: &Segment,
     invalid_offset: u64,
-    next_index: u64,
+    next_index: LogIndex,
 ) -> Result<bool, LogError> {
     let index_max = next_index.max(segment.first).saturating_add(segment.len);
     let plausible = |offset: u64, body: &[u8]| {
@@ -373,7 +375,7 @@ pub(super) fn is_proven_synced(
 /// Removes an empty newest segment whose name does not match the next index, which happens when the
 /// records before it were lost. It would receive the next record and break the order of names.
 fn drop_empty_newest(log: &mut RecoveredLog) -> Result<(), LogError> {
-    let next_index = log.last.map_or(0, |(last, _)| last + 1);
+    let next_index = log.last.map_or(LogIndex::FIRST, |(last, _)| last + 1);
     let is_misplaced =
         |newest: &Segment| newest.len == HEADER_BYTES as u64 && newest.first != next_index;
     match log.segments.last() {
@@ -426,9 +428,8 @@ impl RecoveredLog {
         Ok(())
     }
 
-    fn truncate(&mut self, first_removed: u64) {
-        let kept =
-            first_removed.checked_sub(1).filter(|kept| self.index.first_index() <= Some(*kept));
+    fn truncate(&mut self, first_removed: LogIndex) {
+        let kept = first_removed.previous().filter(|kept| self.index.first_index() <= Some(*kept));
         let term = kept.and_then(|kept| self.index.find(kept)).map(|(run, _)| run.term);
         let purged = self.purged.filter(|(purged, _)| *purged < first_removed);
         self.last = kept.zip(term).or(purged);

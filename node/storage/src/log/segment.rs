@@ -9,6 +9,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use quoris_types::LogIndex;
+
 use super::error::LogError;
 use crate::disk::{Disk, DiskFile, OpenMode, parent};
 
@@ -59,7 +61,7 @@ pub(super) struct Spare {
 #[derive(Debug)]
 pub(super) struct Segment {
     /// The index that the segment was created for.
-    pub first: u64,
+    pub first: LogIndex,
     /// Unique among all files of the log. A recycled file gets a new one.
     pub sequence: u64,
     /// Whether fsync was disabled, so that the segment is not synced before the next one is
@@ -119,7 +121,7 @@ impl Segment {
     pub fn open(
         disk: &Arc<dyn Disk>,
         dir: &Path,
-        (first, sequence): (u64, u64),
+        (first, sequence): (LogIndex, u64),
         mode: OpenMode,
     ) -> Result<Segment, LogError> {
         let path = dir.join(segment_name(first, sequence));
@@ -176,7 +178,7 @@ impl Segment {
 /// The header of a segment, which links it to its predecessor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Header {
-    pub first: u64,
+    pub first: LogIndex,
     pub sequence: u64,
     /// Sequence number and final length of the previous segment. The number is 0, which no segment
     /// has, if all earlier segments were purged.
@@ -195,7 +197,7 @@ impl Header {
         let mut bytes = [0; HEADER_BYTES];
         bytes[..8].copy_from_slice(&MAGIC);
         bytes[8..12].copy_from_slice(&VERSION.to_le_bytes());
-        bytes[12..20].copy_from_slice(&self.first.to_le_bytes());
+        bytes[12..20].copy_from_slice(&self.first.0.to_le_bytes());
         bytes[20..28].copy_from_slice(&self.sequence.to_le_bytes());
         bytes[28..36].copy_from_slice(&previous_sequence.to_le_bytes());
         bytes[36..44].copy_from_slice(&previous_len.to_le_bytes());
@@ -229,7 +231,7 @@ impl Header {
         let (fsync_disabled, recycled) =
             (read_u32(44) & FLAG_FSYNC_DISABLED != 0, read_u32(44) & FLAG_RECYCLED != 0);
         Ok(Header {
-            first: read_u64(12),
+            first: LogIndex(read_u64(12)),
             sequence: read_u64(20),
             previous,
             fsync_disabled,
@@ -239,12 +241,12 @@ impl Header {
 }
 
 /// The name of a segment: padded, so that names sort.
-pub(super) fn segment_name(first: u64, sequence: u64) -> String {
+pub(super) fn segment_name(first: LogIndex, sequence: u64) -> String {
     format!("{first:020}-{sequence:010}.aof")
 }
 
 /// The name of the same file while it is spare.
-pub(super) fn spare_name(first: u64, sequence: u64) -> String {
+pub(super) fn spare_name(first: LogIndex, sequence: u64) -> String {
     format!("{first:020}-{sequence:010}.spare")
 }
 
@@ -252,7 +254,7 @@ pub(super) fn spare_name(first: u64, sequence: u64) -> String {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LogFileName {
     Segment {
-        first: u64,
+        first: LogIndex,
         sequence: u64,
     },
     /// A purged segment that is kept for recycling.
@@ -285,19 +287,19 @@ mod tests {
     fn names_sort_like_their_indexes_and_parse_back() {
         for (first, sequence) in [(0, 1), (u64::MAX, 2), (7, u64::MAX)] {
             assert_eq!(
-                parse_name(&segment_name(first, sequence)),
-                Some(LogFileName::Segment { first, sequence })
+                parse_name(&segment_name(LogIndex(first), sequence)),
+                Some(LogFileName::Segment { first: LogIndex(first), sequence })
             );
             assert_eq!(
-                parse_name(&spare_name(first, sequence)),
+                parse_name(&spare_name(LogIndex(first), sequence)),
                 Some(LogFileName::Spare { sequence })
             );
         }
         assert!(
-            segment_name(9, 2) < segment_name(10, 1)
-                && segment_name(99, 1) < segment_name(u64::MAX, 1)
+            segment_name(LogIndex(9), 2) < segment_name(LogIndex(10), 1)
+                && segment_name(LogIndex(99), 1) < segment_name(LogIndex::MAX, 1)
         );
-        assert!(segment_name(9, 9) < segment_name(9, 10));
+        assert!(segment_name(LogIndex(9), 9) < segment_name(LogIndex(9), 10));
         assert_eq!(parse_name("00000000000000000007.aof"), Some(LogFileName::Legacy));
         let padded = "00000000000000000001";
         for foreign in ["1.aof", "+0000000000000000001.aof", "", &format!("{padded}.rdb")] {
@@ -312,7 +314,8 @@ mod tests {
     fn headers_round_trip_and_detect_bit_flips() {
         for previous in [None, Some((0, 0)), Some((7, u64::MAX))] {
             for (fsync_disabled, recycled) in [(false, false), (false, true), (true, false)] {
-                let header = Header { first: 12, sequence: 3, previous, fsync_disabled, recycled };
+                let header =
+                    Header { first: LogIndex(12), sequence: 3, previous, fsync_disabled, recycled };
                 let bytes = header.encode();
                 assert_eq!(Header::decode(&bytes), Ok(header));
                 for bit in 0..HEADER_BYTES * 8 {

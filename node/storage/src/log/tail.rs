@@ -5,6 +5,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use quoris_types::LogIndex;
+
 use super::archive;
 use super::error::LogError;
 use super::purge_mark;
@@ -20,7 +22,7 @@ pub enum LogItem {
     /// An entry.
     Record(Record),
     /// The entries from this index on were truncated.
-    Truncated { from: u64 },
+    Truncated { from: LogIndex },
 }
 
 /// Reads the segments in a directory incrementally, like `tail -f`.
@@ -29,21 +31,21 @@ pub struct LogTail {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     /// Segments that end before this index need not be read.
-    from: u64,
+    from: LogIndex,
     /// Sequence number of the last segment read, and the offset of its next record.
     cursor: Option<(u64, u64)>,
     /// The index of the last entry read.
-    last_index: Option<u64>,
+    last_index: Option<LogIndex>,
 }
 
 impl LogTail {
     /// Reads the log in `dir` from its start.
     pub fn new(disk: Arc<dyn Disk>, dir: &Path) -> LogTail {
-        LogTail::starting_at(disk, dir, 0)
+        LogTail::starting_at(disk, dir, LogIndex::FIRST)
     }
 
     /// Starts at the segment that holds index `from`.
-    pub fn starting_at(disk: Arc<dyn Disk>, dir: &Path, from: u64) -> LogTail {
+    pub fn starting_at(disk: Arc<dyn Disk>, dir: &Path, from: LogIndex) -> LogTail {
         LogTail { disk, dir: dir.to_owned(), from, cursor: None, last_index: None }
     }
 
@@ -97,7 +99,7 @@ impl LogTail {
                 // In merged archives, the next header may record the length of another file that
                 // ends with the same entry.
                 StopReason::EndOfFile
-                    if is_archive && self.last_index == Some(segment.sequence) =>
+                    if is_archive && self.last_index == Some(LogIndex(segment.sequence)) =>
                 {
                     continue;
                 }
@@ -113,7 +115,7 @@ impl LogTail {
 
     /// First index and sequence number of the segments to read, in log order, and whether the
     /// directory is an archive.
-    fn segments_to_read(&self) -> Result<(Vec<(u64, u64)>, bool), LogError> {
+    fn segments_to_read(&self) -> Result<(Vec<(LogIndex, u64)>, bool), LogError> {
         let (mut names, mut is_archive) = (Vec::new(), false);
         for name in
             self.disk.list(&self.dir).map_err(LogError::io("list the directory", &self.dir))?
@@ -141,8 +143,8 @@ impl LogTail {
         let mut first_needed =
             names.partition_point(|(first, _)| *first <= self.from).saturating_sub(1);
         // In merged archives, that segment may be contained in an earlier one.
-        if is_archive && names.get(first_needed).is_some_and(|(_, last)| *last < self.from) {
-            let earlier = names[..first_needed].iter().rposition(|(_, last)| *last >= self.from);
+        if is_archive && names.get(first_needed).is_some_and(|(_, last)| *last < self.from.0) {
+            let earlier = names[..first_needed].iter().rposition(|(_, last)| *last >= self.from.0);
             first_needed = earlier.unwrap_or(first_needed);
         }
         names.drain(..cursor_position.unwrap_or(first_needed));
@@ -154,7 +156,7 @@ impl LogTail {
 fn open_segment(
     disk: &Arc<dyn Disk>,
     dir: &Path,
-    name: (u64, u64),
+    name: (LogIndex, u64),
 ) -> Result<Option<Segment>, LogError> {
     match Segment::open(disk, dir, name, OpenMode::Read) {
         Ok(segment) => Ok(Some(segment)),
@@ -206,6 +208,6 @@ fn is_valid_end(segment: &Segment, end: u64, next: Option<Header>) -> Result<boo
     match next.map(|next| next.previous) {
         Some(Some((sequence, len))) if sequence == segment.sequence => Ok(end >= len),
         Some(_) => Ok(true),
-        None => Ok(!is_proven_synced(segment, end, u64::MAX)?),
+        None => Ok(!is_proven_synced(segment, end, LogIndex::MAX)?),
     }
 }

@@ -1,8 +1,9 @@
 //! The index at which each recent Raft term begins in a log, for comparing it with the log of
 //! another node.
 
+use quoris_types::{LogIndex, LogPosition};
+
 use super::Log;
-use crate::watermark::Position;
 
 /// Older terms are left out.
 const TERMS_MAX: usize = 64;
@@ -10,7 +11,7 @@ const TERMS_MAX: usize = 64;
 impl Log {
     /// The first known entry of each of the most recent terms, in log order. Each term lasts until
     /// the next one starts. The first term may have begun before the entry that is listed for it.
-    pub fn term_starts(&self) -> Vec<Position> {
+    pub fn term_starts(&self) -> Vec<LogPosition> {
         let mut starts = Vec::new();
         if let Some((first, (last, _))) = self.first_index().zip(self.last) {
             let mut end = last + 1;
@@ -20,7 +21,7 @@ impl Log {
                 starts.push(start);
             }
         }
-        starts.extend(self.purged.map(|(index, term)| Position { term, index }));
+        starts.extend(self.purged.map(|(index, term)| LogPosition { term, index }));
         starts.extend(self.purged_term_starts.iter().rev());
         starts.reverse();
         starts.dedup_by_key(|start| start.term);
@@ -28,12 +29,12 @@ impl Log {
     }
 
     /// The first entry from `low` on that has the term of the entry at `high`.
-    fn start_of_term(&self, mut low: u64, mut high: u64) -> Position {
+    fn start_of_term(&self, mut low: LogIndex, mut high: LogIndex) -> LogPosition {
         let term = self.term_of(high).expect("the entry is in the log");
         while low < high {
             let middle = low + (high - low) / 2;
             if self.term_of(middle) == Some(term) { high = middle } else { low = middle + 1 }
         }
-        Position { term, index: high }
+        LogPosition { term, index: high }
     }
 }

@@ -3,6 +3,8 @@
 
 use std::fmt;
 
+use quoris_types::Term;
+
 /// A Raft group that is recovered in generation `g` continues in term `g` times this number.
 /// Ordinary elections never get that far, so the new terms exceed those of all lost nodes.
 pub const TERMS_PER_GENERATION: u64 = 1_000_000_000;
@@ -19,8 +21,8 @@ pub struct Timeline {
 
 impl Timeline {
     /// The timeline in which `shard` has written the entries of `term`.
-    pub fn of(shard: &str, term: u64) -> Timeline {
-        Timeline { shard: shard.to_owned(), generation: term / TERMS_PER_GENERATION }
+    pub fn of(shard: &str, term: Term) -> Timeline {
+        Timeline { shard: shard.to_owned(), generation: term.0 / TERMS_PER_GENERATION }
     }
 
     /// Parses the name of a directory in the archive. Returns `None` for any other name.
@@ -49,7 +51,7 @@ mod tests {
     fn each_timeline_has_exactly_one_name() {
         let shard = "a".repeat(40);
         for (term, suffix) in [(7, ""), (2 * TERMS_PER_GENERATION + 7, ".2")] {
-            let timeline = Timeline::of(&shard, term);
+            let timeline = Timeline::of(&shard, Term(term));
             assert_eq!(timeline.to_string(), format!("{shard}{suffix}"));
             assert_eq!(Timeline::parse(&timeline.to_string()), Some(timeline));
         }

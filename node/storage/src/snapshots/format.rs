@@ -3,6 +3,7 @@
 use std::io;
 
 use bytes::Bytes;
+use quoris_types::{LogIndex, Term};
 
 use super::SnapshotMeta;
 use crate::disk::DiskFile;
@@ -27,8 +28,8 @@ pub(super) fn encode_header(meta: &SnapshotMeta) -> Vec<u8> {
     header.extend_from_slice(HEADER_PREFIX);
     header.extend_from_slice(&(len as u32).to_be_bytes());
     header.extend_from_slice(&VERSION.to_le_bytes());
-    header.extend_from_slice(&meta.index.to_le_bytes());
-    header.extend_from_slice(&meta.term.to_le_bytes());
+    header.extend_from_slice(&meta.index.0.to_le_bytes());
+    header.extend_from_slice(&meta.term.0.to_le_bytes());
     for part in [meta.group.as_bytes(), &meta.membership] {
         header.extend_from_slice(&(part.len() as u32).to_le_bytes());
         header.extend_from_slice(part);
@@ -82,7 +83,12 @@ fn decode_meta(field: &[u8]) -> Option<SnapshotMeta> {
         u64::from_le_bytes(fixed[offset..offset + 8].try_into().expect("the slice has eight bytes"))
     };
     let (index, term) = (u64_at(4), u64_at(12));
-    rest.is_empty().then_some(SnapshotMeta { group, index, term, membership })
+    rest.is_empty().then_some(SnapshotMeta {
+        group,
+        index: LogIndex(index),
+        term: Term(term),
+        membership,
+    })
 }
 
 fn split_length_prefixed(bytes: &[u8]) -> Option<(&[u8], &[u8])> {

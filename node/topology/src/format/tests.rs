@@ -4,11 +4,11 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use quoris_types::SlotRange;
+use quoris_types::{SlotRange, Term};
 
 use super::*;
 use crate::change::Change;
-use crate::id::{ShardId, Term};
+use crate::id::ShardId;
 use crate::plan::Plan;
 
 const A: &str = "77fa4b83c0ece5b2d262f7dff96db5b5a7d82535";

@@ -4,7 +4,7 @@ use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use quoris_types::SlotRange;
+use quoris_types::{LogIndex, SlotRange, Term};
 use serde::{Deserialize, Serialize};
 
 use super::{Completion, Fence, PoisonCommand};
@@ -112,9 +112,9 @@ impl NodeStatus {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogStatus {
     /// The term and index of the last entry. Logs are ordered by this pair.
-    pub last: Option<(u64, u64)>,
+    pub last: Option<(Term, LogIndex)>,
     /// The index of the last applied entry.
-    pub applied: Option<u64>,
+    pub applied: Option<LogIndex>,
     /// The Raft IDs of the voters: two sets during joint consensus, and otherwise one.
     pub voters: Vec<BTreeSet<u64>>,
     /// The node has lost part of its state, and does not vote.
@@ -129,7 +129,7 @@ pub struct LogStatus {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SlotReport {
     /// The leader's term.
-    pub term: u64,
+    pub term: Term,
     /// The slots that a migration or a recovery has changed. All others are served.
     pub changed: Vec<ChangedSlots>,
     /// The slots that hold visible keys.

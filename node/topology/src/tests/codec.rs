@@ -5,6 +5,7 @@ use alloc::vec::Vec;
 use alloc::{format, vec};
 
 use proptest::prelude::*;
+use quoris_types::LogIndex;
 
 use super::apply::any_change;
 use super::{job, nine_node_plan, nine_node_topology, node, range, shard};
@@ -51,7 +52,13 @@ fn encoder_uses_oldest_sufficient_format() {
     assert_eq!(topology.snapshot()[0], 3);
     topology.apply(Change::RemoveNode { node: node(2) });
     assert_eq!(topology.snapshot()[0], 4);
-    let command = PoisonCommand { shard: shard(1), index: 1, term: 1, offset: 0, text: "x".into() };
+    let command = PoisonCommand {
+        shard: shard(1),
+        index: LogIndex(1),
+        term: Term(1),
+        offset: 0,
+        text: "x".into(),
+    };
     topology.apply(Change::SkipCommand(command));
     assert_eq!(topology.snapshot()[0], FORMAT_VERSION);
     assert_eq!(Topology::restore(&topology.snapshot()), Ok(topology));

@@ -105,7 +105,7 @@ fn backup_info(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<O
         gateway.reply(&session, |reply| {
             reply.map(2);
             reply.bulk(b"offset");
-            reply.integer(index as i64 + 1);
+            reply.integer(index.next().0 as i64);
             reply.bulk(b"config");
             reply.bulk(&config);
         });
@@ -128,8 +128,8 @@ fn start_backup(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Resu
         gateway.reply(&session, |reply| {
             reply.map(7);
             let numbers = [
-                ("index", meta.index),
-                ("term", meta.term),
+                ("index", meta.index.0),
+                ("term", meta.term.0),
                 ("bytes", snapshot.file_bytes()),
                 ("time-ms", gateway.service.now_ms()),
             ];
@@ -153,7 +153,7 @@ fn start_backup(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Resu
 async fn snapshot_at(gateway: &Gateway, offset: u64) -> Result<SnapshotFile> {
     let group = gateway.shard.group();
     let deadline = Instant::now() + CATCH_UP_TIMEOUT;
-    while group.status().applied.map_or(0, |position| position.index + 1) < offset {
+    while group.status().applied.map_or(0, |position| position.index.0 + 1) < offset {
         if Instant::now() >= deadline {
             return Err(LAGGING);
         }

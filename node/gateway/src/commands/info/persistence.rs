@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use quoris_shard::SaveKind;
+use quoris_types::LogIndex;
 
 use super::context::InfoContext;
 use super::value::FieldValue;
@@ -58,17 +59,17 @@ fields! { FIELDS:
     "quoris_disk_total_bytes" => |cx| disk(cx).map(|disk| disk.total),
     "quoris_disk_free_bytes" => |cx| disk(cx).map(|disk| disk.free),
     "quoris_appendfsync" => |cx| cx.config.appendfsync().as_str(),
-    "quoris_snapshot_index" => |cx| cx.status.snapshot.map_or(0, |position| position.index),
-    "quoris_purged_index" => |cx| cx.status.purged.map_or(0, |position| position.index),
+    "quoris_snapshot_index" => |cx| cx.status.snapshot.map_or(LogIndex::FIRST, |position| position.index),
+    "quoris_purged_index" => |cx| cx.status.purged.map_or(LogIndex::FIRST, |position| position.index),
     "quoris_archive_status" => |cx| {
         cx.archive.map(|archive| FieldValue::Status { is_ok: !archive.is_failing })
     },
     "quoris_archived_index" => |cx| {
-        cx.archive.map(|archive| archive.last.unwrap_or(0))
+        cx.archive.map(|archive| archive.last.unwrap_or(LogIndex::FIRST))
     },
     "quoris_archive_lag" => |cx| cx.archive.map(|archive| {
-        let applied = cx.status.applied.map_or(0, |applied| applied.index + 1);
-        applied.saturating_sub(archive.last.map_or(0, |last| last + 1))
+        let applied = cx.status.applied.map_or(LogIndex::FIRST, |applied| applied.index + 1);
+        applied.entries_since(LogIndex::after(archive.last))
     }),
     "loading_start_time" => |cx| cx.loading.map(|_| cx.gateway.shard.started_ms() / 1000),
     "loading_total_bytes" => |cx| cx.loading.map(|status| status.total_bytes),

@@ -2,7 +2,8 @@
 //!
 //! Offsets are indexes in the shard's log. Redis replicas are listed after the shard's followers.
 
-use quoris_consensus::{LogPosition, Role};
+use quoris_consensus::Role;
+use quoris_types::{LogIndex, LogPosition};
 
 use super::context::InfoContext;
 use super::writer::InfoWriter;
@@ -28,8 +29,8 @@ fields! { FIELDS:
     },
     "master_sync_in_progress" => |cx| if_replica(cx, master_link(cx) == Some(MasterLink::Syncing)),
     "quoris_master_link_error" => |cx| cx.gateway.upstream.last_error.borrow().clone(),
-    "slave_read_repl_offset" => |cx| offset(cx, cx.status.last_index.unwrap_or(0)),
-    "slave_repl_offset" => |cx| offset(cx, index(cx.status.applied)),
+    "slave_read_repl_offset" => |cx| offset(cx, cx.status.last_index.unwrap_or(LogIndex::FIRST)),
+    "slave_repl_offset" => |cx| offset(cx, LogIndex(index(cx.status.applied))),
     "slave_priority" => |cx| if_replica(cx, 100_u32),
     "slave_read_only" => |cx| if_replica(cx, true),
     "replica_announced" => |cx| if_replica(cx, true),
@@ -37,13 +38,13 @@ fields! { FIELDS:
     "master_failover_state" => |_| "no-failover",
     "master_replid" => |cx| cx.gateway.identity.shard_id.clone(),
     "master_replid2" => |_| "0".repeat(40),
-    "master_repl_offset" => |cx| cx.status.last_index.unwrap_or(0),
+    "master_repl_offset" => |cx| cx.status.last_index.unwrap_or(LogIndex::FIRST),
     "second_repl_offset" => |_| "-1",
     "repl_backlog_active" => |_| true,
     "repl_backlog_size" => |cx| cx.gateway.shard.log_memory_bytes(),
     "repl_backlog_first_byte_offset" => |cx| index(cx.status.purged) + 1,
     "repl_backlog_histlen" => |cx| {
-        cx.status.last_index.unwrap_or(0).saturating_sub(index(cx.status.purged))
+        cx.status.last_index.unwrap_or(LogIndex::FIRST).entries_since(LogIndex(index(cx.status.purged)))
     },
     "quoris_role" => |cx| match cx.status.raft_state.role {
         _ if cx.gateway.shard.is_recovering() => "recovering",
@@ -68,7 +69,7 @@ fields! { FIELDS:
     "quoris_term" => |cx| cx.status.raft_state.term,
     "quoris_voters" => |cx| cx.status.raft_state.voters.len(),
     "quoris_learners" => |cx| cx.status.raft_state.learners.len(),
-    "quoris_last_index" => |cx| cx.status.last_index.unwrap_or(0),
+    "quoris_last_index" => |cx| cx.status.last_index.unwrap_or(LogIndex::FIRST),
     "quoris_commit_index" => |cx| index(cx.status.committed),
     "quoris_applied_index" => |cx| index(cx.status.applied),
     "quoris_verified_index" => |cx| cx.gateway.cluster().digests.compare_digests().index,
@@ -77,7 +78,7 @@ fields! { FIELDS:
 }
 
 fn index(position: Option<LogPosition>) -> u64 {
-    position.map_or(0, |position| position.index)
+    position.map_or(0, |position| position.index.0)
 }
 
 fn if_replica<T>(cx: &InfoContext<'_>, value: T) -> Option<T> {
@@ -93,8 +94,8 @@ fn master_link(cx: &InfoContext<'_>) -> Option<MasterLink> {
 }
 
 /// A follower's log index, or after `REPLICAOF` its offset in the master's replication stream.
-fn offset(cx: &InfoContext<'_>, index: u64) -> Option<u64> {
-    if_replica(cx, master_link(cx).map_or(index, |_| cx.gateway.upstream.offset.get()))
+fn offset(cx: &InfoContext<'_>, index: LogIndex) -> Option<u64> {
+    if_replica(cx, master_link(cx).map_or(index.0, |_| cx.gateway.upstream.offset.get()))
 }
 
 /// The address of the Redis master after `REPLICAOF`, otherwise that of the shard's leader.

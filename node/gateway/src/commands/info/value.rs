@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use quoris_types::{LogIndex, Term};
+
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum FieldValue {
     Integer(i128),
@@ -60,6 +62,8 @@ macro_rules! into_field_value {
 
 into_field_value! {
     u16, u32, u64, i64 => |value| FieldValue::Integer(i128::from(value));
+    LogIndex => |index: LogIndex| FieldValue::Integer(i128::from(index.0));
+    Term => |term: Term| FieldValue::Integer(i128::from(term.0));
     usize => |value| FieldValue::Integer(value as i128);
     bool => FieldValue::Flag;
     &str => |text: &str| FieldValue::Text(text.to_owned());

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 
 use quoris_shard::KeyCount;
 use quoris_topology::format::Liveness;
+use quoris_types::LogIndex;
 
 use self::definitions::{
     BACKGROUND_STEP_MAX, BACKGROUND_TASK_TIME, CALLS, CERTIFICATE_EXPIRY, CLUSTER_FIELDS,
@@ -87,8 +88,12 @@ pub(crate) fn samples(gateway: &Gateway) -> Vec<Sample> {
         let label = [("follower", &*address)];
         let is_up = gateway.cluster().monitor.health_of(follower.id).liveness != Liveness::Failed;
         add(&FOLLOWER_UP, &label, Value::Number(f64::from(u8::from(is_up))));
-        let log_len = cx.status.last_index.map_or(0, |index| index + 1);
-        add(&FOLLOWER_LAG, &label, Value::Number(log_len.saturating_sub(follower.offset) as f64));
+        let log_len = LogIndex::after(cx.status.last_index);
+        add(
+            &FOLLOWER_LAG,
+            &label,
+            Value::Number(log_len.entries_since(LogIndex(follower.offset)) as f64),
+        );
     }
     if let Some(expiry_ms) = gateway.tls.certificate_expiry_ms() {
         add(&CERTIFICATE_EXPIRY, &[], Value::Number((expiry_ms / 1000) as f64));
