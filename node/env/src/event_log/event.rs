@@ -20,10 +20,11 @@ const TEXT_CHARS_MAX: usize = 200;
 ///
 /// ```
 /// use quoris_env::event_log::Event;
+/// use quoris_types::LogIndex;
 ///
 /// let json = r#"{"event":"snapshot-taken","index":42,"took_ms":15}"#;
 /// let event: Event = serde_json::from_str(json).unwrap();
-/// assert_eq!(event, Event::SnapshotTaken { index: 42, duration_ms: Some(15) });
+/// assert_eq!(event, Event::SnapshotTaken { index: LogIndex(42), duration_ms: Some(15) });
 /// assert_eq!(event.to_string(), "snapshot taken at index 42 in 15 ms");
 ///
 /// // Only the node that took the snapshot records it.
