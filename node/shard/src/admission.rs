@@ -52,7 +52,7 @@ const STEP_BYTES_TYPICAL: usize = 1 << 20;
 const PRE_IMAGE_LIMIT_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The memory that the process can still allocate, from the last call of
-/// [`crate::Frontend::process_memory`].
+/// [`crate::Host::process_memory`].
 #[derive(Default)]
 pub(crate) struct Headroom {
     bytes: Cell<Option<u64>>,

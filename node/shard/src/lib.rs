@@ -23,7 +23,7 @@
 //! it is applied. The entry's header (its *stamp*) holds the shard's replicated time and a random
 //! seed, which are the only time and randomness that its commands see. A batch with scripts is
 //! the exception: the leader executes it first and proposes its writes (`speculation`). Reads
-//! borrow the engine through [`EngineCell`](engine_cell::EngineCell), which hides uncommitted
+//! borrow the engine through [`EngineCell`], which hides uncommitted
 //! writes. Long-running work is split into steps with [`Shard::step`], because one thread serves
 //! all clients.
 //!
