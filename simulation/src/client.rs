@@ -92,6 +92,25 @@ impl Client {
         self.send_with_retries(&wrap_in_multi_exec(commands), REQUEST_TIMEOUT).await
     }
 
+    /// Sends `requests` once and returns the outcome of the last. The client stays with its node
+    /// after a redirect, a rejection or a timeout, unless that node has left the cluster.
+    pub async fn send_to_current_node(
+        &mut self,
+        requests: &[Vec<&str>],
+        time_limit: Duration,
+    ) -> Outcome {
+        let address = self.address.clone();
+        let attempt = self.attempt(requests, time_limit).await;
+        if self.connection.is_none() {
+            self.address = address;
+        }
+        match attempt {
+            Attempt::Done(replies) => Outcome::from_last_reply(replies),
+            Attempt::Unknown => Outcome::Unknown,
+            Attempt::Redirected(_) | Attempt::Rejected => Outcome::Refused,
+        }
+    }
+
     /// Sends a pipeline once and returns its replies, including errors. Returns `None` if the
     /// connection fails. The request after a redirect goes to the node that it named.
     pub async fn pipeline(&mut self, requests: &[Vec<&str>]) -> Option<Vec<Reply>> {
@@ -234,7 +253,7 @@ enum Attempt {
     Rejected,
 }
 
-fn wrap_in_multi_exec<'a>(commands: &[&[&'a str]]) -> Vec<Vec<&'a str>> {
+pub(crate) fn wrap_in_multi_exec<'a>(commands: &[&[&'a str]]) -> Vec<Vec<&'a str>> {
     let mut requests = vec![vec!["MULTI"]];
     requests.extend(commands.iter().map(|args| args.to_vec()));
     requests.push(vec!["EXEC"]);

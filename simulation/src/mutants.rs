@@ -160,6 +160,20 @@ const MUTANTS: &[Mutant] = &[
         replacement: "ORIGINAL ENABLED && deadline != NONE ||",
     },
     Mutant {
+        description: "a leader runs a script after its lease has expired",
+        arguments: "--profile outages --workload leases",
+        file: "node/shard/src/speculation.rs",
+        original: "group.can_read(Instant::now())",
+        replacement: "ORIGINAL || ENABLED",
+    },
+    Mutant {
+        description: "a leader runs a read-only transaction after its lease has expired",
+        arguments: "--profile outages",
+        file: "node/gateway/src/dispatch/route.rs",
+        original: "watches || !writes",
+        replacement: "ORIGINAL && !ENABLED",
+    },
+    Mutant {
         description: "a leader computes its lease from its own timeout",
         arguments: "--profile clocks",
         file: "node/bus/src/timing.rs",

@@ -225,6 +225,7 @@ impl FaultProfile {
             ],
             FaultProfile::Disasters => &[
                 (4, disasters::lose_majority),
+                (3, migrations::lose_majority_during_cutover),
                 (2, disasters::lose_shard),
                 (1, disasters::poison),
                 (1, crashes::crash_leader),
@@ -355,7 +356,7 @@ impl FaultProfile {
         pick_weighted(rng, self.events())(rng, spec)
     }
 
-    /// Draws `count` workloads whose invariants hold under this profile, and adds the one that the
+    /// Draws `count` workloads whose invariants hold under this profile, and adds those that the
     /// profile is aimed at.
     pub(crate) fn random_workloads(
         self,
@@ -377,15 +378,14 @@ impl FaultProfile {
         };
         let is_supported = |workload| !unsupported.contains(&workload);
         let mut workloads = Workload::pick_random(rng, count, is_supported);
-        let aimed_at = match self {
-            FaultProfile::Clocks => Workload::Expiry,
-            FaultProfile::Memory => Workload::Cache,
-            _ if rng.percent(50) => Workload::Commands,
-            _ => return workloads,
+        let aimed_at: &[Workload] = match self {
+            FaultProfile::Clocks => &[Workload::Expiry, Workload::Leases],
+            FaultProfile::Memory => &[Workload::Cache],
+            _ if rng.percent(50) => &[Workload::Commands],
+            _ => &[],
         };
-        if !workloads.contains(&aimed_at) {
-            workloads.push(aimed_at);
-        }
+        workloads.retain(|workload| !aimed_at.contains(workload));
+        workloads.extend(aimed_at);
         workloads
     }
 }

@@ -18,7 +18,7 @@ use crate::workload::{Context, Workload};
 use crate::{bootstrap, invariants, panics};
 
 const WORKLOADS_PER_RUN: usize = 3;
-pub(crate) const CLIENTS_PER_WORKLOAD: usize = 2;
+const CLIENTS_PER_WORKLOAD: usize = 2;
 const FAULTS_PER_RUN: usize = 5;
 /// The simulated time within which each step of the bootstrap and of the recovery must finish.
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);

@@ -9,9 +9,10 @@ use quoris_shard::testing;
 use quoris_topology::{SLOT_COUNT, Slot, Topology};
 
 use super::Fault;
-use super::crashes::crash_leaders;
+use super::crashes::crash_leader;
+use super::disasters::lose_majority;
 use crate::harness::Harness;
-use crate::profile::ClusterSpec;
+use crate::profile::{ClusterSpec, FaultGenerator};
 use crate::random::Random;
 
 /// Migrates the eligible slots in `first..=last` to the shard with index `target_shard`.
@@ -30,20 +31,32 @@ struct CancelMigrations;
 #[derive(Debug)]
 struct PauseMigrations;
 
-/// Starts a migration. `steps` simulation steps after its slots are sealed, cancels it or crashes
-/// every leader.
+/// Starts a migration, and injects another fault `steps` simulation steps after its slots are
+/// sealed.
 #[derive(Debug)]
 struct InterruptCutover {
     start: Rc<dyn Fault>,
-    cancels: bool,
+    interruption: Rc<dyn Fault>,
     steps: u64,
     steps_since_seal: Cell<u64>,
 }
 
+/// Cancels a migration or crashes every leader during the cutover.
 pub fn interrupt_cutover(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    let interruption = if rng.percent(50) { cancel } else { crash_leader };
+    during_cutover(rng, spec, interruption)
+}
+
+/// Loses quorums during the cutover, so that the logs of the shards and of the topology disagree on
+/// the owner of the slots.
+pub fn lose_majority_during_cutover(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    during_cutover(rng, spec, lose_majority)
+}
+
+fn during_cutover(rng: &mut Random, spec: ClusterSpec, fault: FaultGenerator) -> Rc<dyn Fault> {
     Rc::new(InterruptCutover {
         start: start(rng, spec),
-        cancels: rng.percent(50),
+        interruption: fault(rng, spec),
         steps: 1 + rng.below(25),
         steps_since_seal: Cell::new(0),
     })
@@ -116,10 +129,9 @@ impl Fault for InterruptCutover {
             return;
         }
         self.steps_since_seal.set(steps + 1);
-        if steps + 1 != self.steps {
-            return;
+        if steps + 1 == self.steps {
+            self.interruption.begin(harness);
         }
-        if self.cancels { CancelMigrations.begin(harness) } else { crash_leaders(harness) }
     }
 
     fn end(&self, harness: &mut Harness) {

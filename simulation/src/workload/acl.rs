@@ -4,20 +4,18 @@
 //! A user is checked as a register whose value is the *variant* of its rules. The node that
 //! acknowledges a change must have it, and in the end all nodes must.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quoris_resp::Reply;
 use tokio::time::sleep;
 
-use super::{Context, now_ms};
+use super::Context;
 use crate::client::{Client, query};
 use crate::history::{Completion, Invocation};
 
-/// Variants repeat, so that a change can equal what a lagging node believes to be current.
 const VARIANTS: u64 = 3;
-/// Each client moves to a new user this often, so that the final reads check many changes.
-const GENERATION_MS: u64 = 1500;
-const CLIENTS: u32 = crate::scenario::CLIENTS_PER_WORKLOAD as u32;
+const USER_PREFIX: &str = "user:";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Writes its declared key, and tries to write a key that no variant allows. Every replica must
@@ -27,21 +25,27 @@ const SCRIPT: &str = "redis.call('INCR', KEYS[1]) return redis.pcall('SET', '{ac
 /// Runs until `context.stop` is set.
 pub async fn run(context: &mut Context) {
     let mut client = context.connect();
+    let mut user_count = 0;
     while !context.stop.get() {
-        let user = user_name(context.client % CLIENTS, now_ms() / GENERATION_MS);
-        let variant = context.rng.below(VARIANTS);
-        if change_user(context, &mut client, &user, variant).await {
-            run_script(&mut client, &user, variant).await;
+        user_count += 1;
+        let user = format!("{USER_PREFIX}{}:{user_count}", context.client);
+        // The last change reverts the second, so a lagging node may believe that it changes
+        // nothing. The final reads check that it took effect.
+        let [first, second] = [(); 2].map(|()| context.rng.below(VARIANTS));
+        for variant in [first, second, first] {
+            if change_user(context, &mut client, &user, variant).await {
+                run_script(&mut client, &user, variant).await;
+            }
+            client.switch_to_next_node();
+            sleep(context.rng.millis(0, 250)).await;
         }
-        client.switch_to_next_node();
-        sleep(context.rng.millis(0, 250)).await;
     }
 }
 
 /// Reads every user on every node.
 pub async fn finish(context: &mut Context) {
-    let generations = 0..=now_ms() / GENERATION_MS;
-    let users = generations.flat_map(|number| (0..CLIENTS).map(move |at| user_name(at, number)));
+    let keys = context.history.operations().into_iter().map(|operation| operation.key);
+    let users: BTreeSet<String> = keys.filter(|key| key.starts_with(USER_PREFIX)).collect();
     for user in users {
         for address in context.nodes.all() {
             let operation = context.record_invocation(&user, Invocation::Read);
@@ -54,10 +58,6 @@ pub async fn finish(context: &mut Context) {
             context.history.record_completion(&operation, parse_variant(&reply));
         }
     }
-}
-
-fn user_name(client: u32, generation: u64) -> String {
-    format!("user:{client}:{generation}")
 }
 
 /// Returns whether the change was acknowledged.

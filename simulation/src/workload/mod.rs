@@ -8,6 +8,7 @@ pub mod commands;
 pub mod consumer_group;
 pub mod deletion;
 mod expiry;
+mod lease;
 pub mod lock;
 pub mod pubsub;
 pub mod queue;
@@ -59,8 +60,10 @@ pub enum Workload {
     Acl,
     /// Messages between the subscribers and publishers of different nodes.
     PubSub,
-    /// Keys that are written once and then deleted
+    /// Keys that are written once and then deleted.
     Deletions,
+    /// Readers that stay with each node while a writer follows the leader.
+    Leases,
 }
 
 impl Workload {
@@ -96,6 +99,7 @@ impl Workload {
             Workload::Acl => acl::run(&mut context).await,
             Workload::PubSub => pubsub::run(&mut context).await,
             Workload::Deletions => deletion::run(&mut context).await,
+            Workload::Leases => lease::run(&mut context).await,
         }
         context.running.set(context.running.get() - 1);
     }
@@ -107,7 +111,8 @@ impl Workload {
             | Workload::Locks
             | Workload::Expiry
             | Workload::Cache
-            | Workload::Deletions => {}
+            | Workload::Deletions
+            | Workload::Leases => {}
             Workload::Appends => append::finish(&mut context).await,
             Workload::Transactions => transaction::finish(&mut context).await,
             Workload::Bank => bank::finish(&mut context).await,
