@@ -48,10 +48,9 @@ const MUTANTS: &[Mutant] = &[
         description: "the migration source drops slots before the migration is committed",
         arguments: "--profile migrations",
         file: "node/shard/src/migration/source.rs",
-        original: "self.propose_step(Step::Move {",
+        original: "ctx.propose_step(Step::Move {",
         replacement: "if ENABLED {
-                let (attempt, slots) = ((job.id, active.attempt), job.slots().collect());
-                self.shard.transition_slots(SlotTransition::Drop, attempt, &slots).await;
+                ctx.transition_slots(SlotTransition::Drop, active.attempt, &job.slots().collect()).await;
             }
             ORIGINAL",
     },
@@ -197,22 +196,22 @@ const MUTANTS: &[Mutant] = &[
     Mutant {
         description: "followers use a different random seed than the leader",
         arguments: "--profile outages",
-        file: "node/shard/src/machine.rs",
+        file: "node/shard/src/shard/machine.rs",
         original: "let mut result = Ok(0);",
-        replacement: "ORIGINAL let stamp = Stamp { seed: stamp.seed ^ u64::from(ENABLED), ..stamp };",
+        replacement: "ORIGINAL let stamp = quoris_engine::Stamp { seed: stamp.seed ^ u64::from(ENABLED), ..stamp };",
     },
     Mutant {
         description: "followers apply entries with a later timestamp than the leader",
         arguments: "--profile outages",
-        file: "node/shard/src/machine.rs",
+        file: "node/shard/src/shard/machine.rs",
         original: "let mut result = Ok(0);",
-        replacement: "ORIGINAL let stamp = Stamp { now_ms: stamp.now_ms + u64::from(ENABLED), ..stamp };",
+        replacement: "ORIGINAL let stamp = quoris_engine::Stamp { now_ms: stamp.now_ms + u64::from(ENABLED), ..stamp };",
     },
     Mutant {
         description: "a diverged replica is not rebuilt",
         arguments: "--profile divergence",
         file: "node/shard/src/verify.rs",
-        original: "if comparison.diverged.contains(&shard.cluster().view.raft_id())",
+        original: "if comparison.diverged.contains(&self.cluster.view.raft_id())",
         replacement: "ORIGINAL && !ENABLED",
     },
     Mutant {
@@ -255,7 +254,7 @@ const MUTANTS: &[Mutant] = &[
         arguments: "--profile outages --workload scripts",
         file: "node/shard/src/speculation.rs",
         original: "self.engine.invalidate();",
-        replacement: "if ENABLED { entry.commit(&mut self.engine.engine.borrow_mut()); return self.end_speculation(); } ORIGINAL",
+        replacement: "if ENABLED { entry.commit(&mut self.engine.unchecked().borrow_mut()); return self.end_speculation(); } ORIGINAL",
     },
     Mutant {
         description: "speculation: a read sees an uncommitted write",

@@ -2,12 +2,12 @@
 //!
 //! One thread serves all clients of a node, so background work must not hold it for more than a
 //! millisecond at a time, whatever the data looks like. Such work is split into steps, with clients
-//! served in between, and every step runs through [`Shard::step`]:
+//! served in between, and every step runs through [`StepRunner::run`]:
 //!
 //! ```ignore
 //! const SEARCH: BackgroundTask = BackgroundTask::new("expire-cycle", 2000);
 //!
-//! let expired = shard.step(&SEARCH, |work| engine.find_expired(now_ms, limit, &mut cursor, work));
+//! let expired = steps.run(&SEARCH, |work| engine.find_expired(now_ms, limit, &mut cursor, work));
 //! ```
 //!
 //! The closure receives a [`WorkBudget`] and charges its keys, elements and bytes to it. It starts
@@ -21,12 +21,13 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_engine::WorkBudget;
 use tokio::time::Instant;
 
-use crate::Shard;
+use crate::host::HostLink;
 
 /// A kind of background work that runs in bounded steps.
 #[derive(Clone, Copy, Debug)]
@@ -91,15 +92,33 @@ impl BackgroundStats {
     }
 }
 
-impl Shard {
+/// Runs and measures the steps of background tasks.
+pub(crate) struct StepRunner {
+    stats: BackgroundStats,
+    host: Rc<HostLink>,
+}
+
+impl StepRunner {
+    pub(crate) fn new(host: &Rc<HostLink>) -> Self {
+        StepRunner { stats: BackgroundStats::default(), host: Rc::clone(host) }
+    }
+
+    pub(crate) fn stats(&self) -> &BackgroundStats {
+        &self.stats
+    }
+
     /// Runs one step of `task` and records its duration and work.
-    pub fn step<R>(&self, task: &BackgroundTask, run: impl FnOnce(&mut WorkBudget) -> R) -> R {
+    pub(crate) fn run<R>(
+        &self,
+        task: &BackgroundTask,
+        run: impl FnOnce(&mut WorkBudget) -> R,
+    ) -> R {
         let started_at = Instant::now();
         let mut work = WorkBudget::with_limit(task.quota);
         let result = run(&mut work);
         let elapsed = started_at.elapsed();
-        self.background_stats.record(task, elapsed, work.used());
-        self.host().record_latency(task.name, elapsed);
+        self.stats.record(task, elapsed, work.used());
+        self.host.get().record_latency(task.name, elapsed);
         result
     }
 }

@@ -9,6 +9,10 @@ use std::task::{Context, Poll};
 use quoris_engine::{Effects, Interests, SlotSet, Stamp};
 use quoris_types::LogPosition;
 
+use crate::link::Link;
+
+pub(crate) type ClientsLink = Link<dyn Clients>;
+
 /// The requests of clients. Called a few times per entry, never per command.
 pub(crate) trait Clients {
     /// The optional effects that the next entry must collect.

@@ -45,10 +45,14 @@ pub struct KeyCount {
 
 /// Owns the engine.
 pub struct EngineCell {
-    pub(crate) engine: RefCell<Engine>,
+    engine: RefCell<Engine>,
     phase: Cell<Phase>,
+    /// Whether replica verification has found that the state differs from the shard's.
+    has_diverged: Cell<bool>,
+    /// Whether the keys have been discarded to make room for a snapshot from the leader.
+    is_installing_snapshot: Cell<bool>,
     /// The speculative entry once it has been proposed, with its tag.
-    pub(crate) proposed: RefCell<Option<(u64, SpeculativeEntry)>>,
+    proposed: RefCell<Option<(u64, SpeculativeEntry)>>,
     /// The key counts before the current speculation.
     key_counts: RefCell<Vec<KeyCount>>,
     /// The tasks that wait for the committed state.
@@ -62,6 +66,8 @@ impl EngineCell {
         EngineCell {
             engine: RefCell::new(engine),
             phase: Cell::new(Phase::Committed),
+            has_diverged: Cell::new(false),
+            is_installing_snapshot: Cell::new(false),
             proposed: RefCell::default(),
             key_counts: RefCell::default(),
             waiters: RefCell::default(),
@@ -78,6 +84,30 @@ impl EngineCell {
     #[inline]
     pub(crate) fn is_invalid(&self) -> bool {
         self.phase.get() == Phase::Invalid
+    }
+
+    #[inline]
+    pub(crate) fn has_diverged(&self) -> bool {
+        self.has_diverged.get()
+    }
+
+    pub(crate) fn mark_diverged(&self) {
+        self.has_diverged.set(true);
+    }
+
+    pub(crate) fn is_installing_snapshot(&self) -> bool {
+        self.is_installing_snapshot.get()
+    }
+
+    pub(crate) fn set_installing_snapshot(&self, is_installing: bool) {
+        self.is_installing_snapshot.set(is_installing);
+    }
+
+    /// Whether the engine holds the state that the applied log describes, so that it may be read
+    /// and saved.
+    #[inline]
+    pub(crate) fn has_valid_state(&self) -> bool {
+        !self.has_diverged() && !self.is_installing_snapshot.get() && !self.is_invalid()
     }
 
     /// Whether the key at `index` of a request has its committed value in every database.
@@ -164,6 +194,13 @@ impl EngineCell {
         self.engine.try_borrow_mut().map_err(|_| EngineBusy)
     }
 
+    /// The engine without a check of its phase, for code that runs a speculation, replaces the
+    /// state or needs only a hint.
+    #[inline]
+    pub(crate) fn unchecked(&self) -> &RefCell<Engine> {
+        &self.engine
+    }
+
     /// Returns the key counts of the databases that have keys, for the state that
     /// [`EngineCell::borrow`] describes. Never waits.
     pub fn key_counts(&self) -> Vec<KeyCount> {
@@ -186,6 +223,25 @@ impl EngineCell {
         let mut key_counts = self.key_counts.borrow_mut();
         key_counts.clear();
         key_counts.extend(count_keys(&self.engine.borrow()));
+    }
+
+    /// Keeps the speculative entry until the outcome of its proposal is known.
+    pub(crate) fn set_proposed(&self, tag: u64, entry: SpeculativeEntry) {
+        self.proposed.replace(Some((tag, entry)));
+    }
+
+    #[inline]
+    pub(crate) fn take_proposed(&self) -> Option<(u64, SpeculativeEntry)> {
+        self.proposed.take()
+    }
+
+    /// Takes the proposed entry if `condition` holds for its tag and for the entry.
+    pub(crate) fn take_proposed_if(
+        &self,
+        condition: impl FnOnce(u64, &SpeculativeEntry) -> bool,
+    ) -> Option<SpeculativeEntry> {
+        let proposed = self.proposed.borrow_mut().take_if(|(tag, entry)| condition(*tag, entry));
+        proposed.map(|(_, entry)| entry)
     }
 
     /// Marks the state as committed and wakes the tasks that wait for that.

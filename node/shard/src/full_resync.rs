@@ -4,15 +4,21 @@
 //! The file is written to disk incrementally, like a snapshot. The traversal of the keyspace
 //! therefore ends regardless of how slowly the replica reads. No snapshot can start until then.
 
+use std::cell::Cell;
 use std::io;
+use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_storage::SnapshotFile;
 use tokio::task::yield_now;
 use tokio::time::sleep;
 
-use crate::Shard;
-use crate::budget::BackgroundTask;
+use crate::budget::{BackgroundTask, StepRunner};
+use crate::engine_cell::EngineCell;
+use crate::group::GroupCell;
+use crate::headroom::Headroom;
+use crate::host::HostLink;
+use crate::verify::ReplicaVerifier;
 
 const RESYNC_TASK: BackgroundTask = BackgroundTask::new("full-resync", 10_000);
 
@@ -41,43 +47,73 @@ enum StepResult {
     Aborted,
 }
 
-impl Shard {
-    pub(crate) fn is_writing_full_resync(&self) -> bool {
-        self.is_writing_full_resync.get()
+/// Writes one file at a time.
+pub(crate) struct ResyncWriter {
+    is_writing: Cell<bool>,
+    engine: Rc<EngineCell>,
+    group: Rc<GroupCell>,
+    host: Rc<HostLink>,
+    steps: Rc<StepRunner>,
+    headroom: Rc<Headroom>,
+}
+
+impl ResyncWriter {
+    pub(crate) fn new(
+        engine: &Rc<EngineCell>,
+        group: &Rc<GroupCell>,
+        host: &Rc<HostLink>,
+        steps: &Rc<StepRunner>,
+        headroom: &Rc<Headroom>,
+    ) -> Self {
+        ResyncWriter {
+            is_writing: Cell::new(false),
+            engine: Rc::clone(engine),
+            group: Rc::clone(group),
+            host: Rc::clone(host),
+            steps: Rc::clone(steps),
+            headroom: Rc::clone(headroom),
+        }
+    }
+
+    pub(crate) fn is_writing(&self) -> bool {
+        self.is_writing.get()
     }
 
     /// Fixes the point in time of a full resync. Returns false if one cannot start now. Otherwise
-    /// [`Shard::write_full_resync`] must be called next.
-    pub fn begin_full_resync(&self) -> bool {
+    /// [`ResyncWriter::write`] must be called next.
+    pub(crate) fn begin(&self, verifier: &ReplicaVerifier) -> bool {
         // A paused script borrows the engine.
         let Ok(mut engine) = self.engine.try_borrow_mut() else { return false };
         if engine.is_digesting() {
-            self.verifier.expedite();
+            verifier.expedite();
             return false;
         }
-        if engine.is_writing_snapshot() || !self.has_valid_state() || self.is_recovering() {
+        if engine.is_writing_snapshot()
+            || !self.engine.has_valid_state()
+            || self.group.is_recovering()
+        {
             return false;
         }
         engine.begin_full_resync(
-            self.host().options().compresses_snapshots,
-            self.request_bytes_max(),
+            self.host.get().options().compresses_snapshots,
+            self.headroom.request_bytes_max(),
         );
-        self.is_writing_full_resync.set(true);
+        self.is_writing.set(true);
         true
     }
 
-    /// Writes the file that [`Shard::begin_full_resync`] started. The future must run to
+    /// Writes the file that [`ResyncWriter::begin`] started. The future must run to
     /// completion, even if the result is no longer needed.
     ///
     /// # Errors
     /// Returns an error if a write fails, the state is replaced meanwhile, or the old values of
     /// the keys that are modified meanwhile do not fit into memory.
-    pub async fn write_full_resync(&self) -> io::Result<ResyncSnapshot> {
-        let mut writer = self.group().begin_export().await;
+    pub(crate) async fn write(&self) -> io::Result<ResyncSnapshot> {
+        let mut writer = self.group.get().begin_export().await;
         let (mut chunk, mut trailing_commands) =
             (Vec::with_capacity(CHUNK_BYTES * 5 / 4), Vec::new());
         let result = loop {
-            let step = self.step_full_resync(&mut chunk, &mut trailing_commands);
+            let step = self.step(&mut chunk, &mut trailing_commands);
             let is_done = matches!(step, StepResult::Complete | StepResult::Aborted);
             if is_done || chunk.len() >= CHUNK_BYTES {
                 // The traversal must run to its end even after a write error.
@@ -98,13 +134,13 @@ impl Shard {
                 }
             }
         };
-        self.is_writing_full_resync.set(false);
+        self.is_writing.set(false);
         result?;
         Ok(ResyncSnapshot { file: writer?.finish().await?, trailing_commands })
     }
 
-    fn step_full_resync(&self, chunk: &mut Vec<u8>, trailing_commands: &mut Vec<u8>) -> StepResult {
-        self.limit_step_bytes();
+    fn step(&self, chunk: &mut Vec<u8>, trailing_commands: &mut Vec<u8>) -> StepResult {
+        self.headroom.limit_step_bytes();
         let Ok(mut engine) = self.engine.try_borrow_for_maintenance() else {
             return StepResult::Busy;
         };
@@ -112,7 +148,7 @@ impl Shard {
             return StepResult::Aborted;
         }
         let start_len = chunk.len();
-        self.step(&RESYNC_TASK, |work| {
+        self.steps.run(&RESYNC_TASK, |work| {
             let has_more = engine.write_full_resync(chunk, trailing_commands);
             work.charge_bytes(chunk.len() - start_len);
             if has_more { StepResult::More } else { StepResult::Complete }

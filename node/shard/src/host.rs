@@ -5,6 +5,10 @@ use std::time::Duration;
 use quoris_cluster::ProcessMemory;
 use quoris_engine::{EvictionPolicy, Settings};
 
+use crate::link::Link;
+
+pub(crate) type HostLink = Link<dyn Host>;
+
 /// The configuration, the memory and the routing of the node that hosts a replica.
 pub trait Host {
     /// The current configuration of the replica.

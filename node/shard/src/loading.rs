@@ -6,17 +6,13 @@
 //! clients wait instead of having to handle the error.
 
 use std::cell::Cell;
-use std::path::Path;
-use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_consensus::{GroupStatus, LoadProgress};
-use quoris_storage::{Disk, OpenMode};
 use quoris_types::LogIndex;
 use tokio::time::{Instant, sleep};
 
-use crate::Shard;
-use crate::import::RedisFiles;
+use crate::group::GroupCell;
 
 /// Up to this size, clients wait: loading takes about as long as reconnecting.
 const SILENT_LOAD_BYTES_MAX: u64 = 16 << 20;
@@ -115,11 +111,16 @@ impl Loading {
         self.stage.get() == Stage::Reading
     }
 
+    /// Moves to the log replay stage once the group has started. `end` is the last index of the
+    /// log.
+    pub(crate) fn on_snapshot_loaded(&self, end: Option<LogIndex>) {
+        self.stage.set(Stage::Applying(end));
+    }
+
     /// Returns the progress, or `None` once loading is complete.
-    pub fn status(&self, shard: &Shard) -> Option<LoadingStatus> {
+    pub(crate) fn status_in(&self, group: &GroupCell) -> Option<LoadingStatus> {
         let total_bytes = self.progress.total_bytes();
-        let group = shard.group.borrow();
-        let loaded_bytes = match (self.stage.get(), &*group) {
+        let loaded_bytes = match (self.stage.get(), group.try_get()) {
             (Stage::Done, _) => return None,
             (Stage::Applying(end), Some(group)) => {
                 if is_applied(&group.status(), end) {
@@ -145,48 +146,25 @@ fn is_applied(status: &GroupStatus, end: Option<LogIndex>) -> bool {
 
 impl Loading {
     /// Reports progress until loading is complete.
-    pub async fn run(shard: Rc<Shard>) {
-        let loading = &shard.loading;
+    pub(crate) async fn track(&self, group: &GroupCell) {
         let (mut reported_at, mut reported_bytes) = (Instant::now(), 0);
-        while let Some(status) = loading.status(&shard) {
+        while let Some(status) = self.status_in(group) {
             // Without a leader, nothing is applied and there is no progress to report.
             if reported_at.elapsed() >= REPORT_INTERVAL && status.loaded_bytes != reported_bytes {
                 (reported_at, reported_bytes) = (Instant::now(), status.loaded_bytes);
                 tracing::info!(percent = %format_args!("{:.0}", status.percent()), total_mb = status.total_bytes / 1_000_000, mb_per_sec = %format_args!("{:.0}", status.megabytes_per_second()), eta_secs = status.eta().as_secs(), "loading data");
             }
             sleep(POLL_INTERVAL).await;
-            if let Some(group) = &*shard.group.borrow() {
+            if let Some(group) = group.try_get() {
                 // A follower redirects clients to the leader, or parks them while there is none.
                 let serves_clients = group.is_leader() || !group.has_other_voters();
-                loading.rejects_commands.set(loading.is_large.get() && serves_clients);
+                self.rejects_commands.set(self.is_large.get() && serves_clients);
             }
         }
-        loading.stage.set(Stage::Done);
-        loading.rejects_commands.set(false);
-        if loading.is_large.get() {
-            tracing::info!(elapsed = ?loading.started_at.get().elapsed(), "data loaded");
+        self.stage.set(Stage::Done);
+        self.rejects_commands.set(false);
+        if self.is_large.get() {
+            tracing::info!(elapsed = ?self.started_at.get().elapsed(), "data loaded");
         }
     }
-}
-
-/// Moves to the log replay stage once the group has started.
-pub(crate) fn on_snapshot_loaded(shard: &Shard) {
-    let end = shard.group().status().last_index;
-    shard.loading.stage.set(Stage::Applying(end));
-}
-
-/// Returns the bytes to load: the newest snapshot and the log, or the Redis files that a new node
-/// imports. Unreadable files count as 0; loading reports the error.
-pub fn bytes_on_disk(disk: &dyn Disk, dir: &Path, redis: &RedisFiles) -> u64 {
-    let log_bytes: u64 = file_sizes(disk, &dir.join("aof"), ".aof").iter().sum();
-    let own_bytes =
-        log_bytes + file_sizes(disk, &dir.join("snapshots"), ".rdb").last().copied().unwrap_or(0);
-    if own_bytes > 0 { own_bytes } else { redis.data_set_bytes(disk) }
-}
-
-/// Returns the sizes of the files in `dir` whose names end with `suffix`.
-pub(crate) fn file_sizes(disk: &dyn Disk, dir: &Path, suffix: &str) -> Vec<u64> {
-    let names =
-        disk.list(dir).unwrap_or_default().into_iter().filter(|name| name.ends_with(suffix));
-    names.filter_map(|name| disk.open(&dir.join(name), OpenMode::Read).ok()?.len().ok()).collect()
 }

@@ -17,15 +17,14 @@
 use std::cell::{Cell, RefCell};
 use std::io;
 use std::path::Path;
-use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
+use quoris_cluster::Cluster;
+use quoris_consensus::GroupStatus;
 use quoris_engine::Args;
 use quoris_storage::{Disk, DiskFile, OpenMode, read_file};
 use quoris_topology::recovery::PoisonCommand;
 use quoris_types::{LogIndex, LogPosition};
-
-use crate::Shard;
 
 const FILE_NAME: &str = "apply.marker";
 
@@ -133,26 +132,23 @@ impl ApplyMonitor {
         // Without the marker the node works as usual, but cannot find a poison command.
         let _ = self.file.write_all_at(format!("{line:MARKER_BYTES$}").as_bytes(), 0);
     }
-}
 
-impl Shard {
     /// Enters safe mode if the marker names a command that is still to be applied. Called once the
     /// snapshot is loaded.
-    pub(crate) fn check_for_poison(&self) {
-        let (status, monitor) = (self.status(), &self.apply_monitor);
-        monitor.replay_end.set(status.last_index.unwrap_or(LogIndex::FIRST).0);
+    pub(crate) fn check_for_poison(&self, cluster: &Cluster, status: &GroupStatus) {
+        self.replay_end.set(status.last_index.unwrap_or(LogIndex::FIRST).0);
         let applied = status.applied.map(|applied| applied.index);
         // `cluster-cli repair` may have installed a later snapshot, or the node may have been reset.
         let is_obsolete = |marker: &mut Marker| {
             let index = Some(marker.position.index);
             index <= applied || index > status.last_index
         };
-        if monitor.suspect.borrow_mut().take_if(is_obsolete).is_some() {
-            monitor.is_marked.set(true);
-            monitor.clear();
+        if self.suspect.borrow_mut().take_if(is_obsolete).is_some() {
+            self.is_marked.set(true);
+            self.clear();
         }
-        if let Some(poison) = self.unskipped_poison() {
-            self.cluster.membership.set_poison(Some(poison));
+        if let Some(poison) = self.unskipped_poison(cluster) {
+            cluster.membership.set_poison(Some(poison));
         }
     }
 
@@ -160,50 +156,51 @@ impl Shard {
     #[inline]
     pub(crate) fn poll_past_poison(
         &self,
+        cluster: &Cluster,
         applied: Option<LogPosition>,
         cx: &mut Context<'_>,
     ) -> Poll<()> {
-        if self.apply_monitor.suspect.borrow().is_none() {
+        if self.suspect.borrow().is_none() {
             return Poll::Ready(());
         }
         let next = applied.map_or(LogIndex::FIRST, |applied| applied.index + 1);
-        if self.unskipped_poison().is_none_or(|poison| poison.index != next) {
+        if self.unskipped_poison(cluster).is_none_or(|poison| poison.index != next) {
             return Poll::Ready(());
         }
-        self.apply_monitor.waker.set(Some(cx.waker().clone()));
+        self.waker.set(Some(cx.waker().clone()));
         Poll::Pending
     }
 
-    /// The payload offsets of the commands that must be skipped in the entry at `position`.
-    #[inline]
-    pub(crate) fn skipped_offsets(&self, position: LogPosition) -> Vec<usize> {
-        let topology = self.cluster.view.topology();
-        let skipped = topology.skipped_commands().iter().filter(|command| {
-            (command.index, command.term) == (position.index, position.term)
-                && command.shard == self.cluster.view.shard_id()
-        });
-        skipped.map(|command| command.offset).collect()
-    }
-
-    fn unskipped_poison(&self) -> Option<PoisonCommand> {
-        let Marker { position, command } = self.apply_monitor.suspect.borrow().clone()?;
+    fn unskipped_poison(&self, cluster: &Cluster) -> Option<PoisonCommand> {
+        let Marker { position, command } = self.suspect.borrow().clone()?;
         let (offset, text) = command?;
         let LogPosition { term, index } = position;
-        let shard = self.cluster.view.shard_id();
-        let is_skipped = self.skipped_offsets(position).contains(&offset);
+        let shard = cluster.view.shard_id();
+        let is_skipped = skipped_offsets(cluster, position).contains(&offset);
         (!is_skipped).then_some(PoisonCommand { shard, index, term, offset, text })
+    }
+
+    /// Ends safe mode once the topology skips the command.
+    pub(crate) async fn end_safe_mode_when_skipped(&self, cluster: &Cluster) {
+        let mut changes = cluster.view.changes();
+        let is_skipped = |(): &()| self.unskipped_poison(cluster).is_none();
+        if cluster.membership.is_in_safe_mode() && changes.wait_for(is_skipped).await.is_ok() {
+            tracing::warn!("leaving safe mode; the command is skipped");
+            cluster.membership.set_poison(None);
+            self.waker.take().into_iter().for_each(Waker::wake);
+        }
     }
 }
 
-/// Ends safe mode once the topology skips the command.
-pub(crate) async fn run(shard: Rc<Shard>) {
-    let mut changes = shard.cluster.view.changes();
-    let is_skipped = |(): &()| shard.unskipped_poison().is_none();
-    if shard.cluster.membership.is_in_safe_mode() && changes.wait_for(is_skipped).await.is_ok() {
-        tracing::warn!("leaving safe mode; the command is skipped");
-        shard.cluster.membership.set_poison(None);
-        shard.apply_monitor.waker.take().into_iter().for_each(Waker::wake);
-    }
+/// The payload offsets of the commands that must be skipped in the entry at `position`.
+#[inline]
+pub(crate) fn skipped_offsets(cluster: &Cluster, position: LogPosition) -> Vec<usize> {
+    let topology = cluster.view.topology();
+    let skipped = topology.skipped_commands().iter().filter(|command| {
+        (command.index, command.term) == (position.index, position.term)
+            && command.shard == cluster.view.shard_id()
+    });
+    skipped.map(|command| command.offset).collect()
 }
 
 #[cfg(test)]

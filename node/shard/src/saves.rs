@@ -5,15 +5,17 @@
 //! equivalent of an AOF rewrite. Only one snapshot is taken at a time.
 
 use std::cell::Cell;
-use std::rc::Rc;
 use std::time::Duration;
 
-use quoris_env::event_log::Event;
+use quoris_consensus::GroupHandle;
+use quoris_env::event_log::{Event, EventLog};
 use quoris_types::{LogIndex, LogPosition};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 
-use crate::Shard;
+use crate::group::GroupCell;
+use crate::stats::ShardStats;
+use crate::time::ShardClock;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
@@ -166,61 +168,63 @@ impl SaveState {
         tracing::info!(kind = ?job.kind, elapsed = ?job.started_at.elapsed(), "snapshot request finished");
         self.finished_count.send_modify(|count| *count += 1);
     }
-}
 
-/// Takes the requested snapshots. Runs until dropped.
-pub(crate) async fn run(shard: Rc<Shard>) {
-    let saves = &shard.saves;
-    loop {
-        saves.job_requested.notified().await;
-        let Some(job) = saves.job() else { continue };
-        let changes = shard.stats.changes.get();
-        if shard.take_snapshot().await {
-            let index = shard.group().status().snapshot.map(|position| position.index);
-            saves.newest.set(Some(NewestSnapshot { index }));
-            saves.record_success(job.kind, Some(job.started_at.elapsed()));
-            saves.set_last_save(shard.unix_ms(Instant::now()), changes);
-            let duration_ms = Some(job.started_at.elapsed().as_millis() as u64);
-            shard.event_log.record(Event::SnapshotTaken {
-                index: index.unwrap_or(LogIndex::FIRST),
-                duration_ms,
-            });
-        } else {
-            shard.event_log.record(Event::SnapshotFailed);
-            let failed = SaveStats { failed: true, ..saves.stats(job.kind) };
-            saves.stats_cell(job.kind).set(failed);
+    /// Takes the requested snapshots. Runs until dropped.
+    pub(crate) async fn run(
+        &self,
+        group: &GroupCell,
+        clock: &ShardClock,
+        stats: &ShardStats,
+        event_log: &dyn EventLog,
+    ) {
+        loop {
+            self.job_requested.notified().await;
+            let Some(job) = self.job() else { continue };
+            let changes = stats.changes.get();
+            if take_snapshot(&group.get()).await {
+                let index = group.get().status().snapshot.map(|position| position.index);
+                self.newest.set(Some(NewestSnapshot { index }));
+                self.record_success(job.kind, Some(job.started_at.elapsed()));
+                self.set_last_save(clock.unix_ms(Instant::now()), changes);
+                let duration_ms = Some(job.started_at.elapsed().as_millis() as u64);
+                event_log.record(Event::SnapshotTaken {
+                    index: index.unwrap_or(LogIndex::FIRST),
+                    duration_ms,
+                });
+            } else {
+                event_log.record(Event::SnapshotFailed);
+                let failed = SaveStats { failed: true, ..self.stats(job.kind) };
+                self.stats_cell(job.kind).set(failed);
+            }
+            self.finish_job(job);
         }
-        saves.finish_job(job);
     }
 }
 
-impl Shard {
-    /// Ensures that a snapshot covers everything applied so far, and returns whether that
-    /// succeeded. An existing snapshot may suffice. After a write error it returns false, while the
-    /// group keeps retrying in the background.
-    pub async fn take_snapshot(&self) -> bool {
-        let group = self.group();
-        let index = |position: Option<LogPosition>| position.map(|position| position.index);
-        let target_index = index(group.status().applied);
-        let failures = group.snapshot_status().failures;
-        loop {
-            let status = group.status();
-            if index(status.snapshot) >= target_index {
-                return true;
-            }
-            let snapshot_status = group.snapshot_status();
-            if status.raft_state.fault.is_some() || snapshot_status.failures > failures {
-                return false;
-            }
-            // A snapshot in progress may have started too early, in which case another is triggered
-            // after it.
-            if snapshot_status.started_at.is_none()
-                && let Err(error) = group.trigger_snapshot().await
-            {
-                tracing::error!(%error, "failed to trigger a snapshot");
-                return false;
-            }
-            sleep(POLL_INTERVAL).await;
+/// Ensures that a snapshot covers everything applied so far, and returns whether that
+/// succeeded. An existing snapshot may suffice. After a write error it returns false, while the
+/// group keeps retrying in the background.
+pub(crate) async fn take_snapshot(group: &GroupHandle) -> bool {
+    let index = |position: Option<LogPosition>| position.map(|position| position.index);
+    let target_index = index(group.status().applied);
+    let failures = group.snapshot_status().failures;
+    loop {
+        let status = group.status();
+        if index(status.snapshot) >= target_index {
+            return true;
         }
+        let snapshot_status = group.snapshot_status();
+        if status.raft_state.fault.is_some() || snapshot_status.failures > failures {
+            return false;
+        }
+        // A snapshot in progress may have started too early, in which case another is triggered
+        // after it.
+        if snapshot_status.started_at.is_none()
+            && let Err(error) = group.trigger_snapshot().await
+        {
+            tracing::error!(%error, "failed to trigger a snapshot");
+            return false;
+        }
+        sleep(POLL_INTERVAL).await;
     }
 }

@@ -6,13 +6,20 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
+use std::rc::Rc;
 
 use bytes::Bytes;
+use quoris_cluster::Cluster;
 use quoris_consensus::{Proposal, Stamp};
+use quoris_engine::Rng;
 use quoris_types::Term;
 use tokio::sync::Notify;
+use tokio::sync::futures::Notified;
 
-use crate::Shard;
+use crate::engine_cell::EngineCell;
+use crate::group::GroupCell;
+use crate::stats::ShardStats;
+use crate::time::ShardClock;
 
 /// A position in the log for an entry that has yet to be executed.
 #[derive(Clone, Copy)]
@@ -31,17 +38,51 @@ enum Queued {
     Proposal(Option<Term>, Proposal),
 }
 
-#[derive(Default)]
 pub(crate) struct Sequencer {
     /// Empty, or starts with a reservation.
     queue: RefCell<VecDeque<Queued>>,
     /// Proposals that the group has received, and that have been neither applied nor failed.
     in_flight: Cell<usize>,
     /// Signals that the first reservation may be ready.
-    pub(crate) changed: Notify,
+    changed: Notify,
+    /// The highest engine version seen in an applied entry, and at least the baseline.
+    logged_version: Cell<u32>,
+    engine: Rc<EngineCell>,
+    group: Rc<GroupCell>,
+    clock: Rc<ShardClock>,
+    cluster: Rc<Cluster>,
+    rng: Rc<RefCell<Rng>>,
+    stats: Rc<ShardStats>,
 }
 
 impl Sequencer {
+    pub(crate) fn new(
+        engine: &Rc<EngineCell>,
+        group: &Rc<GroupCell>,
+        clock: &Rc<ShardClock>,
+        cluster: &Rc<Cluster>,
+        rng: &Rc<RefCell<Rng>>,
+        stats: &Rc<ShardStats>,
+    ) -> Self {
+        Sequencer {
+            queue: RefCell::default(),
+            in_flight: Cell::new(0),
+            changed: Notify::new(),
+            logged_version: Cell::new(quoris_engine::version::STAMPED_VERSION_MIN),
+            engine: Rc::clone(engine),
+            group: Rc::clone(group),
+            clock: Rc::clone(clock),
+            cluster: Rc::clone(cluster),
+            rng: Rc::clone(rng),
+            stats: Rc::clone(stats),
+        }
+    }
+
+    /// Completes when the first reservation may be ready.
+    pub(crate) fn changed(&self) -> Notified<'_> {
+        self.changed.notified()
+    }
+
     pub(crate) fn first_reservation(&self) -> Option<Reservation> {
         match self.queue.borrow().front()? {
             Queued::Reservation(reservation) => Some(*reservation),
@@ -66,20 +107,18 @@ impl Sequencer {
             self.changed.notify_one();
         }
     }
-}
 
-impl Shard {
     /// Proposes RESP-encoded commands as an entry with the given [tag](crate::tags). The entry is
     /// appended only in the current term.
-    pub fn propose(&self, tag: u64, payload: Bytes) {
-        self.propose_at(tag, payload, self.now_ms());
+    pub(crate) fn propose(&self, tag: u64, payload: Bytes) {
+        self.propose_at(tag, payload, self.clock.now_ms());
     }
 
-    /// Like [`Shard::propose`], with a timestamp that [`Shard::now_ms`] has just returned.
-    pub fn propose_at(&self, tag: u64, payload: Bytes, now_ms: u64) {
+    /// Like [`Sequencer::propose`], with a timestamp that [`ShardClock::now_ms`] has just returned.
+    pub(crate) fn propose_at(&self, tag: u64, payload: Bytes, now_ms: u64) {
         let (term, proposal) =
-            (self.leader_term(), Proposal { tag, stamp: self.stamp(now_ms), payload });
-        let mut queue = self.sequencer.queue.borrow_mut();
+            (self.group.leader_term(), Proposal { tag, stamp: self.stamp(now_ms), payload });
+        let mut queue = self.queue.borrow_mut();
         if queue.is_empty() {
             self.submit(term, proposal);
         } else {
@@ -87,19 +126,19 @@ impl Shard {
         }
     }
 
-    /// Like [`Shard::propose_at`], for requests of `request_bytes` that must be executed first.
-    /// [`Shard::begin_speculation`] returns the tag when it is their turn.
-    pub fn reserve_at(&self, tag: u64, request_bytes: usize, now_ms: u64) {
-        let (term, stamp) = (self.leader_term(), self.stamp(now_ms));
+    /// Like [`Sequencer::propose_at`], for requests of `request_bytes` that must be executed first.
+    /// A [speculation](crate::speculation) begins with the tag when it is their turn.
+    pub(crate) fn reserve_at(&self, tag: u64, request_bytes: usize, now_ms: u64) {
+        let (term, stamp) = (self.group.leader_term(), self.stamp(now_ms));
         let reservation = Reservation { term, tag, stamp, request_bytes };
-        self.sequencer.queue.borrow_mut().push_back(Queued::Reservation(reservation));
-        self.sequencer.notify();
+        self.queue.borrow_mut().push_back(Queued::Reservation(reservation));
+        self.notify();
     }
 
     /// Removes the first reservation and proposes `payload` in its place, if there is one. Then
     /// submits the proposals that waited for it.
     pub(crate) fn fill_reservation(&self, payload: Option<Bytes>) {
-        let mut queue = self.sequencer.queue.borrow_mut();
+        let mut queue = self.queue.borrow_mut();
         let Some(Queued::Reservation(Reservation { term, tag, stamp, .. })) = queue.pop_front()
         else {
             unreachable!("the queue starts with a reservation");
@@ -115,26 +154,39 @@ impl Shard {
 
     /// Removes the first reservation, and has it reported as not appended.
     pub(crate) fn reject_reservation(&self) {
-        if let Some(Queued::Reservation(first)) = self.sequencer.queue.borrow_mut().front_mut() {
+        if let Some(Queued::Reservation(first)) = self.queue.borrow_mut().front_mut() {
             first.term = None;
         }
         self.fill_reservation(Some(Bytes::new()));
     }
 
-    pub(crate) fn leader_term(&self) -> Option<Term> {
-        self.try_group()?.leader_term()
+    /// The engine version in the header of new entries, which gates changes of behavior. It is the
+    /// higher of the version that all members report and the highest version in the log. The latter
+    /// lets a leader that restarted while other members are down keep the version. It is never
+    /// below [`quoris_engine::version::STAMPED_VERSION_MIN`].
+    pub(crate) fn engine_version(&self) -> u32 {
+        if let Ok(engine) = self.engine.try_borrow_uncommitted() {
+            let logged = engine.last_stamp().engine_version;
+            self.logged_version.set(self.logged_version.get().max(logged));
+        }
+        self.cluster.versions.engine_version().max(self.logged_version.get())
     }
 
     fn stamp(&self, now_ms: u64) -> Stamp {
-        self.time.observe_timestamp(now_ms);
+        self.clock.observe_timestamp(now_ms);
         let seed = self.rng.borrow_mut().next_u64();
         Stamp { now_ms, seed, engine_version: self.engine_version() }
     }
 
     fn submit(&self, term: Option<Term>, proposal: Proposal) {
-        let Some(group) = self.try_group() else { return };
+        let Some(group) = self.group.try_get() else { return };
         self.stats.entries_proposed.update(|count| count + 1);
-        self.sequencer.in_flight.update(|count| count + 1);
+        self.in_flight.update(|count| count + 1);
         group.propose_in_term(term.filter(|_| !self.engine.is_invalid()), proposal);
     }
+}
+
+pub(crate) fn to_engine_stamp(stamp: Stamp) -> quoris_engine::Stamp {
+    let Stamp { now_ms, seed, engine_version } = stamp;
+    quoris_engine::Stamp { now_ms, seed, engine_version }
 }

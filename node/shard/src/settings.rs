@@ -21,12 +21,16 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quoris_cluster::Cluster;
 use quoris_engine::Settings;
 use quoris_resp::encode_command;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-use crate::Shard;
+use crate::engine_cell::EngineCell;
+use crate::group::GroupCell;
+use crate::host::HostLink;
+use crate::sequencer::Sequencer;
 use crate::tags::SETTINGS;
 
 /// Interval at which the proposal is repeated. It may have been lost if this node lost and regained
@@ -116,69 +120,100 @@ impl PendingSettings {
     }
 }
 
-/// Proposes the pending settings once this node is the leader. Runs until dropped.
-pub(crate) async fn run(shard: Rc<Shard>) {
-    let mut raft_state = shard.group().watch();
-    let (group, pending) = (shard.group(), &shard.pending_settings);
-    let propose = || {
-        let payload = pending.payload_for(shard.engine.borrow_uncommitted().settings());
-        match payload {
-            Some(payload) => shard.propose(SETTINGS, payload),
-            None => pending.clear(),
+/// Keeps the node's configuration and the shard's replicated settings consistent.
+pub(crate) struct SettingsSync {
+    pending: PendingSettings,
+    /// When this node read its configuration file, in milliseconds since the Unix epoch.
+    started_ms: u64,
+    engine: Rc<EngineCell>,
+    host: Rc<HostLink>,
+}
+
+impl SettingsSync {
+    pub(crate) fn new(
+        pending: PendingSettings,
+        started_ms: u64,
+        engine: &Rc<EngineCell>,
+        host: &Rc<HostLink>,
+    ) -> Self {
+        SettingsSync { pending, started_ms, engine: Rc::clone(engine), host: Rc::clone(host) }
+    }
+
+    #[inline]
+    pub(crate) fn pending(&self) -> &PendingSettings {
+        &self.pending
+    }
+
+    /// Proposes the pending settings once this node is the leader. Runs until dropped.
+    pub(crate) async fn run(&self, group: &GroupCell, cluster: &Cluster, sequencer: &Sequencer) {
+        let (group, pending) = (group.get(), &self.pending);
+        let mut raft_state = group.watch();
+        let propose = || {
+            let payload = pending.payload_for(self.engine.borrow_uncommitted().settings());
+            match payload {
+                Some(payload) => sequencer.propose(SETTINGS, payload),
+                None => pending.clear(),
+            }
+        };
+        loop {
+            let renew_lease = async || group.renew_lease().await.is_ok();
+            pending.replicate(|| group.is_leader(), renew_lease, propose).await;
+            if group.is_leader() {
+                self.host.get().retry_parked();
+            } else if !cluster.view.is_single_node() {
+                // Revert local changes that were never committed.
+                self.sync_config();
+            }
+            if raft_state.changed().await.is_err() {
+                return;
+            }
         }
-    };
-    loop {
-        let renew_lease = async || group.renew_lease().await.is_ok();
-        pending.replicate(|| group.is_leader(), renew_lease, propose).await;
-        if shard.group().is_leader() {
-            shard.host().retry_parked();
-        } else if !shard.cluster().view.is_single_node() {
-            // Revert local changes that were never committed.
-            sync_config(&shard);
+    }
+
+    /// Copies the replicated settings into the node's configuration, and returns the names that
+    /// differed.
+    pub(crate) fn sync_config(&self) -> Vec<&'static str> {
+        let engine = self.engine.borrow_uncommitted();
+        self.host.get().sync_settings(engine.settings())
+    }
+
+    /// Handles a change of settings by an entry whose timestamp is `entry_time_ms` (Unix
+    /// milliseconds).
+    pub(crate) fn on_settings_changed(&self, tag: Option<u64>, entry_time_ms: u64) {
+        let changed_names = self.sync_config();
+        if tag == Some(SETTINGS) {
+            self.pending.clear();
+        } else if entry_time_ms > self.started_ms {
+            // A change made after this node read its file overrides the pending value.
+            self.pending.values.borrow_mut().retain(|(name, _)| !changed_names.contains(name));
         }
-        if raft_state.changed().await.is_err() {
-            return;
+    }
+
+    /// Drops the pending settings if their entry was applied without taking effect.
+    pub(crate) fn on_entry_applied(&self, tag: Option<u64>) {
+        if tag == Some(SETTINGS) && !self.pending.is_empty() {
+            let values = self.pending.values.borrow();
+            tracing::warn!(settings = ?values, "the shard rejected settings from this node's configuration");
+            drop(values);
+            self.pending.clear();
         }
     }
 }
 
-/// Copies the replicated settings into the node's configuration, and returns the names that
-/// differed.
-fn sync_config(shard: &Shard) -> Vec<&'static str> {
-    let engine = shard.engine.borrow_uncommitted();
-    shard.host().sync_settings(engine.settings())
+/// Requests that remove all keys and functions, and set [`Settings::sync_incomplete`].
+pub(crate) fn clear_requests(sync_incomplete: bool) -> Vec<u8> {
+    let mut requests = Vec::new();
+    encode_command(&mut requests, [&b"FLUSHALL"[..], b"ASYNC"].into_iter());
+    encode_command(&mut requests, [&b"FUNCTION"[..], b"FLUSH"].into_iter());
+    set_incomplete(&mut requests, sync_incomplete);
+    requests
 }
 
-impl Shard {
-    /// Overwrites the node's configuration with the shard's replicated settings.
-    pub fn sync_settings(&self) {
-        sync_config(self);
-    }
-}
-
-/// Handles a change of settings by an entry whose timestamp is `entry_time_ms` (Unix milliseconds).
-pub(crate) fn on_settings_changed(shard: &Shard, tag: Option<u64>, entry_time_ms: u64) {
-    let changed_names = sync_config(shard);
-    if tag == Some(SETTINGS) {
-        shard.pending_settings.clear();
-    } else if entry_time_ms > shard.started_ms {
-        // A change made after this node read its file overrides the pending value.
-        shard
-            .pending_settings
-            .values
-            .borrow_mut()
-            .retain(|(name, _)| !changed_names.contains(name));
-    }
-}
-
-/// Drops the pending settings if their entry was applied without taking effect.
-pub(crate) fn on_entry_applied(shard: &Shard, tag: Option<u64>) {
-    if tag == Some(SETTINGS) && !shard.pending_settings.is_empty() {
-        let values = shard.pending_settings.values.borrow();
-        tracing::warn!(settings = ?values, "the shard rejected settings from this node's configuration");
-        drop(values);
-        shard.pending_settings.clear();
-    }
+/// Appends the request that sets [`Settings::sync_incomplete`].
+pub(crate) fn set_incomplete(requests: &mut Vec<u8>, is_incomplete: bool) {
+    let args =
+        ["quoris.setting", Settings::SYNC_INCOMPLETE, if is_incomplete { "yes" } else { "no" }];
+    encode_command(requests, args.map(str::as_bytes).into_iter());
 }
 
 /// Builds the entry that applies `pending` to `settings`, or returns `None` if nothing would
@@ -195,7 +230,7 @@ fn build_payload(pending: &[(&'static str, String)], settings: &Settings) -> Opt
     let mut out = Vec::new();
     if args.contains(&Settings::SYNC_INCOMPLETE.as_bytes()) {
         tracing::warn!("discarding the partial data of an interrupted REPLICAOF full sync");
-        out = crate::import::replication::clear_requests(false);
+        out = clear_requests(false);
     }
     encode_command(&mut out, args.iter().copied());
     (args.len() > 1).then(|| out.into())

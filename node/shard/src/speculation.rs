@@ -7,8 +7,8 @@
 //! ```
 //!
 //! From its execution until its commit, the entry's writes are in the engine but may still be lost.
-//! [`EngineCell`](crate::engine_cell::EngineCell) keeps them from being observed. There is one speculation at a
-//! time, and the tasks that need the committed state run between two of them.
+//! [`EngineCell`] keeps them from being observed. There is one speculation at a time, and the tasks
+//! that need the committed state run between two of them.
 //!
 //! Writes are never undone in memory, because a copy of a large collection would cost O(n). If the
 //! entry is rejected or overwritten, or a script that has written is killed, the node transfers its
@@ -19,19 +19,23 @@ use std::future::poll_fn;
 use std::rc::Rc;
 use std::time::Duration;
 
+use quoris_cluster::Cluster;
 use quoris_consensus::{Committed, ENTRY_BYTES_MAX, Outcome};
 use quoris_engine::scripting::Caller;
 use quoris_engine::{Args, Command, Interests, Result, SpeculativeEntry};
-use quoris_env::Exit;
+use quoris_env::{Exit, StopHandle};
 use quoris_resp::Writer;
 use quoris_types::{LogPosition, Term};
 use tokio::sync::Notify;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::Shard;
-use crate::machine::to_engine_stamp;
-use crate::sequencer::Reservation;
+use crate::clients::ClientsLink;
+use crate::engine_cell::EngineCell;
+use crate::group::GroupCell;
+use crate::headroom::Headroom;
+use crate::host::HostLink;
+use crate::sequencer::{Reservation, Sequencer, to_engine_stamp};
 
 /// How often a batch checks whether a snapshot that excludes writes has ended.
 const SNAPSHOT_POLL_INTERVAL: Duration = Duration::from_millis(1);
@@ -39,17 +43,24 @@ const SNAPSHOT_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// An upper bound of the size of the command that names an entry's term and predecessor.
 const HEADER_BYTES: usize = 128;
 
-#[derive(Default)]
-pub(crate) struct SpeculationState {
+/// Begins speculations, and ends them when the outcome of their entry is known.
+pub(crate) struct Speculator {
     reload_requested: Notify,
     /// The current snapshot has too little memory for copy-on-write, so nothing may be written.
-    pub(crate) is_snapshot_exclusive: Cell<bool>,
+    is_snapshot_exclusive: Cell<bool>,
+    engine: Rc<EngineCell>,
+    group: Rc<GroupCell>,
+    host: Rc<HostLink>,
+    clients: Rc<ClientsLink>,
+    cluster: Rc<Cluster>,
+    sequencer: Rc<Sequencer>,
+    headroom: Rc<Headroom>,
 }
 
 /// An entry that is being executed. Dropping it reports the entry as not appended, and reloads the
 /// state if it has written.
 pub(crate) struct Speculation {
-    shard: Rc<Shard>,
+    speculator: Rc<Speculator>,
     tag: u64,
     /// `None` once it has finished.
     entry: Option<SpeculativeEntry>,
@@ -65,7 +76,7 @@ pub(crate) enum SpeculationEnd {
 }
 
 impl Speculation {
-    /// The tag that was passed to [`Shard::reserve_at`].
+    /// The tag that was passed to [`Sequencer::reserve_at`].
     pub(crate) fn tag(&self) -> u64 {
         self.tag
     }
@@ -86,33 +97,34 @@ impl Speculation {
         reply: &mut Writer<'_>,
     ) -> Result {
         let entry = self.entry.as_mut().expect("the speculation has not finished");
-        entry.run(&self.shard.engine.engine, db_and_caller, command, args, reply)
+        entry.run(self.speculator.engine.unchecked(), db_and_caller, command, args, reply)
     }
 
     /// See [`SpeculativeEntry::configure`].
     pub(crate) fn configure(&mut self, command: &'static Command, args: Args<'_>) {
         let entry = self.entry.as_mut().expect("the speculation has not finished");
-        entry.configure(&mut self.shard.engine.engine.borrow_mut(), command, args);
+        entry.configure(&mut self.speculator.engine.unchecked().borrow_mut(), command, args);
     }
 
     /// See [`SpeculativeEntry::end_atomic`].
     pub(crate) fn end_atomic(&mut self) {
         let entry = self.entry.as_mut().expect("the speculation has not finished");
-        entry.end_atomic(&mut self.shard.engine.engine.borrow_mut());
+        entry.end_atomic(&mut self.speculator.engine.unchecked().borrow_mut());
     }
 
     /// Proposes the recorded writes, if the replies depend on their commit.
     pub(crate) fn finish(mut self) -> SpeculationEnd {
-        let (mut entry, shard) = (self.entry.take().expect("it finishes once"), &self.shard);
+        let (mut entry, speculator) =
+            (self.entry.take().expect("it finishes once"), &self.speculator);
         if !entry.needs_commit() {
-            shard.roll_back(entry, "");
-            shard.fill_reservation(None);
+            speculator.roll_back(entry, "");
+            speculator.sequencer.fill_reservation(None);
             return SpeculationEnd::Read;
         }
-        let payload = entry.close(&mut shard.engine.engine.borrow_mut());
-        shard.note_allocation(payload.len());
-        shard.engine.proposed.replace(Some((self.tag, entry)));
-        shard.fill_reservation(Some(payload.into()));
+        let payload = entry.close(&mut speculator.engine.unchecked().borrow_mut());
+        speculator.headroom.note_allocation(payload.len());
+        speculator.engine.set_proposed(self.tag, entry);
+        speculator.sequencer.fill_reservation(Some(payload.into()));
         SpeculationEnd::Proposed
     }
 }
@@ -120,45 +132,78 @@ impl Speculation {
 impl Drop for Speculation {
     fn drop(&mut self) {
         if let Some(entry) = self.entry.take() {
-            self.shard.roll_back(entry, "a script was stopped");
-            self.shard.reject_reservation();
+            self.speculator.roll_back(entry, "a script was stopped");
+            self.speculator.sequencer.reject_reservation();
         }
     }
 }
 
-impl Shard {
-    /// Waits until the first [reservation](Shard::reserve_at) can be executed. Reservations that
-    /// cannot be, because this node has lost its leadership or its quorum, fail as not appended.
-    pub(crate) async fn begin_speculation(
+impl Speculator {
+    pub(crate) fn new(
+        engine: &Rc<EngineCell>,
+        group: &Rc<GroupCell>,
+        host: &Rc<HostLink>,
+        clients: &Rc<ClientsLink>,
+        cluster: &Rc<Cluster>,
+        sequencer: &Rc<Sequencer>,
+        headroom: &Rc<Headroom>,
+    ) -> Self {
+        Speculator {
+            reload_requested: Notify::new(),
+            is_snapshot_exclusive: Cell::new(false),
+            engine: Rc::clone(engine),
+            group: Rc::clone(group),
+            host: Rc::clone(host),
+            clients: Rc::clone(clients),
+            cluster: Rc::clone(cluster),
+            sequencer: Rc::clone(sequencer),
+            headroom: Rc::clone(headroom),
+        }
+    }
+
+    /// A snapshot has run out of memory for copy-on-write. No speculation begins while the next one
+    /// is written.
+    pub(crate) fn on_snapshot_out_of_memory(&self) {
+        self.is_snapshot_exclusive.set(true);
+    }
+
+    pub(crate) fn on_snapshot_complete(&self) {
+        self.is_snapshot_exclusive.set(false);
+    }
+
+    /// Waits until the first [reservation](Sequencer::reserve_at) can be executed. Reservations
+    /// that cannot be, because this node has lost its leadership or its quorum, fail as not
+    /// appended.
+    pub(crate) async fn begin(
         self: &Rc<Self>,
         interests: impl FnOnce() -> Interests,
     ) -> Speculation {
         let (reservation, term) = self.next_reservation().await;
         let Reservation { tag, stamp, request_bytes, .. } = reservation;
-        self.limit_pre_images();
-        self.host().release_freed_memory();
+        self.headroom.limit_pre_images();
+        self.host.get().release_freed_memory();
         let room = ENTRY_BYTES_MAX.saturating_sub(request_bytes + HEADER_BYTES);
-        let script_bytes_max = (request_bytes + self.script_memory_limit()).min(room);
+        let script_bytes_max = (request_bytes + self.headroom.script_memory_limit()).min(room);
         self.engine.begin_speculation();
         let entry = SpeculativeEntry::begin(
-            &mut self.engine.engine.borrow_mut(),
+            &mut self.engine.unchecked().borrow_mut(),
             term,
             to_engine_stamp(stamp),
             interests(),
             script_bytes_max,
         );
-        Speculation { shard: Rc::clone(self), tag, entry: Some(entry) }
+        Speculation { speculator: Rc::clone(self), tag, entry: Some(entry) }
     }
 
     /// Returns the first reservation and its term, once this node has applied everything before it
     /// and has confirmed its leadership since the reservation was made.
     async fn next_reservation(&self) -> (Reservation, Term) {
-        let (group, sequencer) = (self.group(), &self.sequencer);
+        let (group, sequencer) = (self.group.get(), &self.sequencer);
         let mut raft_state = group.watch();
         let mut confirmed_tag = None;
         loop {
             let Some(reservation) = sequencer.first_reservation() else {
-                sequencer.changed.notified().await;
+                sequencer.changed().await;
                 continue;
             };
             let ready_term = {
@@ -166,25 +211,25 @@ impl Shard {
                 state.is_ready_leader.then_some(state.term)
             };
             let is_current = |term: &Term| {
-                [ready_term, self.leader_term()] == [Some(*term); 2] && self.has_valid_state()
+                [ready_term, self.group.leader_term()] == [Some(*term); 2]
+                    && self.engine.has_valid_state()
             };
             let Some(term) = reservation.term.filter(is_current) else {
-                self.reject_reservation();
+                self.sequencer.reject_reservation();
                 continue;
             };
             if sequencer.has_in_flight() || !self.engine.is_committed() {
                 tokio::select! {
-                    () = sequencer.changed.notified() => {}
+                    () = sequencer.changed() => {}
                     Ok(()) = raft_state.changed() => {}
                 }
             } else if self.engine.take_woken_waiters() {
                 yield_now().await;
             } else if self.engine.try_borrow_mut().is_err() {
                 // A read-only script has yielded.
-                poll_fn(|cx| self.clients().poll_ready(cx)).await;
+                poll_fn(|cx| self.clients.get().poll_ready(cx)).await;
                 yield_now().await;
-            } else if self.speculation.is_snapshot_exclusive.get()
-                && self.engine.borrow().is_writing_snapshot()
+            } else if self.is_snapshot_exclusive.get() && self.engine.borrow().is_writing_snapshot()
             {
                 sleep(SNAPSHOT_POLL_INTERVAL).await;
             } else if confirmed_tag == Some(reservation.tag) || group.can_read(Instant::now()) {
@@ -193,7 +238,7 @@ impl Shard {
                 let limit = self.cluster.peers.timing().leaderless_timeout();
                 match timeout(limit, group.renew_lease()).await {
                     Ok(Ok(())) => confirmed_tag = Some(reservation.tag),
-                    _ => self.reject_reservation(),
+                    _ => self.sequencer.reject_reservation(),
                 }
             }
         }
@@ -201,44 +246,41 @@ impl Shard {
 
     /// Reports what became of a proposal that this node will not apply under its tag.
     pub(crate) fn on_outcome(&self, tag: u64, outcome: Outcome) {
-        if matches!(outcome, Outcome::NotAppended { .. }) {
-            let proposed = self.engine.proposed.borrow_mut().take_if(|(own, _)| *own == tag);
-            if let Some((_, entry)) = proposed {
-                self.roll_back(entry, "the entry was not appended");
-            }
+        if matches!(outcome, Outcome::NotAppended { .. })
+            && let Some(entry) = self.engine.take_proposed_if(|own_tag, _| own_tag == tag)
+        {
+            self.roll_back(entry, "the entry was not appended");
         }
         self.sequencer.on_proposal_done();
     }
 
-    /// Ends the speculation, if any, before a committed entry is applied. Returns true if that entry
-    /// is the speculative one, which is then complete.
+    /// Ends the speculation, if any, before a committed entry is applied. Returns true if that
+    /// entry is the speculative one, which is then complete.
     #[inline]
-    pub(crate) fn settle_speculation(&self, committed: &Committed<'_>) -> bool {
-        let Some((tag, entry)) = self.engine.proposed.take() else { return false };
+    pub(crate) fn settle(&self, committed: &Committed<'_>) -> bool {
+        let Some((tag, entry)) = self.engine.take_proposed() else { return false };
         let stamp = to_engine_stamp(committed.stamp);
         if !entry.matches(committed.position.term, stamp) {
             self.roll_back(entry, "another entry was committed in its place");
             return false;
         }
-        let effects = entry.commit(&mut self.engine.engine.borrow_mut());
+        let effects = entry.commit(&mut self.engine.unchecked().borrow_mut());
         self.end_speculation();
-        self.clients().on_speculation_committed(tag, effects, stamp, committed.position);
+        self.clients.get().on_speculation_committed(tag, effects, stamp, committed.position);
         true
     }
 
     /// Handles a committed entry without commands. One of a later term proves that the speculative
     /// entry, which would have preceded it, is lost.
-    pub(crate) fn settle_speculation_at_no_op(&self, position: LogPosition) {
-        let is_lost = |(_, entry): &mut (u64, SpeculativeEntry)| position.term > entry.term();
-        let proposed = self.engine.proposed.borrow_mut().take_if(is_lost);
-        if let Some((_, entry)) = proposed {
+    pub(crate) fn settle_at_no_op(&self, position: LogPosition) {
+        if let Some(entry) = self.engine.take_proposed_if(|_, entry| position.term > entry.term()) {
             self.roll_back(entry, "a new leader has overwritten the entry");
         }
     }
 
     /// Forgets the speculation, because a snapshot replaces the state.
-    pub(crate) fn discard_speculation(&self) {
-        if self.engine.proposed.take().is_some() {
+    pub(crate) fn discard(&self) {
+        if self.engine.take_proposed().is_some() {
             self.end_speculation();
         }
     }
@@ -246,12 +288,12 @@ impl Shard {
     /// Returns to the committed state: at once if `entry` has not written, otherwise by a reload.
     fn roll_back(&self, entry: SpeculativeEntry, reason: &str) {
         if !entry.has_written() {
-            entry.cancel(&mut self.engine.engine.borrow_mut());
+            entry.cancel(&mut self.engine.unchecked().borrow_mut());
             return self.end_speculation();
         }
         tracing::warn!(reason, "discarding uncommitted script writes; reloading the data");
         self.engine.invalidate();
-        self.speculation.reload_requested.notify_one();
+        self.reload_requested.notify_one();
         self.retry_waiting();
     }
 
@@ -262,21 +304,23 @@ impl Shard {
 
     /// Wakes the waiting clients, and only then the next batch, so that they run before it.
     fn retry_waiting(&self) {
-        if self.is_attached() {
-            self.host().retry_parked();
+        if self.host.is_alive() {
+            self.host.get().retry_parked();
         }
         self.sequencer.notify();
     }
-}
 
-/// Restarts the node when its state has become invalid. Runs until then or until dropped.
-pub(crate) async fn reload_on_request(shard: Rc<Shard>) {
-    shard.speculation.reload_requested.notified().await;
-    let cluster = shard.cluster();
-    // The node restarts even if the leadership transfer fails.
-    let _ =
-        timeout(cluster.peers.timing().handover_timeout(), cluster.drain.transfer_all_leadership())
-            .await;
-    cluster.leaders.announce_successor().await;
-    shard.stop.request(Exit::Restart);
+    /// Restarts the node when its state has become invalid. Runs until then or until dropped.
+    pub(crate) async fn reload_on_request(&self, stop: &StopHandle) {
+        self.reload_requested.notified().await;
+        let cluster = &self.cluster;
+        // The node restarts even if the leadership transfer fails.
+        let _ = timeout(
+            cluster.peers.timing().handover_timeout(),
+            cluster.drain.transfer_all_leadership(),
+        )
+        .await;
+        cluster.leaders.announce_successor().await;
+        stop.request(Exit::Restart);
+    }
 }

@@ -8,23 +8,26 @@
 //!   was wrong, it advances at [`SLEW_NUMERATOR`]/[`SLEW_DENOMINATOR`] of real time until the clock
 //!   has caught up. Meanwhile relative TTLs last up to a tenth longer, and absolute expiration
 //!   times come early.
-//! - An operator can set it back with [`Shard::reset_time`].
+//! - An operator can set it back with a [reset](crate::time_reset).
 //!
 //! Reads hide only what has expired at the last *applied* timestamp. A leader whose clock has
-//! passed an expiration time that matters to a read first calls [`Shard::commit_current_time`].
+//! passed an expiration time that matters to a read first
+//! [commits its time](crate::proposals::InternalProposals::commit_current_time).
 
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use bytes::Bytes;
+use quoris_cluster::Cluster;
 use quoris_consensus::{CLOCK_SKEW_MAX_MS, ClockSkew};
-use quoris_engine::version::TIME_RESET;
-use quoris_resp::encode_command;
+use quoris_env::Clock;
 use tokio::time::{Instant, sleep};
 
-use crate::migration::ProposalOutcome;
-use crate::{Shard, expiry};
+use crate::group::GroupCell;
+
+/// The wall clock is read again after this many milliseconds, and extrapolated from the monotonic
+/// clock in between.
+const CLOCK_CACHE_MS: u128 = 100;
 
 /// How often the leader compares its clock with the quorum's while the shard is idle.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -39,7 +42,7 @@ const SLEW_DENOMINATOR: u128 = 10;
 
 /// This node's view of shard time.
 #[derive(Debug, Default)]
-pub struct ShardTime {
+struct ShardTime {
     /// The newest timestamp of an entry, in Unix milliseconds.
     newest_entry_ms: Cell<u64>,
     /// While shard time is ahead of the clock: a monotonic instant and the shard time at that
@@ -47,23 +50,12 @@ pub struct ShardTime {
     anchor: Cell<Option<(Instant, u64)>>,
     /// The latest [`ClockSkew::correction_ms`]; zero on a follower.
     correction_ms: Cell<i64>,
-    /// [`Shard::reset_time`] is in progress.
+    /// A [reset](crate::time_reset) is in progress.
     is_resetting: Cell<bool>,
 }
 
-/// Why shard time was not reset.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ResetTimeError {
-    /// A member of the shard may run a release that does not know the command.
-    Unsupported,
-    /// Another reset is in progress.
-    Busy,
-    /// This node is not the leader any more. The reset may still take effect.
-    LeadershipLost,
-}
-
 /// Ends a reset when it is dropped.
-struct ResetGuard<'a>(&'a ShardTime);
+pub(crate) struct ResetGuard<'a>(&'a ShardTime);
 
 impl Drop for ResetGuard<'_> {
     fn drop(&mut self) {
@@ -71,20 +63,52 @@ impl Drop for ResetGuard<'_> {
     }
 }
 
-impl Shard {
+/// The source of wall-clock time and of shard time.
+pub(crate) struct ShardClock {
+    time: ShardTime,
+    wall_clock: Rc<dyn Clock>,
+    /// The last reading of the wall clock: when it was taken, and its Unix time in milliseconds.
+    wall_anchor: Cell<(Instant, u64)>,
+    group: Rc<GroupCell>,
+}
+
+impl ShardClock {
+    /// `now_ms` is the current reading of `wall_clock`.
+    pub(crate) fn new(wall_clock: Rc<dyn Clock>, now_ms: u64, group: &Rc<GroupCell>) -> Self {
+        ShardClock {
+            time: ShardTime::default(),
+            wall_clock,
+            wall_anchor: Cell::new((Instant::now(), now_ms)),
+            group: Rc::clone(group),
+        }
+    }
+
+    /// The wall clock at `now`, in milliseconds since the Unix epoch.
+    #[inline]
+    pub(crate) fn unix_ms(&self, now: Instant) -> u64 {
+        let (anchor, unix_ms) = self.wall_anchor.get();
+        let elapsed = now.saturating_duration_since(anchor).as_millis();
+        if elapsed < CLOCK_CACHE_MS {
+            return unix_ms + elapsed as u64;
+        }
+        let unix_ms = self.wall_clock.unix_ms();
+        self.wall_anchor.set((now, unix_ms));
+        unix_ms
+    }
+
     /// Shard time at `now`, for reads. Never used as a timestamp: it may lag behind a clock
     /// correction.
     #[inline]
-    pub fn time_ms_at(&self, now: Instant) -> u64 {
+    pub(crate) fn time_ms_at(&self, now: Instant) -> u64 {
         self.time
             .time_at(now, self.unix_ms(now).saturating_add_signed(self.time.correction_ms.get()))
     }
 
     /// Shard time at this moment, which would be the timestamp of a new entry.
-    pub fn now_ms(&self) -> u64 {
+    pub(crate) fn now_ms(&self) -> u64 {
         let now = Instant::now();
         let local_ms = self.unix_ms(now);
-        let correction_ms = match self.try_group().filter(|group| group.is_leader()) {
+        let correction_ms = match self.group.try_get().filter(|group| group.is_leader()) {
             Some(group) => match group.clock_skew(local_ms) {
                 Some(skew) => skew.correction_ms(),
                 // A new leader can trust neither its clock nor the timestamps that it has applied,
@@ -99,62 +123,33 @@ impl Shard {
     }
 
     /// How this node's clock compares with those of the other voters; `None` unless it leads.
-    pub fn clock_skew(&self) -> Option<ClockSkew> {
-        self.try_group()?.clock_skew(self.unix_ms(Instant::now()))
+    pub(crate) fn clock_skew(&self) -> Option<ClockSkew> {
+        self.group.try_get()?.clock_skew(self.unix_ms(Instant::now()))
     }
 
     /// By how many milliseconds shard time is ahead of this node's clock (on a leader: of the
     /// corrected clock).
-    pub fn time_ahead_ms(&self) -> u64 {
+    pub(crate) fn time_ahead_ms(&self) -> u64 {
         let now = Instant::now();
         let correction_ms = self.clock_skew().map_or(0, |skew| skew.correction_ms());
         let clock_ms = self.unix_ms(now).saturating_add_signed(correction_ms);
         self.time.time_at(now, clock_ms) - clock_ms
     }
 
-    /// Commits the current shard time with an empty entry and waits until that is applied. On
-    /// `true`, this node was the leader after the call began, and every key due by then has expired
-    /// permanently.
-    pub async fn commit_current_time(&self) -> bool {
-        self.propose_and_wait(Bytes::new()).await == ProposalOutcome::Applied
+    /// Records the timestamp of an entry.
+    pub(crate) fn observe_timestamp(&self, ms: u64) {
+        self.time.observe_timestamp(ms);
     }
 
-    /// Sets shard time back to the leader's clock and returns by how many milliseconds. Keys that
-    /// have expired are removed first; the others keep their absolute deadlines. The caller holds
-    /// back client writes meanwhile.
-    ///
-    /// # Errors
-    /// See [`ResetTimeError`].
-    pub async fn reset_time(&self) -> Result<u64, ResetTimeError> {
-        if self.engine_version() < TIME_RESET {
-            return Err(ResetTimeError::Unsupported);
-        }
-        self.clients().close_batch();
-        if self.time.is_resetting.replace(true) {
-            return Err(ResetTimeError::Busy);
-        }
-        // From here on entries carry the clock's time, so applied time stands still if it is ahead.
-        let _guard = ResetGuard(&self.time);
-        let term = self.group().term();
-        let ensure_leader = |is_committed: bool| {
-            let is_still_leader = is_committed && self.is_leader() && self.group().term() == term;
-            if is_still_leader { Ok(()) } else { Err(ResetTimeError::LeadershipLost) }
-        };
-        ensure_leader(self.commit_current_time().await)?;
-        let applied_ms = self.engine.borrow_uncommitted().last_stamp().now_ms;
-        if applied_ms <= self.now_ms() {
-            return Ok(0);
-        }
-        ensure_leader(expiry::remove_all_expired(self, applied_ms).await)?;
-        let (now_ms, mut payload) = (self.now_ms(), Vec::new());
-        let args = ["quoris.resettime", &now_ms.to_string()];
-        encode_command(&mut payload, args.into_iter().map(str::as_bytes));
-        if self.propose_and_wait(payload.into()).await != ProposalOutcome::Applied {
-            return Err(ResetTimeError::LeadershipLost);
-        }
-        let back_ms = applied_ms.saturating_sub(now_ms);
-        tracing::warn!(back_ms, "shard time was reset");
-        Ok(back_ms)
+    /// The applied state has this time, which may be earlier than that of previous entries.
+    pub(crate) fn reset(&self, ms: u64) {
+        self.time.reset(ms);
+    }
+
+    /// Makes new entries carry the clock's time until the guard is dropped. Returns `None` if a
+    /// reset is already in progress.
+    pub(crate) fn begin_reset(&self) -> Option<ResetGuard<'_>> {
+        (!self.time.is_resetting.replace(true)).then(|| ResetGuard(&self.time))
     }
 
     /// Prepares for keys from a shard whose time is `source_ms`: later entries get no earlier
@@ -178,52 +173,50 @@ impl Shard {
         self.time.observe_timestamp(source_ms);
         Ok(())
     }
-}
 
-/// Logs clock problems and transfers leadership away from a wrong clock, until it is dropped.
-pub(crate) async fn run(shard: Rc<Shard>) {
-    let (group, cluster) = (shard.group(), shard.cluster());
-    let (mut was_skewed, mut was_ahead) = (false, false);
-    loop {
-        sleep(CHECK_INTERVAL).await;
-        let Some(skew) = shard.clock_skew() else {
-            shard.time.correction_ms.set(0);
-            continue;
-        };
-        let (correction_ms, ahead_ms) = (skew.correction_ms(), shard.time_ahead_ms());
-        shard.time.correction_ms.set(correction_ms);
-        let (is_skewed, is_ahead) = (correction_ms != 0, ahead_ms > CLOCK_SKEW_MAX_MS);
-        if is_skewed && !was_skewed {
-            tracing::warn!(correction_ms, "this node's clock disagrees with its quorum's");
-        }
-        if is_ahead && !was_ahead {
-            tracing::warn!(ahead_ms, "shard time is ahead of the clock; see CLUSTER RESETTIME");
-        }
-        (was_skewed, was_ahead) = (is_skewed, is_ahead);
-        let may_lead = |node| !skew.is_outlier(node) && cluster.drain.may_lead(node);
-        if skew.is_outlier(cluster.view.local_id().raft_id())
-            && let Err(error) = group.transfer_to_best_voter(may_lead).await
-        {
-            tracing::debug!(%error, "failed to transfer leadership away from a skewed clock");
+    /// Logs clock problems and transfers leadership away from a wrong clock, until it is dropped.
+    pub(crate) async fn monitor_skew(&self, cluster: &Cluster) {
+        let group = self.group.get();
+        let (mut was_skewed, mut was_ahead) = (false, false);
+        loop {
+            sleep(CHECK_INTERVAL).await;
+            let Some(skew) = self.clock_skew() else {
+                self.time.correction_ms.set(0);
+                continue;
+            };
+            let (correction_ms, ahead_ms) = (skew.correction_ms(), self.time_ahead_ms());
+            self.time.correction_ms.set(correction_ms);
+            let (is_skewed, is_ahead) = (correction_ms != 0, ahead_ms > CLOCK_SKEW_MAX_MS);
+            if is_skewed && !was_skewed {
+                tracing::warn!(correction_ms, "this node's clock disagrees with its quorum's");
+            }
+            if is_ahead && !was_ahead {
+                tracing::warn!(ahead_ms, "shard time is ahead of the clock; see CLUSTER RESETTIME");
+            }
+            (was_skewed, was_ahead) = (is_skewed, is_ahead);
+            let may_lead = |node| !skew.is_outlier(node) && cluster.drain.may_lead(node);
+            if skew.is_outlier(cluster.view.local_id().raft_id())
+                && let Err(error) = group.transfer_to_best_voter(may_lead).await
+            {
+                tracing::debug!(%error, "failed to transfer leadership away from a skewed clock");
+            }
         }
     }
 }
 
 impl ShardTime {
-    /// Records the timestamp of an entry.
-    pub fn observe_timestamp(&self, ms: u64) {
+    fn observe_timestamp(&self, ms: u64) {
         self.newest_entry_ms.set(self.newest_entry_ms.get().max(ms));
     }
 
-    /// The applied state has this time, which may be earlier than that of previous entries.
-    pub fn reset(&self, ms: u64) {
+    fn reset(&self, ms: u64) {
         self.newest_entry_ms.set(ms);
         self.anchor.set(None);
     }
 
     /// The shard's time at `now`, when this node's clock shows `clock_ms`.
     #[inline]
-    pub fn time_at(&self, now: Instant, clock_ms: u64) -> u64 {
+    fn time_at(&self, now: Instant, clock_ms: u64) -> u64 {
         let is_ahead = clock_ms < self.newest_entry_ms.get() || self.anchor.get().is_some();
         if is_ahead { self.slewed_time_at(now, clock_ms) } else { clock_ms }
     }

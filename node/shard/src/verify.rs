@@ -25,16 +25,20 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quoris_backoff::Backoff;
-use quoris_cluster::DigestComparison;
+use quoris_cluster::{Cluster, DigestComparison};
 use quoris_consensus::GroupHandle;
-use quoris_env::Exit;
+use quoris_env::{Exit, StopHandle};
 use quoris_types::{LogIndex, LogPosition, RaftId};
 use tokio::sync::Notify;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep};
 
-use crate::Shard;
-use crate::budget::BackgroundTask;
+use crate::budget::{BackgroundTask, StepRunner};
+use crate::engine_cell::EngineCell;
+use crate::group::GroupCell;
+use crate::headroom::Headroom;
+use crate::host::HostLink;
+use crate::sequencer::Sequencer;
 use crate::tags::VERIFY;
 
 /// The marker entry.
@@ -56,7 +60,7 @@ const RECHECK_DELAY: Duration = Duration::from_secs(10);
 const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// State of replica verification on this node.
-pub struct ReplicaVerifier {
+pub(crate) struct ReplicaVerifier {
     /// The entry being applied has requested a digest.
     is_requested: Cell<bool>,
     /// Index of the entry whose state is being digested.
@@ -66,23 +70,29 @@ pub struct ReplicaVerifier {
     is_expedited: Cell<bool>,
     /// When the last round began.
     last_round_at: Cell<Instant>,
-    has_diverged: Cell<bool>,
+    engine: Rc<EngineCell>,
+    cluster: Rc<Cluster>,
+    sequencer: Rc<Sequencer>,
 }
 
-impl Default for ReplicaVerifier {
-    fn default() -> Self {
+impl ReplicaVerifier {
+    pub(crate) fn new(
+        engine: &Rc<EngineCell>,
+        cluster: &Rc<Cluster>,
+        sequencer: &Rc<Sequencer>,
+    ) -> Self {
         ReplicaVerifier {
             is_requested: Cell::default(),
             digest_index: Cell::default(),
             digest_started: Notify::new(),
             is_expedited: Cell::default(),
             last_round_at: Cell::new(Instant::now()),
-            has_diverged: Cell::default(),
+            engine: Rc::clone(engine),
+            cluster: Rc::clone(cluster),
+            sequencer: Rc::clone(sequencer),
         }
     }
-}
 
-impl ReplicaVerifier {
     /// Requests a digest of the state after the current entry.
     pub(crate) fn request(&self) {
         self.is_requested.set(true);
@@ -93,113 +103,127 @@ impl ReplicaVerifier {
         self.is_expedited.set(true);
     }
 
-    /// Whether this node's state has diverged and must not be served.
-    pub fn has_diverged(&self) -> bool {
-        self.has_diverged.get()
-    }
-}
-
-/// Starts a digest if the entry just applied has requested one.
-pub(crate) fn on_entry_applied(shard: &Shard, position: LogPosition) {
-    let verifier = &shard.verifier;
-    if !verifier.is_requested.take() {
-        return;
-    }
-    verifier.last_round_at.set(Instant::now());
-    let mut engine = shard.engine.borrow_mut();
-    if engine.is_writing_snapshot() || engine.is_digesting() {
-        tracing::info!(
-            index = position.index.0,
-            "skipping verification round: a snapshot or digest is in progress"
-        );
-        return;
-    }
-    engine.begin_digest();
-    verifier.digest_index.set(Some(position.index));
-    verifier.digest_started.notify_one();
-}
-
-impl Shard {
-    /// Starts a verification round. Must be called on the leader.
-    pub fn propose_verification(&self) {
-        self.verifier.last_round_at.set(Instant::now());
-        self.propose(VERIFY, Bytes::from_static(MARKER_PAYLOAD));
-    }
-}
-
-/// Computes the requested digests. Runs until dropped.
-pub(crate) async fn compute_digests(shard: Rc<Shard>) {
-    let verifier = &shard.verifier;
-    let mut buffer = Vec::new();
-    loop {
-        verifier.digest_started.notified().await;
-        verifier.is_expedited.set(false);
-        while let Some(index) = verifier.digest_index.get() {
-            step_digest(&shard, index, &mut buffer);
-            if verifier.is_expedited.get() {
-                yield_now().await;
-            } else {
-                sleep(STEP_PAUSE).await;
-            }
-        }
-        buffer = Vec::new();
-    }
-}
-
-fn step_digest(shard: &Shard, index: LogIndex, buffer: &mut Vec<u8>) {
-    shard.limit_step_bytes();
-    // A paused script borrows the engine.
-    let Ok(mut engine) = shard.engine.try_borrow_for_maintenance() else { return };
-    if !engine.is_digesting() {
-        // The state has been replaced, or memory ran out. This replica skips the round.
-        if engine.last_pass_had_oversized_element() {
-            tracing::warn!(
-                index = index.0,
-                "skipped a state digest: too little free memory for a large element"
-            );
-        }
-        return shard.verifier.digest_index.set(None);
-    }
-    let digest = shard.step(&DIGEST_TASK, |work| {
-        let digest = engine.continue_digest(buffer);
-        work.charge_bytes(buffer.len());
-        digest
-    });
-    if let Some(digest) = digest {
-        shard.verifier.digest_index.set(None);
-        shard.cluster().digests.report_digest(index, digest);
-        tracing::info!(index = index.0, digest = %format_args!("{digest:032x}"), "computed state digest");
-    }
-}
-
-/// Starts rounds while this node is the leader, and acts on their results. Runs until dropped or a
-/// rebuild.
-pub(crate) async fn run(shard: Rc<Shard>) {
-    let mut previous = DigestComparison::default();
-    // A replica had diverged and has not been verified since.
-    let mut is_unconfirmed = false;
-    loop {
-        sleep(COMPARE_INTERVAL).await;
-        let comparison = shard.cluster().digests.compare_digests();
-        if (&comparison.diverged, &comparison.undecided)
-            != (&previous.diverged, &previous.undecided)
-        {
-            report_divergence(&shard, &comparison);
-        }
-        if comparison.diverged.contains(&shard.cluster().view.raft_id()) {
-            rebuild(&shard, &comparison).await;
+    /// Starts a digest if the entry just applied has requested one.
+    pub(crate) fn on_entry_applied(&self, position: LogPosition) {
+        if !self.is_requested.take() {
             return;
         }
-        is_unconfirmed |= !comparison.diverged.is_empty();
-        let elapsed = shard.verifier.last_round_at.get().elapsed();
-        let has_recovered = is_unconfirmed && comparison.diverged.is_empty();
-        let is_due = shard.host().options().verify_period.is_some_and(|period| elapsed >= period);
-        let should_start = is_due || has_recovered && elapsed >= RECHECK_DELAY;
-        if should_start && is_leader_with_peers(&shard.group()) {
-            shard.propose_verification();
-            is_unconfirmed &= !has_recovered;
+        self.last_round_at.set(Instant::now());
+        let mut engine = self.engine.borrow_mut();
+        if engine.is_writing_snapshot() || engine.is_digesting() {
+            tracing::info!(
+                index = position.index.0,
+                "skipping verification round: a snapshot or digest is in progress"
+            );
+            return;
         }
-        previous = comparison;
+        engine.begin_digest();
+        self.digest_index.set(Some(position.index));
+        self.digest_started.notify_one();
+    }
+
+    /// Starts a verification round. Must be called on the leader.
+    pub(crate) fn begin_round(&self) {
+        self.last_round_at.set(Instant::now());
+        self.sequencer.propose(VERIFY, Bytes::from_static(MARKER_PAYLOAD));
+    }
+
+    /// Computes the requested digests. Runs until dropped.
+    pub(crate) async fn compute_digests(&self, steps: &StepRunner, headroom: &Headroom) {
+        let mut buffer = Vec::new();
+        loop {
+            self.digest_started.notified().await;
+            self.is_expedited.set(false);
+            while let Some(index) = self.digest_index.get() {
+                self.step_digest(steps, headroom, index, &mut buffer);
+                if self.is_expedited.get() {
+                    yield_now().await;
+                } else {
+                    sleep(STEP_PAUSE).await;
+                }
+            }
+            buffer = Vec::new();
+        }
+    }
+
+    fn step_digest(
+        &self,
+        steps: &StepRunner,
+        headroom: &Headroom,
+        index: LogIndex,
+        buffer: &mut Vec<u8>,
+    ) {
+        headroom.limit_step_bytes();
+        // A paused script borrows the engine.
+        let Ok(mut engine) = self.engine.try_borrow_for_maintenance() else { return };
+        if !engine.is_digesting() {
+            // The state has been replaced, or memory ran out. This replica skips the round.
+            if engine.last_pass_had_oversized_element() {
+                tracing::warn!(
+                    index = index.0,
+                    "skipped a state digest: too little free memory for a large element"
+                );
+            }
+            return self.digest_index.set(None);
+        }
+        let digest = steps.run(&DIGEST_TASK, |work| {
+            let digest = engine.continue_digest(buffer);
+            work.charge_bytes(buffer.len());
+            digest
+        });
+        if let Some(digest) = digest {
+            self.digest_index.set(None);
+            self.cluster.digests.report_digest(index, digest);
+            tracing::info!(index = index.0, digest = %format_args!("{digest:032x}"), "computed state digest");
+        }
+    }
+
+    /// Starts rounds while this node is the leader, and acts on their results. Runs until dropped
+    /// or a rebuild.
+    pub(crate) async fn run(&self, group: &GroupCell, host: &HostLink, stop: &StopHandle) {
+        let mut previous = DigestComparison::default();
+        // A replica had diverged and has not been verified since.
+        let mut is_unconfirmed = false;
+        loop {
+            sleep(COMPARE_INTERVAL).await;
+            let comparison = self.cluster.digests.compare_digests();
+            if (&comparison.diverged, &comparison.undecided)
+                != (&previous.diverged, &previous.undecided)
+            {
+                report_divergence(&self.cluster, &comparison);
+            }
+            if comparison.diverged.contains(&self.cluster.view.raft_id()) {
+                self.prepare_rebuild(group, host, &comparison).await;
+                tracing::warn!("restarting from the snapshot of another replica");
+                return stop.request(Exit::Restart);
+            }
+            is_unconfirmed |= !comparison.diverged.is_empty();
+            let elapsed = self.last_round_at.get().elapsed();
+            let has_recovered = is_unconfirmed && comparison.diverged.is_empty();
+            let is_due = host.get().options().verify_period.is_some_and(|period| elapsed >= period);
+            let should_start = is_due || has_recovered && elapsed >= RECHECK_DELAY;
+            if should_start && is_leader_with_peers(&group.get()) {
+                self.begin_round();
+                is_unconfirmed &= !has_recovered;
+            }
+            previous = comparison;
+        }
+    }
+
+    /// Stops serving, and fetches a snapshot from a correct replica.
+    async fn prepare_rebuild(
+        &self,
+        group: &GroupCell,
+        host: &HostLink,
+        comparison: &DigestComparison,
+    ) {
+        self.engine.mark_diverged();
+        host.get().retry_parked();
+        let group = group.get();
+        tokio::select! {
+            () = avoid_leadership(&group, &comparison.matching, self.cluster.peers.retry_backoff()) => {}
+            () = fetch_snapshot(&group, &comparison.matching, self.cluster.peers.background_backoff()) => {}
+        }
     }
 }
 
@@ -209,9 +233,8 @@ fn is_leader_with_peers(group: &GroupHandle) -> bool {
     group.is_leader() && state.voters.len() + state.learners.len() > 1
 }
 
-fn report_divergence(shard: &Shard, comparison: &DigestComparison) {
+fn report_divergence(cluster: &Cluster, comparison: &DigestComparison) {
     let DigestComparison { index, diverged, undecided, .. } = comparison;
-    let cluster = shard.cluster();
     if !(diverged.is_empty() && undecided.is_empty()) {
         cluster.digests.record_divergence(comparison);
     }
@@ -222,19 +245,6 @@ fn report_divergence(shard: &Shard, comparison: &DigestComparison) {
         let undecided = cluster.view.format_node_ids(undecided);
         tracing::error!(index = index.0, nodes = %undecided, "replica states differ and no majority agrees");
     }
-}
-
-/// Stops serving, fetches a snapshot from a correct replica and restarts the node.
-async fn rebuild(shard: &Rc<Shard>, comparison: &DigestComparison) {
-    shard.verifier.has_diverged.set(true);
-    shard.host().retry_parked();
-    let group = shard.group();
-    tokio::select! {
-        () = avoid_leadership(&group, &comparison.matching, shard.cluster().peers.retry_backoff()) => {}
-        () = fetch_snapshot(&group, &comparison.matching, shard.cluster().peers.background_backoff()) => {}
-    }
-    tracing::warn!("restarting from the snapshot of another replica");
-    shard.stop.request(Exit::Restart);
 }
 
 /// Transfers leadership away whenever this node has it. It can still be elected, because its log is

@@ -9,12 +9,11 @@
 //! Where Redis would ignore the only file and start empty, the node refuses to start.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use quoris_storage::{Disk, OpenMode};
 
 use super::{ImportError, import_error};
-use crate::loading::file_sizes;
 
 /// The directives that say where Redis keeps its data, and how it loads it.
 #[derive(Clone, Debug)]
@@ -100,7 +99,7 @@ impl RedisFiles {
     }
 
     /// The size of the data set to load. Errors count as 0: loading reports them.
-    pub(crate) fn data_set_bytes(&self, disk: &dyn Disk) -> u64 {
+    fn data_set_bytes(&self, disk: &dyn Disk) -> u64 {
         let Ok(found) = self.find(disk) else { return 0 };
         match self.choose(&found) {
             Ok(Some(DataSet::Manifest(_))) => {
@@ -112,4 +111,20 @@ impl RedisFiles {
             Ok(None) | Err(_) => 0,
         }
     }
+}
+
+/// Returns the bytes to load: the newest snapshot and the log, or the Redis files that a new node
+/// imports. Unreadable files count as 0; loading reports the error.
+pub fn bytes_on_disk(disk: &dyn Disk, dir: &Path, redis: &RedisFiles) -> u64 {
+    let log_bytes: u64 = file_sizes(disk, &dir.join("aof"), ".aof").iter().sum();
+    let own_bytes =
+        log_bytes + file_sizes(disk, &dir.join("snapshots"), ".rdb").last().copied().unwrap_or(0);
+    if own_bytes > 0 { own_bytes } else { redis.data_set_bytes(disk) }
+}
+
+/// Returns the sizes of the files in `dir` whose names end with `suffix`.
+fn file_sizes(disk: &dyn Disk, dir: &Path, suffix: &str) -> Vec<u64> {
+    let names =
+        disk.list(dir).unwrap_or_default().into_iter().filter(|name| name.ends_with(suffix));
+    names.filter_map(|name| disk.open(&dir.join(name), OpenMode::Read).ok()?.len().ok()).collect()
 }

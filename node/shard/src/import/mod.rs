@@ -10,7 +10,7 @@
 
 mod aof;
 mod files;
-pub(crate) mod replication;
+mod replication;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -24,9 +24,12 @@ use tokio::time::{Instant, sleep};
 
 use self::aof::{AofParts, CommandSplitter};
 use self::files::DataSet;
-pub use self::files::RedisFiles;
+pub use self::files::{RedisFiles, bytes_on_disk};
 pub use self::replication::ReplicationImporter;
-use crate::{ENGINE_VERSION, Shard};
+use crate::engine_cell::EngineCell;
+use crate::settings::PendingSettings;
+use crate::shard::Shard;
+use crate::time::ShardClock;
 
 /// Size of one read or write.
 const CHUNK_BYTES: usize = 1 << 20;
@@ -74,106 +77,202 @@ pub async fn import_redis_data(
         let ignored = other.path().display();
         tracing::warn!(%ignored, "found both an AOF and an RDB file; appendonly selects one");
     }
+    let loader = FileLoader {
+        engine: shard.engine(),
+        clock: shard.clock(),
+        pending_settings: shard.settings().pending(),
+        progress: &shard.loading().progress,
+    };
     let mut engine = match chosen {
-        DataSet::Rdb(_) => load_rdb_file(shard, (path, seeds), &**disk).await?,
+        DataSet::Rdb(_) => loader.load_rdb_file((path, seeds), &**disk).await?,
         DataSet::Aof(_) => {
             let parts = AofParts { base: Some(path.clone()), incremental: Vec::new() };
-            load_aof(shard, (parts, seeds), files.load_truncated, &**disk).await?
+            loader.load_aof((parts, seeds), files.load_truncated, &**disk).await?
         }
         DataSet::Manifest(_) => {
             let parts = read_manifest(path, &**disk)?;
-            load_aof(shard, (parts, seeds), files.load_truncated, &**disk).await?
+            loader.load_aof((parts, seeds), files.load_truncated, &**disk).await?
         }
     };
-    apply_settings(shard, &mut engine).map_err(|reason| import_error(path, reason))?;
+    loader.apply_settings(&mut engine).map_err(|reason| import_error(path, reason))?;
     // Set the engine's time. Otherwise all keys would appear idle since 1970.
-    engine.begin_entry(current_stamp(shard), Interests::default()).finish();
+    engine.begin_entry(loader.current_stamp(), Interests::default()).finish();
     engine.reset_cluster_state();
     write_initial_snapshot(&mut engine, options, disk).await.map_err(to_import_error)?;
     let keyspace = engine.keyspace();
     let keys: usize = (0..keyspace.database_count()).map(|db| keyspace.database(db).len()).sum();
     tracing::info!(keys, path = %path.display(), elapsed = ?started_at.elapsed(), "imported Redis data");
     // The snapshot is loaded next, and there may not be enough memory for two copies.
-    shard.lazy_free.free(vec![engine.into_garbage()]);
-    while shard.lazy_free.pending() > 0 {
+    shard.lazy_free().free(vec![engine.into_garbage()]);
+    while shard.lazy_free().pending() > 0 {
         sleep(POLL_INTERVAL).await;
     }
-    shard.loading.restart_timer();
+    shard.loading().restart_timer();
     Ok(())
 }
 
-/// Returns the entry header (time, seed and engine version) with which imported commands run.
-fn current_stamp(shard: &Shard) -> Stamp {
-    Stamp { now_ms: shard.now_ms(), seed: 0, engine_version: ENGINE_VERSION }
+/// Loads Redis files into a new engine.
+struct FileLoader<'a> {
+    /// The shard's own engine, which provides the script interpreter.
+    engine: &'a EngineCell,
+    clock: &'a ShardClock,
+    pending_settings: &'a PendingSettings,
+    progress: &'a LoadProgress,
 }
 
-/// Applies the node's replicated settings, and checks that clients can select every database with
-/// keys.
-fn apply_settings(shard: &Shard, engine: &mut Engine) -> Result<(), String> {
-    let mut failed_commands = 0;
-    if let Some(payload) = shard.pending_settings.payload_for(engine.settings()) {
-        let mut entry_cx = engine.begin_entry(current_stamp(shard), Interests::default());
-        failed_commands =
-            entry_cx.run_payload(&payload).expect("the payload contains only known commands");
-        drop(entry_cx.finish());
+impl FileLoader<'_> {
+    /// Returns the entry header (time, seed and engine version) with which imported commands run.
+    fn current_stamp(&self) -> Stamp {
+        Stamp { now_ms: self.clock.now_ms(), seed: 0, engine_version: quoris_engine::VERSION }
     }
-    let keyspace = engine.keyspace();
-    match (0..keyspace.database_count()).rfind(|db| !keyspace.database(*db).is_empty()) {
-        Some(db) if failed_commands > 0 || db >= engine.settings().databases => {
-            Err(format!("it has keys in database {db}; set databases to {} or more", db + 1))
+
+    /// Applies the node's replicated settings, and checks that clients can select every database
+    /// with keys.
+    fn apply_settings(&self, engine: &mut Engine) -> Result<(), String> {
+        let mut failed_commands = 0;
+        if let Some(payload) = self.pending_settings.payload_for(engine.settings()) {
+            let mut entry_cx = engine.begin_entry(self.current_stamp(), Interests::default());
+            failed_commands =
+                entry_cx.run_payload(&payload).expect("the payload contains only known commands");
+            drop(entry_cx.finish());
         }
-        _ => Ok(()),
+        let keyspace = engine.keyspace();
+        match (0..keyspace.database_count()).rfind(|db| !keyspace.database(*db).is_empty()) {
+            Some(db) if failed_commands > 0 || db >= engine.settings().databases => {
+                Err(format!("it has keys in database {db}; set databases to {} or more", db + 1))
+            }
+            _ => Ok(()),
+        }
     }
-}
 
-/// Loads an RDB file. Like Redis, it ignores bytes after the checksum, unless they are commands.
-async fn load_rdb_file(
-    shard: &Shard,
-    (path, seeds): (&Path, Seeds),
-    disk: &dyn Disk,
-) -> Result<Engine, ImportError> {
-    let (engine, end) = load_rdb_section(shard, (path, seeds), disk).await?;
-    match byte_at(path, end, disk)? {
-        None => {}
-        Some(byte) if AOF_FIRST_BYTES.contains(&byte) => {
-            let reason = format!(
-                "byte {end}: commands follow the RDB data; to import an AOF, set \
+    /// Loads an RDB file. Like Redis, it ignores bytes after the checksum, unless they are
+    /// commands.
+    async fn load_rdb_file(
+        &self,
+        (path, seeds): (&Path, Seeds),
+        disk: &dyn Disk,
+    ) -> Result<Engine, ImportError> {
+        let (engine, end) = self.load_rdb_section((path, seeds), disk).await?;
+        match byte_at(path, end, disk)? {
+            None => {}
+            Some(byte) if AOF_FIRST_BYTES.contains(&byte) => {
+                let reason = format!(
+                    "byte {end}: commands follow the RDB data; to import an AOF, set \
                  appendfilename to its name"
-            );
-            return Err(import_error(path, reason));
+                );
+                return Err(import_error(path, reason));
+            }
+            Some(_) => {
+                tracing::warn!(path = %path.display(), end, "skipped bytes after an RDB file")
+            }
         }
-        Some(_) => tracing::warn!(path = %path.display(), end, "skipped bytes after an RDB file"),
+        Ok(engine)
     }
-    Ok(engine)
-}
 
-/// Loads an RDB file or preamble. Returns the engine and the offset at which the RDB data ends.
-async fn load_rdb_section(
-    shard: &Shard,
-    (path, seeds): (&Path, Seeds),
-    disk: &dyn Disk,
-) -> Result<(Engine, u64), ImportError> {
-    let mut source = FileReader::open(shard, path, disk)?;
-    let mut loader = Loader::for_rdb_file(seeds);
-    while !loader.is_complete()
-        && let Some(chunk) = source.read(CHUNK_BYTES)?
-    {
-        let push_result = loader.push(&chunk);
-        push_result.map_err(|error| import_error(path, error_at_byte(loader.position(), error)))?;
-        tokio::task::yield_now().await;
+    /// Loads an RDB file or preamble. Returns the engine and the offset at which the RDB data ends.
+    async fn load_rdb_section(
+        &self,
+        (path, seeds): (&Path, Seeds),
+        disk: &dyn Disk,
+    ) -> Result<(Engine, u64), ImportError> {
+        let mut source = FileReader::open(self.progress, path, disk)?;
+        let mut loader = Loader::for_rdb_file(seeds);
+        while !loader.is_complete()
+            && let Some(chunk) = source.read(CHUNK_BYTES)?
+        {
+            let push_result = loader.push(&chunk);
+            push_result
+                .map_err(|error| import_error(path, error_at_byte(loader.position(), error)))?;
+            tokio::task::yield_now().await;
+        }
+        let parse_result = loader.parse_buffered();
+        let end = loader.position();
+        parse_result.map_err(|error| import_error(path, error_at_byte(end, error)))?;
+        loader.discard_trailing_bytes();
+        if let Some(skipped) = loader.skipped().summary() {
+            tracing::warn!(path = %path.display(), skipped, "skipped parts of an RDB file");
+        }
+        let engine =
+            loader.finish().map_err(|error| import_error(path, error_at_byte(end, error)))?;
+        let functions_check = self.engine.borrow().check_libraries_load(&engine);
+        functions_check
+            .map_err(|error| import_error(path, format!("invalid function library: {error}")))?;
+        Ok((engine, end))
     }
-    let parse_result = loader.parse_buffered();
-    let end = loader.position();
-    parse_result.map_err(|error| import_error(path, error_at_byte(end, error)))?;
-    loader.discard_trailing_bytes();
-    if let Some(skipped) = loader.skipped().summary() {
-        tracing::warn!(path = %path.display(), skipped, "skipped parts of an RDB file");
+
+    /// Loads the parts of an AOF. With `load_truncated`, the last one may end in the middle of a
+    /// write.
+    async fn load_aof(
+        &self,
+        (AofParts { base, incremental }, seeds): (AofParts, Seeds),
+        load_truncated: bool,
+        disk: &dyn Disk,
+    ) -> Result<Engine, ImportError> {
+        let (mut engine, mut rdb_end) = (Engine::new(Settings::default(), seeds), 0);
+        // The base file may be a plain AOF, an RDB file, or an RDB preamble followed by commands.
+        if let Some(base) = &base
+            && let Some(first) = byte_at(base, 0, disk)?
+            && !AOF_FIRST_BYTES.contains(&first)
+        {
+            (engine, rdb_end) = self.load_rdb_section((base, seeds), disk).await?;
+        }
+        // The writes may depend on `databases` and `proto-max-bulk-len`. The caller reports a
+        // conflict.
+        drop(self.apply_settings(&mut engine));
+        // Functions are compiled when they are loaded.
+        engine.inherit_script_host(&mut self.engine.borrow_mut());
+        let mut result = Ok(());
+        let files = base.iter().map(|path| (path, rdb_end));
+        let mut files = files.chain(incremental.iter().map(|path| (path, 0))).peekable();
+        while let Some((path, start_offset)) = files.next() {
+            let may_be_truncated = load_truncated && files.peek().is_none();
+            result =
+                self.replay_aof(&mut engine, (path, start_offset, may_be_truncated), disk).await;
+            if result.is_err() {
+                break;
+            }
+        }
+        self.engine.borrow_mut().inherit_script_host(&mut engine);
+        result.map(|()| engine)
     }
-    let engine = loader.finish().map_err(|error| import_error(path, error_at_byte(end, error)))?;
-    let functions_check = shard.engine.borrow().check_libraries_load(&engine);
-    functions_check
-        .map_err(|error| import_error(path, format!("invalid function library: {error}")))?;
-    Ok((engine, end))
+
+    /// Replays the commands of an AOF file from `start_offset`.
+    async fn replay_aof(
+        &self,
+        engine: &mut Engine,
+        (path, start_offset, may_be_truncated): (&Path, u64, bool),
+        disk: &dyn Disk,
+    ) -> Result<(), ImportError> {
+        let mut source = FileReader::open(self.progress, path, disk)?;
+        source.offset = start_offset;
+        let mut splitter = CommandSplitter::starting_at(start_offset, 0);
+        // Read at least as much as is pending, so that reparsing an incomplete command takes linear
+        // time.
+        while let Some(chunk) = source.read(CHUNK_BYTES.max(splitter.buffered.len()))? {
+            let payload =
+                splitter.feed(&chunk, engine).map_err(|reason| import_error(path, reason))?;
+            let mut entry_cx = engine.begin_entry(self.current_stamp(), Interests::default());
+            entry_cx.run_payload(&payload).expect("the splitter passes only known commands");
+            if let Some(error) = entry_cx.finish().replay_error {
+                return Err(import_error(
+                    path,
+                    format!("before byte {}: {error}", splitter.position),
+                ));
+            }
+            tokio::task::yield_now().await;
+        }
+        match splitter.buffered.len() {
+            0 => Ok(()),
+            trailing_bytes if may_be_truncated => {
+                tracing::warn!(path = %path.display(), bytes = trailing_bytes, "ignored a truncated write at the end of the AOF");
+                Ok(())
+            }
+            _ => Err(import_error(
+                path,
+                format!("byte {}: the file ends in the middle of a write", splitter.position),
+            )),
+        }
+    }
 }
 
 fn read_manifest(manifest: &Path, disk: &dyn Disk) -> Result<AofParts, ImportError> {
@@ -183,73 +282,6 @@ fn read_manifest(manifest: &Path, disk: &dyn Disk) -> Result<AofParts, ImportErr
         import_error(dir, format!("{name}: {error}"))
     })?;
     AofParts::parse(&text, dir).map_err(|reason| import_error(manifest, reason))
-}
-
-/// Loads the parts of an AOF. With `load_truncated`, the last one may end in the middle of a write.
-async fn load_aof(
-    shard: &Shard,
-    (AofParts { base, incremental }, seeds): (AofParts, Seeds),
-    load_truncated: bool,
-    disk: &dyn Disk,
-) -> Result<Engine, ImportError> {
-    let (mut engine, mut rdb_end) = (Engine::new(Settings::default(), seeds), 0);
-    // The base file may be a plain AOF, an RDB file, or an RDB preamble followed by commands.
-    if let Some(base) = &base
-        && let Some(first) = byte_at(base, 0, disk)?
-        && !AOF_FIRST_BYTES.contains(&first)
-    {
-        (engine, rdb_end) = load_rdb_section(shard, (base, seeds), disk).await?;
-    }
-    // The writes may depend on `databases` and `proto-max-bulk-len`. The caller reports a conflict.
-    drop(apply_settings(shard, &mut engine));
-    // Functions are compiled when they are loaded.
-    engine.inherit_script_host(&mut shard.engine.borrow_mut());
-    let mut result = Ok(());
-    let files = base.iter().map(|path| (path, rdb_end));
-    let mut files = files.chain(incremental.iter().map(|path| (path, 0))).peekable();
-    while let Some((path, start_offset)) = files.next() {
-        let may_be_truncated = load_truncated && files.peek().is_none();
-        result = replay_aof(shard, &mut engine, (path, start_offset, may_be_truncated), disk).await;
-        if result.is_err() {
-            break;
-        }
-    }
-    shard.engine.borrow_mut().inherit_script_host(&mut engine);
-    result.map(|()| engine)
-}
-
-/// Replays the commands of an AOF file from `start_offset`.
-async fn replay_aof(
-    shard: &Shard,
-    engine: &mut Engine,
-    (path, start_offset, may_be_truncated): (&Path, u64, bool),
-    disk: &dyn Disk,
-) -> Result<(), ImportError> {
-    let mut source = FileReader::open(shard, path, disk)?;
-    source.offset = start_offset;
-    let mut splitter = CommandSplitter::starting_at(start_offset, 0);
-    // Read at least as much as is pending, so that reparsing an incomplete command takes linear
-    // time.
-    while let Some(chunk) = source.read(CHUNK_BYTES.max(splitter.buffered.len()))? {
-        let payload = splitter.feed(&chunk, engine).map_err(|reason| import_error(path, reason))?;
-        let mut entry_cx = engine.begin_entry(current_stamp(shard), Interests::default());
-        entry_cx.run_payload(&payload).expect("the splitter passes only known commands");
-        if let Some(error) = entry_cx.finish().replay_error {
-            return Err(import_error(path, format!("before byte {}: {error}", splitter.position)));
-        }
-        tokio::task::yield_now().await;
-    }
-    match splitter.buffered.len() {
-        0 => Ok(()),
-        trailing_bytes if may_be_truncated => {
-            tracing::warn!(path = %path.display(), bytes = trailing_bytes, "ignored a truncated write at the end of the AOF");
-            Ok(())
-        }
-        _ => Err(import_error(
-            path,
-            format!("byte {}: the file ends in the middle of a write", splitter.position),
-        )),
-    }
 }
 
 fn byte_at(path: &Path, offset: u64, disk: &dyn Disk) -> Result<Option<u8>, ImportError> {
@@ -275,14 +307,14 @@ struct FileReader<'a> {
 
 impl FileReader<'_> {
     fn open<'a>(
-        shard: &'a Shard,
+        progress: &'a LoadProgress,
         path: &'a Path,
         disk: &dyn Disk,
     ) -> Result<FileReader<'a>, ImportError> {
         let to_import_error = |error: std::io::Error| import_error(path, error.to_string());
         let file = disk.open(path, OpenMode::Read).map_err(to_import_error)?;
         let len = file.len().map_err(to_import_error)?;
-        Ok(FileReader { path, file, offset: 0, len, progress: &shard.loading.progress })
+        Ok(FileReader { path, file, offset: 0, len, progress })
     }
 
     /// Returns up to `bytes_max` bytes, or `None` at the end of the file.

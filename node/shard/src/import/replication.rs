@@ -7,28 +7,15 @@
 use std::future::poll_fn;
 use std::rc::Rc;
 
-use quoris_engine::Settings;
 use quoris_engine::snapshot::RdbToCommands;
-use quoris_resp::encode_command;
 
 use super::aof::CommandSplitter;
-use crate::Shard;
-use crate::migration::ProposalOutcome;
-
-/// Requests that remove all keys and functions, and set [`Settings::sync_incomplete`].
-pub(crate) fn clear_requests(sync_incomplete: bool) -> Vec<u8> {
-    let mut requests = Vec::new();
-    encode_command(&mut requests, [&b"FLUSHALL"[..], b"ASYNC"].into_iter());
-    encode_command(&mut requests, [&b"FUNCTION"[..], b"FLUSH"].into_iter());
-    set_incomplete(&mut requests, sync_incomplete);
-    requests
-}
-
-fn set_incomplete(requests: &mut Vec<u8>, is_incomplete: bool) {
-    let args =
-        ["quoris.setting", Settings::SYNC_INCOMPLETE, if is_incomplete { "yes" } else { "no" }];
-    encode_command(requests, args.map(str::as_bytes).into_iter());
-}
+use crate::clients::ClientsLink;
+use crate::engine_cell::EngineCell;
+use crate::headroom::Headroom;
+use crate::proposals::{InternalProposals, ProposalOutcome};
+use crate::settings::{clear_requests, set_incomplete};
+use crate::shard::Shard;
 
 /// Maximum size of a write or transaction, half the maximum size of an entry.
 const WRITE_BYTES_MAX: usize = 1 << 30;
@@ -37,7 +24,10 @@ const WRITE_BYTES_MAX: usize = 1 << 30;
 /// it empties the shard.
 /// If the process dies before then, the node discards the partial data when it restarts.
 pub struct ReplicationImporter {
-    shard: Rc<Shard>,
+    engine: Rc<EngineCell>,
+    clients: Rc<ClientsLink>,
+    headroom: Rc<Headroom>,
+    proposals: Rc<InternalProposals>,
     /// `Some` until the RDB file has ended.
     rdb_converter: Option<RdbToCommands>,
     splitter: CommandSplitter,
@@ -46,9 +36,12 @@ pub struct ReplicationImporter {
 impl ReplicationImporter {
     /// Empties the shard and starts a full resync. Must be called on the leader.
     pub fn begin_full_resync(shard: &Rc<Shard>) -> ReplicationImporter {
-        shard.propose_with_callback(clear_requests(true).into(), drop);
+        shard.proposals().propose_with_callback(clear_requests(true).into(), drop);
         ReplicationImporter {
-            shard: Rc::clone(shard),
+            engine: Rc::clone(shard.engine()),
+            clients: Rc::clone(shard.clients()),
+            headroom: Rc::clone(shard.memory_headroom()),
+            proposals: Rc::clone(shard.proposals()),
             rdb_converter: Some(RdbToCommands::default()),
             splitter: CommandSplitter::default(),
         }
@@ -64,7 +57,7 @@ impl ReplicationImporter {
         let Some(converter) = &mut self.rdb_converter else {
             return self.apply_requests(bytes).await;
         };
-        converter.limit_memory(self.shard.conversion_bytes_max(bytes.len()));
+        converter.limit_memory(self.headroom.conversion_bytes_max(bytes.len()));
         let mut requests = Vec::new();
         converter
             .push(bytes, &mut requests)
@@ -108,14 +101,14 @@ impl ReplicationImporter {
         if self.buffered_bytes() + requests.len() > WRITE_BYTES_MAX {
             return Err(format!("a write of more than {WRITE_BYTES_MAX} bytes"));
         }
-        if !self.shard.admits_replicated_writes(self.buffered_bytes() + requests.len()) {
+        if !self.headroom.admits_replicated_writes(self.buffered_bytes() + requests.len()) {
             return Err("the master's data does not fit into the memory of this process".to_owned());
         }
         // Function libraries are loaded in the interpreter, which a paused script holds.
-        poll_fn(|cx| self.shard.clients().poll_ready(cx)).await;
+        poll_fn(|cx| self.clients.get().poll_ready(cx)).await;
         let start_offset = self.applied_offset();
-        let payload = self.splitter.feed(requests, &self.shard.engine.borrow_uncommitted())?;
-        if self.splitter.db_max >= self.shard.engine.borrow_uncommitted().settings().databases {
+        let payload = self.splitter.feed(requests, &self.engine.borrow_uncommitted())?;
+        if self.splitter.db_max >= self.engine.borrow_uncommitted().settings().databases {
             return Err(format!(
                 "there is no database {} here, see databases",
                 self.splitter.db_max
@@ -128,9 +121,11 @@ impl ReplicationImporter {
     }
 
     async fn commit(&self, payload: Vec<u8>) -> Result<(), String> {
-        match self.shard.propose_and_wait(payload.into()).await {
+        match self.proposals.propose_and_wait(payload.into()).await {
             ProposalOutcome::Applied => Ok(()),
-            ProposalOutcome::Rejected => Err(self.shard.replay_error.take().unwrap_or_default()),
+            ProposalOutcome::Rejected => {
+                Err(self.proposals.take_replay_error().unwrap_or_default())
+            }
             ProposalOutcome::Unknown => {
                 Err("this node is no longer the leader of its shard".to_owned())
             }
@@ -141,7 +136,7 @@ impl ReplicationImporter {
 impl Drop for ReplicationImporter {
     fn drop(&mut self) {
         if self.rdb_converter.is_some() {
-            self.shard.propose_with_callback(clear_requests(false).into(), drop);
+            self.proposals.propose_with_callback(clear_requests(false).into(), drop);
         }
     }
 }

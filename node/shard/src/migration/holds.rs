@@ -8,29 +8,65 @@
 //! *releases* the held commands with a redirect once the target serves it. Until then the target
 //! has the slot *staged*: stored, but hidden from clients.
 
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use quoris_cluster::Cluster;
 use quoris_engine::{Slot, SlotSet, SlotState};
 use quoris_topology::JobId;
 
-use crate::Shard;
+use crate::clients::ClientsLink;
+use crate::engine_cell::EngineCell;
+use crate::host::HostLink;
 
-impl Shard {
+pub(crate) struct SlotHolds {
+    /// Slots whose seal entry is in flight. No write to them may follow it in the log.
+    sealing: RefCell<SlotSet>,
+    /// Slots that are still sealed here but already served by the target.
+    released: RefCell<SlotSet>,
+    host: Rc<HostLink>,
+    clients: Rc<ClientsLink>,
+    cluster: Rc<Cluster>,
+}
+
+impl SlotHolds {
+    pub(crate) fn new(
+        host: &Rc<HostLink>,
+        clients: &Rc<ClientsLink>,
+        cluster: &Rc<Cluster>,
+    ) -> Self {
+        SlotHolds {
+            sealing: RefCell::default(),
+            released: RefCell::default(),
+            host: Rc::clone(host),
+            clients: Rc::clone(clients),
+            cluster: Rc::clone(cluster),
+        }
+    }
+
     /// Whether this shard's log lets it serve `slot`, and no seal is in flight.
     #[inline]
-    pub fn serves(&self, slot: Slot) -> bool {
-        self.engine.borrow_uncommitted().keyspace().slots().serves(slot)
-            && !self.migration.sealing.borrow().contains(slot)
+    pub(crate) fn serves(&self, engine: &EngineCell, slot: Slot) -> bool {
+        engine.borrow_uncommitted().keyspace().slots().serves(slot)
+            && !self.sealing.borrow().contains(slot)
     }
 
     /// Whether a command for `slot` must wait. `is_local` is set if the topology routes it here.
-    pub fn must_hold(&self, slot: Slot, is_leader: bool, is_local: bool) -> bool {
-        if self.migration.sealing.borrow().contains(slot) {
+    pub(crate) fn must_hold(
+        &self,
+        engine: &EngineCell,
+        slot: Slot,
+        is_leader: bool,
+        is_local: bool,
+    ) -> bool {
+        if self.sealing.borrow().contains(slot) {
             return true;
         }
-        let engine = self.engine.borrow_uncommitted();
+        let engine = engine.borrow_uncommitted();
         let slots = engine.keyspace().slots();
         match slots.state(slot) {
             // A redirect before the release would be bounced back by the target.
-            SlotState::Sealed if is_leader => !self.migration.released.borrow().contains(slot),
+            SlotState::Sealed if is_leader => !self.released.borrow().contains(slot),
             SlotState::Served => {
                 !is_local
                     && is_leader
@@ -51,42 +87,44 @@ impl Shard {
         job.is_some_and(|job| job.to == own_shard && !job.is_decided())
     }
 
-    /// Holds all commands for `slots` while their seal entry is in flight.
+    /// Proposes the open batch, then holds all commands for `slots` while their seal entry is in
+    /// flight.
     pub(super) fn begin_sealing(&self, slots: &SlotSet) {
+        // Pending client writes must precede the seal in the log.
+        self.clients.get().close_batch();
         slots.iter().for_each(|slot| {
-            self.migration.sealing.borrow_mut().insert(slot);
+            self.sealing.borrow_mut().insert(slot);
         });
-        self.host().on_ownership_change();
+        self.on_ownership_change();
     }
 
-    /// Undoes [`Shard::begin_sealing`].
+    /// Undoes [`SlotHolds::begin_sealing`].
     pub(super) fn end_sealing(&self, slots: &SlotSet) {
         slots.iter().for_each(|slot| {
-            self.migration.sealing.borrow_mut().remove(slot);
+            self.sealing.borrow_mut().remove(slot);
         });
-        self.host().on_ownership_change();
+        self.on_ownership_change();
     }
 
     /// Redirects the held commands for `slots`, which the target now serves.
     pub(super) fn release_slots(&self, slots: &SlotSet) {
         slots.iter().for_each(|slot| {
-            self.migration.released.borrow_mut().insert(slot);
+            self.released.borrow_mut().insert(slot);
         });
-        self.host().on_ownership_change();
-        self.clients().on_slots_migrated(slots);
+        self.on_ownership_change();
+        self.clients.get().on_slots_migrated(slots);
     }
 
-    /// Undoes [`Shard::release_slots`], so that only the log decides about these slots.
+    /// Undoes [`SlotHolds::release_slots`], so that only the log decides about these slots.
     pub(super) fn clear_released(&self, slots: &SlotSet) {
         slots.iter().for_each(|slot| {
-            self.migration.released.borrow_mut().remove(slot);
+            self.released.borrow_mut().remove(slot);
         });
     }
 
-    /// Called when an entry or a snapshot has changed which slots the shard serves.
-    pub(crate) fn on_slots_changed(&self) {
-        self.migration.has_garbage.set(true);
-        self.host().on_ownership_change();
-        self.migration.notify();
+    /// Tells the host that the result of [`SlotHolds::serves`] or [`SlotHolds::must_hold`] has
+    /// changed.
+    pub(super) fn on_ownership_change(&self) {
+        self.host.get().on_ownership_change();
     }
 }

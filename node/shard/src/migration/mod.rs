@@ -25,7 +25,7 @@
 //! ```
 //!
 //! The tasks are event-driven. Every event that may unblock a job triggers one shared signal
-//! ([`MigrationState::notify`]), after which the waiting tasks recheck their conditions.
+//! ([`Migrations::notify`]), after which the waiting tasks recheck their conditions.
 //!
 //! # Effect on clients
 //!
@@ -42,27 +42,30 @@ mod source;
 mod target;
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_backoff::Backoff;
+use quoris_bus::ProposeError;
+use quoris_cluster::Cluster;
 use quoris_engine::{SlotSet, SlotState};
-use quoris_env::MigrationLimits;
-use quoris_topology::migration::{LocalSlotState, Side};
+use quoris_topology::migration::{LocalSlotState, Side, Step};
 use quoris_topology::{JobId, Migration};
 use quoris_types::Term;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use self::entries::PendingProposals;
-pub(crate) use self::entries::{ProposalOutcome, on_entry_applied, on_proposal_lost};
-use self::receiver::ImportProgress;
-pub use self::receiver::ShardMigrationHandler;
+use self::entries::{SlotTransition, transition_entry};
+pub(crate) use self::holds::SlotHolds;
+pub(crate) use self::receiver::{IncomingStream, SlotReceiver};
 pub use self::recovery::SlotRecoveryError;
-use crate::Shard;
-use crate::budget::BackgroundTask;
+pub(crate) use self::source::SlotSender;
+use crate::budget::{BackgroundTask, StepRunner};
+use crate::engine_cell::EngineCell;
+use crate::group::GroupCell;
+use crate::proposals::{InternalProposals, ProposalOutcome};
 
 /// One step of freeing the keys of dropped slots.
 const PURGE_TASK: BackgroundTask = BackgroundTask::new("slot-purge", 5000);
@@ -71,34 +74,40 @@ const PAUSE: Duration = Duration::from_millis(1);
 /// Waiting tasks recheck after this long, for events that trigger no signal.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// In-memory state of the migration jobs that this node takes part in.
-pub(crate) struct MigrationState {
-    limits: MigrationLimits,
-    proposals: PendingProposals,
-    /// Slots whose seal entry is in flight. No write to them may follow it in the log.
-    sealing: RefCell<SlotSet>,
-    /// Slots that are still sealed here but already served by the target.
-    released: RefCell<SlotSet>,
-    imports: RefCell<BTreeMap<JobId, Rc<ImportProgress>>>,
-    signal: watch::Sender<()>,
+/// Runs the migration jobs that this node takes part in.
+pub(crate) struct Migrations {
+    access: Rc<JobAccess>,
+    holds: Rc<SlotHolds>,
+    sender: SlotSender,
+    receiver: SlotReceiver,
     /// Whether dropped slots may have keys left to free.
     has_garbage: Cell<bool>,
     /// Whether a task is driving a job.
     has_running_jobs: Cell<bool>,
-    stream_sender: mpsc::UnboundedSender<receiver::IncomingStream>,
-    stream_receiver: RefCell<Option<mpsc::UnboundedReceiver<receiver::IncomingStream>>>,
+    stream_sender: mpsc::UnboundedSender<IncomingStream>,
+    stream_receiver: RefCell<Option<mpsc::UnboundedReceiver<IncomingStream>>>,
 }
 
-impl MigrationState {
-    pub(crate) fn new(limits: MigrationLimits) -> Self {
+/// Identifies a spawned task.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum TaskId {
+    Job(JobId, Side),
+    Stream,
+}
+
+impl Migrations {
+    pub(crate) fn new(
+        access: JobAccess,
+        holds: Rc<SlotHolds>,
+        sender: SlotSender,
+        receiver: SlotReceiver,
+    ) -> Self {
         let (stream_sender, stream_receiver) = mpsc::unbounded_channel();
-        MigrationState {
-            limits,
-            proposals: PendingProposals::default(),
-            sealing: RefCell::default(),
-            released: RefCell::default(),
-            imports: RefCell::default(),
-            signal: watch::channel(()).0,
+        Migrations {
+            access: Rc::new(access),
+            holds,
+            sender,
+            receiver,
             has_garbage: Cell::new(false),
             has_running_jobs: Cell::new(false),
             stream_sender,
@@ -106,20 +115,162 @@ impl MigrationState {
         }
     }
 
+    #[inline]
+    pub(crate) fn holds(&self) -> &Rc<SlotHolds> {
+        &self.holds
+    }
+
     /// Wakes all tasks that wait for a job to become unblocked.
     pub(crate) fn notify(&self) {
-        self.signal.send_replace(());
+        self.access.notify();
+    }
+
+    /// Called when an entry or a snapshot has changed which slots the shard serves.
+    pub(crate) fn on_slots_changed(&self) {
+        self.has_garbage.set(true);
+        self.holds.on_ownership_change();
+        self.notify();
+    }
+
+    /// Queues a stream from a source shard. It is dropped if the node is stopping.
+    pub(crate) fn accept(&self, incoming: IncomingStream) {
+        let _ = self.stream_sender.send(incoming);
+    }
+
+    /// Spawns a task for each job side that this node leads and for each incoming stream. Runs
+    /// until dropped.
+    pub(crate) async fn run(self: Rc<Self>) {
+        let Some(mut stream_receiver) = self.stream_receiver.take() else { return };
+        let (mut raft_state, mut topology) =
+            (self.access.group.get().watch(), self.access.cluster.view.changes());
+        let mut tasks: JoinSet<TaskId> = JoinSet::new();
+        let mut running = BTreeSet::new();
+        loop {
+            raft_state.borrow_and_update();
+            topology.borrow_and_update();
+            self.notify();
+            for (id, side) in self.unsettled_jobs() {
+                if running.insert(TaskId::Job(id, side)) {
+                    tasks.spawn_local(Rc::clone(&self).run_job(id, side));
+                }
+            }
+            self.has_running_jobs.set(!running.is_empty());
+            tokio::select! {
+                result = raft_state.changed() => if result.is_err() { return },
+                result = topology.changed() => if result.is_err() { return },
+                incoming = stream_receiver.recv() => {
+                    let Some(incoming) = incoming else { return };
+                    let migrations = Rc::downgrade(&self);
+                    tasks.spawn_local(async move {
+                        if let Some(migrations) = migrations.upgrade() {
+                            migrations.receiver.receive(&migrations.access, incoming).await;
+                        }
+                        TaskId::Stream
+                    });
+                }
+                Some(result) = tasks.join_next(), if !tasks.is_empty() => match result {
+                    Ok(task) => { running.remove(&task); }
+                    Err(error) => tracing::error!(%error, "migration task failed"),
+                },
+            }
+        }
+    }
+
+    /// Returns the unsettled job sides of this shard, if this node is its leader and no disaster
+    /// recovery is pending.
+    fn unsettled_jobs(&self) -> Vec<(JobId, Side)> {
+        if !self.access.group.get().is_leader()
+            || self.access.cluster.membership.is_recovery_pending()
+        {
+            return Vec::new();
+        }
+        let cluster = &self.access.cluster;
+        let (topology, own_shard) = (cluster.view.topology(), cluster.view.shard_id());
+        let sides = |job: &Migration| {
+            let source =
+                (job.from == own_shard && !job.source_settled).then_some((job.id, Side::Source));
+            let target =
+                (job.to == own_shard && !job.target_settled).then_some((job.id, Side::Target));
+            source.into_iter().chain(target)
+        };
+        topology.migrations().iter().flat_map(sides).collect()
+    }
+
+    /// Drives one side of a job until it is finished or this node loses leadership.
+    async fn run_job(self: Rc<Self>, id: JobId, side: Side) -> TaskId {
+        let ctx = LeaderJobContext::new(&self.access, id);
+        // The state of the slots is known only after the log has been applied.
+        if self.access.group.get().renew_lease().await.is_err() {
+            sleep(RECHECK_INTERVAL).await;
+        } else if side == Side::Source {
+            self.sender.run(&ctx).await;
+        } else {
+            target::run(&ctx, &self.receiver).await;
+        }
+        TaskId::Job(id, side)
+    }
+
+    /// Frees the keys of dropped slots in steps, on every replica. Runs until dropped.
+    pub(crate) async fn purge_dropped_slots(&self, steps: &StepRunner) {
+        let mut signal = self.access.subscribe();
+        loop {
+            signal.mark_seen();
+            while self.has_garbage.get() {
+                let is_clean = steps.run(&PURGE_TASK, |work| {
+                    self.access
+                        .engine
+                        .try_borrow_for_maintenance()
+                        .is_ok_and(|mut engine| engine.purge(work))
+                });
+                self.has_garbage.set(!is_clean);
+                sleep(PAUSE).await;
+            }
+            if signal.0.changed().await.is_err() {
+                return;
+            }
+        }
     }
 }
 
-/// Receives [`MigrationState::notify`] signals.
+/// Access to the two places in which a job is recorded: the topology and the shard's log.
+pub(crate) struct JobAccess {
+    /// Signals that either may have changed.
+    signal: watch::Sender<()>,
+    engine: Rc<EngineCell>,
+    group: Rc<GroupCell>,
+    cluster: Rc<Cluster>,
+    proposals: Rc<InternalProposals>,
+}
+
+impl JobAccess {
+    pub(crate) fn new(
+        engine: &Rc<EngineCell>,
+        group: &Rc<GroupCell>,
+        cluster: &Rc<Cluster>,
+        proposals: &Rc<InternalProposals>,
+    ) -> Self {
+        JobAccess {
+            signal: watch::channel(()).0,
+            engine: Rc::clone(engine),
+            group: Rc::clone(group),
+            cluster: Rc::clone(cluster),
+            proposals: Rc::clone(proposals),
+        }
+    }
+
+    fn notify(&self) {
+        self.signal.send_replace(());
+    }
+
+    fn subscribe(&self) -> ChangeSignal {
+        ChangeSignal(self.signal.subscribe())
+    }
+}
+
+/// Receives [`Migrations::notify`] signals.
 struct ChangeSignal(watch::Receiver<()>);
 
 impl ChangeSignal {
-    fn subscribe(shard: &Shard) -> ChangeSignal {
-        ChangeSignal(shard.migration.signal.subscribe())
-    }
-
     /// Discards earlier signals. Call it before checking a condition.
     fn mark_seen(&mut self) {
         self.0.borrow_and_update();
@@ -131,93 +282,19 @@ impl ChangeSignal {
     }
 }
 
-/// Identifies a spawned task.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum TaskId {
-    Job(JobId, Side),
-    Stream,
-}
-
-/// Spawns a task for each job side that this node leads and for each incoming stream. Runs until
-/// dropped.
-pub(crate) async fn run(shard: Rc<Shard>) {
-    let Some(mut stream_receiver) = shard.migration.stream_receiver.take() else { return };
-    let (mut raft_state, mut topology) = (shard.group().watch(), shard.cluster().view.changes());
-    let mut tasks: JoinSet<TaskId> = JoinSet::new();
-    let mut running = BTreeSet::new();
-    loop {
-        raft_state.borrow_and_update();
-        topology.borrow_and_update();
-        shard.migration.notify();
-        for (id, side) in unsettled_jobs(&shard) {
-            if running.insert(TaskId::Job(id, side)) {
-                tasks.spawn_local(run_job(Rc::clone(&shard), id, side));
-            }
-        }
-        shard.migration.has_running_jobs.set(!running.is_empty());
-        tokio::select! {
-            result = raft_state.changed() => if result.is_err() { return },
-            result = topology.changed() => if result.is_err() { return },
-            incoming = stream_receiver.recv() => {
-                let Some(incoming) = incoming else { return };
-                let shard = Rc::downgrade(&shard);
-                tasks.spawn_local(async move {
-                    receiver::receive(shard, incoming).await;
-                    TaskId::Stream
-                });
-            }
-            Some(result) = tasks.join_next(), if !tasks.is_empty() => match result {
-                Ok(task) => { running.remove(&task); }
-                Err(error) => tracing::error!(%error, "migration task failed"),
-            },
-        }
-    }
-}
-
-/// Returns the unsettled job sides of this shard, if this node is its leader and no disaster
-/// recovery is pending.
-fn unsettled_jobs(shard: &Shard) -> Vec<(JobId, Side)> {
-    if !shard.group().is_leader() || shard.cluster().membership.is_recovery_pending() {
-        return Vec::new();
-    }
-    let cluster = shard.cluster();
-    let (topology, own_shard) = (cluster.view.topology(), cluster.view.shard_id());
-    let sides = |job: &Migration| {
-        let source =
-            (job.from == own_shard && !job.source_settled).then_some((job.id, Side::Source));
-        let target = (job.to == own_shard && !job.target_settled).then_some((job.id, Side::Target));
-        source.into_iter().chain(target)
-    };
-    topology.migrations().iter().flat_map(sides).collect()
-}
-
-/// Drives one side of a job until it is finished or this node loses leadership.
-async fn run_job(shard: Rc<Shard>, id: JobId, side: Side) -> TaskId {
-    let ctx = LeaderJobContext::new(shard, id);
-    // The state of the slots is known only after the log has been applied.
-    if ctx.shard.group().renew_lease().await.is_err() {
-        sleep(RECHECK_INTERVAL).await;
-    } else if side == Side::Source {
-        source::run(&ctx).await;
-    } else {
-        target::run(&ctx).await;
-    }
-    TaskId::Job(id, side)
-}
-
 /// A leader's context for one job, valid for one term.
 struct LeaderJobContext {
-    shard: Rc<Shard>,
+    access: Rc<JobAccess>,
     id: JobId,
     term: Term,
     backoff: RefCell<Backoff>,
 }
 
 impl LeaderJobContext {
-    fn new(shard: Rc<Shard>, id: JobId) -> Self {
-        let term = shard.group().term();
-        let backoff = RefCell::new(shard.cluster().peers.retry_backoff());
-        Self { shard, id, term, backoff }
+    fn new(access: &Rc<JobAccess>, id: JobId) -> Self {
+        let term = access.group.get().term();
+        let backoff = RefCell::new(access.cluster.peers.retry_backoff());
+        Self { access: Rc::clone(access), id, term, backoff }
     }
 
     /// Waits before a failed proposal is repeated.
@@ -229,16 +306,16 @@ impl LeaderJobContext {
     /// Returns the job's record, or `None` if it is gone, a disaster recovery is pending, or this
     /// node no longer leads in the same term.
     fn job(&self) -> Option<Migration> {
-        let group = self.shard.group();
+        let group = self.access.group.get();
         let is_leader = group.is_leader() && group.term() == self.term;
-        let cluster = self.shard.cluster();
+        let cluster = &self.access.cluster;
         let is_active = is_leader && !cluster.membership.is_recovery_pending();
         is_active.then(|| cluster.view.topology().migration(self.id).cloned()).flatten()
     }
 
     /// Returns the job's state according to this shard's log, and the slots that are in that state.
     fn local_slot_state(&self, job: &Migration) -> (LocalSlotState, SlotSet) {
-        let engine = self.shard.engine.borrow_uncommitted();
+        let engine = self.access.engine.borrow_uncommitted();
         let slots = engine.keyspace().slots();
         let mut local_state = LocalSlotState::None;
         let job_slots = job.slots().filter_map(|slot| {
@@ -255,22 +332,32 @@ impl LeaderJobContext {
         let job_slots = job_slots.collect();
         (local_state, job_slots)
     }
-}
 
-/// Frees the keys of dropped slots in steps, on every replica. Runs until dropped.
-pub(crate) async fn purge_dropped_slots(shard: Rc<Shard>) {
-    let mut signal = ChangeSignal::subscribe(&shard);
-    loop {
-        signal.mark_seen();
-        while shard.migration.has_garbage.get() {
-            let is_clean = shard.step(&PURGE_TASK, |work| {
-                shard.engine.try_borrow_for_maintenance().is_ok_and(|mut engine| engine.purge(work))
-            });
-            shard.migration.has_garbage.set(!is_clean);
-            sleep(PAUSE).await;
+    /// Proposes a step of the job to the topology group. The caller reads the result from the job
+    /// record.
+    async fn propose_step(&self, step: Step) {
+        let cluster = &self.access.cluster;
+        match cluster.proposer.propose(&cluster.migrations.migration_step(self.id, step)).await {
+            Ok(()) => self.backoff.borrow_mut().reset(),
+            Err(ProposeError::Refused(reason)) => {
+                let reason = String::from_utf8_lossy(&reason);
+                tracing::info!(job = %self.id, %reason, "the topology group rejected a migration step");
+            }
+            Err(error) => {
+                tracing::debug!(job = %self.id, %error, "failed to propose a migration step");
+                self.back_off().await;
+            }
         }
-        if signal.0.changed().await.is_err() {
-            return;
-        }
+    }
+
+    /// Proposes a slot transition to the shard and waits for its outcome.
+    async fn transition_slots(
+        &self,
+        transition: SlotTransition,
+        attempt: u32,
+        slots: &SlotSet,
+    ) -> ProposalOutcome {
+        let entry = transition_entry(transition, (self.id, attempt), slots);
+        self.access.proposals.propose_and_wait(entry).await
     }
 }

@@ -5,12 +5,13 @@
 //! much of an attempt has been received. After a leader change, the source must start a new
 //! attempt. A stream that reconnects to the same leader resumes where it stopped.
 
-use std::cell::Cell;
-use std::rc::{Rc, Weak};
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
-use quoris_bus::{ChunkAckStream, MigrationChunkStream, MigrationHandler};
+use quoris_bus::{ChunkAckStream, MigrationChunkStream};
 use quoris_engine::growth::Estimate;
 use quoris_proto::migration::chunk_ack::Status;
 use quoris_proto::migration::{ChunkAck, MigrationChunk, MigrationHeader};
@@ -21,9 +22,14 @@ use quoris_types::Term;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::entries::{ProposalOutcome, SlotTransition, import_entry};
-use super::{ChangeSignal, LeaderJobContext, PAUSE};
-use crate::Shard;
+use super::entries::{SlotTransition, import_entry};
+use super::{JobAccess, LeaderJobContext, PAUSE};
+use crate::admission::MemoryAdmission;
+use crate::engine_cell::EngineCell;
+use crate::eviction::Eviction;
+use crate::headroom::Headroom;
+use crate::proposals::ProposalOutcome;
+use crate::time::ShardClock;
 
 /// How long a new stream waits for its attempt to appear in this node's copy of the topology.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -31,14 +37,28 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 const IN_FLIGHT_BYTES_MAX: usize = 1 << 20;
 
 /// An incoming migration stream.
-pub(super) struct IncomingStream {
+pub(crate) struct IncomingStream {
     header: MigrationHeader,
     chunks: MigrationChunkStream,
     acks: UnboundedSender<ChunkAck>,
 }
 
+impl IncomingStream {
+    /// Also returns the acknowledgments for the source. They end when the stream is dropped.
+    pub(crate) fn new(
+        header: MigrationHeader,
+        chunks: MigrationChunkStream,
+    ) -> (Self, ChunkAckStream) {
+        let (acks, pending) = tokio::sync::mpsc::unbounded_channel();
+        let pending = stream::unfold(pending, |mut pending| async move {
+            pending.recv().await.map(|ack| (ack, pending))
+        });
+        (IncomingStream { header, chunks, acks }, pending.boxed_local())
+    }
+}
+
 /// Import progress of one attempt.
-pub(super) struct ImportProgress {
+struct ImportProgress {
     attempt: u32,
     /// The term in which the slots were staged.
     term: Term,
@@ -63,29 +83,147 @@ impl ImportProgress {
             is_broken: Cell::new(false),
         })
     }
+}
+
+/// Imports the slots of the jobs whose target is this shard.
+pub(crate) struct SlotReceiver {
+    imports: RefCell<BTreeMap<JobId, Rc<ImportProgress>>>,
+    clock: Rc<ShardClock>,
+    headroom: Rc<Headroom>,
+    eviction: Rc<Eviction>,
+    admission: Rc<MemoryAdmission>,
+}
+
+impl SlotReceiver {
+    pub(crate) fn new(
+        clock: &Rc<ShardClock>,
+        headroom: &Rc<Headroom>,
+        eviction: &Rc<Eviction>,
+        admission: &Rc<MemoryAdmission>,
+    ) -> Self {
+        SlotReceiver {
+            imports: RefCell::default(),
+            clock: Rc::clone(clock),
+            headroom: Rc::clone(headroom),
+            eviction: Rc::clone(eviction),
+            admission: Rc::clone(admission),
+        }
+    }
+
+    pub(super) fn is_out_of_memory(&self) -> bool {
+        self.eviction.is_out_of_memory()
+    }
+
+    /// See [`Headroom::out_of_memory_reason`].
+    pub(super) fn out_of_memory_reason(&self) -> &'static str {
+        self.headroom.out_of_memory_reason()
+    }
+
+    /// Serves a stream until it ends.
+    pub(super) async fn receive(&self, access: &Rc<JobAccess>, incoming: IncomingStream) {
+        let IncomingStream { header, mut chunks, acks } = incoming;
+        let (Ok(id), Ok(attempt)) = (header.job[..].try_into(), u32::try_from(header.attempt))
+        else {
+            return;
+        };
+        let id = JobId::new(id);
+        let ctx = LeaderJobContext::new(access, id);
+        let progress = match self.prepare_import(&ctx, attempt).await {
+            Ok(progress) => progress,
+            Err(rejection) => {
+                let _ = acks.send(rejection);
+                return;
+            }
+        };
+        let mut signal = ctx.access.subscribe();
+        let mut last_sent = None;
+        let chunk_bytes_max = self.headroom.request_bytes_max() as u64;
+        loop {
+            signal.mark_seen();
+            let Some(job) = ctx.job() else { return };
+            let ack = ChunkAck { chunk_bytes_max, ..current_ack(&ctx, &job, &progress) };
+            if last_sent.as_ref() != Some(&ack) {
+                if acks.send(ack.clone()).is_err() {
+                    return;
+                }
+                last_sent = Some(ack);
+            }
+            tokio::select! {
+                () = signal.wait() => if acks.is_closed() { return },
+                chunk = chunks.next(), if progress.in_flight_bytes.get() < IN_FLIGHT_BYTES_MAX => match chunk {
+                    Some(chunk) => {
+                        if let Err(reason) = self.admit(&access.engine, &chunk).await {
+                            return ctx.propose_step(Step::Cancel { reason }).await;
+                        }
+                        self.propose_chunk(&ctx, &progress, &chunk);
+                    }
+                    None => return,
+                },
+            }
+        }
+    }
+
+    /// Checks that the shard can store a chunk, by the rules for a client's write.
+    ///
+    /// # Errors
+    /// Returns the reason for canceling the job.
+    async fn admit(&self, engine: &EngineCell, chunk: &MigrationChunk) -> Result<(), String> {
+        // A source that is shutting down sends no time.
+        if chunk.now_ms > 0 {
+            self.clock.adopt_time(chunk.now_ms)?;
+        }
+        let databases = engine.borrow_uncommitted().settings().databases;
+        if chunk.databases > u32::from(databases) {
+            return Err(format!(
+                "the source has keys in database {}, but the target has 'databases {databases}'",
+                chunk.databases - 1
+            ));
+        }
+        let bytes = chunk.records.len() as u64;
+        let stored = bytes.max(chunk.reserved_bytes);
+        // The records are copied into the entry and into the log.
+        let estimate = Estimate { min: stored, max: stored, transient: 2 * bytes };
+        loop {
+            match self.admission.admit(estimate, 0) {
+                Admission::Admit => return Ok(()),
+                Admission::Wait => sleep(PAUSE).await,
+                Admission::Reject if stored + estimate.transient <= self.headroom.bytes() / 2 => {
+                    return Err(format!(
+                        "the target has reached maxmemory and cannot store {stored} more bytes"
+                    ));
+                }
+                Admission::Reject => return Err(no_memory_reason(stored)),
+            }
+        }
+    }
 
     /// Proposes a chunk, unless it is a duplicate.
-    fn propose_chunk(self: &Rc<Self>, shard: &Rc<Shard>, id: JobId, chunk: &MigrationChunk) {
-        if chunk.number <= self.proposed.get() {
+    fn propose_chunk(
+        &self,
+        ctx: &LeaderJobContext,
+        progress: &Rc<ImportProgress>,
+        chunk: &MigrationChunk,
+    ) {
+        if chunk.number <= progress.proposed.get() {
             return;
         }
-        if chunk.number != self.proposed.get() + 1 {
-            self.is_broken.set(true);
+        if chunk.number != progress.proposed.get() + 1 {
+            progress.is_broken.set(true);
             return;
         }
-        self.proposed.set(chunk.number);
-        let (progress, bytes, number) = (Rc::clone(self), chunk.records.len(), chunk.number);
-        self.in_flight_bytes.set(self.in_flight_bytes.get() + bytes);
-        let (reserved_bytes, weak_shard) = (chunk.reserved_bytes, Rc::downgrade(shard));
-        shard.evict_for_batch(bytes + reserved_bytes as usize, 1);
+        progress.proposed.set(chunk.number);
+        let (progress, bytes, number) = (Rc::clone(progress), chunk.records.len(), chunk.number);
+        progress.in_flight_bytes.set(progress.in_flight_bytes.get() + bytes);
+        let (reserved_bytes, weak_headroom) = (chunk.reserved_bytes, Rc::downgrade(&self.headroom));
+        self.eviction.evict_for_batch(bytes + reserved_bytes as usize, 1);
         let payload = match bytes {
             0 => bytes::Bytes::new(),
-            _ => import_entry((id, self.attempt), &chunk.records),
+            _ => import_entry((ctx.id, progress.attempt), &chunk.records),
         };
-        shard.propose_with_callback(payload, move |outcome| {
+        ctx.access.proposals.propose_with_callback(payload, move |outcome| {
             progress.in_flight_bytes.set(progress.in_flight_bytes.get() - bytes);
-            if let Some(shard) = weak_shard.upgrade() {
-                shard.note_allocation(bytes + reserved_bytes as usize);
+            if let Some(headroom) = weak_headroom.upgrade() {
+                headroom.note_allocation(bytes + reserved_bytes as usize);
             }
             if outcome == ProposalOutcome::Applied && number == progress.applied.get() + 1 {
                 progress.applied.set(number);
@@ -94,105 +232,71 @@ impl ImportProgress {
             }
         });
     }
-}
 
-/// The shard's handler for the migration service of the cluster bus.
-pub struct ShardMigrationHandler(pub Weak<Shard>);
-
-impl MigrationHandler for ShardMigrationHandler {
-    fn accept(&self, header: MigrationHeader, chunks: MigrationChunkStream) -> ChunkAckStream {
-        let (acks, pending) = tokio::sync::mpsc::unbounded_channel();
-        if let Some(shard) = self.0.upgrade() {
-            // The send fails only if the node is stopping.
-            let _ = shard.migration.stream_sender.send(IncomingStream { header, chunks, acks });
+    /// Returns the progress of an attempt. For a new attempt, stages the slots first. The error is
+    /// the rejection to send to the source.
+    async fn prepare_import(
+        &self,
+        ctx: &LeaderJobContext,
+        attempt: u32,
+    ) -> Result<Rc<ImportProgress>, ChunkAck> {
+        let not_ready_ack = |reason: &str| new_ack(Status::NotReady, 0, reason);
+        let lost_ack = |reason: &str| new_ack(Status::Lost, 0, reason);
+        if ctx.access.group.get().renew_lease().await.is_err() {
+            return Err(not_ready_ack("the target has another leader"));
         }
-        let pending = stream::unfold(pending, |mut pending| async move {
-            pending.recv().await.map(|ack| (ack, pending))
-        });
-        pending.boxed_local()
+        let deadline = Instant::now() + ATTEMPT_TIMEOUT;
+        let mut signal = ctx.access.subscribe();
+        let job = loop {
+            signal.mark_seen();
+            match ctx.job() {
+                Some(job) if job.attempt >= attempt => break job,
+                _ if timeout_at(deadline, signal.wait()).await.is_err() => {
+                    return Err(not_ready_ack("the attempt is not in the target's topology yet"));
+                }
+                _ => {}
+            }
+        };
+        if job.attempt > attempt || job.phase == Phase::Cancelled {
+            return Err(lost_ack("the attempt has ended"));
+        }
+        let existing = self.imports.borrow().get(&ctx.id).cloned();
+        let is_same_attempt = |progress: &Rc<ImportProgress>| {
+            (progress.attempt, progress.term) == (attempt, ctx.term)
+        };
+        if let Some(progress) = existing.filter(is_same_attempt) {
+            return Ok(progress);
+        }
+        match ctx.local_slot_state(&job).0 {
+            LocalSlotState::None if job.phase == Phase::Moved => {
+                return Ok(ImportProgress::new(attempt, ctx.term));
+            }
+            LocalSlotState::Staged(staged) if staged == attempt => {
+                return Err(lost_ack(
+                    "the target has a new leader and lost track of the received chunks",
+                ));
+            }
+            _ => {}
+        }
+        match ctx.transition_slots(SlotTransition::Stage, attempt, &job.slots().collect()).await {
+            ProposalOutcome::Applied => {
+                let progress = ImportProgress::new(attempt, ctx.term);
+                let mut imports = self.imports.borrow_mut();
+                let topology = ctx.access.cluster.view.topology();
+                imports.retain(|id, _| topology.migrations().iter().any(|job| job.id == *id));
+                imports.insert(ctx.id, Rc::clone(&progress));
+                Ok(progress)
+            }
+            ProposalOutcome::Rejected => Err(not_ready_ack(
+                "the target has keys in the slots, or they are part of another job",
+            )),
+            ProposalOutcome::Unknown => Err(not_ready_ack("the target has no quorum")),
+        }
     }
 }
 
 fn new_ack(status: Status, number: u64, reason: &str) -> ChunkAck {
     ChunkAck { status: status.into(), number, reason: reason.to_owned(), chunk_bytes_max: 0 }
-}
-
-/// Serves a stream until it ends.
-pub(super) async fn receive(shard: Weak<Shard>, incoming: IncomingStream) {
-    let IncomingStream { header, mut chunks, acks } = incoming;
-    let Some(shard) = shard.upgrade() else { return };
-    let (Ok(id), Ok(attempt)) = (header.job[..].try_into(), u32::try_from(header.attempt)) else {
-        return;
-    };
-    let id = JobId::new(id);
-    let ctx = LeaderJobContext::new(shard, id);
-    let progress = match prepare_import(&ctx, attempt).await {
-        Ok(progress) => progress,
-        Err(rejection) => {
-            let _ = acks.send(rejection);
-            return;
-        }
-    };
-    let mut signal = ChangeSignal::subscribe(&ctx.shard);
-    let mut last_sent = None;
-    let chunk_bytes_max = ctx.shard.request_bytes_max() as u64;
-    loop {
-        signal.mark_seen();
-        let Some(job) = ctx.job() else { return };
-        let ack = ChunkAck { chunk_bytes_max, ..current_ack(&ctx, &job, &progress) };
-        if last_sent.as_ref() != Some(&ack) {
-            if acks.send(ack.clone()).is_err() {
-                return;
-            }
-            last_sent = Some(ack);
-        }
-        tokio::select! {
-            () = signal.wait() => if acks.is_closed() { return },
-            chunk = chunks.next(), if progress.in_flight_bytes.get() < IN_FLIGHT_BYTES_MAX => match chunk {
-                Some(chunk) => {
-                    if let Err(reason) = admit(&ctx.shard, &chunk).await {
-                        return ctx.propose_step(Step::Cancel { reason }).await;
-                    }
-                    progress.propose_chunk(&ctx.shard, id, &chunk);
-                }
-                None => return,
-            },
-        }
-    }
-}
-
-/// Checks that the shard can store a chunk, by the rules for a client's write.
-///
-/// # Errors
-/// Returns the reason for canceling the job.
-async fn admit(shard: &Shard, chunk: &MigrationChunk) -> Result<(), String> {
-    // A source that is shutting down sends no time.
-    if chunk.now_ms > 0 {
-        shard.adopt_time(chunk.now_ms)?;
-    }
-    let databases = shard.engine.borrow_uncommitted().settings().databases;
-    if chunk.databases > u32::from(databases) {
-        return Err(format!(
-            "the source has keys in database {}, but the target has 'databases {databases}'",
-            chunk.databases - 1
-        ));
-    }
-    let bytes = chunk.records.len() as u64;
-    let stored = bytes.max(chunk.reserved_bytes);
-    // The records are copied into the entry and into the log.
-    let estimate = Estimate { min: stored, max: stored, transient: 2 * bytes };
-    loop {
-        match shard.admit(estimate, 0) {
-            Admission::Admit => return Ok(()),
-            Admission::Wait => sleep(PAUSE).await,
-            Admission::Reject if stored + estimate.transient <= shard.headroom() / 2 => {
-                return Err(format!(
-                    "the target has reached maxmemory and cannot store {stored} more bytes"
-                ));
-            }
-            Admission::Reject => return Err(no_memory_reason(stored)),
-        }
-    }
 }
 
 /// Returns the reason for canceling a job whose next `bytes` do not fit into the target's process.
@@ -211,67 +315,4 @@ fn current_ack(ctx: &LeaderJobContext, job: &Migration, progress: &ImportProgres
     let is_served =
         job.phase == Phase::Moved && ctx.local_slot_state(job).0 == LocalSlotState::None;
     new_ack(if is_served { Status::Serving } else { Status::Accepting }, number, "")
-}
-
-/// Returns the progress of an attempt. For a new attempt, stages the slots first. The error is the
-/// rejection to send to the source.
-async fn prepare_import(
-    ctx: &LeaderJobContext,
-    attempt: u32,
-) -> Result<Rc<ImportProgress>, ChunkAck> {
-    let not_ready_ack = |reason: &str| new_ack(Status::NotReady, 0, reason);
-    let lost_ack = |reason: &str| new_ack(Status::Lost, 0, reason);
-    if ctx.shard.group().renew_lease().await.is_err() {
-        return Err(not_ready_ack("the target has another leader"));
-    }
-    let deadline = Instant::now() + ATTEMPT_TIMEOUT;
-    let mut signal = ChangeSignal::subscribe(&ctx.shard);
-    let job = loop {
-        signal.mark_seen();
-        match ctx.job() {
-            Some(job) if job.attempt >= attempt => break job,
-            _ if timeout_at(deadline, signal.wait()).await.is_err() => {
-                return Err(not_ready_ack("the attempt is not in the target's topology yet"));
-            }
-            _ => {}
-        }
-    };
-    if job.attempt > attempt || job.phase == Phase::Cancelled {
-        return Err(lost_ack("the attempt has ended"));
-    }
-    let existing = ctx.shard.migration.imports.borrow().get(&ctx.id).cloned();
-    let is_same_attempt =
-        |progress: &Rc<ImportProgress>| (progress.attempt, progress.term) == (attempt, ctx.term);
-    if let Some(progress) = existing.filter(is_same_attempt) {
-        return Ok(progress);
-    }
-    match ctx.local_slot_state(&job).0 {
-        LocalSlotState::None if job.phase == Phase::Moved => {
-            return Ok(ImportProgress::new(attempt, ctx.term));
-        }
-        LocalSlotState::Staged(staged) if staged == attempt => {
-            return Err(lost_ack(
-                "the target has a new leader and lost track of the received chunks",
-            ));
-        }
-        _ => {}
-    }
-    match ctx
-        .shard
-        .transition_slots(SlotTransition::Stage, (ctx.id, attempt), &job.slots().collect())
-        .await
-    {
-        ProposalOutcome::Applied => {
-            let progress = ImportProgress::new(attempt, ctx.term);
-            let mut imports = ctx.shard.migration.imports.borrow_mut();
-            let topology = ctx.shard.cluster().view.topology();
-            imports.retain(|id, _| topology.migrations().iter().any(|job| job.id == *id));
-            imports.insert(ctx.id, Rc::clone(&progress));
-            Ok(progress)
-        }
-        ProposalOutcome::Rejected => {
-            Err(not_ready_ack("the target has keys in the slots, or they are part of another job"))
-        }
-        ProposalOutcome::Unknown => Err(not_ready_ack("the target has no quorum")),
-    }
 }

@@ -8,8 +8,9 @@ use quoris_engine::{Engine, Slot, SlotSet, SlotState};
 use quoris_topology::JobId;
 use quoris_topology::recovery::protocol::{self, ChangedSlots, SlotAction, SlotReport};
 
-use super::entries::{ProposalOutcome, SlotTransition, transition_entry};
-use crate::Shard;
+use super::Migrations;
+use super::entries::{SlotTransition, transition_entry};
+use crate::proposals::ProposalOutcome;
 
 /// Why slots could not be reported or changed. The request can be repeated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -22,13 +23,13 @@ pub enum SlotRecoveryError {
     NotApplied,
 }
 
-impl Shard {
+impl Migrations {
     /// Returns the slot states as of the end of the log.
     ///
     /// # Errors
     /// Fails unless this node is the leader and its migration jobs have stopped.
-    pub async fn report_slots(&self) -> Result<SlotReport, SlotRecoveryError> {
-        let term = self.group().term();
+    pub(crate) async fn report_slots(&self) -> Result<SlotReport, SlotRecoveryError> {
+        let term = self.access.group.get().term();
         self.read_settled_engine(|engine| {
             let changed = engine.keyspace().slots().groups().map(|(state, attempt, slots)| {
                 let state = match state {
@@ -50,8 +51,8 @@ impl Shard {
     /// remains of a migration or of an interrupted restore.
     ///
     /// # Errors
-    /// As [`Shard::report_slots`].
-    pub async fn serves_keys_in(&self, slots: &SlotSet) -> Result<bool, SlotRecoveryError> {
+    /// As [`Migrations::report_slots`].
+    pub(crate) async fn serves_keys_in(&self, slots: &SlotSet) -> Result<bool, SlotRecoveryError> {
         self.read_settled_engine(|engine| {
             let is_served =
                 |slot| engine.keyspace().slots().serves(slot) && !self.is_restoring(slot);
@@ -63,15 +64,15 @@ impl Shard {
     /// Brings `slots` into the state that `action` names, from any state and in one log entry.
     ///
     /// # Errors
-    /// As [`Shard::report_slots`], or [`SlotRecoveryError::NotApplied`].
-    pub async fn change_slots(
+    /// As [`Migrations::report_slots`], or [`SlotRecoveryError::NotApplied`].
+    pub(crate) async fn change_slots(
         &self,
         action: SlotAction,
         slots: &SlotSet,
     ) -> Result<(), SlotRecoveryError> {
-        let job = JobId::for_recovery(self.cluster.membership.generation());
+        let job = JobId::for_recovery(self.access.cluster.membership.generation());
         let payload = self.read_settled_engine(|engine| transitions(engine, job, action, slots));
-        match self.propose_and_wait(payload.await?).await {
+        match self.access.proposals.propose_and_wait(payload.await?).await {
             ProposalOutcome::Applied => Ok(()),
             ProposalOutcome::Rejected | ProposalOutcome::Unknown => {
                 Err(SlotRecoveryError::NotApplied)
@@ -80,9 +81,9 @@ impl Shard {
     }
 
     /// Whether a recovery that has not been completed has emptied the slot in order to restore it.
-    pub fn is_restoring(&self, slot: Slot) -> bool {
-        let completed = self.cluster.view.topology().fence().generation;
-        let engine = self.engine.borrow_uncommitted();
+    pub(crate) fn is_restoring(&self, slot: Slot) -> bool {
+        let completed = self.access.cluster.view.topology().fence().generation;
+        let engine = self.access.engine.borrow_uncommitted();
         let slots = engine.keyspace().slots();
         let job = slots.attempt(slot).map(|attempt| JobId::new(attempt.job));
         slots.serves(slot) && job.and_then(|job| job.recovery_generation()) > Some(completed)
@@ -92,12 +93,12 @@ impl Shard {
         &self,
         read: impl FnOnce(&Engine) -> R,
     ) -> Result<R, SlotRecoveryError> {
-        if self.migration.has_running_jobs.get() {
+        if self.has_running_jobs.get() {
             return Err(SlotRecoveryError::Busy);
         }
-        self.group().renew_lease().await.map_err(|_| SlotRecoveryError::NotLeader)?;
-        self.engine.committed().await;
-        let engine = self.engine.try_borrow().map_err(|_| SlotRecoveryError::Busy)?;
+        self.access.group.get().renew_lease().await.map_err(|_| SlotRecoveryError::NotLeader)?;
+        self.access.engine.committed().await;
+        let engine = self.access.engine.try_borrow().map_err(|_| SlotRecoveryError::Busy)?;
         Ok(read(&engine))
     }
 }

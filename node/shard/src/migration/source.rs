@@ -14,9 +14,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
-use quoris_bus::ProposeError;
 use quoris_cluster::MigrationProgress;
-use quoris_engine::{ExportProgress, SlotSet};
+use quoris_engine::{ExportProgress, Rng, SlotSet};
 use quoris_env::MigrationLimits;
 use quoris_proto::migration::ChunkAck;
 use quoris_proto::migration::chunk_ack::Status;
@@ -26,12 +25,15 @@ use send_wrapper::SendWrapper;
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::entries::{ProposalOutcome, SlotTransition};
+use super::entries::SlotTransition;
 use super::outbox::Outbox;
 use super::receiver::no_memory_reason;
-use super::{ChangeSignal, LeaderJobContext, PAUSE};
-use crate::Shard;
-use crate::budget::BackgroundTask;
+use super::{ChangeSignal, JobAccess, LeaderJobContext, PAUSE, SlotHolds};
+use crate::budget::{BackgroundTask, StepRunner};
+use crate::headroom::Headroom;
+use crate::host::HostLink;
+use crate::proposals::ProposalOutcome;
+use crate::time::ShardClock;
 
 /// Maximum wait for the target to report that it serves the slots, and for a new attempt to appear
 /// in the topology.
@@ -76,82 +78,116 @@ struct TransferChannel {
     last_error: RefCell<String>,
 }
 
-/// Performs the actions that the job record and the log call for, until the job is finished here.
-pub(super) async fn run(ctx: &LeaderJobContext) {
-    let mut signal = ChangeSignal::subscribe(&ctx.shard);
-    let mut active: Option<ActiveAttempt> = None;
-    let mut reason = String::new();
-    loop {
-        signal.mark_seen();
-        let Some(job) = ctx.job() else { break };
-        let (local_state, slots) = ctx.local_slot_state(&job);
-        let is_current = |candidate: &ActiveAttempt| {
-            (candidate.attempt, candidate.leader_token) == (job.attempt, job.leader_token)
-        };
-        match job.source_action(local_state, active.as_ref().is_some_and(is_current)) {
-            SourceAction::Wait => signal.wait().await,
-            SourceAction::Begin if job.is_paused => {
-                signal.wait().await;
-            }
-            SourceAction::Begin => {
-                drop(active.take());
-                active = ctx.begin_attempt(&job, std::mem::take(&mut reason)).await;
-            }
-            SourceAction::Continue => {
-                let current = active.as_mut().expect("this leader runs the attempt");
-                if let Err(error) =
-                    ctx.advance_attempt(&job, local_state, current, &mut signal).await
-                {
-                    tracing::warn!(job = %job.id, attempt = job.attempt, %error, "migration attempt failed");
-                    (active, reason) = (None, error);
-                }
-            }
-            SourceAction::Unseal => {
-                let LocalSlotState::Sealed(attempt) = local_state else { continue };
-                if ctx
-                    .shard
-                    .transition_slots(SlotTransition::Serve, (job.id, attempt), &slots)
-                    .await
-                    != ProposalOutcome::Applied
-                {
-                    ctx.back_off().await;
-                }
-            }
-            SourceAction::Drop => {
-                let LocalSlotState::Sealed(attempt) = local_state else { continue };
-                ctx.wait_for_target(active.as_ref(), &mut signal).await;
-                ctx.shard.release_slots(&slots);
-                if ctx.shard.transition_slots(SlotTransition::Drop, (job.id, attempt), &slots).await
-                    != ProposalOutcome::Applied
-                {
-                    ctx.back_off().await;
-                }
-                ctx.shard.clear_released(&slots);
-            }
-            SourceAction::Settle => {
-                ctx.shard.cluster().migrations.settle_migration(job.id, Side::Source).await;
-                signal.wait().await;
-            }
-            SourceAction::Done => break,
-        }
-    }
-    if let Ok(mut engine) = ctx.shard.engine.try_borrow_for_maintenance() {
-        engine.end_export(*ctx.id.as_bytes());
-    }
+/// Sends the slots of the jobs whose source is this shard.
+pub(crate) struct SlotSender {
+    limits: MigrationLimits,
+    host: Rc<HostLink>,
+    clock: Rc<ShardClock>,
+    steps: Rc<StepRunner>,
+    headroom: Rc<Headroom>,
+    rng: Rc<RefCell<Rng>>,
+    holds: Rc<SlotHolds>,
 }
 
-impl LeaderJobContext {
+impl SlotSender {
+    pub(crate) fn new(
+        limits: MigrationLimits,
+        host: &Rc<HostLink>,
+        clock: &Rc<ShardClock>,
+        steps: &Rc<StepRunner>,
+        headroom: &Rc<Headroom>,
+        rng: &Rc<RefCell<Rng>>,
+        holds: &Rc<SlotHolds>,
+    ) -> Self {
+        SlotSender {
+            limits,
+            host: Rc::clone(host),
+            clock: Rc::clone(clock),
+            steps: Rc::clone(steps),
+            headroom: Rc::clone(headroom),
+            rng: Rc::clone(rng),
+            holds: Rc::clone(holds),
+        }
+    }
+
+    /// Performs the actions that the job record and the log call for, until the job is finished
+    /// here.
+    pub(super) async fn run(&self, ctx: &LeaderJobContext) {
+        let mut signal = ctx.access.subscribe();
+        let mut active: Option<ActiveAttempt> = None;
+        let mut reason = String::new();
+        loop {
+            signal.mark_seen();
+            let Some(job) = ctx.job() else { break };
+            let (local_state, slots) = ctx.local_slot_state(&job);
+            let is_current = |candidate: &ActiveAttempt| {
+                (candidate.attempt, candidate.leader_token) == (job.attempt, job.leader_token)
+            };
+            match job.source_action(local_state, active.as_ref().is_some_and(is_current)) {
+                SourceAction::Wait => signal.wait().await,
+                SourceAction::Begin if job.is_paused => {
+                    signal.wait().await;
+                }
+                SourceAction::Begin => {
+                    drop(active.take());
+                    active = self.begin_attempt(ctx, &job, std::mem::take(&mut reason)).await;
+                }
+                SourceAction::Continue => {
+                    let current = active.as_mut().expect("this leader runs the attempt");
+                    if let Err(error) =
+                        self.advance_attempt(ctx, &job, local_state, current, &mut signal).await
+                    {
+                        tracing::warn!(job = %job.id, attempt = job.attempt, %error, "migration attempt failed");
+                        (active, reason) = (None, error);
+                    }
+                }
+                SourceAction::Unseal => {
+                    let LocalSlotState::Sealed(attempt) = local_state else { continue };
+                    if ctx.transition_slots(SlotTransition::Serve, attempt, &slots).await
+                        != ProposalOutcome::Applied
+                    {
+                        ctx.back_off().await;
+                    }
+                }
+                SourceAction::Drop => {
+                    let LocalSlotState::Sealed(attempt) = local_state else { continue };
+                    ctx.wait_for_target(active.as_ref(), &mut signal).await;
+                    self.holds.release_slots(&slots);
+                    if ctx.transition_slots(SlotTransition::Drop, attempt, &slots).await
+                        != ProposalOutcome::Applied
+                    {
+                        ctx.back_off().await;
+                    }
+                    self.holds.clear_released(&slots);
+                }
+                SourceAction::Settle => {
+                    ctx.access.cluster.migrations.settle_migration(job.id, Side::Source).await;
+                    signal.wait().await;
+                }
+                SourceAction::Done => break,
+            }
+        }
+        if let Ok(mut engine) = ctx.access.engine.try_borrow_for_maintenance() {
+            engine.end_export(*ctx.id.as_bytes());
+        }
+    }
+
     /// Starts the next attempt. Returns `None` if another leader has started it, the job is decided
     /// or the outcome is unknown.
-    async fn begin_attempt(&self, job: &Migration, reason: String) -> Option<ActiveAttempt> {
-        let shard = &self.shard;
-        let (attempt, leader_token) = (job.attempt + 1, shard.rng.borrow_mut().next_u64());
-        self.propose_step(Step::Begin { attempt, leader_token, reason }).await;
-        let mut signal = ChangeSignal::subscribe(shard);
+    async fn begin_attempt(
+        &self,
+        ctx: &LeaderJobContext,
+        job: &Migration,
+        reason: String,
+    ) -> Option<ActiveAttempt> {
+        let access = &ctx.access;
+        let (attempt, leader_token) = (job.attempt + 1, self.rng.borrow_mut().next_u64());
+        ctx.propose_step(Step::Begin { attempt, leader_token, reason }).await;
+        let mut signal = access.subscribe();
         let deadline = Instant::now() + CONFIRM_TIMEOUT;
         let job = loop {
             signal.mark_seen();
-            let job = self.job()?;
+            let job = ctx.job()?;
             if job.attempt >= attempt || job.is_decided() || Instant::now() >= deadline {
                 break job;
             }
@@ -161,18 +197,18 @@ impl LeaderJobContext {
             return None;
         }
         // Wait while a paused script borrows the engine.
-        shard.engine.committed().await;
-        while shard.engine.try_borrow_mut().is_err() {
+        access.engine.committed().await;
+        while access.engine.try_borrow_mut().is_err() {
             sleep(PAUSE).await;
-            shard.engine.committed().await;
+            access.engine.committed().await;
         }
-        shard.engine.borrow_mut().begin_export(*job.id.as_bytes(), job.slots().collect());
+        access.engine.borrow_mut().begin_export(*job.id.as_bytes(), job.slots().collect());
         let channel = Rc::<TransferChannel>::default();
         let mut streams = JoinSet::new();
-        let route = (job.id, attempt, job.to);
-        streams.spawn_local(maintain_stream(Rc::clone(shard), route, Rc::clone(&channel)));
+        let (clock, route) = (Rc::clone(&self.clock), (job.id, attempt, job.to));
+        streams.spawn_local(maintain_stream(Rc::clone(access), clock, route, Rc::clone(&channel)));
         // The cause of the previous attempt's failure may persist.
-        let mut backoff = shard.cluster().peers.backoff(ATTEMPT_DELAY, ATTEMPT_DELAY * 2);
+        let mut backoff = access.cluster.peers.backoff(ATTEMPT_DELAY, ATTEMPT_DELAY * 2);
         let delay = (1..attempt.min(4)).map(|_| backoff.next_delay()).last().unwrap_or_default();
         Some(ActiveAttempt {
             attempt,
@@ -192,6 +228,7 @@ impl LeaderJobContext {
     /// attempt.
     async fn advance_attempt(
         &self,
+        ctx: &LeaderJobContext,
         job: &Migration,
         local_state: LocalSlotState,
         active: &mut ActiveAttempt,
@@ -201,13 +238,13 @@ impl LeaderJobContext {
             return Err(error);
         }
         let is_sealed = matches!(local_state, LocalSlotState::Sealed(_));
-        self.report_progress(is_sealed, active);
+        ctx.report_progress(is_sealed, active);
         if is_sealed && active.sealed_at.get_or_insert_with(Instant::now).elapsed() > SEAL_TIMEOUT {
             return Err(
                 "timed out waiting for the target to acknowledge the last chunks".to_owned()
             );
         }
-        let (outbox, limits) = (&active.channel.outbox, self.shard.migration.limits);
+        let (outbox, limits) = (&active.channel.outbox, self.limits);
         // Wait for the target to stage the slots. Empty slots produce no chunk whose ack would
         // prove that.
         let can_send = active.channel.is_staged.get() && outbox.has_room(limits.window_bytes);
@@ -215,11 +252,11 @@ impl LeaderJobContext {
             signal.wait().await;
             return Ok(());
         }
-        if !is_sealed && !active.rate_limiter.wait_for_capacity(&self.shard, signal).await {
+        if !is_sealed && !active.rate_limiter.wait_for_capacity(&self.host, signal).await {
             return Ok(());
         }
         let unacknowledged_bytes = outbox.bytes();
-        let Some(progress) = self.export(active).await? else {
+        let Some(progress) = self.export(ctx, active).await? else {
             // A paused script borrows the engine.
             sleep(PAUSE).await;
             return Ok(());
@@ -236,16 +273,16 @@ impl LeaderJobContext {
             }
             let (keys, bytes) = (progress.keys_sent, progress.bytes_sent);
             debug_assert!(
-                self.local_slot_state(job)
+                ctx.local_slot_state(job)
                     == (LocalSlotState::Sealed(active.attempt), job.slots().collect()),
                 "this attempt has sealed all slots before they change owner"
             );
-            self.propose_step(Step::Move { attempt: active.attempt, keys, bytes }).await;
+            ctx.propose_step(Step::Move { attempt: active.attempt, keys, bytes }).await;
             signal.wait().await;
             return Ok(());
         }
         if !is_sealed && active.is_ready_to_seal(limits) {
-            return self.seal(job, active.attempt).await;
+            return self.seal(ctx, job, active.attempt).await;
         }
         let has_sent_chunk = active.channel.outbox.bytes() > unacknowledged_bytes;
         if progress.is_first_pass_done && !has_sent_chunk && unacknowledged_bytes > 0 {
@@ -260,14 +297,18 @@ impl LeaderJobContext {
 
     /// Exports the next keys into the outbox. Returns the export's progress, or `None` if the
     /// engine is borrowed. Cancels the job if either side cannot hold the chunk.
-    async fn export(&self, active: &mut ActiveAttempt) -> Result<Option<ExportProgress>, String> {
-        let (shard, mut chunk) = (&self.shard, Vec::new());
-        let task = BackgroundTask::new("slot-export", shard.migration.limits.chunk_work);
-        shard.engine.committed().await;
-        shard.limit_step_bytes();
-        let exported = shard.step(&task, |work| {
-            let Ok(mut engine) = shard.engine.try_borrow_mut() else { return Some(None) };
-            engine.export(*self.id.as_bytes(), &mut chunk, work).map(Some)
+    async fn export(
+        &self,
+        ctx: &LeaderJobContext,
+        active: &mut ActiveAttempt,
+    ) -> Result<Option<ExportProgress>, String> {
+        let (access, mut chunk) = (&ctx.access, Vec::new());
+        let task = BackgroundTask::new("slot-export", self.limits.chunk_work);
+        access.engine.committed().await;
+        self.headroom.limit_step_bytes();
+        let exported = self.steps.run(&task, |work| {
+            let Ok(mut engine) = access.engine.try_borrow_mut() else { return Some(None) };
+            engine.export(*ctx.id.as_bytes(), &mut chunk, work).map(Some)
         });
         let replaced_error = || "the state of the source was replaced".to_owned();
         let Some(exported) = exported.ok_or_else(replaced_error)? else { return Ok(None) };
@@ -281,11 +322,11 @@ impl LeaderJobContext {
         };
         if let Some(reason) = cancel_reason {
             drop(chunk);
-            self.propose_step(Step::Cancel { reason: reason.clone() }).await;
+            ctx.propose_step(Step::Cancel { reason: reason.clone() }).await;
             return Err(reason);
         }
         if !chunk.is_empty() {
-            active.rate_limiter.record_chunk(chunk.len(), shard);
+            active.rate_limiter.record_chunk(chunk.len(), &self.host);
             active.channel.outbox.push(chunk, reserved_bytes);
         }
         if active.exported.is_first_pass_done && active.scanned_at.is_none() {
@@ -295,37 +336,25 @@ impl LeaderJobContext {
     }
 
     /// Seals the slots. Clients that access them are held from here on.
-    async fn seal(&self, job: &Migration, attempt: u32) -> Result<(), String> {
-        let (shard, slots) = (&self.shard, job.slots().collect::<SlotSet>());
-        // Pending client writes must precede the seal in the log.
-        shard.clients().close_batch();
-        shard.begin_sealing(&slots);
-        let outcome = shard.transition_slots(SlotTransition::Seal, (job.id, attempt), &slots).await;
-        shard.end_sealing(&slots);
+    async fn seal(
+        &self,
+        ctx: &LeaderJobContext,
+        job: &Migration,
+        attempt: u32,
+    ) -> Result<(), String> {
+        let slots: SlotSet = job.slots().collect();
+        self.holds.begin_sealing(&slots);
+        let outcome = ctx.transition_slots(SlotTransition::Seal, attempt, &slots).await;
+        self.holds.end_sealing(&slots);
         match outcome {
             ProposalOutcome::Applied => Ok(()),
             ProposalOutcome::Rejected => Err("the source cannot seal the slots".to_owned()),
             ProposalOutcome::Unknown => Err("the source has no quorum".to_owned()),
         }
     }
+}
 
-    /// Proposes a step of the job to the topology group. The caller reads the result from the job
-    /// record.
-    pub(super) async fn propose_step(&self, step: Step) {
-        let cluster = self.shard.cluster();
-        match cluster.proposer.propose(&cluster.migrations.migration_step(self.id, step)).await {
-            Ok(()) => self.backoff.borrow_mut().reset(),
-            Err(ProposeError::Refused(reason)) => {
-                let reason = String::from_utf8_lossy(&reason);
-                tracing::info!(job = %self.id, %reason, "the topology group rejected a migration step");
-            }
-            Err(error) => {
-                tracing::debug!(job = %self.id, %error, "failed to propose a migration step");
-                self.back_off().await;
-            }
-        }
-    }
-
+impl LeaderJobContext {
     /// Waits until the target serves the slots. Clients redirected earlier would be bounced back.
     async fn wait_for_target(&self, active: Option<&ActiveAttempt>, signal: &mut ChangeSignal) {
         let deadline = Instant::now() + CONFIRM_TIMEOUT;
@@ -355,7 +384,7 @@ impl LeaderJobContext {
             bytes_per_second: active.meter.bytes_per_second,
             last_error: active.channel.last_error.borrow().clone(),
         };
-        self.shard.cluster().migrations.set_progress(self.id, progress);
+        self.access.cluster.migrations.set_progress(self.id, progress);
     }
 }
 
@@ -411,24 +440,24 @@ impl RateLimiter {
     const SLACK: Duration = Duration::from_millis(10);
 
     /// The earliest time for the next chunk.
-    fn next_send_time(&self, shard: &Shard) -> Instant {
-        let rate = shard.host().options().migration_bytes_per_sec;
+    fn next_send_time(&self, host: &HostLink) -> Instant {
+        let rate = host.get().options().migration_bytes_per_sec;
         let wait =
             rate.map(|rate| Duration::from_secs_f64(self.last_chunk_bytes as f64 / rate as f64));
         self.last_sent_at + wait.unwrap_or_default()
     }
 
-    fn record_chunk(&mut self, bytes: usize, shard: &Shard) {
+    fn record_chunk(&mut self, bytes: usize, host: &HostLink) {
         let now = Instant::now();
         self.last_sent_at =
-            self.next_send_time(shard).max(now.checked_sub(Self::SLACK).unwrap_or(now));
+            self.next_send_time(host).max(now.checked_sub(Self::SLACK).unwrap_or(now));
         self.last_chunk_bytes = bytes;
     }
 
     /// Returns true if a chunk may be sent now. Otherwise waits until then or for a signal, and
     /// returns false.
-    async fn wait_for_capacity(&self, shard: &Shard, signal: &mut ChangeSignal) -> bool {
-        let next = self.next_send_time(shard);
+    async fn wait_for_capacity(&self, host: &HostLink, signal: &mut ChangeSignal) -> bool {
+        let next = self.next_send_time(host);
         if next <= Instant::now() {
             return true;
         }
@@ -443,13 +472,14 @@ impl RateLimiter {
 /// Maintains a stream to the target's leader, reconnecting with backoff. `route` is the job, the
 /// attempt number and the target shard. Runs until dropped.
 async fn maintain_stream(
-    shard: Rc<Shard>,
+    access: Rc<JobAccess>,
+    clock: Rc<ShardClock>,
     route: (JobId, u32, ShardId),
     channel: Rc<TransferChannel>,
 ) {
-    let mut backoff = shard.cluster().peers.retry_backoff();
+    let mut backoff = access.cluster.peers.retry_backoff();
     loop {
-        let error = match run_stream(&shard, route, &channel).await {
+        let error = match run_stream(&access, &clock, route, &channel).await {
             Ok(()) => {
                 backoff.reset();
                 "the stream to the target was closed".to_owned()
@@ -464,19 +494,20 @@ async fn maintain_stream(
 
 /// Sends chunks on one stream until it ends.
 async fn run_stream(
-    shard: &Rc<Shard>,
+    access: &Rc<JobAccess>,
+    clock: &Rc<ShardClock>,
     (id, attempt, target_shard): (JobId, u32, ShardId),
     channel: &Rc<TransferChannel>,
 ) -> Result<(), String> {
-    let cluster = shard.cluster();
+    let cluster = &access.cluster;
     let leader = cluster.leaders.leader_of(target_shard).ok_or("the target has no leader")?;
     let (stream_id, shared_channel) = (channel.outbox.begin_stream(), Rc::clone(channel));
     let chunks = stream::poll_fn(move |cx| shared_channel.outbox.poll_chunk(stream_id, cx));
-    let weak_shard = Rc::downgrade(shard);
+    let (weak_engine, weak_clock) = (Rc::downgrade(&access.engine), Rc::downgrade(clock));
     let chunks = chunks.map(move |mut chunk| {
-        if let Some(shard) = weak_shard.upgrade() {
-            chunk.now_ms = shard.now_ms();
-            let engine = shard.engine.borrow_uncommitted();
+        if let Some((engine, clock)) = weak_engine.upgrade().zip(weak_clock.upgrade()) {
+            chunk.now_ms = clock.now_ms();
+            let engine = engine.borrow_uncommitted();
             let keyspace = engine.keyspace();
             let last =
                 (0..keyspace.database_count()).rfind(|db| !keyspace.database(*db).is_empty());
@@ -491,7 +522,7 @@ async fn run_stream(
     let mut acks = acks.map_err(|error| format!("failed to reach node {leader}: {error}"))?;
     while let Some(ack) = acks.next().await {
         channel.on_ack(ack)?;
-        shard.migration.notify();
+        access.notify();
     }
     Ok(())
 }

@@ -5,12 +5,13 @@
 
 use quoris_topology::migration::{LocalSlotState, Side, Step, TargetAction};
 
-use super::entries::{ProposalOutcome, SlotTransition};
-use super::{ChangeSignal, LeaderJobContext};
+use super::entries::SlotTransition;
+use super::{LeaderJobContext, SlotReceiver};
+use crate::proposals::ProposalOutcome;
 
 /// Performs the actions that the job record and the log call for, until the job is finished here.
-pub(super) async fn run(ctx: &LeaderJobContext) {
-    let mut signal = ChangeSignal::subscribe(&ctx.shard);
+pub(super) async fn run(ctx: &LeaderJobContext, receiver: &SlotReceiver) {
+    let mut signal = ctx.access.subscribe();
     loop {
         signal.mark_seen();
         let Some(job) = ctx.job() else { return };
@@ -20,8 +21,8 @@ pub(super) async fn run(ctx: &LeaderJobContext) {
             LocalSlotState::None => 0,
         };
         let transition = match job.target_action(local_state) {
-            TargetAction::Receive if ctx.shard.is_out_of_memory() => {
-                let reason = format!("the target {}", ctx.shard.out_of_memory_reason());
+            TargetAction::Receive if receiver.is_out_of_memory() => {
+                let reason = format!("the target {}", receiver.out_of_memory_reason());
                 ctx.propose_step(Step::Cancel { reason }).await;
                 signal.wait().await;
                 continue;
@@ -40,15 +41,13 @@ pub(super) async fn run(ctx: &LeaderJobContext) {
             }
             TargetAction::Discard => SlotTransition::Drop,
             TargetAction::Settle => {
-                ctx.shard.cluster().migrations.settle_migration(ctx.id, Side::Target).await;
+                ctx.access.cluster.migrations.settle_migration(ctx.id, Side::Target).await;
                 signal.wait().await;
                 continue;
             }
             TargetAction::Done => return,
         };
-        if ctx.shard.transition_slots(transition, (ctx.id, attempt), &slots).await
-            != ProposalOutcome::Applied
-        {
+        if ctx.transition_slots(transition, attempt, &slots).await != ProposalOutcome::Applied {
             tracing::warn!(job = %ctx.id, ?transition, "failed to apply a slot transition");
             ctx.back_off().await;
         }

@@ -42,7 +42,7 @@ impl<F: Frontend> Service<F> {
             return Admission::Reject;
         }
         let mut estimate =
-            self.shard.engine.borrow_uncommitted().estimate_growth(request.db, entry.command, args);
+            self.engine.borrow_uncommitted().estimate_growth(request.db, entry.command, args);
         if entry.has(Flags::DENYOOM) {
             include_request(&mut estimate, request_bytes + args.len() * ARGUMENT_OVERHEAD_BYTES);
         }
@@ -55,7 +55,7 @@ impl<F: Frontend> Service<F> {
 
     /// Whether a write may store a key name or an element that a snapshot could not hold.
     fn has_oversized_element(&self, entry: &CommandInfo, args: &Args<'_>) -> bool {
-        let (spec, bytes_max) = (&entry.command.spec, self.shard.element_bytes_max());
+        let (spec, bytes_max) = (&entry.command.spec, self.headroom.element_bytes_max());
         let is_oversized = |index| args.get(index).len() > bytes_max;
         // The other arguments of these commands are strings, payloads or scripts.
         if matches!(spec.group, Group::String | Group::Generic | Group::Scripting) {
@@ -95,7 +95,7 @@ impl<F: Frontend> Service<F> {
     }
 
     fn estimate(&self, transaction: &Transaction) -> Estimate {
-        let engine = self.shard.engine.borrow_uncommitted();
+        let engine = self.engine.borrow_uncommitted();
         // Each estimate is relative to the applied state, so those for one key overlap.
         let mut by_key = BTreeMap::<_, u64>::new();
         let mut total = Estimate::default();
@@ -115,7 +115,7 @@ impl<F: Frontend> Service<F> {
         total.min = by_key.values().sum();
         if transaction.is_denyoom && transaction.len() > BATCH_COMMANDS_MAX {
             // Each command may convert a compact collection, which multiplies its size.
-            let converted_bytes = 4 * self.shard.host().allocated_bytes();
+            let converted_bytes = 4 * self.shard.host().get().allocated_bytes();
             total.transient += converted_bytes.min(transaction.len() as u64 * CONVERSION_BYTES);
         }
         if transaction.is_denyoom {
@@ -147,7 +147,7 @@ impl<F: Frontend> Service<F> {
         if self.shard.engine_version() < version::RESOURCE_LIMITS {
             return;
         }
-        let charged = self.shard.engine.borrow_uncommitted().charged_bytes();
+        let charged = self.engine.borrow_uncommitted().charged_bytes();
         let total = charged.saturating_add(self.shard.writable_bytes()).min(i64::MAX as u64);
         let mut open_batch = self.open_batch.borrow_mut();
         if open_batch.memory_budget.is_some_and(|budget| total <= budget + BUDGET_STEP_BYTES) {
@@ -155,7 +155,7 @@ impl<F: Frontend> Service<F> {
         }
         open_batch.memory_budget = Some(total);
         let (command_index, total) = (self.budget_command, total.to_string());
-        let limit = self.shard.script_memory_limit().to_string();
+        let limit = self.headroom.script_memory_limit().to_string();
         open_batch.push_internal(command_index, |payload| {
             encode_command(
                 payload,

@@ -31,7 +31,7 @@ impl<F: Frontend> Service<F> {
     pub(super) fn run_batch(&self, stamp: Stamp, batch: &Batch<F>) -> (Effects, Writers) {
         let frontend = self.frontend();
         let mut source = BatchSource::new(Replies::new(self, &frontend, batch));
-        let mut engine = self.shard.engine.borrow_mut();
+        let mut engine = self.engine.borrow_mut();
         let mut entry = engine.begin_entry(stamp, self.interests());
         loop {
             entry.run_steps(&mut source);
@@ -40,7 +40,7 @@ impl<F: Frontend> Service<F> {
             drop(engine);
             source.replies.run_node_command(&call, &mut source.output);
             source.end_item(&call);
-            engine = self.shard.engine.borrow_mut();
+            engine = self.engine.borrow_mut();
             entry = engine.resume(suspended);
         }
         let writers = source.replies.finish();
@@ -78,7 +78,7 @@ impl<F: Frontend> Service<F> {
                 match executed.result {
                     Some(result) => {
                         // Exclusive, so that no notification is derived from the batch's final state.
-                        let engine = self.shard.engine.borrow_mut();
+                        let engine = self.engine.borrow_mut();
                         replies.complete(&engine, &call, result, (&mut output, reply_start));
                     }
                     None if item.kind == ItemKind::Node => {
@@ -137,7 +137,7 @@ impl<'a, F: Frontend> BatchSource<'a, F> {
     #[inline]
     fn new(replies: Replies<'a, F>) -> Self {
         BatchSource {
-            output_bytes_max: replies.service.shard.output_bytes_max(),
+            output_bytes_max: replies.service.headroom.output_bytes_max(),
             replies,
             next_item: 0,
             next_range: 0,
@@ -241,7 +241,7 @@ impl<F: Frontend> EntrySource for BatchSource<'_, F> {
                     let params = frontend.read_params(client, call.command, db, now_ms);
                     self.running = Some(Running::Item(call));
                     let reply = Writer::new(&mut self.output, client.protocol())
-                        .with_limit(service.shard.output_bytes_max());
+                        .with_limit(service.headroom.output_bytes_max());
                     return Some(Step::Read { params, command, args, reply });
                 }
                 ItemKind::Node => {
@@ -298,7 +298,7 @@ impl<'a, F: Frontend> Replies<'a, F> {
     #[inline]
     fn new(service: &'a Service<F>, frontend: &'a Rc<F>, batch: &'a Batch<F>) -> Self {
         let now = Instant::now();
-        let (sink, now_ms) = (frontend.reply_sink(now), service.shard.time_ms_at(now));
+        let (sink, now_ms) = (frontend.reply_sink(now), service.clock.time_ms_at(now));
         Replies { service, frontend, batch, sink, now_ms, exec: None }
     }
 

@@ -83,7 +83,7 @@ impl<F: Frontend> Clients for Service<F> {
     }
 
     fn close_batch(&self) {
-        self.propose_at(self.shard.now_ms());
+        self.propose_at(self.clock.now_ms());
     }
 }
 
@@ -143,7 +143,7 @@ impl<F: Frontend> Service<F> {
         messages: Messages,
     ) {
         if effects.charged > 0 {
-            self.shard.record_growth(effects.charged);
+            self.eviction.record_growth(effects.charged);
         }
         self.handle_effects(effects, (Some(tag), stamp), writers, messages);
     }
@@ -167,7 +167,7 @@ impl<F: Frontend> Service<F> {
                 }
                 Effect::Ready { db, key } => self.blocked.signal_key_ready(db, key),
                 Effect::Flushed { db } => {
-                    let engine = self.shard.engine.borrow_uncommitted();
+                    let engine = self.engine.borrow_uncommitted();
                     self.watches.borrow_mut().invalidate_db(&engine, db);
                     self.blocked.signal_all_keys_ready();
                 }
@@ -181,12 +181,10 @@ impl<F: Frontend> Service<F> {
                 Effect::ReplicationStream => {
                     frontend.on_event(ShardEvent::ReplicationStreamChanged)
                 }
-                Effect::Functions => self.shard.function_changes.notify(),
-                Effect::Verify => self.shard.verifier.request(),
-                Effect::Settings => {
-                    crate::settings::on_settings_changed(&self.shard, tag, stamp.now_ms)
-                }
-                Effect::Slots => self.shard.on_slots_changed(),
+                Effect::Functions => self.shard.libraries().notify(),
+                Effect::Verify => self.shard.verifier().request(),
+                Effect::Settings => self.shard.settings().on_settings_changed(tag, stamp.now_ms),
+                Effect::Slots => self.shard.migrations().on_slots_changed(),
             }
         }
         self.serve_ready_keys();

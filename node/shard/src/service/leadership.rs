@@ -20,47 +20,43 @@ const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(25);
 impl<F: Frontend> Leadership for Service<F> {
     fn state(&self, now: Instant) -> ServiceState {
         ServiceState {
-            now_ms: self.shard.time_ms_at(now),
-            is_loading: self.shard.loading.rejects_commands(),
+            now_ms: self.clock.time_ms_at(now),
+            is_loading: self.shard.loading().rejects_commands(),
             is_running_script: self.scripts.is_running(),
-            is_speculative: !self.shard.engine.is_committed(),
+            is_speculative: !self.engine.is_committed(),
         }
     }
 
     fn leader_state(&self, now: Instant, now_ms: u64, db: u16) -> LeaderState {
-        let group = self.shard.try_group().expect("the group starts before the first client");
+        let group = self.group.try_get().expect("the group starts before the first client");
         let is_leader = self.is_writable(&group) && self.shard.can_serve();
         LeaderState {
             is_leader,
             has_lease: is_leader && group.can_read(now),
-            has_pending_expiry: self
-                .shard
-                .engine
-                .borrow_uncommitted()
-                .has_pending_expiry(db, now_ms),
+            has_pending_expiry: self.engine.borrow_uncommitted().has_pending_expiry(db, now_ms),
         }
     }
 
     fn replica_state(&self) -> ReplicaState {
-        let (shard, group) = (&self.shard, self.shard.try_group());
+        let (engine, group) = (&self.engine, self.group.try_get());
         ReplicaState {
-            is_elected: shard.is_leader(),
+            is_elected: self.group.is_leader(),
             knows_leader: group.as_ref().is_some_and(|group| group.leader().is_some()),
             is_voter: group.as_ref().is_some_and(|group| group.is_voter()),
-            has_valid_state: shard.has_valid_state(),
-            has_diverged: shard.verifier.has_diverged(),
-            is_installing_snapshot: shard.is_installing_snapshot(),
-            is_recovering: shard.is_recovering(),
-            is_reading_snapshot: shard.loading.is_reading(),
+            has_valid_state: engine.has_valid_state(),
+            has_diverged: engine.has_diverged(),
+            is_installing_snapshot: engine.is_installing_snapshot(),
+            is_recovering: self.group.is_recovering(),
+            is_reading_snapshot: self.shard.loading().is_reading(),
         }
     }
 
     fn accepts_writes(&self) -> bool {
-        self.shard.try_group().is_some_and(|group| self.is_writable(&group))
+        self.group.try_get().is_some_and(|group| self.is_writable(&group))
     }
 
     fn confirm_leadership(&self) -> LocalBoxFuture<'_, bool> {
-        Box::pin(async { self.shard.group().renew_lease().await.is_ok() })
+        Box::pin(async { self.group.get().renew_lease().await.is_ok() })
     }
 
     fn commit_current_time(&self) -> LocalBoxFuture<'_, bool> {
@@ -68,11 +64,11 @@ impl<F: Frontend> Leadership for Service<F> {
     }
 
     fn serves(&self, slot: Slot) -> bool {
-        self.shard.serves(slot)
+        self.holds.serves(&self.engine, slot)
     }
 
     fn must_hold(&self, slot: Slot, is_leader: bool, is_local: bool) -> bool {
-        self.shard.must_hold(slot, is_leader, is_local)
+        self.holds.must_hold(&self.engine, slot, is_leader, is_local)
     }
 
     fn is_restoring(&self, slot: Slot) -> bool {
@@ -84,11 +80,11 @@ impl<F: Frontend> Leadership for Service<F> {
     }
 
     fn now_ms(&self) -> u64 {
-        self.shard.now_ms()
+        self.clock.now_ms()
     }
 
     fn unix_ms(&self, now: Instant) -> u64 {
-        self.shard.unix_ms(now)
+        self.clock.unix_ms(now)
     }
 }
 
@@ -100,7 +96,7 @@ impl<F: Frontend> Service<F> {
 
     /// Reacts to leadership changes until the group stops.
     pub(super) async fn watch_leadership(self: Rc<Self>) {
-        let group = self.shard.group();
+        let group = self.group.get();
         let mut raft_state = group.watch();
         let current_leader_term = || group.is_leader().then(|| group.term());
         let (mut leader_term, mut redirections) = (current_leader_term(), JoinSet::new());
@@ -118,7 +114,7 @@ impl<F: Frontend> Service<F> {
                 redirections.spawn_local(Rc::clone(&self).redirect_blocked_clients(group.clone()));
             }
             if term.is_some() && leader_term != term {
-                self.shard.engine.borrow_uncommitted().clear_local_scripts();
+                self.engine.borrow_uncommitted().clear_local_scripts();
             }
             leader_term = term;
             self.frontend().on_event(ShardEvent::RaftStateChanged);

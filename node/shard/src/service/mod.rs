@@ -41,13 +41,27 @@ use self::blocking::BlockedClients;
 use self::group_commit::GroupCommit;
 use self::scripts::ScriptState;
 use self::watch::WatchTable;
-use crate::Shard;
+use crate::engine_cell::EngineCell;
+use crate::eviction::Eviction;
+use crate::group::GroupCell;
+use crate::headroom::Headroom;
+use crate::migration::SlotHolds;
+use crate::shard::Shard;
+use crate::time::ShardClock;
 
 type Batch<F> = batch::Batch<<F as Frontend>::Client, <F as Frontend>::ScriptCalls>;
 
 /// Serves the requests of one frontend on a [`Shard`].
 pub struct Service<F: Frontend> {
     shard: Rc<Shard>,
+    // The components of the request path, held directly to save a pointer dereference.
+    engine: Rc<EngineCell>,
+    group: Rc<GroupCell>,
+    clock: Rc<ShardClock>,
+    headroom: Rc<Headroom>,
+    eviction: Rc<Eviction>,
+    holds: Rc<SlotHolds>,
+
     frontend: Weak<F>,
     /// Indexed by [`CommandInfo::command_index`].
     commands: Box<[CommandInfo]>,
@@ -69,7 +83,7 @@ pub struct Service<F: Frontend> {
 pub struct CommandSet {
     /// In the order of their indexes.
     pub commands: Box<[CommandInfo]>,
-    /// The same commands, as scripts and ACL rules see them.
+    /// The table of the same commands, used to resolve script calls and to check ACL rules.
     pub catalog: Rc<CommandCatalog>,
     /// Receives the calls of scripts, and runs their node commands.
     pub script_hooks: Option<Rc<dyn ScriptHooks>>,
@@ -85,8 +99,14 @@ impl<F: Frontend> Service<F> {
         let budget_command =
             catalog.number_of(admission::BUDGET_COMMAND).expect("the engine declares it");
         let scripts = ScriptState::new();
-        scripts.attach(&mut shard.engine.borrow_mut(), catalog, script_hooks);
+        scripts.attach(&mut shard.engine().borrow_mut(), catalog, script_hooks);
         let service = Rc::new(Service {
+            engine: Rc::clone(shard.engine()),
+            group: Rc::clone(shard.group_cell()),
+            clock: Rc::clone(shard.clock()),
+            headroom: Rc::clone(shard.memory_headroom()),
+            eviction: Rc::clone(shard.eviction()),
+            holds: Rc::clone(shard.migrations().holds()),
             shard,
             frontend,
             commands,
@@ -100,7 +120,7 @@ impl<F: Frontend> Service<F> {
             is_leader_confirmed: Cell::new(false),
         });
         let weak_service = Rc::downgrade(&service);
-        service.shard.set_clients(weak_service);
+        service.shard.clients().set(weak_service);
         service
     }
 
@@ -109,7 +129,7 @@ impl<F: Frontend> Service<F> {
         let service = SendWrapper::new(Rc::downgrade(self));
         Arc::new(move |tag, outcome| {
             if let Some(service) = service.upgrade().filter(|it| it.frontend.strong_count() > 0) {
-                service.shard.on_outcome(tag, outcome);
+                service.shard.speculator().on_outcome(tag, outcome);
                 service.fail_batch(tag, outcome);
             }
         })
@@ -123,7 +143,7 @@ impl<F: Frontend> Service<F> {
         tasks.spawn_local(Rc::clone(self).watch_leadership());
         let service = SendWrapper::new(Rc::downgrade(self));
         let is_idle = move || service.upgrade().is_none_or(|service| service.is_idle());
-        self.shard.group().set_idle_check(is_idle);
+        self.group.get().set_idle_check(is_idle);
     }
 
     #[inline]

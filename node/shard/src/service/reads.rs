@@ -10,15 +10,15 @@ use super::Service;
 
 impl<F: Frontend> Reads for Service<F> {
     fn key_hasher(&self) -> KeyHasher {
-        self.shard.engine.borrow_uncommitted().keyspace().hasher().clone()
+        self.engine.borrow_uncommitted().keyspace().hasher().clone()
     }
 
     fn prefetch(&self, targets: &[Option<PrefetchTarget>]) {
-        self.shard.engine.borrow_uncommitted().prefetch(targets);
+        self.engine.borrow_uncommitted().prefetch(targets);
     }
 
     fn may_observe_speculation(&self, command: &CommandInfo, args: &Args<'_>) -> bool {
-        let is_written = |index: usize| !self.shard.engine.is_key_committed(args, index);
+        let is_written = |index: usize| !self.engine.is_key_committed(args, index);
         match command.keys {
             _ if command.read_variant.is_some() => true,
             Keys::None => true,
@@ -37,7 +37,7 @@ impl<F: Frontend> Reads for Service<F> {
         db: u16,
         now_ms: u64,
     ) -> bool {
-        let engine = self.shard.engine.borrow_uncommitted();
+        let engine = self.engine.borrow_uncommitted();
         let is_pending = |index: usize| engine.key_has_pending_expiry(db, args.get(index), now_ms);
         match command.keys {
             // A script can read undeclared keys of any database.
@@ -61,44 +61,44 @@ impl<F: Frontend> Reads for Service<F> {
         params: &ReadParams,
         reply: &mut Writer<'_>,
     ) -> Result {
-        self.shard.engine.borrow_uncommitted().read(*params, command.command, *args, reply)
+        self.engine.borrow_uncommitted().read(*params, command.command, *args, reply)
     }
 
     fn key_state(&self, db: u16, key: &[u8], now_ms: u64) -> Option<KeyState> {
-        Some(self.shard.engine.try_borrow_uncommitted().ok()?.key_state(db, key, now_ms))
+        Some(self.engine.try_borrow_uncommitted().ok()?.key_state(db, key, now_ms))
     }
 
     fn expires_actively(&self) -> bool {
-        self.shard.expiry.is_enabled.get()
+        self.shard.expiry().is_enabled()
     }
 }
 
 impl<F: Frontend> Memory for Service<F> {
     fn headroom(&self) -> u64 {
-        self.shard.headroom()
+        self.headroom.bytes()
     }
 
     fn note_allocation(&self, bytes: usize) {
-        self.shard.note_allocation(bytes);
+        self.headroom.note_allocation(bytes);
     }
 
     fn output_bytes_max(&self) -> usize {
-        self.shard.output_bytes_max()
+        self.headroom.output_bytes_max()
     }
 
     fn request_bytes_max(&self) -> usize {
-        self.shard.request_bytes_max()
+        self.headroom.request_bytes_max()
     }
 
     fn request_arguments_max(&self) -> u32 {
-        self.shard.request_arguments_max()
+        self.headroom.request_arguments_max()
     }
 
     fn is_out_of_memory(&self) -> bool {
-        self.shard.is_out_of_memory()
+        self.eviction.is_out_of_memory()
     }
 
     fn is_evicting(&self) -> bool {
-        self.shard.is_evicting()
+        self.eviction.is_evicting()
     }
 }

@@ -133,8 +133,8 @@ impl<F: Frontend> Watches for Service<F> {
         let watcher = by_client.entry(client).or_insert(Watcher::Watching(Vec::new()));
         let Watcher::Watching(keys) = watcher else { return };
         if by_key.entry(key.into()).or_default().insert((db, client)) {
-            let expiry_cutoff_ms = self.frontend().expiry_cutoff_ms(self.shard.now_ms());
-            let state = self.shard.engine.borrow_uncommitted().key_state(db, key, expiry_cutoff_ms);
+            let expiry_cutoff_ms = self.frontend().expiry_cutoff_ms(self.clock.now_ms());
+            let state = self.engine.borrow_uncommitted().key_state(db, key, expiry_cutoff_ms);
             keys.push(WatchedKey { db, key: key.into(), state });
         }
     }
@@ -158,7 +158,7 @@ impl<F: Frontend> Watches for Service<F> {
     }
 
     fn check_watches(&self, client: ClientId, writes: bool, now_ms: u64) -> KeyCheck {
-        let (watches, engine) = (self.watches.borrow(), self.shard.engine.borrow());
+        let (watches, engine) = (self.watches.borrow(), self.engine.borrow());
         let keys = match watches.by_client.get(&client) {
             None => return KeyCheck::Passed { has_ttl: false },
             Some(Watcher::Invalidated) => return KeyCheck::Failed,
@@ -186,7 +186,7 @@ impl<F: Frontend> Watches for Service<F> {
         if writes && self.may_change(|key| conditions.iter().any(|it| it.key == key)) {
             return Ok(KeyCheck::WriteInFlight);
         }
-        let engine = self.shard.engine.borrow();
+        let engine = self.engine.borrow();
         let state_at = |it: &Condition, time_ms| engine.key_state(it.db, &it.key, time_ms);
         if decides_expiry && conditions.iter().any(|it| state_at(it, 0) != state_at(it, now_ms)) {
             return Ok(KeyCheck::ExpiryPending);

@@ -22,11 +22,11 @@ impl<F: Frontend> Writes<F::Client> for Service<F> {
             return if is_full { Err(NoRoom::BatchFull) } else { Ok(()) };
         }
         if is_full {
-            self.propose_at(self.shard.now_ms());
+            self.propose_at(self.clock.now_ms());
         }
         // A request is copied several times between its proposal and its application.
         let bytes = self.pending_batches.borrow().request_bytes() as u64;
-        let has_backlog = bytes > BACKLOG_BYTES_MIN && bytes > self.shard.headroom() / 16;
+        let has_backlog = bytes > BACKLOG_BYTES_MIN && bytes > self.headroom.bytes() / 16;
         if has_backlog { Err(NoRoom::Backlog) } else { Ok(()) }
     }
 
@@ -77,7 +77,7 @@ impl<F: Frontend> Writes<F::Client> for Service<F> {
     fn flush(&self) -> bool {
         let decision = self.batch_decision();
         if decision == Decision::Propose {
-            self.propose_at(self.shard.now_ms());
+            self.propose_at(self.clock.now_ms());
         }
         decision == Decision::Linger
     }
@@ -92,7 +92,7 @@ impl<F: Frontend> Writes<F::Client> for Service<F> {
         let (bytes, commands, has_scripts) =
             (open_batch.payload_bytes(), open_batch.items.len(), open_batch.has_scripts);
         if !has_scripts {
-            self.shard.evict_for_batch(bytes, commands);
+            self.eviction.evict_for_batch(bytes, commands);
         }
         let payload = open_batch.close();
         open_batch.received_at.get_or_insert_with(Instant::now);
@@ -103,7 +103,7 @@ impl<F: Frontend> Writes<F::Client> for Service<F> {
         if has_scripts {
             self.shard.reserve_at(tag, bytes, now_ms);
             // An eviction ahead of the batch would delay it by a commit.
-            self.shard.evict_for_batch(bytes, commands);
+            self.eviction.evict_for_batch(bytes, commands);
         } else {
             self.shard.propose_at(tag, payload, now_ms);
         }

@@ -51,7 +51,7 @@ const SMALL_WAITER_BYTES: usize = 16 << 10;
 
 impl<F: Frontend> Blocking<F::Client> for Service<F> {
     fn block_read(&self, call: &Call<'_, F::Client>, now: Instant, now_ms: u64) {
-        self.block(&self.shard.engine.borrow_uncommitted(), call, (now, now_ms), None);
+        self.block(&self.engine.borrow_uncommitted(), call, (now, now_ms), None);
     }
 
     fn unblock(&self, client: ClientId, reason: UnblockReason) -> bool {
@@ -113,9 +113,9 @@ impl<F: Frontend> Service<F> {
         // One batch can block hundreds of clients, before any of them could be evicted.
         let memory_bytes = command.memory_usage();
         self.blocked.add(call.client, command);
-        self.shard.note_allocation(memory_bytes);
+        self.headroom.note_allocation(memory_bytes);
         let fits =
-            memory_bytes <= SMALL_WAITER_BYTES || memory_bytes as u64 <= self.shard.headroom();
+            memory_bytes <= SMALL_WAITER_BYTES || memory_bytes as u64 <= self.headroom.bytes();
         frontend.on_client_event(call.client, ClientEvent::Blocked { memory_bytes });
         if let Some(reason) =
             early_unblock.or((!fits).then_some(UnblockReason::Error(OUT_OF_MEMORY)))

@@ -69,7 +69,7 @@ impl<F: Frontend> Service<F> {
 
     /// Serves or schedules attempts for the waiters on keys that were signaled as ready.
     pub(crate) fn serve_ready_keys(&self) {
-        if !self.shard.engine.is_committed() {
+        if !self.engine.is_committed() {
             // The keys are checked when the speculative entry commits.
             return;
         }
@@ -79,14 +79,14 @@ impl<F: Frontend> Service<F> {
         }
         ready.sort_unstable();
         ready.dedup();
-        let (is_leader, mut has_enqueued) = (self.shard.group().is_leader(), false);
+        let (is_leader, mut has_enqueued) = (self.group.get().is_leader(), false);
         for (db, key) in ready {
             self.serve_readers(db, &key);
             if !is_leader {
                 continue;
             }
             has_enqueued |= self.enqueue_consumers(db, &key);
-            let available = self.shard.engine.borrow().elements_to_pop(db, &key);
+            let available = self.engine.borrow().elements_to_pop(db, &key);
             let Some((group, limit)) = available else { continue };
             has_enqueued |= self.enqueue_first_waiters(db, &key, (Some(group), limit));
         }

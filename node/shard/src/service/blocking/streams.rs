@@ -42,7 +42,7 @@ impl<F: Frontend> Service<F> {
     pub(super) fn enqueue_consumers(&self, db: u16, key: &[u8]) -> bool {
         let mut has_enqueued = false;
         for (group, members) in self.consumers(db, key) {
-            let engine = self.shard.engine.borrow();
+            let engine = self.engine.borrow();
             let count =
                 blocking_reads::servable_consumer_count(&engine, db, key, &group, members.len());
             drop(engine);
@@ -66,10 +66,9 @@ impl<F: Frontend> Service<F> {
             };
             let (now, mut reply) = (Instant::now(), Vec::new());
             let mut sink = frontend.reply_sink(now);
-            let params = frontend.read_params(client, command, db, self.shard.time_ms_at(now));
+            let params = frontend.read_params(client, command, db, self.clock.time_ms_at(now));
             let mut writer = Writer::new(&mut reply, client.protocol());
-            let result =
-                self.shard.engine.borrow().read(params, command.command, call.args, &mut writer);
+            let result = self.engine.borrow().read(params, command.command, call.args, &mut writer);
             if result.is_ok() && !is_null_reply(&reply) {
                 let duration = sink.stop_timer(&call);
                 sink.end_call(&call, reply.len());

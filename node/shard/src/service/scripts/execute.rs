@@ -22,7 +22,7 @@ impl<F: Frontend> Service<F> {
     /// Executes each batch that has reserved its position in the log. Runs until dropped.
     pub(in crate::service) async fn execute_script_batches(self: Rc<Self>) {
         loop {
-            let speculation = self.shard.begin_speculation(|| self.interests()).await;
+            let speculation = self.shard.speculator().begin(|| self.interests()).await;
             let tag = speculation.tag();
             // The batch is missing if it has timed out.
             let Some(batch) = self.pending_batches.borrow_mut().begin_execution(tag) else {
@@ -80,7 +80,7 @@ struct Executor<'a, F: Frontend> {
 impl<'a, F: Frontend> Executor<'a, F> {
     fn new(service: &'a Service<F>, frontend: &'a Rc<F>, speculation: &'a mut Speculation) -> Self {
         let now = Instant::now();
-        let (now_ms, sink) = (service.shard.time_ms_at(now), frontend.reply_sink(now));
+        let (now_ms, sink) = (service.clock.time_ms_at(now), frontend.reply_sink(now));
         let execution = Execution { replies: Vec::new(), items: Vec::new(), stopped_script: None };
         Executor { service, frontend, sink, speculation, now_ms, queued_left: 0, execution }
     }
@@ -108,7 +108,7 @@ impl<'a, F: Frontend> Executor<'a, F> {
                 self.execution.items.push(executed);
                 self.sink.limit_output(client, &mut output);
             }
-            service.shard.note_allocation(output.len());
+            service.headroom.note_allocation(output.len());
             self.execution.replies.push(output);
         }
         self.sink.finish(None);
@@ -151,14 +151,13 @@ impl<'a, F: Frontend> Executor<'a, F> {
 
     /// Runs a write or a read of the engine.
     fn run_command(&mut self, call: &Call<'_, F::Client>, output: &mut Vec<u8>) -> Result {
-        let (shard, command, reply_start) =
-            (&self.service.shard, call.command.command, output.len());
-        let mut reply =
-            Writer::new(output, call.client.protocol()).with_limit(shard.output_bytes_max());
+        let (service, command, reply_start) = (self.service, call.command.command, output.len());
+        let mut reply = Writer::new(output, call.client.protocol())
+            .with_limit(service.headroom.output_bytes_max());
         if !call.kind.is_logged() {
             let params =
                 self.frontend.read_params(call.client, call.command, call.db, self.read_time_ms());
-            return shard.engine.borrow().read(params, command, call.args, &mut reply);
+            return service.engine.borrow().read(params, command, call.args, &mut reply);
         }
         let result = self.speculation.run((call.db, None), command, call.args, &mut reply);
         if reply.is_truncated() {

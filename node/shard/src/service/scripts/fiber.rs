@@ -32,7 +32,7 @@ impl<F: Frontend, T> ScriptFiber<F, T> {
 
     /// Runs one time slice, and returns the result if the closure has returned.
     pub(super) fn run_slice(&mut self) -> Option<T> {
-        let (scripts, engine) = (&self.service.scripts, &self.service.shard.engine);
+        let (scripts, engine) = (&self.service.scripts, &self.service.engine);
         let fiber = self.fiber.as_mut().expect("the closure has not returned");
         scripts.slice_started_at.set(Instant::now());
         let result =

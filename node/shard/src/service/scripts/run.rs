@@ -74,7 +74,7 @@ impl<F: Frontend> Service<F> {
         (now_ms, is_speculative): (u64, bool),
         output: &mut Vec<u8>,
     ) -> (Vec<Vec<u8>>, Option<F::ScriptCalls>) {
-        let (engine, client) = (self.shard.engine.borrow(), call.client);
+        let (engine, client) = (self.engine.borrow(), call.client);
         let params = self.frontend().read_params(client, call.command, call.db, now_ms);
         engine.begin_script_reads(client.tracks_reads(), variant.reason, client.script_caller());
         let end = self.run_script(call, is_speculative, output, |reply| {
@@ -86,7 +86,7 @@ impl<F: Frontend> Service<F> {
 
 impl<F: Frontend> Scripts<F::Client> for Service<F> {
     fn is_read_only_script(&self, command: &CommandInfo, args: &Args<'_>) -> bool {
-        self.shard.engine.borrow_uncommitted().is_read_only_script(command.command, args)
+        self.engine.borrow_uncommitted().is_read_only_script(command.command, args)
     }
 
     fn run_on_fiber(self: Rc<Self>, body: Box<dyn FnOnce() -> Vec<u8>>) -> io::Result<FiberResult> {
@@ -128,15 +128,15 @@ impl<F: Frontend> Scripts<F::Client> for Service<F> {
     }
 
     fn allows_denied_script_commands(&self) -> bool {
-        self.shard.engine.borrow().settings().allow_denied_script_commands
+        self.engine.borrow().settings().allow_denied_script_commands
     }
 
     fn write_function_engines(&self, reply: &mut Writer<'_>) {
-        self.shard.engine.borrow_uncommitted().write_function_engines(reply);
+        self.engine.borrow_uncommitted().write_function_engines(reply);
     }
 
     fn script_memory_limit(&self) -> usize {
-        self.shard.script_memory_limit()
+        self.headroom.script_memory_limit()
     }
 
     fn admits_script_writes(&self, bytes: usize, allows_oom: bool) -> bool {

@@ -8,7 +8,7 @@ use quoris_engine::keyspace::{Database, DefragCursor};
 use quoris_engine::scripting::ScriptingStats;
 use quoris_engine::{Engine, MigratingKey, ReplicationStream, Slot};
 
-use crate::Shard;
+use super::Shard;
 use crate::budget::BackgroundTask;
 use crate::engine_cell::KeyCount;
 
@@ -90,7 +90,7 @@ impl Shard {
     pub fn reset_stats(&self) {
         self.stats.reset();
         self.lazy_free.reset_stats();
-        self.background_stats.reset();
+        self.steps.stats().reset();
         self.engine.borrow_uncommitted().lookups().reset();
     }
 
@@ -107,7 +107,7 @@ impl Shard {
 
     /// Like [`Shard::sync_settings`], unless the settings are pending or may be uncommitted.
     pub fn sync_committed_settings(&self) {
-        if self.pending_settings.is_empty()
+        if self.settings.pending().is_empty()
             && self.try_group().is_some()
             && self.engine.try_borrow().is_ok()
         {

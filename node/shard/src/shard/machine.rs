@@ -14,11 +14,13 @@ use quoris_consensus::{
 use quoris_engine::effects::Effects;
 use quoris_engine::snapshot::{Loader, SnapshotChecker};
 use quoris_engine::version::{SCRIPT_EFFECTS, is_obsolete};
-use quoris_engine::{Engine, PayloadError, Seeds, Settings, Stamp};
+use quoris_engine::{Engine, PayloadError, Seeds, Settings};
 use quoris_types::LogPosition;
 
+use super::Shard;
 use crate::budget::BackgroundTask;
-use crate::{Shard, expiry, functions, migration, settings, verify};
+use crate::poison::skipped_offsets;
+use crate::sequencer::to_engine_stamp;
 
 /// One step of writing a snapshot.
 const SNAPSHOT: BackgroundTask = BackgroundTask::new("snapshot", 10_000);
@@ -55,7 +57,7 @@ impl ShardMachine {
 
     /// Returns the shard unless the node has stopped, which the snapshot builder may notice late.
     fn running_shard(&self) -> Option<Rc<Shard>> {
-        self.shard.upgrade().filter(|shard| shard.is_attached())
+        self.shard.upgrade().filter(|shard| shard.host.is_alive())
     }
 }
 
@@ -70,8 +72,8 @@ impl StateMachine for ShardMachine {
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let shard = self.shard();
-        std::task::ready!(shard.poll_past_poison(self.applied, cx));
-        shard.clients().poll_ready(cx)
+        std::task::ready!(shard.apply_monitor.poll_past_poison(&shard.cluster, self.applied, cx));
+        shard.clients.get().poll_ready(cx)
     }
 
     fn fatal_error(&self) -> Option<String> {
@@ -98,8 +100,8 @@ impl StateMachine for ShardMachine {
         shard.expiry.on_proposal_done(entry.tag);
         shard.eviction.on_proposal_done(entry.tag);
         let stamp = to_engine_stamp(entry.stamp);
-        shard.time.observe_timestamp(stamp.now_ms);
-        let is_done = shard.settle_speculation(&entry) || shard.engine.is_invalid();
+        shard.clock.observe_timestamp(stamp.now_ms);
+        let is_done = shard.speculator.settle(&entry) || shard.engine.is_invalid();
         if entry.tag.is_some() {
             shard.sequencer.on_proposal_done();
         }
@@ -108,17 +110,18 @@ impl StateMachine for ShardMachine {
             return;
         }
         shard.engine.borrow_mut().set_term(entry.position.term);
-        shard.limit_pre_images();
-        shard.host().release_freed_memory();
-        if entry.tag.is_some_and(|tag| shard.clients().apply_batch(tag, stamp, entry.position)) {
+        shard.headroom.limit_pre_images();
+        shard.host.get().release_freed_memory();
+        if entry.tag.is_some_and(|tag| shard.clients.get().apply_batch(tag, stamp, entry.position))
+        {
             return;
         }
         let is_suspect = shard.apply_monitor.begin_entry(entry.position);
-        let skipped = shard.skipped_offsets(entry.position);
+        let skipped = skipped_offsets(&shard.cluster, entry.position);
         let mut result = Ok(0);
-        let mut effects = expiry::apply_entry(&shard, entry.tag, || {
+        let mut effects = shard.expiry.apply_entry(entry.tag, || {
             let mut engine = shard.engine.borrow_mut();
-            let mut entry_cx = engine.begin_entry(stamp, shard.clients().interests());
+            let mut entry_cx = engine.begin_entry(stamp, shard.clients.get().interests());
             result = if is_suspect || !skipped.is_empty() {
                 entry_cx.run_payload_filtered(entry.payload, |offset, args| {
                     let should_run = !skipped.contains(&offset);
@@ -158,22 +161,24 @@ impl StateMachine for ShardMachine {
                 "skipped an entry that was executed against another state"
             );
         }
-        if effects.replay_error.is_some() {
-            shard.replay_error.set(effects.replay_error.take());
+        if let Some(error) = effects.replay_error.take() {
+            shard.proposals.set_replay_error(error);
         }
         if let Some(now_ms) = effects.time_reset_ms {
-            shard.time.reset(now_ms);
+            shard.clock.reset(now_ms);
         }
-        shard.clients().on_entry_applied(effects, entry.tag, stamp);
-        settings::on_entry_applied(&shard, entry.tag);
-        functions::on_entry_applied(&shard, entry.tag);
-        migration::on_entry_applied(&shard, entry.tag, failed_commands);
-        verify::on_entry_applied(&shard, entry.position);
+        shard.clients.get().on_entry_applied(effects, entry.tag, stamp);
+        shard.settings.on_entry_applied(entry.tag);
+        shard.libraries.on_entry_applied(entry.tag);
+        if shard.proposals.on_entry_applied(entry.tag, failed_commands) {
+            shard.migrations.notify();
+        }
+        shard.verifier.on_entry_applied(entry.position);
     }
 
     fn skip(&mut self, position: LogPosition) {
         self.advance_to(position);
-        self.shard().settle_speculation_at_no_op(position);
+        self.shard().speculator.settle_at_no_op(position);
     }
 
     fn poll_snapshot_ready(&mut self, cx: &mut Context<'_>) -> Poll<()> {
@@ -201,14 +206,14 @@ impl StateMachine for ShardMachine {
             shard.verifier.expedite();
             return SnapshotProgress::Busy;
         }
-        if shard.is_writing_full_resync() {
+        if shard.resync.is_writing() {
             return SnapshotProgress::Busy;
         }
         if engine.is_writing_snapshot() {
             engine.write_snapshot(&mut Vec::new());
             return SnapshotProgress::Busy;
         }
-        engine.begin_snapshot(shard.host().options().compresses_snapshots);
+        engine.begin_snapshot(shard.host.get().options().compresses_snapshots);
         snapshot_progress(engine.write_snapshot(out))
     }
 
@@ -220,13 +225,15 @@ impl StateMachine for ShardMachine {
         shard.limit_step_bytes();
         match shard.engine.try_borrow_for_maintenance() {
             // A full resync may have started after this snapshot was abandoned.
-            Ok(_) if shard.is_writing_full_resync() => SnapshotProgress::Replaced,
+            Ok(_) if shard.resync.is_writing() => SnapshotProgress::Replaced,
             Ok(mut engine) if engine.is_writing_snapshot() => {
                 let start_len = out.len();
                 shard.step(&SNAPSHOT, |work| {
                     let has_more = engine.write_snapshot(out);
                     work.charge_bytes(out.len() - start_len);
-                    shard.speculation.is_snapshot_exclusive.update(|is_set| is_set && has_more);
+                    if !has_more {
+                        shard.speculator.on_snapshot_complete();
+                    }
                     snapshot_progress(has_more)
                 })
             }
@@ -234,7 +241,7 @@ impl StateMachine for ShardMachine {
                 SnapshotProgress::RecordTooLarge
             }
             Ok(engine) if engine.last_pass_exceeded_limit() => {
-                shard.speculation.is_snapshot_exclusive.set(true);
+                shard.speculator.on_snapshot_out_of_memory();
                 SnapshotProgress::OutOfMemory
             }
             Ok(_) => SnapshotProgress::Replaced,
@@ -251,7 +258,7 @@ impl StateMachine for ShardMachine {
 
     fn verifier(&self) -> Option<Box<dyn SnapshotVerifier>> {
         Some(Box::new(EngineVerifier(SnapshotChecker::new(
-            self.running_shard()?.snapshot_verify_bytes_max(),
+            self.running_shard()?.headroom.snapshot_verify_bytes_max(),
         ))))
     }
 
@@ -266,9 +273,9 @@ impl StateMachine for ShardMachine {
     fn discard_state(&mut self) {
         let shard = self.shard();
         tracing::info!("installing a snapshot from the leader");
-        shard.is_installing_snapshot.set(true);
-        shard.discard_speculation();
-        let keys = shard.engine.engine.borrow_mut().discard_keys();
+        shard.engine.set_installing_snapshot(true);
+        shard.speculator.discard();
+        let keys = shard.engine.unchecked().borrow_mut().discard_keys();
         shard.lazy_free.free(vec![keys]);
     }
 
@@ -286,15 +293,15 @@ impl StateMachine for ShardMachine {
             loaded.downcast::<EngineLoader>().expect("the loader was created by this machine");
         let mut restored = loaded.0.finish().context("read the snapshot")?;
         let shard = self.shard();
-        restored.inherit_script_host(&mut shard.engine.engine.borrow_mut());
-        shard.time.reset(restored.last_stamp().now_ms);
-        let old_engine = shard.engine.engine.replace(restored);
+        restored.inherit_script_host(&mut shard.engine.unchecked().borrow_mut());
+        shard.clock.reset(restored.last_stamp().now_ms);
+        let old_engine = shard.engine.unchecked().replace(restored);
         shard.lazy_free.free(vec![old_engine.into_garbage()]);
-        shard.is_installing_snapshot.set(false);
+        shard.engine.set_installing_snapshot(false);
         shard.sync_settings();
-        shard.function_changes.notify();
-        shard.on_slots_changed();
-        shard.clients().on_state_replaced();
+        shard.libraries.notify();
+        shard.migrations.on_slots_changed();
+        shard.clients.get().on_state_replaced();
         self.applied = position;
         Ok(())
     }
@@ -336,11 +343,6 @@ fn upgrade_required(position: LogPosition, feature: &str) -> String {
         "entry {position} asks for a {feature} that this release does not know: start a newer release \
          on this data directory; nothing is lost"
     )
-}
-
-pub(crate) fn to_engine_stamp(stamp: quoris_consensus::Stamp) -> Stamp {
-    let quoris_consensus::Stamp { now_ms, seed, engine_version } = stamp;
-    Stamp { now_ms, seed, engine_version }
 }
 
 impl Shard {

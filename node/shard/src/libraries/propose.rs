@@ -1,0 +1,161 @@
+//! Commits a client's change of function libraries to the topology group, the Raft group for
+//! cluster metadata, from which every shard installs them.
+
+use std::future::pending;
+
+use bytes::Bytes;
+use quoris_bus::ProposeError;
+use quoris_engine::functions::FunctionDryRun;
+use quoris_engine::{Args, CommandError, Result};
+use quoris_resp::encode_command;
+use quoris_topology::codec::CHANGE_BYTES_MAX;
+use quoris_topology::{ByteString, Change, Functions};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::FunctionLibraries;
+use crate::tags::FUNCTIONS;
+
+const TOPOLOGY_UNAVAILABLE: CommandError =
+    CommandError::fixed("CLUSTERDOWN the topology group cannot commit a change of functions now");
+const OUTCOME_UNKNOWN: CommandError =
+    CommandError::fixed("ERR the outcome of the change of functions is unknown");
+
+impl FunctionLibraries {
+    /// See [`crate::functions::change_functions`].
+    pub(crate) async fn change(
+        &self,
+        args: &Args<'_>,
+        wait_for_scripts: impl AsyncFn(Instant) -> Result,
+    ) -> Result<FunctionDryRun> {
+        let timing = self.cluster.peers.timing();
+        let deadline = Instant::now() + timing.quorum_timeout();
+        // Otherwise a stale node could acknowledge a request that only seems to change nothing.
+        if !self.cluster.proposer.catch_up_on_records(deadline).await {
+            return Err(TOPOLOGY_UNAVAILABLE);
+        }
+        loop {
+            let caught_up = self.wait_until(deadline, || self.has_latest_version());
+            if !caught_up.await {
+                return Err(TOPOLOGY_UNAVAILABLE);
+            }
+            wait_for_scripts(deadline).await?;
+            timeout_at(deadline, self.engine.committed())
+                .await
+                .map_err(|_| TOPOLOGY_UNAVAILABLE)?;
+            let mut plan = self.engine.borrow().dry_run_function_change(args)?;
+            let Some(sources) = plan.sources.take() else {
+                self.record_requested(&plan.already_applied_libraries).await;
+                return Ok(plan);
+            };
+            let version = self.cluster.view.topology().function_version() + 1;
+            if self.propose_libraries(version, sources, deadline).await? {
+                self.wait_until(Instant::now() + timing.rpc_timeout(), || {
+                    self.is_installed_on_all_shards(version)
+                })
+                .await;
+                return Ok(plan);
+            }
+            // Wait for the concurrent change to reach this node.
+            self.wait_until(deadline, || {
+                self.cluster.view.topology().function_version() >= version
+            })
+            .await;
+        }
+    }
+
+    /// Proposes `sources` as this version of the cluster's libraries. Returns false if a different
+    /// record has that version.
+    pub(super) async fn propose_libraries(
+        &self,
+        version: u64,
+        sources: Vec<Vec<u8>>,
+        deadline: Instant,
+    ) -> Result<bool> {
+        let cluster = &self.cluster;
+        let origin = cluster.view.shard_id();
+        let libraries: Vec<_> = sources.into_iter().map(ByteString).collect();
+        let removes_only = cluster.view.topology().functions().is_some_and(|current| {
+            libraries.iter().all(|library| current.libraries.contains(library))
+        });
+        let change = Change::SetFunctions(Functions { version, origin, libraries });
+        let bytes = change.encode().len();
+        if bytes > CHANGE_BYTES_MAX {
+            return Err(CommandError::text(format!(
+                "ERR the libraries of a cluster are limited to {CHANGE_BYTES_MAX} bytes in total, \
+                 not {bytes}"
+            )));
+        }
+        if !removes_only {
+            self.headroom.admit_topology_change(bytes, 0)?;
+        }
+        let (mut is_in_doubt, mut backoff) = (false, cluster.peers.retry_backoff());
+        loop {
+            // Retrying is safe, because the change is idempotent.
+            match cluster.proposer.propose(&change).await {
+                Ok(()) => return Ok(true),
+                Err(ProposeError::Refused(_)) => return Ok(false),
+                Err(ProposeError::NotAppended { .. }) => {}
+                Err(ProposeError::Unknown) => is_in_doubt = true,
+            }
+            if Instant::now() >= deadline {
+                return Err(if is_in_doubt { OUTCOME_UNKNOWN } else { TOPOLOGY_UNAVAILABLE });
+            }
+            sleep(backoff.next_delay()).await;
+        }
+    }
+
+    /// Records in the shard's log that this shard has now received the client's own request for
+    /// these libraries. A client may send the same `FUNCTION` command to every shard, and the
+    /// change can reach a shard through the topology group first. The record affects the replies to
+    /// later requests. Best effort: the entry may be lost.
+    async fn record_requested(&self, names: &[Vec<u8>]) {
+        if names.is_empty() || !self.group.get().is_leader() {
+            return;
+        }
+        let mut payload = Vec::new();
+        let argv = std::iter::once(&b"quoris.asked"[..]).chain(names.iter().map(Vec::as_slice));
+        encode_command(&mut payload, argv.collect::<Vec<_>>().into_iter());
+        self.sequencer.propose(FUNCTIONS, Bytes::from(payload));
+        let is_recorded = || self.engine.borrow_uncommitted().are_function_requests_recorded(names);
+        self.wait_until(Instant::now() + self.cluster.peers.timing().rpc_timeout(), is_recorded)
+            .await;
+    }
+
+    /// Whether this shard has the latest version of the libraries known to this node.
+    fn has_latest_version(&self) -> bool {
+        self.engine.borrow_uncommitted().function_version()
+            == self.cluster.view.topology().function_version()
+    }
+
+    /// Whether every shard has installed at least this version.
+    fn is_installed_on_all_shards(&self, version: u64) -> bool {
+        let topology = self.cluster.view.topology();
+        let has_version = |shard: &quoris_topology::Shard| shard.function_version >= version;
+        topology.shards().iter().all(|shard| has_version(shard) || shard.members.is_empty())
+            && self.engine.borrow_uncommitted().function_version() >= version
+    }
+
+    /// Waits for a condition on the topology or on this shard's functions. Returns false if it does
+    /// not hold by `deadline`.
+    async fn wait_until(&self, deadline: Instant, condition: impl Fn() -> bool) -> bool {
+        let (mut topology_changes, mut function_changes) =
+            (self.cluster.view.changes(), self.installed.subscribe());
+        let wait = async {
+            while !condition() {
+                tokio::select! {
+                    () = wait_for_change(&mut topology_changes) => {}
+                    () = wait_for_change(&mut function_changes) => {}
+                }
+            }
+        };
+        timeout_at(deadline, wait).await.is_ok()
+    }
+}
+
+/// Waits for a change. Never completes if the sender is dropped.
+pub(super) async fn wait_for_change(receiver: &mut watch::Receiver<()>) {
+    if receiver.changed().await.is_err() {
+        pending::<()>().await;
+    }
+}

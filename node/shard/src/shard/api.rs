@@ -1,0 +1,255 @@
+//! The part of the public API that forwards to a component, where each method is documented.
+
+#![expect(clippy::missing_errors_doc, reason = "the components document their errors")]
+
+use std::io;
+use std::rc::{Rc, Weak};
+
+use bytes::Bytes;
+use quoris_bus::{ChunkAckStream, MigrationChunkStream, MigrationHandler};
+use quoris_consensus::ClockSkew;
+use quoris_engine::growth::Estimate;
+use quoris_engine::{Slot, SlotSet, WorkBudget};
+use quoris_proto::migration::MigrationHeader;
+use quoris_shard_api::Admission;
+use quoris_topology::recovery::protocol::{SlotAction, SlotReport};
+use tokio::time::Instant;
+
+use super::Shard;
+use crate::budget::BackgroundTask;
+use crate::full_resync::ResyncSnapshot;
+use crate::loading::{Loading, LoadingStatus};
+use crate::migration::{IncomingStream, SlotRecoveryError};
+use crate::saves;
+use crate::time_reset::{self, ResetTimeError};
+
+/// Proposals; see [`crate::sequencer::Sequencer`] and [`crate::proposals::InternalProposals`].
+impl Shard {
+    pub fn propose(&self, tag: u64, payload: Bytes) {
+        self.sequencer.propose(tag, payload);
+    }
+
+    pub fn propose_at(&self, tag: u64, payload: Bytes, now_ms: u64) {
+        self.sequencer.propose_at(tag, payload, now_ms);
+    }
+
+    pub fn reserve_at(&self, tag: u64, request_bytes: usize, now_ms: u64) {
+        self.sequencer.reserve_at(tag, request_bytes, now_ms);
+    }
+
+    pub fn engine_version(&self) -> u32 {
+        self.sequencer.engine_version()
+    }
+
+    pub async fn commit_current_time(&self) -> bool {
+        self.proposals.commit_current_time().await
+    }
+}
+
+/// Time; see [`crate::time::ShardClock`] and [`time_reset::reset_time`].
+impl Shard {
+    #[inline]
+    pub fn unix_ms(&self, now: Instant) -> u64 {
+        self.clock.unix_ms(now)
+    }
+
+    #[inline]
+    pub fn time_ms_at(&self, now: Instant) -> u64 {
+        self.clock.time_ms_at(now)
+    }
+
+    pub fn now_ms(&self) -> u64 {
+        self.clock.now_ms()
+    }
+
+    pub fn clock_skew(&self) -> Option<ClockSkew> {
+        self.clock.clock_skew()
+    }
+
+    pub fn time_ahead_ms(&self) -> u64 {
+        self.clock.time_ahead_ms()
+    }
+
+    pub async fn reset_time(&self) -> Result<u64, ResetTimeError> {
+        let Shard { clock, engine, group, clients, sequencer, proposals, expiry, .. } = self;
+        time_reset::reset_time(clock, engine, group, clients, sequencer, proposals, expiry).await
+    }
+}
+
+/// Limits that follow from the free memory of the process; see [`crate::headroom::Headroom`].
+impl Shard {
+    #[inline]
+    pub fn headroom(&self) -> u64 {
+        self.headroom.bytes()
+    }
+
+    #[inline]
+    pub fn note_allocation(&self, bytes: usize) {
+        self.headroom.note_allocation(bytes);
+    }
+
+    #[inline]
+    pub fn output_bytes_max(&self) -> usize {
+        self.headroom.output_bytes_max()
+    }
+
+    pub fn request_bytes_max(&self) -> usize {
+        self.headroom.request_bytes_max()
+    }
+
+    #[inline]
+    pub fn request_arguments_max(&self) -> u32 {
+        self.headroom.request_arguments_max()
+    }
+
+    pub fn conversion_bytes_max(&self, received_bytes: usize) -> usize {
+        self.headroom.conversion_bytes_max(received_bytes)
+    }
+
+    pub fn element_bytes_max(&self) -> usize {
+        self.headroom.element_bytes_max()
+    }
+
+    pub fn limit_step_bytes(&self) {
+        self.headroom.limit_step_bytes();
+    }
+
+    pub fn script_memory_limit(&self) -> usize {
+        self.headroom.script_memory_limit()
+    }
+
+    pub fn out_of_memory_reason(&self) -> &'static str {
+        self.headroom.out_of_memory_reason()
+    }
+
+    pub fn admit_topology_change(&self, bytes: usize, decoded_bytes: u64) -> quoris_engine::Result {
+        self.headroom.admit_topology_change(bytes, decoded_bytes)
+    }
+}
+
+/// `maxmemory`; see [`crate::eviction::Eviction`] and [`crate::admission::MemoryAdmission`].
+impl Shard {
+    #[inline]
+    pub fn evict_for_batch(&self, bytes: usize, commands: usize) {
+        self.eviction.evict_for_batch(bytes, commands);
+    }
+
+    #[inline]
+    pub fn is_out_of_memory(&self) -> bool {
+        self.eviction.is_out_of_memory()
+    }
+
+    pub fn is_evicting(&self) -> bool {
+        self.eviction.is_evicting()
+    }
+
+    pub fn memory_limit_changed(&self) {
+        self.eviction.memory_limit_changed();
+    }
+
+    pub fn record_growth(&self, bytes: u64) {
+        self.eviction.record_growth(bytes);
+    }
+
+    pub fn admit(&self, estimate: Estimate, in_flight_bytes_max: u64) -> Admission {
+        self.admission.admit(estimate, in_flight_bytes_max)
+    }
+
+    pub fn writable_bytes(&self) -> u64 {
+        self.admission.writable_bytes()
+    }
+
+    pub fn admits_script_writes(&self, bytes: usize, allows_oom: bool) -> bool {
+        self.admission.admits_script_writes(bytes, allows_oom)
+    }
+}
+
+/// Slots; see [`crate::migration::SlotHolds`] and [`crate::migration::Migrations`].
+impl Shard {
+    #[inline]
+    pub fn serves(&self, slot: Slot) -> bool {
+        self.migrations.holds().serves(&self.engine, slot)
+    }
+
+    pub fn must_hold(&self, slot: Slot, is_leader: bool, is_local: bool) -> bool {
+        self.migrations.holds().must_hold(&self.engine, slot, is_leader, is_local)
+    }
+
+    pub fn is_restoring(&self, slot: Slot) -> bool {
+        self.migrations.is_restoring(slot)
+    }
+
+    pub async fn report_slots(&self) -> Result<SlotReport, SlotRecoveryError> {
+        self.migrations.report_slots().await
+    }
+
+    pub async fn serves_keys_in(&self, slots: &SlotSet) -> Result<bool, SlotRecoveryError> {
+        self.migrations.serves_keys_in(slots).await
+    }
+
+    pub async fn change_slots(
+        &self,
+        action: SlotAction,
+        slots: &SlotSet,
+    ) -> Result<(), SlotRecoveryError> {
+        self.migrations.change_slots(action, slots).await
+    }
+}
+
+/// Background work.
+impl Shard {
+    /// See [`crate::budget::StepRunner::run`].
+    pub fn step<R>(&self, task: &BackgroundTask, run: impl FnOnce(&mut WorkBudget) -> R) -> R {
+        self.steps.run(task, run)
+    }
+
+    /// See [`saves::take_snapshot`].
+    pub async fn take_snapshot(&self) -> bool {
+        saves::take_snapshot(&self.group()).await
+    }
+
+    /// See [`crate::full_resync::ResyncWriter::begin`].
+    pub fn begin_full_resync(&self) -> bool {
+        self.resync.begin(&self.verifier)
+    }
+
+    /// See [`crate::full_resync::ResyncWriter::write`].
+    pub async fn write_full_resync(&self) -> io::Result<ResyncSnapshot> {
+        self.resync.write().await
+    }
+
+    /// Starts a verification round. Must be called on the leader.
+    pub fn propose_verification(&self) {
+        self.verifier.begin_round();
+    }
+
+    /// Overwrites the node's configuration with the shard's replicated settings.
+    pub fn sync_settings(&self) {
+        self.settings.sync_config();
+    }
+}
+
+impl Loading {
+    /// Returns the progress, or `None` once loading is complete.
+    pub fn status(&self, shard: &Shard) -> Option<LoadingStatus> {
+        self.status_in(&shard.group)
+    }
+
+    /// Reports progress until loading is complete.
+    pub async fn run(shard: Rc<Shard>) {
+        shard.loading.track(&shard.group).await;
+    }
+}
+
+/// The shard's handler for the migration service of the cluster bus.
+pub struct ShardMigrationHandler(pub Weak<Shard>);
+
+impl MigrationHandler for ShardMigrationHandler {
+    fn accept(&self, header: MigrationHeader, chunks: MigrationChunkStream) -> ChunkAckStream {
+        let (incoming, acks) = IncomingStream::new(header, chunks);
+        if let Some(shard) = self.0.upgrade() {
+            shard.migrations.accept(incoming);
+        }
+        acks
+    }
+}

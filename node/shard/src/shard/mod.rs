@@ -1,0 +1,416 @@
+//! [`Shard`] creates the components of a replica, spawns their tasks and offers the public API. No
+//! component refers to it.
+
+mod api;
+mod inspect;
+mod machine;
+
+use std::cell::{Ref, RefCell};
+use std::rc::{Rc, Weak};
+
+use quoris_cluster::Cluster;
+use quoris_consensus::{GroupHandle, GroupStatus};
+use quoris_engine::{Engine, Rng};
+use quoris_env::event_log::EventLog;
+use quoris_env::{Clock, Entropy, MigrationLimits, StopHandle};
+use quoris_resp::encode_command;
+use tokio::task::JoinSet;
+
+pub use self::api::ShardMigrationHandler;
+pub use self::inspect::{DefragStep, EngineStats, ReloadError};
+pub use self::machine::{ShardMachine, empty_engine};
+use crate::admission::MemoryAdmission;
+use crate::background_writes::BackgroundWrites;
+use crate::budget::{BackgroundStats, StepRunner};
+use crate::clients::ClientsLink;
+use crate::engine_cell::EngineCell;
+use crate::eviction::{Eviction, VictimSelector};
+use crate::expiry::Expiry;
+use crate::full_resync::ResyncWriter;
+use crate::group::GroupCell;
+use crate::headroom::Headroom;
+use crate::host::{Host, HostLink};
+use crate::lazy_free::LazyFree;
+use crate::libraries::FunctionLibraries;
+use crate::loading::Loading;
+use crate::memory_usage::MemoryUsage;
+use crate::migration::{JobAccess, Migrations, SlotHolds, SlotReceiver, SlotSender};
+use crate::poison::ApplyMonitor;
+use crate::proposals::{InternalProposals, ProposalOutcome};
+use crate::saves::SaveState;
+use crate::sequencer::Sequencer;
+use crate::settings::{PendingSettings, SettingsSync};
+use crate::speculation::Speculator;
+use crate::stats::ShardStats;
+use crate::time::ShardClock;
+use crate::verify::ReplicaVerifier;
+
+/// One replica of one shard. Confined to the node thread.
+///
+/// A component is in an `Rc` if other components, tasks or the service hold it too.
+pub struct Shard {
+    engine: Rc<EngineCell>,
+    group: Rc<GroupCell>,
+    host: Rc<HostLink>,
+    clients: Rc<ClientsLink>,
+    cluster: Rc<Cluster>,
+    stats: Rc<ShardStats>,
+    lazy_free: Rc<LazyFree>,
+    steps: Rc<StepRunner>,
+    clock: Rc<ShardClock>,
+    sequencer: Rc<Sequencer>,
+    proposals: Rc<InternalProposals>,
+    headroom: Rc<Headroom>,
+    eviction: Rc<Eviction>,
+    admission: Rc<MemoryAdmission>,
+    speculator: Rc<Speculator>,
+    migrations: Rc<Migrations>,
+    expiry: Expiry,
+    saves: SaveState,
+    loading: Loading,
+    verifier: ReplicaVerifier,
+    settings: SettingsSync,
+    libraries: FunctionLibraries,
+    resync: ResyncWriter,
+    apply_monitor: ApplyMonitor,
+    started_ms: u64,
+    event_log: Rc<dyn EventLog>,
+    stop: StopHandle,
+}
+
+/// Arguments of [`Shard::new`].
+pub struct ShardParts {
+    /// An empty engine.
+    pub engine: Engine,
+    /// The cluster that the shard belongs to.
+    pub cluster: Rc<Cluster>,
+    /// See [`Shard::lazy_free`].
+    pub lazy_free: LazyFree,
+    /// Shard settings from this node's configuration, which it proposes once it leads.
+    pub pending_settings: PendingSettings,
+    pub clock: Rc<dyn Clock>,
+    pub entropy: Rc<dyn Entropy>,
+    pub event_log: Rc<dyn EventLog>,
+    /// Stops the node.
+    pub stop: StopHandle,
+    pub migration_limits: MigrationLimits,
+    pub apply_monitor: ApplyMonitor,
+}
+
+impl Shard {
+    /// Creates a replica without a group. [`Shard::set_group`] attaches one.
+    pub fn new(parts: ShardParts) -> Rc<Self> {
+        let ShardParts {
+            engine,
+            cluster,
+            lazy_free,
+            pending_settings,
+            clock,
+            entropy,
+            event_log,
+            stop,
+            migration_limits,
+            apply_monitor,
+        } = parts;
+        let started_ms = clock.unix_ms();
+        let rng = Rc::new(RefCell::new(Rng::new(entropy.next_u64())));
+        let (engine, group) = (Rc::new(EngineCell::new(engine)), Rc::new(GroupCell::default()));
+        let (host, clients) = (Rc::new(HostLink::new()), Rc::new(ClientsLink::new()));
+        let (stats, lazy_free) = (Rc::new(ShardStats::default()), Rc::new(lazy_free));
+
+        let steps = Rc::new(StepRunner::new(&host));
+        let clock = Rc::new(ShardClock::new(clock, started_ms, &group));
+        let headroom = Rc::new(Headroom::new(&engine, &host, &cluster));
+        let sequencer = Rc::new(Sequencer::new(&engine, &group, &clock, &cluster, &rng, &stats));
+        let proposals = Rc::new(InternalProposals::new(&sequencer));
+        let writes = Rc::new(BackgroundWrites::new(&group, &host, &clients, &sequencer));
+
+        let usage = MemoryUsage::new(&engine, &host, &lazy_free);
+        let selector = VictimSelector::new(&engine, &clock, &steps, &rng);
+        let eviction =
+            Rc::new(Eviction::new(usage, selector, &engine, &group, &host, &headroom, &writes));
+        let admission = Rc::new(MemoryAdmission::new(&host, &headroom, &eviction));
+        let speculator =
+            Speculator::new(&engine, &group, &host, &clients, &cluster, &sequencer, &headroom);
+        let holds = Rc::new(SlotHolds::new(&host, &clients, &cluster));
+        let migrations = Migrations::new(
+            JobAccess::new(&engine, &group, &cluster, &proposals),
+            Rc::clone(&holds),
+            SlotSender::new(migration_limits, &host, &clock, &steps, &headroom, &rng, &holds),
+            SlotReceiver::new(&clock, &headroom, &eviction, &admission),
+        );
+        Rc::new(Shard {
+            speculator: Rc::new(speculator),
+            migrations: Rc::new(migrations),
+            expiry: Expiry::new(&engine, &steps, &writes),
+            saves: SaveState::new(started_ms),
+            loading: Loading::new(),
+            verifier: ReplicaVerifier::new(&engine, &cluster, &sequencer),
+            settings: SettingsSync::new(pending_settings, started_ms, &engine, &host),
+            libraries: FunctionLibraries::new(&engine, &group, &cluster, &sequencer, &headroom),
+            resync: ResyncWriter::new(&engine, &group, &host, &steps, &headroom),
+            engine,
+            group,
+            host,
+            clients,
+            cluster,
+            stats,
+            lazy_free,
+            steps,
+            clock,
+            sequencer,
+            proposals,
+            headroom,
+            eviction,
+            admission,
+            apply_monitor,
+            started_ms,
+            event_log,
+            stop,
+        })
+    }
+
+    /// Must be called once, and a [`Service`](crate::Service) created, before the group starts.
+    pub fn set_host(&self, host: Weak<dyn Host>) {
+        self.host.set(host);
+    }
+
+    /// Attaches the Raft group once it has started.
+    pub fn set_group(&self, group: GroupHandle) {
+        self.group.set(group);
+        let status = self.group.status();
+        self.loading.on_snapshot_loaded(status.last_index);
+        self.apply_monitor.check_for_poison(&self.cluster, &status);
+    }
+
+    /// Detaches the group, so that the caller can shut it down.
+    pub fn take_group(&self) -> Option<GroupHandle> {
+        self.group.take()
+    }
+
+    /// Spawns the background tasks. The group must have started.
+    pub fn spawn_tasks(self: &Rc<Self>, tasks: &mut JoinSet<()>) {
+        self.spawn(tasks, async |shard| shard.expiry.run(&shard.host, &shard.clock).await);
+        self.spawn(tasks, async |shard| shard.clock.monitor_skew(&shard.cluster).await);
+        self.spawn(tasks, async |shard| shard.eviction.run().await);
+        self.spawn(tasks, async |shard| {
+            shard.settings.run(&shard.group, &shard.cluster, &shard.sequencer).await
+        });
+        self.spawn(tasks, async |shard| shard.libraries.run().await);
+        self.spawn(tasks, async |shard| Rc::clone(&shard.migrations).run().await);
+        self.spawn(tasks, async |shard| shard.migrations.purge_dropped_slots(&shard.steps).await);
+        self.spawn(tasks, async |shard| {
+            shard.apply_monitor.end_safe_mode_when_skipped(&shard.cluster).await
+        });
+        self.spawn(tasks, async |shard| shard.speculator.reload_on_request(&shard.stop).await);
+        self.spawn(tasks, async |shard| {
+            shard.saves.run(&shard.group, &shard.clock, &shard.stats, &*shard.event_log).await
+        });
+        self.spawn(tasks, async |shard| {
+            shard.verifier.compute_digests(&shard.steps, &shard.headroom).await
+        });
+        self.spawn(tasks, async |shard| {
+            shard.verifier.run(&shard.group, &shard.host, &shard.stop).await
+        });
+    }
+
+    fn spawn(self: &Rc<Self>, tasks: &mut JoinSet<()>, task: impl AsyncFnOnce(&Shard) + 'static) {
+        let shard = Rc::clone(self);
+        tasks.spawn_local(async move { task(&shard).await });
+    }
+
+    pub fn stats(&self) -> &ShardStats {
+        &self.stats
+    }
+
+    /// Time that background tasks have spent on the node thread.
+    pub fn background_stats(&self) -> &BackgroundStats {
+        self.steps.stats()
+    }
+
+    /// Frees large values in the background.
+    pub fn lazy_free(&self) -> &LazyFree {
+        &self.lazy_free
+    }
+
+    /// State of `SAVE`, `BGSAVE` and `BGREWRITEAOF`.
+    pub fn saves(&self) -> &SaveState {
+        &self.saves
+    }
+
+    /// Progress of loading the data at startup.
+    pub fn loading(&self) -> &Loading {
+        &self.loading
+    }
+
+    /// Start time in milliseconds since the Unix epoch.
+    pub fn started_ms(&self) -> u64 {
+        self.started_ms
+    }
+
+    /// Whether replica verification has found that this node's state differs from its shard's.
+    pub fn has_diverged(&self) -> bool {
+        self.engine.has_diverged()
+    }
+
+    /// Whether settings from this node's configuration have yet to be replicated.
+    pub fn has_pending_settings(&self) -> bool {
+        !self.settings.pending().is_empty()
+    }
+
+    /// `DEBUG SET-ACTIVE-EXPIRE`.
+    pub fn set_active_expiry(&self, is_enabled: bool) {
+        self.expiry.set_enabled(is_enabled);
+    }
+
+    pub fn cluster(&self) -> &Rc<Cluster> {
+        &self.cluster
+    }
+
+    /// Returns the shard's Raft group.
+    ///
+    /// # Panics
+    /// Panics before the group has started. Until then clients can only run the commands that are
+    /// allowed while [`Loading`], which use [`Shard::is_leader`] and [`Shard::status`].
+    pub fn group(&self) -> GroupHandle {
+        self.group.get()
+    }
+
+    /// Borrows the group, or returns `None` before it has started.
+    #[inline]
+    pub fn try_group(&self) -> Option<Ref<'_, GroupHandle>> {
+        self.group.try_get()
+    }
+
+    pub fn is_leader(&self) -> bool {
+        self.group.is_leader()
+    }
+
+    /// Whether this node has lost state and has not caught up yet.
+    pub fn is_recovering(&self) -> bool {
+        self.group.is_recovering()
+    }
+
+    /// Whether this node has no keys because it is loading a snapshot from the leader.
+    pub fn is_installing_snapshot(&self) -> bool {
+        self.engine.is_installing_snapshot()
+    }
+
+    /// Whether the engine holds the state that the applied log describes, so that it may be read
+    /// and saved.
+    #[inline]
+    pub fn has_valid_state(&self) -> bool {
+        self.engine.has_valid_state()
+    }
+
+    /// Whether entries have to reach other nodes before they commit.
+    pub fn has_followers(&self) -> bool {
+        self.try_group().is_some_and(|group| group.has_other_voters())
+    }
+
+    /// Whether this node may serve clients as the leader: its settings have been replicated, its
+    /// state is valid, and it has joined its cluster and has not been removed.
+    #[inline]
+    pub fn can_serve(&self) -> bool {
+        self.settings.pending().is_empty()
+            && !self.engine.has_diverged()
+            && !self.engine.is_invalid()
+            && self.cluster.membership.membership_error().is_none()
+    }
+
+    /// Bytes of the log that are in memory.
+    pub fn log_memory_bytes(&self) -> usize {
+        self.try_group().map_or(0, |group| group.log_memory_bytes())
+    }
+
+    /// Returns the group's status, or the default before it has started.
+    pub fn status(&self) -> GroupStatus {
+        self.group.status()
+    }
+
+    /// Keys over all databases.
+    pub fn key_count(&self) -> usize {
+        self.engine.key_counts().iter().map(|count| count.keys).sum()
+    }
+
+    /// Records the users and settings of the cluster in the log, for point-in-time recovery.
+    /// Returns whether the entry is known to be committed.
+    pub async fn log_cluster_config(&self, text: &[u8]) -> bool {
+        if self.engine_version() < quoris_engine::version::BACKUP_COMMANDS {
+            return false;
+        }
+        let args = [b"quoris.config", text];
+        let mut payload = Vec::with_capacity(args.iter().map(|arg| arg.len() + 16).sum());
+        encode_command(&mut payload, args.into_iter());
+        self.proposals.propose_and_wait(payload.into()).await == ProposalOutcome::Applied
+    }
+
+    /// Reports that the proposal with `tag` was rejected or that its outcome is unknown.
+    pub fn proposal_failed(&self, tag: u64) {
+        self.expiry.on_proposal_done(Some(tag));
+        if self.proposals.on_proposal_lost(tag) {
+            self.migrations.notify();
+        }
+        self.eviction.on_proposal_done(Some(tag));
+    }
+}
+
+/// The components that the modules above the shard use.
+impl Shard {
+    pub(crate) fn engine(&self) -> &Rc<EngineCell> {
+        &self.engine
+    }
+
+    pub(crate) fn group_cell(&self) -> &Rc<GroupCell> {
+        &self.group
+    }
+
+    pub(crate) fn host(&self) -> &HostLink {
+        &self.host
+    }
+
+    pub(crate) fn clients(&self) -> &Rc<ClientsLink> {
+        &self.clients
+    }
+
+    pub(crate) fn clock(&self) -> &Rc<ShardClock> {
+        &self.clock
+    }
+
+    pub(crate) fn proposals(&self) -> &Rc<InternalProposals> {
+        &self.proposals
+    }
+
+    pub(crate) fn memory_headroom(&self) -> &Rc<Headroom> {
+        &self.headroom
+    }
+
+    pub(crate) fn eviction(&self) -> &Rc<Eviction> {
+        &self.eviction
+    }
+
+    pub(crate) fn speculator(&self) -> &Rc<Speculator> {
+        &self.speculator
+    }
+
+    pub(crate) fn migrations(&self) -> &Migrations {
+        &self.migrations
+    }
+
+    #[inline]
+    pub(crate) fn expiry(&self) -> &Expiry {
+        &self.expiry
+    }
+
+    pub(crate) fn verifier(&self) -> &ReplicaVerifier {
+        &self.verifier
+    }
+
+    pub(crate) fn settings(&self) -> &SettingsSync {
+        &self.settings
+    }
+
+    pub(crate) fn libraries(&self) -> &FunctionLibraries {
+        &self.libraries
+    }
+}
