@@ -1,9 +1,9 @@
 # Alert rules for Prometheus, for any number of clusters: `rule_files: [alerts.yaml]`.
 #
 # Generated from the metric definitions. To change a rule, edit
-# node/gateway/tests/monitoring/alerts.rs and run
+# node/commands/tests/monitoring/alerts.rs and run
 #
-#   UPDATE_GOLDENFILES=1 cargo test -p quoris-gateway monitoring::
+#   UPDATE_GOLDENFILES=1 cargo test -p quoris-commands monitoring::
 
 groups:
   - name: quoris

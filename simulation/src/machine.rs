@@ -10,9 +10,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use quoris_commands::Server;
 use quoris_env::event_log::NoopEventLog;
 use quoris_env::{Clock, Durability, Entropy, Env, Exit, Offload, SyncerFactory};
-use quoris_gateway::Gateway;
 use quoris_server::Node;
 use quoris_storage::{Compaction, DataDir, Disk, MemoryDisk, PendingSync, Syncer, open_meta};
 use tokio::sync::{Notify, mpsc};
@@ -71,8 +71,8 @@ pub struct Machine {
 
 impl Machine {
     /// Returns the node's gateway if it is running.
-    pub fn running_gateway(&self) -> Option<Rc<Gateway>> {
-        self.memory.gateway.borrow().upgrade().filter(|_| self.is_up.get())
+    pub fn running_server(&self) -> Option<Rc<Server>> {
+        self.memory.server.borrow().upgrade().filter(|_| self.is_up.get())
     }
 
     /// Runs the node from power-on until it exits or the machine crashes. An exit that no injected
@@ -107,11 +107,11 @@ impl Machine {
             let config = self.settings.borrow().to_config(&self.ip);
             let node = Node::start(config, &env).await?;
             self.has_lost_files.set(false);
-            *self.memory.gateway.borrow_mut() = Rc::downgrade(node.gateway());
-            node.gateway().instruments.set_process(self.memory.clone());
-            let running = Rc::downgrade(node.gateway());
+            *self.memory.server.borrow_mut() = Rc::downgrade(node.server());
+            node.server().gateway.instruments.set_process(self.memory.clone());
+            let running = Rc::downgrade(node.server());
             let snapshots = spawn_local(take_snapshots(running, Rc::clone(&self.snapshot_trigger)));
-            let raft_state = node.gateway().shard.try_group().map(|group| group.watch());
+            let raft_state = node.server().shard.try_group().map(|group| group.watch());
             let exit = node.run().await;
             snapshots.abort();
             let fault = raft_state.and_then(|state| state.borrow().fault.clone());
@@ -152,7 +152,7 @@ impl Machine {
     }
 }
 
-async fn take_snapshots(node: Weak<Gateway>, trigger: Rc<Notify>) {
+async fn take_snapshots(node: Weak<Server>, trigger: Rc<Notify>) {
     loop {
         trigger.notified().await;
         let Some(node) = node.upgrade() else { return };

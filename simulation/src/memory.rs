@@ -4,7 +4,7 @@
 use std::cell::{Cell, RefCell};
 use std::rc::Weak;
 
-use quoris_gateway::Gateway;
+use quoris_commands::Server;
 use quoris_gateway::process::{MemoryUse, Process};
 use quoris_shard::{ProcessMemory, testing};
 
@@ -12,7 +12,7 @@ use quoris_shard::{ProcessMemory, testing};
 #[derive(Default)]
 pub struct Memory {
     /// The node whose usage is reported.
-    pub gateway: RefCell<Weak<Gateway>>,
+    pub server: RefCell<Weak<Server>>,
     /// The limit of the operating system in bytes, if there is one.
     pub capacity_bytes: Cell<Option<u64>>,
     /// The last measurement of the engine, which is reused while an entry is being applied.
@@ -20,21 +20,20 @@ pub struct Memory {
 }
 
 /// Returns the bytes that count towards `maxmemory`, or `None` while the engine is borrowed.
-fn data_bytes(gateway: &Gateway) -> Option<usize> {
-    let engine = testing::engine(&gateway.shard).try_borrow_uncommitted().ok()?;
+fn data_bytes(server: &Server) -> Option<usize> {
+    let engine = testing::engine(&server.shard).try_borrow_uncommitted().ok()?;
     let keyspace = engine.keyspace();
     Some((0..keyspace.database_count()).map(|db| keyspace.database(db).entry_bytes()).sum())
 }
 
 impl Process for Memory {
     fn memory(&self) -> MemoryUse {
-        let Some(gateway) = self.gateway.borrow().upgrade() else { return MemoryUse::default() };
-        if let Some(bytes) = data_bytes(&gateway) {
-            self.engine_bytes.set(
-                bytes + testing::engine(&gateway.shard).borrow_uncommitted().pre_image_bytes(),
-            );
+        let Some(server) = self.server.borrow().upgrade() else { return MemoryUse::default() };
+        if let Some(bytes) = data_bytes(&server) {
+            self.engine_bytes
+                .set(bytes + testing::engine(&server.shard).borrow_uncommitted().pre_image_bytes());
         }
-        let buffer_bytes = gateway.shard.log_memory_bytes() + gateway.sessions.memory_bytes();
+        let buffer_bytes = server.shard.log_memory_bytes() + server.gateway.clients.memory_bytes();
         MemoryUse {
             allocated: (self.engine_bytes.get() + buffer_bytes) as u64,
             ..MemoryUse::default()

@@ -238,14 +238,14 @@ const MUTANTS: &[Mutant] = &[
     Mutant {
         description: "a volatile eviction policy evicts keys without a TTL",
         arguments: "--profile memory",
-        file: "node/gateway/src/shard_host.rs",
+        file: "node/commands/src/shard_host.rs",
         original: "let samples_per_victim =",
         replacement: "let volatile_only = volatile_only && !ENABLED; ORIGINAL",
     },
     Mutant {
         description: "a script ignores the ACL rules of its caller",
         arguments: "--profile outages",
-        file: "node/gateway/src/users/checks.rs",
+        file: "node/gateway/src/acl/checks.rs",
         original: "!user.script_permissions.is_unrestricted()",
         replacement: "ORIGINAL && !ENABLED",
     },
@@ -277,13 +277,13 @@ const MUTANTS: &[Mutant] = &[
         original: "let kind = if sharded { Kind::Shard } else { Kind::Channel };",
         replacement: r#"ORIGINAL
             if ENABLED && let Some(script) = &*self.script.borrow() {
-                script.gateway.publish(kind, channel, b"rolled-back 0", None);
+                script.gateway.pubsub.publish(kind, channel, b"rolled-back 0", None);
             }"#,
     },
     Mutant {
         description: "a stale node acknowledges an ACL change that only seems to change nothing",
         arguments: "--profile outages --workload acl",
-        file: "node/gateway/src/users/change.rs",
+        file: "node/commands/src/handlers/acl/commit.rs",
         original: "let mut has_caught_up = false;",
         replacement: "let mut has_caught_up = ENABLED;",
     },
@@ -297,7 +297,7 @@ const MUTANTS: &[Mutant] = &[
     Mutant {
         description: "a lagging follower serves a backup without catching up",
         arguments: "--profile outages",
-        file: "node/gateway/src/commands/cluster/backup.rs",
+        file: "node/commands/src/handlers/cluster/backup.rs",
         original: "position.index.0 + 1) < offset",
         replacement: "ORIGINAL && !ENABLED",
     },

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use quoris_gateway::Gateway;
+use quoris_commands::Server;
 use quoris_shard::{ENGINE_VERSION, testing};
 use quoris_storage::{Disk as _, MemoryDisk};
 use quoris_topology::Topology;
@@ -186,27 +186,32 @@ impl Nodes {
     /// Whether every machine runs a member that is a voter in both its shard's group and the
     /// topology group.
     pub fn all_are_voters(&self) -> bool {
-        let is_voter = |node: &Gateway| {
+        let is_voter = |node: &Server| {
             node.shard.try_group().is_some_and(|group| group.is_voter())
-                && node.cluster().groups.topology_group().is_some_and(|group| group.is_voter())
+                && node
+                    .shard
+                    .cluster()
+                    .groups
+                    .topology_group()
+                    .is_some_and(|group| group.is_voter())
         };
         self.members().filter(|(_, node)| is_voter(node)).count() == self.machines.len()
     }
 
     /// Returns the running nodes with their indexes.
-    pub fn running(&self) -> impl Iterator<Item = (usize, Rc<Gateway>)> + '_ {
+    pub fn running(&self) -> impl Iterator<Item = (usize, Rc<Server>)> + '_ {
         let running = |(node_index, machine): (usize, &Rc<Machine>)| {
-            Some((node_index, machine.running_gateway()?))
+            Some((node_index, machine.running_server()?))
         };
         self.machines.iter().enumerate().filter_map(running)
     }
 
     /// Returns the topology and Raft status of each running node, for diagnosing a failed run.
     pub fn describe(&self) -> Vec<String> {
-        let describe_node = |(node_index, node): (usize, Rc<Gateway>)| {
+        let describe_node = |(node_index, node): (usize, Rc<Server>)| {
             let shard = node.shard.try_group().map(|group| group.status());
-            let topology = node.cluster().groups.topology_group().map(|group| group.status());
-            let applied = node.cluster().view.topology();
+            let topology = node.shard.cluster().groups.topology_group().map(|group| group.status());
+            let applied = node.shard.cluster().view.topology();
             let members: Vec<&str> = applied.nodes().map(|member| member.host.as_str()).collect();
             let (name, epoch) = (&self.machines[node_index].name, applied.epoch());
             format!("{name}: epoch {epoch} with {members:?}, {shard:?}, topology {topology:?}")
@@ -215,16 +220,16 @@ impl Nodes {
     }
 
     /// Returns the running nodes that are cluster members.
-    pub fn members(&self) -> impl Iterator<Item = (usize, Rc<Gateway>)> + '_ {
+    pub fn members(&self) -> impl Iterator<Item = (usize, Rc<Server>)> + '_ {
         self.running().filter(|(_, node)| {
-            let cluster = node.cluster();
+            let cluster = node.shard.cluster();
             !cluster.view.bootstrap_config().is_standalone() && !cluster.membership.is_removed()
         })
     }
 
     /// Returns the topology with the highest epoch among the running members.
     pub fn topology(&self) -> Option<Rc<Topology>> {
-        let topology = self.members().map(|(_, node)| node.cluster().view.topology());
+        let topology = self.members().map(|(_, node)| node.shard.cluster().view.topology());
         topology
             .filter(|topology| topology.cluster_id().is_some())
             .max_by_key(|topology| topology.epoch())
@@ -233,14 +238,14 @@ impl Nodes {
     /// Returns the ID of a node if it is a running member.
     pub fn member_id(&self, node_index: usize) -> Option<String> {
         let (_, node) = self.members().find(|(member, _)| *member == node_index)?;
-        Some(node.cluster().view.local_id().to_string())
+        Some(node.shard.cluster().view.local_id().to_string())
     }
 
     /// Returns the running nodes that belong to no cluster.
     pub fn spares(&self) -> Vec<usize> {
         let standalone = self
             .running()
-            .filter(|(_, node)| node.cluster().view.bootstrap_config().is_standalone());
+            .filter(|(_, node)| node.shard.cluster().view.bootstrap_config().is_standalone());
         standalone.map(|(node_index, _)| node_index).collect()
     }
 
@@ -256,7 +261,7 @@ impl Nodes {
     pub fn agree_on_topology(&self) -> bool {
         self.topology().is_some_and(|topology| {
             let is_current =
-                |node: &Gateway| node.cluster().view.topology().epoch() == topology.epoch();
+                |node: &Server| node.shard.cluster().view.topology().epoch() == topology.epoch();
             self.members().filter(|(_, node)| is_current(node)).count() == topology.nodes().len()
         })
     }
@@ -277,7 +282,7 @@ impl Nodes {
 
     /// Returns the applied index and state digest of every running member.
     pub fn replicas(&self) -> Vec<Replica> {
-        let replica = |(node_index, node): (usize, Rc<Gateway>)| Replica {
+        let replica = |(node_index, node): (usize, Rc<Server>)| Replica {
             node: self.machines[node_index].name.clone(),
             shard: shard_of(&node),
             index: node.shard.status().applied.map_or(LogIndex::FIRST, |position| position.index),
@@ -294,7 +299,7 @@ impl Nodes {
 
     /// Returns whether no running member knows of a slot migration in progress.
     pub fn migrations_finished(&self) -> bool {
-        self.members().all(|(_, node)| node.cluster().view.topology().migrations().is_empty())
+        self.members().all(|(_, node)| node.shard.cluster().view.topology().migrations().is_empty())
     }
 
     /// Reports each member's applied index and slot states to the ownership checker.
@@ -406,6 +411,6 @@ impl Nodes {
 }
 
 /// Returns the ID of the node's shard.
-pub fn shard_of(node: &Gateway) -> String {
-    node.cluster().view.shard_id().to_string()
+pub fn shard_of(node: &Server) -> String {
+    node.shard.cluster().view.shard_id().to_string()
 }

@@ -253,10 +253,10 @@ impl Run<'_> {
         self.wait_until_healthy()?;
         let lost = self.harness.nodes.return_lost(&mut self.harness.sim);
         self.step_until("the lost nodes are fenced", |run| {
-            let nodes = lost.iter().map(|node| run.harness.nodes.machine(*node).running_gateway());
+            let nodes = lost.iter().map(|node| run.harness.nodes.machine(*node).running_server());
             nodes
                 .into_iter()
-                .all(|node| node.is_some_and(|node| node.cluster().membership.is_fenced()))
+                .all(|node| node.is_some_and(|node| node.shard.cluster().membership.is_fenced()))
         })?;
         migrations::send_for_all_migrations(&mut self.harness, "RESUME");
         self.step_until("all migrations have finished", |run| {

@@ -1,5 +1,5 @@
 //! Architecture checks: the crate graph matches `ARCHITECTURE.md`, the deterministic crates cannot
-//! perform I/O, and every source file has module documentation.
+//! perform I/O, modules are layered, and every source file has module documentation.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,7 +10,7 @@ use std::{
 
 use serde_json::Value;
 
-/// Each crate with the workspace crates that it depends on.
+/// Each crate or module with those that it depends on.
 type Graph = BTreeMap<String, BTreeSet<String>>;
 
 /// The crates that must be deterministic.
@@ -144,11 +144,93 @@ fn release_builds_keep_debug_events() {
 #[test]
 fn only_tests_reach_the_engine_of_a_shard() {
     let mut sources = Vec::new();
-    for name in ["admin", "gateway", "server"] {
+    for name in ["admin", "commands", "interop", "server"] {
         collect_sources(&root().join("node").join(name).join("src"), &mut sources);
     }
     sources.retain(|path| read(path).contains("testing::"));
     assert!(sources.is_empty(), "these files use quoris_shard::testing: {sources:?}");
+}
+
+#[test]
+fn gateway_has_no_access_to_raft_storage_or_the_shard() {
+    let dependencies = &graph_of_manifests()["quoris-gateway"];
+    for name in ["quoris-consensus", "quoris-storage", "quoris-shard"] {
+        assert!(!dependencies.contains(name), "the gateway depends on {name}");
+    }
+}
+
+#[test]
+fn import_cycles_span_at_most_three_modules() {
+    for name in ["gateway", "shard", "cluster", "consensus"] {
+        let graph = module_graph(&root().join("node").join(name).join("src"));
+        assert!(graph.values().flatten().count() > 10, "{name}: too few imports were found");
+        for module in graph.keys() {
+            let mut cycle = reachable(&graph, module);
+            cycle.retain(|other| reachable(&graph, other).contains(module));
+            assert!(cycle.len() <= 3, "{name}: these modules import each other: {cycle:?}");
+        }
+    }
+}
+
+/// Returns the imports between the top-level modules of a crate, outside comments and unit tests.
+/// Items that `lib.rs` defines itself belong to the module `lib`.
+fn module_graph(source_dir: &Path) -> Graph {
+    let mut sources = Vec::new();
+    collect_sources(source_dir, &mut sources);
+    sources.retain(|path| !path.iter().any(|part| part == "tests" || part == "tests.rs"));
+    let module_of = |path: &Path| {
+        let first = path.strip_prefix(source_dir).ok().and_then(|path| path.iter().next());
+        let first = first.and_then(|name| name.to_str()).expect("the path is in the crate");
+        first.trim_end_matches(".rs").to_owned()
+    };
+    let mut owners: BTreeMap<_, _> =
+        sources.iter().map(|path| (module_of(path), module_of(path))).collect();
+    let mut graph = Graph::new();
+    for statement in code_of(&source_dir.join("lib.rs")).split(';') {
+        let Some((visibility, path)) = statement.split_once("use ") else { continue };
+        let mut names = identifiers(path).skip_while(|name| ["self", "crate"].contains(name));
+        let Some(module) = names.next().and_then(|name| owners.get(name)).cloned() else {
+            continue;
+        };
+        if visibility.contains("pub") {
+            for name in names {
+                owners.entry(name.to_owned()).or_insert(module.clone());
+            }
+        } else {
+            graph.entry("lib".to_owned()).or_default().insert(module);
+        }
+    }
+    for path in &sources {
+        let (module, code) = (module_of(path), code_of(path));
+        for rest in code.split("crate::").skip(1) {
+            let group = rest.strip_prefix('{').and_then(|rest| rest.split(';').next());
+            for name in group.unwrap_or(rest).split(',').take(group.map_or(1, str::len)) {
+                let Some(name) = identifiers(name).next() else { continue };
+                let owner = owners.get(name).map_or("lib", String::as_str);
+                graph.entry(module.clone()).or_default().insert(owner.to_owned());
+            }
+        }
+    }
+    graph
+}
+
+fn code_of(path: &Path) -> String {
+    let text = read(path);
+    let lines = text.lines().take_while(|line| *line != "mod tests {");
+    lines.filter_map(|line| line.split("//").next()).collect::<Vec<_>>().join("\n")
+}
+
+fn identifiers(code: &str) -> impl Iterator<Item = &str> {
+    code.split(|it: char| !it.is_alphanumeric() && it != '_').filter(|name| !name.is_empty())
+}
+
+fn reachable<'a>(graph: &'a Graph, start: &'a String) -> BTreeSet<&'a String> {
+    let (mut reached, mut pending) = (BTreeSet::new(), vec![start]);
+    while let Some(module) = pending.pop() {
+        pending
+            .extend(graph.get(module).into_iter().flatten().filter(|next| reached.insert(*next)));
+    }
+    reached
 }
 
 #[test]

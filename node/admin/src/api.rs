@@ -23,6 +23,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use hyper::StatusCode;
+use quoris_commands::admin::Member;
 use quoris_config::reference;
 use quoris_config::table::GROUPS;
 use quoris_diagnostics::COMMANDS;
@@ -31,7 +32,6 @@ use quoris_diagnostics::endpoint::{Endpoint, Identity};
 use quoris_diagnostics::job::{self, STATUS_COMMAND};
 use quoris_diagnostics::json::status_json;
 use quoris_diagnostics::status::{ClusterStatus, NodeReport};
-use quoris_gateway::admin::Member;
 use quoris_resp::Reply;
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::json;

@@ -4,7 +4,7 @@
 //! preflight, which this server never approves, and it cannot hide its origin. It can point its own
 //! DNS name at this server (DNS rebinding), so a request addressed to a DNS name is checked on
 //! every route that acts as a user: see
-//! [`Gateway::accepts_host`](quoris_gateway::Gateway::accepts_host).
+//! [`Server::accepts_host`](quoris_commands::Server::accepts_host).
 
 use std::net::IpAddr;
 

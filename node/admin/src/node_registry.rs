@@ -6,9 +6,9 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use quoris_commands::Server;
+use quoris_commands::admin::{Member, Sample};
 use quoris_diagnostics::health::{Exclusions, readiness};
-use quoris_gateway::Gateway;
-use quoris_gateway::admin::{Member, Sample};
 use tokio::io::{DuplexStream, duplex};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
@@ -69,14 +69,14 @@ pub(crate) enum Denied {
 }
 
 impl Requester {
-    fn authorize(&self, gateway: &Gateway) -> Result<(), Denied> {
+    fn authorize(&self, server: &Server) -> Result<(), Denied> {
         let credentials = self.credentials.as_ref().map(|(user, pass)| (&**user, &**pass));
-        if !gateway.may_read_metrics(self.peer, credentials) {
+        if !server.may_read_metrics(self.peer, credentials) {
             return Err(Denied::Credentials);
         }
         let user = credentials.map_or("default", |(user, _)| user);
         match &self.host {
-            Some(host) if !gateway.accepts_host(host, user) => Err(Denied::Host),
+            Some(host) if !server.accepts_host(host, user) => Err(Denied::Host),
             _ => Ok(()),
         }
     }
@@ -149,7 +149,7 @@ impl NodeRegistry {
         Vec::new()
     }
 
-    /// Calls [`Gateway::accepts_host`] on the first running node. Returns `None` if it does not
+    /// Calls [`Server::accepts_host`] on the first running node. Returns `None` if it does not
     /// respond.
     pub(crate) async fn accepts_host(&self, host: &str, user: &str) -> Option<bool> {
         let node = self.nodes().values().flatten().next().cloned()?;
@@ -219,28 +219,28 @@ impl NodeRegistry {
 
 impl Registration {
     /// Serves queries until dropped. Must run on the node thread.
-    pub async fn serve_queries(mut self, gateway: Rc<Gateway>) {
+    pub async fn serve_queries(mut self, server: Rc<Server>) {
         while let Some(query) = self.queries.recv().await {
             // The requester may have timed out, so send errors are ignored.
             match query {
                 NodeQuery::Metrics { requester: by, response_tx } => {
                     if !response_tx.is_closed() {
                         let authorized =
-                            by.map_or(Ok(()), |requester| requester.authorize(&gateway));
-                        let _ = response_tx.send(authorized.map(|()| gateway.metrics()));
+                            by.map_or(Ok(()), |requester| requester.authorize(&server));
+                        let _ = response_tx.send(authorized.map(|()| server.metrics()));
                     }
                 }
                 NodeQuery::AcceptsHost { host, user, response_tx } => {
-                    let _ = response_tx.send(gateway.accepts_host(&host, &user));
+                    let _ = response_tx.send(server.accepts_host(&host, &user));
                 }
                 NodeQuery::Readiness { exclude, response_tx } => {
-                    let id = &gateway.identity.node_id;
-                    let _ = response_tx.send(readiness(id, &gateway.health(), exclude));
+                    let id = &server.identity.node_id;
+                    let _ = response_tx.send(readiness(id, &server.health(), exclude));
                 }
                 NodeQuery::Members { response_tx } => {
-                    let _ = response_tx.send(gateway.members());
+                    let _ = response_tx.send(server.members());
                 }
-                NodeQuery::Client { stream, peer } => gateway.serve_in_memory(stream, peer),
+                NodeQuery::Client { stream, peer } => server.gateway.serve_in_memory(stream, peer),
             }
         }
     }

@@ -14,7 +14,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quoris_storage::{DataDir, Disk, LogOptions, Meta};
+use quoris_storage::{DataDir, LogOptions, Meta};
+pub use quoris_storage::{Disk, read_file};
 use tokio::sync::watch;
 
 use self::event_log::EventLog;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use quoris_shard_api::{CommandInfo, ItemKind};
 use tokio::time::Instant;
 
-use crate::gateway::Gateway;
+use crate::observe::Instruments;
 use crate::stats::Stats;
 
 /// Maximum number of cheap commands that share one clock reading.
@@ -28,12 +28,11 @@ pub(crate) struct CommandTimer<'a> {
 
 impl<'a> CommandTimer<'a> {
     /// Starts timing at `started_at`.
-    pub(crate) fn new(gateway: &'a Gateway, started_at: Instant) -> Self {
-        let (stats, time_individually) = (&gateway.stats, gateway.instruments.times_individually());
+    pub(crate) fn new(stats: &'a Stats, instruments: &Instruments, started_at: Instant) -> Self {
         CommandTimer {
             stats,
             last_read_at: started_at,
-            time_individually,
+            time_individually: instruments.times_individually(),
             command_indexes: [0; GROUP_SIZE],
             len: 0,
         }

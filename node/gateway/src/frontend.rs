@@ -3,11 +3,10 @@
 
 use std::rc::Rc;
 
-use quoris_cluster::Route;
 use quoris_config::AppendFsync;
 use quoris_engine::effects::Effect;
 use quoris_engine::scripting::Caller;
-use quoris_engine::{CommandError, Interests, ReadParams, Result};
+use quoris_engine::{Interests, ReadParams, Result};
 use quoris_resp::Protocol;
 use quoris_shard_api::{
     BatchTimes, BatchTrace, Call, Client, ClientEvent, ClientId, CommandInfo, Frontend,
@@ -18,10 +17,9 @@ use tokio::time::Instant;
 use crate::gateway::Gateway;
 use crate::node_error;
 use crate::observe::ExecutedCommand;
-use crate::pubsub::Kind;
 use crate::replies::Replies;
 use crate::scripts::HeldCalls;
-use crate::session::{CloseState, ConnectionState, Session};
+use crate::session::{CloseState, ConnectionState, Kind, Session};
 
 impl Client for Session {
     #[inline]
@@ -118,42 +116,46 @@ impl Frontend for Gateway {
     #[inline]
     fn on_event(&self, event: ShardEvent) {
         match event {
-            ShardEvent::FlushNeeded => self.flusher.wake(),
+            ShardEvent::FlushNeeded => self.clients.flusher.wake(),
             ShardEvent::ProposalSettled => self.parked.resume_in_flight(),
             ShardEvent::ScriptYielded if self.busy_error(Instant::now()).is_none() => {}
             ShardEvent::ScriptYielded | ShardEvent::ScriptEnded => {
                 self.parked.resume_after_script()
             }
             ShardEvent::StateReplaced => {
-                self.restart_replicas();
-                self.invalidate_all();
+                self.redis_replicas.restart();
+                self.tracking.invalidate_all();
             }
             ShardEvent::SlotsMigrated if !self.tracking.is_on() => {}
-            ShardEvent::LeadershipLost | ShardEvent::SlotsMigrated => self.invalidate_all(),
+            ShardEvent::LeadershipLost | ShardEvent::SlotsMigrated => {
+                self.tracking.invalidate_all()
+            }
             ShardEvent::RaftStateChanged => self.parked.resume_leaderless(),
             ShardEvent::BlockedWithoutLeader => self.redirect_blocked_clients(),
-            ShardEvent::ReplicationStreamChanged => self.restart_replicas(),
+            ShardEvent::ReplicationStreamChanged => self.redis_replicas.restart(),
         }
     }
 
     #[inline]
     fn replicate(&self, stream_bytes: &[u8]) {
-        self.feed_replicas(stream_bytes);
+        self.redis_replicas.feed(stream_bytes);
     }
 
     #[inline]
     fn invalidate_caches(&self, effects: &[Effect], writers: &Writers) {
         if self.tracking.is_on() {
-            self.invalidate(effects, writers);
+            self.tracking.invalidate(effects, writers);
         }
     }
 
     fn publish_effect(&self, effect: &Effect) {
         match effect {
-            Effect::Notify { class, event, db, key } => self.notify(*class, event, *db, key),
+            Effect::Notify { class, event, db, key } => {
+                self.notifications.notify(*class, event, *db, key)
+            }
             Effect::Publish { channel, message, sharded } => {
                 let kind = if *sharded { Kind::Shard } else { Kind::Channel };
-                self.publish(kind, channel, message, None);
+                self.pubsub.publish(kind, channel, message, None);
             }
             _ => {}
         }
@@ -161,7 +163,7 @@ impl Frontend for Gateway {
 
     fn begin_script(self: &Rc<Self>, call: &Call<'_, Session>, is_speculative: bool) {
         if !is_speculative {
-            self.monitor_script(&ExecutedCommand::of(call, None));
+            self.instruments.monitor_script(&ExecutedCommand::of(call, None));
         }
         self.enter_script(call.client, is_speculative.then(HeldCalls::default));
     }
@@ -176,10 +178,10 @@ impl Frontend for Gateway {
         calls: HeldCalls,
         read_keys: &[Vec<u8>],
     ) {
-        self.monitor_script(&ExecutedCommand::of(call, None));
+        self.instruments.monitor_script(&ExecutedCommand::of(call, None));
         calls.report(self, call.client);
         if call.client.tracks_reads.get() {
-            self.track_script_reads(call.client, read_keys);
+            self.tracking.track_script_reads(call.client, read_keys);
         }
     }
 
@@ -194,7 +196,7 @@ impl Frontend for Gateway {
         calls: impl Iterator<Item = Call<'a, Session>>,
         answer: impl FnOnce() -> T,
     ) -> T {
-        self.traced(trace, calls, answer)
+        self.instruments.traced(trace, calls, answer)
     }
 }
 
@@ -210,7 +212,7 @@ impl Gateway {
             ConnectionState::Blocked { .. } if session.output_bytes() > 0 => {}
             _ => return,
         }
-        self.flusher.mark_dirty(session);
+        self.clients.flusher.mark_dirty(session);
     }
 
     /// Resumes a blocked client. Without a reason it was served; otherwise this writes its reply.
@@ -224,7 +226,7 @@ impl Gateway {
                     clippy::redundant_closure_for_method_calls,
                     reason = "generic over the lifetime"
                 )]
-                self.reply(session, |reply| reply.null_array());
+                self.clients.reply(session, |reply| reply.null_array());
                 None
             }
             Some(UnblockReason::Error(error)) => Some(error),
@@ -233,8 +235,8 @@ impl Gateway {
             Some(UnblockReason::RoleChange) => Some(node_error::UNBLOCKED_BY_ROLE_CHANGE),
         };
         if let Some(error) = error {
-            self.reply(session, |reply| reply.error(error.as_str()));
-            self.count_error(&error);
+            self.clients.reply(session, |reply| reply.error(error.as_str()));
+            self.stats.count_error(&error);
         }
         if closes {
             session.close_after_reply();
@@ -245,24 +247,6 @@ impl Gateway {
         session
             .has_pending_commands
             .update(|has_commands| has_commands || session.input_bytes() > 0);
-        self.flusher.mark_dirty(session);
-    }
-
-    /// Redirects blocked clients whose slot is served elsewhere after a topology or leader change.
-    pub(crate) fn redirect_blocked_clients(&self) {
-        let (routes, is_leader) = (self.routes(), self.service.replica_state().is_elected);
-        self.service.unblock_matching(&|request| {
-            let (slot, uses_tls) = (request.slot?, request.client.is_encrypted.get());
-            let route = routes.route_slot(slot, is_leader, request.is_follower_servable, uses_tls);
-            if self.service.must_hold(slot, is_leader, route == Route::Local) {
-                return None;
-            }
-            let error = match route {
-                Route::Local | Route::LeaderUnknown => return None,
-                Route::Moved { host, port } => node_error::moved(slot, &host, port),
-                Route::Down(reason) => CommandError::text(reason),
-            };
-            Some(UnblockReason::Error(error))
-        });
+        self.clients.flusher.mark_dirty(session);
     }
 }

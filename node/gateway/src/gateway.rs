@@ -1,212 +1,248 @@
-//! Per-node state shared by all client connections. The *gateway* is the part of a node that
-//! handles clients; it is not a proxy. It is confined to the node thread, the one thread that
-//! executes commands, so it uses `Cell` and `RefCell` instead of locks.
+//! The components that serve clients, and the operations that involve several of them.
+//!
+//! The *gateway* is the part of a node that handles clients; it is not a proxy. It is confined to
+//! the node thread, the one thread that executes commands, so it uses `Cell` and `RefCell` instead
+//! of locks.
 
 use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
-use std::sync::Arc;
 
-use quoris_cluster::{Cluster, Identity};
-use quoris_config::Config;
-use quoris_engine::{ReadParams, SlotSet};
-use quoris_env::event_log::EventLog;
-use quoris_env::{Clock, Entropy, Env, Exit, StopHandle, Transport};
+use quoris_cluster::{Cluster, Route};
+use quoris_config::{Config, MaxMemoryPolicy};
+use quoris_engine::scripting::ScriptHooks;
+use quoris_engine::{Args, CommandError, ReadParams, Result};
+use quoris_env::Clock;
 use quoris_resp::{Limits, Writer};
-use quoris_shard::{CommandSet, Service, Shard};
-use quoris_shard_api::{CommandInfo, ShardService};
-use tokio::sync::watch;
-use tokio::task::JoinSet;
+use quoris_shard_api::{CommandInfo, ShardService, UnblockReason};
+use tokio::time::Instant;
 
-use crate::commands;
-use crate::connection::{Listeners, Ports, Tls, Unauthenticated};
-use crate::defrag::Defrag;
-use crate::dispatch::Chunk;
-use crate::flush::Flusher;
-use crate::migrate::{Dial, dial};
+use crate::acl::{Acl, AclParts};
+use crate::chunk::Chunk;
+use crate::client_info::LineContext;
+use crate::clients::Clients;
+use crate::hooks::{NodeCommands, Outcome, RedisReplicas};
+use crate::node_error;
 use crate::notifications::Notifications;
-use crate::observe::Instruments;
+use crate::observe::{ExecutedCommand, Instruments, Source};
 use crate::parking::ParkedClients;
-use crate::psync::PsyncState;
-use crate::pubsub::{Hub, Kind, Publisher, Relay};
-use crate::registry::{Registry, RenamedCommands};
-use crate::routes::Routes;
+use crate::pubsub::{Hub, PubSub};
+use crate::registry::{CommandEntry, Registry, RenamedCommands};
+use crate::routing::{Routes, Routing};
 use crate::scripts::NodeScriptHooks;
-use crate::session::Session;
-use crate::sessions::Sessions;
-use crate::shard_host::reads_touch_keys;
+use crate::session::{READ_BUFFER_BYTES, Session};
+use crate::socket::Ports;
 use crate::stats::Stats;
-use crate::storage_faults::Storage;
+use crate::tasks::Tasks;
+use crate::tls::Tls;
 use crate::tracking::Tracking;
-use crate::upstream::Upstream;
-use crate::users::{AclConfigError, AclState};
+use crate::users::{AclConfigError, AclTable, load_configured};
 
-/// Size of the read buffer that all connections share.
-pub(crate) const READ_BUFFER_BYTES: usize = 64 * 1024;
-/// Larger buffers are freed instead of pooled.
-const POOLED_BUFFER_BYTES_MAX: usize = 64 * 1024;
-const POOLED_BUFFERS_MAX: usize = 256;
-
-/// Per-node state shared by all client connections. Confined to the node thread.
+/// The components that serve a node's clients. Each holds the components that it needs; only
+/// the script hooks refer back to this struct.
 pub struct Gateway {
     /// Current configuration, including `CONFIG SET` changes.
-    pub config: RefCell<Config>,
-    /// Node, shard and cluster IDs.
-    pub identity: Identity,
+    pub config: Rc<RefCell<Config>>,
     /// The command table.
-    pub registry: Registry,
+    pub registry: Rc<Registry>,
     /// Runs the requests for data.
     pub service: Rc<dyn ShardService<Session>>,
-    /// This node's replica of its shard, for administration and statistics.
-    pub shard: Rc<Shard>,
-    pub sessions: Sessions,
-    /// ACL users and roles.
-    pub(crate) users: AclState,
-    pub stats: Stats,
-    pub(crate) storage: Storage,
-    /// Slow log, latency monitor, `MONITOR`, traces and similar instrumentation.
-    pub instruments: Instruments,
-    pub event_log: Rc<dyn EventLog>,
-    /// The client ports that are actually bound.
-    pub ports: Cell<Ports>,
-    pub clock: Rc<dyn Clock>,
-    pub entropy: Rc<dyn Entropy>,
+    pub cluster: Rc<Cluster>,
+    pub routing: Rc<Routing>,
+    pub clients: Rc<Clients>,
     /// Clients that wait for a leader, a lease or the end of a pause.
-    pub(crate) parked: ParkedClients,
-    /// The tasks from [`Gateway::spawn`]; `None` once the gateway is closed.
-    pub(crate) tasks: RefCell<Option<JoinSet<()>>>,
-    pub(crate) notifications: Notifications,
-    pub(crate) pubsub: Hub,
+    pub parked: Rc<ParkedClients>,
+    pub acl: Acl,
+    pub pubsub: Rc<PubSub>,
+    pub notifications: Notifications,
     /// Client-side caching.
-    pub(crate) tracking: Tracking,
-    /// Forwards pub/sub messages to other nodes.
-    pub(crate) relay: Relay,
-    /// Redis replicas that replicate from this node.
-    pub(crate) psync: PsyncState,
-    /// The Redis master that this node replicates from (`REPLICAOF`).
-    pub(crate) upstream: Upstream,
-    pub(crate) defrag: Defrag,
+    pub tracking: Tracking,
+    pub stats: Rc<Stats>,
+    /// Slow log, latency monitor, `MONITOR`, traces and similar instrumentation.
+    pub instruments: Rc<Instruments>,
+    pub tasks: Rc<Tasks>,
+    pub tls: Tls,
+    /// The client ports that are actually bound.
+    pub ports: Rc<Cell<Ports>>,
+    pub clock: Rc<dyn Clock>,
+    pub(crate) node_commands: Weak<dyn NodeCommands>,
+    pub(crate) redis_replicas: Rc<dyn RedisReplicas>,
     pub(crate) script_hooks: Rc<NodeScriptHooks>,
-    pub(crate) flusher: Flusher,
-    /// Opens outbound client connections, for example for `MIGRATE`.
-    pub(crate) dial: Dial,
-    pub(crate) listeners: Listeners,
-    pub(crate) tls: Tls,
-    pub(crate) unauthenticated: Unauthenticated,
     /// Scratch space for the commands that are parsed together.
     pub(crate) chunk: RefCell<Chunk>,
     pub(crate) read_buffer: RefCell<Box<[u8]>>,
     /// Size limits for parsing requests.
     pub(crate) limits: Cell<Limits>,
     /// Whether reads update eviction metadata, which depends on `maxmemory-policy`.
-    pub(crate) reads_touch_keys: Cell<bool>,
+    reads_touch_keys: Cell<bool>,
     /// Random seed of the most recent read. Consecutive seeds produce unrelated sequences.
     read_seed: Cell<u64>,
-    /// The slots that the topology assigns to this shard.
-    assigned_slots: RefCell<SlotSet>,
-    /// The assigned slots that the shard's log also serves. Commands for them skip further routing
-    /// checks.
-    pub(crate) owned_slots: RefCell<SlotSet>,
-    pub(crate) is_single_shard: Cell<bool>,
-    routes: RefCell<Rc<dyn Routes>>,
-    buffer_pool: RefCell<Vec<Vec<u8>>>,
-    stop: StopHandle,
+}
+
+/// A configuration whose users and `rename-command` directives are valid.
+pub struct GatewayConfig {
+    config: Config,
+    registry: Registry,
+    users: AclTable,
+}
+
+impl GatewayConfig {
+    /// # Errors
+    /// Fails if the configuration has invalid ACL users or `rename-command` directives.
+    pub fn new(config: Config, mut registry: Registry) -> Result<Self, AclConfigError> {
+        registry.renamed = RenamedCommands::new(config.renamed_commands(), registry.table())
+            .map_err(AclConfigError)?;
+        let users = load_configured(&config, registry.catalog())?;
+        Ok(GatewayConfig { config, registry, users })
+    }
 }
 
 /// Arguments of [`Gateway::new`].
 pub struct GatewayParts {
-    pub config: Config,
-    pub identity: Identity,
-    pub shard: Rc<Shard>,
-    pub listeners: Listeners,
-    /// The ports that `listeners` are bound to.
+    pub config: GatewayConfig,
+    pub cluster: Rc<Cluster>,
+    pub node_commands: Weak<dyn NodeCommands>,
+    /// The ports that the client listeners are bound to.
     pub ports: Ports,
     /// TLS configuration for client connections.
     pub tls: Tls,
-    /// Stops the node.
-    pub stop: StopHandle,
+    pub clock: Rc<dyn Clock>,
+    /// The first random seed for reads.
+    pub read_seed: u64,
+}
+
+/// The components of the gateway that serving Redis replicas requires.
+pub struct ReplicaParts {
+    pub config: Rc<RefCell<Config>>,
+    pub clients: Rc<Clients>,
+    pub hub: Rc<Hub>,
+    pub stats: Rc<Stats>,
+    pub tasks: Rc<Tasks>,
 }
 
 impl Gateway {
-    /// Creates the gateway and the service through which it sends requests to its shard.
-    ///
-    /// # Errors
-    /// Fails if the configuration has invalid ACL users or `rename-command` directives.
-    pub fn new<T: Transport>(
-        parts: GatewayParts,
-        env: &Env<T>,
-    ) -> Result<(Rc<Self>, Rc<Service<Self>>), AclConfigError> {
-        let GatewayParts { config, identity, shard, listeners, ports, tls, stop } = parts;
-        let mut registry = Registry::new(commands::FAMILIES);
-        registry.renamed = RenamedCommands::new(config.renamed_commands(), registry.table())
-            .map_err(AclConfigError)?;
-        let users = AclState::new(&config, &registry)?;
-        let routes: Rc<dyn Routes> = shard.cluster().clone();
-        let limits = Limits { bulk_bytes_max: config.proto_max_bulk_len(), ..Limits::default() };
-        let stats = Stats::new(registry.entries().len());
+    /// Creates the gateway. `new_service` creates the shard's service with this gateway as its
+    /// frontend, and `new_replicas` the component that serves Redis replicas.
+    pub fn new(
+        arguments: GatewayParts,
+        new_service: impl FnOnce(
+            Weak<Self>,
+            &Registry,
+            Rc<dyn ScriptHooks>,
+        ) -> Rc<dyn ShardService<Session>>,
+        new_replicas: impl FnOnce(ReplicaParts) -> Rc<dyn RedisReplicas>,
+    ) -> Rc<Self> {
+        let GatewayParts { config, cluster, node_commands, ports, tls, clock, read_seed } =
+            arguments;
+        let GatewayConfig { config, registry, users } = config;
+        let stats = Rc::new(Stats::new(registry.entries().len()));
         stats.tracks_latency.set(config.latency_tracking());
-        let mut created = None;
+        let (config, registry) = (Rc::new(RefCell::new(config)), Rc::new(registry));
+        let (ports, tasks) = (Rc::new(Cell::new(ports)), Rc::new(Tasks::new()));
         let gateway = Rc::new_cyclic(|gateway| {
-            let script_hooks = Rc::new(NodeScriptHooks::new(Weak::clone(gateway)));
-            let commands = CommandSet {
-                commands: registry.entries().iter().map(|entry| **entry).collect(),
-                catalog: Rc::clone(registry.catalog()),
-                script_hooks: Some(script_hooks.clone()),
-            };
-            let service = created
-                .insert(Service::new(Rc::clone(&shard), Weak::clone(gateway), commands))
-                .clone();
+            let script_hooks = Rc::new(NodeScriptHooks::new(gateway.clone()));
+            let service = new_service(gateway.clone(), &registry, script_hooks.clone());
+            let clients = Rc::new(Clients::new(config.clone(), stats.clone(), service.clone()));
+            let hub = Rc::new(Hub::new(clients.clone()));
+            let instruments = Rc::new(Instruments::new(
+                &config.borrow(),
+                clients.clone(),
+                clock.clone(),
+                ports.clone(),
+            ));
+            let notifications = Notifications::new(hub.clone(), &config.borrow());
+            let redis_replicas = new_replicas(ReplicaParts {
+                config: config.clone(),
+                clients: clients.clone(),
+                hub: hub.clone(),
+                stats: stats.clone(),
+                tasks: tasks.clone(),
+            });
             Gateway {
-                shard,
-                stop,
-                stats,
-                storage: Storage {
-                    disk: Arc::clone(&env.disk),
-                    meta: Arc::clone(&env.meta),
-                    offload: env.offload,
-                },
-                read_seed: Cell::new(env.entropy.next_u64()),
-                assigned_slots: RefCell::new(routes.owned_slots()),
-                owned_slots: RefCell::new(routes.owned_slots()),
-                is_single_shard: Cell::new(routes.is_single_shard()),
-                routes: RefCell::new(routes),
-                instruments: Instruments::new(&config),
-                reads_touch_keys: Cell::new(reads_touch_keys(&config)),
-                config: RefCell::new(config),
-                identity,
+                routing: Rc::new(Routing::new(cluster.clone())),
+                parked: Rc::new(ParkedClients::new(
+                    service.clone(),
+                    cluster.clone(),
+                    tasks.clone(),
+                )),
+                acl: Acl::new(AclParts {
+                    local: users,
+                    config: config.clone(),
+                    registry: registry.clone(),
+                    clients: clients.clone(),
+                    service: service.clone(),
+                    stats: stats.clone(),
+                    instruments: instruments.clone(),
+                    clock: clock.clone(),
+                }),
+                pubsub: Rc::new(PubSub::new(hub, cluster.clone(), redis_replicas.clone())),
+                tracking: Tracking::new(config.clone(), clients.clone(), service.clone()),
+                config,
                 registry,
-                sessions: Sessions::default(),
-                users,
-                event_log: Rc::clone(&env.event_log),
-                ports: Cell::new(ports),
-                clock: Rc::clone(&env.clock),
-                entropy: Rc::clone(&env.entropy),
-                parked: ParkedClients::default(),
-                tasks: RefCell::new(Some(JoinSet::new())),
-                notifications: Notifications::default(),
-                pubsub: Hub::default(),
-                tracking: Tracking::default(),
-                relay: Relay::default(),
-                psync: PsyncState::default(),
-                upstream: Upstream::default(),
-                defrag: Defrag::default(),
-                script_hooks,
                 service,
-                flusher: Flusher::default(),
-                dial: dial(&env.transport),
-                listeners,
+                cluster,
+                clients,
+                notifications,
+                stats,
+                instruments,
+                tasks,
                 tls,
-                unauthenticated: Unauthenticated::default(),
+                ports,
+                clock,
+                node_commands,
+                redis_replicas,
+                script_hooks,
                 chunk: RefCell::default(),
                 read_buffer: RefCell::new(vec![0; READ_BUFFER_BYTES].into_boxed_slice()),
-                limits: Cell::new(limits),
-                buffer_pool: RefCell::default(),
+                limits: Cell::default(),
+                reads_touch_keys: Cell::default(),
+                read_seed: Cell::new(read_seed),
             }
         });
-        let host = Rc::downgrade(&gateway);
-        gateway.shard.set_host(host);
-        gateway.configure_notifications();
-        gateway.apply_replicated_acl();
-        Ok((gateway, created.expect("the gateway has been created")))
+        gateway.configure_requests(&gateway.config.borrow());
+        gateway.acl.apply_replicated(&gateway.cluster.view.topology());
+        gateway
+    }
+
+    /// Applies `proto-max-bulk-len` and `maxmemory-policy`.
+    pub fn configure_requests(&self, config: &Config) {
+        self.limits
+            .set(Limits { bulk_bytes_max: config.proto_max_bulk_len(), ..self.limits.get() });
+        self.reads_touch_keys.set(reads_touch_keys(config));
+    }
+
+    /// Runs a command for which [`CommandEntry::has_handler`] is set.
+    pub(crate) fn run_node_command(
+        &self,
+        entry: &CommandEntry,
+        session: &Rc<Session>,
+        args: Args<'_>,
+        reply: &mut Writer<'_>,
+    ) -> Result<Outcome> {
+        // A transaction can be applied after its client has disconnected and the node has stopped.
+        let Some(commands) = self.node_commands.upgrade() else { return Ok(Outcome::Close) };
+        commands.run(entry.command_index, session, args, reply)
+    }
+
+    /// Reports an executed command to the instrumentation, client tracking and `keymiss`
+    /// notifications.
+    #[inline]
+    pub(crate) fn after_command(&self, executed: &ExecutedCommand<'_>) {
+        if self.instruments.should_record(executed.duration) {
+            self.instruments.record_command(executed, Source::Client);
+        }
+        if self.tracking.is_on() && !self.service.expires_actively() {
+            self.tracking.invalidate_expired(executed);
+        }
+        if executed.session.tracks_reads.get() {
+            self.tracking.track_read(executed);
+        }
+        if self.notifications.is_keymiss_enabled() {
+            self.notifications.notify_misses(
+                executed,
+                &*self.service,
+                self.expiry_ms(self.service.now_ms()),
+            );
+        }
     }
 
     /// Returns the context for a client's read, with a fresh random seed.
@@ -243,118 +279,96 @@ impl Gateway {
     /// replica of a Redis server does, as in Redis: its master decides whether they are removed.
     #[inline]
     pub(crate) fn expires_by_local_clock(&self) -> bool {
-        self.upstream.is_replica()
+        self.routing.has_master()
     }
 
-    pub fn cluster(&self) -> Rc<Cluster> {
-        Rc::clone(self.shard.cluster())
+    /// Whether this command must go through the topology group instead of only this shard's log.
+    pub(crate) fn is_cluster_wide(&self, entry: &CommandEntry) -> bool {
+        entry.has_handler
+            && entry.command.is_write()
+            && (!self.routing.is_single_shard()
+                || self.cluster.view.topology().function_version() > 0)
     }
 
-    /// Returns the current slot routing.
-    pub fn routes(&self) -> Rc<dyn Routes> {
-        Rc::clone(&self.routes.borrow())
+    /// Checks that this node may serve clients.
+    ///
+    /// # Errors
+    /// `CLUSTERDOWN` if it has yet to join its cluster, or was removed from it.
+    pub fn check_membership(&self) -> Result {
+        self.cluster
+            .membership
+            .membership_error()
+            .map_or(Ok(()), |text| Err(CommandError::fixed(text)))
     }
 
-    /// Installs new routing after a topology change and retries parked requests.
+    /// Returns the `BUSY` error if a script has been running for longer than
+    /// `busy-reply-threshold`, unless that is 0.
+    pub fn busy_error(&self, now: Instant) -> Option<CommandError> {
+        let running = self.service.running_script()?;
+        let threshold = self.config.borrow().busy_reply_threshold();
+        let is_busy =
+            !threshold.is_zero() && now.saturating_duration_since(running.started_at) >= threshold;
+        is_busy.then(|| node_error::busy(running.is_function))
+    }
+
+    /// Discards the transaction and unwatches all keys.
+    pub fn discard_transaction(&self, session: &Session) {
+        session.transaction.take();
+        self.service.unwatch(session.id);
+    }
+
+    /// Returns what `CLIENT LIST` needs to describe clients.
+    pub fn line_context(&self) -> LineContext<'_> {
+        LineContext {
+            registry: &self.registry,
+            instruments: &self.instruments,
+            watches: &*self.service,
+            now_ms: self.clock.unix_ms(),
+        }
+    }
+
+    /// Installs new routes after a topology change and retries parked requests.
     pub fn set_routes(&self, routes: Rc<dyn Routes>) {
-        *self.assigned_slots.borrow_mut() = routes.owned_slots();
-        self.is_single_shard.set(routes.is_single_shard());
-        *self.routes.borrow_mut() = routes;
-        self.pubsub.unsubscribe_migrated(self);
+        self.routing.set_routes(routes);
+        self.pubsub.hub.unsubscribe_migrated(&*self.routing.routes());
         self.refresh_owned_slots();
-        self.apply_replicated_acl();
+        self.acl.apply_replicated(&self.cluster.view.topology());
     }
 
     /// Recomputes the slots that both the topology and the shard's log assign to this shard. Then
     /// retries parked requests and redirects blocked clients.
-    pub(crate) fn refresh_owned_slots(&self) {
-        let owned =
-            self.assigned_slots.borrow().iter().filter(|slot| self.service.serves(*slot)).collect();
-        *self.owned_slots.borrow_mut() = owned;
+    pub fn refresh_owned_slots(&self) {
+        self.routing.refresh_owned_slots(|slot| self.service.serves(slot));
         self.parked.resume_leaderless();
         self.redirect_blocked_clients();
     }
 
-    /// Appends a reply or push message to a client's output and schedules it to be sent.
-    pub fn reply(&self, session: &Rc<Session>, write: impl FnOnce(&mut Writer<'_>)) {
-        session.append(write);
-        self.count_output(session, session.output_capacity());
-        self.flusher.mark_dirty(session);
-    }
-
-    /// Publishes a message cluster-wide, or within this shard for a shard channel. Returns the
-    /// number of deliveries to this node's clients.
-    pub(crate) fn publish(
-        &self,
-        kind: Kind,
-        channel: &[u8],
-        payload: &[u8],
-        publisher: Option<Publisher<'_>>,
-    ) -> usize {
-        self.relay.publish(kind, channel, payload);
-        self.propagate_message(kind, channel, payload);
-        self.pubsub.deliver(self, kind, (channel, payload), publisher)
-    }
-
-    /// Stops the node.
-    pub fn stop(&self, exit: Exit) {
-        self.stop.request(exit);
-    }
-
-    /// Returns a receiver that holds the exit reason once a stop has been requested.
-    pub fn stopped(&self) -> watch::Receiver<Option<Exit>> {
-        self.stop.subscribe()
-    }
-
-    /// Takes an empty buffer from the pool, or returns a new one.
-    #[inline]
-    pub(crate) fn take_buffer(&self) -> Vec<u8> {
-        self.buffer_pool.borrow_mut().pop().unwrap_or_default()
-    }
-
-    /// Returns a buffer to the pool, unless it is too large or the pool is full.
-    #[inline]
-    pub(crate) fn recycle_buffer(&self, mut buffer: Vec<u8>) {
-        if buffer.capacity() == 0 || buffer.capacity() > POOLED_BUFFER_BYTES_MAX {
-            return;
-        }
-        let mut buffers = self.buffer_pool.borrow_mut();
-        if buffers.len() < POOLED_BUFFERS_MAX {
-            buffer.clear();
-            buffers.push(buffer);
-        }
-    }
-
-    /// Takes the session's output buffer for appending. Return it with [`Gateway::restore_output`].
-    #[inline]
-    pub(crate) fn take_output(&self, session: &Session) -> Vec<u8> {
-        let output = session.take_output();
-        if output.capacity() == 0 { self.take_buffer() } else { output }
-    }
-
-    /// Returns an output buffer to its session, or to the pool if it is empty.
-    #[inline]
-    pub(crate) fn restore_output(&self, session: &Session, output: Vec<u8>) {
-        if output.is_empty() {
-            self.recycle_buffer(output);
-        } else {
-            session.put_output(output);
-        }
-    }
-
-    pub(crate) fn close_on_query_buffer_limit(&self, session: &Session) {
-        tracing::warn!(client = session.id, "closing a client over its query buffer limit");
-        self.stats.query_limit_disconnects.set(self.stats.query_limit_disconnects.get() + 1);
-        session.kill();
+    /// Redirects blocked clients whose slot is served elsewhere after a topology or leader change.
+    pub(crate) fn redirect_blocked_clients(&self) {
+        let (routes, is_leader) = (self.routing.routes(), self.service.replica_state().is_elected);
+        self.service.unblock_matching(&|request| {
+            let (slot, uses_tls) = (request.slot?, request.client.is_encrypted.get());
+            let route = routes.route_slot(slot, is_leader, request.is_follower_servable, uses_tls);
+            if self.service.must_hold(slot, is_leader, route == Route::Local) {
+                return None;
+            }
+            let error = match route {
+                Route::Local | Route::LeaderUnknown => return None,
+                Route::Moved { host, port } => node_error::moved(slot, &host, port),
+                Route::Down(reason) => CommandError::text(reason),
+            };
+            Some(UnblockReason::Error(error))
+        });
     }
 
     /// Whether no write is in flight and no output is waiting for the flusher.
-    pub(crate) fn is_drained(&self) -> bool {
-        self.service.is_idle() && self.flusher.is_idle()
+    pub fn is_drained(&self) -> bool {
+        self.service.is_idle() && self.clients.flusher.is_idle()
     }
+}
 
-    /// Counts an error reply for `INFO errorstats`.
-    pub(crate) fn count_error(&self, error: &quoris_engine::CommandError) {
-        self.stats.record_error(error.code());
-    }
+/// Whether reads update a key's eviction metadata. The LRM policies count only writes.
+fn reads_touch_keys(config: &Config) -> bool {
+    use MaxMemoryPolicy::{AllKeysLrm, VolatileLrm};
+    !matches!(config.maxmemory_policy(), AllKeysLrm | VolatileLrm)
 }

@@ -25,61 +25,67 @@
 //!
 //! - A *batch* holds the commands that become one log entry. It is *open* while it collects
 //!   commands, and *pending* from its proposal until it is applied or fails.
-//! - A *node command* is handled by the gateway (`CLIENT`, `INFO`) instead of the engine.
+//! - A *node command* is handled by the node (`CLIENT`, `INFO`) instead of the engine.
 //! - A client is *parked* while the gateway does not run its input.
 //!
 //! # Layout
 //!
-//! [`commands`] declares the commands that the node handles itself, one file per command group.
-//! `parking` holds requests that wait for a leader, a lease or the end of a pause. [`Gateway`] is the
-//! shared state, and `lifecycle` starts and stops it. Requests for data use only
-//! [`Gateway::service`]; server commands and Redis replication also use [`Gateway::shard`].
+//! Each layer uses only those below it.
+//!
+//! ```text
+//! request path   connection, dispatch, flush, frontend, replies, scripts, transactions
+//! composition    gateway
+//! components     acl, notifications, tracking, pubsub, observe, parking
+//! clients        clients, session, unauthenticated
+//! values         registry, routing, users, stats, trace, socket, tls, node_error
+//! ```
+//!
+//! The gateway reaches its shard only through [`Gateway::service`], so it has no access to a
+//! keyspace, a Raft group or storage. It calls the rest of the node through [`NodeCommands`] and
+//! [`RedisReplicas`].
 
-pub mod admin;
-mod archive;
-mod client_limits;
+pub mod acl;
+mod chunk;
+pub mod client_info;
+mod clients;
 mod command_timer;
-pub mod commands;
 mod connection;
-mod cron;
-mod defrag;
 mod dispatch;
-mod fencing;
 mod flush;
 mod frontend;
-mod functions;
 mod gateway;
+mod hooks;
 mod lifecycle;
-mod migrate;
 pub mod node_error;
 mod notifications;
 pub mod observe;
 mod parking;
 pub mod process;
-mod psync;
-mod pubsub;
+pub mod pubsub;
 pub mod registry;
 mod replies;
-mod routes;
-mod samples;
+mod routing;
 mod scripts;
-mod session;
-mod sessions;
-pub mod settings;
-mod shard_host;
+pub mod session;
+mod socket;
 mod stats;
-mod storage_faults;
+mod tasks;
+mod tls;
+pub mod trace;
 mod tracking;
-mod transactions;
-mod upstream;
-mod users;
+pub mod transactions;
+mod unauthenticated;
+pub mod users;
 
-pub use self::connection::{EvictionQueue, ListenError, Listener, Listeners, Ports, Tls, TlsError};
-pub use self::gateway::{Gateway, GatewayParts};
-pub use self::parking::Pause;
-pub use self::routes::Routes;
-pub use self::scripts::host_scripts;
-pub use self::session::{CloseState, ConnectionState, ReplyMode, Session};
-pub use self::sessions::Sessions;
+pub use self::clients::Clients;
+pub use self::connection::{ListenError, Listener, Listeners};
+pub use self::gateway::{Gateway, GatewayConfig, GatewayParts, ReplicaParts};
+pub use self::hooks::{NodeCommands, Outcome, RedisReplicas};
+pub use self::parking::{ParkedClients, Pause};
+pub use self::routing::{MasterLink, Routes, Routing};
+pub use self::scripts::standalone_script_hooks;
+pub use self::socket::{Ports, Socket, host_and_port};
 pub use self::stats::{CommandStats, Histogram, Stats};
-pub use self::users::AclConfigError;
+pub use self::tasks::Tasks;
+pub use self::tls::{Tls, TlsError};
+pub use self::unauthenticated::EvictionQueue;

@@ -6,22 +6,24 @@
 
 use std::cell::{Cell, RefCell};
 use std::io::Write as _;
+use std::rc::Rc;
 
-use quoris_config::KeyspaceEvents;
+use quoris_config::{Config, KeyspaceEvents};
 use quoris_engine::effects::EventClass;
 use quoris_engine::{KeyState, Run};
+use quoris_shard_api::Reads;
 
-use crate::gateway::Gateway;
 use crate::observe::ExecutedCommand;
-use crate::pubsub::Kind;
+use crate::pubsub::Hub;
+use crate::session::Kind;
 
 /// Commands that inspect a key without reading its value. As in Redis, they cause no `keymiss`
 /// event.
 const NO_KEYMISS_COMMANDS: [&str; 2] = ["object", "memory"];
 
 /// The enabled event classes, and a scratch buffer for channel names.
-#[derive(Default)]
-pub(crate) struct Notifications {
+pub struct Notifications {
+    hub: Rc<Hub>,
     events: Cell<KeyspaceEvents>,
     /// The last value of `notify-keyspace-events`, so that a warning about it is logged once.
     configured: Cell<KeyspaceEvents>,
@@ -29,6 +31,17 @@ pub(crate) struct Notifications {
 }
 
 impl Notifications {
+    pub(crate) fn new(hub: Rc<Hub>, config: &Config) -> Self {
+        let notifications = Notifications {
+            hub,
+            events: Cell::default(),
+            configured: Cell::default(),
+            channel: RefCell::default(),
+        };
+        notifications.configure(config);
+        notifications
+    }
+
     /// Whether any event is enabled.
     #[inline]
     pub(crate) fn is_enabled(&self) -> bool {
@@ -58,18 +71,17 @@ const fn keyspace_event_flag(class: EventClass) -> KeyspaceEvents {
     }
 }
 
-impl Gateway {
+impl Notifications {
     /// Applies `notify-keyspace-events`.
-    pub(crate) fn configure_notifications(&self) {
-        let requested = self.config.borrow().notify_keyspace_events();
-        if requested.contains_any(KeyspaceEvents::UNSUPPORTED)
-            && self.notifications.configured.get() != requested
+    pub fn configure(&self, config: &Config) {
+        let requested = config.notify_keyspace_events();
+        if requested.contains_any(KeyspaceEvents::UNSUPPORTED) && self.configured.get() != requested
         {
             tracing::warn!("notify-keyspace-events: o, c, S, T, I and V publish no events");
         }
-        self.notifications.configured.set(requested);
+        self.configured.set(requested);
         let events = if requested.is_enabled() { requested } else { KeyspaceEvents::default() };
-        self.notifications.events.set(events);
+        self.events.set(events);
     }
 
     /// Publishes a keyspace event if its class is enabled.
@@ -78,11 +90,11 @@ impl Gateway {
     }
 
     fn publish_key_event(&self, class: KeyspaceEvents, event: &str, db: u16, key: &[u8]) {
-        let events = self.notifications.events.get();
-        if !events.contains_any(class) || !self.pubsub.has_subscribers() {
+        let events = self.events.get();
+        if !events.contains_any(class) || !self.hub.has_subscribers() {
             return;
         }
-        let channel = &mut *self.notifications.channel.borrow_mut();
+        let channel = &mut *self.channel.borrow_mut();
         let event = event.as_bytes();
         let channel_kinds = [
             (KeyspaceEvents::KEYSPACE, "keyspace", key, event),
@@ -93,25 +105,29 @@ impl Gateway {
                 channel.clear();
                 write!(channel, "__{name}@{db}__:").expect("writing to a Vec cannot fail");
                 channel.extend_from_slice(suffix);
-                self.pubsub.deliver(self, Kind::Channel, (channel, payload), None);
+                self.hub.deliver(Kind::Channel, (channel, payload), None);
             }
         }
     }
 
     /// Publishes `keymiss` for each missing key that a read command accessed, unless the read ran
-    /// while a log entry was being applied.
+    /// while a log entry was being applied. Keys that expire by `now_ms` are missing.
     #[cold]
-    pub(crate) fn notify_misses(&self, executed: &ExecutedCommand<'_>) {
+    pub(crate) fn notify_misses(
+        &self,
+        executed: &ExecutedCommand<'_>,
+        shard: &dyn Reads,
+        now_ms: u64,
+    ) {
         let definition = &executed.entry;
         let name = definition.container.unwrap_or(definition.command.spec.name);
         if !matches!(definition.command.run, Run::Read(_)) || NO_KEYMISS_COMMANDS.contains(&name) {
             return;
         }
-        let now_ms = self.expiry_ms(self.service.now_ms());
         // The closure always returns false, so that every key is visited.
         definition.any_key(&executed.args, |index| {
             let key = executed.args.get(index);
-            let state = self.service.key_state(executed.db, key, now_ms);
+            let state = shard.key_state(executed.db, key, now_ms);
             if matches!(state, Some(KeyState::Missing | KeyState::Expired)) {
                 self.publish_key_event(KeyspaceEvents::KEY_MISS, "keymiss", executed.db, key);
             }

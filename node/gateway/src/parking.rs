@@ -7,10 +7,12 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
+use quoris_cluster::Cluster;
+use quoris_shard_api::Leadership;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::gateway::Gateway;
 use crate::session::{ConnectionState, Session};
+use crate::tasks::Tasks;
 
 /// Retry interval for requests that wait for a leader. They are also retried on every leadership
 /// change.
@@ -29,8 +31,10 @@ pub enum Pause {
 }
 
 /// Parked sessions, by reason.
-#[derive(Default)]
-pub(crate) struct ParkedClients {
+pub struct ParkedClients {
+    shard: Rc<dyn Leadership>,
+    cluster: Rc<Cluster>,
+    tasks: Rc<Tasks>,
     /// Waiting for a `ReadIndex` round.
     lease: RefCell<Vec<Rc<Session>>>,
     is_renewing_lease: Cell<bool>,
@@ -51,8 +55,27 @@ pub(crate) struct ParkedClients {
 }
 
 impl ParkedClients {
+    pub(crate) fn new(shard: Rc<dyn Leadership>, cluster: Rc<Cluster>, tasks: Rc<Tasks>) -> Self {
+        ParkedClients {
+            shard,
+            cluster,
+            tasks,
+            lease: RefCell::default(),
+            expiry: RefCell::default(),
+            leaderless: RefCell::default(),
+            paused: RefCell::default(),
+            in_flight: RefCell::default(),
+            script: RefCell::default(),
+            is_renewing_lease: Cell::default(),
+            is_committing_time: Cell::default(),
+            is_polling_leader: Cell::default(),
+            pause: Cell::default(),
+            write_pauses: Cell::default(),
+        }
+    }
+
     /// Retries the requests that wait for a leader, a topology change or the end of a speculation.
-    pub(crate) fn resume_leaderless(&self) {
+    pub fn resume_leaderless(&self) {
         for session in self.leaderless.take() {
             if matches!(session.state(), ConnectionState::Leader | ConnectionState::Speculation) {
                 session.unpark();
@@ -73,9 +96,9 @@ impl ParkedClients {
     }
 }
 
-/// Keeps client writes paused until it is dropped; see [`Gateway::pause_writes`].
+/// Keeps client writes paused until it is dropped; see [`ParkedClients::pause_writes`].
 #[must_use = "writes resume when it is dropped"]
-pub(crate) struct WritePauseGuard<'a>(&'a ParkedClients);
+pub struct WritePauseGuard<'a>(&'a ParkedClients);
 
 impl Drop for WritePauseGuard<'_> {
     fn drop(&mut self) {
@@ -92,33 +115,33 @@ fn unpark_all(sessions: Vec<Rc<Session>>, reason: ConnectionState) {
     }
 }
 
-impl Gateway {
+impl ParkedClients {
     /// Parks a connection and, if necessary, starts the task that will unpark it.
     pub(crate) fn park(self: &Rc<Self>, session: &Rc<Session>, reason: ConnectionState) {
         session.state.set(reason);
         let parked_session = Rc::clone(session);
         match reason {
             ConnectionState::Lease => {
-                self.parked.lease.borrow_mut().push(parked_session);
-                if !self.parked.is_renewing_lease.replace(true) {
-                    self.spawn(renew_lease(Rc::clone(self)));
+                self.lease.borrow_mut().push(parked_session);
+                if !self.is_renewing_lease.replace(true) {
+                    self.tasks.spawn(renew_lease(Rc::clone(self)));
                 }
             }
             ConnectionState::Expiry => {
-                self.parked.expiry.borrow_mut().push(parked_session);
-                if !self.parked.is_committing_time.replace(true) {
-                    self.spawn(commit_current_time(Rc::clone(self)));
+                self.expiry.borrow_mut().push(parked_session);
+                if !self.is_committing_time.replace(true) {
+                    self.tasks.spawn(commit_current_time(Rc::clone(self)));
                 }
             }
             ConnectionState::Leader | ConnectionState::Speculation => {
-                self.parked.leaderless.borrow_mut().push(parked_session);
-                if !self.parked.is_polling_leader.replace(true) {
-                    self.spawn(poll_for_leader(Rc::clone(self)));
+                self.leaderless.borrow_mut().push(parked_session);
+                if !self.is_polling_leader.replace(true) {
+                    self.tasks.spawn(poll_for_leader(Rc::clone(self)));
                 }
             }
-            ConnectionState::Paused => self.parked.paused.borrow_mut().push(parked_session),
-            ConnectionState::InFlight => self.parked.in_flight.borrow_mut().push(parked_session),
-            ConnectionState::Script => self.parked.script.borrow_mut().push(parked_session),
+            ConnectionState::Paused => self.paused.borrow_mut().push(parked_session),
+            ConnectionState::InFlight => self.in_flight.borrow_mut().push(parked_session),
+            ConnectionState::Script => self.script.borrow_mut().push(parked_session),
             ConnectionState::Ready
             | ConnectionState::Batch
             | ConnectionState::FirstAttempt
@@ -136,37 +159,33 @@ impl Gateway {
         let current = self.current_pause();
         let Some(deadline) = deadline_of(current).max(deadline_of(pause)) else { return };
         let pauses_all = matches!(current, Pause::All(_)) || matches!(pause, Pause::All(_));
-        self.parked.pause.set(if pauses_all {
-            Pause::All(deadline)
-        } else {
-            Pause::Writes(deadline)
-        });
-        let gateway = Rc::downgrade(self);
+        self.pause.set(if pauses_all { Pause::All(deadline) } else { Pause::Writes(deadline) });
+        let parked = Rc::downgrade(self);
         tokio::task::spawn_local(async move {
             tokio::time::sleep_until(deadline).await;
-            if let Some(gateway) = gateway.upgrade()
-                && gateway.current_pause() == Pause::Off
+            if let Some(parked) = parked.upgrade()
+                && parked.current_pause() == Pause::Off
             {
-                gateway.unpause();
+                parked.unpause();
             }
         });
     }
 
     /// `CLIENT UNPAUSE`.
     pub fn unpause(&self) {
-        self.parked.pause.set(Pause::Off);
-        unpark_all(self.parked.paused.take(), ConnectionState::Paused);
+        self.pause.set(Pause::Off);
+        unpark_all(self.paused.take(), ConnectionState::Paused);
     }
 
     /// Pauses client writes until the returned guard is dropped.
-    pub(crate) fn pause_writes(&self) -> WritePauseGuard<'_> {
-        self.parked.write_pauses.set(self.parked.write_pauses.get() + 1);
-        WritePauseGuard(&self.parked)
+    pub fn pause_writes(&self) -> WritePauseGuard<'_> {
+        self.write_pauses.set(self.write_pauses.get() + 1);
+        WritePauseGuard(self)
     }
 
     /// Returns the pause in effect, or `Off` if it has expired.
     pub fn current_pause(&self) -> Pause {
-        match self.parked.pause.get() {
+        match self.pause.get() {
             Pause::Writes(deadline) | Pause::All(deadline) if Instant::now() >= deadline => {
                 Pause::Off
             }
@@ -178,13 +197,12 @@ impl Gateway {
     /// `CLIENT PAUSE WRITE` applies to it.
     #[inline]
     pub(crate) fn is_paused(&self, writes: bool, pauses_as_write: bool) -> bool {
-        let parked = &self.parked;
-        let is_off = parked.pause.get() == Pause::Off;
-        writes && parked.write_pauses.get() > 0 || !is_off && self.is_client_paused(pauses_as_write)
+        let is_off = self.pause.get() == Pause::Off;
+        writes && self.write_pauses.get() > 0 || !is_off && self.is_client_paused(pauses_as_write)
     }
 
     #[cold]
-    pub(crate) fn is_client_paused(&self, pauses_as_write: bool) -> bool {
+    pub fn is_client_paused(&self, pauses_as_write: bool) -> bool {
         match self.current_pause() {
             Pause::Off => false,
             Pause::Writes(_) => pauses_as_write,
@@ -194,14 +212,14 @@ impl Gateway {
 }
 
 /// Confirms leadership with one `ReadIndex` round for all connections that are waiting by then.
-async fn renew_lease(gateway: Rc<Gateway>) {
+async fn renew_lease(parked: Rc<ParkedClients>) {
     loop {
-        let waiting = gateway.parked.lease.take();
+        let waiting = parked.lease.take();
         if waiting.is_empty() {
-            gateway.parked.is_renewing_lease.set(false);
+            parked.is_renewing_lease.set(false);
             return;
         }
-        let confirmation = gateway.service.confirm_leadership();
+        let confirmation = parked.shard.confirm_leadership();
         let is_renewed = timeout(LEASE_RENEWAL_TIMEOUT, confirmation).await == Ok(true);
         for session in waiting {
             if session.state() != ConnectionState::Lease {
@@ -211,7 +229,7 @@ async fn renew_lease(gateway: Rc<Gateway>) {
                 session.read_index_confirmed.set(true);
                 session.unpark();
             } else {
-                gateway.park(&session, ConnectionState::Leader);
+                parked.park(&session, ConnectionState::Leader);
             }
         }
     }
@@ -219,16 +237,16 @@ async fn renew_lease(gateway: Rc<Gateway>) {
 
 /// Commits an entry that advances the shard's replicated clock, one for all connections that are
 /// waiting by then.
-async fn commit_current_time(gateway: Rc<Gateway>) {
+async fn commit_current_time(parked: Rc<ParkedClients>) {
     loop {
-        let waiting = gateway.parked.expiry.take();
+        let waiting = parked.expiry.take();
         if waiting.is_empty() {
-            gateway.parked.is_committing_time.set(false);
+            parked.is_committing_time.set(false);
             return;
         }
-        let commit_timeout = gateway.cluster().peers.timing().leaderless_timeout();
+        let commit_timeout = parked.cluster.peers.timing().leaderless_timeout();
         let is_committed =
-            timeout(commit_timeout, gateway.service.commit_current_time()).await == Ok(true);
+            timeout(commit_timeout, parked.shard.commit_current_time()).await == Ok(true);
         for session in waiting.iter().filter(|session| session.state() == ConnectionState::Expiry) {
             if is_committed {
                 // The commit has also confirmed leadership.
@@ -236,18 +254,18 @@ async fn commit_current_time(gateway: Rc<Gateway>) {
                 session.time_committed.set(true);
                 session.unpark();
             } else {
-                gateway.park(session, ConnectionState::Leader);
+                parked.park(session, ConnectionState::Leader);
             }
         }
     }
 }
 
 /// Periodically retries requests that wait for a leader, so that they notice a new one or time out.
-async fn poll_for_leader(gateway: Rc<Gateway>) {
-    while !gateway.parked.leaderless.borrow().is_empty() {
+async fn poll_for_leader(parked: Rc<ParkedClients>) {
+    while !parked.leaderless.borrow().is_empty() {
         sleep(LEADER_POLL_INTERVAL).await;
-        gateway.parked.resume_leaderless();
+        parked.resume_leaderless();
         tokio::task::yield_now().await;
     }
-    gateway.parked.is_polling_leader.set(false);
+    parked.is_polling_leader.set(false);
 }

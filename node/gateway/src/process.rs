@@ -6,11 +6,10 @@
 use std::path::Path;
 use std::time::Duration;
 
-use quoris_shard::ProcessMemory;
-
+use quoris_cluster::ProcessMemory;
 use quoris_config::LogLevel;
 
-use crate::observe::traces::Trace;
+use crate::trace::Trace;
 
 /// Memory usage in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

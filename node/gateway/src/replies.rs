@@ -9,13 +9,13 @@ use quoris_resp::Writer;
 use quoris_shard_api::{Call, Outcome, Rejection, ReplySink, Writers};
 use tokio::time::Instant;
 
-use crate::client_limits::LARGE_OUTPUT_BYTES;
+use crate::clients::LARGE_OUTPUT_BYTES;
 use crate::command_timer::CommandTimer;
-use crate::dispatch::{OUTPUT_PAUSE_BYTES, apply_reply_mode};
+use crate::dispatch::OUTPUT_PAUSE_BYTES;
 use crate::gateway::Gateway;
 use crate::node_error;
 use crate::observe::ExecutedCommand;
-use crate::session::Session;
+use crate::session::{Session, apply_reply_mode};
 use crate::transactions::run_queued_node_command;
 
 /// The gateway's [`ReplySink`].
@@ -29,14 +29,18 @@ pub struct Replies<'a> {
 impl<'a> Replies<'a> {
     #[inline]
     pub(crate) fn new(gateway: &'a Rc<Gateway>, now: Instant) -> Self {
-        Replies { gateway, timer: CommandTimer::new(gateway, now), writers: Writers::new() }
+        Replies {
+            gateway,
+            timer: CommandTimer::new(&gateway.stats, &gateway.instruments, now),
+            writers: Writers::new(),
+        }
     }
 
     #[inline]
     fn count_failure(&self, call: &Call<'_, Session>, result: Result) {
         if let Err(error) = result {
             self.gateway.stats.record_failed(call.command.command_index);
-            self.gateway.count_error(&error);
+            self.gateway.stats.count_error(&error);
         }
     }
 }
@@ -44,15 +48,15 @@ impl<'a> Replies<'a> {
 impl ReplySink<Session> for Replies<'_> {
     #[inline]
     fn take_output(&mut self, session: &Session) -> Vec<u8> {
-        self.gateway.take_output(session)
+        self.gateway.clients.take_output(session)
     }
 
     #[inline]
     fn return_output(&mut self, session: &Session, output: Vec<u8>, effect_count: usize) {
         let (capacity, is_large) = (output.capacity(), output.len() > LARGE_OUTPUT_BYTES);
-        self.gateway.restore_output(session, output);
+        self.gateway.clients.restore_output(session, output);
         if is_large {
-            self.gateway.count_output(session, capacity);
+            self.gateway.clients.count_output(session, capacity);
         }
         if self.gateway.tracking.is_on() {
             self.writers.push((effect_count, session.id));
@@ -60,26 +64,26 @@ impl ReplySink<Session> for Replies<'_> {
     }
 
     fn take_buffer(&mut self) -> Vec<u8> {
-        self.gateway.take_buffer()
+        self.gateway.clients.take_buffer()
     }
 
     fn recycle_buffer(&mut self, buffer: Vec<u8>) {
-        self.gateway.recycle_buffer(buffer);
+        self.gateway.clients.recycle_buffer(buffer);
     }
 
     fn send(&mut self, call: &Call<'_, Session>, reply: &[u8]) {
-        self.gateway.reply(call.client, |writer| writer.raw(reply));
+        self.gateway.clients.reply(call.client, |writer| writer.raw(reply));
     }
 
     #[inline]
     fn limit_output(&mut self, session: &Session, output: &mut Vec<u8>) {
         if output.len() > OUTPUT_PAUSE_BYTES {
-            self.gateway.check_output(session, output);
+            self.gateway.clients.check_output(session, output);
         }
     }
 
     fn on_truncated_write(&mut self, session: &Session, buffered_bytes: usize) {
-        self.gateway.evict_for_oversized_reply(session, buffered_bytes);
+        self.gateway.clients.evict_for_oversized_reply(session, buffered_bytes);
     }
 
     #[inline]
@@ -123,7 +127,13 @@ impl ReplySink<Session> for Replies<'_> {
             Outcome::Blocked => self.gateway.after_command(&ExecutedCommand::of(call, None)),
             Outcome::Served { result, duration, original } => {
                 self.count_failure(call, result);
-                self.gateway.after_blocked_command(&ExecutedCommand::of(call, duration), original);
+                let executed = ExecutedCommand::of(call, duration);
+                self.gateway
+                    .instruments
+                    .record_served(&ExecutedCommand { args: original, ..executed });
+                if call.client.tracks_reads.get() {
+                    self.gateway.tracking.track_read(&executed);
+                }
             }
         }
     }
@@ -136,19 +146,19 @@ impl ReplySink<Session> for Replies<'_> {
             Rejection::NotAppended { redirect } => redirect
                 .and_then(|(leader, slot)| {
                     let address =
-                        gateway.routes().client_address(leader, session.is_encrypted.get());
+                        gateway.routing.routes().client_address(leader, session.is_encrypted.get());
                     address.map(|(host, port)| node_error::moved(slot, &host, port))
                 })
                 .unwrap_or(node_error::TRY_AGAIN),
         };
         Writer::new(output, session.protocol.get()).error(error.as_str());
         gateway.stats.record_rejected(call.command.command_index);
-        gateway.count_error(&error);
+        gateway.stats.count_error(&error);
     }
 
     #[inline]
     fn end_call(&mut self, call: &Call<'_, Session>, reply_bytes: usize) {
-        self.gateway.record_reply_size(reply_bytes, &ExecutedCommand::of(call, None));
+        self.gateway.instruments.record_reply_size(reply_bytes, &ExecutedCommand::of(call, None));
     }
 
     fn begin_transaction(&mut self, session: &Session) {
@@ -157,7 +167,7 @@ impl ReplySink<Session> for Replies<'_> {
 
     fn end_transaction(&mut self, exec: &Call<'_, Session>) {
         exec.client.leave_exec();
-        self.gateway.monitor_exec(exec.client, exec.command, exec.args);
+        self.gateway.instruments.monitor_exec(exec.client, exec.command, exec.args);
     }
 
     #[inline]

@@ -128,13 +128,13 @@ pub struct Stats {
     commands: RefCell<Vec<CommandStats>>,
     /// For commands that went through the log: the time from their arrival until they had run,
     /// including the wait for the commit. Measured once per batch.
-    pub(crate) commit_latency: RefCell<Histogram>,
+    pub commit_latency: RefCell<Histogram>,
     /// Errors by code.
     errors: RefCell<BTreeMap<String, u64>>,
     /// Commands run.
     pub commands_processed: Cell<u64>,
     /// ACL denials for commands, keys, channels and authentication.
-    pub(crate) acl_denials: [Cell<u64>; 4],
+    pub acl_denials: [Cell<u64>; 4],
     /// Connections accepted.
     pub connections_received: Cell<u64>,
     pub full_resyncs: Cell<u64>,
@@ -166,7 +166,7 @@ pub struct Stats {
 }
 
 impl Stats {
-    pub(crate) fn new(command_count: usize) -> Self {
+    pub fn new(command_count: usize) -> Self {
         let stats = Stats::default();
         stats.commands.borrow_mut().resize_with(command_count, CommandStats::default);
         stats
@@ -200,6 +200,11 @@ impl Stats {
     /// Counts a call that ran and failed.
     pub fn record_failed(&self, command_index: u16) {
         self.commands.borrow_mut()[command_index as usize].failed += 1;
+    }
+
+    /// Counts an error reply for `INFO errorstats`.
+    pub(crate) fn count_error(&self, error: &quoris_engine::CommandError) {
+        self.record_error(error.code());
     }
 
     /// Counts an error reply by its code.

@@ -7,7 +7,8 @@ use std::path::PathBuf;
 
 use quoris_cluster::BootstrapConfigError;
 use quoris_consensus::GroupError;
-use quoris_gateway::{AclConfigError, ListenError, TlsError};
+use quoris_gateway::users::AclConfigError;
+use quoris_gateway::{ListenError, TlsError};
 use quoris_storage::{IdentityError, MetaError};
 
 /// The reason a node failed to start.

@@ -21,12 +21,12 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use quoris_admin::{NodeRegistry, telemetry};
+use quoris_commands::settings::bind_addresses;
 use quoris_config::Config;
 use quoris_env::event_log::EventLogWriter;
 use quoris_env::{Clock, Entropy as _, Env, Exit, Offload, Tcp, spawn_thread, sync_on_threads};
 use quoris_gateway::Ports;
 use quoris_gateway::process::Process;
-use quoris_gateway::settings::bind_addresses;
 use quoris_shard::ENGINE_VERSION;
 use quoris_storage::{Compaction, DataDir, Disk, RealDisk, disk, open_meta};
 
@@ -136,19 +136,19 @@ fn run_node<S: Future<Output = ()> + 'static>(
                 Err(error) => return Err(error.into()),
             };
             has_run = true;
-            let gateway = Rc::clone(node.gateway());
-            gateway.instruments.set_process(Rc::clone(&process));
-            gateway.init_tracing();
-            tracing::info!(id = gateway.identity.node_id, addresses = ?node.addresses(), "ready");
-            let port = gateway.ports.get().main();
-            let registration = registry.register(port, gateway.identity.node_id.clone());
+            let server = Rc::clone(node.server());
+            server.gateway.instruments.set_process(Rc::clone(&process));
+            server.init_tracing();
+            tracing::info!(id = server.identity.node_id, addresses = ?node.addresses(), "ready");
+            let port = server.gateway.ports.get().main();
+            let registration = registry.register(port, server.identity.node_id.clone());
             let admin_task =
-                tokio::task::spawn_local(registration.serve_queries(Rc::clone(&gateway)));
+                tokio::task::spawn_local(registration.serve_queries(Rc::clone(&server)));
             on_ready();
-            let (stop, node_gateway) = (stop(), Rc::clone(&gateway));
+            let (stop, node_server) = (stop(), Rc::clone(&server));
             let stop_task = tokio::task::spawn_local(async move {
                 stop.await;
-                node_gateway.stop(Exit::Shutdown);
+                node_server.stop(Exit::Shutdown);
             });
             let exit = node.run().await;
             stop_task.abort();
@@ -157,7 +157,7 @@ fn run_node<S: Future<Output = ()> + 'static>(
                 return Ok(exit);
             }
             // An in-process restart preserves `CONFIG SET` changes.
-            config.clone_from(&gateway.config.borrow());
+            config.clone_from(&server.gateway.config.borrow());
         }
     })
 }

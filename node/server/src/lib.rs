@@ -1,7 +1,8 @@
 //! The `quoris-node` server: loads the configuration and wires the components of a node together.
 //!
 //! ```text
-//! gateway   client connections and commands     ──►  shard, cluster
+//! commands  server commands and maintenance     ──►  gateway, shard, cluster
+//! gateway   client connections and dispatch     ──►  shard-api, cluster
 //! shard     one replica of one shard            ──►  engine, consensus, storage; cluster
 //! cluster   membership, leaders and routing     ──►  topology, consensus
 //! ```

@@ -14,17 +14,18 @@ use quoris_bus::{Admission, Bus, BusTls, Peers, Secret};
 use quoris_cluster::{
     Addresses, BootstrapConfig, BusListeners, Cluster, ClusterAdmin, ClusterOptions, Identity,
 };
+use quoris_commands::settings::{
+    archive_options, bind_addresses, bus_encryption, cluster_bus_port, cluster_options,
+    compaction_limits, durability, raft_timing,
+};
+use quoris_commands::{Server, ServerParts};
 use quoris_config::Config;
 use quoris_consensus as consensus;
 use quoris_consensus::{GroupError, GroupHandle, GroupOptions, LogKind, RngScope, StallWatchdog};
 use quoris_engine::Seeds;
 use quoris_env::event_log::Event;
 use quoris_env::{Env, Exit, StopHandle, ThreadSpawner, Transport};
-use quoris_gateway::settings::{
-    archive_options, bind_addresses, bus_encryption, cluster_bus_port, cluster_options,
-    compaction_limits, durability, raft_timing,
-};
-use quoris_gateway::{Gateway, GatewayParts, Listeners, Ports, Tls};
+use quoris_gateway::{Listeners, Ports, Tls};
 use quoris_shard::{
     ApplyMonitor, ImportError, LazyFree, Loading, PendingSettings, RedisFiles, Shard, ShardMachine,
     ShardMigrationHandler, bytes_on_disk, empty_engine, import_redis_data,
@@ -36,7 +37,7 @@ use crate::error::StartError;
 
 /// A running node.
 pub struct Node {
-    gateway: Rc<Gateway>,
+    server: Rc<Server>,
     addresses: Vec<SocketAddr>,
     tasks: JoinSet<()>,
     bus: BusListeners,
@@ -80,16 +81,9 @@ impl Node {
 
         // Create the shard, still empty, and the gateway that serves its clients.
         let shard = new_shard(&config, &cluster, &identity, stop.clone(), env)?;
-        let gateway_parts = GatewayParts {
-            config,
-            identity,
-            shard: Rc::clone(&shard),
-            listeners,
-            ports,
-            tls,
-            stop,
-        };
-        let (gateway, service) = Gateway::new(gateway_parts, env)?;
+        let server_parts =
+            ServerParts { config, identity, shard: Rc::clone(&shard), listeners, ports, tls, stop };
+        let (server, service) = Server::new(server_parts, env)?;
         if !cluster.view.is_single_node() {
             // The shard's replicated settings override the node's configuration.
             shard.sync_settings();
@@ -98,7 +92,7 @@ impl Node {
         // Open the cluster bus, over which the Raft groups reach their peers.
         let mut tasks = JoinSet::new();
         let spawner = env.watchdog_spawner.clone();
-        let watchdog = spawner.map(|spawner| start_watchdog(&gateway, &peers, spawner, &mut tasks));
+        let watchdog = spawner.map(|spawner| start_watchdog(&server, &peers, spawner, &mut tasks));
         let group_env = consensus::GroupEnv {
             disk: Arc::clone(&env.disk),
             meta: Arc::clone(&env.meta),
@@ -115,7 +109,7 @@ impl Node {
         let bus = BusListeners::open(&env.transport, &bind_addrs, bus_port, || Bus {
             groups: group_env.registry.clone(),
             admin: Rc::new(ClusterAdmin(Rc::clone(&cluster))),
-            pubsub: Some(gateway.pubsub_handler()),
+            pubsub: Some(server.gateway.pubsub_handler()),
             migrations: Some(Rc::new(ShardMigrationHandler(Rc::downgrade(&shard)))),
             peers: group_env.peers.clone(),
             admission: admission.clone(),
@@ -123,47 +117,51 @@ impl Node {
         let bus = bus.await.map_err(|(address, source)| StartError::Bus { address, source })?;
 
         // Load the data and start the shard's Raft group, then the cluster layer.
-        gateway.start_client_tasks(&mut tasks);
+        server.start_client_tasks(&mut tasks);
         tasks.spawn_local(Loading::run(Rc::clone(&shard)));
-        let (dir, redis_files) = data_paths(&gateway);
+        let (dir, redis_files) = data_paths(&server);
         let accept_while_loading =
-            gateway.shard.loading().begin(bytes_on_disk(&*env.disk, &dir, &redis_files));
+            server.shard.loading().begin(bytes_on_disk(&*env.disk, &dir, &redis_files));
         if accept_while_loading {
-            gateway.accept(std::mem::take(&mut bound_listeners));
+            server.accept(std::mem::take(&mut bound_listeners));
         }
-        let group =
-            match start_shard(&gateway, service.outcome_callback(), &group_env, env.limits.log)
-                .await
-            {
-                Ok(group) => group,
-                Err(error) => {
-                    tasks.shutdown().await;
-                    gateway.close().await;
-                    return Err(error);
-                }
-            };
+        let group = match start_shard(
+            &server,
+            service.outcome_callback(),
+            &group_env,
+            env.limits.log,
+        )
+        .await
+        {
+            Ok(group) => group,
+            Err(error) => {
+                tasks.shutdown().await;
+                server.close().await;
+                return Err(error);
+            }
+        };
         shard.set_group(group.clone());
         let result =
-            cluster.start(group, timing, &group_env, gateway.cluster_change_handler()).await;
+            cluster.start(group, timing, &group_env, server.gateway.cluster_change_handler()).await;
         result.map_err(|source| {
-            let dir = gateway.config.borrow().dir().to_owned();
+            let dir = server.gateway.config.borrow().dir().to_owned();
             StartError::Topology { dir, source }
         })?;
 
         // Start the background tasks and serve clients.
         shard.spawn_tasks(&mut tasks);
         service.spawn_tasks(&mut tasks);
-        gateway.start_background_tasks(&mut tasks);
-        gateway.accept(bound_listeners);
-        gateway.event_log.open();
+        server.start_background_tasks(&mut tasks);
+        server.accept(bound_listeners);
+        server.event_log.open();
         warn_of_lost_writes(env);
-        gateway.event_log.record(Event::Started { version: env!("CARGO_PKG_VERSION").to_owned() });
-        Ok(Node { gateway, addresses, tasks, bus })
+        server.event_log.record(Event::Started { version: env!("CARGO_PKG_VERSION").to_owned() });
+        Ok(Node { server, addresses, tasks, bus })
     }
 
     /// Returns the gateway, which also gives access to the shard and the cluster state.
-    pub fn gateway(&self) -> &Rc<Gateway> {
-        &self.gateway
+    pub fn server(&self) -> &Rc<Server> {
+        &self.server
     }
 
     /// Returns the addresses of the client listeners.
@@ -174,15 +172,15 @@ impl Node {
     /// Runs until a stop is requested, then shuts all components down. A graceful shutdown first
     /// transfers leadership.
     pub async fn run(mut self) -> Exit {
-        let mut stopped = self.gateway.stopped();
+        let mut stopped = self.server.stopped();
         // The sender lives as long as the node.
         let exit = stopped.wait_for(Option::is_some).await.map_or(None, |exit| *exit);
         let exit = exit.unwrap_or(Exit::Shutdown);
-        let timing = self.gateway.cluster().peers.timing();
+        let timing = self.server.shard.cluster().peers.timing();
         if exit == Exit::Shutdown {
-            self.gateway.finish_archive().await;
+            self.server.finish_archive().await;
             // The node stops even if the leadership transfer fails.
-            let cluster = self.gateway.cluster();
+            let cluster = self.server.shard.cluster();
             let _ = tokio::time::timeout(
                 timing.handover_timeout(),
                 cluster.drain.transfer_all_leadership(),
@@ -191,17 +189,17 @@ impl Node {
             cluster.leaders.announce_successor().await;
         }
         if exit != Exit::Failed {
-            self.gateway.drain().await;
+            self.server.drain().await;
         }
         self.tasks.shutdown().await;
-        self.gateway.close().await;
-        self.gateway.cluster().stop().await;
-        let group = self.gateway.shard.take_group();
+        self.server.close().await;
+        self.server.shard.cluster().stop().await;
+        let group = self.server.shard.take_group();
         if let Some(group) = group {
             group.shutdown().await;
         }
         self.bus.close(timing.shutdown_timeout()).await;
-        self.gateway.event_log.record(Event::Stopped { reason: exit.as_str().to_owned() });
+        self.server.event_log.record(Event::Stopped { reason: exit.as_str().to_owned() });
         exit
     }
 }
@@ -275,12 +273,12 @@ fn load_cluster<T: Transport>(
 
 /// Starts the background heartbeat sender, which preserves leadership while the node thread is busy.
 fn start_watchdog(
-    gateway: &Gateway,
+    server: &Server,
     peers: &Peers,
     spawner: ThreadSpawner,
     tasks: &mut JoinSet<()>,
 ) -> StallWatchdog {
-    let config = gateway.config.borrow();
+    let config = server.gateway.config.borrow();
     let watchdog = StallWatchdog::new(config.engine_stall_timeout());
     tasks.spawn_local(watchdog.clone().run(peers.clone(), raft_timing(&config), spawner));
     watchdog
@@ -297,8 +295,8 @@ fn configured_secret(config: &Config, disk: &dyn Disk) -> Result<Option<Secret>,
 }
 
 /// Returns the data directory and the Redis RDB and AOF files that a new node imports from it.
-fn data_paths(gateway: &Gateway) -> (PathBuf, RedisFiles) {
-    let config = gateway.config.borrow();
+fn data_paths(server: &Server) -> (PathBuf, RedisFiles) {
+    let config = server.gateway.config.borrow();
     let files = RedisFiles {
         dir: config.dir().to_owned(),
         rdb_name: config.dbfilename().to_owned(),
@@ -313,35 +311,35 @@ fn data_paths(gateway: &Gateway) -> (PathBuf, RedisFiles) {
 /// Imports the Redis files of a new node, if any, and starts the shard's Raft group. A stop request
 /// cancels the loading.
 async fn start_shard(
-    gateway: &Rc<Gateway>,
+    server: &Rc<Server>,
     on_proposal_failure: consensus::OutcomeCallback,
     env: &consensus::GroupEnv,
     log_options: LogOptions,
 ) -> Result<GroupHandle, StartError> {
-    let (dir, redis_files) = data_paths(gateway);
-    let state_machine = Rc::new(RefCell::new(ShardMachine::new(&gateway.shard)));
-    let options = group_options(gateway, log_options);
-    let seeds = Seeds { hash: gateway.identity.hash_seed };
+    let (dir, redis_files) = data_paths(server);
+    let state_machine = Rc::new(RefCell::new(ShardMachine::new(&server.shard)));
+    let options = group_options(server, log_options);
+    let seeds = Seeds { hash: server.identity.hash_seed };
     let start = async {
         let imported =
-            import_redis_data(&gateway.shard, (&redis_files, seeds), &options, &env.disk).await;
+            import_redis_data(&server.shard, (&redis_files, seeds), &options, &env.disk).await;
         imported.map_err(|ImportError { path, reason }| StartError::Import { path, reason })?;
         Ok::<_, StartError>(
             GroupHandle::start(options, state_machine, on_proposal_failure, env).await,
         )
     };
-    let mut stopped = gateway.stopped();
+    let mut stopped = server.stopped();
     let result = tokio::select! {
         biased;
         started = start => started?,
         _ = stopped.wait_for(Option::is_some) => {
-            gateway.shard.loading().progress.cancel();
+            server.shard.loading().progress.cancel();
             return Err(StartError::Stopped);
         }
     };
     result.map_err(|source| match source {
         GroupError::Gap(error) => {
-            StartError::LogGap { reason: error, instructions: recovery_instructions(gateway, &dir) }
+            StartError::LogGap { reason: error, instructions: recovery_instructions(server, &dir) }
         }
         source => StartError::Shard { dir, source },
     })
@@ -349,8 +347,8 @@ async fn start_shard(
 
 /// Returns instructions for recovering the shard's state. All replicas share one log, so a snapshot
 /// from any of them works if the local log reaches back to it.
-fn recovery_instructions(gateway: &Gateway, dir: &Path) -> String {
-    let cluster = gateway.cluster();
+fn recovery_instructions(server: &Server, dir: &Path) -> String {
+    let cluster = server.shard.cluster();
     let (topology, node_id) = (cluster.view.topology(), cluster.view.local_id());
     let members = topology.shard(cluster.view.shard_id()).map(|shard| &shard.members);
     let peer_ids = members.into_iter().flatten().filter(|member| **member != node_id);
@@ -369,17 +367,17 @@ fn recovery_instructions(gateway: &Gateway, dir: &Path) -> String {
     )
 }
 
-fn group_options(gateway: &Gateway, log_options: LogOptions) -> GroupOptions {
-    let (config, cluster) = (gateway.config.borrow(), gateway.cluster());
+fn group_options(server: &Server, log_options: LogOptions) -> GroupOptions {
+    let (config, cluster) = (server.gateway.config.borrow(), server.shard.cluster());
     let topology = cluster.view.topology();
     let shard = topology.shard(cluster.view.shard_id());
     GroupOptions {
         data_dir: config.dir().to_owned(),
         has_replicas: shard.is_some_and(|shard| shard.members.len() > 1)
             || cluster.membership.is_removed(),
-        group: gateway.identity.shard_group(),
-        cluster_id: gateway.identity.cluster_id.clone(),
-        raft_id: gateway.identity.raft_id(),
+        group: server.identity.shard_group(),
+        cluster_id: server.identity.cluster_id.clone(),
+        raft_id: server.identity.raft_id(),
         timing: raft_timing(&config),
         durability: durability(&config),
         log: LogKind::Segments {

@@ -7,8 +7,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use quoris_config::LogLevel;
-use quoris_gateway::observe::traces::Trace;
 use quoris_gateway::process::{CpuUse, DiskUse, MemoryUse, Process};
+use quoris_gateway::trace::Trace;
 use rustix::process::{Resource, getrlimit};
 
 use crate::descriptors::DescriptorBudget;

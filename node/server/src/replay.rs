@@ -11,11 +11,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Context as _, bail, ensure};
+use quoris_commands::host_scripts;
 use quoris_engine::effects::Effect;
 use quoris_engine::snapshot::Loader;
 use quoris_engine::version::is_obsolete;
 use quoris_engine::{Engine, Interests, PayloadError, Stamp};
-use quoris_gateway::host_scripts;
 use quoris_shard::{ENGINE_VERSION, empty_engine};
 use quoris_storage::{
     Archive, ArchiveWatermarks, Disk, LogItem, LogTail, Record, RecordKind, SkippedCommand,

@@ -14,8 +14,8 @@ async fn info_lines(client: &mut Client, sections: &str) -> Vec<String> {
 
 #[test]
 fn error_replies_match_redis() {
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
         for (request, expected) in [
             ("CLIENT", "ERR wrong number of arguments for 'client' command"),
             ("CLIENT foo", "ERR unknown subcommand 'foo'. Try CLIENT HELP."),
@@ -72,8 +72,8 @@ fn error_replies_match_redis() {
 
 #[test]
 fn client_info_has_redis_fields() {
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
         client.assert_reply("CLIENT SETNAME me", "+OK\r\n").await;
         client.assert_reply("CLIENT SETINFO lib-name lettuce", "+OK\r\n").await;
         client.assert_reply("CLIENT NO-EVICT on", "+OK\r\n").await;
@@ -105,10 +105,10 @@ fn client_info_has_redis_fields() {
 
 #[test]
 fn client_list_and_kill_apply_filters() {
-    with_node(&[], async |gateway| {
-        let mut first = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut first = Client::connect(&server).await;
         first.assert_reply("CLIENT ID", ":1\r\n").await;
-        let mut second = Client::connect(&gateway).await;
+        let mut second = Client::connect(&server).await;
         second.assert_reply("CLIENT ID", ":2\r\n").await;
         first.send(b"CLIENT LIST ID 2 99\r\n").await;
         assert!(first.read_bulk().await.starts_with("id=2 "));
@@ -124,8 +124,8 @@ fn client_list_and_kill_apply_filters() {
 
 #[test]
 fn client_reply_suppresses_replies() {
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
         client.send(b"CLIENT REPLY OFF\r\nPING\r\nSET a 1\r\nCLIENT REPLY ON\r\n").await;
         client.expect("+OK\r\n").await;
         client.send(b"CLIENT REPLY SKIP\r\nPING a\r\nPING b\r\nGET a\r\n").await;
@@ -135,9 +135,9 @@ fn client_reply_suppresses_replies() {
 
 #[test]
 fn client_pause_delays_writes_until_unpause() {
-    with_node(&[], async |gateway| {
+    with_node(&[], async |server| {
         let (mut admin, mut other) =
-            (Client::connect(&gateway).await, Client::connect(&gateway).await);
+            (Client::connect(&server).await, Client::connect(&server).await);
         admin.assert_reply("CLIENT PAUSE 100000 WRITE", "+OK\r\n").await;
         other.assert_reply("GET a", "$-1\r\n").await;
         other.send(b"SET a 1\r\n").await;
@@ -149,8 +149,8 @@ fn client_pause_delays_writes_until_unpause() {
 
 #[test]
 fn info_returns_requested_sections_without_duplicates() {
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
         client.send(b"GET gone\r\nSET a 1 EX 1000\r\nGET a\r\n").await;
         client.expect("$-1\r\n+OK\r\n$1\r\n1\r\n").await;
         client.send(b"NOSUCH\r\n").await;
@@ -188,11 +188,11 @@ fn info_returns_requested_sections_without_duplicates() {
 
 #[test]
 fn config_set_applies_replicated_and_local_directives() {
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
-        let before = gateway.shard.stats().entries_proposed.get();
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
+        let before = server.shard.stats().entries_proposed.get();
         client.assert_reply("CONFIG SET maxclients 77 slowlog-max-len 3", "+OK\r\n").await;
-        assert_eq!(gateway.shard.stats().entries_proposed.get(), before);
+        assert_eq!(server.shard.stats().entries_proposed.get(), before);
         client
             .send(b"CONFIG SET hash-max-ziplist-entries 2 timeout 9\r\nHSET h a 1 b 2 c 3\r\n")
             .await;
@@ -219,11 +219,11 @@ fn config_set_applies_replicated_and_local_directives() {
 
 #[test]
 fn requirepass_applies_to_new_connections_only() {
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
         client.assert_reply("CONFIG SET requirepass secret", "+OK\r\n").await;
         client.assert_reply("PING", "+PONG\r\n").await;
-        let mut unauthenticated = Client::connect(&gateway).await;
+        let mut unauthenticated = Client::connect(&server).await;
         unauthenticated.assert_reply("PING", "-NOAUTH Authentication required.\r\n").await;
         unauthenticated.assert_reply("AUTH secret", "+OK\r\n").await;
     });
@@ -231,8 +231,8 @@ fn requirepass_applies_to_new_connections_only() {
 
 #[test]
 fn slowlog_redacts_secrets() {
-    with_node(&["--slowlog-log-slower-than", "0"], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&["--slowlog-log-slower-than", "0"], async |server| {
+        let mut client = Client::connect(&server).await;
         client.assert_reply("SLOWLOG RESET", "+OK\r\n").await;
         client.send(b"CONFIG SET requirepass secret\r\nAUTH secret\r\nSLOWLOG GET 2\r\n").await;
         client.expect("+OK\r\n+OK\r\n").await;
@@ -245,8 +245,8 @@ fn slowlog_redacts_secrets() {
         assert_eq!(lines[1], "*6");
         assert_eq!(&lines[5..10], ["*2", "$4", "AUTH", "$10", "(redacted)"]);
     });
-    with_node(&["--slowlog-log-slower-than", "-1"], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&["--slowlog-log-slower-than", "-1"], async |server| {
+        let mut client = Client::connect(&server).await;
         client.assert_reply("PING", "+PONG\r\n").await;
         client.assert_reply("SLOWLOG LEN", ":0\r\n").await;
     });
@@ -255,8 +255,8 @@ fn slowlog_redacts_secrets() {
 #[test]
 fn commandlog_records_large_requests_and_replies() {
     let sizes = ["--commandlog-request-larger-than", "40", "--commandlog-reply-larger-than", "20"];
-    with_node(&sizes, async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&sizes, async |server| {
+        let mut client = Client::connect(&server).await;
         // The `SET` requests have 27 and 40 bytes, and the `GET` replies 7 and 20. `GETDEL` adds a
         // large reply to a write.
         client.send(b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$1\r\n1\r\nGET a\r\n").await;
@@ -286,10 +286,10 @@ fn commandlog_records_large_requests_and_replies() {
 
 #[test]
 fn monitor_shows_commands_and_redacts_secrets() {
-    with_node(&[], async |gateway| {
-        let mut monitor = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut monitor = Client::connect(&server).await;
         monitor.assert_reply("MONITOR", "+OK\r\n").await;
-        let mut client = Client::connect(&gateway).await;
+        let mut client = Client::connect(&server).await;
         client.send(b"SELECT 2\r\nSET a \"x\\n\"\r\nCONFIG GET port\r\n").await;
         client.expect("+OK\r\n+OK\r\n").await;
         client.send(b"AUTH secret\r\nGET a\r\n").await;
@@ -311,8 +311,8 @@ fn monitor_shows_commands_and_redacts_secrets() {
 
 #[test]
 fn debug_subcommands_work_when_enabled() {
-    with_node(&["--enable-debug-command", "local"], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&["--enable-debug-command", "local"], async |server| {
+        let mut client = Client::connect(&server).await;
         let zeros = "0".repeat(40);
         client.assert_reply("DEBUG DIGEST", &format!("+{zeros}\r\n")).await;
         client.send(b"RPUSH l a b\r\nRPUSH m a b\r\nDEBUG DIGEST-VALUE l m none\r\n").await;
@@ -340,8 +340,8 @@ fn debug_subcommands_work_when_enabled() {
 
 #[test]
 fn command_getkeys_extracts_keys() {
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
         client
             .assert_reply(
                 "COMMAND GETKEYS zunionstore d 2 a b WEIGHTS 1 2",
@@ -367,8 +367,8 @@ fn command_getkeys_extracts_keys() {
 
 #[test]
 fn container_commands_have_help() {
-    with_node(&["--enable-debug-command", "yes"], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&["--enable-debug-command", "yes"], async |server| {
+        let mut client = Client::connect(&server).await;
         for name in ["CLIENT", "COMMAND", "CONFIG", "DEBUG", "LATENCY", "MEMORY", "SLOWLOG"] {
             client.send(format!("{name} HELP\r\n").as_bytes()).await;
             let count: usize =
@@ -387,8 +387,8 @@ fn container_commands_have_help() {
 #[test]
 fn waitaof_forces_fsync_in_every_appendfsync_mode() {
     for mode in ["always", "everysec", "no"] {
-        with_node(&["--appendfsync", mode], async |gateway| {
-            let mut client = Client::connect(&gateway).await;
+        with_node(&["--appendfsync", mode], async |server| {
+            let mut client = Client::connect(&server).await;
             client.send(b"SET a 1\r\nWAITAOF 1 0 0\r\nWAITAOF 0 0 1\r\n").await;
             let synced = i32::from(mode == "always");
             client.expect("+OK\r\n*2\r\n:1\r\n:0\r\n").await;
@@ -407,8 +407,8 @@ async fn create_large_set(client: &mut Client, key: &str) {
 
 #[test]
 fn values_deleted_in_transaction_are_freed_lazily() {
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
         let removals = [
             ("DEL big", ":1"),
             ("UNLINK big", ":1"),
@@ -430,8 +430,8 @@ fn values_deleted_in_transaction_are_freed_lazily() {
 
 #[test]
 fn large_deleted_values_are_freed_lazily() {
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
         create_large_set(&mut client, "big").await;
         client.assert_reply("SADD small member", ":1\r\n").await;
         client.assert_reply("DEL big small", ":2\r\n").await;
@@ -444,8 +444,8 @@ fn large_deleted_values_are_freed_lazily() {
 
 #[test]
 fn client_info_reports_traffic_and_watched_keys() {
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
         client.assert_reply("WATCH a b a", "+OK\r\n").await;
         client.assert_reply("PING", "+PONG\r\n").await;
         client.send(b"CLIENT INFO\r\n").await;
@@ -465,9 +465,9 @@ fn client_info_reports_traffic_and_watched_keys() {
 
 #[test]
 fn no_touch_reads_preserve_idle_time() {
-    with_node(&[], async |gateway| {
+    with_node(&[], async |server| {
         let (mut client, mut other) =
-            (Client::connect(&gateway).await, Client::connect(&gateway).await);
+            (Client::connect(&server).await, Client::connect(&server).await);
         let parse_idle_time =
             |reply: String| reply[1..].parse::<i64>().expect("the value is a number");
         let restore =
@@ -487,8 +487,8 @@ fn no_touch_reads_preserve_idle_time() {
 
 #[test]
 fn random_read_commands_vary_their_results() {
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
         client.assert_reply("SADD set 0 1 2 3 4 5 6 7 8 9", ":10\r\n").await;
         client.assert_reply("HSET hash 0 0 1 1 2 2 3 3 4 4 5 5 6 6 7 7 8 8 9 9", ":10\r\n").await;
         client.assert_reply("ZADD zset 0 0 1 1 2 2 3 3 4 4 5 5 6 6 7 7 8 8 9 9", ":10\r\n").await;
@@ -506,27 +506,27 @@ fn random_read_commands_vary_their_results() {
 
 #[test]
 fn config_set_rebinds_port_and_address() {
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
-        let old_port = gateway.ports.get().plain;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
+        let old_port = server.gateway.ports.get().plain;
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("failed to bind a port");
         let port = listener.local_addr().expect("the socket is bound").port();
         let port_in_use = "-ERR CONFIG SET failed (possibly related to argument 'port') - Unable to listen on this port. Check server logs.\r\n";
         client.assert_reply(&format!("CONFIG SET port {port}"), port_in_use).await;
-        assert_eq!(gateway.ports.get().plain, old_port);
+        assert_eq!(server.gateway.ports.get().plain, old_port);
         drop(listener);
         client.assert_reply(&format!("CONFIG SET port {port}"), "+OK\r\n").await;
-        assert_eq!(gateway.ports.get().plain, port);
+        assert_eq!(server.gateway.ports.get().plain, port);
         // Existing connections stay open, and new clients use the new port.
         client.assert_reply("PING", "+PONG\r\n").await;
-        let mut other = Client::connect(&gateway).await;
+        let mut other = Client::connect(&server).await;
         other.assert_reply("PING", "+PONG\r\n").await;
         let result = tokio::net::TcpStream::connect(("127.0.0.1", old_port)).await;
         assert!(result.is_err(), "the old port is still open");
         let bind_failed = "-ERR CONFIG SET failed (possibly related to argument 'bind') - Failed to bind to specified addresses.\r\n";
         client.assert_reply("CONFIG SET bind 192.0.2.1", bind_failed).await;
         client.assert_reply("CONFIG SET bind \"127.0.0.1 -::1\"", "+OK\r\n").await;
-        let mut other = Client::connect(&gateway).await;
+        let mut other = Client::connect(&server).await;
         other
             .assert_reply("CONFIG GET bind", "*2\r\n$4\r\nbind\r\n$14\r\n127.0.0.1 -::1\r\n")
             .await;
@@ -535,8 +535,8 @@ fn config_set_rebinds_port_and_address() {
 
 #[test]
 fn config_resetstat_resets_counters() {
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
         create_large_set(&mut client, "big").await;
         client.assert_reply("UNLINK big", ":1\r\n").await;
         let memory = info_lines(&mut client, "memory").await;

@@ -10,10 +10,10 @@ use crate::support::{Client, run_local, start_node, test_env, with_node};
 
 #[test]
 fn pipelined_writes_share_one_log_entry() {
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
         client.assert_reply("SET warm up", "+OK\r\n").await;
-        let before = gateway.shard.stats().entries_proposed.get();
+        let before = server.shard.stats().entries_proposed.get();
         let pipeline = b"INCR n\r\nGET n\r\nINCR n\r\n".repeat(100);
         client.send(&pipeline).await;
         let mut expected = String::new();
@@ -24,14 +24,14 @@ fn pipelined_writes_share_one_log_entry() {
                 .expect("writing to a String cannot fail");
         }
         client.expect(&expected).await;
-        assert_eq!(gateway.shard.stats().entries_proposed.get() - before, 1);
+        assert_eq!(server.shard.stats().entries_proposed.get() - before, 1);
     });
 }
 
 #[test]
 fn request_can_arrive_byte_by_byte() {
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
         for byte in b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$3\r\nb\r\nc\r\n*2\r\n$3\r\nGET\r\n$1\r\na\r\n"
         {
             client.send(&[*byte]).await;
@@ -43,8 +43,8 @@ fn request_can_arrive_byte_by_byte() {
 
 #[test]
 fn value_larger_than_buffers_round_trips() {
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
         let value = "x".repeat(3_000_000);
         let request =
             format!("*3\r\n$3\r\nSET\r\n$1\r\na\r\n${}\r\n{value}\r\nPING\r\n", value.len());
@@ -58,8 +58,8 @@ fn value_larger_than_buffers_round_trips() {
 
 #[test]
 fn output_larger_than_socket_buffer_is_flushed() {
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
         let value = "y".repeat(500_000);
         client
             .send(format!("*3\r\n$3\r\nSET\r\n$1\r\na\r\n$500000\r\n{value}\r\n").as_bytes())
@@ -76,15 +76,15 @@ fn output_larger_than_socket_buffer_is_flushed() {
 
 #[test]
 fn concurrent_connections_share_log_entries() {
-    with_node(&[], async |gateway| {
+    with_node(&[], async |server| {
         let mut clients = Vec::new();
         for _ in 0..20 {
-            clients.push(Client::connect(&gateway).await);
+            clients.push(Client::connect(&server).await);
         }
         for client in &mut clients {
             client.assert_reply("PING", "+PONG\r\n").await;
         }
-        let before = gateway.shard.stats().entries_proposed.get();
+        let before = server.shard.stats().entries_proposed.get();
         for client in &mut clients {
             client.send(b"INCR n\r\n").await;
         }
@@ -97,7 +97,7 @@ fn concurrent_connections_share_log_entries() {
         replies.sort_by_key(|reply| (reply.len(), reply.clone()));
         let expected: Vec<_> = (1..=20).map(|n| format!(":{n}\r\n")).collect();
         assert_eq!(replies, expected);
-        assert!(gateway.shard.stats().entries_proposed.get() - before < 20);
+        assert!(server.shard.stats().entries_proposed.get() - before < 20);
     });
 }
 
@@ -106,39 +106,39 @@ fn acknowledged_writes_survive_restart() {
     run_local(async {
         let env = test_env();
         let running = start_node(&env, &[]).await;
-        let mut client = Client::connect(&running.gateway).await;
+        let mut client = Client::connect(&running.server).await;
         client.send(b"SELECT 2\r\nSET a 1\r\nINCR a\r\nSELECT 0\r\nRPUSH l x y\r\n").await;
         client.expect("+OK\r\n+OK\r\n:2\r\n+OK\r\n:2\r\n").await;
-        running.gateway.stop(Exit::Restart);
+        running.server.stop(Exit::Restart);
         assert_eq!(running.task.await.expect("the task does not panic"), Exit::Restart);
         assert_eq!(
-            Rc::strong_count(&running.gateway),
+            Rc::strong_count(&running.server),
             1,
-            "a stopped node leaked a gateway reference"
+            "a stopped node leaked a server reference"
         );
 
         let running = start_node(&env, &[]).await;
-        let mut client = Client::connect(&running.gateway).await;
+        let mut client = Client::connect(&running.server).await;
         client.assert_reply("LRANGE l 0 -1", "*2\r\n$1\r\nx\r\n$1\r\ny\r\n").await;
         client.send(b"SELECT 2\r\nGET a\r\n").await;
         client.expect("+OK\r\n$1\r\n2\r\n").await;
-        running.gateway.stop(Exit::Shutdown);
+        running.server.stop(Exit::Shutdown);
         running.task.await.expect("the task does not panic");
     });
 }
 
 #[test]
 fn active_expiry_deletes_unaccessed_keys() {
-    with_node(&["--hz", "500"], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&["--hz", "500"], async |server| {
+        let mut client = Client::connect(&server).await;
         client.assert_reply("SET lives x", "+OK\r\n").await;
         client.assert_reply("SELECT 5", "+OK\r\n").await;
         client.assert_reply("SET dies x PX 20", "+OK\r\n").await;
-        let before = gateway.shard.stats().entries_proposed.get();
-        while !testing::engine(&gateway.shard).borrow().keyspace().database(5).is_empty() {
+        let before = server.shard.stats().entries_proposed.get();
+        while !testing::engine(&server.shard).borrow().keyspace().database(5).is_empty() {
             tokio::task::yield_now().await;
         }
-        assert_eq!(gateway.shard.stats().entries_proposed.get() - before, 1);
-        assert_eq!(testing::engine(&gateway.shard).borrow().keyspace().database(0).len(), 1);
+        assert_eq!(server.shard.stats().entries_proposed.get() - before, 1);
+        assert_eq!(testing::engine(&server.shard).borrow().keyspace().database(0).len(), 1);
     });
 }

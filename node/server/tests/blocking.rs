@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_env::Exit;
-use quoris_gateway::ConnectionState;
+use quoris_gateway::session::ConnectionState;
 use quoris_shard::testing;
 
 use crate::support::{
@@ -14,8 +14,8 @@ use crate::support::{
 
 #[test]
 fn blocking_pop_returns_available_data_immediately() {
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
         client.send(b"RPUSH l a b c d\r\nZADD z 1 x 2 y 3 v 4 w\r\n").await;
         client.expect(":4\r\n:4\r\n").await;
         client.assert_reply("BLPOP none l 0", "*2\r\n$1\r\nl\r\n$1\r\na\r\n").await;
@@ -33,8 +33,8 @@ fn blocking_pop_returns_available_data_immediately() {
 
 #[test]
 fn timeouts_and_errors_match_redis() {
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
         for line in ["BLPOP l x", "BRPOP l x", "BLMOVE l m LEFT LEFT x", "BZPOPMIN z x"] {
             client.assert_reply(line, "-ERR timeout is not a float or out of range\r\n").await;
         }
@@ -50,7 +50,7 @@ fn timeouts_and_errors_match_redis() {
         while client.read_line().await != "*0" {}
         client.assert_reply("BLPOP l 0.01", "_\r\n").await;
         assert!(
-            !testing::collects_touched_keys(&gateway.shard),
+            !testing::collects_touched_keys(&server.shard),
             "key events are still requested although no client is blocked"
         );
     });
@@ -58,28 +58,28 @@ fn timeouts_and_errors_match_redis() {
 
 #[test]
 fn push_serves_blocked_clients_in_fifo_order() {
-    with_node(&[], async |gateway| {
+    with_node(&[], async |server| {
         let mut clients = Vec::new();
         for count in 1..=3 {
-            let mut client = Client::connect(&gateway).await;
+            let mut client = Client::connect(&server).await;
             client.send(b"BLPOP l other 0\r\nPING\r\n").await;
-            wait_until_blocked(&gateway, count).await;
+            wait_until_blocked(&server, count).await;
             clients.push(client);
         }
-        let mut pusher = Client::connect(&gateway).await;
-        let before = gateway.shard.stats().entries_proposed.get();
+        let mut pusher = Client::connect(&server).await;
+        let before = server.shard.stats().entries_proposed.get();
         pusher.assert_reply("RPUSH l a b", ":2\r\n").await;
         clients[0].expect("*2\r\n$1\r\nl\r\n$1\r\na\r\n+PONG\r\n").await;
         clients[1].expect("*2\r\n$1\r\nl\r\n$1\r\nb\r\n+PONG\r\n").await;
         assert_eq!(
-            gateway.shard.stats().entries_proposed.get() - before,
+            server.shard.stats().entries_proposed.get() - before,
             1,
             "the push and the pops share one log entry"
         );
-        wait_until_blocked(&gateway, 1).await;
+        wait_until_blocked(&server, 1).await;
         pusher.assert_reply("EXISTS l", ":0\r\n").await;
         // Earlier replies of a pipeline are flushed before the client blocks.
-        let mut mixed = Client::connect(&gateway).await;
+        let mut mixed = Client::connect(&server).await;
         mixed.send(b"SET x 1\r\nGET x\r\nBLPOP never 0\r\n").await;
         mixed.expect("+OK\r\n$1\r\n1\r\n").await;
         pusher.assert_reply("LPUSH other c d", ":2\r\n").await;
@@ -132,13 +132,13 @@ fn any_command_that_creates_key_unblocks_clients() {
             "*3\r\n$1\r\nk\r\n$1\r\na\r\n$1\r\n1\r\n",
         ),
     ];
-    with_node(&["--databases", "4"], async |gateway| {
+    with_node(&["--databases", "4"], async |server| {
         for (blocking_command, lines, expected) in table {
             let (mut client, mut other) =
-                (Client::connect(&gateway).await, Client::connect(&gateway).await);
+                (Client::connect(&server).await, Client::connect(&server).await);
             other.assert_reply("FLUSHALL", "+OK\r\n").await;
             client.send(format!("{blocking_command}\r\n").as_bytes()).await;
-            wait_until_blocked(&gateway, 1).await;
+            wait_until_blocked(&server, 1).await;
             other.send(format!("{lines}\r\n").as_bytes()).await;
             client.expect(expected).await;
         }
@@ -147,14 +147,14 @@ fn any_command_that_creates_key_unblocks_clients() {
 
 #[test]
 fn chained_blmove_unblocks_next_client() {
-    with_node(&[], async |gateway| {
+    with_node(&[], async |server| {
         let (mut first, mut second) =
-            (Client::connect(&gateway).await, Client::connect(&gateway).await);
+            (Client::connect(&server).await, Client::connect(&server).await);
         first.send(b"BLMOVE a b LEFT LEFT 0\r\n").await;
-        wait_until_blocked(&gateway, 1).await;
+        wait_until_blocked(&server, 1).await;
         second.send(b"BLPOP b 0\r\n").await;
-        wait_until_blocked(&gateway, 2).await;
-        let mut pusher = Client::connect(&gateway).await;
+        wait_until_blocked(&server, 2).await;
+        let mut pusher = Client::connect(&server).await;
         pusher.assert_reply("RPUSH a v", ":1\r\n").await;
         first.expect("$1\r\nv\r\n").await;
         second.expect("*2\r\n$1\r\nb\r\n$1\r\nv\r\n").await;
@@ -164,15 +164,15 @@ fn chained_blmove_unblocks_next_client() {
 
 #[test]
 fn wrong_type_is_reported_to_blocked_client() {
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
         let wrong_type = "-WRONGTYPE Operation against a key holding the wrong kind of value\r\n";
         client.assert_reply("SET s x", "+OK\r\n").await;
         client.assert_reply("BLPOP s 0", wrong_type).await;
         client.assert_reply("BLPOP none s 0", wrong_type).await;
         client.send(b"BLMOVE l s LEFT LEFT 0\r\n").await;
-        wait_until_blocked(&gateway, 1).await;
-        let mut pusher = Client::connect(&gateway).await;
+        wait_until_blocked(&server, 1).await;
+        let mut pusher = Client::connect(&server).await;
         pusher.assert_reply("RPUSH l v", ":1\r\n").await;
         client.expect(wrong_type).await;
         pusher.assert_reply("LRANGE l 0 -1", "*1\r\n$1\r\nv\r\n").await;
@@ -181,8 +181,8 @@ fn wrong_type_is_reported_to_blocked_client() {
 
 #[test]
 fn commands_do_not_block_in_transaction() {
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
         client.send(b"MULTI\r\nBLPOP l 0\r\nBLMOVE l m LEFT LEFT 0\r\nBZMPOP 0 1 z MIN\r\nRPUSH l v\r\nBLPOP l 0\r\nEXEC\r\n").await;
         client.expect("+OK\r\n").await;
         client.expect(&"+QUEUED\r\n".repeat(5)).await;
@@ -193,17 +193,17 @@ fn commands_do_not_block_in_transaction() {
 
 #[test]
 fn disconnected_client_pops_nothing() {
-    with_node(&[], async |gateway| {
-        let mut pusher = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut pusher = Client::connect(&server).await;
         pusher.assert_reply("CLIENT ID", ":1\r\n").await;
-        let mut disconnected = Client::connect(&gateway).await;
+        let mut disconnected = Client::connect(&server).await;
         disconnected.send(b"BLPOP l 0\r\n").await;
-        wait_until_blocked(&gateway, 1).await;
+        wait_until_blocked(&server, 1).await;
         drop(disconnected);
-        wait_until_blocked(&gateway, 0).await;
-        let mut killed = Client::connect(&gateway).await;
+        wait_until_blocked(&server, 0).await;
+        let mut killed = Client::connect(&server).await;
         killed.send(b"BLPOP l 0\r\n").await;
-        wait_until_blocked(&gateway, 1).await;
+        wait_until_blocked(&server, 1).await;
         pusher.send(b"CLIENT KILL ID 3\r\nRPUSH l v\r\nLRANGE l 0 -1\r\n").await;
         pusher.expect(":1\r\n:1\r\n*1\r\n$1\r\nv\r\n").await;
         assert_eq!(killed.read_to_end().await, "");
@@ -212,17 +212,17 @@ fn disconnected_client_pops_nothing() {
 
 #[test]
 fn client_unblock_wakes_blocked_client() {
-    with_node(&[], async |gateway| {
-        let mut other = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut other = Client::connect(&server).await;
         other.assert_reply("CLIENT ID", ":1\r\n").await;
-        let mut client = Client::connect(&gateway).await;
+        let mut client = Client::connect(&server).await;
         for (reason, reply) in [
             ("", "*-1\r\n"),
             (" timeout", "*-1\r\n"),
             (" ERROR", "-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n"),
         ] {
             client.send(b"BLPOP l 0\r\nPING\r\n").await;
-            wait_until_blocked(&gateway, 1).await;
+            wait_until_blocked(&server, 1).await;
             other.send(b"INFO clients\r\nCLIENT LIST ID 2\r\n").await;
             let info = other.read_bulk().await;
             assert!(info.contains("blocked_clients:1\r\n"), "{info}");
@@ -236,7 +236,7 @@ fn client_unblock_wakes_blocked_client() {
         for (reason, reply) in [("", ":0\r\n"), (" ERROR", error)] {
             client.send(b"WAIT 1 0\r\nPING\r\n").await;
             wait_until_parked(
-                &gateway,
+                &server,
                 |state| matches!(state, ConnectionState::AsyncCommand { .. }),
                 1,
             )
@@ -259,15 +259,15 @@ fn client_unblock_wakes_blocked_client() {
 
 #[test]
 fn blocked_client_is_redirected_when_slot_migrates() {
-    with_node(&[], async |gateway| {
+    with_node(&[], async |server| {
         // foo is in slot 12182, bar in 5061.
         let (mut redirected, mut unaffected) =
-            (Client::connect(&gateway).await, Client::connect(&gateway).await);
+            (Client::connect(&server).await, Client::connect(&server).await);
         redirected.send(b"BLPOP foo 0\r\n").await;
-        wait_until_blocked(&gateway, 1).await;
+        wait_until_blocked(&server, 1).await;
         unaffected.send(b"BLPOP bar 0\r\n").await;
-        wait_until_blocked(&gateway, 2).await;
-        gateway.set_routes(Rc::new(SplitRoutes(8192)));
+        wait_until_blocked(&server, 2).await;
+        server.gateway.set_routes(Rc::new(SplitRoutes(8192)));
         redirected.expect("-MOVED 12182 10.0.0.9:7009\r\n").await;
         redirected.assert_reply("RPUSH bar v", ":1\r\n").await;
         unaffected.expect("*2\r\n$3\r\nbar\r\n$1\r\nv\r\n").await;
@@ -278,12 +278,12 @@ fn blocked_client_is_redirected_when_slot_migrates() {
 fn workers_receive_each_job_exactly_once() {
     const WORKERS: usize = 10;
     const JOBS: usize = 300;
-    with_node(&[], async |gateway| {
+    with_node(&[], async |server| {
         let mut workers = Vec::new();
         for _ in 0..WORKERS {
-            let gateway = Rc::clone(&gateway);
+            let server = Rc::clone(&server);
             workers.push(tokio::task::spawn_local(async move {
-                let (mut client, mut jobs) = (Client::connect(&gateway).await, Vec::new());
+                let (mut client, mut jobs) = (Client::connect(&server).await, Vec::new());
                 loop {
                     client.send(b"BLPOP jobs 0\r\n").await;
                     client.expect("*2\r\n$4\r\njobs\r\n").await;
@@ -296,9 +296,9 @@ fn workers_receive_each_job_exactly_once() {
         }
         let mut pushers = Vec::new();
         for pusher in 0..3 {
-            let gateway = Rc::clone(&gateway);
+            let server = Rc::clone(&server);
             pushers.push(tokio::task::spawn_local(async move {
-                let mut client = Client::connect(&gateway).await;
+                let mut client = Client::connect(&server).await;
                 for job in (pusher..JOBS).step_by(3) {
                     client.send(format!("RPUSH jobs {job}\r\n").as_bytes()).await;
                     client.read_line().await;
@@ -308,7 +308,7 @@ fn workers_receive_each_job_exactly_once() {
         for pusher in pushers {
             pusher.await.expect("the task does not panic");
         }
-        let mut client = Client::connect(&gateway).await;
+        let mut client = Client::connect(&server).await;
         client.send(b"RPUSH jobs end end end end end end end end end end\r\n").await;
         client.read_line().await;
         let mut jobs = Vec::new();
@@ -326,42 +326,42 @@ fn log_replay_reproduces_blocking_pops() {
     run_local(async {
         let env = test_env();
         let running = start_node(&env, &[]).await;
-        let mut waiting = Client::connect(&running.gateway).await;
+        let mut waiting = Client::connect(&running.server).await;
         waiting.send(b"BLPOP l 0\r\n").await;
-        wait_until_blocked(&running.gateway, 1).await;
-        let mut client = Client::connect(&running.gateway).await;
+        wait_until_blocked(&running.server, 1).await;
+        let mut client = Client::connect(&running.server).await;
         client.assert_reply("RPUSH l a b c", ":3\r\n").await;
         waiting.expect("*2\r\n$1\r\nl\r\n$1\r\na\r\n").await;
         waiting.send(b"BLPOP other 0\r\n").await;
-        wait_until_blocked(&running.gateway, 1).await;
-        running.gateway.stop(Exit::Restart);
+        wait_until_blocked(&running.server, 1).await;
+        running.server.stop(Exit::Restart);
         running.task.await.expect("the task does not panic");
         assert_eq!(
-            Rc::strong_count(&running.gateway),
+            Rc::strong_count(&running.server),
             1,
-            "a stopped node leaked a gateway reference"
+            "a stopped node leaked a server reference"
         );
 
         let running = start_node(&env, &[]).await;
-        let mut client = Client::connect(&running.gateway).await;
+        let mut client = Client::connect(&running.server).await;
         client.assert_reply("LRANGE l 0 -1", "*2\r\n$1\r\nb\r\n$1\r\nc\r\n").await;
-        running.gateway.stop(Exit::Shutdown);
+        running.server.stop(Exit::Shutdown);
         running.task.await.expect("the task does not panic");
     });
 }
 
 #[test]
 fn failed_push_leaves_clients_blocked() {
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
         client.send(b"BLPOP l 30\r\n").await;
-        wait_until_blocked(&gateway, 1).await;
-        let mut other = Client::connect(&gateway).await;
+        wait_until_blocked(&server, 1).await;
+        let mut other = Client::connect(&server).await;
         other.assert_reply("SET l x", "+OK\r\n").await;
         let wrong_type = "-WRONGTYPE Operation against a key holding the wrong kind of value\r\n";
         other.assert_reply("RPUSH l v", wrong_type).await;
         other.assert_reply("PING", "+PONG\r\n").await;
-        wait_until_blocked(&gateway, 1).await;
+        wait_until_blocked(&server, 1).await;
         other.send(b"DEL l\r\nRPUSH l v\r\n").await;
         let served = client.expect("*2\r\n$1\r\nl\r\n$1\r\nv\r\n");
         tokio::time::timeout(Duration::from_secs(20), served)
@@ -372,25 +372,25 @@ fn failed_push_leaves_clients_blocked() {
 
 #[test]
 fn clients_blocked_on_other_type_are_skipped() {
-    with_node(&[], async |gateway| {
+    with_node(&[], async |server| {
         let (mut zset_client, mut list_client) =
-            (Client::connect(&gateway).await, Client::connect(&gateway).await);
+            (Client::connect(&server).await, Client::connect(&server).await);
         zset_client.send(b"BZPOPMIN k 0\r\n").await;
-        wait_until_blocked(&gateway, 1).await;
+        wait_until_blocked(&server, 1).await;
         list_client.send(b"BLPOP k 0\r\n").await;
-        wait_until_blocked(&gateway, 2).await;
-        let mut other = Client::connect(&gateway).await;
+        wait_until_blocked(&server, 2).await;
+        let mut other = Client::connect(&server).await;
         other.assert_reply("RPUSH k a b", ":2\r\n").await;
         list_client.expect("*2\r\n$1\r\nk\r\n$1\r\na\r\n").await;
         other.assert_reply("RPUSH o c", ":1\r\n").await;
-        let before = gateway.shard.stats().entries_proposed.get();
+        let before = server.shard.stats().entries_proposed.get();
         other.assert_reply("RENAME o k", "+OK\r\n").await;
         other.assert_reply("PING", "+PONG\r\n").await;
         other.send(b"SET x 1\r\nDEL k\r\nZADD k 1 a\r\n").await;
         other.expect("+OK\r\n:1\r\n:1\r\n").await;
         zset_client.expect("*3\r\n$1\r\nk\r\n$1\r\na\r\n$1\r\n1\r\n").await;
         assert!(
-            gateway.shard.stats().entries_proposed.get() - before < 10,
+            server.shard.stats().entries_proposed.get() - before < 10,
             "the blocked client was retried in a loop"
         );
     });
@@ -398,21 +398,21 @@ fn clients_blocked_on_other_type_are_skipped() {
 
 #[test]
 fn blmovem_waits_for_enough_elements() {
-    with_node(&[], async |gateway| {
+    with_node(&[], async |server| {
         let (mut count_client, mut exact_client) =
-            (Client::connect(&gateway).await, Client::connect(&gateway).await);
+            (Client::connect(&server).await, Client::connect(&server).await);
         exact_client.send(b"BLMOVEM l m LEFT RIGHT 0 EXACTLY 3 BULK\r\n").await;
-        wait_until_blocked(&gateway, 1).await;
+        wait_until_blocked(&server, 1).await;
         count_client.send(b"BLMOVEM l n LEFT RIGHT 0 COUNT 3 BULK\r\n").await;
-        wait_until_blocked(&gateway, 2).await;
-        let mut pusher = Client::connect(&gateway).await;
+        wait_until_blocked(&server, 2).await;
+        let mut pusher = Client::connect(&server).await;
         pusher.assert_reply("RPUSH l a b", ":2\r\n").await;
         count_client.expect("*2\r\n$1\r\na\r\n$1\r\nb\r\n").await;
         pusher.assert_reply("RPUSH l c d", ":2\r\n").await;
-        let before = gateway.shard.stats().entries_proposed.get();
+        let before = server.shard.stats().entries_proposed.get();
         pusher.assert_reply("LRANGE l 0 -1", "*2\r\n$1\r\nc\r\n$1\r\nd\r\n").await;
         assert_eq!(
-            gateway.shard.stats().entries_proposed.get(),
+            server.shard.stats().entries_proposed.get(),
             before,
             "an unsatisfiable pop was proposed"
         );

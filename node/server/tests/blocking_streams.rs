@@ -2,8 +2,8 @@
 
 use std::rc::Rc;
 
+use quoris_commands::Server;
 use quoris_env::Exit;
-use quoris_gateway::Gateway;
 use quoris_shard::testing;
 
 use crate::support::{
@@ -24,10 +24,10 @@ fn xread_reply(key: &str, entries: &[(&str, &str)]) -> String {
 }
 
 /// Connects a client, sends `line` and waits until `count` clients are blocked.
-async fn blocked_client(gateway: &Gateway, line: &str, count: usize) -> Client {
-    let mut client = Client::connect(gateway).await;
+async fn blocked_client(server: &Server, line: &str, count: usize) -> Client {
+    let mut client = Client::connect(server).await;
     client.send(format!("{line}\r\n").as_bytes()).await;
-    wait_until_blocked(gateway, count).await;
+    wait_until_blocked(server, count).await;
     client
 }
 
@@ -43,8 +43,8 @@ const WRONG_TYPE: &str = "-WRONGTYPE Operation against a key holding the wrong k
 
 #[test]
 fn blocking_read_returns_available_entries_immediately() {
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
         client.assert_reply("XADD s 1-1 f a", "$3\r\n1-1\r\n").await;
         client.assert_reply("XGROUP CREATE s g 0", OK).await;
         let expected = xread_reply("s", &[("1-1", "a")]);
@@ -65,8 +65,8 @@ fn blocking_read_returns_available_entries_immediately() {
 
 #[test]
 fn timeouts_and_errors_match_redis() {
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
         client.assert_reply("XGROUP CREATE s g $ MKSTREAM", OK).await;
         for command in ["XREAD", "XREADGROUP GROUP g c"] {
             let id = if command == "XREAD" { "$" } else { ">" };
@@ -97,7 +97,7 @@ fn timeouts_and_errors_match_redis() {
         client.assert_reply("XREAD BLOCK 1 STREAMS s $", "_\r\n").await;
         client.assert_reply("XREADGROUP GROUP g c BLOCK 1 STREAMS s >", "_\r\n").await;
         assert!(
-            !testing::collects_touched_keys(&gateway.shard),
+            !testing::collects_touched_keys(&server.shard),
             "key events are still requested although no client is blocked"
         );
     });
@@ -105,19 +105,19 @@ fn timeouts_and_errors_match_redis() {
 
 #[test]
 fn entry_reaches_all_readers_and_one_consumer_per_group() {
-    with_node(&[], async |gateway| {
-        let mut producer = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut producer = Client::connect(&server).await;
         producer.send(b"XADD s 1-0 f old\r\nXGROUP CREATE s g $\r\nXGROUP CREATE s h $\r\n").await;
         producer.expect("$3\r\n1-0\r\n+OK\r\n+OK\r\n").await;
         let mut consumer_one =
-            blocked_client(&gateway, "XREADGROUP GROUP g one BLOCK 0 STREAMS s >\r\nPING", 1).await;
-        let mut reader = blocked_client(&gateway, "XREAD BLOCK 0 STREAMS s $\r\nPING", 2).await;
+            blocked_client(&server, "XREADGROUP GROUP g one BLOCK 0 STREAMS s >\r\nPING", 1).await;
+        let mut reader = blocked_client(&server, "XREAD BLOCK 0 STREAMS s $\r\nPING", 2).await;
         let mut consumer_two =
-            blocked_client(&gateway, "XREADGROUP GROUP g two BLOCK 0 STREAMS s >", 3).await;
+            blocked_client(&server, "XREADGROUP GROUP g two BLOCK 0 STREAMS s >", 3).await;
         let mut other =
-            blocked_client(&gateway, "XREADGROUP GROUP h one BLOCK 0 STREAMS s >", 4).await;
-        let mut reader_after_7_0 = blocked_client(&gateway, "XREAD BLOCK 0 STREAMS s 7-0", 5).await;
-        let before = gateway.shard.stats().entries_proposed.get();
+            blocked_client(&server, "XREADGROUP GROUP h one BLOCK 0 STREAMS s >", 4).await;
+        let mut reader_after_7_0 = blocked_client(&server, "XREAD BLOCK 0 STREAMS s 7-0", 5).await;
+        let before = server.shard.stats().entries_proposed.get();
         producer.assert_reply("XADD s 2-0 f new", "$3\r\n2-0\r\n").await;
         let new_entry = xread_reply("s", &[("2-0", "new")]);
         for client in [&mut consumer_one, &mut reader] {
@@ -125,11 +125,11 @@ fn entry_reaches_all_readers_and_one_consumer_per_group() {
         }
         other.expect(&new_entry).await;
         assert_eq!(
-            gateway.shard.stats().entries_proposed.get() - before,
+            server.shard.stats().entries_proposed.get() - before,
             1,
             "the XADD and the deliveries share one log entry"
         );
-        wait_until_blocked(&gateway, 2).await;
+        wait_until_blocked(&server, 2).await;
         producer.assert_reply("XADD s 9-0 f last", "$3\r\n9-0\r\n").await;
         let last_entry = xread_reply("s", &[("9-0", "last")]);
         consumer_two.expect(&last_entry).await;
@@ -141,15 +141,15 @@ fn entry_reaches_all_readers_and_one_consumer_per_group() {
 
 #[test]
 fn multiple_entries_serve_consumers_in_fifo_order() {
-    with_node(&[], async |gateway| {
-        let mut producer = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut producer = Client::connect(&server).await;
         producer.assert_reply("XGROUP CREATE s g $ MKSTREAM", OK).await;
         let mut clients = Vec::new();
         for index in 1..=4 {
             let line = format!("XREADGROUP GROUP g c{index} COUNT 1 BLOCK 0 STREAMS s >");
-            clients.push(blocked_client(&gateway, &line, index).await);
+            clients.push(blocked_client(&server, &line, index).await);
         }
-        let mut reader_of_all = blocked_client(&gateway, "XREAD BLOCK 0 STREAMS s 0", 5).await;
+        let mut reader_of_all = blocked_client(&server, "XREAD BLOCK 0 STREAMS s 0", 5).await;
         producer
             .send(b"MULTI\r\nXADD s 1-0 f a\r\nXADD s 2-0 f b\r\nXADD s 3-0 f c\r\nEXEC\r\n")
             .await;
@@ -158,9 +158,9 @@ fn multiple_entries_serve_consumers_in_fifo_order() {
             clients[client].expect(&xread_reply("s", &[(id, value)])).await;
         }
         reader_of_all.expect(&xread_reply("s", &[("1-0", "a"), ("2-0", "b"), ("3-0", "c")])).await;
-        wait_until_blocked(&gateway, 1).await;
+        wait_until_blocked(&server, 1).await;
         // Blocked clients are served right after the XADD, before the pipelined DEL.
-        let mut reader = blocked_client(&gateway, "XREAD BLOCK 0 STREAMS s $", 2).await;
+        let mut reader = blocked_client(&server, "XREAD BLOCK 0 STREAMS s $", 2).await;
         producer.send(b"XADD s 4-0 f d\r\nDEL s\r\n").await;
         reader.expect(&xread_reply("s", &[("4-0", "d")])).await;
         clients[3].expect(&xread_reply("s", &[("4-0", "d")])).await;
@@ -169,17 +169,17 @@ fn multiple_entries_serve_consumers_in_fifo_order() {
 
 #[test]
 fn dollar_id_is_resolved_when_client_blocks() {
-    with_node(&[], async |gateway| {
-        let mut producer = Client::connect(&gateway).await;
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut producer = Client::connect(&server).await;
+        let mut client = Client::connect(&server).await;
         client.send(b"XADD s 5-0 f own\r\nXREAD BLOCK 0 STREAMS s $\r\nPING\r\n").await;
         client.expect("$3\r\n5-0\r\n").await;
-        wait_until_blocked(&gateway, 1).await;
+        wait_until_blocked(&server, 1).await;
         // In a recreated stream, entries below the resolved ID do not unblock the client.
         producer.send(b"DEL s\r\nXADD s 3-0 f x\r\nXADD s 5-1 f y\r\n").await;
         client.expect(&format!("{}+PONG\r\n", xread_reply("s", &[("5-1", "y")]))).await;
         client.send(b"XREAD COUNT 1 BLOCK 0 STREAMS none s + $\r\n").await;
-        wait_until_blocked(&gateway, 1).await;
+        wait_until_blocked(&server, 1).await;
         producer.send(b"XADD none 1-0 f z\r\n").await;
         client.expect(&xread_reply("none", &[("1-0", "z")])).await;
     });
@@ -187,11 +187,11 @@ fn dollar_id_is_resolved_when_client_blocks() {
 
 #[test]
 fn blocked_read_returns_new_entries_of_all_streams() {
-    with_node(&[], async |gateway| {
+    with_node(&[], async |server| {
         let mut client =
-            blocked_client(&gateway, "HELLO 3\r\nXREAD BLOCK 0 STREAMS a b c 0 0 0", 1).await;
+            blocked_client(&server, "HELLO 3\r\nXREAD BLOCK 0 STREAMS a b c 0 0 0", 1).await;
         skip_hello_reply(&mut client).await;
-        let mut producer = Client::connect(&gateway).await;
+        let mut producer = Client::connect(&server).await;
         producer.send(b"MULTI\r\nXADD c 1-0 f v\r\nXADD a 2-0 f v\r\nEXEC\r\n").await;
         let list = |id: &str| format!("*1\r\n*2\r\n$3\r\n{id}\r\n*2\r\n$1\r\nf\r\n$1\r\nv\r\n");
         client.expect(&format!("%2\r\n$1\r\na\r\n{}$1\r\nc\r\n{}", list("2-0"), list("1-0"))).await;
@@ -210,12 +210,12 @@ fn any_command_that_creates_stream_unblocks_readers() {
         "MULTI\r\nXADD s 1-0 f v\r\nEXEC",
         "SET s x\r\nDEL s\r\nXADD s 1-0 f v",
     ];
-    with_node(&["--databases", "4"], async |gateway| {
+    with_node(&["--databases", "4"], async |server| {
         for lines in table {
-            let mut other = Client::connect(&gateway).await;
+            let mut other = Client::connect(&server).await;
             other.assert_reply("FLUSHALL", OK).await;
-            let mut client = blocked_client(&gateway, "XREAD BLOCK 0 STREAMS s 0", 1).await;
-            let mut second = blocked_client(&gateway, "XREAD BLOCK 0 STREAMS s 0", 2).await;
+            let mut client = blocked_client(&server, "XREAD BLOCK 0 STREAMS s 0", 1).await;
+            let mut second = blocked_client(&server, "XREAD BLOCK 0 STREAMS s 0", 2).await;
             other.send(format!("{lines}\r\n").as_bytes()).await;
             client.expect(&expected).await;
             second.expect(&expected).await;
@@ -237,22 +237,22 @@ fn consumers_get_error_when_group_disappears() {
         ("SET s x", WRONG_TYPE),
         ("MULTI\r\nDEL s\r\nLPUSH s x\r\nEXEC", WRONG_TYPE),
     ];
-    with_node(&["--databases", "4"], async |gateway| {
+    with_node(&["--databases", "4"], async |server| {
         for (lines, expected) in table {
-            let mut other = Client::connect(&gateway).await;
+            let mut other = Client::connect(&server).await;
             other.send(b"FLUSHALL\r\nXGROUP CREATE s g $ MKSTREAM\r\n").await;
             other.expect("+OK\r\n+OK\r\n").await;
             let line = "XREADGROUP GROUP g c BLOCK 0 STREAMS s >";
-            let mut first = blocked_client(&gateway, line, 1).await;
-            let mut second = blocked_client(&gateway, line, 2).await;
+            let mut first = blocked_client(&server, line, 1).await;
+            let mut second = blocked_client(&server, line, 2).await;
             other.send(format!("{lines}\r\n").as_bytes()).await;
             first.expect(expected).await;
             second.expect(expected).await;
         }
         // Plain XREAD clients stay blocked.
-        let mut other = Client::connect(&gateway).await;
+        let mut other = Client::connect(&server).await;
         other.send(b"FLUSHALL\r\nXADD s 1-0 f v\r\n").await;
-        let mut reader = blocked_client(&gateway, "XREAD BLOCK 0 STREAMS s $", 1).await;
+        let mut reader = blocked_client(&server, "XREAD BLOCK 0 STREAMS s $", 1).await;
         other.send(b"DEL s\r\nSET s x\r\nXADD s * f v\r\nDEL s\r\nXADD s 2-0 f v\r\n").await;
         reader.expect(&xread_reply("s", &[("2-0", "v")])).await;
     });
@@ -260,16 +260,15 @@ fn consumers_get_error_when_group_disappears() {
 
 #[test]
 fn unrelated_writes_do_not_retry_blocked_clients() {
-    with_node(&[], async |gateway| {
-        let mut popper = blocked_client(&gateway, "BLPOP s 0", 1).await;
-        let mut other = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut popper = blocked_client(&server, "BLPOP s 0", 1).await;
+        let mut other = Client::connect(&server).await;
         other.send(b"XADD s 1-0 f v\r\nXGROUP CREATE s g 0\r\nXGROUP CREATE s h 0\r\n").await;
         other.send(b"XREADGROUP GROUP g c COUNT 9 STREAMS s >\r\nECHO ready\r\n").await;
         while other.read_line().await != "ready" {}
-        let consumer =
-            blocked_client(&gateway, "XREADGROUP GROUP g c BLOCK 0 STREAMS s >", 2).await;
-        let reader = blocked_client(&gateway, "XREAD BLOCK 0 STREAMS s $", 3).await;
-        let before = gateway.shard.stats().entries_proposed.get();
+        let consumer = blocked_client(&server, "XREADGROUP GROUP g c BLOCK 0 STREAMS s >", 2).await;
+        let reader = blocked_client(&server, "XREAD BLOCK 0 STREAMS s $", 3).await;
+        let before = server.shard.stats().entries_proposed.get();
         other.assert_reply("XACK s g 1-0", ":1\r\n").await;
         other
             .assert_reply("XREADGROUP GROUP h c STREAMS s >", &xread_reply("s", &[("1-0", "v")]))
@@ -278,8 +277,8 @@ fn unrelated_writes_do_not_retry_blocked_clients() {
         other.assert_reply("XADD s 0-1 f v", "-ERR The ID specified in XADD is equal or smaller than the target stream top item\r\n").await;
         other.assert_reply("PING", "+PONG\r\n").await;
         // One log entry for each of the four writes, and none to serve the blocked clients.
-        assert_eq!(gateway.shard.stats().entries_proposed.get() - before, 4);
-        wait_until_blocked(&gateway, 3).await;
+        assert_eq!(server.shard.stats().entries_proposed.get() - before, 4);
+        wait_until_blocked(&server, 3).await;
         other.send(b"DEL s\r\nRPUSH s v\r\n").await;
         popper.expect("*2\r\n$1\r\ns\r\n$1\r\nv\r\n").await;
         drop((consumer, reader));
@@ -288,15 +287,15 @@ fn unrelated_writes_do_not_retry_blocked_clients() {
 
 #[test]
 fn disconnected_killed_or_unblocked_clients_receive_no_entries() {
-    with_node(&[], async |gateway| {
-        let mut producer = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut producer = Client::connect(&server).await;
         producer.assert_reply("XGROUP CREATE s g $ MKSTREAM", OK).await;
         let line = "XREADGROUP GROUP g gone BLOCK 0 STREAMS s >";
-        drop(blocked_client(&gateway, line, 1).await);
-        wait_until_blocked(&gateway, 0).await;
-        let killed = blocked_client(&gateway, line, 1).await;
-        let unblocked = blocked_client(&gateway, line, 2).await;
-        let reader = blocked_client(&gateway, "XREAD BLOCK 0 STREAMS s $", 3).await;
+        drop(blocked_client(&server, line, 1).await);
+        wait_until_blocked(&server, 0).await;
+        let killed = blocked_client(&server, line, 1).await;
+        let unblocked = blocked_client(&server, line, 2).await;
+        let reader = blocked_client(&server, "XREAD BLOCK 0 STREAMS s $", 3).await;
         // IDs follow the order of connection: `killed` is 3, `unblocked` is 4 and `reader` is 5.
         producer.send(b"CLIENT KILL ID 3\r\nCLIENT UNBLOCK 4 ERROR\r\nCLIENT UNBLOCK 5\r\n").await;
         producer.send(b"XADD s 1-0 f v\r\nXPENDING s g\r\n").await;
@@ -313,8 +312,8 @@ fn disconnected_killed_or_unblocked_clients_receive_no_entries() {
 
 #[test]
 fn reads_do_not_block_in_transaction_or_script() {
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
         client.assert_reply("XGROUP CREATE s g $ MKSTREAM", OK).await;
         let transactions: [(&[u8], usize); 2] = [
             (b"MULTI\r\nXREAD BLOCK 0 STREAMS s $\r\nEXEC\r\n", 1),
@@ -343,16 +342,16 @@ fn reads_do_not_block_in_transaction_or_script() {
 
 #[test]
 fn blocked_client_is_redirected_when_slot_changes_owner() {
-    with_node(&[], async |gateway| {
+    with_node(&[], async |server| {
         // foo is in slot 12182, bar in 5061.
-        let mut other = Client::connect(&gateway).await;
+        let mut other = Client::connect(&server).await;
         other.assert_reply("XGROUP CREATE foo g $ MKSTREAM", OK).await;
-        let mut reader = blocked_client(&gateway, "XREAD BLOCK 0 STREAMS foo $", 1).await;
+        let mut reader = blocked_client(&server, "XREAD BLOCK 0 STREAMS foo $", 1).await;
         let mut consumer =
-            blocked_client(&gateway, "XREADGROUP GROUP g c BLOCK 0 STREAMS foo >", 2).await;
-        let mut unaffected = blocked_client(&gateway, "XREAD BLOCK 0 STREAMS bar $", 3).await;
+            blocked_client(&server, "XREADGROUP GROUP g c BLOCK 0 STREAMS foo >", 2).await;
+        let mut unaffected = blocked_client(&server, "XREAD BLOCK 0 STREAMS bar $", 3).await;
         // Slots from 8192 on now belong to another node.
-        gateway.set_routes(Rc::new(SplitRoutes(8192)));
+        server.gateway.set_routes(Rc::new(SplitRoutes(8192)));
         reader.expect("-MOVED 12182 10.0.0.9:7009\r\n").await;
         consumer.expect("-MOVED 12182 10.0.0.9:7009\r\n").await;
         let cross_slot = "-CROSSSLOT Keys in request don't hash to the same slot\r\n";
@@ -366,14 +365,14 @@ fn blocked_client_is_redirected_when_slot_changes_owner() {
 fn consumers_receive_each_entry_exactly_once() {
     const CONSUMERS: usize = 10;
     const ENTRIES: usize = 300;
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
         client.assert_reply("XGROUP CREATE s g $ MKSTREAM", OK).await;
         let mut tasks = Vec::new();
         for consumer in 0..CONSUMERS {
-            let gateway = Rc::clone(&gateway);
+            let server = Rc::clone(&server);
             tasks.push(tokio::task::spawn_local(async move {
-                let (mut client, mut received) = (Client::connect(&gateway).await, Vec::new());
+                let (mut client, mut received) = (Client::connect(&server).await, Vec::new());
                 let line =
                     format!("XREADGROUP GROUP g c{consumer} COUNT 1 BLOCK 0 STREAMS s >\r\n");
                 loop {
@@ -392,9 +391,9 @@ fn consumers_receive_each_entry_exactly_once() {
         }
         let mut producers = Vec::new();
         for producer in 0..3 {
-            let gateway = Rc::clone(&gateway);
+            let server = Rc::clone(&server);
             producers.push(tokio::task::spawn_local(async move {
-                let mut client = Client::connect(&gateway).await;
+                let mut client = Client::connect(&server).await;
                 for number in (producer..ENTRIES).step_by(3) {
                     client.send(format!("XADD s * f {number}\r\n").as_bytes()).await;
                     client.read_bulk().await;
@@ -419,26 +418,26 @@ fn log_replay_reproduces_group_deliveries() {
     run_local(async {
         let env = test_env();
         let running = start_node(&env, &[]).await;
-        let mut client = Client::connect(&running.gateway).await;
+        let mut client = Client::connect(&running.server).await;
         client.assert_reply("XGROUP CREATE s g $ MKSTREAM", OK).await;
         let line = "XREADGROUP GROUP g c BLOCK 0 STREAMS s >";
-        let mut waiting = blocked_client(&running.gateway, line, 1).await;
+        let mut waiting = blocked_client(&running.server, line, 1).await;
         client.assert_reply("XADD s 1-0 f v", "$3\r\n1-0\r\n").await;
         waiting.expect(&xread_reply("s", &[("1-0", "v")])).await;
-        let _still_blocked = blocked_client(&running.gateway, line, 1).await;
-        running.gateway.stop(Exit::Restart);
+        let _still_blocked = blocked_client(&running.server, line, 1).await;
+        running.server.stop(Exit::Restart);
         running.task.await.expect("the task does not panic");
         assert_eq!(
-            Rc::strong_count(&running.gateway),
+            Rc::strong_count(&running.server),
             1,
-            "a stopped node leaked a gateway reference"
+            "a stopped node leaked a server reference"
         );
 
         let running = start_node(&env, &[]).await;
-        let mut client = Client::connect(&running.gateway).await;
+        let mut client = Client::connect(&running.server).await;
         let pending = "*4\r\n:1\r\n$3\r\n1-0\r\n$3\r\n1-0\r\n*1\r\n*2\r\n$1\r\nc\r\n$1\r\n1\r\n";
         client.assert_reply("XPENDING s g", pending).await;
-        running.gateway.stop(Exit::Shutdown);
+        running.server.stop(Exit::Shutdown);
         running.task.await.expect("the task does not panic");
     });
 }

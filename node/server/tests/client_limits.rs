@@ -13,13 +13,13 @@ fn incomplete_request(bytes: usize) -> Vec<u8> {
 
 #[test]
 fn reconnect_storm_is_served() {
-    with_node(&[], async |gateway| {
+    with_node(&[], async |server| {
         for _ in 0..2 {
             let connecting: Vec<_> = (0..400)
                 .map(|_| {
-                    let gateway = Rc::clone(&gateway);
+                    let server = Rc::clone(&server);
                     tokio::task::spawn_local(async move {
-                        let mut client = Client::connect(&gateway).await;
+                        let mut client = Client::connect(&server).await;
                         client.assert_reply("PING", "+PONG\r\n").await;
                         client
                     })
@@ -37,14 +37,14 @@ fn reconnect_storm_is_served() {
 
 #[test]
 fn incomplete_requests_do_not_block_other_clients() {
-    with_node(&[], async |gateway| {
+    with_node(&[], async |server| {
         let mut slow = Vec::new();
         for request in [&b""[..], b"*", b"*2\r\n$3\r\nGET\r\n$5\r\nab", b"PIN"] {
-            let mut client = Client::connect(&gateway).await;
+            let mut client = Client::connect(&server).await;
             client.send(request).await;
             slow.push(client);
         }
-        let mut other = Client::connect(&gateway).await;
+        let mut other = Client::connect(&server).await;
         other.assert_reply("SET a 1", "+OK\r\n").await;
         slow[3].assert_reply("G", "+PONG\r\n").await;
     });
@@ -52,14 +52,14 @@ fn incomplete_requests_do_not_block_other_clients() {
 
 #[test]
 fn maxmemory_clients_evicts_largest_client() {
-    with_node(&["--maxmemory-clients", "1mb"], async |gateway| {
-        let mut small_client = Client::connect(&gateway).await;
+    with_node(&["--maxmemory-clients", "1mb"], async |server| {
+        let mut small_client = Client::connect(&server).await;
         small_client.assert_reply("PING", "+PONG\r\n").await;
-        let mut large_client = Client::connect(&gateway).await;
+        let mut large_client = Client::connect(&server).await;
         large_client.try_send(&incomplete_request(2 << 20)).await;
         assert_eq!(large_client.read_to_end().await, "");
         small_client.assert_reply("PING", "+PONG\r\n").await;
-        assert_eq!(gateway.stats.evicted_clients.get(), 1);
+        assert_eq!(server.gateway.stats.evicted_clients.get(), 1);
 
         // CLIENT NO-EVICT exempts a client from the limit.
         small_client.assert_reply("CLIENT NO-EVICT on", "+OK\r\n").await;
@@ -71,17 +71,17 @@ fn maxmemory_clients_evicts_largest_client() {
             )
             .await;
         small_client.expect("+OK\r\n").await;
-        assert_eq!(gateway.stats.evicted_clients.get(), 1);
+        assert_eq!(server.gateway.stats.evicted_clients.get(), 1);
     });
 }
 
 #[test]
 fn lowering_maxmemory_clients_evicts_immediately() {
-    with_node(&[], async |gateway| {
-        let mut large_client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut large_client = Client::connect(&server).await;
         large_client.send(&incomplete_request(1 << 20)).await;
-        let mut small_client = Client::connect(&gateway).await;
-        while gateway.sessions.list()[0].input_bytes() < 1 << 20 {
+        let mut small_client = Client::connect(&server).await;
+        while server.gateway.clients.list()[0].input_bytes() < 1 << 20 {
             small_client.assert_reply("PING", "+PONG\r\n").await;
         }
         small_client.assert_reply("CONFIG SET maxmemory-clients 500kb", "+OK\r\n").await;
@@ -100,15 +100,15 @@ fn oversized_pipeline_output_closes_connection() {
     let limits =
         [["--maxmemory-clients", "20mb"], ["--client-output-buffer-limit", "normal 20mb 0 0"]];
     for limit in limits {
-        with_node(&limit, async |gateway| {
-            let mut client = Client::connect(&gateway).await;
+        with_node(&limit, async |server| {
+            let mut client = Client::connect(&server).await;
             client.assert_reply(&format!("SET a {}", "x".repeat(60_000)), "+OK\r\n").await;
             // Reads pipelined after a write are answered in the same batch.
-            let mut large_client = Client::connect(&gateway).await;
+            let mut large_client = Client::connect(&server).await;
             large_client.send(format!("SET b 1\r\n{}", "GET a\r\n".repeat(5_000)).as_bytes()).await;
             assert_eq!(large_client.read_to_end().await, "");
             client.assert_reply("GET b", "$1\r\n1\r\n").await;
-            let stats = &gateway.stats;
+            let stats = &server.gateway.stats;
             assert_eq!(
                 stats.evicted_clients.get() + stats.output_limit_disconnects.get(),
                 1,

@@ -4,10 +4,10 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
+use quoris_commands::Server;
 use quoris_consensus::{GroupStatus, Proposal, Stamp};
 use quoris_engine::version::{SCRIPT_EFFECTS, STAMPED_VERSION_MIN};
 use quoris_env::{Clock, Exit};
-use quoris_gateway::Gateway;
 use quoris_server::SystemClock;
 use quoris_shard::testing;
 
@@ -29,9 +29,9 @@ impl Clock for OffsetClock {
 }
 
 /// Waits until the node's cached time reflects the offset.
-async fn wait_for_clock_sync(gateway: &Gateway, clock: &OffsetClock) {
+async fn wait_for_clock_sync(server: &Server, clock: &OffsetClock) {
     let is_synced =
-        || gateway.shard.unix_ms(tokio::time::Instant::now()).abs_diff(clock.unix_ms()) < 1000;
+        || server.shard.unix_ms(tokio::time::Instant::now()).abs_diff(clock.unix_ms()) < 1000;
     while !is_synced() {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
@@ -43,17 +43,17 @@ fn keys_expire_after_clock_jumps_back() {
         let clock = Rc::new(OffsetClock(Cell::new(0)));
         let env = quoris_env::Env { clock: clock.clone(), ..test_env() };
         let running = start_node(&env, &[]).await;
-        let gateway = Rc::clone(&running.gateway);
-        let mut client = Client::connect(&gateway).await;
+        let server = Rc::clone(&running.server);
+        let mut client = Client::connect(&server).await;
         client.assert_reply("SET old 1 EX 60", "+OK\r\n").await;
         clock.0.set(HOUR_MS);
-        wait_for_clock_sync(&gateway, &clock).await;
+        wait_for_clock_sync(&server, &clock).await;
         client.assert_reply("GET old", "$-1\r\n").await;
         client.assert_reply("SET new 1 PX 50", "+OK\r\n").await;
         clock.0.set(0);
-        wait_for_clock_sync(&gateway, &clock).await;
+        wait_for_clock_sync(&server, &clock).await;
         // A key written while the clock was ahead still expires, even without further writes.
-        while !testing::engine(&gateway.shard).borrow().keyspace().database(0).is_empty() {
+        while !testing::engine(&server.shard).borrow().keyspace().database(0).is_empty() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         client.assert_reply("SET new 1 PX 50", "+OK\r\n").await;
@@ -63,7 +63,7 @@ fn keys_expire_after_clock_jumps_back() {
                 break;
             }
         }
-        gateway.stop(Exit::Shutdown);
+        server.stop(Exit::Shutdown);
         running.task.await.expect("the node stops without a panic");
     });
 }
@@ -73,12 +73,12 @@ fn assert_entry_stops_node(engine_version: u32, payload: &'static [u8], advice: 
     run_local(async {
         let env = test_env();
         let running = start_node(&env, &[]).await;
-        let gateway = Rc::clone(&running.gateway);
-        Client::connect(&gateway).await.assert_reply("SET a 1", "+OK\r\n").await;
+        let server = Rc::clone(&running.server);
+        Client::connect(&server).await.assert_reply("SET a 1", "+OK\r\n").await;
         // The stamp is the entry's metadata: timestamp, random seed and engine version.
         let stamp = Stamp { now_ms: SystemClock.unix_ms(), seed: 1, engine_version };
         let proposal = Proposal { tag: u64::MAX, stamp, payload: payload.into() };
-        let group = gateway.shard.group();
+        let group = server.shard.group();
         group.propose(proposal);
         assert_eq!(running.task.await.expect("the task does not panic"), Exit::Failed);
         let fault =
@@ -110,20 +110,20 @@ fn new_command_is_rejected_until_all_nodes_are_upgraded() {
     run_local(async {
         let env = quoris_env::Env { engine_version: STAMPED_VERSION_MIN, ..test_env() };
         let running = start_node(&env, &[]).await;
-        let mut client = Client::connect(&running.gateway).await;
+        let mut client = Client::connect(&running.server).await;
         client.assert_reply("SET a 1", "+OK\r\n").await;
         client.send(b"RESTORE-CHUNKS {k}a 0 {k}b\r\n").await;
         let reply = client.read_line().await;
         assert!(reply.starts_with("-ERR") && reply.contains("new release"), "{reply}");
-        running.gateway.stop(Exit::Shutdown);
+        running.server.stop(Exit::Shutdown);
         running.task.await.expect("the node stops without a panic");
     });
 }
 
 #[test]
 fn large_value_round_trips() {
-    with_node(&[], |gateway| async move {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], |server| async move {
+        let mut client = Client::connect(&server).await;
         let value = "0123456789abcdef".repeat(3 << 16);
         let request = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${}\r\n{value}\r\n", value.len());
         client.send(request.as_bytes()).await;
@@ -146,23 +146,23 @@ fn log_before_the_snapshot_of_an_older_build_is_purged() {
     run_local(async {
         let mut env = quoris_env::Env { engine_version: SCRIPT_EFFECTS - 1, ..test_env() };
         let running = start_node(&env, &[]).await;
-        let mut client = Client::connect(&running.gateway).await;
+        let mut client = Client::connect(&running.server).await;
         client.assert_reply("SET a 1", "+OK\r\n").await;
         client.assert_reply("SAVE", "+OK\r\n").await;
-        assert_eq!(running.gateway.shard.status().purged, None);
-        running.gateway.stop(Exit::Shutdown);
+        assert_eq!(running.server.shard.status().purged, None);
+        running.server.stop(Exit::Shutdown);
         running.task.await.expect("the node stops without a panic");
-        drop(running.gateway);
+        drop(running.server);
 
         env.engine_version = SCRIPT_EFFECTS;
         let running = start_node(&env, &[]).await;
         let is_purged =
             |status: GroupStatus| status.purged.is_some() && status.purged == status.snapshot;
-        while !is_purged(running.gateway.shard.status()) {
+        while !is_purged(running.server.shard.status()) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        Client::connect(&running.gateway).await.assert_reply("GET a", "$1\r\n1\r\n").await;
-        running.gateway.stop(Exit::Shutdown);
+        Client::connect(&running.server).await.assert_reply("GET a", "$1\r\n1\r\n").await;
+        running.server.stop(Exit::Shutdown);
         running.task.await.expect("the node stops without a panic");
     });
 }

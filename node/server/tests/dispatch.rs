@@ -6,8 +6,8 @@ use crate::support::{Client, with_node};
 
 #[test]
 fn commands_take_effect_in_order() {
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
         client.send(b"SET a 1\r\nGET a\r\nSET a 2\r\nPING\r\nGET a\r\nNOSUCH\r\nGET a\r\n").await;
         client.expect("+OK\r\n$1\r\n1\r\n+OK\r\n+PONG\r\n$1\r\n2\r\n").await;
         client.expect("-ERR unknown command 'NOSUCH'\r\n").await;
@@ -17,8 +17,8 @@ fn commands_take_effect_in_order() {
 
 #[test]
 fn validation_order_matches_redis() {
-    with_node(&["--requirepass", "secret"], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&["--requirepass", "secret"], async |server| {
+        let mut client = Client::connect(&server).await;
         let unknown = "-ERR unknown command 'foo', with args beginning with: 'a' 'b' \r\n";
         client.assert_reply("foo a b", unknown).await;
         client.assert_reply("get", "-ERR wrong number of arguments for 'get' command\r\n").await;
@@ -33,8 +33,8 @@ fn validation_order_matches_redis() {
 
 #[test]
 fn pipelined_auth_lifts_unauthenticated_size_limit() {
-    with_node(&["--requirepass", "secret"], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&["--requirepass", "secret"], async |server| {
+        let mut client = Client::connect(&server).await;
         let pairs = ["a", "b", "c", "d", "e", "f", "g", "h"];
         let pairs = pairs.map(|key| format!("$1\r\n{key}\r\n$1\r\n7\r\n")).concat();
         let pipeline = format!(
@@ -47,8 +47,8 @@ fn pipelined_auth_lifts_unauthenticated_size_limit() {
 
 #[test]
 fn protocol_error_closes_connection() {
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
         client.send(b"SET a 1\r\n*1\r\n!3\r\n").await;
         let output = client.read_to_end().await;
         assert_eq!(output, "+OK\r\n-ERR Protocol error: expected '$', got '!'\r\n");
@@ -57,8 +57,8 @@ fn protocol_error_closes_connection() {
 
 #[test]
 fn half_closed_client_receives_replies() {
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
         client.send(b"SET a 1\r\nGET a\r\n").await;
         client.shutdown_write().await;
         assert_eq!(client.read_to_end().await, "+OK\r\n$1\r\n1\r\n");
@@ -67,8 +67,8 @@ fn half_closed_client_receives_replies() {
 
 #[test]
 fn quit_discards_later_commands() {
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
         client.send(b"SET a 1\r\nQUIT\r\nGET a\r\n").await;
         assert_eq!(client.read_to_end().await, "+OK\r\n+OK\r\n");
     });
@@ -76,10 +76,10 @@ fn quit_discards_later_commands() {
 
 #[test]
 fn maxclients_rejects_extra_connection() {
-    with_node(&["--maxclients", "1"], async |gateway| {
-        let mut first = Client::connect(&gateway).await;
+    with_node(&["--maxclients", "1"], async |server| {
+        let mut first = Client::connect(&server).await;
         first.assert_reply("PING", "+PONG\r\n").await;
-        let second = Client::connect(&gateway).await;
+        let second = Client::connect(&server).await;
         assert_eq!(second.read_to_end().await, "-ERR max number of clients reached\r\n");
         first.assert_reply("PING", "+PONG\r\n").await;
     });
@@ -87,7 +87,7 @@ fn maxclients_rejects_extra_connection() {
 
 #[test]
 fn protected_mode_rejects_remote_clients() {
-    with_node(&["--bind", "0.0.0.0"], async |gateway| {
+    with_node(&["--bind", "0.0.0.0"], async |server| {
         // A non-loopback source address counts as remote. Connecting a UDP socket finds one without
         // sending anything.
         let socket = std::net::UdpSocket::bind(("0.0.0.0", 0)).expect("failed to bind a port");
@@ -96,14 +96,14 @@ fn protected_mode_rejects_remote_clients() {
         if !has_route || address.is_loopback() {
             return skip("this machine has no address other than loopback");
         }
-        let port = gateway.ports.get().main();
+        let port = server.gateway.ports.get().main();
         let connect = async || {
             let stream = tokio::net::TcpStream::connect((address, port)).await;
             Client::from_stream(stream.expect("the node is listening"))
         };
         let reply = connect().await.read_to_end().await;
         assert!(reply.starts_with("-DENIED "), "{reply}");
-        let mut local = Client::connect(&gateway).await;
+        let mut local = Client::connect(&server).await;
         local.assert_reply("CONFIG SET requirepass secret", "+OK\r\n").await;
         connect().await.assert_reply("AUTH secret", "+OK\r\n").await;
     });
@@ -111,8 +111,8 @@ fn protected_mode_rejects_remote_clients() {
 
 #[test]
 fn select_applies_per_connection() {
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
         client.send(b"SET a 0\r\nSELECT 3\r\nSET a 3\r\nGET a\r\nSELECT 0\r\nGET a\r\n").await;
         client.expect("+OK\r\n+OK\r\n+OK\r\n$1\r\n3\r\n+OK\r\n$1\r\n0\r\n").await;
         client.assert_reply("SELECT 16", "-ERR DB index is out of range\r\n").await;
@@ -123,8 +123,8 @@ fn select_applies_per_connection() {
 
 #[test]
 fn hello_switches_protocol_immediately() {
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
         client.assert_reply("HELLO 4", "-NOPROTO unsupported protocol version\r\n").await;
         let not_integer = "-ERR Protocol version is not an integer or out of range\r\n";
         client.assert_reply("HELLO x", not_integer).await;
@@ -141,8 +141,8 @@ fn hello_switches_protocol_immediately() {
 
 #[test]
 fn deferred_reply_delays_following_commands() {
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
         client.send(b"SET a 1\r\nWAIT 1 20\r\nGET a\r\n").await;
         client.expect("+OK\r\n:0\r\n$1\r\n1\r\n").await;
         client.assert_reply("WAIT 0 0", ":0\r\n").await;
@@ -152,15 +152,15 @@ fn deferred_reply_delays_following_commands() {
 
 #[test]
 fn command_and_error_stats_are_counted() {
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
         client.send(b"SET a 1\r\nGET a\r\nGET a\r\nGET\r\nINCR a\r\nLPUSH a x\r\n").await;
         client.expect("+OK\r\n$1\r\n1\r\n$1\r\n1\r\n").await;
         client.expect("-ERR wrong number of arguments for 'get' command\r\n:2\r\n").await;
         client.expect("-WRONGTYPE Operation against a key").await;
         let mut actual = Vec::new();
-        gateway.stats.for_each_command(|number, stats| {
-            let name = gateway.registry.entry(number).full_name();
+        server.gateway.stats.for_each_command(|number, stats| {
+            let name = server.gateway.registry.entry(number).full_name();
             actual.push((name, stats.calls, stats.rejected, stats.failed));
         });
         actual.sort();
@@ -169,7 +169,7 @@ fn command_and_error_stats_are_counted() {
             .map(|(name, calls, rejected, failed)| (name.to_owned(), calls, rejected, failed));
         assert_eq!(actual, expected);
         let mut errors = Vec::new();
-        gateway.stats.for_each_error(|code, count| errors.push((code.to_owned(), count)));
+        server.gateway.stats.for_each_error(|code, count| errors.push((code.to_owned(), count)));
         assert_eq!(errors, [("ERR".to_owned(), 1), ("WRONGTYPE".to_owned(), 1)]);
     });
 }

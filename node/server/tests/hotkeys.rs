@@ -4,8 +4,8 @@ use crate::support::{Client, with_node};
 
 #[test]
 fn reports_keys_by_network_bytes() {
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
         client.assert_reply("SET before 1", "+OK\r\n").await;
         client.assert_reply("HOTKEYS GET", "$-1\r\n").await;
         client.assert_reply("HOTKEYS START METRICS 1 NET COUNT 2", "+OK\r\n").await;
@@ -43,8 +43,8 @@ fn reports_keys_by_network_bytes() {
 
 #[test]
 fn invalid_arguments_match_redis_errors() {
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
         for (request, expected) in [
             ("", "METRICS parameter is required"),
             ("COUNT 5 METRICS 1 CPU", "METRICS parameter is required"),

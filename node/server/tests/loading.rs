@@ -110,14 +110,14 @@ fn clients_get_loading_error_during_snapshot_load() {
         const BYTES: usize = 17 << 20;
         let mut env = test_env();
         let running = start_node(&env, &[]).await;
-        let mut client = Client::connect(&running.gateway).await;
+        let mut client = Client::connect(&running.server).await;
         client.send(format!("*3\r\n$3\r\nSET\r\n$3\r\nbig\r\n${BYTES}\r\n").as_bytes()).await;
         client.send(&vec![b'x'; BYTES]).await;
         client.assert_reply("", "+OK\r\n").await;
         client.assert_reply("SAVE", "+OK\r\n").await;
-        running.gateway.stop(Exit::Shutdown);
+        running.server.stop(Exit::Shutdown);
         running.task.await.expect("the node stops without a panic");
-        drop(running.gateway);
+        drop(running.server);
 
         let gate = Arc::new(Gate::default());
         env.disk = Arc::new(SlowDisk(env.disk, Arc::clone(&gate)));
@@ -146,7 +146,7 @@ fn clients_get_loading_error_during_snapshot_load() {
 
         gate.open();
         let running = starting.await.expect("the node starts");
-        let mut client = Client::connect(&running.gateway).await;
+        let mut client = Client::connect(&running.server).await;
         client.send(b"PING\r\n").await;
         while client.read_line().await != "+PONG" {
             client.send(b"PING\r\n").await;
@@ -155,7 +155,7 @@ fn clients_get_loading_error_during_snapshot_load() {
         client.send(b"INFO persistence\r\n").await;
         let info = client.read_bulk().await;
         assert!(info.contains("\r\nloading:0\r\n") && !info.contains("loading_"), "{info}");
-        running.gateway.stop(Exit::Shutdown);
+        running.server.stop(Exit::Shutdown);
         running.task.await.expect("the node stops without a panic");
     });
 }

@@ -3,7 +3,8 @@
 
 use std::rc::Rc;
 
-use quoris_gateway::{ConnectionState, Gateway};
+use quoris_commands::Server;
+use quoris_gateway::session::ConnectionState;
 
 use crate::support::{Client, wait_until_parked, with_node};
 
@@ -19,27 +20,27 @@ const NEVER_BUSY: &[&str] = &["--busy-reply-threshold", "0"];
 const QUICKLY_BUSY: &[&str] = &["--busy-reply-threshold", "1"];
 
 /// Sends `script` on a new connection and waits until it is running.
-async fn start_script(gateway: &Rc<Gateway>, script: &[u8]) -> Client {
-    let mut client = Client::connect(gateway).await;
+async fn start_script(server: &Rc<Server>, script: &[u8]) -> Client {
+    let mut client = Client::connect(server).await;
     client.send(script).await;
-    wait_for_script(gateway, true).await;
+    wait_for_script(server, true).await;
     client
 }
 
 /// Waits until `is_running_script` equals `expected`.
-async fn wait_for_script(gateway: &Gateway, expected: bool) {
-    while gateway.service.is_running_script() != expected {
+async fn wait_for_script(server: &Server, expected: bool) {
+    while server.gateway.service.is_running_script() != expected {
         tokio::task::yield_now().await;
     }
 }
 
 #[test]
 fn clients_get_busy_until_script_is_killed() {
-    with_node(QUICKLY_BUSY, |gateway| async move {
-        let mut other = Client::connect(&gateway).await;
+    with_node(QUICKLY_BUSY, |server| async move {
+        let mut other = Client::connect(&server).await;
         other.assert_reply("SET a 1", "+OK\r\n").await;
         other.assert_reply("SCRIPT KILL", NOT_BUSY).await;
-        let mut client = start_script(&gateway, INFINITE_LOOP).await;
+        let mut client = start_script(&server, INFINITE_LOOP).await;
         for line in ["GET a", "SET a 2", "PING", "EVAL_RO \"return 1\" 0", "SHUTDOWN"] {
             other.assert_reply(line, BUSY).await;
         }
@@ -61,14 +62,14 @@ fn clients_get_busy_until_script_is_killed() {
 
 #[test]
 fn clients_wait_below_busy_threshold() {
-    with_node(NEVER_BUSY, |gateway| async move {
+    with_node(NEVER_BUSY, |server| async move {
         let (mut writer, mut reader) =
-            (Client::connect(&gateway).await, Client::connect(&gateway).await);
-        let mut client = start_script(&gateway, INFINITE_LOOP).await;
+            (Client::connect(&server).await, Client::connect(&server).await);
+        let mut client = start_script(&server, INFINITE_LOOP).await;
         writer.send(b"SET a 1\r\nGET a\r\n").await;
         reader.send(b"MULTI\r\nECHO x\r\nEXEC\r\n").await;
         reader.expect("+OK\r\n").await;
-        let mut killer = Client::connect(&gateway).await;
+        let mut killer = Client::connect(&server).await;
         killer.assert_reply("SCRIPT KILL", "+OK\r\n").await;
         client.expect(KILLED).await;
         writer.expect("+OK\r\n$1\r\n1\r\n").await;
@@ -78,7 +79,7 @@ fn clients_wait_below_busy_threshold() {
 
 #[test]
 fn script_cannot_catch_kill() {
-    with_node(NEVER_BUSY, |gateway| async move {
+    with_node(NEVER_BUSY, |server| async move {
         for script in [
             "while true do pcall(function() while true do end end) end",
             "while true do coroutine.wrap(function() while true do end end)() end",
@@ -88,8 +89,8 @@ fn script_cannot_catch_kill() {
             "xpcall(function() error('x') end, function() while true do end end)",
         ] {
             let request = format!("EVAL_RO \"{script}\" 0\r\n");
-            let mut client = start_script(&gateway, request.as_bytes()).await;
-            let mut killer = Client::connect(&gateway).await;
+            let mut client = start_script(&server, request.as_bytes()).await;
+            let mut killer = Client::connect(&server).await;
             killer.assert_reply("SCRIPT KILL", "+OK\r\n").await;
             let reply = client.read_line().await;
             assert!(reply.starts_with("-ERR Script killed by user"), "{script}: {reply}");
@@ -101,8 +102,8 @@ fn script_cannot_catch_kill() {
 
 #[test]
 fn long_script_reads_consistent_state() {
-    with_node(NEVER_BUSY, |gateway| async move {
-        let mut writer = Client::connect(&gateway).await;
+    with_node(NEVER_BUSY, |server| async move {
+        let mut writer = Client::connect(&server).await;
         writer.assert_reply("SET n 0", "+OK\r\n").await;
         let script = "local n = redis.call('GET', 'n') \
             for i = 1, 20000000 do end \
@@ -111,7 +112,7 @@ fn long_script_reads_consistent_state() {
         // Some writes are still being committed when the script starts.
         let increments = "INCR n\r\n".repeat(1000);
         writer.send(format!("SET short 1 PX 1\r\n{increments}").as_bytes()).await;
-        let mut client = start_script(&gateway, request.as_bytes()).await;
+        let mut client = start_script(&server, request.as_bytes()).await;
         writer.send(b"GET n\r\n").await;
         let reply = client.read_line().await;
         assert_eq!(reply, "*2");
@@ -126,22 +127,22 @@ fn long_script_reads_consistent_state() {
 
 #[test]
 fn disconnect_kills_running_script() {
-    with_node(NEVER_BUSY, |gateway| async move {
-        let client = start_script(&gateway, INFINITE_LOOP).await;
-        let mut other = Client::connect(&gateway).await;
+    with_node(NEVER_BUSY, |server| async move {
+        let client = start_script(&server, INFINITE_LOOP).await;
+        let mut other = Client::connect(&server).await;
         other.send(b"SET a 1\r\n").await;
         drop(client);
         other.expect("+OK\r\n").await;
-        wait_for_script(&gateway, false).await;
+        wait_for_script(&server, false).await;
     });
 }
 
 #[test]
 fn client_that_disconnects_during_its_first_blocking_attempt_pops_nothing() {
-    with_node(NEVER_BUSY, |gateway| async move {
+    with_node(NEVER_BUSY, |server| async move {
         let mut clients = Vec::new();
         for _ in 0..4 {
-            let mut client = Client::connect(&gateway).await;
+            let mut client = Client::connect(&server).await;
             client.assert_reply("PING", "+PONG\r\n").await;
             clients.push(client);
         }
@@ -151,9 +152,9 @@ fn client_that_disconnects_during_its_first_blocking_attempt_pops_nothing() {
         consumer.send(b"BLPOP queue 0\r\n").await;
         producer.send(b"RPUSH queue job\r\n").await;
         reader.send(INFINITE_LOOP).await;
-        wait_for_script(&gateway, true).await;
-        wait_until_parked(&gateway, |state| state == ConnectionState::FirstAttempt, 1).await;
-        wait_until_parked(&gateway, |state| state == ConnectionState::Batch, 1).await;
+        wait_for_script(&server, true).await;
+        wait_until_parked(&server, |state| state == ConnectionState::FirstAttempt, 1).await;
+        wait_until_parked(&server, |state| state == ConnectionState::Batch, 1).await;
         drop(consumer);
         // Each round trip lets the node poll all of its sockets.
         for _ in 0..20 {
@@ -167,12 +168,12 @@ fn client_that_disconnects_during_its_first_blocking_attempt_pops_nothing() {
 
 #[test]
 fn pipeline_continues_after_killed_script() {
-    with_node(NEVER_BUSY, |gateway| async move {
+    with_node(NEVER_BUSY, |server| async move {
         let pipeline =
             [&b"SET a 1\r\n"[..], INFINITE_LOOP, b"CLIENT REPLY SKIP\r\nPING\r\nGET a\r\n"];
-        let mut client = start_script(&gateway, &pipeline.concat()).await;
+        let mut client = start_script(&server, &pipeline.concat()).await;
         client.expect("+OK\r\n").await;
-        let mut killer = Client::connect(&gateway).await;
+        let mut killer = Client::connect(&server).await;
         killer.assert_reply("SCRIPT KILL", "+OK\r\n").await;
         client.expect(KILLED).await;
         client.expect("$1\r\n1\r\n").await;
@@ -181,9 +182,9 @@ fn pipeline_continues_after_killed_script() {
 
 #[test]
 fn shutdown_nosave_interrupts_script() {
-    with_node(NEVER_BUSY, |gateway| async move {
-        let client = start_script(&gateway, INFINITE_LOOP).await;
-        let mut other = Client::connect(&gateway).await;
+    with_node(NEVER_BUSY, |server| async move {
+        let client = start_script(&server, INFINITE_LOOP).await;
+        let mut other = Client::connect(&server).await;
         other.send(b"SHUTDOWN NOSAVE\r\n").await;
         assert_eq!(other.read_to_end().await, "");
         client.read_to_end().await;
@@ -192,8 +193,8 @@ fn shutdown_nosave_interrupts_script() {
 
 #[test]
 fn time_limit_ends_scripts_in_and_outside_transactions() {
-    with_node(&["--script-time-limit", "10"], |gateway| async move {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&["--script-time-limit", "10"], |server| async move {
+        let mut client = Client::connect(&server).await;
         let error = "-ERR Script killed because it exceeded script-time-limit\r\n";
         for command in ["EVAL", "EVAL_RO"] {
             let script = format!("{command} \"while true do end\" 0");
@@ -207,11 +208,11 @@ fn time_limit_ends_scripts_in_and_outside_transactions() {
 
 #[test]
 fn killing_a_script_that_has_not_written_keeps_the_rest_of_its_batch() {
-    with_node(NEVER_BUSY, |gateway| async move {
+    with_node(NEVER_BUSY, |server| async move {
         let pipeline = "SET a 1\r\nEVAL \"while #redis.call('KEYS', 'job:*') == 0 do end\" 0\r\n\
             EVAL \"return redis.call('INCR', 'a')\" 0\r\n";
-        let mut client = start_script(&gateway, pipeline.as_bytes()).await;
-        let mut killer = Client::connect(&gateway).await;
+        let mut client = start_script(&server, pipeline.as_bytes()).await;
+        let mut killer = Client::connect(&server).await;
         // The batch can also yield between two scripts.
         loop {
             killer.send(b"SCRIPT KILL\r\n").await;
@@ -229,9 +230,9 @@ fn killing_a_script_that_has_not_written_keeps_the_rest_of_its_batch() {
 
 #[test]
 fn script_sees_node_state_and_subscribers_after_a_write() {
-    with_node(&[], |gateway| async move {
+    with_node(&[], |server| async move {
         let (mut client, mut subscriber) =
-            (Client::connect(&gateway).await, Client::connect(&gateway).await);
+            (Client::connect(&server).await, Client::connect(&server).await);
         subscriber
             .assert_reply("SUBSCRIBE news", "*3\r\n$9\r\nsubscribe\r\n$4\r\nnews\r\n:1\r\n")
             .await;
@@ -246,9 +247,9 @@ fn script_sees_node_state_and_subscribers_after_a_write() {
 
 #[test]
 fn messages_of_scripts_and_transactions_arrive_in_order() {
-    with_node(&[], |gateway| async move {
+    with_node(&[], |server| async move {
         let (mut client, mut subscriber) =
-            (Client::connect(&gateway).await, Client::connect(&gateway).await);
+            (Client::connect(&server).await, Client::connect(&server).await);
         subscriber.assert_reply("SUBSCRIBE c", "*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n").await;
         let script = "EVAL \"return redis.call('PUBLISH', 'c', ARGV[1])\" 0";
         let requests =
@@ -264,25 +265,25 @@ fn messages_of_scripts_and_transactions_arrive_in_order() {
 
 #[test]
 fn script_that_only_reads_needs_no_log_entry() {
-    with_node(&[], |gateway| async move {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], |server| async move {
+        let mut client = Client::connect(&server).await;
         let script = "EVAL \"return redis.call('EXISTS', 'a')\" 0";
         client.assert_reply(script, ":0\r\n").await;
         client.assert_reply("SET a 1", "+OK\r\n").await;
-        let entries = gateway.shard.stats().entries_proposed.get();
+        let entries = server.shard.stats().entries_proposed.get();
         client.assert_reply(script, ":1\r\n").await;
-        assert_eq!(gateway.shard.stats().entries_proposed.get(), entries);
+        assert_eq!(server.shard.stats().entries_proposed.get(), entries);
     });
 }
 
 #[test]
 fn read_only_function_can_be_inspected_and_killed() {
-    with_node(QUICKLY_BUSY, |gateway| async move {
-        let mut other = Client::connect(&gateway).await;
+    with_node(QUICKLY_BUSY, |server| async move {
+        let mut other = Client::connect(&server).await;
         let library = "#!lua name=lib\\nredis.register_function{function_name='endless', \
             callback=function() while true do end end, flags={'no-writes'}}";
         other.assert_reply(&format!("FUNCTION LOAD \"{library}\""), "$3\r\nlib\r\n").await;
-        let mut client = start_script(&gateway, b"FCALL_RO endless 0\r\n").await;
+        let mut client = start_script(&server, b"FCALL_RO endless 0\r\n").await;
         let busy = BUSY.replace("SCRIPT KILL", "FUNCTION KILL");
         other.assert_reply("FUNCTION LIST", &busy).await;
         other.assert_reply("SCRIPT KILL", &busy).await;
@@ -308,7 +309,7 @@ fn read_only_function_can_be_inspected_and_killed() {
                 &format!("*4\r\n$14\r\nrunning_script\r\n$-1\r\n{engines}"),
             )
             .await;
-        let mut eval = start_script(&gateway, INFINITE_LOOP).await;
+        let mut eval = start_script(&server, INFINITE_LOOP).await;
         other.assert_reply("FUNCTION STATS", BUSY).await;
         other.assert_reply("FUNCTION KILL", BUSY).await;
         other.assert_reply("SCRIPT KILL", "+OK\r\n").await;
@@ -318,8 +319,8 @@ fn read_only_function_can_be_inspected_and_killed() {
 
 #[test]
 fn no_writes_flag_makes_any_call_killable() {
-    with_node(NEVER_BUSY, |gateway| async move {
-        let mut other = Client::connect(&gateway).await;
+    with_node(NEVER_BUSY, |server| async move {
+        let mut other = Client::connect(&server).await;
         let script = "#!lua flags=no-writes\\nif #ARGV == 0 then while true do end end \
             return redis.call('INCR', 'a')";
         let read_only_error = "-ERR Write commands are not allowed from read-only scripts. script: \
@@ -331,12 +332,12 @@ fn no_writes_flag_makes_any_call_killable() {
         other.assert_reply(&format!("EVAL \"{script}\" 0 x"), read_only_error).await;
         other.assert_reply(&format!("SCRIPT EXISTS {sha}"), "*1\r\n:1\r\n").await;
         for call in [format!("EVAL \"{script}\" 0\r\n"), format!("EVALSHA {sha} 0\r\n")] {
-            let mut client = start_script(&gateway, call.as_bytes()).await;
+            let mut client = start_script(&server, call.as_bytes()).await;
             other.assert_reply("SCRIPT KILL", "+OK\r\n").await;
             let reply = client.read_line().await;
             assert!(reply.starts_with("-ERR Script killed by user with SCRIPT KILL"), "{reply}");
         }
-        let mut client = start_script(&gateway, b"FCALL endless 0\r\n").await;
+        let mut client = start_script(&server, b"FCALL endless 0\r\n").await;
         other.assert_reply("FUNCTION KILL", "+OK\r\n").await;
         let reply = client.read_line().await;
         assert!(reply.starts_with("-ERR Script killed by user with FUNCTION KILL"), "{reply}");

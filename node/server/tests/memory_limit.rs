@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::rc::{Rc, Weak};
 
-use quoris_gateway::Gateway;
+use quoris_commands::Server;
 use quoris_gateway::process::{MemoryUse, Process};
 
 use crate::support::{Client, with_node};
@@ -20,15 +20,15 @@ impl Process for FixedUsage {
 }
 
 /// Reports 50 bytes of memory per key.
-struct PerKeyUsage(Weak<Gateway>);
+struct PerKeyUsage(Weak<Server>);
 
 impl Process for PerKeyUsage {
     fn memory(&self) -> MemoryUse {
-        let Some(gateway) = self.0.upgrade() else { return MemoryUse::default() };
+        let Some(server) = self.0.upgrade() else { return MemoryUse::default() };
         // The node subtracts log and client memory before comparing with the limit, so add them
         // here.
-        let not_counted = gateway.shard.log_memory_bytes() + gateway.sessions.memory_bytes();
-        let allocated = gateway.shard.key_count() * 50 + not_counted;
+        let not_counted = server.shard.log_memory_bytes() + server.gateway.clients.memory_bytes();
+        let allocated = server.shard.key_count() * 50 + not_counted;
         MemoryUse { allocated: allocated as u64, ..MemoryUse::default() }
     }
 }
@@ -55,16 +55,16 @@ async fn retry_until(client: &mut Client, request: &str, expected: &str) {
 
 #[test]
 fn noeviction_rejects_writes_with_oom() {
-    with_node(&["--maxmemory", "100mb"], async |gateway| {
+    with_node(&["--maxmemory", "100mb"], async |server| {
         let used_bytes = Rc::new(Cell::new(0));
-        gateway.instruments.set_process(Rc::new(FixedUsage(Rc::clone(&used_bytes))));
-        let mut client = Client::connect(&gateway).await;
+        server.gateway.instruments.set_process(Rc::new(FixedUsage(Rc::clone(&used_bytes))));
+        let mut client = Client::connect(&server).await;
         client.assert_reply("SET a 1", "+OK\r\n").await;
         client.assert_reply("MULTI", "+OK\r\n").await;
         client.assert_reply("SET b 1", "+QUEUED\r\n").await;
         used_bytes.set(200 << 20);
         let oom_line = OOM_REPLY.trim_end();
-        let mut other = Client::connect(&gateway).await;
+        let mut other = Client::connect(&server).await;
         retry_until(&mut other, "SET other 2", oom_line).await;
         client
             .assert_reply(
@@ -108,22 +108,22 @@ fn noeviction_rejects_writes_with_oom() {
 #[test]
 fn allkeys_lru_evicts_keys() {
     let flags = ["--maxmemory", "5000", "--maxmemory-policy", "allkeys-lru"];
-    with_node(&[&flags[..], &["--notify-keyspace-events", "Ee"]].concat(), async |gateway| {
-        gateway.instruments.set_process(Rc::new(PerKeyUsage(Rc::downgrade(&gateway))));
-        let mut subscriber = Client::connect(&gateway).await;
+    with_node(&[&flags[..], &["--notify-keyspace-events", "Ee"]].concat(), async |server| {
+        server.gateway.instruments.set_process(Rc::new(PerKeyUsage(Rc::downgrade(&server))));
+        let mut subscriber = Client::connect(&server).await;
         subscriber
             .assert_reply(
                 "SUBSCRIBE __keyevent@0__:evicted",
                 "*3\r\n$9\r\nsubscribe\r\n$22\r\n__keyevent@0__:evicted\r\n:1\r\n",
             )
             .await;
-        let mut client = Client::connect(&gateway).await;
+        let mut client = Client::connect(&server).await;
         set_all(&mut client, (0..1000).map(|n| format!("key:{n} value"))).await;
-        while gateway.shard.key_count() > 100 {
+        while server.shard.key_count() > 100 {
             tokio::task::yield_now().await;
         }
-        let evicted = gateway.shard.stats().evicted_keys.get();
-        assert_eq!(evicted as usize, 1000 - gateway.shard.key_count());
+        let evicted = server.shard.stats().evicted_keys.get();
+        assert_eq!(evicted as usize, 1000 - server.shard.key_count());
         subscriber.expect("*3\r\n$7\r\nmessage\r\n$22\r\n__keyevent@0__:evicted\r\n").await;
     });
 }
@@ -131,12 +131,12 @@ fn allkeys_lru_evicts_keys() {
 #[test]
 fn volatile_ttl_spares_persistent_keys() {
     let flags = ["--maxmemory", "2500", "--maxmemory-policy", "volatile-ttl"];
-    with_node(&flags, async |gateway| {
-        gateway.instruments.set_process(Rc::new(PerKeyUsage(Rc::downgrade(&gateway))));
-        let mut client = Client::connect(&gateway).await;
+    with_node(&flags, async |server| {
+        server.gateway.instruments.set_process(Rc::new(PerKeyUsage(Rc::downgrade(&server))));
+        let mut client = Client::connect(&server).await;
         set_all(&mut client, (0..40).map(|n| format!("kept:{n} value"))).await;
         set_all(&mut client, (0..200).map(|n| format!("lent:{n} value EX {}", 1000 + n))).await;
-        while gateway.shard.key_count() > 50 {
+        while server.shard.key_count() > 50 {
             tokio::task::yield_now().await;
         }
         for n in 0..40 {

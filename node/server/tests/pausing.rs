@@ -2,30 +2,32 @@
 
 use std::rc::Rc;
 
-use quoris_gateway::{ConnectionState, Gateway, Session};
+use quoris_commands::Server;
+use quoris_gateway::session::{ConnectionState, Session};
 
 use crate::support::{Client, wait_until_blocked, with_node};
 
 const OK: &str = "+OK\r\n";
 
-async fn wait_for_paused(gateway: &Gateway, count: usize) {
+async fn wait_for_paused(server: &Server, count: usize) {
     let is_paused = |session: &Rc<Session>| session.state() == ConnectionState::Paused;
-    while gateway.sessions.list().iter().filter(|session| is_paused(session)).count() != count {
+    while server.gateway.clients.list().iter().filter(|session| is_paused(session)).count() != count
+    {
         tokio::task::yield_now().await;
     }
 }
 
 /// Sends `line` on a new connection, so that a suspended command does not delay the others.
-async fn send_on_new_connection(gateway: &Gateway, line: &str) -> Client {
-    let mut client = Client::connect(gateway).await;
+async fn send_on_new_connection(server: &Server, line: &str) -> Client {
+    let mut client = Client::connect(server).await;
     client.send(format!("{line}\r\n").as_bytes()).await;
     client
 }
 
 #[test]
 fn write_pause_suspends_writes_and_publishes() {
-    with_node(&[], async |gateway| {
-        let mut operator = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut operator = Client::connect(&server).await;
         operator.assert_reply("CLIENT PAUSE 1000000 WRITE", OK).await;
         let paused_commands = [
             ("SET a 1", "+OK\r\n"),
@@ -36,8 +38,8 @@ fn write_pause_suspends_writes_and_publishes() {
         ];
         let mut clients = Vec::new();
         for (count, (line, _)) in paused_commands.iter().enumerate() {
-            clients.push(send_on_new_connection(&gateway, line).await);
-            wait_for_paused(&gateway, count + 1).await;
+            clients.push(send_on_new_connection(&server, line).await);
+            wait_for_paused(&server, count + 1).await;
         }
         for (line, reply) in [
             ("GET a", "$-1\r\n"),
@@ -46,7 +48,7 @@ fn write_pause_suspends_writes_and_publishes() {
             ("EVAL_RO \"return 1\" 0", ":1\r\n"),
             ("CLIENT PAUSE 1 WRITE", OK),
         ] {
-            send_on_new_connection(&gateway, line).await.expect(reply).await;
+            send_on_new_connection(&server, line).await.expect(reply).await;
         }
         operator.assert_reply("CLIENT UNPAUSE", OK).await;
         for (client, (_, reply)) in clients.iter_mut().zip(paused_commands) {
@@ -57,10 +59,10 @@ fn write_pause_suspends_writes_and_publishes() {
 
 #[test]
 fn no_writes_script_runs_during_write_pause() {
-    with_node(&[], async |gateway| {
-        let mut operator = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut operator = Client::connect(&server).await;
         operator.assert_reply("CLIENT PAUSE 1000000 WRITE", OK).await;
-        let mut client = Client::connect(&gateway).await;
+        let mut client = Client::connect(&server).await;
         client.assert_reply("MULTI", OK).await;
         let script =
             b"*3\r\n$4\r\nEVAL\r\n$36\r\n#!lua flags=no-writes\nreturn 'read' \r\n$1\r\n0\r\n";
@@ -73,11 +75,11 @@ fn no_writes_script_runs_during_write_pause() {
 
 #[test]
 fn pause_all_suspends_client_pause() {
-    with_node(&[], async |gateway| {
-        let mut operator = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut operator = Client::connect(&server).await;
         operator.assert_reply("CLIENT PAUSE 100 ALL", OK).await;
-        let mut other = send_on_new_connection(&gateway, "CLIENT PAUSE 1000000 WRITE").await;
-        wait_for_paused(&gateway, 1).await;
+        let mut other = send_on_new_connection(&server, "CLIENT PAUSE 1000000 WRITE").await;
+        wait_for_paused(&server, 1).await;
         other.expect(OK).await;
         // The second pause is now in effect, and it covers only writes.
         operator.assert_reply("PING", "+PONG\r\n").await;
@@ -87,11 +89,11 @@ fn pause_all_suspends_client_pause() {
 
 #[test]
 fn paused_clients_count_as_blocked() {
-    with_node(&[], async |gateway| {
-        let mut operator = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut operator = Client::connect(&server).await;
         operator.assert_reply("CLIENT PAUSE 1000000 WRITE", OK).await;
-        let mut client = send_on_new_connection(&gateway, "SET a 1").await;
-        wait_for_paused(&gateway, 1).await;
+        let mut client = send_on_new_connection(&server, "SET a 1").await;
+        wait_for_paused(&server, 1).await;
         operator.send(b"INFO clients\r\n").await;
         let info = operator.read_bulk().await;
         assert!(info.contains("\r\nblocked_clients:1\r\n"), "{info}");
@@ -105,21 +107,21 @@ fn paused_clients_count_as_blocked() {
 
 #[test]
 fn active_expiry_stops_during_write_pause() {
-    with_node(&["--enable-debug-command", "yes", "--hz", "500"], async |gateway| {
-        let mut operator = Client::connect(&gateway).await;
+    with_node(&["--enable-debug-command", "yes", "--hz", "500"], async |server| {
+        let mut operator = Client::connect(&server).await;
         operator.assert_reply("DEBUG SET-ACTIVE-EXPIRE 0", OK).await;
         operator.assert_reply("SET key value PX 1", OK).await;
         operator.assert_reply("CLIENT PAUSE 1000000 WRITE", OK).await;
         operator.assert_reply("DEBUG SET-ACTIVE-EXPIRE 1", OK).await;
-        let now_ms = || gateway.shard.unix_ms(tokio::time::Instant::now());
+        let now_ms = || server.shard.unix_ms(tokio::time::Instant::now());
         let start_ms = now_ms();
         while now_ms() < start_ms + 20 {
             tokio::task::yield_now().await;
         }
         operator.assert_reply("GET key", "$-1\r\n").await;
-        assert_eq!(gateway.shard.stats().expired_keys.get(), 0);
+        assert_eq!(server.shard.stats().expired_keys.get(), 0);
         operator.assert_reply("CLIENT UNPAUSE", OK).await;
-        while gateway.shard.stats().expired_keys.get() == 0 {
+        while server.shard.stats().expired_keys.get() == 0 {
             tokio::task::yield_now().await;
         }
     });
@@ -127,12 +129,12 @@ fn active_expiry_stops_during_write_pause() {
 
 #[test]
 fn suspended_blocking_pop_is_dropped_when_its_client_disconnects() {
-    with_node(&[], async |gateway| {
-        let mut operator = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut operator = Client::connect(&server).await;
         operator.assert_reply("RPUSH queue job", ":1\r\n").await;
         operator.assert_reply("CLIENT PAUSE 1000000 WRITE", OK).await;
-        let consumer = send_on_new_connection(&gateway, "SET a 1\r\nBLPOP queue 0").await;
-        wait_for_paused(&gateway, 1).await;
+        let consumer = send_on_new_connection(&server, "SET a 1\r\nBLPOP queue 0").await;
+        wait_for_paused(&server, 1).await;
         drop(consumer);
         // Each round trip lets the node poll all of its sockets.
         for _ in 0..20 {
@@ -146,8 +148,8 @@ fn suspended_blocking_pop_is_dropped_when_its_client_disconnects() {
 
 #[test]
 fn half_closed_client_gets_the_replies_before_its_blocking_command() {
-    with_node(&[], async |gateway| {
-        let mut client = send_on_new_connection(&gateway, "INCR a\r\nBLPOP none 0").await;
+    with_node(&[], async |server| {
+        let mut client = send_on_new_connection(&server, "INCR a\r\nBLPOP none 0").await;
         client.shutdown_write().await;
         assert_eq!(client.read_to_end().await, ":1\r\n");
     });
@@ -155,9 +157,9 @@ fn half_closed_client_gets_the_replies_before_its_blocking_command() {
 
 #[test]
 fn half_closed_client_gets_the_replies_of_asynchronous_commands() {
-    with_node(&[], async |gateway| {
+    with_node(&[], async |server| {
         let requests = "ACL SETUSER new\r\nSAVE\r\nCONFIG SET maxmemory-policy allkeys-lru\r\nPING";
-        let mut client = send_on_new_connection(&gateway, requests).await;
+        let mut client = send_on_new_connection(&server, requests).await;
         client.shutdown_write().await;
         assert_eq!(client.read_to_end().await, "+OK\r\n+OK\r\n+OK\r\n+PONG\r\n");
     });
@@ -165,11 +167,11 @@ fn half_closed_client_gets_the_replies_of_asynchronous_commands() {
 
 #[test]
 fn disconnect_of_a_blocked_client_is_detected_behind_a_large_backlog() {
-    with_node(&[], async |gateway| {
-        let mut consumer = send_on_new_connection(&gateway, "BLPOP queue 0").await;
-        wait_until_blocked(&gateway, 1).await;
+    with_node(&[], async |server| {
+        let mut consumer = send_on_new_connection(&server, "BLPOP queue 0").await;
+        wait_until_blocked(&server, 1).await;
         consumer.send("PING\r\n".repeat(500_000).as_bytes()).await;
         drop(consumer);
-        wait_until_blocked(&gateway, 0).await;
+        wait_until_blocked(&server, 0).await;
     });
 }

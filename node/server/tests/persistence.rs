@@ -25,8 +25,8 @@ async fn wait_until_idle(client: &mut Client) {
 
 #[test]
 fn save_replies_after_snapshot_is_written() {
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
         client.assert_reply("SET a 1", "+OK\r\n").await;
         assert_eq!(persistence_field(&mut client, "rdb_saves").await, 0);
         assert_eq!(persistence_field(&mut client, "rdb_changes_since_last_save").await, 1);
@@ -47,8 +47,8 @@ fn save_replies_after_snapshot_is_written() {
 
 #[test]
 fn only_one_snapshot_runs_at_a_time() {
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
         client.assert_reply("SET a 1", "+OK\r\n").await;
         client.send(b"BGSAVE\r\nBGSAVE\r\nSAVE\r\nBGREWRITEAOF\r\n").await;
         client.expect("+Background saving started\r\n").await;
@@ -78,9 +78,9 @@ fn only_one_snapshot_runs_at_a_time() {
 
 #[test]
 fn lastsave_defaults_to_start_time() {
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
-        let started_at = (gateway.shard.started_ms() / 1000) as i64;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
+        let started_at = (server.shard.started_ms() / 1000) as i64;
         client.assert_reply("LASTSAVE", &format!(":{started_at}\r\n")).await;
         client.assert_reply("SAVE", "+OK\r\n").await;
         let saved_at = persistence_field(&mut client, "rdb_last_save_time").await;
@@ -94,7 +94,7 @@ fn save_reports_full_disk_and_recovers() {
     run_local(async {
         let disk = MemoryDisk::new();
         let running = start_node(&test_env_on(&disk), &[]).await;
-        let mut client = Client::connect(&running.gateway).await;
+        let mut client = Client::connect(&running.server).await;
         client.assert_reply("SET a 1", "+OK\r\n").await;
         disk.fail_writes(Fault::NoSpace, 1);
         client
@@ -106,7 +106,7 @@ fn save_reports_full_disk_and_recovers() {
         client.assert_reply("SAVE", "+OK\r\n").await;
         client.send(b"INFO persistence\r\n").await;
         assert!(client.read_bulk().await.contains("rdb_last_bgsave_status:ok\r\n"));
-        running.gateway.stop(Exit::Shutdown);
+        running.server.stop(Exit::Shutdown);
         running.task.await.expect("the node stops without a panic");
     });
 }

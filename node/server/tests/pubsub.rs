@@ -24,9 +24,9 @@ fn resp_push(args: &[&str]) -> String {
 
 #[test]
 fn messages_reach_channels_and_patterns_in_order() {
-    with_node(&[], async |gateway| {
-        let mut subscriber = Client::connect(&gateway).await;
-        let mut publisher = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut subscriber = Client::connect(&server).await;
+        let mut publisher = Client::connect(&server).await;
         let confirmations =
             [resp_array(&["subscribe", "news", ":1"]), resp_array(&["subscribe", "old", ":2"])]
                 .concat();
@@ -56,8 +56,8 @@ fn messages_reach_channels_and_patterns_in_order() {
 
 #[test]
 fn unsubscribe_confirms_each_channel() {
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
         let no_subscriptions = "*3\r\n$11\r\nunsubscribe\r\n$-1\r\n:0\r\n";
         client.assert_reply("UNSUBSCRIBE", no_subscriptions).await;
         client.assert_reply("PUNSUBSCRIBE a", &resp_array(&["punsubscribe", "a", ":0"])).await;
@@ -79,8 +79,8 @@ fn unsubscribe_confirms_each_channel() {
 
 #[test]
 fn resp2_subscriber_is_limited_to_pubsub_commands() {
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
         client.assert_reply("SUBSCRIBE a", &resp_array(&["subscribe", "a", ":1"])).await;
         for (line, name) in [
             ("GET a", "get"),
@@ -108,8 +108,8 @@ fn resp2_subscriber_is_limited_to_pubsub_commands() {
 
 #[test]
 fn resp3_pushes_messages_between_replies() {
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
         client.send(b"HELLO 3\r\n").await;
         client.send(b"SET a 1\r\n").await;
         while client.read_line().await != "+OK" {}
@@ -123,7 +123,7 @@ fn resp3_pushes_messages_between_replies() {
         client.assert_reply("PING", "+PONG\r\n").await;
         // CLIENT REPLY OFF does not suppress messages from other clients.
         client.send(b"CLIENT REPLY OFF\r\nPUBLISH a y\r\nSUBSCRIBE b\r\n").await;
-        let mut publisher = Client::connect(&gateway).await;
+        let mut publisher = Client::connect(&server).await;
         client.expect(&resp_push(&["subscribe", "b", ":2"])).await;
         publisher.assert_reply("PUBLISH b z", ":1\r\n").await;
         client.expect(&resp_push(&["message", "b", "z"])).await;
@@ -132,10 +132,10 @@ fn resp3_pushes_messages_between_replies() {
 
 #[test]
 fn pubsub_introspection_reports_subscriptions() {
-    with_node(&[], async |gateway| {
+    with_node(&[], async |server| {
         let mut subscribers = Vec::new();
         for line in ["SUBSCRIBE a b", "SUBSCRIBE b", "PSUBSCRIBE x* y*", "SSUBSCRIBE s"] {
-            let mut client = Client::connect(&gateway).await;
+            let mut client = Client::connect(&server).await;
             client.send(format!("{line}\r\n").as_bytes()).await;
             let args = line.split(' ').count() - 1;
             for _ in 0..args * 6 {
@@ -143,7 +143,7 @@ fn pubsub_introspection_reports_subscriptions() {
             }
             subscribers.push(client);
         }
-        let mut client = Client::connect(&gateway).await;
+        let mut client = Client::connect(&server).await;
         client.assert_reply("PUBSUB CHANNELS", "*2\r\n$1\r\na\r\n$1\r\nb\r\n").await;
         client.assert_reply("PUBSUB CHANNELS [b-z]", "*1\r\n$1\r\nb\r\n").await;
         client.assert_reply("PUBSUB NUMSUB b c", "*4\r\n$1\r\nb\r\n:2\r\n$1\r\nc\r\n:0\r\n").await;
@@ -181,13 +181,13 @@ fn pubsub_introspection_reports_subscriptions() {
 #[test]
 fn slow_subscriber_is_disconnected() {
     let flags = ["--client-output-buffer-limit", "pubsub 1mb 0 0"];
-    with_node(&flags, async |gateway| {
-        let mut slow = Client::connect(&gateway).await;
-        let mut fast = Client::connect(&gateway).await;
+    with_node(&flags, async |server| {
+        let mut slow = Client::connect(&server).await;
+        let mut fast = Client::connect(&server).await;
         for client in [&mut slow, &mut fast] {
             client.assert_reply("SUBSCRIBE a", &resp_array(&["subscribe", "a", ":1"])).await;
         }
-        let mut publisher = Client::connect(&gateway).await;
+        let mut publisher = Client::connect(&server).await;
         let payload = "x".repeat(200_000);
         let message = resp_array(&["message", "a", &payload]);
         let mut receivers = 2;
@@ -207,13 +207,13 @@ fn slow_subscriber_is_disconnected() {
 
 #[test]
 fn shard_channels_are_routed_by_slot() {
-    with_node(&[], async |gateway| {
-        let mut subscriber = Client::connect(&gateway).await;
-        let mut publisher = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut subscriber = Client::connect(&server).await;
+        let mut publisher = Client::connect(&server).await;
         // After a write, the node has loaded its topology and will not overwrite the test's routes.
         publisher.assert_reply("SET bar 1", "+OK\r\n").await;
         // foo is in slot 12182, bar in 5061.
-        gateway.set_routes(Rc::new(SplitRoutes(6000)));
+        server.gateway.set_routes(Rc::new(SplitRoutes(6000)));
         let cross_slot = "-CROSSSLOT Keys in request don't hash to the same slot\r\n";
         let moved = "-MOVED 12182 10.0.0.9:7009\r\n";
         subscriber.assert_reply("SSUBSCRIBE bar foo", cross_slot).await;
@@ -230,7 +230,7 @@ fn shard_channels_are_routed_by_slot() {
         subscriber.expect(&messages.concat()).await;
         // Regular channels are not routed by slot.
         publisher.assert_reply("PUBLISH foo 1", ":0\r\n").await;
-        gateway.set_routes(Rc::new(SplitRoutes(5000)));
+        server.gateway.set_routes(Rc::new(SplitRoutes(5000)));
         let confirmations = [
             resp_array(&["sunsubscribe", "bar", ":1"]),
             resp_array(&["sunsubscribe", "{bar}1", ":0"]),
@@ -242,8 +242,8 @@ fn shard_channels_are_routed_by_slot() {
 
 #[test]
 fn own_shard_message_follows_spublish_reply() {
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
         client.send(b"HELLO 3\r\nECHO ready\r\n").await;
         while client.read_line().await != "ready" {}
         client.assert_reply("SSUBSCRIBE a", &resp_push(&["ssubscribe", "a", ":1"])).await;

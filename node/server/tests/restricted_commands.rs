@@ -13,8 +13,8 @@ async fn assert_replies(client: &mut Client, table: &[(&str, &str)]) {
 #[test]
 fn replicaof_requires_empty_node() {
     const NOT_EMPTY: &str = "-ERR REPLICAOF requires an empty node: see FLUSHALL, FUNCTION FLUSH and cluster-cli import";
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
         assert_replies(
             &mut client,
             &[
@@ -30,8 +30,8 @@ fn replicaof_requires_empty_node() {
         )
         .await;
     });
-    with_node(&["--cluster-enabled", "no"], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&["--cluster-enabled", "no"], async |server| {
+        let mut client = Client::connect(&server).await;
         assert_replies(
             &mut client,
             &[
@@ -49,8 +49,8 @@ fn replicaof_requires_empty_node() {
 #[test]
 fn module_loading_is_rejected() {
     const NOT_ALLOWED: &str = "-ERR MODULE command not allowed. If the enable-module-command option is set to \"local\", you can run it from a local connection, otherwise you need to set this option in the configuration file, and then restart the server.";
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
         assert_replies(
             &mut client,
             &[
@@ -69,8 +69,8 @@ fn module_loading_is_rejected() {
 #[test]
 fn fresh_node_has_only_default_user() {
     const NO_FILE: &str = "-ERR This Redis instance is not configured to use an ACL file. You may want to specify users via the ACL SETUSER command and then issue a CONFIG REWRITE (assuming you have a Redis configuration file set) in order to store users in the Redis configuration.";
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
         assert_replies(
             &mut client,
             &[
@@ -109,8 +109,8 @@ fn fresh_node_has_only_default_user() {
 
 #[test]
 fn acl_list_shows_password_hash() {
-    with_node(&["--requirepass", "secret"], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&["--requirepass", "secret"], async |server| {
+        let mut client = Client::connect(&server).await;
         client.assert_reply("ACL WHOAMI", "-NOAUTH Authentication required.\r\n").await;
         client.assert_reply("AUTH secret", "+OK\r\n").await;
         client.send(b"ACL LIST\r\n").await;
@@ -125,8 +125,8 @@ fn acl_list_shows_password_hash() {
 
 #[test]
 fn acl_cat_lists_commands_of_category() {
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
         client.send(b"ACL CAT\r\n").await;
         client.expect("*21\r\n").await;
         for _ in 0..21 {

@@ -8,14 +8,15 @@ use std::time::Duration;
 
 use quoris_bus::{BusTls, Peers};
 use quoris_cluster::{Addresses, BootstrapConfig, Cluster, Identity};
+use quoris_commands::settings;
 use quoris_config::Config;
 use quoris_consensus::{GroupEnv, GroupHandle, GroupOptions, LogKind, NodeClock, RngScope};
 use quoris_engine::effects::Effect;
 use quoris_engine::scripting::Caller;
 use quoris_engine::{Args, Interests, ReadParams, Result, Settings};
 use quoris_env::StopHandle;
+use quoris_gateway::Ports;
 use quoris_gateway::registry::Registry;
-use quoris_gateway::{Ports, settings};
 use quoris_resp::{Protocol, Writer, encode_command};
 use quoris_shard::{
     ApplyMonitor, CommandSet, Host, LazyFree, PendingSettings, ProcessMemory, Service, Shard,
@@ -287,7 +288,7 @@ impl TestShard {
             migration_limits: env.limits.migration,
             apply_monitor: ApplyMonitor::open(&*env.disk, env.data.path()).expect("it is new"),
         });
-        let (node, registry) = (Rc::new(TestNode), Registry::new(&[]));
+        let (node, registry) = (Rc::new(TestNode), Registry::new(std::iter::empty(), |_| false));
         shard.set_host(Rc::downgrade(&node) as Weak<dyn Host>);
         let commands = CommandSet {
             commands: registry.entries().iter().map(|entry| **entry).collect(),

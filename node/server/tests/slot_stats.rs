@@ -29,8 +29,8 @@ async fn slot_stats(client: &mut Client, slot: u16) -> String {
 
 #[test]
 fn usage_is_attributed_to_key_slot() {
-    with_node(&["--cluster-slot-stats-enabled", "yes"], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&["--cluster-slot-stats-enabled", "yes"], async |server| {
+        let mut client = Client::connect(&server).await;
         // `foo` is in 12182, `bar` in 5061.
         client.assert_reply("SET foo 12345", "+OK\r\n").await;
         client.assert_reply("GET foo", "$5\r\n12345\r\n").await;
@@ -67,8 +67,8 @@ fn usage_is_attributed_to_key_slot() {
 
 #[test]
 fn only_key_count_is_reported_by_default() {
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
         client.assert_reply("SET foo 1", "+OK\r\n").await;
         let reply = "*1\r\n*2\r\n:12182\r\n*2\r\n$9\r\nkey-count\r\n:1\r\n";
         client.assert_reply("CLUSTER SLOT-STATS slotsrange 12182 12182", reply).await;

@@ -10,9 +10,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use certificates::{Authority, Identity};
+use quoris_commands::Server;
 use quoris_config::Config;
 use quoris_env::Exit;
-use quoris_gateway::Gateway;
 use quoris_server::Node;
 use quoris_storage::{Disk, MemoryDisk, OpenMode};
 use tokio::net::TcpStream;
@@ -73,14 +73,14 @@ impl Fixture {
     }
 
     /// Runs a test against a node with these additional flags.
-    fn with_node(&self, flags: &[&str], test: impl AsyncFnOnce(Rc<Gateway>)) {
+    fn with_node(&self, flags: &[&str], test: impl AsyncFnOnce(Rc<Server>)) {
         run_local(async {
             let env = test_env_on(&self.memory);
             let port = free_port().to_string();
             let running =
                 start_node(&env, &[&["--tls-port", &port], &TLS_FLAGS[..], flags].concat()).await;
-            test(Rc::clone(&running.gateway)).await;
-            running.gateway.stop(Exit::Shutdown);
+            test(Rc::clone(&running.server)).await;
+            running.server.stop(Exit::Shutdown);
             running.task.await.expect("the node stops without a panic");
         });
     }
@@ -88,15 +88,15 @@ impl Fixture {
     /// Connects with TLS, optionally presenting a client certificate.
     async fn connect_client(
         &self,
-        gateway: &Gateway,
+        server: &Server,
         identity: Option<&Identity>,
     ) -> io::Result<Client> {
-        Ok(Client::from_stream(self.connect_stream(gateway, identity).await?))
+        Ok(Client::from_stream(self.connect_stream(server, identity).await?))
     }
 
     async fn connect_stream(
         &self,
-        gateway: &Gateway,
+        server: &Server,
         identity: Option<&Identity>,
     ) -> io::Result<TlsStream<TcpStream>> {
         let mut roots = RootCertStore::empty();
@@ -122,23 +122,23 @@ impl Fixture {
                 config.expect("the key matches the certificate")
             }
         };
-        let stream = TcpStream::connect(("127.0.0.1", gateway.ports.get().tls)).await?;
+        let stream = TcpStream::connect(("127.0.0.1", server.gateway.ports.get().tls)).await?;
         let name = ServerName::try_from("localhost").expect("the server name is valid");
         TlsConnector::from(Arc::new(config)).connect(name, stream).await
     }
 
     /// Returns whether the node serves a client with this certificate.
-    async fn is_accepted(&self, gateway: &Gateway, identity: Option<&Identity>) -> bool {
+    async fn is_accepted(&self, server: &Server, identity: Option<&Identity>) -> bool {
         // In TLS 1.3 the client completes its handshake before the server verifies the client
         // certificate.
-        let Ok(mut client) = self.connect_client(gateway, identity).await else { return false };
+        let Ok(mut client) = self.connect_client(server, identity).await else { return false };
         client.try_send(b"PING\r\nQUIT\r\n").await;
         client.read_to_end().await == "+PONG\r\n+OK\r\n"
     }
 
     /// Returns the certificate that the node presents.
-    async fn server_certificate(&self, gateway: &Gateway) -> CertificateDer<'static> {
-        let stream = self.connect_stream(gateway, None).await.expect("failed to connect with TLS");
+    async fn server_certificate(&self, server: &Server) -> CertificateDer<'static> {
+        let stream = self.connect_stream(server, None).await.expect("failed to connect with TLS");
         let (_, connection) = stream.get_ref();
         connection.peer_certificates().expect("the server presents a certificate")[0].clone()
     }
@@ -147,10 +147,10 @@ impl Fixture {
 #[test]
 fn tls_and_plain_ports_work_together() {
     let (fixture, port) = (Fixture::new(), free_port().to_string());
-    fixture.with_node(&["--port", &port], async |gateway| {
-        let mut plain = Client::connect(&gateway).await;
+    fixture.with_node(&["--port", &port], async |server| {
+        let mut plain = Client::connect(&server).await;
         let mut client =
-            fixture.connect_client(&gateway, None).await.expect("failed to connect with TLS");
+            fixture.connect_client(&server, None).await.expect("failed to connect with TLS");
         client.assert_reply("SET key value", "+OK\r\n").await;
         plain.assert_reply("GET key", "$5\r\nvalue\r\n").await;
         client.assert_reply("QUIT", "+OK\r\n").await;
@@ -161,10 +161,10 @@ fn tls_and_plain_ports_work_together() {
 #[test]
 fn handles_large_and_fragmented_traffic() {
     let fixture = Fixture::new();
-    fixture.with_node(&[], async |gateway| {
-        assert_eq!(gateway.ports.get().plain, 0, "the plain port is not disabled");
+    fixture.with_node(&[], async |server| {
+        assert_eq!(server.gateway.ports.get().plain, 0, "the plain port is not disabled");
         let mut client =
-            fixture.connect_client(&gateway, None).await.expect("failed to connect with TLS");
+            fixture.connect_client(&server, None).await.expect("failed to connect with TLS");
         // Larger than every TLS and socket buffer.
         let value = "0123456789abcdef".repeat(1 << 20);
         let set = format!("*3\r\n$3\r\nSET\r\n$1\r\na\r\n${}\r\n{value}\r\n", value.len());
@@ -172,7 +172,7 @@ fn handles_large_and_fragmented_traffic() {
         client.expect("+OK\r\n").await;
         client.assert_reply("GET a", &format!("${}\r\n{value}\r\n", value.len())).await;
         let mut other =
-            fixture.connect_client(&gateway, None).await.expect("failed to connect with TLS");
+            fixture.connect_client(&server, None).await.expect("failed to connect with TLS");
         other.send("PING\r\n".repeat(20_000).as_bytes()).await;
         other.expect(&"+PONG\r\n".repeat(20_000)).await;
         for chunk in ["P", "I", "NG", "\r\n"] {
@@ -193,19 +193,19 @@ fn tls_auth_clients_controls_client_verification() {
         ("optional", [true, true, false]),
         ("yes", [false, true, false]),
     ];
-    fixture.with_node(&[], async |gateway| {
+    fixture.with_node(&[], async |server| {
         for (mode, expected) in table {
             let mut admin = fixture
-                .connect_client(&gateway, Some(&trusted_client))
+                .connect_client(&server, Some(&trusted_client))
                 .await
                 .expect("failed to connect with TLS");
             admin.assert_reply(&format!("CONFIG SET tls-auth-clients {mode}"), "+OK\r\n").await;
             let mut accepted = Vec::new();
             for identity in [None, Some(&trusted_client), Some(&untrusted_client)] {
-                accepted.push(fixture.is_accepted(&gateway, identity).await);
+                accepted.push(fixture.is_accepted(&server, identity).await);
             }
             assert_eq!(accepted, expected, "{mode}");
-            assert_eq!(fixture.is_accepted(&gateway, Some(&expired)).await, mode == "no");
+            assert_eq!(fixture.is_accepted(&server, Some(&expired)).await, mode == "no");
         }
     });
 }
@@ -257,13 +257,13 @@ fn invalid_tls_config_is_rejected_without_effect() {
         ),
         ("tls-ca-cert-dir /tls/none", "tls-ca-cert-dir", "/tls/none: entity not found"),
     ];
-    fixture.with_node(&[], async |gateway| {
+    fixture.with_node(&[], async |server| {
         let mut client =
-            fixture.connect_client(&gateway, None).await.expect("failed to connect with TLS");
-        let before = fixture.server_certificate(&gateway).await;
+            fixture.connect_client(&server, None).await.expect("failed to connect with TLS");
+        let before = fixture.server_certificate(&server).await;
         for (setting, name, reason) in table {
             client.assert_reply(&format!("CONFIG SET {setting}"), &error_reply(name, reason)).await;
-            assert_eq!(fixture.server_certificate(&gateway).await, before, "{setting}");
+            assert_eq!(fixture.server_certificate(&server).await, before, "{setting}");
         }
         client
             .assert_reply(
@@ -273,7 +273,7 @@ fn invalid_tls_config_is_rejected_without_effect() {
             .await;
         let command = "CONFIG SET tls-cert-file /tls/other.crt tls-key-file /tls/other.key";
         client.assert_reply(command, "+OK\r\n").await;
-        assert_eq!(fixture.server_certificate(&gateway).await, certificate_der(&other));
+        assert_eq!(fixture.server_certificate(&server).await, certificate_der(&other));
         client.assert_reply("PING", "+PONG\r\n").await;
     });
 }
@@ -281,15 +281,15 @@ fn invalid_tls_config_is_rejected_without_effect() {
 #[test]
 fn changed_certificate_files_are_reloaded() {
     let fixture = Fixture::new();
-    fixture.with_node(&[], async |gateway| {
+    fixture.with_node(&[], async |server| {
         let mut client =
-            fixture.connect_client(&gateway, None).await.expect("failed to connect with TLS");
+            fixture.connect_client(&server, None).await.expect("failed to connect with TLS");
         let next = fixture.authority.issue("next");
         fixture.write_tls_file("node.crt", &next.certificate);
         // The key is replaced later than the certificate; the mismatched pair must not be loaded.
         tokio::task::yield_now().await;
         fixture.write_tls_file("node.key", &next.key);
-        while fixture.server_certificate(&gateway).await != certificate_der(&next) {
+        while fixture.server_certificate(&server).await != certificate_der(&next) {
             tokio::time::sleep(std::time::Duration::from_millis(10)).await;
         }
         client.assert_reply("PING", "+PONG\r\n").await;
@@ -297,40 +297,40 @@ fn changed_certificate_files_are_reloaded() {
         let last = fixture.authority.issue("last");
         fixture.install_node_certificate(&last);
         client.assert_reply("CONFIG SET tls-cert-file /tls/node.crt", "+OK\r\n").await;
-        assert_eq!(fixture.server_certificate(&gateway).await, certificate_der(&last));
+        assert_eq!(fixture.server_certificate(&server).await, certificate_der(&last));
     });
 }
 
 #[test]
 fn tls_port_can_change_at_runtime() {
     let (fixture, port) = (Fixture::new(), free_port().to_string());
-    fixture.with_node(&["--port", &port], async |gateway| {
-        let mut plain = Client::connect(&gateway).await;
-        let old_port = gateway.ports.get().tls;
+    fixture.with_node(&["--port", &port], async |server| {
+        let mut plain = Client::connect(&server).await;
+        let old_port = server.gateway.ports.get().tls;
         plain.assert_reply("CONFIG SET tls-port 0", "+OK\r\n").await;
         assert!(TcpStream::connect(("127.0.0.1", old_port)).await.is_err());
         let port = free_port();
         plain.assert_reply(&format!("CONFIG SET tls-port {port}"), "+OK\r\n").await;
         let mut client =
-            fixture.connect_client(&gateway, None).await.expect("failed to connect with TLS");
+            fixture.connect_client(&server, None).await.expect("failed to connect with TLS");
         client.assert_reply("CONFIG SET port 0", "+OK\r\n").await;
         plain.assert_reply("PING", "+PONG\r\n").await;
-        assert_eq!(gateway.ports.get().main(), port);
+        assert_eq!(server.gateway.ports.get().main(), port);
     });
 }
 
 #[test]
 fn unfinished_handshakes_do_not_take_client_slots() {
     let fixture = Fixture::new();
-    fixture.with_node(&["--maxclients", "2"], async |gateway| {
+    fixture.with_node(&["--maxclients", "2"], async |server| {
         let mut first =
-            fixture.connect_client(&gateway, None).await.expect("failed to connect with TLS");
+            fixture.connect_client(&server, None).await.expect("failed to connect with TLS");
         first.assert_reply("PING", "+PONG\r\n").await;
-        let _silent = Client::connect_when_ready(gateway.ports.get().tls).await;
+        let _silent = Client::connect_when_ready(server.gateway.ports.get().tls).await;
         let mut second =
-            fixture.connect_client(&gateway, None).await.expect("failed to connect with TLS");
+            fixture.connect_client(&server, None).await.expect("failed to connect with TLS");
         second.assert_reply("PING", "+PONG\r\n").await;
-        assert!(fixture.connect_client(&gateway, None).await.is_err());
+        assert!(fixture.connect_client(&server, None).await.is_err());
     });
 }
 
@@ -358,11 +358,11 @@ fn node_without_valid_certificate_fails_to_start() {
 fn client_certificate_authenticates_acl_user() {
     let fixture = Fixture::new();
     let flags = "--requirepass pw --user al on +acl|whoami --user gone off +@all";
-    fixture.with_node(&flags.split(' ').collect::<Vec<_>>(), async |gateway| {
+    fixture.with_node(&flags.split(' ').collect::<Vec<_>>(), async |server| {
         let assert_whoami = async |name: Option<&str>, expected: &str| {
             let identity = name.map(|name| fixture.authority.issue(name));
             let mut client = fixture
-                .connect_client(&gateway, identity.as_ref())
+                .connect_client(&server, identity.as_ref())
                 .await
                 .expect("failed to connect with TLS");
             client.assert_reply("ACL WHOAMI", expected).await;
@@ -370,7 +370,7 @@ fn client_certificate_authenticates_acl_user() {
         let no_auth = "-NOAUTH Authentication required.\r\n";
         assert_whoami(Some("al"), no_auth).await;
         let mut admin =
-            fixture.connect_client(&gateway, None).await.expect("failed to connect with TLS");
+            fixture.connect_client(&server, None).await.expect("failed to connect with TLS");
         admin.assert_reply("AUTH pw", "+OK\r\n").await;
         admin.assert_reply("CONFIG SET tls-auth-clients-user cn", "+OK\r\n").await;
         assert_whoami(Some("al"), "$2\r\nal\r\n").await;

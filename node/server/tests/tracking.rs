@@ -1,14 +1,14 @@
 //! Client-side caching (`CLIENT TRACKING`): invalidation messages on a single node.
 
-use quoris_gateway::Gateway;
+use quoris_commands::Server;
 
 use crate::support::{Client, with_node};
 
 const OK: &str = "+OK\r\n";
 
 /// Connects a RESP3 client and returns it with its client ID.
-async fn connect_resp3(gateway: &Gateway) -> (Client, i64) {
-    let mut client = Client::connect(gateway).await;
+async fn connect_resp3(server: &Server) -> (Client, i64) {
+    let mut client = Client::connect(server).await;
     client.send(b"HELLO 3\r\nECHO ready\r\nCLIENT ID\r\n").await;
     while client.read_line().await != "ready" {}
     let id = client.read_line().await[1..].parse().expect("the value is a number");
@@ -25,9 +25,9 @@ const INVALIDATE_ALL: &str = ">2\r\n$10\r\ninvalidate\r\n_\r\n";
 
 #[test]
 fn read_key_is_invalidated_once() {
-    with_node(&[], async |gateway| {
-        let (mut reader, _) = connect_resp3(&gateway).await;
-        let mut writer = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let (mut reader, _) = connect_resp3(&server).await;
+        let mut writer = Client::connect(&server).await;
         writer.assert_reply("MSET a 1 b 2 c 3", OK).await;
         reader.assert_reply("GET c", "$1\r\n3\r\n").await;
         reader.assert_reply("CLIENT TRACKING ON", OK).await;
@@ -58,9 +58,9 @@ fn read_key_is_invalidated_once() {
 
 #[test]
 fn script_reads_are_tracked_but_writes_are_not() {
-    with_node(&[], async |gateway| {
-        let (mut reader, _) = connect_resp3(&gateway).await;
-        let mut writer = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let (mut reader, _) = connect_resp3(&server).await;
+        let mut writer = Client::connect(&server).await;
         writer.assert_reply("MSET a 1 b 2", OK).await;
         reader.assert_reply("CLIENT TRACKING ON", OK).await;
         let copy_script = "redis.call('SET', KEYS[2], redis.call('GET', KEYS[1]))";
@@ -90,9 +90,9 @@ fn script_reads_are_tracked_but_writes_are_not() {
 
 #[test]
 fn read_only_scripts_track_keys_actually_read() {
-    with_node(&[], async |gateway| {
-        let (mut reader, _) = connect_resp3(&gateway).await;
-        let mut writer = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let (mut reader, _) = connect_resp3(&server).await;
+        let mut writer = Client::connect(&server).await;
         writer.assert_reply("MSET a 1 b 2 c 3", OK).await;
         reader.assert_reply("CLIENT TRACKING ON", OK).await;
         let get = "return redis.call('GET', ARGV[1])";
@@ -125,9 +125,9 @@ fn read_only_scripts_track_keys_actually_read() {
 
 #[test]
 fn expired_key_is_invalidated() {
-    with_node(&[], async |gateway| {
-        let (mut reader, _) = connect_resp3(&gateway).await;
-        let mut writer = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let (mut reader, _) = connect_resp3(&server).await;
+        let mut writer = Client::connect(&server).await;
         reader.assert_reply("CLIENT TRACKING ON NOLOOP", OK).await;
         writer.assert_reply("SET a 1 PX 300", OK).await;
         reader.send(b"GET a\r\n").await;
@@ -139,9 +139,9 @@ fn expired_key_is_invalidated() {
 
 #[test]
 fn noloop_skips_own_writes() {
-    with_node(&[], async |gateway| {
-        let (mut reader, _) = connect_resp3(&gateway).await;
-        let (mut other, _) = connect_resp3(&gateway).await;
+    with_node(&[], async |server| {
+        let (mut reader, _) = connect_resp3(&server).await;
+        let (mut other, _) = connect_resp3(&server).await;
         for client in [&mut reader, &mut other] {
             client.assert_reply("CLIENT TRACKING ON NOLOOP", OK).await;
             client.assert_reply("GET a", "_\r\n").await;
@@ -157,9 +157,9 @@ fn noloop_skips_own_writes() {
 
 #[test]
 fn optin_and_optout_apply_per_command() {
-    with_node(&[], async |gateway| {
-        let (mut reader, _) = connect_resp3(&gateway).await;
-        let mut writer = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let (mut reader, _) = connect_resp3(&server).await;
+        let mut writer = Client::connect(&server).await;
         reader.assert_reply("CLIENT TRACKING ON OPTIN", OK).await;
         reader.assert_reply("GET a", "_\r\n").await;
         reader.assert_reply("CLIENT CACHING YES", OK).await;
@@ -190,10 +190,10 @@ fn optin_and_optout_apply_per_command() {
 
 #[test]
 fn bcast_invalidates_by_prefix() {
-    with_node(&[], async |gateway| {
-        let (mut all_keys, _) = connect_resp3(&gateway).await;
-        let (mut prefixed, _) = connect_resp3(&gateway).await;
-        let mut writer = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let (mut all_keys, _) = connect_resp3(&server).await;
+        let (mut prefixed, _) = connect_resp3(&server).await;
+        let mut writer = Client::connect(&server).await;
         all_keys.assert_reply("CLIENT TRACKING ON BCAST NOLOOP", OK).await;
         prefixed.assert_reply("CLIENT TRACKING ON BCAST PREFIX user: PREFIX item:", OK).await;
         writer.assert_reply("MSET user:1 a item:1 b other c", OK).await;
@@ -205,7 +205,7 @@ fn bcast_invalidates_by_prefix() {
         writer.assert_reply("FLUSHDB", OK).await;
         all_keys.expect(INVALIDATE_ALL).await;
         prefixed.expect(INVALIDATE_ALL).await;
-        let mut other = Client::connect(&gateway).await;
+        let mut other = Client::connect(&server).await;
         other.send(b"INFO stats\r\nINFO clients\r\n").await;
         let info = other.read_bulk().await + &other.read_bulk().await;
         for field in ["tracking_clients:2", "tracking_total_prefixes:3", "tracking_total_keys:0"] {
@@ -216,13 +216,13 @@ fn bcast_invalidates_by_prefix() {
 
 #[test]
 fn redirect_sends_invalidations_to_other_client() {
-    with_node(&[], async |gateway| {
-        let mut listener = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut listener = Client::connect(&server).await;
         listener.send(b"CLIENT ID\r\nSUBSCRIBE __redis__:invalidate\r\n").await;
         let listener_id = listener.read_line().await[1..].to_owned();
         listener.expect("*3\r\n$9\r\nsubscribe\r\n$20\r\n__redis__:invalidate\r\n:1\r\n").await;
-        let mut reader = Client::connect(&gateway).await;
-        let mut writer = Client::connect(&gateway).await;
+        let mut reader = Client::connect(&server).await;
+        let mut writer = Client::connect(&server).await;
         reader.assert_reply(&format!("CLIENT TRACKING ON REDIRECT {listener_id}"), OK).await;
         reader.assert_reply("CLIENT GETREDIR", &format!(":{listener_id}\r\n")).await;
         reader.assert_reply("GET a", "$-1\r\n").await;
@@ -235,7 +235,7 @@ fn redirect_sends_invalidations_to_other_client() {
         let info = reader.read_bulk().await;
         assert!(info.contains(&format!(" redir={listener_id} ")) && info.contains(" flags=t "));
         // A RESP3 client is notified when its redirect target is gone.
-        let (mut resp3_client, _) = connect_resp3(&gateway).await;
+        let (mut resp3_client, _) = connect_resp3(&server).await;
         resp3_client
             .assert_reply(&format!("CLIENT TRACKING ON BCAST REDIRECT {listener_id}"), OK)
             .await;
@@ -256,8 +256,8 @@ fn redirect_sends_invalidations_to_other_client() {
 
 #[test]
 fn full_tracking_table_invalidates_keys() {
-    with_node(&["--tracking-table-max-keys", "2"], async |gateway| {
-        let (mut reader, _) = connect_resp3(&gateway).await;
+    with_node(&["--tracking-table-max-keys", "2"], async |server| {
+        let (mut reader, _) = connect_resp3(&server).await;
         reader.assert_reply("CLIENT TRACKING ON", OK).await;
         for key in ["a", "b"] {
             reader.assert_reply(&format!("GET {key}"), "_\r\n").await;
@@ -269,8 +269,8 @@ fn full_tracking_table_invalidates_keys() {
 
 #[test]
 fn invalid_options_match_redis_errors() {
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
         let overlap = "Prefixes for a single client must not overlap.";
         let table = [
             ("CLIENT TRACKING maybe", "ERR syntax error"),
@@ -318,9 +318,9 @@ fn invalid_options_match_redis_errors() {
 
 #[test]
 fn read_after_write_in_transaction_is_not_invalidated() {
-    with_node(&[], async |gateway| {
-        let (mut reader, _) = connect_resp3(&gateway).await;
-        let mut writer = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let (mut reader, _) = connect_resp3(&server).await;
+        let mut writer = Client::connect(&server).await;
         reader.assert_reply("CLIENT TRACKING ON", OK).await;
         reader.send(b"MULTI\r\nSET y 1\r\nGET y\r\nEXEC\r\n").await;
         reader.expect("+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n+OK\r\n$1\r\n1\r\n").await;
@@ -336,14 +336,14 @@ fn read_after_write_in_transaction_is_not_invalidated() {
 
 #[test]
 fn lazy_expiry_sends_invalidation() {
-    with_node(&["--enable-debug-command", "yes"], async |gateway| {
-        let (mut reader, _) = connect_resp3(&gateway).await;
-        let mut other = Client::connect(&gateway).await;
+    with_node(&["--enable-debug-command", "yes"], async |server| {
+        let (mut reader, _) = connect_resp3(&server).await;
+        let mut other = Client::connect(&server).await;
         other.assert_reply("DEBUG SET-ACTIVE-EXPIRE 0", OK).await;
         reader.assert_reply("CLIENT TRACKING ON", OK).await;
         other.assert_reply("SET key 1 PX 60", OK).await;
         reader.assert_reply("GET key", "$1\r\n1\r\n").await;
-        let now_ms = || gateway.shard.unix_ms(tokio::time::Instant::now());
+        let now_ms = || server.shard.unix_ms(tokio::time::Instant::now());
         let end_ms = now_ms() + 100;
         while now_ms() < end_ms {
             tokio::task::yield_now().await;
@@ -355,9 +355,9 @@ fn lazy_expiry_sends_invalidation() {
 
 #[test]
 fn shrinking_tracking_table_evicts_immediately() {
-    with_node(&[], async |gateway| {
-        let (mut reader, _) = connect_resp3(&gateway).await;
-        let mut operator = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let (mut reader, _) = connect_resp3(&server).await;
+        let mut operator = Client::connect(&server).await;
         reader.assert_reply("CLIENT TRACKING ON", OK).await;
         reader.assert_reply("MGET a b", "*2\r\n_\r\n_\r\n").await;
         operator.assert_reply("CONFIG SET tracking-table-max-keys 1", OK).await;

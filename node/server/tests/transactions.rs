@@ -8,17 +8,17 @@ use crate::support::{Client, SplitRoutes, run_local, start_node, test_env, with_
 
 #[test]
 fn queued_commands_commit_as_one_entry() {
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
         client.assert_reply("MULTI", "+OK\r\n").await;
         client.assert_reply("SET a 1", "+QUEUED\r\n").await;
         client.assert_reply("GET a", "+QUEUED\r\n").await;
         client.assert_reply("LPUSH a x", "+QUEUED\r\n").await;
         client.assert_reply("INCR a", "+QUEUED\r\n").await;
         let wrong_type = "-WRONGTYPE Operation against a key holding the wrong kind of value\r\n";
-        let before = gateway.shard.stats().entries_proposed.get();
+        let before = server.shard.stats().entries_proposed.get();
         client.assert_reply("EXEC", &format!("*4\r\n+OK\r\n$1\r\n1\r\n{wrong_type}:2\r\n")).await;
-        assert_eq!(gateway.shard.stats().entries_proposed.get() - before, 1);
+        assert_eq!(server.shard.stats().entries_proposed.get() - before, 1);
         client.assert_reply("GET a", "$1\r\n2\r\n").await;
         client.assert_reply("MULTI", "+OK\r\n").await;
         client.assert_reply("EXEC", "*0\r\n").await;
@@ -27,10 +27,10 @@ fn queued_commands_commit_as_one_entry() {
 
 #[test]
 fn pipelined_transactions_share_one_entry() {
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
         client.assert_reply("SET a 0", "+OK\r\n").await;
-        let before = gateway.shard.stats().entries_proposed.get();
+        let before = server.shard.stats().entries_proposed.get();
         let transaction = "MULTI\r\nINCR a\r\nGET a\r\nEXEC\r\n";
         client
             .send(
@@ -44,20 +44,20 @@ fn pipelined_transactions_share_one_entry() {
         client.expect("-ERR unknown command 'NOSUCH'\r\n").await;
         client.expect("-EXECABORT Transaction discarded because of previous errors.\r\n").await;
         client.expect("$1\r\n2\r\n").await;
-        assert_eq!(gateway.shard.stats().entries_proposed.get() - before, 1);
+        assert_eq!(server.shard.stats().entries_proposed.get() - before, 1);
     });
 }
 
 #[test]
 fn read_only_transaction_skips_log() {
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
         client.assert_reply("SET a 1", "+OK\r\n").await;
-        let before = gateway.shard.stats().entries_proposed.get();
+        let before = server.shard.stats().entries_proposed.get();
         client.send(b"MULTI\r\nGET a\r\nECHO x\r\nDBSIZE\r\nEXEC\r\n").await;
         client.expect("+OK\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n").await;
         client.expect("*3\r\n$1\r\n1\r\n$1\r\nx\r\n:1\r\n").await;
-        assert_eq!(gateway.shard.stats().entries_proposed.get(), before);
+        assert_eq!(server.shard.stats().entries_proposed.get(), before);
     });
 }
 
@@ -73,8 +73,8 @@ fn queueing_error_aborts_transaction() {
         ("MULTI", "-ERR MULTI calls can not be nested\r\n"),
         ("WATCH a", "-ERR WATCH inside MULTI is not allowed\r\n"),
     ];
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
         for (line, error) in aborting {
             client.assert_reply("MULTI", "+OK\r\n").await;
             client.assert_reply("SET a 1", "+QUEUED\r\n").await;
@@ -101,8 +101,8 @@ fn queueing_error_aborts_transaction() {
 
 #[test]
 fn discard_reset_and_quit_drop_transaction() {
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
         for (command, reply) in [("DISCARD", "+OK\r\n"), ("RESET", "+RESET\r\n")] {
             client.assert_reply("MULTI", "+OK\r\n").await;
             client.assert_reply("SET a 1", "+QUEUED\r\n").await;
@@ -113,15 +113,15 @@ fn discard_reset_and_quit_drop_transaction() {
         client.assert_reply("SET a 1", "+QUEUED\r\n").await;
         client.assert_reply("QUIT", "+OK\r\n").await;
         assert_eq!(client.read_to_end().await, "");
-        let mut other = Client::connect(&gateway).await;
+        let mut other = Client::connect(&server).await;
         other.assert_reply("DBSIZE", ":0\r\n").await;
     });
 }
 
 #[test]
 fn select_in_transaction_applies_to_later_commands() {
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
         client
             .send(b"MULTI\r\nSET a 0\r\nSELECT 99\r\nSELECT 3\r\nSET a 3\r\nGET a\r\nEXEC\r\n")
             .await;
@@ -140,8 +140,8 @@ fn select_in_transaction_applies_to_later_commands() {
 
 #[test]
 fn server_commands_run_in_transaction_order() {
-    with_node(&["--databases", "4"], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&["--databases", "4"], async |server| {
+        let mut client = Client::connect(&server).await;
         client
             .send(b"MULTI\r\nSET a 1\r\nDEBUG DIGEST\r\nINFO keyspace\r\nSET b 1\r\nEXEC\r\n")
             .await;
@@ -164,11 +164,11 @@ fn server_commands_run_in_transaction_order() {
 
 #[test]
 fn client_list_shows_transaction_state() {
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
         client.send(b"WATCH a\r\nSET a 1\r\nMULTI\r\nPING\r\nPING\r\n").await;
         client.expect("+OK\r\n+OK\r\n+OK\r\n+QUEUED\r\n+QUEUED\r\n").await;
-        let mut other = Client::connect(&gateway).await;
+        let mut other = Client::connect(&server).await;
         other.send(b"CLIENT LIST ID 1\r\n").await;
         let line = other.read_bulk().await;
         assert!(line.contains(" multi=2 ") && line.contains(" flags=xd "), "{line}");
@@ -180,35 +180,35 @@ fn log_replay_restores_transactions() {
     run_local(async {
         let env = test_env();
         let running = start_node(&env, &[]).await;
-        let mut client = Client::connect(&running.gateway).await;
+        let mut client = Client::connect(&running.server).await;
         client.send(b"SELECT 2\r\nMULTI\r\nSET a 1\r\nINCR a\r\nSELECT 5\r\nSET a 5\r\nEXEC\r\nINCR a\r\n").await;
         client.expect("+OK\r\n+OK\r\n").await;
         client.expect(&"+QUEUED\r\n".repeat(4)).await;
         client.expect("*4\r\n+OK\r\n:2\r\n+OK\r\n+OK\r\n:6\r\n").await;
-        running.gateway.stop(Exit::Restart);
+        running.server.stop(Exit::Restart);
         running.task.await.expect("the task does not panic");
         assert_eq!(
-            Rc::strong_count(&running.gateway),
+            Rc::strong_count(&running.server),
             1,
-            "a stopped node leaked a gateway reference"
+            "a stopped node leaked a server reference"
         );
 
         let running = start_node(&env, &[]).await;
-        let mut client = Client::connect(&running.gateway).await;
+        let mut client = Client::connect(&running.server).await;
         client.send(b"SELECT 2\r\nGET a\r\nSELECT 5\r\nGET a\r\n").await;
         client.expect("+OK\r\n$1\r\n2\r\n+OK\r\n$1\r\n6\r\n").await;
-        running.gateway.stop(Exit::Shutdown);
+        running.server.stop(Exit::Shutdown);
         running.task.await.expect("the task does not panic");
     });
 }
 
 #[test]
 fn transaction_is_limited_to_one_slot() {
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
         client.assert_reply("PING", "+PONG\r\n").await;
         // foo is in slot 12182, bar in 5061, hello in 866.
-        gateway.set_routes(Rc::new(SplitRoutes(8192)));
+        server.gateway.set_routes(Rc::new(SplitRoutes(8192)));
         client.assert_reply("WATCH foo", "-MOVED 12182 10.0.0.9:7009\r\n").await;
         client.assert_reply("MULTI", "+OK\r\n").await;
         client.assert_reply("SET bar 1", "+QUEUED\r\n").await;
@@ -227,22 +227,22 @@ fn transaction_is_limited_to_one_slot() {
 
 #[test]
 fn transaction_counts_toward_query_buffer_limit() {
-    with_node(&["--client-query-buffer-limit", "1mb"], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&["--client-query-buffer-limit", "1mb"], async |server| {
+        let mut client = Client::connect(&server).await;
         client.assert_reply("MULTI", "+OK\r\n").await;
         let value = "x".repeat(100_000);
         client.send(format!("SET a {value}\r\n").repeat(20).as_bytes()).await;
         let reply = client.read_to_end().await;
         assert!(reply.len() < 12 * "+QUEUED\r\n".len(), "{reply}");
-        let mut other = Client::connect(&gateway).await;
+        let mut other = Client::connect(&server).await;
         other.assert_reply("DBSIZE", ":0\r\n").await;
     });
 }
 
 #[test]
 fn conditional_exec_checks_keys() {
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
         client.assert_reply("MSET a 1 n 0", "+OK\r\n").await;
         client.assert_reply("LPUSH l x", ":1\r\n").await;
         let executed = "*1\r\n:1\r\n";
@@ -279,8 +279,8 @@ fn conditional_exec_checks_keys() {
 
 #[test]
 fn exec_conditions_see_pending_writes_and_expiry() {
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
         let transaction = "MULTI\r\nINCR a\r\nEXEC";
         client
             .send(

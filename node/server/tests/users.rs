@@ -2,8 +2,8 @@
 
 use std::rc::Rc;
 
+use quoris_commands::Server;
 use quoris_env::Exit;
-use quoris_gateway::Gateway;
 
 use crate::support::{Client, run_local, start_node, test_env, wait_until_blocked, with_node};
 
@@ -11,8 +11,8 @@ const NO_KEY: &str = "-NOPERM No permissions to access a key\r\n";
 const NO_CHANNEL: &str = "-NOPERM No permissions to access a channel\r\n";
 
 /// Creates user `al` with `rules`. Returns an admin connection and one authenticated as `al`.
-async fn admin_and_user(gateway: &Rc<Gateway>, rules: &str) -> (Client, Client) {
-    let (mut admin, mut al) = (Client::connect(gateway).await, Client::connect(gateway).await);
+async fn admin_and_user(server: &Rc<Server>, rules: &str) -> (Client, Client) {
+    let (mut admin, mut al) = (Client::connect(server).await, Client::connect(server).await);
     admin.assert_reply(&format!("ACL SETUSER al on >pw {rules}"), "+OK\r\n").await;
     al.assert_reply("AUTH al pw", "+OK\r\n").await;
     (admin, al)
@@ -20,8 +20,8 @@ async fn admin_and_user(gateway: &Rc<Gateway>, rules: &str) -> (Client, Client) 
 
 #[test]
 fn auth_switches_user_only_with_correct_password() {
-    with_node(&[], async |gateway| {
-        let (mut admin, mut al) = admin_and_user(&gateway, "+acl|whoami +hello +reset").await;
+    with_node(&[], async |server| {
+        let (mut admin, mut al) = admin_and_user(&server, "+acl|whoami +hello +reset").await;
         let wrong_password = "-WRONGPASS invalid username-password pair or user is disabled.\r\n";
         al.assert_reply("ACL WHOAMI", "$2\r\nal\r\n").await;
         al.assert_reply("AUTH al other", wrong_password).await;
@@ -40,19 +40,19 @@ fn auth_switches_user_only_with_correct_password() {
 
         admin.assert_reply("CONFIG SET requirepass master", "+OK\r\n").await;
         admin.assert_reply("PING", "+PONG\r\n").await;
-        let mut new_client = Client::connect(&gateway).await;
+        let mut new_client = Client::connect(&server).await;
         new_client.assert_reply("PING", "-NOAUTH Authentication required.\r\n").await;
         new_client.assert_reply("AUTH master", "+OK\r\n").await;
         admin.assert_reply("CONFIG SET requirepass \"\"", "+OK\r\n").await;
-        Client::connect(&gateway).await.assert_reply("PING", "+PONG\r\n").await;
+        Client::connect(&server).await.assert_reply("PING", "+PONG\r\n").await;
     });
 }
 
 #[test]
 fn command_key_and_channel_permissions_are_enforced() {
-    with_node(&[], async |gateway| {
+    with_node(&[], async |server| {
         let rules = "~a* %R~r &ch +get +set +mget +publish +subscribe +sort +exec +multi";
-        let (_, mut al) = admin_and_user(&gateway, rules).await;
+        let (_, mut al) = admin_and_user(&server, rules).await;
         al.assert_reply("SET a 1", "+OK\r\n").await;
         al.assert_reply("GET r", "$-1\r\n").await;
         al.assert_reply("SET r 1", NO_KEY).await;
@@ -76,8 +76,8 @@ fn command_key_and_channel_permissions_are_enforced() {
 
 #[test]
 fn transaction_is_checked_at_queue_and_exec() {
-    with_node(&[], async |gateway| {
-        let (mut admin, mut al) = admin_and_user(&gateway, "~a +get +set +exec +multi +eval").await;
+    with_node(&[], async |server| {
+        let (mut admin, mut al) = admin_and_user(&server, "~a +get +set +exec +multi +eval").await;
         al.assert_reply("MULTI", "+OK\r\n").await;
         al.assert_reply("GET b", NO_KEY).await;
         al.assert_reply("EXEC", "-EXECABORT Transaction discarded because of previous errors.\r\n")
@@ -98,9 +98,9 @@ fn transaction_is_checked_at_queue_and_exec() {
 
 #[test]
 fn script_has_permissions_of_caller() {
-    with_node(&[], async |gateway| {
+    with_node(&[], async |server| {
         let rules = "~a +get +set +info +eval +eval_ro +multi +exec";
-        let (mut admin, mut al) = admin_and_user(&gateway, rules).await;
+        let (mut admin, mut al) = admin_and_user(&server, rules).await;
         let denied = "-ERR ACL failure in script: No permissions to access a key";
         for eval in ["EVAL", "EVAL_RO"] {
             al.assert_reply(&format!("{eval} \"return redis.call('get', 'a')\" 0"), "$-1\r\n")
@@ -139,12 +139,12 @@ fn script_has_permissions_of_caller() {
 
 #[test]
 fn blocked_client_is_rechecked_after_acl_change() {
-    with_node(&[], async |gateway| {
-        let (mut admin, mut al) = admin_and_user(&gateway, "~a ~b +blpop").await;
+    with_node(&[], async |server| {
+        let (mut admin, mut al) = admin_and_user(&server, "~a ~b +blpop").await;
         al.send(b"BLPOP a b 0\r\n").await;
-        wait_until_blocked(&gateway, 1).await;
+        wait_until_blocked(&server, 1).await;
         admin.assert_reply("ACL SETUSER al on", "+OK\r\n").await;
-        wait_until_blocked(&gateway, 1).await;
+        wait_until_blocked(&server, 1).await;
         admin.assert_reply("ACL SETUSER al resetkeys ~a", "+OK\r\n").await;
         al.expect(NO_KEY).await;
         admin.assert_reply("RPUSH b 1", ":1\r\n").await;
@@ -154,9 +154,9 @@ fn blocked_client_is_rechecked_after_acl_change() {
 
 #[test]
 fn deleted_user_is_disconnected() {
-    with_node(&[], async |gateway| {
-        let (mut admin, al) = admin_and_user(&gateway, "+@all").await;
-        let mut other = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let (mut admin, al) = admin_and_user(&server, "+@all").await;
+        let mut other = Client::connect(&server).await;
         other.assert_reply("AUTH al pw", "+OK\r\n").await;
         admin.assert_reply("CLIENT KILL USER nobody", "-ERR No such user 'nobody'\r\n").await;
         // A client that deletes its own user still receives the reply.
@@ -174,19 +174,19 @@ fn stored_users_survive_restart_and_override_config() {
         let env = test_env();
         let flags = ["--user", "file", "on", "nopass", "+ping", "--user", "gone", "on", "nopass"];
         let first = start_node(&env, &flags).await;
-        let mut admin = Client::connect(&first.gateway).await;
+        let mut admin = Client::connect(&first.server).await;
         admin.assert_reply("ACL SETUSER al on nopass +ping", "+OK\r\n").await;
         admin.assert_reply("ACL SETUSER file +acl|whoami", "+OK\r\n").await;
         admin.assert_reply("ACL DELUSER gone", ":1\r\n").await;
-        first.gateway.stop(Exit::Shutdown);
+        first.server.stop(Exit::Shutdown);
         first.task.await.expect("the node stops without a panic");
 
         let second = start_node(&env, &flags).await;
-        let mut client = Client::connect(&second.gateway).await;
+        let mut client = Client::connect(&second.server).await;
         client.assert_reply("ACL USERS", "*3\r\n$2\r\nal\r\n$7\r\ndefault\r\n$4\r\nfile\r\n").await;
         client.assert_reply("AUTH file x", "+OK\r\n").await;
         client.assert_reply("ACL WHOAMI", "$4\r\nfile\r\n").await;
-        second.gateway.stop(Exit::Shutdown);
+        second.server.stop(Exit::Shutdown);
         second.task.await.expect("the node stops without a panic");
     });
 }
@@ -198,8 +198,8 @@ fn aclfile_is_loaded_and_saved() {
     let path = dir.join("users.acl");
     std::fs::write(&path, "user al on nopass +ping ~a (+get ~b)\n\n")
         .expect("failed to write the file");
-    with_node(&["--aclfile", path.to_str().expect("the path is UTF-8")], async |gateway| {
-        let mut admin = Client::connect(&gateway).await;
+    with_node(&["--aclfile", path.to_str().expect("the path is UTF-8")], async |server| {
+        let mut admin = Client::connect(&server).await;
         admin.assert_reply("ACL USERS", "*2\r\n$2\r\nal\r\n$7\r\ndefault\r\n").await;
         admin.assert_reply("ACL SETUSER bo on nopass", "+OK\r\n").await;
         admin.assert_reply("ACL SAVE", "+OK\r\n").await;
@@ -228,8 +228,8 @@ fn aclfile_is_loaded_and_saved() {
 
 #[test]
 fn role_permissions_apply_to_its_users() {
-    with_node(&["--role", "reader", "+get", "~a*"], async |gateway| {
-        let (mut admin, mut al) = admin_and_user(&gateway, "role=reader +eval").await;
+    with_node(&["--role", "reader", "+get", "~a*"], async |server| {
+        let (mut admin, mut al) = admin_and_user(&server, "role=reader +eval").await;
         al.assert_reply("GET a", "$-1\r\n").await;
         al.assert_reply("GET b", NO_KEY).await;
         admin.assert_reply("ACL SETROLE reader resetkeys ~b* (+incr ~n)", "+OK\r\n").await;

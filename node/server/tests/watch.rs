@@ -2,15 +2,15 @@
 
 use std::rc::Rc;
 
-use quoris_gateway::Gateway;
+use quoris_commands::Server;
 use quoris_shard::testing;
 
 use crate::support::{Client, with_node};
 
 /// Runs `before`, watches keys `a` and `b`, runs `concurrent` on another connection, and asserts
 /// whether `EXEC` aborts.
-async fn assert_watch_outcome(gateway: &Rc<Gateway>, before: &str, concurrent: &str, aborts: bool) {
-    let (mut client, mut other) = (Client::connect(gateway).await, Client::connect(gateway).await);
+async fn assert_watch_outcome(server: &Rc<Server>, before: &str, concurrent: &str, aborts: bool) {
+    let (mut client, mut other) = (Client::connect(server).await, Client::connect(server).await);
     other.send(format!("FLUSHALL\r\n{before}\r\nECHO ready\r\n").as_bytes()).await;
     while other.read_line().await != "ready" {}
     client.assert_reply("WATCH a b", "+OK\r\n").await;
@@ -49,17 +49,17 @@ fn exec_aborts_if_watched_key_changed() {
         ("PING", "MULTI\r\nSET c 1\r\nSET a 1\r\nEXEC", true),
         ("PING", "MULTI\r\nSET a 1\r\nDISCARD", false),
     ];
-    with_node(&["--databases", "4"], async |gateway| {
+    with_node(&["--databases", "4"], async |server| {
         for (before, concurrent, aborts) in table {
-            assert_watch_outcome(&gateway, before, concurrent, aborts).await;
+            assert_watch_outcome(&server, before, concurrent, aborts).await;
         }
     });
 }
 
 #[test]
 fn own_writes_abort_unless_unwatched() {
-    with_node(&[], async |gateway| {
-        let mut client = Client::connect(&gateway).await;
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
         client.send(b"WATCH a\r\nSET a 1\r\nMULTI\r\nPING\r\nEXEC\r\n").await;
         client.expect("+OK\r\n+OK\r\n+OK\r\n+QUEUED\r\n*-1\r\n").await;
         client.send(b"WATCH a\r\nSET a 1\r\nUNWATCH\r\nMULTI\r\nPING\r\nEXEC\r\n").await;
@@ -87,9 +87,9 @@ async fn until_expired(client: &mut Client) {
 #[test]
 fn expiry_aborts_only_if_key_was_live_when_watched() {
     for active_expiry in [false, true] {
-        with_node(&["--hz", "500", "--enable-debug-command", "yes"], async |gateway| {
+        with_node(&["--hz", "500", "--enable-debug-command", "yes"], async |server| {
             let (mut client, mut other) =
-                (Client::connect(&gateway).await, Client::connect(&gateway).await);
+                (Client::connect(&server).await, Client::connect(&server).await);
             client.assert_reply("DEBUG SET-ACTIVE-EXPIRE 0", "+OK\r\n").await;
             client.assert_reply("SET a 1 PX 1000", "+OK\r\n").await;
             client.assert_reply("WATCH a", "+OK\r\n").await;
@@ -97,7 +97,7 @@ fn expiry_aborts_only_if_key_was_live_when_watched() {
             other.assert_reply("WATCH a", "+OK\r\n").await;
             if active_expiry {
                 client.assert_reply("DEBUG SET-ACTIVE-EXPIRE 1", "+OK\r\n").await;
-                while !testing::engine(&gateway.shard).borrow().keyspace().database(0).is_empty() {
+                while !testing::engine(&server.shard).borrow().keyspace().database(0).is_empty() {
                     tokio::task::yield_now().await;
                 }
             }
@@ -111,9 +111,9 @@ fn expiry_aborts_only_if_key_was_live_when_watched() {
 
 #[test]
 fn recreating_expired_key_aborts_exec() {
-    with_node(&["--enable-debug-command", "yes"], async |gateway| {
+    with_node(&["--enable-debug-command", "yes"], async |server| {
         let (mut client, mut other) =
-            (Client::connect(&gateway).await, Client::connect(&gateway).await);
+            (Client::connect(&server).await, Client::connect(&server).await);
         client.assert_reply("DEBUG SET-ACTIVE-EXPIRE 0", "+OK\r\n").await;
         client.assert_reply("SET a 1 PX 10", "+OK\r\n").await;
         until_expired(&mut other).await;
@@ -128,12 +128,12 @@ fn recreating_expired_key_aborts_exec() {
 fn optimistic_increments_are_not_lost() {
     const CLIENTS: usize = 8;
     const INCREMENTS_PER_CLIENT: usize = 20;
-    with_node(&[], async |gateway| {
+    with_node(&[], async |server| {
         let mut tasks = Vec::new();
         for _ in 0..CLIENTS {
-            let gateway = Rc::clone(&gateway);
+            let server = Rc::clone(&server);
             tasks.push(tokio::task::spawn_local(async move {
-                let mut client = Client::connect(&gateway).await;
+                let mut client = Client::connect(&server).await;
                 let mut committed = 0;
                 while committed < INCREMENTS_PER_CLIENT {
                     client.send(b"WATCH n\r\nGET n\r\n").await;
@@ -161,12 +161,12 @@ fn optimistic_increments_are_not_lost() {
         for task in tasks {
             task.await.expect("the task does not panic");
         }
-        let mut client = Client::connect(&gateway).await;
+        let mut client = Client::connect(&server).await;
         client.assert_reply("GET n", "$3\r\n160\r\n").await;
         client.send(b"INFO clients\r\n").await;
         client.read_bulk().await;
         assert!(
-            !testing::collects_touched_keys(&gateway.shard),
+            !testing::collects_touched_keys(&server.shard),
             "key events are still requested although no client watches a key"
         );
     });

@@ -43,7 +43,7 @@ pub fn archive_outage(_: &mut Random, _: ClusterSpec) -> Rc<dyn Fault> {
 impl Fault for TakeBackup {
     fn begin(&self, harness: &mut Harness) {
         let source = self.0;
-        let Some(node) = harness.nodes.machine(source).running_gateway() else { return };
+        let Some(node) = harness.nodes.machine(source).running_server() else { return };
         let shard = shard_of(&node);
         let peers: Vec<_> =
             harness.nodes.members().filter(|(_, peer)| shard_of(peer) == shard).collect();

@@ -14,8 +14,8 @@ use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 
+use quoris_commands::Server;
 use quoris_engine::{Engine, Slot, SlotState, rdb};
-use quoris_gateway::Gateway;
 use quoris_recovery::{Error, Ownership, Recovery, Transport};
 use quoris_resp::Reply;
 use quoris_shard::testing;
@@ -95,7 +95,7 @@ impl Fault for LoseShard {
         let members = harness.nodes.members().filter(|(_, it)| shard_of(it) == shard.to_string());
         let (victims, members): (Vec<_>, Vec<_>) = members.unzip();
         // A leader of the newest term has applied all acknowledged writes.
-        let is_current = |node: &&Rc<Gateway>| {
+        let is_current = |node: &&Rc<Server>| {
             let status = node.shard.status();
             node.shard.has_valid_state()
                 && status.raft_state.is_ready_leader
@@ -122,7 +122,7 @@ impl Fault for LoseShard {
 
 impl Fault for Poison {
     fn begin(&self, harness: &mut Harness) {
-        let Some(node) = harness.nodes.machine(self.0).running_gateway() else { return };
+        let Some(node) = harness.nodes.machine(self.0).running_server() else { return };
         let mut members = harness.nodes.members();
         let leader =
             members.find(|(_, it)| shard_of(it) == shard_of(&node) && it.shard.is_leader());
@@ -135,7 +135,8 @@ impl Fault for Poison {
 
 /// Starts a recovery if a node is in safe mode, as `cluster-cli doctor` advises.
 pub fn recover_from_safe_mode(harness: &mut Harness) {
-    let is_in_safe_mode = |(_, node): (_, Rc<Gateway>)| node.cluster().membership.is_in_safe_mode();
+    let is_in_safe_mode =
+        |(_, node): (_, Rc<Server>)| node.shard.cluster().membership.is_in_safe_mode();
     if !harness.is_recovering.get() && harness.nodes.members().any(is_in_safe_mode) {
         start_recovery(harness, None, harness.sim.elapsed().as_millis() as u64);
     }
@@ -178,7 +179,7 @@ fn start_recovery(harness: &mut Harness, backup: Option<Vec<SavedKey>>, seed: u6
     let survivors = (0..machines.len()).filter(|node| {
         let machine = &machines[*node];
         !machine.is_lost.get()
-            && machine.running_gateway().is_none_or(|it| !it.cluster().membership.is_removed())
+            && machine.running_server().is_none_or(|it| !it.shard.cluster().membership.is_removed())
     });
     let survivors: Vec<usize> = survivors.collect();
     let (is_recovering, trace) = (Rc::clone(&harness.is_recovering), harness.trace.clone());
@@ -209,7 +210,7 @@ fn majority_of(nodes: &Nodes, shard: &str) -> Vec<usize> {
     };
     // So does a follower that has matched its whole log. It is preferred, as the harder case.
     let complete = |node: usize| {
-        let id = members.iter().find(|(index, _)| *index == node)?.1.cluster().view.raft_id();
+        let id = members.iter().find(|(index, _)| *index == node)?.1.shard.cluster().view.raft_id();
         leader.replicated.get(&id)?.filter(|matched| Some(matched.index) == leader.last_index)
     };
     let survivor = statuses.iter().find(|(node, _)| complete(*node).is_some());

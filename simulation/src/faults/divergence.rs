@@ -22,7 +22,7 @@ pub fn corrupt_state(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
 
 impl Fault for CorruptState {
     fn begin(&self, harness: &mut Harness) {
-        let Some(node) = harness.nodes.machine(self.0).running_gateway() else { return };
+        let Some(node) = harness.nodes.machine(self.0).running_server() else { return };
         let Ok(mut engine) = testing::engine(&node.shard).try_borrow_mut() else { return };
         let (mut payload, stamp) = (Vec::new(), engine.last_stamp());
         encode_command(&mut payload, ["SET", "corrupted", "1"].map(str::as_bytes).into_iter());

@@ -79,7 +79,7 @@ pub fn inspect(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
 
 impl Fault for ShutDown {
     fn begin(&self, harness: &mut Harness) {
-        if let Some(node) = harness.nodes.machine(self.0).running_gateway() {
+        if let Some(node) = harness.nodes.machine(self.0).running_server() {
             node.stop(Exit::Shutdown);
         }
     }

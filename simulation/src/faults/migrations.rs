@@ -3,8 +3,8 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
+use quoris_commands::Server;
 use quoris_engine::SlotState;
-use quoris_gateway::Gateway;
 use quoris_shard::testing;
 use quoris_topology::{SLOT_COUNT, Slot, Topology};
 
@@ -139,9 +139,9 @@ impl Fault for InterruptCutover {
     }
 }
 
-fn has_sealed_slots(node: &Gateway) -> bool {
+fn has_sealed_slots(node: &Server) -> bool {
     let (topology, engine) =
-        (node.cluster().view.topology(), testing::engine(&node.shard).borrow_uncommitted());
+        (node.shard.cluster().view.topology(), testing::engine(&node.shard).borrow_uncommitted());
     let mut first_slots = topology.migrations().iter().filter_map(|job| job.slots().next());
     first_slots.any(|slot| engine.keyspace().slots().state(slot) == SlotState::Sealed)
 }

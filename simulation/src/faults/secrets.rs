@@ -34,7 +34,7 @@ impl Fault for RotateSecret {
         let versions = harness
             .nodes
             .members()
-            .map(|(_, node)| node.cluster().view.bootstrap_config().secret_versions().1);
+            .map(|(_, node)| node.shard.cluster().view.bootstrap_config().secret_versions().1);
         let versions: Vec<_> = versions.collect();
         if versions.len() < self.node_count {
             return;

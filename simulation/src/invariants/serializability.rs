@@ -20,8 +20,8 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
+use quoris_commands::host_scripts;
 use quoris_engine::{Args, Engine, Interests, ReadParams, Run, Stamp, VERSION};
-use quoris_gateway::host_scripts;
 use quoris_resp::{Limits, Protocol, Reply, RequestParser, Writer, encode_command};
 use quoris_shard::empty_engine;
 
@@ -209,8 +209,9 @@ impl Model {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use TransactionKind::{FollowerRead, Read, Write};
+
+    use super::*;
 
     /// An operation that takes the logical time from `at` to `at + 1`. A write increments a
     /// counter, and a read returns it.

@@ -8,14 +8,16 @@ use opentelemetry_proto::tonic::collector::metrics::v1::ExportMetricsServiceRequ
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
 use opentelemetry_proto::tonic::common::v1::{AnyValue, InstrumentationScope, KeyValue, any_value};
 use opentelemetry_proto::tonic::logs::v1::{self as logs, ResourceLogs, ScopeLogs, SeverityNumber};
+use opentelemetry_proto::tonic::metrics::v1::metric::Data;
 use opentelemetry_proto::tonic::metrics::v1::{
     AggregationTemporality, Gauge, Histogram, HistogramDataPoint, Metric, NumberDataPoint,
-    ResourceMetrics, ScopeMetrics, Sum, metric::Data, number_data_point,
+    ResourceMetrics, ScopeMetrics, Sum, number_data_point,
 };
 use opentelemetry_proto::tonic::resource::v1::Resource;
-use opentelemetry_proto::tonic::trace::v1::{ResourceSpans, ScopeSpans, Span, span::SpanKind};
-use quoris_gateway::admin::{Kind, Sample, Value};
-use quoris_gateway::observe::traces::{Trace, TraceStage};
+use opentelemetry_proto::tonic::trace::v1::span::SpanKind;
+use opentelemetry_proto::tonic::trace::v1::{ResourceSpans, ScopeSpans, Span};
+use quoris_commands::admin::{Kind, Sample, Value};
+use quoris_gateway::trace::{Trace, TraceStage};
 
 use super::{ExporterContext, LogRecord};
 
@@ -185,7 +187,7 @@ fn string_value(text: String) -> AnyValue {
 
 #[cfg(test)]
 mod tests {
-    use quoris_gateway::observe::traces::TraceParent;
+    use quoris_gateway::trace::TraceParent;
 
     use super::*;
 

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use quoris_gateway::observe::traces::Trace;
+use quoris_gateway::trace::Trace;
 
 /// Limit on queued log records, and separately on queued traces.
 const QUEUED_MAX: usize = 8192;

@@ -13,11 +13,11 @@ use tokio::task::{JoinSet, yield_now};
 use tokio::time::Instant;
 
 use super::serve;
-use super::socket::{Socket, descriptor, keep_alive, local_address, port_of};
-use super::unauthenticated::{CloseHandle, UnauthenticatedGuard};
 use crate::gateway::Gateway;
 use crate::node_error;
 use crate::session::Session;
+use crate::socket::{Socket, descriptor, keep_alive, local_address, port_of};
+use crate::unauthenticated::{CloseHandle, UnauthenticatedGuard};
 
 /// Delay after a failed `accept`, for example when file descriptors are exhausted.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(20);
@@ -64,7 +64,7 @@ impl<T: Transport> Acceptor<T> {
                     Ok((stream, peer)) => {
                         let is_full = count_connection(&gateway);
                         self.admit(&gateway, (stream, peer), is_full, &mut handshakes);
-                        if gateway.evict_unauthenticated() || is_full {
+                        if evict_unauthenticated(&gateway) || is_full {
                             // Let the closed connection release its descriptor, and let earlier
                             // ones authenticate before they become the oldest.
                             yield_now().await;
@@ -111,14 +111,15 @@ impl<T: Transport> Acceptor<T> {
         }
         let gateway = Rc::clone(gateway);
         let (abort, registration) = AbortHandle::new_pair();
-        let mut guard = gateway.unauthenticated.register(peer.ip(), CloseHandle::Handshake(abort));
+        let mut guard =
+            gateway.clients.unauthenticated.register(peer.ip(), CloseHandle::Handshake(abort));
         handshakes.spawn_local(async move {
-            let charge = |bytes| gateway.charge_unauthenticated(&guard, bytes);
+            let charge = |bytes| gateway.clients.unauthenticated.charge(&guard, bytes);
             let handshake =
                 Abortable::new(gateway.tls.handshake(stream, peer, charge), registration);
             let Ok(Some((common_name, stream))) = handshake.await else { return };
             // Other clients may have taken the last slots during the handshake.
-            if gateway.free_client_slots() == 0 {
+            if gateway.clients.free_slots() == 0 {
                 reject(&gateway, stream, node_error::MAX_CLIENTS);
             } else {
                 guard.tls_received = Some(stream.received_bytes());
@@ -152,39 +153,45 @@ impl Gateway {
                 guard: None,
             },
         );
-        self.evict_unauthenticated();
+        evict_unauthenticated(self);
     }
+}
+
+/// Evicts unauthenticated connections that exceed the free slots. Returns whether there were any.
+fn evict_unauthenticated(gateway: &Gateway) -> bool {
+    let reserve = gateway.instruments.process().unauthenticated_reserve();
+    gateway.clients.unauthenticated.evict_beyond(gateway.clients.free_slots() + reserve)
 }
 
 /// Counts a new connection. Returns `true` if `maxclients` has been reached.
 fn count_connection(gateway: &Gateway) -> bool {
     let received = &gateway.stats.connections_received;
     received.set(received.get() + 1);
-    gateway.free_client_slots() == 0
+    gateway.clients.free_slots() == 0
 }
 
 /// Creates the session and task for a connection, after its TLS handshake if it has one.
 fn start_session(gateway: &Rc<Gateway>, stream: impl Socket + 'static, info: ConnectionInfo) {
     let config = gateway.config.borrow();
-    if gateway.protected_mode_denies(info.peer.ip()) {
+    if gateway.acl.protected_mode_denies(info.peer.ip()) {
         return reject(gateway, stream, node_error::PROTECTED);
     }
     let now_ms = gateway.service.unix_ms(Instant::now());
-    let id = gateway.sessions.next_id();
+    let id = gateway.clients.next_id();
     let session = Session::new(id, Box::new(stream), info.peer, info.local, now_ms);
     session.descriptor.set(info.descriptor);
     session.is_encrypted.set(info.is_encrypted);
     let session = Rc::new(session);
-    gateway.assign_default_user(&session);
+    gateway.acl.assign_default_user(&session);
     if let Some(name) = info.common_name.filter(|_| config.tls_auth_clients_user()) {
-        gateway.authenticate_by_certificate(&session, name);
+        gateway.acl.authenticate_by_certificate(&session, name);
     }
-    gateway.sessions.insert(&session);
+    gateway.clients.insert(&session);
     if !session.is_authenticated() {
         let close_handle = CloseHandle::Session(Rc::downgrade(&session));
         session.auth_guard.replace(Some(match info.guard {
             Some(guard) => guard.transfer(&session),
-            None => gateway.unauthenticated.register(info.peer.ip(), close_handle),
+            None => gateway.clients.unauthenticated.register(info.peer.ip(), close_handle),
         }));
     }
     tokio::task::spawn_local(serve(Rc::clone(gateway), session));

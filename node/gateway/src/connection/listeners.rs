@@ -7,12 +7,12 @@ use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 
 use futures::future::LocalBoxFuture;
-use quoris_config::Config;
 use quoris_env::Transport;
 use tokio::task::JoinSet;
 
 use super::accept::listen;
 use crate::gateway::Gateway;
+use crate::socket::Ports;
 
 /// A client address cannot be bound.
 #[derive(Debug, thiserror::Error)]
@@ -22,27 +22,6 @@ pub struct ListenError {
     pub directive: &'static str,
     pub address: SocketAddr,
     pub source: io::Error,
-}
-
-/// The client ports; 0 means disabled.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Ports {
-    /// `port`.
-    pub plain: u16,
-    /// `tls-port`.
-    pub tls: u16,
-}
-
-impl Ports {
-    /// Returns the configured ports.
-    pub fn from_config(config: &Config) -> Self {
-        Ports { plain: config.port(), tls: config.tls_port() }
-    }
-
-    /// Returns the plain port, or the TLS port if that is disabled.
-    pub fn main(self) -> u16 {
-        if self.plain == 0 { self.tls } else { self.plain }
-    }
 }
 
 /// A bound address that is not accepting connections yet.
@@ -86,33 +65,23 @@ impl Listeners {
     }
 
     /// Starts accepting connections on `listeners`.
-    pub(crate) fn accept(&self, gateway: &Rc<Gateway>, listeners: Vec<Listener>) {
+    pub fn accept(&self, gateway: &Rc<Gateway>, listeners: Vec<Listener>) {
         let mut accept_tasks = self.accept_tasks.borrow_mut();
         for listener in listeners {
             accept_tasks.spawn_local((listener.accept)(Rc::clone(gateway)));
         }
     }
 
+    /// Aborts the accept tasks without waiting for them.
+    pub fn abort(&self) {
+        drop(self.accept_tasks.take());
+    }
+
     /// Stops accepting and closes all listeners.
-    pub(crate) async fn close(&self) {
+    pub async fn close(&self) {
         let mut accept_tasks = self.accept_tasks.take();
         accept_tasks.shutdown().await;
     }
-}
-
-/// Aborts the accept tasks when dropped. This breaks the reference cycle between them and the
-/// gateway.
-pub(crate) async fn close_listeners_on_drop(gateway: Rc<Gateway>) {
-    struct CloseGuard(Rc<Gateway>);
-
-    impl Drop for CloseGuard {
-        fn drop(&mut self) {
-            drop(self.0.listeners.accept_tasks.take());
-        }
-    }
-
-    let _guard = CloseGuard(gateway);
-    std::future::pending().await
 }
 
 async fn bind_ports<T: Transport>(

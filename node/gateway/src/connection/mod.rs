@@ -10,11 +10,7 @@
 //! only while a command is incomplete or waiting.
 
 mod accept;
-mod eviction_queue;
 mod listeners;
-mod socket;
-mod tls;
-mod unauthenticated;
 
 use std::future::poll_fn;
 use std::io;
@@ -25,17 +21,10 @@ use quoris_shard_api::UnblockReason;
 use tokio::io::ReadBuf;
 use tokio::time::Instant;
 
-pub use self::eviction_queue::EvictionQueue;
-pub(crate) use self::listeners::close_listeners_on_drop;
-pub use self::listeners::{ListenError, Listener, Listeners, Ports};
-pub(crate) use self::socket::Socket;
-pub use self::tls::{Tls, TlsError};
-pub(crate) use self::unauthenticated::{
-    Unauthenticated, UnauthenticatedGuard, enforce_authentication_timeout,
-};
+pub use self::listeners::{ListenError, Listener, Listeners};
 use crate::dispatch::process_input;
-use crate::gateway::{Gateway, READ_BUFFER_BYTES};
-use crate::session::{CloseState, ConnectionState, Session};
+use crate::gateway::Gateway;
+use crate::session::{CloseState, ConnectionState, READ_BUFFER_BYTES, Session};
 
 /// Limit on input buffered while a command waits to run or runs asynchronously.
 const READ_AHEAD_BYTES: usize = 1 << 20;
@@ -44,10 +33,12 @@ const THROTTLED_BYTES: usize = 4 << 10;
 
 /// Serves a connection until it ends.
 pub(crate) async fn serve(gateway: Rc<Gateway>, session: Rc<Session>) {
+    // The node must exist for as long as a client can send commands.
+    let _node_commands = gateway.node_commands.upgrade();
     let connection = Connection { gateway: &gateway, session: &session };
     let task = poll_fn(|cx| {
         let poll = connection.poll(cx);
-        gateway.update_client_memory(&session);
+        gateway.clients.update_client_memory(&session);
         poll
     });
     let result = task.await;
@@ -57,13 +48,13 @@ pub(crate) async fn serve(gateway: Rc<Gateway>, session: Rc<Session>) {
     session.kill();
     session.send_close_notify();
     session.async_command.take();
-    gateway.pubsub.unsubscribe_all(&session);
-    gateway.stop_tracking(&session);
+    gateway.pubsub.hub.unsubscribe_all(&session);
+    gateway.tracking.stop(&session);
     gateway.discard_transaction(&session);
     gateway.service.cancel_blocking(session.id);
-    gateway.remove_replica(&session);
+    gateway.redis_replicas.on_disconnect(&session);
     session.auth_guard.take();
-    gateway.sessions.remove(session.id);
+    gateway.clients.remove(session.id);
 }
 
 struct Connection<'a> {
@@ -90,7 +81,7 @@ impl Connection<'_> {
             }
             if session.is_write_blocked() {
                 let buffer = ready!(session.poll_send(cx, &self.gateway.stats.bytes_out))?;
-                self.gateway.recycle_buffer(buffer);
+                self.gateway.clients.recycle_buffer(buffer);
                 session.soft_limit_since.set(None);
             }
             if session.close_state() == CloseState::AfterReply {
@@ -108,12 +99,12 @@ impl Connection<'_> {
                 }
                 ConnectionState::Blocked { .. } => {
                     // The wait has no time limit, so a disconnect must be seen behind any backlog.
-                    let input_bytes_max = self.gateway.query_bytes_max();
+                    let input_bytes_max = self.gateway.clients.query_bytes_max();
                     if self.poll_eof(cx, input_bytes_max)?.is_pending() {
                         if session.input_bytes() <= input_bytes_max {
                             return Poll::Pending;
                         }
-                        self.gateway.close_on_query_buffer_limit(session);
+                        self.gateway.clients.close_on_query_buffer_limit(session);
                         return Poll::Ready(Ok(()));
                     }
                     self.gateway.service.unblock(session.id, UnblockReason::Disconnected);
@@ -212,7 +203,7 @@ impl Connection<'_> {
         let progress = process_input(self.gateway, self.session, received, now);
         let rest = &received[progress.consumed..];
         if !rest.is_empty() {
-            let mut input = self.gateway.take_buffer();
+            let mut input = self.gateway.clients.take_buffer();
             input.extend_from_slice(rest);
             self.session.input.borrow_mut().bytes = input;
             self.session.has_pending_commands.set(!progress.needs_input);
@@ -229,9 +220,9 @@ impl Connection<'_> {
         };
         self.record_input(count);
         self.gateway.service.note_allocation(count);
-        let limit = self.gateway.query_bytes_max();
+        let limit = self.gateway.clients.query_bytes_max();
         if self.session.input_bytes() > limit {
-            self.gateway.close_on_query_buffer_limit(self.session);
+            self.gateway.clients.close_on_query_buffer_limit(self.session);
             return Poll::Ready(Ok(false));
         }
         self.run_input();
@@ -245,7 +236,7 @@ impl Connection<'_> {
         let mut bytes = std::mem::take(&mut session.input.borrow_mut().bytes);
         let progress = process_input(self.gateway, session, &bytes, Instant::now());
         if progress.consumed == bytes.len() {
-            self.gateway.recycle_buffer(bytes);
+            self.gateway.clients.recycle_buffer(bytes);
             return;
         }
         bytes.drain(..progress.consumed);
@@ -296,8 +287,8 @@ impl Connection<'_> {
             session.state.set(ConnectionState::Ready);
             session.has_pending_commands.set(session.input_bytes() > 0);
             if let Err(error) = result {
-                self.gateway.count_error(&error);
-                self.gateway.reply(session, |reply| reply.error(error.as_str()));
+                self.gateway.stats.count_error(&error);
+                self.gateway.clients.reply(session, |reply| reply.error(error.as_str()));
             }
             if session.access_revoked.get() {
                 session.close_after_reply();

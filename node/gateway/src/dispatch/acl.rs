@@ -4,10 +4,10 @@ use quoris_engine::Args;
 use quoris_engine::spec::Flags;
 
 use super::run::{Runner, StepResult};
+use crate::acl::Context;
 use crate::node_error;
 use crate::registry::{CommandEntry, MultiRole};
 use crate::session::ConnectionState;
-use crate::users::Context;
 
 impl Runner<'_> {
     /// Rejects the command if the client may not run it. Returns `None` if it may.
@@ -20,12 +20,16 @@ impl Runner<'_> {
     ) -> Option<StepResult> {
         let session = self.session;
         if !session.is_authenticated() {
-            let needs_no_auth =
-                entry.has(Flags::NO_AUTH) || self.gateway.is_authenticated_claim(entry, args);
+            let needs_no_auth = entry.has(Flags::NO_AUTH)
+                || self.gateway.acl.is_authenticated_claim(
+                    entry,
+                    args,
+                    self.gateway.ports.get().plain,
+                );
             return (!needs_no_auth).then(|| self.reject(entry, &node_error::NO_AUTH, output));
         }
         let is_in_multi = session.is_in_multi();
-        let Err(denial) = self.gateway.check_permissions(session, entry, args) else {
+        let Err(denial) = self.gateway.acl.check_permissions(session, entry, args) else {
             if is_in_multi && matches!(entry.multi_role, MultiRole::Queued | MultiRole::ConfigSet) {
                 // Options are checked when the transaction runs.
                 return None;
@@ -38,7 +42,7 @@ impl Runner<'_> {
             return Some(StepResult::ParkAndRetry(ConnectionState::Batch));
         }
         let context = if is_in_multi { Context::Multi } else { Context::TopLevel };
-        self.gateway.log_denied_command(session, entry, args, &denial, context);
+        self.gateway.acl.log_denied_command(session, entry, args, &denial, context);
         Some(self.reject(entry, &denial.error, output))
     }
 }

@@ -29,7 +29,7 @@ impl Runner<'_> {
     pub(super) fn check_transaction_expiry(&mut self, transaction: &Transaction) -> RouteDecision {
         let must_wait = transaction.requests().any(|(_, request)| {
             let entry = self.gateway.registry.entry(request.command_index);
-            entry.handler.is_none() && self.sees_pending_expiry(entry, &request.args, request.db)
+            !entry.has_handler && self.sees_pending_expiry(entry, &request.args, request.db)
         });
         if must_wait { self.wait(ConnectionState::Expiry) } else { RouteDecision::Execute }
     }

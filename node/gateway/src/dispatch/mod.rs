@@ -19,7 +19,6 @@
 
 mod acl;
 mod admission;
-mod chunk;
 mod expiry;
 mod route;
 mod run;
@@ -33,14 +32,12 @@ use quoris_engine::PREFETCH_BATCH;
 use quoris_resp::{RequestParser, Writer};
 use tokio::time::Instant;
 
-pub(crate) use self::chunk::Chunk;
-use self::chunk::{ParseStop, ParsedCommand};
-pub(crate) use self::route::common_slot;
 use self::run::{Runner, StepResult};
+use crate::chunk::{ParseStop, ParsedCommand};
 use crate::gateway::Gateway;
 use crate::observe::ExecutedCommand;
 use crate::observe::slots::ResourceUsage;
-use crate::session::{ConnectionState, ReplyMode, Session};
+use crate::session::{ConnectionState, Session};
 
 /// A pipeline pauses after producing this many bytes of output, until they are sent.
 pub(crate) const OUTPUT_PAUSE_BYTES: usize = 1 << 20;
@@ -64,7 +61,7 @@ pub(crate) fn process_input(
     input: &[u8],
     now: Instant,
 ) -> Progress {
-    let mut output = gateway.take_output(session);
+    let mut output = gateway.clients.take_output(session);
     session.running_bytes.set(input.len());
     let mut runner = Runner::new(gateway, session, now);
     let (progress, park_reason) =
@@ -72,7 +69,7 @@ pub(crate) fn process_input(
     let has_batch = runner.finish();
     session.running_bytes.set(0);
     let has_output = !output.is_empty();
-    gateway.restore_output(session, output);
+    gateway.clients.restore_output(session, output);
     let park_reason = if has_batch && park_reason != ConnectionState::FirstAttempt {
         ConnectionState::Batch
     } else {
@@ -92,11 +89,11 @@ pub(crate) fn process_input(
         session.leaderless_since.set(None);
     }
     if park_reason != ConnectionState::Ready {
-        gateway.park(session, park_reason);
+        gateway.parked.park(session, park_reason);
     }
     // Output that precedes a batch is sent together with the batch's replies.
     if has_output && !has_batch {
-        gateway.flusher.mark_dirty(session);
+        gateway.clients.flusher.mark_dirty(session);
     }
     progress
 }
@@ -216,22 +213,7 @@ fn record_sizes(
             let (entry, args) = (gateway.registry.entry(command_index), parsed.args(input));
             let executed =
                 ExecutedCommand { session, entry, args, db: session.db.get(), duration: None };
-            gateway.log_large_command(log, bytes, &executed);
+            gateway.instruments.log_large_command(log, bytes, &executed);
         }
-    }
-}
-
-/// Applies `CLIENT REPLY`: discards the reply that starts at `reply_start` if the client suppressed
-/// it.
-#[inline]
-pub(crate) fn apply_reply_mode(session: &Session, output: &mut Vec<u8>, reply_start: usize) {
-    match session.reply_mode.get() {
-        ReplyMode::On => {}
-        ReplyMode::Off => output.truncate(reply_start),
-        ReplyMode::Skip => {
-            output.truncate(reply_start);
-            session.reply_mode.set(ReplyMode::On);
-        }
-        ReplyMode::SkipNext => session.reply_mode.set(ReplyMode::Skip),
     }
 }

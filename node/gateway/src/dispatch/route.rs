@@ -1,14 +1,14 @@
 //! Decides whether a command runs on this node, waits, or is redirected or rejected.
 
 use quoris_cluster::Route;
-use quoris_engine::commands::check_sort_pattern_slots;
 use quoris_engine::spec::Flags;
 use quoris_engine::{Args, CommandError, Slot, version};
-use quoris_shard_api::{CommandInfo, Keys, LeaderState, ReplicaState, Transaction};
+use quoris_shard_api::{Keys, LeaderState, ReplicaState, Transaction};
 
 use super::run::{RouteDecision, Runner};
 use crate::node_error;
 use crate::registry::CommandEntry;
+use crate::routing::common_slot;
 use crate::session::ConnectionState;
 
 impl Runner<'_> {
@@ -113,13 +113,13 @@ impl Runner<'_> {
         first_slot: Option<Slot>,
         writes: bool,
     ) -> RouteDecision {
-        if let Some(error) = self.gateway.upstream.rejection(writes) {
+        if let Some(error) = self.gateway.routing.replica_rejection(writes) {
             return RouteDecision::Reject(error);
         }
-        let is_owned = self.gateway.is_single_shard.get()
+        let is_owned = self.gateway.routing.is_single_shard()
             || match (entry.keys, first_slot) {
                 (Keys::None, _) => true,
-                (Keys::One(_), Some(slot)) => self.gateway.owned_slots.borrow().contains(slot),
+                (Keys::One(_), Some(slot)) => self.gateway.routing.owns(slot),
                 _ => false,
             };
         if is_owned && leader_state.is_leader {
@@ -144,11 +144,12 @@ impl Runner<'_> {
         writes: bool,
         leader_state: LeaderState,
     ) -> RouteDecision {
-        let slot = match common_slot(entry, args, first_slot, self.gateway.is_single_shard.get()) {
-            Ok(Some(slot)) => slot,
-            Ok(None) => return self.route_keyless(writes, leader_state),
-            Err(error) => return RouteDecision::Reject(error),
-        };
+        let slot =
+            match common_slot(entry, args, first_slot, self.gateway.routing.is_single_shard()) {
+                Ok(Some(slot)) => slot,
+                Ok(None) => return self.route_keyless(writes, leader_state),
+                Err(error) => return RouteDecision::Reject(error),
+            };
         self.route_by_slot(slot, writes, !writes, leader_state)
     }
 
@@ -173,7 +174,7 @@ impl Runner<'_> {
         };
         let may_read = self.session.readonly.get() && has_full_data();
         let readonly = may_read && !writes;
-        let route = self.gateway.routes().route_slot(
+        let route = self.gateway.routing.routes().route_slot(
             slot,
             leader_state.is_leader,
             readonly,
@@ -235,14 +236,14 @@ impl Runner<'_> {
         entry: &CommandEntry,
         args: &Args<'_>,
     ) -> RouteDecision {
-        let slot = match common_slot(entry, args, None, self.gateway.is_single_shard.get()) {
+        let slot = match common_slot(entry, args, None, self.gateway.routing.is_single_shard()) {
             Ok(Some(slot)) => slot,
             // Without a channel argument it applies to the client's own subscriptions.
             Ok(None) => return RouteDecision::Execute,
             Err(error) => return RouteDecision::Reject(error),
         };
         let is_leader = self.leader_state().is_leader;
-        match self.gateway.routes().route_slot(
+        match self.gateway.routing.routes().route_slot(
             slot,
             is_leader,
             true,
@@ -267,11 +268,11 @@ impl Runner<'_> {
         if !transaction.needs_data() && !watches {
             return RouteDecision::Execute;
         }
-        if transaction.is_cross_slot() && !self.gateway.is_single_shard.get() {
+        if transaction.is_cross_slot() && !self.gateway.routing.is_single_shard() {
             return RouteDecision::Reject(node_error::CROSS_SLOT);
         }
         let (writes, leader_state) = (transaction.writes(), self.leader_state());
-        if let Some(error) = self.gateway.upstream.rejection(writes) {
+        if let Some(error) = self.gateway.routing.replica_rejection(writes) {
             return RouteDecision::Reject(error);
         }
         let needs_lease = watches || !writes;
@@ -305,39 +306,11 @@ impl Runner<'_> {
     pub(super) fn wait_timed_out(&self) -> bool {
         let since = self.session.leaderless_since.get().unwrap_or(self.now);
         self.session.leaderless_since.set(Some(since));
-        let timeout = self.gateway.cluster().peers.timing().leaderless_timeout();
+        let timeout = self.gateway.cluster.peers.timing().leaderless_timeout();
         let timed_out = self.now.saturating_duration_since(since) > timeout;
         if timed_out {
             self.session.leaderless_since.set(None);
         }
         timed_out
     }
-}
-
-/// Returns the common slot of a command's keys, or `None` if it has no keys.
-pub(crate) fn common_slot(
-    entry: &CommandInfo,
-    args: &Args<'_>,
-    first_slot: Option<Slot>,
-    is_single_shard: bool,
-) -> Result<Option<Slot>, CommandError> {
-    match (entry.keys, first_slot) {
-        (Keys::None, _) => return Ok(None),
-        (Keys::One(_), Some(_)) => return Ok(first_slot),
-        _ => {}
-    }
-    let mut key_indexes = Vec::new();
-    for spec in entry.command.spec.key_specs.iter().flatten() {
-        // A malformed command fails in its handler, with the handler's error message.
-        let _ = spec.find_in(args.len(), |index| args.get(index), &mut key_indexes);
-    }
-    let mut slots = key_indexes.iter().map(|index| Slot::of_key(args.get(*index)));
-    let Some(slot) = slots.next() else { return Ok(first_slot) };
-    if !is_single_shard {
-        if slots.any(|other| other != slot) {
-            return Err(node_error::CROSS_SLOT);
-        }
-        check_sort_pattern_slots(entry.command, args)?;
-    }
-    Ok(Some(slot))
 }

@@ -10,22 +10,22 @@ use std::time::Duration;
 use quoris_engine::scripting::ReadOnlyReason;
 use quoris_engine::spec::{Flags, Group};
 use quoris_engine::{Args, Command, CommandError, Run, error};
-use quoris_resp::{Writer, encode_command};
+use quoris_resp::{Protocol, Writer, encode_command};
 use quoris_shard_api::{
     Call, ItemKind, Keys, LeaderState, NoRoom, ReadOnlyVariant, Request, ServiceState,
     is_null_reply, parse_spans,
 };
 use tokio::time::Instant;
 
-use super::apply_reply_mode;
-use super::chunk::ParsedCommand;
-use super::route::common_slot;
+use crate::chunk::ParsedCommand;
 use crate::command_timer::CommandTimer;
 use crate::gateway::Gateway;
+use crate::hooks::Outcome;
+use crate::node_error;
 use crate::observe::ExecutedCommand;
-use crate::registry::{CommandEntry, MultiRole, NodeCx, Outcome};
-use crate::session::{ConnectionState, Session};
-use crate::{commands, node_error};
+use crate::registry::{CommandEntry, MultiRole};
+use crate::routing::common_slot;
+use crate::session::{ConnectionState, Session, apply_reply_mode};
 
 /// How the pipeline continues after a command.
 pub(super) enum StepResult {
@@ -71,7 +71,7 @@ impl<'a> Runner<'a> {
             state: gateway.service.state(now),
             leader_state: None,
             has_joined_batch: false,
-            timer: CommandTimer::new(gateway, now),
+            timer: CommandTimer::new(&gateway.stats, &gateway.instruments, now),
             command_count: 0,
             last_command: None,
         }
@@ -91,7 +91,7 @@ impl<'a> Runner<'a> {
         }
         if self.has_joined_batch {
             self.gateway.instruments.traces.on_batch_joined(self.now);
-            self.gateway.flusher.wake();
+            self.gateway.clients.flusher.wake();
         }
         self.has_joined_batch
     }
@@ -116,7 +116,7 @@ impl<'a> Runner<'a> {
             return step;
         }
         if self.session.is_subscriber.get()
-            && let Some(error) = commands::pubsub::subscribed_mode_error(self.session, entry)
+            && let Some(error) = subscribed_mode_error(self.session, entry)
         {
             return self.reject(entry, &error, output);
         }
@@ -140,7 +140,7 @@ impl<'a> Runner<'a> {
         }
         let variant = self.read_only_variant(entry, &args);
         let writes = match entry.command.run {
-            Run::Read(_) if entry.handler.is_none() => false,
+            Run::Read(_) if !entry.has_handler => false,
             Run::Write(_) | Run::Script(_) if self.gateway.is_cluster_wide(entry) => {
                 return self.run_node_command(entry, args, output);
             }
@@ -152,7 +152,7 @@ impl<'a> Runner<'a> {
             RouteDecision::Reject(error) => return self.reject(entry, &error, output),
             RouteDecision::Wait(park_reason) => return StepResult::ParkAndRetry(park_reason),
         }
-        if self.gateway.is_paused(writes, entry.pauses_as_write && variant.is_none()) {
+        if self.gateway.parked.is_paused(writes, entry.pauses_as_write && variant.is_none()) {
             return StepResult::ParkAndRetry(ConnectionState::Paused);
         }
         if self.has_joined_batch && variant.is_some() {
@@ -233,7 +233,7 @@ impl<'a> Runner<'a> {
         if is_declared {
             return Some(ReadOnlyVariant { command, reason: ReadOnlyReason::Declared });
         }
-        (self.may_run_on_follower(entry, args) || self.gateway.upstream.is_replica())
+        (self.may_run_on_follower(entry, args) || self.gateway.routing.has_master())
             .then_some(ReadOnlyVariant { command, reason: ReadOnlyReason::NotLeader })
     }
 
@@ -345,7 +345,7 @@ impl<'a> Runner<'a> {
         let duration = self.timer.after_command(entry);
         if let Err(error) = result {
             self.gateway.stats.record_failed(entry.command_index);
-            self.gateway.count_error(&error);
+            self.gateway.stats.count_error(&error);
         }
         duration
     }
@@ -367,7 +367,7 @@ impl<'a> Runner<'a> {
         let call = Call { client: self.session, command: entry, kind: ItemKind::Read, args, db };
         let variant = ReadOnlyVariant { command, reason };
         let keys = self.gateway.service.read_script(&call, variant, self.state.now_ms, output);
-        self.gateway.track_script_reads(self.session, &keys);
+        self.gateway.tracking.track_script_reads(self.session, &keys);
         self.timer.after_command(entry)
     }
 
@@ -377,12 +377,14 @@ impl<'a> Runner<'a> {
         args: Args<'_>,
         output: &mut Vec<u8>,
     ) -> StepResult {
-        let Some(handler) = entry.handler else { return StepResult::Next };
+        if !entry.has_handler {
+            return StepResult::Next;
+        }
         if self.has_joined_batch {
             return match entry.multi_role {
                 // `MONITOR` must show commands in order, so do not run ahead of the batch.
                 MultiRole::SessionOnly if !self.gateway.instruments.is_monitored() => {
-                    self.run_session_command(entry, handler, args)
+                    self.run_session_command(entry, args)
                 }
                 _ => StepResult::ParkAndRetry(ConnectionState::Batch),
             };
@@ -403,7 +405,7 @@ impl<'a> Runner<'a> {
             RouteDecision::Reject(error) => return self.reject(entry, &error, output),
             RouteDecision::Wait(park_reason) => return StepResult::ParkAndRetry(park_reason),
         }
-        if self.gateway.is_paused(deletes_keys, entry.pauses_as_write) {
+        if self.gateway.parked.is_paused(deletes_keys, entry.pauses_as_write) {
             return StepResult::ParkAndRetry(ConnectionState::Paused);
         }
         self.command_count += 1;
@@ -413,9 +415,8 @@ impl<'a> Runner<'a> {
         let reply_start = output.len();
         let limit = self.gateway.service.output_bytes_max();
         let mut reply = Writer::new(output, self.session.protocol.get()).with_limit(limit);
-        let mut cx = NodeCx { gateway: self.gateway, session: self.session };
         self.timer.before_command(entry);
-        let outcome = handler(&mut cx, args, &mut reply);
+        let outcome = self.gateway.run_node_command(entry, self.session, args, &mut reply);
         let outcome = if reply.is_truncated() {
             reply.rewind(reply_start);
             Err(error::REPLY_TOO_LARGE)
@@ -460,7 +461,7 @@ impl<'a> Runner<'a> {
                 output.truncate(reply_start);
                 Writer::new(output, self.session.protocol.get()).error(error.as_str());
                 self.gateway.stats.record_failed(entry.command_index);
-                self.gateway.count_error(&error);
+                self.gateway.stats.count_error(&error);
                 apply_reply_mode(self.session, output, reply_start);
                 StepResult::Next
             }
@@ -513,7 +514,7 @@ impl<'a> Runner<'a> {
         }
         if is_http(&args[0]) {
             let (client, peer) = (self.session.id, self.session.peer);
-            if self.gateway.unauthenticated.may_warn(self.now) {
+            if self.gateway.clients.unauthenticated.may_warn(self.now) {
                 tracing::warn!(client, %peer, "closing a client that speaks HTTP: possible cross-protocol attack");
             }
             return StepResult::Close;
@@ -531,7 +532,7 @@ impl<'a> Runner<'a> {
     pub(super) fn write_error(&mut self, error: &CommandError, output: &mut Vec<u8>) {
         let reply_start = output.len();
         Writer::new(output, self.session.protocol.get()).error(error.as_str());
-        self.gateway.count_error(error);
+        self.gateway.stats.count_error(error);
         apply_reply_mode(self.session, output, reply_start);
     }
 }
@@ -546,4 +547,28 @@ fn needs_data(gateway: &Gateway, entry: &CommandEntry) -> bool {
 /// Detects an HTTP request, in which a web page could smuggle commands. Redis uses the same test.
 fn is_http(name: &[u8]) -> bool {
     name.eq_ignore_ascii_case(b"post") || name.eq_ignore_ascii_case(b"host:")
+}
+
+/// Returns the error for a command that a subscribed RESP2 client may not run, because it could not
+/// distinguish the reply from a message.
+#[cold]
+fn subscribed_mode_error(session: &Session, entry: &CommandEntry) -> Option<CommandError> {
+    const ALLOWED: [&str; 9] = [
+        "ping",
+        "subscribe",
+        "ssubscribe",
+        "unsubscribe",
+        "sunsubscribe",
+        "psubscribe",
+        "punsubscribe",
+        "quit",
+        "reset",
+    ];
+    if session.protocol.get() == Protocol::Resp3 || ALLOWED.contains(&entry.command.spec.name) {
+        return None;
+    }
+    Some(CommandError::text(format!(
+        "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
+        entry.full_name()
+    )))
 }

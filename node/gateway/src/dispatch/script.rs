@@ -7,8 +7,8 @@ use quoris_resp::{Writer, encode_command};
 use quoris_shard_api::{FiberResult, parse_spans};
 use tokio::time::Instant;
 
-use super::chunk::ParsedCommand;
 use super::run::{RouteDecision, Runner, StepResult};
+use crate::chunk::ParsedCommand;
 use crate::command_timer::CommandTimer;
 use crate::registry::CommandEntry;
 use crate::session::ConnectionState;
@@ -40,14 +40,15 @@ impl Runner<'_> {
         let (gateway, session, now) = (Rc::clone(self.gateway), Rc::clone(self.session), self.now);
         let body = move || {
             let (mut runner, mut reply) = (Runner::new(&gateway, &session, now), Vec::new());
-            runner.timer = CommandTimer::new(&gateway, Instant::now());
+            runner.timer = CommandTimer::new(&gateway.stats, &gateway.instruments, Instant::now());
             read(&mut runner, &mut reply);
             runner.timer.flush();
             reply
         };
         self.timer.flush();
         let result = Rc::clone(&self.gateway.service).run_on_fiber(Box::new(body));
-        self.timer = CommandTimer::new(self.gateway, Instant::now());
+        self.timer =
+            CommandTimer::new(&self.gateway.stats, &self.gateway.instruments, Instant::now());
         let rest = match result {
             Ok(FiberResult::Yielded(rest)) => rest,
             Ok(FiberResult::Done(reply)) => {
@@ -64,7 +65,7 @@ impl Runner<'_> {
         *self.session.async_command.borrow_mut() = Some(Box::pin(async move {
             let reply = rest.await;
             if !reply.is_empty() {
-                gateway.reply(&session, |output| output.raw(&reply));
+                gateway.clients.reply(&session, |output| output.raw(&reply));
             }
             Ok(())
         }));

@@ -25,9 +25,10 @@ impl Runner<'_> {
     ) -> RouteDecision {
         let may_observe = |(_, request): (_, Request<'_>)| {
             let entry = self.gateway.registry.entry(request.command_index);
-            match entry.handler {
-                Some(_) => entry.observes_data,
-                None => self.gateway.service.may_observe_speculation(entry, &request.args),
+            if entry.has_handler {
+                entry.observes_data
+            } else {
+                self.gateway.service.may_observe_speculation(entry, &request.args)
             }
         };
         let must_wait = self.state.is_speculative

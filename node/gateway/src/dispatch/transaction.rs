@@ -14,15 +14,16 @@ use quoris_shard_api::{
     Condition, ItemKind, KeyCheck, Keys, ReadOnlyVariant, Request, Transaction, parse_spans,
 };
 
-use super::chunk::ParsedCommand;
-use super::route::common_slot;
+use super::OUTPUT_PAUSE_BYTES;
 use super::run::{RouteDecision, Runner, StepResult};
-use super::{OUTPUT_PAUSE_BYTES, apply_reply_mode};
-use crate::commands::config::{SETTING_COMMAND, as_replicated_write};
+use crate::chunk::ParsedCommand;
 use crate::node_error;
-use crate::registry::{CommandEntry, Handler, MultiRole, NodeCx};
-use crate::session::ConnectionState;
-use crate::transactions::{parse_conditions, run_queued_node_command};
+use crate::registry::{CommandEntry, MultiRole};
+use crate::routing::common_slot;
+use crate::session::{ConnectionState, apply_reply_mode};
+use crate::transactions::{
+    SETTING_COMMAND, as_replicated_write, parse_conditions, run_queued_node_command,
+};
 
 /// Whether a command that is read-only when queued is still read-only at `EXEC`. A function may be
 /// replaced by one that writes in the meantime.
@@ -71,7 +72,7 @@ impl Runner<'_> {
             RouteDecision::Wait(reason) => return StepResult::ParkAndRetry(reason),
         }
         let pauses_as_write = entry.pauses_as_write && variant.is_none();
-        if self.gateway.is_paused(kind == ItemKind::Write, pauses_as_write) {
+        if self.gateway.parked.is_paused(kind == ItemKind::Write, pauses_as_write) {
             return StepResult::ParkAndRetry(ConnectionState::Paused);
         }
         if self.has_joined_batch && self.gateway.service.make_room(true).is_err() {
@@ -83,7 +84,7 @@ impl Runner<'_> {
             _ => first_slot.or_else(|| common_slot(entry, &args, None, true).ok().flatten()),
         };
         if self.add_to_transaction(parsed, entry, input, (kind, slot), pauses_as_write) {
-            self.gateway.close_on_query_buffer_limit(self.session);
+            self.gateway.clients.close_on_query_buffer_limit(self.session);
             return StepResult::ParkAfter(ConnectionState::Ready);
         }
         self.last_command = Some(entry.command_index);
@@ -132,7 +133,7 @@ impl Runner<'_> {
                 number.filter(|number| *number < db_count).or(transaction.selected_db);
         }
         self.gateway.service.note_allocation(parsed.end - parsed.start);
-        transaction.bytes() > self.gateway.query_bytes_max()
+        transaction.bytes() > self.gateway.clients.query_bytes_max()
     }
 
     /// Rejects a command after `MULTI` and marks the transaction, so that `EXEC` fails with
@@ -152,7 +153,7 @@ impl Runner<'_> {
         if let Some(entry) = entry {
             self.gateway.stats.record_rejected(entry.command_index);
         }
-        self.gateway.count_error(error);
+        self.gateway.stats.count_error(error);
         self.reply_in_order(output, |reply| reply.error(error.as_str()));
         StepResult::Next
     }
@@ -189,7 +190,7 @@ impl Runner<'_> {
         if let Some(entry) = entry {
             self.gateway.stats.record_rejected(entry.command_index);
         }
-        self.gateway.count_error(error);
+        self.gateway.stats.count_error(error);
         self.reply_in_order(output, |reply| reply.error(error.as_str()));
         StepResult::Next
     }
@@ -205,7 +206,7 @@ impl Runner<'_> {
         let transaction = queued.as_ref().expect("EXEC was preceded by MULTI");
         if transaction.is_aborted() {
             drop(queued);
-            self.gateway.monitor_exec(self.session, entry, *args);
+            self.gateway.instruments.monitor_exec(self.session, entry, *args);
             // This `EXEC` counts as a failed call, not as a rejected one.
             self.count_call(entry);
             self.gateway.stats.record_failed(entry.command_index);
@@ -214,7 +215,7 @@ impl Runner<'_> {
         let (has_watches, slot) =
             (self.gateway.service.watch_status(self.session.id).is_some(), transaction.slot());
         let (writes, is_denyoom) = (transaction.writes(), transaction.is_denyoom);
-        let is_paused = self.gateway.is_paused(writes, transaction.pauses_as_write);
+        let is_paused = self.gateway.parked.is_paused(writes, transaction.pauses_as_write);
         let conditions = match parse_conditions(args, self.session.db.get()) {
             Ok(conditions) => conditions,
             Err(error) => {
@@ -321,7 +322,7 @@ impl Runner<'_> {
             if let Some(watches_ttl) = self.resolve_check(check)? {
                 has_ttl = watches_ttl;
             } else {
-                self.gateway.monitor_exec(self.session, entry, *args);
+                self.gateway.instruments.monitor_exec(self.session, entry, *args);
                 return ControlFlow::Break(self.reply_exec_null(entry, output));
             }
         }
@@ -367,7 +368,7 @@ impl Runner<'_> {
     ) -> RouteDecision {
         let mut slots = conditions.iter().map(|condition| Slot::of_key(&condition.key)).peekable();
         let Some(&first_slot) = slots.peek() else { return RouteDecision::Execute };
-        let is_single_shard = self.gateway.is_single_shard.get();
+        let is_single_shard = self.gateway.routing.is_single_shard();
         if !is_single_shard && !slots.all(|other| other == slot.unwrap_or(first_slot)) {
             return RouteDecision::Reject(node_error::CROSS_SLOT);
         }
@@ -401,7 +402,7 @@ impl Runner<'_> {
     ) -> StepResult {
         if !transaction.has_scripts {
             self.exec_read_only(&transaction, output);
-            self.gateway.monitor_exec(self.session, entry, *args);
+            self.gateway.instruments.monitor_exec(self.session, entry, *args);
             return StepResult::Next;
         }
         let (command_index, mut request) = (entry.command_index, Vec::new());
@@ -411,7 +412,11 @@ impl Runner<'_> {
             runner.exec_read_only(&transaction, output);
             let (entry, spans) =
                 (runner.gateway.registry.entry(command_index), parse_spans(&request));
-            runner.gateway.monitor_exec(runner.session, entry, Args::new(&request, &spans));
+            runner.gateway.instruments.monitor_exec(
+                runner.session,
+                entry,
+                Args::new(&request, &spans),
+            );
         })
     }
 
@@ -423,7 +428,7 @@ impl Runner<'_> {
             let entry = self.gateway.registry.entry(request.command_index);
             if let Some(error) = self.recheck_permissions(&request) {
                 self.gateway.stats.record_rejected(request.command_index);
-                self.gateway.count_error(&error);
+                self.gateway.stats.count_error(&error);
                 Writer::new(output, self.session.protocol.get()).error(error.as_str());
             } else if kind == ItemKind::Read {
                 self.execute_queued_read(request.db, entry, request.args, output);
@@ -433,7 +438,7 @@ impl Runner<'_> {
                 self.timer.after_command(entry);
             }
             if output.len() > OUTPUT_PAUSE_BYTES {
-                self.gateway.check_output(self.session, output);
+                self.gateway.clients.check_output(self.session, output);
             }
         }
         self.session.leave_exec();
@@ -451,7 +456,7 @@ impl Runner<'_> {
             entry =
                 registry.entries().iter().find(is_config_set).expect("CONFIG SET is registered");
         }
-        self.gateway.denial_in_exec(self.session, entry, &request.args)
+        self.gateway.acl.denial_in_exec(self.session, entry, &request.args)
     }
 
     fn count_call(&mut self, entry: &CommandEntry) {
@@ -466,7 +471,6 @@ impl Runner<'_> {
     pub(super) fn run_session_command(
         &mut self,
         entry: &CommandEntry,
-        handler: Handler,
         args: Args<'_>,
     ) -> StepResult {
         if self.gateway.service.make_room(true).is_err() {
@@ -475,11 +479,10 @@ impl Runner<'_> {
         self.count_call(entry);
         let mut encoded = Vec::new();
         let mut reply = Writer::new(&mut encoded, self.session.protocol.get());
-        let mut cx = NodeCx { gateway: self.gateway, session: self.session };
-        if let Err(error) = handler(&mut cx, args, &mut reply) {
+        if let Err(error) = self.gateway.run_node_command(entry, self.session, args, &mut reply) {
             reply.error(error.as_str());
             self.gateway.stats.record_failed(entry.command_index);
-            self.gateway.count_error(&error);
+            self.gateway.stats.count_error(&error);
         }
         self.gateway.service.submit_reply(self.session, &encoded);
         StepResult::Next

@@ -6,8 +6,7 @@ use quoris_engine::spec::Flags;
 
 use super::slots::ResourceUsage;
 use super::slowlog::CommandLog;
-use super::{ExecutedCommand, Source};
-use crate::gateway::Gateway;
+use super::{ExecutedCommand, Instruments, Source};
 
 /// A command log with a size threshold.
 #[derive(Debug, Default)]
@@ -31,7 +30,7 @@ impl LargeLog {
     }
 }
 
-impl Gateway {
+impl Instruments {
     /// Adds a command to `log` with its request or reply size.
     #[cold]
     pub(crate) fn log_large_command(
@@ -53,12 +52,12 @@ impl Gateway {
     /// Records the size of a completed reply for the usage statistics and the `large-reply` log.
     #[inline]
     pub(crate) fn record_reply_size(&self, bytes: usize, executed: &ExecutedCommand<'_>) {
-        if self.instruments.tracks_key_usage() {
+        if self.tracks_key_usage() {
             let usage = ResourceUsage { bytes_out: bytes as u64, ..ResourceUsage::default() };
-            self.instruments.record_key_usage(executed.entry, &executed.args, usage);
+            self.record_key_usage(executed.entry, &executed.args, usage);
         }
-        if self.instruments.large_replies.reaches_threshold(bytes) {
-            self.log_large_command(&self.instruments.large_replies, bytes, executed);
+        if self.large_replies.reaches_threshold(bytes) {
+            self.log_large_command(&self.large_replies, bytes, executed);
         }
     }
 }

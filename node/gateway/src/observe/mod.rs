@@ -24,6 +24,7 @@ use latency::Latency;
 use quoris_config::Config;
 use quoris_engine::Args;
 use quoris_engine::spec::Flags;
+use quoris_env::Clock;
 use quoris_shard_api::{Call, CommandInfo};
 use rate::Rates;
 use slots::{ResourceUsage, SlotStats};
@@ -31,15 +32,20 @@ use slowlog::CommandLog;
 use tokio::time::Instant;
 use traces::Traces;
 
-use crate::gateway::Gateway;
+use crate::clients::Clients;
 use crate::process::{NoProcess, Process};
 use crate::session::{CloseState, Session};
+use crate::socket::Ports;
+use crate::stats::Stats;
 
 /// If the slow log threshold is below this, cheap commands are timed individually too.
 const FINE_TIMING_THRESHOLD_US: u64 = 1000;
 
 /// The node's instrumentation state.
 pub struct Instruments {
+    clients: Rc<Clients>,
+    clock: Rc<dyn Clock>,
+    ports: Rc<Cell<Ports>>,
     /// `SLOWLOG`.
     pub slowlog: RefCell<CommandLog>,
     /// `COMMANDLOG` type `large-request`.
@@ -79,8 +85,16 @@ pub struct Instruments {
 }
 
 impl Instruments {
-    pub(crate) fn new(config: &Config) -> Self {
+    pub(crate) fn new(
+        config: &Config,
+        clients: Rc<Clients>,
+        clock: Rc<dyn Clock>,
+        ports: Rc<Cell<Ports>>,
+    ) -> Self {
         let instruments = Instruments {
+            clients,
+            clock,
+            ports,
             slowlog: RefCell::default(),
             large_requests: LargeLog::default(),
             large_replies: LargeLog::default(),
@@ -162,13 +176,13 @@ impl Instruments {
         }
     }
 
-    pub(crate) fn start_hotkeys(&self, tracker: HotKeysTracker) {
+    pub fn start_hotkeys(&self, tracker: HotKeysTracker) {
         self.hotkeys.start(tracker);
         self.refresh_flags();
     }
 
     /// Stops hot key tracking. Returns `false` if it was not running.
-    pub(crate) fn stop_hotkeys(&self, now: Instant) -> bool {
+    pub fn stop_hotkeys(&self, now: Instant) -> bool {
         let was_on = self.hotkeys.stop(now, self.process().cpu());
         self.refresh_flags();
         was_on
@@ -272,36 +286,18 @@ impl<'a> ExecutedCommand<'a> {
     }
 }
 
-impl Gateway {
-    /// Reports an executed command to the instrumentation, client tracking and `keymiss`
-    /// notifications.
-    #[inline]
-    pub(crate) fn after_command(&self, executed: &ExecutedCommand<'_>) {
-        if self.instruments.should_record(executed.duration) {
-            self.record_command(executed, Source::Client);
-        }
-        if self.tracking.is_on() && !self.service.expires_actively() {
-            self.invalidate_expired(executed);
-        }
-        if executed.session.tracks_reads.get() {
-            self.track_read(executed);
-        }
-        if self.notifications.is_keymiss_enabled() {
-            self.notify_misses(executed);
-        }
-    }
-
+impl Instruments {
     /// Shows a script to monitors before it runs, so that it precedes the commands that it calls.
     #[inline]
     pub(crate) fn monitor_script(&self, executed: &ExecutedCommand<'_>) {
-        if self.instruments.is_monitored.get() && executed.entry.has(Flags::SKIP_MONITOR) {
+        if self.is_monitored.get() && executed.entry.has(Flags::SKIP_MONITOR) {
             self.show_to_monitors(executed, Source::Client);
         }
     }
 
     /// Shows `EXEC` to monitors. It bypasses the normal execution path.
     pub(crate) fn monitor_exec(&self, session: &Session, entry: &CommandInfo, args: Args<'_>) {
-        if self.instruments.is_monitored.get() {
+        if self.is_monitored.get() {
             let executed =
                 ExecutedCommand { session, entry, args, db: session.db.get(), duration: None };
             self.show_to_monitors(&executed, Source::Client);
@@ -310,17 +306,13 @@ impl Gateway {
 
     #[cold]
     pub(crate) fn record_command(&self, executed: &ExecutedCommand<'_>, source: Source) {
-        let instruments = &self.instruments;
         let flags = executed.entry.command.spec.flags;
-        if instruments.is_monitored.get()
-            && !flags.has(Flags::ADMIN)
-            && !flags.has(Flags::SKIP_MONITOR)
-        {
+        if self.is_monitored.get() && !flags.has(Flags::ADMIN) && !flags.has(Flags::SKIP_MONITOR) {
             self.show_to_monitors(executed, source);
         }
         if let Some(duration) = executed.duration {
-            if instruments.tracks_key_usage() && source == Source::Client {
-                instruments.record_key_usage(
+            if self.tracks_key_usage() && source == Source::Client {
+                self.record_key_usage(
                     executed.entry,
                     &executed.args,
                     ResourceUsage { time: duration, ..ResourceUsage::default() },
@@ -331,36 +323,28 @@ impl Gateway {
         }
     }
 
-    /// Reports a blocked command that was just served. Monitors already saw it when it blocked.
-    /// `original` is the command as the client sent it.
-    pub(crate) fn after_blocked_command(&self, executed: &ExecutedCommand<'_>, original: Args<'_>) {
+    /// Reports a blocked command that was just served, as the client sent it. Monitors already saw
+    /// it when it blocked.
+    pub(crate) fn record_served(&self, executed: &ExecutedCommand<'_>) {
         if let Some(duration) = executed.duration
-            && duration >= self.instruments.slow_threshold.get()
+            && duration >= self.slow_threshold.get()
         {
-            self.record_duration(
-                &ExecutedCommand { args: original, ..*executed },
-                duration,
-                Source::Client,
-            );
-        }
-        if executed.session.tracks_reads.get() {
-            self.track_read(executed);
+            self.record_duration(executed, duration, Source::Client);
         }
     }
 
     fn record_duration(&self, executed: &ExecutedCommand<'_>, duration: Duration, source: Source) {
-        let instruments = &self.instruments;
         let flags = executed.entry.command.spec.flags;
-        if duration >= instruments.slowlog_threshold.get() && !flags.has(Flags::SKIP_SLOWLOG) {
+        if duration >= self.slowlog_threshold.get() && !flags.has(Flags::SKIP_SLOWLOG) {
             let now_ms = self.clock.unix_ms();
-            instruments.slowlog.borrow_mut().add(
+            self.slowlog.borrow_mut().add(
                 executed,
                 source,
                 duration.as_micros() as u64,
                 now_ms / 1000,
             );
         }
-        if duration >= instruments.latency_threshold.get() {
+        if duration >= self.latency_threshold.get() {
             let event = if flags.has(Flags::FAST) { "fast-command" } else { "command" };
             self.record_latency(event, duration);
         }
@@ -368,46 +352,42 @@ impl Gateway {
 
     /// Records a `LATENCY` event if it reaches `latency-monitor-threshold`.
     pub fn record_latency(&self, event: &'static str, duration: Duration) {
-        if duration >= self.instruments.latency_threshold.get() {
+        if duration >= self.latency_threshold.get() {
             let now_s = self.clock.unix_ms() / 1000;
             let millis = u32::try_from(duration.as_millis()).unwrap_or(u32::MAX);
-            self.instruments.latency.borrow_mut().add(event, millis, now_s);
+            self.latency.borrow_mut().add(event, millis, now_s);
         }
     }
 
     fn show_to_monitors(&self, executed: &ExecutedCommand<'_>, source: Source) {
-        let instruments = &self.instruments;
-        instruments.retain_monitors(|monitor| monitor.close_state() == CloseState::Open);
+        self.retain_monitors(|monitor| monitor.close_state() == CloseState::Open);
         let line = monitor::format_line(executed, source, self.clock.unix_us());
-        for session in &*instruments.monitors.borrow() {
-            self.reply(session, |reply| reply.simple(&line));
+        for session in &*self.monitors.borrow() {
+            self.clients.reply(session, |reply| reply.simple(&line));
         }
     }
 
     /// Stops hot key tracking if its `DURATION` has elapsed.
-    pub(crate) fn stop_hotkeys_if_due(&self) {
+    pub fn stop_hotkeys_if_due(&self) {
         let now = Instant::now();
-        if self.instruments.hotkeys.is_due(now) {
-            self.instruments.stop_hotkeys(now);
+        if self.hotkeys.is_due(now) {
+            self.stop_hotkeys(now);
         }
     }
 
     /// Periodic work: samples the rates and expires hot key tracking and trace parents.
-    pub(crate) fn sample_instruments(&self, now: Instant) {
+    pub fn sample(&self, stats: &Stats, now: Instant) {
         self.stop_hotkeys_if_due();
         self.refresh_has_parents();
-        let stats = &self.stats;
         let counts = [
             stats.commands_processed.get(),
             stats.bytes_in.get(),
             stats.bytes_out.get(),
             stats.event_loop_cycles.get(),
         ];
-        self.instruments.rates.borrow_mut().sample(now, counts);
+        self.rates.borrow_mut().sample(now, counts);
     }
-}
 
-impl Instruments {
     /// Returns the current memory usage and updates the peak. `now_ms` is Unix time.
     pub fn measure_memory(&self, now_ms: u64) -> crate::process::MemoryUse {
         let memory = self.process.borrow().memory();

@@ -10,7 +10,7 @@ use std::time::Duration;
 use quoris_engine::{Args, SLOT_COUNT, Slot};
 use quoris_shard_api::CommandInfo;
 
-use crate::dispatch::common_slot;
+use crate::routing::common_slot;
 
 /// Resource usage attributed to a slot or key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

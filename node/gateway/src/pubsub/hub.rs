@@ -13,13 +13,14 @@ use quoris_engine::acl::Permissions;
 use quoris_resp::Writer;
 
 use super::interest::Interest;
-use super::{Confirmation, Kind, Message, Publisher, pattern_matches};
-use crate::gateway::Gateway;
-use crate::session::{CloseState, Session};
+use super::{Message, Publisher, pattern_matches};
+use crate::clients::Clients;
+use crate::routing::Routes;
+use crate::session::{CloseState, Confirmation, Kind, Session};
 
 /// All subscriptions of a node's clients.
-#[derive(Default)]
-pub(crate) struct Hub {
+pub struct Hub {
+    clients: Rc<Clients>,
     /// The subscribers by name, one table per [`Kind`].
     tables: [RefCell<BTreeMap<Rc<[u8]>, Subscribers>>; 3],
     pub(super) interest: Interest,
@@ -43,8 +44,8 @@ impl Subscribers {
 }
 
 /// Subscriptions that have been announced to other nodes but not yet confirmed to the client.
-pub(crate) struct Announcement {
-    gateway: Rc<Gateway>,
+pub struct Announcement {
+    hub: Rc<Hub>,
     kind: Kind,
     names: Vec<Rc<[u8]>>,
     sequence: u64,
@@ -52,22 +53,26 @@ pub(crate) struct Announcement {
 
 impl Announcement {
     /// Waits until all nodes with a stream to this one have acknowledged it, or the timeout.
-    pub(crate) async fn wait_for_acks(&self) {
-        self.gateway.pubsub.interest.wait_for_acks(self.sequence).await;
+    pub async fn wait_for_acks(&self) {
+        self.hub.interest.wait_for_acks(self.sequence).await;
     }
 
-    pub(crate) fn names(&self) -> &[Rc<[u8]>] {
+    pub fn names(&self) -> &[Rc<[u8]>] {
         &self.names
     }
 }
 
 impl Drop for Announcement {
     fn drop(&mut self) {
-        self.gateway.pubsub.withdraw(self.kind, &self.names);
+        self.hub.withdraw(self.kind, &self.names);
     }
 }
 
 impl Hub {
+    pub(crate) fn new(clients: Rc<Clients>) -> Self {
+        Hub { clients, tables: Default::default(), interest: Interest::default() }
+    }
+
     /// Whether `permissions` allow all of the client's subscriptions.
     pub(crate) fn allows_subscriptions(session: &Session, permissions: &Permissions) -> bool {
         let subscriptions = session.subscriptions.borrow();
@@ -80,12 +85,7 @@ impl Hub {
 
     /// Announces upcoming subscriptions to the other nodes. Returns `None` if there is nothing to
     /// wait for, because there are no peers or all have already acknowledged these names.
-    pub(crate) fn announce(
-        &self,
-        gateway: &Rc<Gateway>,
-        kind: Kind,
-        names: &[Rc<[u8]>],
-    ) -> Option<Announcement> {
+    pub fn announce(self: &Rc<Self>, kind: Kind, names: &[Rc<[u8]>]) -> Option<Announcement> {
         if self.interest.has_no_peers() {
             return None;
         }
@@ -105,12 +105,12 @@ impl Hub {
             sequence = sequence.max(subscribers.sequence);
             subscribers.pending_count += 1;
         }
-        Some(Announcement { gateway: Rc::clone(gateway), kind, names: names.to_vec(), sequence })
+        Some(Announcement { hub: Rc::clone(self), kind, names: names.to_vec(), sequence })
     }
 
     /// Sets whether the other nodes forward every cluster-wide message, regardless of local
     /// subscribers.
-    pub(crate) fn set_receive_all(&self, is_on: bool) {
+    pub fn set_receive_all(&self, is_on: bool) {
         let wildcard: [Rc<[u8]>; 1] = [Rc::from(&b"*"[..])];
         if !is_on {
             return self.withdraw(Kind::Pattern, &wildcard);
@@ -140,7 +140,7 @@ impl Hub {
     }
 
     /// Subscribes a client and writes a confirmation for each name.
-    pub(crate) fn subscribe(
+    pub fn subscribe(
         &self,
         session: &Rc<Session>,
         kind: Kind,
@@ -184,7 +184,7 @@ impl Hub {
 
     /// Unsubscribes a client from `names`, or from everything of this kind, and confirms each. A
     /// client without subscriptions gets one confirmation with a null name.
-    pub(crate) fn unsubscribe(
+    pub fn unsubscribe(
         &self,
         session: &Session,
         kind: Kind,
@@ -211,7 +211,7 @@ impl Hub {
     }
 
     /// Removes all of a client's subscriptions without confirmations.
-    pub(crate) fn unsubscribe_all(&self, session: &Session) {
+    pub fn unsubscribe_all(&self, session: &Session) {
         if !session.is_subscriber.get() {
             return;
         }
@@ -259,7 +259,6 @@ impl Hub {
     /// is [`Kind::Shard`] for `SPUBLISH`, otherwise [`Kind::Channel`].
     pub(crate) fn deliver(
         &self,
-        gateway: &Gateway,
         kind: Kind,
         (channel, payload): (&[u8], &[u8]),
         mut publisher: Option<Publisher<'_>>,
@@ -269,7 +268,9 @@ impl Hub {
         let mut send_to = |subscribers: &Subscribers, elements: &[&[u8]]| {
             let mut message = Message::new(elements);
             let clients = subscribers.clients.values();
-            sent += clients.filter(|client| message.send(gateway, client, &mut publisher)).count();
+            sent += clients
+                .filter(|client| message.send(&self.clients, client, &mut publisher))
+                .count();
         };
         if let Some(subscribers) = self.tables[kind as usize].borrow().get(channel) {
             send_to(subscribers, &[message_type, channel, payload]);
@@ -295,7 +296,7 @@ impl Hub {
     }
 
     /// Returns the sorted names that have subscribers, optionally filtered by `pattern`.
-    pub(crate) fn names(&self, kind: Kind, pattern: Option<&[u8]>) -> Vec<Rc<[u8]>> {
+    pub fn names(&self, kind: Kind, pattern: Option<&[u8]>) -> Vec<Rc<[u8]>> {
         let table = self.tables[kind as usize].borrow();
         let subscribed = table.iter().filter(|(_, subscribers)| !subscribers.clients.is_empty());
         let matching = subscribed
@@ -304,7 +305,7 @@ impl Hub {
     }
 
     /// Returns the number of names that have subscribers.
-    pub(crate) fn len(&self, kind: Kind) -> usize {
+    pub fn len(&self, kind: Kind) -> usize {
         let table = self.tables[kind as usize].borrow();
         table.values().filter(|subscribers| !subscribers.clients.is_empty()).count()
     }
@@ -316,7 +317,7 @@ impl Hub {
         kinds.into_iter().any(|kind| self.tables[kind as usize].borrow().values().any(has_clients))
     }
 
-    pub(crate) fn subscriber_count(&self, kind: Kind, name: &[u8]) -> usize {
+    pub fn subscriber_count(&self, kind: Kind, name: &[u8]) -> usize {
         self.tables[kind as usize]
             .borrow()
             .get(name)
@@ -325,13 +326,10 @@ impl Hub {
 
     /// Unsubscribes clients from shard channels whose slots have migrated. The confirmation prompts
     /// them to find the new owner.
-    pub(crate) fn unsubscribe_migrated(&self, gateway: &Gateway) {
-        let names = self.names(Kind::Shard, None);
-        let routes = (!names.is_empty()).then(|| gateway.routes());
-        for name in names {
+    pub(crate) fn unsubscribe_migrated(&self, routes: &dyn Routes) {
+        for name in self.names(Kind::Shard, None) {
             let slot = quoris_engine::Slot::of_key(&name);
-            let route = routes.as_ref().map(|routes| routes.route_slot(slot, false, true, false));
-            if !matches!(route, Some(Route::Moved { .. })) {
+            if !matches!(routes.route_slot(slot, false, true, false), Route::Moved { .. }) {
                 continue;
             }
             let table = self.tables[Kind::Shard as usize].borrow();
@@ -339,7 +337,7 @@ impl Hub {
                 table.get(&name).map(|subscribers| subscribers.clients.clone()).unwrap_or_default();
             drop(table);
             for session in clients.values() {
-                gateway.reply(session, |reply| {
+                self.clients.reply(session, |reply| {
                     self.unsubscribe(session, Kind::Shard, Some(&[&name]), reply);
                 });
             }

@@ -11,7 +11,6 @@ use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::{ACK_TIMEOUT, Hub, Kind};
-use crate::gateway::Gateway;
 
 /// Limit on the names in one message.
 const NAMES_MAX: usize = 1000;
@@ -36,7 +35,7 @@ struct PeerStream {
 
 /// Keeps a [`PeerStream`] registered until dropped.
 pub(super) struct StreamRegistration {
-    gateway: Weak<Gateway>,
+    hub: Weak<Hub>,
     stream: Rc<PeerStream>,
 }
 
@@ -45,8 +44,8 @@ impl StreamRegistration {
     pub(super) fn record_ack(&self, sequence: u64) {
         if sequence > self.stream.acked.get() {
             self.stream.acked.set(sequence);
-            if let Some(gateway) = self.gateway.upgrade() {
-                gateway.pubsub.interest.acks_changed.notify_waiters();
+            if let Some(hub) = self.hub.upgrade() {
+                hub.interest.acks_changed.notify_waiters();
             }
         }
     }
@@ -54,8 +53,8 @@ impl StreamRegistration {
 
 impl Drop for StreamRegistration {
     fn drop(&mut self) {
-        let Some(gateway) = self.gateway.upgrade() else { return };
-        let interest = &gateway.pubsub.interest;
+        let Some(hub) = self.hub.upgrade() else { return };
+        let interest = &hub.interest;
         interest.streams.borrow_mut().retain(|stream| !Rc::ptr_eq(stream, &self.stream));
         interest.acks_changed.notify_waiters();
     }
@@ -65,8 +64,7 @@ impl Hub {
     /// Registers a stream that another node opened, and returns its interest updates, starting with
     /// the full set.
     pub(super) fn register_stream(
-        &self,
-        gateway: &Rc<Gateway>,
+        self: &Rc<Self>,
     ) -> (StreamRegistration, ReceiverStream<wire::Interest>) {
         let mut subscribed = Vec::new();
         self.for_each_name(|kind, name| subscribed.push(wire_change(kind, name, true)));
@@ -81,8 +79,8 @@ impl Hub {
         }
         let stream = Rc::new(PeerStream { outbound, acked: Cell::new(0) });
         self.interest.streams.borrow_mut().push(Rc::clone(&stream));
-        let gateway = Rc::downgrade(gateway);
-        (StreamRegistration { gateway, stream }, ReceiverStream::new(inbound))
+        let hub = Rc::downgrade(self);
+        (StreamRegistration { hub, stream }, ReceiverStream::new(inbound))
     }
 }
 

@@ -4,17 +4,17 @@ use std::rc::Rc;
 
 use quoris_resp::{Protocol, Writer};
 
-use crate::gateway::Gateway;
+use crate::clients::Clients;
 use crate::session::{CloseState, Session};
 
 /// Upper bound on the RESP framing of one element.
 const FRAMING_BYTES_MAX: usize = 16;
 
 /// The publishing client. Messages to it are buffered, so that they follow its command's reply.
-pub(crate) struct Publisher<'a> {
+pub struct Publisher<'a> {
     /// The client ID.
-    pub(crate) id: u64,
-    pub(crate) messages: &'a mut Vec<u8>,
+    pub id: u64,
+    pub messages: &'a mut Vec<u8>,
 }
 
 /// A push message of bulk strings.
@@ -45,7 +45,7 @@ impl<'a> Message<'a> {
     /// Appends the message to a client's output. Returns `false` if the client is closing.
     pub(crate) fn send(
         &mut self,
-        gateway: &Gateway,
+        clients: &Clients,
         session: &Rc<Session>,
         publisher: &mut Option<Publisher<'_>>,
     ) -> bool {
@@ -57,19 +57,19 @@ impl<'a> Message<'a> {
             Some(publisher) if publisher.id == session.id => {
                 publisher.messages.extend_from_slice(encoded);
                 // The messages are copied to the output afterwards.
-                if publisher.messages.len() > gateway.service.output_bytes_max() / 2 {
-                    gateway.evict_for_oversized_reply(session, publisher.messages.len());
+                if publisher.messages.len() > clients.output_bytes_max() / 2 {
+                    clients.evict_for_oversized_reply(session, publisher.messages.len());
                     *publisher.messages = Vec::new();
                 }
             }
             _ => {
                 if !session.try_append_raw(encoded) {
-                    let mut output = gateway.take_buffer();
+                    let mut output = clients.take_buffer();
                     output.extend_from_slice(encoded);
                     session.put_output(output);
                 }
-                gateway.count_output(session, session.output_capacity());
-                gateway.flusher.mark_dirty(session);
+                clients.count_output(session, session.output_capacity());
+                clients.flusher.mark_dirty(session);
             }
         }
         true

@@ -27,32 +27,54 @@ mod interest;
 mod message;
 mod peer;
 mod relay;
-mod subscriptions;
 
+use std::rc::Rc;
 use std::time::Duration;
 
-pub(crate) use self::hub::Hub;
-pub(crate) use self::message::{Message, Publisher};
-pub(crate) use self::relay::{InboundStreams, Relay, run};
-pub(crate) use self::subscriptions::{Confirmation, Subscriptions};
+use quoris_cluster::Cluster;
+
+pub use self::hub::{Announcement, Hub};
+use self::message::Message;
+pub use self::message::Publisher;
+use self::relay::Relay;
+pub(crate) use self::relay::{InboundStreams, run};
+use crate::hooks::RedisReplicas;
+use crate::session::Kind;
 
 /// How long a subscription waits for other nodes to acknowledge it. A node that misses this
 /// deadline is about to lose its stream, and learns of the subscription on the next one.
 pub(crate) const ACK_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// The kind of a subscription.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
-    /// `SUBSCRIBE`: a cluster-wide channel.
-    Channel,
-    /// `PSUBSCRIBE`: all cluster-wide channels that match a pattern.
-    Pattern,
-    /// `SSUBSCRIBE`: a channel of the shard that owns its slot.
-    Shard,
+/// Delivers published messages to local subscribers, other nodes and Redis replicas.
+pub struct PubSub {
+    pub hub: Rc<Hub>,
+    relay: Relay,
+    cluster: Rc<Cluster>,
+    redis_replicas: Rc<dyn RedisReplicas>,
 }
 
-impl Kind {
-    pub(crate) const ALL: [Kind; 3] = [Kind::Channel, Kind::Pattern, Kind::Shard];
+impl PubSub {
+    pub(crate) fn new(
+        hub: Rc<Hub>,
+        cluster: Rc<Cluster>,
+        redis_replicas: Rc<dyn RedisReplicas>,
+    ) -> Self {
+        PubSub { hub, relay: Relay::default(), cluster, redis_replicas }
+    }
+
+    /// Publishes a message cluster-wide, or within this shard for a shard channel. Returns the
+    /// number of deliveries to this node's clients.
+    pub fn publish(
+        &self,
+        kind: Kind,
+        channel: &[u8],
+        payload: &[u8],
+        publisher: Option<Publisher<'_>>,
+    ) -> usize {
+        self.relay.publish(kind, channel, payload);
+        self.redis_replicas.on_message(kind, channel, payload);
+        self.hub.deliver(kind, (channel, payload), publisher)
+    }
 }
 
 /// Whether a channel matches a `PSUBSCRIBE` pattern.

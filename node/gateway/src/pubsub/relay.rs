@@ -15,10 +15,9 @@ use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::sleep;
 
-use super::Kind;
 use super::interest::StreamRegistration;
 use super::peer::Peer;
-use crate::gateway::Gateway;
+use super::{Kind, PubSub};
 
 /// The receiving task yields after this many deliveries.
 const DELIVERIES_PER_YIELD: usize = 4000;
@@ -58,19 +57,19 @@ impl Relay {
 }
 
 /// Maintains a stream to every other node and serves their streams, until dropped.
-pub(crate) async fn run(gateway: Rc<Gateway>) {
-    let Some(mut accepted_rx) = gateway.relay.accepted_rx.take() else { return };
-    let mut topology = gateway.cluster().view.changes();
+pub(crate) async fn run(pubsub: Rc<PubSub>) {
+    let Some(mut accepted_rx) = pubsub.relay.accepted_rx.take() else { return };
+    let mut topology = pubsub.cluster.view.changes();
     let mut streams = JoinSet::new();
     let mut outgoing: BTreeMap<RaftId, AbortHandle> = BTreeMap::new();
     loop {
         topology.borrow_and_update();
-        reconcile_peers(&gateway, &mut streams, &mut outgoing);
+        reconcile_peers(&pubsub, &mut streams, &mut outgoing);
         tokio::select! {
             changed = topology.changed() => if changed.is_err() { return },
             accepted = accepted_rx.recv() => {
                 let Some((registration, batches)) = accepted else { return };
-                streams.spawn_local(receive(Rc::downgrade(&gateway), registration, batches));
+                streams.spawn_local(receive(Rc::downgrade(&pubsub), registration, batches));
             }
             _ = streams.join_next(), if !streams.is_empty() => {}
         }
@@ -79,12 +78,12 @@ pub(crate) async fn run(gateway: Rc<Gateway>) {
 
 /// Opens streams to new nodes and closes those to removed nodes.
 fn reconcile_peers(
-    gateway: &Rc<Gateway>,
+    pubsub: &Rc<PubSub>,
     streams: &mut JoinSet<()>,
     outgoing: &mut BTreeMap<RaftId, AbortHandle>,
 ) {
-    let members = gateway.cluster().view.pubsub_peers();
-    let mut peers = gateway.relay.peers.borrow_mut();
+    let members = pubsub.cluster.view.pubsub_peers();
+    let mut peers = pubsub.relay.peers.borrow_mut();
     peers.retain(|id, _| members.contains_key(id));
     outgoing.retain(|id, stream| {
         let is_member = members.contains_key(id);
@@ -97,17 +96,17 @@ fn reconcile_peers(
         let peer = peers.entry(id).or_insert_with(|| Rc::new(Peer::new(id)));
         peer.is_same_shard.set(is_same_shard);
         outgoing.entry(id).or_insert_with(|| {
-            streams.spawn_local(maintain_stream(Rc::clone(gateway), Rc::clone(peer)))
+            streams.spawn_local(maintain_stream(Rc::clone(pubsub), Rc::clone(peer)))
         });
     }
 }
 
 /// Keeps a stream open to one node, reconnecting with backoff.
-async fn maintain_stream(gateway: Rc<Gateway>, peer: Rc<Peer>) {
-    let mut backoff = gateway.cluster().peers.retry_backoff();
+async fn maintain_stream(pubsub: Rc<PubSub>, peer: Rc<Peer>) {
+    let mut backoff = pubsub.cluster.peers.retry_backoff();
     loop {
         let generation = peer.begin_stream();
-        match run_stream(&gateway, &peer, generation).await {
+        match run_stream(&pubsub, &peer, generation).await {
             Ok(()) => {
                 backoff.reset();
                 tracing::debug!(peer = %format_args!("{:016x}", peer.id), "pub/sub stream ended");
@@ -121,11 +120,11 @@ async fn maintain_stream(gateway: Rc<Gateway>, peer: Rc<Peer>) {
     }
 }
 
-async fn run_stream(gateway: &Gateway, peer: &Rc<Peer>, generation: u64) -> std::io::Result<()> {
+async fn run_stream(pubsub: &PubSub, peer: &Rc<Peer>, generation: u64) -> std::io::Result<()> {
     let source = Rc::clone(peer);
     let batches = stream::poll_fn(move |cx| source.poll_batch(generation, cx));
     let batches = SendWrapper::new(batches);
-    let mut interests = gateway.cluster().open_pubsub_stream(peer.id, batches).await?;
+    let mut interests = pubsub.cluster.open_pubsub_stream(peer.id, batches).await?;
     while let Some(interest) = interests.next().await {
         peer.apply_interest(interest);
     }
@@ -134,7 +133,7 @@ async fn run_stream(gateway: &Gateway, peer: &Rc<Peer>, generation: u64) -> std:
 
 /// Delivers another node's messages to local subscribers until its stream ends.
 async fn receive(
-    gateway: Weak<Gateway>,
+    pubsub: Weak<PubSub>,
     registration: StreamRegistration,
     mut batches: PublishStream,
 ) {
@@ -142,10 +141,10 @@ async fn receive(
     while let Some(batch) = batches.next().await {
         registration.record_ack(batch.acked_interest);
         for wire::Publication { channel, payload, sharded } in batch.publications {
-            let Some(gateway) = gateway.upgrade() else { return };
+            let Some(pubsub) = pubsub.upgrade() else { return };
             let kind = if sharded { Kind::Shard } else { Kind::Channel };
-            gateway.propagate_message(kind, &channel, &payload);
-            deliveries += gateway.pubsub.deliver(&gateway, kind, (&channel, &payload), None);
+            pubsub.redis_replicas.on_message(kind, &channel, &payload);
+            deliveries += pubsub.hub.deliver(kind, (&channel, &payload), None);
             if deliveries > DELIVERIES_PER_YIELD {
                 deliveries = 0;
                 tokio::task::yield_now().await;
@@ -157,12 +156,12 @@ async fn receive(
 /// The handler for inbound pub/sub streams on the cluster bus.
 pub(crate) struct InboundStreams {
     cluster: Rc<Cluster>,
-    gateway: Weak<Gateway>,
+    pubsub: Weak<PubSub>,
 }
 
 impl InboundStreams {
-    pub(crate) fn new(gateway: &Rc<Gateway>) -> Self {
-        InboundStreams { cluster: gateway.cluster(), gateway: Rc::downgrade(gateway) }
+    pub(crate) fn new(pubsub: &Rc<PubSub>) -> Self {
+        InboundStreams { cluster: Rc::clone(&pubsub.cluster), pubsub: Rc::downgrade(pubsub) }
     }
 }
 
@@ -176,11 +175,11 @@ impl PubSubHandler for InboundStreams {
     }
 
     fn accept(&self, from: RaftId, batches: PublishStream) -> InterestStream {
-        let Some(gateway) = self.gateway.upgrade() else { return stream::empty().boxed_local() };
+        let Some(pubsub) = self.pubsub.upgrade() else { return stream::empty().boxed_local() };
         tracing::debug!(peer = %format_args!("{from:016x}"), "accepted a pub/sub stream");
-        let (registration, interests) = gateway.pubsub.register_stream(&gateway);
+        let (registration, interests) = pubsub.hub.register_stream();
         // Fails only while the node is stopping.
-        let _ = gateway.relay.accepted_tx.send((registration, batches));
+        let _ = pubsub.relay.accepted_tx.send((registration, batches));
         interests.boxed_local()
     }
 }

@@ -46,7 +46,7 @@ impl HeldCalls {
         for HeldCall { command_index, db, duration, request } in self.calls {
             let (entry, spans) = (gateway.registry.entry(command_index), parse_spans(&request));
             let args = Args::new(&request, &spans);
-            gateway.record_command(
+            gateway.instruments.record_command(
                 &ExecutedCommand { session, entry, args, db, duration },
                 Source::Script,
             );

@@ -16,11 +16,10 @@ use tokio::time::Instant;
 
 use super::HeldCalls;
 use crate::gateway::Gateway;
+use crate::hooks::Outcome;
 use crate::node_error;
 use crate::observe::{ExecutedCommand, Source};
-use crate::pubsub::Kind;
-use crate::registry::{NodeCx, Outcome};
-use crate::session::Session;
+use crate::session::{Kind, Session};
 
 /// Number of cheap calls that share one measurement.
 const GROUP_SIZE: usize = 16;
@@ -120,7 +119,7 @@ impl Gateway {
         if let Err(error) = result
             && !reply_info.is_counted
         {
-            self.count_error(error);
+            self.stats.count_error(error);
         }
         hooks.held_calls.take()
     }
@@ -149,7 +148,7 @@ impl ScriptHooks for NodeScriptHooks {
     fn subscriber_count(&self, channel: &[u8], sharded: bool) -> usize {
         let kind = if sharded { Kind::Shard } else { Kind::Channel };
         let script = self.script.borrow();
-        script.as_ref().map_or(0, |script| script.gateway.pubsub.receiver_count(kind, channel))
+        script.as_ref().map_or(0, |script| script.gateway.pubsub.hub.receiver_count(kind, channel))
     }
 
     fn is_observing(&self) -> bool {
@@ -190,7 +189,7 @@ impl ScriptHooks for NodeScriptHooks {
         }
         if let Err(error) = result {
             gateway.stats.record_failed(command_index);
-            gateway.count_error(error);
+            gateway.stats.count_error(error);
         }
         if gateway.instruments.should_record(duration) {
             let session = Rc::clone(&script.session);
@@ -198,7 +197,7 @@ impl ScriptHooks for NodeScriptHooks {
             let executed = ExecutedCommand { session: &session, entry, args: *args, db, duration };
             match &mut *self.held_calls.borrow_mut() {
                 Some(held) => held.push(&gateway, &executed),
-                None => gateway.record_command(&executed, Source::Script),
+                None => gateway.instruments.record_command(&executed, Source::Script),
             }
         }
     }
@@ -213,8 +212,8 @@ impl ScriptHooks for NodeScriptHooks {
         if let Some(command_index) = command_index {
             script.gateway.stats.record_rejected(command_index);
         }
-        script.gateway.count_error(error);
-        script.gateway.log_denied_script_call(&script.session, args, error);
+        script.gateway.stats.count_error(error);
+        script.gateway.acl.log_denied_script_call(&script.session, args, error);
     }
 
     fn on_error_reply(&self, error: &str, is_known: bool) {
@@ -250,15 +249,17 @@ impl ScriptHooks for NodeScriptHooks {
         {
             return Err(rejections::NOT_ALLOWED);
         }
-        if let (Run::Read(_), None) = (entry.command.run, entry.handler) {
+        if let (Run::Read(_), false) = (entry.command.run, entry.has_handler) {
             let params = gateway.read_params(&session, entry, db, gateway.service.now_ms());
             return gateway.service.read(entry, &args, &params, reply);
         }
-        let handler = entry.handler.ok_or(rejections::NOT_ALLOWED)?;
+        if !entry.has_handler {
+            return Err(rejections::NOT_ALLOWED);
+        }
         // As in a transaction, commands must not block.
         let (was_in_exec, mark) = (session.in_exec.replace(true), reply.mark());
         let session_db = session.db.replace(db);
-        let outcome = handler(&mut NodeCx { gateway: &gateway, session: &session }, args, reply);
+        let outcome = gateway.run_node_command(entry, &session, args, reply);
         session.db.set(session_db);
         session.in_exec.set(was_in_exec);
         match outcome? {

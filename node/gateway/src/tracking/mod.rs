@@ -16,29 +16,31 @@
 //!
 //! Invariant: clients are recorded only by ID, and entries for disconnected clients have no effect.
 
-mod client;
 mod prefixes;
 mod send;
 mod table;
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
+use std::rc::Rc;
 
+use quoris_config::Config;
 use quoris_engine::effects::Effect;
 use quoris_engine::{KeyState, Run};
-use quoris_shard_api::Writers;
+use quoris_shard_api::{ShardService, Writers};
 
-pub(crate) use self::client::{ClientTracking, Mode, Options};
 use self::prefixes::Prefixes;
 use self::send::Invalidation;
 use self::table::Table;
-use crate::gateway::Gateway;
+use crate::clients::Clients;
 use crate::observe::ExecutedCommand;
-use crate::session::{CloseState, Session};
+use crate::session::{CloseState, Mode, Options, Session};
 
 /// The node's client tracking state.
-#[derive(Default)]
-pub(crate) struct Tracking {
+pub struct Tracking {
+    config: Rc<RefCell<Config>>,
+    clients: Rc<Clients>,
+    service: Rc<dyn ShardService<Session>>,
     client_count: Cell<usize>,
     table: RefCell<Table>,
     prefixes: RefCell<Prefixes>,
@@ -51,6 +53,23 @@ pub(crate) struct Tracking {
 }
 
 impl Tracking {
+    pub(crate) fn new(
+        config: Rc<RefCell<Config>>,
+        clients: Rc<Clients>,
+        service: Rc<dyn ShardService<Session>>,
+    ) -> Self {
+        Tracking {
+            config,
+            clients,
+            service,
+            client_count: Cell::default(),
+            table: RefCell::default(),
+            prefixes: RefCell::default(),
+            effect_position: Cell::default(),
+            entry_reads: RefCell::default(),
+        }
+    }
+
     /// Marks the start of an item, after the entry has produced `effect_count` effects. Its reads
     /// already see those changes.
     pub(crate) fn begin_item(&self, effect_count: usize) {
@@ -69,42 +88,39 @@ impl Tracking {
     }
 
     /// Returns the number of clients with tracking enabled.
-    pub(crate) fn client_count(&self) -> usize {
+    pub fn client_count(&self) -> usize {
         self.client_count.get()
     }
 
     /// Returns the number of keys in the tracking table.
-    pub(crate) fn key_count(&self) -> usize {
+    pub fn key_count(&self) -> usize {
         self.table.borrow().len()
     }
 
     /// Returns the number of key and client pairs in the tracking table.
-    pub(crate) fn item_count(&self) -> usize {
+    pub fn item_count(&self) -> usize {
         self.table.borrow().items()
     }
 
     /// Returns the number of broadcast prefixes.
-    pub(crate) fn prefix_count(&self) -> usize {
+    pub fn prefix_count(&self) -> usize {
         self.prefixes.borrow().len()
     }
-}
 
-impl Gateway {
     /// Enables tracking for a client or updates its options, which the caller has validated.
-    pub(crate) fn start_tracking(&self, session: &Session, options: Options) {
+    pub fn start(&self, session: &Session, options: Options) {
         if session.close_state() == CloseState::Now {
             // A transaction can run after its client has disconnected, and nothing would disable
             // tracking.
             return;
         }
-        let tracking = &self.tracking;
         let mut guard = session.tracking.borrow_mut();
         if guard.is_none() {
-            tracking.client_count.set(tracking.client_count.get() + 1);
+            self.client_count.set(self.client_count.get() + 1);
         }
         let state = guard.get_or_insert_default();
         for prefix in options.prefixes {
-            tracking.prefixes.borrow_mut().add(&prefix, session.id);
+            self.prefixes.borrow_mut().add(&prefix, session.id);
             state.prefixes.insert(prefix);
         }
         state.mode = options.mode;
@@ -114,17 +130,16 @@ impl Gateway {
         session.tracks_reads.set(state.mode != Mode::Broadcast);
     }
 
-    pub(crate) fn stop_tracking(&self, session: &Session) {
+    pub fn stop(&self, session: &Session) {
         let Some(state) = session.tracking.take() else { return };
         session.tracks_reads.set(false);
-        let tracking = &self.tracking;
         for prefix in &state.prefixes {
-            tracking.prefixes.borrow_mut().remove(prefix, session.id);
+            self.prefixes.borrow_mut().remove(prefix, session.id);
         }
-        tracking.client_count.set(tracking.client_count.get() - 1);
-        if !tracking.is_on() {
-            tracking.table.take();
-            tracking.entry_reads.take();
+        self.client_count.set(self.client_count.get() - 1);
+        if !self.is_on() {
+            self.table.take();
+            self.entry_reads.take();
         }
     }
 
@@ -155,7 +170,7 @@ impl Gateway {
     }
 
     /// Adds the keys that a script read to the tracking table. Call it before
-    /// [`Gateway::after_command`], which resets `CLIENT CACHING`.
+    /// [`Gateway::after_command`](crate::Gateway::after_command), which resets `CLIENT CACHING`.
     #[cold]
     pub(crate) fn track_script_reads(&self, session: &Session, keys: &[Vec<u8>]) {
         if session.tracking.borrow().as_ref().is_some_and(|state| state.tracks_current_command()) {
@@ -164,26 +179,26 @@ impl Gateway {
     }
 
     fn track_key(&self, key: &[u8], client: u64) {
-        if let Some(position) = self.tracking.effect_position.get() {
-            self.tracking.entry_reads.borrow_mut().push_back((position, key.to_vec(), client));
+        if let Some(position) = self.effect_position.get() {
+            self.entry_reads.borrow_mut().push_back((position, key.to_vec(), client));
             return;
         }
-        self.tracking.table.borrow_mut().add_reader(key, client);
-        self.trim_tracking_table();
+        self.table.borrow_mut().add_reader(key, client);
+        self.trim_table();
     }
 
     /// Evicts and invalidates keys until the table fits `tracking-table-max-keys`.
-    pub(crate) fn trim_tracking_table(&self) {
+    pub fn trim_table(&self) {
         let mut keys_max = match self.config.borrow().tracking_table_max_keys() {
             0 => usize::MAX,
             keys => keys,
         };
         if self.service.headroom() == 0 {
             // Without free memory, the table shrinks instead of growing.
-            keys_max = keys_max.min(self.tracking.key_count().saturating_sub(2));
+            keys_max = keys_max.min(self.key_count().saturating_sub(2));
         }
-        while self.tracking.key_count() > keys_max {
-            let evicted = self.tracking.table.borrow_mut().evict_one();
+        while self.key_count() > keys_max {
+            let evicted = self.table.borrow_mut().evict_one();
             let Some((key, clients)) = evicted else { return };
             self.invalidate_key(&key, &clients, None);
         }
@@ -197,7 +212,7 @@ impl Gateway {
         executed.entry.any_key(&executed.args, |index| {
             let key = executed.args.get(index);
             if self.service.key_state(executed.db, key, now_ms) == Some(KeyState::Expired) {
-                let readers = self.tracking.table.borrow_mut().take(key);
+                let readers = self.table.borrow_mut().take(key);
                 self.invalidate_key(key, &readers.unwrap_or_default(), None);
             }
             false
@@ -213,8 +228,8 @@ impl Gateway {
             match effect {
                 Effect::Touched { key, .. } => {
                     let writer = writers.peek().map(|(_, client)| *client);
-                    self.tracking.prefixes.borrow_mut().record_write(key, writer);
-                    let readers = self.tracking.table.borrow_mut().take(key);
+                    self.prefixes.borrow_mut().record_write(key, writer);
+                    let readers = self.table.borrow_mut().take(key);
                     self.invalidate_key(key, &readers.unwrap_or_default(), writer);
                 }
                 Effect::Flushed { .. } => self.invalidate_all(),
@@ -228,11 +243,8 @@ impl Gateway {
     /// Tracks the reads that the entry made before its effect number `effect`.
     fn track_entry_reads(&self, effect: usize) {
         loop {
-            let next = self
-                .tracking
-                .entry_reads
-                .borrow_mut()
-                .pop_front_if(|(position, ..)| *position <= effect);
+            let next =
+                self.entry_reads.borrow_mut().pop_front_if(|(position, ..)| *position <= effect);
             let Some((_, key, client)) = next else { return };
             self.track_key(&key, client);
         }
@@ -240,43 +252,43 @@ impl Gateway {
 
     /// Invalidates all keys for every tracking client.
     pub(crate) fn invalidate_all(&self) {
-        if !self.tracking.is_on() {
+        if !self.is_on() {
             return;
         }
-        self.tracking.table.take();
-        self.tracking.prefixes.borrow_mut().clear_modified();
-        for session in self.sessions.list() {
+        self.table.take();
+        self.prefixes.borrow_mut().clear_modified();
+        for session in self.clients.list() {
             if session.tracking.borrow().is_some() {
-                send::invalidate(self, &session, &Invalidation::Everything);
+                send::invalidate(&self.clients, &session, &Invalidation::Everything);
             }
         }
     }
 
     fn invalidate_key(&self, key: &[u8], clients: &[u64], writer: Option<u64>) {
         for client in clients {
-            let Some(session) = self.sessions.get(*client) else { continue };
+            let Some(session) = self.clients.get(*client) else { continue };
             let should_notify = session.tracking.borrow().as_ref().is_some_and(|state| {
                 let is_own = state.noloop && writer == Some(session.id);
                 state.mode != Mode::Broadcast && !is_own
             });
             if should_notify {
-                send::invalidate(self, &session, &Invalidation::Keys(&[key]));
+                send::invalidate(&self.clients, &session, &Invalidation::Keys(&[key]));
             }
         }
     }
 
     fn send_broadcast_invalidations(&self) {
-        let modified = self.tracking.prefixes.borrow_mut().take_modified();
+        let modified = self.prefixes.borrow_mut().take_modified();
         for (clients, keys) in modified {
             for client in clients {
-                let Some(session) = self.sessions.get(client) else { continue };
+                let Some(session) = self.clients.get(client) else { continue };
                 let skips_own =
                     session.tracking.borrow().as_ref().is_some_and(|state| state.noloop);
                 let others =
                     keys.iter().filter(|(_, writer)| !skips_own || **writer != Some(client));
                 let keys: Vec<&[u8]> = others.map(|(key, _)| &key[..]).collect();
                 if !keys.is_empty() {
-                    send::invalidate(self, &session, &Invalidation::Keys(&keys));
+                    send::invalidate(&self.clients, &session, &Invalidation::Keys(&keys));
                 }
             }
         }

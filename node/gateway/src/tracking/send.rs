@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use quoris_resp::{Protocol, Writer};
 
-use crate::gateway::Gateway;
+use crate::clients::Clients;
 use crate::session::{CloseState, Session};
 
 /// The channel on which a RESP2 redirect target receives invalidations.
@@ -30,7 +30,7 @@ impl Invalidation<'_> {
 
 /// Sends an invalidation to a client or to its redirect target.
 pub(super) fn invalidate(
-    gateway: &Gateway,
+    clients: &Clients,
     session: &Rc<Session>,
     invalidation: &Invalidation<'_>,
 ) {
@@ -38,18 +38,17 @@ pub(super) fn invalidate(
     if redirect == 0 {
         // RESP2 has no push messages, so it needs a redirect.
         if session.protocol.get() == Protocol::Resp3 {
-            push_invalidation(gateway, session, invalidation);
+            push_invalidation(clients, session, invalidation);
         }
         return;
     }
-    let target =
-        gateway.sessions.get(redirect).filter(|target| target.close_state() != CloseState::Now);
+    let target = clients.get(redirect).filter(|target| target.close_state() != CloseState::Now);
     match target {
-        None => report_broken_redirect(gateway, session, redirect),
+        None => report_broken_redirect(clients, session, redirect),
         Some(target) if target.protocol.get() == Protocol::Resp3 => {
-            push_invalidation(gateway, &target, invalidation)
+            push_invalidation(clients, &target, invalidation)
         }
-        Some(target) if target.is_subscriber.get() => gateway.reply(&target, |reply| {
+        Some(target) if target.is_subscriber.get() => clients.reply(&target, |reply| {
             reply.push(3);
             reply.bulk(b"message");
             reply.bulk(CHANNEL);
@@ -59,8 +58,8 @@ pub(super) fn invalidate(
     }
 }
 
-fn push_invalidation(gateway: &Gateway, session: &Rc<Session>, invalidation: &Invalidation<'_>) {
-    gateway.reply(session, |reply| {
+fn push_invalidation(clients: &Clients, session: &Rc<Session>, invalidation: &Invalidation<'_>) {
+    clients.reply(session, |reply| {
         reply.push(2);
         reply.bulk(b"invalidate");
         invalidation.write(reply);
@@ -68,12 +67,12 @@ fn push_invalidation(gateway: &Gateway, session: &Rc<Session>, invalidation: &In
 }
 
 /// Reports that the redirect target has disconnected, so the client can no longer trust its cache.
-fn report_broken_redirect(gateway: &Gateway, session: &Rc<Session>, redirect: u64) {
+fn report_broken_redirect(clients: &Clients, session: &Rc<Session>, redirect: u64) {
     if let Some(state) = &mut *session.tracking.borrow_mut() {
         state.is_redirect_broken = true;
     }
     if session.protocol.get() == Protocol::Resp3 {
-        gateway.reply(session, |reply| {
+        clients.reply(session, |reply| {
             reply.push(2);
             reply.bulk(b"tracking-redir-broken");
             reply.integer(redirect as i64);

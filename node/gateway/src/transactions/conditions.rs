@@ -7,7 +7,7 @@ use quoris_shard_api::{Condition, Predicate};
 const BAD_SYNTAX: CommandError = CommandError::fixed("ERR invalid check condition syntax");
 
 /// `[IFEQ key value | IFNE key value | NX key | XX key …]`
-pub(super) const CONDITIONS: Arg = one_of(
+pub const CONDITIONS: Arg = one_of(
     "condition",
     &[
         block("ifeq", &[key("key"), string("value")]).after("IFEQ"),

@@ -17,10 +17,12 @@
 //! The shard holds the watched keys, and checks them and the conditions of `EXEC`: see
 //! [`Watches`](quoris_shard_api::Watches).
 
-mod commands;
 mod conditions;
 mod node_command;
+mod settings;
 
-pub(crate) use self::commands::COMMANDS;
+pub use self::conditions::CONDITIONS;
 pub(crate) use self::conditions::parse_conditions;
 pub(crate) use self::node_command::run_queued_node_command;
+pub use self::settings::SETTING_COMMAND;
+pub(crate) use self::settings::as_replicated_write;

@@ -6,8 +6,9 @@ use quoris_engine::Args;
 use quoris_resp::Writer;
 
 use crate::gateway::Gateway;
+use crate::hooks::Outcome;
 use crate::node_error;
-use crate::registry::{CommandEntry, NodeCx, Outcome};
+use crate::registry::CommandEntry;
 use crate::session::Session;
 
 /// Runs the command and appends its reply. The engine must not be borrowed.
@@ -22,12 +23,14 @@ pub(crate) fn run_queued_node_command(
     output: &mut Vec<u8>,
 ) {
     let reply_start = output.len();
-    let Some(handler) = entry.handler else { return };
+    if !entry.has_handler {
+        return;
+    }
     session.last_command.set(Some(entry.command_index));
     let was_in_exec = session.in_exec.replace(true);
     let mut reply =
         Writer::new(output, session.protocol.get()).with_limit(gateway.service.output_bytes_max());
-    let outcome = handler(&mut NodeCx { gateway, session }, args, &mut reply);
+    let outcome = gateway.run_node_command(entry, session, args, &mut reply);
     session.in_exec.set(was_in_exec);
     let error = match outcome {
         _ if reply.is_truncated() => quoris_engine::error::REPLY_TOO_LARGE,
@@ -39,5 +42,5 @@ pub(crate) fn run_queued_node_command(
     output.truncate(reply_start);
     Writer::new(output, session.protocol.get()).error(error.as_str());
     gateway.stats.record_failed(entry.command_index);
-    gateway.count_error(&error);
+    gateway.stats.count_error(&error);
 }

@@ -20,7 +20,7 @@ const NO_CHANGE_WARNING: &str =
     "WARNING: ACL errors detected, no change to the previously active ACL rules was performed";
 
 /// Returns the configured users and roles, always including the default user.
-pub(super) fn load_configured(
+pub(crate) fn load_configured(
     config: &Config,
     catalog: &CommandCatalog,
 ) -> Result<AclTable, AclConfigError> {
@@ -56,7 +56,7 @@ pub(super) fn load_configured(
 ///
 /// # Errors
 /// Returns all errors in the file, in Redis's format.
-pub(crate) fn read_file(path: &Path, context: RuleContext<'_>) -> Result<AclTable, String> {
+pub fn read_file(path: &Path, context: RuleContext<'_>) -> Result<AclTable, String> {
     let file = path.display();
     let text = std::fs::read(path)
         .map_err(|error| format!("Error loading ACLs, opening file '{file}': {error}"))?;

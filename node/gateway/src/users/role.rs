@@ -11,9 +11,9 @@ use super::user::{RuleContext, RuleError, join_selectors};
 pub(crate) type Roles = BTreeMap<Vec<u8>, Role>;
 
 #[derive(Clone, Debug)]
-pub(crate) struct Role {
-    pub(crate) name: Vec<u8>,
-    pub(crate) permissions: Rc<Permissions>,
+pub struct Role {
+    pub name: Vec<u8>,
+    pub permissions: Rc<Permissions>,
 }
 
 impl Role {
@@ -21,7 +21,7 @@ impl Role {
     ///
     /// # Errors
     /// Fails if the name could not be parsed back from an ACL file or a list of roles.
-    pub(crate) fn new(name: &[u8], context: RuleContext<'_>) -> Result<Self, RuleError> {
+    pub fn new(name: &[u8], context: RuleContext<'_>) -> Result<Self, RuleError> {
         if name.is_empty() {
             Err(RuleError::Name("Role names can't be empty"))
         } else if !name.iter().all(u8::is_ascii_graphic) {
@@ -42,7 +42,7 @@ impl Role {
     ///
     /// # Errors
     /// Returns the first invalid rule.
-    pub(crate) fn with_rules<'a>(
+    pub fn with_rules<'a>(
         mut self,
         rules: impl IntoIterator<Item = &'a [u8]>,
         context: RuleContext<'_>,

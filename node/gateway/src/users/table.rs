@@ -19,21 +19,21 @@ pub(crate) type PrincipalName<'a> = (PrincipalKind, &'a [u8]);
 
 /// Users and roles.
 #[derive(Clone, Default)]
-pub(crate) struct AclTable {
-    pub(crate) users: BTreeMap<Vec<u8>, Rc<User>>,
-    pub(crate) roles: Roles,
+pub struct AclTable {
+    pub users: BTreeMap<Vec<u8>, Rc<User>>,
+    pub roles: Roles,
 }
 
 impl AclTable {
     /// Creates a table with only these entries.
-    pub(crate) fn from_entries(user: Option<User>, roles: Vec<Role>) -> Self {
+    pub fn from_entries(user: Option<User>, roles: Vec<Role>) -> Self {
         AclTable {
             users: user.into_iter().map(|user| (user.name.clone(), Rc::new(user))).collect(),
             roles: roles.into_iter().map(|role| (role.name.clone(), role)).collect(),
         }
     }
 
-    pub(crate) fn has(&self, (kind, name): PrincipalName<'_>) -> bool {
+    pub fn has(&self, (kind, name): PrincipalName<'_>) -> bool {
         match kind {
             PrincipalKind::User => self.users.contains_key(name),
             PrincipalKind::Role => self.roles.contains_key(name),
@@ -41,7 +41,7 @@ impl AclTable {
     }
 
     /// Creates or replaces a user or role from `rules`.
-    pub(super) fn add<'a>(
+    pub(crate) fn add<'a>(
         &mut self,
         (kind, name): PrincipalName<'_>,
         rules: impl IntoIterator<Item = &'a [u8]>,
@@ -58,7 +58,7 @@ impl AclTable {
         Ok(())
     }
 
-    pub(super) fn remove(&mut self, (kind, name): PrincipalName<'_>) {
+    pub(crate) fn remove(&mut self, (kind, name): PrincipalName<'_>) {
         match kind {
             PrincipalKind::User => drop(self.users.remove(name)),
             PrincipalKind::Role => drop(self.roles.remove(name)),
@@ -66,7 +66,7 @@ impl AclTable {
     }
 
     /// Returns every entry with its rules, roles first.
-    pub(crate) fn describe(
+    pub fn describe(
         &self,
         format: RuleFormat,
     ) -> impl Iterator<Item = (PrincipalName<'_>, Vec<u8>)> {
@@ -83,20 +83,20 @@ impl AclTable {
     }
 
     /// Returns every entry as a line of an ACL file.
-    pub(crate) fn lines(&self, format: RuleFormat) -> Vec<Vec<u8>> {
+    pub fn lines(&self, format: RuleFormat) -> Vec<Vec<u8>> {
         let all = self.describe(format);
         all.map(|((kind, name), rules)| [kind.keyword().as_bytes(), name, &rules].join(&b' '))
             .collect()
     }
 
     /// Returns the names of the users that have `role`.
-    pub(crate) fn users_with(&self, role: &[u8]) -> Vec<&[u8]> {
+    pub fn users_with(&self, role: &[u8]) -> Vec<&[u8]> {
         let users = self.users.values().filter(|user| user.roles.iter().any(|name| name == role));
         users.map(|user| &user.name[..]).collect()
     }
 
     /// Fails if a user has a role that is not in the table.
-    pub(super) fn check_roles(&self) -> Result<(), String> {
+    pub(crate) fn check_roles(&self) -> Result<(), String> {
         self.users.values().try_for_each(|user| {
             user.lookup_roles(&self.roles).map(drop).map_err(|error| {
                 format!("user {}: {}", user.name.escape_ascii(), error.explain(PrincipalKind::User))
@@ -106,12 +106,12 @@ impl AclTable {
 }
 
 /// Returns an entry's key in the user record.
-pub(super) fn record_key((kind, name): PrincipalName<'_>) -> ByteString {
+pub fn record_key((kind, name): PrincipalName<'_>) -> ByteString {
     ByteString([if kind == PrincipalKind::Role { ROLE_KEY_PREFIX } else { b"" }, name].concat())
 }
 
 /// The inverse of [`record_key`].
-pub(super) fn parse_record_key(text: &ByteString) -> PrincipalName<'_> {
+pub(crate) fn parse_record_key(text: &ByteString) -> PrincipalName<'_> {
     text.0
         .strip_prefix(ROLE_KEY_PREFIX)
         .map_or((PrincipalKind::User, &text.0), |name| (PrincipalKind::Role, name))

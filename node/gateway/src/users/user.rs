@@ -12,51 +12,51 @@ use super::role::{Role, Roles};
 use crate::registry::Registry;
 
 /// The name of the user that connections start as.
-pub(crate) const DEFAULT_USER: &[u8] = b"default";
+pub const DEFAULT_USER: &[u8] = b"default";
 /// Prefix of the rule that assigns roles.
-pub(super) const ROLES_PREFIX: &[u8] = b"role=";
+pub const ROLES_PREFIX: &[u8] = b"role=";
 /// Length of a password's SHA-256 digest in hex digits.
 const DIGEST_LEN: usize = 64;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct User {
-    pub(crate) name: Vec<u8>,
+pub struct User {
+    pub name: Vec<u8>,
     /// The user is enabled.
     pub(crate) is_enabled: bool,
     /// `nopass`: any password is accepted.
-    pub(crate) nopass: bool,
+    pub nopass: bool,
     /// `skip-sanitize-payload`.
     skips_sanitizing: bool,
     /// SHA-256 digests, in hexadecimal.
     password_digests: Vec<String>,
     /// Permissions from its own rules.
-    pub(crate) own_permissions: Rc<Permissions>,
+    pub own_permissions: Rc<Permissions>,
     /// The names of its roles.
-    pub(crate) roles: Vec<Vec<u8>>,
+    pub roles: Vec<Vec<u8>>,
     /// Permissions from its rules and roles together, set by [`User::resolve`].
-    pub(crate) permissions: Rc<Permissions>,
+    pub permissions: Rc<Permissions>,
     /// `permissions` without the renamed commands.
     pub(crate) script_permissions: Rc<Permissions>,
 }
 
 /// The context for parsing ACL rules.
 #[derive(Clone, Copy)]
-pub(crate) struct RuleContext<'a> {
+pub struct RuleContext<'a> {
     pub(crate) catalog: &'a CommandCatalog,
     /// `acl-pubsub-default`
-    pub(super) all_channels: bool,
+    pub(crate) all_channels: bool,
     /// Ignore rules about unknown commands, which a newer release may have written.
-    pub(super) ignores_unknown_commands: bool,
+    pub(crate) ignores_unknown_commands: bool,
 }
 
 impl<'a> RuleContext<'a> {
-    pub(super) fn new(catalog: &'a CommandCatalog, all_channels: bool) -> Self {
+    pub(crate) fn new(catalog: &'a CommandCatalog, all_channels: bool) -> Self {
         RuleContext { catalog, all_channels, ignores_unknown_commands: false }
     }
 
     /// Turns a parse error into a [`RuleError`], unless it is an unknown command that should be
     /// ignored.
-    pub(super) fn check_error(self, rule: Vec<u8>, cause: AclParseError) -> Result<(), RuleError> {
+    pub(crate) fn check_error(self, rule: Vec<u8>, cause: AclParseError) -> Result<(), RuleError> {
         let is_skipped = self.ignores_unknown_commands && cause == AclParseError::UnknownName;
         if is_skipped { Ok(()) } else { Err(RuleError::Rule(rule, cause)) }
     }
@@ -64,7 +64,7 @@ impl<'a> RuleContext<'a> {
 
 /// An error in a list of ACL rules.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum RuleError {
+pub enum RuleError {
     /// The invalid rule and the reason.
     Rule(Vec<u8>, AclParseError),
     /// The rule that opens an unclosed parenthesis.
@@ -75,7 +75,7 @@ pub(crate) enum RuleError {
 
 impl RuleError {
     /// Formats the error as `ACL SETUSER` or `ACL SETROLE` reports it.
-    pub(crate) fn explain(&self, kind: PrincipalKind) -> String {
+    pub fn explain(&self, kind: PrincipalKind) -> String {
         let lossy = |rule: &[u8]| String::from_utf8_lossy(rule).into_owned();
         match self {
             Self::Rule(rule, cause) => {
@@ -92,7 +92,7 @@ impl RuleError {
 
 impl User {
     /// Creates a disabled user without permissions.
-    pub(crate) fn new(name: &[u8], context: RuleContext<'_>) -> Self {
+    pub fn new(name: &[u8], context: RuleContext<'_>) -> Self {
         let permissions = Rc::new(Permissions::new(context.all_channels));
         User {
             name: name.to_vec(),
@@ -118,7 +118,7 @@ impl User {
     ///
     /// # Errors
     /// Returns the first invalid rule.
-    pub(crate) fn with_rules<'a>(
+    pub fn with_rules<'a>(
         &self,
         rules: impl IntoIterator<Item = &'a [u8]>,
         context: RuleContext<'_>,
@@ -134,7 +134,7 @@ impl User {
 
     /// Returns a copy that includes the permissions of its roles. Its scripts may not call renamed
     /// commands: replicas run them too, and know the permissions but not this node's renames.
-    pub(super) fn resolve(&self, roles: &Roles, registry: &Registry) -> Self {
+    pub(crate) fn resolve(&self, roles: &Roles, registry: &Registry) -> Self {
         let mut permissions = Rc::clone(&self.own_permissions);
         for role in self.roles.iter().filter_map(|name| roles.get(name)) {
             Rc::make_mut(&mut permissions).extend(&role.permissions);
@@ -150,7 +150,7 @@ impl User {
     ///
     /// # Errors
     /// Fails if one does not exist.
-    pub(crate) fn lookup_roles(&self, roles: &Roles) -> Result<Vec<Role>, RuleError> {
+    pub fn lookup_roles(&self, roles: &Roles) -> Result<Vec<Role>, RuleError> {
         let found = self.roles.iter().map(|name| roles.get(name).cloned());
         let missing = || RuleError::Rule(self.roles_rule(), AclParseError::NoSuchRole);
         found.collect::<Option<_>>().ok_or_else(missing)
@@ -200,17 +200,17 @@ impl User {
     }
 
     /// Whether both share the same resolved permissions, so nothing can have changed between them.
-    pub(super) fn shares_permissions(&self, other: &User) -> bool {
+    pub(crate) fn shares_permissions(&self, other: &User) -> bool {
         Rc::ptr_eq(&self.permissions, &other.permissions)
     }
 
     /// Whether both have the same rules.
-    pub(crate) fn has_same_rules(&self, other: &User) -> bool {
+    pub fn has_same_rules(&self, other: &User) -> bool {
         self.describe(RuleFormat::Exact) == other.describe(RuleFormat::Exact)
     }
 
     /// Whether the user is enabled and accepts `password`.
-    pub(crate) fn accepts_password(&self, password: &[u8]) -> bool {
+    pub fn accepts_password(&self, password: &[u8]) -> bool {
         // Compare digests in constant time, so that timing reveals nothing, not even a password's
         // length.
         let candidate = digest(password);
@@ -223,12 +223,12 @@ impl User {
     }
 
     /// Whether the user is enabled and needs no password.
-    pub(crate) fn is_passwordless(&self) -> bool {
+    pub fn is_passwordless(&self) -> bool {
         self.is_enabled && self.nopass
     }
 
     /// Returns the flags that `ACL GETUSER` reports.
-    pub(crate) fn flags(&self) -> impl Iterator<Item = &'static str> {
+    pub fn flags(&self) -> impl Iterator<Item = &'static str> {
         let payload =
             if self.skips_sanitizing { "skip-sanitize-payload" } else { "sanitize-payload" };
         let state = if self.is_enabled { "on" } else { "off" };
@@ -238,13 +238,13 @@ impl User {
 
     /// For each password, 64 hex digits that prove knowledge of it for `context` without revealing
     /// it. Empty if the user is disabled.
-    pub(crate) fn password_proofs(&self, context: &[u8]) -> Vec<String> {
+    pub fn password_proofs(&self, context: &[u8]) -> Vec<String> {
         let passwords = self.password_digests.iter().filter(|_| self.is_enabled);
         passwords.map(|stored| digest(&[context, stored.as_bytes()].concat())).collect()
     }
 
     /// The digests of its passwords.
-    pub(crate) fn passwords(&self) -> &[String] {
+    pub fn passwords(&self) -> &[String] {
         &self.password_digests
     }
 
@@ -266,7 +266,7 @@ impl User {
 }
 
 /// Joins the arguments of each parenthesized selector into one rule.
-pub(super) fn join_selectors<'a>(
+pub(crate) fn join_selectors<'a>(
     rules: impl IntoIterator<Item = &'a [u8]>,
 ) -> Result<Vec<Vec<u8>>, RuleError> {
     let mut joined = Vec::new();
@@ -319,7 +319,20 @@ fn digest(password: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands;
+
+    /// The engine's commands, and two of the node's that the rules below name.
+    fn registry() -> Registry {
+        use quoris_engine::spec::{Group, Spec};
+        use quoris_engine::{Command, Run};
+
+        const fn command(name: &'static str, run: Run) -> Command {
+            Command { spec: Spec::new(name, Group::Server, "1.0.0", ""), run }
+        }
+        static GET: [Command; 1] = [command("get", Run::Node)];
+        static NODE: [Command; 2] =
+            [command("config", Run::Container(&GET)), command("select", Run::Node)];
+        Registry::new(NODE.iter().map(|command| (command, false)), |_| false)
+    }
 
     fn split_rules(rules: &str) -> impl Iterator<Item = &[u8]> {
         rules.split(' ').map(str::as_bytes)
@@ -327,7 +340,7 @@ mod tests {
 
     #[test]
     fn described_rules_round_trip() {
-        let registry = Registry::new(commands::FAMILIES);
+        let registry = registry();
         for all_channels in [false, true] {
             let context = RuleContext::new(registry.catalog(), all_channels);
             for rules in [
@@ -358,7 +371,7 @@ mod tests {
 
     #[test]
     fn password_check_follows_the_rules() {
-        let registry = Registry::new(commands::FAMILIES);
+        let registry = registry();
         let context = RuleContext::new(registry.catalog(), false);
         for (rules, password, expected) in [
             ("on", "", false),
@@ -381,7 +394,7 @@ mod tests {
 
     #[test]
     fn invalid_rules_are_rejected() {
-        let registry = Registry::new(commands::FAMILIES);
+        let registry = registry();
         let context = RuleContext::new(registry.catalog(), false);
         let digest = "a".repeat(DIGEST_LEN);
         let removed = format!("!{digest}");

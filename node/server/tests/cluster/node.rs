@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::thread::JoinHandle;
 
+use quoris_commands::Server;
 use quoris_config::Config;
 use quoris_engine::Interests;
 use quoris_env::event_log::NoopEventLog;
 use quoris_env::{Entropy, Env, Exit, Offload, Tcp, sync_inline};
-use quoris_gateway::Gateway;
 use quoris_resp::encode_command;
 use quoris_server::{Node, SystemClock};
 use quoris_shard::testing;
@@ -177,10 +177,10 @@ async fn run_node(
         let node = Node::start(config.clone(), &env).await.expect("the node starts");
         // Only the first start is waited for.
         let _ = ready.send(());
-        let gateway = Rc::clone(node.gateway());
+        let server = Rc::clone(node.server());
         let exit = tokio::select! {
             exit = node.run() => exit,
-            () = apply_corruptions(&gateway, injected) => unreachable!("apply_corruptions never returns"),
+            () = apply_corruptions(&server, injected) => unreachable!("apply_corruptions never returns"),
         };
         match exit {
             Exit::Restart => {}
@@ -191,9 +191,9 @@ async fn run_node(
 }
 
 /// Applies the commands from [`Machine::corrupt_state`] directly to the engine.
-async fn apply_corruptions(gateway: &Gateway, injected: &mut mpsc::UnboundedReceiver<Vec<u8>>) {
+async fn apply_corruptions(server: &Server, injected: &mut mpsc::UnboundedReceiver<Vec<u8>>) {
     while let Some(payload) = injected.recv().await {
-        let mut engine = testing::engine(&gateway.shard).borrow_mut();
+        let mut engine = testing::engine(&server.shard).borrow_mut();
         let stamp = engine.last_stamp();
         let mut applier = engine.begin_entry(stamp, Interests::default());
         assert!(applier.run_payload(&payload).is_ok(), "the engine knows the command");

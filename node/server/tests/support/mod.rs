@@ -6,11 +6,13 @@ use std::sync::Arc;
 
 use quoris_client::{Connection, NO_LIMIT};
 use quoris_cluster::Route;
+use quoris_commands::Server;
 use quoris_config::Config;
 use quoris_engine::Slot;
 use quoris_env::event_log::NoopEventLog;
 use quoris_env::{Entropy, Env, Exit, Offload, Tcp, sync_inline};
-use quoris_gateway::{ConnectionState, Gateway, Routes, Session};
+use quoris_gateway::Routes;
+use quoris_gateway::session::{ConnectionState, Session};
 use quoris_resp::Reply;
 use quoris_server::{Node, SystemClock};
 use quoris_storage::{DataDir, Disk, DiskMeta, MemoryDisk};
@@ -29,7 +31,7 @@ impl Entropy for CounterEntropy {
 }
 
 pub struct RunningNode {
-    pub gateway: Rc<Gateway>,
+    pub server: Rc<Server>,
     pub task: JoinHandle<Exit>,
 }
 
@@ -69,17 +71,17 @@ pub async fn start_node(env: &Env<Tcp>, flags: &[&str]) -> RunningNode {
     let config =
         Config::from_flags(&[&base_flags[..], flags].concat()).expect("the flags are valid");
     let node = Node::start(config, env).await.expect("the node starts");
-    let gateway = Rc::clone(node.gateway());
-    RunningNode { gateway, task: tokio::task::spawn_local(node.run()) }
+    let server = Rc::clone(node.server());
+    RunningNode { server, task: tokio::task::spawn_local(node.run()) }
 }
 
 /// Runs a test against one node.
-pub fn with_node<F: Future<Output = ()>>(flags: &[&str], test: impl FnOnce(Rc<Gateway>) -> F) {
+pub fn with_node<F: Future<Output = ()>>(flags: &[&str], test: impl FnOnce(Rc<Server>) -> F) {
     run_local(async {
         let env = test_env();
         let running = start_node(&env, flags).await;
-        test(Rc::clone(&running.gateway)).await;
-        running.gateway.stop(Exit::Shutdown);
+        test(Rc::clone(&running.server)).await;
+        running.server.stop(Exit::Shutdown);
         running.task.await.expect("the node stops without a panic");
     });
 }
@@ -99,19 +101,20 @@ pub fn free_port() -> u16 {
 }
 
 /// Waits until exactly `count` clients are blocked on keys.
-pub async fn wait_until_blocked(gateway: &Gateway, count: usize) {
-    wait_until_parked(gateway, |state| matches!(state, ConnectionState::Blocked { .. }), count)
+pub async fn wait_until_blocked(server: &Server, count: usize) {
+    wait_until_parked(server, |state| matches!(state, ConnectionState::Blocked { .. }), count)
         .await;
 }
 
 /// Waits until exactly `count` clients are parked (suspended by the node) in a matching state.
 pub async fn wait_until_parked(
-    gateway: &Gateway,
+    server: &Server,
     is_match: fn(ConnectionState) -> bool,
     count: usize,
 ) {
     let is_parked = |session: &Rc<Session>| is_match(session.state());
-    while gateway.sessions.list().iter().filter(|session| is_parked(session)).count() != count {
+    while server.gateway.clients.list().iter().filter(|session| is_parked(session)).count() != count
+    {
         tokio::task::yield_now().await;
     }
 }
@@ -148,8 +151,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Stream for S {}
 pub struct Client(Connection<Box<dyn Stream>>);
 
 impl Client {
-    pub async fn connect(gateway: &Gateway) -> Client {
-        let address = ("127.0.0.1", gateway.ports.get().main());
+    pub async fn connect(server: &Server) -> Client {
+        let address = ("127.0.0.1", server.gateway.ports.get().main());
         let stream = TcpStream::connect(address).await.expect("the node listens");
         Client::from_stream(stream)
     }

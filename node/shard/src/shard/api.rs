@@ -33,7 +33,7 @@ impl Shard {
         self.sequencer.propose_at(tag, payload, now_ms);
     }
 
-    pub fn reserve_at(&self, tag: u64, request_bytes: usize, now_ms: u64) {
+    pub(crate) fn reserve_at(&self, tag: u64, request_bytes: usize, now_ms: u64) {
         self.sequencer.reserve_at(tag, request_bytes, now_ms);
     }
 
@@ -51,11 +51,6 @@ impl Shard {
     #[inline]
     pub fn unix_ms(&self, now: Instant) -> u64 {
         self.clock.unix_ms(now)
-    }
-
-    #[inline]
-    pub fn time_ms_at(&self, now: Instant) -> u64 {
-        self.clock.time_ms_at(now)
     }
 
     pub fn now_ms(&self) -> u64 {
@@ -130,11 +125,6 @@ impl Shard {
 /// `maxmemory`; see [`crate::eviction::Eviction`] and [`crate::admission::MemoryAdmission`].
 impl Shard {
     #[inline]
-    pub fn evict_for_batch(&self, bytes: usize, commands: usize) {
-        self.eviction.evict_for_batch(bytes, commands);
-    }
-
-    #[inline]
     pub fn is_out_of_memory(&self) -> bool {
         self.eviction.is_out_of_memory()
     }
@@ -147,15 +137,11 @@ impl Shard {
         self.eviction.memory_limit_changed();
     }
 
-    pub fn record_growth(&self, bytes: u64) {
-        self.eviction.record_growth(bytes);
-    }
-
     pub fn admit(&self, estimate: Estimate, in_flight_bytes_max: u64) -> Admission {
         self.admission.admit(estimate, in_flight_bytes_max)
     }
 
-    pub fn writable_bytes(&self) -> u64 {
+    pub(crate) fn writable_bytes(&self) -> u64 {
         self.admission.writable_bytes()
     }
 

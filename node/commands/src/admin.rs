@@ -1,0 +1,146 @@
+//! Metrics, membership and health for the admin port, and the checks that guard access to them.
+
+use std::net::IpAddr;
+
+use quoris_engine::Args;
+use quoris_gateway::host_and_port;
+use quoris_gateway::users::User;
+use quoris_resp::Span;
+use quoris_topology::Node;
+use quoris_topology::health::NodeHealth;
+
+use crate::handlers;
+pub use crate::handlers::info::metrics::{Kind, Metric, Sample, Value, all};
+use crate::server::Server;
+
+/// Permission to run this command also grants access to the metrics.
+const INFO: &[u8] = b"info";
+
+/// A cluster member and its client address.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Member {
+    /// 40 hex digits.
+    pub id: String,
+    /// The ID of its cluster.
+    pub cluster: String,
+    /// The ID of its shard.
+    pub shard: String,
+    /// `host:port`; `None` if the node only accepts TLS clients.
+    pub address: Option<String>,
+}
+
+impl Server {
+    /// Returns the cluster's nodes according to the local copy of the topology.
+    pub fn members(&self) -> Vec<Member> {
+        let topology = self.gateway.cluster.view.topology();
+        let to_member = |node: &Node| Member {
+            id: node.id.to_string(),
+            cluster: self.identity.cluster_id.clone(),
+            shard: node.shard.to_string(),
+            address: (node.port != 0).then(|| host_and_port(&node.host, node.port)),
+        };
+        topology.nodes().map(to_member).collect()
+    }
+
+    /// All metrics of this node.
+    pub fn metrics(&self) -> Vec<Sample> {
+        handlers::info::metrics::samples(self)
+    }
+
+    /// Whether a client at `peer` could run `INFO` with these credentials, or as the default user
+    /// without any.
+    pub fn may_read_metrics(&self, peer: IpAddr, credentials: Option<(&str, &str)>) -> bool {
+        let user = match credentials {
+            Some((name, password)) => self
+                .gateway
+                .acl
+                .get(name.as_bytes())
+                .filter(|user| user.accepts_password(password.as_bytes())),
+            None => Some(self.gateway.acl.default_user()).filter(|user| user.is_passwordless()),
+        };
+        user.is_some_and(|user| self.may_run_info(&user))
+            && !self.gateway.acl.protected_mode_denies(peer)
+    }
+
+    /// Whether an HTTP request that was addressed to the DNS name `host` may act as `user`.
+    ///
+    /// Any web site can point its own name at this node (DNS rebinding), but it does not know a
+    /// password. A user that accepts every password is therefore limited to the announced names.
+    pub fn accepts_host(&self, host: &str, user: &str) -> bool {
+        let config = self.gateway.config.borrow();
+        let announced = [config.cluster_announce_hostname(), config.cluster_announce_ip()];
+        announced.into_iter().flatten().any(|name| name.eq_ignore_ascii_case(host))
+            || !self.gateway.acl.get(user.as_bytes()).is_some_and(|user| user.is_passwordless())
+    }
+
+    fn may_run_info(&self, user: &User) -> bool {
+        let spans = [Span { start: 0, len: INFO.len() as u32 }];
+        let request = Args::new(INFO, &spans);
+        let entry = self.gateway.registry.find(&request).expect("INFO is registered");
+        user.permissions.check((entry.command_index, entry.command), &request).is_ok()
+    }
+
+    /// This node's health for `/readyz`. Unlike `CLUSTER HEALTH`, this commits no entry.
+    pub fn health(&self) -> NodeHealth {
+        let health = self.gateway.cluster.raft_health();
+        let is_ready_before_join =
+            self.gateway.cluster.membership.awaits_join() && !self.blocks_readiness_until_joined();
+        if is_ready_before_join { health } else { self.with_service_state(health) }
+    }
+
+    /// Adds the application-level conditions that keep this node from serving.
+    pub(crate) fn with_service_state(&self, health: NodeHealth) -> NodeHealth {
+        let shard = &self.shard;
+        let unavailable_reason = if self.gateway.cluster.membership.is_fenced() {
+            Some("was declared lost by a disaster recovery")
+        } else if self.gateway.cluster.membership.is_in_safe_mode() {
+            Some("is in safe mode")
+        } else if shard.loading().status(shard).is_some() {
+            Some("is loading its data, or needs a leader to commit its log")
+        } else if shard.is_installing_snapshot() {
+            Some("is loading a snapshot from the leader")
+        } else if self.gateway.cluster.groups.is_recovering() {
+            Some("has lost state and is catching up")
+        } else if self.gateway.cluster.membership.awaits_join() {
+            Some("has not joined its cluster")
+        } else if self.gateway.cluster.membership.is_removed() {
+            Some("was removed from its cluster")
+        } else if shard.has_diverged() {
+            Some("has diverged from the other replicas")
+        } else if self.gateway.busy_error(tokio::time::Instant::now()).is_some() {
+            Some("is busy running a script")
+        } else {
+            None
+        };
+        let write_rejection_reason = if !shard.is_leader() {
+            None
+        } else if !shard.can_serve() {
+            Some("is not ready to serve yet")
+        } else if self.gateway.routing.has_master() {
+            Some("is read-only until REPLICAOF NO ONE")
+        } else if self.gateway.parked.is_client_paused(/* pauses_as_write */ true) {
+            Some("is paused by CLIENT PAUSE")
+        } else if shard.is_out_of_memory() {
+            Some(shard.out_of_memory_reason())
+        } else {
+            None
+        };
+        NodeHealth {
+            unavailable: unavailable_reason.map(str::to_owned),
+            rejects_writes: write_rejection_reason.map(str::to_owned),
+            ..health
+        }
+    }
+
+    /// Whether this node fails the readiness check because it is waiting to join a cluster.
+    ///
+    /// In a multi-node process, only the first node does. Otherwise, raising the `nodes` directive
+    /// would deadlock a rolling update: the added nodes cannot form their shard until the other
+    /// processes have restarted, and the update restarts those only after this process is ready.
+    fn blocks_readiness_until_joined(&self) -> bool {
+        let config = self.gateway.config.borrow();
+        let is_first =
+            config.process_ports().is_none_or(|ports| *ports.start() == config.main_port());
+        self.gateway.cluster.membership.awaits_join() && is_first
+    }
+}

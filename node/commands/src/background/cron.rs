@@ -1,0 +1,60 @@
+//! Periodic maintenance, like Redis's `serverCron`.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use quoris_env::event_log::Event;
+use quoris_gateway::session::ConnectionState;
+use tokio::time::{Instant, sleep};
+
+use crate::server::Server;
+
+/// Runs periodic maintenance `hz` times per second until dropped.
+pub(crate) async fn run(server: Rc<Server>) {
+    let mut last_slow_tasks_at = Instant::now();
+    loop {
+        // Read on every iteration, because `CONFIG SET` can change it.
+        let hz = server.gateway.config.borrow().hz().clamp(1, 500);
+        sleep(Duration::from_secs(1) / hz).await;
+        if server.gateway.instruments.cron_paused.get() {
+            continue;
+        }
+        let now = Instant::now();
+        server.gateway.instruments.sample(&server.gateway.stats, now);
+        let latest_snapshot = server.shard.group().status().snapshot;
+        let changes = server.shard.stats().changes.get();
+        if server.shard.saves().detect_automatic_snapshot(
+            latest_snapshot,
+            server.gateway.service.unix_ms(now),
+            changes,
+        ) && let Some(position) = latest_snapshot
+        {
+            let event = Event::SnapshotTaken { index: position.index, duration_ms: None };
+            server.event_log.record(event);
+        }
+        if now - last_slow_tasks_at >= Duration::from_secs(1) {
+            last_slow_tasks_at = now;
+            // Update the peak memory usage. Querying the allocator and kernel is too slow to do
+            // more often.
+            server.gateway.instruments.measure_memory(server.gateway.service.unix_ms(now));
+            close_idle_clients(&server);
+            server.psync.cron();
+            server.gateway.tls.reload_if_changed(&server.gateway.config.borrow());
+        }
+    }
+}
+
+/// Closes clients that have been idle for longer than `timeout`.
+fn close_idle_clients(server: &Server) {
+    let Some(timeout) = server.gateway.config.borrow().timeout() else { return };
+    let now_ms = server.gateway.service.unix_ms(Instant::now());
+    for session in server.gateway.clients.list() {
+        let idle_ms = now_ms.saturating_sub(session.last_active_ms.get());
+        let receives_pushes =
+            session.is_subscriber.get() || session.replica_link.borrow().is_some();
+        let is_exempt = receives_pushes || session.state() != ConnectionState::Ready;
+        if !is_exempt && u128::from(idle_ms) > timeout.as_millis() {
+            session.kill();
+        }
+    }
+}

@@ -1,0 +1,8 @@
+//! Tasks that run for as long as the node does, once the shard's Raft group has started.
+
+pub(crate) mod archive;
+pub(crate) mod cron;
+pub(crate) mod defrag;
+pub(crate) mod fencing;
+pub(crate) mod samples;
+pub(crate) mod storage_faults;

@@ -1,0 +1,114 @@
+//! Periodically records the node's main metrics in its event log.
+
+use std::rc::Rc;
+
+use quoris_env::event_log::{Query, QueryKind, SAMPLE_PERIOD, Sample};
+use quoris_gateway::Histogram;
+use quoris_types::LogIndex;
+use tokio::time::{MissedTickBehavior, interval};
+
+use crate::server::Server;
+
+/// Takes samples for as long as the node runs.
+pub(crate) async fn run(server: Rc<Server>) {
+    if !server.event_log.is_enabled() {
+        return;
+    }
+    measure_baseline_memory(&server).await;
+    let mut ticker = interval(SAMPLE_PERIOD);
+    ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    ticker.tick().await;
+    let mut previous = Counters::collect(&server);
+    loop {
+        ticker.tick().await;
+        let current = Counters::collect(&server);
+        server.event_log.record_sample(build_sample(&server, &previous, &current));
+        previous = current;
+    }
+}
+
+/// Measures the baseline memory usage again once the event log's database is open, because that
+/// memory is not data. Skipped if the key count changed in the meantime.
+async fn measure_baseline_memory(server: &Server) {
+    let key_count = server.shard.key_count();
+    let empty_query = Query { kind: QueryKind::Events, since_ms: 0, count: 0 };
+    if server.event_log.read(empty_query).await.is_ok() && server.shard.key_count() == key_count {
+        server.gateway.instruments.memory_baseline.set(
+            server.gateway.instruments.measure_memory(server.gateway.clock.unix_ms()).allocated,
+        );
+    }
+}
+
+/// Counters that only increase, except on `CONFIG RESETSTAT`.
+struct Counters {
+    commands: u64,
+    bytes_in: u64,
+    bytes_out: u64,
+    hits: u64,
+    misses: u64,
+    latency: Histogram,
+    commit_latency: Histogram,
+}
+
+impl Counters {
+    fn collect(server: &Server) -> Self {
+        let stats = &server.gateway.stats;
+        let engine = server.shard.engine_stats();
+        let mut latency = Histogram::default();
+        stats.for_each_command(|_, command| {
+            command.latency.iter().for_each(|histogram| latency.add(histogram))
+        });
+        Counters {
+            commands: stats.commands_processed.get(),
+            bytes_in: stats.bytes_in.get(),
+            bytes_out: stats.bytes_out.get(),
+            hits: engine.hits,
+            misses: engine.misses,
+            latency,
+            commit_latency: stats.commit_latency.borrow().clone(),
+        }
+    }
+}
+
+fn build_sample(server: &Server, before: &Counters, now: &Counters) -> Sample {
+    // Commands that waited for a commit are in both histograms. Which execution times are theirs is
+    // not known; dropping the shortest never understates a percentile.
+    let committed = now.commit_latency.since(&before.commit_latency);
+    let latency = now.latency.since(&before.latency).replace_shortest(&committed);
+    let rate = |before: u64, now: u64| now.saturating_sub(before) / SAMPLE_PERIOD.as_secs();
+    Sample {
+        commands_per_second: rate(before.commands, now.commands),
+        bytes_in_per_second: rate(before.bytes_in, now.bytes_in),
+        bytes_out_per_second: rate(before.bytes_out, now.bytes_out),
+        memory_bytes: server
+            .gateway
+            .instruments
+            .measure_memory(server.gateway.clock.unix_ms())
+            .allocated,
+        keys: server.shard.key_count() as u64,
+        clients: server.gateway.clients.len() as u64,
+        lag_entries: replication_lag(server),
+        hits_per_second: rate(before.hits, now.hits),
+        misses_per_second: rate(before.misses, now.misses),
+        latency_p50_ns: latency.percentile(0.5),
+        latency_p99_ns: latency.percentile(0.99),
+        latency_p999_ns: latency.percentile(0.999),
+    }
+}
+
+/// In log entries: how far the slowest follower is behind on a leader, otherwise how many committed
+/// entries are not yet applied.
+fn replication_lag(server: &Server) -> u64 {
+    let status = server.shard.group().status();
+    let slowest = status
+        .replicated
+        .values()
+        .map(|position| LogIndex::after(position.map(|position| position.index)))
+        .min();
+    if let Some(slowest) = slowest {
+        return LogIndex::after(status.last_index).entries_since(slowest);
+    }
+    let [committed, applied] = [status.committed, status.applied]
+        .map(|position| LogIndex::after(position.map(|position| position.index)));
+    committed.entries_since(applied)
+}

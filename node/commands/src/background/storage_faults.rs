@@ -1,0 +1,74 @@
+//! Reacts to a Raft group that has stopped because its storage failed.
+//!
+//! The contents of a file are undefined after a failed write, so the group cannot simply continue.
+//! If the disk is full, the node stays up without the group: it redirects clients and reports the
+//! fault. Once there is space again, it reloads its data in the same process. Any other failure of
+//! the shard's group stops the node.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quoris_consensus::GroupHandle;
+use quoris_env::Exit;
+use quoris_env::event_log::Event;
+use quoris_storage::disk;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::server::Server;
+
+const SPACE_POLL_INTERVAL: Duration = Duration::from_secs(1);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Watches both groups until one of them fails.
+pub(crate) async fn run(server: Rc<Server>) {
+    let topology = server.gateway.cluster.groups.topology_group().expect("the group has started");
+    let shard = server.shard.group();
+    let topology_out_of_space = async {
+        wait_for_fault(&topology).await;
+        if !topology.is_out_of_space() {
+            std::future::pending::<()>().await;
+        }
+    };
+    tokio::select! {
+        () = topology_out_of_space => {}
+        fault = wait_for_fault(&shard) => {
+            // Not every error that a full disk causes says so.
+            if !shard.is_out_of_space() && !is_disk_full(&server).await {
+                tracing::error!(error = %fault, "the shard has stopped");
+                return server.stop(Exit::Failed);
+            }
+        }
+    }
+    tracing::error!("the disk is full; this node resumes when space is freed");
+    let full_since = Instant::now();
+    // Without a quorum the transfer cannot succeed, and must not delay the resumption.
+    let _ = timeout(TRANSFER_TIMEOUT, server.gateway.cluster.drain.transfer_all_leadership()).await;
+    loop {
+        sleep(SPACE_POLL_INTERVAL).await;
+        if !is_disk_full(&server).await && server.storage.meta.resume().is_ok() {
+            break;
+        }
+    }
+    tracing::warn!("the disk has free space again; reloading");
+    let duration_ms = full_since.elapsed().as_millis() as u64;
+    server.event_log.record(Event::DiskFull { duration_ms });
+    server.stop(Exit::Restart);
+}
+
+/// Returns the error that stopped the group. Never completes after a regular shutdown.
+async fn wait_for_fault(group: &GroupHandle) -> String {
+    let mut raft_state = group.watch();
+    let stopped = raft_state.wait_for(|state| state.fault.is_some()).await;
+    match stopped.ok().and_then(|state| state.fault.clone()) {
+        Some(fault) => fault,
+        None => std::future::pending().await,
+    }
+}
+
+async fn is_disk_full(server: &Server) -> bool {
+    let (disk, dir) =
+        (Arc::clone(&server.storage.disk), server.gateway.config.borrow().dir().to_owned());
+    let probe = server.storage.offload.run(move || disk::is_full(&*disk, &dir));
+    probe.await.unwrap_or(false)
+}

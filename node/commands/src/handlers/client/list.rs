@@ -1,0 +1,94 @@
+//! CLIENT LIST and CLIENT INFO.
+
+use std::rc::Rc;
+
+use quoris_engine::spec::{integer, one_of, token};
+use quoris_engine::{Args, CommandError, Result, error};
+use quoris_gateway::Outcome;
+use quoris_gateway::client_info::write_client_line;
+use quoris_gateway::session::Session;
+use quoris_resp::{Writer, parse_i64};
+
+use super::{ADMIN, ClientType, subcommand_spec};
+use crate::declare::{NodeCommand, NodeCx};
+
+/// CLIENT INFO
+pub(super) const INFO: NodeCommand = NodeCommand::new(
+    subcommand_spec("info", "6.2.0", "Describes the connection.")
+        .tips(&["nondeterministic_output"]),
+    info,
+);
+
+/// `CLIENT LIST [TYPE type | ID id ...]`
+pub(super) const LIST: NodeCommand = NodeCommand::new(
+    subcommand_spec("list", "2.4.0", "Describes the clients.")
+        .sub_args(&[
+            one_of(
+                "client-type",
+                &[
+                    token("normal", "NORMAL"),
+                    token("master", "MASTER"),
+                    token("replica", "REPLICA"),
+                    token("pubsub", "PUBSUB"),
+                ],
+            )
+            .after("TYPE")
+            .optional(),
+            integer("client-id").after("ID").optional().multiple(),
+        ])
+        .flags(ADMIN)
+        .complexity("O(N) where N is the number of client connections")
+        .tips(&["nondeterministic_output"]),
+    list,
+);
+
+const INVALID_ID: CommandError = CommandError::fixed("ERR Invalid client ID");
+
+fn info(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+    write_client_lines(cx, std::iter::once(Rc::clone(cx.session)), reply)?;
+    Ok(Outcome::Done)
+}
+
+fn list(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+    let sessions = &cx.gateway.clients;
+    match args.try_get(2).map(<[u8]>::to_ascii_lowercase).as_deref() {
+        None => write_client_lines(cx, sessions.list().into_iter(), reply)?,
+        Some(b"type") if args.len() == 4 => {
+            let client_type = ClientType::parse(&args[3])?;
+            let all = sessions.list().into_iter();
+            write_client_lines(
+                cx,
+                all.filter(|session| ClientType::from_session(session) == client_type),
+                reply,
+            )?;
+        }
+        Some(b"id") if args.len() > 3 => {
+            let ids: Result<Vec<u64>> = args.from(3).map(parse_id).collect();
+            write_client_lines(cx, ids?.into_iter().filter_map(|id| sessions.get(id)), reply)?;
+        }
+        Some(_) => return Err(error::SYNTAX),
+    }
+    Ok(Outcome::Done)
+}
+
+fn parse_id(arg: &[u8]) -> Result<u64> {
+    parse_i64(arg).and_then(|id| u64::try_from(id).ok()).ok_or(INVALID_ID)
+}
+
+fn write_client_lines(
+    cx: &NodeCx<'_>,
+    sessions: impl Iterator<Item = Rc<Session>>,
+    reply: &mut Writer<'_>,
+) -> Result {
+    let context = cx.gateway.line_context();
+    let mut text = String::new();
+    for session in sessions {
+        write_client_line(&session, &context, &mut text);
+        // The text has spare capacity, and is copied into the reply.
+        if text.len() > reply.remaining() / 3 {
+            return Err(error::REPLY_TOO_LARGE);
+        }
+    }
+    reply.verbatim("txt", text.as_bytes());
+    Ok(())
+}

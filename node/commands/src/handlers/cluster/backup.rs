@@ -1,0 +1,223 @@
+//! `CLUSTER BACKUP`, `BACKUPINFO`, `BACKUPDATA` and `UNPACK`: the server side of
+//! `cluster-cli backup` and `restore`.
+//!
+//! A backup is a snapshot of the shard. The connection that requested it downloads it in chunks,
+//! and the file stays open as long as that connection does. A restore uses ordinary commands: a
+//! node converts the file into commands, and `cluster-cli` sends them to the current owners of the
+//! keys.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use quoris_engine::snapshot::RdbToCommands;
+use quoris_engine::spec::{integer, string};
+use quoris_engine::{Args, CommandError, Result, error};
+use quoris_gateway::Outcome;
+use quoris_resp::{Writer, parse_i64};
+use quoris_storage::SnapshotFile;
+use tokio::time::{Instant, sleep};
+
+use super::{admin_spec, require_cluster};
+use crate::declare::{NodeCommand, NodeCx};
+use crate::server::Server;
+
+/// Size limit of one `BACKUPDATA` reply.
+const CHUNK_BYTES: usize = 1 << 20;
+
+/// How long a replica may take to apply the log up to the requested offset.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+const LAGGING: CommandError =
+    CommandError::fixed("TRYAGAIN This node is too far behind its leader for a backup");
+const NOT_LEADER: CommandError =
+    CommandError::fixed("TRYAGAIN This node is not the confirmed leader of its shard");
+const SNAPSHOT_FAILED: CommandError =
+    CommandError::fixed("ERR The snapshot could not be written, see the node's log");
+const NO_BACKUP: CommandError =
+    CommandError::fixed("ERR No backup was started on this connection, see CLUSTER BACKUP");
+
+/// A connection's backup or restore in progress.
+#[derive(Debug)]
+enum BackupTransfer {
+    /// The snapshot that the client is downloading.
+    Download(SnapshotFile),
+    /// Parser state of the RDB file that the client is uploading.
+    Upload(Box<RdbToCommands>),
+}
+
+/// CLUSTER BACKUP offset
+pub(super) const BACKUP: NodeCommand = NodeCommand::new(
+    admin_spec("backup", "7.2.0", "Takes a snapshot of the shard, for this connection to fetch.")
+        .redis_difference("Not in Redis: `cluster-cli backup` sends it.")
+        .sub_args(&[integer("offset")])
+        .complexity("O(N) where N is the number of keys, concurrently with other commands"),
+    start_backup,
+);
+
+/// CLUSTER BACKUPINFO
+pub(super) const BACKUPINFO: NodeCommand = NodeCommand::new(
+    admin_spec(
+        "backupinfo",
+        "7.2.0",
+        "Returns the leader's log offset, and the users and settings.",
+    )
+    .redis_difference("Not in Redis: `cluster-cli backup` sends it.")
+    .complexity("O(N) where N is the number of users"),
+    backup_info,
+);
+
+/// CLUSTER BACKUPDATA position
+pub(super) const BACKUPDATA: NodeCommand = NodeCommand::new(
+    admin_spec("backupdata", "7.2.0", "Returns a chunk of the snapshot taken by CLUSTER BACKUP.")
+        .redis_difference("Not in Redis: `cluster-cli backup` sends it.")
+        .sub_args(&[integer("position")])
+        .complexity("O(1)"),
+    backup_data,
+);
+
+/// CLUSTER UNPACK piece
+pub(super) const UNPACK: NodeCommand = NodeCommand::new(
+    admin_spec(
+        "unpack",
+        "7.2.0",
+        "Converts an RDB file into the commands that recreate its contents.",
+    )
+    .redis_difference("Not in Redis: `cluster-cli restore` sends it.")
+    .sub_args(&[string("piece")])
+    .complexity("O(N) where N is the number of bytes"),
+    unpack,
+);
+
+fn parse_u64(arg: &[u8]) -> Result<u64> {
+    let number = parse_i64(arg).and_then(|number| u64::try_from(number).ok());
+    number.ok_or(error::OUT_OF_RANGE)
+}
+
+/// A snapshot at the returned offset contains every write that was acknowledged before this
+/// command.
+fn backup_info(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
+    require_cluster(cx)?;
+    let (server, session) = (Rc::clone(cx.server), Rc::clone(cx.session));
+    Ok(Outcome::Async(Box::pin(async move {
+        let index = server.read_index().await.ok_or(NOT_LEADER)?;
+        let config = server.cluster_config();
+        server.gateway.clients.reply(&session, |reply| {
+            reply.map(2);
+            reply.bulk(b"offset");
+            reply.integer(index.next().0 as i64);
+            reply.bulk(b"config");
+            reply.bulk(&config);
+        });
+        Ok(())
+    })))
+}
+
+fn start_backup(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
+    require_cluster(cx)?;
+    cx.gateway.check_membership()?;
+    if cx.server.shard.is_recovering() {
+        return Err(LAGGING);
+    }
+    let offset = parse_u64(&args[2])?;
+    let (server, session) = (Rc::clone(cx.server), Rc::clone(cx.session));
+    Ok(Outcome::Async(Box::pin(async move {
+        let snapshot = snapshot_at(&server, offset).await?;
+        let checksum = snapshot.checksum().map_err(|error| snapshot_read_error(&error))?;
+        let meta = snapshot.meta();
+        server.gateway.clients.reply(&session, |reply| {
+            reply.map(7);
+            let numbers = [
+                ("index", meta.index.0),
+                ("term", meta.term.0),
+                ("bytes", snapshot.file_bytes()),
+                ("time-ms", server.gateway.service.now_ms()),
+            ];
+            for (name, value) in numbers {
+                reply.bulk(name.as_bytes());
+                reply.integer(value as i64);
+            }
+            reply.bulk(b"crc64");
+            reply.bulk(format!("{checksum:016x}").as_bytes());
+            reply.bulk(b"cluster");
+            reply.bulk(server.identity.cluster_id.as_bytes());
+            reply.bulk(b"shard");
+            reply.bulk(meta.group.as_bytes());
+        });
+        *session.backup_transfer.borrow_mut() = Some(Box::new(BackupTransfer::Download(snapshot)));
+        Ok(())
+    })))
+}
+
+/// Takes a snapshot that includes at least the entries before `offset`.
+async fn snapshot_at(server: &Server, offset: u64) -> Result<SnapshotFile> {
+    let group = server.shard.group();
+    let deadline = Instant::now() + CATCH_UP_TIMEOUT;
+    while group.status().applied.map_or(0, |position| position.index.0 + 1) < offset {
+        if Instant::now() >= deadline {
+            return Err(LAGGING);
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    if !server.shard.take_snapshot().await {
+        return Err(SNAPSHOT_FAILED);
+    }
+    let newest = group.newest_snapshot().await.map_err(|error| snapshot_read_error(&error))?;
+    newest.ok_or(SNAPSHOT_FAILED)
+}
+
+fn snapshot_read_error(error: &dyn std::error::Error) -> CommandError {
+    tracing::error!(%error, "failed to read the backup snapshot");
+    SNAPSHOT_FAILED
+}
+
+fn backup_data(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
+    require_cluster(cx)?;
+    let position = parse_u64(&args[2])?;
+    let snapshot =
+        match cx.session.backup_transfer.borrow().as_ref().and_then(|it| it.downcast_ref()) {
+            Some(BackupTransfer::Download(snapshot)) => snapshot.clone(),
+            _ => return Err(NO_BACKUP),
+        };
+    let (server, session) = (Rc::clone(cx.server), Rc::clone(cx.session));
+    Ok(Outcome::Async(Box::pin(async move {
+        let chunk = server.shard.group().read_snapshot(snapshot, position, CHUNK_BYTES).await;
+        let chunk = chunk.map_err(|error| snapshot_read_error(&error))?;
+        server.gateway.clients.reply(&session, |reply| reply.bulk(&chunk));
+        Ok(())
+    })))
+}
+
+/// An empty chunk marks the end of the file.
+fn unpack(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+    require_cluster(cx)?;
+    let mut converter =
+        match cx.session.backup_transfer.take().and_then(|it| it.downcast().ok()).map(|it| *it) {
+            Some(BackupTransfer::Upload(converter)) => converter,
+            _ => Box::default(),
+        };
+    converter.limit_memory(cx.server.shard.conversion_bytes_max(args[2].len()));
+    let (chunk, mut requests) = (&args[2], Vec::new());
+    let result = if chunk.is_empty() {
+        converter.finish(&mut requests)
+    } else {
+        converter.push(chunk, &mut requests)
+    };
+    let count = result.map_err(|error| {
+        CommandError::text(format!("ERR byte {}: {error}", converter.position()))
+    })?;
+    if chunk.is_empty()
+        && let Some(skipped) = converter.skipped().summary()
+    {
+        tracing::warn!(skipped, "skipped parts of an RDB file");
+    }
+    if !chunk.is_empty() {
+        *cx.session.backup_transfer.borrow_mut() =
+            Some(Box::new(BackupTransfer::Upload(converter)));
+    }
+    // An encoded command is also a valid reply: an array of bulk strings.
+    reply.array(count);
+    reply.raw(&requests);
+    Ok(Outcome::Done)
+}

@@ -1,0 +1,46 @@
+//! `CLUSTER DRAIN` and `CLUSTER UNDRAIN`: whether a node is eligible for leadership.
+
+use quoris_engine::{Args, CommandError, Result};
+use quoris_gateway::Outcome;
+use quoris_resp::Writer;
+
+use super::{admin_spec, require_cluster};
+use crate::declare::{NodeCommand, NodeCx};
+
+const SOLE_VOTER: CommandError = CommandError::fixed(
+    "ERR This node is the only voter of its shard, so no other node can take over",
+);
+
+/// CLUSTER DRAIN
+pub(super) const DRAIN: NodeCommand = NodeCommand::new(
+    admin_spec(
+        "drain",
+        "7.2.0",
+        "Transfers all leadership away from this node and keeps it from being elected.",
+    )
+    .redis_difference("Not in Redis. Lasts until `CLUSTER UNDRAIN` or until the node stops."),
+    drain,
+);
+
+/// CLUSTER UNDRAIN
+pub(super) const UNDRAIN: NodeCommand = NodeCommand::new(
+    admin_spec("undrain", "7.2.0", "Allows this node to become a leader again.")
+        .redis_difference("Not in Redis."),
+    undrain,
+);
+
+fn drain(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+    let cluster = require_cluster(cx)?;
+    if !cx.server.shard.group().has_other_voters() {
+        return Err(SOLE_VOTER);
+    }
+    cluster.gossip.set_drained(true);
+    reply.ok();
+    Ok(Outcome::Done)
+}
+
+fn undrain(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+    require_cluster(cx)?.gossip.set_drained(false);
+    reply.ok();
+    Ok(Outcome::Done)
+}

@@ -1,0 +1,114 @@
+//! `CLUSTER EVENTS` and `CLUSTER SAMPLES`: queries of this node's event log and metric history.
+
+use std::rc::Rc;
+
+use quoris_engine::spec::{Arg, Spec, integer};
+use quoris_engine::{Args, CommandError, Result, error};
+use quoris_env::event_log::{Event, Query, QueryKind, Record};
+use quoris_gateway::Outcome;
+use quoris_resp::{Writer, parse_i64};
+
+use super::{admin_spec, require_cluster};
+use crate::declare::{NodeCommand, NodeCx};
+
+/// Number of records returned without `COUNT` or `SINCE`.
+const DEFAULT_COUNT: usize = 100;
+
+const EVENT_LOG_UNREADABLE: CommandError = CommandError::fixed(
+    "TRYAGAIN this node's event log is currently unreadable; see the server log",
+);
+
+const ARGUMENTS: &[Arg] = &[
+    integer("count").after("COUNT").optional(),
+    integer("unix-time-ms").after("SINCE").optional(),
+];
+
+const fn history_spec(name: &'static str, summary: &'static str) -> Spec {
+    admin_spec(name, "7.2.0", summary)
+        .redis_difference(
+            "Not in Redis. Each node returns its own records; `cluster-cli log events` queries \
+         all nodes.",
+        )
+        .sub_args(ARGUMENTS)
+        .complexity("O(N) where N is the number of records returned")
+}
+
+/// `CLUSTER EVENTS [COUNT count] [SINCE unix-time-ms]`
+pub(super) const EVENTS: NodeCommand =
+    NodeCommand::new(history_spec("events", "Returns the node's event log, oldest first."), events);
+
+/// `CLUSTER SAMPLES [COUNT count] [SINCE unix-time-ms]`
+pub(super) const SAMPLES: NodeCommand = NodeCommand::new(
+    history_spec("samples", "Returns the node's main metrics for the last week, oldest first."),
+    samples,
+);
+
+fn events(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
+    reply_with_records(cx, QueryKind::Events, args, |record, reply| {
+        let event = serde_json::from_str::<Event>(&record.json);
+        reply.map(5);
+        reply.bulk(b"id");
+        reply.bulk(format!("{}-{}", record.id.at_ms, record.id.number).as_bytes());
+        reply.bulk(b"time");
+        reply.integer(record.id.at_ms as i64);
+        reply.bulk(b"text");
+        // A newer release may have recorded an event type that this one does not know.
+        let text = event.as_ref().map_or_else(|_| record.json.clone(), ToString::to_string);
+        reply.bulk(text.as_bytes());
+        reply.bulk(b"shared");
+        reply.integer(event.is_ok_and(|event| event.is_cluster_wide()).into());
+        reply.bulk(b"json");
+        reply.bulk(record.json.as_bytes());
+    })
+}
+
+fn samples(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
+    reply_with_records(cx, QueryKind::Samples, args, |record, reply| {
+        reply.map(2);
+        reply.bulk(b"time");
+        reply.integer(record.id.at_ms as i64);
+        reply.bulk(b"json");
+        reply.bulk(record.json.as_bytes());
+    })
+}
+
+fn reply_with_records(
+    cx: &mut NodeCx<'_>,
+    kind: QueryKind,
+    args: Args<'_>,
+    write: fn(&Record, &mut Writer<'_>),
+) -> Result<Outcome> {
+    require_cluster(cx)?;
+    let query = parse_query(kind, &args)?;
+    let (server, session) = (Rc::clone(cx.server), Rc::clone(cx.session));
+    let pending_read = server.event_log.read(query);
+    Ok(Outcome::Async(Box::pin(async move {
+        let records = pending_read.await.map_err(|_| EVENT_LOG_UNREADABLE)?;
+        server.gateway.clients.reply(&session, |reply| {
+            reply.array(records.len());
+            records.iter().for_each(|record| write(record, reply));
+        });
+        Ok(())
+    })))
+}
+
+fn parse_query(kind: QueryKind, args: &Args<'_>) -> Result<Query> {
+    let options: Vec<&[u8]> = args.from(2).collect();
+    let (pairs, []) = options.as_chunks::<2>() else { return Err(error::SYNTAX) };
+    let (mut count, mut since) = (None, None);
+    for [option, value] in pairs {
+        let target = match option.to_ascii_uppercase().as_slice() {
+            b"COUNT" => &mut count,
+            b"SINCE" => &mut since,
+            _ => return Err(error::SYNTAX),
+        };
+        let value = parse_i64(value).ok_or(error::NOT_INTEGER)?;
+        let value = u64::try_from(value).map_err(|_| error::OUT_OF_RANGE)?;
+        if target.replace(value).is_some() {
+            return Err(error::SYNTAX);
+        }
+    }
+    let default_count = if since.is_some() { usize::MAX } else { DEFAULT_COUNT };
+    let count = count.map_or(default_count, |count| usize::try_from(count).unwrap_or(usize::MAX));
+    Ok(Query { kind, since_ms: since.unwrap_or(0), count })
+}

@@ -1,0 +1,445 @@
+//! Commands that add nodes to a running cluster and remove them from it.
+//!
+//! `CLUSTER INVITE` records a new node and returns the *plan* (its bootstrap configuration) to pass
+//! to its `CLUSTER FORM`. `CLUSTER MEET`, which Redis's tools send to the new node, makes that node
+//! request the invitation itself. `CLUSTER FORGET` removes a node permanently, and `CLUSTER RESET`
+//! turns a removed node into an empty one with a new ID. The shard leaders carry out the resulting
+//! Raft membership changes: see [`quoris_cluster`].
+//!
+//! A member that lost its data restarts as a standalone node. Its former peers send it
+//! `CLUSTER CLAIM`, after which it is *claimed*: it serves no clients until it rejoins or is reset.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use quoris_cluster::{ForgetError, JoinState, PlanCheckResult, ShardChoice};
+use quoris_engine::spec::{integer, one_of, string, token};
+use quoris_engine::{Args, CommandError, Result, error};
+use quoris_gateway::Outcome;
+use quoris_interop::Target;
+use quoris_resp::{Reply, Writer};
+use quoris_topology::{Address, Departure, NodeId, Plan, ShardId};
+use tokio::time::{Instant, sleep};
+
+use super::form::bootstrap_from_plan;
+use super::{admin_spec, require_cluster};
+use crate::declare::{NodeCommand, NodeCx};
+use crate::server::Server;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+const CANNOT_FORGET_SELF: CommandError =
+    CommandError::fixed("ERR I tried hard but I can't forget myself...");
+const RESET_WITH_KEYS: CommandError =
+    CommandError::fixed("ERR CLUSTER RESET can't be called with master nodes containing keys");
+const STILL_A_MEMBER: CommandError = CommandError::fixed(
+    "ERR this node is still a cluster member: first send CLUSTER FORGET to another node",
+);
+const REMOVAL_INCOMPLETE: CommandError = CommandError::fixed(
+    "TRYAGAIN the cluster has not finished removing this node, or is not responding; if the \
+     cluster secret was rotated, stop this node and empty its data directory",
+);
+const NOT_EMPTY: CommandError =
+    CommandError::fixed("ERR this node holds keys, but only an empty node can join: use FLUSHALL");
+const ALREADY_IN_CLUSTER: CommandError = CommandError::fixed(
+    "ERR this node already belongs to a cluster: send CLUSTER MEET to the new node, with this \
+     node's address",
+);
+
+/// `CLUSTER INVITE node-id host port bus-port [SHARD shard-id | NEWSHARD] [TLSPORT tls-port] [ZONE
+/// zone] [KEY public-key]`
+pub(super) const INVITE: NodeCommand = NodeCommand::new(
+    admin_spec("invite", "7.2.0", "Records a new node and returns the plan with which it joins.")
+        .redis_difference("Not in Redis: `cluster-cli add-node` sends it.")
+        .sub_args(&[
+            string("node-id"),
+            string("host"),
+            integer("port"),
+            integer("bus-port"),
+            one_of("place", &[string("shard-id").after("SHARD"), token("newshard", "NEWSHARD")])
+                .optional(),
+            integer("tls-port").after("TLSPORT").optional(),
+            string("zone").after("ZONE").optional(),
+            string("public-key").after("KEY").optional(),
+        ])
+        .complexity("O(N) where N is the number of nodes"),
+    invite,
+);
+
+/// `CLUSTER MEET ip port [cluster-bus-port]`
+pub(super) const MEET: NodeCommand = NodeCommand::new(
+    admin_spec(
+        "meet",
+        "3.0.0",
+        "Joins this empty node, as a new shard, to the cluster of the given node.",
+    )
+    .redis_difference(
+        "A new node is added by sending the command to that node. On a member, the command only \
+             reconnects to another member that has moved to the address.",
+    )
+    .sub_args(&[string("ip"), integer("port"), integer("cluster-bus-port").optional()]),
+    meet,
+);
+
+/// CLUSTER FORGET node-id
+pub(super) const FORGET: NodeCommand = NodeCommand::new(
+    admin_spec("forget", "3.0.0", "Permanently removes a node from the cluster.")
+        .redis_difference(
+            "One call applies to all nodes. Rejected if a shard would lose its quorum.",
+        )
+        .sub_args(&[string("node-id")]),
+    forget,
+);
+
+/// `CLUSTER RESET [HARD | SOFT]`
+pub(super) const RESET: NodeCommand = NodeCommand::new(
+    admin_spec("reset", "3.0.0", "Erases a node that was removed from its cluster.")
+        .redis_difference(
+            "A removed node always gets a new ID. A claimed node is released and keeps its \
+             data.",
+        )
+        .sub_args(&[
+            one_of("reset-type", &[token("hard", "HARD"), token("soft", "SOFT")]).optional()
+        ]),
+    reset,
+);
+
+/// `CLUSTER CLAIM cluster-id [proof] [exempt-node-id]`
+pub(super) const CLAIM: NodeCommand = NodeCommand::new(
+    admin_spec("claim", "7.2.0", "Stops a standalone node from serving until it joins a cluster.")
+        .redis_difference(
+            "Not in Redis: nodes send it to the address of a member that lost its data.",
+        )
+        .sub_args(&[
+            string("cluster-id"),
+            string("proof").optional(),
+            string("exempt-node-id").optional(),
+        ]),
+    claim,
+);
+
+fn claim(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+    let id = String::from_utf8_lossy(&args[2]).parse();
+    let id = id.map_err(|error| to_command_error(format!("Invalid cluster: {error}")))?;
+    if args.try_get(4) != Some(cx.server.identity.node_id.as_bytes()) {
+        require_cluster(cx)?.membership.record_claim(id).map_err(to_command_error)?;
+    }
+    reply.ok();
+    Ok(Outcome::Done)
+}
+
+/// CLUSTER SUCCESSOR node-id successor-id
+pub(super) const SUCCESSOR: NodeCommand = NodeCommand::new(
+    admin_spec("successor", "7.2.0", "Records which node is to replace a member.")
+        .redis_difference(
+            "Not in Redis: `cluster-cli replace-node` sends it, so that it can be rerun.",
+        )
+        .sub_args(&[string("node-id"), string("successor-id")]),
+    successor,
+);
+
+fn successor(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
+    let cluster = require_cluster(cx)?;
+    let parse_node_id = |index: usize| {
+        let id = String::from_utf8_lossy(&args[index]).parse::<NodeId>();
+        id.map_err(|error| to_command_error(format!("Invalid node: {error}")))
+    };
+    let (node, successor) = (parse_node_id(2)?, parse_node_id(3)?);
+    let (server, session) = (Rc::clone(cx.server), Rc::clone(cx.session));
+    Ok(Outcome::Async(Box::pin(async move {
+        cluster.set_successor(node, successor).await.map_err(to_command_error)?;
+        server.gateway.clients.reply(&session, |reply| reply.simple("OK"));
+        Ok(())
+    })))
+}
+
+/// CLUSTER DEPARTURES
+pub(super) const DEPARTURES: NodeCommand = NodeCommand::new(
+    admin_spec(
+        "departures",
+        "7.2.0",
+        "Lists the nodes that were recently removed or are being replaced.",
+    )
+    .redis_difference("Not in Redis: `cluster-cli` resumes membership changes with it.")
+    .complexity("O(N) where N is the number of departures, at most 256"),
+    departures,
+);
+
+fn departures(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+    let cluster = require_cluster(cx)?;
+    let topology = cluster.view.topology();
+    reply.array(topology.departures().len());
+    for Departure { node, shard_position, successor } in topology.departures() {
+        let fields = [
+            ("id", node.id.to_string()),
+            ("endpoint", node.endpoint(cluster.view.options().preferred_endpoint).to_owned()),
+            ("ip", node.host.clone()),
+            ("port", node.client_port(cx.session.is_encrypted.get()).to_string()),
+            ("shard", node.shard.to_string()),
+            ("shard-position", shard_position.to_string()),
+            ("successor", successor.map(|id| id.to_string()).unwrap_or_default()),
+            (
+                "raft-member",
+                u8::from(cluster.groups.may_have_member(node.id.raft_id())).to_string(),
+            ),
+        ];
+        reply.map(fields.len());
+        for (name, value) in fields {
+            reply.bulk(name.as_bytes());
+            reply.bulk(value.as_bytes());
+        }
+    }
+    Ok(Outcome::Done)
+}
+
+/// The arguments of `CLUSTER INVITE`.
+struct InviteRequest {
+    id: NodeId,
+    address: Address,
+    shard_choice: Option<ShardChoice>,
+    /// The public key with which to encrypt the plan.
+    key: Option<String>,
+}
+
+fn invite(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
+    let cluster = require_cluster(cx)?;
+    let InviteRequest { id, address, shard_choice, key } = parse_invite(&args, cx.server)?;
+    let (server, session) = (Rc::clone(cx.server), Rc::clone(cx.session));
+    Ok(Outcome::Async(Box::pin(async move {
+        let local_ip = session.local.ip().to_canonical().to_string();
+        let seed = server.identity.hash_seed;
+        let placement = shard_choice.unwrap_or(ShardChoice::Smallest);
+        let plan = cluster
+            .invite((id, address), placement, local_ip, seed)
+            .await
+            .map_err(to_command_error)?;
+        let text = match key {
+            None => plan.to_json(),
+            Some(key) => {
+                let sealed = plan.seal_for(&key, server.entropy.next_key());
+                sealed.ok_or_else(|| {
+                    to_command_error("Invalid key: expected the reply of CLUSTER PLANKEY")
+                })?
+            }
+        };
+        server.gateway.clients.reply(&session, |reply| reply.bulk(text.as_bytes()));
+        Ok(())
+    })))
+}
+
+fn parse_invite(args: &Args<'_>, server: &Server) -> Result<InviteRequest> {
+    let text = |index: usize| String::from_utf8_lossy(&args[index]).into_owned();
+    // The plain client port may be 0 for a node that only accepts TLS.
+    let has_tls = args.from(6).any(|arg| arg.eq_ignore_ascii_case(b"tlsport"));
+    let port = |index: usize| {
+        let port = text(index).parse().ok().filter(|port| *port != 0 || has_tls && index == 4);
+        port.ok_or_else(|| {
+            CommandError::text(format!("ERR Invalid TCP port specified: {}", text(index)))
+        })
+    };
+    let id = text(2).parse().map_err(|error| to_command_error(format!("Invalid node: {error}")))?;
+    let mut address =
+        Address { host: text(3), port: port(4)?, bus_port: port(5)?, ..Address::default() };
+    let (mut shard_choice, mut key, mut index) = (None, None, 6);
+    while index < args.len() {
+        let is_keyword = |option: &str| args[index].eq_ignore_ascii_case(option.as_bytes());
+        let value = || args.try_get(index + 1).map(|_| text(index + 1)).ok_or(error::SYNTAX);
+        if is_keyword("newshard") && shard_choice.is_none() {
+            shard_choice = Some(ShardChoice::New(ShardId::new(server.entropy.next_id())));
+            index += 1;
+        } else if is_keyword("shard") && shard_choice.is_none() {
+            let shard = value()?.parse();
+            shard_choice = Some(ShardChoice::Shard(
+                shard.map_err(|error| to_command_error(format!("Invalid shard: {error}")))?,
+            ));
+            index += 2;
+        } else if is_keyword("tlsport") && address.tls_port == 0 {
+            value()?;
+            address.tls_port = port(index + 1)?;
+            index += 2;
+        } else if is_keyword("zone") && address.zone.is_none() {
+            address.zone = Some(value()?);
+            index += 2;
+        } else if is_keyword("key") && key.is_none() {
+            key = Some(value()?);
+            index += 2;
+        } else {
+            return Err(error::SYNTAX);
+        }
+    }
+    address.check().map_err(to_command_error)?;
+    Ok(InviteRequest { id, address, shard_choice, key })
+}
+
+fn to_command_error(error: impl std::fmt::Display) -> CommandError {
+    CommandError::text(format!("ERR {error}"))
+}
+
+fn meet(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
+    let cluster = require_cluster(cx)?;
+    let text = |index: usize| String::from_utf8_lossy(&args[index]).into_owned();
+    let number = |index: usize| quoris_resp::parse_i64(&args[index]);
+    let Some(port) = number(3) else {
+        return Err(to_command_error(format!("Invalid TCP base port specified: {}", text(3))));
+    };
+    if args.len() > 4 && number(4).is_none() {
+        return Err(to_command_error(format!("Invalid TCP bus port specified: {}", text(4))));
+    }
+    let host = text(2);
+    let ip = host.parse::<std::net::IpAddr>().ok();
+    let Some((ip, port)) = ip.zip(u16::try_from(port).ok().filter(|port| *port != 0)) else {
+        return Err(to_command_error(format!("Invalid node address specified: {host}:{port}")));
+    };
+    let (server, session) = (Rc::clone(cx.server), Rc::clone(cx.session));
+    if !cluster.view.bootstrap_config().is_standalone() || !cluster.view.is_single_node() {
+        let bus_port = if args.len() > 4 { number(4) } else { Some(i64::from(port) + 10_000) };
+        let bus_port =
+            bus_port.and_then(|port| u16::try_from(port).ok()).ok_or(ALREADY_IN_CLUSTER)?;
+        return Ok(Outcome::Async(Box::pin(async move {
+            if !server.gateway.cluster.gossip.reconnect_at((ip, bus_port).into()).await {
+                return Err(ALREADY_IN_CLUSTER);
+            }
+            server.gateway.clients.reply(&session, |reply| reply.simple("OK"));
+            Ok(())
+        })));
+    }
+    // Check now, before the cluster records this node as a member.
+    if cx.server.shard.key_count() > 0 {
+        return Err(NOT_EMPTY);
+    }
+    let host = if host.contains(':') { format!("[{host}]") } else { host };
+    Ok(Outcome::Async(Box::pin(async move {
+        let local_ip = session.local.ip().to_canonical().to_string();
+        let plan = request_invitation(&server, format!("{host}:{port}"), local_ip).await?;
+        let plan_check = bootstrap_from_plan(&server, plan).await?;
+        server.gateway.clients.reply(&session, |reply| reply.simple("OK"));
+        if plan_check == PlanCheckResult::New {
+            server.restart_after_reply(&session);
+        }
+        Ok(())
+    })))
+}
+
+/// Asks the member at `address` to invite this node. `local_ip` is the fallback for this node's
+/// announced host.
+async fn request_invitation(server: &Server, address: String, local_ip: String) -> Result<Plan> {
+    // The nodes of a cluster usually share one password.
+    let password =
+        server.gateway.config.borrow().requirepass().map(|secret| secret.as_bytes().to_vec());
+    let auth_args: Vec<_> = password.into_iter().collect();
+    let timeout = server.gateway.cluster.peers.timing().membership_timeout();
+    let mut peer = Target::connect(&server.dial, address, timeout, &auth_args).await?;
+    let cluster = &server.gateway.cluster;
+    let own_address = cluster.view.options().address.to_address();
+    let host = if own_address.host.is_empty() { local_ip } else { own_address.host };
+    let (port, bus_port) = (own_address.port.to_string(), own_address.bus_port.to_string());
+    let mut command = vec!["CLUSTER", "INVITE", &server.identity.node_id, &host, &port, &bus_port];
+    command.push("NEWSHARD");
+    let tls_port = own_address.tls_port.to_string();
+    if own_address.tls_port != 0 {
+        command.extend(["TLSPORT", &tls_port]);
+    }
+    if let Some(zone) = &own_address.zone {
+        command.extend(["ZONE", zone]);
+    }
+    let key = cluster.membership.plan_key().public_key();
+    command.extend(["KEY", &key]);
+    let command: Vec<_> = command.into_iter().map(str::as_bytes).collect();
+    let response = peer.call(&command).await?;
+    let error = response.as_error().map(|text| text.trim_start_matches("ERR ").to_owned());
+    match (error, response) {
+        (Some(error), _) => Err(to_command_error(error)),
+        (None, Reply::Bulk(text)) => {
+            cluster.membership.plan_key().decode_plan(&text).map_err(to_command_error)
+        }
+        (None, _) => Err(to_command_error("the other node did not reply with an invitation")),
+    }
+}
+
+fn forget(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
+    let cluster = require_cluster(cx)?;
+    let text = String::from_utf8_lossy(&args[2]).into_owned();
+    let id: NodeId = text.parse().map_err(|_| to_command_error(ForgetError::Unknown(text)))?;
+    if id == cluster.view.local_id() {
+        return Err(CANNOT_FORGET_SELF);
+    }
+    let (server, session) = (Rc::clone(cx.server), Rc::clone(cx.session));
+    Ok(Outcome::Async(Box::pin(async move {
+        cluster.forget(id).await.map_err(to_command_error)?;
+        server.gateway.clients.reply(&session, |reply| reply.simple("OK"));
+        Ok(())
+    })))
+}
+
+fn reset(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+    let cluster = require_cluster(cx)?;
+    let is_keyword = |arg: &[u8], option: &str| arg.eq_ignore_ascii_case(option.as_bytes());
+    if args.len() > 3 {
+        let arg = String::from_utf8_lossy(&args[1]);
+        return Err(to_command_error(format!(
+            "unknown subcommand or wrong number of arguments for '{arg}'. Try CLUSTER HELP."
+        )));
+    }
+    if args.try_get(2).is_some_and(|arg| !is_keyword(arg, "hard") && !is_keyword(arg, "soft")) {
+        return Err(error::SYNTAX);
+    }
+    if matches!(cluster.membership.join_state(), JoinState::Claimed(_)) {
+        cluster.membership.release_claim().map_err(to_command_error)?;
+        reply.ok();
+        return Ok(Outcome::Done);
+    }
+    if cluster.view.bootstrap_config().is_standalone()
+        && cluster.view.is_single_node()
+        && !cluster.membership.is_removed()
+    {
+        // A standalone node is already in the state that a reset produces.
+        if cx.server.shard.key_count() > 0 {
+            return Err(RESET_WITH_KEYS);
+        }
+        reply.ok();
+        return Ok(Outcome::Done);
+    }
+    let (server, session) = (Rc::clone(cx.server), Rc::clone(cx.session));
+    Ok(Outcome::Async(Box::pin(async move {
+        if !wait_until(cluster.peers.timing().ping_interval() * 3, || {
+            cluster.membership.is_removed()
+        })
+        .await
+        {
+            return Err(STILL_A_MEMBER);
+        }
+        if !wait_until(cluster.peers.timing().membership_timeout(), || {
+            cluster.membership.can_reset()
+        })
+        .await
+        {
+            return Err(REMOVAL_INCOMPLETE);
+        }
+        cluster.membership.schedule_reset().map_err(to_command_error)?;
+        server.gateway.clients.reply(&session, |reply| reply.simple("OK"));
+        server.restart_after_reply(&session);
+        Ok(())
+    })))
+}
+
+async fn wait_until(timeout: Duration, condition: impl Fn() -> bool) -> bool {
+    let deadline = Instant::now() + timeout;
+    while !condition() && Instant::now() < deadline {
+        sleep(POLL_INTERVAL).await;
+    }
+    condition()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn arities_match_redis() {
+        let table = [(&INVITE, -6), (&MEET, -4), (&FORGET, 3), (&RESET, -2)];
+        for (command, arity) in table {
+            let spec = &command.command.spec;
+            assert_eq!(spec.arity, arity, "{}", spec.name);
+        }
+    }
+}

@@ -1,0 +1,167 @@
+//! Status replies for slot migrations (*jobs*), available on every node.
+
+use quoris_cluster::{Cluster, MigrationProgress};
+use quoris_engine::{Args, Result};
+use quoris_gateway::Outcome;
+use quoris_resp::Writer;
+use quoris_topology::migration::Phase;
+use quoris_topology::{JobId, Migration, SlotRange};
+
+use super::migrate::format_range;
+use super::{admin_spec, require_cluster};
+use crate::declare::{NodeCommand, NodeCx};
+
+/// CLUSTER GETSLOTMIGRATIONS
+pub(super) const GETSLOTMIGRATIONS: NodeCommand = NodeCommand::new(
+    admin_spec("getslotmigrations", "9.0.0", "Lists migrations, the newest first.")
+        .redis_difference("Every node reports all migrations of the cluster."),
+    get_slot_migrations,
+);
+
+/// A value of a field.
+enum Value {
+    Text(String),
+    Number(u64),
+}
+
+type Fields = Vec<(&'static str, Value)>;
+
+fn text(text: &(impl ToString + ?Sized)) -> Value {
+    Value::Text(text.to_string())
+}
+
+fn write_fields(fields: &Fields, reply: &mut Writer<'_>) {
+    reply.map(fields.len());
+    for (name, value) in fields {
+        reply.bulk(name.as_bytes());
+        match value {
+            Value::Text(text) => reply.bulk(text.as_bytes()),
+            Value::Number(number) => reply.integer(*number as i64),
+        }
+    }
+}
+
+/// Returns the running and recently finished jobs, newest first.
+fn jobs(cluster: &Cluster) -> Vec<Migration> {
+    let topology = cluster.view.topology();
+    let all = topology.migrations().iter().chain(topology.finished_migrations());
+    let mut all: Vec<_> = all.cloned().collect();
+    all.sort_by_key(|job| std::cmp::Reverse(job.started_ms));
+    all
+}
+
+pub(super) fn write_all_statuses(cluster: &Cluster, reply: &mut Writer<'_>) {
+    let jobs = jobs(cluster);
+    reply.array(jobs.len());
+    jobs.iter().for_each(|job| write_fields(&status_fields(cluster, job), reply));
+}
+
+pub(super) fn write_status(cluster: &Cluster, id: JobId, reply: &mut Writer<'_>) {
+    let job = cluster.view.topology().migration(id).cloned();
+    reply.array(usize::from(job.is_some()));
+    job.iter().for_each(|job| write_fields(&status_fields(cluster, job), reply));
+}
+
+fn join_ranges(slots: &[SlotRange], format: impl Fn(SlotRange) -> String) -> String {
+    slots.iter().copied().map(format).collect::<Vec<_>>().join(" ")
+}
+
+/// Returns the progress of the job's current attempt, which is not part of the topology.
+fn progress(cluster: &Cluster, job: &Migration) -> MigrationProgress {
+    let reported =
+        cluster.migrations.progress_of(job.id).filter(|reported| reported.attempt == job.attempt);
+    let mut progress = reported.unwrap_or_default();
+    if job.phase == Phase::Moved {
+        (progress.keys_total, progress.keys_sent) = (job.keys, job.keys);
+        progress.bytes_sent = job.bytes;
+    }
+    progress
+}
+
+fn state_name(job: &Migration, progress: &MigrationProgress) -> &'static str {
+    match job.phase {
+        Phase::Moved => "moved",
+        Phase::Cancelled => "cancelled",
+        Phase::Started if progress.is_sealed => "sealed",
+        Phase::Started if job.is_paused => "paused",
+        Phase::Started => "streaming",
+    }
+}
+
+fn last_error(job: &Migration, progress: &MigrationProgress) -> String {
+    let has_current_error = !job.is_decided() && !progress.last_error.is_empty();
+    if has_current_error { progress.last_error.clone() } else { job.reason.clone() }
+}
+
+/// The node IDs of the source and target shard's leaders; empty if unknown.
+fn leaders(cluster: &Cluster, job: &Migration) -> [String; 2] {
+    [job.from, job.to].map(|shard| {
+        cluster.leaders.leader_of(shard).map_or_else(String::new, |leader| leader.to_string())
+    })
+}
+
+/// Returns the fields of `CLUSTER MIGRATION STATUS`: Redis's, plus progress counters.
+fn status_fields(cluster: &Cluster, job: &Migration) -> Fields {
+    let progress = progress(cluster, job);
+    let is_import = job.to == cluster.view.shard_id();
+    let [source_node, dest_node] = leaders(cluster, job);
+    vec![
+        ("id", text(&job.id)),
+        ("slots", text(&join_ranges(&job.slots, |range| range.to_string()))),
+        ("source", text(&job.from)),
+        ("dest", text(&job.to)),
+        ("operation", text(&if is_import { "IMPORT" } else { "MIGRATE" })),
+        ("state", text(&state_name(job, &progress))),
+        ("last_error", text(&last_error(job, &progress))),
+        ("retries", Value::Number(job.attempt.saturating_sub(1).into())),
+        ("source_node", text(&source_node)),
+        ("dest_node", text(&dest_node)),
+        ("attempt", Value::Number(job.attempt.into())),
+        ("keys_total", Value::Number(progress.keys_total)),
+        ("keys_sent", Value::Number(progress.keys_sent)),
+        ("bytes_sent", Value::Number(progress.bytes_sent)),
+        ("bytes_per_second", Value::Number(progress.bytes_per_second)),
+        ("started_ms", Value::Number(job.started_ms)),
+        ("ended_ms", Value::Number(job.ended_ms)),
+    ]
+}
+
+fn get_slot_migrations(
+    cx: &mut NodeCx<'_>,
+    _: Args<'_>,
+    reply: &mut Writer<'_>,
+) -> Result<Outcome> {
+    let cluster = require_cluster(cx)?;
+    let jobs = jobs(&cluster);
+    reply.array(jobs.len());
+    for job in &jobs {
+        let progress = progress(&cluster, job);
+        let is_import = job.to == cluster.view.shard_id();
+        let [source, target] = leaders(&cluster, job);
+        let state = match job.phase {
+            Phase::Moved => "success",
+            Phase::Cancelled => "cancelled",
+            Phase::Started => state_name(job, &progress),
+        };
+        let last_ms = job.ended_ms.max(job.started_ms);
+        write_fields(
+            &vec![
+                ("name", text(&job.id)),
+                ("operation", text(&if is_import { "IMPORT" } else { "EXPORT" })),
+                ("slot_ranges", text(&join_ranges(&job.slots, format_range))),
+                ("target_node", text(&target)),
+                ("source_node", text(&source)),
+                ("create_time", Value::Number(job.started_ms / 1000)),
+                ("last_update_time", Value::Number(last_ms / 1000)),
+                ("last_ack_time", Value::Number(last_ms / 1000)),
+                ("state", text(state)),
+                ("message", text(&last_error(job, &progress))),
+                ("cow_size", Value::Number(0)),
+                ("keys_sent", Value::Number(progress.keys_sent)),
+                ("keys_total", Value::Number(progress.keys_total)),
+            ],
+            reply,
+        );
+    }
+    Ok(Outcome::Done)
+}

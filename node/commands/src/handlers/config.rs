@@ -1,0 +1,454 @@
+//! `CONFIG`: runtime configuration.
+//!
+//! [`quoris_config`] validates directives, and this module applies changes. Directives that affect
+//! command behavior are replicated state: the leader proposes them and the client receives the
+//! entry's reply. A follower rejects changes to them.
+
+use std::rc::Rc;
+
+use quoris_config::{Change, Config, ConfiguredUser, SetError};
+use quoris_engine::acl::RuleFormat;
+use quoris_engine::spec::{Flags, Group, Spec, block, string};
+use quoris_engine::{Args, CommandError, Result, Settings};
+use quoris_env::event_log::Event;
+use quoris_gateway::transactions::SETTING_COMMAND;
+use quoris_gateway::users::AclTable;
+use quoris_gateway::{Outcome, Ports, node_error};
+use quoris_resp::Writer;
+
+use super::acl::commit::{Edit, commit_change};
+use super::help;
+use crate::declare::{NodeCommand, NodeCx};
+use crate::server::Server;
+use crate::settings::{
+    bind_addresses, bus_encryption, cluster_options, compaction_limits, durability,
+};
+use crate::subcommands;
+
+pub(super) const COMMANDS: &[NodeCommand] = &[CONFIG];
+
+const FLAGS: Flags = Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE);
+const ALL_NODES: &[&str] = &["request_policy:all_nodes", "response_policy:all_succeeded"];
+
+/// CONFIG subcommand
+const CONFIG: NodeCommand = NodeCommand::container(
+    Spec::new("config", Group::Server, "2.0.0", "A container for configuration commands.")
+        .arity(-2)
+        .complexity("Depends on subcommand."),
+    SUBCOMMANDS,
+);
+
+subcommands!(SUBCOMMANDS: 5 = [GET, HELP, RESETSTAT, REWRITE, SET]);
+
+/// `CONFIG GET parameter [parameter ...]`
+const GET: NodeCommand = NodeCommand::new(
+    Spec::new("get", Group::Server, "2.0.0", "Returns directives by name or pattern.")
+        .sub_args(&[string("parameter").multiple()])
+        .flags(FLAGS)
+        .complexity("O(N) when N is the number of configuration parameters provided"),
+    get,
+);
+
+/// CONFIG HELP
+const HELP: NodeCommand = NodeCommand::new(
+    Spec::new("help", Group::Server, "5.0.0", "Lists the subcommands.")
+        .sub_args(&[])
+        .flags(Flags::LOADING.or(Flags::STALE)),
+    show_help,
+);
+
+/// CONFIG RESETSTAT
+const RESETSTAT: NodeCommand = NodeCommand::new(
+    Spec::new("resetstat", Group::Server, "2.0.0", "Resets the server's statistics.")
+        .sub_args(&[])
+        .flags(FLAGS)
+        .tips(ALL_NODES),
+    resetstat,
+);
+
+/// CONFIG REWRITE
+const REWRITE: NodeCommand = NodeCommand::new(
+    Spec::new(
+        "rewrite",
+        Group::Server,
+        "2.8.0",
+        "Writes the current configuration to the configuration file.",
+    )
+    .sub_args(&[])
+    .flags(FLAGS)
+    .tips(ALL_NODES),
+    rewrite,
+);
+
+/// `CONFIG SET parameter value [parameter value ...]`
+const SET: NodeCommand = NodeCommand::new(
+    Spec::new("set", Group::Server, "2.0.0", "Changes directives.")
+        .sub_args(&[block("data", &[string("parameter"), string("value")]).multiple()])
+        .flags(FLAGS)
+        .complexity("O(N) when N is the number of configuration parameters provided")
+        .tips(ALL_NODES),
+    set,
+);
+
+/// Directives that require the listeners to be rebound.
+const LISTENER_DIRECTIVES: [&str; 3] = ["port", "tls-port", "bind"];
+/// The default user's password, which is cluster-wide.
+const PASSWORD_DIRECTIVE: &str = "requirepass";
+const LISTEN_FAILED: &str = "Unable to listen on this port. Check server logs.";
+const BIND_FAILED: &str = "Failed to bind to specified addresses.";
+
+const HELP_LINES: &[&str] = &[
+    "GET <pattern>",
+    "    Return parameters matching the glob-like <pattern> and their values.",
+    "SET <directive> <value>",
+    "    Set the configuration <directive> to <value>.",
+    "RESETSTAT",
+    "    Reset statistics reported by the INFO command.",
+    "REWRITE",
+    "    Rewrite the configuration file.",
+];
+
+fn get(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+    // An earlier command of this transaction may have changed a replicated setting.
+    if cx.session.in_exec.get() {
+        cx.server.shard.sync_committed_settings();
+    }
+    let patterns: Vec<_> = args.from(2).map(String::from_utf8_lossy).collect();
+    let directives = cx.gateway.config.borrow().get(patterns.iter().map(AsRef::as_ref));
+    reply.map(directives.len());
+    for (name, value) in directives {
+        reply.bulk(name.as_bytes());
+        reply.bulk(value.as_bytes());
+    }
+    Ok(Outcome::Done)
+}
+
+fn show_help(_: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+    help::write_help(reply, "CONFIG", HELP_LINES);
+    Ok(Outcome::Done)
+}
+
+fn resetstat(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+    cx.gateway.stats.reset();
+    cx.gateway.instruments.slots.reset();
+    cx.server.defrag.keys_moved.set(0);
+    cx.server.shard.reset_stats();
+    reply.ok();
+    Ok(Outcome::Done)
+}
+
+fn rewrite(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+    store_users_in_config(cx.server);
+    let result = cx.gateway.config.borrow().rewrite();
+    if let Err(error) = result {
+        tracing::warn!(%error, "CONFIG REWRITE failed");
+        return Err(CommandError::text(error.to_string()));
+    }
+    reply.ok();
+    Ok(Outcome::Done)
+}
+
+/// Copies the current users and roles into the configuration, unless they live in `aclfile` or were
+/// never configured.
+fn store_users_in_config(server: &Server) {
+    let mut config = server.gateway.config.borrow_mut();
+    if config.aclfile().is_some() || !server.gateway.acl.has_configured_users(&config) {
+        return;
+    }
+    let to_text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    let table = server.gateway.acl.acl_table();
+    let configured =
+        table.describe(RuleFormat::Exact).map(|((kind, name), rules)| ConfiguredUser {
+            principal_kind: kind,
+            name: to_text(name),
+            rules: to_text(&rules).split(' ').map(str::to_owned).collect(),
+        });
+    config.set_users(configured.collect());
+}
+
+fn set(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+    if cx.server.shard.try_group().is_none() {
+        // The shard's replicated settings are not known yet.
+        return Err(node_error::LOADING);
+    }
+    let values: Vec<&[u8]> = args.from(2).collect();
+    let (pairs, []) = values.as_chunks::<2>() else {
+        return Err(CommandError::arity("config|set"));
+    };
+    let pairs: Vec<(&[u8], &[u8])> = pairs.iter().map(|[name, value]| (*name, *value)).collect();
+    let in_exec = cx.session.in_exec.get();
+    let is_local = cx.session.peer.ip().is_loopback();
+    let result = cx.gateway.config.borrow_mut().set(&pairs, is_local);
+    let change = result.map_err(to_command_error)?;
+    change.notices.iter().for_each(|notice| tracing::warn!("CONFIG SET: {notice}"));
+    let is_leader = cx.server.shard.group().is_leader();
+    let request = setting_command(&change, &cx.gateway.config.borrow());
+    if !is_leader && let Err(error) = reject_replicated_change(cx.server, &change) {
+        cx.gateway.config.borrow_mut().undo(change);
+        return Err(to_command_error(error));
+    }
+    let listener_directive = LISTENER_DIRECTIVES.into_iter().find(|name| change.includes(name));
+    let is_replicated_change = request.len() > 1 && is_leader;
+    // Check the arguments, not the change: the cluster's password may differ from this node's
+    // configuration.
+    let sets_password =
+        pairs.iter().any(|(name, _)| name.eq_ignore_ascii_case(PASSWORD_DIRECTIVE.as_bytes()));
+    // Each of these is asynchronous and can fail, so at most one is allowed per call.
+    let async_steps = [listener_directive.is_some(), is_replicated_change, sets_password]
+        .into_iter()
+        .filter(|is_needed| *is_needed)
+        .count();
+    if async_steps > 0 && in_exec || async_steps > 1 {
+        cx.gateway.config.borrow_mut().undo(change);
+        return Err(if in_exec {
+            node_error::NOT_IN_EXEC
+        } else {
+            node_error::CONFIG_NOT_COMBINABLE
+        });
+    }
+    let reload_tls = pairs.iter().any(|(name, _)| name.to_ascii_lowercase().starts_with(b"tls-"));
+    if let Err(error) = apply_change(cx.server, &change, reload_tls) {
+        roll_back(cx.server, &change);
+        return Err(to_command_error(error));
+    }
+    if sets_password {
+        return Ok(set_password(cx, change));
+    }
+    if let Some(name) = listener_directive {
+        let (server, session) = (Rc::clone(cx.server), Rc::clone(cx.session));
+        return Ok(Outcome::Async(Box::pin(async move {
+            let previous_ports = server.gateway.ports.get();
+            let ports = ports_after(&change, &server.gateway.config.borrow(), previous_ports);
+            if rebind_listeners(&server, ports).await.is_none() {
+                roll_back(&server, &change);
+                // Best effort: these ports worked before.
+                let _ = rebind_listeners(&server, previous_ports).await;
+                let reason = if name == "bind" { BIND_FAILED } else { LISTEN_FAILED };
+                return Err(to_command_error(SetError::failed(name, reason)));
+            }
+            complete_change(&server, &change);
+            server.gateway.clients.reply(&session, |reply| reply.simple("OK"));
+            Ok(())
+        })));
+    }
+    complete_change(cx.server, &change);
+    if is_replicated_change {
+        return Ok(Outcome::Write(request));
+    }
+    reply.ok();
+    Ok(Outcome::Done)
+}
+
+/// Changes the default user's password cluster-wide.
+fn set_password(cx: &NodeCx<'_>, change: Change) -> Outcome {
+    let (server, session) = (Rc::clone(cx.server), Rc::clone(cx.session));
+    let password = server
+        .gateway
+        .config
+        .borrow()
+        .requirepass()
+        .map(|secret| [b">", secret.as_bytes()].concat());
+    Outcome::Async(Box::pin(async move {
+        let commit_result = commit_change(&server.gateway, &server.shard, |gateway| {
+            let rules = [b"resetpass", password.as_deref().unwrap_or(b"nopass")];
+            let current_user = gateway.acl.default_user();
+            let user = current_user
+                .with_rules(rules, gateway.acl.rule_context())
+                .expect("every password is valid");
+            // In a cluster, the current password may be known only to this node.
+            let is_single_node = gateway.cluster.view.is_single_node();
+            let set = AclTable::from_entries(
+                Some(user).filter(|user| !(is_single_node && user.has_same_rules(&current_user))),
+                Vec::new(),
+            );
+            Ok(Edit { set, ..Edit::default() })
+        });
+        if let Err(error) = commit_result.await {
+            roll_back(&server, &change);
+            return Err(error);
+        }
+        complete_change(&server, &change);
+        server.gateway.clients.reply(&session, |reply| reply.simple("OK"));
+        Ok(())
+    }))
+}
+
+/// Completes a change that can no longer fail: updates the components that keep a copy of their
+/// settings, and records an event for each directive.
+fn complete_change(server: &Server, change: &Change) {
+    let config = server.gateway.config.borrow().clone();
+    server.shard.group().set_stall_timeout(config.engine_stall_timeout());
+    if change.changed.iter().any(|changed| changed.directive.name.starts_with("cluster-")) {
+        let cluster = &server.gateway.cluster;
+        let mut options = cluster_options(&config, server.gateway.ports.get());
+        if !change.includes("cluster-announce-bus-port") {
+            // The bus does not follow a change of `port`.
+            options.address.bus_port = cluster.view.options().address.bus_port;
+        }
+        cluster.configure(options);
+    }
+    for directive in change.changed.iter().map(|changed| changed.directive) {
+        let value = if directive.sensitive { None } else { config.format_value(directive.name) };
+        let value = value.unwrap_or_else(|| "(redacted)".to_owned());
+        server.event_log.record(Event::config_changed(directive.name, &value));
+    }
+}
+
+/// Returns the client ports after a change. An unchanged `port` keeps its bound value, which the
+/// operating system may have assigned.
+fn ports_after(change: &Change, config: &Config, previous_ports: Ports) -> Ports {
+    Ports {
+        plain: if change.includes("port") { config.port() } else { previous_ports.plain },
+        tls: config.tls_port(),
+    }
+}
+
+/// Rebinds the listeners to the `bind` addresses and `ports`. Existing connections stay open.
+/// Returns `None` on failure.
+async fn rebind_listeners(server: &Rc<Server>, ports: Ports) -> Option<()> {
+    let config = server.gateway.config.borrow().clone();
+    let addresses = bind_addresses(&config).ok()?;
+    server.listeners.close().await;
+    let listeners = server.listeners.bind(&addresses, ports).await;
+    let listeners = listeners
+        .inspect_err(|error| tracing::warn!(%error, "CONFIG SET failed to bind a listener"));
+    let (listeners, ports) = listeners.ok()?;
+    server.listeners.accept(&server.gateway, listeners);
+    server.gateway.ports.set(ports);
+    let cluster = &server.gateway.cluster;
+    // The bus port does not change.
+    let bus_port = cluster.view.options().address.bus_port;
+    let mut options = cluster_options(&config, ports);
+    options.address.bus_port = bus_port;
+    cluster.configure(options);
+    Some(())
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "the signature suits `map_err`")]
+fn to_command_error(error: SetError) -> CommandError {
+    CommandError::text(error.to_string())
+}
+
+/// Rejects changes to replicated settings, which only the leader can make.
+fn reject_replicated_change(server: &Server, change: &Change) -> Result<(), SetError> {
+    let is_replicated = |name: &&str| change.includes(name) && server.shard.has_setting(name);
+    let Some(name) = Settings::NAMES.into_iter().find(is_replicated) else { return Ok(()) };
+    let leader = server.shard.group().leader();
+    let leader = match leader
+        .and_then(|leader| server.gateway.routing.routes().client_address(leader, false))
+    {
+        Some((host, port)) => format!("its leader, {host}:{port}"),
+        None => "its leader, which is currently unknown".to_owned(),
+    };
+    Err(SetError::failed(
+        name,
+        format!("this setting applies to the whole shard: set it on {leader}"),
+    ))
+}
+
+/// Reverts a change that has already been applied.
+fn roll_back(server: &Server, change: &Change) {
+    server.gateway.config.borrow_mut().undo(change.clone());
+    if let Err(error) = apply_change(server, change, false) {
+        tracing::error!(%error, "failed to restore the configuration after a failed CONFIG SET");
+    }
+    // If the previous TLS configuration cannot be restored, the current one stays in effect.
+    let config = server.gateway.config.borrow();
+    let _ = server.gateway.tls.configure(&config);
+    apply_bus_encryption(server, &config);
+}
+
+fn apply_bus_encryption(server: &Server, config: &Config) {
+    let cluster = &server.gateway.cluster;
+    cluster
+        .peers
+        .tls()
+        .set_encryption(bus_encryption(config, cluster.view.bootstrap_config().is_bus_encrypted()));
+}
+
+/// Applies the directives that components cache instead of reading them on use. If `reload_tls` is
+/// set, the command named a TLS directive, and the certificate files are reloaded even if no value
+/// changed.
+fn apply_change(server: &Server, change: &Change, reload_tls: bool) -> Result<(), SetError> {
+    let config = server.gateway.config.borrow();
+    if change.includes("appendfsync") {
+        let result = server.shard.group().set_durability(durability(&config));
+        result.map_err(|error| SetError::failed("appendfsync", error.to_string()))?;
+    }
+    if reload_tls {
+        let configured = server.gateway.tls.configure(&config);
+        configured.map_err(|error| SetError::failed(error.directive, error.reason()))?;
+        apply_bus_encryption(server, &config);
+    }
+    if change.includes("maxclients") {
+        let requested = config.maxclients();
+        let allowed = server.gateway.instruments.process().reserve_clients(requested);
+        if allowed < requested {
+            let reason = format!(
+                "The operating system is not able to handle the specified number of clients, try with \
+                 {allowed}"
+            );
+            return Err(SetError::failed("maxclients", reason));
+        }
+    }
+    server.shard.group().set_compaction_limits(compaction_limits(&config));
+    server.psync.resize_backlog();
+    if change.includes("loglevel") {
+        server.gateway.instruments.process().set_log_level(config.loglevel());
+    }
+    if change.includes("tracking-table-max-keys") {
+        server.gateway.tracking.trim_table();
+    }
+    if change.includes("maxmemory-clients") || change.includes("maxmemory") {
+        server.gateway.clients.evict_clients();
+    }
+    if change.includes("maxmemory") || change.includes("maxmemory-policy") {
+        server.shard.memory_limit_changed();
+    }
+    server.gateway.configure_requests(&config);
+    server.gateway.stats.tracks_latency.set(config.latency_tracking());
+    server.gateway.instruments.configure(&config);
+    server.gateway.notifications.configure(&config);
+    Ok(())
+}
+
+/// Builds the log command for the replicated settings in `change`. It has no arguments if there are
+/// none.
+fn setting_command(change: &Change, config: &Config) -> Vec<Vec<u8>> {
+    let mut command = vec![SETTING_COMMAND.as_bytes().to_vec()];
+    for name in Settings::NAMES.into_iter().filter(|name| change.includes(name)) {
+        let value = config.format_value(name).expect("a replicated setting is a directive");
+        command.extend([name.as_bytes().to_vec(), value.into_bytes()]);
+    }
+    command
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replicated_settings_are_directives_that_the_engine_accepts() {
+        let config = Config::default();
+        for name in Settings::NAMES {
+            let value =
+                config.format_value(name).unwrap_or_else(|| panic!("{name} is a directive"));
+            assert!(Settings::default().set(name, &value), "{name} {value}");
+        }
+    }
+
+    #[test]
+    fn only_replicated_settings_are_logged() {
+        let mut config = Config::default();
+        let pairs: [(&[u8], &[u8]); 3] = [
+            (b"maxclients", b"77"),
+            (b"hash-max-ziplist-entries", b"5"),
+            (b"proto-max-bulk-len", b"2mb"),
+        ];
+        let change = config.set(&pairs, true).expect("valid values");
+        let command = setting_command(&change, &config);
+        let expected =
+            ["quoris.setting", "hash-max-listpack-entries", "5", "proto-max-bulk-len", "2097152"];
+        assert_eq!(command, expected.map(|arg| arg.as_bytes().to_vec()));
+    }
+}

@@ -1,0 +1,155 @@
+//! Commands that act on the connection itself.
+
+use quoris_engine::spec::{Categories, Flags, Group, Spec, integer, string};
+use quoris_engine::{Args, CommandError, Result, error};
+use quoris_gateway::Outcome;
+use quoris_resp::{Writer, parse_i64};
+
+use crate::declare::{NodeCommand, NodeCx};
+
+pub(super) const COMMANDS: &[NodeCommand] =
+    &[PING, ECHO, SELECT, RESET, QUIT, READONLY, READWRITE, ASKING];
+
+const FAST: Flags = Flags::FAST.or(Flags::LOADING).or(Flags::STALE);
+
+/// `PING [message]`
+const PING: NodeCommand = NodeCommand::new(
+    Spec::new("ping", Group::Connection, "1.0.0", "Returns the server's liveness response.")
+        .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
+        .args(&[string("message").optional()])
+        .flags(Flags::FAST),
+    ping,
+);
+
+/// ECHO message
+const ECHO: NodeCommand = NodeCommand::new(
+    Spec::new("echo", Group::Connection, "1.0.0", "Returns the given string.")
+        .args(&[string("message")])
+        .flags(FAST),
+    echo,
+);
+
+/// SELECT index
+const SELECT: NodeCommand = NodeCommand::new(
+    Spec::new("select", Group::Connection, "1.0.0", "Changes the selected database.")
+        .args(&[integer("index")])
+        .flags(FAST),
+    select,
+);
+
+/// RESET
+const RESET: NodeCommand = NodeCommand::new(
+    Spec::new("reset", Group::Connection, "6.2.0", "Resets the connection to its initial state.")
+        .flags(FAST.or(Flags::NOSCRIPT).or(Flags::NO_AUTH).or(Flags::ALLOW_BUSY)),
+    reset,
+);
+
+/// QUIT
+const QUIT: NodeCommand = NodeCommand::new(
+    Spec::new("quit", Group::Connection, "1.0.0", "Closes the connection.")
+        .arity(-1)
+        .flags(FAST.or(Flags::NOSCRIPT).or(Flags::NO_AUTH).or(Flags::ALLOW_BUSY)),
+    quit,
+);
+
+/// READONLY
+const READONLY: NodeCommand = NodeCommand::new(
+    Spec::new("readonly", Group::Cluster, "3.0.0", "Lets this connection read from followers.")
+        .categories(Categories::CONNECTION)
+        .redis_difference("Also accepted with `cluster-enabled no`.")
+        .flags(FAST),
+    readonly,
+);
+
+/// READWRITE
+const READWRITE: NodeCommand = NodeCommand::new(
+    Spec::new("readwrite", Group::Cluster, "3.0.0", "Reverts READONLY.")
+        .categories(Categories::CONNECTION)
+        .redis_difference("Also accepted with `cluster-enabled no`.")
+        .flags(FAST),
+    readwrite,
+);
+
+/// ASKING
+const ASKING: NodeCommand = NodeCommand::new(
+    Spec::new(
+        "asking",
+        Group::Cluster,
+        "3.0.0",
+        "Signals that the client is following an -ASK redirect.",
+    )
+    .categories(Categories::CONNECTION)
+    .redis_difference(
+        "Accepted but has no effect: slots migrate atomically, so no node replies with \
+         `-ASK`.",
+    )
+    .flags(FAST),
+    asking,
+);
+
+fn ping(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+    if args.len() < 3 && cx.session.is_subscriber.get() && !reply.is_resp3() {
+        // A RESP2 subscriber expects the shape of a pub/sub message.
+        reply.array(2);
+        reply.bulk(b"pong");
+        reply.bulk(args.try_get(1).unwrap_or_default());
+        return Ok(Outcome::Done);
+    }
+    match args.len() {
+        1 => reply.simple("PONG"),
+        2 => reply.bulk(&args[1]),
+        _ => return Err(CommandError::arity("ping")),
+    }
+    Ok(Outcome::Done)
+}
+
+fn echo(_: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+    reply.bulk(&args[1]);
+    Ok(Outcome::Done)
+}
+
+fn select(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+    let db = parse_i64(&args[1]).ok_or(error::NOT_INTEGER)?;
+    let db = i32::try_from(db).map_err(|_| error::NOT_INT32)?;
+    let db_count = cx.gateway.config.borrow().databases() as u16;
+    let db = u16::try_from(db).ok().filter(|db| *db < db_count);
+    cx.session.db.set(db.ok_or(error::DB_OUT_OF_RANGE)?);
+    reply.ok();
+    Ok(Outcome::Done)
+}
+
+fn reset(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+    cx.gateway.acl.assign_default_user(cx.session);
+    cx.session.reset();
+    cx.gateway.discard_transaction(cx.session);
+    cx.gateway.instruments.remove_monitor(cx.session);
+    cx.gateway.pubsub.hub.unsubscribe_all(cx.session);
+    cx.gateway.tracking.stop(cx.session);
+    cx.gateway.instruments.set_trace_parent(cx.session, None);
+    // The writer still uses the previous protocol, but simple strings are the same in both.
+    reply.simple("RESET");
+    Ok(Outcome::Done)
+}
+
+fn quit(_: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+    reply.ok();
+    Ok(Outcome::Close)
+}
+
+fn readonly(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+    cx.session.readonly.set(true);
+    reply.ok();
+    Ok(Outcome::Done)
+}
+
+fn readwrite(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+    cx.session.readonly.set(false);
+    reply.ok();
+    Ok(Outcome::Done)
+}
+
+fn asking(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+    cx.session.asking.set(true);
+    reply.ok();
+    Ok(Outcome::Done)
+}

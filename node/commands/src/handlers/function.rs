@@ -1,0 +1,57 @@
+//! `FUNCTION` subcommands whose changes must be agreed on cluster-wide. See
+//! [`quoris_shard::functions`].
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use quoris_engine::{Args, CommandError, Result};
+use quoris_gateway::{Gateway, Outcome, node_error};
+use quoris_resp::{Writer, encode_command};
+use quoris_shard::functions;
+use quoris_shard_api::parse_spans;
+use tokio::time::{Instant, sleep};
+
+use crate::declare::{Handler, NodeCx};
+
+const SCRIPT_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Returns the node handler for a `FUNCTION` subcommand that changes libraries. It replaces the
+/// engine's handler if the change must be cluster-wide.
+pub(crate) fn cluster_wide_handler(container: Option<&str>, name: &str) -> Option<Handler> {
+    let is_mutation = matches!(name, "delete" | "flush" | "load" | "restore");
+    (container == Some("function") && is_mutation).then_some(change_functions as Handler)
+}
+
+fn change_functions(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
+    let mut request = Vec::new();
+    encode_command(&mut request, args.from(0));
+    let (gateway, shard, session) =
+        (Rc::clone(cx.gateway), Rc::clone(&cx.server.shard), Rc::clone(cx.session));
+    Ok(Outcome::Async(Box::pin(async move {
+        let spans = parse_spans(&request);
+        let args = Args::new(&request, &spans);
+        let wait_until_idle = async |deadline| wait_for_script_end(&gateway, deadline).await;
+        let dry_run = functions::change_functions(&shard, &args, wait_until_idle).await?;
+        gateway.clients.reply(&session, |reply| dry_run.write_reply(reply));
+        Ok(())
+    })))
+}
+
+/// Waits until no script is running. A running script holds the interpreter and must see a stable
+/// state.
+async fn wait_for_script_end(gateway: &Gateway, deadline: Instant) -> Result {
+    while gateway.service.is_running_script() {
+        if let Some(error) = busy_or_timed_out(gateway, deadline) {
+            return Err(error);
+        }
+        sleep(SCRIPT_POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+/// Like [`Gateway::busy_error`], but also returns the error once `deadline` has passed.
+fn busy_or_timed_out(gateway: &Gateway, deadline: Instant) -> Option<CommandError> {
+    let (now, running) = (Instant::now(), gateway.service.running_script());
+    let is_function = running.is_some_and(|running| running.is_function);
+    gateway.busy_error(now).or_else(|| (now >= deadline).then(|| node_error::busy(is_function)))
+}

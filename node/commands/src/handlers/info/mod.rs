@@ -1,0 +1,177 @@
+//! `INFO`: the node's state, in sections of `name:value` lines.
+//!
+//! Fields use Redis's names wherever Redis has one, because tools look for them; Quoris-specific
+//! fields start with `quoris_`. Monitoring tools also expect fields for things that do not exist
+//! here, such as forks, and those report 0. Fields without a truthful value are omitted.
+
+mod clients;
+mod commands;
+mod context;
+mod keyspace;
+mod memory;
+pub(crate) mod metrics;
+mod persistence;
+mod replication;
+mod server;
+mod stats;
+mod value;
+mod writer;
+
+use quoris_engine::spec::{Categories, Flags, Group, Spec, string};
+use quoris_engine::{Args, Result};
+use quoris_gateway::Outcome;
+use quoris_resp::Writer;
+
+use self::context::InfoContext;
+use self::value::FieldValue;
+use self::writer::InfoWriter;
+use crate::declare::{NodeCommand, NodeCx};
+use crate::server::Server;
+
+pub(super) const COMMANDS: &[NodeCommand] = &[INFO];
+
+/// `INFO [section ...]`
+const INFO: NodeCommand = NodeCommand::new(
+    Spec::new("info", Group::Server, "1.0.0", "Returns information and statistics about the node.")
+        .redis_difference("Fields about the log and the shard begin with `quoris_`.")
+        .args(&[string("section").optional().multiple()])
+        .flags(Flags::LOADING.or(Flags::STALE))
+        .categories(Categories::DANGEROUS)
+        .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"]),
+    info,
+);
+
+/// A field's name and getter. The getter returns `None` if the field does not currently apply.
+struct Field(&'static str, fn(&InfoContext<'_>) -> Option<FieldValue>);
+
+/// Declares a list of fields: `fields![NAME: "name" => |cx| value, …]`.
+macro_rules! fields {
+    ($list:ident: $($name:literal => $value:expr),+ $(,)?) => {
+        const $list: &[$crate::handlers::info::Field] = &[
+            $($crate::handlers::info::Field($name, |cx| {
+                let value: fn(&$crate::handlers::info::InfoContext<'_>) -> _ = $value;
+                $crate::handlers::info::value::IntoFieldValue::into_field_value(value(cx))
+            })),+
+        ];
+    };
+}
+pub(super) use fields;
+
+struct Section {
+    /// The argument that selects it.
+    name: &'static str,
+    /// The heading in the reply.
+    title: &'static str,
+    /// Included if the client names no section.
+    is_default: bool,
+    fields: &'static [Field],
+    /// Fields that do not apply to Quoris. They are reported as 0 because monitoring tools read
+    /// them.
+    zero_fields: &'static [&'static str],
+    /// Appends lines whose number varies, such as one per database.
+    lines: fn(&InfoContext<'_>, &mut InfoWriter),
+}
+
+const SECTIONS: &[Section] = &[
+    server::SECTION,
+    clients::SECTION,
+    memory::SECTION,
+    persistence::SECTION,
+    stats::SECTION,
+    replication::SECTION,
+    server::CPU,
+    stats::HOTKEYS,
+    server::MODULES,
+    commands::STATS,
+    commands::ERRORS,
+    commands::LATENCIES,
+    keyspace::CLUSTER,
+    keyspace::SECTION,
+];
+
+/// [`Section::lines`] for a section that has only fixed fields.
+fn no_lines(_: &InfoContext<'_>, _: &mut InfoWriter) {}
+
+fn info(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+    let section_names: Vec<&[u8]> = args.from(1).collect();
+    reply.verbatim("txt", render_sections(cx.server, &section_names).as_bytes());
+    Ok(Outcome::Done)
+}
+
+/// Renders the sections that the arguments select, in the standard order.
+pub(crate) fn render_sections(server: &Server, section_names: &[&[u8]]) -> String {
+    let cx = InfoContext::collect(server);
+    let mut out = InfoWriter::default();
+    for section in SECTIONS.iter().filter(|section| is_selected(section, section_names)) {
+        out.begin_section(section.title);
+        for Field(name, value) in section.fields {
+            if let Some(value) = value(&cx) {
+                out.field(name, value);
+            }
+        }
+        for name in section.zero_fields {
+            out.field(name, 0);
+        }
+        (section.lines)(&cx, &mut out);
+    }
+    out.finish()
+}
+
+fn is_selected(section: &Section, section_names: &[&[u8]]) -> bool {
+    let is_selected_by = |name_arg: &&[u8]| match name_arg.to_ascii_lowercase().as_slice() {
+        b"all" | b"everything" => true,
+        b"default" => section.is_default,
+        name => name == section.name.as_bytes(),
+    };
+    if section_names.is_empty() {
+        section.is_default
+    } else {
+        section_names.iter().any(is_selected_by)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn every_field_is_declared_once() {
+        let mut seen = BTreeSet::new();
+        for section in SECTIONS {
+            let names = section.fields.iter().map(|Field(name, _)| name);
+            for name in names.chain(section.zero_fields) {
+                assert!(seen.insert(name), "{name} is declared twice");
+            }
+        }
+    }
+
+    #[test]
+    fn arguments_select_sections() {
+        let selected_names = |section_names: &[&[u8]]| -> Vec<_> {
+            let selected = SECTIONS.iter().filter(|section| is_selected(section, section_names));
+            selected.map(|section| section.name).collect()
+        };
+        let default = [
+            "server",
+            "clients",
+            "memory",
+            "persistence",
+            "stats",
+            "replication",
+            "cpu",
+            "hotkeys",
+            "modules",
+            "errorstats",
+            "cluster",
+            "keyspace",
+        ];
+        assert_eq!(selected_names(&[]), default);
+        assert_eq!(selected_names(&[b"DEFAULT"]), default);
+        assert_eq!(selected_names(&[b"all"]).len(), SECTIONS.len());
+        assert_eq!(selected_names(&[b"everything"]).len(), SECTIONS.len());
+        assert_eq!(selected_names(&[b"keyspace", b"CPU"]), ["cpu", "keyspace"]);
+        assert!(selected_names(&[b"nonsense"]).is_empty());
+    }
+}

@@ -1,0 +1,82 @@
+//! `MIGRATE`; see [`quoris_interop::migrate`].
+
+use std::rc::Rc;
+
+use quoris_engine::spec::{
+    Arg, Categories, Group, KeyAccess, KeySpec, KeywordOption, Spec, block, integer, key, one_of,
+    string, token,
+};
+use quoris_engine::{Args, Result};
+use quoris_gateway::{Outcome, node_error};
+use quoris_interop::migrate::MigrateTask;
+use quoris_resp::Writer;
+use tokio::sync::oneshot;
+
+use crate::declare::{NodeCommand, NodeCx};
+use crate::server::Server;
+
+pub(super) const COMMANDS: &[NodeCommand] = &[MIGRATE];
+
+const KEY_ACCESS: KeyAccess = KeyAccess::READ_DELETE;
+
+const KEYS_OPTION: KeywordOption = KeywordOption::new("KEYS", 6, &[("AUTH", 1), ("AUTH2", 2)]);
+
+const ARGS: &[Arg] = &[
+    string("host"),
+    integer("port"),
+    one_of("key-selector", &[key("key"), token("empty-string", "")]),
+    integer("destination-db"),
+    integer("timeout"),
+    token("copy", "COPY").optional(),
+    token("replace", "REPLACE").optional(),
+    one_of(
+        "authentication",
+        &[
+            string("password").after("AUTH"),
+            block("auth2", &[string("username"), string("password")]).after("AUTH2"),
+        ],
+    )
+    .optional(),
+    key("keys").after("KEYS").multiple().optional(),
+];
+
+/// `MIGRATE host port key | "" destination-db timeout [COPY] [REPLACE] [AUTH password | AUTH2
+/// username password] [KEYS key [key …]]`
+const MIGRATE: NodeCommand = NodeCommand::new(
+    Spec::new("migrate", Group::Generic, "2.6.0", "Moves keys to another server.")
+        .args(ARGS)
+        .keys([
+            Some(KeySpec::single_unless_empty(3).access(KEY_ACCESS)),
+            Some(KeySpec::all_after_option(KEYS_OPTION).access(KEY_ACCESS)),
+            None,
+        ])
+        .arity(-6)
+        .categories(Categories::WRITE.or(Categories::DANGEROUS))
+        .redis_difference(
+            "Reads continue during the transfer. Not allowed in transactions or scripts. The \
+         target must be Redis 7.2 or newer.",
+        )
+        .complexity(
+            "O(N) where N is the total size of the values, on both the source and the target.",
+        ),
+    migrate,
+);
+
+fn migrate(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
+    if cx.session.in_exec.get() {
+        return Err(node_error::NOT_IN_EXEC);
+    }
+    let (Server { shard, dial, .. }, db) = (&**cx.server, cx.session.db.get());
+    let task = MigrateTask::new(&args, db, cx.gateway, Rc::clone(shard), Rc::clone(dial))?;
+    // Spawn a task, so that transferred keys are deleted even if the client disconnects.
+    let (sender, receiver) = oneshot::channel();
+    cx.gateway.tasks.spawn(async move {
+        let _ = sender.send(task.run().await);
+    });
+    let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
+    Ok(Outcome::Async(Box::pin(async move {
+        let status = receiver.await.unwrap_or(Err(node_error::OUTCOME_UNKNOWN))?;
+        gateway.clients.reply(&session, |reply| reply.simple(status));
+        Ok(())
+    })))
+}

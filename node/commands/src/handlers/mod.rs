@@ -1,0 +1,67 @@
+//! Commands that the node handles itself instead of the engine: connection, server and cluster
+//! commands.
+//!
+//! Each file holds one group of related commands. As in the engine, declarations precede their
+//! handlers.
+
+mod acl;
+mod authentication;
+mod client;
+mod cluster;
+mod command;
+mod commandlog;
+mod config;
+mod connection;
+mod debug;
+pub(crate) mod function;
+mod hello;
+mod help;
+mod hotkeys;
+pub(crate) mod info;
+mod latency;
+mod lolwut;
+mod memory;
+mod migrate;
+mod module;
+mod monitor;
+mod persistence;
+mod psync;
+mod pubsub;
+mod replicaof;
+mod replication;
+pub(crate) mod script;
+mod server;
+mod slowlog;
+mod transaction;
+
+use crate::declare::NodeCommand;
+
+/// Every command of the node.
+pub static FAMILIES: &[&[NodeCommand]] = &[
+    acl::COMMANDS,
+    replicaof::COMMANDS,
+    authentication::COMMANDS,
+    client::COMMANDS,
+    cluster::COMMANDS,
+    command::COMMANDS,
+    commandlog::COMMANDS,
+    config::COMMANDS,
+    connection::COMMANDS,
+    debug::COMMANDS,
+    hello::COMMANDS,
+    hotkeys::COMMANDS,
+    info::COMMANDS,
+    latency::COMMANDS,
+    lolwut::COMMANDS,
+    memory::COMMANDS,
+    migrate::COMMANDS,
+    module::COMMANDS,
+    monitor::COMMANDS,
+    persistence::COMMANDS,
+    pubsub::COMMANDS,
+    psync::COMMANDS,
+    replication::COMMANDS,
+    server::COMMANDS,
+    slowlog::COMMANDS,
+    transaction::COMMANDS,
+];

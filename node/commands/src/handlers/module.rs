@@ -1,0 +1,105 @@
+//! `MODULE`: modules are not supported, so the list is empty and loading is rejected.
+
+use quoris_engine::spec::{Flags, Group, Spec, block, string};
+use quoris_engine::{Args, Result};
+use quoris_gateway::{Outcome, node_error};
+use quoris_resp::Writer;
+
+use super::help;
+use crate::declare::{NodeCommand, NodeCx};
+use crate::subcommands;
+
+pub(super) const COMMANDS: &[NodeCommand] = &[MODULE];
+
+const LOAD_FLAGS: Flags = Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_ASYNC_LOADING);
+const UNSUPPORTED_NOTE: &str =
+    "Always rejected: third-party native code could make replicas diverge.";
+
+/// MODULE subcommand
+const MODULE: NodeCommand = NodeCommand::container(
+    Spec::new("module", Group::Server, "4.0.0", "A container for module commands.")
+        .arity(-2)
+        .complexity("Depends on subcommand."),
+    SUBCOMMANDS,
+);
+
+subcommands!(SUBCOMMANDS: 5 = [HELP, LIST, LOAD, LOADEX, UNLOAD]);
+
+const fn subcommand_spec(name: &'static str, since: &'static str, summary: &'static str) -> Spec {
+    Spec::new(name, Group::Server, since, summary).sub_args(&[])
+}
+
+/// MODULE HELP
+const HELP: NodeCommand = NodeCommand::new(
+    subcommand_spec("help", "5.0.0", "Lists the subcommands.")
+        .flags(Flags::LOADING.or(Flags::STALE)),
+    show_help,
+);
+
+/// MODULE LIST
+const LIST: NodeCommand = NodeCommand::new(
+    subcommand_spec("list", "4.0.0", "Lists the loaded modules.")
+        .complexity("O(N) where N is the number of loaded modules.")
+        .tips(&["nondeterministic_output_order"])
+        .redis_difference("Always empty.")
+        .flags(Flags::ADMIN.or(Flags::NOSCRIPT)),
+    list,
+);
+
+/// `MODULE LOAD path [arg …]`
+const LOAD: NodeCommand = NodeCommand::new(
+    subcommand_spec("load", "4.0.0", "Loads a module.")
+        .sub_args(&[string("path"), string("arg").optional().multiple()])
+        .redis_difference(UNSUPPORTED_NOTE)
+        .flags(LOAD_FLAGS),
+    reject,
+);
+
+/// `MODULE LOADEX path [CONFIG name value …] [ARGS arg …]`
+const LOADEX: NodeCommand = NodeCommand::new(
+    subcommand_spec("loadex", "7.0.0", "Loads a module with configuration parameters.")
+        .sub_args(&[
+            string("path"),
+            block("configs", &[string("name"), string("value")])
+                .multiple_after("CONFIG")
+                .optional(),
+            string("args").after("ARGS").optional().multiple(),
+        ])
+        .redis_difference(UNSUPPORTED_NOTE)
+        .flags(LOAD_FLAGS),
+    reject,
+);
+
+/// MODULE UNLOAD name
+const UNLOAD: NodeCommand = NodeCommand::new(
+    subcommand_spec("unload", "4.0.0", "Unloads a module.")
+        .sub_args(&[string("name")])
+        .redis_difference("Always rejected: no modules can be loaded.")
+        .flags(LOAD_FLAGS),
+    reject,
+);
+
+const HELP_LINES: &[&str] = &[
+    "LIST",
+    "    Return a list of loaded modules.",
+    "LOAD <path> [<arg> ...]",
+    "    Load a module library from <path>, passing to it any optional arguments.",
+    "LOADEX <path> [[CONFIG NAME VALUE] [CONFIG NAME VALUE]] [ARGS ...]",
+    "    Load a module library from <path>, while passing it module configurations and optional arguments.",
+    "UNLOAD <name>",
+    "    Unload a module.",
+];
+
+fn show_help(_: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+    help::write_help(reply, "MODULE", HELP_LINES);
+    Ok(Outcome::Done)
+}
+
+fn list(_: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+    reply.array(0);
+    Ok(Outcome::Done)
+}
+
+fn reject(_: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
+    Err(node_error::NO_MODULES)
+}

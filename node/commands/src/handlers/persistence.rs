@@ -1,0 +1,115 @@
+//! `SAVE`, `BGSAVE`, `LASTSAVE` and `BGREWRITEAOF`, which all map to Raft snapshots of the shard.
+
+use std::rc::Rc;
+
+use quoris_engine::spec::{Categories, Flags, Group, Spec, token};
+use quoris_engine::{Args, Result, error};
+use quoris_gateway::{Outcome, node_error};
+use quoris_resp::Writer;
+use quoris_shard::SaveKind;
+
+use crate::declare::{NodeCommand, NodeCx};
+
+pub(super) const COMMANDS: &[NodeCommand] = &[SAVE, BGSAVE, LASTSAVE, BGREWRITEAOF];
+
+const FLAGS: Flags = Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_ASYNC_LOADING);
+const KEYSPACE_COMPLEXITY: &str = "O(N) where N is the total number of keys";
+
+/// SAVE
+const SAVE: NodeCommand = NodeCommand::new(
+    Spec::new("save", Group::Server, "1.0.0", "Takes a snapshot and replies when it is complete.")
+        .complexity(KEYSPACE_COMPLEXITY)
+        .redis_difference(
+            "Other clients are served meanwhile; the log before the snapshot is deleted.",
+        )
+        .flags(FLAGS.or(Flags::NO_MULTI)),
+    save,
+);
+
+/// `BGSAVE [SCHEDULE]`
+const BGSAVE: NodeCommand = NodeCommand::new(
+    Spec::new("bgsave", Group::Server, "1.0.0", "Takes a snapshot in the background.")
+        .args(&[token("schedule", "SCHEDULE").optional()])
+        .redis_difference("The process does not fork; the log before the snapshot is deleted.")
+        .flags(FLAGS),
+    bgsave,
+);
+
+/// LASTSAVE
+const LASTSAVE: NodeCommand = NodeCommand::new(
+    Spec::new("lastsave", Group::Server, "1.0.0", "Returns the Unix time of the last snapshot.")
+        .tips(&["nondeterministic_output"])
+        .categories(Categories::ADMIN.or(Categories::DANGEROUS))
+        .flags(Flags::FAST.or(Flags::LOADING).or(Flags::STALE)),
+    lastsave,
+);
+
+/// BGREWRITEAOF
+const BGREWRITEAOF: NodeCommand = NodeCommand::new(
+    Spec::new("bgrewriteaof", Group::Server, "1.0.0", "Compacts the log by taking a snapshot.")
+        .redis_difference("A snapshot replaces the log before it; the log is not rewritten.")
+        .flags(FLAGS),
+    bgrewriteaof,
+);
+
+fn save(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
+    let saves = cx.server.shard.saves();
+    if saves.job().is_some() {
+        return Err(node_error::SAVE_IN_PROGRESS);
+    }
+    let mut finished = saves.subscribe_finished();
+    saves.begin(SaveKind::Save);
+    let (server, session) = (Rc::clone(cx.server), Rc::clone(cx.session));
+    Ok(Outcome::Async(Box::pin(async move {
+        // Cannot fail: the sender lives as long as the node.
+        let _ = finished.changed().await;
+        if server.shard.saves().stats(SaveKind::Save).failed {
+            return Err(node_error::SAVE_FAILED);
+        }
+        server.gateway.clients.reply(&session, |reply| reply.simple("OK"));
+        Ok(())
+    })))
+}
+
+fn bgsave(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+    let may_schedule = match args.len() {
+        1 => false,
+        2 if args[1].eq_ignore_ascii_case(b"schedule") => true,
+        _ => return Err(error::SYNTAX),
+    };
+    let saves = cx.server.shard.saves();
+    match saves.job().map(|job| job.kind) {
+        None => {
+            saves.begin(SaveKind::Save);
+            reply.simple("Background saving started");
+        }
+        Some(SaveKind::Rewrite) if may_schedule => {
+            saves.schedule(SaveKind::Save);
+            reply.simple("Background saving scheduled");
+        }
+        Some(SaveKind::Rewrite) => return Err(node_error::SAVE_DURING_REWRITE),
+        Some(SaveKind::Save) => return Err(node_error::SAVE_IN_PROGRESS),
+    }
+    Ok(Outcome::Done)
+}
+
+fn lastsave(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+    reply.integer((cx.server.shard.saves().last_save_ms() / 1000) as i64);
+    Ok(Outcome::Done)
+}
+
+fn bgrewriteaof(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+    let saves = cx.server.shard.saves();
+    match saves.job().map(|job| job.kind) {
+        None => {
+            saves.begin(SaveKind::Rewrite);
+            reply.simple("Background append only file rewriting started");
+        }
+        Some(SaveKind::Save) => {
+            saves.schedule(SaveKind::Rewrite);
+            reply.simple("Background append only file rewriting scheduled");
+        }
+        Some(SaveKind::Rewrite) => return Err(node_error::REWRITE_IN_PROGRESS),
+    }
+    Ok(Outcome::Done)
+}

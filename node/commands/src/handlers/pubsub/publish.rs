@@ -1,0 +1,61 @@
+//! PUBLISH and SPUBLISH.
+
+use quoris_engine::spec::{Channels, Flags, string};
+use quoris_engine::{Args, Result};
+use quoris_gateway::Outcome;
+use quoris_gateway::pubsub::Publisher;
+use quoris_gateway::session::Kind;
+use quoris_resp::Writer;
+
+use super::{FLAGS, SHARD_CHANNEL, pubsub_spec, shard_channels};
+use crate::declare::{NodeCommand, NodeCx};
+
+/// PUBLISH channel message
+pub(super) const PUBLISH: NodeCommand = NodeCommand::new(
+    pubsub_spec("publish", "2.0.0", "Sends a message to the subscribers of a channel.")
+        .args(&[string("channel"), string("message")])
+        .channels(Channels::One)
+        .complexity("O(N+M) where N is the number of clients subscribed to the receiving channel and M is the total number of subscribed patterns (by any client).")
+        .flags(FLAGS.or(Flags::FAST)),
+    publish,
+);
+
+/// SPUBLISH shardchannel message
+pub(super) const SPUBLISH: NodeCommand = NodeCommand::new(
+    pubsub_spec("spublish", "7.0.0", "Sends a message to the subscribers of a shard channel.")
+        .args(&[SHARD_CHANNEL, string("message")])
+        .keys(shard_channels(0))
+        .channels(Channels::One)
+        .complexity(
+            "O(N) where N is the number of clients subscribed to the receiving shard channel.",
+        )
+        .flags(FLAGS.or(Flags::FAST)),
+    spublish,
+);
+
+fn publish(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+    publish_message(cx, Kind::Channel, args, reply)
+}
+
+fn spublish(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+    publish_message(cx, Kind::Shard, args, reply)
+}
+
+fn publish_message(
+    cx: &NodeCx<'_>,
+    kind: Kind,
+    args: Args<'_>,
+    reply: &mut Writer<'_>,
+) -> Result<Outcome> {
+    // Inside `EXEC` this reply is an array element, so no message may be written after it.
+    let is_top_level = !cx.session.in_exec.get();
+    let mut messages = Vec::new();
+    let publisher =
+        is_top_level.then_some(Publisher { id: cx.session.id, messages: &mut messages });
+    let receivers = cx.gateway.pubsub.publish(kind, &args[1], &args[2], publisher);
+    reply.count(receivers);
+    // As in Redis 7.2 and later, a client that publishes to itself gets the reply before the
+    // message.
+    reply.raw(&messages);
+    Ok(Outcome::Done)
+}

@@ -1,0 +1,124 @@
+//! `REPLICAOF` and `FAILOVER`, the commands of Redis's asynchronous replication. See
+//! [`quoris_interop::upstream`].
+
+use std::rc::Rc;
+
+use quoris_engine::spec::{Arg, Flags, Group, Spec, block, integer, one_of, string, token};
+use quoris_engine::{Args, CommandError, Result, error};
+use quoris_gateway::{Outcome, node_error};
+use quoris_resp::{Writer, parse_i64};
+use tokio::task::yield_now;
+
+use crate::declare::{NodeCommand, NodeCx};
+use crate::server::Server;
+
+pub(super) const COMMANDS: &[NodeCommand] = &[REPLICAOF, SLAVEOF, FAILOVER];
+
+const ADMIN_FLAGS: Flags = Flags::ADMIN.or(Flags::NOSCRIPT);
+const MASTER_ARGS: &[Arg] = &[one_of(
+    "args",
+    &[
+        block("host-port", &[string("host"), integer("port")]),
+        block("no-one", &[token("no", "NO"), token("one", "ONE")]),
+    ],
+)];
+
+const fn replicaof_command(name: &'static str, since: &'static str) -> NodeCommand {
+    NodeCommand::new(
+        Spec::new(
+            name,
+            Group::Server,
+            since,
+            "Makes the node a replica of a Redis or Valkey server.",
+        )
+        .args(MASTER_ARGS)
+        .arity(3)
+        .redis_difference(
+            "Only for an empty standalone node, and only until it stops. Within a shard, use \
+             `CLUSTER FAILOVER`.",
+        )
+        .flags(ADMIN_FLAGS.or(Flags::STALE).or(Flags::NO_ASYNC_LOADING)),
+        replicaof,
+    )
+}
+
+/// REPLICAOF host port | NO ONE
+const REPLICAOF: NodeCommand = replicaof_command("replicaof", "5.0.0");
+/// SLAVEOF host port | NO ONE
+const SLAVEOF: NodeCommand = replicaof_command("slaveof", "1.0.0");
+
+/// `FAILOVER [TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds]`
+const FAILOVER: NodeCommand = NodeCommand::new(
+    Spec::new("failover", Group::Server, "6.2.0", "Makes a replica the leader.")
+        .args(&[
+            block("target", &[string("host"), integer("port"), token("force", "FORCE").optional()])
+                .after("TO")
+                .optional(),
+            token("abort", "ABORT").optional(),
+            integer("milliseconds").after("TIMEOUT").optional(),
+        ])
+        .redis_difference("Always rejected: use `CLUSTER FAILOVER`.")
+        .flags(ADMIN_FLAGS.or(Flags::STALE)),
+    failover,
+);
+
+fn replicaof(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+    let (server, session) = (Rc::clone(cx.server), Rc::clone(cx.session));
+    let is_no_one = args[1].eq_ignore_ascii_case(b"no") && args[2].eq_ignore_ascii_case(b"one");
+    let is_replica = server.gateway.routing.has_master();
+    if is_no_one && is_replica {
+        return Ok(Outcome::Async(Box::pin(async move {
+            server.upstream.set_master(None);
+            // The client's next command may be a write.
+            while server.gateway.routing.has_master() && server.upstream.master().is_none() {
+                yield_now().await;
+            }
+            server.gateway.clients.reply(&session, |reply| reply.simple("OK"));
+            Ok(())
+        })));
+    }
+    if !server.gateway.cluster.view.is_single_node() {
+        return Err(node_error::REPLICAOF_IN_CLUSTER);
+    }
+    if !is_no_one {
+        server.gateway.check_membership()?;
+        let port = parse_i64(&args[2]).and_then(|port| u16::try_from(port).ok());
+        let port = port.ok_or(CommandError::fixed("ERR Invalid master port"))?;
+        let master = Some((args[1].escape_ascii().to_string(), port));
+        if master == server.upstream.master() {
+            reply.simple("OK Already connected to specified master");
+            return Ok(Outcome::Done);
+        }
+        // A node that has not applied its log yet only appears to be empty.
+        if server.shard.loading().status(&server.shard).is_some()
+            || !server.gateway.service.accepts_writes()
+        {
+            return Err(node_error::LOADING);
+        }
+        if !is_replica && !is_node_empty(&server) {
+            return Err(node_error::REPLICAOF_NOT_EMPTY);
+        }
+        server.upstream.set_master(master);
+    }
+    reply.ok();
+    Ok(Outcome::Done)
+}
+
+/// Whether the node has no keys, no function libraries and no writes in flight.
+fn is_node_empty(server: &Server) -> bool {
+    let libraries = server.shard.scripting_stats().libraries;
+    server.shard.key_count() == 0 && libraries == 0 && server.gateway.service.is_idle()
+}
+
+fn failover(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
+    if cx.gateway.config.borrow().cluster_enabled() {
+        return Err(node_error::FAILOVER_IN_CLUSTER);
+    }
+    Err(match args.try_get(1) {
+        None => CommandError::fixed("ERR FAILOVER requires connected replicas."),
+        Some(arg) if arg.eq_ignore_ascii_case(b"abort") && args.len() == 2 => {
+            CommandError::fixed("ERR No failover in progress.")
+        }
+        Some(_) => error::SYNTAX,
+    })
+}

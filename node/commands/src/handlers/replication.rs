@@ -1,0 +1,231 @@
+//! `WAIT`, `WAITAOF` and `ROLE`: replication progress of the shard's log.
+//!
+//! `ROLE` normally reports the Raft leader as `master` and a follower as `slave`, with log indexes
+//! as offsets. While the node replicates from a Redis master (`REPLICAOF`, see
+//! [`quoris_interop::upstream`]), it reports `slave` although it is the Raft leader, with that master's
+//! address and offset.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use quoris_config::AppendFsync;
+use quoris_engine::spec::{Categories, Flags, Group, Spec, integer};
+use quoris_engine::{Args, Result, error};
+use quoris_gateway::session::Session;
+use quoris_gateway::{MasterLink, Outcome, node_error};
+use quoris_resp::{Writer, parse_i64};
+use quoris_types::{LogIndex, LogPosition};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::declare::{NodeCommand, NodeCx};
+use crate::server::Server;
+
+pub(super) const COMMANDS: &[NodeCommand] = &[WAIT, WAITAOF, ROLE];
+
+/// How often `WAIT` checks the followers' progress.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// Longer timeouts are capped, so that the deadline does not overflow an `Instant`.
+const TIMEOUT_MS_MAX: u64 = u64::MAX >> 12;
+
+/// WAIT numreplicas timeout
+const WAIT: NodeCommand = NodeCommand::new(
+    Spec::new("wait", Group::Generic, "3.0.0", "Waits until followers have this client's writes.")
+        .categories(Categories::CONNECTION)
+        .redis_difference(
+            "A write is already on a quorum when it is acknowledged. Counts all followers that \
+         have it; in a script, none.",
+        )
+        .tips(&["request_policy:all_shards", "response_policy:agg_min"])
+        .args(&[integer("numreplicas"), integer("timeout")])
+        .flags(Flags::BLOCKING),
+    wait,
+);
+
+/// WAITAOF numlocal numreplicas timeout
+const WAITAOF: NodeCommand = NodeCommand::new(
+    Spec::new("waitaof", Group::Generic, "7.2.0", "Waits until this client's writes are synced.")
+        .categories(Categories::CONNECTION)
+        .redis_difference(
+            "Followers count only with `appendfsync always`, which syncs every entry that \
+             they acknowledge.",
+        )
+        .args(&[integer("numlocal"), integer("numreplicas"), integer("timeout")])
+        .flags(Flags::BLOCKING.or(Flags::NOSCRIPT)),
+    waitaof,
+);
+
+/// ROLE
+const ROLE: NodeCommand = NodeCommand::new(
+    Spec::new(
+        "role",
+        Group::Server,
+        "2.8.12",
+        "Returns the node's replication role and its followers or leader.",
+    )
+    .categories(Categories::ADMIN.or(Categories::DANGEROUS))
+    .redis_difference("Offsets are indexes of the shard's log.")
+    .flags(Flags::FAST.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE)),
+    role,
+);
+
+fn wait(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+    let numreplicas = parse_i64(&args[1]).ok_or(error::NOT_INTEGER)?;
+    let deadline = parse_deadline(&args[2])?;
+    if cx.session.in_exec.get() || followers_with_last_write(cx.server, cx.session) >= numreplicas {
+        reply.integer(followers_with_last_write(cx.server, cx.session));
+        return Ok(Outcome::Done);
+    }
+    let (server, session) = (Rc::clone(cx.server), Rc::clone(cx.session));
+    Ok(Outcome::Async(Box::pin(async move {
+        unless_unblocked(&session, wait_for_followers(&server, &session, numreplicas, deadline))
+            .await?;
+        let acked = followers_with_last_write(&server, &session);
+        server.gateway.clients.reply(&session, |reply| reply.integer(acked));
+        Ok(())
+    })))
+}
+
+fn waitaof(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+    let numlocal = parse_i64(&args[1]).filter(|count| (0..=1).contains(count));
+    let numlocal = numlocal.ok_or(error::OUT_OF_RANGE)?;
+    let numreplicas = parse_i64(&args[2]).filter(|count| *count >= 0);
+    let numreplicas = numreplicas.ok_or(error::MUST_BE_POSITIVE)?;
+    let deadline = parse_deadline(&args[3])?;
+    let (server, session) = (Rc::clone(cx.server), Rc::clone(cx.session));
+    if session.in_exec.get() {
+        let fsync_always = server.gateway.config.borrow().appendfsync() == AppendFsync::Always;
+        reply.array(2);
+        reply.integer(i64::from(fsync_always));
+        reply.integer(if fsync_always { followers_with_last_write(&server, &session) } else { 0 });
+        return Ok(Outcome::Done);
+    }
+    Ok(Outcome::Async(Box::pin(async move {
+        // Only with `always` does a replicated entry imply a synced one. Otherwise the followers'
+        // sync progress is unknown.
+        let fsync_always = server.gateway.config.borrow().appendfsync() == AppendFsync::Always;
+        let is_synced = Cell::new(fsync_always);
+        let wait = async {
+            if fsync_always {
+                return wait_for_followers(&server, &session, numreplicas, deadline).await;
+            }
+            is_synced.set(numlocal > 0 && sync_log(&server, deadline).await);
+            // No follower is ever counted, so `numreplicas > 0` waits for the whole timeout, or
+            // forever if there is none.
+            if numreplicas > 0 || numlocal > 0 && !is_synced.get() {
+                sleep_until_deadline(deadline).await;
+            }
+        };
+        unless_unblocked(&session, wait).await?;
+        server.gateway.clients.reply(&session, |reply| {
+            reply.array(2);
+            reply.integer(i64::from(is_synced.get()));
+            reply.integer(if fsync_always {
+                followers_with_last_write(&server, &session)
+            } else {
+                0
+            });
+        });
+        Ok(())
+    })))
+}
+
+/// Parses a timeout in milliseconds into a deadline. Zero means none.
+fn parse_deadline(arg: &[u8]) -> Result<Option<Instant>> {
+    let millis = parse_i64(arg).ok_or(node_error::BAD_TIMEOUT)?;
+    let millis = u64::try_from(millis).map_err(|_| node_error::NEGATIVE_TIMEOUT)?;
+    Ok((millis > 0).then(|| Instant::now() + Duration::from_millis(millis.min(TIMEOUT_MS_MAX))))
+}
+
+/// Syncs the log. Returns `false` on failure or if the deadline passes first.
+async fn sync_log(server: &Server, deadline: Option<Instant>) -> bool {
+    let group = server.shard.group();
+    let sync = group.sync();
+    match deadline {
+        Some(deadline) => matches!(timeout_at(deadline, sync).await, Ok(Ok(()))),
+        None => sync.await.is_ok(),
+    }
+}
+
+async fn sleep_until_deadline(deadline: Option<Instant>) {
+    match deadline {
+        Some(deadline) => tokio::time::sleep_until(deadline).await,
+        None => std::future::pending().await,
+    }
+}
+
+/// Waits until `numreplicas` followers have the client's last write, or the deadline.
+async fn wait_for_followers(
+    server: &Server,
+    session: &Session,
+    numreplicas: i64,
+    deadline: Option<Instant>,
+) {
+    while followers_with_last_write(server, session) < numreplicas
+        && deadline.is_none_or(|deadline| Instant::now() < deadline)
+    {
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Awaits `wait` unless `CLIENT UNBLOCK` interrupts it, either like a timeout or with an error.
+async fn unless_unblocked(session: &Session, wait: impl Future<Output = ()>) -> Result<()> {
+    let (unblock, unblocked) = oneshot::channel();
+    session.unblock.set(Some(unblock));
+    let error = tokio::select! {
+        () = wait => None,
+        error = unblocked => error.ok().flatten(),
+    };
+    session.unblock.take();
+    error.map_or(Ok(()), Err)
+}
+
+/// How many followers have the client's last write.
+fn followers_with_last_write(server: &Server, session: &Session) -> i64 {
+    let replicated = server.shard.group().status().replicated;
+    let index = session.last_write_index.get().unwrap_or(LogIndex::FIRST);
+    let has_write = |position: &LogPosition| position.index >= index;
+    replicated.values().flatten().filter(|position| has_write(position)).count() as i64
+}
+
+fn role(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+    let status = cx.server.shard.status();
+    let (routes, tls) = (cx.gateway.routing.routes(), cx.session.is_encrypted.get());
+    let applied = status.applied.map_or(0, |position| position.index.0 as i64);
+    let upstream = &cx.server.upstream;
+    let follows_redis_master = cx.gateway.routing.has_master();
+    if cx.server.shard.is_leader() && !follows_redis_master {
+        let followers: Vec<_> = status
+            .replicated
+            .iter()
+            .filter_map(|(node, position)| Some((routes.client_address(*node, tls)?, position)))
+            .collect();
+        reply.array(3);
+        reply.bulk(b"master");
+        reply.integer(applied);
+        reply.array(followers.len());
+        for ((host, port), position) in followers {
+            reply.array(3);
+            reply.bulk(host.as_bytes());
+            reply.bulk_integer(i64::from(port));
+            reply.bulk_integer(position.map_or(0, |position| position.index.0 as i64));
+        }
+        return Ok(Outcome::Done);
+    }
+    let leader = status.raft_state.leader.and_then(|leader| routes.client_address(leader, tls));
+    let state: &[u8] = match (cx.gateway.routing.master_link(), &leader) {
+        (Some(MasterLink::Syncing), _) => b"sync",
+        (Some(MasterLink::Up), _) | (None, Some(_)) => b"connected",
+        (Some(MasterLink::Down), _) | (None, None) => b"connect",
+    };
+    let (host, port) = upstream.master().or(leader).unwrap_or_default();
+    reply.array(5);
+    reply.bulk(b"slave");
+    reply.bulk(host.as_bytes());
+    reply.integer(i64::from(port));
+    reply.bulk(state);
+    reply.integer(if follows_redis_master { upstream.offset() as i64 } else { applied });
+    Ok(Outcome::Done)
+}

@@ -1,0 +1,67 @@
+//! `SCRIPT KILL`, `FUNCTION KILL` and `FUNCTION STATS`.
+
+use quoris_engine::{Args, CommandError, Result};
+use quoris_gateway::{Outcome, node_error};
+use quoris_resp::Writer;
+use quoris_shard_api::parse_spans;
+
+use crate::declare::{Handler, NodeCx};
+
+/// Container name, subcommand name and handler.
+pub(crate) type NodeSubcommand = (&'static str, &'static str, Handler);
+
+/// Subcommands that the engine declares but the node handles, because only it knows the running
+/// script.
+pub(crate) const NODE_SUBCOMMANDS: &[NodeSubcommand] = &[
+    ("script", "kill", kill_script),
+    ("function", "kill", kill_function),
+    ("function", "stats", function_stats),
+];
+
+const NOT_BUSY: CommandError = CommandError::fixed("NOTBUSY No scripts in execution right now.");
+
+fn kill_script(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+    kill(cx, reply, false)
+}
+
+fn kill_function(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+    kill(cx, reply, true)
+}
+
+fn kill(cx: &NodeCx<'_>, reply: &mut Writer<'_>, is_function: bool) -> Result<Outcome> {
+    let service = &cx.gateway.service;
+    let running = service.running_script().ok_or(NOT_BUSY)?;
+    if running.is_function != is_function {
+        return Err(node_error::busy(running.is_function));
+    }
+    service.kill_script();
+    reply.ok();
+    Ok(Outcome::Done)
+}
+
+fn function_stats(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+    let service = &cx.gateway.service;
+    let running = service.running_script();
+    if running.is_some_and(|running| !running.is_function) {
+        return Err(node_error::busy(false));
+    }
+    reply.map(2);
+    reply.bulk(b"running_script");
+    if let Some(running) = running {
+        let request = service.running_function_request();
+        let spans = parse_spans(&request);
+        let args = Args::new(&request, &spans);
+        reply.map(3);
+        reply.bulk(b"name");
+        reply.bulk(&args[1]);
+        reply.bulk(b"command");
+        reply.array(args.len());
+        args.from(0).for_each(|arg| reply.bulk(arg));
+        reply.bulk(b"duration_ms");
+        reply.integer(running.started_at.elapsed().as_millis() as i64);
+    } else {
+        reply.null();
+    }
+    service.write_function_engines(reply);
+    Ok(Outcome::Done)
+}

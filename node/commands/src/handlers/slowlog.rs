@@ -1,0 +1,121 @@
+//! `SLOWLOG`: recent commands that took longer than `slowlog-log-slower-than`.
+
+use quoris_engine::spec::{Flags, Group, Spec, integer};
+use quoris_engine::{Args, CommandError, Result};
+use quoris_gateway::Outcome;
+use quoris_gateway::observe::slowlog::CommandLog;
+use quoris_resp::{Writer, parse_i64};
+
+use super::help;
+use crate::declare::{NodeCommand, NodeCx};
+use crate::subcommands;
+
+pub(super) const COMMANDS: &[NodeCommand] = &[SLOWLOG];
+
+const FLAGS: Flags = Flags::ADMIN.or(Flags::LOADING).or(Flags::STALE);
+const ALL_NODES: &str = "request_policy:all_nodes";
+const NONDETERMINISTIC: &str = "nondeterministic_output";
+
+/// SLOWLOG subcommand
+const SLOWLOG: NodeCommand = NodeCommand::container(
+    Spec::new("slowlog", Group::Server, "2.2.12", "A container for slow log commands.")
+        .arity(-2)
+        .complexity("Depends on subcommand."),
+    SUBCOMMANDS,
+);
+
+subcommands!(SUBCOMMANDS: 4 = [GET, HELP, LEN, RESET]);
+
+/// `SLOWLOG GET [count]`
+const GET: NodeCommand = NodeCommand::new(
+    Spec::new("get", Group::Server, "2.2.12", "Returns the slow log's entries, newest first.")
+        .sub_args(&[integer("count").optional()])
+        .flags(FLAGS)
+        .complexity("O(N) where N is the number of entries returned")
+        .tips(&[ALL_NODES, NONDETERMINISTIC]),
+    get,
+);
+
+/// SLOWLOG HELP
+const HELP: NodeCommand = NodeCommand::new(
+    Spec::new("help", Group::Server, "6.2.0", "Lists the subcommands.")
+        .sub_args(&[])
+        .flags(Flags::LOADING.or(Flags::STALE)),
+    show_help,
+);
+
+/// SLOWLOG LEN
+const LEN: NodeCommand = NodeCommand::new(
+    Spec::new("len", Group::Server, "2.2.12", "Returns the number of entries in the slow log.")
+        .sub_args(&[])
+        .flags(FLAGS)
+        .tips(&[ALL_NODES, "response_policy:agg_sum", NONDETERMINISTIC]),
+    len,
+);
+
+/// SLOWLOG RESET
+const RESET: NodeCommand = NodeCommand::new(
+    Spec::new("reset", Group::Server, "2.2.12", "Clears the slow log.")
+        .sub_args(&[])
+        .flags(FLAGS)
+        .complexity("O(N) where N is the number of entries in the slowlog")
+        .tips(&[ALL_NODES, "response_policy:all_succeeded"]),
+    reset,
+);
+
+const HELP_LINES: &[&str] = &[
+    "GET [<count>]",
+    "    Return top <count> entries from the slowlog (default: 10, -1 mean all).",
+    "    Entries are made of:",
+    "    id, timestamp, time in microseconds, arguments array, client IP and port,",
+    "    client name",
+    "LEN",
+    "    Return the length of the slowlog.",
+    "RESET",
+    "    Reset the slowlog.",
+];
+
+pub(super) const COUNT_TOO_LOW: CommandError =
+    CommandError::fixed("ERR count should be greater than or equal to -1");
+
+fn get(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+    let count = match (args.try_get(2), args.len()) {
+        (None, _) => 10,
+        (Some(arg), 3) => parse_i64(arg).filter(|count| *count >= -1).ok_or(COUNT_TOO_LOW)?,
+        _ => return Err(CommandError::subcommand_syntax("SLOWLOG", &args[1])),
+    };
+    write_entries(&cx.gateway.instruments.slowlog.borrow(), count, reply);
+    Ok(Outcome::Done)
+}
+
+/// Writes the newest `count` entries of a log, or all of them if `count` is negative.
+pub(super) fn write_entries(log: &CommandLog, count: i64, reply: &mut Writer<'_>) {
+    let count = usize::try_from(count).map_or(log.len(), |count| count.min(log.len()));
+    reply.array(count);
+    for entry in log.iter().take(count) {
+        reply.array(6);
+        reply.integer(entry.id as i64);
+        reply.integer(entry.at_s as i64);
+        reply.integer(entry.duration_or_size as i64);
+        reply.array(entry.args.len());
+        entry.args.iter().for_each(|arg| reply.bulk(arg));
+        reply.bulk(entry.peer.as_bytes());
+        reply.bulk(&entry.client_name);
+    }
+}
+
+fn show_help(_: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+    help::write_help(reply, "SLOWLOG", HELP_LINES);
+    Ok(Outcome::Done)
+}
+
+fn len(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+    reply.count(cx.gateway.instruments.slowlog.borrow().len());
+    Ok(Outcome::Done)
+}
+
+fn reset(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+    cx.gateway.instruments.slowlog.borrow_mut().clear();
+    reply.ok();
+    Ok(Outcome::Done)
+}

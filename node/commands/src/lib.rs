@@ -1,0 +1,27 @@
+//! The commands that a node handles itself instead of the engine, and its background maintenance.
+//!
+//! [`Server::new`] connects the [gateway](quoris_gateway) to the [shard](quoris_shard). The gateway
+//! calls back through
+//! [`NodeCommands`](quoris_gateway::NodeCommands), and the shard through
+//! [`Host`](quoris_shard::Host).
+//!
+//! | module | purpose |
+//! |---|---|
+//! | [`handlers`] | declarations and handlers, one file per command group |
+//! | [`admin`] | metrics and health for the admin port |
+//! | `background` | periodic tasks |
+//! | [`settings`] | translates directives into the options of other crates |
+
+pub mod admin;
+mod background;
+pub mod declare;
+pub mod handlers;
+mod lifecycle;
+mod server;
+pub mod settings;
+mod shard_host;
+mod table;
+
+pub use self::lifecycle::ServerParts;
+pub use self::server::Server;
+pub use self::table::{host_scripts, registry};

@@ -1,0 +1,241 @@
+//! Startup and graceful shutdown, driven by the node that owns the [`Server`].
+
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
+use std::time::Duration;
+
+use quoris_cluster::Identity;
+use quoris_config::Config;
+use quoris_consensus::Stage;
+use quoris_env::{Env, StopHandle, Transport};
+use quoris_gateway::observe::traces::EntryStage;
+use quoris_gateway::users::AclConfigError;
+use quoris_gateway::{
+    Gateway, GatewayConfig, GatewayParts, Listener, Listeners, Pause, Ports, Tls, host_and_port,
+};
+use quoris_interop::psync::Psync;
+use quoris_interop::upstream::{self, Upstream};
+use quoris_shard::{CommandSet, Service, Shard};
+use quoris_types::{LogIndex, RaftId};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use crate::background::{archive, cron, defrag, fencing, samples, storage_faults};
+use crate::server::{Defrag, Server, Storage};
+use crate::table;
+
+/// How long a stopping node waits for commands in flight.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A stopping node exits once it has received no input for this long.
+const QUIET_PERIOD: Duration = Duration::from_millis(25);
+
+/// Minimum drain time with active clients. A redirected client may return on another connection
+/// because of routing information that it fetched just before.
+const REDIRECT_GRACE_PERIOD: Duration = Duration::from_millis(250);
+
+/// A client that was active within this many milliseconds is expected to send more requests.
+const ACTIVE_CLIENT_WINDOW_MS: u64 = 1000;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+/// Arguments of [`Server::new`].
+pub struct ServerParts {
+    pub config: Config,
+    pub identity: Identity,
+    pub shard: Rc<Shard>,
+    pub listeners: Listeners,
+    /// The ports that `listeners` are bound to.
+    pub ports: Ports,
+    /// TLS configuration for client connections.
+    pub tls: Tls,
+    /// Stops the node.
+    pub stop: StopHandle,
+}
+
+impl Server {
+    /// Creates the gateway and connects it to the shard. Also returns the service through which the
+    /// gateway sends its requests.
+    ///
+    /// # Errors
+    /// Fails if the configuration has invalid ACL users or `rename-command` directives.
+    pub fn new<T: Transport>(
+        parts: ServerParts,
+        env: &Env<T>,
+    ) -> Result<(Rc<Self>, Rc<Service<Gateway>>), AclConfigError> {
+        let ServerParts { config, identity, shard, listeners, ports, tls, stop } = parts;
+        let (registry, handlers) = table::build();
+        let config = GatewayConfig::new(config, registry)?;
+        let (mut service, mut psync) = (None, None);
+        let server = Rc::new_cyclic(|server: &Weak<Self>| {
+            let parts = GatewayParts {
+                config,
+                cluster: Rc::clone(shard.cluster()),
+                node_commands: server.clone(),
+                ports,
+                tls,
+                clock: Rc::clone(&env.clock),
+                read_seed: env.entropy.next_u64(),
+            };
+            let gateway = Gateway::new(
+                parts,
+                |frontend, registry, script_hooks| {
+                    let commands = CommandSet {
+                        commands: registry.entries().iter().map(|entry| **entry).collect(),
+                        catalog: Rc::clone(registry.catalog()),
+                        script_hooks: Some(script_hooks),
+                    };
+                    service.insert(Service::new(shard.clone(), frontend, commands)).clone()
+                },
+                |parts| {
+                    psync
+                        .insert(Rc::new(Psync::new(parts, shard.clone(), env.entropy.clone())))
+                        .clone()
+                },
+            );
+            shard.set_host(server.clone());
+            let dial = quoris_interop::dial(&env.transport);
+            Server {
+                upstream: Rc::new(Upstream::new(
+                    &gateway,
+                    shard.clone(),
+                    dial.clone(),
+                    env.entropy.clone(),
+                )),
+                psync: psync.expect("the gateway has been created"),
+                gateway,
+                shard,
+                identity,
+                event_log: Rc::clone(&env.event_log),
+                entropy: Rc::clone(&env.entropy),
+                storage: Storage {
+                    disk: Arc::clone(&env.disk),
+                    meta: Arc::clone(&env.meta),
+                    offload: env.offload,
+                },
+                listeners,
+                dial,
+                defrag: Defrag::default(),
+                handlers,
+                stop,
+            }
+        });
+        Ok((server, service.expect("the gateway has been created")))
+    }
+
+    /// Starts the tasks that clients need even before the shard's data is loaded.
+    pub fn start_client_tasks(self: &Rc<Self>, tasks: &mut JoinSet<()>) {
+        self.gateway.start_tasks(tasks);
+        tasks.spawn_local(close_listeners_on_drop(Rc::clone(self)));
+    }
+
+    /// Starts the remaining tasks. The shard's Raft group must be running.
+    pub fn start_background_tasks(self: &Rc<Self>, tasks: &mut JoinSet<()>) {
+        tasks.spawn_local(cron::run(Rc::clone(self)));
+        tasks.spawn_local(fencing::claim_loop(Rc::clone(self)));
+        tasks.spawn_local(storage_faults::run(Rc::clone(self)));
+        tasks.spawn_local(defrag::run(Rc::clone(self)));
+        tasks.spawn_local(upstream::run(Rc::clone(&self.upstream)));
+        tasks.spawn_local(samples::run(Rc::clone(self)));
+        tasks.spawn_local(archive::run(Rc::clone(self)));
+        self.init_tracing();
+    }
+
+    /// Enables tracing if the process has a trace exporter.
+    pub fn init_tracing(&self) {
+        let instruments = &self.gateway.instruments;
+        if !instruments.process().exports_traces() {
+            return;
+        }
+        let shard = Rc::clone(&self.shard);
+        instruments
+            .traces
+            .enable(move |index, proposed_at| entry_stages(&shard, index, proposed_at));
+        if let Some(group) = self.shard.try_group() {
+            group.timeline().enable();
+        }
+    }
+
+    /// Starts accepting connections on `listeners`.
+    pub fn accept(&self, listeners: Vec<Listener>) {
+        self.listeners.accept(&self.gateway, listeners);
+    }
+
+    /// Stops listening and closes all connections.
+    pub async fn close(&self) {
+        self.listeners.close().await;
+        self.gateway.close().await;
+    }
+
+    /// Waits until the commands in flight have been answered. If there is a new leader, active
+    /// clients get time to be redirected to it and to refresh their slot maps from this node.
+    /// Otherwise new commands are paused.
+    pub async fn drain(&self) {
+        let started_at = Instant::now();
+        let deadline = started_at + DRAIN_TIMEOUT;
+        let grace = if self.expects_requests() { REDIRECT_GRACE_PERIOD } else { Duration::ZERO };
+        if self.other_leader().is_none() {
+            self.gateway.parked.pause(Pause::All(deadline));
+        }
+        // The count of socket reads, and when it last changed or work was last in progress.
+        let mut last_activity = (self.gateway.stats.socket_reads.get(), Instant::now());
+        loop {
+            let (receives, now) = (self.gateway.stats.socket_reads.get(), Instant::now());
+            if receives != last_activity.0 || !self.gateway.is_drained() {
+                last_activity = (receives, now);
+            }
+            let is_quiet = now - last_activity.1 >= QUIET_PERIOD && !self.expects_requests();
+            if now >= deadline || is_quiet && now >= started_at + grace {
+                return;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Returns the shard's leader if it is another node.
+    fn other_leader(&self) -> Option<RaftId> {
+        let leader = self.shard.status().raft_state.leader;
+        leader.filter(|leader| *leader != self.gateway.cluster.view.raft_id())
+    }
+
+    /// Whether a recently active client may need a redirect to the new leader. That includes a
+    /// client that has had one, because its new slot map can come from a node that is out of date.
+    fn expects_requests(&self) -> bool {
+        if self.other_leader().is_none() {
+            return false;
+        }
+        let recent_ms =
+            self.gateway.service.unix_ms(Instant::now()).saturating_sub(ACTIVE_CLIENT_WINDOW_MS);
+        self.gateway.clients.list().iter().any(|session| session.last_active_ms.get() >= recent_ms)
+    }
+}
+
+/// Aborts the accept tasks when dropped, so that they do not outlive the node's other tasks.
+async fn close_listeners_on_drop(server: Rc<Server>) {
+    struct CloseGuard(Rc<Server>);
+    impl Drop for CloseGuard {
+        fn drop(&mut self) {
+            self.0.listeners.abort();
+        }
+    }
+    let _guard = CloseGuard(server);
+    std::future::pending().await
+}
+
+/// Returns the stages that the log entry at `index` has passed since its proposal.
+fn entry_stages(shard: &Shard, index: LogIndex, proposed_at: Instant) -> Vec<EntryStage> {
+    let Some(group) = shard.try_group() else { return Vec::new() };
+    let (stages, topology) =
+        (group.timeline().stages_of(index, proposed_at), shard.cluster().view.topology());
+    let written_at = stages.get(&Stage::Written).copied().unwrap_or(proposed_at);
+    let describe = |(stage, reached_at)| {
+        let (name, started_at, peer) = match stage {
+            Stage::Written => ("write", proposed_at, None),
+            Stage::Durable => ("sync", written_at, None),
+            Stage::Replicated(node) => ("replicate", written_at, topology.node_by_raft_id(node)),
+        };
+        let peer = peer.map(|node| host_and_port(&node.host, node.client_port(false)));
+        EntryStage { name, peer, period: (started_at, reached_at) }
+    };
+    stages.into_iter().map(describe).collect()
+}

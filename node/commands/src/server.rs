@@ -1,0 +1,83 @@
+//! The node as its commands and background tasks see it.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use quoris_cluster::Identity;
+use quoris_engine::{Args, Result};
+use quoris_env::event_log::EventLog;
+use quoris_env::{Entropy, Exit, Offload, StopHandle};
+use quoris_gateway::session::Session;
+use quoris_gateway::{Gateway, Listeners, NodeCommands, Outcome};
+use quoris_interop::Dial;
+use quoris_interop::psync::Psync;
+use quoris_interop::upstream::Upstream;
+use quoris_resp::Writer;
+use quoris_shard::Shard;
+use quoris_storage::{Disk, Meta};
+use tokio::sync::watch;
+
+use crate::declare::{Handler, NodeCx};
+
+/// The parts of a node that `INFO`, `CONFIG`, `CLUSTER` and the other server commands inspect and
+/// control. Requests for data do not pass through it.
+pub struct Server {
+    pub gateway: Rc<Gateway>,
+    /// This node's replica of its shard.
+    pub shard: Rc<Shard>,
+    /// Node, shard and cluster IDs.
+    pub identity: Identity,
+    pub event_log: Rc<dyn EventLog>,
+    pub(crate) entropy: Rc<dyn Entropy>,
+    pub(crate) storage: Storage,
+    pub(crate) listeners: Listeners,
+    /// Opens outbound client connections, for example for `MIGRATE`.
+    pub(crate) dial: Dial,
+    pub(crate) psync: Rc<Psync>,
+    pub(crate) upstream: Rc<Upstream>,
+    pub(crate) defrag: Defrag,
+    /// Indexed like the gateway's registry.
+    pub(crate) handlers: Vec<Option<Handler>>,
+    pub(crate) stop: StopHandle,
+}
+
+/// The node's storage.
+pub(crate) struct Storage {
+    pub(crate) disk: Arc<dyn Disk>,
+    pub(crate) meta: Arc<dyn Meta>,
+    pub(crate) offload: Offload,
+}
+
+/// Defragmentation status for `INFO`.
+#[derive(Default)]
+pub(crate) struct Defrag {
+    pub(crate) is_running: Cell<bool>,
+    /// Number of keys reallocated.
+    pub(crate) keys_moved: Cell<u64>,
+}
+
+impl Server {
+    /// Stops the node.
+    pub fn stop(&self, exit: Exit) {
+        self.stop.request(exit);
+    }
+
+    /// Returns a receiver that holds the exit reason once a stop has been requested.
+    pub fn stopped(&self) -> watch::Receiver<Option<Exit>> {
+        self.stop.subscribe()
+    }
+}
+
+impl NodeCommands for Server {
+    fn run(
+        self: Rc<Self>,
+        command_index: u16,
+        session: &Rc<Session>,
+        args: Args<'_>,
+        reply: &mut Writer<'_>,
+    ) -> Result<Outcome> {
+        let handler = self.handlers[usize::from(command_index)].expect("the command has a handler");
+        handler(&mut NodeCx { server: &self, gateway: &self.gateway, session }, args, reply)
+    }
+}

@@ -1,0 +1,128 @@
+//! Builds the gateway's command table, and the handlers of its entries, from the declarations.
+
+use std::rc::Rc;
+
+use quoris_engine::Engine;
+use quoris_gateway::registry::Registry;
+use quoris_gateway::standalone_script_hooks;
+use quoris_script::LuaHost;
+use quoris_shard_api::CommandInfo;
+
+use crate::declare::{Handler, Handlers, NodeCommand};
+use crate::handlers::FAMILIES;
+use crate::handlers::function::cluster_wide_handler;
+use crate::handlers::script::NODE_SUBCOMMANDS;
+
+/// Returns the table of all commands, and the node's handler for each of its entries.
+pub(crate) fn build() -> (Registry, Vec<Option<Handler>>) {
+    let commands = node_commands()
+        .map(|node| (&node.command, matches!(node.handlers, Handlers::Container(_, Some(_)))));
+    let mut handlers = Vec::new();
+    let registry = Registry::new(commands, |info| {
+        let handler = find_handler(info);
+        handlers.push(handler);
+        handler.is_some()
+    });
+    (registry, handlers)
+}
+
+/// Returns the table of all commands.
+///
+/// # Examples
+///
+/// A lookup resolves subcommands, checks the arity and locates the keys for routing:
+///
+/// ```
+/// use quoris_engine::Args;
+/// use quoris_shard_api::Keys;
+///
+/// let registry = quoris_commands::registry();
+/// let find = |request: &str| {
+///     let (mut spans, mut bytes) = (Vec::new(), Vec::new());
+///     quoris_resp::split_words(request.as_bytes(), &mut spans, &mut bytes).unwrap();
+///     registry.find(&Args::new(&bytes, &spans)).map(|entry| (entry.full_name(), entry.keys))
+/// };
+///
+/// assert_eq!(find("GET user:1"), Some(("get".to_owned(), Keys::One(1))));
+/// assert_eq!(find("CONFIG GET maxmemory"), Some(("config|get".to_owned(), Keys::None)));
+/// assert_eq!(find("GET"), None);
+/// ```
+pub fn registry() -> Registry {
+    build().0
+}
+
+/// Equips a standalone engine, outside any node, to run scripts.
+pub fn host_scripts(engine: &mut Engine) {
+    engine.set_catalog(Rc::clone(registry().catalog()));
+    engine.set_script_host(Box::new(LuaHost::new()));
+    engine.set_script_hooks(standalone_script_hooks());
+}
+
+fn node_commands() -> impl Iterator<Item = &'static NodeCommand> {
+    FAMILIES.iter().copied().flatten()
+}
+
+/// Returns the node's handler for a command or subcommand, or `None` if only the engine runs it.
+fn find_handler(info: &CommandInfo) -> Option<Handler> {
+    let (container, name) = (info.container, info.command.spec.name);
+    let top_level = container.unwrap_or(name);
+    let Some(mut node) = node_commands().find(|node| node.command.spec.name == top_level) else {
+        let listed =
+            NODE_SUBCOMMANDS.iter().find(|listed| (Some(listed.0), listed.1) == (container, name));
+        return listed
+            .map(|(.., handler)| *handler)
+            .or_else(|| cluster_wide_handler(container, name));
+    };
+    if let (Handlers::Container(subcommands, _), Some(_)) = (node.handlers, container) {
+        node = subcommands.iter().find(|subcommand| subcommand.command.spec.name == name)?;
+    }
+    match node.handlers {
+        Handlers::One(handler) => Some(handler),
+        Handlers::Container(_, default_handler) => default_handler,
+        Handlers::Engine => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quoris_engine::Args;
+    use quoris_resp::split_words;
+
+    use super::*;
+
+    fn find_name(registry: &Registry, line: &str) -> Option<String> {
+        let (mut spans, mut buffer) = (Vec::new(), Vec::new());
+        split_words(line.as_bytes(), &mut spans, &mut buffer).expect("balanced quotes");
+        registry.find(&Args::new(&buffer, &spans)).map(|entry| entry.full_name())
+    }
+
+    #[test]
+    fn lookup_cache_does_not_affect_results() {
+        let registry = registry();
+        let table = [
+            ("GET a", Some("get")),
+            ("GET a", Some("get")),
+            ("GET", None),
+            ("get a", Some("get")),
+            ("SET a b", Some("set")),
+            ("GETRANGE a 0 1", Some("getrange")),
+            ("GETRANGE a 0 1", Some("getrange")),
+            ("nosuch", None),
+            ("\"\"", None),
+            ("\"\"", None),
+            ("GET a", Some("get")),
+            ("quoris.expire a", None),
+        ];
+        for (line, expected) in table {
+            assert_eq!(find_name(&registry, line).as_deref(), expected, "{line}");
+        }
+    }
+
+    #[test]
+    fn command_index_is_the_position_in_the_registry() {
+        let registry = registry();
+        for (index, entry) in registry.entries().iter().enumerate() {
+            assert_eq!(entry.command_index as usize, index, "{}", entry.full_name());
+        }
+    }
+}

@@ -1,0 +1,177 @@
+//! ACL checks for commands, and the logging of denials.
+
+use std::rc::Rc;
+
+use quoris_engine::acl::Denial;
+use quoris_engine::scripting::{ACL_DENIED_PREFIX, Caller};
+use quoris_engine::{Args, CommandError};
+use quoris_shard_api::UnblockReason;
+
+use super::Acl;
+use super::log::{Context, Reason, Record};
+use crate::client_info::{LineContext, write_client_line};
+use crate::registry::CommandEntry;
+use crate::session::Session;
+
+/// The error prefix for a queued command that is no longer allowed at `EXEC`.
+const DENIED_AT_EXEC_PREFIX: &str = "NOPERM ACLs rules changed between the moment the transaction was \
+                            accumulated and the EXEC call. This command is no longer allowed for \
+                            the following reason: ";
+
+/// An ACL denial and its error reply.
+pub(crate) struct AclError {
+    denial: Denial,
+    pub(crate) error: CommandError,
+}
+
+impl Session {
+    /// Checks the command options that access keys other than the ones it names.
+    ///
+    /// # Errors
+    /// Fails if the user may not use such an option.
+    pub(crate) fn check_options(
+        &self,
+        entry: &CommandEntry,
+        args: &Args<'_>,
+    ) -> quoris_engine::Result {
+        let Some(user) = self.user() else { return Ok(()) };
+        user.permissions.check_pattern_options((entry.command_index, entry.command), args)
+    }
+
+    /// Returns the user that this client's scripts run as, or `None` if it is unrestricted.
+    pub(crate) fn script_caller(&self) -> Option<Rc<Caller>> {
+        let user = self.user().filter(|user| !user.script_permissions.is_unrestricted())?;
+        Some(Rc::new(Caller {
+            name: user.name.clone(),
+            permissions: Rc::clone(&user.script_permissions),
+        }))
+    }
+}
+
+impl Acl {
+    /// Checks whether a client may run a command.
+    ///
+    /// # Errors
+    /// Fails if the command, or one of its keys or channels, is denied.
+    pub(crate) fn check_permissions(
+        &self,
+        session: &Session,
+        entry: &CommandEntry,
+        args: &Args<'_>,
+    ) -> Result<(), AclError> {
+        let Some(user) = session.user() else { return Ok(()) };
+        let result = user.permissions.check((entry.command_index, entry.command), args);
+        result.map_err(|denial| {
+            let catalog_entry =
+                &self.registry.catalog().entries()[usize::from(entry.command_index)];
+            let text = format!("NOPERM {}", denial.message(&user.name, catalog_entry));
+            AclError { denial, error: CommandError::text(text) }
+        })
+    }
+
+    /// Returns the error that replaces the reply of a queued command that the client may no longer
+    /// run.
+    pub(crate) fn denial_in_exec(
+        &self,
+        session: &Session,
+        entry: &CommandEntry,
+        args: &Args<'_>,
+    ) -> Option<CommandError> {
+        if session.is_unrestricted() {
+            return None;
+        }
+        let Err(acl_error) = self.check_permissions(session, entry, args) else {
+            return session.check_options(entry, args).err();
+        };
+        self.log_denied_command(session, entry, args, &acl_error, Context::Multi);
+        let reason = match acl_error.denial {
+            Denial::Command => "no permission to execute the command or subcommand",
+            Denial::Key(_) => "no permission to touch the specified keys",
+            Denial::Channel(_) => {
+                "no permission to access one of the channels used as arguments to the command"
+            }
+        };
+        Some(CommandError::text(format!("{DENIED_AT_EXEC_PREFIX}{reason}")))
+    }
+
+    /// Logs a denied command.
+    pub(crate) fn log_denied_command(
+        &self,
+        session: &Session,
+        entry: &CommandEntry,
+        args: &Args<'_>,
+        acl_error: &AclError,
+        context: Context,
+    ) {
+        let (reason, object) = match acl_error.denial {
+            Denial::Command => (Reason::Command, entry.full_name().into_bytes()),
+            Denial::Key(index) => (Reason::Key, args[index].to_vec()),
+            Denial::Channel(index) => (Reason::Channel, args[index].to_vec()),
+        };
+        self.log_denial(session, reason, context, (object, session.user_name()));
+    }
+
+    /// Logs a script's call if `error` is an ACL denial.
+    pub(crate) fn log_denied_script_call(
+        &self,
+        session: &Session,
+        args: &Args<'_>,
+        error: &CommandError,
+    ) {
+        if !error.as_str().starts_with(ACL_DENIED_PREFIX) {
+            return;
+        }
+        let Some(entry) = self.registry.find(args) else { return };
+        if let Err(acl_error) = self.check_permissions(session, entry, args) {
+            self.log_denied_command(session, entry, args, &acl_error, Context::Lua);
+        }
+    }
+
+    /// Counts a denial and adds it to the ACL log.
+    pub fn log_denial(
+        &self,
+        session: &Session,
+        reason: Reason,
+        context: Context,
+        (object, user): (Vec<u8>, Vec<u8>),
+    ) {
+        // The log keeps its records, and a denied client chooses these names.
+        const NAME_BYTES_MAX: usize = 1024;
+        let [object, user] =
+            [object, user].map(|name| name[..name.len().min(NAME_BYTES_MAX)].to_vec());
+        let denied = &self.stats.acl_denials[reason as usize];
+        denied.set(denied.get() + 1);
+        let (limit, now_ms) = (self.config.borrow().acllog_max_len(), self.clock.unix_ms());
+        let (registry, instruments, watches) =
+            (&*self.registry, &*self.instruments, &*self.service);
+        let mut client = String::new();
+        write_client_line(
+            session,
+            &LineContext { registry, instruments, watches, now_ms },
+            &mut client,
+        );
+        client.truncate(client.trim_end().len());
+        // The description includes the name of the user, which can have any length.
+        client.truncate(client.floor_char_boundary(8 * NAME_BYTES_MAX));
+        client.shrink_to_fit();
+        let (id, count, created_ms, updated_ms) = (0, 1, now_ms, now_ms);
+        let record =
+            Record { id, count, reason, context, object, user, client, created_ms, updated_ms };
+        self.log.add(record, limit);
+    }
+
+    /// Unblocks, with an error, the clients that may no longer run their blocked command.
+    pub(super) fn unblock_denied_clients(&self) {
+        self.service.unblock_matching(&|request| {
+            let session = request.client;
+            if session.is_unrestricted() {
+                return None;
+            }
+            let entry = self.registry.entry(request.command_index);
+            let result = self.check_permissions(session, entry, &request.args);
+            let acl_error = result.err()?;
+            self.log_denied_command(session, entry, &request.args, &acl_error, Context::TopLevel);
+            Some(UnblockReason::Error(acl_error.error))
+        });
+    }
+}

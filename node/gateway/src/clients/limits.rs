@@ -1,0 +1,211 @@
+//! Limits on client memory: `maxmemory-clients` and the query and output buffer limits.
+//!
+//! A client's memory usage is updated after its task runs and whenever it leaves output unread. The
+//! total is therefore always current without scanning idle clients. The limits per client do not
+//! bound that total, so the largest clients are also evicted when the process runs out of memory.
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use quoris_config::ClientClass;
+use quoris_engine::{Args, Result, error};
+use tokio::time::Instant;
+use tracing::warn;
+
+use super::Clients;
+use crate::session::{CloseState, Session};
+
+/// Lower bound for `maxmemory-clients`; a smaller limit would evict every client.
+const CLIENT_MEMORY_LIMIT_MIN: u64 = 128 << 10;
+
+/// The limit on all clients together, in bytes, while the process has no free memory (headroom).
+const LOW_MEMORY_CLIENT_BYTES_MAX: usize = 16 << 20;
+
+/// A smaller output buffer is counted only when its connection's task runs.
+pub(crate) const LARGE_OUTPUT_BYTES: usize = 16 << 10;
+
+impl Clients {
+    /// Records the client's current memory usage and evicts the largest clients if the total
+    /// exceeds the limit.
+    pub(crate) fn update_client_memory(&self, session: &Session) {
+        if !session.is_authenticated() {
+            self.unauthenticated.enforce_limits(session);
+        }
+        let bytes =
+            if session.close_state() == CloseState::Now { 0 } else { session.memory_usage() };
+        self.memory.note_allocation(bytes.saturating_sub(session.memory_bytes.get()));
+        self.set_memory_usage(session, bytes);
+        self.evict_clients();
+    }
+
+    /// Closes the biggest clients, unauthenticated ones first, until their total is within
+    /// `maxmemory-clients` and the memory of the process.
+    pub fn evict_clients(&self) {
+        let is_low_on_memory =
+            self.memory_bytes() > LOW_MEMORY_CLIENT_BYTES_MAX && self.memory.headroom() == 0;
+        let limits = self
+            .client_memory_limit()
+            .into_iter()
+            .chain(is_low_on_memory.then_some(LOW_MEMORY_CLIENT_BYTES_MAX));
+        let Some(limit) = limits.min() else { return };
+        if self.memory_bytes() <= limit || !self.has_evictable_memory() {
+            return;
+        }
+        let mut clients = self.list();
+        clients.retain(|client| !client.no_evict.get());
+        clients.sort_unstable_by_key(|client| {
+            (client.is_authenticated(), Reverse(client.memory_bytes.get()))
+        });
+        for client in clients {
+            if self.memory_bytes() <= limit {
+                return;
+            }
+            self.evict_client(&client, client.memory_bytes.get());
+        }
+    }
+
+    fn evict_client(&self, client: &Session, bytes: usize) {
+        if client.is_authenticated() || self.unauthenticated.may_warn(Instant::now()) {
+            warn!(
+                client = client.id,
+                bytes, "closing a client over maxmemory-clients or the available memory"
+            );
+        }
+        self.stats.evicted_clients.set(self.stats.evicted_clients.get() + 1);
+        client.kill();
+        // Other clients may run before its task does, so the memory must be free now.
+        client.discard_input();
+        client.discard_output();
+        self.set_memory_usage(client, 0);
+    }
+
+    /// Closes a client whose output exceeds a limit while more replies are still being produced,
+    /// and discards its output. A short pipeline can request a large value thousands of times.
+    pub(crate) fn check_output(&self, client: &Session, output: &mut Vec<u8>) {
+        let bytes = output.len();
+        if client.close_state() != CloseState::Now {
+            self.enforce_output_limit(client, bytes);
+        }
+        let exceeds_limit = || {
+            bytes > self.memory.output_bytes_max()
+                || !client.no_evict.get()
+                    && self.client_memory_limit().is_some_and(|limit| bytes > limit)
+        };
+        if client.close_state() != CloseState::Now && exceeds_limit() {
+            self.evict_client(client, bytes);
+        }
+        if client.close_state() == CloseState::Now {
+            *output = Vec::new();
+        }
+    }
+
+    /// Closes a client for which the reply to a write did not fit into memory. Its output buffer
+    /// already held `buffered_bytes`.
+    #[cold]
+    pub(crate) fn evict_for_oversized_reply(&self, client: &Session, buffered_bytes: usize) {
+        if client.close_state() != CloseState::Now {
+            self.evict_client(client, buffered_bytes);
+        }
+    }
+
+    /// Counts an output buffer of `capacity` bytes that was appended to outside the client's own
+    /// task. One command can copy its data to thousands of subscribers, monitors, blocked clients
+    /// or replicas before any of it is sent.
+    #[inline]
+    pub fn count_output(&self, session: &Session, capacity: usize) {
+        if capacity > LARGE_OUTPUT_BYTES && capacity > session.memory_bytes.get() {
+            self.count_output_growth(session, capacity);
+        }
+    }
+
+    #[cold]
+    fn count_output_growth(&self, session: &Session, capacity: usize) {
+        if session.close_state() == CloseState::Now {
+            return session.discard_output();
+        }
+        self.memory.note_allocation(capacity - session.memory_bytes.get());
+        self.set_memory_usage(session, capacity);
+        if capacity / 2 > self.memory.output_bytes_max() {
+            // One command can append to a client many times, and the buffer could not double again.
+            self.evict_client(session, capacity);
+        } else if self.memory.headroom() == 0 {
+            self.evict_clients();
+        }
+    }
+
+    /// Admits a command that keeps its arguments for as long as the client is connected, such as
+    /// `WATCH`.
+    ///
+    /// # Errors
+    /// `-OOM` if the process has too little memory left.
+    pub fn admit_client_state(&self, args: &Args<'_>) -> Result {
+        // Each name is copied into several tables, and may be sent to other nodes.
+        let bytes: usize = args.from(1).map(|name| 4 * name.len() + 256).sum();
+        self.memory.note_allocation(bytes);
+        if bytes as u64 > self.memory.headroom() { Err(error::OUT_OF_MEMORY) } else { Ok(()) }
+    }
+
+    /// Closes the client if `bytes` of unsent output exceed its `client-output-buffer-limit`.
+    pub fn enforce_output_limit(&self, session: &Session, bytes: usize) {
+        if self.exceeds_output_limit(session, bytes as u64) {
+            let client = session.id;
+            tracing::warn!(client, bytes, "closing a client over its output buffer limit");
+            let closed = &self.stats.output_limit_disconnects;
+            closed.set(closed.get() + 1);
+            session.kill();
+        }
+    }
+
+    /// Checks the hard and soft output buffer limits, and tracks since when the soft limit is exceeded.
+    fn exceeds_output_limit(&self, session: &Session, bytes: u64) -> bool {
+        let class = if session.replica_link.borrow().is_some() {
+            ClientClass::Replica
+        } else if session.is_subscriber.get() {
+            ClientClass::PubSub
+        } else {
+            ClientClass::Normal
+        };
+        let limit = self.config.borrow().client_output_buffer_limit().for_class(class);
+        if limit.hard_bytes > 0 && bytes > limit.hard_bytes {
+            return true;
+        }
+        if limit.soft_bytes == 0 || bytes <= limit.soft_bytes {
+            session.soft_limit_since.set(None);
+            return false;
+        }
+        let now = Instant::now();
+        let since = session.soft_limit_since.get().unwrap_or(now);
+        session.soft_limit_since.set(Some(since));
+        now - since > Duration::from_secs(limit.soft_seconds)
+    }
+
+    pub(crate) fn close_on_query_buffer_limit(&self, session: &Session) {
+        tracing::warn!(client = session.id, "closing a client over its query buffer limit");
+        self.stats.query_limit_disconnects.set(self.stats.query_limit_disconnects.get() + 1);
+        session.kill();
+    }
+
+    /// Returns the size limit for one output buffer.
+    pub(crate) fn output_bytes_max(&self) -> usize {
+        self.memory.output_bytes_max()
+    }
+
+    /// Returns the size limit for an incomplete request or a queued transaction.
+    pub(crate) fn query_bytes_max(&self) -> usize {
+        self.config.borrow().client_query_buffer_limit().min(self.memory.request_bytes_max())
+    }
+
+    /// `maxmemory-clients` in bytes. A negative setting is a percentage of `maxmemory`.
+    fn client_memory_limit(&self) -> Option<usize> {
+        let config = self.config.borrow();
+        let limit = match config.maxmemory_clients() {
+            0 => return None,
+            bytes @ 1.. => bytes as u64,
+            percent if config.maxmemory() > 0 => {
+                (config.maxmemory() as f64 * -percent as f64 / 100.0) as u64
+            }
+            _ => return None,
+        };
+        Some(limit.max(CLIENT_MEMORY_LIMIT_MIN) as usize)
+    }
+}

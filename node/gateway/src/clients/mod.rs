@@ -1,0 +1,125 @@
+//! The connected clients, the delivery of their output, and the limits on their memory.
+
+mod limits;
+mod output;
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use quoris_config::Config;
+use quoris_shard_api::Memory;
+use tokio::time::sleep;
+
+pub(crate) use self::limits::LARGE_OUTPUT_BYTES;
+use self::output::Flusher;
+use crate::session::Session;
+use crate::stats::Stats;
+use crate::unauthenticated::Unauthenticated;
+
+const AUTHENTICATION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// All clients of a node, ordered by ID.
+pub struct Clients {
+    config: Rc<RefCell<Config>>,
+    stats: Rc<Stats>,
+    memory: Rc<dyn Memory>,
+    pub(crate) unauthenticated: Unauthenticated,
+    pub(crate) flusher: Flusher,
+    buffer_pool: RefCell<Vec<Vec<u8>>>,
+    by_id: RefCell<BTreeMap<u64, Rc<Session>>>,
+    last_id: Cell<u64>,
+    memory_bytes: Cell<usize>,
+    /// Memory used by `CLIENT NO-EVICT` clients.
+    no_evict_bytes: Cell<usize>,
+}
+
+impl Clients {
+    pub(crate) fn new(
+        config: Rc<RefCell<Config>>,
+        stats: Rc<Stats>,
+        memory: Rc<dyn Memory>,
+    ) -> Self {
+        Clients {
+            config,
+            unauthenticated: Unauthenticated::new(Rc::clone(&stats)),
+            stats,
+            memory,
+            flusher: Flusher::default(),
+            buffer_pool: RefCell::default(),
+            by_id: RefCell::default(),
+            last_id: Cell::default(),
+            memory_bytes: Cell::default(),
+            no_evict_bytes: Cell::default(),
+        }
+    }
+
+    /// `maxclients` minus the number of authenticated clients.
+    pub fn free_slots(&self) -> usize {
+        let authenticated = self.len() - self.unauthenticated.session_count();
+        self.config.borrow().maxclients().saturating_sub(authenticated)
+    }
+
+    /// Enforces `authentication-timeout` until it is dropped.
+    pub(crate) async fn enforce_authentication_timeout(self: Rc<Self>) {
+        loop {
+            sleep(AUTHENTICATION_CHECK_INTERVAL).await;
+            let Some(timeout) = self.config.borrow().authentication_timeout() else { continue };
+            self.unauthenticated.close_expired(timeout);
+        }
+    }
+
+    /// Allocates a client ID.
+    pub(crate) fn next_id(&self) -> u64 {
+        self.last_id.set(self.last_id.get() + 1);
+        self.last_id.get()
+    }
+
+    pub(crate) fn insert(&self, session: &Rc<Session>) {
+        self.by_id.borrow_mut().insert(session.id, Rc::clone(session));
+    }
+
+    pub(crate) fn remove(&self, id: u64) {
+        if let Some(session) = self.by_id.borrow_mut().remove(&id) {
+            self.set_memory_usage(&session, 0);
+        }
+    }
+
+    /// Records that `session` now uses `bytes` of memory.
+    fn set_memory_usage(&self, session: &Session, bytes: usize) {
+        self.memory_bytes
+            .set(self.memory_bytes.get() - session.memory_bytes.replace(bytes) + bytes);
+        let exempt_bytes = if session.no_evict.get() { bytes } else { 0 };
+        self.no_evict_bytes.set(
+            self.no_evict_bytes.get() - session.no_evict_bytes.replace(exempt_bytes) + exempt_bytes,
+        );
+    }
+
+    /// Returns the total memory usage of all clients.
+    pub fn memory_bytes(&self) -> usize {
+        self.memory_bytes.get()
+    }
+
+    /// Whether evicting clients could free any memory.
+    fn has_evictable_memory(&self) -> bool {
+        self.memory_bytes.get() > self.no_evict_bytes.get()
+    }
+
+    pub fn len(&self) -> usize {
+        self.by_id.borrow().len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    pub fn get(&self, id: u64) -> Option<Rc<Session>> {
+        self.by_id.borrow().get(&id).cloned()
+    }
+
+    /// Returns a snapshot of all sessions.
+    pub fn list(&self) -> Vec<Rc<Session>> {
+        self.by_id.borrow().values().cloned().collect()
+    }
+}

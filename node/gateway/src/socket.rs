@@ -1,0 +1,69 @@
+//! Socket operations that work with any transport. The TCP-specific ones do nothing on simulated
+//! streams.
+
+use std::any::Any;
+use std::net::SocketAddr;
+use std::os::fd::AsRawFd;
+use std::time::Duration;
+
+use quoris_config::Config;
+use socket2::{SockRef, TcpKeepalive};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, TcpStream};
+
+/// A byte stream. The cost of dynamic dispatch is negligible next to the system call.
+pub trait Socket: AsyncRead + AsyncWrite + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> Socket for S {}
+
+/// Returns the port of a real TCP listener.
+pub(crate) fn port_of(listener: &dyn Any) -> Option<u16> {
+    let listener = listener.downcast_ref::<TcpListener>()?;
+    listener.local_addr().ok().map(|address| address.port())
+}
+
+/// The address that a client connected to.
+pub(crate) fn local_address(stream: &dyn Any) -> Option<SocketAddr> {
+    stream.downcast_ref::<TcpStream>()?.local_addr().ok()
+}
+
+/// Returns the file descriptor of a real TCP stream, otherwise -1.
+pub(crate) fn descriptor(stream: &dyn Any) -> i32 {
+    stream.downcast_ref::<TcpStream>().map_or(-1, AsRawFd::as_raw_fd)
+}
+
+/// Enables TCP keepalive probes after `idle`.
+pub(crate) fn keep_alive(stream: &dyn Any, idle: Option<Duration>) {
+    let Some(stream) = stream.downcast_ref::<TcpStream>() else { return };
+    let Some(idle) = idle else { return };
+    let interval = (idle / 3).max(Duration::from_secs(1));
+    let probes = TcpKeepalive::new().with_time(idle).with_interval(interval).with_retries(3);
+    // The connection still works without keepalive.
+    let _ = SockRef::from(stream).set_tcp_keepalive(&probes);
+}
+
+/// The client ports; 0 means disabled.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Ports {
+    /// `port`.
+    pub plain: u16,
+    /// `tls-port`.
+    pub tls: u16,
+}
+
+impl Ports {
+    /// Returns the configured ports.
+    pub fn from_config(config: &Config) -> Self {
+        Ports { plain: config.port(), tls: config.tls_port() }
+    }
+
+    /// Returns the plain port, or the TLS port if that is disabled.
+    pub fn main(self) -> u16 {
+        if self.plain == 0 { self.tls } else { self.plain }
+    }
+}
+
+/// `host:port`, with brackets around an IPv6 address.
+pub fn host_and_port(host: &str, port: u16) -> String {
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+}
