@@ -7,6 +7,7 @@
 //! 1993). `make mutants` tests all of them; `make mutants MUTANTS=seal` tests those whose
 //! description contains "seal".
 
+use std::collections::BTreeSet;
 use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
@@ -368,7 +369,11 @@ fn write_mutated_copy() -> AnyResult<PathBuf> {
     let (root, copy) = (root(), root().join("target/mutants"));
     let git_args = ["ls-files", "--cached", "--others", "--exclude-standard"];
     let listing = Command::new("git").args(git_args).current_dir(&root).output()?;
-    for file in String::from_utf8(listing.stdout)?.lines() {
+    let listing = String::from_utf8(listing.stdout)?;
+    let files = listing.lines().filter(|file| root.join(file).exists());
+    fs::create_dir_all(&copy)?;
+    remove_files_except(&copy, &files.map(|file| copy.join(file)).collect())?;
+    for file in listing.lines() {
         let (Ok(bytes), to) = (fs::read(root.join(file)), copy.join(file)) else { continue };
         let bytes = match String::from_utf8(bytes) {
             Ok(code) => mutate(file, code).into_bytes(),
@@ -380,6 +385,19 @@ fn write_mutated_copy() -> AnyResult<PathBuf> {
         }
     }
     Ok(copy)
+}
+
+/// Removes the other files below `dir`. A module that has moved would otherwise be found twice.
+fn remove_files_except(dir: &Path, kept: &BTreeSet<PathBuf>) -> AnyResult<()> {
+    for entry in fs::read_dir(dir)? {
+        let path = entry?.path();
+        if path.is_dir() {
+            remove_files_except(&path, kept)?;
+        } else if !kept.contains(&path) {
+            fs::remove_file(path)?;
+        }
+    }
+    Ok(())
 }
 
 /// Builds `simulate` in `copy` and returns the path of the binary.
