@@ -21,8 +21,11 @@ impl Host for Server {
             compresses_snapshots: config.rdbcompression(),
             verify_period: config.verify_period(),
             migration_bytes_per_sec: config.migration_max_bytes_per_sec(),
-            memory: memory_limit(&config),
         }
+    }
+
+    fn memory_limit(&self) -> Option<MemoryLimit> {
+        memory_limit(&self.gateway.config.borrow())
     }
 
     fn allocated_bytes(&self) -> u64 {

@@ -292,7 +292,12 @@ impl Engine {
             charged_before: self.charged_bytes,
             ..Effects::default()
         };
-        SuspendedEntry { rng: Rng::new(stamp.seed), effects, interests, previous_seed }
+        SuspendedEntry {
+            rng: Rng::new(stamp.seed),
+            effects: Box::new(effects),
+            interests,
+            previous_seed,
+        }
     }
 
     /// Tells the replication stream the term of the current entry.
@@ -382,7 +387,8 @@ pub struct ReadParams {
 #[must_use = "the entry must be resumed and finished"]
 pub struct SuspendedEntry {
     rng: Rng,
-    effects: Effects,
+    /// Boxed, because an entry is suspended and resumed for each write of a script.
+    effects: Box<Effects>,
     interests: Interests,
     previous_seed: u64,
 }
@@ -399,7 +405,7 @@ pub struct EntryApplier<'e> {
     /// See [`WriteCx::now_ms`].
     now_ms: u64,
     rng: Rng,
-    effects: Effects,
+    effects: Box<Effects>,
     interests: Interests,
     /// The random seed of the preceding entry, which identifies it.
     previous_seed: u64,
@@ -544,7 +550,7 @@ impl EntryApplier<'_> {
         if let Some(now_ms) = self.effects.time_reset_ms {
             self.engine.last_stamp.now_ms = now_ms;
         }
-        self.effects
+        *self.effects
     }
 }
 

@@ -145,8 +145,11 @@ impl Host for TestNode {
             compresses_snapshots: false,
             verify_period: None,
             migration_bytes_per_sec: None,
-            memory: None,
         }
+    }
+
+    fn memory_limit(&self) -> Option<quoris_shard::MemoryLimit> {
+        None
     }
 
     fn allocated_bytes(&self) -> u64 {

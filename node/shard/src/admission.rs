@@ -45,7 +45,7 @@ impl MemoryAdmission {
     /// Decides whether to propose a write, given an estimate of the bytes it allocates.
     /// `in_flight_bytes_max` is the sum of [`Estimate::max`] over the writes in flight.
     pub(crate) fn admit(&self, estimate: Estimate, in_flight_bytes_max: u64) -> Admission {
-        let (writable, limit) = (self.writable_bytes(), self.host.get().options().memory);
+        let (writable, limit) = (self.writable_bytes(), self.host.get().memory_limit());
         if estimate.transient > 0 && estimate.transient + estimate.min > self.headroom.bytes() {
             return Admission::Reject;
         }
@@ -72,7 +72,7 @@ impl MemoryAdmission {
 
     /// Bytes that writes may add to the applied state.
     pub(crate) fn writable_bytes(&self) -> u64 {
-        let below_hard_limit = self.host.get().options().memory.map_or(u64::MAX, |limit| {
+        let below_hard_limit = self.host.get().memory_limit().map_or(u64::MAX, |limit| {
             (limit.bytes + overshoot_bytes_max(limit))
                 .saturating_sub(self.eviction.used_bytes(limit.bytes))
         });

@@ -131,7 +131,7 @@ impl Eviction {
     #[inline]
     pub(crate) fn evict_for_batch(&self, bytes: usize, commands: usize) {
         self.headroom.note_allocation(bytes + commands * COMMAND_BYTES);
-        if let Some(limit) = self.host.get().options().memory {
+        if let Some(limit) = self.host.get().memory_limit() {
             self.usage.add(bytes as u64);
             self.evict_step(limit, STEP_KEYS + commands * KEYS_PER_COMMAND);
         } else {
@@ -249,7 +249,7 @@ impl Eviction {
                 self.is_full.set(None);
                 continue;
             }
-            match self.host.get().options().memory {
+            match self.host.get().memory_limit() {
                 Some(limit) => {
                     while self.evict_step(limit, STEP_KEYS) {
                         sleep(STEP_PAUSE).await;

@@ -174,7 +174,7 @@ impl Headroom {
     /// The maximum bytes that the verification of a snapshot may buffer for one value. The decoded
     /// value can be ten times as large, and counts towards `maxmemory` while it exists.
     pub(crate) fn snapshot_verify_bytes_max(&self) -> usize {
-        let limit = self.host.get().options().memory.map_or(u64::MAX, |limit| limit.bytes);
+        let limit = self.host.get().memory_limit().map_or(u64::MAX, |limit| limit.bytes);
         (limit / 128).min(self.bytes() / 32).max(1 << 20) as usize
     }
 
@@ -235,7 +235,7 @@ impl Headroom {
 
     /// Warns once per value if the process limit may be reached before `maxmemory`.
     pub(crate) fn check_maxmemory(&self) {
-        let Some(MemoryLimit { bytes, policy: Some(_) }) = self.host.get().options().memory else {
+        let Some(MemoryLimit { bytes, policy: Some(_) }) = self.host.get().memory_limit() else {
             return;
         };
         let advised = (self.capacity_bytes.get() / 5 * 4).saturating_sub(OVERHEAD_BYTES);

@@ -14,6 +14,9 @@ pub trait Host {
     /// The current configuration of the replica.
     fn options(&self) -> ShardOptions;
 
+    /// `maxmemory`, if there is one. Called for every write that needs admission.
+    fn memory_limit(&self) -> Option<MemoryLimit>;
+
     /// Bytes that the node has allocated, including buffers.
     fn allocated_bytes(&self) -> u64;
 
@@ -57,8 +60,6 @@ pub struct ShardOptions {
     pub verify_period: Option<Duration>,
     /// `migration-max-bytes-per-sec`; none for no limit.
     pub migration_bytes_per_sec: Option<u64>,
-    /// `maxmemory`, if there is one.
-    pub memory: Option<MemoryLimit>,
 }
 
 /// `maxmemory` and its eviction policy.

@@ -361,8 +361,14 @@ impl Entry {
     #[inline]
     pub fn allocated_bytes(&self) -> usize {
         let header = self.header();
-        let heap_bytes = match self.value() {
-            ValueRef::String(_) if header.kind() == Kind::HeapString => {
+        let is_inline = matches!(header.kind(), Kind::Inline | Kind::Integer);
+        header.size(self.key_len()) + if is_inline { 0 } else { self.heap_bytes() }
+    }
+
+    /// The part of [`Entry::allocated_bytes`] that the value word points to.
+    fn heap_bytes(&self) -> usize {
+        match self.value() {
+            ValueRef::String(_) if self.header().kind() == Kind::HeapString => {
                 // SAFETY: the value word of a `HeapString` owns a vector.
                 size_of::<Vec<u8>>() + unsafe { (**self.value_word::<*mut Vec<u8>>()).capacity() }
             }
@@ -372,8 +378,7 @@ impl Entry {
             ValueRef::SortedSet(_) => size_of::<SortedSet>(),
             ValueRef::Hash(_) => size_of::<Hash>(),
             ValueRef::Boxed(boxed) => boxed.struct_bytes(),
-        };
-        header.size(self.key_len()) + heap_bytes
+        }
     }
 
     /// Returns the `OBJECT ENCODING` name.
@@ -485,6 +490,9 @@ impl Entry {
     /// Returns the earliest expiration time of any hash field or set member.
     #[inline]
     pub fn earliest_element_expiry_ms(&self) -> Option<u64> {
+        if !matches!(self.header().kind(), Kind::Hash | Kind::Set) {
+            return None;
+        }
         match self.value() {
             ValueRef::Hash(hash) => hash.earliest_ms(),
             ValueRef::Set(set) => set.earliest_ms(),

@@ -3,7 +3,6 @@
 use core::fmt;
 use core::hash::{Hash, Hasher};
 
-use hex::FromHex;
 use sha1::{Digest as _, Sha1};
 
 /// The SHA-1 digest that identifies a script.
@@ -17,7 +16,13 @@ impl Sha {
 
     /// Reads forty hexadecimal digits of either case.
     pub fn parse(text: &[u8]) -> Option<Sha> {
-        FromHex::from_hex(text).ok().map(Sha)
+        // Without branches per digit, which random digests mispredict. It runs for every `EVALSHA`.
+        let text: &[u8; 40] = text.try_into().ok()?;
+        let is_valid =
+            text.iter().fold(true, |is_valid, digit| is_valid & digit.is_ascii_hexdigit());
+        // Letters have bit 6 set, and their low four bits count from 1.
+        let nibbles = text.map(|digit| (digit & 0xf) + 9 * (digit >> 6 & 1));
+        is_valid.then(|| Sha(core::array::from_fn(|at| nibbles[2 * at] << 4 | nibbles[2 * at + 1])))
     }
 
     /// Forty lower-case hexadecimal digits.

@@ -16,7 +16,8 @@ use crate::session::ConnectionState;
 
 impl Runner<'_> {
     /// Decides whether a read that may otherwise run here must wait for an expiry.
-    #[inline]
+    #[inline(always)]
+    #[expect(clippy::inline_always, reason = "measured: it runs for every request")]
     pub(super) fn check_expiry(&mut self, entry: &CommandEntry, args: &Args<'_>) -> RouteDecision {
         let needs_check = self.leader_state().has_pending_expiry || entry.read_variant.is_some();
         if needs_check && self.sees_pending_expiry(entry, args, self.session.db.get()) {
@@ -39,6 +40,7 @@ impl Runner<'_> {
         self.leader_state().is_leader && !self.gateway.expires_by_local_clock()
     }
 
+    #[inline(never)]
     fn sees_pending_expiry(&mut self, entry: &CommandEntry, args: &Args<'_>, db: u16) -> bool {
         // A read pipelined after a write runs at the timestamp of that write's entry.
         !self.has_joined_batch

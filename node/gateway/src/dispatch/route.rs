@@ -13,7 +13,8 @@ use crate::session::ConnectionState;
 
 impl Runner<'_> {
     /// Routes an engine command. `first_slot` is the slot of its first key, if known.
-    #[inline]
+    #[inline(always)]
+    #[expect(clippy::inline_always, reason = "measured: it runs for every request")]
     pub(super) fn route_command(
         &mut self,
         entry: &CommandEntry,

@@ -240,6 +240,9 @@ impl<'a> Runner<'a> {
     /// Whether this node runs the script as a follower: another leader is known, and the script has no keys or
     /// the connection is `READONLY`.
     fn may_run_on_follower(&self, entry: &CommandEntry, args: &Args<'_>) -> bool {
+        if self.leader_state.is_some_and(|state| state.is_leader) {
+            return false;
+        }
         let has_keys = || !matches!(common_slot(entry, args, None, true), Ok(None));
         let replica = self.gateway.service.replica_state();
         !replica.is_elected && replica.knows_leader && (self.session.readonly.get() || !has_keys())

@@ -6,15 +6,15 @@
 
 use std::rc::Rc;
 
-use quoris_engine::Result;
 use quoris_engine::scripting::ReadOnlyReason;
-use quoris_resp::Writer;
+use quoris_engine::{PREFETCH_BATCH, PrefetchTarget, PreparedKey, Result};
+use quoris_resp::{Writer, parse_i64};
 use quoris_shard_api::{Call, Client as _, Frontend, ItemKind, ReadOnlyVariant, ReplySink as _};
 use tokio::time::Instant;
 
 use super::fiber::ScriptFiber;
 use crate::clients::Clients as _;
-use crate::service::batch::{ExecutedItem, Execution, ItemResult};
+use crate::service::batch::{ExecutedItem, Execution, Item, ItemResult};
 use crate::service::{Batch, Service};
 use crate::speculation::{Speculation, SpeculationEnd};
 
@@ -91,6 +91,7 @@ impl<'a, F: Frontend> Executor<'a, F> {
         self.execution.replies.reserve(batch.client_ranges.len());
         self.execution.items.reserve(batch.items.len());
         let mut internal_commands = batch.internal_commands.iter().peekable();
+        let mut prefetched_items = 0;
         'batch: for (client, indexes) in batch.clients() {
             let mut output = self.sink.take_buffer();
             for index in indexes {
@@ -99,6 +100,9 @@ impl<'a, F: Frontend> Executor<'a, F> {
                 {
                     let command = service.command(item.command_index).command;
                     self.speculation.configure(command, batch.args(item));
+                }
+                if index == prefetched_items {
+                    prefetched_items += self.prefetch(batch, &batch.items[index..]);
                 }
                 let call = service.call(batch, client, &batch.items[index]);
                 let executed = self.run_item(index, &call, &mut output);
@@ -113,6 +117,39 @@ impl<'a, F: Frontend> Executor<'a, F> {
         }
         self.sink.finish(None);
         self.execution
+    }
+
+    /// Prefetches the keys of the first of `items`, including those that scripts declare. Returns
+    /// the number of items that this covers, which is at least one.
+    fn prefetch(&self, batch: &Batch<F>, items: &[Item]) -> usize {
+        let engine = self.service.engine.borrow();
+        let (mut targets, mut target_count, mut item_count) = ([None; PREFETCH_BATCH], 0, 0);
+        // Returns whether there is no room for another target.
+        let mut add = |target| {
+            targets[target_count] = target;
+            target_count += 1;
+            target_count == PREFETCH_BATCH
+        };
+        for item in items {
+            item_count += 1;
+            let (info, args) = (self.service.command(item.command_index), batch.args(item));
+            let group = info.command.spec.group;
+            let is_full = if info.uses_interpreter {
+                // The arguments are the script, the number of keys, and the keys.
+                let key_count = args.try_get(2).and_then(parse_i64).unwrap_or(0).max(0);
+                (3..args.len()).take(key_count as usize).any(|index| {
+                    let key = PreparedKey::new(engine.keyspace().hasher(), index, args.get(index));
+                    add(PrefetchTarget::new(item.db, group, &args.with_prepared_key(Some(key))))
+                })
+            } else {
+                add(PrefetchTarget::new(item.db, group, &args))
+            };
+            if is_full {
+                break;
+            }
+        }
+        engine.prefetch(&targets[..target_count]);
+        item_count
     }
 
     fn run_item(
