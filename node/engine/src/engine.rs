@@ -53,6 +53,8 @@ pub struct Seeds {
 
 /// The state machine of a shard.
 pub struct Engine {
+    /// See [`Engine::recorded_bytes`].
+    pub(crate) recorded_bytes: usize,
     pub(crate) keyspace: Keyspace,
     pub(crate) settings: Settings,
     pub(crate) last_stamp: Stamp,
@@ -83,6 +85,7 @@ impl Engine {
             settings,
             last_stamp: Stamp::default(),
             charged_bytes: 0,
+            recorded_bytes: 0,
             scripting: Scripting::default(),
             table: CommandTable::new(FAMILIES),
             lookups: LookupStats::default(),

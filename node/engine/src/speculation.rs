@@ -41,6 +41,9 @@ use crate::spec::Group;
 /// Bits of the filter of written keys.
 const FILTER_BITS: usize = 1 << 16;
 
+/// A payload with more unused capacity than this is shrunk before it is proposed.
+const SPARE_BYTES_MAX: usize = 64 << 10;
+
 /// The keys that an entry may have changed, in any database. It has false positives, but no false
 /// negatives.
 struct WrittenKeys {
@@ -91,12 +94,22 @@ pub struct SpeculativeEntry {
     may_expire: bool,
     /// Bytes that scripts may still add to `payload`.
     pub(crate) script_bytes_left: usize,
+    /// Bytes that scripts have written since the node last admitted their writes.
+    pub(crate) unchecked_bytes: usize,
     pub(crate) script_rng: Rng,
     /// The keys that the last script read, if [`Interests::script_reads`] is set.
     pub(crate) script_reads: Option<BTreeSet<Vec<u8>>>,
     /// Whether the last script called a write command.
     pub(crate) has_script_written: bool,
     interests: Interests,
+}
+
+impl Engine {
+    /// The memory of the writes that a speculative entry has recorded, until it commits. It belongs
+    /// to the log, not to the data.
+    pub fn recorded_bytes(&self) -> usize {
+        self.recorded_bytes
+    }
 }
 
 impl SpeculativeEntry {
@@ -133,6 +146,7 @@ impl SpeculativeEntry {
             },
             may_expire,
             script_bytes_left: script_bytes_max,
+            unchecked_bytes: 0,
             script_rng: Rng::new(!stamp.seed),
             script_reads: None,
             has_script_written: false,
@@ -218,6 +232,7 @@ impl SpeculativeEntry {
             encode_command(&mut self.payload, select.into_iter());
         }
         encode_command(&mut self.payload, args.from(0));
+        engine.recorded_bytes = self.payload.capacity();
         self.write_count += 1;
         let first_key = self.mark_written(engine, command, &args);
         let (args, in_script) = (args.with_prepared_key(first_key), self.has_script_written);
@@ -312,6 +327,11 @@ impl SpeculativeEntry {
     /// the time of the preceding entry.
     pub fn close(&mut self, engine: &mut Engine) -> Vec<u8> {
         engine.last_stamp = self.base;
+        // The log accounts only for the length of an entry.
+        if self.payload.capacity() - self.payload.len() > SPARE_BYTES_MAX {
+            self.payload.shrink_to_fit();
+        }
+        engine.recorded_bytes = self.payload.capacity();
         core::mem::take(&mut self.payload)
     }
 
@@ -323,6 +343,7 @@ impl SpeculativeEntry {
     /// Completes the entry after it has been committed, and returns its effects.
     pub fn commit(mut self, engine: &mut Engine) -> Effects {
         engine.last_stamp = self.stamp;
+        engine.recorded_bytes = 0;
         engine.set_term(self.term);
         engine.enter_term();
         engine.resume(self.entry.take().expect("no command is running")).finish()
@@ -333,6 +354,7 @@ impl SpeculativeEntry {
     /// # Panics
     /// Panics if it has.
     pub fn cancel(self, engine: &mut Engine) {
+        engine.recorded_bytes = 0;
         assert!(!self.has_written(), "writes cannot be undone");
         engine.last_stamp = self.base;
     }

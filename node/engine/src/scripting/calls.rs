@@ -285,18 +285,25 @@ impl Backend for WriteBackend<'_, '_> {
     }
 
     /// As in Redis, a full shard does not interrupt a script that has already written. One that
-    /// keeps writing is checked periodically.
+    /// keeps writing is checked periodically, and so is a series of short scripts.
     fn admits(&mut self, args: &Args<'_>) -> bool {
         let allows_oom = self.flags.has(ScriptFlags::ALLOW_OOM);
         if self.cx.engine().settings.out_of_memory && !allows_oom && !self.has_changed_data {
             return false;
         }
-        let bytes = self.unchecked_bytes + recorded_bytes(args);
-        let is_due = bytes >= ADMISSION_PERIOD_BYTES;
-        if is_due && self.cx.hooks().is_some_and(|hooks| !hooks.admits_writes(bytes, allows_oom)) {
+        let bytes = recorded_bytes(args);
+        let (own_bytes, entry_bytes) =
+            (self.unchecked_bytes + bytes, self.cx.entry.unchecked_bytes + bytes);
+        // The writes of earlier scripts can only reject this script's first write.
+        let is_due =
+            if self.has_changed_data { own_bytes } else { entry_bytes } >= ADMISSION_PERIOD_BYTES;
+        if is_due
+            && self.cx.hooks().is_some_and(|hooks| !hooks.admits_writes(entry_bytes, allows_oom))
+        {
             return false;
         }
-        self.unchecked_bytes = if is_due { 0 } else { bytes };
+        (self.unchecked_bytes, self.cx.entry.unchecked_bytes) =
+            if is_due { (0, 0) } else { (own_bytes, entry_bytes) };
         true
     }
 

@@ -318,9 +318,10 @@ impl Shard {
             && self.cluster.membership.membership_error().is_none()
     }
 
-    /// Bytes of the log that are in memory.
+    /// Bytes of the log that are in memory, including the entry that scripts are recording.
     pub fn log_memory_bytes(&self) -> usize {
-        self.try_group().map_or(0, |group| group.log_memory_bytes())
+        let recorded = self.engine.try_borrow_uncommitted().map_or(0, |it| it.recorded_bytes());
+        recorded + self.try_group().map_or(0, |group| group.log_memory_bytes())
     }
 
     /// Returns the group's status, or the default before it has started.
