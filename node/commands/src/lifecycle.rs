@@ -9,7 +9,7 @@ use quoris_config::Config;
 use quoris_consensus::Stage;
 use quoris_env::{Env, StopHandle, Transport};
 use quoris_gateway::observe::traces::EntryStage;
-use quoris_gateway::users::AclConfigError;
+use quoris_gateway::users::{AclConfigError, AclTable};
 use quoris_gateway::{
     Gateway, GatewayConfig, GatewayParts, Listener, Listeners, Pause, Ports, Tls, host_and_port,
 };
@@ -48,7 +48,9 @@ pub struct ServerParts {
     /// The ports that `listeners` are bound to.
     pub ports: Ports,
     /// TLS configuration for client connections.
-    pub tls: Tls,
+    pub tls: Rc<Tls>,
+    /// The users and roles from the configuration.
+    pub users: AclTable,
     /// Stops the node.
     pub stop: StopHandle,
 }
@@ -58,14 +60,14 @@ impl Server {
     /// gateway sends its requests.
     ///
     /// # Errors
-    /// Fails if the configuration has invalid ACL users or `rename-command` directives.
+    /// Fails if the configuration has invalid `rename-command` directives.
     pub fn new<T: Transport>(
         parts: ServerParts,
         env: &Env<T>,
     ) -> Result<(Rc<Self>, Rc<Service<Gateway>>), AclConfigError> {
-        let ServerParts { config, identity, shard, listeners, ports, tls, stop } = parts;
+        let ServerParts { config, identity, shard, listeners, ports, tls, users, stop } = parts;
         let (registry, handlers) = table::build();
-        let config = GatewayConfig::new(config, registry)?;
+        let config = GatewayConfig::new(config, registry, users)?;
         let (mut service, mut psync) = (None, None);
         let server = Rc::new_cyclic(|server: &Weak<Self>| {
             let parts = GatewayParts {

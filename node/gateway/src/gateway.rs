@@ -35,7 +35,7 @@ use crate::stats::Stats;
 use crate::tasks::Tasks;
 use crate::tls::Tls;
 use crate::tracking::Tracking;
-use crate::users::{AclConfigError, AclTable, load_configured};
+use crate::users::{AclConfigError, AclTable};
 
 /// The components that serve a node's clients. Each holds the components that it needs; only
 /// the script hooks refer back to this struct.
@@ -60,7 +60,7 @@ pub struct Gateway {
     /// Slow log, latency monitor, `MONITOR`, traces and similar instrumentation.
     pub instruments: Rc<Instruments>,
     pub tasks: Rc<Tasks>,
-    pub tls: Tls,
+    pub tls: Rc<Tls>,
     /// The client ports that are actually bound.
     pub ports: Rc<Cell<Ports>>,
     pub clock: Rc<dyn Clock>,
@@ -86,12 +86,17 @@ pub struct GatewayConfig {
 }
 
 impl GatewayConfig {
+    /// `users` are those of `config`.
+    ///
     /// # Errors
-    /// Fails if the configuration has invalid ACL users or `rename-command` directives.
-    pub fn new(config: Config, mut registry: Registry) -> Result<Self, AclConfigError> {
+    /// Fails if the configuration has invalid `rename-command` directives.
+    pub fn new(
+        config: Config,
+        mut registry: Registry,
+        users: AclTable,
+    ) -> Result<Self, AclConfigError> {
         registry.renamed = RenamedCommands::new(config.renamed_commands(), registry.table())
             .map_err(AclConfigError)?;
-        let users = load_configured(&config, registry.catalog())?;
         Ok(GatewayConfig { config, registry, users })
     }
 }
@@ -104,7 +109,7 @@ pub struct GatewayParts {
     /// The ports that the client listeners are bound to.
     pub ports: Ports,
     /// TLS configuration for client connections.
-    pub tls: Tls,
+    pub tls: Rc<Tls>,
     pub clock: Rc<dyn Clock>,
     /// The first random seed for reads.
     pub read_seed: u64,

@@ -33,6 +33,7 @@ use quoris_storage::{Compaction, DataDir, Disk, RealDisk, disk, open_meta};
 use self::nodes::Supervisor;
 use crate::descriptors::DescriptorBudget;
 use crate::logging::Logging;
+use crate::node::StartupFiles;
 use crate::process::{Arena, SystemProcess};
 use crate::{Node, StartError, SystemClock, SystemEntropy, permissions};
 
@@ -120,9 +121,9 @@ fn run_node<S: Future<Output = ()> + 'static>(
     let process: Rc<dyn Process> = Rc::new(process);
     let mut config = config.clone();
     runtime.block_on(async {
-        let mut has_run = false;
+        let (mut has_run, mut files) = (false, StartupFiles::default());
         loop {
-            let node = match Node::start_with_bus_limit(config.clone(), &env, bus_limit).await {
+            let node = match Node::start_with_bus_limit(config.clone(), &env, bus_limit, &mut files).await {
                 Ok(node) => node,
                 Err(StartError::Stopped) => return Ok(Exit::Shutdown),
                 // The disk has filled up again during a restart.

@@ -5,6 +5,7 @@
 //! must run inside a `LocalSet` or a local runtime.
 
 use std::cell::RefCell;
+use std::fmt::Display;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -25,6 +26,7 @@ use quoris_consensus::{GroupError, GroupHandle, GroupOptions, LogKind, RngScope,
 use quoris_engine::Seeds;
 use quoris_env::event_log::Event;
 use quoris_env::{Env, Exit, StopHandle, ThreadSpawner, Transport};
+use quoris_gateway::users::{AclTable, load_configured};
 use quoris_gateway::{Listeners, Ports, Tls};
 use quoris_shard::{
     ApplyMonitor, ImportError, LazyFree, Loading, PendingSettings, RedisFiles, Shard, ShardMachine,
@@ -51,18 +53,26 @@ impl Node {
     /// Returns a [`StartError`] if the configuration is invalid, a port cannot be bound, or the
     /// stored data cannot be loaded.
     pub async fn start<T: Transport>(config: Config, env: &Env<T>) -> Result<Node, StartError> {
-        Self::start_with_bus_limit(config, env, quoris_bus::UNAUTHENTICATED_MAX).await
+        Self::start_with_bus_limit(
+            config,
+            env,
+            quoris_bus::UNAUTHENTICATED_MAX,
+            &mut StartupFiles::default(),
+        )
+        .await
     }
 
     /// Like [`Node::start`], with a limit on unauthenticated connections to the cluster bus.
+    /// `files` is shared by the successive starts of a node within one process.
     pub(crate) async fn start_with_bus_limit<T: Transport>(
         config: Config,
         env: &Env<T>,
         unauthenticated_max: usize,
+        files: &mut StartupFiles,
     ) -> Result<Node, StartError> {
         // Bind the client ports first, because the cluster options depend on them.
         let bind_addrs = bind_addresses(&config).map_err(StartError::Bind)?;
-        let tls = Tls::start(&config, env)?;
+        let tls = or_previous(Tls::start(&config, env).map(Rc::new), &mut files.tls)?;
         let listeners = Listeners::new(&env.transport);
         let (mut bound_listeners, ports) =
             listeners.bind(&bind_addrs, Ports::from_config(&config)).await?;
@@ -70,7 +80,8 @@ impl Node {
 
         let options = cluster_options(&config, ports);
         let stop = StopHandle::default();
-        let (cluster, peers) = load_cluster(&config, options, stop.clone(), env)?;
+        let secret = or_previous(configured_secret(&config, &*env.disk), &mut files.secret)?;
+        let (cluster, peers) = load_cluster(&config, options, secret, stop.clone(), env)?;
         if let Some(address) = cluster.gossip.find_running_original().await {
             return Err(StartError::Cloned { dir: config.dir().to_owned(), address });
         }
@@ -81,8 +92,18 @@ impl Node {
 
         // Create the shard, still empty, and the gateway that serves its clients.
         let shard = new_shard(&config, &cluster, &identity, stop.clone(), env)?;
-        let server_parts =
-            ServerParts { config, identity, shard: Rc::clone(&shard), listeners, ports, tls, stop };
+        let users = load_configured(&config, quoris_commands::registry().catalog());
+        let users = or_previous(users, &mut files.users)?;
+        let server_parts = ServerParts {
+            config,
+            identity,
+            shard: Rc::clone(&shard),
+            listeners,
+            ports,
+            tls,
+            users,
+            stop,
+        };
         let (server, service) = Server::new(server_parts, env)?;
         if !cluster.view.is_single_node() {
             // The shard's replicated settings override the node's configuration.
@@ -204,6 +225,31 @@ impl Node {
     }
 }
 
+/// The last valid contents of the files that a node reads when it starts. Any client can cause an
+/// in-process restart with a script, so a file that has become invalid must not prevent one.
+#[derive(Default)]
+pub(crate) struct StartupFiles {
+    tls: Option<Rc<Tls>>,
+    users: Option<AclTable>,
+    #[expect(clippy::option_option, reason = "the inner option is the value that was loaded")]
+    secret: Option<Option<Secret>>,
+}
+
+/// Returns and remembers a loaded value. After a failure, returns the previous one if there is one.
+fn or_previous<T: Clone, E: Display>(
+    loaded: Result<T, E>,
+    previous: &mut Option<T>,
+) -> Result<T, E> {
+    match (loaded, previous.clone()) {
+        (Ok(value), _) => Ok(previous.insert(value).clone()),
+        (Err(error), Some(value)) => {
+            tracing::error!(%error, "failed to reload a file; keeping its previous contents");
+            Ok(value)
+        }
+        (Err(error), None) => Err(error),
+    }
+}
+
 /// Creates an empty shard.
 fn new_shard<T: Transport>(
     config: &Config,
@@ -254,10 +300,10 @@ fn warn_of_lost_writes<T: Transport>(env: &Env<T>) {
 fn load_cluster<T: Transport>(
     config: &Config,
     options: ClusterOptions,
+    secret: Option<Secret>,
     stop: StopHandle,
     env: &Env<T>,
 ) -> Result<(Rc<Cluster>, Peers), StartError> {
-    let secret = configured_secret(config, &*env.disk)?;
     let local = options.address.to_address();
     let bootstrap_config =
         BootstrapConfig::load(&env.disk, &*env.meta, &env.data, &local, secret, &*env.entropy)?;

@@ -1,9 +1,13 @@
 //! No script crashes or exhausts a node, either when it first runs or when the log is replayed.
 
-use quoris_resp::Reply;
-use quoris_tests::client::{RespConnection, query_text, text};
+use std::fs;
+
+use quoris_resp::{Reply, encode_command};
+use quoris_tests::certificates::Authority;
+use quoris_tests::client::{RespConnection, info, query, query_text, text};
 use quoris_tests::node::Node;
-use quoris_tests::seeds;
+use quoris_tests::ports::free_port;
+use quoris_tests::{seeds, wait};
 
 /// Starts a node whose address space is limited, so that an unbounded allocation aborts it.
 fn start_memory_limited_node() -> Node {
@@ -22,6 +26,72 @@ fn eval(node: &Node, script: &str) -> Reply {
 #[track_caller]
 fn assert_error(reply: &Reply, expected: &str) {
     assert!(reply.as_error().is_some_and(|error| error.contains(expected)), "{reply:?}");
+}
+
+#[test]
+fn reload_survives_files_that_have_become_invalid() {
+    let mut node = Node::prepare(&[], &[]);
+    let identity = Authority::new("tests").issue("node");
+    let files = [
+        ("--tls-cert-file", identity.certificate),
+        ("--tls-key-file", identity.key),
+        ("--aclfile", "user alice on nopass +ping".to_owned()),
+        ("--cluster-secret-file", "a-secret-that-is-long-enough-for-a-cluster".to_owned()),
+    ];
+    let tls_port = free_port();
+    let mut flags = format!("--script-time-limit 100 --tls-auth-clients no --tls-port {tls_port}");
+    for (flag, contents) in &files {
+        let path = node.dir().join(flag);
+        fs::write(&path, contents).unwrap();
+        flags = format!("{flags} {flag} {}", path.display());
+    }
+    node.set_arguments(&flags.split(' ').collect::<Vec<_>>());
+    node.restart();
+    files.iter().for_each(|(flag, _)| fs::remove_file(node.dir().join(flag)).unwrap());
+
+    assert_error(&eval(&node, "redis.call('SET', 'k', 1) while true do end"), "script-time-limit");
+    wait::until("the node has reloaded", || {
+        assert!(!node.has_exited(), "{}", node.log());
+        (text(&query(node.address(), "EXISTS k").ok()?) == "0").then_some(())
+    });
+    assert_eq!(query_text(node.address(), "AUTH alice any"), "OK");
+}
+
+/// Pipelines 2,000 scripts that each store 100 kB on a node whose `maxmemory` is 40 MiB. Returns the
+/// node and the number of scripts that succeeded.
+fn overfill_with_short_scripts(policy: &str) -> (Node, usize) {
+    const CALLS: usize = 2000;
+    let node = Node::start(&["--maxmemory", "40mb", "--maxmemory-policy", policy]);
+    let script = "return redis.call('SET', KEYS[1], ('x'):rep(100000))";
+    let (digest, mut pipeline) = (text(&call(&node, &["SCRIPT", "LOAD", script])), Vec::new());
+    for key in 0..CALLS {
+        let args = ["EVALSHA", &digest, "1", &key.to_string()];
+        encode_command(&mut pipeline, args.iter().map(|arg| arg.as_bytes()));
+    }
+    let mut connection = RespConnection::connect(node.address()).unwrap();
+    connection.send(&pipeline).unwrap();
+    let replies = (0..CALLS).map(|_| connection.reply().unwrap());
+    let (failures, successes): (Vec<_>, Vec<_>) = replies.partition(|it| it.as_error().is_some());
+    failures.iter().for_each(|reply| assert_error(reply, "OOM"));
+    (node, successes.len())
+}
+
+#[test]
+fn pipelined_scripts_stop_at_the_hard_limit() {
+    // The hard limit is 72 MiB.
+    let (_node, stored) = overfill_with_short_scripts("noeviction");
+    assert!((200..=755).contains(&stored), "{stored} values were stored");
+}
+
+#[test]
+fn the_log_entry_of_scripts_does_not_cause_evictions() {
+    let (node, _) = overfill_with_short_scripts("allkeys-lru");
+    let key_count = || query_text(node.address(), "DBSIZE").parse::<usize>().unwrap();
+    wait::until("the data fits into maxmemory", || (key_count() < 420).then_some(()));
+    // A write waits for the evictions that have been proposed.
+    assert_eq!(query_text(node.address(), "SET k v"), "OK");
+    let evicted: Option<u64> = info(node.address(), "evicted_keys");
+    assert!(key_count() > 150, "{} keys remain after {evicted:?} evictions", key_count());
 }
 
 /// CVE-2025-46817.

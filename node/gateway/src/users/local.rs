@@ -20,7 +20,10 @@ const NO_CHANGE_WARNING: &str =
     "WARNING: ACL errors detected, no change to the previously active ACL rules was performed";
 
 /// Returns the configured users and roles, always including the default user.
-pub(crate) fn load_configured(
+///
+/// # Errors
+/// Fails if a rule is invalid or `aclfile` cannot be read.
+pub fn load_configured(
     config: &Config,
     catalog: &CommandCatalog,
 ) -> Result<AclTable, AclConfigError> {

@@ -12,8 +12,7 @@ mod role;
 mod table;
 mod user;
 
-pub(crate) use self::local::load_configured;
-pub use self::local::{AclConfigError, read_file};
+pub use self::local::{AclConfigError, load_configured, read_file};
 pub use self::role::Role;
 pub(crate) use self::table::parse_record_key;
 pub use self::table::{AclTable, record_key};
