@@ -180,6 +180,37 @@ fn open_fd_count(node: &Node) -> usize {
     std::fs::read_dir(directory).expect("failed to list the node's file descriptors").count()
 }
 
+fn open_socket_count(node: &Node) -> usize {
+    let directory = format!("/proc/{}/fd", node.pid().expect("the node is running"));
+    let entries = std::fs::read_dir(directory).expect("failed to list the node's file descriptors");
+    let targets = entries.filter_map(|entry| std::fs::read_link(entry.ok()?.path()).ok());
+    targets.filter(|target| target.to_string_lossy().starts_with("socket:")).count()
+}
+
+#[test]
+fn a_node_that_reloads_closes_its_connections() {
+    const RELOADS: usize = 12;
+    const SCRIPT: &str = "redis.call('SET', KEYS[1], 1) while true do end";
+    // With one node per shard, the same node leads after each reload.
+    let cluster = Cluster::start(3, 1, &["--script-time-limit", "50"]);
+    let node = &cluster.nodes[cluster.leader_of("key")];
+    let sockets_before = open_socket_count(node);
+    for _ in 0..RELOADS {
+        wait::until("the script is stopped", || {
+            let mut connection = RespConnection::connect(node.address()).ok()?;
+            let reply = connection.call(&["EVAL", SCRIPT, "1", "key"]).ok()?;
+            reply.as_error()?.contains("script-time-limit").then_some(())
+        });
+        wait::until("the node has reloaded", || {
+            (text(&query(node.address(), "EXISTS key").ok()?) == "0").then_some(())
+        });
+        cluster.wait_until_healthy();
+    }
+    wait::until("the connections from before the reloads are closed", || {
+        (open_socket_count(node) < sockets_before + RELOADS).then_some(())
+    });
+}
+
 #[test]
 fn unauthenticated_connections_are_limited_and_time_out() {
     let node = Node::start(&[]);

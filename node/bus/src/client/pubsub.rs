@@ -5,6 +5,7 @@ use std::io;
 use futures::stream::{self, Stream, StreamExt as _};
 use quoris_proto::pubsub as wire;
 use quoris_types::RaftId;
+use tokio::sync::oneshot;
 
 use super::admin::rpc_error;
 use super::peers::Peers;
@@ -12,7 +13,8 @@ use crate::server::InterestStream;
 
 impl Peers {
     /// Opens a Pub/Sub stream to `target` and sends `batches` on it. Returns the target's
-    /// subscription updates, which end when the connection closes.
+    /// subscription updates, which end when the connection closes. Dropping them, or this future,
+    /// also ends `batches`.
     ///
     /// # Errors
     /// Returns an error if `target` is unreachable or rejects the stream.
@@ -25,11 +27,17 @@ impl Peers {
         let cluster_id = cluster_id.to_owned();
         let hello = Some(wire::Hello { cluster_id, from: me, to: target });
         let first = wire::PublishBatch { hello, ..wire::PublishBatch::default() };
-        let outbound = stream::once(std::future::ready(first)).chain(batches);
+        // The connection's task owns the request body, and stays open for as long as that does.
+        let (open_guard, dropped) = oneshot::channel::<()>();
+        let outbound = stream::once(std::future::ready(first)).chain(batches).take_until(dropped);
         let response = self.pubsub_client(target)?.relay(outbound).await;
         let response = response.map_err(|status| rpc_error(&status))?;
         let interests = response.into_inner();
         let interests = interests.take_while(|item| std::future::ready(item.is_ok()));
-        Ok(interests.filter_map(|item| std::future::ready(item.ok())).boxed_local())
+        let interests = interests.filter_map(move |item| {
+            let _open_guard = &open_guard;
+            std::future::ready(item.ok())
+        });
+        Ok(interests.boxed_local())
     }
 }
