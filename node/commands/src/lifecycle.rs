@@ -208,7 +208,11 @@ impl Server {
         }
         let recent_ms =
             self.gateway.service.unix_ms(Instant::now()).saturating_sub(ACTIVE_CLIENT_WINDOW_MS);
-        self.gateway.clients.list().iter().any(|session| session.last_active_ms.get() >= recent_ms)
+        self.gateway
+            .clients
+            .list()
+            .iter()
+            .any(|session| session.activity.last_active_ms.get() >= recent_ms)
     }
 }
 

@@ -25,19 +25,20 @@ pub struct LineContext<'a> {
 /// has none.
 pub fn write_client_line(session: &Session, context: &LineContext<'_>, out: &mut String) {
     let seconds_since = |since_ms: u64| context.now_ms.saturating_sub(since_ms) / 1000;
-    let running_bytes = session.running_bytes.get();
+    let running_bytes = session.activity.running_bytes.get();
     let (input_bytes, output_bytes) =
-        (session.input_bytes().max(running_bytes), session.output_bytes());
+        (session.input_bytes().max(running_bytes), session.transport.output_bytes());
     let input_free =
         if running_bytes > 0 { READ_BUFFER_BYTES.saturating_sub(running_bytes) } else { 0 };
-    let output_capacity = session.output_capacity().max(output_bytes);
+    let output_capacity = session.transport.output_capacity().max(output_bytes);
     let watched_count =
         context.watches.watch_status(session.id).map_or(0, |status| status.key_count);
     let command = session
+        .activity
         .last_command
         .get()
         .map(|command_index| context.registry.entry(command_index).full_name());
-    let resp = match session.protocol.get() {
+    let resp = match session.options.protocol.get() {
         Protocol::Resp2 => 2,
         Protocol::Resp3 => 3,
     };
@@ -53,14 +54,14 @@ pub fn write_client_line(session: &Session, context: &LineContext<'_>, out: &mut
     };
     let fields: [(&str, String); 35] = [
         ("id", session.id.to_string()),
-        ("addr", session.peer.to_string()),
-        ("laddr", session.local.to_string()),
-        ("fd", session.descriptor.get().to_string()),
-        ("name", text(&session.name.borrow())),
-        ("age", seconds_since(session.created_at_ms).to_string()),
-        ("idle", seconds_since(session.last_active_ms.get()).to_string()),
+        ("addr", session.endpoint.peer.to_string()),
+        ("laddr", session.endpoint.local.to_string()),
+        ("fd", session.endpoint.descriptor.to_string()),
+        ("name", text(&session.labels.name.borrow())),
+        ("age", seconds_since(session.activity.created_at_ms).to_string()),
+        ("idle", seconds_since(session.activity.last_active_ms.get()).to_string()),
         ("flags", flags(session, context)),
-        ("db", session.db.get().to_string()),
+        ("db", session.options.db.get().to_string()),
         ("sub", subscription_count(Kind::Channel)),
         ("psub", subscription_count(Kind::Pattern)),
         ("ssub", subscription_count(Kind::Shard)),
@@ -78,15 +79,15 @@ pub fn write_client_line(session: &Session, context: &LineContext<'_>, out: &mut
         ("tot-mem", (size_of::<Session>() + input_bytes + output_capacity).to_string()),
         ("events", if output_bytes > 0 { "rw" } else { "r" }.to_owned()),
         ("cmd", command.unwrap_or_else(|| "NULL".to_owned())),
-        ("user", text(&session.user_name())),
+        ("user", text(&session.auth.user_name())),
         ("redir", redirect),
         ("resp", resp.to_string()),
-        ("lib-name", text(&session.library_name.borrow())),
-        ("lib-ver", text(&session.library_version.borrow())),
+        ("lib-name", text(&session.labels.library_name.borrow())),
+        ("lib-ver", text(&session.labels.library_version.borrow())),
         ("io-thread", "0".to_owned()),
-        ("tot-net-in", session.bytes_in.get().to_string()),
-        ("tot-net-out", session.bytes_out.get().to_string()),
-        ("tot-cmds", session.command_count.get().to_string()),
+        ("tot-net-in", session.activity.bytes_in.get().to_string()),
+        ("tot-net-out", session.transport.bytes_out().to_string()),
+        ("tot-cmds", session.activity.command_count.get().to_string()),
     ];
     for (index, (name, value)) in fields.iter().enumerate() {
         let separator = if index == 0 { "" } else { " " };
@@ -101,18 +102,18 @@ fn flags(session: &Session, context: &LineContext<'_>) -> String {
     let states = [
         ('O', context.instruments.is_monitor(session)),
         ('S', session.replica_link.borrow().is_some()),
-        ('P', session.is_subscriber.get()),
+        ('P', session.is_subscriber()),
         ('x', session.is_in_multi()),
         ('b', session.state().counts_as_blocked()),
         ('t', tracking.is_some()),
         ('R', tracking.as_ref().is_some_and(|tracking| tracking.is_redirect_broken)),
         ('B', tracking.as_ref().is_some_and(|tracking| tracking.mode == Mode::Broadcast)),
         ('d', context.watches.watch_status(session.id).is_some_and(|status| status.is_changed)),
-        ('c', session.close_state() == CloseState::AfterReply),
-        ('A', session.close_state() == CloseState::Now),
-        ('r', session.readonly.get()),
-        ('e', session.no_evict.get()),
-        ('T', session.no_touch.get()),
+        ('c', session.transport.close_state() == CloseState::AfterReply),
+        ('A', session.transport.close_state() == CloseState::Now),
+        ('r', session.options.readonly.get()),
+        ('e', session.options.no_evict.get()),
+        ('T', session.options.no_touch.get()),
     ];
     let letters: String =
         states.iter().filter(|(_, is_set)| *is_set).map(|(letter, _)| letter).collect();

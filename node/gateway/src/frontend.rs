@@ -29,21 +29,21 @@ impl Client for Session {
 
     #[inline]
     fn protocol(&self) -> Protocol {
-        self.protocol.get()
+        self.options.protocol.get()
     }
 
     #[inline]
     fn is_open(&self) -> bool {
-        self.close_state() == CloseState::Open
+        self.transport.close_state() == CloseState::Open
     }
 
     #[inline]
     fn is_closed(&self) -> bool {
-        self.close_state() == CloseState::Now
+        self.transport.close_state() == CloseState::Now
     }
 
     fn is_readonly(&self) -> bool {
-        self.readonly.get()
+        self.options.readonly.get()
     }
 
     fn tracks_reads(&self) -> bool {
@@ -107,7 +107,7 @@ impl Frontend for Gateway {
             ClientEvent::Blocked { memory_bytes } => {
                 let memory_bytes = u32::try_from(memory_bytes).unwrap_or(u32::MAX);
                 session.state.set(ConnectionState::Blocked { memory_bytes });
-                session.wake_if_stalled();
+                session.transport.wake_if_stalled();
             }
             ClientEvent::Unblocked(reason) => self.resume_blocked_client(session, reason),
         }
@@ -209,7 +209,7 @@ impl Gateway {
             ConnectionState::Batch | ConnectionState::FirstAttempt if !session.is_closed() => {
                 session.state.set(ConnectionState::Ready)
             }
-            ConnectionState::Blocked { .. } if session.output_bytes() > 0 => {}
+            ConnectionState::Blocked { .. } if session.transport.output_bytes() > 0 => {}
             _ => return,
         }
         self.clients.flusher.mark_dirty(session);
@@ -239,7 +239,7 @@ impl Gateway {
             self.stats.count_error(&error);
         }
         if closes {
-            session.close_after_reply();
+            session.transport.close_after_reply();
         }
         if matches!(session.state(), ConnectionState::Blocked { .. }) {
             session.state.set(ConnectionState::Ready);

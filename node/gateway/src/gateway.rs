@@ -262,7 +262,7 @@ impl Gateway {
         let seed = self.read_seed.get().wrapping_add(1);
         self.read_seed.set(seed);
         // `TOUCH` overrides `CLIENT NO-TOUCH`.
-        let skips_touch = session.no_touch.get() && entry.command.spec.name != "touch";
+        let skips_touch = session.options.no_touch.get() && entry.command.spec.name != "touch";
         let touches = !skips_touch && self.reads_touch_keys.get();
         ReadParams {
             db,
@@ -352,7 +352,7 @@ impl Gateway {
     pub(crate) fn redirect_blocked_clients(&self) {
         let (routes, is_leader) = (self.routing.routes(), self.service.replica_state().is_elected);
         self.service.unblock_matching(&|request| {
-            let (slot, uses_tls) = (request.slot?, request.client.is_encrypted.get());
+            let (slot, uses_tls) = (request.slot?, request.client.endpoint.is_encrypted);
             let route = routes.route_slot(slot, is_leader, request.is_follower_servable, uses_tls);
             if self.service.must_hold(slot, is_leader, route == Route::Local) {
                 return None;

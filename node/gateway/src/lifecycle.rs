@@ -30,7 +30,7 @@ impl Gateway {
     pub async fn close(&self) {
         let deadline = Instant::now() + CLOSE_TIMEOUT;
         while !self.clients.is_empty() && Instant::now() < deadline {
-            self.clients.list().iter().for_each(|session| session.kill());
+            self.clients.list().iter().for_each(|session| session.transport.kill());
             sleep(POLL_INTERVAL).await;
         }
         self.tasks.close();

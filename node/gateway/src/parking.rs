@@ -226,7 +226,7 @@ async fn renew_lease(parked: Rc<ParkedClients>) {
                 continue;
             }
             if is_renewed {
-                session.read_index_confirmed.set(true);
+                session.waits.read_index_confirmed.set(true);
                 session.unpark();
             } else {
                 parked.park(&session, ConnectionState::Leader);
@@ -250,8 +250,8 @@ async fn commit_current_time(parked: Rc<ParkedClients>) {
         for session in waiting.iter().filter(|session| session.state() == ConnectionState::Expiry) {
             if is_committed {
                 // The commit has also confirmed leadership.
-                session.read_index_confirmed.set(true);
-                session.time_committed.set(true);
+                session.waits.read_index_confirmed.set(true);
+                session.waits.time_committed.set(true);
                 session.unpark();
             } else {
                 parked.park(session, ConnectionState::Leader);

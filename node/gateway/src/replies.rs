@@ -110,9 +110,9 @@ impl ReplySink<Session> for Replies<'_> {
 
     fn run_node_command_early(&mut self, call: &Call<'_, Session>, output: &mut Vec<u8>) {
         // A `SELECT` of this transaction has not reached the session yet.
-        let db = call.client.db.replace(call.db);
+        let db = call.client.options.db.replace(call.db);
         self.run_node_command(call, output);
-        call.client.db.set(db);
+        call.client.options.db.set(db);
     }
 
     #[inline(always)]
@@ -145,13 +145,15 @@ impl ReplySink<Session> for Replies<'_> {
             Rejection::Unknown => node_error::OUTCOME_UNKNOWN,
             Rejection::NotAppended { redirect } => redirect
                 .and_then(|(leader, slot)| {
-                    let address =
-                        gateway.routing.routes().client_address(leader, session.is_encrypted.get());
+                    let address = gateway
+                        .routing
+                        .routes()
+                        .client_address(leader, session.endpoint.is_encrypted);
                     address.map(|(host, port)| node_error::moved(slot, &host, port))
                 })
                 .unwrap_or(node_error::TRY_AGAIN),
         };
-        Writer::new(output, session.protocol.get()).error(error.as_str());
+        Writer::new(output, session.options.protocol.get()).error(error.as_str());
         gateway.stats.record_rejected(call.command.command_index);
         gateway.stats.count_error(&error);
     }

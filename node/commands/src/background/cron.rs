@@ -49,12 +49,11 @@ fn close_idle_clients(server: &Server) {
     let Some(timeout) = server.gateway.config.borrow().timeout() else { return };
     let now_ms = server.gateway.service.unix_ms(Instant::now());
     for session in server.gateway.clients.list() {
-        let idle_ms = now_ms.saturating_sub(session.last_active_ms.get());
-        let receives_pushes =
-            session.is_subscriber.get() || session.replica_link.borrow().is_some();
+        let idle_ms = now_ms.saturating_sub(session.activity.last_active_ms.get());
+        let receives_pushes = session.is_subscriber() || session.replica_link.borrow().is_some();
         let is_exempt = receives_pushes || session.state() != ConnectionState::Ready;
         if !is_exempt && u128::from(idle_ms) > timeout.as_millis() {
-            session.kill();
+            session.transport.kill();
         }
     }
 }

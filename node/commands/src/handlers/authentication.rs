@@ -56,10 +56,10 @@ pub(super) fn authenticate(
         gateway.acl.log_denial(session, Reason::Auth, context, object_and_user);
         return Err(node_error::WRONG_PASSWORD);
     };
-    if session.auth_guard.borrow().is_some() && gateway.clients.free_slots() == 0 {
-        session.close_after_reply();
+    if session.auth.guard.borrow().is_some() && gateway.clients.free_slots() == 0 {
+        session.transport.close_after_reply();
         return Err(node_error::MAX_CLIENTS);
     }
-    session.set_user(user, true);
+    session.auth.set_user(user, true);
     Ok(())
 }

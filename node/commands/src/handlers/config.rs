@@ -177,7 +177,7 @@ fn set(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
     };
     let pairs: Vec<(&[u8], &[u8])> = pairs.iter().map(|[name, value]| (*name, *value)).collect();
     let in_exec = cx.session.in_exec.get();
-    let is_local = cx.session.peer.ip().is_loopback();
+    let is_local = cx.session.endpoint.peer.ip().is_loopback();
     let result = cx.gateway.config.borrow_mut().set(&pairs, is_local);
     let change = result.map_err(to_command_error)?;
     change.notices.iter().for_each(|notice| tracing::warn!("CONFIG SET: {notice}"));

@@ -88,7 +88,7 @@ const ASKING: NodeCommand = NodeCommand::new(
 );
 
 fn ping(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    if args.len() < 3 && cx.session.is_subscriber.get() && !reply.is_resp3() {
+    if args.len() < 3 && cx.session.is_subscriber() && !reply.is_resp3() {
         // A RESP2 subscriber expects the shape of a pub/sub message.
         reply.array(2);
         reply.bulk(b"pong");
@@ -113,7 +113,7 @@ fn select(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
     let db = i32::try_from(db).map_err(|_| error::NOT_INT32)?;
     let db_count = cx.gateway.config.borrow().databases() as u16;
     let db = u16::try_from(db).ok().filter(|db| *db < db_count);
-    cx.session.db.set(db.ok_or(error::DB_OUT_OF_RANGE)?);
+    cx.session.options.db.set(db.ok_or(error::DB_OUT_OF_RANGE)?);
     reply.ok();
     Ok(Outcome::Done)
 }
@@ -137,19 +137,18 @@ fn quit(_: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outco
 }
 
 fn readonly(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    cx.session.readonly.set(true);
+    cx.session.options.readonly.set(true);
     reply.ok();
     Ok(Outcome::Done)
 }
 
 fn readwrite(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    cx.session.readonly.set(false);
+    cx.session.options.readonly.set(false);
     reply.ok();
     Ok(Outcome::Done)
 }
 
-fn asking(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    cx.session.asking.set(true);
+fn asking(_: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     reply.ok();
     Ok(Outcome::Done)
 }

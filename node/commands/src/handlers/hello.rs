@@ -45,14 +45,14 @@ fn hello(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
     if let Some((user, password)) = credentials {
         authenticate(cx, user, password, &args[0])?;
     }
-    if !cx.session.is_authenticated() {
+    if !cx.session.auth.is_authenticated() {
         return Err(node_error::HELLO_NO_AUTH);
     }
     if let Some(name) = name {
         set_name(cx, name);
     }
     if let Some(protocol) = protocol {
-        cx.session.protocol.set(protocol);
+        cx.session.options.protocol.set(protocol);
         reply.set_protocol(protocol);
     }
     write_server_properties(cx, reply);
@@ -113,12 +113,12 @@ pub(super) fn check_name_length(name: &[u8]) -> Result {
 
 /// Sets the connection's name. An empty name clears it.
 pub(super) fn set_name(cx: &NodeCx<'_>, name: &[u8]) {
-    name.clone_into(&mut cx.session.name.borrow_mut());
+    name.clone_into(&mut cx.session.labels.name.borrow_mut());
 }
 
 fn write_server_properties(cx: &NodeCx<'_>, reply: &mut Writer<'_>) {
     let is_leader = cx.server.shard.is_leader();
-    let version = match cx.session.protocol.get() {
+    let version = match cx.session.options.protocol.get() {
         Protocol::Resp2 => 2,
         Protocol::Resp3 => 3,
     };

@@ -66,7 +66,7 @@ fn migrate(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Ou
     if cx.session.in_exec.get() {
         return Err(node_error::NOT_IN_EXEC);
     }
-    let (Server { shard, dial, .. }, db) = (&**cx.server, cx.session.db.get());
+    let (Server { shard, dial, .. }, db) = (&**cx.server, cx.session.options.db.get());
     let task = MigrateTask::new(&args, db, cx.gateway, Rc::clone(shard), Rc::clone(dial))?;
     // Spawn a task, so that transferred keys are deleted even if the client disconnects.
     let (sender, receiver) = oneshot::channel();

@@ -192,7 +192,7 @@ fn followers_with_last_write(server: &Server, session: &Session) -> i64 {
 
 fn role(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let status = cx.server.shard.status();
-    let (routes, tls) = (cx.gateway.routing.routes(), cx.session.is_encrypted.get());
+    let (routes, tls) = (cx.gateway.routing.routes(), cx.session.endpoint.is_encrypted);
     let applied = status.applied.map_or(0, |position| position.index.0 as i64);
     let upstream = &cx.server.upstream;
     let follows_redis_master = cx.gateway.routing.has_master();

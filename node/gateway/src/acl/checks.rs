@@ -34,13 +34,13 @@ impl Session {
         entry: &CommandEntry,
         args: &Args<'_>,
     ) -> quoris_engine::Result {
-        let Some(user) = self.user() else { return Ok(()) };
+        let Some(user) = self.auth.user() else { return Ok(()) };
         user.permissions.check_pattern_options((entry.command_index, entry.command), args)
     }
 
     /// Returns the user that this client's scripts run as, or `None` if it is unrestricted.
     pub(crate) fn script_caller(&self) -> Option<Rc<Caller>> {
-        let user = self.user().filter(|user| !user.script_permissions.is_unrestricted())?;
+        let user = self.auth.user().filter(|user| !user.script_permissions.is_unrestricted())?;
         Some(Rc::new(Caller {
             name: user.name.clone(),
             permissions: Rc::clone(&user.script_permissions),
@@ -59,7 +59,7 @@ impl Acl {
         entry: &CommandEntry,
         args: &Args<'_>,
     ) -> Result<(), AclError> {
-        let Some(user) = session.user() else { return Ok(()) };
+        let Some(user) = session.auth.user() else { return Ok(()) };
         let result = user.permissions.check((entry.command_index, entry.command), args);
         result.map_err(|denial| {
             let catalog_entry =
@@ -77,7 +77,7 @@ impl Acl {
         entry: &CommandEntry,
         args: &Args<'_>,
     ) -> Option<CommandError> {
-        if session.is_unrestricted() {
+        if session.auth.is_unrestricted() {
             return None;
         }
         let Err(acl_error) = self.check_permissions(session, entry, args) else {
@@ -108,7 +108,7 @@ impl Acl {
             Denial::Key(index) => (Reason::Key, args[index].to_vec()),
             Denial::Channel(index) => (Reason::Channel, args[index].to_vec()),
         };
-        self.log_denial(session, reason, context, (object, session.user_name()));
+        self.log_denial(session, reason, context, (object, session.auth.user_name()));
     }
 
     /// Logs a script's call if `error` is an ACL denial.
@@ -164,7 +164,7 @@ impl Acl {
     pub(super) fn unblock_denied_clients(&self) {
         self.service.unblock_matching(&|request| {
             let session = request.client;
-            if session.is_unrestricted() {
+            if session.auth.is_unrestricted() {
                 return None;
             }
             let entry = self.registry.entry(request.command_index);

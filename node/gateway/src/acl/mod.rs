@@ -170,7 +170,7 @@ impl Acl {
     /// Sets a new or reset connection to the default user.
     pub fn assign_default_user(&self, session: &Session) {
         let authenticated = false;
-        session.set_user(self.default_user(), authenticated);
+        session.auth.set_user(self.default_user(), authenticated);
     }
 
     /// Authenticates a client as the user named in its certificate. As in Redis, the client stays
@@ -178,7 +178,7 @@ impl Acl {
     pub(crate) fn authenticate_by_certificate(&self, session: &Session, name: Vec<u8>) {
         if let Some(user) = self.get(&name).filter(|user| user.is_enabled) {
             let authenticated = true;
-            return session.set_user(user, authenticated);
+            return session.auth.set_user(user, authenticated);
         }
         self.log_denial(session, Reason::Auth, Context::TopLevel, (b"tls-cert".to_vec(), name));
     }
@@ -198,19 +198,22 @@ impl Acl {
     /// Updates connected clients after an ACL change, and closes those that may not continue.
     fn update_sessions(&self) {
         for session in self.clients.list() {
-            let name = session.user_name();
+            let name = session.auth.user_name();
             match self.get(&name) {
                 Some(user)
-                    if session.user().is_some_and(|current| current.shares_permissions(&user)) => {}
+                    if session
+                        .auth
+                        .user()
+                        .is_some_and(|current| current.shares_permissions(&user)) => {}
                 // Removing the password must not let in remote clients that were waiting for it.
                 Some(_)
-                    if !session.is_authenticated()
-                        && self.protected_mode_denies(session.peer.ip()) =>
+                    if !session.auth.is_authenticated()
+                        && self.protected_mode_denies(session.endpoint.peer.ip()) =>
                 {
                     revoke_access(&session);
                 }
                 Some(user) => {
-                    session.set_user(user, session.is_authenticated());
+                    session.auth.set_user(user, session.auth.is_authenticated());
                     disconnect_if_subscription_denied(&session);
                 }
                 None => revoke_access(&session),
@@ -222,7 +225,7 @@ impl Acl {
 
 /// Disconnects a client that is subscribed to a channel it may no longer access.
 pub fn disconnect_if_subscription_denied(session: &Session) {
-    let user = session.user();
+    let user = session.auth.user();
     if user.is_some_and(|user| !Hub::allows_subscriptions(session, &user.permissions)) {
         revoke_access(session);
     }
@@ -231,10 +234,10 @@ pub fn disconnect_if_subscription_denied(session: &Session) {
 /// Closes a client's connection after an ACL change. An asynchronous command in progress, which may
 /// be the change itself, still gets its reply.
 fn revoke_access(session: &Session) {
-    session.deauthenticate();
+    session.auth.deauthenticate();
     if matches!(session.state(), ConnectionState::AsyncCommand { .. }) {
-        session.access_revoked.set(true);
+        session.auth.is_revoked.set(true);
     } else {
-        session.kill();
+        session.transport.kill();
     }
 }

@@ -28,12 +28,15 @@ impl Clients {
     /// Records the client's current memory usage and evicts the largest clients if the total
     /// exceeds the limit.
     pub(crate) fn update_client_memory(&self, session: &Session) {
-        if !session.is_authenticated() {
+        if !session.auth.is_authenticated() {
             self.unauthenticated.enforce_limits(session);
         }
-        let bytes =
-            if session.close_state() == CloseState::Now { 0 } else { session.memory_usage() };
-        self.memory.note_allocation(bytes.saturating_sub(session.memory_bytes.get()));
+        let bytes = if session.transport.close_state() == CloseState::Now {
+            0
+        } else {
+            session.memory_usage()
+        };
+        self.memory.note_allocation(bytes.saturating_sub(session.accounting.memory_bytes.get()));
         self.set_memory_usage(session, bytes);
         self.evict_clients();
     }
@@ -52,27 +55,27 @@ impl Clients {
             return;
         }
         let mut clients = self.list();
-        clients.retain(|client| !client.no_evict.get());
+        clients.retain(|client| !client.options.no_evict.get());
         clients.sort_unstable_by_key(|client| {
-            (client.is_authenticated(), Reverse(client.memory_bytes.get()))
+            (client.auth.is_authenticated(), Reverse(client.accounting.memory_bytes.get()))
         });
         for client in clients {
             if self.memory_bytes() <= limit {
                 return;
             }
-            self.evict_client(&client, client.memory_bytes.get());
+            self.evict_client(&client, client.accounting.memory_bytes.get());
         }
     }
 
     fn evict_client(&self, client: &Session, bytes: usize) {
-        if client.is_authenticated() || self.unauthenticated.may_warn(Instant::now()) {
+        if client.auth.is_authenticated() || self.unauthenticated.may_warn(Instant::now()) {
             warn!(
                 client = client.id,
                 bytes, "closing a client over maxmemory-clients or the available memory"
             );
         }
         self.stats.evicted_clients.set(self.stats.evicted_clients.get() + 1);
-        client.kill();
+        client.transport.kill();
         // Other clients may run before its task does, so the memory must be free now.
         client.discard_input();
         client.discard_output();
@@ -83,18 +86,18 @@ impl Clients {
     /// and discards its output. A short pipeline can request a large value thousands of times.
     pub(crate) fn check_output(&self, client: &Session, output: &mut Vec<u8>) {
         let bytes = output.len();
-        if client.close_state() != CloseState::Now {
+        if client.transport.close_state() != CloseState::Now {
             self.enforce_output_limit(client, bytes);
         }
         let exceeds_limit = || {
             bytes > self.memory.output_bytes_max()
-                || !client.no_evict.get()
+                || !client.options.no_evict.get()
                     && self.client_memory_limit().is_some_and(|limit| bytes > limit)
         };
-        if client.close_state() != CloseState::Now && exceeds_limit() {
+        if client.transport.close_state() != CloseState::Now && exceeds_limit() {
             self.evict_client(client, bytes);
         }
-        if client.close_state() == CloseState::Now {
+        if client.transport.close_state() == CloseState::Now {
             *output = Vec::new();
         }
     }
@@ -103,7 +106,7 @@ impl Clients {
     /// already held `buffered_bytes`.
     #[cold]
     pub(crate) fn evict_for_oversized_reply(&self, client: &Session, buffered_bytes: usize) {
-        if client.close_state() != CloseState::Now {
+        if client.transport.close_state() != CloseState::Now {
             self.evict_client(client, buffered_bytes);
         }
     }
@@ -113,17 +116,17 @@ impl Clients {
     /// or replicas before any of it is sent.
     #[inline]
     pub fn count_output(&self, session: &Session, capacity: usize) {
-        if capacity > LARGE_OUTPUT_BYTES && capacity > session.memory_bytes.get() {
+        if capacity > LARGE_OUTPUT_BYTES && capacity > session.accounting.memory_bytes.get() {
             self.count_output_growth(session, capacity);
         }
     }
 
     #[cold]
     fn count_output_growth(&self, session: &Session, capacity: usize) {
-        if session.close_state() == CloseState::Now {
+        if session.transport.close_state() == CloseState::Now {
             return session.discard_output();
         }
-        self.memory.note_allocation(capacity - session.memory_bytes.get());
+        self.memory.note_allocation(capacity - session.accounting.memory_bytes.get());
         self.set_memory_usage(session, capacity);
         if capacity / 2 > self.memory.output_bytes_max() {
             // One command can append to a client many times, and the buffer could not double again.
@@ -152,7 +155,7 @@ impl Clients {
             tracing::warn!(client, bytes, "closing a client over its output buffer limit");
             let closed = &self.stats.output_limit_disconnects;
             closed.set(closed.get() + 1);
-            session.kill();
+            session.transport.kill();
         }
     }
 
@@ -160,7 +163,7 @@ impl Clients {
     fn exceeds_output_limit(&self, session: &Session, bytes: u64) -> bool {
         let class = if session.replica_link.borrow().is_some() {
             ClientClass::Replica
-        } else if session.is_subscriber.get() {
+        } else if session.is_subscriber() {
             ClientClass::PubSub
         } else {
             ClientClass::Normal
@@ -170,19 +173,19 @@ impl Clients {
             return true;
         }
         if limit.soft_bytes == 0 || bytes <= limit.soft_bytes {
-            session.soft_limit_since.set(None);
+            session.accounting.soft_limit_since.set(None);
             return false;
         }
         let now = Instant::now();
-        let since = session.soft_limit_since.get().unwrap_or(now);
-        session.soft_limit_since.set(Some(since));
+        let since = session.accounting.soft_limit_since.get().unwrap_or(now);
+        session.accounting.soft_limit_since.set(Some(since));
         now - since > Duration::from_secs(limit.soft_seconds)
     }
 
     pub(crate) fn close_on_query_buffer_limit(&self, session: &Session) {
         tracing::warn!(client = session.id, "closing a client over its query buffer limit");
         self.stats.query_limit_disconnects.set(self.stats.query_limit_disconnects.get() + 1);
-        session.kill();
+        session.transport.kill();
     }
 
     /// Returns the size limit for one output buffer.

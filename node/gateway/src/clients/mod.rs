@@ -89,10 +89,11 @@ impl Clients {
     /// Records that `session` now uses `bytes` of memory.
     fn set_memory_usage(&self, session: &Session, bytes: usize) {
         self.memory_bytes
-            .set(self.memory_bytes.get() - session.memory_bytes.replace(bytes) + bytes);
-        let exempt_bytes = if session.no_evict.get() { bytes } else { 0 };
+            .set(self.memory_bytes.get() - session.accounting.memory_bytes.replace(bytes) + bytes);
+        let exempt_bytes = if session.options.no_evict.get() { bytes } else { 0 };
         self.no_evict_bytes.set(
-            self.no_evict_bytes.get() - session.no_evict_bytes.replace(exempt_bytes) + exempt_bytes,
+            self.no_evict_bytes.get() - session.accounting.no_evict_bytes.replace(exempt_bytes)
+                + exempt_bytes,
         );
     }
 

@@ -65,7 +65,7 @@ impl Clients {
     /// Appends a reply or push message to a client's output and schedules it to be sent.
     pub fn reply(&self, session: &Rc<Session>, write: impl FnOnce(&mut Writer<'_>)) {
         session.append(write);
-        self.count_output(session, session.output_capacity());
+        self.count_output(session, session.transport.output_capacity());
         self.flusher.mark_dirty(session);
     }
 
@@ -91,7 +91,7 @@ impl Clients {
     /// Takes the session's output buffer for appending. Return it with [`Clients::restore_output`].
     #[inline]
     pub(crate) fn take_output(&self, session: &Session) -> Vec<u8> {
-        let output = session.take_output();
+        let output = session.transport.take_output();
         if output.capacity() == 0 { self.take_buffer() } else { output }
     }
 
@@ -117,30 +117,30 @@ impl Clients {
         let mut dirty = flusher.dirty_sessions.replace(flusher.spare.take());
         for session in dirty.drain(..) {
             session.dirty.set(false);
-            if session.close_state() == CloseState::Now {
+            if session.transport.close_state() == CloseState::Now {
                 continue;
             }
-            if session.is_write_blocked() {
+            if session.transport.is_write_blocked() {
                 // Pub/sub messages keep accumulating even if the client does not read.
-                self.enforce_output_limit(&session, session.output_bytes());
+                self.enforce_output_limit(&session, session.transport.output_bytes());
                 self.update_client_memory(&session);
                 continue;
             }
             self.stats.socket_writes.set(self.stats.socket_writes.get() + 1);
-            match session.send(&self.stats.bytes_out) {
+            match session.transport.send(&self.stats.bytes_out) {
                 Poll::Ready(Ok(buffer)) => {
                     if buffer.capacity() > LARGE_OUTPUT_BYTES {
                         self.update_client_memory(&session);
                     }
                     self.recycle_buffer(buffer);
-                    session.wake_if_stalled();
-                    if session.close_state() == CloseState::AfterReply {
-                        session.kill();
+                    session.transport.wake_if_stalled();
+                    if session.transport.close_state() == CloseState::AfterReply {
+                        session.transport.kill();
                     }
                 }
-                Poll::Ready(Err(_)) => session.kill(),
+                Poll::Ready(Err(_)) => session.transport.kill(),
                 Poll::Pending => {
-                    self.enforce_output_limit(&session, session.output_bytes());
+                    self.enforce_output_limit(&session, session.transport.output_bytes());
                     self.update_client_memory(&session);
                 }
             }

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use super::serve;
 use crate::gateway::Gateway;
 use crate::node_error;
-use crate::session::Session;
+use crate::session::{Endpoint, Session};
 use crate::socket::{Socket, descriptor, keep_alive, local_address, port_of};
 use crate::unauthenticated::{CloseHandle, UnauthenticatedGuard};
 
@@ -32,10 +32,7 @@ pub(crate) struct Acceptor<T: Transport> {
 
 /// Properties of a connection that are known before its first command.
 struct ConnectionInfo {
-    peer: SocketAddr,
-    local: SocketAddr,
-    descriptor: i32,
-    is_encrypted: bool,
+    endpoint: Endpoint,
     /// The common name in the client's TLS certificate.
     common_name: Option<Vec<u8>>,
     /// Issued for the TLS handshake, if there was one.
@@ -99,10 +96,12 @@ impl<T: Transport> Acceptor<T> {
         }
         keep_alive(&stream, gateway.config.borrow().tcp_keepalive());
         let info = ConnectionInfo {
-            peer,
-            local: local_address(&stream).unwrap_or(self.address),
-            descriptor: descriptor(&stream),
-            is_encrypted: self.is_encrypted,
+            endpoint: Endpoint {
+                peer,
+                local: local_address(&stream).unwrap_or(self.address),
+                descriptor: descriptor(&stream),
+                is_encrypted: self.is_encrypted,
+            },
             common_name: None,
             guard: None,
         };
@@ -141,18 +140,8 @@ impl Gateway {
             return reject(self, stream, node_error::MAX_CLIENTS);
         }
         let local = SocketAddr::new(peer.ip(), self.ports.get().main());
-        start_session(
-            self,
-            stream,
-            ConnectionInfo {
-                peer,
-                local,
-                descriptor: -1,
-                is_encrypted: false,
-                common_name: None,
-                guard: None,
-            },
-        );
+        let endpoint = Endpoint { peer, local, descriptor: -1, is_encrypted: false };
+        start_session(self, stream, ConnectionInfo { endpoint, common_name: None, guard: None });
         evict_unauthenticated(self);
     }
 }
@@ -173,25 +162,22 @@ fn count_connection(gateway: &Gateway) -> bool {
 /// Creates the session and task for a connection, after its TLS handshake if it has one.
 fn start_session(gateway: &Rc<Gateway>, stream: impl Socket + 'static, info: ConnectionInfo) {
     let config = gateway.config.borrow();
-    if gateway.acl.protected_mode_denies(info.peer.ip()) {
+    if gateway.acl.protected_mode_denies(info.endpoint.peer.ip()) {
         return reject(gateway, stream, node_error::PROTECTED);
     }
     let now_ms = gateway.service.unix_ms(Instant::now());
     let id = gateway.clients.next_id();
-    let session = Session::new(id, Box::new(stream), info.peer, info.local, now_ms);
-    session.descriptor.set(info.descriptor);
-    session.is_encrypted.set(info.is_encrypted);
-    let session = Rc::new(session);
+    let session = Rc::new(Session::new(id, Box::new(stream), info.endpoint, now_ms));
     gateway.acl.assign_default_user(&session);
     if let Some(name) = info.common_name.filter(|_| config.tls_auth_clients_user()) {
         gateway.acl.authenticate_by_certificate(&session, name);
     }
     gateway.clients.insert(&session);
-    if !session.is_authenticated() {
+    if !session.auth.is_authenticated() {
         let close_handle = CloseHandle::Session(Rc::downgrade(&session));
-        session.auth_guard.replace(Some(match info.guard {
+        session.auth.guard.replace(Some(match info.guard {
             Some(guard) => guard.transfer(&session),
-            None => gateway.clients.unauthenticated.register(info.peer.ip(), close_handle),
+            None => gateway.clients.unauthenticated.register(info.endpoint.peer.ip(), close_handle),
         }));
     }
     tokio::task::spawn_local(serve(Rc::clone(gateway), session));

@@ -45,15 +45,17 @@ pub(crate) async fn serve(gateway: Rc<Gateway>, session: Rc<Session>) {
     if let Err(error) = result {
         tracing::debug!(client = session.id, %error, "closing the connection after an I/O error");
     }
-    session.kill();
-    session.send_close_notify();
+    session.transport.kill();
+    if session.endpoint.is_encrypted {
+        session.transport.shutdown();
+    }
     session.async_command.take();
     gateway.pubsub.hub.unsubscribe_all(&session);
     gateway.tracking.stop(&session);
     gateway.discard_transaction(&session);
     gateway.service.cancel_blocking(session.id);
     gateway.redis_replicas.on_disconnect(&session);
-    session.auth_guard.take();
+    session.auth.guard.take();
     gateway.clients.remove(session.id);
 }
 
@@ -74,21 +76,22 @@ impl Connection<'_> {
     /// commands, and read more input.
     fn poll(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let session = self.session;
-        session.register_waker(cx);
+        session.transport.register_waker(cx);
         loop {
-            if session.close_state() == CloseState::Now {
+            if session.transport.close_state() == CloseState::Now {
                 return Poll::Ready(Ok(()));
             }
-            if session.is_write_blocked() {
-                let buffer = ready!(session.poll_send(cx, &self.gateway.stats.bytes_out))?;
+            if session.transport.is_write_blocked() {
+                let buffer =
+                    ready!(session.transport.poll_send(cx, &self.gateway.stats.bytes_out))?;
                 self.gateway.clients.recycle_buffer(buffer);
-                session.soft_limit_since.set(None);
+                session.accounting.soft_limit_since.set(None);
             }
-            if session.close_state() == CloseState::AfterReply {
-                if session.output_bytes() == 0 {
+            if session.transport.close_state() == CloseState::AfterReply {
+                if session.transport.output_bytes() == 0 {
                     return Poll::Ready(Ok(()));
                 }
-                session.mark_stalled();
+                session.transport.mark_stalled();
                 return Poll::Pending;
             }
             match session.state() {
@@ -133,12 +136,12 @@ impl Connection<'_> {
                     return Poll::Pending;
                 }
                 _ => {
-                    session.mark_stalled();
+                    session.transport.mark_stalled();
                     return Poll::Pending;
                 }
             }
             if session.dirty.get() {
-                session.mark_stalled();
+                session.transport.mark_stalled();
                 return Poll::Pending;
             }
             if session.has_pending_commands.get() {
@@ -146,20 +149,21 @@ impl Connection<'_> {
                 if session.state() == ConnectionState::Ready && !session.dirty.get() {
                     continue;
                 }
-                session.mark_stalled();
+                session.transport.mark_stalled();
                 if !self.is_reading_while_parked() {
                     return Poll::Pending;
                 }
                 continue;
             }
             let filled_buffer = ready!(self.poll_receive(cx))?;
-            if session.close_state() != CloseState::Open || self.is_reading_while_parked() {
+            if session.transport.close_state() != CloseState::Open || self.is_reading_while_parked()
+            {
                 continue;
             }
             let is_waiting = session.state() != ConnectionState::Ready || session.dirty.get();
             if filled_buffer || session.has_pending_commands.get() {
                 if is_waiting {
-                    session.mark_stalled();
+                    session.transport.mark_stalled();
                 } else {
                     cx.waker().wake_by_ref();
                 }
@@ -193,10 +197,10 @@ impl Connection<'_> {
         }
         let mut shared_buffer = self.gateway.read_buffer.borrow_mut();
         let mut buffer = ReadBuf::new(&mut shared_buffer);
-        ready!(self.session.poll_read(cx, &mut buffer))?;
+        ready!(self.session.transport.poll_read(cx, &mut buffer))?;
         let received = buffer.filled();
         if received.is_empty() {
-            self.session.kill();
+            self.session.transport.kill();
             return Poll::Ready(Ok(false));
         }
         let now = self.record_input(received.len());
@@ -215,7 +219,7 @@ impl Connection<'_> {
     fn poll_receive_more(&self, cx: &mut Context<'_>) -> Poll<io::Result<bool>> {
         let received = ready!(self.poll_append(cx))?;
         let Received::Bytes(count) = received else {
-            self.session.kill();
+            self.session.transport.kill();
             return Poll::Ready(Ok(false));
         };
         self.record_input(count);
@@ -253,7 +257,7 @@ impl Connection<'_> {
             self.record_input(count);
             self.session.has_pending_commands.set(true);
         }
-        self.session.mark_stalled();
+        self.session.transport.mark_stalled();
         Poll::Pending
     }
 
@@ -261,7 +265,7 @@ impl Connection<'_> {
     fn poll_append(&self, cx: &mut Context<'_>) -> Poll<io::Result<Received>> {
         let mut shared_buffer = self.gateway.read_buffer.borrow_mut();
         let mut buffer = ReadBuf::new(&mut shared_buffer);
-        ready!(self.session.poll_read(cx, &mut buffer))?;
+        ready!(self.session.transport.poll_read(cx, &mut buffer))?;
         let received = buffer.filled();
         if received.is_empty() {
             return Poll::Ready(Ok(Received::Eof));
@@ -290,8 +294,8 @@ impl Connection<'_> {
                 self.gateway.stats.count_error(&error);
                 self.gateway.clients.reply(session, |reply| reply.error(error.as_str()));
             }
-            if session.access_revoked.get() {
-                session.close_after_reply();
+            if session.auth.is_revoked.get() {
+                session.transport.close_after_reply();
             }
             return Poll::Ready(Ok(()));
         }
@@ -301,7 +305,7 @@ impl Connection<'_> {
                     session.has_input_ended.set(true);
                     return Poll::Pending;
                 }
-                session.kill();
+                session.transport.kill();
                 return Poll::Ready(Ok(()));
             };
             self.record_input(count);
@@ -313,7 +317,7 @@ impl Connection<'_> {
     /// closed its side.
     fn poll_eof(&self, cx: &mut Context<'_>, bytes_max: usize) -> Poll<io::Result<()>> {
         let session = self.session;
-        session.mark_stalled();
+        session.transport.mark_stalled();
         while session.input_bytes() <= bytes_max {
             let Received::Bytes(count) = ready!(self.poll_append(cx))? else {
                 return Poll::Ready(Ok(()));
@@ -327,13 +331,13 @@ impl Connection<'_> {
     /// Accounts for received bytes and returns the time just after their arrival.
     fn record_input(&self, bytes: usize) -> Instant {
         let (session, stats) = (self.session, &self.gateway.stats);
-        session.bytes_in.set(session.bytes_in.get() + bytes as u64);
+        session.activity.bytes_in.set(session.activity.bytes_in.get() + bytes as u64);
         stats.bytes_in.set(stats.bytes_in.get() + bytes as u64);
         stats.socket_reads.set(stats.socket_reads.get() + 1);
         // Leadership was confirmed only for the input that had arrived before.
-        session.read_index_confirmed.set(false);
+        session.waits.read_index_confirmed.set(false);
         let now = Instant::now();
-        session.last_active_ms.set(self.gateway.service.unix_ms(now));
+        session.activity.last_active_ms.set(self.gateway.service.unix_ms(now));
         now
     }
 }

@@ -19,7 +19,7 @@ impl Runner<'_> {
         output: &mut Vec<u8>,
     ) -> Option<StepResult> {
         let session = self.session;
-        if !session.is_authenticated() {
+        if !session.auth.is_authenticated() {
             let needs_no_auth = entry.has(Flags::NO_AUTH)
                 || self.gateway.acl.is_authenticated_claim(
                     entry,

@@ -20,7 +20,7 @@ impl Runner<'_> {
     #[expect(clippy::inline_always, reason = "measured: it runs for every request")]
     pub(super) fn check_expiry(&mut self, entry: &CommandEntry, args: &Args<'_>) -> RouteDecision {
         let needs_check = self.leader_state().has_pending_expiry || entry.read_variant.is_some();
-        if needs_check && self.sees_pending_expiry(entry, args, self.session.db.get()) {
+        if needs_check && self.sees_pending_expiry(entry, args, self.session.options.db.get()) {
             return self.wait(ConnectionState::Expiry);
         }
         RouteDecision::Execute
@@ -44,7 +44,7 @@ impl Runner<'_> {
     fn sees_pending_expiry(&mut self, entry: &CommandEntry, args: &Args<'_>, db: u16) -> bool {
         // A read pipelined after a write runs at the timestamp of that write's entry.
         !self.has_joined_batch
-            && !self.session.time_committed.get()
+            && !self.session.waits.time_committed.get()
             && self.decides_expiry()
             && self.gateway.service.may_observe_expiry(entry, args, db, self.state.now_ms)
     }

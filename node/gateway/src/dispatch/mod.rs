@@ -62,12 +62,12 @@ pub(crate) fn process_input(
     now: Instant,
 ) -> Progress {
     let mut output = gateway.clients.take_output(session);
-    session.running_bytes.set(input.len());
+    session.activity.running_bytes.set(input.len());
     let mut runner = Runner::new(gateway, session, now);
     let (progress, park_reason) =
         dispatch_commands(gateway, session, input, &mut runner, &mut output);
     let has_batch = runner.finish();
-    session.running_bytes.set(0);
+    session.activity.running_bytes.set(0);
     let has_output = !output.is_empty();
     gateway.clients.restore_output(session, output);
     let park_reason = if has_batch && park_reason != ConnectionState::FirstAttempt {
@@ -76,7 +76,7 @@ pub(crate) fn process_input(
         park_reason
     };
     if park_reason != ConnectionState::Speculation {
-        session.time_committed.set(false);
+        session.waits.time_committed.set(false);
     }
     if !matches!(
         park_reason,
@@ -86,7 +86,7 @@ pub(crate) fn process_input(
             | ConnectionState::InFlight
             | ConnectionState::Speculation
     ) {
-        session.leaderless_since.set(None);
+        session.waits.leaderless_since.set(None);
     }
     if park_reason != ConnectionState::Ready {
         gateway.parked.park(session, park_reason);
@@ -109,13 +109,13 @@ fn dispatch_commands(
     let (mut offset, arguments_max) = (0, gateway.service.request_arguments_max());
     loop {
         // Before a client has authenticated, every command can change what is allowed next.
-        let authenticated = session.is_authenticated();
+        let authenticated = session.auth.is_authenticated();
         let commands_max = if authenticated { PREFETCH_BATCH } else { 1 };
         let limits = quoris_resp::Limits { authenticated, arguments_max, ..gateway.limits.get() };
         let state = &mut *session.input.borrow_mut();
         let parse_stop =
             chunk.parse(state, &limits, &gateway.registry, (input, offset), commands_max);
-        chunk.prepare(&*gateway.service, &gateway.registry, input, session.db.get());
+        chunk.prepare(&*gateway.service, &gateway.registry, input, session.options.db.get());
         for parsed in chunk.parsed() {
             let reply_start = output.len();
             let step = runner.run_command(parsed, input, output);
@@ -147,7 +147,7 @@ fn dispatch_commands(
                     return (Progress { consumed: parsed.end, needs_input: false }, park_reason);
                 }
                 StepResult::Close => {
-                    session.close_after_reply();
+                    session.transport.close_after_reply();
                     return (
                         Progress { consumed: input.len(), needs_input: true },
                         ConnectionState::Ready,
@@ -166,9 +166,9 @@ fn dispatch_commands(
             }
             ParseStop::Invalid(error) => {
                 let text = format!("ERR {error}");
-                Writer::new(output, session.protocol.get()).error(&text);
+                Writer::new(output, session.options.protocol.get()).error(&text);
                 gateway.stats.record_error("ERR");
-                session.close_after_reply();
+                session.transport.close_after_reply();
                 return (
                     Progress { consumed: input.len(), needs_input: true },
                     ConnectionState::Ready,
@@ -211,8 +211,13 @@ fn record_sizes(
             && let Some(command_index) = parsed.command_index
         {
             let (entry, args) = (gateway.registry.entry(command_index), parsed.args(input));
-            let executed =
-                ExecutedCommand { session, entry, args, db: session.db.get(), duration: None };
+            let executed = ExecutedCommand {
+                session,
+                entry,
+                args,
+                db: session.options.db.get(),
+                duration: None,
+            };
             gateway.instruments.log_large_command(log, bytes, &executed);
         }
     }

@@ -127,7 +127,7 @@ impl Runner<'_> {
             if writes
                 || leader_state.has_lease
                 || self.has_joined_batch()
-                || self.session.read_index_confirmed.get()
+                || self.session.waits.read_index_confirmed.get()
             {
                 return RouteDecision::Execute;
             }
@@ -163,7 +163,10 @@ impl Runner<'_> {
         leader_state: LeaderState,
     ) -> RouteDecision {
         let shard = &self.gateway.service;
-        if self.session.restores_slots.get() && leader_state.is_leader && shard.is_restoring(slot) {
+        if self.session.options.restores_slots.get()
+            && leader_state.is_leader
+            && shard.is_restoring(slot)
+        {
             return RouteDecision::Execute;
         }
         // A learner has only part of the data.
@@ -173,13 +176,13 @@ impl Runner<'_> {
                 ReplicaState { has_valid_state: true, is_voter: true, .. }
             )
         };
-        let may_read = self.session.readonly.get() && has_full_data();
+        let may_read = self.session.options.readonly.get() && has_full_data();
         let readonly = may_read && !writes;
         let route = self.gateway.routing.routes().route_slot(
             slot,
             leader_state.is_leader,
             readonly,
-            self.session.is_encrypted.get(),
+            self.session.endpoint.is_encrypted,
         );
         if shard.must_hold(slot, leader_state.is_leader, route == Route::Local) {
             return self.wait(ConnectionState::Leader);
@@ -187,7 +190,9 @@ impl Runner<'_> {
         match route {
             Route::Local if !leader_state.is_leader => RouteDecision::Execute,
             Route::Local if !needs_lease || leader_state.has_lease => RouteDecision::Execute,
-            Route::Local if self.has_joined_batch() || self.session.read_index_confirmed.get() => {
+            Route::Local
+                if self.has_joined_batch() || self.session.waits.read_index_confirmed.get() =>
+            {
                 RouteDecision::Execute
             }
             Route::Local => self.wait(ConnectionState::Lease),
@@ -224,7 +229,7 @@ impl Runner<'_> {
             (true, false) if !replica.is_voter => RouteDecision::Reject(node_error::LOADING),
             (true, false) => RouteDecision::Execute,
             (true, true) => RouteDecision::Reject(node_error::READ_ONLY),
-            (false, false) if self.session.readonly.get() && !replica.is_recovering => {
+            (false, false) if self.session.options.readonly.get() && !replica.is_recovering => {
                 RouteDecision::Execute
             }
             (false, _) => self.wait(ConnectionState::Leader),
@@ -248,7 +253,7 @@ impl Runner<'_> {
             slot,
             is_leader,
             true,
-            self.session.is_encrypted.get(),
+            self.session.endpoint.is_encrypted,
         ) {
             Route::Local => RouteDecision::Execute,
             Route::Moved { host, port } => {
@@ -282,7 +287,7 @@ impl Runner<'_> {
             Some(slot) => self.route_by_slot(slot, writes, needs_lease, leader_state),
             None if lacks_lease
                 && !self.has_joined_batch()
-                && !self.session.read_index_confirmed.get() =>
+                && !self.session.waits.read_index_confirmed.get() =>
             {
                 self.wait(ConnectionState::Lease)
             }
@@ -305,12 +310,12 @@ impl Runner<'_> {
     /// Whether the connection's next command has waited longer than the leaderless timeout. The
     /// first call starts the timer.
     pub(super) fn wait_timed_out(&self) -> bool {
-        let since = self.session.leaderless_since.get().unwrap_or(self.now);
-        self.session.leaderless_since.set(Some(since));
+        let since = self.session.waits.leaderless_since.get().unwrap_or(self.now);
+        self.session.waits.leaderless_since.set(Some(since));
         let timeout = self.gateway.cluster.peers.timing().leaderless_timeout();
         let timed_out = self.now.saturating_duration_since(since) > timeout;
         if timed_out {
-            self.session.leaderless_since.set(None);
+            self.session.waits.leaderless_since.set(None);
         }
         timed_out
     }

@@ -85,9 +85,12 @@ impl<'a> Runner<'a> {
     pub(super) fn finish(mut self) -> bool {
         self.timer.flush();
         let session = self.session;
-        session.command_count.set(session.command_count.get() + self.command_count);
+        session
+            .activity
+            .command_count
+            .set(session.activity.command_count.get() + self.command_count);
         if self.last_command.is_some() {
-            session.last_command.set(self.last_command);
+            session.activity.last_command.set(self.last_command);
         }
         if self.has_joined_batch {
             self.gateway.instruments.traces.on_batch_joined(self.now);
@@ -110,12 +113,12 @@ impl<'a> Runner<'a> {
             return self.reject_unknown(&args, output);
         };
         let entry = self.gateway.registry.entry(command_index);
-        if !self.session.is_unrestricted()
+        if !self.session.auth.is_unrestricted()
             && let Some(step) = self.check_acl(entry, &args, output)
         {
             return step;
         }
-        if self.session.is_subscriber.get()
+        if self.session.is_subscriber()
             && let Some(error) = subscribed_mode_error(self.session, entry)
         {
             return self.reject(entry, &error, output);
@@ -172,7 +175,7 @@ impl<'a> Runner<'a> {
                 StepResult::Close
             };
         }
-        let db = self.session.db.get();
+        let db = self.session.options.db.get();
         let request = || Request {
             args,
             encoded: parsed.encoded(input),
@@ -245,7 +248,9 @@ impl<'a> Runner<'a> {
         }
         let has_keys = || !matches!(common_slot(entry, args, None, true), Ok(None));
         let replica = self.gateway.service.replica_state();
-        !replica.is_elected && replica.knows_leader && (self.session.readonly.get() || !has_keys())
+        !replica.is_elected
+            && replica.knows_leader
+            && (self.session.options.readonly.get() || !has_keys())
     }
 
     /// Proposes the open batch if it is full. Returns why the connection must wait before its next
@@ -266,7 +271,7 @@ impl<'a> Runner<'a> {
     pub(super) fn leader_state(&mut self) -> LeaderState {
         let Runner { gateway, session, now, state, .. } = *self;
         *self.leader_state.get_or_insert_with(|| {
-            gateway.service.leader_state(now, state.now_ms, session.db.get())
+            gateway.service.leader_state(now, state.now_ms, session.options.db.get())
         })
     }
 
@@ -279,7 +284,7 @@ impl<'a> Runner<'a> {
         args: Args<'_>,
         output: &mut Vec<u8>,
     ) -> StepResult {
-        let (reply_start, db) = (output.len(), self.session.db.get());
+        let (reply_start, db) = (output.len(), self.session.options.db.get());
         let duration = self.timed_read(db, entry, args, output);
         if entry.has(Flags::BLOCKING)
             && is_null_reply(&output[reply_start..])
@@ -302,7 +307,7 @@ impl<'a> Runner<'a> {
     #[cold]
     fn block_on_streams(&mut self, entry: &CommandEntry, args: Args<'_>) -> StepResult {
         // The slow log check happens when the client is served.
-        let (session, db) = (self.session, self.session.db.get());
+        let (session, db) = (self.session, self.session.options.db.get());
         self.gateway.after_command(&ExecutedCommand { session, entry, args, db, duration: None });
         let call = Call { client: session, command: entry, kind: ItemKind::Read, args, db };
         self.gateway.service.block_read(&call, self.now, self.state.now_ms);
@@ -341,7 +346,7 @@ impl<'a> Runner<'a> {
             return self.timed_read_script(db, entry, command, args, output);
         }
         let limit = self.gateway.service.output_bytes_max();
-        let mut reply = Writer::new(output, self.session.protocol.get()).with_limit(limit);
+        let mut reply = Writer::new(output, self.session.options.protocol.get()).with_limit(limit);
         let params = self.gateway.read_params(self.session, entry, db, self.state.now_ms);
         self.timer.before_command(entry);
         let result = self.gateway.service.read(entry, &args, &params, &mut reply);
@@ -413,11 +418,11 @@ impl<'a> Runner<'a> {
         }
         self.command_count += 1;
         self.last_command = Some(entry.command_index);
-        self.session.last_command.set(self.last_command);
-        let db = self.session.db.get();
+        self.session.activity.last_command.set(self.last_command);
+        let db = self.session.options.db.get();
         let reply_start = output.len();
         let limit = self.gateway.service.output_bytes_max();
-        let mut reply = Writer::new(output, self.session.protocol.get()).with_limit(limit);
+        let mut reply = Writer::new(output, self.session.options.protocol.get()).with_limit(limit);
         self.timer.before_command(entry);
         let outcome = self.gateway.run_node_command(entry, self.session, args, &mut reply);
         let outcome = if reply.is_truncated() {
@@ -462,7 +467,7 @@ impl<'a> Runner<'a> {
             }
             Err(error) => {
                 output.truncate(reply_start);
-                Writer::new(output, self.session.protocol.get()).error(error.as_str());
+                Writer::new(output, self.session.options.protocol.get()).error(error.as_str());
                 self.gateway.stats.record_failed(entry.command_index);
                 self.gateway.stats.count_error(&error);
                 apply_reply_mode(self.session, output, reply_start);
@@ -482,7 +487,7 @@ impl<'a> Runner<'a> {
             args: Args::new(&bytes, &spans),
             encoded: Some((&bytes, &spans)),
             command_index,
-            db: self.session.db.get(),
+            db: self.session.options.db.get(),
             prepared: None,
         };
         self.gateway.service.submit(self.session, &request, true);
@@ -516,7 +521,7 @@ impl<'a> Runner<'a> {
             return StepResult::ParkAndRetry(ConnectionState::Batch);
         }
         if is_http(&args[0]) {
-            let (client, peer) = (self.session.id, self.session.peer);
+            let (client, peer) = (self.session.id, self.session.endpoint.peer);
             if self.gateway.clients.unauthenticated.may_warn(self.now) {
                 tracing::warn!(client, %peer, "closing a client that speaks HTTP: possible cross-protocol attack");
             }
@@ -534,7 +539,7 @@ impl<'a> Runner<'a> {
 
     pub(super) fn write_error(&mut self, error: &CommandError, output: &mut Vec<u8>) {
         let reply_start = output.len();
-        Writer::new(output, self.session.protocol.get()).error(error.as_str());
+        Writer::new(output, self.session.options.protocol.get()).error(error.as_str());
         self.gateway.stats.count_error(error);
         apply_reply_mode(self.session, output, reply_start);
     }
@@ -567,7 +572,9 @@ fn subscribed_mode_error(session: &Session, entry: &CommandEntry) -> Option<Comm
         "quit",
         "reset",
     ];
-    if session.protocol.get() == Protocol::Resp3 || ALLOWED.contains(&entry.command.spec.name) {
+    if session.options.protocol.get() == Protocol::Resp3
+        || ALLOWED.contains(&entry.command.spec.name)
+    {
         return None;
     }
     Some(CommandError::text(format!(

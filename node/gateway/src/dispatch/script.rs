@@ -52,7 +52,7 @@ impl Runner<'_> {
         let rest = match result {
             Ok(FiberResult::Yielded(rest)) => rest,
             Ok(FiberResult::Done(reply)) => {
-                Writer::new(output, self.session.protocol.get()).raw(&reply);
+                Writer::new(output, self.session.options.protocol.get()).raw(&reply);
                 return StepResult::Next;
             }
             Err(error) => {

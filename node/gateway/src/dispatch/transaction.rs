@@ -104,7 +104,7 @@ impl Runner<'_> {
         let (args, encoded) = (parsed.args(input), parsed.encoded(input));
         let mut transaction = self.session.transaction.borrow_mut();
         let transaction = transaction.as_mut().expect("the session is inside MULTI");
-        let db = transaction.selected_db.unwrap_or_else(|| self.session.db.get());
+        let db = transaction.selected_db.unwrap_or_else(|| self.session.options.db.get());
         let (command_index, prepared) = (entry.command_index, parsed.prepared);
         let request = Request { args, encoded, command_index, db, prepared };
         let config = self.gateway.config.borrow();
@@ -216,7 +216,7 @@ impl Runner<'_> {
             (self.gateway.service.watch_status(self.session.id).is_some(), transaction.slot());
         let (writes, is_denyoom) = (transaction.writes(), transaction.is_denyoom);
         let is_paused = self.gateway.parked.is_paused(writes, transaction.pauses_as_write);
-        let conditions = match parse_conditions(args, self.session.db.get()) {
+        let conditions = match parse_conditions(args, self.session.options.db.get()) {
             Ok(conditions) => conditions,
             Err(error) => {
                 drop(queued);
@@ -299,7 +299,7 @@ impl Runner<'_> {
 
     /// Adds a transaction to the open batch. `entry` and `args` are those of its `EXEC`.
     fn join_batch(&mut self, transaction: &Transaction, entry: &CommandEntry, args: &Args<'_>) {
-        let (command_index, db) = (entry.command_index, self.session.db.get());
+        let (command_index, db) = (entry.command_index, self.session.options.db.get());
         let exec = Request { args: *args, encoded: None, command_index, db, prepared: None };
         let recheck = |request: &Request<'_>| self.recheck_permissions(request);
         self.gateway.service.submit_transaction(self.session, transaction, &exec, &recheck);
@@ -422,14 +422,14 @@ impl Runner<'_> {
 
     fn exec_read_only(&mut self, transaction: &Transaction, output: &mut Vec<u8>) {
         let reply_start = output.len();
-        Writer::new(output, self.session.protocol.get()).array(transaction.len());
+        Writer::new(output, self.session.options.protocol.get()).array(transaction.len());
         self.session.in_exec.set(true);
         for (kind, request) in transaction.requests() {
             let entry = self.gateway.registry.entry(request.command_index);
             if let Some(error) = self.recheck_permissions(&request) {
                 self.gateway.stats.record_rejected(request.command_index);
                 self.gateway.stats.count_error(&error);
-                Writer::new(output, self.session.protocol.get()).error(error.as_str());
+                Writer::new(output, self.session.options.protocol.get()).error(error.as_str());
             } else if kind == ItemKind::Read {
                 self.execute_queued_read(request.db, entry, request.args, output);
             } else {
@@ -478,7 +478,7 @@ impl Runner<'_> {
         }
         self.count_call(entry);
         let mut encoded = Vec::new();
-        let mut reply = Writer::new(&mut encoded, self.session.protocol.get());
+        let mut reply = Writer::new(&mut encoded, self.session.options.protocol.get());
         if let Err(error) = self.gateway.run_node_command(entry, self.session, args, &mut reply) {
             reply.error(error.as_str());
             self.gateway.stats.record_failed(entry.command_index);
@@ -491,7 +491,7 @@ impl Runner<'_> {
     /// Writes a reply, or queues it in the open batch if it follows a pipelined write.
     fn reply_in_order(&self, output: &mut Vec<u8>, write: impl FnOnce(&mut Writer<'_>)) {
         let reply_start = output.len();
-        write(&mut Writer::new(output, self.session.protocol.get()));
+        write(&mut Writer::new(output, self.session.options.protocol.get()));
         if self.has_joined_batch {
             self.gateway.service.submit_reply(self.session, &output[reply_start..]);
             output.truncate(reply_start);

@@ -242,7 +242,7 @@ impl Instruments {
 
     /// Disconnects all monitors, which could not be shown every command.
     pub(crate) fn close_monitors(&self) {
-        self.monitors.borrow().iter().for_each(|monitor| monitor.kill());
+        self.monitors.borrow().iter().for_each(|monitor| monitor.transport.kill());
         self.retain_monitors(|_| false);
     }
 
@@ -298,8 +298,13 @@ impl Instruments {
     /// Shows `EXEC` to monitors. It bypasses the normal execution path.
     pub(crate) fn monitor_exec(&self, session: &Session, entry: &CommandInfo, args: Args<'_>) {
         if self.is_monitored.get() {
-            let executed =
-                ExecutedCommand { session, entry, args, db: session.db.get(), duration: None };
+            let executed = ExecutedCommand {
+                session,
+                entry,
+                args,
+                db: session.options.db.get(),
+                duration: None,
+            };
             self.show_to_monitors(&executed, Source::Client);
         }
     }
@@ -360,7 +365,7 @@ impl Instruments {
     }
 
     fn show_to_monitors(&self, executed: &ExecutedCommand<'_>, source: Source) {
-        self.retain_monitors(|monitor| monitor.close_state() == CloseState::Open);
+        self.retain_monitors(|monitor| monitor.transport.close_state() == CloseState::Open);
         let line = monitor::format_line(executed, source, self.clock.unix_us());
         for session in &*self.monitors.borrow() {
             self.clients.reply(session, |reply| reply.simple(&line));

@@ -12,7 +12,7 @@ pub(crate) fn format_line(executed: &ExecutedCommand<'_>, source: Source, now_us
     let (seconds, micros) = (now_us / 1_000_000, now_us % 1_000_000);
     let _ = write!(line, "{seconds}.{micros:06} [{} ", executed.db);
     let _ = match source {
-        Source::Client => write!(line, "{}]", executed.session.peer),
+        Source::Client => write!(line, "{}]", executed.session.endpoint.peer),
         Source::Script => write!(line, "lua]"),
     };
     for arg in redacted(&executed.args) {

@@ -51,11 +51,15 @@ impl CommandLog {
             args: truncate_args(&redacted(&executed.args)),
             // As in Redis, script calls have no client. The enclosing script is slower and is
             // logged with one.
-            peer: if is_script { String::new() } else { executed.session.peer.to_string() },
+            peer: if is_script {
+                String::new()
+            } else {
+                executed.session.endpoint.peer.to_string()
+            },
             client_name: if is_script {
                 Vec::new()
             } else {
-                executed.session.name.borrow().clone()
+                executed.session.labels.name.borrow().clone()
             },
         };
         self.next_id += 1;

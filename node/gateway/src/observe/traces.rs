@@ -125,7 +125,7 @@ impl Traces {
 impl Instruments {
     /// `CLIENT SETINFO TRACEPARENT`.
     pub fn set_trace_parent(&self, session: &Session, parent: Option<TraceParent>) {
-        session.trace_parent.set(parent);
+        session.labels.trace_parent.set(parent);
         if parent.is_some() && self.traces.is_on() {
             self.traces.has_parents.set(true);
             self.refresh_flags();
@@ -139,7 +139,7 @@ impl Instruments {
             let sessions = self.clients.list();
             traces
                 .has_parents
-                .set(sessions.iter().any(|session| session.trace_parent.get().is_some()));
+                .set(sessions.iter().any(|session| session.labels.trace_parent.get().is_some()));
             self.refresh_flags();
         }
     }
@@ -164,7 +164,7 @@ impl Instruments {
         }
         let calls: Vec<_> = calls.collect();
         let mut selected: Vec<_> =
-            calls.iter().map(|call| (call, call.client.trace_parent.get())).collect();
+            calls.iter().map(|call| (call, call.client.labels.trace_parent.get())).collect();
         selected.retain(|(_, parent)| parent.is_some());
         let extra = sampled.or_else(|| {
             (is_slow && selected.is_empty() && traces.may_trace_slow(now)).then_some(0)
@@ -218,7 +218,7 @@ impl Instruments {
         if !traces.is_on() || traces.is_applying.get() || source != Source::Client {
             return;
         }
-        let (now, parent) = (Instant::now(), executed.session.trace_parent.get());
+        let (now, parent) = (Instant::now(), executed.session.labels.trace_parent.get());
         let is_slow = time >= self.slowlog_threshold.get();
         if parent.is_some() || is_slow && traces.may_trace_slow(now) {
             let started_at = now.checked_sub(time).unwrap_or(now);

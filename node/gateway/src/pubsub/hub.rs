@@ -147,7 +147,7 @@ impl Hub {
         names: &[Rc<[u8]>],
         reply: &mut Writer<'_>,
     ) {
-        if session.close_state() == CloseState::Now {
+        if session.transport.close_state() == CloseState::Now {
             // A transaction can run after its client has disconnected, and nothing would
             // unsubscribe it.
             return;
@@ -175,7 +175,6 @@ impl Hub {
                 reply,
             );
         }
-        session.is_subscriber.set(true);
         let sequence = self.interest.broadcast(kind, &new_names, true);
         for name in new_names {
             table.get_mut(&name).expect("the name was inserted above").sequence = sequence;
@@ -212,7 +211,7 @@ impl Hub {
 
     /// Removes all of a client's subscriptions without confirmations.
     pub fn unsubscribe_all(&self, session: &Session) {
-        if !session.is_subscriber.get() {
+        if !session.is_subscriber() {
             return;
         }
         for kind in Kind::ALL {
@@ -250,7 +249,6 @@ impl Hub {
         }
         if subscriptions.as_ref().is_some_and(|subscribed| subscribed.is_empty()) {
             *subscriptions = None;
-            session.is_subscriber.set(false);
         }
         self.interest.broadcast(kind, &removed, false);
     }

@@ -49,10 +49,10 @@ impl<'a> Message<'a> {
         session: &Rc<Session>,
         publisher: &mut Option<Publisher<'_>>,
     ) -> bool {
-        if session.close_state() != CloseState::Open {
+        if session.transport.close_state() != CloseState::Open {
             return false;
         }
-        let encoded = self.encoded(session.protocol.get());
+        let encoded = self.encoded(session.options.protocol.get());
         match publisher {
             Some(publisher) if publisher.id == session.id => {
                 publisher.messages.extend_from_slice(encoded);
@@ -68,7 +68,7 @@ impl<'a> Message<'a> {
                     output.extend_from_slice(encoded);
                     session.put_output(output);
                 }
-                clients.count_output(session, session.output_capacity());
+                clients.count_output(session, session.transport.output_capacity());
                 clients.flusher.mark_dirty(session);
             }
         }

@@ -258,9 +258,9 @@ impl ScriptHooks for NodeScriptHooks {
         }
         // As in a transaction, commands must not block.
         let (was_in_exec, mark) = (session.in_exec.replace(true), reply.mark());
-        let session_db = session.db.replace(db);
+        let session_db = session.options.db.replace(db);
         let outcome = gateway.run_node_command(entry, &session, args, reply);
-        session.db.set(session_db);
+        session.options.db.set(session_db);
         session.in_exec.set(was_in_exec);
         match outcome? {
             Outcome::Done | Outcome::Pushed => {

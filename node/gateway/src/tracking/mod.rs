@@ -109,7 +109,7 @@ impl Tracking {
 
     /// Enables tracking for a client or updates its options, which the caller has validated.
     pub fn start(&self, session: &Session, options: Options) {
-        if session.close_state() == CloseState::Now {
+        if session.transport.close_state() == CloseState::Now {
             // A transaction can run after its client has disconnected, and nothing would disable
             // tracking.
             return;

@@ -37,18 +37,19 @@ pub(super) fn invalidate(
     let redirect = session.tracking.borrow().as_ref().map_or(0, |state| state.redirect);
     if redirect == 0 {
         // RESP2 has no push messages, so it needs a redirect.
-        if session.protocol.get() == Protocol::Resp3 {
+        if session.options.protocol.get() == Protocol::Resp3 {
             push_invalidation(clients, session, invalidation);
         }
         return;
     }
-    let target = clients.get(redirect).filter(|target| target.close_state() != CloseState::Now);
+    let target =
+        clients.get(redirect).filter(|target| target.transport.close_state() != CloseState::Now);
     match target {
         None => report_broken_redirect(clients, session, redirect),
-        Some(target) if target.protocol.get() == Protocol::Resp3 => {
+        Some(target) if target.options.protocol.get() == Protocol::Resp3 => {
             push_invalidation(clients, &target, invalidation)
         }
-        Some(target) if target.is_subscriber.get() => clients.reply(&target, |reply| {
+        Some(target) if target.is_subscriber() => clients.reply(&target, |reply| {
             reply.push(3);
             reply.bulk(b"message");
             reply.bulk(CHANNEL);
@@ -71,7 +72,7 @@ fn report_broken_redirect(clients: &Clients, session: &Rc<Session>, redirect: u6
     if let Some(state) = &mut *session.tracking.borrow_mut() {
         state.is_redirect_broken = true;
     }
-    if session.protocol.get() == Protocol::Resp3 {
+    if session.options.protocol.get() == Protocol::Resp3 {
         clients.reply(session, |reply| {
             reply.push(2);
             reply.bulk(b"tracking-redir-broken");

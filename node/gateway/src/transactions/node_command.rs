@@ -26,21 +26,21 @@ pub(crate) fn run_queued_node_command(
     if !entry.has_handler {
         return;
     }
-    session.last_command.set(Some(entry.command_index));
+    session.activity.last_command.set(Some(entry.command_index));
     let was_in_exec = session.in_exec.replace(true);
-    let mut reply =
-        Writer::new(output, session.protocol.get()).with_limit(gateway.service.output_bytes_max());
+    let mut reply = Writer::new(output, session.options.protocol.get())
+        .with_limit(gateway.service.output_bytes_max());
     let outcome = gateway.run_node_command(entry, session, args, &mut reply);
     session.in_exec.set(was_in_exec);
     let error = match outcome {
         _ if reply.is_truncated() => quoris_engine::error::REPLY_TOO_LARGE,
         Ok(Outcome::Done | Outcome::Pushed) => return,
-        Ok(Outcome::Close) => return session.close_after_reply(),
+        Ok(Outcome::Close) => return session.transport.close_after_reply(),
         Ok(Outcome::Async(_) | Outcome::Write(_)) => node_error::NOT_IN_EXEC,
         Err(error) => error,
     };
     output.truncate(reply_start);
-    Writer::new(output, session.protocol.get()).error(error.as_str());
+    Writer::new(output, session.options.protocol.get()).error(error.as_str());
     gateway.stats.record_failed(entry.command_index);
     gateway.stats.count_error(&error);
 }

@@ -114,7 +114,7 @@ impl UnauthenticatedGuard {
         let mut table = self.table.borrow_mut();
         match table.queue.get_mut(self.id) {
             Some(entry) => entry.close_handle = CloseHandle::Session(Rc::downgrade(session)),
-            None => session.kill(),
+            None => session.transport.kill(),
         }
         table.session_count += 1;
         drop(table);
@@ -162,8 +162,8 @@ impl Unauthenticated {
     /// Enforces the input and output limits if `session` has never authenticated.
     #[cold]
     pub(crate) fn enforce_limits(&self, session: &Session) {
-        let Some(guard) = &*session.auth_guard.borrow() else { return };
-        if session.is_write_blocked() {
+        let Some(guard) = &*session.auth.guard.borrow() else { return };
+        if session.transport.is_write_blocked() {
             let is_open = |table: &mut Table| table.queue.get_mut(guard.id).map(|_| guard.id);
             self.close("replies are not read", is_open);
         } else {
@@ -187,7 +187,7 @@ impl Unauthenticated {
             match entry.close_handle {
                 CloseHandle::Handshake(handshake) => handshake.abort(),
                 CloseHandle::Session(session) => {
-                    session.upgrade().iter().for_each(|client| client.kill())
+                    session.upgrade().iter().for_each(|client| client.transport.kill())
                 }
             }
         }

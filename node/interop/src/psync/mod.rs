@@ -107,7 +107,7 @@ impl Psync {
             let can_resume =
                 session.replica_link.borrow().as_deref().is_some_and(ReplicaLink::expects_acks);
             if can_resume {
-                session.kill();
+                session.transport.kill();
             }
             !can_resume
         });
@@ -153,11 +153,12 @@ impl Psync {
         let (timeout, now_ms) =
             (self.config.borrow().repl_timeout(), self.shard.unix_ms(Instant::now()));
         for session in &*self.replicas.borrow() {
-            let idle = Duration::from_millis(now_ms.saturating_sub(session.last_active_ms.get()));
+            let idle =
+                Duration::from_millis(now_ms.saturating_sub(session.activity.last_active_ms.get()));
             let has_timed_out = |link: &ReplicaLink| link.expects_acks() && idle > timeout;
             if session.replica_link.borrow().as_deref().is_some_and(has_timed_out) {
                 tracing::warn!(client = session.id, "closing a replica after repl-timeout");
-                session.kill();
+                session.transport.kill();
             }
         }
     }
@@ -183,9 +184,11 @@ impl RedisReplicas for Psync {
             match buffered_bytes {
                 Some(0) => self.clients.reply(session, |reply| reply.raw(stream_bytes)),
                 Some(bytes) => {
-                    self.clients.enforce_output_limit(session, bytes + session.output_bytes());
+                    self.clients
+                        .enforce_output_limit(session, bytes + session.transport.output_bytes());
                     // The buffer's capacity is at most twice its length.
-                    self.clients.count_output(session, 2 * bytes + session.output_capacity());
+                    self.clients
+                        .count_output(session, 2 * bytes + session.transport.output_capacity());
                 }
                 None => {}
             }
@@ -197,7 +200,7 @@ impl RedisReplicas for Psync {
     fn restart(&self) {
         for session in self.replicas.take() {
             tracing::info!(client = session.id, "replica needs a full resync");
-            session.kill();
+            session.transport.kill();
         }
         let end = self.shard.replication_stream(|stream| stream.end_offset);
         *self.backlog.borrow_mut() =

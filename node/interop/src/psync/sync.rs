@@ -149,7 +149,7 @@ pub async fn full_resync(psync: Rc<Psync>, session: Rc<Session>) -> Result {
     psync.stats.full_resyncs.update(|count| count + 1);
     send_rdb(&psync, &session, &rdb).await?;
     if rdb_only {
-        session.close_after_reply();
+        session.transport.close_after_reply();
         return Ok(());
     }
     let buffered = {
@@ -183,14 +183,14 @@ async fn send_rdb(psync: &Psync, session: &Rc<Session>, rdb: &ResyncSnapshot) ->
         let chunk = group.read_snapshot(rdb.file.clone(), position, CHUNK_BYTES).await;
         let chunk = chunk.map_err(|error| {
             tracing::error!(%error, "failed to read the snapshot for a full resync");
-            session.kill();
+            session.transport.kill();
             SNAPSHOT_FAILED
         })?;
         position += chunk.len() as u64;
         psync.clients.reply(session, |reply| reply.raw(&chunk));
         // The connection task polls this future again once the chunk is sent.
         yield_now().await;
-        while session.output_bytes() > 0 && !session.is_write_blocked() {
+        while session.transport.output_bytes() > 0 && !session.transport.is_write_blocked() {
             sleep(Duration::from_millis(1)).await;
         }
     }

@@ -109,7 +109,7 @@ fn users(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Out
 }
 
 fn whoami(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    reply.bulk(&cx.session.user_name());
+    reply.bulk(&cx.session.auth.user_name());
     Ok(Outcome::Done)
 }
 

@@ -101,7 +101,7 @@ fn import_source(_: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<
 }
 
 fn getname(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    let name = cx.session.name.borrow();
+    let name = cx.session.labels.name.borrow();
     reply.bulk_or_null(Some(&name[..]).filter(|name| !name.is_empty()));
     Ok(Outcome::Done)
 }
@@ -120,19 +120,19 @@ fn parse_on_off(arg: &[u8]) -> Result<bool> {
 }
 
 fn no_evict(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    cx.session.no_evict.set(parse_on_off(&args[2])?);
+    cx.session.options.no_evict.set(parse_on_off(&args[2])?);
     reply.ok();
     Ok(Outcome::Done)
 }
 
 fn no_touch(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    cx.session.no_touch.set(parse_on_off(&args[2])?);
+    cx.session.options.no_touch.set(parse_on_off(&args[2])?);
     reply.ok();
     Ok(Outcome::Done)
 }
 
 fn reply_mode(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    let mode = &cx.session.reply_mode;
+    let mode = &cx.session.options.reply_mode;
     match args[2].to_ascii_lowercase().as_slice() {
         b"on" => {
             mode.set(ReplyMode::On);
@@ -148,8 +148,8 @@ fn reply_mode(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Re
 
 fn setinfo(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let (name, field) = match args[2].to_ascii_lowercase().as_slice() {
-        b"lib-name" => ("lib-name", &cx.session.library_name),
-        b"lib-ver" => ("lib-ver", &cx.session.library_version),
+        b"lib-name" => ("lib-name", &cx.session.labels.library_name),
+        b"lib-ver" => ("lib-ver", &cx.session.labels.library_version),
         b"traceparent" => return set_trace_parent(cx, &args[3], reply),
         _ => {
             let option = String::from_utf8_lossy(&args[2]);

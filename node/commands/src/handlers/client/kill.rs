@@ -113,13 +113,15 @@ impl Filter {
     }
 
     fn matches(&self, session: &Session, own_id: u64, now_ms: u64) -> bool {
-        let age_s = now_ms.saturating_sub(session.created_at_ms) / 1000;
-        let matches_peer = |address: &Vec<u8>| *address == session.peer.to_string().as_bytes();
-        let matches_local = |address: &Vec<u8>| *address == session.local.to_string().as_bytes();
+        let age_s = now_ms.saturating_sub(session.activity.created_at_ms) / 1000;
+        let matches_peer =
+            |address: &Vec<u8>| *address == session.endpoint.peer.to_string().as_bytes();
+        let matches_local =
+            |address: &Vec<u8>| *address == session.endpoint.local.to_string().as_bytes();
         self.id.is_none_or(|id| id == session.id)
             && self.addr.as_ref().is_none_or(matches_peer)
             && self.laddr.as_ref().is_none_or(matches_local)
-            && self.user.as_ref().is_none_or(|user| *user == session.user_name())
+            && self.user.as_ref().is_none_or(|user| *user == session.auth.user_name())
             && self.kind.is_none_or(|kind| kind == ClientType::from_session(session))
             && self.age_min_s.is_none_or(|age| age_s >= age)
             && !(self.skip_me && session.id == own_id)
@@ -149,7 +151,10 @@ fn kill(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<O
         reply.count(victims.len());
     }
     let kills_self = victims.iter().any(|session| session.id == own_id);
-    victims.iter().filter(|session| session.id != own_id).for_each(|session| session.kill());
+    victims
+        .iter()
+        .filter(|session| session.id != own_id)
+        .for_each(|session| session.transport.kill());
     Ok(if kills_self { Outcome::Close } else { Outcome::Done })
 }
 

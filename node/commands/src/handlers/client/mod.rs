@@ -164,7 +164,7 @@ impl ClientType {
     fn from_session(session: &Session) -> Self {
         if session.replica_link.borrow().is_some() {
             ClientType::Replica
-        } else if session.is_subscriber.get() {
+        } else if session.is_subscriber() {
             ClientType::PubSub
         } else {
             ClientType::Normal

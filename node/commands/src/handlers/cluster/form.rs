@@ -152,7 +152,7 @@ impl Server {
             let reply_sent = async {
                 // The flusher sends the reply at the end of this event loop iteration.
                 tokio::task::yield_now().await;
-                while session.output_bytes() > 0 {
+                while session.transport.output_bytes() > 0 {
                     sleep(POLL_INTERVAL).await;
                 }
             };

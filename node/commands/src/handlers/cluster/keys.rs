@@ -67,7 +67,7 @@ fn count_keys_in_slot(
     require_cluster(cx)?;
     let number = parse_i64(&args[2]).ok_or(error::NOT_INTEGER)?;
     let slot = checked_slot(number).ok_or(INVALID_SLOT)?;
-    reply.count(cx.server.shard.slot_key_count(Some(cx.session.db.get()), slot));
+    reply.count(cx.server.shard.slot_key_count(Some(cx.session.options.db.get()), slot));
     Ok(Outcome::Done)
 }
 
@@ -80,7 +80,7 @@ fn get_keys_in_slot(
     let number = parse_i64(&args[2]).ok_or(error::NOT_INTEGER)?;
     let count = parse_i64(&args[3]).ok_or(error::NOT_INTEGER)?;
     let slot = checked_slot(number).filter(|_| count >= 0).ok_or(INVALID_SLOT_OR_COUNT)?;
-    let (shard, db) = (&cx.server.shard, cx.session.db.get());
+    let (shard, db) = (&cx.server.shard, cx.session.options.db.get());
     let limit = shard.slot_key_count(Some(db), slot).min(count as usize);
     reply.array(limit);
     shard.for_each_slot_key(db, slot, limit, |key| reply.bulk(key));
@@ -95,7 +95,7 @@ fn flush_slot(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result
     }
     let slot = parse_i64(&args[2]).and_then(checked_slot).ok_or(SLOT_OUT_OF_RANGE)?;
     check_flush_mode(&args, 3)?;
-    let (is_leader, is_encrypted) = (cx.server.shard.is_leader(), cx.session.is_encrypted.get());
+    let (is_leader, is_encrypted) = (cx.server.shard.is_leader(), cx.session.endpoint.is_encrypted);
     match cx.gateway.routing.routes().route_slot(slot, is_leader, false, is_encrypted) {
         Route::Local if is_leader => {
             let command = [b"quoris.flushslot".to_vec(), slot.number().to_string().into_bytes()];

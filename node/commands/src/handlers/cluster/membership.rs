@@ -174,7 +174,7 @@ fn departures(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Resul
             ("id", node.id.to_string()),
             ("endpoint", node.endpoint(cluster.view.options().preferred_endpoint).to_owned()),
             ("ip", node.host.clone()),
-            ("port", node.client_port(cx.session.is_encrypted.get()).to_string()),
+            ("port", node.client_port(cx.session.endpoint.is_encrypted).to_string()),
             ("shard", node.shard.to_string()),
             ("shard-position", shard_position.to_string()),
             ("successor", successor.map(|id| id.to_string()).unwrap_or_default()),
@@ -206,7 +206,7 @@ fn invite(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Out
     let InviteRequest { id, address, shard_choice, key } = parse_invite(&args, cx.server)?;
     let (server, session) = (Rc::clone(cx.server), Rc::clone(cx.session));
     Ok(Outcome::Async(Box::pin(async move {
-        let local_ip = session.local.ip().to_canonical().to_string();
+        let local_ip = session.endpoint.local.ip().to_canonical().to_string();
         let seed = server.identity.hash_seed;
         let placement = shard_choice.unwrap_or(ShardChoice::Smallest);
         let plan = cluster
@@ -309,7 +309,7 @@ fn meet(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outco
     }
     let host = if host.contains(':') { format!("[{host}]") } else { host };
     Ok(Outcome::Async(Box::pin(async move {
-        let local_ip = session.local.ip().to_canonical().to_string();
+        let local_ip = session.endpoint.local.ip().to_canonical().to_string();
         let plan = request_invitation(&server, format!("{host}:{port}"), local_ip).await?;
         let plan_check = bootstrap_from_plan(&server, plan).await?;
         server.gateway.clients.reply(&session, |reply| reply.simple("OK"));

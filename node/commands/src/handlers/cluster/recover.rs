@@ -58,7 +58,7 @@ async fn handle_request(server: &Server, session: &Session, request: Request) ->
     if cluster.groups.topology_group().is_none() {
         return Err(failure(RecoveryError::Starting));
     }
-    let local_host = session.local.ip().to_canonical().to_string();
+    let local_host = session.endpoint.local.ip().to_canonical().to_string();
     match request {
         Request::Status => encode(cluster.recovery_status(local_host).await),
         _ if cluster.membership.is_removed() || cluster.membership.awaits_join() => {
@@ -113,7 +113,7 @@ async fn handle_step(server: &Server, session: &Session, step: Step) -> Result<V
             encode(shard.change_slots(action, &slots).await)
         }
         Step::BeginRestore => {
-            session.restores_slots.set(true);
+            session.options.restores_slots.set(true);
             Ok(DONE.to_vec())
         }
         Step::Complete(completion)

@@ -97,7 +97,7 @@ fn cluster_if_member(cx: &NodeCx<'_>) -> Result<Rc<Cluster>> {
 }
 
 fn slots(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    cluster_if_member(cx)?.with_view(cx.session.is_encrypted.get(), |view| {
+    cluster_if_member(cx)?.with_view(cx.session.endpoint.is_encrypted, |view| {
         let entries = view.slots();
         reply.array(entries.len());
         entries.iter().for_each(|entry| write_slots(entry, reply));
@@ -124,7 +124,7 @@ fn write_slots(entry: &SlotsEntry<'_>, reply: &mut Writer<'_>) {
 }
 
 fn shards(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    cluster_if_member(cx)?.with_view(cx.session.is_encrypted.get(), |view| {
+    cluster_if_member(cx)?.with_view(cx.session.endpoint.is_encrypted, |view| {
         let entries = view.shards();
         reply.array(entries.len());
         entries.iter().for_each(|entry| write_shard(entry, reply));
@@ -161,7 +161,7 @@ fn write_fields(fields: &[(&'static str, Field)], reply: &mut Writer<'_>) {
 }
 
 fn nodes(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    require_cluster(cx)?.with_view(cx.session.is_encrypted.get(), |view| {
+    require_cluster(cx)?.with_view(cx.session.endpoint.is_encrypted, |view| {
         reply.verbatim("txt", view.nodes().as_bytes())
     });
     Ok(Outcome::Done)
@@ -199,8 +199,8 @@ fn my_shard_id(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Resu
 
 fn replicas(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let node = String::from_utf8_lossy(&args[2]);
-    let lines =
-        require_cluster(cx)?.with_view(cx.session.is_encrypted.get(), |view| view.replicas(&node));
+    let lines = require_cluster(cx)?
+        .with_view(cx.session.endpoint.is_encrypted, |view| view.replicas(&node));
     let lines = lines.map_err(|error| CommandError::text(format!("ERR {error}")))?;
     reply.array(lines.len());
     lines.iter().for_each(|line| reply.bulk(line.as_bytes()));

@@ -10,7 +10,7 @@ use crate::declare::NodeCx;
 const NO_SUCH_KEY: CommandError = CommandError::fixed("ERR no such key");
 
 fn inspect_key(cx: &NodeCx<'_>, key: &[u8]) -> Option<KeyInfo> {
-    cx.server.shard.inspect_key(cx.session.db.get(), key, cx.gateway.clock.unix_ms())
+    cx.server.shard.inspect_key(cx.session.options.db.get(), key, cx.gateway.clock.unix_ms())
 }
 
 /// `DEBUG OBJECT`. The address in the reply is always 0, because there is no meaningful one.

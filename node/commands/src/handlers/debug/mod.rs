@@ -89,7 +89,7 @@ const HELP_LINES: &[&str] = &[
 ];
 
 fn debug(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    let is_local = cx.session.peer.ip().is_loopback();
+    let is_local = cx.session.endpoint.peer.ip().is_loopback();
     if !cx.gateway.config.borrow().enable_debug_command().allows(is_local) {
         return Err(FORBIDDEN);
     }

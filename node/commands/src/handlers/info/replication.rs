@@ -126,7 +126,7 @@ fn write_replicas(cx: &InfoContext<'_>, out: &mut InfoWriter) {
     for (number, session) in server.psync.replicas().iter().enumerate() {
         let link = session.replica_link.borrow();
         let Some(link) = link.as_deref() else { continue };
-        let host = link.address.clone().unwrap_or_else(|| session.peer.ip().to_string());
+        let host = link.address.clone().unwrap_or_else(|| session.endpoint.peer.ip().to_string());
         let (number, port, state) = (follower_count + number, link.port, link.state_name());
         let offset = server.psync.replica_log_index(link);
         let lag = (cx.now_us / 1000).saturating_sub(link.last_ack_ms) / 1000;

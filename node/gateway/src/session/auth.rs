@@ -1,0 +1,73 @@
+//! The user of a connection, and whether the client has authenticated.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+
+use crate::unauthenticated::UnauthenticatedGuard;
+use crate::users::{DEFAULT_USER, User};
+
+/// Which commands a client may run.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Access {
+    #[default]
+    Unauthenticated,
+    /// The user's ACL rules are checked for each command.
+    Restricted,
+    /// The user may run every command, so ACL checks are skipped.
+    Unrestricted,
+}
+
+/// The authentication state of a client.
+#[derive(Default)]
+pub struct Auth {
+    access: Cell<Access>,
+    /// `None` until the connection has been set up.
+    user: RefCell<Option<Rc<User>>>,
+    /// Present until the client authenticates for the first time.
+    pub guard: RefCell<Option<UnauthenticatedGuard>>,
+    /// An ACL change has revoked its access. The connection closes after the current command's
+    /// reply.
+    pub(crate) is_revoked: Cell<bool>,
+}
+
+impl Auth {
+    /// Sets the client's user. The client is authenticated if `is_authenticated` is set or the user
+    /// needs no password.
+    pub fn set_user(&self, user: Rc<User>, is_authenticated: bool) {
+        self.access.set(if !is_authenticated && !user.is_passwordless() {
+            Access::Unauthenticated
+        } else if user.is_unlimited() {
+            Access::Unrestricted
+        } else {
+            Access::Restricted
+        });
+        *self.user.borrow_mut() = Some(user);
+        if self.is_authenticated() {
+            self.guard.take();
+        }
+    }
+
+    #[inline]
+    pub fn is_authenticated(&self) -> bool {
+        self.access.get() != Access::Unauthenticated
+    }
+
+    /// Whether it has authenticated as a user without restrictions.
+    #[inline]
+    pub(crate) fn is_unrestricted(&self) -> bool {
+        self.access.get() == Access::Unrestricted
+    }
+
+    /// Rejects all further commands that require authentication.
+    pub(crate) fn deauthenticate(&self) {
+        self.access.set(Access::Unauthenticated);
+    }
+
+    pub(crate) fn user(&self) -> Option<Rc<User>> {
+        self.user.borrow().clone()
+    }
+
+    pub fn user_name(&self) -> Vec<u8> {
+        self.user.borrow().as_ref().map_or_else(|| DEFAULT_USER.to_vec(), |user| user.name.clone())
+    }
+}

@@ -1,0 +1,69 @@
+//! The settings that a client makes for its own connection.
+
+use std::cell::{Cell, RefCell};
+
+use quoris_resp::Protocol;
+
+use crate::trace::TraceParent;
+
+/// Which replies a client wants (`CLIENT REPLY`).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ReplyMode {
+    #[default]
+    On,
+    Off,
+    /// Suppresses the replies to the current command and the next one.
+    SkipNext,
+    /// Suppresses the reply to the current command.
+    Skip,
+}
+
+/// The settings that `RESET` restores to their defaults.
+#[derive(Debug, Default)]
+pub struct ClientOptions {
+    /// The selected database.
+    pub db: Cell<u16>,
+    pub protocol: Cell<Protocol>,
+    /// `CLIENT REPLY`.
+    pub reply_mode: Cell<ReplyMode>,
+    /// `READONLY`.
+    pub readonly: Cell<bool>,
+    /// The connection may access the slots that a disaster recovery is restoring.
+    pub restores_slots: Cell<bool>,
+    /// `CLIENT NO-EVICT`.
+    pub no_evict: Cell<bool>,
+    /// `CLIENT NO-TOUCH`.
+    pub no_touch: Cell<bool>,
+}
+
+impl ClientOptions {
+    pub(super) fn reset(&self) {
+        self.db.set(0);
+        self.protocol.set(Protocol::Resp2);
+        self.reply_mode.set(ReplyMode::On);
+        for flag in [&self.readonly, &self.restores_slots, &self.no_evict, &self.no_touch] {
+            flag.set(false);
+        }
+    }
+}
+
+/// How a client describes itself. An empty text means none.
+#[derive(Default)]
+pub struct ClientLabels {
+    /// `CLIENT SETNAME`.
+    pub name: RefCell<Vec<u8>>,
+    /// `CLIENT SETINFO LIB-NAME`.
+    pub library_name: RefCell<Vec<u8>>,
+    /// `CLIENT SETINFO LIB-VER`.
+    pub library_version: RefCell<Vec<u8>>,
+    /// `CLIENT SETINFO TRACEPARENT`.
+    pub(crate) trace_parent: Cell<Option<TraceParent>>,
+}
+
+impl ClientLabels {
+    /// The bytes allocated for the texts.
+    pub(super) fn capacity(&self) -> usize {
+        let texts = [&self.name, &self.library_name, &self.library_version];
+        texts.iter().map(|text| text.borrow().capacity()).sum()
+    }
+}
