@@ -124,6 +124,29 @@ impl Client {
         replies
     }
 
+    /// Sends a pipeline once and returns the outcome of each request.
+    pub async fn pipeline_outcomes(&mut self, requests: &[Vec<&str>]) -> Vec<Outcome> {
+        let attempts: Vec<_> = match self.exchange(requests, REQUEST_TIMEOUT).await {
+            Ok(replies) => replies.into_iter().map(|reply| classify(vec![reply])).collect(),
+            Err(Attempt::Unknown) => requests.iter().map(|_| Attempt::Unknown).collect(),
+            Err(_) => requests.iter().map(|_| Attempt::Rejected).collect(),
+        };
+        let mut refusal = None;
+        let outcomes = attempts.into_iter().map(|attempt| match attempt {
+            Attempt::Done(replies) => Outcome::from_last_reply(replies),
+            Attempt::Unknown => Outcome::Unknown,
+            refused => {
+                refusal = Some(refused);
+                Outcome::Refused
+            }
+        });
+        let outcomes = outcomes.collect();
+        if let Some(refusal) = refusal {
+            self.prepare_retry(refusal).await;
+        }
+        outcomes
+    }
+
     /// Watches `keys` and returns their values, keeping the connection for [`Client::exec`].
     /// Returns `None` if the caller must retry.
     pub async fn watch(&mut self, keys: &[&str]) -> Option<Vec<Reply>> {
@@ -171,14 +194,7 @@ impl Client {
 
     /// Sends `requests` as one pipeline to the current node, and classifies the result.
     async fn attempt(&mut self, requests: &[Vec<&str>], time_limit: Duration) -> Attempt {
-        let replies = match self.exchange(requests, time_limit).await {
-            Ok(replies) => replies,
-            Err(failure) => return failure,
-        };
-        // Classify by the first error: EXECABORT only reports that an earlier command was rejected.
-        let mut errors = replies.iter().filter_map(Reply::as_error);
-        let error = errors.find(|text| !is_expected_error(text)).map(classify_error);
-        error.unwrap_or(Attempt::Done(replies))
+        self.exchange(requests, time_limit).await.map_or_else(|failure| failure, classify)
     }
 
     async fn exchange(
@@ -251,6 +267,14 @@ enum Attempt {
     Redirected(String),
     /// Not executed; retry after a delay.
     Rejected,
+}
+
+/// Classifies replies by the first error: `EXECABORT` only reports that an earlier command was
+/// rejected.
+fn classify(replies: Vec<Reply>) -> Attempt {
+    let mut errors = replies.iter().filter_map(Reply::as_error);
+    let error = errors.find(|text| !is_expected_error(text)).map(classify_error);
+    error.unwrap_or(Attempt::Done(replies))
 }
 
 pub(crate) fn wrap_in_multi_exec<'a>(commands: &[&[&'a str]]) -> Vec<Vec<&'a str>> {

@@ -258,6 +258,13 @@ const MUTANTS: &[Mutant] = &[
         replacement: "if ENABLED { entry.commit(&mut self.engine.unchecked().borrow_mut()); return self.end_speculation(); } ORIGINAL",
     },
     Mutant {
+        description: "speculation: a script runs in two parts of its batch",
+        arguments: "--profile outages --workload scripts",
+        file: "node/shard/src/service/effects.rs",
+        original: "batch.split_off(execution.items.len())",
+        replacement: "if ENABLED && (2..batch.items.len()).contains(&execution.items.len()) { batch.split_off(execution.items.len() - 1) } else { ORIGINAL }",
+    },
+    Mutant {
         description: "speculation: a read sees an uncommitted write",
         arguments: "--profile outages --workload commands",
         file: "node/engine/src/speculation.rs",

@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 
 use quoris_config::Config;
-use quoris_env::{MigrationLimits, ReplicationLimits, SizeLimits};
+use quoris_env::{MigrationLimits, ReplicationLimits, ScriptLimits, SizeLimits};
 use quoris_storage::LogOptions;
 
 use crate::disk::{ARCHIVE_DIR, DATA_DIR};
@@ -116,7 +116,7 @@ impl NodeSettings {
 }
 
 fn random_limits(rng: &mut Random) -> SizeLimits {
-    let SizeLimits { log, replication, migration } = SizeLimits::default();
+    let SizeLimits { log, replication, migration, scripts } = SizeLimits::default();
     SizeLimits {
         log: LogOptions {
             spare_bytes: *rng.choose(&[0, 32 << 10, log.spare_bytes]),
@@ -136,5 +136,6 @@ fn random_limits(rng: &mut Random) -> SizeLimits {
             // At the default, the smallest tail takes 50 s to grow to the default tail.
             tail_doubling_interval: migration.tail_doubling_interval / 5,
         },
+        scripts: ScriptLimits { entry_bytes: *rng.choose(&[1, 300, scripts.entry_bytes]) },
     }
 }

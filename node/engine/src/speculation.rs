@@ -302,6 +302,11 @@ impl SpeculativeEntry {
         self.has_script_written
     }
 
+    /// The size of the recorded commands, plus the memory that they allocated beyond it.
+    pub fn written_bytes(&self) -> usize {
+        self.payload.len() + self.effects().charged as usize
+    }
+
     /// Whether the entry may have changed the engine.
     pub fn has_written(&self) -> bool {
         self.write_count > 0

@@ -97,6 +97,21 @@ pub struct SizeLimits {
     pub log: LogOptions,
     pub replication: ReplicationLimits,
     pub migration: MigrationLimits,
+    pub scripts: ScriptLimits,
+}
+
+/// The sizes of the log entries that record the writes of scripts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ScriptLimits {
+    /// Once an entry has written this many bytes, the remaining scripts of its batch go into the
+    /// next entry. A single script or transaction may write more.
+    pub entry_bytes: usize,
+}
+
+impl Default for ScriptLimits {
+    fn default() -> Self {
+        ScriptLimits { entry_bytes: 1 << 20 }
+    }
 }
 
 /// The sizes of the pieces in which entries and snapshots are sent and written. None may be zero.

@@ -270,7 +270,7 @@ fn new_shard<T: Transport>(
         entropy: Rc::clone(&env.entropy),
         event_log: Rc::clone(&env.event_log),
         stop,
-        migration_limits: env.limits.migration,
+        limits: env.limits,
         apply_monitor: apply_monitor.map_err(failed_to("open apply.marker"))?,
     }))
 }

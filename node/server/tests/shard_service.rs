@@ -288,7 +288,7 @@ impl TestShard {
             entropy: Rc::clone(&env.entropy),
             event_log: Rc::clone(&env.event_log),
             stop,
-            migration_limits: env.limits.migration,
+            limits: env.limits,
             apply_monitor: ApplyMonitor::open(&*env.disk, env.data.path()).expect("it is new"),
         });
         let (node, registry) = (Rc::new(TestNode), Registry::new(std::iter::empty(), |_| false));

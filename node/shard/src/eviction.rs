@@ -1,7 +1,7 @@
 //! Enforces `maxmemory` by evicting keys.
 //!
 //! The leader selects the keys and proposes their eviction as an entry before the batch that needs
-//! the memory, or after it if the batch has scripts, so all replicas evict the same keys. Followers
+//! the memory, or after each entry of a batch with scripts, so all replicas evict the same keys. Followers
 //! never evict on their own.
 //!
 //! When the [usage](crate::memory_usage) exceeds the limit and no key can be evicted, writes that
@@ -137,6 +137,16 @@ impl Eviction {
         } else {
             self.set_full(false);
         }
+    }
+
+    /// Runs one eviction step between two entries of a batch with scripts, and replicates whether
+    /// memory is full. Returns whether more must be evicted.
+    pub(crate) fn evict_for_scripts(&self) -> bool {
+        let Some(limit) = self.host.get().memory_limit() else { return false };
+        self.usage.invalidate();
+        let has_more = self.evict_step(limit, STEP_KEYS);
+        self.replicate_oom_state(false);
+        has_more
     }
 
     /// Whether writes that need memory must be rejected.

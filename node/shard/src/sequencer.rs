@@ -2,7 +2,8 @@
 //!
 //! A proposal normally goes to the Raft group at once. A batch with scripts has no payload until it
 //! has been [executed](crate::speculation), which requires all earlier proposals to be applied. It
-//! therefore *reserves* its position, and later proposals queue behind it.
+//! therefore *reserves* its position, and later proposals queue behind it. If it needs several
+//! entries, it keeps the position, and only evictions come between them.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -19,6 +20,7 @@ use tokio::sync::futures::Notified;
 use crate::engine_cell::EngineCell;
 use crate::group::GroupCell;
 use crate::stats::ShardStats;
+use crate::tags::EVICTION;
 use crate::time::ShardClock;
 
 /// A position in the log for an entry that has yet to be executed.
@@ -149,6 +151,39 @@ impl Sequencer {
         let is_proposal = |queued: &mut Queued| matches!(queued, Queued::Proposal(..));
         while let Some(Queued::Proposal(term, proposal)) = queue.pop_front_if(is_proposal) {
             self.submit(term, proposal);
+        }
+    }
+
+    /// Proposes `payload` ahead of the first reservation, which remains for the rest of its batch.
+    /// The next speculation must not begin before [`Sequencer::drain`] has completed, because both
+    /// entries have the same tag.
+    pub(crate) fn propose_part(&self, payload: Bytes) {
+        let mut queue = self.queue.borrow_mut();
+        let Some(Queued::Reservation(first)) = queue.front_mut() else {
+            unreachable!("the queue starts with a reservation");
+        };
+        self.submit(first.term, Proposal { tag: first.tag, stamp: first.stamp, payload });
+        first.stamp.seed = self.rng.borrow_mut().next_u64();
+    }
+
+    /// Submits the queued evictions ahead of the first reservation.
+    pub(crate) fn submit_evictions(&self) {
+        let mut queue = self.queue.borrow_mut();
+        for queued in std::mem::take(&mut *queue) {
+            match queued {
+                Queued::Proposal(term, proposal) if proposal.tag == EVICTION => {
+                    self.submit(term, proposal);
+                }
+                _ => queue.push_back(queued),
+            }
+        }
+    }
+
+    /// Completes when all proposals ahead of the first reservation have been applied or have
+    /// failed.
+    pub(crate) async fn drain(&self) {
+        while self.has_in_flight() {
+            self.changed().await;
         }
     }
 

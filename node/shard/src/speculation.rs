@@ -19,11 +19,12 @@ use std::future::poll_fn;
 use std::rc::Rc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use quoris_cluster::Cluster;
 use quoris_consensus::{Committed, ENTRY_BYTES_MAX, Outcome};
 use quoris_engine::scripting::Caller;
 use quoris_engine::{Args, Command, Interests, Result, SpeculativeEntry};
-use quoris_env::{Exit, StopHandle};
+use quoris_env::{Exit, ScriptLimits, StopHandle};
 use quoris_resp::Writer;
 use quoris_types::{LogPosition, Term};
 use tokio::sync::Notify;
@@ -45,6 +46,7 @@ const HEADER_BYTES: usize = 128;
 
 /// Begins speculations, and ends them when the outcome of their entry is known.
 pub(crate) struct Speculator {
+    limits: ScriptLimits,
     reload_requested: Notify,
     /// The current snapshot has too little memory for copy-on-write, so nothing may be written.
     is_snapshot_exclusive: Cell<bool>,
@@ -112,20 +114,37 @@ impl Speculation {
         entry.end_atomic(&mut self.speculator.engine.unchecked().borrow_mut());
     }
 
+    /// Whether the entry has written so much that further scripts belong in another one.
+    pub(crate) fn is_full(&mut self) -> bool {
+        let bytes_max = self.speculator.limits.entry_bytes;
+        self.entry().has_written() && self.entry().written_bytes() >= bytes_max
+    }
+
+    /// Proposes the recorded writes, and keeps the reservation for the rest of the batch.
+    pub(crate) fn finish_part(mut self) {
+        let entry = self.entry.take().expect("it finishes once");
+        self.speculator.sequencer.propose_part(self.close(entry));
+    }
+
     /// Proposes the recorded writes, if the replies depend on their commit.
     pub(crate) fn finish(mut self) -> SpeculationEnd {
-        let (mut entry, speculator) =
-            (self.entry.take().expect("it finishes once"), &self.speculator);
+        let (entry, speculator) = (self.entry.take().expect("it finishes once"), &self.speculator);
         if !entry.needs_commit() {
             speculator.roll_back(entry, "");
             speculator.sequencer.fill_reservation(None);
             return SpeculationEnd::Read;
         }
+        speculator.sequencer.fill_reservation(Some(self.close(entry)));
+        SpeculationEnd::Proposed
+    }
+
+    /// Hands `entry` to the engine until it commits, and returns its payload.
+    fn close(&self, mut entry: SpeculativeEntry) -> Bytes {
+        let speculator = &self.speculator;
         let payload = entry.close(&mut speculator.engine.unchecked().borrow_mut());
         speculator.headroom.note_allocation(payload.len());
         speculator.engine.set_proposed(self.tag, entry);
-        speculator.sequencer.fill_reservation(Some(payload.into()));
-        SpeculationEnd::Proposed
+        payload.into()
     }
 }
 
@@ -149,6 +168,7 @@ impl Speculator {
         headroom: &Rc<Headroom>,
     ) -> Self {
         Speculator {
+            limits: ScriptLimits::default(),
             reload_requested: Notify::new(),
             is_snapshot_exclusive: Cell::new(false),
             engine: Rc::clone(engine),
@@ -159,6 +179,10 @@ impl Speculator {
             sequencer: Rc::clone(sequencer),
             headroom: Rc::clone(headroom),
         }
+    }
+
+    pub(crate) fn with_limits(self, limits: ScriptLimits) -> Self {
+        Speculator { limits, ..self }
     }
 
     /// A snapshot has run out of memory for copy-on-write. No speculation begins while the next one

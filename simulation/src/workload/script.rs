@@ -14,6 +14,8 @@ use crate::history::{Completion, Invocation};
 
 /// The number of list pairs.
 const PAIRS: u64 = 2;
+/// The number of appends in a pipeline, which the leader may divide among several entries.
+const PIPELINE_LENGTH: u64 = 3;
 /// Appends to both lists and increments a counter. It also stores values that differ between nodes
 /// and must become equal on all replicas, and every 64th run is long enough to yield between the
 /// two appends.
@@ -47,6 +49,9 @@ pub async fn run(context: &mut Context) {
         let pair = context.rng.below(PAIRS);
         if context.rng.percent(20) {
             read(context, &mut script_client, pair).await;
+        } else if context.rng.percent(15) {
+            append_pipelined(context, &mut script_client.client, pair, sequence + 1).await;
+            sequence += PIPELINE_LENGTH;
         } else {
             sequence += 1;
             append(context, &mut script_client, pair, sequence).await;
@@ -119,6 +124,28 @@ async fn append(context: &mut Context, script_client: &mut ScriptClient, pair: u
     let operation = context.record_invocation(&hash_tag(pair), Invocation::Append(value));
     let outcome = script_client.run_script(context, (APPEND, pair), &value.to_string()).await;
     context.history.record_completion(&operation, completion_of(outcome, parse_lengths));
+}
+
+/// Sends several appends at once. Those that succeed must take effect in the order sent.
+async fn append_pipelined(context: &mut Context, client: &mut Client, pair: u64, sequence: u64) {
+    let values: Vec<_> =
+        (sequence..sequence + PIPELINE_LENGTH).map(|it| context.unique_value(it)).collect();
+    let record = |value: &_| context.record_invocation(&hash_tag(pair), Invocation::Append(*value));
+    let operations: Vec<_> = values.iter().map(record).collect();
+    let (keys, texts) = (keys(pair), values.iter().map(ToString::to_string).collect::<Vec<_>>());
+    let [first, second, counter, random_key] = keys.each_ref().map(String::as_str);
+    let requests: Vec<_> = texts
+        .iter()
+        .map(|value| vec!["EVAL", APPEND, "4", first, second, counter, random_key, value])
+        .collect();
+    let mut counters = Vec::new();
+    for (operation, outcome) in operations.iter().zip(client.pipeline_outcomes(&requests).await) {
+        if let Outcome::Reply(reply) = &outcome {
+            counters.extend(reply.as_slice().and_then(|lengths| lengths[0].as_integer()));
+        }
+        context.history.record_completion(operation, completion_of(outcome, parse_lengths));
+    }
+    assert!(counters.is_sorted(), "pipelined scripts ran out of order: {counters:?}");
 }
 
 /// Reads both lists of a pair and returns whether a reply arrived.

@@ -57,41 +57,68 @@ fn reload_survives_files_that_have_become_invalid() {
     assert_eq!(query_text(node.address(), "AUTH alice any"), "OK");
 }
 
-/// Pipelines 2,000 scripts that each store 100 kB on a node whose `maxmemory` is 40 MiB. Returns the
-/// node and the number of scripts that succeeded.
-fn overfill_with_short_scripts(policy: &str) -> (Node, usize) {
-    const CALLS: usize = 2000;
-    let node = Node::start(&["--maxmemory", "40mb", "--maxmemory-policy", policy]);
-    let script = "return redis.call('SET', KEYS[1], ('x'):rep(100000))";
-    let (digest, mut pipeline) = (text(&call(&node, &["SCRIPT", "LOAD", script])), Vec::new());
-    for key in 0..CALLS {
+/// Scripts that store 100 kB: with a long command, and with a short one that allocates.
+const LARGE_WRITES: [&str; 2] = [
+    "redis.call('SET', KEYS[1], ('x'):rep(100000)) return KEYS[1]",
+    "redis.call('SETRANGE', KEYS[1], 100000, 'x') return KEYS[1]",
+];
+const PIPELINE_LENGTH: usize = 2000;
+
+/// Pipelines `script` on distinct keys. Returns the number of calls that did not get `-OOM`.
+fn pipeline_large_writes(node: &Node, script: &str) -> usize {
+    let (digest, mut pipeline) = (text(&call(node, &["SCRIPT", "LOAD", script])), Vec::new());
+    for key in 0..PIPELINE_LENGTH {
         let args = ["EVALSHA", &digest, "1", &key.to_string()];
         encode_command(&mut pipeline, args.iter().map(|arg| arg.as_bytes()));
     }
     let mut connection = RespConnection::connect(node.address()).unwrap();
     connection.send(&pipeline).unwrap();
-    let replies = (0..CALLS).map(|_| connection.reply().unwrap());
-    let (failures, successes): (Vec<_>, Vec<_>) = replies.partition(|it| it.as_error().is_some());
-    failures.iter().for_each(|reply| assert_error(reply, "OOM"));
-    (node, successes.len())
+    let succeeds = |key: &usize| {
+        let reply = connection.reply().unwrap();
+        match reply.as_error() {
+            Some(_) => assert_error(&reply, "OOM"),
+            None => assert_eq!(text(&reply), key.to_string()),
+        }
+        reply.as_error().is_none()
+    };
+    (0..PIPELINE_LENGTH).filter(succeeds).count()
+}
+
+fn key_count(node: &Node) -> usize {
+    query_text(node.address(), "DBSIZE").parse().unwrap()
 }
 
 #[test]
-fn pipelined_scripts_stop_at_the_hard_limit() {
-    // The hard limit is 72 MiB.
-    let (_node, stored) = overfill_with_short_scripts("noeviction");
-    assert!((200..=755).contains(&stored), "{stored} values were stored");
+fn pipelined_scripts_stop_at_maxmemory() {
+    for script in LARGE_WRITES {
+        let node = Node::start(&["--maxmemory", "40mb", "--maxmemory-policy", "noeviction"]);
+        let stored = pipeline_large_writes(&node, script);
+        // 420 values are 40 MiB, and one entry may exceed the limit.
+        assert!((150..=440).contains(&stored), "{stored} values were stored by {script}");
+        assert_eq!(key_count(&node), stored);
+    }
 }
 
 #[test]
-fn the_log_entry_of_scripts_does_not_cause_evictions() {
-    let (node, _) = overfill_with_short_scripts("allkeys-lru");
-    let key_count = || query_text(node.address(), "DBSIZE").parse::<usize>().unwrap();
-    wait::until("the data fits into maxmemory", || (key_count() < 420).then_some(()));
-    // A write waits for the evictions that have been proposed.
-    assert_eq!(query_text(node.address(), "SET k v"), "OK");
-    let evicted: Option<u64> = info(node.address(), "evicted_keys");
-    assert!(key_count() > 150, "{} keys remain after {evicted:?} evictions", key_count());
+fn keys_are_evicted_between_pipelined_scripts() {
+    for script in LARGE_WRITES {
+        let node = Node::start(&["--maxmemory", "40mb", "--maxmemory-policy", "allkeys-lru"]);
+        assert_eq!(pipeline_large_writes(&node, script), PIPELINE_LENGTH, "{script}");
+        // A write waits for the evictions that have been proposed.
+        assert_eq!(query_text(node.address(), "SET k v"), "OK");
+        let (remaining, evicted) = (key_count(&node), info::<u64>(node.address(), "evicted_keys"));
+        assert!((150..=440).contains(&remaining), "{remaining} keys after {evicted:?} evictions");
+    }
+}
+
+#[test]
+fn pipelined_scripts_may_write_more_than_the_script_memory_limit() {
+    let mut node = start_memory_limited_node();
+    let script = "redis.call('SET', 'k', ('x'):rep(200000)) redis.call('INCR', 'n') return KEYS[1]";
+    assert_eq!(pipeline_large_writes(&node, script), PIPELINE_LENGTH);
+    node.kill();
+    node.restart();
+    assert_eq!(query_text(node.address(), "GET n"), PIPELINE_LENGTH.to_string());
 }
 
 /// CVE-2025-46817.

@@ -147,21 +147,25 @@ impl<F: Frontend> Service<F> {
         if self.shard.engine_version() < version::RESOURCE_LIMITS {
             return;
         }
-        let charged = self.engine.borrow_uncommitted().charged_bytes();
-        let total = charged.saturating_add(self.shard.writable_bytes()).min(i64::MAX as u64);
+        let total = self.current_budget();
         let mut open_batch = self.open_batch.borrow_mut();
         if open_batch.memory_budget.is_some_and(|budget| total <= budget + BUDGET_STEP_BYTES) {
             return;
         }
         open_batch.memory_budget = Some(total);
-        let (command_index, total) = (self.budget_command, total.to_string());
-        let limit = self.headroom.script_memory_limit().to_string();
-        open_batch.push_internal(command_index, |payload| {
-            encode_command(
-                payload,
-                [BUDGET_COMMAND, total.as_bytes(), limit.as_bytes()].into_iter(),
-            );
-        });
+        open_batch.push_internal(self.budget_command, |payload| self.encode_budget(total, payload));
+    }
+
+    /// The total of charged bytes up to which memory is available now.
+    pub(super) fn current_budget(&self) -> u64 {
+        let charged = self.engine.borrow_uncommitted().charged_bytes();
+        charged.saturating_add(self.shard.writable_bytes()).min(i64::MAX as u64)
+    }
+
+    /// Appends the command that sets the budget to `total`.
+    pub(super) fn encode_budget(&self, total: u64, out: &mut Vec<u8>) {
+        let (total, limit) = (total.to_string(), self.headroom.script_memory_limit().to_string());
+        encode_command(out, [BUDGET_COMMAND, total.as_bytes(), limit.as_bytes()].into_iter());
     }
 }
 

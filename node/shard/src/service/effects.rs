@@ -5,9 +5,12 @@ use std::task::{Context, Poll};
 use quoris_consensus::Outcome;
 use quoris_engine::effects::{Effect, Effects};
 use quoris_engine::{Interests, SlotSet, Stamp};
-use quoris_shard_api::{BatchTrace, ClientEvent, Frontend, ShardEvent, Writers, Writes as _};
-use quoris_types::LogPosition;
+use quoris_shard_api::{
+    BatchTrace, Client as _, ClientEvent, Frontend, ShardEvent, Writers, Writes as _,
+};
+use quoris_types::{LogIndex, LogPosition};
 
+use super::batch::Remainder;
 use super::{Batch, Service};
 use crate::clients::Clients;
 
@@ -37,7 +40,7 @@ impl<F: Frontend> Clients for Service<F> {
         let Some(batch) = self.take_pending(tag) else { return false };
         if batch.has_scripts {
             // Its speculation was canceled, so it has written nothing and the entry is skipped.
-            self.pending_batches.borrow_mut().end_execution(tag, batch);
+            self.pending_batches.borrow_mut().put_back(tag, batch);
             self.fail_batch(tag, Outcome::NotAppended { leader: None });
             return false;
         }
@@ -59,10 +62,14 @@ impl<F: Frontend> Clients for Service<F> {
             return self.frontend().on_event(ShardEvent::ProposalSettled);
         };
         let execution = batch.execution.take().expect("the batch has been executed");
+        let remainder = batch.split_off(execution.items.len());
         let writers =
             self.traced(&batch, position, || self.deliver_batch(&batch, execution, &effects.list));
         self.handle_own_effects(effects, (tag, stamp), &writers, Messages::Published);
-        self.finish_batch(batch, Some(position));
+        match remainder {
+            Some(remainder) => self.finish_part((tag, batch), remainder, position.index),
+            None => self.finish_batch(batch, Some(position)),
+        }
     }
 
     fn on_entry_applied(&self, effects: Effects, tag: Option<u64>, stamp: Stamp) {
@@ -122,13 +129,33 @@ impl<F: Frontend> Service<F> {
     /// Resumes the clients of a batch that has been answered. `position` is that of its entry.
     #[inline]
     fn finish_batch(&self, batch: Batch<F>, position: Option<LogPosition>) {
-        let (frontend, log_index) = (self.frontend(), position.map(|position| position.index));
+        let frontend = self.frontend();
+        let log_index = position.map(|position| position.index).or(batch.previous_part);
         for range in &batch.client_ranges {
             frontend.on_client_event(&range.client, ClientEvent::BatchAnswered { log_index });
         }
         let open_clients = self.open_batch.borrow().client_ranges.len();
         self.group_commit.on_applied(batch.client_ranges.len(), open_clients);
         self.pending_batches.borrow_mut().reuse(batch);
+        frontend.on_event(ShardEvent::ProposalSettled);
+        frontend.on_event(ShardEvent::FlushNeeded);
+    }
+
+    /// Resumes the clients that have no items in `remainder`, which then takes the batch's place.
+    fn finish_part(
+        &self,
+        (tag, mut batch): (u64, Batch<F>),
+        remainder: Remainder<F::Client>,
+        log_index: LogIndex,
+    ) {
+        let (frontend, waiting) = (self.frontend(), remainder.client_ids());
+        let answered = std::mem::take(&mut batch.client_ranges);
+        batch.continue_with(remainder, log_index);
+        self.pending_batches.borrow_mut().put_back(tag, batch);
+        for range in answered.iter().filter(|range| !waiting.contains(&range.client.id())) {
+            let event = ClientEvent::BatchAnswered { log_index: Some(log_index) };
+            frontend.on_client_event(&range.client, event);
+        }
         frontend.on_event(ShardEvent::ProposalSettled);
         frontend.on_event(ShardEvent::FlushNeeded);
     }

@@ -55,7 +55,10 @@ impl<F: Frontend> Service<F> {
                 sink.end_reply(client, &mut output, reply_start);
             }
             sink.return_output(client, output, 0);
-            frontend.on_client_event(client, ClientEvent::BatchAnswered { log_index: None });
+            frontend.on_client_event(
+                client,
+                ClientEvent::BatchAnswered { log_index: batch.previous_part },
+            );
         }
         drop(sink);
         self.pending_batches.borrow_mut().reuse(batch);

@@ -12,7 +12,7 @@ use quoris_cluster::Cluster;
 use quoris_consensus::{GroupHandle, GroupStatus};
 use quoris_engine::{Engine, Rng};
 use quoris_env::event_log::EventLog;
-use quoris_env::{Clock, Entropy, MigrationLimits, StopHandle};
+use quoris_env::{Clock, Entropy, SizeLimits, StopHandle};
 use quoris_resp::encode_command;
 use tokio::task::JoinSet;
 
@@ -93,7 +93,7 @@ pub struct ShardParts {
     pub event_log: Rc<dyn EventLog>,
     /// Stops the node.
     pub stop: StopHandle,
-    pub migration_limits: MigrationLimits,
+    pub limits: SizeLimits,
     pub apply_monitor: ApplyMonitor,
 }
 
@@ -109,7 +109,7 @@ impl Shard {
             entropy,
             event_log,
             stop,
-            migration_limits,
+            limits,
             apply_monitor,
         } = parts;
         let started_ms = clock.unix_ms();
@@ -131,12 +131,13 @@ impl Shard {
             Rc::new(Eviction::new(usage, selector, &engine, &group, &host, &headroom, &writes));
         let admission = Rc::new(MemoryAdmission::new(&host, &headroom, &eviction));
         let speculator =
-            Speculator::new(&engine, &group, &host, &clients, &cluster, &sequencer, &headroom);
+            Speculator::new(&engine, &group, &host, &clients, &cluster, &sequencer, &headroom)
+                .with_limits(limits.scripts);
         let holds = Rc::new(SlotHolds::new(&host, &clients, &cluster));
         let migrations = Migrations::new(
             JobAccess::new(&engine, &group, &cluster, &proposals),
             Rc::clone(&holds),
-            SlotSender::new(migration_limits, &host, &clock, &steps, &headroom, &rng, &holds),
+            SlotSender::new(limits.migration, &host, &clock, &steps, &headroom, &rng, &holds),
             SlotReceiver::new(&clock, &headroom, &eviction, &admission),
         );
         Rc::new(Shard {
@@ -388,6 +389,10 @@ impl Shard {
 
     pub(crate) fn eviction(&self) -> &Rc<Eviction> {
         &self.eviction
+    }
+
+    pub(crate) fn sequencer(&self) -> &Sequencer {
+        &self.sequencer
     }
 
     pub(crate) fn speculator(&self) -> &Rc<Speculator> {

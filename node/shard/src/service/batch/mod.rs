@@ -14,13 +14,15 @@
 //! commands, such as a memory budget, and they have no client or reply.
 //!
 //! A batch with scripts is [executed](super::scripts) first, and its entry holds the writes
-//! that were recorded then instead of the payload.
+//! that were recorded then instead of the payload. If they are large, the batch is committed and
+//! answered in parts, each with its own entry.
 //!
 //! The offsets of all arguments are kept, so the proposer does not parse the entry again to apply
 //! it.
 
 mod pending;
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
@@ -29,7 +31,8 @@ use bytes::Bytes;
 use quoris_consensus::ENTRY_BYTES_MAX;
 use quoris_engine::{Args, CommandError, PreparedKey};
 use quoris_resp::{Span, Writer, encode_command};
-use quoris_shard_api::{BatchTimes, Client, ItemKind, Request, Transaction, parse_spans};
+use quoris_shard_api::{BatchTimes, Client, ClientId, ItemKind, Request, Transaction, parse_spans};
+use quoris_types::LogIndex;
 use tokio::time::Instant;
 
 pub(crate) use self::pending::PendingBatches;
@@ -101,6 +104,20 @@ pub(crate) struct Batch<C, S> {
     pub(crate) has_scripts: bool,
     /// The results of a batch with scripts, once it has been executed.
     pub(crate) execution: Option<Execution<S>>,
+    /// The entry of its previous part, if these items are a [`Remainder`].
+    pub(crate) previous_part: Option<LogIndex>,
+}
+
+/// The items of a batch that follow its executed part.
+pub(crate) struct Remainder<C> {
+    items: Vec<Item>,
+    client_ranges: Vec<ClientRange<C>>,
+}
+
+impl<C: Client> Remainder<C> {
+    pub(crate) fn client_ids(&self) -> BTreeSet<ClientId> {
+        self.client_ranges.iter().map(|range| range.client.id()).collect()
+    }
 }
 
 /// The results of the items of a batch with scripts. Nothing of them may reach a client before the
@@ -108,7 +125,7 @@ pub(crate) struct Batch<C, S> {
 pub(crate) struct Execution<S> {
     /// The replies of each client range.
     pub(crate) replies: Vec<Vec<u8>>,
-    /// One element per item.
+    /// One element per executed item. Further items need another entry.
     pub(crate) items: Vec<ExecutedItem<S>>,
     /// The index and error of a script that was stopped after it had written. The batch ends there
     /// and is not proposed.
@@ -154,6 +171,7 @@ impl<C, S> Default for Batch<C, S> {
             internal_commands: Vec::new(),
             has_scripts: false,
             execution: None,
+            previous_part: None,
         }
     }
 }
@@ -305,6 +323,30 @@ impl<C: Client, S> Batch<C, S> {
         self.proposed.clone()
     }
 
+    /// Removes the items from index `at` on, if there are any.
+    pub(crate) fn split_off(&mut self, at: usize) -> Option<Remainder<C>> {
+        if at == self.items.len() {
+            return None;
+        }
+        let end = at as u32;
+        let complete_ranges = self.client_ranges.partition_point(|range| range.end <= end);
+        let mut client_ranges = self.client_ranges.split_off(complete_ranges);
+        if self.client_ranges.last().is_none_or(|range| range.end < end) {
+            let client = Rc::clone(&client_ranges[0].client);
+            self.client_ranges.push(ClientRange { client, end });
+        }
+        client_ranges.iter_mut().for_each(|range| range.end -= end);
+        Some(Remainder { items: self.items.split_off(at), client_ranges })
+    }
+
+    /// Replaces the items, which the entry at `log_index` has committed, with `remainder`.
+    pub(crate) fn continue_with(&mut self, remainder: Remainder<C>, log_index: LogIndex) {
+        (self.items, self.client_ranges) = (remainder.items, remainder.client_ranges);
+        // Its budgets are out of date. Each further part starts with a new one.
+        self.internal_commands.clear();
+        self.previous_part = Some(log_index);
+    }
+
     /// Returns an item's arguments. For a precomputed reply, the only argument is the reply.
     #[inline]
     pub(crate) fn args<'a>(&'a self, item: &Item) -> Args<'a> {
@@ -333,6 +375,7 @@ impl<C: Client, S> Batch<C, S> {
         (self.reserved_bytes, self.memory_budget) = (0, None);
         self.proposed = Bytes::new();
         self.times = None;
+        self.previous_part = None;
         self.received_at = None;
         self.db = 0;
         self
@@ -343,7 +386,6 @@ impl<C: Client, S> Batch<C, S> {
 mod tests {
     use quoris_engine::scripting::Caller;
     use quoris_resp::Protocol;
-    use quoris_shard_api::ClientId;
 
     use super::*;
 
@@ -413,6 +455,27 @@ mod tests {
              *2\r\n$6\r\nSELECT\r\n$1\r\n3\r\n*2\r\n$4\r\nINCR\r\n$1\r\nb\r\n\
              *2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n*2\r\n$4\r\nINCR\r\n$1\r\nc\r\n";
         assert_eq!(String::from_utf8_lossy(&payload), expected);
+    }
+
+    #[test]
+    fn split_divides_the_items_of_a_client() {
+        let ranges = |batch: &Batch<TestClient, ()>| -> Vec<_> {
+            batch.clients().map(|(client, items)| (client.id(), items)).collect()
+        };
+        let table = [
+            (1, vec![(1, 0..1)], vec![(1, 0..1), (2, 1..3)], "GET"),
+            (2, vec![(1, 0..2)], vec![(2, 0..2)], "INCR"),
+            (3, vec![(1, 0..2), (2, 2..3)], vec![(2, 0..1)], "INCR"),
+        ];
+        for (at, first_part, second_part, next_command) in table {
+            let mut batch = mixed_batch();
+            let remainder = batch.split_off(at).expect("items remain");
+            assert_eq!(ranges(&batch), first_part);
+            batch.continue_with(remainder, LogIndex::FIRST);
+            assert_eq!(ranges(&batch), second_part);
+            assert_eq!(&batch.args(&batch.items[0])[0], next_command.as_bytes());
+        }
+        assert!(mixed_batch().split_off(4).is_none());
     }
 
     #[test]

@@ -65,9 +65,19 @@ impl<C: Client, S> PendingBatches<C, S> {
     /// Puts back the batch from [`PendingBatches::begin_execution`].
     pub(crate) fn end_execution(&mut self, tag: u64, batch: Batch<C, S>) {
         self.is_executing = false;
+        self.put_back(tag, batch);
+    }
+
+    /// Puts back a batch from [`PendingBatches::take`].
+    pub(crate) fn put_back(&mut self, tag: u64, batch: Batch<C, S>) {
         self.request_bytes += batch.request_bytes();
         let index = self.batches.partition_point(|(other, _)| *other < tag);
         self.batches.insert(index, (tag, batch));
+    }
+
+    /// Returns the batch with this tag.
+    pub(crate) fn get(&self, tag: u64) -> Option<&Batch<C, S>> {
+        self.batches.iter().find(|(other, _)| *other == tag).map(|(_, batch)| batch)
     }
 
     /// Returns the total size of the requests in flight.

@@ -3,13 +3,20 @@
 //! All items of such a batch run in a [`Speculation`]. Nothing that they produce may reach a client
 //! before the entry commits, so their replies and results are stored in an [`Execution`], which
 //! [`Service::deliver_batch`] hands out afterwards.
+//!
+//! The size of a script's writes is not known in advance. Once an entry is [full](Speculation::is_full),
+//! the executor therefore stops before the next script or transaction. That part of the batch is
+//! committed and answered, keys are evicted, and the remainder is executed as the next entry.
 
 use std::rc::Rc;
 
+use quoris_consensus::Outcome;
 use quoris_engine::scripting::ReadOnlyReason;
-use quoris_engine::{PREFETCH_BATCH, PrefetchTarget, PreparedKey, Result};
+use quoris_engine::{Args, PREFETCH_BATCH, PrefetchTarget, PreparedKey, Result};
 use quoris_resp::{Writer, parse_i64};
-use quoris_shard_api::{Call, Client as _, Frontend, ItemKind, ReadOnlyVariant, ReplySink as _};
+use quoris_shard_api::{
+    Call, Client as _, Frontend, ItemKind, ReadOnlyVariant, ReplySink as _, parse_spans,
+};
 use tokio::time::Instant;
 
 use super::fiber::ScriptFiber;
@@ -31,16 +38,48 @@ impl<F: Frontend> Service<F> {
             let batch = Rc::new(batch);
             let executed = self.execute(Rc::clone(&batch), speculation).await;
             let mut batch = Rc::into_inner(batch).expect("the fiber has ended");
-            // A speculation that is dropped reports its batch as not appended.
-            let end = executed.and_then(|(speculation, execution)| {
-                let is_complete = execution.items.len() == batch.items.len();
-                batch.execution = Some(execution);
-                is_complete.then(|| speculation.finish())
-            });
+            let Some((speculation, execution, stop)) = executed else {
+                self.pending_batches.borrow_mut().end_execution(tag, batch);
+                continue;
+            };
+            batch.execution = Some(execution);
             self.pending_batches.borrow_mut().end_execution(tag, batch);
-            if end == Some(SpeculationEnd::Read) {
-                self.deliver_read_batch(tag);
+            match stop {
+                // This reports the batch as not appended.
+                Stop::Discarded => drop(speculation),
+                Stop::EntryFull => {
+                    speculation.finish_part();
+                    self.prepare_remainder(tag).await;
+                }
+                Stop::Complete => {
+                    if speculation.finish() == SpeculationEnd::Read {
+                        self.deliver_read_batch(tag);
+                    }
+                }
             }
+        }
+    }
+
+    /// Waits for the outcome of a part of a batch. Then makes room for the remainder, or gives up
+    /// its reservation if the part has failed.
+    async fn prepare_remainder(&self, tag: u64) {
+        let sequencer = self.shard.sequencer();
+        sequencer.drain().await;
+        let is_answered = self.pending_batches.borrow().get(tag).map(|it| it.execution.is_none());
+        if is_answered != Some(true) {
+            if is_answered.is_some() {
+                // The state was replaced or has become invalid.
+                self.fail_batch(tag, Outcome::Unknown);
+            }
+            return sequencer.fill_reservation(None);
+        }
+        loop {
+            let has_more = self.eviction.evict_for_scripts();
+            sequencer.submit_evictions();
+            if !has_more {
+                break;
+            }
+            sequencer.drain().await;
         }
     }
 
@@ -49,12 +88,13 @@ impl<F: Frontend> Service<F> {
         self: &Rc<Self>,
         batch: Rc<Batch<F>>,
         mut speculation: Speculation,
-    ) -> Option<(Speculation, Execution<F::ScriptCalls>)> {
+    ) -> Option<(Speculation, Execution<F::ScriptCalls>, Stop)> {
         let service = Rc::clone(self);
         let fiber = ScriptFiber::new(Rc::clone(self), move || {
             let frontend = service.frontend();
-            let execution = Executor::new(&service, &frontend, &mut speculation).run(&batch);
-            (speculation, execution)
+            let (execution, stop) =
+                Executor::new(&service, &frontend, &mut speculation).run(&batch);
+            (speculation, execution, stop)
         });
         let mut fiber = fiber
             .inspect_err(|error| tracing::warn!(%error, "failed to allocate a stack for scripts"))
@@ -66,6 +106,17 @@ impl<F: Frontend> Service<F> {
     }
 }
 
+/// Why the execution of a batch has ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stop {
+    /// All items have run.
+    Complete,
+    /// The remaining items need another entry.
+    EntryFull,
+    /// A script was stopped after a write, or aborted.
+    Discarded,
+}
+
 struct Executor<'a, F: Frontend> {
     service: &'a Service<F>,
     frontend: &'a F,
@@ -74,6 +125,8 @@ struct Executor<'a, F: Frontend> {
     now_ms: u64,
     /// The number of commands of the current transaction that have not run yet.
     queued_left: u32,
+    /// Whether a script that may write has run.
+    has_run_script: bool,
     execution: Execution<F::ScriptCalls>,
 }
 
@@ -82,12 +135,24 @@ impl<'a, F: Frontend> Executor<'a, F> {
         let now = Instant::now();
         let (now_ms, sink) = (service.clock.time_ms_at(now), frontend.reply_sink(now));
         let execution = Execution { replies: Vec::new(), items: Vec::new(), stopped_script: None };
-        Executor { service, frontend, sink, speculation, now_ms, queued_left: 0, execution }
+        Executor {
+            service,
+            frontend,
+            sink,
+            speculation,
+            now_ms,
+            queued_left: 0,
+            has_run_script: false,
+            execution,
+        }
     }
 
-    /// Runs all items, or stops early if the batch must be discarded.
-    fn run(mut self, batch: &Batch<F>) -> Execution<F::ScriptCalls> {
-        let service = self.service;
+    /// Runs the items of one entry.
+    fn run(mut self, batch: &Batch<F>) -> (Execution<F::ScriptCalls>, Stop) {
+        let (service, mut stop) = (self.service, Stop::Complete);
+        if batch.previous_part.is_some() && batch.memory_budget.is_some() {
+            self.renew_budget();
+        }
         self.execution.replies.reserve(batch.client_ranges.len());
         self.execution.items.reserve(batch.items.len());
         let mut internal_commands = batch.internal_commands.iter().peekable();
@@ -95,6 +160,10 @@ impl<'a, F: Frontend> Executor<'a, F> {
         'batch: for (client, indexes) in batch.clients() {
             let mut output = self.sink.take_buffer();
             for index in indexes {
+                if self.should_end_entry(&batch.items[index]) {
+                    stop = Stop::EntryFull;
+                    break;
+                }
                 while let Some((_, item)) =
                     internal_commands.next_if(|(at, _)| *at as usize == index)
                 {
@@ -107,6 +176,7 @@ impl<'a, F: Frontend> Executor<'a, F> {
                 let call = service.call(batch, client, &batch.items[index]);
                 let executed = self.run_item(index, &call, &mut output);
                 if self.execution.stopped_script.is_some() || service.scripts.is_aborted.get() {
+                    stop = Stop::Discarded;
                     break 'batch;
                 }
                 self.execution.items.push(executed);
@@ -114,9 +184,35 @@ impl<'a, F: Frontend> Executor<'a, F> {
             }
             service.headroom.note_allocation(output.len());
             self.execution.replies.push(output);
+            if stop == Stop::EntryFull {
+                break;
+            }
         }
         self.sink.finish(None);
-        self.execution
+        (self.execution, stop)
+    }
+
+    /// Whether `next` and the items after it belong in another entry.
+    ///
+    /// Evictions will precede them. That is only safe after a script, because an `EXEC` that depends
+    /// on [watched keys](crate::service::watch) never joins a batch behind one.
+    fn should_end_entry(&mut self, next: &Item) -> bool {
+        let is_script = next.kind == ItemKind::Write
+            && self.service.command(next.command_index).uses_interpreter;
+        let starts_request =
+            self.queued_left == 0 && (is_script || matches!(next.kind, ItemKind::Exec(_)));
+        let should_end = starts_request && self.has_run_script && self.speculation.is_full();
+        self.has_run_script |= is_script;
+        should_end
+    }
+
+    /// Starts the entry with a budget for the memory that is available now.
+    fn renew_budget(&mut self) {
+        let (service, mut request) = (self.service, Vec::new());
+        service.encode_budget(service.current_budget(), &mut request);
+        let spans = parse_spans(&request);
+        let command = service.command(service.budget_command).command;
+        self.speculation.configure(command, Args::new(&request, &spans));
     }
 
     /// Prefetches the keys of the first of `items`, including those that scripts declare. Returns
