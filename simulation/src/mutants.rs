@@ -233,8 +233,8 @@ const MUTANTS: &[Mutant] = &[
         description: "a follower serves reads without READONLY",
         arguments: "--profile outages",
         file: "node/gateway/src/dispatch/route.rs",
-        original: "self.session.readonly.get() && has_full_data",
-        replacement: "(ENABLED || self.session.readonly.get()) && has_full_data",
+        original: "self.session.options.readonly.get() && has_full_data",
+        replacement: "(ENABLED || self.session.options.readonly.get()) && has_full_data",
     },
     Mutant {
         description: "a volatile eviction policy evicts keys without a TTL",
