@@ -178,7 +178,18 @@ impl Node {
         self.process.take().expect("the node is running").wait()
     }
 
+    /// Waits until the log contains `text`.
+    ///
+    /// # Panics
+    /// Panics on timeout.
+    pub fn wait_for_log(&self, text: &str) {
+        wait::until(&format!("the node logs {text:?}"), || self.log().contains(text).then_some(()));
+    }
+
     /// Returns the node's combined stdout and stderr.
+    ///
+    /// A background thread writes the log, so a line can appear after the reply to the request
+    /// that caused it. Use [`Node::wait_for_log`] to assert that a line is present.
     pub fn log(&self) -> String {
         std::fs::read_to_string(self.dir.path().join("log")).unwrap_or_default()
     }

@@ -135,7 +135,7 @@ fn corrupt_event_log_does_not_prevent_start() {
         node.data_dir().join("journal/2/db").exists().then_some(())
     });
     assert!(wait_for_events(&node) >= 1);
-    assert!(node.log().contains("set aside"), "{}", node.log());
+    node.wait_for_log("set aside");
 }
 
 #[test]
@@ -235,8 +235,7 @@ fn full_disk_stops_acknowledging_writes() {
     // Even a small write on a new connection now fails.
     let later = query(node.address(), "SET small 1");
     assert!(!matches!(&later, Ok(reply) if text(reply) == "OK"), "{later:?}");
-    let log = node.log();
-    assert!(log.contains(path_text(&data.join("aof"))), "the log does not name the file: {log}");
+    node.wait_for_log(path_text(&data.join("aof")));
 }
 
 #[test]

@@ -86,9 +86,7 @@ fn failed_node_does_not_affect_others_on_host() {
     let second = SocketAddr::new(first.ip(), first.port() + 1);
     let port_blocker = TcpListener::bind(second).expect("the port is free");
     host.restart();
-    wait::until("the failure is logged", || {
-        host.log().contains(&format!("node is down port={}", second.port())).then_some(())
-    });
+    host.wait_for_log(&format!("node is down port={}", second.port()));
     assert!(is_alive(first));
     drop(port_blocker);
     wait::until("the node is restarted", || is_alive(second).then_some(()));
@@ -108,5 +106,5 @@ fn failed_node_does_not_affect_others_on_host() {
     assert!(is_alive(second));
     let status = host.terminate().expect("failed to send SIGTERM");
     assert!(status.success(), "{status}");
-    assert!(host.log().contains(&format!("node{{port={}}}: ", second.port())), "{}", host.log());
+    host.wait_for_log(&format!("node{{port={}}}: ", second.port()));
 }

@@ -143,7 +143,9 @@ fn rolled_back_metadata_is_detected_in_both_groups() {
     cluster.nodes[follower].kill();
     roll_back(&cluster.nodes[follower], "meta");
     cluster.nodes[follower].restart();
-    assert_eq!(cluster.nodes[follower].log().matches("has lost state").count(), 2);
+    wait::until("both groups report the loss", || {
+        (cluster.nodes[follower].log().matches("has lost state").count() == 2).then_some(())
+    });
     cluster.nodes[leader].restart();
     wait::until("both groups have caught up", || {
         (cluster.nodes[follower].log().matches("voting again").count() == 2).then_some(())
@@ -162,7 +164,7 @@ fn the_leader_reveals_a_rollback_of_the_whole_directory() {
     roll_back(&cluster.nodes[follower], "");
     cluster.nodes[follower].restart();
     wait_for_value(&cluster.nodes[follower], "value");
-    assert!(cluster.nodes[follower].log().contains("which it acknowledged"));
+    cluster.nodes[follower].wait_for_log("which it acknowledged");
 }
 
 /// The `formation` file records which cluster the node belongs to.
@@ -220,7 +222,7 @@ fn writes_that_the_majority_has_lost_are_preserved_across_a_restart() {
     let preserved = lost_writes(node);
     assert_eq!(preserved.matches("SET key lost-").count(), 20, "{preserved}");
     assert!(!preserved.contains("kept"), "{preserved}");
-    assert!(node.log().contains("lost-writes/acknowledged-"), "{}", node.log());
+    node.wait_for_log("lost-writes/acknowledged-");
     wait::until("the event is recorded", || {
         let events = cli(&["log", "events", &node.address().to_string()]).stdout;
         events.contains("acknowledged writes were lost").then_some(())

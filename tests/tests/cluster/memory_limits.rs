@@ -184,7 +184,9 @@ fn snapshot_of_a_full_shard_completes_while_every_key_changes() {
             .all(|(now, due)| now >= *due)
             .then_some(())
     });
-    assert!(cluster.nodes.iter().any(|node| node.log().contains("copy-on-write")));
+    wait::until("a node logs the copy-on-write memory", || {
+        cluster.nodes.iter().any(|node| node.log().contains("copy-on-write")).then_some(())
+    });
     wait_for_key_count(&cluster, count);
 }
 
@@ -204,7 +206,7 @@ fn full_follower_installs_a_snapshot() {
     }
     cluster.nodes[follower].restart();
     wait_for_key_count(&cluster, count - 2);
-    assert!(cluster.nodes[follower].log().contains("installing a snapshot"));
+    cluster.nodes[follower].wait_for_log("installing a snapshot");
 }
 
 #[test]

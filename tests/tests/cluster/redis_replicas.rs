@@ -69,6 +69,7 @@ fn assert_partial_resync_on_every_node(redis: &Redis) {
     assert_converges(redis, &cluster.nodes[cluster.leader_of(KEY)]);
 
     for node in [first, second, third] {
+        cluster.nodes[node].wait_for_log("accepted a partial resync");
         let log = cluster.nodes[node].log();
         let (full_resyncs, partial_resyncs) = (
             log.matches("sent the snapshot for a full resync").count(),

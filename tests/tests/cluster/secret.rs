@@ -29,10 +29,7 @@ fn node_with_wrong_secret_is_rejected_and_logs_it() {
     cluster.nodes[rejected].kill();
     cluster.nodes[rejected].set_arguments(&[&arguments[..], &[path]].concat());
     cluster.nodes[rejected].restart();
-    wait::until("the node logs its rejection", || {
-        let log = cluster.nodes[rejected].log();
-        log.contains("the cluster secret is wrong").then_some(())
-    });
+    cluster.nodes[rejected].wait_for_log("the cluster secret is wrong");
 
     // The other nodes keep serving and replicate nothing to the rejected node.
     let leader = cluster.nodes[cluster.leaders()[0]].address();
@@ -162,9 +159,7 @@ fn old_secret_is_rejected() {
     let (id, port, bus_port) = ("1".repeat(40), member.address().port(), member.bus_port());
     let invite = format!("CLUSTER INVITE {id} 127.0.0.1 {port} {bus_port}");
     assert!(query_text(outsider.address(), &invite).starts_with('{'));
-    wait::until("the handshake fails", || {
-        outsider.log().contains("the cluster secret is wrong").then_some(())
-    });
+    outsider.wait_for_log("the cluster secret is wrong");
 }
 
 #[test]
@@ -243,7 +238,7 @@ fn stale_secret_file_does_not_revert_a_rotation() {
     cluster.join(Node::start(&arguments), "");
     assert_replicates(&cluster, "stale");
     for node in [&cluster.nodes[1], &cluster.nodes[3]] {
-        wait::until("the node warns", || node.log().contains(STALE_FILE_WARNING).then_some(()));
+        node.wait_for_log(STALE_FILE_WARNING);
     }
 
     fs::copy(&new, &configured).expect("failed to update the file");

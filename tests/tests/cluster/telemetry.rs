@@ -65,9 +65,7 @@ fn export_over_tls_sends_the_configured_headers() {
 fn collector_with_an_untrusted_certificate_receives_nothing() {
     let collector = Collector::start(Some(&Authority::new("untrusted").issue("collector")));
     let node = start_tls_exporter(&collector, &Authority::new("trusted"));
-    wait::until("the certificate is rejected", || {
-        node.log().contains("invalid peer certificate: UnknownIssuer").then_some(())
-    });
+    node.wait_for_log("invalid peer certificate: UnknownIssuer");
     assert!(collector.requests().is_empty());
     assert!(!node.log().contains("s3cr3t"));
 }

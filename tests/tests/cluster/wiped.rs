@@ -92,7 +92,7 @@ fn a_wiped_node_is_claimed_and_its_writes_are_preserved() {
         "clustered"
     );
     assert!(lost_writes(&cluster.nodes[wiped]).contains("SET stray detached"));
-    assert!(cluster.nodes[wiped].log().contains("lost-writes/"));
+    cluster.nodes[wiped].wait_for_log("lost-writes/");
 }
 
 #[test]

@@ -483,7 +483,7 @@ fn snapshot_of_an_oversized_element_fails_on_a_full_node_until_memory_is_freed()
         for request in ["DEBUG DIGEST", "DEBUG DIGEST-VALUE k", "DEBUG OBJECT k"] {
             assert!(query_text(node.address(), request).contains(OOM), "{request}");
         }
-        assert!(node.log().contains("too little free memory to encode"), "{}", node.log());
+        node.wait_for_log("too little free memory to encode");
         restart_and_check_key_count(&mut node);
         pipeline(&node, (0..count).map(|n| format!("DEL filler:{n}")));
         wait::until("a snapshot succeeds", || {
@@ -693,7 +693,7 @@ fn a_cache_evicts_at_the_advised_maxmemory_and_warns_above_it() {
     }
     assert!(!node.log().contains(WARNING));
     assert_eq!(query_text(node.address(), "CONFIG SET maxmemory 160mb"), "OK");
-    wait::until("the node warns", || node.log().contains(WARNING).then_some(()));
+    node.wait_for_log(WARNING);
 }
 
 #[test]

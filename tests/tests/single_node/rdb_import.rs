@@ -79,7 +79,7 @@ fn new_node_imports_redis_rdb() {
     node.kill();
     node.restart();
     assert_eq!(text(&query(node.address(), "GET number").expect("the server replies")), "43");
-    assert!(node.log().contains("ignoring Redis data"), "{}", node.log());
+    node.wait_for_log("ignoring Redis data");
     assert_eq!(fs::read(&path).expect("the RDB file still exists"), dump);
 }
 
@@ -126,6 +126,6 @@ fn new_node_imports_redis_aof() {
         let mut conn = RespConnection::connect(node.address()).expect("failed to connect");
         call_all(&mut conn, &[&["SELECT", "3"]]);
         assert_eq!(call_all(&mut conn, &READS), replies);
-        assert!(node.log().contains("truncated write"), "{}", node.log());
+        node.wait_for_log("truncated write");
     }
 }

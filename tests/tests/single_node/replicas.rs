@@ -74,7 +74,7 @@ fn newest_redis_replicates_and_resyncs_partially() {
     let converged = wait::try_until(|| (dump_keyspace(redis.address()) == expected).then_some(()));
     assert!(converged.is_some(), "the replica did not catch up");
     assert_eq!(replication_field("master_replid:"), id);
-    assert!(node.log().contains("accepted a partial resync"), "{}", node.log());
+    node.wait_for_log("accepted a partial resync");
 }
 
 #[test]

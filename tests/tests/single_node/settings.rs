@@ -51,7 +51,7 @@ fn lowering_databases_hides_no_keys() {
     node.kill();
     node.set_arguments(&["--databases", "4"]);
     node.restart();
-    wait::until("the rejected change is logged", || node.log().contains("databases").then_some(()));
+    node.wait_for_log("databases");
     assert_eq!(last_reply(&node, &[&["SELECT", "18"], &["GET", "key"]]), "here");
     assert_eq!(last_reply(&node, &[&["SELECT", "18"], &["FLUSHDB"]]), "OK");
     node.kill();

@@ -140,7 +140,7 @@ fn only_a_truncated_tail_is_dropped_and_only_if_allowed() {
             ["EXISTS a", "EXISTS b"].map(|line| query_text(node.address(), line)),
             ["1", "0"]
         );
-        assert!(node.log().contains("truncated write"), "{}", node.log());
+        node.wait_for_log("truncated write");
         assert_startup_fails(
             &files,
             &["--aof-load-truncated", "no"],
@@ -166,5 +166,5 @@ fn parts_of_an_rdb_file_without_keys_are_skipped_and_logged() {
     let node = start(&[("dump.rdb", &[&rdb_with_skipped_parts()[..], b"\n"].concat())], &[]);
     assert_eq!(["DBSIZE", "GET k"].map(|line| query_text(node.address(), line)), ["1", "v"]);
     let skipped = "7 empty keys, 1 cached Lua scripts, auxiliary data of module ReJSON-RL";
-    assert!(node.log().contains(skipped), "{}", node.log());
+    node.wait_for_log(skipped);
 }

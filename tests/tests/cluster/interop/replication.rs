@@ -143,7 +143,7 @@ fn unsupported_rdb_parts_from_master_are_skipped() {
     let (node, _master) = scripted_master(&rdb_with_skipped_parts(), &[]);
     wait_for_info(node.address(), "master_link_status:up");
     assert_eq!(["DBSIZE", "GET k"].map(|line| query_text(node.address(), line)), ["1", "v"]);
-    assert!(node.log().contains("auxiliary data of module ReJSON-RL"), "{}", node.log());
+    node.wait_for_log("auxiliary data of module ReJSON-RL");
 }
 
 #[test]
