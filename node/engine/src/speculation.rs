@@ -94,8 +94,6 @@ pub struct SpeculativeEntry {
     may_expire: bool,
     /// Bytes that scripts may still add to `payload`.
     pub(crate) script_bytes_left: usize,
-    /// Bytes that scripts have written since the node last admitted their writes.
-    pub(crate) unchecked_bytes: usize,
     pub(crate) script_rng: Rng,
     /// The keys that the last script read, if [`Interests::script_reads`] is set.
     pub(crate) script_reads: Option<BTreeSet<Vec<u8>>>,
@@ -146,7 +144,6 @@ impl SpeculativeEntry {
             },
             may_expire,
             script_bytes_left: script_bytes_max,
-            unchecked_bytes: 0,
             script_rng: Rng::new(!stamp.seed),
             script_reads: None,
             has_script_written: false,

@@ -9,6 +9,8 @@ use quoris_tests::node::Node;
 use quoris_tests::ports::free_port;
 use quoris_tests::{seeds, wait};
 
+use super::memory_limits::{assert_peak_is_within_limit, start_on_small_machine};
+
 /// Starts a node whose address space is limited, so that an unbounded allocation aborts it.
 fn start_memory_limited_node() -> Node {
     Node::start_with_launcher(&["prlimit", "--as=4000000000"], &["--enable-debug-command", "yes"])
@@ -109,6 +111,51 @@ fn keys_are_evicted_between_pipelined_scripts() {
         let (remaining, evicted) = (key_count(&node), info::<u64>(node.address(), "evicted_keys"));
         assert!((150..=440).contains(&remaining), "{remaining} keys after {evicted:?} evictions");
     }
+}
+
+/// Runs `script` on new keys with values of 100 kB until it gets `-OOM`.
+fn fill_with_script(node: &Node, script: &str) {
+    let mut connection = RespConnection::connect(node.address()).unwrap();
+    let value = "x".repeat(100_000);
+    let is_rejected = |key: u32| {
+        let reply = connection.call(&["EVAL", script, "1", &key.to_string(), &value]).unwrap();
+        reply.as_error().inspect(|_| assert_error(&reply, "OOM")).is_some()
+    };
+    assert!((0..2500).any(is_rejected), "no call got -OOM: {script}");
+}
+
+/// Redis lets this script exceed `maxmemory`, because its first write does not allocate.
+const DELETE_THEN_SET: &str = "redis.call('DEL', KEYS[1]) redis.call('SET', KEYS[1], ARGV[1])";
+
+#[test]
+fn scripts_that_start_with_a_deletion_stop_at_the_hard_limit() {
+    let node = Node::start(&["--maxmemory", "20mb", "--appendfsync", "no"]);
+    fill_with_script(&node, DELETE_THEN_SET);
+    // 545 values are the hard limit of 52 MiB.
+    assert!((210..=560).contains(&key_count(&node)), "{} keys", key_count(&node));
+    // A rejected script has no effect.
+    assert_error(&call(&node, &["EVAL", DELETE_THEN_SET, "1", "0", "new"]), "OOM");
+    assert_eq!(query_text(node.address(), "STRLEN 0"), "100000");
+    assert_eq!(query_text(node.address(), "FLUSHALL SYNC"), "OK");
+    wait::until("scripts write again", || {
+        call(&node, &["EVAL", DELETE_THEN_SET, "1", "0", "new"]).is_null().then_some(())
+    });
+}
+
+#[test]
+fn scripts_that_may_exceed_maxmemory_stop_at_the_process_limit() {
+    for script in [DELETE_THEN_SET, "#!lua flags=allow-oom\nredis.call('SET', KEYS[1], ARGV[1])"] {
+        let node = start_on_small_machine(&["--appendfsync", "no"]);
+        fill_with_script(&node, script);
+        assert_peak_is_within_limit(&node);
+    }
+}
+
+#[test]
+fn scripts_can_delete_keys_at_the_process_limit() {
+    let node = start_on_small_machine(&["--appendfsync", "no"]);
+    fill_with_script(&node, "redis.call('SET', KEYS[1], ARGV[1])");
+    assert_eq!(text(&eval(&node, "return redis.call('DEL', '0')")), "1");
 }
 
 #[test]

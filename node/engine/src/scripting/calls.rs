@@ -19,8 +19,12 @@ use crate::error::{CommandError, OUT_OF_MEMORY, Result};
 use crate::rng::Rng;
 use crate::spec::Flags;
 
-/// A script's memory admission is checked again after it has written this many bytes.
+/// The node admits the writes of scripts again after this many bytes.
 const ADMISSION_PERIOD_BYTES: usize = 256 << 10;
+/// The same for a script whose first write does not allocate. It may only free memory, so it is
+/// checked after similar scripts have proved otherwise. A script that starts by allocating leaves
+/// fewer unchecked bytes than this.
+const DEFERRED_ADMISSION_BYTES: usize = 2 * ADMISSION_PERIOD_BYTES;
 
 const REPLY_TOO_LARGE: CommandError =
     CommandError::fixed("OOM The command ran, but its reply exceeds the script's memory limit");
@@ -53,8 +57,8 @@ pub(crate) trait Backend {
     /// Returns the error for write commands, if they are not allowed.
     fn write_rejection(&self) -> Option<CommandError>;
 
-    /// Returns whether a command that allocates may run.
-    fn admits(&mut self, args: &Args<'_>) -> bool;
+    /// Returns whether the memory limits allow a write command to run.
+    fn admits(&mut self, command: &Command, args: &Args<'_>) -> bool;
 
     /// Records the keys that a command is about to read, for client-side caching.
     fn track_read(&mut self, command: &'static Command, args: &Args<'_>);
@@ -83,7 +87,7 @@ pub(crate) struct WriteBackend<'c, 'e> {
     cx: &'c mut ScriptCx<'e>,
     flags: ScriptFlags,
     has_changed_data: bool,
-    /// Bytes written since the node last admitted the script's writes.
+    /// The part of `Scripting::unchecked_bytes` that this script has written.
     unchecked_bytes: usize,
 }
 
@@ -139,7 +143,7 @@ impl<W: Backend> Dispatcher<W> {
         let target = self.view(|cx| self.resolve_and_check(cx, &args));
         let target = target.and_then(|target| match target {
             CallTarget::Command(command)
-                if command.spec.flags.has(Flags::DENYOOM) && !self.backend.admits(&args) =>
+                if command.is_write() && !self.backend.admits(command, &args) =>
             {
                 Err(OUT_OF_MEMORY)
             }
@@ -285,25 +289,30 @@ impl Backend for WriteBackend<'_, '_> {
     }
 
     /// As in Redis, a full shard does not interrupt a script that has already written. One that
-    /// keeps writing is checked periodically, and so is a series of short scripts.
-    fn admits(&mut self, args: &Args<'_>) -> bool {
+    /// keeps writing is checked periodically. The writes of earlier scripts can only reject a
+    /// script's first write, so a short script has either all of its effects or none.
+    fn admits(&mut self, command: &Command, args: &Args<'_>) -> bool {
+        let allocates = command.spec.flags.has(Flags::DENYOOM);
         let allows_oom = self.flags.has(ScriptFlags::ALLOW_OOM);
-        if self.cx.engine().settings.out_of_memory && !allows_oom && !self.has_changed_data {
+        let engine = self.cx.engine();
+        if allocates && engine.settings.out_of_memory && !allows_oom && !self.has_changed_data {
             return false;
         }
-        let bytes = recorded_bytes(args);
-        let (own_bytes, entry_bytes) =
-            (self.unchecked_bytes + bytes, self.cx.entry.unchecked_bytes + bytes);
-        // The writes of earlier scripts can only reject this script's first write.
-        let is_due =
-            if self.has_changed_data { own_bytes } else { entry_bytes } >= ADMISSION_PERIOD_BYTES;
-        if is_due
-            && self.cx.hooks().is_some_and(|hooks| !hooks.admits_writes(entry_bytes, allows_oom))
-        {
+        let bytes = if allocates { recorded_bytes(args) } else { 0 };
+        let (own_bytes, total_bytes) =
+            (self.unchecked_bytes + bytes, engine.scripting.unchecked_bytes.get() + bytes);
+        let is_due = match (self.has_changed_data, allocates) {
+            (true, _) => own_bytes >= ADMISSION_PERIOD_BYTES,
+            (false, true) => total_bytes >= ADMISSION_PERIOD_BYTES,
+            (false, false) => total_bytes >= DEFERRED_ADMISSION_BYTES,
+        };
+        let hooks = engine.scripting.hooks.as_ref();
+        if is_due && hooks.is_some_and(|hooks| !hooks.admits_writes(total_bytes, allows_oom)) {
             return false;
         }
-        (self.unchecked_bytes, self.cx.entry.unchecked_bytes) =
-            if is_due { (0, 0) } else { (own_bytes, entry_bytes) };
+        let (own_bytes, total_bytes) = if is_due { (0, 0) } else { (own_bytes, total_bytes) };
+        self.unchecked_bytes = own_bytes;
+        engine.scripting.unchecked_bytes.set(total_bytes);
         true
     }
 
@@ -349,7 +358,7 @@ impl Backend for &ReadCx<'_> {
         })
     }
 
-    fn admits(&mut self, _: &Args<'_>) -> bool {
+    fn admits(&mut self, _: &Command, _: &Args<'_>) -> bool {
         true
     }
 

@@ -11,8 +11,8 @@ pub trait ScriptHooks {
     /// The [`memory_limit`](super::memory_limit) of a script that starts now, in bytes.
     fn script_memory_limit(&self) -> usize;
 
-    /// Notes that the script has written about `bytes` more, and returns whether it may go on. A
-    /// script with the `allow-oom` flag may exceed `maxmemory`, but not the memory of the process.
+    /// Notes that scripts have written about `bytes` more, and returns whether the running one may
+    /// write. With the `allow-oom` flag it may exceed `maxmemory`, but not the memory of the process.
     fn admits_writes(&self, bytes: usize, allows_oom: bool) -> bool;
 
     /// Returns whether the script that has just ended was stopped by the node.

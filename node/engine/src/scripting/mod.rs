@@ -28,7 +28,7 @@ use alloc::boxed::Box;
 use alloc::rc::Rc;
 use alloc::string::{String, ToString as _};
 use alloc::vec::Vec;
-use core::cell::{OnceCell, RefCell};
+use core::cell::{Cell, OnceCell, RefCell};
 
 use quoris_resp::{Protocol, Writer};
 
@@ -239,6 +239,8 @@ pub(crate) struct Scripting {
     pub functions: Functions,
     /// State of the script that is running as a read.
     pub reads: ReadScriptState,
+    /// Bytes that scripts have written since the node last admitted their writes. Not replicated.
+    unchecked_bytes: Cell<usize>,
     /// All commands, including those outside the engine.
     catalog: OnceCell<Rc<CommandCatalog>>,
     /// Callbacks into the node.
