@@ -174,7 +174,9 @@ impl ReplySink<Session> for Replies<'_> {
 
     #[inline]
     fn end_reply(&mut self, session: &Session, output: &mut Vec<u8>, reply_start: usize) {
-        apply_reply_mode(session, output, reply_start);
+        if output.len() != reply_start {
+            apply_reply_mode(session, output, reply_start);
+        }
     }
 
     #[inline]

@@ -134,6 +134,48 @@ fn client_reply_suppresses_replies() {
 }
 
 #[test]
+fn client_reply_applies_to_commands_that_reply_later() {
+    with_node(&[], async |server| {
+        let (mut client, mut producer) =
+            (Client::connect(&server).await, Client::connect(&server).await);
+        for command in [
+            "WAIT 1 10",
+            "ACL SETUSER alice",
+            "ACL SETUSER alice nonsense",
+            "BLPOP missing 0.01",
+            "XREAD BLOCK 10 STREAMS missing $",
+            r#"EVAL_RO "for i = 1, 1e7 do end return 1" 0"#,
+        ] {
+            let skip = format!("CLIENT REPLY SKIP\r\n{command}\r\nECHO 1\r\n");
+            let off = format!("CLIENT REPLY OFF\r\n{command}\r\nCLIENT REPLY ON\r\nECHO 2\r\n");
+            client.send((skip + &off).as_bytes()).await;
+            client.expect("$1\r\n1\r\n+OK\r\n$1\r\n2\r\n").await;
+        }
+        for (command, write, reply) in [
+            ("BLPOP list 0", "RPUSH list x", ":1\r\n"),
+            ("XREAD BLOCK 0 STREAMS stream $", "XADD stream 1-1 f v", "$3\r\n1-1\r\n"),
+        ] {
+            client.send(format!("CLIENT REPLY SKIP\r\n{command}\r\nECHO 3\r\n").as_bytes()).await;
+            while !info_lines(&mut producer, "clients").await.contains(&"blocked_clients:1".into())
+            {
+            }
+            producer.assert_reply(write, reply).await;
+            client.expect("$1\r\n3\r\n").await;
+        }
+    });
+}
+
+#[test]
+fn client_reply_skip_applies_to_itself_and_to_reset() {
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
+        client.send(b"CLIENT REPLY SKIP\r\nCLIENT REPLY SKIP\r\nECHO 1\r\n").await;
+        client.send(b"CLIENT REPLY SKIP\r\nRESET\r\nECHO 2\r\n").await;
+        client.expect("$1\r\n2\r\n").await;
+    });
+}
+
+#[test]
 fn client_pause_delays_writes_until_unpause() {
     with_node(&[], async |server| {
         let (mut admin, mut other) =

@@ -267,6 +267,7 @@ pub trait ReplySink<C> {
     fn end_transaction(&mut self, exec: &Call<'_, C>);
 
     /// Called when the top-level reply that starts at `reply_start` is complete. May remove it.
+    /// It is empty if the command has blocked.
     fn end_reply(&mut self, client: &C, output: &mut Vec<u8>, reply_start: usize);
 
     /// Ends the sequence. For a batch that has been answered, `batch` is its number of commands and

@@ -62,8 +62,20 @@ impl Flusher {
 }
 
 impl Clients {
-    /// Appends a reply or push message to a client's output and schedules it to be sent.
+    /// Sends the reply to the command that the client waits for, unless `CLIENT REPLY` suppresses
+    /// it. Must be called once per command.
     pub fn reply(&self, session: &Rc<Session>, write: impl FnOnce(&mut Writer<'_>)) {
+        self.push(session, |reply| {
+            let start = reply.mark();
+            write(reply);
+            if !session.options.end_command() {
+                reply.rewind(start);
+            }
+        });
+    }
+
+    /// Sends output to which `CLIENT REPLY` does not apply, such as a push message.
+    pub fn push(&self, session: &Rc<Session>, write: impl FnOnce(&mut Writer<'_>)) {
         session.append(write);
         self.count_output(session, session.transport.output_capacity());
         self.flusher.mark_dirty(session);

@@ -63,9 +63,10 @@ impl Runner<'_> {
         };
         let (gateway, session) = (Rc::clone(self.gateway), Rc::clone(self.session));
         *self.session.async_command.borrow_mut() = Some(Box::pin(async move {
+            // `read` has applied `CLIENT REPLY`.
             let reply = rest.await;
             if !reply.is_empty() {
-                gateway.clients.reply(&session, |output| output.raw(&reply));
+                gateway.clients.push(&session, |output| output.raw(&reply));
             }
             Ok(())
         }));

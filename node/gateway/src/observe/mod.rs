@@ -368,7 +368,7 @@ impl Instruments {
         self.retain_monitors(|monitor| monitor.transport.close_state() == CloseState::Open);
         let line = monitor::format_line(executed, source, self.clock.unix_us());
         for session in &*self.monitors.borrow() {
-            self.clients.reply(session, |reply| reply.simple(&line));
+            self.clients.push(session, |reply| reply.simple(&line));
         }
     }
 

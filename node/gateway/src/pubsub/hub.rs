@@ -335,7 +335,7 @@ impl Hub {
                 table.get(&name).map(|subscribers| subscribers.clients.clone()).unwrap_or_default();
             drop(table);
             for session in clients.values() {
-                self.clients.reply(session, |reply| {
+                self.clients.push(session, |reply| {
                     self.unsubscribe(session, Kind::Shard, Some(&[&name]), reply);
                 });
             }

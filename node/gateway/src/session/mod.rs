@@ -316,13 +316,7 @@ impl Session {
 /// it.
 #[inline]
 pub(crate) fn apply_reply_mode(session: &Session, output: &mut Vec<u8>, reply_start: usize) {
-    match session.options.reply_mode.get() {
-        ReplyMode::On => {}
-        ReplyMode::Off => output.truncate(reply_start),
-        ReplyMode::Skip => {
-            output.truncate(reply_start);
-            session.options.reply_mode.set(ReplyMode::On);
-        }
-        ReplyMode::SkipNext => session.options.reply_mode.set(ReplyMode::Skip),
+    if !session.options.end_command() {
+        output.truncate(reply_start);
     }
 }

@@ -37,10 +37,25 @@ pub struct ClientOptions {
 }
 
 impl ClientOptions {
+    /// Records that a command has its reply. Returns false if `CLIENT REPLY` suppresses that reply.
+    #[inline]
+    pub(crate) fn end_command(&self) -> bool {
+        let mode = self.reply_mode.get();
+        match mode {
+            ReplyMode::On | ReplyMode::Off => {}
+            ReplyMode::Skip => self.reply_mode.set(ReplyMode::On),
+            ReplyMode::SkipNext => self.reply_mode.set(ReplyMode::Skip),
+        }
+        mode == ReplyMode::On
+    }
+
     pub(super) fn reset(&self) {
         self.db.set(0);
         self.protocol.set(Protocol::Resp2);
-        self.reply_mode.set(ReplyMode::On);
+        // As in Redis, `CLIENT REPLY SKIP` also applies to `RESET`.
+        if self.reply_mode.get() != ReplyMode::Skip {
+            self.reply_mode.set(ReplyMode::On);
+        }
         for flag in [&self.readonly, &self.restores_slots, &self.no_evict, &self.no_touch] {
             flag.set(false);
         }

@@ -49,7 +49,7 @@ pub(super) fn invalidate(
         Some(target) if target.options.protocol.get() == Protocol::Resp3 => {
             push_invalidation(clients, &target, invalidation)
         }
-        Some(target) if target.is_subscriber() => clients.reply(&target, |reply| {
+        Some(target) if target.is_subscriber() => clients.push(&target, |reply| {
             reply.push(3);
             reply.bulk(b"message");
             reply.bulk(CHANNEL);
@@ -60,7 +60,7 @@ pub(super) fn invalidate(
 }
 
 fn push_invalidation(clients: &Clients, session: &Rc<Session>, invalidation: &Invalidation<'_>) {
-    clients.reply(session, |reply| {
+    clients.push(session, |reply| {
         reply.push(2);
         reply.bulk(b"invalidate");
         invalidation.write(reply);
@@ -73,7 +73,7 @@ fn report_broken_redirect(clients: &Clients, session: &Rc<Session>, redirect: u6
         state.is_redirect_broken = true;
     }
     if session.options.protocol.get() == Protocol::Resp3 {
-        clients.reply(session, |reply| {
+        clients.push(session, |reply| {
             reply.push(2);
             reply.bulk(b"tracking-redir-broken");
             reply.integer(redirect as i64);

@@ -182,7 +182,7 @@ impl RedisReplicas for Psync {
                 .as_mut()
                 .map(|link| link.buffer_if_syncing(stream_bytes));
             match buffered_bytes {
-                Some(0) => self.clients.reply(session, |reply| reply.raw(stream_bytes)),
+                Some(0) => self.clients.push(session, |reply| reply.raw(stream_bytes)),
                 Some(bytes) => {
                     self.clients
                         .enforce_output_limit(session, bytes + session.transport.output_bytes());

@@ -89,7 +89,7 @@ pub async fn resync(
                     backlog_bytes = rest.len(),
                     "accepted a partial resync"
                 );
-                psync.clients.reply(&session, |reply| {
+                psync.clients.push(&session, |reply| {
                     reply.simple(&format!("CONTINUE {id}"));
                     reply.raw(&rest);
                 });
@@ -132,7 +132,7 @@ pub async fn full_resync(psync: Rc<Psync>, session: Rc<Session>) -> Result {
     let snapshot = loop {
         match timeout(KEEPALIVE_INTERVAL, &mut receiver).await {
             Ok(snapshot) => break snapshot.map_err(|_| SNAPSHOT_FAILED)?,
-            Err(_) => psync.clients.reply(&session, |reply| reply.raw(b"\n")),
+            Err(_) => psync.clients.push(&session, |reply| reply.raw(b"\n")),
         }
     };
     let SyncSnapshot { rdb, stream: replication_stream } = snapshot;
@@ -144,7 +144,7 @@ pub async fn full_resync(psync: Rc<Psync>, session: Rc<Session>) -> Result {
         let id =
             replication_stream.map_or_else(|| "0".repeat(40), |stream| stream.id(snapshot_offset));
         let offset = snapshot_offset.saturating_sub(rdb.trailing_commands.len() as u64);
-        psync.clients.reply(&session, |reply| reply.simple(&format!("FULLRESYNC {id} {offset}")));
+        psync.clients.push(&session, |reply| reply.simple(&format!("FULLRESYNC {id} {offset}")));
     }
     psync.stats.full_resyncs.update(|count| count + 1);
     send_rdb(&psync, &session, &rdb).await?;
@@ -167,7 +167,7 @@ pub async fn full_resync(psync: Rc<Psync>, session: Rc<Session>) -> Result {
         buffered_bytes = buffered.len(),
         "sent the snapshot for a full resync"
     );
-    psync.clients.reply(&session, |reply| {
+    psync.clients.push(&session, |reply| {
         reply.raw(&rdb.trailing_commands);
         reply.raw(&buffered);
     });
@@ -177,7 +177,7 @@ pub async fn full_resync(psync: Rc<Psync>, session: Rc<Session>) -> Result {
 /// Sends the RDB file, at the pace at which the replica reads it.
 async fn send_rdb(psync: &Psync, session: &Rc<Session>, rdb: &ResyncSnapshot) -> Result {
     let (group, len) = (psync.shard.group(), rdb.file.file_bytes());
-    psync.clients.reply(session, |reply| reply.raw(format!("${len}\r\n").as_bytes()));
+    psync.clients.push(session, |reply| reply.raw(format!("${len}\r\n").as_bytes()));
     let mut position = 0;
     while position < len {
         let chunk = group.read_snapshot(rdb.file.clone(), position, CHUNK_BYTES).await;
@@ -187,7 +187,7 @@ async fn send_rdb(psync: &Psync, session: &Rc<Session>, rdb: &ResyncSnapshot) ->
             SNAPSHOT_FAILED
         })?;
         position += chunk.len() as u64;
-        psync.clients.reply(session, |reply| reply.raw(&chunk));
+        psync.clients.push(session, |reply| reply.raw(&chunk));
         // The connection task polls this future again once the chunk is sent.
         yield_now().await;
         while session.transport.output_bytes() > 0 && !session.transport.is_write_blocked() {

@@ -139,7 +139,7 @@ fn reply_mode(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Re
             reply.ok();
         }
         b"off" => mode.set(ReplyMode::Off),
-        b"skip" if mode.get() == ReplyMode::On => mode.set(ReplyMode::SkipNext),
+        b"skip" if mode.get() != ReplyMode::Off => mode.set(ReplyMode::SkipNext),
         b"skip" => {}
         _ => return Err(error::SYNTAX),
     }

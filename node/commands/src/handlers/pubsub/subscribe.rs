@@ -90,9 +90,11 @@ fn subscribe(
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
     Ok(Outcome::Async(Box::pin(async move {
         announcement.wait_for_acks().await;
-        gateway.clients.reply(&session, |reply| {
+        gateway.clients.push(&session, |reply| {
             gateway.pubsub.hub.subscribe(&session, kind, announcement.names(), reply);
         });
+        // The confirmations are push messages, and the reply is empty.
+        gateway.clients.reply(&session, |_| {});
         disconnect_if_subscription_denied(&session);
         Ok(())
     })))
