@@ -161,7 +161,7 @@ fn gateway_has_no_access_to_raft_storage_or_the_shard() {
 
 #[test]
 fn import_cycles_span_at_most_three_modules() {
-    for name in ["gateway", "shard", "cluster", "consensus"] {
+    for name in ["gateway", "shard", "cluster", "consensus", "commands"] {
         let graph = module_graph(&root().join("node").join(name).join("src"));
         assert!(graph.values().flatten().count() > 10, "{name}: too few imports were found");
         for module in graph.keys() {

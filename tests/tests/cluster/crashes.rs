@@ -4,7 +4,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use quoris_tests::client::{RespConnection, query, text};
 use quoris_tests::cluster::Cluster;
-use quoris_tests::wait;
+use quoris_tests::{seeds, wait};
 use redis::{Commands as _, RedisResult};
 
 use super::snapshot::short_log_cluster;
@@ -59,6 +59,28 @@ fn writes_survive_crash_of_all_nodes() {
     Writer::start(cluster, "after the restart").finish().assert_present(cluster);
 }
 
+/// A crash of the interpreter ends its process in the middle of a script, as this one does.
+#[test]
+fn crash_during_a_script_affects_only_the_leader_and_does_not_recur() {
+    let cluster = &mut Cluster::start(1, 3, &["--busy-reply-threshold", "10"]);
+    let crashed = cluster.leader_of("key");
+    let address = cluster.nodes[crashed].address();
+    let mut connection = RespConnection::connect(address).expect("failed to connect");
+    let script = b"EVAL \"redis.call('SET', 'key', 'script') while true do end\" 0\r\n";
+    connection.send(script).expect("failed to send the script");
+    wait::until("the script runs", || {
+        text(&query(address, "PING").ok()?).starts_with("BUSY").then_some(())
+    });
+    cluster.nodes[crashed].kill();
+    let successor = cluster.nodes[cluster.leader_of("key")].address();
+    wait::until("the new leader accepts writes", || {
+        query(successor, "APPEND key client").ok()?.as_error().is_none().then_some(())
+    });
+    assert!(text(&query(successor, "GET key").expect("the server replies")).starts_with("client"));
+    cluster.nodes[crashed].restart();
+    wait_for_catch_up(cluster, crashed, "key");
+}
+
 #[test]
 fn shard_without_quorum_acknowledges_nothing() {
     let cluster = &mut start_cluster();
@@ -78,8 +100,7 @@ fn shard_without_quorum_acknowledges_nothing() {
 /// loaded. `CRASH_ROUNDS=300` sets the number of rounds, and `CRASH_APPENDFSYNC=no` disables fsync.
 #[test]
 fn writes_survive_random_crashes() {
-    let configured = std::env::var("CRASH_ROUNDS").ok();
-    let rounds = configured.map_or(3, |rounds| rounds.parse().expect("CRASH_ROUNDS is a number"));
+    let rounds = seeds::count("CRASH_ROUNDS", 3);
     let now =
         SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).expect("the clock is after 1970");
     let mut rng = Xorshift(now.as_nanos() as u64 | 1);
