@@ -11,7 +11,8 @@ SEEDS ?= 20
 FROM ?= 1
 STEPS ?= 48
 FAMILY ?=
-SERVER ?= Redis8
+SERVER ?=
+REQUIRE_CONTAINERS ?=
 PROFILE ?=
 TESTS ?=
 TARGET ?=
@@ -52,12 +53,13 @@ test: tools dashboard ## Run the tests that need no root, Docker or browser; TES
 test-clients: tools dashboard ## Test client libraries, the examples, the manual and the dashboard in a browser
 	$(call nextest,clients)
 
-# The scripts exit with 77 if this machine cannot run containers. Any other failure stops the loop.
+# The scripts exit with 77 if Docker or Kubernetes does not start. Any other failure stops the loop,
+# and so does that one with REQUIRE_CONTAINERS=1.
 test-deploy: tools dashboard ## Test the container image, the Compose files and the Helm chart (requires root)
 	$(CARGO) test --workspace --locked --no-run --quiet
 	deploy/check.sh
 	for script in deploy/test.sh deploy/test-chart.sh; do \
-	    QUORIS_BIN_DIR=target/debug $$script || { [ $$? = 77 ] || exit 1; echo "SKIPPED $$script"; }; \
+	    QUORIS_BIN_DIR=target/debug $$script || { [ $$? = 77 ] && [ -z "$(REQUIRE_CONTAINERS)" ] || exit 1; echo "SKIPPED $$script"; }; \
 	done
 
 test-all: test test-clients test-deploy ## Run all tests
@@ -91,7 +93,7 @@ oracle: tools ## Test the engine against real servers with random commands; SEED
 	SEEDS=$(SEEDS) FROM=$(FROM) SERVER=$(SERVER) $(ORACLE)
 
 differential: tools ## Run multi-connection differential tests against redis-server; SEEDS=200 FROM=7
-	SEEDS=$(SEEDS) FROM=$(FROM) $(CARGO) test --locked -p quoris-tests --test integration -- differential::
+	SEEDS=$(SEEDS) FROM=$(FROM) QUORIS_BIN_DIR=target/debug $(CARGO) test --workspace --locked --test integration -- differential::
 
 # The test holds a socket for each port that it has reserved.
 operator: tools ## Run random cluster-cli operations and faults on real processes; SEEDS=50 FROM=7 STEPS=48

@@ -205,7 +205,7 @@ def main():
         unshare += ["--map-root-user"]
     if subprocess.run([*unshare, "true"]).returncode:
         print("manual: skipped, because this machine cannot create Linux namespaces")
-        sys.exit("CI" in os.environ)
+        sys.exit(77)
 
     def test_with_retry(page):
         # On a loaded machine, a spurious election can fail a correct page, so retry once.

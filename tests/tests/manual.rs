@@ -2,7 +2,9 @@
 
 use std::process::Command;
 
-use quoris_tests::binaries;
+use quoris_tests::{binaries, prerequisite};
+
+const EXIT_SKIPPED: i32 = 77;
 
 #[test]
 fn manual_commands_produce_the_documented_output() {
@@ -12,6 +14,9 @@ fn manual_commands_produce_the_documented_output() {
         .arg(node_binary.parent().expect("the binary has a parent directory"))
         .output()
         .expect("python3 is installed");
+    if output.status.code() == Some(EXIT_SKIPPED) {
+        return prerequisite::skip("this machine cannot create Linux namespaces");
+    }
     assert!(
         output.status.success(),
         "{}",
