@@ -301,7 +301,12 @@ impl SpeculativeEntry {
 
     /// The size of the recorded commands, plus the memory that they allocated beyond it.
     pub fn written_bytes(&self) -> usize {
-        self.payload.len() + self.effects().charged as usize
+        self.payload.len() + self.charged_bytes()
+    }
+
+    /// The bytes that the entry has charged to its [budget](crate::growth).
+    pub(crate) fn charged_bytes(&self) -> usize {
+        self.effects().charged as usize
     }
 
     /// Whether the entry may have changed the engine.

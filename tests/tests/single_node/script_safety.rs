@@ -113,12 +113,11 @@ fn keys_are_evicted_between_pipelined_scripts() {
     }
 }
 
-/// Runs `script` on new keys with values of 100 kB until it gets `-OOM`.
-fn fill_with_script(node: &Node, script: &str) {
+/// Runs `script`, which stores 100 kB, on new keys until it gets `-OOM`.
+fn fill_with_script(node: &Node, script: &str, argument: &str) {
     let mut connection = RespConnection::connect(node.address()).unwrap();
-    let value = "x".repeat(100_000);
     let is_rejected = |key: u32| {
-        let reply = connection.call(&["EVAL", script, "1", &key.to_string(), &value]).unwrap();
+        let reply = connection.call(&["EVAL", script, "1", &key.to_string(), argument]).unwrap();
         reply.as_error().inspect(|_| assert_error(&reply, "OOM")).is_some()
     };
     assert!((0..2500).any(is_rejected), "no call got -OOM: {script}");
@@ -130,9 +129,9 @@ const DELETE_THEN_SET: &str = "redis.call('DEL', KEYS[1]) redis.call('SET', KEYS
 #[test]
 fn scripts_that_start_with_a_deletion_stop_at_the_hard_limit() {
     let node = Node::start(&["--maxmemory", "20mb", "--appendfsync", "no"]);
-    fill_with_script(&node, DELETE_THEN_SET);
+    fill_with_script(&node, DELETE_THEN_SET, &"x".repeat(100_000));
     // 545 values are the hard limit of 52 MiB.
-    assert!((210..=560).contains(&key_count(&node)), "{} keys", key_count(&node));
+    assert!((210..=570).contains(&key_count(&node)), "{} keys", key_count(&node));
     // A rejected script has no effect.
     assert_error(&call(&node, &["EVAL", DELETE_THEN_SET, "1", "0", "new"]), "OOM");
     assert_eq!(query_text(node.address(), "STRLEN 0"), "100000");
@@ -144,18 +143,22 @@ fn scripts_that_start_with_a_deletion_stop_at_the_hard_limit() {
 
 #[test]
 fn scripts_that_may_exceed_maxmemory_stop_at_the_process_limit() {
-    for script in [DELETE_THEN_SET, "#!lua flags=allow-oom\nredis.call('SET', KEYS[1], ARGV[1])"] {
-        let node = start_on_small_machine(&["--appendfsync", "no"]);
-        fill_with_script(&node, script);
-        assert_peak_is_within_limit(&node);
+    for prefix in ["redis.call('DEL', KEYS[1])", "#!lua flags=allow-oom\n"] {
+        for script in LARGE_WRITES {
+            let node = start_on_small_machine(&["--appendfsync", "no"]);
+            fill_with_script(&node, &format!("{prefix} {script}"), "");
+            assert_peak_is_within_limit(&node);
+        }
     }
 }
 
 #[test]
 fn scripts_can_delete_keys_at_the_process_limit() {
-    let node = start_on_small_machine(&["--appendfsync", "no"]);
-    fill_with_script(&node, "redis.call('SET', KEYS[1], ARGV[1])");
-    assert_eq!(text(&eval(&node, "return redis.call('DEL', '0')")), "1");
+    for script in LARGE_WRITES {
+        let node = start_on_small_machine(&["--appendfsync", "no"]);
+        fill_with_script(&node, script, "");
+        assert_eq!(text(&eval(&node, "return redis.call('DEL', '0')")), "1");
+    }
 }
 
 #[test]

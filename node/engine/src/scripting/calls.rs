@@ -22,9 +22,11 @@ use crate::spec::Flags;
 /// The node admits the writes of scripts again after this many bytes.
 const ADMISSION_PERIOD_BYTES: usize = 256 << 10;
 /// The same for a script whose first write does not allocate. It may only free memory, so it is
-/// checked after similar scripts have proved otherwise. A script that starts by allocating leaves
-/// fewer unchecked bytes than this.
-const DEFERRED_ADMISSION_BYTES: usize = 2 * ADMISSION_PERIOD_BYTES;
+/// checked only after such scripts have allocated much more than other scripts leave unchecked.
+const DEFERRED_ADMISSION_BYTES: usize = 4 * ADMISSION_PERIOD_BYTES;
+/// What a command may allocate beyond its arguments and its charges, for example for a stream node
+/// or by converting a compact collection.
+const UNCHARGED_GROWTH_BYTES: usize = 4 << 10;
 
 const REPLY_TOO_LARGE: CommandError =
     CommandError::fixed("OOM The command ran, but its reply exceeds the script's memory limit");
@@ -87,7 +89,7 @@ pub(crate) struct WriteBackend<'c, 'e> {
     cx: &'c mut ScriptCx<'e>,
     flags: ScriptFlags,
     has_changed_data: bool,
-    /// The part of `Scripting::unchecked_bytes` that this script has written.
+    /// The size of the script's commands since the node last admitted its writes.
     unchecked_bytes: usize,
 }
 
@@ -298,11 +300,15 @@ impl Backend for WriteBackend<'_, '_> {
         if allocates && engine.settings.out_of_memory && !allows_oom && !self.has_changed_data {
             return false;
         }
-        let bytes = if allocates { recorded_bytes(args) } else { 0 };
-        let (own_bytes, total_bytes) =
-            (self.unchecked_bytes + bytes, engine.scripting.unchecked_bytes.get() + bytes);
+        let (mut own_bytes, mut total_bytes) =
+            (self.unchecked_bytes, engine.scripting.unchecked_bytes.get());
+        if allocates {
+            let bytes = recorded_bytes(args);
+            own_bytes += bytes;
+            total_bytes += bytes + UNCHARGED_GROWTH_BYTES;
+        }
         let is_due = match (self.has_changed_data, allocates) {
-            (true, _) => own_bytes >= ADMISSION_PERIOD_BYTES,
+            (true, _) => allocates && own_bytes >= ADMISSION_PERIOD_BYTES,
             (false, true) => total_bytes >= ADMISSION_PERIOD_BYTES,
             (false, false) => total_bytes >= DEFERRED_ADMISSION_BYTES,
         };
@@ -331,7 +337,12 @@ impl Backend for WriteBackend<'_, '_> {
     ) -> Result {
         self.cx.entry.has_script_written = true;
         self.has_changed_data = true;
-        self.cx.write(db, command, args, reply)
+        // Every entry has a minimum budget, so the budget does not bound a series of scripts.
+        let charged_before = self.cx.entry.charged_bytes();
+        let result = self.cx.write(db, command, args, reply);
+        let charged = self.cx.entry.charged_bytes() - charged_before;
+        self.cx.engine().scripting.unchecked_bytes.update(|bytes| bytes + charged);
+        result
     }
 
     fn publish(&mut self, args: &Args<'_>) -> Result {

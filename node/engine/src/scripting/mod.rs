@@ -239,7 +239,7 @@ pub(crate) struct Scripting {
     pub functions: Functions,
     /// State of the script that is running as a read.
     pub reads: ReadScriptState,
-    /// Bytes that scripts have written since the node last admitted their writes. Not replicated.
+    /// Bytes that scripts may have allocated since the node last admitted them. Not replicated.
     unchecked_bytes: Cell<usize>,
     /// All commands, including those outside the engine.
     catalog: OnceCell<Rc<CommandCatalog>>,
