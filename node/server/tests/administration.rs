@@ -166,12 +166,13 @@ fn client_reply_applies_to_commands_that_reply_later() {
 }
 
 #[test]
-fn client_reply_skip_applies_to_itself_and_to_reset() {
+fn client_reply_skip_applies_to_connection_commands() {
     with_node(&[], async |server| {
         let mut client = Client::connect(&server).await;
         client.send(b"CLIENT REPLY SKIP\r\nCLIENT REPLY SKIP\r\nECHO 1\r\n").await;
         client.send(b"CLIENT REPLY SKIP\r\nRESET\r\nECHO 2\r\n").await;
-        client.expect("$1\r\n2\r\n").await;
+        client.send(b"CLIENT REPLY SKIP\r\nQUIT\r\n").await;
+        assert_eq!(client.read_to_end().await, "$1\r\n2\r\n");
     });
 }
 

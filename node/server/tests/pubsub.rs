@@ -121,8 +121,10 @@ fn resp3_pushes_messages_between_replies() {
         client.assert_reply("UNSUBSCRIBE b", &resp_push(&["unsubscribe", "b", ":1"])).await;
         client.assert_reply("PUNSUBSCRIBE", ">3\r\n$12\r\npunsubscribe\r\n_\r\n:1\r\n").await;
         client.assert_reply("PING", "+PONG\r\n").await;
-        // CLIENT REPLY OFF does not suppress messages from other clients.
-        client.send(b"CLIENT REPLY OFF\r\nPUBLISH a y\r\nSUBSCRIBE b\r\n").await;
+        // CLIENT REPLY OFF does not suppress messages.
+        client.send(b"CLIENT REPLY OFF\r\nPUBLISH a y\r\n").await;
+        client.expect(&resp_push(&["message", "a", "y"])).await;
+        client.send(b"SUBSCRIBE b\r\n").await;
         let mut publisher = Client::connect(&server).await;
         client.expect(&resp_push(&["subscribe", "b", ":2"])).await;
         publisher.assert_reply("PUBLISH b z", ":1\r\n").await;

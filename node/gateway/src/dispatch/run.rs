@@ -451,7 +451,10 @@ impl<'a> Runner<'a> {
                 apply_reply_mode(self.session, output, end);
                 StepResult::Next
             }
-            Ok(Outcome::Close) => StepResult::Close,
+            Ok(Outcome::Close) => {
+                apply_reply_mode(self.session, output, reply_start);
+                StepResult::Close
+            }
             Ok(Outcome::Async(future)) => {
                 *self.session.async_command.borrow_mut() = Some(future);
                 // The others can wait without a time limit, as `WAIT` does.

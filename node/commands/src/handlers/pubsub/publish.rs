@@ -4,7 +4,7 @@ use quoris_engine::spec::{Channels, Flags, string};
 use quoris_engine::{Args, Result};
 use quoris_gateway::Outcome;
 use quoris_gateway::pubsub::Publisher;
-use quoris_gateway::session::Kind;
+use quoris_gateway::session::{Kind, ReplyMode};
 use quoris_resp::Writer;
 
 use super::{FLAGS, SHARD_CHANNEL, pubsub_spec, shard_channels};
@@ -48,10 +48,12 @@ fn publish_message(
     reply: &mut Writer<'_>,
 ) -> Result<Outcome> {
     // Inside `EXEC` this reply is an array element, so no message may be written after it.
-    let is_top_level = !cx.session.in_exec.get();
+    // `CLIENT REPLY` would suppress such a message together with the reply.
+    let appends_messages =
+        !cx.session.in_exec.get() && cx.session.options.reply_mode.get() == ReplyMode::On;
     let mut messages = Vec::new();
     let publisher =
-        is_top_level.then_some(Publisher { id: cx.session.id, messages: &mut messages });
+        appends_messages.then_some(Publisher { id: cx.session.id, messages: &mut messages });
     let receivers = cx.gateway.pubsub.publish(kind, &args[1], &args[2], publisher);
     reply.count(receivers);
     // As in Redis 7.2 and later, a client that publishes to itself gets the reply before the
