@@ -6,7 +6,7 @@ use quoris_resp::Reply;
 use super::harness::is_pubsub_message;
 use super::scenario::Step;
 
-/// Returns whether a connection received the same bytes, or what Redis 7.2 would send instead.
+/// Returns whether a connection received the same bytes, or what a later Redis would send instead.
 pub fn is_equivalent(step: &Step, actual: &[u8], expected: &[u8]) -> bool {
     let may_receive_own_message = || {
         let has_command =
@@ -14,7 +14,7 @@ pub fn is_equivalent(step: &Step, actual: &[u8], expected: &[u8]) -> bool {
         has_command(b"exec") || has_command(b"publish") || has_command(b"spublish")
     };
     actual == expected
-        || text(actual) == with_7_2_wording(&text(expected))
+        || with_7_0_wording(&text(actual)) == text(expected)
         || is_specific_xreadgroup_error(&text(actual), &text(expected))
         || may_receive_own_message()
             && strip_pubsub_messages(actual) == strip_pubsub_messages(expected)
@@ -25,9 +25,12 @@ fn text(received: &[u8]) -> String {
     String::from_utf8_lossy(received).into_owned()
 }
 
-/// Redis 7.2 names the command in lower case.
-fn with_7_2_wording(expected: &str) -> String {
-    expected.replace("ERR Unbalanced XREAD list", "ERR Unbalanced 'xread' list")
+/// Redis 7.0 has one error for unbalanced stream arguments, where Redis 8.8 has one per command.
+fn with_7_0_wording(actual: &str) -> String {
+    const ERROR: &str = "XREAD list of streams: for each stream key an ID or '$'";
+    actual
+        .replace("'xread' list of streams: for each stream key an ID, '+', or '$'", ERROR)
+        .replace("'xreadgroup' list of streams: for each stream key an ID or '>'", ERROR)
 }
 
 /// Redis 7.2 replies to a blocked `XREADGROUP` with the specific error when its key disappears.

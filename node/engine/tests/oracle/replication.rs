@@ -162,9 +162,13 @@ pub fn requests_for_all_writes(
         let (container, command) = commands[rng.below(commands.len())];
         let args = generate::request(command, container, rng);
         let mut request: Request = args.into_iter().map(String::into_bytes).collect();
+        // Random bytes are never a valid payload, so use one for the string "x".
+        let payload = || with_footer(vec![0, 1, b'x'], 9);
         if request[0] == b"restore" && request.len() > 3 {
-            // Random bytes are never a valid payload, so use one for the string "x".
-            request[3] = with_footer(vec![0, 1, b'x'], 9);
+            request[3] = payload();
+        } else if request[0] == b"restore-chunks" && request.len() > 3 {
+            request[3] = b"chunks".to_vec();
+            requests.push(vec![b"hset".to_vec(), request[3].clone(), b"0".to_vec(), payload()]);
         }
         requests.push(request);
     }

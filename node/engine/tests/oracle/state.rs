@@ -44,11 +44,20 @@ pub fn compare_values(harness: &mut Harness) -> Result<(), String> {
 }
 
 fn without_lag(reply: Reply) -> Reply {
-    let Reply::Array(elements) = reply else { return reply };
-    let is_lag = |index: usize| matches!(&elements[index], Reply::Bulk(name) if name == b"lag");
-    let kept =
-        (0..elements.len()).filter(|index| !is_lag(*index) && (*index == 0 || !is_lag(*index - 1)));
-    Reply::Array(kept.map(|index| without_lag(elements[index].clone())).collect())
+    let is_lag = |name: &Reply| matches!(name, Reply::Bulk(name) if name == b"lag");
+    match reply {
+        Reply::Map(pairs) => {
+            let kept = pairs.into_iter().filter(|(name, _)| !is_lag(name));
+            Reply::Map(kept.map(|(name, value)| (name, without_lag(value))).collect())
+        }
+        Reply::Array(elements) => {
+            let is_kept =
+                |index: &usize| !elements[index.saturating_sub(1)..=*index].iter().any(is_lag);
+            let kept = (0..elements.len()).filter(is_kept);
+            Reply::Array(kept.map(|index| without_lag(elements[index].clone())).collect())
+        }
+        other => other,
+    }
 }
 
 /// Compares one key on both sides.
