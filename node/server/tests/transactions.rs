@@ -7,6 +7,20 @@ use quoris_env::Exit;
 use crate::support::{Client, SplitRoutes, run_local, start_node, test_env, with_node};
 
 #[test]
+fn hello_changes_the_protocol_of_later_replies_in_a_transaction_with_scripts() {
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
+        let script = r#"EVAL "return redis.call('LPOP', 'missing')" 0"#;
+        let requests =
+            format!("MULTI\r\n{script}\r\nHELLO 3\r\n{script}\r\nGET a\r\nEXEC\r\nQUIT\r\n");
+        client.send(requests.as_bytes()).await;
+        let replies = client.read_to_end().await;
+        assert!(replies.contains("*4\r\n$-1\r\n%"), "{replies}");
+        assert!(replies.ends_with("_\r\n_\r\n+OK\r\n"), "{replies}");
+    });
+}
+
+#[test]
 fn queued_commands_commit_as_one_entry() {
     with_node(&[], async |server| {
         let mut client = Client::connect(&server).await;

@@ -13,7 +13,7 @@ use std::rc::Rc;
 use quoris_consensus::Outcome;
 use quoris_engine::scripting::ReadOnlyReason;
 use quoris_engine::{Args, PREFETCH_BATCH, PrefetchTarget, PreparedKey, Result};
-use quoris_resp::{Writer, parse_i64};
+use quoris_resp::{Protocol, Writer, parse_i64};
 use quoris_shard_api::{
     Call, Client as _, Frontend, ItemKind, ReadOnlyVariant, ReplySink as _, parse_spans,
 };
@@ -106,6 +106,16 @@ impl<F: Frontend> Service<F> {
     }
 }
 
+/// The protocol to which a queued `HELLO` switches. It runs when the batch is delivered, but the
+/// replies that follow it are encoded before. With options it may fail, so its result is unknown.
+fn protocol_after<C>(call: &Call<'_, C>) -> Option<Protocol> {
+    match (call.command.command.spec.name, call.args.len(), call.args.try_get(1)?) {
+        ("hello", 2, b"2") => Some(Protocol::Resp2),
+        ("hello", 2, b"3") => Some(Protocol::Resp3),
+        _ => None,
+    }
+}
+
 /// Why the execution of a batch has ended.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stop {
@@ -125,6 +135,8 @@ struct Executor<'a, F: Frontend> {
     now_ms: u64,
     /// The number of commands of the current transaction that have not run yet.
     queued_left: u32,
+    /// The protocol of the current client's next reply.
+    protocol: Protocol,
     /// Whether a script that may write has run.
     has_run_script: bool,
     execution: Execution<F::ScriptCalls>,
@@ -142,6 +154,7 @@ impl<'a, F: Frontend> Executor<'a, F> {
             speculation,
             now_ms,
             queued_left: 0,
+            protocol: Protocol::Resp2,
             has_run_script: false,
             execution,
         }
@@ -159,6 +172,7 @@ impl<'a, F: Frontend> Executor<'a, F> {
         let mut prefetched_items = 0;
         'batch: for (client, indexes) in batch.clients() {
             let mut output = self.sink.take_buffer();
+            self.protocol = client.protocol();
             for index in indexes {
                 if self.should_end_entry(&batch.items[index]) {
                     stop = Stop::EntryFull;
@@ -258,6 +272,7 @@ impl<'a, F: Frontend> Executor<'a, F> {
         let depends_on_engine = match call.kind {
             ItemKind::Exec(_) | ItemKind::ReadyReply => false,
             ItemKind::Node => {
+                self.protocol = protocol_after(call).unwrap_or(self.protocol);
                 call.command.observes_data || call.command.command.spec.name == "info"
             }
             ItemKind::Read => !call.client.is_closed(),
@@ -285,8 +300,8 @@ impl<'a, F: Frontend> Executor<'a, F> {
     /// Runs a write or a read of the engine.
     fn run_command(&mut self, call: &Call<'_, F::Client>, output: &mut Vec<u8>) -> Result {
         let (service, command, reply_start) = (self.service, call.command.command, output.len());
-        let mut reply = Writer::new(output, call.client.protocol())
-            .with_limit(service.headroom.output_bytes_max());
+        let mut reply =
+            Writer::new(output, self.protocol).with_limit(service.headroom.output_bytes_max());
         if !call.kind.is_logged() {
             let params =
                 self.frontend.read_params(call.client, call.command, call.db, self.read_time_ms());
@@ -306,14 +321,14 @@ impl<'a, F: Frontend> Executor<'a, F> {
         call: &Call<'_, F::Client>,
         output: &mut Vec<u8>,
     ) -> Option<(F::ScriptCalls, Vec<Vec<u8>>)> {
-        let service = self.service;
+        let (service, reply) = (self.service, Writer::new(output, self.protocol));
         if let (ItemKind::Read, Some(command)) = (call.kind, call.command.read_variant) {
             let variant = ReadOnlyVariant { command, reason: ReadOnlyReason::Declared };
             let (keys, calls) =
-                service.run_read_script(call, variant, (self.read_time_ms(), true), output);
+                service.run_read_script(call, variant, (self.read_time_ms(), true), reply);
             return calls.zip(Some(keys));
         }
-        let end = service.run_script(call, true, output, |reply| {
+        let end = service.run_script(call, true, reply, |reply| {
             let db_and_caller = (call.db, call.client.script_caller());
             self.speculation.run(db_and_caller, call.command.command, call.args, reply)
         });

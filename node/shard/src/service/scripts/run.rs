@@ -25,13 +25,13 @@ pub(super) struct ScriptEnd<F: Frontend> {
 }
 
 impl<F: Frontend> Service<F> {
-    /// Calls `run`, which executes the command and appends its reply to `output`. Must be called on
-    /// a [`ScriptFiber`].
+    /// Calls `run`, which executes the command and writes to `reply`. Must be called on a
+    /// [`ScriptFiber`].
     pub(super) fn run_script(
         &self,
         call: &Call<'_, F::Client>,
         is_speculative: bool,
-        output: &mut Vec<u8>,
+        mut reply: Writer<'_>,
         run: impl FnOnce(&mut Writer<'_>) -> Result,
     ) -> ScriptEnd<F> {
         let (scripts, frontend) = (&self.scripts, self.frontend());
@@ -41,7 +41,6 @@ impl<F: Frontend> Service<F> {
         }
         frontend.begin_script(call, is_speculative);
         scripts.current.set(Some(RunningScript { started_at: Instant::now(), is_function }));
-        let mut reply = Writer::new(output, call.client.protocol());
         let mark = reply.mark();
         let mut result = run(&mut reply);
         scripts.current.set(None);
@@ -72,12 +71,12 @@ impl<F: Frontend> Service<F> {
         call: &Call<'_, F::Client>,
         variant: ReadOnlyVariant,
         (now_ms, is_speculative): (u64, bool),
-        output: &mut Vec<u8>,
+        reply: Writer<'_>,
     ) -> (Vec<Vec<u8>>, Option<F::ScriptCalls>) {
         let (engine, client) = (self.engine.borrow(), call.client);
         let params = self.frontend().read_params(client, call.command, call.db, now_ms);
         engine.begin_script_reads(client.tracks_reads(), variant.reason, client.script_caller());
-        let end = self.run_script(call, is_speculative, output, |reply| {
+        let end = self.run_script(call, is_speculative, reply, |reply| {
             engine.read(params, variant.command, call.args, reply)
         });
         (engine.end_script_reads(), end.calls)
@@ -104,7 +103,8 @@ impl<F: Frontend> Scripts<F::Client> for Service<F> {
         now_ms: u64,
         output: &mut Vec<u8>,
     ) -> Vec<Vec<u8>> {
-        self.run_read_script(call, variant, (now_ms, false), output).0
+        let reply = Writer::new(output, call.client.protocol());
+        self.run_read_script(call, variant, (now_ms, false), reply).0
     }
 
     fn is_running_script(&self) -> bool {
