@@ -61,6 +61,12 @@ fn compare(
         }
         let (quoris, reference) = (quoris.run_step(step), reference.run_step(step));
         let received = quoris.iter().zip(&reference).enumerate();
+        if received.clone().any(|(index, (quoris, reference))| {
+            index != step.connection && tolerances::is_spurious_wakeup(quoris, reference)
+        }) {
+            // The connection is no longer in the same state on both servers.
+            return Ok(());
+        }
         let mismatches = received
             .filter(|(_, (quoris, reference))| !tolerances::is_equivalent(step, quoris, reference));
         let text: String = mismatches

@@ -20,6 +20,14 @@ pub fn is_equivalent(step: &Step, actual: &[u8], expected: &[u8]) -> bool {
             && strip_pubsub_messages(actual) == strip_pubsub_messages(expected)
 }
 
+/// Whether Redis 7.0 has answered a blocked `XREAD` without entries. It does so if the stream's last
+/// ID is not that of an entry. Redis 8.8 keeps the client blocked, as Quoris does.
+pub fn is_spurious_wakeup(actual: &[u8], expected: &[u8]) -> bool {
+    let stream = expected.strip_prefix(b"*1\r\n*2\r\n").or(expected.strip_prefix(b"%1\r\n"));
+    let entries = stream.and_then(|stream| stream.strip_prefix(b"$1\r\n")?.get(3..));
+    actual.is_empty() && entries.is_some_and(|entries| entries.starts_with(b"*0\r\n"))
+}
+
 /// Decodes lossily, because Quoris replaces invalid UTF-8 that an error message echoes.
 fn text(received: &[u8]) -> String {
     String::from_utf8_lossy(received).into_owned()
