@@ -15,6 +15,7 @@ pub fn is_equivalent(step: &Step, actual: &[u8], expected: &[u8]) -> bool {
     };
     actual == expected
         || with_7_0_wording(&text(actual)) == text(expected)
+        || text(actual) == without_empty_arguments(&text(expected))
         || is_specific_xreadgroup_error(&text(actual), &text(expected))
         || may_receive_own_message()
             && strip_pubsub_messages(actual) == strip_pubsub_messages(expected)
@@ -39,6 +40,11 @@ fn with_7_0_wording(actual: &str) -> String {
     actual
         .replace("'xread' list of streams: for each stream key an ID, '+', or '$'", ERROR)
         .replace("'xreadgroup' list of streams: for each stream key an ID or '>'", ERROR)
+}
+
+/// Redis 8.8 mentions the arguments of an unknown command only if it has some.
+fn without_empty_arguments(expected: &str) -> String {
+    expected.replace(", with args beginning with: \r\n", "\r\n")
 }
 
 /// Redis 7.2 replies to a blocked `XREADGROUP` with the specific error when its key disappears.
