@@ -102,7 +102,10 @@ pub fn normalize_claimed(reply: Reply) -> Reply {
 pub fn normalize_info(product: Product, reply: Reply) -> Reply {
     let field = |name: &[u8]| field(&reply, name).cloned();
     let (length, added) = (field(b"length"), field(b"entries-added"));
-    let keeps_counters = length.is_some() && length == added;
+    // `XSETID` can declare a deletion, after which only Redis 8 still computes the lag.
+    let has_no_deleted_id = field(b"max-deleted-entry-id") == Some(Reply::Bulk(b"0-0".to_vec()));
+    let keeps_counters =
+        length.is_some() && length == added && (has_no_deleted_id || product == Product::Redis8);
     let are_ids_exhausted = field(b"last-generated-id") == Some(Reply::Bulk(MAX_ID.to_vec()));
     InfoFilter { product, keeps_counters, are_ids_exhausted }.filter(reply)
 }
