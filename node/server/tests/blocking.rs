@@ -89,6 +89,24 @@ fn push_serves_blocked_clients_in_fifo_order() {
 }
 
 #[test]
+fn first_client_is_served_if_a_script_fills_only_its_second_key() {
+    with_node(&[], async |server| {
+        let (mut first, mut second) =
+            (Client::connect(&server).await, Client::connect(&server).await);
+        first.send(b"BLPOP l m 0\r\n").await;
+        wait_until_blocked(&server, 1).await;
+        second.send(b"BLPOP m 0\r\n").await;
+        wait_until_blocked(&server, 2).await;
+        let mut pusher = Client::connect(&server).await;
+        let script = r#"EVAL "return redis.call('RPUSH', KEYS[2], 'a')" 2 l m"#;
+        pusher.assert_reply(script, ":1\r\n").await;
+        pusher.assert_reply("RPUSH m b", ":1\r\n").await;
+        first.expect("*2\r\n$1\r\nm\r\n$1\r\na\r\n").await;
+        second.expect("*2\r\n$1\r\nm\r\n$1\r\nb\r\n").await;
+    });
+}
+
+#[test]
 fn any_command_that_creates_key_unblocks_clients() {
     let table = [
         ("BLPOP k 0", "RPUSH k v", "*2\r\n$1\r\nk\r\n$1\r\nv\r\n"),

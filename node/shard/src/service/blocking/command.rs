@@ -120,8 +120,13 @@ impl BlockedCommand {
         self.key_indexes.iter().map(move |index| self.args().get(*index))
     }
 
-    /// Returns the command rewritten to name only `key`. Stream commands keep all of their keys.
-    pub(crate) fn attempt_args(&self, key: &[u8]) -> Vec<Vec<u8>> {
+    /// Returns the command rewritten to name `key`, and then only those of its other keys for which
+    /// `is_fallback` holds. Stream commands keep all of their keys.
+    pub(crate) fn attempt_args(
+        &self,
+        key: &[u8],
+        is_fallback: impl Fn(&[u8]) -> bool,
+    ) -> Vec<Vec<u8>> {
         let args = self.args();
         if self.group == Group::Stream {
             return args.from(0).map(<[u8]>::to_vec).collect();
@@ -132,10 +137,12 @@ impl BlockedCommand {
         let first = self.key_indexes.first().copied().unwrap_or(args.len());
         let after_keys = self.key_indexes.last().map_or(first, |last| last + 1);
         let mut rewritten: Vec<Vec<u8>> = args.from(0).take(first).map(<[u8]>::to_vec).collect();
-        if has_numkeys && let Some(count) = rewritten.last_mut() {
-            *count = b"1".to_vec();
-        }
         rewritten.push(key.to_vec());
+        let fallbacks = self.keys().filter(|other| *other != key && is_fallback(other));
+        rewritten.extend(fallbacks.map(<[u8]>::to_vec));
+        if has_numkeys {
+            rewritten[first - 1] = (rewritten.len() - first).to_string().into_bytes();
+        }
         rewritten.extend(args.from(after_keys).map(<[u8]>::to_vec));
         rewritten
     }
@@ -157,10 +164,12 @@ mod tests {
     }
 
     #[test]
-    fn attempt_names_a_single_key() {
+    fn attempt_names_its_key_and_the_fallbacks() {
         let table = [
             ("BLPOP a b c 2.5", "b", "BLPOP b 2.5"),
             ("BRPOP b 0", "b", "BRPOP b 0"),
+            ("BLPOP fallback a b 0", "b", "BLPOP b fallback 0"),
+            ("BLMPOP 0 3 a fallback b LEFT", "b", "BLMPOP 0 2 b fallback LEFT"),
             ("BLMPOP 0 3 a b c LEFT COUNT 2", "c", "BLMPOP 0 1 c LEFT COUNT 2"),
             ("BZMPOP 1 1 a MIN", "a", "BZMPOP 1 1 a MIN"),
             ("BZPOPMAX a b 0", "a", "BZPOPMAX a 0"),
@@ -176,7 +185,7 @@ mod tests {
         ];
         for (line, key, expected) in table {
             let waiter = waiter(line);
-            let args = waiter.attempt_args(key.as_bytes());
+            let args = waiter.attempt_args(key.as_bytes(), |other| other == b"fallback");
             let args: Vec<_> = args.iter().map(|arg| String::from_utf8_lossy(arg)).collect();
             assert_eq!(args.join(" "), expected);
         }

@@ -3,6 +3,8 @@
 //! A *waiter* is a blocked client. An *attempt* runs its command again as part of the open batch,
 //! the commands that will become the next log entry.
 
+use std::collections::BTreeSet;
+
 use quoris_engine::Args;
 use quoris_engine::spec::Group;
 use quoris_resp::encode_command;
@@ -27,30 +29,36 @@ impl<F: Frontend> Service<F> {
             });
         }
         drop(open_batch);
-        for (db, key, filter) in keys {
+        // A script may leave the first of these keys empty. A waiter gets only one attempt, which
+        // must therefore cover the others, or a later waiter would be served from them first.
+        let later_keys: BTreeSet<_> =
+            keys.iter().skip(1).map(|(db, key, _)| (*db, key.as_slice())).collect();
+        for (db, key, filter) in &keys {
             if filter.0 == Some(Group::Stream) {
-                self.enqueue_stream_waiters(db, &key);
-            } else {
-                self.enqueue_first_waiters(db, &key, filter);
+                self.enqueue_stream_waiters(*db, key);
+                continue;
+            }
+            for waiter in self.blocked.first_waiters(*db, key, *filter) {
+                self.enqueue_attempt(&waiter, key, |other| later_keys.contains(&(*db, other)));
             }
         }
     }
 
-    /// Adds attempts for the first waiters on `key`, limited by command group and count. Returns
-    /// `true` if it added any.
-    fn enqueue_first_waiters(&self, db: u16, key: &[u8], filter: (Option<Group>, usize)) -> bool {
-        let waiters = self.blocked.first_waiters(db, key, filter);
-        waiters.iter().for_each(|waiter| self.enqueue_attempt(waiter, key));
-        !waiters.is_empty()
-    }
-
-    /// Adds an attempt for one waiter on `key` to the open batch. For `XREAD` it is a read and is
-    /// not logged.
-    pub(super) fn enqueue_attempt(&self, waiter: &Waiter<F::Client>, key: &[u8]) {
+    /// Adds an attempt for one waiter on `key` to the open batch. If that key is empty, it tries
+    /// those for which `is_fallback` holds. For `XREAD` it is a read and is not logged.
+    pub(super) fn enqueue_attempt(
+        &self,
+        waiter: &Waiter<F::Client>,
+        key: &[u8],
+        is_fallback: impl Fn(&[u8]) -> bool,
+    ) {
         let command = &waiter.command;
         waiter.attempt.replace(Attempt::InFlight { pending_unblock: None });
         let mut bytes = Vec::new();
-        encode_command(&mut bytes, command.attempt_args(key).iter().map(Vec::as_slice));
+        encode_command(
+            &mut bytes,
+            command.attempt_args(key, is_fallback).iter().map(Vec::as_slice),
+        );
         let spans = parse_spans(&bytes);
         let request = Request {
             args: Args::new(&bytes, &spans),
@@ -88,7 +96,10 @@ impl<F: Frontend> Service<F> {
             has_enqueued |= self.enqueue_consumers(db, &key);
             let available = self.engine.borrow().elements_to_pop(db, &key);
             let Some((group, limit)) = available else { continue };
-            has_enqueued |= self.enqueue_first_waiters(db, &key, (Some(group), limit));
+            for waiter in self.blocked.first_waiters(db, &key, (Some(group), limit)) {
+                self.enqueue_attempt(&waiter, &key, |_| false);
+                has_enqueued = true;
+            }
         }
         if has_enqueued {
             self.frontend().on_event(ShardEvent::FlushNeeded);

@@ -34,7 +34,7 @@ impl<F: Frontend> Service<F> {
         let mut waiters = self.readers(db, key);
         let consumers = self.consumers(db, key);
         waiters.extend(consumers.into_values().filter_map(|members| members.into_iter().next()));
-        waiters.iter().for_each(|waiter| self.enqueue_attempt(waiter, key));
+        waiters.iter().for_each(|waiter| self.enqueue_attempt(waiter, key, |_| false));
     }
 
     /// Adds attempts for the consumers that can be answered from `key`. Returns `true` if it added
@@ -46,7 +46,10 @@ impl<F: Frontend> Service<F> {
             let count =
                 blocking_reads::servable_consumer_count(&engine, db, key, &group, members.len());
             drop(engine);
-            members.iter().take(count).for_each(|waiter| self.enqueue_attempt(waiter, key));
+            members
+                .iter()
+                .take(count)
+                .for_each(|waiter| self.enqueue_attempt(waiter, key, |_| false));
             has_enqueued |= count > 0;
         }
         has_enqueued
