@@ -19,6 +19,7 @@ use quoris_engine::{Engine, Slot, SlotState, rdb};
 use quoris_recovery::{Error, Ownership, Recovery, Transport};
 use quoris_resp::Reply;
 use quoris_shard::testing;
+use quoris_topology::migration::Phase;
 use quoris_topology::{Node, Topology};
 use tokio::time::{sleep, timeout};
 
@@ -250,7 +251,7 @@ impl Operator {
         match (&mut ownership, &self.backup) {
             (Some(ownership), Some(backup)) => self.restore(&recovery, ownership, backup).await?,
             (Some(it), None) => assert!(
-                it.missing.is_empty() && it.outdated.is_empty(),
+                it.missing.is_empty() && is_outdated_only_at_targets(it, recovery.topology()),
                 "the shards have lost nothing, but the recovery finds {it:?}"
             ),
             (None, _) => {}
@@ -282,6 +283,20 @@ impl Operator {
         }
         Err(Error::Unfinished(errors.join(", ")))
     }
+}
+
+/// Whether every slot that is reported as outdated goes to the target of a migration that has moved
+/// it. If the target has lost its quorum before it served the slot, the recovery cannot know that the
+/// surviving log has all keys. The workloads check that it has.
+fn is_outdated_only_at_targets(ownership: &Ownership, topology: &Topology) -> bool {
+    let mut unexplained = ownership.outdated.clone();
+    for job in topology.migrations().iter().filter(|job| job.phase == Phase::Moved) {
+        let Some(owned) = ownership.owners.get(&job.to) else { continue };
+        job.slots()
+            .filter(|slot| owned.contains(*slot))
+            .for_each(|slot| _ = unexplained.remove(slot));
+    }
+    unexplained.is_empty()
 }
 
 async fn send_keys(address: &str, begin_restore: &str, keys: &[&SavedKey]) -> io::Result<()> {
