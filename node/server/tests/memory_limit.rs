@@ -62,7 +62,8 @@ fn noeviction_rejects_writes_with_oom() {
         client.assert_reply("SET a 1", "+OK\r\n").await;
         client.assert_reply("MULTI", "+OK\r\n").await;
         client.assert_reply("SET b 1", "+QUEUED\r\n").await;
-        used_bytes.set(200 << 20);
+        // Below the hard limit, which would reject the script's writes without the OOM state.
+        used_bytes.set(120 << 20);
         let oom_line = OOM_REPLY.trim_end();
         let mut other = Client::connect(&server).await;
         retry_until(&mut other, "SET other 2", oom_line).await;
