@@ -32,7 +32,7 @@
 use crate::error::CommandError;
 
 /// The newest engine version that this release supports.
-pub const VERSION: u32 = 10;
+pub const VERSION: u32 = 11;
 
 /// The lowest version that new entries are stamped with.
 pub const STAMPED_VERSION_MIN: u32 = 6;
@@ -73,6 +73,9 @@ pub const PACKED_SIZE_LIMIT: u32 = 9;
 /// The log holds the writes of scripts. Entries with a lower version may hold the scripts
 /// themselves, which [cannot be applied](crate::PayloadError::VerbatimScript).
 pub const SCRIPT_EFFECTS: u32 = 10;
+
+/// `quoris.evict-volatile` exists.
+pub const VOLATILE_EVICTION: u32 = 11;
 
 /// The error for a request that needs a newer engine version than the shard has enabled.
 pub const UPGRADE_PENDING: CommandError = CommandError::fixed(

@@ -44,6 +44,16 @@ fn finds_exactly_the_expired_keys_in_all_databases() {
 }
 
 #[test]
+fn volatile_eviction_keeps_a_key_that_has_lost_its_ttl() {
+    let mut session = Session::new(1);
+    for line in ["SET a 1 EX 100", "SET b 1 EX 100", "SET b 2"] {
+        session.run_line(line, false);
+    }
+    assert_eq!(session.run_line("quoris.evict-volatile a b missing", false), "(integer) 1\n");
+    assert_eq!(session.run_line("KEYS *", false), "1) \"b\"\n");
+}
+
+#[test]
 fn finds_hashes_with_expired_fields_until_purged() {
     let mut session = Session::new(1);
     let start_ms = session.now_ms;

@@ -14,6 +14,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
+use quoris_engine::version::VOLATILE_EVICTION;
 use quoris_engine::{EvictionPolicy, Rng, Settings, Victims};
 use quoris_resp::encode_command;
 use tokio::time::sleep;
@@ -221,7 +222,10 @@ impl Eviction {
             return false;
         }
         self.usage.begin_eviction(bytes as u64);
-        self.writes.propose(EVICTION, removal_payload("quoris.evict", &keys));
+        let rechecks_ttl =
+            policy.volatile_only && self.writes.engine_version() >= VOLATILE_EVICTION;
+        let command = if rechecks_ttl { "quoris.evict-volatile" } else { "quoris.evict" };
+        self.writes.propose(EVICTION, removal_payload(command, &keys));
         (bytes as u64) < excess
     }
 

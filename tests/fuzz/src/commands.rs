@@ -44,7 +44,7 @@ fn is_fuzzed(command: &Command) -> bool {
     let is_excluded = spec.flags.has(Flags::INTERNAL)
         || spec.group == Group::Scripting
         || spec.name == "pfselftest";
-    !is_excluded || matches!(spec.name, "quoris.expire" | "quoris.evict")
+    !is_excluded || matches!(spec.name, "quoris.expire" | "quoris.evict" | "quoris.evict-volatile")
 }
 
 pub fn check(input: &[u8]) -> bool {

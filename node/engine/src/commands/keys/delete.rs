@@ -11,6 +11,7 @@ use crate::error::Result;
 use crate::prefetch::PREFETCH_BATCH;
 use crate::spec::{Flags, Group, KeyAccess, Spec, key};
 use crate::types::{Hash, Set};
+use crate::version::VOLATILE_EVICTION;
 
 /// `DEL key [key …]`
 pub(super) const DEL: Command = Command {
@@ -56,6 +57,18 @@ pub(super) const EVICT: Command = Command {
     run: Run::Write(evict),
 };
 
+/// `QUORIS.EVICT-VOLATILE key [key …]`
+///
+/// Like [`EVICT`], but also keeps keys without a TTL. A write that was in flight when the leader
+/// selected a key may have removed its TTL.
+pub(super) const EVICT_VOLATILE: Command = Command {
+    spec: Spec::new("quoris.evict-volatile", Group::Generic, "0.1.0", "Evicts keys with a TTL.")
+        .args(&[key("key").access(KeyAccess::REMOVE).multiple()])
+        .flags(Flags::INTERNAL)
+        .min_engine_version(VOLATILE_EVICTION),
+    run: Run::Write(evict_volatile),
+};
+
 fn del(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let mut removed = 0;
     for index in 1..args.len() {
@@ -87,6 +100,19 @@ fn delete_expired(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) 
 }
 
 fn evict(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
+    evict_keys(cx, args, reply, false)
+}
+
+fn evict_volatile(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
+    evict_keys(cx, args, reply, true)
+}
+
+fn evict_keys(
+    cx: &mut WriteCx<'_>,
+    args: Args<'_>,
+    reply: &mut Writer<'_>,
+    volatile_only: bool,
+) -> Result {
     let (mut removed, mut keys) = (0, Vec::new());
     for first in (1..args.len()).step_by(PREFETCH_BATCH) {
         let indexes = first..args.len().min(first + PREFETCH_BATCH);
@@ -94,6 +120,9 @@ fn evict(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
         keys.extend(indexes.map(|index| cx.key(&args, index)));
         cx.prefetch(&keys);
         for key in &keys {
+            if volatile_only && cx.entry(key).is_some_and(|entry| entry.expire_at_ms().is_none()) {
+                continue;
+            }
             if cx.serves(key) && !cx.is_blessed(key) && cx.remove(key) {
                 cx.record_change(key, EventClass::Evicted, "evicted");
                 removed += 1;

@@ -43,6 +43,7 @@ pub(super) const COMMANDS: &[Command] = &[
     ttl::PTTL,
     delete::DELETE_EXPIRED,
     delete::EVICT,
+    delete::EVICT_VOLATILE,
     scan::RANDOMKEY,
     rename::RENAME,
     rename::RENAMENX,
