@@ -21,11 +21,11 @@ use crate::spec::Flags;
 
 /// The node admits the writes of scripts again after this many bytes.
 const ADMISSION_PERIOD_BYTES: usize = 256 << 10;
-/// The same for a script whose first write does not allocate. It may only free memory, so it is
-/// checked only after such scripts have allocated much more than other scripts leave unchecked.
+/// The unchecked bytes at which even a first write that does not allocate needs admission. Above
+/// [`ADMISSION_PERIOD_BYTES`], so that scripts can normally delete keys on a full node.
 const DEFERRED_ADMISSION_BYTES: usize = 4 * ADMISSION_PERIOD_BYTES;
-/// What a command may allocate beyond its arguments and its charges, for example for a stream node
-/// or by converting a compact collection.
+/// Estimated bytes that a command allocates beyond its arguments and its budget charges, for
+/// example for a stream node or by converting a compact collection.
 const UNCHARGED_GROWTH_BYTES: usize = 4 << 10;
 
 const REPLY_TOO_LARGE: CommandError =
