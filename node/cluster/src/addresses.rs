@@ -219,7 +219,7 @@ mod tests {
         let (addresses, mut topology, id) = three_nodes();
         addresses.set_observed(id, &["10.0.0.7".parse().unwrap()], 17002);
         addresses.set_reachable(id, false);
-        topology.apply(Change::RemoveNode { node: fixture::node(2) });
+        topology.apply(Change::RemoveNode { node: fixture::node(2), remaining: vec![] });
         addresses.record(&topology);
         assert_eq!(addresses.bus_address(id).as_deref(), Some("127.0.0.1:17002"));
         assert_eq!(addresses.candidates(id), ["10.0.0.7:17002"]);

@@ -111,26 +111,38 @@ impl Cluster {
     /// # Errors
     /// See [`ForgetError`].
     pub async fn forget(&self, node: NodeId) -> Result<(), ForgetError> {
-        let topology = self.view.topology();
-        let Some(existing) = topology.node(node) else {
-            let was_removed = topology.was_removed(node.raft_id());
-            return if was_removed { Ok(()) } else { Err(ForgetError::Unknown(node.to_string())) };
-        };
-        let shard = topology.shard(existing.shard).expect("a node has a shard");
-        if !topology.slots_of(shard.id).is_empty() {
-            // Ping again, because a member may have failed since the last round.
-            let me = self.view.local_id();
-            let others = shard.members.iter().filter(|member| **member != me);
-            join_all(others.map(|member| ping(self.gossip.clone(), *member))).await;
-            self.check_quorum_without(shard, node).map_err(ForgetError::Rejected)?;
+        // Each repetition follows the removal of another member.
+        loop {
+            let topology = self.view.topology();
+            let Some(existing) = topology.node(node) else {
+                let was_removed = topology.was_removed(node.raft_id());
+                return if was_removed {
+                    Ok(())
+                } else {
+                    Err(ForgetError::Unknown(node.to_string()))
+                };
+            };
+            let shard = topology.shard(existing.shard).expect("a node has a shard");
+            if !topology.slots_of(shard.id).is_empty() {
+                // Ping again, because a member may have failed since the last round.
+                let me = self.view.local_id();
+                let others = shard.members.iter().filter(|member| **member != me);
+                join_all(others.map(|member| ping(self.gossip.clone(), *member))).await;
+                self.check_quorum_without(shard, node).map_err(ForgetError::Rejected)?;
+            }
+            let remaining =
+                shard.members.iter().copied().filter(|member| *member != node).collect();
+            match self.proposer.commit_change(&Change::RemoveNode { node, remaining }).await {
+                Err(reason) if reason != ChangeError::ConcurrentRemoval(shard.id).to_string() => {
+                    return Err(ForgetError::Rejected(reason));
+                }
+                _ => {}
+            }
+            let has_removal = |topology: &Topology| {
+                shard.members.iter().any(|member| topology.node(*member).is_none())
+            };
+            self.proposer.wait_for_topology(has_removal).await.map_err(ForgetError::Rejected)?;
         }
-        self.proposer
-            .commit_change(&Change::RemoveNode { node })
-            .await
-            .map_err(ForgetError::Rejected)?;
-        let applied =
-            self.proposer.wait_for_topology(|topology| topology.node(node).is_none()).await;
-        applied.map_err(ForgetError::Rejected)
     }
 
     /// Records `local_host` as this node's host if it has none. A standalone node may not know its

@@ -47,7 +47,7 @@ impl Topology {
             Change::SetLeader { shard, node, term } => self.set_leader(shard, node, term),
             Change::AddNode(node) => self.add_node(node),
             Change::AddShard(node) => self.add_shard(node),
-            Change::RemoveNode { node } => self.remove_node(node),
+            Change::RemoveNode { node, remaining } => self.remove_node(node, &remaining),
             Change::SetSuccessor { node, successor } => self.set_successor(node, successor),
             Change::AssignSlots { shard, slots } => self.assign_slots(shard, &slots),
             Change::ReleaseSlots { shard, slots } => self.release_slots(shard, &slots),
@@ -170,10 +170,13 @@ impl Topology {
         }
     }
 
-    fn remove_node(&mut self, id: NodeId) -> Result<Effect, ChangeError> {
+    fn remove_node(&mut self, id: NodeId, remaining: &[NodeId]) -> Result<Effect, ChangeError> {
         let Some(shard_id) = self.node(id).map(|node| node.shard) else { return Ok(NoChange) };
         if self.nodes.len() == 1 {
             return Err(ChangeError::LastNode(id));
+        }
+        if remaining.iter().any(|member| self.node(*member).is_none()) {
+            return Err(ChangeError::ConcurrentRemoval(shard_id));
         }
         let position = self.shard_position(shard_id)?;
         let is_last_member = self.shards[position].members == [id];
@@ -408,7 +411,7 @@ impl Topology {
         next.archive_settled();
         for node in next.fence.lost.clone() {
             next.lost_addresses.extend(self.node(node).map(|lost| (node, lost.address())));
-            next.remove_node(node)?;
+            next.remove_node(node, &[])?;
             next.removed.insert(node);
         }
         next.lost_addresses.drain(..next.lost_addresses.len().saturating_sub(LOST_ADDRESSES_MAX));

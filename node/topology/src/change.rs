@@ -42,7 +42,13 @@ pub enum Change {
     AddShard(Node),
     /// Removes a node permanently; its ID cannot be reused. A shard without slots is removed with
     /// its last node.
-    RemoveNode { node: NodeId },
+    RemoveNode {
+        node: NodeId,
+        /// The other members of its shard that the proposer relied on. The change is rejected if
+        /// one of them has been removed, so concurrent removals cannot together remove a quorum.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        remaining: Vec<NodeId>,
+    },
     /// Records which node replaces a current or removed member. Does not change the membership.
     SetSuccessor { node: NodeId, successor: NodeId },
     /// Assigns unowned slots to a shard.
@@ -135,6 +141,7 @@ pub enum ChangeError {
     ConflictingLeader { shard: ShardId, term: Term, leader: NodeId },
     LastMember { node: NodeId, shard: ShardId },
     LastNode(NodeId),
+    ConcurrentRemoval(ShardId),
     NoSlots,
     DuplicateSlots,
     SlotAlreadyOwned { slot: Slot, shard: ShardId },
@@ -195,6 +202,9 @@ impl fmt::Display for ChangeError {
                 )
             }
             Self::LastNode(node) => write!(f, "node {node} is the only node in the cluster"),
+            Self::ConcurrentRemoval(shard) => {
+                write!(f, "another member of shard {shard} was removed at the same time")
+            }
             Self::NoSlots => f.write_str("no slots specified"),
             Self::DuplicateSlots => f.write_str("a slot is specified more than once"),
             Self::SlotAlreadyOwned { slot, shard } => {

@@ -12,6 +12,7 @@
 //! | 3 | ACL users |
 //! | 4 | departures (recently removed or replaced nodes) |
 //! | 5 | disaster recovery |
+//! | 6 | conditional removal of nodes |
 //!
 //! The encoder writes the oldest format that can represent the value. A release can therefore share
 //! a cluster with its predecessor until a new feature is used.
@@ -44,11 +45,12 @@ use crate::topology::{FINISHED_JOBS_MAX, Shard, Topology};
 use crate::users::Users;
 
 /// The newest format that this release can read.
-pub const FORMAT_VERSION: u8 = 5;
+pub const FORMAT_VERSION: u8 = 6;
 const FORMAT_WITH_MIGRATIONS: u8 = 2;
 const FORMAT_WITH_USERS: u8 = 3;
 const FORMAT_WITH_DEPARTURES: u8 = 4;
 const FORMAT_WITH_RECOVERY: u8 = 5;
+const FORMAT_WITH_CONDITIONAL_REMOVAL: u8 = 6;
 
 /// The maximum size of an encoded change that the decoder accepts.
 pub const CHANGE_BYTES_MAX: usize = 4 << 20;
@@ -126,6 +128,9 @@ impl Change {
             Self::SetUsers(_) => FORMAT_WITH_USERS,
             Self::SetSuccessor { .. } => FORMAT_WITH_DEPARTURES,
             Self::Recover { .. } | Self::SkipCommand(_) => FORMAT_WITH_RECOVERY,
+            Self::RemoveNode { remaining, .. } if !remaining.is_empty() => {
+                FORMAT_WITH_CONDITIONAL_REMOVAL
+            }
             _ => 1,
         }
     }

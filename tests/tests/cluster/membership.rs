@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quoris_tests::client::{info, query, query_text, text};
+use quoris_tests::client::{RespConnection, info, query, query_text, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::subprocess::{cli, run};
@@ -22,6 +22,34 @@ fn assert_replicas_equal(cluster: &Cluster, replicas: usize) {
         let info = text(&query(leader, "CLUSTER INFO").ok()?);
         assert!(info.contains("cluster_replicas_diverged:\r\n"), "{info}");
         info.contains(&format!("cluster_replicas_matching:{replicas}\r\n")).then_some(())
+    });
+}
+
+#[test]
+fn concurrent_removals_leave_a_member_with_the_data() {
+    let cluster = Cluster::start(1, 3, ARGUMENTS);
+    let leader = cluster.nodes[cluster.leaders()[0]].address();
+    assert_eq!(query_text(leader, "SET key value"), "OK");
+    // This member never joins, but keeps the others from being the last one.
+    let invite = format!("CLUSTER INVITE {} 127.0.0.1 1 2", "f".repeat(40));
+    assert_eq!(query(leader, &invite).expect("the server replies").as_error(), None);
+
+    let ids = cluster.addresses().into_iter().map(|node| query_text(node, "CLUSTER MYID"));
+    let mut removals: Vec<_> =
+        ids.map(|id| (id, RespConnection::connect(leader).expect("failed to connect"))).collect();
+    for (id, conn) in &mut removals {
+        conn.send(format!("CLUSTER FORGET {id}\r\n").as_bytes()).expect("failed to send");
+    }
+    let replies: Vec<_> = removals
+        .iter_mut()
+        .map(|(_, conn)| text(&conn.reply().expect("the server replies")))
+        .collect();
+
+    assert!(replies.iter().any(|reply| reply == "OK"), "{replies:?}");
+    assert!(replies.iter().any(|reply| reply != "OK"), "every voter was removed");
+    wait::until("a remaining member serves the key", || {
+        let has_key = |node| query(node, "GET key").is_ok_and(|reply| text(&reply) == "value");
+        cluster.addresses().into_iter().any(has_key).then_some(())
     });
 }
 

@@ -7,7 +7,9 @@ use alloc::{format, vec};
 
 use proptest::prelude::*;
 
-use super::{address, describe, job, nine_node_plan, nine_node_topology, node, range, shard};
+use super::{
+    address, describe, job, nine_node_plan, nine_node_topology, node, range, remove_node, shard,
+};
 use crate::migration::{MigrationSpec, Phase, Side, Step};
 use crate::{
     ByteString, Change, ChangeOutcome, Epoch, FINISHED_JOBS_MAX, Functions, Node, Plan,
@@ -101,7 +103,7 @@ fn only_a_newer_term_changes_the_leader() {
         describe(&topology.apply(set_leader(1, 2, 9))),
         format!("node {} is not a member of shard {}", node(2), shard(1))
     );
-    topology.apply(Change::RemoveNode { node: node(7) });
+    topology.apply(remove_node(7));
     let recorded = topology.shard(shard(1)).expect("the shard exists");
     assert_eq!((recorded.leader, recorded.term), (None, Term(4)));
 }
@@ -157,9 +159,9 @@ fn nodes_and_shards_are_added_updated_and_removed() {
         Change::AddNode(new_node(61, 4)),
         Change::SetAddress { node: node(50), address: address("10.0.0.10", 7051) },
         Change::SetVoters { voters: vec![node(50)] },
-        Change::RemoveNode { node: node(50) },
-        Change::RemoveNode { node: node(60) },
-        Change::RemoveNode { node: node(61) },
+        remove_node(50),
+        remove_node(60),
+        remove_node(61),
     ];
     for change in accepted {
         assert!(
@@ -169,7 +171,7 @@ fn nodes_and_shards_are_added_updated_and_removed() {
     }
     assert!(!topology.voters().is_empty(), "new voters are chosen");
     assert_eq!(topology.shard(shard(4)), None, "the shard is removed with its last node");
-    let remove = Change::RemoveNode { node: node(50) };
+    let remove = remove_node(50);
     assert_eq!(topology.apply(remove), ChangeOutcome::Unchanged);
     assert!(topology.was_removed(node(50).raft_id()) && !topology.was_removed(node(1).raft_id()));
     let outcome = topology.apply(Change::AddNode(new_node(50, 1)));
@@ -180,9 +182,9 @@ fn nodes_and_shards_are_added_updated_and_removed() {
 fn last_member_of_shard_with_slots_cannot_be_removed() {
     let mut topology = nine_node_topology();
     for number in [1, 4] {
-        topology.apply(Change::RemoveNode { node: node(number) });
+        topology.apply(remove_node(number));
     }
-    let remove = Change::RemoveNode { node: node(7) };
+    let remove = remove_node(7);
     let message = describe(&topology.apply(remove.clone()));
     let expected = format!("node {} is the last member of shard {}, which owns", node(7), shard(1));
     assert!(message.starts_with(&expected), "{message}");
@@ -192,12 +194,28 @@ fn last_member_of_shard_with_slots_cannot_be_removed() {
     assert_eq!(topology.slots_of(shard(3)), [range(10923, 16383)], "other shards keep their slots");
     assert_eq!(topology.assigned_slot_count(), 16384 - 5461);
     for number in [2, 5, 3, 6] {
-        topology.apply(Change::RemoveNode { node: node(number) });
+        topology.apply(remove_node(number));
     }
     topology.apply(Change::ReleaseSlots { shard: shard(2), slots: vec![range(5461, 10922)] });
-    topology.apply(Change::RemoveNode { node: node(8) });
-    let last = describe(&topology.apply(Change::RemoveNode { node: node(9) }));
+    topology.apply(remove_node(8));
+    let last = describe(&topology.apply(remove_node(9)));
     assert_eq!(last, format!("node {} is the only node in the cluster", node(9)));
+}
+
+#[test]
+fn only_the_first_of_concurrent_removals_from_a_shard_applies() {
+    let mut topology = nine_node_topology();
+    let removal = |number, remaining: [_; 2]| Change::RemoveNode {
+        node: node(number),
+        remaining: remaining.map(node).into(),
+    };
+    assert!(matches!(topology.apply(removal(1, [4, 7])), ChangeOutcome::Applied { .. }));
+    let before = topology.clone();
+    let rejected = ChangeOutcome::Rejected(crate::ChangeError::ConcurrentRemoval(shard(1)));
+    assert_eq!(topology.apply(removal(4, [1, 7])), rejected);
+    assert_eq!(topology.apply(removal(1, [4, 7])), ChangeOutcome::Unchanged, "a retry succeeds");
+    assert_eq!(topology, before);
+    assert!(matches!(topology.apply(removal(2, [5, 8])), ChangeOutcome::Applied { .. }));
 }
 
 #[test]
@@ -473,7 +491,8 @@ pub(super) fn any_change() -> impl Strategy<Value = Change> {
         }),
         (nodes(), shards(), addresses())
             .prop_map(|(node, shard, address)| Change::AddNode(Node::new(node, shard, address))),
-        nodes().prop_map(|node| Change::RemoveNode { node }),
+        (nodes(), prop::collection::vec(nodes(), 0..2))
+            .prop_map(|(node, remaining)| Change::RemoveNode { node, remaining }),
         (nodes(), shards(), addresses())
             .prop_map(|(node, shard, address)| Change::AddShard(Node::new(node, shard, address))),
         (shards(), slots()).prop_map(|(shard, slots)| Change::AssignSlots { shard, slots }),

@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use quoris_types::LogIndex;
 
 use super::apply::any_change;
-use super::{job, nine_node_plan, nine_node_topology, node, range, shard};
+use super::{job, nine_node_plan, nine_node_topology, node, range, remove_node, shard};
 use crate::codec::{CHANGE_BYTES_MAX, FORMAT_VERSION};
 use crate::migration::MigrationSpec;
 use crate::recovery::PoisonCommand;
@@ -50,7 +50,7 @@ fn encoder_uses_oldest_sufficient_format() {
     assert_eq!((bytes[0], Change::decode(&bytes)), (3, Ok(users.clone())));
     topology.apply(users);
     assert_eq!(topology.snapshot()[0], 3);
-    topology.apply(Change::RemoveNode { node: node(2) });
+    topology.apply(remove_node(2));
     assert_eq!(topology.snapshot()[0], 4);
     let command = PoisonCommand {
         shard: shard(1),
@@ -60,7 +60,11 @@ fn encoder_uses_oldest_sufficient_format() {
         text: "x".into(),
     };
     topology.apply(Change::SkipCommand(command));
-    assert_eq!(topology.snapshot()[0], FORMAT_VERSION);
+    assert_eq!(topology.snapshot()[0], 5);
+    assert_eq!(remove_node(1).encode()[0], 1);
+    let removal = Change::RemoveNode { node: node(1), remaining: vec![node(4)] };
+    let bytes = removal.encode();
+    assert_eq!((bytes[0], Change::decode(&bytes)), (FORMAT_VERSION, Ok(removal)));
     assert_eq!(Topology::restore(&topology.snapshot()), Ok(topology));
 }
 

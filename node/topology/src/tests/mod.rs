@@ -67,6 +67,11 @@ fn nine_node_topology() -> Topology {
     topology
 }
 
+/// An unconditional removal.
+fn remove_node(number: u8) -> Change {
+    Change::RemoveNode { node: node(number), remaining: Vec::new() }
+}
+
 /// Returns the error message of a rejected change, or the debug form of any other outcome.
 fn describe(outcome: &ChangeOutcome) -> alloc::string::String {
     match outcome {

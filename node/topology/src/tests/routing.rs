@@ -5,7 +5,7 @@ use alloc::string::{String, ToString};
 
 use proptest::prelude::*;
 
-use super::{address, nine_node_topology, node, range, shard};
+use super::{address, nine_node_topology, node, range, remove_node, shard};
 use crate::{Change, EndpointType, LeaderHints, Node, Route, Routing, Slot, Term, Topology};
 
 fn slot(number: u16) -> Slot {
@@ -106,7 +106,7 @@ fn leader_with_highest_term_wins() {
     assert_eq!(route_slot_0(&topology, &hints), "unknown", "node 3 is not a member");
     topology.apply(Change::AddShard(Node::new(node(90), shard(9), address("10.0.0.2", 7090))));
     hints.record_leader(shard(9), node(1), Term(1));
-    topology.apply(Change::RemoveNode { node: node(90) });
+    topology.apply(remove_node(90));
     hints.retain_known(&topology);
     assert!(
         hints.record_leader(shard(9), node(1), Term(0)),
