@@ -1,7 +1,7 @@
 //! Requests to a shard through its service interface alone. There is no gateway, and no socket is
 //! opened.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -13,14 +13,14 @@ use quoris_config::Config;
 use quoris_consensus::{GroupEnv, GroupHandle, GroupOptions, LogKind, NodeClock, RngScope};
 use quoris_engine::effects::Effect;
 use quoris_engine::scripting::Caller;
-use quoris_engine::{Args, Interests, ReadParams, Result, Settings};
+use quoris_engine::{Args, EvictionOrder, EvictionPolicy, Interests, ReadParams, Result, Settings};
 use quoris_env::StopHandle;
 use quoris_gateway::Ports;
 use quoris_gateway::registry::Registry;
 use quoris_resp::{Protocol, Writer, encode_command};
 use quoris_shard::{
-    ApplyMonitor, CommandSet, Host, LazyFree, PendingSettings, ProcessMemory, Service, Shard,
-    ShardMachine, ShardOptions, ShardParts, empty_engine,
+    ApplyMonitor, CommandSet, Host, LazyFree, MemoryLimit, PendingSettings, ProcessMemory, Service,
+    Shard, ShardMachine, ShardOptions, ShardParts, empty_engine,
 };
 use quoris_shard_api::{
     BatchTimes, BatchTrace, Call, Client, ClientEvent, ClientId, CommandInfo, Frontend, ItemKind,
@@ -81,8 +81,14 @@ impl Client for TestClient {
     }
 }
 
-/// A frontend and host without limits, statistics or node commands.
-struct TestNode;
+/// A frontend and host without statistics or node commands.
+#[derive(Default)]
+struct TestNode {
+    /// If set, the data exceeds this limit whatever is evicted.
+    memory_limit: Cell<Option<MemoryLimit>>,
+    /// The events of the keyspace notifications that were published.
+    notifications: RefCell<Vec<&'static str>>,
+}
 
 impl Frontend for TestNode {
     type Client = TestClient;
@@ -94,7 +100,7 @@ impl Frontend for TestNode {
     }
 
     fn interests(&self) -> Interests {
-        Interests::default()
+        Interests { notifications: true, ..Interests::default() }
     }
 
     fn read_params(&self, _: &TestClient, _: &CommandInfo, db: u16, now_ms: u64) -> ReadParams {
@@ -113,10 +119,15 @@ impl Frontend for TestNode {
         client.events.borrow_mut().push(event);
     }
 
+    fn publish_effect(&self, effect: &Effect) {
+        if let Effect::Notify { event, .. } = effect {
+            self.notifications.borrow_mut().push(event);
+        }
+    }
+
     fn on_event(&self, _: ShardEvent) {}
     fn replicate(&self, _: &[u8]) {}
     fn invalidate_caches(&self, _: &[Effect], _: &Writers) {}
-    fn publish_effect(&self, _: &Effect) {}
     fn begin_script(self: &Rc<Self>, _: &Call<'_, TestClient>, _: bool) {}
     fn on_script_committed(&self, _: &Call<'_, TestClient>, (): (), _: &[Vec<u8>]) {}
 
@@ -148,8 +159,8 @@ impl Host for TestNode {
         }
     }
 
-    fn memory_limit(&self) -> Option<quoris_shard::MemoryLimit> {
-        None
+    fn memory_limit(&self) -> Option<MemoryLimit> {
+        self.memory_limit.get()
     }
 
     fn allocated_bytes(&self) -> u64 {
@@ -157,7 +168,7 @@ impl Host for TestNode {
     }
 
     fn data_bytes(&self) -> u64 {
-        0
+        self.memory_limit.get().map_or(0, |limit| limit.bytes * 2)
     }
 
     fn process_memory(&self) -> ProcessMemory {
@@ -256,7 +267,7 @@ struct TestShard {
     service: Rc<dyn ShardService<TestClient>>,
     shard: Rc<Shard>,
     registry: Registry,
-    _node: Rc<TestNode>,
+    node: Rc<TestNode>,
 }
 
 impl TestShard {
@@ -291,7 +302,8 @@ impl TestShard {
             limits: env.limits,
             apply_monitor: ApplyMonitor::open(&*env.disk, env.data.path()).expect("it is new"),
         });
-        let (node, registry) = (Rc::new(TestNode), Registry::new(std::iter::empty(), |_| false));
+        let (node, registry) =
+            (Rc::new(TestNode::default()), Registry::new(std::iter::empty(), |_| false));
         shard.set_host(Rc::downgrade(&node) as Weak<dyn Host>);
         let commands = CommandSet {
             commands: registry.entries().iter().map(|entry| **entry).collect(),
@@ -336,7 +348,7 @@ impl TestShard {
         cluster.start(group, timing, &group_env, |_| {}).await.expect("the cluster starts");
         shard.spawn_tasks(tasks);
         service.spawn_tasks(tasks);
-        let shard = TestShard { syncs, service, shard, registry, _node: node };
+        let shard = TestShard { syncs, service, shard, registry, node };
         shard.run_until(|| shard.service.leader_state(Instant::now(), 0, 0).has_lease).await;
         shard
     }
@@ -373,7 +385,7 @@ impl TestShard {
         self.with_request(words, |request| {
             let (command, mut output) = (self.registry.entry(request.command_index), Vec::new());
             let params =
-                TestNode.read_params(&TestClient::default(), command, 0, self.service.now_ms());
+                self.node.read_params(&TestClient::default(), command, 0, self.service.now_ms());
             let mut reply = Writer::new(&mut output, Protocol::Resp2);
             self.service
                 .read(command, &request.args, &params, &mut reply)
@@ -483,6 +495,31 @@ fn watch_waits_for_a_write_in_flight_and_fails_after_it() {
 }
 
 #[test]
+fn volatile_policy_spares_a_key_whose_ttl_a_write_in_flight_removes() {
+    with_shard(async |shard| {
+        let client = TestClient::new(1);
+        shard.submit(&client, &["SET", "kept", "old", "EX", "10000"]);
+        shard.submit(&client, &["SET", "evicted", "old", "EX", "10000"]);
+        shard.settle().await;
+
+        shard.syncs.hold();
+        shard.submit(&client, &["SET", "kept", "new"]);
+        shard.run_until(|| shard.syncs.has_held_sync()).await;
+        let policy = EvictionPolicy {
+            order: EvictionOrder::Ttl,
+            volatile_only: true,
+            samples_per_victim: 5,
+        };
+        shard.node.memory_limit.set(Some(MemoryLimit { bytes: 1 << 20, policy: Some(policy) }));
+        shard.shard.memory_limit_changed();
+        shard.syncs.release();
+
+        shard.run_until(|| shard.read(&["EXISTS", "evicted"]) == ":0\r\n").await;
+        assert_eq!(shard.read(&["GET", "kept"]), "$3\r\nnew\r\n");
+    });
+}
+
+#[test]
 fn script_is_answered_only_after_its_writes_have_committed() {
     with_shard(async |shard| {
         let client = TestClient::new(1);
@@ -498,10 +535,12 @@ fn script_is_answered_only_after_its_writes_have_committed() {
             })
         };
         assert!(must_wait("key") && !must_wait("other"));
+        assert!(shard.node.notifications.borrow().is_empty());
 
         shard.syncs.release();
         shard.settle().await;
         assert!(!is_speculative());
+        assert_eq!(shard.node.notifications.take(), ["new", "incrby"]);
         assert_eq!(client.take_output(), ":5\r\n");
         assert_eq!(shard.read(&["GET", "key"]), "$1\r\n5\r\n");
 
