@@ -32,7 +32,7 @@
 use crate::error::CommandError;
 
 /// The newest engine version that this release supports.
-pub const VERSION: u32 = 11;
+pub const VERSION: u32 = 12;
 
 /// The lowest version that new entries are stamped with.
 pub const STAMPED_VERSION_MIN: u32 = 6;
@@ -76,6 +76,9 @@ pub const SCRIPT_EFFECTS: u32 = 10;
 
 /// `quoris.evict-volatile` exists.
 pub const VOLATILE_EVICTION: u32 = 11;
+
+/// `SET` with an expiration time in the past deletes the key instead of storing an expired value.
+pub const EXPIRED_SET_DELETES: u32 = 12;
 
 /// The error for a request that needs a newer engine version than the shard has enabled.
 pub const UPGRADE_PENDING: CommandError = CommandError::fixed(

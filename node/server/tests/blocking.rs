@@ -107,6 +107,28 @@ fn first_client_is_served_if_a_script_fills_only_its_second_key() {
 }
 
 #[test]
+fn blocked_client_tries_its_keys_in_its_own_order() {
+    with_node(&[], async |server| {
+        let (mut client, mut writer) =
+            (Client::connect(&server).await, Client::connect(&server).await);
+        client.send(b"BLPOP l m 0\r\n").await;
+        wait_until_blocked(&server, 1).await;
+        writer.send(b"MULTI\r\nRPUSH m b\r\nRPUSH l a\r\nEXEC\r\n").await;
+        writer.expect("+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n:1\r\n:1\r\n").await;
+        client.expect("*2\r\n$1\r\nl\r\n$1\r\na\r\n").await;
+
+        client.send(b"BLPOP s l 0\r\n").await;
+        wait_until_blocked(&server, 1).await;
+        writer.assert_reply("SET s text", "+OK\r\n").await;
+        wait_until_blocked(&server, 1).await;
+        writer.assert_reply("RPUSH l a", ":1\r\n").await;
+        client
+            .expect("-WRONGTYPE Operation against a key holding the wrong kind of value\r\n")
+            .await;
+    });
+}
+
+#[test]
 fn any_command_that_creates_key_unblocks_clients() {
     let table = [
         ("BLPOP k 0", "RPUSH k v", "*2\r\n$1\r\nk\r\n$1\r\nv\r\n"),

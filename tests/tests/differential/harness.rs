@@ -108,7 +108,7 @@ impl Harness {
             // A closed connection is detected by the next read.
             let _ = connection.conn.send(&bytes);
         }
-        self.wait_until_quiescent();
+        self.wait_until_quiescent(step);
         self.received
             .iter_mut()
             .map(|received| mask_hello_fields(std::mem::take(received)))
@@ -135,19 +135,31 @@ impl Harness {
 
     /// Waits for quiescence. Two writes through the log ensure that the step's writes and their
     /// follow-up effects have been applied.
-    fn wait_until_quiescent(&mut self) {
+    fn wait_until_quiescent(&mut self, step: &Step) {
         for _ in 0..2 {
             self.control.call(&["SET", "control", "x"]).expect("the server replies");
         }
         // Each poll is a round trip, so no sleep is needed.
         let is_quiescent = (0..POLLS_MAX).any(|_| self.is_quiescent());
-        assert!(is_quiescent, "the server did not become quiescent: {:?}", self.received);
+        let received = &self.received[step.connection];
+        assert!(
+            is_quiescent,
+            "{} is not quiescent after\n{step}{}",
+            self.address,
+            received.escape_ascii()
+        );
     }
 
     fn is_quiescent(&mut self) -> bool {
-        let info = text(&self.control.call(&["INFO", "clients"]).expect("the server replies"));
+        let info = text(&self.call(&["INFO", "clients"]));
         let (_, rest) = info.split_once("blocked_clients:").expect("INFO has blocked_clients");
         let blocked = rest.lines().next().expect("the field has a value").parse::<usize>();
+        // Redis also counts a client as blocked while a background thread runs its flush.
+        let is_blocked = |client: &&str| {
+            let flags = client.split(' ').find_map(|field| field.strip_prefix("flags="));
+            flags.is_some_and(|flags| flags.contains('b')) && !client.contains(" cmd=flush")
+        };
+        let listed = text(&self.call(&["CLIENT", "LIST"])).lines().filter(is_blocked).count();
         for (connection, received) in self.connections.iter_mut().zip(&mut self.received) {
             if !connection.drain(received) {
                 received.extend(b"(closed)");
@@ -156,7 +168,7 @@ impl Harness {
         }
         let waiting =
             self.connections.iter().filter(|connection| connection.pending_replies > 0).count();
-        blocked == Ok(waiting)
+        blocked == Ok(waiting) && listed == waiting
     }
 
     /// Dumps all keys with their types, expiration times and contents.
@@ -188,17 +200,17 @@ impl Harness {
     }
 }
 
-/// Removes the server version and client ID from `HELLO` replies.
+/// Removes the server version, the client ID and the list of modules from `HELLO` replies.
 fn mask_hello_fields(mut received: Vec<u8>) -> Vec<u8> {
-    for (field, lines) in [(&b"$7\r\nversion\r\n"[..], 2), (b"$2\r\nid\r\n", 1)] {
+    for field in [&b"$7\r\nversion\r\n"[..], b"$2\r\nid\r\n", b"$7\r\nmodules\r\n"] {
         let mut from = 0;
         while let Some(offset) =
             received[from..].windows(field.len()).position(|window| window == field)
         {
             from += offset + field.len();
-            let ends = received[from..].iter().enumerate().filter(|(_, byte)| **byte == b'\n');
-            let end = ends.map(|(end, _)| from + end + 1).nth(lines - 1);
-            received.drain(from..end.unwrap_or(received.len()));
+            if let Ok(Some((_, length))) = Reply::parse(&received[from..]) {
+                received.drain(from..from + length);
+            }
         }
     }
     received

@@ -1,4 +1,4 @@
-//! Multi-connection differential tests: a node and redis-server 7.0 must send the same bytes to
+//! Multi-connection differential tests: a node and Redis 8.8 must send the same bytes to
 //! every connection.
 //!
 //! A scenario is generated from a seed. Three to five connections take turns sending requests from
@@ -61,12 +61,6 @@ fn compare(
         }
         let (quoris, reference) = (quoris.run_step(step), reference.run_step(step));
         let received = quoris.iter().zip(&reference).enumerate();
-        if received.clone().any(|(index, (quoris, reference))| {
-            index != step.connection && tolerances::is_spurious_wakeup(quoris, reference)
-        }) {
-            // The connection is no longer in the same state on both servers.
-            return Ok(());
-        }
         let mismatches = received
             .filter(|(_, (quoris, reference))| !tolerances::is_equivalent(step, quoris, reference));
         let text: String = mismatches
@@ -92,7 +86,7 @@ fn compare(
 #[test]
 fn every_connection_receives_same_bytes_as_from_redis() {
     let node = Node::start(&["--appendfsync", "no", "--cluster-enabled", "no"]);
-    let redis = Redis::start(&[]);
+    let redis = Redis::start_newest(&[]);
     let servers = [node.address(), redis.address()];
     let grammar = Grammar::parse(&[include_str!("grammar")]);
     let (mut reported, mut failed_seeds) = (BTreeSet::new(), Vec::new());

@@ -87,7 +87,7 @@ impl RequestGenerator {
         let rule = if self.is_in_multi { "inside" } else { "outside" };
         let mut request = grammar.request(rule, rng);
         if request[0].eq_ignore_ascii_case(b"EXEC") {
-            // Redis 7.0 does not support conditional EXEC.
+            // Redis does not support conditional EXEC.
             request.truncate(1);
         }
         let is_command = |name: &[u8]| request[0].eq_ignore_ascii_case(name);

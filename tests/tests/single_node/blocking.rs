@@ -189,7 +189,7 @@ fn compare(quoris: SocketAddr, redis: SocketAddr, seed: u64) {
 
 #[test]
 fn blocking_commands_match_redis() {
-    let (node, redis) = (Node::start(&["--appendfsync", "no"]), Redis::start(&[]));
+    let (node, redis) = (Node::start(&["--appendfsync", "no"]), Redis::start_newest(&[]));
     for seed in 1..=SEEDS {
         compare(node.address(), redis.address(), seed);
     }

@@ -27,7 +27,7 @@ fn bulk(reply: Reply) -> Vec<u8> {
 
 #[test]
 fn function_dumps_are_interchangeable_with_redis() {
-    let (node, redis) = (Node::start(&[]), Redis::start(&[]));
+    let (node, redis) = (Node::start(&[]), Redis::start_newest(&[]));
     let servers = [node.address(), redis.address()];
     for (from, to) in [(0, 1), (1, 0)].map(|(from, to)| (servers[from], servers[to])) {
         assert_eq!(text(&call(from, &[b"FUNCTION", b"LOAD", LIBRARY])), "mylib");

@@ -90,7 +90,7 @@ fn differences(servers: [SocketAddr; 2], classes: &str, sequences: &[&str]) -> S
 
 #[test]
 fn events_match_redis() {
-    let redis = Redis::start(&[]);
+    let redis = Redis::start_newest(&[]);
     let node = Node::start(&["--appendfsync", "no", "--databases", "4"]);
     let servers = [redis.address(), node.address()];
     let reports = [
@@ -124,7 +124,7 @@ fn active_expiry_publishes_expired_events() {
 }
 
 fn start_redis() -> (SocketAddr, Box<dyn std::any::Any>) {
-    let redis = Redis::start(&[]);
+    let redis = Redis::start_newest(&[]);
     (redis.address(), Box::new(redis))
 }
 

@@ -172,7 +172,7 @@ fn scripts_and_transactions_are_observed_as_in_redis() {
 #[test]
 fn server_commands_in_scripts_match_redis() {
     let debug = ["--enable-debug-command", "yes"];
-    let (node, redis) = (Node::start(&debug), Redis::start(&debug));
+    let (node, redis) = (Node::start(&debug), Redis::start_newest(&debug));
     let connect = |address| RespConnection::connect(address).expect("failed to connect");
     let (mut node_conn, mut redis_conn) = (connect(node.address()), connect(redis.address()));
     for line in SAME_REPLIES {

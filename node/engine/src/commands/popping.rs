@@ -8,7 +8,7 @@ use super::{blocking, options};
 use crate::command::Args;
 use crate::context::WriteCx;
 use crate::error::{CommandError, MUST_BE_POSITIVE, Result, SYNTAX};
-use crate::keyspace::Key;
+use crate::keyspace::{Collection, Key};
 
 const INVALID_NUMKEYS: CommandError = CommandError::fixed("ERR numkeys should be greater than 0");
 const INVALID_COUNT: CommandError = CommandError::fixed("ERR count should be greater than 0");
@@ -70,47 +70,47 @@ impl<End> MultiPopArgs<End> {
 }
 
 /// Implements `BLPOP key [key …] timeout` and similar commands by trying `pop` on each key in turn.
-/// `pop` writes the reply and returns `true` if it popped an element. Otherwise, including on
-/// error, the command is marked as one that would block.
+/// `pop` writes the reply and returns `true` if it popped an element.
 ///
 /// # Errors
 /// Fails if the timeout is invalid or `pop` fails.
-pub fn pop_first_or_block(
+pub fn pop_first_or_block<T: Collection>(
     cx: &mut WriteCx<'_>,
     args: &Args<'_>,
     reply: &mut Writer<'_>,
     mut pop: impl FnMut(&mut WriteCx<'_>, &Key<'_>, &mut Writer<'_>) -> Result<bool>,
 ) -> Result {
     let last = args.len() - 1;
-    blocking::parse_timeout(args.get(last), cx.now_ms())?;
-    for index in 1..last {
-        let key = cx.key(args, index);
-        let popped = pop(cx, &key, reply);
-        if popped.is_err() {
-            cx.mark_would_block();
+    pop_or_block::<T>(cx, args, (last, 1..last), |cx| {
+        for index in 1..last {
+            if pop(cx, &cx.key(args, index), reply)? {
+                return Ok(true);
+            }
         }
-        if popped? {
-            return Ok(());
-        }
-    }
-    cx.mark_would_block();
-    reply.null_array();
-    Ok(())
+        reply.null_array();
+        Ok(false)
+    })
 }
 
-/// Implements `BLMPOP timeout …` and `BZMPOP`. Unless `pop` returns `Ok(true)`, the command is
-/// marked as one that would block.
+/// Runs `pop`, which returns whether it popped an element, and marks the command as one that would
+/// block if none of `keys` holds a `T`. A key of another type thus fails a blocked client only once
+/// another key could serve it, as in Redis.
 ///
 /// # Errors
-/// Fails if the timeout is invalid or `pop` fails.
-pub fn multi_pop_or_block(
+/// Fails if the argument at `timeout_index` is invalid or `pop` fails.
+pub fn pop_or_block<T: Collection>(
     cx: &mut WriteCx<'_>,
     args: &Args<'_>,
+    (timeout_index, mut keys): (usize, Range<usize>),
     pop: impl FnOnce(&mut WriteCx<'_>) -> Result<bool>,
 ) -> Result {
-    blocking::parse_timeout(args.get(1), cx.now_ms())?;
+    blocking::parse_timeout(args.get(timeout_index), cx.now_ms())?;
     let popped = pop(cx);
-    if !matches!(popped, Ok(true)) {
+    let is_ready = match popped {
+        Ok(has_popped) => has_popped,
+        Err(_) => keys.any(|index| matches!(cx.get::<T>(&cx.key(args, index)), Ok(Some(_)))),
+    };
+    if !is_ready {
         cx.mark_would_block();
     }
     popped.map(drop)

@@ -113,7 +113,7 @@ fn brpop(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
 }
 
 fn pop_or_block(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &mut Writer<'_>, end: End) -> Result {
-    popping::pop_first_or_block(cx, args, reply, |cx, key, reply| {
+    popping::pop_first_or_block::<List>(cx, args, reply, |cx, key, reply| {
         pop_elements(cx, key, (end, 1), reply, |reply, _| {
             reply.array(2);
             reply.bulk(key.bytes);
@@ -123,7 +123,9 @@ fn pop_or_block(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &mut Writer<'_>, e
 
 fn blmpop(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let request = MultiPopArgs::parse(&args, 2, parse_end)?;
-    popping::multi_pop_or_block(cx, &args, |cx| pop_first_non_empty(cx, &args, &request, reply))
+    popping::pop_or_block::<List>(cx, &args, (1, request.keys.clone()), |cx| {
+        pop_first_non_empty(cx, &args, &request, reply)
+    })
 }
 
 fn blmove(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {

@@ -10,6 +10,7 @@ use crate::context::WriteCx;
 use crate::error::Result;
 use crate::growth::MemoryGrowth;
 use crate::spec::{Flags, Group, KeyAccess, Spec, double, integer, key, one_of, token};
+use crate::types::SortedSet;
 
 const FLAGS: Flags = Flags::BLOCKING.or(Flags::FAST);
 
@@ -73,7 +74,7 @@ fn bzpopmax(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Res
 }
 
 fn pop_or_block(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &mut Writer<'_>, end: End) -> Result {
-    popping::pop_first_or_block(cx, args, reply, |cx, key, reply| {
+    popping::pop_first_or_block::<SortedSet>(cx, args, reply, |cx, key, reply| {
         let popped = pop_members(cx, key, 1, end)?;
         let [(member, score)] = &popped[..] else { return Ok(false) };
         reply.array(3);
@@ -86,5 +87,7 @@ fn pop_or_block(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &mut Writer<'_>, e
 
 fn bzmpop(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let request = MultiPopArgs::parse(&args, 2, parse_end)?;
-    popping::multi_pop_or_block(cx, &args, |cx| pop_first_non_empty(cx, &args, &request, reply))
+    popping::pop_or_block::<SortedSet>(cx, &args, (1, request.keys.clone()), |cx| {
+        pop_first_non_empty(cx, &args, &request, reply)
+    })
 }

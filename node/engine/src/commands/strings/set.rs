@@ -14,7 +14,7 @@ use crate::effects::EventClass;
 use crate::error::{Result, SYNTAX};
 use crate::keyspace::Key;
 use crate::spec::{Flags, Group, KeyAccess, Spec, integer, key, one_of, string, token};
-use crate::version::{REDIS_8_8_BEHAVIOR, UPGRADE_PENDING};
+use crate::version::{EXPIRED_SET_DELETES, REDIS_8_8_BEHAVIOR, UPGRADE_PENDING};
 
 /// `SET key value [NX | XX | IFEQ value | IFNE value | IFDEQ digest | IFDNE digest] [GET] [EX s |
 /// PX ms | EXAT s | PXAT ms | KEEPTTL]`
@@ -204,7 +204,12 @@ fn set(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     }
     let should_set = options.are_conditions_met(cx, &key)?;
     if should_set {
-        store_string(cx, &key, args.get(2), expiry);
+        let is_expired = matches!(expiry, Expiry::At(at_ms) if at_ms <= cx.now_ms());
+        if !(is_expired && cx.supports(EXPIRED_SET_DELETES)) {
+            store_string(cx, &key, args.get(2), expiry);
+        } else if cx.remove(&key) {
+            cx.record_change(&key, EventClass::Generic, "del");
+        }
     }
     match (options.get, should_set) {
         (true, _) => {}

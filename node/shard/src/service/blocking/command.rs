@@ -2,10 +2,10 @@
 
 use quoris_engine::commands::blocking;
 use quoris_engine::commands::streams::blocking_reads;
-use quoris_engine::spec::{BeginSearch, FindKeys, Group};
-use quoris_engine::{Args, Command, Engine, Run};
+use quoris_engine::spec::Group;
+use quoris_engine::{Args, Engine, Run};
 use quoris_resp::{Span, encode_command};
-use quoris_shard_api::{CommandInfo, parse_spans};
+use quoris_shard_api::{CommandInfo, Request, parse_spans};
 use tokio::time::{Duration, Instant};
 
 /// Approximate size of a key's queue with one waiter, without the key's name.
@@ -15,7 +15,6 @@ const QUEUE_ENTRY_BYTES: usize = 512;
 pub(crate) struct BlockedCommand {
     /// The command's index.
     pub(crate) command_index: u16,
-    command: &'static Command,
     pub(crate) db: u16,
     /// The command's group. Values of other types cannot serve it.
     pub(crate) group: Group,
@@ -51,7 +50,6 @@ impl BlockedCommand {
     ) -> BlockedCommand {
         let mut command = BlockedCommand {
             command_index: entry.command_index,
-            command: entry.command,
             db,
             group: entry.command.spec.group,
             is_read_command: matches!(entry.command.run, Run::Read(_)),
@@ -108,6 +106,18 @@ impl BlockedCommand {
         Args::new(&self.bytes, &self.spans)
     }
 
+    /// Returns the request that retries the command. As in Redis, it tries all keys in the order
+    /// that the client gave, whichever of them became ready.
+    pub(crate) fn retry_request(&self) -> Request<'_> {
+        Request {
+            args: self.args(),
+            encoded: Some((&self.bytes, &self.spans)),
+            command_index: self.command_index,
+            db: self.db,
+            prepared: None,
+        }
+    }
+
     /// Calls `f` with the arguments as the client sent them.
     pub(crate) fn with_original_args<R>(&self, f: impl FnOnce(Args<'_>) -> R) -> R {
         if self.original.is_empty() {
@@ -118,33 +128,6 @@ impl BlockedCommand {
 
     pub(crate) fn keys(&self) -> impl Iterator<Item = &[u8]> {
         self.key_indexes.iter().map(move |index| self.args().get(*index))
-    }
-
-    /// Returns the command rewritten to name `key`, and then only those of its other keys for which
-    /// `is_fallback` holds. Stream commands keep all of their keys.
-    pub(crate) fn attempt_args(
-        &self,
-        key: &[u8],
-        is_fallback: impl Fn(&[u8]) -> bool,
-    ) -> Vec<Vec<u8>> {
-        let args = self.args();
-        if self.group == Group::Stream {
-            return args.from(0).map(<[u8]>::to_vec).collect();
-        }
-        let has_numkeys = self.command.spec.key_specs[0].is_some_and(|spec| {
-            matches!((spec.begin, spec.find), (BeginSearch::Index(_), FindKeys::Count { .. }))
-        });
-        let first = self.key_indexes.first().copied().unwrap_or(args.len());
-        let after_keys = self.key_indexes.last().map_or(first, |last| last + 1);
-        let mut rewritten: Vec<Vec<u8>> = args.from(0).take(first).map(<[u8]>::to_vec).collect();
-        rewritten.push(key.to_vec());
-        let fallbacks = self.keys().filter(|other| *other != key && is_fallback(other));
-        rewritten.extend(fallbacks.map(<[u8]>::to_vec));
-        if has_numkeys {
-            rewritten[first - 1] = (rewritten.len() - first).to_string().into_bytes();
-        }
-        rewritten.extend(args.from(after_keys).map(<[u8]>::to_vec));
-        rewritten
     }
 }
 
@@ -161,34 +144,6 @@ mod tests {
         let engine = empty_engine([0; 16]);
         let entry = CommandInfo::new(0, engine.resolve(&args).expect("the command exists"), None);
         BlockedCommand::new(&entry, &args, 0, (&engine, Instant::now(), 1))
-    }
-
-    #[test]
-    fn attempt_names_its_key_and_the_fallbacks() {
-        let table = [
-            ("BLPOP a b c 2.5", "b", "BLPOP b 2.5"),
-            ("BRPOP b 0", "b", "BRPOP b 0"),
-            ("BLPOP fallback a b 0", "b", "BLPOP b fallback 0"),
-            ("BLMPOP 0 3 a fallback b LEFT", "b", "BLMPOP 0 2 b fallback LEFT"),
-            ("BLMPOP 0 3 a b c LEFT COUNT 2", "c", "BLMPOP 0 1 c LEFT COUNT 2"),
-            ("BZMPOP 1 1 a MIN", "a", "BZMPOP 1 1 a MIN"),
-            ("BZPOPMAX a b 0", "a", "BZPOPMAX a 0"),
-            ("BLMOVE a b LEFT RIGHT 0", "a", "BLMOVE a b LEFT RIGHT 0"),
-            ("BRPOPLPUSH a b 0", "a", "BRPOPLPUSH a b 0"),
-            ("BLMOVEM a b LEFT RIGHT 0 COUNT 2 OBO", "a", "BLMOVEM a b LEFT RIGHT 0 COUNT 2 OBO"),
-            ("XREAD BLOCK 0 STREAMS a b 5 $", "b", "XREAD BLOCK 0 STREAMS a b 5 0-0"),
-            (
-                "XREADGROUP GROUP g c BLOCK 7 STREAMS a b > >",
-                "a",
-                "XREADGROUP GROUP g c BLOCK 7 STREAMS a b > >",
-            ),
-        ];
-        for (line, key, expected) in table {
-            let waiter = waiter(line);
-            let args = waiter.attempt_args(key.as_bytes(), |other| other == b"fallback");
-            let args: Vec<_> = args.iter().map(|arg| String::from_utf8_lossy(arg)).collect();
-            assert_eq!(args.join(" "), expected);
-        }
     }
 
     #[test]

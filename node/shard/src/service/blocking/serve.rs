@@ -3,12 +3,9 @@
 //! A *waiter* is a blocked client. An *attempt* runs its command again as part of the open batch,
 //! the commands that will become the next log entry.
 
-use std::collections::BTreeSet;
-
 use quoris_engine::Args;
 use quoris_engine::spec::Group;
-use quoris_resp::encode_command;
-use quoris_shard_api::{CommandInfo, Frontend, ItemKind, Request, ShardEvent, parse_spans};
+use quoris_shard_api::{CommandInfo, Frontend, ItemKind, ShardEvent};
 
 use super::queues::{Attempt, Waiter};
 use crate::service::Service;
@@ -29,50 +26,27 @@ impl<F: Frontend> Service<F> {
             });
         }
         drop(open_batch);
-        // A script may leave the first of these keys empty. A waiter gets only one attempt, which
-        // must therefore cover the others, or a later waiter would be served from them first.
-        let later_keys: BTreeSet<_> =
-            keys.iter().skip(1).map(|(db, key, _)| (*db, key.as_slice())).collect();
         for (db, key, filter) in &keys {
             if filter.0 == Some(Group::Stream) {
                 self.enqueue_stream_waiters(*db, key);
                 continue;
             }
             for waiter in self.blocked.first_waiters(*db, key, *filter) {
-                self.enqueue_attempt(&waiter, key, |other| later_keys.contains(&(*db, other)));
+                self.enqueue_attempt(&waiter);
             }
         }
     }
 
-    /// Adds an attempt for one waiter on `key` to the open batch. If that key is empty, it tries
-    /// those for which `is_fallback` holds. For `XREAD` it is a read and is not logged.
-    pub(super) fn enqueue_attempt(
-        &self,
-        waiter: &Waiter<F::Client>,
-        key: &[u8],
-        is_fallback: impl Fn(&[u8]) -> bool,
-    ) {
+    /// Adds an attempt for one waiter to the open batch. For `XREAD` it is a read and is not logged.
+    pub(super) fn enqueue_attempt(&self, waiter: &Waiter<F::Client>) {
         let command = &waiter.command;
         waiter.attempt.replace(Attempt::InFlight { pending_unblock: None });
-        let mut bytes = Vec::new();
-        encode_command(
-            &mut bytes,
-            command.attempt_args(key, is_fallback).iter().map(Vec::as_slice),
-        );
-        let spans = parse_spans(&bytes);
-        let request = Request {
-            args: Args::new(&bytes, &spans),
-            encoded: Some((&bytes, &spans)),
-            command_index: command.command_index,
-            db: command.db,
-            prepared: None,
-        };
         if self.command(command.command_index).needs_budget {
             self.add_budget();
         }
         let kind =
             if command.is_read_command { ItemKind::BlockedRead } else { ItemKind::BlockedWrite };
-        self.open_batch.borrow_mut().push(&waiter.client, &request, kind);
+        self.open_batch.borrow_mut().push(&waiter.client, &command.retry_request(), kind);
     }
 
     /// Serves or schedules attempts for the waiters on keys that were signaled as ready.
@@ -97,7 +71,7 @@ impl<F: Frontend> Service<F> {
             let available = self.engine.borrow().elements_to_pop(db, &key);
             let Some((group, limit)) = available else { continue };
             for waiter in self.blocked.first_waiters(db, &key, (Some(group), limit)) {
-                self.enqueue_attempt(&waiter, &key, |_| false);
+                self.enqueue_attempt(&waiter);
                 has_enqueued = true;
             }
         }

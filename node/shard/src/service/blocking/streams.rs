@@ -34,7 +34,7 @@ impl<F: Frontend> Service<F> {
         let mut waiters = self.readers(db, key);
         let consumers = self.consumers(db, key);
         waiters.extend(consumers.into_values().filter_map(|members| members.into_iter().next()));
-        waiters.iter().for_each(|waiter| self.enqueue_attempt(waiter, key, |_| false));
+        waiters.iter().for_each(|waiter| self.enqueue_attempt(waiter));
     }
 
     /// Adds attempts for the consumers that can be answered from `key`. Returns `true` if it added
@@ -46,10 +46,7 @@ impl<F: Frontend> Service<F> {
             let count =
                 blocking_reads::servable_consumer_count(&engine, db, key, &group, members.len());
             drop(engine);
-            members
-                .iter()
-                .take(count)
-                .for_each(|waiter| self.enqueue_attempt(waiter, key, |_| false));
+            members.iter().take(count).for_each(|waiter| self.enqueue_attempt(waiter));
             has_enqueued |= count > 0;
         }
         has_enqueued
