@@ -27,16 +27,23 @@ fn assert_replicas_equal(cluster: &Cluster, replicas: usize) {
 
 #[test]
 fn concurrent_removals_leave_a_member_with_the_data() {
-    let cluster = Cluster::start(1, 3, ARGUMENTS);
-    let leader = cluster.nodes[cluster.leaders()[0]].address();
+    let cluster = Cluster::start(2, 3, ARGUMENTS);
+    let (leader, members) =
+        (cluster.nodes[cluster.leader_of("key")].address(), cluster.members_of("key"));
     assert_eq!(query_text(leader, "SET key value"), "OK");
     // This member never joins, but keeps the others from being the last one.
-    let invite = format!("CLUSTER INVITE {} 127.0.0.1 1 2", "f".repeat(40));
-    assert_eq!(query(leader, &invite).expect("the server replies").as_error(), None);
+    let shard = query_text(leader, "CLUSTER MYSHARDID");
+    let invite = format!("CLUSTER INVITE {} 127.0.0.1 1 2 SHARD {shard}", "f".repeat(40));
+    let outsider = (0..6).find(|index| !members.contains(index)).expect("there are two shards");
+    let outsider = cluster.nodes[outsider].address();
+    wait::until("the node is invited", || {
+        query(outsider, &invite).ok()?.as_error().is_none().then_some(())
+    });
 
-    let ids = cluster.addresses().into_iter().map(|node| query_text(node, "CLUSTER MYID"));
+    let ids =
+        members.iter().map(|index| query_text(cluster.nodes[*index].address(), "CLUSTER MYID"));
     let mut removals: Vec<_> =
-        ids.map(|id| (id, RespConnection::connect(leader).expect("failed to connect"))).collect();
+        ids.map(|id| (id, RespConnection::connect(outsider).expect("failed to connect"))).collect();
     for (id, conn) in &mut removals {
         conn.send(format!("CLUSTER FORGET {id}\r\n").as_bytes()).expect("failed to send");
     }
