@@ -128,6 +128,8 @@ pub struct Effects {
     pub(crate) charged_before: u64,
     /// Bytes left in the entry's memory budget, if it has one.
     pub(crate) budget: Option<u64>,
+    /// The running total of charged bytes at which the process has no free memory, if known.
+    pub(crate) process_total: Option<u64>,
     /// The shard is at a hard memory limit, and `budget` is only the minimum that every entry gets.
     pub(crate) is_memory_exhausted: bool,
     /// The leader's script memory limit in bytes, if the entry has a budget. It also bounds values

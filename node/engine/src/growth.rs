@@ -54,7 +54,7 @@ pub enum MemoryGrowth {
     Proportional,
     /// Extends the string at argument 1 to the length returned; `None` if the request is invalid.
     ExtendsString(fn(&Settings, &Args<'_>) -> Option<usize>),
-    /// Appends argument 2 to the string at argument 1. The command needs no budget.
+    /// Appends argument 2 to the string at argument 1.
     AppendsToString,
     /// Stores a value as large as its largest source.
     CopiesSource,
@@ -71,7 +71,7 @@ impl MemoryGrowth {
     /// Whether the entry that contains this request must have a budget.
     pub fn needs_budget(self, args: &Args<'_>) -> bool {
         match self {
-            Self::Proportional | Self::AppendsToString => false,
+            Self::Proportional => false,
             Self::PoppedElementsInReply => args.len() > 2,
             _ => true,
         }
@@ -265,6 +265,21 @@ impl WriteCx<'_> {
         if let Some(remaining) = &mut self.effects.budget {
             *remaining = remaining.checked_sub(bytes as u64).ok_or(OUT_OF_MEMORY)?;
             self.effects.charged += bytes as u64;
+        }
+        Ok(())
+    }
+
+    /// Checks that the process can hold a copy of a string that grows from `old_len` to `len` bytes.
+    ///
+    /// # Errors
+    /// `-OOM` if the copy does not fit.
+    pub(crate) fn check_reallocation(&self, old_len: usize, len: usize) -> Result {
+        let (copy_bytes, effects) = (reallocation_bytes(old_len), &*self.effects);
+        let exceeds = |total| {
+            effects.charged_before + effects.charged + copy_bytes + (len - old_len) as u64 > total
+        };
+        if len > old_len && copy_bytes > 0 && effects.process_total.is_some_and(exceeds) {
+            return Err(OUT_OF_MEMORY);
         }
         Ok(())
     }

@@ -103,8 +103,8 @@ pub struct SizeLimits {
 /// The sizes of the log entries that record the writes of scripts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ScriptLimits {
-    /// Once an entry has written this many bytes, the remaining scripts of its batch go into the
-    /// next entry. A single script or transaction may write more.
+    /// Once an entry has this many bytes of writes or of replies, the remaining scripts of its batch
+    /// go into the next entry. A single script or transaction may write more.
     pub entry_bytes: usize,
 }
 

@@ -114,10 +114,12 @@ impl Speculation {
         entry.end_atomic(&mut self.speculator.engine.unchecked().borrow_mut());
     }
 
-    /// Whether the entry has written so much that further scripts belong in another one.
-    pub(crate) fn is_full(&mut self) -> bool {
+    /// Whether the entry has written so much, or its replies of `reply_bytes` are so large, that
+    /// further scripts belong in another one.
+    pub(crate) fn is_full(&mut self, reply_bytes: usize) -> bool {
         let bytes_max = self.speculator.limits.entry_bytes;
         self.entry().has_written() && self.entry().written_bytes() >= bytes_max
+            || reply_bytes >= bytes_max
     }
 
     /// Proposes the recorded writes, and keeps the reservation for the rest of the batch.

@@ -212,6 +212,59 @@ fn scripts_stay_within_process_memory_limit() {
 }
 
 #[test]
+fn large_string_grows_in_no_context_without_room_for_a_copy() {
+    let mut node = start_with_memory_limit(600, &["--appendfsync", "no"]);
+    let available = || info::<u64>(node.address(), "quoris_available_memory").unwrap();
+    let len = available() / 100 * 45;
+    assert_eq!(query_text(node.address(), &format!("SETRANGE s {} x", len - 1)), len.to_string());
+    let is_rejected =
+        |n| query_text(node.address(), &format!("SETRANGE {n} 8000000 x")).contains(OOM);
+    assert!((0..100).any(|n| available() < len / 3 || is_rejected(n)));
+
+    let writes =
+        ["APPEND t x".to_owned(), format!("SETRANGE t {len} x"), format!("SETBIT t {} 1", len * 8)];
+    for write in writes {
+        let renamed = |write| ["RENAME s t".to_owned(), write, "RENAME t s".to_owned()];
+        let script = format!("EVAL 'return redis.call(unpack(ARGV))' 0 {write}");
+        assert_eq!(oom_count(&pipeline(&node, renamed(script))), 1, "script: {write}");
+        assert_eq!(oom_count(&pipeline(&node, renamed(write.clone()))), 1, "pipeline: {write}");
+        let exec = pipeline(&node, in_multi(renamed(write.clone()))).pop().unwrap();
+        // The leader aborts the transaction if it can predict the failure.
+        let replies = exec.as_slice().unwrap_or(std::slice::from_ref(&exec));
+        assert_eq!(oom_count(replies), 1, "MULTI: {write}");
+    }
+    assert_eq!(query_text(node.address(), "STRLEN s"), len.to_string());
+    restart_and_check_key_count(&mut node);
+}
+
+#[test]
+fn replies_of_pipelined_scripts_stay_within_process_memory_limit() {
+    let node = start_with_memory_limit(560, &["--appendfsync", "no"]);
+    query_text(node.address(), "SETRANGE s 7000000 x");
+    let request =
+        "EVAL \"redis.call('incr', 'n') return redis.call('get', 's')\" 0\r\n".repeat(100);
+    let mut client = TcpStream::connect(node.address()).unwrap();
+    client.write_all(request.as_bytes()).unwrap();
+    node.wait_for_log("closing a client over maxmemory-clients or the available memory");
+    let peak = status_kilobytes(&node, "VmPeak:");
+    assert!(peak < (560 << 10) / 8 * 7, "{peak} kB");
+}
+
+#[test]
+fn eviction_frees_memory_for_the_scripts_of_many_clients() {
+    let node = Node::start(&["--maxmemory", "20mb", "--maxmemory-policy", "allkeys-lru"]);
+    let request = |client, n| {
+        format!("EVAL \"return redis.call('setrange', KEYS[1], 200000, 'x')\" 1 {client}:{n}")
+    };
+    std::thread::scope(|scope| {
+        for client in 0..50 {
+            let (node, requests) = (&node, (0..15).map(move |n| request(client, n)));
+            scope.spawn(move || assert_eq!(oom_count(&pipeline(node, requests)), 0));
+        }
+    });
+}
+
+#[test]
 fn library_above_shared_lua_memory_limit_loads() {
     let mut node = Node::start(&[]);
     let library = "#!lua name=a\nlocal s = 'xxx' for i = 1, 24 do s = s .. s end \
@@ -592,14 +645,16 @@ pub fn start_on_small_machine(arguments: &[&str]) -> Node {
     node
 }
 
-pub fn assert_peak_is_within_limit(node: &Node) {
+/// Returns a field of the node's `/proc/PID/status`.
+fn status_kilobytes(node: &Node, name: &str) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{}/status", node.pid().unwrap())).unwrap();
-    let kilobytes = |name| -> u64 {
-        let mut words = status.split_whitespace().skip_while(|word| *word != name);
-        words.nth(1).unwrap().parse().unwrap()
-    };
+    let mut words = status.split_whitespace().skip_while(|word| *word != name);
+    words.nth(1).unwrap().parse().unwrap()
+}
+
+pub fn assert_peak_is_within_limit(node: &Node) {
     // The kernel can drop the pages of the executable.
-    let peak = kilobytes("VmHWM:") - kilobytes("RssFile:");
+    let peak = status_kilobytes(node, "VmHWM:") - status_kilobytes(node, "RssFile:");
     assert!(peak < PHYSICAL_KILOBYTES, "{peak} kB");
 }
 

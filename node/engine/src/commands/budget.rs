@@ -16,10 +16,11 @@ use crate::version::RESOURCE_LIMITS;
 
 pub(super) const COMMANDS: &[Command] = &[BUDGET];
 
-/// `QUORIS.BUDGET total [script-memory-limit]`
+/// `QUORIS.BUDGET total [script-memory-limit] [process-total]`
 ///
 /// `total` is the value in bytes that the running total may reach. The budget is the difference,
-/// but at least [`BUDGET_MIN`].
+/// but at least [`BUDGET_MIN`]. `process-total` is the value at which the process has no free
+/// memory. It limits temporary copies, which do not count toward `maxmemory`.
 const BUDGET: Command = Command {
     spec: Spec::new(
         "quoris.budget",
@@ -27,7 +28,11 @@ const BUDGET: Command = Command {
         "0.1.0",
         "Limits the shard's running total of charged bytes for the rest of the entry.",
     )
-    .args(&[integer("total"), integer("script-memory-limit").optional()])
+    .args(&[
+        integer("total"),
+        integer("script-memory-limit").optional(),
+        integer("process-total").optional(),
+    ])
     .min_engine_version(RESOURCE_LIMITS)
     .flags(Flags::INTERNAL.or(Flags::NOSCRIPT)),
     run: Run::Write(budget),
@@ -36,6 +41,8 @@ const BUDGET: Command = Command {
 fn budget(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let total_bytes_max = u64::try_from(options::integer(args.get(1))?).unwrap_or(0);
     let script_memory_limit = args.try_get(2).map(options::integer).transpose()?;
+    let process_total = args.try_get(3).map(options::integer).transpose()?;
+    cx.effects.process_total = process_total.and_then(|bytes| u64::try_from(bytes).ok());
     cx.effects.script_memory_limit =
         script_memory_limit.and_then(|bytes| usize::try_from(bytes).ok());
     cx.effects.replication.allow_for_budget(cx.effects.script_memory_limit.unwrap_or(0));

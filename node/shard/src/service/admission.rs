@@ -158,14 +158,22 @@ impl<F: Frontend> Service<F> {
 
     /// The total of charged bytes up to which memory is available now.
     pub(super) fn current_budget(&self) -> u64 {
-        let charged = self.engine.borrow_uncommitted().charged_bytes();
-        charged.saturating_add(self.shard.writable_bytes()).min(i64::MAX as u64)
+        self.charged_total_after(self.shard.writable_bytes())
+    }
+
+    fn charged_total_after(&self, bytes: u64) -> u64 {
+        self.engine.borrow_uncommitted().charged_bytes().saturating_add(bytes).min(i64::MAX as u64)
     }
 
     /// Appends the command that sets the budget to `total`.
     pub(super) fn encode_budget(&self, total: u64, out: &mut Vec<u8>) {
-        let (total, limit) = (total.to_string(), self.headroom.script_memory_limit().to_string());
-        encode_command(out, [BUDGET_COMMAND, total.as_bytes(), limit.as_bytes()].into_iter());
+        let script_limit = self.headroom.script_memory_limit() as u64;
+        let numbers = [total, script_limit, self.charged_total_after(self.headroom.bytes())];
+        let [total, script_limit, process_total] = numbers.map(|number| number.to_string());
+        let args =
+            [BUDGET_COMMAND, total.as_bytes(), script_limit.as_bytes(), process_total.as_bytes()];
+        let count = if self.shard.engine_version() < version::REALLOCATION_LIMIT { 3 } else { 4 };
+        encode_command(out, args.into_iter().take(count));
     }
 }
 

@@ -66,7 +66,12 @@ impl<F: Frontend> Service<F> {
                 let reply_start = output.len();
                 // The replies of a client that was evicted have been discarded.
                 let reply = stored.get(stored_start..executed.reply_end).unwrap_or_default();
-                Writer::new(&mut output, client.protocol()).raw(reply);
+                let mut writer = Writer::new(&mut output, client.protocol())
+                    .with_limit(self.headroom.output_bytes_max());
+                writer.raw(reply);
+                if writer.is_truncated() {
+                    replies.sink.on_truncated_write(client, reply_start);
+                }
                 for effect in &effects[effect_count..executed.effect_count] {
                     frontend.publish_effect(effect);
                 }

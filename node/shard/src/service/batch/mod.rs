@@ -342,8 +342,6 @@ impl<C: Client, S> Batch<C, S> {
     /// Replaces the items, which the entry at `log_index` has committed, with `remainder`.
     pub(crate) fn continue_with(&mut self, remainder: Remainder<C>, log_index: LogIndex) {
         (self.items, self.client_ranges) = (remainder.items, remainder.client_ranges);
-        // Its budgets are out of date. Each further part starts with a new one.
-        self.internal_commands.clear();
         self.previous_part = Some(log_index);
     }
 

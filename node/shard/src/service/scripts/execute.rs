@@ -4,7 +4,7 @@
 //! before the entry commits, so their replies and results are stored in an [`Execution`], which
 //! [`Service::deliver_batch`] hands out afterwards.
 //!
-//! The size of a script's writes is not known in advance. Once an entry is [full](Speculation::is_full),
+//! The size of a script's writes and reply is not known in advance. Once an entry is [full](Speculation::is_full),
 //! the executor therefore stops before the next script or transaction. That part of the batch is
 //! committed and answered, keys are evicted, and the remainder is executed as the next entry.
 
@@ -163,26 +163,20 @@ impl<'a, F: Frontend> Executor<'a, F> {
     /// Runs the items of one entry.
     fn run(mut self, batch: &Batch<F>) -> (Execution<F::ScriptCalls>, Stop) {
         let (service, mut stop) = (self.service, Stop::Complete);
-        if batch.previous_part.is_some() && batch.memory_budget.is_some() {
+        // The budgets in the batch predate the entries that have been applied since it was formed.
+        if batch.memory_budget.is_some() {
             self.renew_budget();
         }
         self.execution.replies.reserve(batch.client_ranges.len());
         self.execution.items.reserve(batch.items.len());
-        let mut internal_commands = batch.internal_commands.iter().peekable();
-        let mut prefetched_items = 0;
+        let (mut prefetched_items, mut reply_bytes) = (0, 0);
         'batch: for (client, indexes) in batch.clients() {
             let mut output = self.sink.take_buffer();
             self.protocol = client.protocol();
             for index in indexes {
-                if self.should_end_entry(&batch.items[index]) {
+                if self.should_end_entry(&batch.items[index], reply_bytes + output.len()) {
                     stop = Stop::EntryFull;
                     break;
-                }
-                while let Some((_, item)) =
-                    internal_commands.next_if(|(at, _)| *at as usize == index)
-                {
-                    let command = service.command(item.command_index).command;
-                    self.speculation.configure(command, batch.args(item));
                 }
                 if index == prefetched_items {
                     prefetched_items += self.prefetch(batch, &batch.items[index..]);
@@ -197,6 +191,7 @@ impl<'a, F: Frontend> Executor<'a, F> {
                 self.sink.limit_output(client, &mut output);
             }
             service.headroom.note_allocation(output.len());
+            reply_bytes += output.len();
             self.execution.replies.push(output);
             if stop == Stop::EntryFull {
                 break;
@@ -206,16 +201,18 @@ impl<'a, F: Frontend> Executor<'a, F> {
         (self.execution, stop)
     }
 
-    /// Whether `next` and the items after it belong in another entry.
+    /// Whether `next` and the items after it belong in another entry. `reply_bytes` is the size of
+    /// the stored replies.
     ///
     /// Evictions will precede them. That is only safe after a script, because an `EXEC` that depends
     /// on [watched keys](crate::service::watch) never joins a batch behind one.
-    fn should_end_entry(&mut self, next: &Item) -> bool {
+    fn should_end_entry(&mut self, next: &Item, reply_bytes: usize) -> bool {
         let is_script = next.kind == ItemKind::Write
             && self.service.command(next.command_index).uses_interpreter;
         let starts_request =
             self.queued_left == 0 && (is_script || matches!(next.kind, ItemKind::Exec(_)));
-        let should_end = starts_request && self.has_run_script && self.speculation.is_full();
+        let should_end =
+            starts_request && self.has_run_script && self.speculation.is_full(reply_bytes);
         self.has_run_script |= is_script;
         should_end
     }
@@ -321,7 +318,9 @@ impl<'a, F: Frontend> Executor<'a, F> {
         call: &Call<'_, F::Client>,
         output: &mut Vec<u8>,
     ) -> Option<(F::ScriptCalls, Vec<Vec<u8>>)> {
-        let (service, reply) = (self.service, Writer::new(output, self.protocol));
+        let (service, reply_start) = (self.service, output.len());
+        let reply =
+            Writer::new(output, self.protocol).with_limit(service.headroom.output_bytes_max());
         if let (ItemKind::Read, Some(command)) = (call.kind, call.command.read_variant) {
             let variant = ReadOnlyVariant { command, reason: ReadOnlyReason::Declared };
             let (keys, calls) =
@@ -330,7 +329,12 @@ impl<'a, F: Frontend> Executor<'a, F> {
         }
         let end = service.run_script(call, true, reply, |reply| {
             let db_and_caller = (call.db, call.client.script_caller());
-            self.speculation.run(db_and_caller, call.command.command, call.args, reply)
+            let result =
+                self.speculation.run(db_and_caller, call.command.command, call.args, reply);
+            if reply.is_truncated() {
+                self.sink.on_truncated_write(call.client, reply_start);
+            }
+            result
         });
         if let Err(error) = end.result
             && end.is_stopped

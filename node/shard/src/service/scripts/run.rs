@@ -103,7 +103,8 @@ impl<F: Frontend> Scripts<F::Client> for Service<F> {
         now_ms: u64,
         output: &mut Vec<u8>,
     ) -> Vec<Vec<u8>> {
-        let reply = Writer::new(output, call.client.protocol());
+        let reply = Writer::new(output, call.client.protocol())
+            .with_limit(self.headroom.output_bytes_max());
         self.run_read_script(call, variant, (now_ms, false), reply).0
     }
 
