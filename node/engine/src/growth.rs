@@ -21,11 +21,11 @@ use crate::command::{Args, Command};
 use crate::context::{ReadCx, WriteCx};
 use crate::engine::Engine;
 use crate::error::{OUT_OF_MEMORY, OUT_OF_RANGE, Result};
-use crate::keyspace::{Entry, Keyspace, Value, ValueRef};
+use crate::keyspace::{Entry, Keyspace, Value, ValueRef, string_capacity};
 use crate::settings::Settings;
 use crate::spec::{Group, KeyAccess};
-use crate::types::{Element, Stream};
-use crate::version::WORKING_MEMORY_LIMITS;
+use crate::types::{Element, Encoding, Stream};
+use crate::version::{STRING_GROWTH_LIMITS, WORKING_MEMORY_LIMITS};
 
 /// Approximate bytes that an element occupies in addition to its text.
 pub(crate) const LIST_OVERHEAD: usize = 4;
@@ -95,6 +95,24 @@ impl Engine {
         self.charged_bytes
     }
 
+    /// Approximate bytes that the value of `key` gains if a write converts it from a compact
+    /// encoding.
+    pub fn conversion_bytes(&self, db: u16, key: &[u8]) -> u64 {
+        let count = match find_entry(&self.keyspace, db, key).map(Entry::value) {
+            Some(ValueRef::Set(set)) if set.encoding() != Encoding::Hashtable => set.len(),
+            Some(ValueRef::Hash(hash)) if hash.is_listpack() => hash.len(),
+            Some(ValueRef::SortedSet(set)) if set.is_listpack() => set.len(),
+            // A sparse `HyperLogLog` becomes dense at about a quarter of the dense size.
+            Some(ValueRef::String(string))
+                if string.with_bytes(|it| it.starts_with(b"HYLL\x01")) =>
+            {
+                return 4 * string.len() as u64;
+            }
+            _ => 0,
+        };
+        (count * SORTED_SET_OVERHEAD) as u64
+    }
+
     /// Estimates what a write would allocate beyond the size of its request.
     pub fn estimate_growth(&self, db: u16, command: &Command, args: &Args<'_>) -> Estimate {
         let entry_at_arg = |index| find_entry(&self.keyspace, db, args.get(index));
@@ -111,14 +129,17 @@ impl Engine {
             MemoryGrowth::ExtendsString(end_offset) => {
                 let Some(len) = string_len() else { return Estimate::default() };
                 match end_offset(&self.settings, args) {
-                    Some(end) if end > len => {
-                        Estimate { transient: reallocation_bytes(len), ..exact(end - len) }
-                    }
+                    Some(end) if end > len => Estimate {
+                        transient: reallocation_bytes(len),
+                        ..exact(string_growth_bytes(len, end))
+                    },
                     _ => Estimate::default(),
                 }
             }
             MemoryGrowth::AppendsToString => {
-                Estimate { transient: string_len().map_or(0, reallocation_bytes), ..exact(0) }
+                let len = string_len().unwrap_or(0);
+                let bytes = capacity_growth_bytes(len, len + args.get(2).len());
+                Estimate { transient: reallocation_bytes(len), ..exact(bytes) }
             }
             MemoryGrowth::CopiesSource => {
                 let sizes =
@@ -149,6 +170,21 @@ impl Engine {
 /// negligible.
 fn reallocation_bytes(len: usize) -> u64 {
     if len > 1 << 20 { (len + len / 8) as u64 } else { 0 }
+}
+
+/// The bytes by which the allocation of a string of `old_len` bytes grows with its length. 0 for a
+/// short string, whose growth is covered by the overhead that is assumed for each command.
+fn capacity_growth_bytes(old_len: usize, len: usize) -> usize {
+    if old_len < 1 << 10 {
+        0
+    } else {
+        string_capacity(len).saturating_sub(string_capacity(old_len))
+    }
+}
+
+/// Like [`capacity_growth_bytes`], but at least the number of bytes added.
+fn string_growth_bytes(old_len: usize, len: usize) -> usize {
+    capacity_growth_bytes(old_len, len).max(len.saturating_sub(old_len))
 }
 
 fn find_entry<'k>(keyspace: &'k Keyspace, db: u16, name: &[u8]) -> Option<&'k Entry> {
@@ -269,19 +305,29 @@ impl WriteCx<'_> {
         Ok(())
     }
 
-    /// Checks that the process can hold a copy of a string that grows from `old_len` to `len` bytes.
+    /// Charges for a string that grows from `old_len` to `len` bytes. With `is_padded`, the request
+    /// chooses the length freely instead of containing the new bytes.
     ///
     /// # Errors
-    /// `-OOM` if the copy does not fit.
-    pub(crate) fn check_reallocation(&self, old_len: usize, len: usize) -> Result {
-        let (copy_bytes, effects) = (reallocation_bytes(old_len), &*self.effects);
-        let exceeds = |total| {
-            effects.charged_before + effects.charged + copy_bytes + (len - old_len) as u64 > total
+    /// `-OOM` if the growth exceeds the budget, or the process cannot hold a copy of the string.
+    pub(crate) fn charge_string_growth(
+        &mut self,
+        old_len: usize,
+        len: usize,
+        is_padded: bool,
+    ) -> Result {
+        let bytes = match (self.supports(STRING_GROWTH_LIMITS), is_padded) {
+            (true, true) => string_growth_bytes(old_len, len),
+            (true, false) => capacity_growth_bytes(old_len, len),
+            (false, true) => len.saturating_sub(old_len),
+            (false, false) => 0,
         };
-        if len > old_len && copy_bytes > 0 && effects.process_total.is_some_and(exceeds) {
+        let (copy_bytes, effects) = (reallocation_bytes(old_len), &*self.effects);
+        let total = effects.charged_before + effects.charged + copy_bytes + bytes as u64;
+        if len > old_len && copy_bytes > 0 && effects.process_total.is_some_and(|max| total > max) {
             return Err(OUT_OF_MEMORY);
         }
-        Ok(())
+        self.charge(bytes)
     }
 
     /// Charges for `count` new objects of `bytes` each, such as consumers, that a command without

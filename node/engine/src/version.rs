@@ -79,8 +79,9 @@ pub const VOLATILE_EVICTION: u32 = 11;
 
 /// `SET` with an expiration time in the past deletes the key instead of storing an expired value.
 pub const EXPIRED_SET_DELETES: u32 = 12;
-/// A budget can carry the free memory of the process, which limits the growth of large strings.
-pub const REALLOCATION_LIMIT: u32 = 12;
+/// A string that grows is charged for its new capacity, and a budget can carry the free memory of
+/// the process, which limits the temporary copy.
+pub const STRING_GROWTH_LIMITS: u32 = 12;
 
 /// The error for a request that needs a newer engine version than the shard has enabled.
 pub const UPGRADE_PENDING: CommandError = CommandError::fixed(

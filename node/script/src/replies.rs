@@ -21,8 +21,8 @@ type ConversionResult = Result<(), ScriptError>;
 /// Writes a script's return value as a reply. `context` is notified of error replies.
 ///
 /// # Errors
-/// Fails if the value is nested too deeply, the reply exceeds the memory limit, or the script is
-/// aborted meanwhile. Part of the reply may have been written.
+/// Fails if the value is nested too deeply, the reply exceeds the memory limit or that of its
+/// writer, or the script is aborted meanwhile. Part of the reply may have been written.
 pub(crate) fn write_reply(
     value: &Value<'_>,
     meter: &Meter,
@@ -58,6 +58,9 @@ impl ReplyEncoder<'_, '_> {
             Value::Table(_) if depth == DEPTH_MAX => return Err(ScriptError::TooDeep),
             Value::Table(table) => self.write_table(table, depth)?,
             _ => self.reply.null(),
+        }
+        if self.reply.is_truncated() {
+            return Err(AbortReason::Memory.into());
         }
         // An aggregate pays for its elements again, because inserting its header moves them.
         Ok(self.meter.charge(VALUE_STEPS + (self.reply.mark() - start) / BYTES_PER_STEP)?)

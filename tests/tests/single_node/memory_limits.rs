@@ -238,6 +238,58 @@ fn large_string_grows_in_no_context_without_room_for_a_copy() {
 }
 
 #[test]
+fn appending_to_every_string_of_a_full_node_stays_within_process_memory_limit() {
+    // The second length is a size class of the allocator, so one more byte takes 25 % more memory.
+    for len in [1_000_000, 1 << 19] {
+        let mut node = start_with_memory_limit(600, &["--appendfsync", "no"]);
+        let is_rejected = |n: &u32| {
+            query_text(node.address(), &format!("SETRANGE {n} {} x", len - 1)).contains(OOM)
+        };
+        let count = (0..2000).find(is_rejected).expect("the limit is enforced");
+        pipeline(&node, (0..count / 10).map(|n| format!("DEL {n}")));
+        let appends = || (count / 10..count).map(|n| format!("APPEND {n} x"));
+        pipeline(&node, in_multi(appends()));
+        pipeline(&node, appends());
+        let peak = status_kilobytes(&node, "VmPeak:");
+        assert!(peak < (600 << 10) / 8 * 7, "{len}: {peak} kB");
+        restart_and_check_key_count(&mut node);
+    }
+}
+
+#[test]
+fn transaction_that_would_convert_too_many_sets_is_aborted() {
+    let node = start_with_memory_limit(400, &["--appendfsync", "no"]);
+    let members: String = (0..512).map(|n| format!(" {}", i64::MAX - n)).collect();
+    pipeline(&node, [format!("SADD template{members}")]);
+    let count = info::<u64>(node.address(), "quoris_available_memory").unwrap() / 11_500;
+    for start in (0..count).step_by(1000) {
+        let copies = (start..count.min(start + 1000)).map(|n| format!("COPY template {n}"));
+        assert_eq!(oom_count(&pipeline(&node, copies)), 0);
+    }
+    let replies = pipeline(&node, in_multi((0..count).map(|n| format!("SADD {n} x"))));
+    assert!(text(replies.last().unwrap()).starts_with("EXECABORT"));
+    let script = format!("EVAL \"for i = 1, {count} do redis.call('sadd', i, 'x') end\" 0");
+    assert_eq!(oom_count(&pipeline(&node, [script])), 1);
+    let peak = status_kilobytes(&node, "VmPeak:");
+    assert!(peak < (400 << 10) / 8 * 7, "{peak} kB");
+}
+
+#[test]
+fn replies_of_scripts_in_a_transaction_stay_within_process_memory_limit() {
+    let node = start_with_memory_limit(560, &["--appendfsync", "no"]);
+    query_text(node.address(), "SETRANGE s 7000000 x");
+    let scripts =
+        "EVAL \"redis.call('incr', 'n') return redis.call('get', 's')\" 0\r\n".repeat(100);
+    let mut client = TcpStream::connect(node.address()).unwrap();
+    client.write_all(format!("MULTI\r\n{scripts}EXEC\r\n").as_bytes()).unwrap();
+    wait::until("the transaction has run", || {
+        (query_text(node.address(), "GET n") == "100").then_some(())
+    });
+    let peak = status_kilobytes(&node, "VmPeak:");
+    assert!(peak < (560 << 10) / 8 * 7, "{peak} kB");
+}
+
+#[test]
 fn replies_of_pipelined_scripts_stay_within_process_memory_limit() {
     let node = start_with_memory_limit(560, &["--appendfsync", "no"]);
     query_text(node.address(), "SETRANGE s 7000000 x");

@@ -235,33 +235,30 @@ impl WriteCx<'_> {
     /// it if the key is missing. The caller must have checked `len` against `proto-max-bulk-len`.
     ///
     /// # Errors
-    /// `WRONGTYPE`, or `-OOM` if the process cannot hold a copy of a large string that grows.
+    /// `WRONGTYPE`, or `-OOM` if the new allocation exceeds the entry's budget.
     pub fn grow_string(&mut self, key: &Key<'_>, len: usize) -> Result<&mut [u8]> {
-        let old_len = self.string(key)?.map(StringRef::len);
-        self.check_reallocation(old_len.unwrap_or(0), len)?;
-        Ok(self.resize_string(key, old_len.is_some(), len))
+        self.resize_string(key, len, false)
     }
 
-    /// Like [`WriteCx::grow_string`], but charges the growth to the entry's budget. Used when the
+    /// Like [`WriteCx::grow_string`], but also charges for a new or short string. Used when the
     /// request chooses the length freely.
     ///
     /// # Errors
-    /// Also `-OOM` if the growth exceeds the entry's budget.
+    /// `WRONGTYPE`, or `-OOM` if the growth exceeds the entry's budget.
     pub fn grow_string_charged(&mut self, key: &Key<'_>, len: usize) -> Result<&mut [u8]> {
-        let old_len = self.string(key)?.map(StringRef::len);
-        self.check_reallocation(old_len.unwrap_or(0), len)?;
-        self.charge(len.saturating_sub(old_len.unwrap_or(0)))?;
-        Ok(self.resize_string(key, old_len.is_some(), len))
+        self.resize_string(key, len, true)
     }
 
-    fn resize_string(&mut self, key: &Key<'_>, exists: bool, len: usize) -> &mut [u8] {
-        if !exists {
+    fn resize_string(&mut self, key: &Key<'_>, len: usize, is_padded: bool) -> Result<&mut [u8]> {
+        let old_len = self.string(key)?.map(StringRef::len);
+        self.charge_string_growth(old_len.unwrap_or(0), len, is_padded)?;
+        if old_len.is_none() {
             self.put_bytes(key, b"", Expiry::Clear);
         } else if let Some(entry) = self.entry(key) {
             entry.record_access(self.clock());
         }
         let database = self.keyspace.database_mut(self.db);
-        database.grow_string(key, len).expect("the key was created above")
+        Ok(database.grow_string(key, len).expect("the key was created above"))
     }
 
     /// Sets whether `OBJECT ENCODING` reports the string as `raw` (modified in place).

@@ -54,6 +54,13 @@ const NO_EXPIRY: u64 = u64::MAX;
 /// Up to this length, a growing string stays inline with doubled capacity.
 const GROW_INLINE_MAX: usize = INLINE_MAX / 2;
 
+/// The capacity of a string that has grown to `len` bytes: one of four sizes per doubling. These
+/// are the size classes of jemalloc, so the spare capacity takes no additional memory, and all
+/// replicas can tell from the lengths alone what a write allocates.
+pub(crate) fn string_capacity(len: usize) -> usize {
+    len.next_multiple_of((len.next_power_of_two() / 8).max(1))
+}
+
 /// One key with its expiry and value.
 pub struct Entry {
     ptr: TaggedPtr,
@@ -544,9 +551,7 @@ impl Entry {
             // SAFETY: the value word of a `HeapString` owns a vector.
             let bytes = unsafe { &mut **self.value_word::<*mut Vec<u8>>() };
             if len > bytes.capacity() {
-                // Doubling a large string would allocate far more than the write was admitted for.
-                let spare = bytes.len().min(1 << 20).max(bytes.len() / 8);
-                bytes.reserve_exact((len - bytes.len()).max(spare));
+                bytes.reserve_exact(string_capacity(len) - bytes.len());
             }
             bytes.resize(bytes.len().max(len), 0);
             return bytes;

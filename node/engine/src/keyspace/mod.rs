@@ -46,6 +46,7 @@ pub use defrag::DefragCursor;
 pub use garbage::Garbage;
 pub use key::{Key, KeyHasher};
 pub use layout::Entry;
+pub(crate) use layout::string_capacity;
 pub(crate) use prefetch::{prefetch, prefetch_whole};
 pub(crate) use rank::{EvictionRank, age_and_retain_candidates};
 pub use value::{

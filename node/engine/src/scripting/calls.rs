@@ -21,6 +21,9 @@ use crate::spec::Flags;
 
 /// The node admits the writes of scripts again after this many bytes.
 const ADMISSION_PERIOD_BYTES: usize = 256 << 10;
+/// A script is also admitted again after at most this many writes, each of which may convert a
+/// compact collection.
+const ADMISSION_PERIOD_WRITES: usize = 1024;
 /// The unchecked bytes at which even a first write that does not allocate needs admission. Above
 /// [`ADMISSION_PERIOD_BYTES`], so that scripts can normally delete keys on a full node.
 const DEFERRED_ADMISSION_BYTES: usize = 4 * ADMISSION_PERIOD_BYTES;
@@ -304,7 +307,7 @@ impl Backend for WriteBackend<'_, '_> {
             (self.unchecked_bytes, engine.scripting.unchecked_bytes.get());
         if allocates {
             let bytes = recorded_bytes(args);
-            own_bytes += bytes;
+            own_bytes += bytes + ADMISSION_PERIOD_BYTES / ADMISSION_PERIOD_WRITES;
             total_bytes += bytes + UNCHARGED_GROWTH_BYTES;
         }
         let is_due = match (self.has_changed_data, allocates) {

@@ -6,7 +6,7 @@
 //! the batch also gets a *budget*: an internal command that gives every replica the same limit on
 //! the bytes that writes are charged.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quoris_engine::growth::Estimate;
 use quoris_engine::spec::{Flags, Group};
@@ -116,7 +116,16 @@ impl<F: Frontend> Service<F> {
         if transaction.is_denyoom && transaction.len() > BATCH_COMMANDS_MAX {
             // Each command may convert a compact collection, which multiplies its size.
             let converted_bytes = 4 * self.shard.host().get().allocated_bytes();
-            total.transient += converted_bytes.min(transaction.len() as u64 * CONVERSION_BYTES);
+            let typical = converted_bytes.min(transaction.len() as u64 * CONVERSION_BYTES);
+            let keys = transaction.requests().filter_map(
+                |(_, Request { args, db, command_index, .. })| {
+                    let command = self.command(command_index).command;
+                    Some((db, args.get(command.find_key(&args, |_, access| access.may_add())?)))
+                },
+            );
+            let keys: BTreeSet<_> = keys.collect();
+            let measured = keys.iter().map(|(db, key)| engine.conversion_bytes(*db, key)).sum();
+            total.transient += typical.max(measured);
         }
         if transaction.is_denyoom {
             include_request(&mut total, transaction.bytes());
@@ -172,7 +181,7 @@ impl<F: Frontend> Service<F> {
         let [total, script_limit, process_total] = numbers.map(|number| number.to_string());
         let args =
             [BUDGET_COMMAND, total.as_bytes(), script_limit.as_bytes(), process_total.as_bytes()];
-        let count = if self.shard.engine_version() < version::REALLOCATION_LIMIT { 3 } else { 4 };
+        let count = if self.shard.engine_version() < version::STRING_GROWTH_LIMITS { 3 } else { 4 };
         encode_command(out, args.into_iter().take(count));
     }
 }

@@ -66,10 +66,11 @@ impl<F: Frontend> Service<F> {
                 let reply_start = output.len();
                 // The replies of a client that was evicted have been discarded.
                 let reply = stored.get(stored_start..executed.reply_end).unwrap_or_default();
-                let mut writer = Writer::new(&mut output, client.protocol())
-                    .with_limit(self.headroom.output_bytes_max());
-                writer.raw(reply);
-                if writer.is_truncated() {
+                let limit = self.headroom.output_bytes_max();
+                let mut writer = Writer::new(&mut output, client.protocol()).with_limit(limit);
+                if reply.len() <= writer.remaining() {
+                    writer.raw(reply);
+                } else {
                     replies.sink.on_truncated_write(client, reply_start);
                 }
                 for effect in &effects[effect_count..executed.effect_count] {

@@ -171,8 +171,6 @@ pub(in crate::commands) fn run_as_write(
     }
     cx.with_host(|cx, host| {
         let mut dispatcher = WriteDispatcher::new(cx, &parameters, script.flags);
-        // The script's memory limit bounds its result, and is enforced by measuring the reply.
-        reply.remove_limit();
         host.run(script, parameters, &mut dispatcher, reply)
     })
 }

@@ -318,7 +318,7 @@ impl<'a, F: Frontend> Executor<'a, F> {
         call: &Call<'_, F::Client>,
         output: &mut Vec<u8>,
     ) -> Option<(F::ScriptCalls, Vec<Vec<u8>>)> {
-        let (service, reply_start) = (self.service, output.len());
+        let service = self.service;
         let reply =
             Writer::new(output, self.protocol).with_limit(service.headroom.output_bytes_max());
         if let (ItemKind::Read, Some(command)) = (call.kind, call.command.read_variant) {
@@ -329,12 +329,7 @@ impl<'a, F: Frontend> Executor<'a, F> {
         }
         let end = service.run_script(call, true, reply, |reply| {
             let db_and_caller = (call.db, call.client.script_caller());
-            let result =
-                self.speculation.run(db_and_caller, call.command.command, call.args, reply);
-            if reply.is_truncated() {
-                self.sink.on_truncated_write(call.client, reply_start);
-            }
-            result
+            self.speculation.run(db_and_caller, call.command.command, call.args, reply)
         });
         if let Err(error) = end.result
             && end.is_stopped
