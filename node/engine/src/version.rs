@@ -83,6 +83,9 @@ pub const EXPIRED_SET_DELETES: u32 = 12;
 /// the process, which limits the temporary copy.
 pub const STRING_GROWTH_LIMITS: u32 = 12;
 
+/// Redis replicas receive `ZREMRANGEBYLEX` as `ZREMRANGEBYRANK`.
+pub const LEX_REMOVAL_BY_RANK: u32 = 12;
+
 /// The error for a request that needs a newer engine version than the shard has enabled.
 pub const UPGRADE_PENDING: CommandError = CommandError::fixed(
     "ERR This form of the command is available once all nodes of the shard run the new release",

@@ -64,3 +64,21 @@ fn growth_history_is_not_observable() {
         assert_eq!(grown.engine.digest(), restored.engine.digest(), "at {to} elements");
     }
 }
+
+/// The result is unspecified, but must be the same on all replicas.
+#[test]
+fn lexicographic_range_over_different_scores_does_not_depend_on_history() {
+    let mut sessions = [Session::new(5), Session::new(5)];
+    for session in &mut sessions {
+        for n in 0..5000 {
+            session.run_line(&format!("ZADD zset {} {:x}", n * 31 % 997, n * 7919), false);
+        }
+    }
+    sessions[1].restart();
+    for bound in 1..16 {
+        let line = format!("ZREMRANGEBYLEX zset [{bound:x} [{bound:x}8");
+        let [grown, restored] = sessions.each_mut().map(|session| session.run_line(&line, false));
+        assert_eq!(grown, restored, "{line}");
+    }
+    assert_eq!(sessions[0].engine.digest(), sessions[1].engine.digest());
+}

@@ -77,6 +77,18 @@ fn populated_session() -> Session {
     session
 }
 
+/// Redis could select other members if the scores differ.
+#[test]
+fn lexicographic_removal_is_propagated_by_rank() {
+    let mut session = Session::new(7);
+    for line in ["quoris.feed f", "ZADD z 0 z 1.5 2"] {
+        run_and_measure(&mut session, line);
+    }
+    session.run_line("ZREMRANGEBYLEX z [x +", false);
+    let expected = "*4\r\n$15\r\nZREMRANGEBYRANK\r\n$1\r\nz\r\n$1\r\n0\r\n$1\r\n1\r\n";
+    assert_eq!(String::from_utf8_lossy(&session.propagated), expected);
+}
+
 #[test]
 fn propagation_is_proportional_to_the_change() {
     let snapshot = populated_session().engine.snapshot();

@@ -10,7 +10,7 @@ use crate::commands::options::{is, range_bound};
 use crate::commands::popping::MultiPopArgs;
 use crate::context::{HasElementTtls, WriteCx};
 use crate::types::{Hash, Set};
-use crate::version::PLAIN_REPLICATION_COMMANDS;
+use crate::version::{LEX_REMOVAL_BY_RANK, PLAIN_REPLICATION_COMMANDS};
 
 /// Maximum number of elements per propagated command, far below any server's limit.
 pub(super) const ARGS_MAX: usize = 1000;
@@ -69,6 +69,18 @@ pub(super) fn lmovem(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &[u8]) {
 /// `SPOP`: an `SREM` of the selected members.
 pub(super) fn spop(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &[u8]) {
     propagate_chunked(cx, &[b"SREM", args.get(1)], &bulk_strings(reply));
+}
+
+/// `ZREMRANGEBYLEX`: the removed ranks, because servers select different members if the scores
+/// differ.
+pub(super) fn zremrangebylex(cx: &mut WriteCx<'_>, args: &Args<'_>) {
+    if !cx.supports(LEX_REMOVAL_BY_RANK) {
+        return cx.effects.replication.propagate_verbatim(cx.db, args);
+    }
+    let ranks = cx.effects.notes.removed_ranks.clone();
+    let (mut first, mut last) = (itoa::Buffer::new(), itoa::Buffer::new());
+    let (first, last) = (first.format(ranks.start), last.format(ranks.end - 1));
+    cx.propagate(&[b"ZREMRANGEBYRANK", args.get(1), first.as_bytes(), last.as_bytes()]);
 }
 
 /// `ZREMRANGEBYSCORE`: normalizes the bounds, because servers differ in the number formats they

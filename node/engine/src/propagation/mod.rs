@@ -31,6 +31,7 @@ mod streams;
 mod values;
 
 use alloc::vec::Vec;
+use core::ops::Range;
 
 use quoris_resp::Writer;
 
@@ -55,6 +56,8 @@ pub(crate) struct PropagationNotes {
     pending: Vec<(Vec<u8>, Vec<u8>, Vec<StreamId>)>,
     /// Trimmed stream entries that consumer groups may reference.
     trimmed: Vec<StreamId>,
+    /// The ranks that were removed from a sorted set.
+    removed_ranks: Range<usize>,
     /// Number of the command's changes that were already propagated.
     propagated_changes: u64,
     /// Hash fields (database, key, field) whose TTLs are propagated after the transaction.
@@ -204,6 +207,11 @@ impl WriteCx<'_> {
         if self.effects.replication.is_enabled() {
             self.effects.notes.pending.push((key.bytes.to_vec(), group.to_vec(), ids));
         }
+    }
+
+    /// Records the ranks that the command has removed from a sorted set.
+    pub(crate) fn note_removed_ranks(&mut self, ranks: Range<usize>) {
+        self.effects.notes.removed_ranks = ranks;
     }
 
     /// Records trimmed stream entries that may be pending in consumer groups.

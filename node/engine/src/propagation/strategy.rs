@@ -58,12 +58,14 @@ fn for_data_command(name: &str, args: &Args<'_>) -> Strategy {
         | "bitfield" | "msetnx" | "pfadd" | "hset" | "hdel" | "hincrby" | "hmset" | "hsetnx"
         | "lpush" | "rpush" | "lpop" | "rpop" | "lpushx" | "rpushx" | "linsert" | "lrem"
         | "lset" | "ltrim" | "lmove" | "rpoplpush" | "sadd" | "srem" | "smove" | "zadd"
-        | "zrem" | "zincrby" | "zpopmax" | "zpopmin" | "zremrangebylex" | "zremrangebyrank"
-        | "geoadd" => Strategy::Verbatim,
+        | "zrem" | "zincrby" | "zpopmax" | "zpopmin" | "zremrangebyrank" | "geoadd" => {
+            Strategy::Verbatim
+        }
         "rename" | "renamenx" => Strategy::Rewritten(key_moves::rename),
         "move" => Strategy::Rewritten(key_moves::move_key),
         "copy" => Strategy::Rewritten(key_moves::copy),
         "swapdb" => Strategy::Rewritten(key_moves::swapdb),
+        "zremrangebylex" => Strategy::Rewritten(elements::zremrangebylex),
         "zremrangebyscore" => Strategy::Rewritten(elements::zremrangebyscore),
         "expire" | "expireat" | "pexpire" | "pexpireat" | "persist" | "getex" => {
             Strategy::Rewritten(values::propagate_key_expiry)

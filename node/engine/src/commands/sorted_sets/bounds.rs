@@ -83,13 +83,13 @@ impl Selection<'_> {
                 }),
             ),
             Selection::Lex(min, max) => (
-                set.partition_point(|member, _| match min {
+                set.member_partition_point(|member| match min {
                     LexBound::Min => false,
                     LexBound::Max => true,
                     LexBound::Inclusive(bound) => member < bound,
                     LexBound::Exclusive(bound) => member <= bound,
                 }),
-                set.partition_point(|member, _| match max {
+                set.member_partition_point(|member| match max {
                     LexBound::Min => false,
                     LexBound::Max => true,
                     LexBound::Inclusive(bound) => member <= bound,

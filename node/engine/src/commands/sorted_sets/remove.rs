@@ -108,6 +108,7 @@ fn remove_selection(
     reply.count(removed.len());
     if !removed.is_empty() {
         cx.discard(removed);
+        cx.note_removed_ranks(first..end);
         cx.record_change(&key, EventClass::SortedSet, event);
         cx.remove_if_empty::<SortedSet>(&key);
     }

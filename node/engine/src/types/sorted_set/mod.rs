@@ -240,6 +240,26 @@ impl SortedSet {
         }
     }
 
+    /// Like [`SortedSet::partition_point`], for a predicate on the members alone. If the scores
+    /// differ, such a predicate does not partition the set. The result is then arbitrary, but does
+    /// not depend on the shape of the tree, which can differ between replicas.
+    pub fn member_partition_point(&self, is_before: impl Fn(&[u8]) -> bool) -> usize {
+        let score_at = |rank| self.get_by_rank(rank).map(|(_, score)| score);
+        if self.is_listpack() || score_at(0) == score_at(self.len().saturating_sub(1)) {
+            return self.partition_point(|member, _| is_before(member));
+        }
+        let (mut first, mut end) = (0, self.len());
+        while first < end {
+            let middle = first.midpoint(end);
+            if self.get_by_rank(middle).is_some_and(|(member, _)| is_before(member)) {
+                first = middle + 1;
+            } else {
+                end = middle;
+            }
+        }
+        first
+    }
+
     /// Calls `visit` with the members of ranks `first..end`, ascending.
     pub fn ascend(&self, first: usize, end: usize, mut visit: impl FnMut(&[u8], f64)) {
         let count = end.saturating_sub(first);
