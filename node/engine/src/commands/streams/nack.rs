@@ -105,8 +105,8 @@ impl Request {
                 && ids.is_none()
                 && let Some(value) = value
             {
-                let count = usize::try_from(options::integer_or_error(value, INVALID_NUMIDS)?);
-                let count = count.ok().filter(|count| *count > 0).ok_or(INVALID_NUMIDS)?;
+                let count = i32::try_from(options::integer_or_error(value, INVALID_NUMIDS)?);
+                let count = count.ok().filter(|count| *count > 0).ok_or(INVALID_NUMIDS)? as usize;
                 index += 1;
                 if count > args.len() - index {
                     return Err(COUNT_MISMATCH);
