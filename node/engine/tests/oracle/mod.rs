@@ -233,6 +233,9 @@ fn replicate_and_shrink(
     ))
 }
 
+/// The most seeds that are added to those requested until every command has been propagated.
+const COVERAGE_SEEDS_MAX: u64 = 200;
+
 /// Tests replication with requests from every family's grammar and from every command spec.
 fn check_replication(product: Product) {
     // A replica must accept any value that its master holds, which can exceed a client's limit.
@@ -255,7 +258,12 @@ fn check_replication(product: Product) {
         }
     }
     let mut all_commands = BTreeSet::new();
-    for seed in seeds {
+    // A small number of sequences does not cover every command.
+    let is_thorough = seeds::count("SEEDS", REPLICATION_SEEDS) >= 20;
+    for seed in seeds.start..seeds.end + if is_thorough { COVERAGE_SEEDS_MAX } else { 0 } {
+        if !seeds.contains(&seed) && all_commands.is_subset(&propagated) {
+            break;
+        }
         let (requests, names) =
             replication::requests_for_all_writes(&harness, 10 * REQUESTS, &mut Rng::new(seed));
         all_commands = names;
@@ -269,9 +277,7 @@ fn check_replication(product: Product) {
     }
     failed.truncate(REPORTED_FAILURES_MAX);
     assert!(failed.is_empty(), "{product:?}: {} fail\n{}", failed.len(), failed.join("\n"));
-    // A small number of sequences does not cover every command.
     let never_propagated: Vec<&String> = all_commands.difference(&propagated).collect();
-    let is_thorough = seeds::count("SEEDS", REPLICATION_SEEDS) >= 20;
     assert!(
         never_propagated.is_empty() || !is_thorough,
         "these commands were never propagated: {never_propagated:?}"
