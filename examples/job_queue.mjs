@@ -65,5 +65,3 @@ await Promise.all(workers.map((worker) => worker.close()));
 await queue.close();
 connections.forEach((connection) => connection.disconnect());
 console.log(`job queue: ${JOBS} jobs completed by two workers, ${JOBS / 10} of them on the third attempt`);
-// Node.js occasionally keeps running after the workers and connections have been closed.
-process.exit();
