@@ -12,6 +12,7 @@ mod directives;
 mod functions;
 mod hostile;
 mod memory;
+mod memory_growth;
 pub mod memory_limits;
 mod migrate;
 mod notifications;
