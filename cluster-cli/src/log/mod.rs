@@ -2,7 +2,7 @@
 
 mod events;
 mod merge;
-mod prune;
+pub mod prune;
 mod read;
 mod time;
 

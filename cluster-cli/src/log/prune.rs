@@ -3,16 +3,24 @@
 use std::sync::Arc;
 
 use quoris_storage::{Archive, RealDisk};
+use quoris_types::LogIndex;
 use serde_json::json;
 
 use crate::{
     args::Prune,
     error::{CliError, CliResult},
     output::print_line,
+    plan::random_bytes,
     progress::Progress,
     restore_plan::VerifiedBackup,
     table::pluralize,
 };
+
+/// Removes the segments that hold nothing after `index`, and returns their number.
+pub fn prune_timeline(archive: &Archive, index: LogIndex) -> CliResult<usize> {
+    let writer = format!("prune-{:016x}", u64::from_le_bytes(random_bytes()?));
+    archive.prune(index, &writer).map_err(|error| CliError::unfinished(error.to_string()))
+}
 
 pub fn run(args: &Prune) -> CliResult {
     let mut removed = 0;
@@ -21,8 +29,7 @@ pub fn run(args: &Prune) -> CliResult {
     backup.plan().require_complete()?;
     for shard in backup.manifest.shards {
         let archive = Archive::new(Arc::new(RealDisk), &args.archive, &shard.timeline());
-        let result = archive.prune(shard.index);
-        removed += result.map_err(|error| CliError::unfinished(error.to_string()))?;
+        removed += prune_timeline(&archive, shard.index)?;
     }
     if args.output.json {
         print_line(json!({ "removed": removed }));

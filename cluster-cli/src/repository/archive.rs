@@ -21,6 +21,7 @@ use super::{
 };
 use crate::{
     error::{CliError, CliResult},
+    log::prune::prune_timeline,
     manifest::Manifest,
     progress::Progress,
 };
@@ -246,8 +247,7 @@ pub async fn prune(store: &Store, backups: &[&Manifest]) -> CliResult<u64> {
 pub fn prune_local(archive: &Path, timelines: &[Timeline], backups: &[&Manifest]) -> CliResult {
     for timeline in timelines {
         if let Some(index) = covered_index(backups, timeline) {
-            let result = open_timeline(archive, timeline).prune(index);
-            result.map_err(|error| CliError::unfinished(error.to_string()))?;
+            prune_timeline(&open_timeline(archive, timeline), index)?;
         }
     }
     Ok(())

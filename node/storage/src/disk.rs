@@ -113,7 +113,19 @@ pub trait DiskLock: Debug + Send + Sync {}
 /// Writes a whole file so that after a crash there is either the old content
 /// or the new, durable on return: temporary name, sync, rename, directory sync.
 pub(crate) fn replace_file(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
-    replace_with_mode(disk, path, bytes, OpenMode::Truncate)
+    replace_with_mode(disk, (&path.with_extension("tmp"), path), bytes, OpenMode::Truncate)
+}
+
+/// Like [`replace_file`], for a file that several processes replace. `writer` is unique among them
+/// and names the temporary file. The last rename wins.
+pub(crate) fn replace_shared_file(
+    disk: &dyn Disk,
+    path: &Path,
+    writer: &str,
+    bytes: &[u8],
+) -> io::Result<()> {
+    let temporary = path.with_extension(format!("{writer}.tmp"));
+    replace_with_mode(disk, (&temporary, path), bytes, OpenMode::Truncate)
 }
 
 /// Atomically replaces a file that holds a secret, with mode 0600. Durable on return.
@@ -126,15 +138,19 @@ pub fn replace_private_file(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::R
     if disk.exists(&temporary)? {
         disk.remove_file(&temporary)?;
     }
-    replace_with_mode(disk, path, bytes, OpenMode::TruncatePrivate)
+    replace_with_mode(disk, (&temporary, path), bytes, OpenMode::TruncatePrivate)
 }
 
-fn replace_with_mode(disk: &dyn Disk, path: &Path, bytes: &[u8], mode: OpenMode) -> io::Result<()> {
-    let temporary = path.with_extension("tmp");
-    let file = disk.open(&temporary, mode)?;
+fn replace_with_mode(
+    disk: &dyn Disk,
+    (temporary, path): (&Path, &Path),
+    bytes: &[u8],
+    mode: OpenMode,
+) -> io::Result<()> {
+    let file = disk.open(temporary, mode)?;
     file.write_all_at(bytes, 0)?;
     file.sync_data()?;
-    disk.rename(&temporary, path)?;
+    disk.rename(temporary, path)?;
     disk.sync_dir(parent(path))
 }
 

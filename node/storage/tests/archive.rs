@@ -1,7 +1,9 @@
 //! Tests of the log archive.
 
+use std::panic::AssertUnwindSafe;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use quoris_storage::{
@@ -113,12 +115,38 @@ fn segments_are_contiguous_and_listed_in_the_manifest() {
         assert!(manifest.contains("2023-11-14T22:13:20.000Z"), "{manifest}");
 
         let covered = segments[1].last + 1;
-        assert_eq!(fixture.archive.prune(covered).unwrap(), 2);
+        assert_eq!(fixture.archive.prune(covered, "cli").unwrap(), 2);
         assert_eq!(fixture.archive.segments().unwrap(), segments[2..]);
         let manifest =
             read_file(&*fixture.disk, &fixture.archive.dir().join("manifest.txt")).unwrap();
         assert_eq!(String::from_utf8(manifest).unwrap().lines().count(), segments.len());
     });
+}
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "the writers are separate processes in production")]
+fn pruning_and_archiving_can_run_concurrently() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut fixture = Fixture::new(&(Arc::new(RealDisk) as _), directory.path());
+    fixture.log.append(&records(0..200, 1)).unwrap();
+    let (archive, is_done) = (fixture.archive.clone(), AtomicBool::new(false));
+    std::thread::scope(|scope| {
+        for writer in ["p1", "p2"] {
+            let (archive, is_done) = (&archive, &is_done);
+            scope.spawn(move || {
+                while !is_done.load(Ordering::Relaxed) {
+                    archive.prune(LogIndex(198), writer).unwrap();
+                }
+            });
+        }
+        let archived = std::panic::catch_unwind(AssertUnwindSafe(|| {
+            (0..200).for_each(|index| fixture.archive_entries(index, index, u64::MAX));
+        }));
+        is_done.store(true, Ordering::Relaxed);
+        archived.unwrap();
+    });
+    archive.prune(LogIndex(198), "p1").unwrap();
+    assert_eq!(fixture.archived_records(199), records(199..200, 1));
 }
 
 #[test]

@@ -17,8 +17,11 @@
 //!
 //! A writer lists the archive and continues from its end, so replicas that share an archive need no
 //! coordination, even across leader changes. If two write at the same time, a segment that is
-//! contained in another is removed, and readers skip entries that they have already seen.
+//! contained in another is removed, and readers skip entries that they have already seen. Pruning can
+//! run at the same time, from another process. Of two concurrent updates of the manifest one may be
+//! lost, so it can omit a segment or still list a pruned one.
 
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -31,7 +34,7 @@ use super::record::{self, Record, RecordHeader, RecordKind};
 use super::segment::{HEADER_BYTES, Header, LogFileName, parse_name, segment_name};
 use super::tail::{LogItem, LogTail};
 use super::timeline::Timeline;
-use crate::disk::{Disk, DiskFile, OpenMode, replace_file};
+use crate::disk::{Disk, DiskFile, OpenMode, replace_file, replace_shared_file};
 use crate::frame::FramePosition;
 use crate::{read_file, utc};
 
@@ -140,7 +143,7 @@ impl Archive {
         };
         publish().map_err(LogError::io("rename the segment", &path))?;
         self.remove_duplicates()?;
-        self.append_to_manifest(&line)
+        self.append_to_manifest(&line, node)
     }
 
     /// Atomically replaces the watermarks of `node`, which prove how far the archive is complete
@@ -179,23 +182,21 @@ impl Archive {
         String::from_utf8_lossy(&self.manifest()).lines().filter_map(last_index_in).max()
     }
 
-    /// Removes segments that hold nothing after `index`, and returns how many there were.
+    /// Removes segments that hold nothing after `index`, and returns how many there were. `writer`
+    /// names a temporary file, and must differ from that of any other concurrent call.
     ///
     /// # Errors
     /// [`LogError::Io`].
-    pub fn prune(&self, index: LogIndex) -> Result<usize, LogError> {
+    pub fn prune(&self, index: LogIndex, writer: &str) -> Result<usize, LogError> {
         let mut segments = self.segments()?;
         segments.retain(|segment| segment.last <= index);
-        for segment in &segments {
-            let removed = self.disk.remove_file(&segment.path);
-            removed.map_err(LogError::io("remove the segment", &segment.path))?;
-        }
+        segments.iter().try_for_each(|segment| self.remove(segment))?;
         if !segments.is_empty() {
             let is_retained = |line: &str| last_index_in(line).is_none_or(|last| last > index);
             let text = String::from_utf8_lossy(&self.manifest()).into_owned();
             let retained: String =
                 text.split_inclusive('\n').filter(|line| is_retained(line)).collect();
-            self.write_manifest(retained.as_bytes())?;
+            self.write_manifest(retained.as_bytes(), writer)?;
         }
         Ok(segments.len())
     }
@@ -208,20 +209,27 @@ impl Archive {
                 other != segment && other.first <= segment.first && segment.last <= other.last
             };
             if segments.iter().any(contains) {
-                let removed = self.disk.remove_file(&segment.path);
-                removed.map_err(LogError::io("remove the segment", &segment.path))?;
+                self.remove(segment)?;
             }
         }
         Ok(())
     }
 
-    fn append_to_manifest(&self, line: &str) -> Result<(), LogError> {
+    /// Removes a segment, unless a concurrent writer already has.
+    fn remove(&self, segment: &ArchivedSegment) -> Result<(), LogError> {
+        match self.disk.remove_file(&segment.path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            result => result.map_err(LogError::io("remove the segment", &segment.path)),
+        }
+    }
+
+    fn append_to_manifest(&self, line: &str, writer: &str) -> Result<(), LogError> {
         let mut text = self.manifest();
         if text.is_empty() {
             text.extend_from_slice(MANIFEST_HEADER.as_bytes());
         }
         text.extend_from_slice(line.as_bytes());
-        self.write_manifest(&text)
+        self.write_manifest(&text, writer)
     }
 
     /// Reads the manifest, which a replay does not need. Empty on any error.
@@ -229,9 +237,10 @@ impl Archive {
         read_file(&*self.disk, &self.dir.join(MANIFEST_FILE)).unwrap_or_default()
     }
 
-    fn write_manifest(&self, text: &[u8]) -> Result<(), LogError> {
+    fn write_manifest(&self, text: &[u8], writer: &str) -> Result<(), LogError> {
         let path = self.dir.join(MANIFEST_FILE);
-        replace_file(&*self.disk, &path, text).map_err(LogError::io("write the manifest", &path))
+        let result = replace_shared_file(&*self.disk, &path, writer, text);
+        result.map_err(LogError::io("write the manifest", &path))
     }
 }
 
