@@ -1,8 +1,13 @@
 //! Compiles the `.proto` files in pure Rust, so that building does not require `protoc`.
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    const FILES: [&str; 4] =
-        ["proto/raft.proto", "proto/admin.proto", "proto/pubsub.proto", "proto/migration.proto"];
+    const FILES: [&str; 5] = [
+        "proto/raft.proto",
+        "proto/admin.proto",
+        "proto/pubsub.proto",
+        "proto/migration.proto",
+        "proto/forwarding.proto",
+    ];
     for file in FILES {
         println!("cargo::rerun-if-changed={file}");
     }

@@ -12,9 +12,9 @@
 //! use prost::Message;
 //! use quoris_proto::pubsub::Publication;
 //!
-//! let sent = Publication { channel: "news".into(), payload: "hi".into(), sharded: false };
+//! let sent = Publication { channel: "news".into(), payload: "hi".into(), ..Default::default() };
 //! let mut encoded = sent.encode_to_vec();
-//! // `sharded` has its default value and is omitted.
+//! // Fields with their default value are omitted.
 //! assert_eq!(encoded, b"\x0a\x04news\x12\x02hi");
 //!
 //! // Append the unknown field 15, with the integer value 1.
@@ -44,4 +44,10 @@ pub mod pubsub {
 pub mod migration {
     #![allow(missing_docs, clippy::all, clippy::pedantic, reason = "generated code")]
     tonic::include_proto!("quoris.migration.v1");
+}
+
+/// The commands of standalone clients and their replies.
+pub mod forwarding {
+    #![allow(missing_docs, clippy::all, clippy::pedantic, reason = "generated code")]
+    tonic::include_proto!("quoris.forwarding.v1");
 }

@@ -9,7 +9,7 @@ use quoris_resp::{Reply, encode_command};
 use tokio::time::timeout;
 use turmoil::net::TcpStream;
 
-use crate::nodes::SeedNodes;
+use crate::nodes::{PORT, STANDALONE_PORT, SeedNodes};
 
 /// The timeout for connecting and for one reply, in simulated time.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -40,6 +40,8 @@ pub struct Client {
     connection_count: u64,
     /// Whether each connection starts with `READONLY`.
     reads_from_followers: bool,
+    /// Whether it connects to the standalone port of `address`.
+    uses_gateway: bool,
     /// If false, the client unsafely retries requests whose outcome is unknown. Used only to test
     /// the checkers.
     retries_safely: bool,
@@ -56,6 +58,7 @@ impl Client {
             connection: None,
             connection_count: 0,
             reads_from_followers: false,
+            uses_gateway: false,
             retries_safely,
         }
     }
@@ -63,7 +66,12 @@ impl Client {
     /// Sends `READONLY` on every connection.
     #[must_use]
     pub fn reading_from_followers(self) -> Self {
-        Client { reads_from_followers: true, ..self }
+        Client { reads_from_followers: true, uses_gateway: false, ..self }
+    }
+
+    #[must_use]
+    pub fn through_gateway(self, uses_gateway: bool) -> Self {
+        Client { uses_gateway, ..self }
     }
 
     /// Identifies the connection on which the last reply arrived.
@@ -224,6 +232,9 @@ impl Client {
     }
 
     async fn connect(&self) -> io::Result<Connection<TcpStream>> {
+        if self.uses_gateway {
+            return connect_to_gateway(&self.address).await;
+        }
         let mut connection = connect(&self.address).await?;
         if self.reads_from_followers {
             connection.query(&["READONLY"]).await?;
@@ -322,6 +333,14 @@ pub async fn connect(address: &str) -> io::Result<Connection<TcpStream>> {
     Ok(Connection::new(TcpStream::connect(address).await?, NO_LIMIT))
 }
 
+/// Like [`connect`], to the standalone port of the node whose cluster port is at `address`.
+///
+/// # Errors
+/// Returns an error if the connection is refused.
+pub async fn connect_to_gateway(address: &str) -> io::Result<Connection<TcpStream>> {
+    connect(&address.replace(&format!(":{PORT}"), &format!(":{STANDALONE_PORT}"))).await
+}
+
 /// Sends one command to one node on a new connection.
 ///
 /// # Errors
@@ -331,7 +350,7 @@ pub async fn query(address: &str, args: &[&str], time_limit: Duration) -> io::Re
 }
 
 /// Sends `requests` as a pipeline and reads one reply for each.
-async fn send_pipeline(
+pub(crate) async fn send_pipeline(
     connection: &mut Connection<TcpStream>,
     requests: &[Vec<&str>],
 ) -> io::Result<Vec<Reply>> {

@@ -32,6 +32,56 @@ struct Mutant {
 
 const MUTANTS: &[Mutant] = &[
     Mutant {
+        description: "a gateway sends executed commands again",
+        arguments: "--profile outages --workload exactly-once",
+        file: "node/gateway/src/standalone/stream.rs",
+        original: "match records.get(&(client, number))",
+        replacement: "ORIGINAL.filter(|_| !ENABLED)",
+    },
+    Mutant {
+        description: "a gateway's requests are settled before its previous stream is fenced",
+        arguments: "--profile outages --workload exactly-once",
+        file: "node/gateway/src/proxy/mod.rs",
+        original: "let change = SessionChange::Open {",
+        replacement: "if ENABLED && service.sessions().epochs().any(|(id, _)| id == *session) {
+                let executed = service.sessions().executed(*session).map(to_wire).collect();
+                let body = Some(leader_message::Body::Opened(wire::Opened { is_expired: false, executed }));
+                self.stream.outbox.push(wire::LeaderMessage { client: 0, body }, 0);
+                let (session, epoch, outstanding) = (*session, *epoch, outstanding.collect());
+                drop(service.change_sessions(&SessionChange::Open { session, epoch, previous_epoch: 0, outstanding }));
+                return true;
+            }
+            ORIGINAL",
+    },
+    Mutant {
+        description: "the reads between a gateway's writes are not recorded",
+        arguments: "--profile outages --workload exactly-once",
+        file: "node/shard/src/service/batch/mod.rs",
+        original: "if self.items[index].kind == ItemKind::Read",
+        replacement: "ORIGINAL && !ENABLED",
+    },
+    Mutant {
+        description: "the replies to a gateway's scripts are not recorded",
+        arguments: "--profile outages --workload exactly-once",
+        file: "node/engine/src/speculation.rs",
+        original: "if request.needs_record",
+        replacement: "ORIGINAL && !ENABLED",
+    },
+    Mutant {
+        description: "a snapshot omits the sessions of gateways",
+        arguments: "--profile outages --workload exactly-once",
+        file: "node/engine/src/snapshot/write.rs",
+        original: "self.sessions.save(|value| auxiliary(&[sessions::SNAPSHOT_FIELD], value));",
+        replacement: "if !ENABLED { ORIGINAL }",
+    },
+    Mutant {
+        description: "a gateway keeps its subscribers after it has skipped log entries",
+        arguments: "--profile outages --workload exactly-once",
+        file: "node/gateway/src/frontend.rs",
+        original: "self.close_standalone_subscribers();",
+        replacement: "if !ENABLED { ORIGINAL }",
+    },
+    Mutant {
         description: "the migration source hands over slots without sealing them",
         arguments: "--profile migrations",
         file: "node/shard/src/migration/source.rs",

@@ -25,6 +25,8 @@ use crate::settings::NodeSettings;
 
 /// The port that clients connect to on every node.
 pub const PORT: u16 = 7000;
+/// The standalone port of every node, if the run has gateways.
+pub const STANDALONE_PORT: u16 = 7001;
 /// The cluster bus port of every node.
 pub const BUS_PORT: u16 = 17000;
 

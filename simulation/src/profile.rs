@@ -64,6 +64,8 @@ pub(crate) struct ClusterSpec {
     pub spares: usize,
     /// Whether there is one more machine, whose node never joins the cluster.
     pub has_standalone: bool,
+    /// `standalone-timeout`, if the nodes have a standalone port.
+    pub standalone_timeout_ms: Option<u64>,
     /// The engine version that the nodes support initially.
     pub engine_version: u32,
     /// The value of the `appendfsync` directive.
@@ -150,6 +152,7 @@ impl FaultProfile {
             nodes_per_shard: 3,
             spares: 0,
             has_standalone: false,
+            standalone_timeout_ms: None,
             engine_version: ENGINE_VERSION,
             appendfsync: "always",
             node_timeouts_ms: &[300, 400, 400, 600],
@@ -376,7 +379,8 @@ impl FaultProfile {
             FaultProfile::Memory => &[Workload::Locks, Workload::Commands],
             _ => &[],
         };
-        let is_supported = |workload| !unsupported.contains(&workload);
+        let is_supported =
+            |workload| workload != Workload::ExactlyOnce && !unsupported.contains(&workload);
         let mut workloads = Workload::pick_random(rng, count, is_supported);
         let aimed_at: &[Workload] = match self {
             FaultProfile::Clocks => &[Workload::Expiry, Workload::Leases],
@@ -386,6 +390,11 @@ impl FaultProfile {
         };
         workloads.retain(|workload| !aimed_at.contains(workload));
         workloads.extend(aimed_at);
+        // A disaster recovery may lose acknowledged writes.
+        let keeps_counters = self != FaultProfile::Disasters && spec.eviction != Eviction::AllKeys;
+        if spec.standalone_timeout_ms.is_some() && keeps_counters {
+            workloads.push(Workload::ExactlyOnce);
+        }
         workloads
     }
 }

@@ -5,6 +5,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 use std::time::Duration;
 
+use quoris_engine::version::SESSIONS;
+
 use crate::faults::{self, Fault, ScheduledFault, migrations};
 use crate::harness::Harness;
 use crate::history::{History, Operation};
@@ -19,6 +21,8 @@ use crate::{bootstrap, invariants, panics};
 
 const WORKLOADS_PER_RUN: usize = 3;
 const CLIENTS_PER_WORKLOAD: usize = 2;
+/// How many of the runs with one shard send their workloads through the standalone port.
+const GATEWAY_PERCENT: u64 = 40;
 const FAULTS_PER_RUN: usize = 5;
 /// The simulated time within which each step of the bootstrap and of the recovery must finish.
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -130,6 +134,15 @@ impl Scenario {
         let profile = self.profile.unwrap_or(random_profile);
         let mut spec = profile.random_spec(&mut rng.fork(2));
         spec.shards = self.shards.unwrap_or(spec.shards);
+        // The standalone port needs one shard, and a session table on every node.
+        let (mut gateway_rng, is_required) =
+            (rng.fork(5), self.workload == Some(Workload::ExactlyOnce));
+        if spec.shards == 1
+            && spec.engine_version >= SESSIONS
+            && (is_required || gateway_rng.percent(GATEWAY_PERCENT))
+        {
+            spec.standalone_timeout_ms = Some(*gateway_rng.choose(&[700, 10_000, 10_000]));
+        }
         let schedule = faults::random_schedule(&mut rng.fork(3), (profile, spec), FAULTS_PER_RUN);
         let random_workloads = profile.random_workloads(&mut rng.fork(4), spec, WORKLOADS_PER_RUN);
         let workloads = self.workload.map_or(random_workloads, |only| vec![only]);
@@ -347,6 +360,10 @@ impl Run<'_> {
         Context {
             client: client as u32,
             nodes: self.harness.nodes.seeds(),
+            // Other clients keep using the cluster port, so that both kinds share batches.
+            uses_gateway: self.spec.standalone_timeout_ms.is_some() && client % 4 != 3,
+            standalone_timeout_ms: self.spec.standalone_timeout_ms,
+            machines: self.harness.nodes.machines(),
             history: self.history.clone(),
             rng: self.rng.fork(100 + client as u64),
             stop: Rc::clone(&self.stop),

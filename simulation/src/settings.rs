@@ -14,7 +14,7 @@ use quoris_env::{MigrationLimits, ReplicationLimits, ScriptLimits, SizeLimits};
 use quoris_storage::LogOptions;
 
 use crate::disk::{ARCHIVE_DIR, DATA_DIR};
-use crate::nodes::{BUS_PORT, PORT};
+use crate::nodes::{BUS_PORT, PORT, STANDALONE_PORT};
 use crate::profile::{ClusterSpec, Eviction};
 use crate::random::Random;
 
@@ -68,6 +68,10 @@ impl NodeSettings {
         settings.set("cluster-node-timeout", rng.choose(spec.node_timeouts_ms));
         let uses_tls = spec.has_tls && rng.percent(80);
         settings.set("tls-cluster", if uses_tls { "yes" } else { "no" });
+        if let Some(timeout_ms) = spec.standalone_timeout_ms {
+            settings.set("standalone-port", STANDALONE_PORT);
+            settings.set("standalone-timeout", timeout_ms);
+        }
         if spec.has_archive {
             settings.set("archive-dir", ARCHIVE_DIR);
             settings.set("archive-timeout", 1);

@@ -25,6 +25,11 @@ impl Cluster {
         Cluster::bootstrap(shards, nodes)
     }
 
+    /// Starts one shard whose nodes have a standalone port.
+    pub fn start_gateways(nodes: usize, arguments: &[&str]) -> Cluster {
+        Cluster::bootstrap(1, (0..nodes).map(|_| Node::start_gateway(arguments)).collect())
+    }
+
     /// Bootstraps a cluster from running, empty nodes.
     pub fn bootstrap(shards: usize, nodes: Vec<Node>) -> Cluster {
         let nodes_per_shard = nodes.len() / shards;

@@ -24,6 +24,7 @@ pub mod oracle;
 pub mod ports;
 pub mod prerequisite;
 pub mod program;
+pub mod proxy;
 pub mod replica_check;
 pub mod seeds;
 pub mod subprocess;

@@ -21,6 +21,8 @@ pub struct Node {
     ip: Ipv4Addr,
     port: u16,
     bus_port: u16,
+    /// `standalone-port`; 0 if it is disabled.
+    standalone_port: u16,
     arguments: Vec<String>,
     /// An optional wrapper command, such as `taskset -c 0`.
     launcher: Vec<String>,
@@ -31,6 +33,23 @@ impl Node {
     /// Starts an empty node on free ports, with additional `--directive value` arguments.
     pub fn start(arguments: &[&str]) -> Node {
         Node::start_with_launcher(&[], arguments)
+    }
+
+    /// Like [`Node::start`], with a standalone port.
+    pub fn start_gateway(arguments: &[&str]) -> Node {
+        let mut node = Node::prepare(&[], arguments);
+        node.enable_standalone_port();
+        node.restart();
+        node
+    }
+
+    /// Takes effect at the next start.
+    pub fn enable_standalone_port(&mut self) {
+        self.standalone_port = free_port();
+    }
+
+    pub fn standalone_address(&self) -> SocketAddr {
+        SocketAddr::from((self.ip, self.standalone_port))
     }
 
     /// Starts an empty node through a wrapper command, such as `taskset -c 0`.
@@ -49,6 +68,7 @@ impl Node {
             ip: Ipv4Addr::LOCALHOST,
             port: free_port(),
             bus_port: free_port(),
+            standalone_port: 0,
             arguments: arguments.iter().map(ToString::to_string).collect(),
             launcher: launcher.iter().map(ToString::to_string).collect(),
             process: None,
@@ -139,6 +159,9 @@ impl Node {
         };
         command.args(["--port", &self.port.to_string()]);
         command.args(["--cluster-port", &self.bus_port.to_string()]);
+        if self.standalone_port != 0 {
+            command.args(["--standalone-port", &self.standalone_port.to_string()]);
+        }
         command.args(["--bind", &self.ip.to_string()]);
         command.arg("--dir").arg(self.data_dir()).args(&self.arguments);
         command
@@ -166,6 +189,13 @@ impl Node {
             process.kill().expect("failed to kill the node");
             process.wait().expect("failed to wait for the node");
         }
+    }
+
+    /// Sends a signal, such as `-STOP`.
+    pub fn signal(&self, name: &str) {
+        let id = self.pid().expect("the node is running").to_string();
+        let status = Command::new("kill").args([name, &id]).status().expect("failed to run kill");
+        assert!(status.success(), "{status}");
     }
 
     /// Sends SIGTERM and waits for the process to exit.

@@ -11,5 +11,6 @@ mod failover_clients;
 mod manual;
 mod operator;
 mod single_node;
+mod standalone;
 mod startup_errors;
 mod tls;

@@ -7,6 +7,7 @@
 //! | `/metrics` | Prometheus | metrics of all nodes of the process, in text format |
 //! | `/healthz` | liveness probes | success while the process responds |
 //! | `/readyz` | readiness probes | whether every node can serve, with the reason if not |
+//! | `/readyz/standalone` | load balancers | whether every node's standalone port should get new clients |
 //!
 //! The server runs on its own thread and queries nodes by sending messages to their threads. A
 //! query costs a node about as much as `INFO`; formatting happens here. Health checks need no

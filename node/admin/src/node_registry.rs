@@ -50,6 +50,9 @@ enum NodeQuery {
         stream: DuplexStream,
         peer: SocketAddr,
     },
+    StandaloneReadiness {
+        response_tx: oneshot::Sender<Result<(), String>>,
+    },
 }
 
 /// The origin and credentials of an HTTP request.
@@ -188,6 +191,11 @@ impl NodeRegistry {
         self.query_all(|response_tx| NodeQuery::Readiness { exclude, response_tx }).await
     }
 
+    /// Returns for every node whether its standalone port is ready, or why not.
+    pub(crate) async fn standalone_readiness(&self) -> Vec<(u16, NodeStatus<Result<(), String>>)> {
+        self.query_all(|response_tx| NodeQuery::StandaloneReadiness { response_tx }).await
+    }
+
     async fn query_all<T>(
         &self,
         query: impl Fn(oneshot::Sender<T>) -> NodeQuery,
@@ -236,6 +244,9 @@ impl Registration {
                 NodeQuery::Readiness { exclude, response_tx } => {
                     let id = &server.identity.node_id;
                     let _ = response_tx.send(readiness(id, &server.health(), exclude));
+                }
+                NodeQuery::StandaloneReadiness { response_tx } => {
+                    let _ = response_tx.send(server.standalone_readiness().map_err(str::to_owned));
                 }
                 NodeQuery::Members { response_tx } => {
                     let _ = response_tx.send(server.members());

@@ -159,6 +159,7 @@ async fn route_request(
             handle_metrics(&state.registry, &Requester { peer: peer.ip(), host, credentials }).await
         }
         "/healthz" => build_response(StatusCode::OK, TEXT_PLAIN, "ok\n"),
+        "/readyz/standalone" => readiness_response(state.registry.standalone_readiness().await),
         "/readyz" => handle_readiness(&state.registry, request.uri().query()).await,
         path => match assets::find(path) {
             Some((content_type, content)) => build_response(StatusCode::OK, content_type, content),
@@ -238,8 +239,12 @@ fn unauthorized() -> HttpResponse {
 async fn handle_readiness(registry: &NodeRegistry, query: Option<&str>) -> HttpResponse {
     let has = |parameter| query.unwrap_or_default().split('&').any(|param| param == parameter);
     let exclude = Exclusions { topology: has("exclude=topology"), writes: has("exclude=writes") };
+    readiness_response(registry.readiness(exclude).await)
+}
+
+fn readiness_response(nodes: Vec<(u16, NodeStatus<Result<(), String>>)>) -> HttpResponse {
     let (mut text, mut status) = (String::new(), StatusCode::OK);
-    for (port, node_status) in registry.readiness(exclude).await {
+    for (port, node_status) in nodes {
         let error = match node_status {
             NodeStatus::Responded(readiness) => readiness.err(),
             NodeStatus::NotRunning => Some("is not running".to_owned()),

@@ -1,8 +1,9 @@
 //! The cluster bus: authenticated gRPC between the nodes of a cluster.
 //!
-//! [`Bus`] is a node's endpoint and [`Peers`] its client for all other nodes. They carry four
-//! services: Raft, administration, Pub/Sub and slot migration. The crates above implement them as
-//! [`RaftHandler`], [`Admin`], [`PubSubHandler`] and [`MigrationHandler`].
+//! [`Bus`] is a node's endpoint and [`Peers`] its client for all other nodes. They carry five
+//! services: Raft, administration, Pub/Sub, slot migration and forwarded commands. The crates above
+//! implement them as [`RaftHandler`], [`Admin`], [`PubSubHandler`], [`MigrationHandler`] and
+//! [`ForwardingHandler`].
 //!
 //! Each [`TrafficClass`] has its own connection to a peer, so that bulk data never delays a
 //! heartbeat. Connections can be encrypted ([`BusTls`]). Every call carries the cluster [`Secret`]
@@ -19,12 +20,12 @@ mod timing;
 mod tls;
 
 pub use client::link::Channel;
-pub use client::peers::{AddressBook, Peers, TrafficClass};
+pub use client::peers::{AddressBook, MESSAGE_BYTES_MAX, Peers, TrafficClass};
 pub use secret::Secret;
 pub use server::{
-    Admin, Admission, Announcement, Bus, ChunkAckStream, InterestStream, MigrationChunkStream,
-    MigrationHandler, ProposeError, PubSubHandler, PublishStream, RaftHandler, UNAUTHENTICATED_MAX,
-    wait_until_true,
+    Admin, Admission, Announcement, Bus, ChunkAckStream, ForwardingHandler, GatewayFrames,
+    InterestStream, LeaderFrames, MigrationChunkStream, MigrationHandler, ProposeError,
+    PubSubHandler, PublishStream, RaftHandler, UNAUTHENTICATED_MAX, wait_until_true,
 };
 pub use timing::Timing;
 pub use tls::{BusTls, Encryption};

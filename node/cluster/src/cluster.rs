@@ -13,6 +13,7 @@ use crate::addresses::Addresses;
 use crate::copies::CopyDetector;
 use crate::digests::Digests;
 use crate::drain::Drain;
+use crate::gateways::Gateways;
 use crate::gossip::Gossip;
 use crate::groups::Groups;
 use crate::leaders::Leaders;
@@ -43,6 +44,7 @@ pub struct Cluster {
     pub drain: Rc<Drain>,
     pub memory: Rc<MemoryReports>,
     pub migrations: Rc<Migrations>,
+    pub gateways: Rc<Gateways>,
     pub redis_replicas: Rc<RedisReplicas>,
     pub versions: Rc<EngineVersions>,
     pub(crate) tasks: Rc<Tasks>,

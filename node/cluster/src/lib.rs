@@ -50,6 +50,7 @@ mod drain;
 mod events;
 #[cfg(test)]
 pub mod fixture;
+mod gateways;
 mod gossip;
 mod groups;
 mod health;
@@ -85,6 +86,7 @@ pub use self::bus::BusListeners;
 pub use self::cluster::Cluster;
 pub use self::digests::{DigestComparison, Digests};
 pub use self::drain::Drain;
+pub use self::gateways::{GatewayStatus, Gateways, PortPair};
 pub use self::gossip::Gossip;
 pub use self::groups::Groups;
 pub use self::identity::{Identity, raft_id};

@@ -60,6 +60,7 @@ impl Cluster {
         addresses.record(&topology);
         let view = Rc::new(ClusterView::new(bootstrap_config, options, topology));
         let (groups, tasks) = (Rc::new(Groups::default()), Rc::new(Tasks::start()));
+        let versions = EngineVersions::load(view.clone(), meta.clone(), env.engine_version)?;
         let pending_proposals = PendingProposals::default();
         let proposer = Rc::new(Proposer::new(
             view.clone(),
@@ -110,12 +111,9 @@ impl Cluster {
                 proposer.clone(),
                 clock.clone(),
             )),
+            gateways: Rc::default(),
             redis_replicas: Rc::default(),
-            versions: Rc::new(EngineVersions::load(
-                view.clone(),
-                meta.clone(),
-                env.engine_version,
-            )?),
+            versions: Rc::new(versions),
             view,
             groups,
             membership,
@@ -137,6 +135,7 @@ impl Cluster {
             drain: gossip.drain.clone(),
             memory: gossip.memory.clone(),
             migrations: gossip.migrations.clone(),
+            gateways: gossip.gateways.clone(),
             redis_replicas: gossip.redis_replicas.clone(),
             versions: gossip.versions.clone(),
             tasks: gossip.tasks.clone(),

@@ -73,7 +73,7 @@ impl ClusterView {
         self.bootstrap_config.raft_id()
     }
 
-    pub(crate) fn cluster_id(&self) -> String {
+    pub fn cluster_id(&self) -> String {
         self.bootstrap_config.cluster_id()
     }
 

@@ -88,6 +88,14 @@ impl Server {
         if is_ready_before_join { health } else { self.with_service_state(health) }
     }
 
+    /// Whether new clients should use this node's standalone port.
+    ///
+    /// # Errors
+    /// Returns the reason, as a predicate of the node.
+    pub fn standalone_readiness(&self) -> Result<(), &'static str> {
+        self.gateway.standalone_readiness()
+    }
+
     /// Adds the application-level conditions that keep this node from serving.
     pub(crate) fn with_service_state(&self, health: NodeHealth) -> NodeHealth {
         let shard = &self.shard;

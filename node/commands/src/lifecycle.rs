@@ -175,6 +175,7 @@ impl Server {
     pub async fn drain(&self) {
         let started_at = Instant::now();
         let deadline = started_at + DRAIN_TIMEOUT;
+        self.gateway.drain_standalone_port();
         let grace = if self.expects_requests() { REDIRECT_GRACE_PERIOD } else { Duration::ZERO };
         if self.other_leader().is_none() {
             self.gateway.parked.pause(Pause::All(deadline));

@@ -39,6 +39,17 @@ macro_rules! getters {
 
 getters! {
     port -> u16 = number("port") => |n| n as u16;
+    /// 0 if it is disabled.
+    standalone_port -> u16 = number("standalone-port") => |n| n as u16;
+    /// 0 if it is disabled.
+    standalone_tls_port -> u16 = number("standalone-tls-port") => |n| n as u16;
+    standalone_timeout -> Duration = number("standalone-timeout") => |n| Duration::from_millis(n as u64);
+    /// 0 if it is disabled.
+    sentinel_port -> u16 = number("sentinel-port") => |n| n as u16;
+    /// 0 if it is disabled.
+    sentinel_tls_port -> u16 = number("sentinel-tls-port") => |n| n as u16;
+    sentinel_master_name -> &str = text("sentinel-master-name");
+    sentinel_password -> Option<&str> = text("sentinel-password") => non_empty;
     /// 0 if the admin port is disabled.
     admin_port -> u16 = number("admin-port") => |n| n as u16;
     /// Addresses as configured, including `*` and the `-` prefix of optional addresses.
@@ -182,6 +193,11 @@ getters! {
 }
 
 impl Config {
+    /// Whether any client port uses TLS.
+    pub fn uses_client_tls(&self) -> bool {
+        [self.tls_port(), self.standalone_tls_port(), self.sentinel_tls_port()] != [0; 3]
+    }
+
     /// Returns the primary client port: `port`, or `tls-port` if `port` is 0.
     pub fn main_port(&self) -> u16 {
         match self.port() {

@@ -19,13 +19,17 @@ use super::table::index_of;
 use super::{Config, Value};
 
 /// Port directives that are incremented for each further node, unless they are 0.
-const SEQUENTIAL_PORTS: [usize; 6] = [
+const SEQUENTIAL_PORTS: [usize; 10] = [
     index_of("port"),
     index_of("cluster-port"),
     index_of("cluster-announce-port"),
     index_of("cluster-announce-bus-port"),
     index_of("tls-port"),
     index_of("cluster-announce-tls-port"),
+    index_of("standalone-port"),
+    index_of("standalone-tls-port"),
+    index_of("sentinel-port"),
+    index_of("sentinel-tls-port"),
 ];
 const CLIENT_PORTS: [usize; 2] = [index_of("port"), index_of("tls-port")];
 const DIR: usize = index_of("dir");
@@ -64,7 +68,14 @@ impl Config {
         if let Some(first) = first_ports.find(|first| first.checked_add(count - 1).is_none()) {
             return Err(format!("{count} consecutive ports starting at {first} exceed 65535"));
         }
-        let ranges = [("port", self.port()), ("tls-port", self.tls_port())];
+        let ranges = [
+            ("port", self.port()),
+            ("tls-port", self.tls_port()),
+            ("standalone-port", self.standalone_port()),
+            ("standalone-tls-port", self.standalone_tls_port()),
+            ("sentinel-port", self.sentinel_port()),
+            ("sentinel-tls-port", self.sentinel_tls_port()),
+        ];
         let ranges = ranges.into_iter().chain([("cluster-port", self.bus_port())]);
         let ranges: Vec<_> = ranges.filter(|(_, first)| *first != 0).collect();
         for (position, (name, first)) in ranges.iter().enumerate() {

@@ -8,6 +8,7 @@ use quoris_types::Term;
 use crate::command::{Args, Command};
 use crate::engine::{EntryApplier, ReadParams};
 use crate::error::{CommandError, Result};
+use crate::sessions::{Recorder, RequestMarker, SessionChange};
 
 /// One step of a log entry.
 pub enum Step<'a> {
@@ -18,7 +19,7 @@ pub enum Step<'a> {
         args: Args<'a>,
         reply: Writer<'a>,
     },
-    /// A read that runs at this point of the entry, but is not part of the log.
+    /// A read that runs at this point of the entry. It is logged only as part of a request.
     Read {
         params: ReadParams,
         command: &'static Command,
@@ -28,6 +29,9 @@ pub enum Step<'a> {
     /// Starts a group of commands that Redis replicas must apply atomically.
     BeginTransaction,
     EndTransaction,
+    /// Assigns the following commands to a forwarded request, or to none.
+    Request(Option<RequestMarker>),
+    Session(&'a SessionChange),
     /// Makes the rest of the entry a [replay](crate::REPLAY).
     BeginReplay,
     /// Skips the rest of the entry unless it has this term, and the preceding entry this seed.
@@ -53,10 +57,15 @@ impl EntryApplier<'_> {
     #[inline]
     pub fn run_steps(&mut self, source: &mut impl EntrySource) -> usize {
         let (mut failure_count, mut is_replay, mut in_transaction) = (0, false, false);
+        let mut recorder = Recorder::default();
         while let Some(step) = source.next_step(self) {
             let (result, is_truncated) = match step {
                 Step::Write { db, command, args, mut reply } => {
+                    let mark = reply.mark();
                     let result = self.run(db, command, args, &mut reply);
+                    if recorder.is_recording() {
+                        recorder.record(&result, self.would_block(), &reply, mark);
+                    }
                     if let Err(error) = &result {
                         failure_count += 1;
                         if is_replay {
@@ -70,7 +79,20 @@ impl EntryApplier<'_> {
                     (result, reply.is_truncated())
                 }
                 Step::Read { params, command, args, mut reply } => {
-                    (self.read(params, command, args, &mut reply), reply.is_truncated())
+                    let mark = reply.mark();
+                    let result = self.read(params, command, args, &mut reply);
+                    if recorder.is_recording() {
+                        recorder.record(&result, /* would_block */ false, &reply, mark);
+                    }
+                    (result, reply.is_truncated())
+                }
+                Step::Request(marker) => {
+                    recorder.switch(self.sessions_mut(), marker);
+                    continue;
+                }
+                Step::Session(change) => {
+                    self.sessions_mut().apply(change);
+                    continue;
                 }
                 Step::BeginTransaction => {
                     in_transaction = true;
@@ -96,6 +118,7 @@ impl EntryApplier<'_> {
             };
             source.on_result(self, result, is_truncated);
         }
+        recorder.switch(self.sessions_mut(), None);
         failure_count
     }
 }

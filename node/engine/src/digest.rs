@@ -55,6 +55,7 @@ impl Engine {
             metadata.extend_from_slice(name.as_bytes());
             metadata.extend_from_slice(&value.to_le_bytes());
         }
+        self.sessions.write_digest_input(&mut metadata);
         metadata
     }
 

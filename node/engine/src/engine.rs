@@ -23,6 +23,7 @@ use crate::keyspace::{DefragCursor, Entry, Garbage, KeyHasher, Keyspace, ValueRe
 use crate::propagation::{self, ReplicationBuffer, ReplicationStream};
 use crate::rng::Rng;
 use crate::scripting::{Caller, ReadOnlyReason, ScriptHooks, ScriptHost, Scripting};
+use crate::sessions::SessionTable;
 use crate::settings::{PACKED_BYTES_MAX, Settings};
 use crate::slots::Export;
 use crate::snapshot::SnapshotWriter;
@@ -75,6 +76,7 @@ pub struct Engine {
     pub(crate) term: Term,
     /// Outgoing slot migrations, by job ID.
     pub(crate) exports: BTreeMap<[u8; 20], Export>,
+    pub(crate) sessions: SessionTable,
 }
 
 impl Engine {
@@ -95,6 +97,7 @@ impl Engine {
             replication_stream: None,
             term: Term(0),
             exports: BTreeMap::new(),
+            sessions: SessionTable::default(),
         }
     }
 
@@ -480,6 +483,10 @@ impl EntryApplier<'_> {
     pub(crate) fn check_predecessor(&mut self, term: Term, previous_seed: u64) -> bool {
         self.effects.is_skipped = (term, previous_seed) != (self.engine.term, self.previous_seed);
         !self.effects.is_skipped
+    }
+
+    pub(crate) fn sessions_mut(&mut self) -> &mut SessionTable {
+        &mut self.engine.sessions
     }
 
     /// Records why a replay has stopped.

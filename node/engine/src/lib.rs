@@ -69,6 +69,7 @@ mod propagation;
 pub mod rdb;
 mod rng;
 pub mod scripting;
+pub mod sessions;
 mod settings;
 pub mod slots;
 pub mod snapshot;

@@ -11,8 +11,9 @@ use quoris_types::Term;
 
 use crate::apply::{EntrySource, Step};
 use crate::command::{Args, Command, PreparedKey, Run};
-use crate::engine::{Engine, EntryApplier};
+use crate::engine::{Engine, EntryApplier, ReadParams};
 use crate::prefetch::{PREFETCH_BATCH, PrefetchTarget};
+use crate::sessions::{self, REPLY_BYTES_MAX, RequestMarker, SessionChange};
 use crate::spec::{BeginSearch, Spec};
 
 /// Marks the rest of a payload as writes that a Redis master has already executed, taken from its
@@ -32,8 +33,8 @@ pub(crate) const EXECUTED: &[u8] = b"quoris.executed";
 const OBSOLETE_SCRIPT_COMMANDS: [&[u8]; 2] = [b"quoris.user", b"quoris.functions"];
 
 impl EntryApplier<'_> {
-    /// Executes every command of a payload, discards the replies and returns the number of commands
-    /// that failed.
+    /// Executes every command of a payload and returns the number of writes that failed. Replies
+    /// are discarded unless they belong to a [forwarded request](crate::sessions).
     ///
     /// The payload is a sequence of RESP commands. It starts in database 0 and may contain
     /// `SELECT`. `MULTI` and `EXEC` delimit transactions for Redis replicas only, because a log
@@ -63,7 +64,9 @@ impl EntryApplier<'_> {
             reader: PayloadReader::new(payload),
             next_command: 0,
             should_run,
-            discarded_reply: Vec::new(),
+            request: None,
+            session_change: None,
+            reply: Vec::new(),
             error: None,
         };
         let failure_count = self.run_steps(&mut source);
@@ -77,7 +80,11 @@ struct PayloadSource<'p, F> {
     /// Index of the next command in the reader's batch.
     next_command: usize,
     should_run: F,
-    discarded_reply: Vec<u8>,
+    /// The request of the previous command.
+    request: Option<RequestMarker>,
+    /// The change that the current step refers to.
+    session_change: Option<SessionChange>,
+    reply: Vec<u8>,
     /// Why the rest of the payload cannot be applied.
     error: Option<PayloadError>,
 }
@@ -87,12 +94,21 @@ impl<F: FnMut(usize, Args<'_>) -> bool> EntrySource for PayloadSource<'_, F> {
     fn next_step(&mut self, entry: &EntryApplier<'_>) -> Option<Step<'_>> {
         let index = loop {
             if let Some(parsed) = self.reader.batch.get(self.next_command) {
+                if (parsed.request.is_some() || self.request.is_some())
+                    && parsed.request != self.request
+                {
+                    self.request = parsed.request;
+                    return Some(Step::Request(self.request));
+                }
                 self.next_command += 1;
                 if (self.should_run)(parsed.start, self.reader.args(parsed)) {
                     break self.next_command - 1;
                 }
             } else if let Some(marker) = self.reader.marker.take() {
-                return Some(marker);
+                return Some(match marker {
+                    Marker::Step(step) => step,
+                    Marker::Session(change) => Step::Session(self.session_change.insert(change)),
+                });
             } else {
                 let has_more = self.reader.read_batch(entry.engine());
                 if !has_more.map_err(|error| self.error = Some(error)).ok()? {
@@ -103,9 +119,20 @@ impl<F: FnMut(usize, Args<'_>) -> bool> EntrySource for PayloadSource<'_, F> {
             }
         };
         let parsed = &self.reader.batch[index];
-        self.discarded_reply.clear();
-        let reply = Writer::new(&mut self.discarded_reply, Protocol::Resp2).with_limit(0);
+        self.reply.clear();
         let (db, command, args) = (parsed.db, parsed.command, self.reader.args(parsed));
+        let Some(request) = &self.request else {
+            let reply = Writer::new(&mut self.reply, Protocol::Resp2).with_limit(0);
+            return Some(Step::Write { db, command, args, reply });
+        };
+        let reply = Writer::new(&mut self.reply, request.protocol).with_limit(REPLY_BYTES_MAX);
+        if let Run::Read(_) = command.run {
+            let seed = entry.engine().last_stamp().seed.wrapping_add(parsed.start as u64);
+            // Times of 0 select that of the entry.
+            let params =
+                ReadParams { db, now_ms: 0, expiry_cutoff_ms: 0, seed, updates_access: false };
+            return Some(Step::Read { params, command, args, reply });
+        }
         Some(Step::Write { db, command, args, reply })
     }
 
@@ -130,16 +157,25 @@ struct PayloadReader<'p> {
     offset: usize,
     /// The selected database.
     db: u16,
+    /// The request that the next command belongs to.
+    request: Option<RequestMarker>,
     /// Argument spans of the commands in `batch`.
     spans: Vec<Span>,
     batch: Vec<ParsedCommand>,
-    /// The start or end of a transaction, or the kind of the payload, if that follows `batch`.
-    marker: Option<Step<'static>>,
+    /// What follows `batch`, if that is not a command of the engine.
+    marker: Option<Marker>,
+}
+
+enum Marker {
+    /// The start or end of a transaction, or the kind of the payload.
+    Step(Step<'static>),
+    Session(SessionChange),
 }
 
 struct ParsedCommand {
     command: &'static Command,
     db: u16,
+    request: Option<RequestMarker>,
     /// Offset of the command in the payload.
     start: usize,
     /// The command's range within [`PayloadReader::spans`].
@@ -153,6 +189,7 @@ impl<'p> PayloadReader<'p> {
             payload,
             offset: 0,
             db: 0,
+            request: None,
             spans: Vec::new(),
             batch: Vec::new(),
             marker: None,
@@ -192,10 +229,19 @@ impl<'p> PayloadReader<'p> {
             } else if let Some(marker) = parse_marker(&args) {
                 let is_needed = engine.replication_stream().is_some()
                     || !matches!(marker, Step::BeginTransaction | Step::EndTransaction);
-                self.marker = is_needed.then_some(marker);
+                self.marker = is_needed.then_some(Marker::Step(marker));
+            } else if &args[0] == sessions::REQUEST {
+                self.request = RequestMarker::parse(&args);
+            } else if &args[0] == sessions::SESSION {
+                let change = SessionChange::parse(&args);
+                self.marker =
+                    Some(Marker::Session(change.ok_or_else(|| unsupported(None, &args[0]))?));
             } else {
                 let command = match engine.resolve(&args) {
                     Some(command @ Command { run: Run::Write(_), .. }) => command,
+                    Some(command @ Command { run: Run::Read(_), .. }) if self.request.is_some() => {
+                        command
+                    }
                     other => return Err(unsupported(other, &args[0])),
                 };
                 let key =
@@ -205,6 +251,7 @@ impl<'p> PayloadReader<'p> {
                 self.batch.push(ParsedCommand {
                     command,
                     db: self.db,
+                    request: self.request,
                     start,
                     spans: first_span..self.spans.len(),
                     prepared: key.map(|(index, key)| engine.prepare_key(index, key)),

@@ -8,6 +8,7 @@
 //! quoris.executed 7 81985529216486895    the term, and the seed of the preceding entry
 //! SET a 1                                a plain write of the same batch
 //! MULTI | INCR b | EXPIRE b 60 | EXEC    the writes of one script or transaction
+//! quoris.session record 5 9 2 1 :1       the replies to a forwarded request
 //! ```
 //!
 //! Only recorded commands use the entry's random generator, so a replica that applies them makes
@@ -19,7 +20,7 @@
 //! Source: script effects replication in Redis 5; Taleb et al., "Amazon `MemoryDB`", SIGMOD 2024.
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::rc::Rc;
 use alloc::vec::Vec;
 use core::cell::RefCell;
@@ -35,6 +36,7 @@ use crate::error::{DB_OUT_OF_RANGE, Result};
 use crate::payload::EXECUTED;
 use crate::rng::Rng;
 use crate::scripting::{Caller, MEMORY_LIMIT_MAX};
+use crate::sessions::{Executed, REPLY_BYTES_MAX, RequestMarker, SMALL_REPLY_BYTES, SessionChange};
 use crate::settings::Settings;
 use crate::spec::Group;
 
@@ -100,6 +102,18 @@ pub struct SpeculativeEntry {
     /// Whether the last script called a write command.
     pub(crate) has_script_written: bool,
     interests: Interests,
+    /// The replies to forwarded requests, by session and client.
+    requests: BTreeMap<(u64, u64), RecordedRequest>,
+    /// The size of those replies.
+    reply_bytes: usize,
+    /// The changes that `payload` makes to the session table, which wait for the commit.
+    session_changes: Vec<SessionChange>,
+}
+
+struct RecordedRequest {
+    executed: Executed,
+    /// Executing its commands again could have another effect than executing them once.
+    needs_record: bool,
 }
 
 impl Engine {
@@ -148,6 +162,9 @@ impl SpeculativeEntry {
             script_reads: None,
             has_script_written: false,
             interests,
+            requests: BTreeMap::new(),
+            reply_bytes: 0,
+            session_changes: Vec::new(),
         }
     }
 
@@ -188,6 +205,34 @@ impl SpeculativeEntry {
         let reply = &mut Writer::new(&mut discarded, Protocol::Resp2);
         // A failure would be the same on every replica.
         let _ = self.with_applier(engine, |applier| applier.run(0, command, args, reply));
+    }
+
+    /// Records the reply to a command of a forwarded request, or `None` if it was truncated.
+    /// `has_written` is set if the command has increased [`SpeculativeEntry::write_count`].
+    pub fn record_reply(&mut self, marker: RequestMarker, reply: Option<&[u8]>, has_written: bool) {
+        let request =
+            self.requests.entry((marker.session, marker.id.client)).or_insert_with(|| {
+                let executed =
+                    Executed { id: marker.id, command_count: 0, replies: Some(Vec::new()) };
+                RecordedRequest { executed, needs_record: false }
+            });
+        let len = |executed: &Executed| executed.replies.as_ref().map_or(0, Vec::len);
+        self.reply_bytes -= len(&request.executed);
+        let room = REPLY_BYTES_MAX.saturating_sub(self.reply_bytes).max(SMALL_REPLY_BYTES);
+        request.executed.push(reply, room);
+        self.reply_bytes += len(&request.executed);
+        request.needs_record |= has_written;
+    }
+
+    /// Logs the recorded replies even of requests that have not written, because their next commands
+    /// may write in another entry.
+    pub fn keep_all_replies(&mut self) {
+        self.requests.values_mut().for_each(|request| request.needs_record = true);
+    }
+
+    /// The number of write commands that have been executed.
+    pub fn write_count(&self) -> u64 {
+        self.write_count
     }
 
     /// Starts a transaction, which Redis replicas apply atomically.
@@ -334,6 +379,13 @@ impl SpeculativeEntry {
     /// the time of the preceding entry.
     pub fn close(&mut self, engine: &mut Engine) -> Vec<u8> {
         engine.last_stamp = self.base;
+        for ((session, _), request) in core::mem::take(&mut self.requests) {
+            if request.needs_record {
+                let change = SessionChange::Record { session, executed: request.executed };
+                change.encode(&mut self.payload);
+                self.session_changes.push(change);
+            }
+        }
         // The log accounts only for the length of an entry.
         if self.payload.capacity() - self.payload.len() > SPARE_BYTES_MAX {
             self.payload.shrink_to_fit();
@@ -351,6 +403,7 @@ impl SpeculativeEntry {
     pub fn commit(mut self, engine: &mut Engine) -> Effects {
         engine.last_stamp = self.stamp;
         engine.recorded_bytes = 0;
+        self.session_changes.iter().for_each(|change| engine.sessions.apply(change));
         engine.set_term(self.term);
         engine.enter_term();
         engine.resume(self.entry.take().expect("no command is running")).finish()

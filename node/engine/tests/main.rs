@@ -20,6 +20,7 @@ mod script_interruption;
 mod script_limits;
 mod script_state;
 mod scripts;
+mod sessions;
 mod slots;
 mod snapshots;
 mod speculation;

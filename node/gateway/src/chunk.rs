@@ -76,12 +76,13 @@ impl Chunk {
         &self.commands[..self.len]
     }
 
-    /// Parses up to `limit` commands, starting at `offset`.
+    /// Parses up to `limit` commands, starting at `offset`. With `is_forwarded` they come from a
+    /// gateway, which has restored their names and may have added internal commands.
     pub(crate) fn parse(
         &mut self,
         state: &mut Input,
         limits: &Limits,
-        registry: &Registry,
+        (registry, is_forwarded): (&Registry, bool),
         (bytes, offset): (&[u8], usize),
         limit: usize,
     ) -> ParseStop {
@@ -116,9 +117,13 @@ impl Chunk {
             self.end += consumed;
             command.end = self.end;
             command.prepared = None;
-            let exists =
-                registry.renamed.is_empty() || command.restore_name(&registry.renamed, bytes);
-            let entry = registry.find(&command.args(bytes)).filter(|_| exists);
+            let exists = registry.renamed.is_empty()
+                || is_forwarded
+                || command.restore_name(&registry.renamed, bytes);
+            let entry = match registry.find(&command.args(bytes)) {
+                None if is_forwarded => registry.find_internal(&command.args(bytes)),
+                entry => entry.filter(|_| exists),
+            };
             command.command_index = entry.map(|entry| entry.command_index);
             self.len += 1;
         }

@@ -17,7 +17,15 @@ pub(crate) fn run(gateway: Rc<Gateway>) -> impl Future<Output = ()> {
     let mut repoll = Box::pin(yield_now());
     // While lingering, the batch waits for more clients and the task polls itself again.
     let mut is_lingering = false;
+    let mut has_yielded = false;
     let flushes = poll_fn(move |cx| {
+        // Group commit must see the writes of this node's standalone clients, or it takes them for
+        // idle. Their proxies run before this task is polled again.
+        has_yielded = !has_yielded && gateway.forwarder.has_local_backlog();
+        if has_yielded {
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
+        }
         let is_woken = gateway.clients.flusher.take_wakeup(cx);
         if is_woken {
             gateway.redis_replicas.flush();

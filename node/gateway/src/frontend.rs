@@ -9,8 +9,8 @@ use quoris_engine::scripting::Caller;
 use quoris_engine::{Interests, ReadParams, Result};
 use quoris_resp::Protocol;
 use quoris_shard_api::{
-    BatchTimes, BatchTrace, Call, Client, ClientEvent, ClientId, CommandInfo, Frontend,
-    ServiceOptions, ShardEvent, UnblockReason, Writers,
+    BatchTimes, BatchTrace, Call, Client, ClientEvent, ClientId, CommandInfo, ForwardedRequest,
+    Frontend, ServiceOptions, ShardEvent, UnblockReason, Writers,
 };
 use tokio::time::Instant;
 
@@ -19,7 +19,7 @@ use crate::node_error;
 use crate::observe::ExecutedCommand;
 use crate::replies::Replies;
 use crate::scripts::HeldCalls;
-use crate::session::{CloseState, ConnectionState, Kind, Session};
+use crate::session::{CloseState, ConnectionState, Kind, Proxy, Session};
 
 impl Client for Session {
     #[inline]
@@ -35,6 +35,7 @@ impl Client for Session {
     #[inline]
     fn is_open(&self) -> bool {
         self.transport.close_state() == CloseState::Open
+            && self.proxy().is_none_or(Proxy::is_attached)
     }
 
     #[inline]
@@ -52,6 +53,11 @@ impl Client for Session {
 
     fn script_caller(&self) -> Option<Rc<Caller>> {
         self.script_caller()
+    }
+
+    #[inline]
+    fn forwarded_request(&self) -> Option<ForwardedRequest> {
+        self.proxy()?.request.get()
     }
 }
 
@@ -125,12 +131,15 @@ impl Frontend for Gateway {
             ShardEvent::StateReplaced => {
                 self.redis_replicas.restart();
                 self.tracking.invalidate_all();
+                self.close_standalone_subscribers();
+            }
+            ShardEvent::LeadershipLost => {
+                self.close_inbound_streams();
+                self.tracking.invalidate_all();
             }
             ShardEvent::SlotsMigrated if !self.tracking.is_on() => {}
-            ShardEvent::LeadershipLost | ShardEvent::SlotsMigrated => {
-                self.tracking.invalidate_all()
-            }
-            ShardEvent::RaftStateChanged => self.parked.resume_leaderless(),
+            ShardEvent::SlotsMigrated => self.tracking.invalidate_all(),
+            ShardEvent::RaftStateChanged => self.on_leader_change(),
             ShardEvent::BlockedWithoutLeader => self.redirect_blocked_clients(),
             ShardEvent::ReplicationStreamChanged => self.redis_replicas.restart(),
         }
@@ -148,14 +157,14 @@ impl Frontend for Gateway {
         }
     }
 
-    fn publish_effect(&self, effect: &Effect) {
+    fn publish_effect(&self, effect: &Effect, is_proposer: bool) {
         match effect {
             Effect::Notify { class, event, db, key } => {
                 self.notifications.notify(*class, event, *db, key)
             }
             Effect::Publish { channel, message, sharded } => {
                 let kind = if *sharded { Kind::Shard } else { Kind::Channel };
-                self.pubsub.publish(kind, channel, message, None);
+                self.pubsub.publish_logged(kind, (channel, message), is_proposer);
             }
             _ => {}
         }
@@ -217,6 +226,17 @@ impl Gateway {
 
     /// Resumes a blocked client. Without a reason it was served; otherwise this writes its reply.
     fn resume_blocked_client(&self, session: &Rc<Session>, reason: Option<UnblockReason>) {
+        let reason = match (session.proxy(), reason) {
+            (Some(proxy), Some(UnblockReason::OutcomeUnknown)) => {
+                return proxy.stream.outbox.close();
+            }
+            // After an empty response, the gateway sends the command again or closes its client.
+            (Some(_), Some(UnblockReason::RoleChange | UnblockReason::Disconnected)) => None,
+            (Some(_), Some(UnblockReason::Error(error))) if node_error::is_redirection(&error) => {
+                None
+            }
+            (_, reason) => reason,
+        };
         let closes =
             matches!(reason, Some(UnblockReason::RoleChange | UnblockReason::Disconnected));
         let error = match reason {

@@ -5,6 +5,7 @@
 //! of locks.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 
 use quoris_cluster::{Cluster, Route};
@@ -14,12 +15,14 @@ use quoris_engine::{Args, CommandError, ReadParams, Result};
 use quoris_env::Clock;
 use quoris_resp::{Limits, Writer};
 use quoris_shard_api::{CommandInfo, ShardService, UnblockReason};
+use quoris_topology::NodeId;
 use tokio::time::Instant;
 
 use crate::acl::{Acl, AclParts};
 use crate::chunk::Chunk;
 use crate::client_info::LineContext;
 use crate::clients::Clients;
+use crate::forwarder::Forwarder;
 use crate::hooks::{NodeCommands, Outcome, RedisReplicas};
 use crate::node_error;
 use crate::notifications::Notifications;
@@ -29,7 +32,7 @@ use crate::pubsub::{Hub, PubSub};
 use crate::registry::{CommandEntry, Registry, RenamedCommands};
 use crate::routing::{Routes, Routing};
 use crate::scripts::NodeScriptHooks;
-use crate::session::{READ_BUFFER_BYTES, Session};
+use crate::session::{ConnectionState, InboundStream, READ_BUFFER_BYTES, Session};
 use crate::socket::Ports;
 use crate::stats::Stats;
 use crate::tasks::Tasks;
@@ -51,6 +54,12 @@ pub struct Gateway {
     pub clients: Rc<Clients>,
     /// Clients that wait for a leader, a lease or the end of a pause.
     pub parked: Rc<ParkedClients>,
+    /// Sends the commands of standalone clients to the leader.
+    pub forwarder: Rc<Forwarder>,
+    /// On the leader, the streams of gateways by session.
+    pub(crate) inbound_streams: RefCell<BTreeMap<u64, Rc<InboundStream>>>,
+    /// The gateway that the Sentinel port reports as the master, once one has been ready.
+    pub(crate) sentinel_master: Cell<Option<NodeId>>,
     pub acl: Acl,
     pub pubsub: Rc<PubSub>,
     pub notifications: Notifications,
@@ -147,6 +156,7 @@ impl Gateway {
             let script_hooks = Rc::new(NodeScriptHooks::new(gateway.clone()));
             let service = new_service(gateway.clone(), &registry, script_hooks.clone());
             let clients = Rc::new(Clients::new(config.clone(), stats.clone(), service.clone()));
+            let forwarder = Rc::new(Forwarder::default());
             let hub = Rc::new(Hub::new(clients.clone()));
             let instruments = Rc::new(Instruments::new(
                 &config.borrow(),
@@ -175,12 +185,16 @@ impl Gateway {
                     registry: registry.clone(),
                     clients: clients.clone(),
                     service: service.clone(),
+                    forwarder: forwarder.clone(),
                     stats: stats.clone(),
                     instruments: instruments.clone(),
                     clock: clock.clone(),
                 }),
                 pubsub: Rc::new(PubSub::new(hub, cluster.clone(), redis_replicas.clone())),
                 tracking: Tracking::new(config.clone(), clients.clone(), service.clone()),
+                forwarder,
+                inbound_streams: RefCell::default(),
+                sentinel_master: Cell::default(),
                 config,
                 registry,
                 service,
@@ -225,7 +239,11 @@ impl Gateway {
     ) -> Result<Outcome> {
         // A transaction can be applied after its client has disconnected and the node has stopped.
         let Some(commands) = self.node_commands.upgrade() else { return Ok(Outcome::Close) };
-        commands.run(entry.command_index, session, args, reply)
+        let outcome = commands.run(entry.command_index, session, args, reply);
+        if session.standalone().is_some() && entry.changes_client_settings() {
+            self.forwarder.on_settings_changed(session);
+        }
+        outcome
     }
 
     /// Reports an executed command to the instrumentation, client tracking and `keymiss`
@@ -319,7 +337,85 @@ impl Gateway {
     /// Discards the transaction and unwatches all keys.
     pub fn discard_transaction(&self, session: &Session) {
         session.transaction.take();
-        self.service.unwatch(session.id);
+        self.unwatch(session);
+    }
+
+    /// Forgets a client's watched keys. For a standalone client, the leader does so at its next
+    /// request.
+    pub fn unwatch(&self, session: &Session) {
+        match session.standalone() {
+            Some(client) => client.borrow_mut().watch_epoch = None,
+            None => self.service.unwatch(session.id),
+        }
+    }
+
+    /// Unblocks a client without serving it; see [`Blocking::unblock`](quoris_shard_api::Blocking::unblock).
+    pub fn unblock(&self, session: &Session, reason: UnblockReason) -> bool {
+        match session.standalone() {
+            Some(_) => self.forwarder.unblock(session, reason),
+            None => self.service.unblock(session.id, reason),
+        }
+    }
+
+    /// Removes all state of a session that has been closed.
+    pub(crate) fn release_session(&self, session: &Session) {
+        session.async_command.take();
+        self.pubsub.hub.unsubscribe_all(session);
+        self.tracking.stop(session);
+        self.discard_transaction(session);
+        self.service.cancel_blocking(session.id);
+        self.forwarder.on_disconnect(session);
+        self.redis_replicas.on_disconnect(session);
+        session.auth.guard.take();
+        self.clients.remove(session);
+    }
+
+    /// Checks that the commands of standalone clients can be forwarded.
+    ///
+    /// # Errors
+    /// Fails if this node is not a member of a cluster, or if that has several shards.
+    #[inline]
+    pub(crate) fn check_forwarding(&self) -> Result {
+        if !self.routing.is_single_shard() {
+            self.check_membership()?;
+            return Err(node_error::STANDALONE_NEEDS_ONE_SHARD);
+        }
+        if self.forwarder.is_connected() { Ok(()) } else { self.check_membership() }
+    }
+
+    /// Whether new clients should use this node's standalone port. It stays ready during an
+    /// election, when all nodes would otherwise fail this check together.
+    ///
+    /// # Errors
+    /// Returns the reason, as a predicate of the node.
+    pub fn standalone_readiness(&self) -> Result<(), &'static str> {
+        let election = self.cluster.peers.timing().leaderless_timeout();
+        Err(if self.ports.get().main_standalone() == 0 {
+            "has no standalone port"
+        } else if self.forwarder.is_draining() || self.cluster.drain.is_drained() {
+            "is draining"
+        } else if self.service.state(Instant::now()).is_loading {
+            "is loading its data"
+        } else if self.check_membership().is_err() {
+            "is not an active member of a cluster"
+        } else if !self.routing.is_single_shard() {
+            "is in a cluster with several shards"
+        } else if !self.forwarder.was_connected_within(election) {
+            "cannot reach a leader"
+        } else {
+            return Ok(());
+        })
+    }
+
+    /// Ends the streams of all gateways, which then look for the leader again.
+    pub(crate) fn close_inbound_streams(&self) {
+        self.inbound_streams.borrow().values().for_each(|stream| stream.outbox.close());
+    }
+
+    /// Retries the requests that wait for a leader.
+    pub(crate) fn on_leader_change(&self) {
+        self.parked.resume_leaderless();
+        self.forwarder.leader_changed.notify_waiters();
     }
 
     /// Returns what `CLIENT LIST` needs to describe clients.
@@ -338,13 +434,27 @@ impl Gateway {
         self.pubsub.hub.unsubscribe_migrated(&*self.routing.routes());
         self.refresh_owned_slots();
         self.acl.apply_replicated(&self.cluster.view.topology());
+        // A gateway that lags behind would forward commands that are now denied.
+        let streams = self.inbound_streams.borrow();
+        let outdated = streams.values().filter(|stream| stream.acl_version < self.acl.version());
+        outdated.for_each(|stream| stream.outbox.close());
+        if self.check_membership().is_err() {
+            self.close_standalone_subscribers();
+        }
+    }
+
+    /// Disconnects the subscribers of the standalone port, which would otherwise miss messages.
+    pub(crate) fn close_standalone_subscribers(&self) {
+        let clients = self.clients.list();
+        let subscribers = clients.iter().filter(|it| it.is_standalone() && it.is_subscriber());
+        subscribers.for_each(|session| session.transport.kill());
     }
 
     /// Recomputes the slots that both the topology and the shard's log assign to this shard. Then
     /// retries parked requests and redirects blocked clients.
     pub fn refresh_owned_slots(&self) {
         self.routing.refresh_owned_slots(|slot| self.service.serves(slot));
-        self.parked.resume_leaderless();
+        self.on_leader_change();
         self.redirect_blocked_clients();
     }
 
@@ -368,7 +478,13 @@ impl Gateway {
 
     /// Whether no write is in flight and no output is waiting for the flusher.
     pub fn is_drained(&self) -> bool {
-        self.service.is_idle() && self.clients.flusher.is_idle()
+        let awaits_reply = |session: &Rc<Session>| {
+            let is_blocked = matches!(session.state(), ConnectionState::Blocked { .. });
+            !is_blocked && session.standalone().is_some_and(|it| !it.borrow().units.is_empty())
+        };
+        self.service.is_idle()
+            && self.clients.flusher.is_idle()
+            && !self.clients.list().iter().any(awaits_reply)
     }
 }
 

@@ -19,7 +19,8 @@
 //! # Loss of leadership
 //!
 //! A batch that provably never reached the log is answered with `-MOVED` or `-TRYAGAIN`. Any other
-//! failed batch gets an "outcome unknown" error. The gateway never retries on a client's behalf.
+//! failed batch gets an "outcome unknown" error. Only on the standalone port (`standalone`) does the
+//! gateway retry on a client's behalf.
 //!
 //! # Terms
 //!
@@ -33,11 +34,12 @@
 //! Each layer uses only those below it.
 //!
 //! ```text
-//! request path   connection, dispatch, flush, frontend, replies, scripts, transactions
+//! request path   connection, dispatch, flush, frontend, replies, scripts, transactions,
+//!                standalone, proxy, sentinel
 //! composition    gateway
-//! components     acl, notifications, tracking, pubsub, observe, parking
+//! components     acl, notifications, tracking, pubsub, observe, parking, forwarder
 //! clients        clients, session, unauthenticated
-//! values         registry, routing, users, stats, trace, socket, tls, node_error
+//! values         registry, routing, users, stats, trace, socket, tls, node_error, outbox
 //! ```
 //!
 //! The gateway reaches its shard only through [`Gateway::service`], so it has no access to a
@@ -52,6 +54,7 @@ mod command_timer;
 mod connection;
 mod dispatch;
 mod flush;
+mod forwarder;
 mod frontend;
 mod gateway;
 mod hooks;
@@ -59,15 +62,19 @@ mod lifecycle;
 pub mod node_error;
 mod notifications;
 pub mod observe;
+mod outbox;
 mod parking;
 pub mod process;
+mod proxy;
 pub mod pubsub;
 pub mod registry;
 mod replies;
 mod routing;
 mod scripts;
+mod sentinel;
 pub mod session;
 mod socket;
+mod standalone;
 mod stats;
 mod tasks;
 mod tls;
@@ -79,6 +86,7 @@ pub mod users;
 
 pub use self::clients::Clients;
 pub use self::connection::{ListenError, Listener, Listeners};
+pub use self::forwarder::{Forwarder, ForwardingStats};
 pub use self::gateway::{Gateway, GatewayConfig, GatewayParts, ReplicaParts};
 pub use self::hooks::{NodeCommands, Outcome, RedisReplicas};
 pub use self::parking::{ParkedClients, Pause};

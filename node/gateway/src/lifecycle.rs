@@ -8,9 +8,9 @@ use quoris_cluster::RoutingChange;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::flush;
 use crate::gateway::Gateway;
 use crate::pubsub::{self, InboundStreams};
+use crate::{flush, proxy, sentinel, standalone};
 
 /// How long [`Gateway::close`] waits for the connection tasks.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -22,6 +22,16 @@ impl Gateway {
         tasks.spawn_local(flush::run(Rc::clone(self)));
         tasks.spawn_local(pubsub::run(Rc::clone(&self.pubsub)));
         tasks.spawn_local(Rc::clone(&self.clients).enforce_authentication_timeout());
+        tasks.spawn_local(Rc::clone(&self.tasks).spawn_queued());
+        tasks.spawn_local(proxy::expire_sessions(Rc::clone(self)));
+        let ports = self.ports.get();
+        if ports.main_standalone() != 0 || ports.has_sentinel() {
+            tasks.spawn_local(sentinel::monitor(Rc::clone(self)));
+        }
+        if ports.main_standalone() != 0 {
+            tasks.spawn_local(standalone::maintain_stream(Rc::clone(self)));
+            tasks.spawn_local(standalone::retry_held_commands(Rc::clone(self)));
+        }
     }
 
     /// Closes all connections. Waits for their tasks to end, because their
@@ -29,11 +39,18 @@ impl Gateway {
     /// panicked never removes its session.
     pub async fn close(&self) {
         let deadline = Instant::now() + CLOSE_TIMEOUT;
-        while !self.clients.is_empty() && Instant::now() < deadline {
-            self.clients.list().iter().for_each(|session| session.transport.kill());
+        self.close_inbound_streams();
+        while self.clients.len() + self.clients.proxy_count() > 0 && Instant::now() < deadline {
+            self.clients.list_all().iter().for_each(|session| session.transport.kill());
             sleep(POLL_INTERVAL).await;
         }
         self.tasks.close();
+    }
+
+    /// Takes the standalone port out of service. Commands in flight are still answered.
+    pub fn drain_standalone_port(&self) {
+        self.forwarder.drain();
+        sentinel::update(self);
     }
 
     /// Returns the handler for pub/sub messages from other nodes.
@@ -49,7 +66,7 @@ impl Gateway {
             let Some(gateway) = gateway.upgrade() else { return };
             match change {
                 RoutingChange::Topology => gateway.set_routes(gateway.cluster.clone()),
-                RoutingChange::Leaders => gateway.parked.resume_leaderless(),
+                RoutingChange::Leaders => gateway.on_leader_change(),
             }
         }
     }

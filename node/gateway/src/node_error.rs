@@ -39,6 +39,13 @@ errors! {
     /// Leadership or the quorum was lost while the write was in flight. It may have been executed
     /// or may still be, so a client that retries must tolerate executing it twice.
     OUTCOME_UNKNOWN = "ERR outcome unknown: leadership or quorum was lost while this write was being replicated";
+    /// A forwarded command was executed just before a failover, and its reply was too large to be
+    /// stored on the other replicas.
+    REPLY_LOST = "ERR the command was executed, but its reply was lost in a failover because it was too large";
+    /// A command or transaction on the standalone port exceeds the message size of the cluster bus.
+    TOO_LARGE_TO_FORWARD = "ERR the request is too large for the standalone port";
+    /// A data command on the standalone port of a cluster with several shards.
+    STANDALONE_NEEDS_ONE_SHARD = "ERR the standalone port requires a cluster with one shard; use the cluster port";
     /// Too many connections.
     MAX_CLIENTS = "ERR max number of clients reached";
     /// `CLUSTER …` with `cluster-enabled no`.
@@ -130,4 +137,9 @@ pub fn busy(is_function: bool) -> CommandError {
 /// `MOVED slot host:port`.
 pub fn moved(slot: quoris_engine::Slot, host: &str, port: u16) -> CommandError {
     CommandError::text(format!("MOVED {slot} {host}:{port}"))
+}
+
+/// Whether an error means that this node cannot serve a command now, and has not executed it.
+pub(crate) fn is_redirection(error: &CommandError) -> bool {
+    matches!(error.code(), "MOVED" | "CLUSTERDOWN")
 }

@@ -44,6 +44,8 @@ pub struct ParkedClients {
     /// Waiting for a leader, a topology change or the end of a speculation.
     leaderless: RefCell<Vec<Rc<Session>>>,
     is_polling_leader: Cell<bool>,
+    /// One of those waits for the next entry to be applied.
+    awaits_entry: Cell<bool>,
     paused: RefCell<Vec<Rc<Session>>>,
     /// Waiting for a batch in flight that may modify a watched key.
     in_flight: RefCell<Vec<Rc<Session>>>,
@@ -69,6 +71,7 @@ impl ParkedClients {
             is_renewing_lease: Cell::default(),
             is_committing_time: Cell::default(),
             is_polling_leader: Cell::default(),
+            awaits_entry: Cell::default(),
             pause: Cell::default(),
             write_pauses: Cell::default(),
         }
@@ -83,8 +86,16 @@ impl ParkedClients {
         }
     }
 
-    /// Retries the requests that wait for a batch in flight.
+    /// Has the requests that wait for a leader also retried after the next entry.
+    pub(crate) fn await_entry(&self) {
+        self.awaits_entry.set(true);
+    }
+
+    /// Retries the requests that wait for a batch in flight or for an entry.
     pub(crate) fn resume_in_flight(&self) {
+        if self.awaits_entry.take() {
+            self.resume_leaderless();
+        }
         if !self.in_flight.borrow().is_empty() {
             unpark_all(self.in_flight.take(), ConnectionState::InFlight);
         }
@@ -145,6 +156,7 @@ impl ParkedClients {
             ConnectionState::Ready
             | ConnectionState::Batch
             | ConnectionState::FirstAttempt
+            | ConnectionState::Forwarding
             | ConnectionState::AsyncCommand { .. }
             | ConnectionState::Blocked { .. } => {}
         }

@@ -5,17 +5,19 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_engine::Result;
-use quoris_resp::Writer;
+use quoris_proto::forwarding as wire;
+use quoris_proto::forwarding::leader_message::Body;
+use quoris_resp::{Writer, split_reply};
+use quoris_shard_api::error::SCRIPT_ABORTED;
 use quoris_shard_api::{Call, Outcome, Rejection, ReplySink, Writers};
 use tokio::time::Instant;
 
-use crate::clients::LARGE_OUTPUT_BYTES;
+use crate::clients::{LARGE_OUTPUT_BYTES, OUTPUT_PAUSE_BYTES};
 use crate::command_timer::CommandTimer;
-use crate::dispatch::OUTPUT_PAUSE_BYTES;
 use crate::gateway::Gateway;
 use crate::node_error;
 use crate::observe::ExecutedCommand;
-use crate::session::{Session, apply_reply_mode};
+use crate::session::{Proxy, Session, apply_reply_mode};
 use crate::transactions::run_queued_node_command;
 
 /// The gateway's [`ReplySink`].
@@ -140,6 +142,9 @@ impl ReplySink<Session> for Replies<'_> {
 
     fn reject(&mut self, call: &Call<'_, Session>, rejection: Rejection, output: &mut Vec<u8>) {
         let (gateway, session) = (self.gateway, call.client);
+        if let Some(proxy) = session.proxy() {
+            return reject_forwarded(proxy, rejection, output);
+        }
         let error = match rejection {
             Rejection::Stopped(error) => error,
             Rejection::Unknown => node_error::OUTCOME_UNKNOWN,
@@ -189,4 +194,20 @@ impl ReplySink<Session> for Replies<'_> {
         self.gateway.tracking.end_items();
         self.writers
     }
+}
+
+/// Ends the stream of a forwarded command that has no result. Its gateway learns the outcome from
+/// the next one. `output` holds the replies to the request's earlier commands.
+#[cold]
+fn reject_forwarded(proxy: &Proxy, rejection: Rejection, output: &[u8]) {
+    let rejected_count = proxy.rejected_count.replace(proxy.rejected_count.get() + 1);
+    if let Rejection::Stopped(error) = rejection
+        && error != SCRIPT_ABORTED
+    {
+        // If it were sent again, it would have to be stopped on every leader.
+        let answered = std::iter::successors(split_reply(output), |(_, rest)| split_reply(rest));
+        let position = (answered.count() + rejected_count) as u64;
+        proxy.send(Body::Stopped(wire::Stopped { position, error: error.as_str().to_owned() }), 0);
+    }
+    proxy.stream.outbox.close();
 }

@@ -49,12 +49,44 @@ pub struct Ports {
     pub plain: u16,
     /// `tls-port`.
     pub tls: u16,
+    /// `standalone-port`.
+    pub standalone: u16,
+    /// `standalone-tls-port`.
+    pub standalone_tls: u16,
+    /// `sentinel-port`.
+    pub sentinel: u16,
+    /// `sentinel-tls-port`.
+    pub sentinel_tls: u16,
+}
+
+/// The kind of client that a listener serves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ListenerKind {
+    Cluster,
+    Standalone,
+    Sentinel,
 }
 
 impl Ports {
     /// Returns the configured ports.
     pub fn from_config(config: &Config) -> Self {
-        Ports { plain: config.port(), tls: config.tls_port() }
+        Ports {
+            plain: config.port(),
+            tls: config.tls_port(),
+            standalone: config.standalone_port(),
+            standalone_tls: config.standalone_tls_port(),
+            sentinel: config.sentinel_port(),
+            sentinel_tls: config.sentinel_tls_port(),
+        }
+    }
+
+    pub(crate) fn has_sentinel(self) -> bool {
+        self.sentinel != 0 || self.sentinel_tls != 0
+    }
+
+    /// Like [`Ports::main`], for the standalone port. 0 if that is disabled.
+    pub fn main_standalone(self) -> u16 {
+        if self.standalone == 0 { self.standalone_tls } else { self.standalone }
     }
 
     /// Returns the plain port, or the TLS port if that is disabled.

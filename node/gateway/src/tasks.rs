@@ -1,28 +1,57 @@
 //! Tasks that are started on demand and end with the gateway.
 
 use std::cell::RefCell;
+use std::rc::Rc;
 
+use futures::future::LocalBoxFuture;
+use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
 /// Tasks that do not outlive [`Gateway::close`](crate::Gateway::close), and may therefore use the
 /// shard's Raft group.
-pub struct Tasks(RefCell<Option<JoinSet<()>>>);
+pub struct Tasks {
+    /// `None` once the gateway is closed.
+    running: RefCell<Option<JoinSet<()>>>,
+    queued: RefCell<Vec<LocalBoxFuture<'static, ()>>>,
+    task_queued: Notify,
+}
 
 impl Tasks {
     pub(crate) fn new() -> Self {
-        Tasks(RefCell::new(Some(JoinSet::new())))
+        Tasks {
+            running: RefCell::new(Some(JoinSet::new())),
+            queued: RefCell::default(),
+            task_queued: Notify::new(),
+        }
     }
 
     /// Spawns a task, or drops it if the gateway is closed.
     pub fn spawn(&self, task: impl Future<Output = ()> + 'static) {
-        if let Some(tasks) = &mut *self.0.borrow_mut() {
+        if let Some(tasks) = &mut *self.running.borrow_mut() {
             while tasks.try_join_next().is_some() {}
             tasks.spawn_local(task);
         }
     }
 
+    /// Like [`Tasks::spawn`], for a handler of the cluster bus, which cannot spawn local tasks.
+    pub(crate) fn spawn_later(&self, task: impl Future<Output = ()> + 'static) {
+        if self.running.borrow().is_some() {
+            self.queued.borrow_mut().push(Box::pin(task));
+            self.task_queued.notify_one();
+        }
+    }
+
+    /// Spawns the tasks of [`Tasks::spawn_later`] until dropped.
+    pub(crate) async fn spawn_queued(self: Rc<Self>) {
+        loop {
+            self.task_queued.notified().await;
+            self.queued.take().into_iter().for_each(|task| self.spawn(task));
+        }
+    }
+
     /// Aborts all tasks.
     pub(crate) fn close(&self) {
-        self.0.take();
+        self.running.take();
+        self.queued.take();
     }
 }

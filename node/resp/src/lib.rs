@@ -35,7 +35,7 @@ mod split_args;
 mod writer;
 
 pub use number::{format_double, parse_double, parse_i64};
-pub use reply::{DEPTH_MAX as REPLY_DEPTH_MAX, Reply, ReplyError, ReplyScanner};
+pub use reply::{DEPTH_MAX as REPLY_DEPTH_MAX, Reply, ReplyError, ReplyScanner, split_reply};
 pub use request::{Limits, Parsed, ProtocolError, RequestParser, Span, encode_command};
 pub use split_args::split as split_words;
 pub use writer::{Deferred, Protocol, Writer};

@@ -182,6 +182,39 @@ impl ReplyScanner {
     }
 }
 
+/// Splits the first reply off replies that a [`Writer`](crate::Writer) has produced. Unlike
+/// [`ReplyScanner`], it has no limits on nesting or line length. Returns `None` if `replies` does not
+/// start with a complete reply.
+///
+/// # Examples
+///
+/// ```
+/// let (first, rest) = quoris_resp::split_reply(b"*2\r\n$1\r\na\r\n$-1\r\n:7\r\n").unwrap();
+/// assert_eq!((first, rest), (&b"*2\r\n$1\r\na\r\n$-1\r\n"[..], &b":7\r\n"[..]));
+/// assert_eq!(quoris_resp::split_reply(b"%1\r\n+key\r\n"), None);
+/// ```
+#[inline]
+pub fn split_reply(replies: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (mut position, mut remaining) = (0_usize, 1_usize);
+    while remaining > 0 {
+        let (&kind, rest) = replies.get(position..)?.split_first()?;
+        let line = &rest[..rest.iter().position(|byte| *byte == b'\r')?];
+        // A negative length is a null.
+        let length = || crate::parse_i64(line).map(|length| usize::try_from(length).ok());
+        let (body_bytes, children) = match kind {
+            b'$' | b'!' | b'=' => (length()?.map_or(0, |length| length + 2), 0),
+            b'*' | b'~' | b'>' => (0, length()?.unwrap_or(0)),
+            b'%' => (0, length()?.unwrap_or(0) * 2),
+            // An attribute precedes the reply that it describes.
+            b'|' => (0, length()?.unwrap_or(0) * 2 + 1),
+            _ => (0, 0),
+        };
+        position = (position + line.len() + 3).checked_add(body_bytes)?;
+        remaining = (remaining - 1).checked_add(children)?;
+    }
+    replies.split_at_checked(position)
+}
+
 /// A reply without its children.
 enum Frame<'a> {
     /// The type byte and the rest of the line.

@@ -131,6 +131,7 @@ impl Node {
             groups: group_env.registry.clone(),
             admin: Rc::new(ClusterAdmin(Rc::clone(&cluster))),
             pubsub: Some(server.gateway.pubsub_handler()),
+            forwarding: Some(server.gateway.forwarding_handler()),
             migrations: Some(Rc::new(ShardMigrationHandler(Rc::downgrade(&shard)))),
             peers: group_env.peers.clone(),
             admission: admission.clone(),

@@ -8,6 +8,7 @@ mod client_limits;
 mod clocks_and_versions;
 mod cluster;
 mod dispatch;
+mod forwarding;
 mod hotkeys;
 mod loading;
 mod long_scripts;

@@ -13,6 +13,7 @@ use quoris_config::Config;
 use quoris_consensus::{GroupEnv, GroupHandle, GroupOptions, LogKind, NodeClock, RngScope};
 use quoris_engine::effects::Effect;
 use quoris_engine::scripting::Caller;
+use quoris_engine::sessions::{RequestId, RequestMarker};
 use quoris_engine::{Args, EvictionOrder, EvictionPolicy, Interests, ReadParams, Result, Settings};
 use quoris_env::StopHandle;
 use quoris_gateway::Ports;
@@ -23,11 +24,12 @@ use quoris_shard::{
     Shard, ShardMachine, ShardOptions, ShardParts, empty_engine,
 };
 use quoris_shard_api::{
-    BatchTimes, BatchTrace, Call, Client, ClientEvent, ClientId, CommandInfo, Frontend, ItemKind,
-    KeyCheck, Outcome, Rejection, ReplySink, Request, ServiceOptions, ShardEvent, ShardService,
-    Transaction, UnblockReason, Writers, parse_spans,
+    BatchTimes, BatchTrace, Call, Client, ClientEvent, ClientId, CommandInfo, ForwardedRequest,
+    Frontend, ItemKind, KeyCheck, Outcome, Rejection, ReplySink, Request, ServiceOptions,
+    ShardEvent, ShardService, Transaction, UnblockReason, Writers, parse_spans,
 };
 use quoris_storage::{PendingSync, Syncer};
+use quoris_types::Term;
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::Instant;
 
@@ -39,6 +41,7 @@ struct TestClient {
     id: ClientId,
     output: RefCell<Vec<u8>>,
     events: RefCell<Vec<ClientEvent>>,
+    forwarded_request: Cell<Option<ForwardedRequest>>,
 }
 
 impl TestClient {
@@ -52,6 +55,10 @@ impl TestClient {
 }
 
 impl Client for TestClient {
+    fn forwarded_request(&self) -> Option<ForwardedRequest> {
+        self.forwarded_request.get()
+    }
+
     fn id(&self) -> ClientId {
         self.id
     }
@@ -119,7 +126,7 @@ impl Frontend for TestNode {
         client.events.borrow_mut().push(event);
     }
 
-    fn publish_effect(&self, effect: &Effect) {
+    fn publish_effect(&self, effect: &Effect, _: bool) {
         if let Effect::Notify { event, .. } = effect {
             self.notifications.borrow_mut().push(event);
         }
@@ -407,6 +414,23 @@ fn with_shard(test: impl AsyncFnOnce(&TestShard)) {
         tasks.shutdown().await;
         shard.shard.cluster().stop().await;
         shard.shard.take_group().expect("the group is running").shutdown().await;
+    });
+}
+
+#[test]
+fn request_of_a_stream_from_another_term_is_not_appended() {
+    with_shard(async |shard| {
+        let term = shard.service.leader_term().expect("the replica leads");
+        let (client, id) = (TestClient::new(1), RequestId { client: 1, number: 1 });
+        let marker = RequestMarker { session: 1, id, protocol: Protocol::Resp2, may_block: false };
+        let request = ForwardedRequest { marker, term: Term(term.0 - 1), elapsed: Duration::ZERO };
+        client.forwarded_request.set(Some(request));
+        for words in [&["INCR", "key"][..], &["EVAL", "return redis.call('INCR', 'key')", "0"]] {
+            shard.submit(&client, words);
+            shard.settle().await;
+            assert_eq!(client.take_output(), "NotAppended { redirect: None }");
+            assert_eq!(shard.read(&["EXISTS", "key"]), ":0\r\n");
+        }
     });
 }
 

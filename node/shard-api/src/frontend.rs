@@ -10,7 +10,7 @@ use quoris_resp::Protocol;
 use quoris_types::{LogIndex, RaftId};
 use tokio::time::Instant;
 
-use crate::{CommandInfo, ItemKind};
+use crate::{CommandInfo, ForwardedRequest, ItemKind};
 
 /// Identifies a client of a frontend. It is never reused.
 pub type ClientId = u64;
@@ -43,6 +43,9 @@ pub trait Client: 'static {
 
     /// The user that its scripts run as, or `None` if that user is unrestricted.
     fn script_caller(&self) -> Option<Rc<Caller>>;
+
+    /// The request that its current commands belong to, if a gateway has forwarded them.
+    fn forwarded_request(&self) -> Option<ForwardedRequest>;
 }
 
 /// A client's command as the shard runs it.
@@ -182,8 +185,9 @@ pub trait Frontend: 'static {
     /// Receives the effects of an entry, or none for a batch that needed no entry.
     fn invalidate_caches(&self, effects: &[Effect], writers: &Writers);
 
-    /// Publishes an [`Effect::Notify`] or [`Effect::Publish`], and ignores other effects.
-    fn publish_effect(&self, effect: &Effect);
+    /// Publishes an [`Effect::Notify`] or [`Effect::Publish`], and ignores other effects. Every
+    /// replica applies the entry; `is_proposer` is set on the one that proposed it.
+    fn publish_effect(&self, effect: &Effect, is_proposer: bool);
 
     /// Called before a script runs. If `is_speculative`, nothing about it may be shown yet.
     fn begin_script(self: &Rc<Self>, call: &Call<'_, Self::Client>, is_speculative: bool);

@@ -36,10 +36,10 @@ pub use self::frontend::{
     BatchTimes, BatchTrace, Call, Client, ClientEvent, ClientId, Frontend, Outcome, Rejection,
     ReplySink, ServiceOptions, ShardEvent, UnblockReason, Writers,
 };
-pub use self::request::{ItemKind, Request, is_null_reply, parse_spans};
+pub use self::request::{ForwardedRequest, ItemKind, Request, is_null_reply, parse_spans};
 pub use self::service::{
     Admission, BlockedRequest, Blocking, BlockingStats, FiberResult, KeyCheck, LeaderState,
     Leadership, Memory, NoRoom, Reads, ReplicaState, RunningScript, Scripts, ServiceState,
-    ShardService, WatchStatus, Watches, Writes,
+    Sessions, ShardService, WatchStatus, Watches, Writes,
 };
 pub use self::transaction::{Condition, Predicate, Transaction};

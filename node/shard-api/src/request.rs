@@ -1,7 +1,11 @@
 //! The commands that a frontend submits.
 
+use std::time::Duration;
+
+use quoris_engine::sessions::RequestMarker;
 use quoris_engine::{Args, PreparedKey};
 use quoris_resp::{Limits, Parsed, RequestParser, Span};
+use quoris_types::Term;
 
 /// The kind of a batch item, which determines whether it is logged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,6 +49,20 @@ pub struct Request<'a> {
     pub command_index: u16,
     pub db: u16,
     pub prepared: Option<PreparedKey>,
+}
+
+/// A request that a gateway has forwarded. The shard records how many of its commands have been
+/// executed; see [`Sessions`](crate::Sessions).
+///
+/// Its commands must be submitted without interruption, starting with the first. A blocking command
+/// must be the only one. Node commands and precomputed replies are not allowed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ForwardedRequest {
+    pub marker: RequestMarker,
+    /// The term in which its session was opened. It is not appended in any other.
+    pub term: Term,
+    /// How much of a blocking command's timeout had elapsed before it arrived.
+    pub elapsed: Duration,
 }
 
 /// Returns the argument offsets of an encoded command.

@@ -2,14 +2,17 @@
 //!
 //! Times named `now_ms` are readings of the shard's clock, in milliseconds since the Unix epoch.
 
+use std::cell::Ref;
 use std::io;
 use std::rc::Rc;
 
 use futures::future::LocalBoxFuture;
+use quoris_engine::sessions::{SessionChange, SessionTable};
 use quoris_engine::{
     Args, CommandError, KeyHasher, KeyState, PrefetchTarget, ReadParams, Result, Slot,
 };
 use quoris_resp::Writer;
+use quoris_types::{LogIndex, Term};
 use tokio::time::Instant;
 
 use crate::UnblockReason;
@@ -17,7 +20,7 @@ use crate::{Call, ClientId, CommandInfo, Condition, ReadOnlyVariant, Request, Tr
 
 /// A shard as its frontend sees it. `C` is the frontend's [`Client`](crate::Client).
 pub trait ShardService<C>:
-    Leadership + Reads + Writes<C> + Watches + Blocking<C> + Scripts<C> + Memory
+    Leadership + Reads + Writes<C> + Watches + Blocking<C> + Scripts<C> + Sessions + Memory
 {
 }
 
@@ -70,6 +73,12 @@ pub trait Leadership {
     fn leader_state(&self, now: Instant, now_ms: u64, db: u16) -> LeaderState;
 
     fn replica_state(&self) -> ReplicaState;
+
+    /// The current term, if this node has won its election.
+    fn leader_term(&self) -> Option<Term>;
+
+    /// Whether the local replica has applied the entry at `index`.
+    fn has_applied(&self, index: LogIndex) -> bool;
 
     /// Whether a write proposed now will be appended: this node is the leader, a quorum has
     /// acknowledged its term, and no leadership transfer is in progress.
@@ -295,7 +304,21 @@ pub trait Blocking<C> {
     /// Forgets the blocking command of a client that has disconnected.
     fn cancel_blocking(&self, client: ClientId);
 
+    /// Returns a blocked client's command in RESP if it has been rewritten, as `XREAD` is to replace
+    /// `$` with an ID.
+    fn rewritten_command(&self, client: ClientId) -> Option<Vec<u8>>;
+
     fn blocking_stats(&self) -> BlockingStats;
+}
+
+/// The replicated [sessions](quoris_engine::sessions) of gateways that forward requests.
+pub trait Sessions {
+    /// Proposes `change` after all commands that have been submitted. The result is true once it
+    /// has been applied, and false if its outcome is unknown. Dropping it cancels nothing.
+    fn change_sessions(&self, change: &SessionChange) -> LocalBoxFuture<'static, bool>;
+
+    /// Borrows the table as of the last applied entry.
+    fn sessions(&self) -> Ref<'_, SessionTable>;
 }
 
 /// A script that has started and not finished.

@@ -137,6 +137,11 @@ impl Sequencer {
         self.notify();
     }
 
+    /// Has the proposal with `tag` reported as not appended.
+    pub(crate) fn reject(&self, tag: u64, now_ms: u64) {
+        self.submit(None, Proposal { tag, stamp: self.stamp(now_ms), payload: Bytes::new() });
+    }
+
     /// Removes the first reservation and proposes `payload` in its place, if there is one. Then
     /// submits the proposals that waited for it.
     pub(crate) fn fill_reservation(&self, payload: Option<Bytes>) {

@@ -23,6 +23,7 @@ use bytes::Bytes;
 use quoris_cluster::Cluster;
 use quoris_consensus::{Committed, ENTRY_BYTES_MAX, Outcome};
 use quoris_engine::scripting::Caller;
+use quoris_engine::sessions::REPLY_BYTES_MAX;
 use quoris_engine::{Args, Command, Interests, Result, SpeculativeEntry};
 use quoris_env::{Exit, ScriptLimits, StopHandle};
 use quoris_resp::Writer;
@@ -41,8 +42,9 @@ use crate::sequencer::{Reservation, Sequencer, to_engine_stamp};
 /// How often a batch checks whether a snapshot that excludes writes has ended.
 const SNAPSHOT_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// An upper bound of the size of the command that names an entry's term and predecessor.
-const HEADER_BYTES: usize = 128;
+/// An upper bound of what an entry holds besides writes: its term and predecessor, and the replies to
+/// forwarded requests.
+const METADATA_BYTES: usize = REPLY_BYTES_MAX + (4 << 20);
 
 /// Begins speculations, and ends them when the outcome of their entry is known.
 pub(crate) struct Speculator {
@@ -124,7 +126,8 @@ impl Speculation {
 
     /// Proposes the recorded writes, and keeps the reservation for the rest of the batch.
     pub(crate) fn finish_part(mut self) {
-        let entry = self.entry.take().expect("it finishes once");
+        let mut entry = self.entry.take().expect("it finishes once");
+        entry.keep_all_replies();
         self.speculator.sequencer.propose_part(self.close(entry));
     }
 
@@ -208,7 +211,7 @@ impl Speculator {
         let Reservation { tag, stamp, request_bytes, .. } = reservation;
         self.headroom.limit_pre_images();
         self.host.get().release_freed_memory();
-        let room = ENTRY_BYTES_MAX.saturating_sub(request_bytes + HEADER_BYTES);
+        let room = ENTRY_BYTES_MAX.saturating_sub(request_bytes + METADATA_BYTES);
         let script_bytes_max = (request_bytes + self.headroom.script_memory_limit()).min(room);
         self.engine.begin_speculation();
         let entry = SpeculativeEntry::begin(

@@ -54,7 +54,8 @@ async fn write(context: &mut Context) {
 
 /// Reads from one node with `GET`: alone, in a script or in a transaction.
 async fn read(mut context: Context, node: usize) {
-    let mut client = Client::new(context.nodes.clone(), node, true);
+    let mut client =
+        Client::new(context.nodes.clone(), node, true).through_gateway(context.uses_gateway);
     while !context.stop.get() {
         let key = current_key();
         let get = ["GET", &key];

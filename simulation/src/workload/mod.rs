@@ -7,6 +7,7 @@ pub mod cache;
 pub mod commands;
 pub mod consumer_group;
 pub mod deletion;
+mod exactly_once;
 mod expiry;
 mod lease;
 pub mod lock;
@@ -25,6 +26,7 @@ use quoris_resp::Reply;
 
 use crate::client::{Client, Outcome};
 use crate::history::{Completion, History, Invocation, PendingOperation};
+use crate::machine::Machine;
 use crate::nodes::SeedNodes;
 use crate::random::Random;
 
@@ -64,6 +66,8 @@ pub enum Workload {
     Deletions,
     /// Readers that stay with each node while a writer follows the leader.
     Leases,
+    /// Pipelines of clients that stay with one gateway and never retry.
+    ExactlyOnce,
 }
 
 impl Workload {
@@ -99,6 +103,7 @@ impl Workload {
             Workload::Acl => acl::run(&mut context).await,
             Workload::PubSub => pubsub::run(&mut context).await,
             Workload::Deletions => deletion::run(&mut context).await,
+            Workload::ExactlyOnce => exactly_once::run(&mut context).await,
             Workload::Leases => lease::run(&mut context).await,
         }
         context.running.set(context.running.get() - 1);
@@ -112,6 +117,7 @@ impl Workload {
             | Workload::Expiry
             | Workload::Cache
             | Workload::Deletions
+            | Workload::ExactlyOnce
             | Workload::Leases => {}
             Workload::Appends => append::finish(&mut context).await,
             Workload::Transactions => transaction::finish(&mut context).await,
@@ -135,6 +141,11 @@ pub struct Context {
     pub client: u32,
     /// The nodes that the client may connect to.
     pub nodes: SeedNodes,
+    /// Whether [`Context::connect`] uses the standalone port.
+    pub uses_gateway: bool,
+    /// `None` if the nodes have no standalone port.
+    pub standalone_timeout_ms: Option<u64>,
+    pub(crate) machines: Vec<Rc<Machine>>,
     pub history: History,
     pub rng: Random,
     /// Set when clients should stop.
@@ -153,6 +164,7 @@ impl Context {
 
     fn connect(&self) -> Client {
         Client::new(self.nodes.clone(), self.client as usize, self.clients_retry_safely)
+            .through_gateway(self.uses_gateway)
     }
 
     /// Clones the context with an independent random generator, for a concurrent task of the same

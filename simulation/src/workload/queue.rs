@@ -97,7 +97,10 @@ async fn pop(
     let outcome = client.request_with_timeout(args, client_timeout).await;
     let is_empty = outcome == Outcome::Reply(Reply::Null);
     let completion = match completion_of(outcome, |reply| parse_pop(args[1], reply)) {
-        Completion::Unknown => Completion::Disconnected { at_ms: now_ms() },
+        // A gateway may be unable to tell the leader that its client has disconnected.
+        Completion::Unknown if !context.uses_gateway => {
+            Completion::Disconnected { at_ms: now_ms() }
+        }
         completion => completion,
     };
     context.history.record_completion(&operation, completion);

@@ -20,7 +20,8 @@ const PIPELINE_LENGTH: u64 = 3;
 /// and must become equal on all replicas, and every 64th run is long enough to yield between the
 /// two appends.
 const APPEND: &str = "local lengths = {redis.call('INCR', KEYS[3])} \
-    redis.call('SADD', KEYS[4], math.random(1000000), redis.call('CLUSTER', 'MYID')) \
+    local id = redis.pcall('CLUSTER', 'MYID') \
+    redis.call('SADD', KEYS[4], math.random(1000000), id.err or id) \
     redis.call('SADD', KEYS[4], redis.call('SRANDMEMBER', KEYS[4]):sub(2)) \
     redis.call('SPOP', KEYS[4], 2) \
     lengths[2] = redis.call('RPUSH', KEYS[1], ARGV[1]) \

@@ -18,6 +18,7 @@
 //! - `scripts`: expensive scripts on one node, and a job queue on three
 //! - `idle`: memory used by 10,000 connections
 //! - `replicated`: a three-node shard
+//! - `standalone`: the standalone port, against the cluster port and against twemproxy
 //! - `memory`: bytes per key and per element
 //! - `eviction`: behavior at `maxmemory`
 //! - `snapshots`: client latency during a snapshot
@@ -49,6 +50,7 @@ mod scripts;
 mod servers;
 mod single;
 mod snapshots;
+mod standalone;
 mod steady;
 mod table;
 mod traces;
@@ -79,8 +81,8 @@ fn main() -> Result<()> {
         }
     }
     if suites.is_empty() {
-        let all = "single collections messages scripts idle replicated memory eviction snapshots \
-                   catch-up migration failover features sustained scale";
+        let all = "single collections messages scripts idle replicated standalone memory eviction \
+                   snapshots catch-up migration failover features sustained scale";
         suites = all.split_whitespace().map(str::to_owned).collect();
     }
     println!(
@@ -97,6 +99,7 @@ fn main() -> Result<()> {
             "scripts" => scripts::run(options)?,
             "idle" => idle::run()?,
             "replicated" => replicated::run(options)?,
+            "standalone" => standalone::run(options)?,
             "memory" => memory::run(options)?,
             "eviction" => eviction::run(options)?,
             "snapshots" => snapshots::run(options)?,

@@ -50,6 +50,12 @@ impl Server {
         Server { address, pid, _nodes: nodes, processes: Vec::new(), _dirs: Vec::new() }
     }
 
+    /// One endpoint of a node that the caller keeps running.
+    pub fn endpoint_of(node: &Node, address: SocketAddr) -> Server {
+        let pid = node.pid().expect("the node is running");
+        Server { address, pid, _nodes: Vec::new(), processes: Vec::new(), _dirs: Vec::new() }
+    }
+
     fn from_redis(port: u16, processes: Vec<Child>, dirs: Vec<TempDir>) -> Server {
         let address = SocketAddr::from(([127, 0, 0, 1], port));
         let pid = processes[0].id();
@@ -87,6 +93,20 @@ fn redis_standalone(durability: Durability, pinned: bool) -> Result<Server> {
         redis_process(port, dir.path().to_str().context("path")?, durability, None, pinned)?;
     let server = Server::from_redis(port, vec![process], vec![dir]);
     wait::until("redis-server replies", || query(server.address, "PING").ok());
+    Ok(server)
+}
+
+/// twemproxy in front of `backend`. Fails if `nutcracker` is not installed.
+pub fn twemproxy(backend: &Server) -> Result<Server> {
+    let (dir, port) = (TempDir::new()?, free_port());
+    let (path, backend) = (dir.path().join("nutcracker.yml"), backend.address);
+    let pool = format!("  listen: 127.0.0.1:{port}\n  redis: true\n  servers:\n   - {backend}:1\n");
+    fs::write(&path, format!("pool:\n{pool}"))?;
+    let mut command = Command::new("nutcracker");
+    command.arg("--conf-file").arg(path).args(["--stats-addr", "127.0.0.1", "--stats-port"]);
+    let process = command.arg(free_port().to_string()).stderr(Stdio::null()).spawn();
+    let server = Server::from_redis(port, vec![process.context("nutcracker")?], vec![dir]);
+    wait::until("twemproxy replies", || query(server.address, "PING").ok());
     Ok(server)
 }
 

@@ -4,7 +4,6 @@
 //! expire. A *drained* node declines leadership.
 
 use std::net::SocketAddr;
-use std::process::Command;
 use std::thread::sleep;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -19,13 +18,6 @@ use quoris_tests::{migration, wait};
 const TIMEOUT_FLAG: &str = "--cluster-node-timeout";
 const HOUR_MS: i64 = 3_600_000;
 const YEAR_MS: i64 = 365 * 24 * HOUR_MS;
-
-fn send_signal(node: &Node, signal: &str) {
-    let pid = node.pid().expect("the node is running").to_string();
-    assert!(
-        Command::new("kill").args([signal, &pid]).status().expect("failed to run kill").success()
-    );
-}
 
 fn cluster_with_fake_clocks(
     shards: usize,
@@ -89,13 +81,13 @@ fn a_leader_with_a_longer_timeout_than_its_followers_serves_no_stale_read() {
     write_to_any(&cluster.nodes, "SET k old");
     let mut reader = RespConnection::connect(old_leader).expect("the node listens");
     reader.call(&["GET", "k"]).expect("the server replies");
-    send_signal(&cluster.nodes[0], "-STOP");
+    cluster.nodes[0].signal("-STOP");
     // Sent now, so that it is ready before the messages of the next leader are.
     reader.send(b"GET ").expect("the kernel buffers it");
     write_to_any(&cluster.nodes[1..], "SET k new");
-    cluster.nodes[1..].iter().for_each(|node| send_signal(node, "-STOP"));
+    cluster.nodes[1..].iter().for_each(|node| node.signal("-STOP"));
     reader.send(b"k\r\n").expect("the kernel buffers it");
-    send_signal(&cluster.nodes[0], "-CONT");
+    cluster.nodes[0].signal("-CONT");
     // The read is redirected, or waits for a quorum for longer than the test does.
     assert_eq!(query_text(old_leader, "PING"), "PONG");
     sleep(Duration::from_millis(500));
@@ -122,7 +114,7 @@ fn followers_honor_lease_after_restart_with_shorter_timeout() {
     let leader = promote(&cluster, 0);
     let granted_after = Instant::now();
     assert_eq!(query_text(leader, "SET k old"), "OK");
-    send_signal(&cluster.nodes[0], "-STOP");
+    cluster.nodes[0].signal("-STOP");
     for follower in &mut cluster.nodes[1..] {
         follower.kill();
         follower.set_arguments(&[TIMEOUT_FLAG, "400"]);
@@ -139,7 +131,7 @@ fn a_lease_expires_while_the_machine_is_suspended() {
     let leader = promote(&cluster, 0);
     assert_eq!(query_text(leader, "SET k v"), "OK");
     assert_eq!(query_text(leader, "GET k"), "v");
-    cluster.nodes[1..].iter().for_each(|node| send_signal(node, "-STOP"));
+    cluster.nodes[1..].iter().for_each(|node| node.signal("-STOP"));
     clocks[0].set_suspended(HOUR_MS);
     let mut reader = send(leader, "GET k");
     assert_eq!(query_text(leader, "PING"), "PONG");
@@ -187,12 +179,12 @@ fn reads_do_not_see_an_expiry_that_a_replicating_write_prevents() {
             let ttl = Duration::from_secs(1);
             write_with_ttl(ttl);
             // The writes cannot commit until the followers continue.
-            cluster.nodes[1..].iter().for_each(|node| send_signal(node, "-STOP"));
+            cluster.nodes[1..].iter().for_each(|node| node.signal("-STOP"));
             let mut writer = send(leader, "PERSIST k\r\nHPERSIST h FIELDS 1 field");
             sleep(ttl);
             let readers = READS.map(|lines| send(leader, lines));
             assert_eq!(query_text(leader, "PING"), "PONG");
-            cluster.nodes[1..].iter().for_each(|node| send_signal(node, "-CONT"));
+            cluster.nodes[1..].iter().for_each(|node| node.signal("-CONT"));
             (writer.reply().expect("the server replies") == Reply::Integer(1)).then_some(readers)
         });
     for ((reader, lines), expected) in readers.iter_mut().zip(READS).zip(expected) {
@@ -311,7 +303,7 @@ fn recovery_to_a_time_that_wrong_timestamps_skip_is_rejected() {
     write_at(-HOUR_MS, "SET ahead v");
     write_at(-2 * HOUR_MS, "SET corrected v");
     // The node completes its archive.
-    send_signal(&node, "-TERM");
+    node.signal("-TERM");
     wait::until("the node has stopped", || node.has_exited().then_some(()));
     let result = cli(&["backup", "verify", &backup, "--until", "90m", "--archive", &archive]);
     assert_ne!(result.code, Some(0), "{result:#?}");

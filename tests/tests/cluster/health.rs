@@ -7,11 +7,6 @@
 //! Exit codes of `cluster-cli` checked here: 1 (the cluster accepts no writes), 3 (a node is
 //! unreachable or authentication failed), 5 (incomplete), 6 (degraded).
 
-use std::io;
-use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
-use std::process::Command;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quoris_engine::Rng;
@@ -20,6 +15,7 @@ use quoris_tests::client::{RespConnection, query, query_text, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::ports::free_port;
+use quoris_tests::proxy::Proxy;
 use quoris_tests::seeds;
 use quoris_tests::subprocess::{ProcessOutput, cli};
 use quoris_tests::{http, wait};
@@ -27,66 +23,6 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 const TIMEOUT_ARGS: [&str; 2] = ["--cluster-node-timeout", "2000"];
-
-/// Forwards a loopback port to another address, unless it is blocked.
-struct Proxy {
-    port: u16,
-    /// The open connections; `None` while blocked.
-    connections: Arc<Mutex<Option<Vec<TcpStream>>>>,
-    is_dropped: Arc<AtomicBool>,
-}
-
-impl Proxy {
-    fn start(port: u16, target: SocketAddr) -> Proxy {
-        let listener = TcpListener::bind(("127.0.0.1", port)).expect("the port is free");
-        let open = Arc::new(Mutex::new(Some(Vec::new())));
-        let proxy = Proxy { port, connections: Arc::clone(&open), is_dropped: Arc::default() };
-        let is_dropped = Arc::clone(&proxy.is_dropped);
-        let forward = move |client: TcpStream| -> io::Result<()> {
-            let mut open = open.lock().expect("the lock is not poisoned");
-            let Some(open) = open.as_mut() else { return Ok(()) };
-            let server = TcpStream::connect(target)?;
-            for (from, to) in [(&client, &server), (&server, &client)] {
-                to.set_nodelay(true)?;
-                let (mut from, mut to) = (from.try_clone()?, to.try_clone()?);
-                std::thread::spawn(move || {
-                    let _ = io::copy(&mut from, &mut to);
-                    let _ = to.shutdown(Shutdown::Both);
-                });
-            }
-            open.push(client);
-            Ok(())
-        };
-        std::thread::spawn(move || {
-            let clients = listener.incoming().flatten();
-            for client in clients.take_while(|_| !is_dropped.load(Ordering::Relaxed)) {
-                // If the target is down, the client sees its connection close.
-                let _ = forward(client);
-            }
-        });
-        proxy
-    }
-
-    fn set_blocked(&self, is_blocked: bool) {
-        let mut open = self.connections.lock().expect("the lock is not poisoned");
-        if is_blocked {
-            for connection in open.take().into_iter().flatten() {
-                let _ = connection.shutdown(Shutdown::Both);
-            }
-        } else {
-            open.get_or_insert_default();
-        }
-    }
-}
-
-impl Drop for Proxy {
-    fn drop(&mut self) {
-        self.set_blocked(true);
-        self.is_dropped.store(true, Ordering::Relaxed);
-        // Wakes the accepting thread.
-        let _ = TcpStream::connect(("127.0.0.1", self.port));
-    }
-}
 
 /// Starts a node with further arguments, and returns its admin port too.
 fn start_with_admin(arguments: &[&str]) -> (Node, u16) {
@@ -123,13 +59,6 @@ fn wait_for_readiness(admin_port: u16, path: &str, status: u16) {
     let found =
         wait::try_until(|| http::get(admin_port, path, "").starts_with(&expected).then_some(()));
     assert!(found.is_some(), "{}", http::get(admin_port, path, ""));
-}
-
-fn send_signal(node: &Node, signal: &str) {
-    let pid = node.pid().expect("the node is running").to_string();
-    assert!(
-        Command::new("kill").args([signal, &pid]).status().expect("failed to run kill").success()
-    );
 }
 
 /// Restarts a node with these arguments and a secret that its cluster does not know.
@@ -366,10 +295,10 @@ fn sampled_latency_includes_the_wait_for_the_commit() {
     let followers = || cluster.nodes.iter().filter(|node| node.pid() != leader.pid());
     let mut client = RespConnection::connect(leader.address()).expect("failed to connect");
     wait::until("a sample shows the stall", || {
-        followers().for_each(|node| send_signal(node, "-STOP"));
+        followers().for_each(|node| node.signal("-STOP"));
         client.send(&b"SET key value\r\n".repeat(WRITES)).expect("failed to send");
         std::thread::sleep(STALL);
-        followers().for_each(|node| send_signal(node, "-CONT"));
+        followers().for_each(|node| node.signal("-CONT"));
         for _ in 0..WRITES {
             client.reply().expect("the server replies");
         }
@@ -425,7 +354,7 @@ impl FaultyCluster {
         let arguments = Self::arguments(&bus_port);
         match (fault, is_on) {
             (Fault::Kill, true) => node.kill(),
-            (Fault::Suspend, _) => send_signal(node, if is_on { "-STOP" } else { "-CONT" }),
+            (Fault::Suspend, _) => node.signal(if is_on { "-STOP" } else { "-CONT" }),
             (Fault::WrongSecret, true) => restart_with_wrong_secret(node, &arguments),
             (Fault::BlockInboundBus, _) => proxy.set_blocked(is_on),
             (Fault::Restart, true) | (Fault::Kill | Fault::WrongSecret, false) => {

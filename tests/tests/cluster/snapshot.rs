@@ -5,7 +5,6 @@ use std::fs;
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::path::Path;
-use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -90,13 +89,6 @@ pub fn make_snapshots(cluster: &Cluster) {
     write_keys(&mut connect(cluster), 0..300);
 }
 
-/// Sends a signal such as `-STOP` or `-CONT` to the node.
-fn send_signal(node: &Node, name: &str) {
-    let id = node.pid().expect("the node is running").to_string();
-    let status = Command::new("kill").args([name, &id]).status().expect("failed to run kill");
-    assert!(status.success(), "{status}");
-}
-
 /// Waits for the reply to a blocked `XREAD` and returns its entry IDs.
 fn read_ids(conn: &mut RespConnection) -> Vec<String> {
     entry_ids(&conn.reply().expect("the blocked reader is served"))
@@ -122,7 +114,7 @@ fn snapshot_install_wakes_blocked_readers_on_follower() {
     let mut unchanged_stream_reader = block_on_follower("XREAD BLOCK 0 STREAMS t $");
     let mut deleted_stream_reader = block_on_follower("XREAD BLOCK 0 STREAMS r $");
 
-    send_signal(follower, "-STOP");
+    follower.signal("-STOP");
     let last_seen = newest_segment_start(follower);
     // The first missed entries still reach the follower's socket buffer.
     write_keys(&mut connection, 0..100);
@@ -130,7 +122,7 @@ fn snapshot_install_wakes_blocked_readers_on_follower() {
         query(leader.address(), line).expect("the write succeeds");
     }
     write_until_purged_past(&mut connection, leader, last_seen);
-    send_signal(follower, "-CONT");
+    follower.signal("-CONT");
 
     assert_eq!(read_ids(&mut one_stream_reader), ["2-1"]);
     assert_eq!(read_ids(&mut two_stream_reader), ["2-1"]);
@@ -176,9 +168,9 @@ struct Throttler<'a> {
 impl Throttler<'_> {
     fn run(&self) {
         while !self.is_stopped.load(Ordering::Relaxed) {
-            send_signal(self.node, "-STOP");
+            self.node.signal("-STOP");
             std::thread::sleep(Duration::from_millis(150));
-            send_signal(self.node, "-CONT");
+            self.node.signal("-CONT");
             std::thread::sleep(Duration::from_millis(3));
         }
     }
@@ -190,9 +182,9 @@ fn stalled_or_slow_follower_does_not_grow_leader_log() {
     let cluster = &short_log_cluster();
     let leader = cluster.leaders()[0];
     let follower = &cluster.nodes[(leader + 1) % 3];
-    send_signal(follower, "-STOP");
+    follower.signal("-STOP");
     write_without_growth(cluster, &cluster.nodes[leader], 60);
-    send_signal(follower, "-CONT");
+    follower.signal("-CONT");
     let assert_replicates = |key: &str| {
         let mut conn = RespConnection::connect(follower.address()).expect("failed to connect");
         conn.call(&["READONLY"]).expect("the server replies");

@@ -24,6 +24,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use grammar::Grammar;
+use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::oracle::Redis;
 use quoris_tests::seeds;
@@ -31,6 +32,8 @@ use scenario::{Step, generate, shrink};
 
 /// The default number of scenarios.
 const SEEDS: u64 = 150;
+/// Through a follower, where each takes longer.
+const FORWARDED_SEEDS: u64 = 50;
 /// The maximum number of failures that are shrunk and printed.
 const REPORTED_FAILURES_MAX: usize = 12;
 
@@ -56,7 +59,7 @@ fn compare(
         servers.map(|address| harness::Harness::new(address, connection_count));
     for (index, step) in steps.iter().enumerate() {
         // After SWAPDB, the order in which blocked clients are served depends on hash table order.
-        if step.has_swapdb() && reference.has_blocked() {
+        if step.has_command(b"swapdb") && reference.has_blocked() {
             continue;
         }
         let (quoris, reference) = (quoris.run_step(step), reference.run_step(step));
@@ -86,13 +89,39 @@ fn compare(
 #[test]
 fn every_connection_receives_same_bytes_as_from_redis() {
     let node = Node::start(&["--appendfsync", "no", "--cluster-enabled", "no"]);
+    compare_scenarios(node.address(), SEEDS, |_| {});
+}
+
+#[test]
+fn standalone_port_of_a_follower_sends_same_bytes_as_redis() {
+    // An election would abort watches.
+    let arguments = ["--appendfsync", "no", "--cluster-node-timeout", "5000"];
+    let cluster = Cluster::start_gateways(3, &arguments);
+    let address = cluster.nodes[cluster.followers_of("key")[0]].standalone_address();
+    compare_scenarios(address, FORWARDED_SEEDS, |steps| {
+        // `WAIT` counts a follower, and Redis has no replica here. `HELLO` cannot switch the protocol
+        // inside a forwarded transaction.
+        let mut may_be_in_multi = BTreeSet::new();
+        steps.retain(|step| {
+            if step.has_command(b"multi") {
+                may_be_in_multi.insert(step.connection);
+            }
+            !(step.has_command(b"wait")
+                || step.has_command(b"hello") && may_be_in_multi.contains(&step.connection))
+        });
+    });
+}
+
+/// `filter` removes the steps that are known to differ.
+fn compare_scenarios(address: SocketAddr, seed_count: u64, filter: fn(&mut Vec<Step>)) {
     let redis = Redis::start_newest(&[]);
-    let servers = [node.address(), redis.address()];
+    let servers = [address, redis.address()];
     let grammar = Grammar::parse(&[include_str!("grammar")]);
     let (mut reported, mut failed_seeds) = (BTreeSet::new(), Vec::new());
-    for seed in seeds::range(1, SEEDS) {
+    for seed in seeds::range(1, seed_count) {
         let _guard = SeedGuard(seed);
-        let (connection_count, steps) = generate(&grammar, seed);
+        let (connection_count, mut steps) = generate(&grammar, seed);
+        filter(&mut steps);
         let check = |steps: &[Step]| compare(servers, connection_count, steps);
         let Err(failure) = check(&steps) else { continue };
         failed_seeds.push(seed);

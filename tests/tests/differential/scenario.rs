@@ -22,11 +22,11 @@ pub struct Step {
 }
 
 impl Step {
-    /// Returns whether the step contains `SWAPDB`.
-    pub fn has_swapdb(&self) -> bool {
-        let is_swapdb =
-            |arg: &Vec<u8>| arg.to_ascii_lowercase().windows(6).any(|window| window == b"swapdb");
-        self.requests.iter().flatten().any(is_swapdb)
+    /// Returns whether an argument of the step contains `name`, in any case.
+    pub fn has_command(&self, name: &[u8]) -> bool {
+        let has_name =
+            |arg: &Vec<u8>| arg.windows(name.len()).any(|it| it.eq_ignore_ascii_case(name));
+        self.requests.iter().flatten().any(has_name)
     }
 }
 

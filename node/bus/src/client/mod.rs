@@ -2,6 +2,7 @@
 
 mod admin;
 mod dial;
+mod forwarding;
 pub(crate) mod link;
 mod migration;
 pub(crate) mod peers;

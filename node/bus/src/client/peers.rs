@@ -1,8 +1,8 @@
 //! Outgoing connections to the other nodes, shared by all groups of this node.
 //!
 //! A connection is opened on first use and reopened when it breaks, each time with a new lookup in
-//! the address book ([`super::link`]). Entries, snapshots, Pub/Sub messages and slot migrations
-//! each use their own connection, so that bulk traffic never delays a heartbeat.
+//! the address book ([`super::link`]). Entries, snapshots, Pub/Sub messages, forwarded commands and
+//! slot migrations each use their own connection, so that bulk traffic never delays a heartbeat.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,6 +13,7 @@ use hyper::client::conn::http2::SendRequest;
 use quoris_backoff::Backoff;
 use quoris_env::{SeedSequence, Transport};
 use quoris_proto::admin::admin_client::AdminClient;
+use quoris_proto::forwarding::forwarding_client::ForwardingClient;
 use quoris_proto::migration::migration_client::MigrationClient;
 use quoris_proto::pubsub::pub_sub_client::PubSubClient;
 use quoris_proto::raft::raft_client::RaftClient;
@@ -29,7 +30,7 @@ use crate::tls::{BusTls, Credential};
 pub(crate) const STREAM_WINDOW: u32 = 4 << 20;
 pub(crate) const CONNECTION_WINDOW: u32 = 16 << 20;
 /// Maximum size of a gRPC message. Large entries are split.
-pub(crate) const MESSAGE_BYTES_MAX: usize = 1 << 30;
+pub const MESSAGE_BYTES_MAX: usize = 1 << 30;
 /// Maximum size of an HTTP/2 frame, which bounds how long one stream blocks the others.
 pub(crate) const FRAME_BYTES: u32 = 256 << 10;
 
@@ -42,6 +43,8 @@ pub enum TrafficClass {
     Entries,
     Snapshots,
     PubSub,
+    /// The commands of standalone clients.
+    Forwarding,
     /// Slot migration.
     Migration,
 }
@@ -205,6 +208,15 @@ impl Peers {
         let client =
             PubSubClient::with_origin(self.channel(target, TrafficClass::PubSub)?, origin());
         Ok(client.max_decoding_message_size(MESSAGE_BYTES_MAX))
+    }
+
+    pub(super) fn forwarding_client(
+        &self,
+        target: RaftId,
+    ) -> io::Result<ForwardingClient<Channel>> {
+        let channel = self.channel(target, TrafficClass::Forwarding)?;
+        Ok(ForwardingClient::with_origin(channel, origin())
+            .max_decoding_message_size(MESSAGE_BYTES_MAX))
     }
 
     pub(super) fn migration_client(&self, target: RaftId) -> io::Result<MigrationClient<Channel>> {

@@ -5,6 +5,7 @@ mod accept;
 mod admin;
 mod admission;
 mod auth;
+mod forwarding;
 mod migration;
 mod pubsub;
 
@@ -14,6 +15,7 @@ use std::rc::Rc;
 
 use quoris_env::Transport;
 use quoris_proto::admin::admin_server::AdminServer;
+use quoris_proto::forwarding::forwarding_server::ForwardingServer;
 use quoris_proto::migration::migration_server::MigrationServer;
 use quoris_proto::pubsub::pub_sub_server::PubSubServer;
 use quoris_proto::raft::raft_server::{Raft, RaftServer};
@@ -29,6 +31,7 @@ use tower::util::MapResponseLayer;
 pub(crate) use self::admin::decode_propose_result;
 pub use self::admin::{Admin, Announcement, ProposeError};
 pub use self::admission::{Admission, UNAUTHENTICATED_MAX};
+pub use self::forwarding::{ForwardingHandler, GatewayFrames, LeaderFrames};
 pub use self::migration::{ChunkAckStream, MigrationChunkStream, MigrationHandler};
 pub use self::pubsub::{InterestStream, PubSubHandler, PublishStream};
 use crate::client::peers::{
@@ -57,6 +60,8 @@ pub struct Bus<G> {
     pub pubsub: Option<Rc<dyn PubSubHandler>>,
     /// Receives slots that migrate to this node's shard. If `None`, such streams are rejected.
     pub migrations: Option<Rc<dyn MigrationHandler>>,
+    /// Runs the commands that other nodes forward. If `None`, such streams are rejected.
+    pub forwarding: Option<Rc<dyn ForwardingHandler>>,
     /// Supplies the secrets, TLS settings and timeouts, which are the same in both directions.
     pub peers: Peers,
     /// Limits unauthenticated connections. Shared by all listeners of the node.
@@ -97,6 +102,16 @@ impl<G: RaftHandler> Bus<G> {
             let server = MigrationServer::new(service).max_decoding_message_size(MESSAGE_BYTES_MAX);
             InterceptedService::new(server, authenticator.clone())
         });
+        let forwarding = self.forwarding.map(|handler| {
+            let service = forwarding::ForwardingService {
+                handler: SendWrapper::new(handler),
+                admin: SendWrapper::new(Rc::clone(&self.admin)),
+                closed: closed.clone(),
+            };
+            let server =
+                ForwardingServer::new(service).max_decoding_message_size(MESSAGE_BYTES_MAX);
+            InterceptedService::new(server, authenticator.clone())
+        });
         let admin = AdminServer::new(admin::AdminService(SendWrapper::new(self.admin)))
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
@@ -121,6 +136,7 @@ impl<G: RaftHandler> Bus<G> {
             .add_service(InterceptedService::new(admin, authenticator))
             .add_optional_service(pubsub)
             .add_optional_service(migration)
+            .add_optional_service(forwarding)
             .serve_with_incoming_shutdown(connections, shutdown_signal)
             .await
             .map_err(io::Error::other)

@@ -28,6 +28,7 @@ use crate::addresses::Addresses;
 use crate::copies::{CopyCheck, CopyDetector};
 use crate::digests::{DigestReport, Digests};
 use crate::drain::Drain;
+use crate::gateways::{GatewayStatus, Gateways};
 use crate::groups::{Groups, QuorumLoss};
 use crate::health::Timestamp;
 use crate::leaders::Leaders;
@@ -74,6 +75,8 @@ struct PingPayload {
     /// The sender has Redis replicas (PSYNC).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_followed: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    gateway: Option<GatewayStatus>,
     /// The progress of the migrations that the sender runs as source leader.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     moves: Vec<(JobId, MigrationProgress)>,
@@ -148,6 +151,7 @@ pub struct Gossip {
     pub(crate) drain: Rc<Drain>,
     pub(crate) memory: Rc<MemoryReports>,
     pub(crate) migrations: Rc<Migrations>,
+    pub(crate) gateways: Rc<Gateways>,
     pub(crate) redis_replicas: Rc<RedisReplicas>,
     pub(crate) versions: Rc<EngineVersions>,
     pub(crate) tasks: Rc<Tasks>,
@@ -181,6 +185,13 @@ impl Gossip {
         }
     }
 
+    /// Records the status of this node's standalone port, and notifies all peers if it changed.
+    pub fn set_gateway_status(self: &Rc<Self>, status: GatewayStatus) {
+        if self.gateways.set_local(status) && self.groups.shard_group().is_some() {
+            self.ping_all();
+        }
+    }
+
     fn ping_all(self: &Rc<Self>) {
         for node in self.view.peer_ids() {
             self.tasks.spawn(ping(Rc::clone(self), node));
@@ -190,6 +201,7 @@ impl Gossip {
     /// Forgets the nodes that are not in `topology`.
     pub(crate) fn retain_peers(&self, topology: &Topology) {
         self.state.peer_user_versions.borrow_mut().retain(|node, _| topology.node(*node).is_some());
+        self.gateways.retain_peers(|node| topology.node(node).is_some());
     }
 
     /// Sends a ping. The reply is `None` if this release cannot parse it.
@@ -310,6 +322,7 @@ impl Gossip {
             removed,
             is_drained,
             is_followed: self.redis_replicas.has_local(),
+            gateway: self.gateways.local(),
             moves,
             quorum_loss: self.groups.quorum_loss(),
             memory: self.memory.local_memory(),
@@ -339,6 +352,7 @@ impl Gossip {
             removed,
             is_drained,
             is_followed,
+            gateway,
             moves,
             quorum_loss,
             memory,
@@ -356,6 +370,7 @@ impl Gossip {
         self.set_peer_user_version(node, users);
         self.migrations.merge_progress(moves);
         self.drain.set_peer_drained(node, is_drained);
+        self.gateways.set_peer(node, gateway);
         if is_reply {
             self.membership.on_removal_notice(node, removed);
         }

@@ -50,7 +50,9 @@ fn close_idle_clients(server: &Server) {
     let now_ms = server.gateway.service.unix_ms(Instant::now());
     for session in server.gateway.clients.list() {
         let idle_ms = now_ms.saturating_sub(session.activity.last_active_ms.get());
-        let receives_pushes = session.is_subscriber() || session.replica_link.borrow().is_some();
+        let receives_pushes = session.is_subscriber()
+            || session.is_sentinel()
+            || session.replica_link.borrow().is_some();
         let is_exempt = receives_pushes || session.state() != ConnectionState::Ready;
         if !is_exempt && u128::from(idle_ms) > timeout.as_millis() {
             session.transport.kill();

@@ -299,7 +299,7 @@ fn complete_change(server: &Server, change: &Change) {
 fn ports_after(change: &Change, config: &Config, previous_ports: Ports) -> Ports {
     Ports {
         plain: if change.includes("port") { config.port() } else { previous_ports.plain },
-        tls: config.tls_port(),
+        ..Ports::from_config(config)
     }
 }
 

@@ -117,7 +117,8 @@ pub(super) fn set_name(cx: &NodeCx<'_>, name: &[u8]) {
 }
 
 fn write_server_properties(cx: &NodeCx<'_>, reply: &mut Writer<'_>) {
-    let is_leader = cx.server.shard.is_leader();
+    let is_standalone = cx.session.is_standalone();
+    let is_leader = cx.server.shard.is_leader() || is_standalone;
     let version = match cx.session.options.protocol.get() {
         Protocol::Resp2 => 2,
         Protocol::Resp3 => 3,
@@ -132,7 +133,7 @@ fn write_server_properties(cx: &NodeCx<'_>, reply: &mut Writer<'_>) {
     reply.bulk(b"id");
     reply.integer(cx.session.id as i64);
     reply.bulk(b"mode");
-    reply.bulk(if cx.gateway.config.borrow().cluster_enabled() {
+    reply.bulk(if cx.gateway.config.borrow().cluster_enabled() && !is_standalone {
         b"cluster"
     } else {
         b"standalone"

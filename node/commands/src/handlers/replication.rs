@@ -184,10 +184,19 @@ async fn unless_unblocked(session: &Session, wait: impl Future<Output = ()>) -> 
 
 /// How many followers have the client's last write.
 fn followers_with_last_write(server: &Server, session: &Session) -> i64 {
+    if session.is_standalone() {
+        return quorum_followers(server) as i64;
+    }
     let replicated = server.shard.group().status().replicated;
     let index = session.last_write_index.get().unwrap_or(LogIndex::FIRST);
     let has_write = |position: &LogPosition| position.index >= index;
     replicated.values().flatten().filter(|position| has_write(position)).count() as i64
+}
+
+/// The followers that have every acknowledged write. The standalone port reports this number as
+/// `connected_slaves` and as the result of `WAIT`, so that neither changes when a minority fails.
+pub(super) fn quorum_followers(server: &Server) -> usize {
+    server.shard.status().raft_state.voters.len() / 2
 }
 
 fn role(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
@@ -196,10 +205,12 @@ fn role(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outc
     let applied = status.applied.map_or(0, |position| position.index.0 as i64);
     let upstream = &cx.server.upstream;
     let follows_redis_master = cx.gateway.routing.has_master();
-    if cx.server.shard.is_leader() && !follows_redis_master {
+    let is_standalone = cx.session.is_standalone();
+    if (cx.server.shard.is_leader() || is_standalone) && !follows_redis_master {
         let followers: Vec<_> = status
             .replicated
             .iter()
+            .filter(|_| !is_standalone)
             .filter_map(|(node, position)| Some((routes.client_address(*node, tls)?, position)))
             .collect();
         reply.array(3);

@@ -92,7 +92,7 @@ fn watch(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
 }
 
 fn unwatch(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    cx.gateway.service.unwatch(cx.session.id);
+    cx.gateway.unwatch(cx.session);
     reply.ok();
     Ok(Outcome::Done)
 }

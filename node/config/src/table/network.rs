@@ -17,6 +17,34 @@ const I32: (i64, i64) = (0, i32::MAX as i64);
 
 const DIRECTIVES: &[Directive] = &[
     integer("port", PORT, 6379, "TCP port for client connections.").node_local(),
+    integer(
+        "standalone-port",
+        PORT,
+        0,
+        "TCP port for clients without cluster support. The node appears as one Redis primary \
+         and forwards their commands to the leader. 0 disables it.",
+    )
+    .immutable()
+    .node_local(),
+    integer(
+        "standalone-timeout",
+        (100, I32.1),
+        10_000,
+        "Time in milliseconds for which a command on the standalone port waits for a leader. It \
+         then gets an error that tells whether it may have been executed.",
+    ),
+    integer(
+        "sentinel-port",
+        PORT,
+        0,
+        "TCP port for the Sentinel protocol, which tells clients a node whose `standalone-port` is \
+         ready. 0 disables it.",
+    )
+    .immutable()
+    .node_local(),
+    text("sentinel-master-name", "mymaster", "The service name that Sentinel clients ask for.")
+        .immutable(),
+    text("sentinel-password", "", "Password of the Sentinel port; empty for none.").sensitive(),
     special(
         "bind",
         Kind::List { default: &["*", "-::*"], check: validators::bind, accumulates: false },

@@ -27,6 +27,12 @@ const DIRECTIVES: &[Directive] = &[
          TLS.",
     )
     .node_local(),
+    integer("standalone-tls-port", PORT, 0, "Like `standalone-port`, for TLS connections.")
+        .immutable()
+        .node_local(),
+    integer("sentinel-tls-port", PORT, 0, "Like `sentinel-port`, for TLS connections.")
+        .immutable()
+        .node_local(),
     integer(
         "cluster-announce-tls-port",
         PORT,

@@ -313,7 +313,15 @@ impl NodeConfig {
         let groups = env.registry.clone();
         // `Admission` limits incoming bus connections.
         let (peers, admission) = (env.peers.clone(), Admission::new(self.setup.timing));
-        let bus = Bus { groups, admin, pubsub: None, migrations: None, peers, admission };
+        let bus = Bus {
+            groups,
+            admin,
+            pubsub: None,
+            migrations: None,
+            forwarding: None,
+            peers,
+            admission,
+        };
         let serving = bus.serve::<T>(listener, async { drop(stopped.await) });
         Node {
             id: self.id,

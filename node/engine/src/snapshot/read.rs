@@ -14,6 +14,7 @@ use crate::keyspace::{Content, Entry, KeyHasher, Keyspace, ValueBuilder};
 use crate::propagation::ReplicationStream;
 use crate::rdb::{EntryMetadata, Format, Input, PartialValue, RdbError, Record, crc64, load_entry};
 use crate::scripting::Scripting;
+use crate::sessions::{self, SessionTable};
 use crate::settings::Settings;
 use crate::slots::SlotStates;
 
@@ -66,6 +67,7 @@ struct Metadata {
     settings: Settings,
     slots: SlotStates,
     replication_stream: Option<ReplicationStream>,
+    sessions: SessionTable,
     /// Auxiliary fields about scripts, which are decoded on the engine's thread.
     scripts: Vec<(String, Vec<u8>)>,
     libraries: Vec<Vec<u8>>,
@@ -158,6 +160,7 @@ impl Loader {
         if self.is_foreign_file() {
             // A replication stream cannot be continued by a different shard.
             self.metadata.replication_stream = None;
+            self.metadata.sessions = SessionTable::default();
         }
         let keys = match self.keys {
             Some(keys) => keys,
@@ -372,6 +375,7 @@ impl Metadata {
                 self.replication_stream =
                     Some(text.and_then(ReplicationStream::from_text).ok_or(CORRUPT)?);
             }
+            sessions::SNAPSHOT_FIELD => self.sessions.load(&value).ok_or(CORRUPT)?,
             SLOTS => {
                 let text = core::str::from_utf8(&value).ok();
                 self.slots = text.and_then(SlotStates::from_text).ok_or(CORRUPT)?;
@@ -413,6 +417,7 @@ impl Metadata {
         engine.last_stamp = self.last_stamp;
         engine.charged_bytes = self.charged_bytes;
         engine.replication_stream = self.replication_stream;
+        engine.sessions = self.sessions;
         engine.scripting = scripting;
         Ok(engine)
     }

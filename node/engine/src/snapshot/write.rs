@@ -26,6 +26,7 @@ use crate::rdb::{
     SIZES, SaveOptions, StepLimit, crc64, is_large, save_length, save_string, save_value,
     save_value_with, type_in_dialect,
 };
+use crate::sessions;
 use crate::slots::{SlotSet, SlotState};
 
 /// A step ends after this many bytes written or entries visited.
@@ -358,6 +359,7 @@ impl Engine {
         if let Some(stream) = &self.replication_stream {
             auxiliary(&[REPLICATION_STREAM], stream.to_text().as_bytes());
         }
+        self.sessions.save(|value| auxiliary(&[sessions::SNAPSHOT_FIELD], value));
         self.scripting.save(&mut |name, value| auxiliary(&[name], value));
         for (name, value) in self.settings.snapshot_fields() {
             auxiliary(&[SETTING_PREFIX, name], itoa::Buffer::new().format(value).as_bytes());

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use quoris_engine::acl::Denial;
 use quoris_engine::scripting::{ACL_DENIED_PREFIX, Caller};
 use quoris_engine::{Args, CommandError};
-use quoris_shard_api::UnblockReason;
+use quoris_shard_api::{UnblockReason, parse_spans};
 
 use super::Acl;
 use super::log::{Context, Reason, Record};
@@ -160,18 +160,42 @@ impl Acl {
         self.log.add(record, limit);
     }
 
+    /// Checks a command that has waited while the ACL users changed. Logs and returns its denial.
+    pub(crate) fn denial(
+        &self,
+        session: &Session,
+        entry: &CommandEntry,
+        args: &Args<'_>,
+    ) -> Option<CommandError> {
+        if session.auth.is_unrestricted() {
+            return None;
+        }
+        let Err(acl_error) = self.check_permissions(session, entry, args) else {
+            return session.check_options(entry, args).err();
+        };
+        self.log_denied_command(session, entry, args, &acl_error, Context::TopLevel);
+        Some(acl_error.error)
+    }
+
     /// Unblocks, with an error, the clients that may no longer run their blocked command.
     pub(super) fn unblock_denied_clients(&self) {
+        let denial = |session: &Session, entry: &CommandEntry, args: &Args<'_>| {
+            self.denial(session, entry, args).map(UnblockReason::Error)
+        };
         self.service.unblock_matching(&|request| {
-            let session = request.client;
-            if session.auth.is_unrestricted() {
-                return None;
-            }
-            let entry = self.registry.entry(request.command_index);
-            let result = self.check_permissions(session, entry, &request.args);
-            let acl_error = result.err()?;
-            self.log_denied_command(session, entry, &request.args, &acl_error, Context::TopLevel);
-            Some(UnblockReason::Error(acl_error.error))
+            denial(request.client, self.registry.entry(request.command_index), &request.args)
         });
+        for session in self.clients.list() {
+            let reason = session.standalone().and_then(|client| {
+                let client = client.borrow();
+                let command = client.blocking_command()?;
+                let spans = parse_spans(command);
+                let args = Args::new(command, &spans);
+                denial(&session, self.registry.find(&args)?, &args)
+            });
+            if let Some(reason) = reason {
+                self.forwarder.unblock(&session, reason);
+            }
+        }
     }
 }

@@ -29,6 +29,7 @@ use quoris_topology::Topology;
 pub use self::claim::proof_context;
 pub use self::log::{Context, Log, Reason};
 use crate::clients::Clients;
+use crate::forwarder::Forwarder;
 use crate::observe::Instruments;
 use crate::pubsub::Hub;
 use crate::registry::Registry;
@@ -42,6 +43,7 @@ pub struct Acl {
     registry: Rc<Registry>,
     clients: Rc<Clients>,
     service: Rc<dyn ShardService<Session>>,
+    forwarder: Rc<Forwarder>,
     stats: Rc<Stats>,
     instruments: Rc<Instruments>,
     clock: Rc<dyn Clock>,
@@ -64,6 +66,7 @@ pub(crate) struct AclParts {
     pub(crate) registry: Rc<Registry>,
     pub(crate) clients: Rc<Clients>,
     pub(crate) service: Rc<dyn ShardService<Session>>,
+    pub(crate) forwarder: Rc<Forwarder>,
     pub(crate) stats: Rc<Stats>,
     pub(crate) instruments: Rc<Instruments>,
     pub(crate) clock: Rc<dyn Clock>,
@@ -71,13 +74,23 @@ pub(crate) struct AclParts {
 
 impl Acl {
     pub(crate) fn new(parts: AclParts) -> Self {
-        let AclParts { local, config, registry, clients, service, stats, instruments, clock } =
-            parts;
+        let AclParts {
+            local,
+            config,
+            registry,
+            clients,
+            service,
+            forwarder,
+            stats,
+            instruments,
+            clock,
+        } = parts;
         let acl = Acl {
             config,
             registry,
             clients,
             service,
+            forwarder,
             stats,
             instruments,
             clock,
@@ -197,7 +210,7 @@ impl Acl {
 
     /// Updates connected clients after an ACL change, and closes those that may not continue.
     fn update_sessions(&self) {
-        for session in self.clients.list() {
+        for session in self.clients.list().into_iter().filter(|session| !session.is_sentinel()) {
             let name = session.auth.user_name();
             match self.get(&name) {
                 Some(user)
@@ -224,7 +237,7 @@ impl Acl {
 }
 
 /// Disconnects a client that is subscribed to a channel it may no longer access.
-pub fn disconnect_if_subscription_denied(session: &Session) {
+fn disconnect_if_subscription_denied(session: &Session) {
     let user = session.auth.user();
     if user.is_some_and(|user| !Hub::allows_subscriptions(session, &user.permissions)) {
         revoke_access(session);
@@ -235,7 +248,10 @@ pub fn disconnect_if_subscription_denied(session: &Session) {
 /// be the change itself, still gets its reply.
 fn revoke_access(session: &Session) {
     session.auth.deauthenticate();
-    if matches!(session.state(), ConnectionState::AsyncCommand { .. }) {
+    // Held output may contain messages of a channel that is now denied.
+    if matches!(session.state(), ConnectionState::AsyncCommand { .. })
+        && !session.transport.is_output_held()
+    {
         session.auth.is_revoked.set(true);
     } else {
         session.transport.kill();

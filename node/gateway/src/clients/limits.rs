@@ -54,7 +54,7 @@ impl Clients {
         if self.memory_bytes() <= limit || !self.has_evictable_memory() {
             return;
         }
-        let mut clients = self.list();
+        let mut clients = self.list_all();
         clients.retain(|client| !client.options.no_evict.get());
         clients.sort_unstable_by_key(|client| {
             (client.auth.is_authenticated(), Reverse(client.accounting.memory_bytes.get()))

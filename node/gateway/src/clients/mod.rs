@@ -18,6 +18,9 @@ use crate::session::Session;
 use crate::stats::Stats;
 use crate::unauthenticated::Unauthenticated;
 
+/// A pipeline pauses after producing this many bytes of output, until they are sent.
+pub(crate) const OUTPUT_PAUSE_BYTES: usize = 1 << 20;
+
 const AUTHENTICATION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// All clients of a node, ordered by ID.
@@ -29,6 +32,10 @@ pub struct Clients {
     pub(crate) flusher: Flusher,
     buffer_pool: RefCell<Vec<Vec<u8>>>,
     by_id: RefCell<BTreeMap<u64, Rc<Session>>>,
+    /// The sessions of clients that other gateways hold. They do not count as clients.
+    proxies: RefCell<BTreeMap<u64, Rc<Session>>>,
+    /// How many of the clients use the Sentinel port.
+    sentinel_count: Cell<usize>,
     last_id: Cell<u64>,
     memory_bytes: Cell<usize>,
     /// Memory used by `CLIENT NO-EVICT` clients.
@@ -49,6 +56,8 @@ impl Clients {
             flusher: Flusher::default(),
             buffer_pool: RefCell::default(),
             by_id: RefCell::default(),
+            proxies: RefCell::default(),
+            sentinel_count: Cell::default(),
             last_id: Cell::default(),
             memory_bytes: Cell::default(),
             no_evict_bytes: Cell::default(),
@@ -77,17 +86,41 @@ impl Clients {
     }
 
     pub(crate) fn insert(&self, session: &Rc<Session>) {
-        self.by_id.borrow_mut().insert(session.id, Rc::clone(session));
+        self.sentinel_count.update(|count| count + usize::from(session.is_sentinel()));
+        self.table_of(session).borrow_mut().insert(session.id, Rc::clone(session));
     }
 
-    pub(crate) fn remove(&self, id: u64) {
-        if let Some(session) = self.by_id.borrow_mut().remove(&id) {
-            self.set_memory_usage(&session, 0);
-        }
+    pub(crate) fn remove(&self, session: &Session) {
+        self.sentinel_count.update(|count| count - usize::from(session.is_sentinel()));
+        self.table_of(session).borrow_mut().remove(&session.id);
+        self.set_memory_usage(session, 0);
+    }
+
+    pub(crate) fn sentinel_count(&self) -> usize {
+        self.sentinel_count.get()
+    }
+
+    fn table_of(&self, session: &Session) -> &RefCell<BTreeMap<u64, Rc<Session>>> {
+        if session.proxy().is_some() { &self.proxies } else { &self.by_id }
+    }
+
+    /// The number of clients of gateways, this one included, that are represented by a proxy.
+    pub fn proxy_count(&self) -> usize {
+        self.proxies.borrow().len()
+    }
+
+    /// Like [`Clients::get`], but also finds a proxy.
+    pub(crate) fn get_any(&self, id: u64) -> Option<Rc<Session>> {
+        self.get(id).or_else(|| self.proxies.borrow().get(&id).cloned())
+    }
+
+    /// Like [`Clients::list`], followed by the proxies.
+    pub(crate) fn list_all(&self) -> Vec<Rc<Session>> {
+        self.by_id.borrow().values().chain(self.proxies.borrow().values()).cloned().collect()
     }
 
     /// Records that `session` now uses `bytes` of memory.
-    fn set_memory_usage(&self, session: &Session, bytes: usize) {
+    pub(crate) fn set_memory_usage(&self, session: &Session, bytes: usize) {
         self.memory_bytes
             .set(self.memory_bytes.get() - session.accounting.memory_bytes.replace(bytes) + bytes);
         let exempt_bytes = if session.options.no_evict.get() { bytes } else { 0 };

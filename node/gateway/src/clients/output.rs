@@ -26,10 +26,12 @@ pub(crate) struct Flusher {
 }
 
 impl Flusher {
-    /// Schedules the session's output to be sent.
+    /// Schedules the session's output to be sent. A proxy's own task does that.
     #[inline]
     pub(crate) fn mark_dirty(&self, session: &Rc<Session>) {
-        if !session.dirty.replace(true) {
+        if session.proxy().is_some() {
+            session.transport.wake_if_stalled();
+        } else if !session.dirty.replace(true) {
             self.dirty_sessions.borrow_mut().push(Rc::clone(session));
             self.wake();
         }
@@ -132,7 +134,7 @@ impl Clients {
             if session.transport.close_state() == CloseState::Now {
                 continue;
             }
-            if session.transport.is_write_blocked() {
+            if session.transport.is_write_blocked() || session.transport.is_output_held() {
                 // Pub/sub messages keep accumulating even if the client does not read.
                 self.enforce_output_limit(&session, session.transport.output_bytes());
                 self.update_client_memory(&session);

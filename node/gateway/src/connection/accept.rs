@@ -15,8 +15,8 @@ use tokio::time::Instant;
 use super::serve;
 use crate::gateway::Gateway;
 use crate::node_error;
-use crate::session::{Endpoint, Session};
-use crate::socket::{Socket, descriptor, keep_alive, local_address, port_of};
+use crate::session::{Endpoint, Origin, Session};
+use crate::socket::{ListenerKind, Socket, descriptor, keep_alive, local_address, port_of};
 use crate::unauthenticated::{CloseHandle, UnauthenticatedGuard};
 
 /// Delay after a failed `accept`, for example when file descriptors are exhausted.
@@ -27,12 +27,14 @@ pub(crate) struct Acceptor<T: Transport> {
     inner: T::Listener,
     /// The address with the port that was actually bound.
     pub(crate) address: SocketAddr,
+    kind: ListenerKind,
     is_encrypted: bool,
 }
 
 /// Properties of a connection that are known before its first command.
 struct ConnectionInfo {
     endpoint: Endpoint,
+    kind: ListenerKind,
     /// The common name in the client's TLS certificate.
     common_name: Option<Vec<u8>>,
     /// Issued for the TLS handshake, if there was one.
@@ -44,11 +46,11 @@ pub(crate) async fn listen<T: Transport>(
     transport: &T,
     address: IpAddr,
     port: u16,
-    is_encrypted: bool,
+    (kind, is_encrypted): (ListenerKind, bool),
 ) -> io::Result<Acceptor<T>> {
     let inner = transport.bind(SocketAddr::new(address, port)).await?;
     let port = port_of(&inner).unwrap_or(port);
-    Ok(Acceptor { inner, address: SocketAddr::new(address, port), is_encrypted })
+    Ok(Acceptor { inner, address: SocketAddr::new(address, port), kind, is_encrypted })
 }
 
 impl<T: Transport> Acceptor<T> {
@@ -102,6 +104,7 @@ impl<T: Transport> Acceptor<T> {
                 descriptor: descriptor(&stream),
                 is_encrypted: self.is_encrypted,
             },
+            kind: self.kind,
             common_name: None,
             guard: None,
         };
@@ -141,7 +144,12 @@ impl Gateway {
         }
         let local = SocketAddr::new(peer.ip(), self.ports.get().main());
         let endpoint = Endpoint { peer, local, descriptor: -1, is_encrypted: false };
-        start_session(self, stream, ConnectionInfo { endpoint, common_name: None, guard: None });
+        let kind = ListenerKind::Cluster;
+        start_session(
+            self,
+            stream,
+            ConnectionInfo { endpoint, kind, common_name: None, guard: None },
+        );
         evict_unauthenticated(self);
     }
 }
@@ -167,9 +175,20 @@ fn start_session(gateway: &Rc<Gateway>, stream: impl Socket + 'static, info: Con
     }
     let now_ms = gateway.service.unix_ms(Instant::now());
     let id = gateway.clients.next_id();
-    let session = Rc::new(Session::new(id, Box::new(stream), info.endpoint, now_ms));
+    let origin = match info.kind {
+        ListenerKind::Cluster => Origin::Cluster,
+        ListenerKind::Standalone => Origin::Standalone(Box::default()),
+        // Clients that may need no password must not take all slots.
+        ListenerKind::Sentinel if gateway.clients.sentinel_count() >= config.maxclients() / 2 => {
+            return reject(gateway, stream, node_error::MAX_CLIENTS);
+        }
+        ListenerKind::Sentinel => Origin::Sentinel(Box::default()),
+    };
+    let session = Rc::new(Session::new(id, Box::new(stream), info.endpoint, origin, now_ms));
     gateway.acl.assign_default_user(&session);
-    if let Some(name) = info.common_name.filter(|_| config.tls_auth_clients_user()) {
+    if info.kind == ListenerKind::Sentinel {
+        session.auth.set_sentinel_access(config.sentinel_password().is_none());
+    } else if let Some(name) = info.common_name.filter(|_| config.tls_auth_clients_user()) {
         gateway.acl.authenticate_by_certificate(&session, name);
     }
     gateway.clients.insert(&session);

@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 
 use super::accept::listen;
 use crate::gateway::Gateway;
-use crate::socket::Ports;
+use crate::socket::{ListenerKind, Ports};
 
 /// A client address cannot be bound.
 #[derive(Debug, thiserror::Error)]
@@ -91,11 +91,19 @@ async fn bind_ports<T: Transport>(
 ) -> BindResult {
     let mut listeners = Vec::new();
     if ports.plain != 0 || ports.tls == 0 {
-        listeners = bind_port(&transport, &addresses, ports.plain, false).await?;
+        listeners =
+            bind_port(&transport, &addresses, ("port", ports.plain), ListenerKind::Cluster).await?;
         ports.plain = listeners.first().map_or(ports.plain, |listener| listener.address.port());
     }
-    if ports.tls != 0 {
-        listeners.extend(bind_port(&transport, &addresses, ports.tls, true).await?);
+    let optional_ports = [
+        (("tls-port", ports.tls), ListenerKind::Cluster),
+        (("standalone-port", ports.standalone), ListenerKind::Standalone),
+        (("standalone-tls-port", ports.standalone_tls), ListenerKind::Standalone),
+        (("sentinel-port", ports.sentinel), ListenerKind::Sentinel),
+        (("sentinel-tls-port", ports.sentinel_tls), ListenerKind::Sentinel),
+    ];
+    for (port, kind) in optional_ports.into_iter().filter(|((_, port), _)| *port != 0) {
+        listeners.extend(bind_port(&transport, &addresses, port, kind).await?);
     }
     Ok((listeners, ports))
 }
@@ -103,12 +111,12 @@ async fn bind_ports<T: Transport>(
 async fn bind_port<T: Transport>(
     transport: &T,
     addresses: &[(IpAddr, bool)],
-    port: u16,
-    is_encrypted: bool,
+    (directive, port): (&'static str, u16),
+    kind: ListenerKind,
 ) -> Result<Vec<Listener>, ListenError> {
-    let mut listeners = Vec::new();
+    let (mut listeners, is_encrypted) = (Vec::new(), directive.ends_with("tls-port"));
     for (address, is_optional) in addresses.iter().copied() {
-        match listen(transport, address, port, is_encrypted).await {
+        match listen(transport, address, port, (kind, is_encrypted)).await {
             Ok(listener) => listeners.push(Listener {
                 address: listener.address,
                 accept: Box::new(|gateway| Box::pin(listener.run(gateway))),
@@ -116,7 +124,6 @@ async fn bind_port<T: Transport>(
             Err(_) if is_optional => {}
             Err(source) => {
                 let address = SocketAddr::new(address, port);
-                let directive = if is_encrypted { "tls-port" } else { "port" };
                 return Err(ListenError { directive, address, source });
             }
         }

@@ -22,9 +22,10 @@ use tokio::io::ReadBuf;
 use tokio::time::Instant;
 
 pub use self::listeners::{ListenError, Listener, Listeners};
-use crate::dispatch::process_input;
+use crate::dispatch::{Progress, process_input};
 use crate::gateway::Gateway;
-use crate::session::{CloseState, ConnectionState, READ_BUFFER_BYTES, Session};
+use crate::session::{CloseState, ConnectionState, READ_BUFFER_BYTES, Session, Status};
+use crate::{sentinel, standalone};
 
 /// Limit on input buffered while a command waits to run or runs asynchronously.
 const READ_AHEAD_BYTES: usize = 1 << 20;
@@ -49,14 +50,7 @@ pub(crate) async fn serve(gateway: Rc<Gateway>, session: Rc<Session>) {
     if session.endpoint.is_encrypted {
         session.transport.shutdown();
     }
-    session.async_command.take();
-    gateway.pubsub.hub.unsubscribe_all(&session);
-    gateway.tracking.stop(&session);
-    gateway.discard_transaction(&session);
-    gateway.service.cancel_blocking(session.id);
-    gateway.redis_replicas.on_disconnect(&session);
-    session.auth.guard.take();
-    gateway.clients.remove(session.id);
+    gateway.release_session(&session);
 }
 
 struct Connection<'a> {
@@ -110,7 +104,7 @@ impl Connection<'_> {
                         self.gateway.clients.close_on_query_buffer_limit(session);
                         return Poll::Ready(Ok(()));
                     }
-                    self.gateway.service.unblock(session.id, UnblockReason::Disconnected);
+                    self.gateway.unblock(session, UnblockReason::Disconnected);
                     if matches!(session.state(), ConnectionState::Blocked { .. }) {
                         // The command is in a batch, and may still get a reply.
                         return Poll::Pending;
@@ -121,8 +115,12 @@ impl Connection<'_> {
                     // If the attempt finds nothing, the next entry could serve the client before
                     // this task runs again.
                     ready!(self.poll_eof(cx, READ_AHEAD_BYTES))?;
-                    self.gateway.service.unblock(session.id, UnblockReason::Disconnected);
+                    self.gateway.unblock(session, UnblockReason::Disconnected);
                     return Poll::Pending;
+                }
+                ConnectionState::Forwarding => {
+                    ready!(self.poll_forwarding(cx))?;
+                    continue;
                 }
                 reason @ (ConnectionState::Leader
                 | ConnectionState::Paused
@@ -175,6 +173,35 @@ impl Connection<'_> {
         }
     }
 
+    /// Dispatches `input`, and forwards the commands of a standalone client.
+    #[inline]
+    fn dispatch(&self, input: &[u8], now: Instant) -> Progress {
+        if self.session.is_sentinel() {
+            return sentinel::process_input(self.gateway, self.session, input);
+        }
+        let progress = process_input(self.gateway, self.session, input, now);
+        if self.session.standalone().is_some_and(|client| !client.borrow().units.is_empty()) {
+            standalone::start(self.gateway, self.session, now);
+        }
+        progress
+    }
+
+    /// Waits while a standalone client's commands cannot be sent. Drops them if it disconnects
+    /// while there is no leader.
+    fn poll_forwarding(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let session = self.session;
+        if session.standalone().is_none_or(|client| client.borrow().status != Status::Throttled) {
+            ready!(self.poll_eof(cx, THROTTLED_BYTES))?;
+            session.transport.kill();
+        } else if session.dirty.get() {
+            session.transport.mark_stalled();
+            return Poll::Pending;
+        } else {
+            standalone::advance(self.gateway, session);
+        }
+        Poll::Ready(Ok(()))
+    }
+
     /// Whether the session is parked for a time that depends on other nodes or clients, during which
     /// a disconnect must be detected.
     #[inline]
@@ -204,7 +231,7 @@ impl Connection<'_> {
             return Poll::Ready(Ok(false));
         }
         let now = self.record_input(received.len());
-        let progress = process_input(self.gateway, self.session, received, now);
+        let progress = self.dispatch(received, now);
         let rest = &received[progress.consumed..];
         if !rest.is_empty() {
             let mut input = self.gateway.clients.take_buffer();
@@ -238,7 +265,7 @@ impl Connection<'_> {
         let session = self.session;
         session.has_pending_commands.set(false);
         let mut bytes = std::mem::take(&mut session.input.borrow_mut().bytes);
-        let progress = process_input(self.gateway, session, &bytes, Instant::now());
+        let progress = self.dispatch(&bytes, Instant::now());
         if progress.consumed == bytes.len() {
             self.gateway.clients.recycle_buffer(bytes);
             return;

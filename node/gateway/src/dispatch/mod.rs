@@ -20,6 +20,7 @@
 mod acl;
 mod admission;
 mod expiry;
+mod forward;
 mod route;
 mod run;
 mod script;
@@ -32,15 +33,14 @@ use quoris_engine::PREFETCH_BATCH;
 use quoris_resp::{RequestParser, Writer};
 use tokio::time::Instant;
 
+pub(crate) use self::run::is_http;
 use self::run::{Runner, StepResult};
 use crate::chunk::{ParseStop, ParsedCommand};
+use crate::clients::OUTPUT_PAUSE_BYTES;
 use crate::gateway::Gateway;
 use crate::observe::ExecutedCommand;
 use crate::observe::slots::ResourceUsage;
 use crate::session::{ConnectionState, Session};
-
-/// A pipeline pauses after producing this many bytes of output, until they are sent.
-pub(crate) const OUTPUT_PAUSE_BYTES: usize = 1 << 20;
 
 /// Bytes of pending output at which an unauthenticated connection pauses. Also bounds its work per
 /// event loop iteration.
@@ -92,7 +92,7 @@ pub(crate) fn process_input(
         gateway.parked.park(session, park_reason);
     }
     // Output that precedes a batch is sent together with the batch's replies.
-    if has_output && !has_batch {
+    if has_output && !has_batch && session.proxy().is_none() {
         gateway.clients.flusher.mark_dirty(session);
     }
     progress
@@ -107,14 +107,26 @@ fn dispatch_commands(
 ) -> (Progress, ConnectionState) {
     let mut chunk = gateway.chunk.borrow_mut();
     let (mut offset, arguments_max) = (0, gateway.service.request_arguments_max());
+    let is_proxy = session.proxy().is_some();
     loop {
         // Before a client has authenticated, every command can change what is allowed next.
         let authenticated = session.auth.is_authenticated();
         let commands_max = if authenticated { PREFETCH_BATCH } else { 1 };
         let limits = quoris_resp::Limits { authenticated, arguments_max, ..gateway.limits.get() };
+        // The gateway of a proxy has enforced its own limits.
+        let limits = if is_proxy {
+            quoris_resp::Limits { bulk_bytes_max: u32::MAX, ..quoris_resp::Limits::default() }
+        } else {
+            limits
+        };
         let state = &mut *session.input.borrow_mut();
-        let parse_stop =
-            chunk.parse(state, &limits, &gateway.registry, (input, offset), commands_max);
+        let parse_stop = chunk.parse(
+            state,
+            &limits,
+            (&gateway.registry, is_proxy),
+            (input, offset),
+            commands_max,
+        );
         chunk.prepare(&*gateway.service, &gateway.registry, input, session.options.db.get());
         for parsed in chunk.parsed() {
             let reply_start = output.len();

@@ -60,6 +60,12 @@ impl Runner<'_> {
         first_slot: Option<Slot>,
         writes: bool,
     ) -> RouteDecision {
+        if self.session.is_standalone() {
+            // It is routed at `EXEC`, on the leader.
+            let is_proxy = self.session.proxy().is_some();
+            let decision = RouteDecision::Execute;
+            return if is_proxy { self.check_engine_version(decision, entry) } else { decision };
+        }
         let leader_state = LeaderState { has_lease: true, ..self.leader_state() };
         let decision = self.route_with_state(leader_state, entry, args, first_slot, writes);
         let decision = self.check_engine_version(decision, entry);

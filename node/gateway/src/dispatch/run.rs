@@ -25,7 +25,7 @@ use crate::node_error;
 use crate::observe::ExecutedCommand;
 use crate::registry::{CommandEntry, MultiRole};
 use crate::routing::common_slot;
-use crate::session::{ConnectionState, Session, apply_reply_mode};
+use crate::session::{ConnectionState, Session, UnitKind, apply_reply_mode};
 
 /// How the pipeline continues after a command.
 pub(super) enum StepResult {
@@ -92,7 +92,7 @@ impl<'a> Runner<'a> {
         if self.last_command.is_some() {
             session.activity.last_command.set(self.last_command);
         }
-        if self.has_joined_batch {
+        if self.has_joined_batch && session.standalone().is_none() {
             self.gateway.instruments.traces.on_batch_joined(self.now);
             self.gateway.clients.flusher.wake();
         }
@@ -123,7 +123,7 @@ impl<'a> Runner<'a> {
         {
             return self.reject(entry, &error, output);
         }
-        if self.state.is_loading && needs_data(self.gateway, entry) {
+        if self.state.is_loading && needs_data(self.gateway, self.session, entry) {
             return self.reject(entry, &node_error::LOADING, output);
         }
         if self.state.is_running_script
@@ -140,6 +140,11 @@ impl<'a> Runner<'a> {
                 MultiRole::Exec => return self.exec(entry, &args, output),
                 MultiRole::SessionOnly | MultiRole::NotQueued | MultiRole::Watch => {}
             }
+        }
+        if let Some(client) = self.session.standalone()
+            && let Some(step) = self.forward_command(client, (parsed, entry), input, output)
+        {
+            return step;
         }
         let variant = self.read_only_variant(entry, &args);
         let writes = match entry.command.run {
@@ -163,7 +168,7 @@ impl<'a> Runner<'a> {
             return StepResult::ParkAndRetry(ConnectionState::Batch);
         }
         if (writes || self.has_joined_batch)
-            && let Some(reason) = self.prepare_to_join_batch()
+            && let Some(reason) = self.prepare_to_join_batch(output)
         {
             return StepResult::ParkAndRetry(reason);
         }
@@ -256,7 +261,11 @@ impl<'a> Runner<'a> {
     /// Proposes the open batch if it is full. Returns why the connection must wait before its next
     /// command can join, if it must.
     #[inline]
-    pub(super) fn prepare_to_join_batch(&self) -> Option<ConnectionState> {
+    pub(super) fn prepare_to_join_batch(&self, output: &[u8]) -> Option<ConnectionState> {
+        if !self.has_joined_batch && !output.is_empty() && self.session.proxy().is_some() {
+            // These replies are not in the log, so the request must end before anything is.
+            return Some(ConnectionState::Ready);
+        }
         self.gateway.service.make_room(self.has_joined_batch).err().map(|reason| match reason {
             NoRoom::BatchFull => ConnectionState::Batch,
             NoRoom::Backlog => ConnectionState::InFlight,
@@ -388,6 +397,11 @@ impl<'a> Runner<'a> {
         if !entry.has_handler {
             return StepResult::Next;
         }
+        if entry.multi_role == MultiRole::SessionOnly && self.session.proxy().is_some() {
+            // `MULTI`, which the gateway has answered.
+            self.session.transaction.replace(Some(Box::default()));
+            return StepResult::Next;
+        }
         if self.has_joined_batch {
             return match entry.multi_role {
                 // `MONITOR` must show commands in order, so do not run ahead of the batch.
@@ -465,7 +479,12 @@ impl<'a> Runner<'a> {
                 StepResult::ParkAfter(ConnectionState::AsyncCommand { completes_after_eof })
             }
             Ok(Outcome::Write(command)) => {
-                self.write_internal(&command);
+                match self.session.standalone() {
+                    Some(client) => self.collect(client, entry, UnitKind::Write, |out| {
+                        encode_command(out, command.iter().map(Vec::as_slice));
+                    }),
+                    None => self.write_internal(&command),
+                }
                 StepResult::Next
             }
             Err(error) => {
@@ -503,6 +522,9 @@ impl<'a> Runner<'a> {
         error: &CommandError,
         output: &mut Vec<u8>,
     ) -> StepResult {
+        if self.ends_forwarded_request(error) {
+            return StepResult::ParkAndRetry(ConnectionState::Ready);
+        }
         // A rejected `EXEC` always replies with `EXECABORT`, even without `MULTI`.
         if self.session.is_in_multi() || entry.multi_role == MultiRole::Exec {
             return self.reject_in_multi(Some(entry), error, output);
@@ -513,6 +535,13 @@ impl<'a> Runner<'a> {
         self.gateway.stats.record_rejected(entry.command_index);
         self.write_error(error, output);
         StepResult::Next
+    }
+
+    /// Whether a proxy's request ends before a command that would get `error`. Its gateway then
+    /// sends that command again.
+    pub(super) fn ends_forwarded_request(&self, error: &CommandError) -> bool {
+        self.session.proxy().is_some()
+            && (self.has_joined_batch || node_error::is_redirection(error) || self.state.is_loading)
     }
 
     #[cold]
@@ -550,13 +579,16 @@ impl<'a> Runner<'a> {
 
 /// Whether a command must be rejected while the data is loading.
 #[cold]
-fn needs_data(gateway: &Gateway, entry: &CommandEntry) -> bool {
+fn needs_data(gateway: &Gateway, session: &Session, entry: &CommandEntry) -> bool {
     let is_reading = gateway.service.replica_state().is_reading_snapshot;
-    !entry.has(Flags::LOADING) || is_reading && entry.keys != Keys::None
+    // Standalone subscribers receive messages from the log, which is being replayed.
+    let reads_log = session.is_standalone()
+        && matches!(entry.command.spec.name, "subscribe" | "psubscribe" | "ssubscribe");
+    !entry.has(Flags::LOADING) || is_reading && entry.keys != Keys::None || reads_log
 }
 
 /// Detects an HTTP request, in which a web page could smuggle commands. Redis uses the same test.
-fn is_http(name: &[u8]) -> bool {
+pub(crate) fn is_http(name: &[u8]) -> bool {
     name.eq_ignore_ascii_case(b"post") || name.eq_ignore_ascii_case(b"host:")
 }
 

@@ -89,6 +89,9 @@ impl Runner<'_> {
         if let Run::Read(_) | Run::Write(_) | Run::Script(_) = entry.command.run
             && !self.session.is_in_multi()
         {
+            if self.session.standalone().is_some() && !self.gateway.is_cluster_wide(entry) {
+                return None;
+            }
             let first_slot = parsed.prepared.map(|key| key.slot);
             match self.route_command(entry, &args, first_slot, entry.command.is_write()) {
                 RouteDecision::Reject(error) => return Some(self.reject(entry, &error, output)),

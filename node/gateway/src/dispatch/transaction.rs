@@ -14,9 +14,9 @@ use quoris_shard_api::{
     Condition, ItemKind, KeyCheck, Keys, ReadOnlyVariant, Request, Transaction, parse_spans,
 };
 
-use super::OUTPUT_PAUSE_BYTES;
 use super::run::{RouteDecision, Runner, StepResult};
 use crate::chunk::ParsedCommand;
+use crate::clients::OUTPUT_PAUSE_BYTES;
 use crate::node_error;
 use crate::registry::{CommandEntry, MultiRole};
 use crate::routing::common_slot;
@@ -48,7 +48,9 @@ impl Runner<'_> {
         }
         let args = parsed.args(input);
         let first_slot = parsed.prepared.map(|key| key.slot);
-        let variant = self.read_only_variant(entry, &args);
+        // Only the leader can tell whether a forwarded script writes.
+        let variant =
+            self.read_only_variant(entry, &args).filter(|_| self.session.standalone().is_none());
         let kind = match entry.command.run {
             Run::Read(_) => ItemKind::Read,
             Run::Write(_) | Run::Script(_)
@@ -75,7 +77,7 @@ impl Runner<'_> {
         if self.gateway.parked.is_paused(kind == ItemKind::Write, pauses_as_write) {
             return StepResult::ParkAndRetry(ConnectionState::Paused);
         }
-        if self.has_joined_batch && self.gateway.service.make_room(true).is_err() {
+        if self.has_joined_batch && self.is_batch_full() {
             return StepResult::ParkAndRetry(ConnectionState::Batch);
         }
         // All keys of a command share a slot, except with a single shard, where it does not matter.
@@ -88,7 +90,9 @@ impl Runner<'_> {
             return StepResult::ParkAfter(ConnectionState::Ready);
         }
         self.last_command = Some(entry.command_index);
-        self.reply_in_order(output, |reply| reply.simple("QUEUED"));
+        if self.session.proxy().is_none() {
+            self.reply_in_order(output, |reply| reply.simple("QUEUED"));
+        }
         StepResult::Next
     }
 
@@ -119,7 +123,8 @@ impl Runner<'_> {
             let args = Args::new(&bytes, &spans);
             let request = Request { args, encoded: None, command_index, db, prepared: None };
             transaction.push(&request, ItemKind::Write, None);
-        } else {
+        } else if entry.multi_role != MultiRole::Select || self.session.proxy().is_none() {
+            // The gateway of a proxy answers `SELECT` itself.
             transaction.push(&request, kind, slot);
         }
         transaction.has_scripts |= entry.uses_interpreter;
@@ -154,7 +159,9 @@ impl Runner<'_> {
             self.gateway.stats.record_rejected(entry.command_index);
         }
         self.gateway.stats.count_error(error);
-        self.reply_in_order(output, |reply| reply.error(error.as_str()));
+        if self.session.proxy().is_none() {
+            self.reply_in_order(output, |reply| reply.error(error.as_str()));
+        }
         StepResult::Next
     }
 
@@ -186,6 +193,9 @@ impl Runner<'_> {
         error: &CommandError,
         output: &mut Vec<u8>,
     ) -> StepResult {
+        if self.ends_forwarded_request(error) {
+            return StepResult::ParkAndRetry(ConnectionState::Ready);
+        }
         self.gateway.discard_transaction(self.session);
         if let Some(entry) = entry {
             self.gateway.stats.record_rejected(entry.command_index);
@@ -223,6 +233,10 @@ impl Runner<'_> {
                 return self.abort_with_cause(entry, &error, output);
             }
         };
+        if let Some(client) = self.session.standalone() {
+            drop(queued);
+            return self.forward_transaction(client, (entry, args), output);
+        }
         let has_checks = has_watches || !conditions.is_empty();
         let decision = match self.route_transaction(transaction, has_checks) {
             RouteDecision::Execute => self.route_conditions(&conditions, slot, writes),
@@ -257,7 +271,7 @@ impl Runner<'_> {
             return StepResult::ParkAndRetry(ConnectionState::Paused);
         }
         if (writes || self.has_joined_batch)
-            && let Some(reason) = self.prepare_to_join_batch()
+            && let Some(reason) = self.prepare_to_join_batch(output)
         {
             return StepResult::ParkAndRetry(reason);
         }
@@ -393,7 +407,7 @@ impl Runner<'_> {
 
     /// Runs a read-only transaction immediately, without a log entry. `entry` and `args` are those
     /// of its `EXEC`.
-    fn start_read_only(
+    pub(super) fn start_read_only(
         &mut self,
         transaction: Box<Transaction>,
         entry: &CommandEntry,
@@ -447,7 +461,7 @@ impl Runner<'_> {
     }
 
     /// Returns the ACL error for a queued command that the client may no longer run.
-    fn recheck_permissions(&self, request: &Request<'_>) -> Option<CommandError> {
+    pub(super) fn recheck_permissions(&self, request: &Request<'_>) -> Option<CommandError> {
         let registry = &self.gateway.registry;
         let mut entry = registry.entry(request.command_index);
         if entry.has(Flags::INTERNAL) && entry.command.spec.name == SETTING_COMMAND {
@@ -459,7 +473,7 @@ impl Runner<'_> {
         self.gateway.acl.denial_in_exec(self.session, entry, &request.args)
     }
 
-    fn count_call(&mut self, entry: &CommandEntry) {
+    pub(super) fn count_call(&mut self, entry: &CommandEntry) {
         self.command_count += 1;
         self.last_command = Some(entry.command_index);
         self.timer.before_command(entry);
@@ -473,7 +487,7 @@ impl Runner<'_> {
         entry: &CommandEntry,
         args: Args<'_>,
     ) -> StepResult {
-        if self.gateway.service.make_room(true).is_err() {
+        if self.is_batch_full() {
             return StepResult::ParkAndRetry(ConnectionState::Batch);
         }
         self.count_call(entry);
@@ -484,7 +498,7 @@ impl Runner<'_> {
             self.gateway.stats.record_failed(entry.command_index);
             self.gateway.stats.count_error(&error);
         }
-        self.gateway.service.submit_reply(self.session, &encoded);
+        self.submit_reply(&encoded);
         StepResult::Next
     }
 
@@ -493,7 +507,7 @@ impl Runner<'_> {
         let reply_start = output.len();
         write(&mut Writer::new(output, self.session.options.protocol.get()));
         if self.has_joined_batch {
-            self.gateway.service.submit_reply(self.session, &output[reply_start..]);
+            self.submit_reply(&output[reply_start..]);
             output.truncate(reply_start);
         } else {
             apply_reply_mode(self.session, output, reply_start);

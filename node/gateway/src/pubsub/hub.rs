@@ -33,7 +33,7 @@ pub(super) struct Subscribers {
     pub(super) sequence: u64,
     /// Number of subscriptions awaiting confirmation.
     pending_count: u32,
-    /// The confirmed subscribers, by client ID.
+    /// The subscribers, by client ID.
     clients: BTreeMap<u64, Rc<Session>>,
 }
 
@@ -55,10 +55,6 @@ impl Announcement {
     /// Waits until all nodes with a stream to this one have acknowledged it, or the timeout.
     pub async fn wait_for_acks(&self) {
         self.hub.interest.wait_for_acks(self.sequence).await;
-    }
-
-    pub fn names(&self) -> &[Rc<[u8]>] {
-        &self.names
     }
 }
 
@@ -261,13 +257,27 @@ impl Hub {
         (channel, payload): (&[u8], &[u8]),
         mut publisher: Option<Publisher<'_>>,
     ) -> usize {
+        self.deliver_to(kind, (channel, payload), &mut publisher, |_| true)
+    }
+
+    /// Like [`Hub::deliver`], to the subscribers for which `is_receiver` holds.
+    #[inline]
+    pub(super) fn deliver_to(
+        &self,
+        kind: Kind,
+        (channel, payload): (&[u8], &[u8]),
+        publisher: &mut Option<Publisher<'_>>,
+        is_receiver: impl Fn(&Session) -> bool,
+    ) -> usize {
         let message_type: &[u8] = if kind == Kind::Shard { b"smessage" } else { b"message" };
         let mut sent = 0;
         let mut send_to = |subscribers: &Subscribers, elements: &[&[u8]]| {
             let mut message = Message::new(elements);
             let clients = subscribers.clients.values();
             sent += clients
-                .filter(|client| message.send(&self.clients, client, &mut publisher))
+                .filter(|client| {
+                    is_receiver(client) && message.send(&self.clients, client, publisher)
+                })
                 .count();
         };
         if let Some(subscribers) = self.tables[kind as usize].borrow().get(channel) {

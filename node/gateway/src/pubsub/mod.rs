@@ -19,6 +19,9 @@
 //! unless a connection between nodes breaks: as in Redis, delivery is at most once. Messages from
 //! one publisher arrive in order, because they all take the same path.
 //!
+//! A standalone client outlives the leader, and would not notice a message that was lost with it.
+//! It therefore gets the messages of scripts and transactions from the log of its own node.
+//!
 //! Invariant: only a subscription's confirmation waits for other nodes, and for at most
 //! [`ACK_TIMEOUT`].
 
@@ -71,9 +74,19 @@ impl PubSub {
         payload: &[u8],
         publisher: Option<Publisher<'_>>,
     ) -> usize {
-        self.relay.publish(kind, channel, payload);
+        self.relay.publish(kind, (channel, payload), /* is_logged */ false);
         self.redis_replicas.on_message(kind, channel, payload);
         self.hub.deliver(kind, (channel, payload), publisher)
+    }
+
+    /// Publishes a message of an applied log entry. The proposer sends it to all subscribers except
+    /// the standalone clients of other replicas, which get it from their own.
+    pub(crate) fn publish_logged(&self, kind: Kind, message: (&[u8], &[u8]), is_proposer: bool) {
+        if is_proposer {
+            self.relay.publish(kind, message, /* is_logged */ true);
+            self.redis_replicas.on_message(kind, message.0, message.1);
+        }
+        self.hub.deliver_to(kind, message, &mut None, |it| is_proposer || it.is_standalone());
     }
 }
 

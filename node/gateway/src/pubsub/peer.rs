@@ -184,7 +184,7 @@ mod tests {
 
     fn publication(channel: &str, payload: &str) -> wire::Publication {
         let (channel, payload) = (channel.to_owned().into(), payload.to_owned().into());
-        wire::Publication { channel, payload, sharded: false }
+        wire::Publication { channel, payload, ..wire::Publication::default() }
     }
 
     fn change(kind: WireKind, name: &str, subscribed: bool) -> wire::Change {

@@ -18,16 +18,20 @@ use tokio::time::sleep;
 use super::interest::StreamRegistration;
 use super::peer::Peer;
 use super::{Kind, PubSub};
+use crate::session::Session;
 
 /// The receiving task yields after this many deliveries.
 const DELIVERIES_PER_YIELD: usize = 4000;
+
+/// An inbound stream and its sender.
+type Accepted = (RaftId, StreamRegistration, PublishStream);
 
 /// Forwards published messages to the other nodes.
 pub(crate) struct Relay {
     peers: RefCell<BTreeMap<RaftId, Rc<Peer>>>,
     /// Passes inbound streams from the bus handler to the task that runs [`run`].
-    accepted_tx: mpsc::UnboundedSender<(StreamRegistration, PublishStream)>,
-    accepted_rx: RefCell<Option<mpsc::UnboundedReceiver<(StreamRegistration, PublishStream)>>>,
+    accepted_tx: mpsc::UnboundedSender<Accepted>,
+    accepted_rx: RefCell<Option<mpsc::UnboundedReceiver<Accepted>>>,
 }
 
 impl Default for Relay {
@@ -43,13 +47,14 @@ impl Default for Relay {
 
 impl Relay {
     /// Queues a message for every node that is interested in it.
-    pub(crate) fn publish(&self, kind: Kind, channel: &[u8], payload: &[u8]) {
+    pub(crate) fn publish(&self, kind: Kind, (channel, payload): (&[u8], &[u8]), is_logged: bool) {
         let mut cached = None;
         for peer in self.peers.borrow().values().filter(|peer| peer.is_interested(kind, channel)) {
             let publication = cached.get_or_insert_with(|| wire::Publication {
                 channel: Bytes::copy_from_slice(channel),
                 payload: Bytes::copy_from_slice(payload),
                 sharded: kind == Kind::Shard,
+                is_logged,
             });
             peer.push(publication.clone());
         }
@@ -68,8 +73,8 @@ pub(crate) async fn run(pubsub: Rc<PubSub>) {
         tokio::select! {
             changed = topology.changed() => if changed.is_err() { return },
             accepted = accepted_rx.recv() => {
-                let Some((registration, batches)) = accepted else { return };
-                streams.spawn_local(receive(Rc::downgrade(&pubsub), registration, batches));
+                let Some(accepted) = accepted else { return };
+                streams.spawn_local(receive(Rc::downgrade(&pubsub), accepted));
             }
             _ = streams.join_next(), if !streams.is_empty() => {}
         }
@@ -132,19 +137,19 @@ async fn run_stream(pubsub: &PubSub, peer: &Rc<Peer>, generation: u64) -> std::i
 }
 
 /// Delivers another node's messages to local subscribers until its stream ends.
-async fn receive(
-    pubsub: Weak<PubSub>,
-    registration: StreamRegistration,
-    mut batches: PublishStream,
-) {
+async fn receive(pubsub: Weak<PubSub>, (from, registration, mut batches): Accepted) {
     let mut deliveries = 0;
     while let Some(batch) = batches.next().await {
         registration.record_ack(batch.acked_interest);
-        for wire::Publication { channel, payload, sharded } in batch.publications {
+        for wire::Publication { channel, payload, sharded, is_logged } in batch.publications {
             let Some(pubsub) = pubsub.upgrade() else { return };
             let kind = if sharded { Kind::Shard } else { Kind::Channel };
             pubsub.redis_replicas.on_message(kind, &channel, &payload);
-            deliveries += pubsub.hub.deliver(kind, (&channel, &payload), None);
+            // An unknown sender may be a leader of this shard that is being removed.
+            let is_in_own_log = is_logged
+                && pubsub.relay.peers.borrow().get(&from).is_none_or(|it| it.is_same_shard.get());
+            let is_receiver = |session: &Session| !(is_in_own_log && session.is_standalone());
+            deliveries += pubsub.hub.deliver_to(kind, (&channel, &payload), &mut None, is_receiver);
             if deliveries > DELIVERIES_PER_YIELD {
                 deliveries = 0;
                 tokio::task::yield_now().await;
@@ -179,7 +184,7 @@ impl PubSubHandler for InboundStreams {
         tracing::debug!(peer = %format_args!("{from:016x}"), "accepted a pub/sub stream");
         let (registration, interests) = pubsub.hub.register_stream();
         // Fails only while the node is stopping.
-        let _ = pubsub.relay.accepted_tx.send((registration, batches));
+        let _ = pubsub.relay.accepted_tx.send((from, registration, batches));
         interests.boxed_local()
     }
 }

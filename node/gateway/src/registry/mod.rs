@@ -60,6 +60,17 @@ pub struct CommandEntry {
     pub has_handler: bool,
 }
 
+impl CommandEntry {
+    /// Whether it may change a setting that the leader needs for a standalone client.
+    pub(crate) fn changes_client_settings(&self) -> bool {
+        matches!(
+            (self.container, self.command.spec.name),
+            (None, "hello" | "reset")
+                | (Some("client"), "setname" | "tracking" | "no-touch" | "no-evict")
+        )
+    }
+}
+
 impl Deref for CommandEntry {
     type Target = CommandInfo;
 
@@ -139,6 +150,13 @@ impl Registry {
         };
         let spec = &entry.command.spec;
         (spec.accepts(args.len()) && !spec.flags.has(Flags::INTERNAL)).then_some(entry)
+    }
+
+    /// Like [`Registry::find`], for an internal command.
+    #[cold]
+    pub(crate) fn find_internal(&self, args: &Args<'_>) -> Option<&CommandEntry> {
+        let entry = self.entry(self.index_of(&args[0])?);
+        (entry.has(Flags::INTERNAL) && entry.command.spec.accepts(args.len())).then_some(entry)
     }
 
     fn lookup_uncached(&self, args: &Args<'_>, packed: u64) -> Option<&CommandEntry> {

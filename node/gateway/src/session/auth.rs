@@ -47,6 +47,25 @@ impl Auth {
         }
     }
 
+    /// Authenticates a client of the Sentinel port, to which users do not apply, or revokes that.
+    pub(crate) fn set_sentinel_access(&self, is_authenticated: bool) {
+        self.access.set(if is_authenticated {
+            Access::Restricted
+        } else {
+            Access::Unauthenticated
+        });
+        if is_authenticated {
+            self.guard.take();
+        }
+    }
+
+    /// Sets the user of a proxy, whose gateway has checked its commands. Only its scripts are
+    /// restricted.
+    pub(crate) fn set_checked_user(&self, user: Rc<User>) {
+        self.access.set(Access::Unrestricted);
+        *self.user.borrow_mut() = Some(user);
+    }
+
     #[inline]
     pub fn is_authenticated(&self) -> bool {
         self.access.get() != Access::Unauthenticated

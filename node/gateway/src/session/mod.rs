@@ -8,13 +8,16 @@
 
 mod auth;
 mod options;
+mod proxy;
 mod replica_link;
+mod standalone;
 mod subscriptions;
 mod tracking;
 mod transport;
 
 use std::any::Any;
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use futures::future::LocalBoxFuture;
@@ -27,7 +30,11 @@ use tokio::time::Instant;
 
 pub use self::auth::Auth;
 pub use self::options::{ClientLabels, ClientOptions, ReplyMode};
+pub(crate) use self::proxy::InboundStream;
+pub use self::proxy::Proxy;
 pub use self::replica_link::{ReplicaLink, ReplicaState};
+pub use self::standalone::Standalone;
+pub(crate) use self::standalone::{ForwardedTransaction, Part, Status, Unit, UnitKind};
 pub(crate) use self::subscriptions::Confirmation;
 pub use self::subscriptions::{Kind, Subscriptions};
 pub use self::tracking::{ClientTracking, Mode, Options};
@@ -42,7 +49,8 @@ pub(crate) const READ_BUFFER_BYTES: usize = 64 * 1024;
 pub enum ConnectionState {
     #[default]
     Ready,
-    /// Its writes are in a batch (a log entry) that is waiting to be committed and applied.
+    /// Its writes are in a batch (a log entry) that is waiting to be committed and applied, or its
+    /// commands have been forwarded to the leader.
     Batch,
     /// Like `Batch`, and its last command in that batch may block.
     FirstAttempt,
@@ -52,6 +60,8 @@ pub enum ConnectionState {
     Expiry,
     /// The shard has no known leader.
     Leader,
+    /// Its commands wait for a stream to the leader, or until it has read its output.
+    Forwarding,
     /// `CLIENT PAUSE`.
     Paused,
     /// A batch in flight may modify a key that it watches.
@@ -74,6 +84,12 @@ pub enum ConnectionState {
 }
 
 impl ConnectionState {
+    /// Whether the command that parked the connection has not run, and is dispatched again.
+    pub(crate) fn retries_command(self) -> bool {
+        use ConnectionState::{Expiry, InFlight, Leader, Lease, Paused, Script, Speculation};
+        matches!(self, Lease | Expiry | Leader | Paused | InFlight | Script | Speculation)
+    }
+
     /// Whether `CLIENT LIST` and `INFO` report the client as blocked.
     pub fn counts_as_blocked(self) -> bool {
         matches!(self, Self::AsyncCommand { .. } | Self::Blocked { .. } | Self::Paused)
@@ -101,6 +117,21 @@ pub struct Endpoint {
     /// The connection uses TLS.
     pub is_encrypted: bool,
 }
+
+/// How a client reaches this node.
+pub enum Origin {
+    /// Through `port` or `tls-port`. It is redirected if another node serves its command.
+    Cluster,
+    /// Through the standalone port. Its commands are forwarded to the leader.
+    Standalone(Box<RefCell<Standalone>>),
+    /// Through the standalone port of some node, which forwards its commands to this one.
+    Proxy(Box<Proxy>),
+    /// Through the Sentinel port, which has its own commands and channels.
+    Sentinel(Box<RefCell<SentinelSubscriptions>>),
+}
+
+/// The channels and patterns of a client of the Sentinel port.
+pub type SentinelSubscriptions = BTreeSet<(Kind, Vec<u8>)>;
 
 /// What `CLIENT LIST` and the idle timeout know about a client's requests.
 #[derive(Debug, Default)]
@@ -147,6 +178,7 @@ pub struct Session {
     /// The client ID, which is never reused.
     pub id: u64,
     pub endpoint: Endpoint,
+    pub origin: Origin,
     pub transport: Transport,
     pub auth: Auth,
     pub options: ClientOptions,
@@ -185,11 +217,18 @@ pub struct Session {
 }
 
 impl Session {
-    pub(crate) fn new(id: u64, socket: Box<dyn Socket>, endpoint: Endpoint, now_ms: u64) -> Self {
+    pub(crate) fn new(
+        id: u64,
+        socket: Box<dyn Socket>,
+        endpoint: Endpoint,
+        origin: Origin,
+        now_ms: u64,
+    ) -> Self {
         let last_active_ms = Cell::new(now_ms);
         Session {
             id,
             endpoint,
+            origin,
             transport: Transport::new(socket),
             auth: Auth::default(),
             options: ClientOptions::default(),
@@ -212,6 +251,31 @@ impl Session {
             has_pending_commands: Cell::new(false),
             has_input_ended: Cell::new(false),
             dirty: Cell::new(false),
+        }
+    }
+
+    /// Whether it uses the standalone port of this or another node.
+    pub fn is_standalone(&self) -> bool {
+        matches!(self.origin, Origin::Standalone(_) | Origin::Proxy(_))
+    }
+
+    pub fn is_sentinel(&self) -> bool {
+        matches!(self.origin, Origin::Sentinel(_))
+    }
+
+    #[inline]
+    pub(crate) fn standalone(&self) -> Option<&RefCell<Standalone>> {
+        match &self.origin {
+            Origin::Standalone(state) => Some(state),
+            _ => None,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn proxy(&self) -> Option<&Proxy> {
+        match &self.origin {
+            Origin::Proxy(proxy) => Some(proxy),
+            _ => None,
         }
     }
 
@@ -240,7 +304,9 @@ impl Session {
         };
         let stream = self.replica_link.borrow().as_ref().map_or(0, |link| link.buffer_capacity());
         let buffers = self.input_capacity() + self.transport.output_capacity() + stream;
-        size_of::<Self>() + buffers + queued + self.labels.capacity() + blocked
+        let standalone = self.standalone().and_then(|state| state.try_borrow().ok());
+        let forwarded = standalone.map_or(0, |state| state.memory_usage());
+        size_of::<Self>() + buffers + queued + self.labels.capacity() + blocked + forwarded
     }
 
     /// Frees the buffered input of a killed connection.

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use quoris_resp::Writer;
 
 /// The kind of a subscription.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     /// `SUBSCRIBE`: a cluster-wide channel.
     Channel,

@@ -36,6 +36,8 @@ pub struct Transport {
     close_state: Cell<CloseState>,
     /// The socket did not accept all output; the connection task sends the rest.
     write_blocked: Cell<bool>,
+    /// The flusher must not send the output yet.
+    is_output_held: Cell<bool>,
     /// The connection task is waiting for [`Transport::wake_if_stalled`].
     stalled: Cell<bool>,
     waker: RefCell<Option<Waker>>,
@@ -49,6 +51,7 @@ impl Transport {
             output: RefCell::default(),
             close_state: Cell::default(),
             write_blocked: Cell::new(false),
+            is_output_held: Cell::new(false),
             stalled: Cell::new(false),
             waker: RefCell::default(),
             bytes_out: Cell::new(0),
@@ -117,6 +120,15 @@ impl Transport {
     #[inline]
     pub(crate) fn take_output(&self) -> Vec<u8> {
         std::mem::take(&mut self.output.borrow_mut().bytes)
+    }
+
+    /// Sets whether the output is kept back. The caller schedules a flush after releasing it.
+    pub fn hold_output(&self, is_held: bool) {
+        self.is_output_held.set(is_held);
+    }
+
+    pub(crate) fn is_output_held(&self) -> bool {
+        self.is_output_held.get()
     }
 
     /// Whether the socket's send buffer was full at the last write.

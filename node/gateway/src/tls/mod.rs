@@ -69,7 +69,7 @@ impl Tls {
             active: RefCell::default(),
             pending: Cell::default(),
         };
-        if config.tls_port() != 0 {
+        if config.uses_client_tls() {
             let credentials = Credentials::read(config, &*tls.disk)?;
             if let Some(error) = credentials.validity_error(tls.clock.unix_ms()) {
                 // Start anyway: plain connections and clients that skip verification still work.
@@ -85,7 +85,7 @@ impl Tls {
     /// # Errors
     /// Fails with the offending file or directive, leaving the active configuration unchanged.
     pub fn configure(&self, config: &Config) -> Result<(), TlsError> {
-        if config.tls_port() == 0 {
+        if !config.uses_client_tls() {
             self.active.take();
             return Ok(());
         }

@@ -12,6 +12,8 @@
 //! A node that loses leadership or restores a snapshot can no longer tell what changed when, so it
 //! invalidates all keys for its clients.
 //!
+//! The keys of a standalone client are tracked on the leader, by its proxy.
+//!
 //! An *item* is one command of a log entry.
 //!
 //! Invariant: clients are recorded only by ID, and entries for disconnected clients have no effect.
@@ -24,6 +26,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
 
+use bytes::Bytes;
 use quoris_config::Config;
 use quoris_engine::effects::Effect;
 use quoris_engine::{KeyState, Run};
@@ -120,7 +123,9 @@ impl Tracking {
         }
         let state = guard.get_or_insert_default();
         for prefix in options.prefixes {
-            self.prefixes.borrow_mut().add(&prefix, session.id);
+            if session.standalone().is_none() {
+                self.prefixes.borrow_mut().add(&prefix, session.id);
+            }
             state.prefixes.insert(prefix);
         }
         state.mode = options.mode;
@@ -257,16 +262,27 @@ impl Tracking {
         }
         self.table.take();
         self.prefixes.borrow_mut().clear_modified();
-        for session in self.clients.list() {
-            if session.tracking.borrow().is_some() {
+        for session in self.clients.list_all() {
+            if session.tracking.borrow().is_some() && session.standalone().is_none() {
                 send::invalidate(&self.clients, &session, &Invalidation::Everything);
             }
         }
     }
 
+    /// Passes the leader's invalidation of `keys`, or of all keys if there are none, to a standalone
+    /// client.
+    pub(crate) fn relay(&self, session: &Rc<Session>, keys: &[Bytes]) {
+        if session.tracking.borrow().is_some() && session.standalone().is_some() {
+            let keys: Vec<&[u8]> = keys.iter().map(AsRef::as_ref).collect();
+            let invalidation =
+                if keys.is_empty() { Invalidation::Everything } else { Invalidation::Keys(&keys) };
+            send::invalidate(&self.clients, session, &invalidation);
+        }
+    }
+
     fn invalidate_key(&self, key: &[u8], clients: &[u64], writer: Option<u64>) {
         for client in clients {
-            let Some(session) = self.clients.get(*client) else { continue };
+            let Some(session) = self.clients.get_any(*client) else { continue };
             let should_notify = session.tracking.borrow().as_ref().is_some_and(|state| {
                 let is_own = state.noloop && writer == Some(session.id);
                 state.mode != Mode::Broadcast && !is_own
@@ -281,7 +297,7 @@ impl Tracking {
         let modified = self.prefixes.borrow_mut().take_modified();
         for (clients, keys) in modified {
             for client in clients {
-                let Some(session) = self.clients.get(client) else { continue };
+                let Some(session) = self.clients.get_any(client) else { continue };
                 let skips_own =
                     session.tracking.borrow().as_ref().is_some_and(|state| state.noloop);
                 let others =

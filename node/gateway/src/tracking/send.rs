@@ -2,6 +2,8 @@
 
 use std::rc::Rc;
 
+use bytes::Bytes;
+use quoris_proto::forwarding as wire;
 use quoris_resp::{Protocol, Writer};
 
 use crate::clients::Clients;
@@ -34,6 +36,20 @@ pub(super) fn invalidate(
     session: &Rc<Session>,
     invalidation: &Invalidation<'_>,
 ) {
+    if let Some(proxy) = session.proxy() {
+        let keys = match invalidation {
+            Invalidation::Keys(keys) => {
+                keys.iter().map(|key| Bytes::copy_from_slice(key)).collect()
+            }
+            Invalidation::Everything => Vec::new(),
+        };
+        if session.transport.output_bytes() > 0 {
+            proxy.deferred_invalidations.borrow_mut().push(wire::Invalidation { keys });
+        } else {
+            proxy.send_invalidation(wire::Invalidation { keys });
+        }
+        return;
+    }
     let redirect = session.tracking.borrow().as_ref().map_or(0, |state| state.redirect);
     if redirect == 0 {
         // RESP2 has no push messages, so it needs a redirect.

@@ -114,6 +114,24 @@ impl User {
         user.expect("the built-in rules are valid")
     }
 
+    /// The rules for the commands that its scripts call. Empty if they are unrestricted.
+    pub(crate) fn script_rules(&self) -> Vec<u8> {
+        if self.script_permissions.is_unrestricted() {
+            return Vec::new();
+        }
+        self.script_permissions.describe(RuleFormat::Exact)
+    }
+
+    /// Creates a user from the [`User::script_rules`] of another node. If they are invalid, its
+    /// scripts may call nothing.
+    pub(crate) fn from_script_rules(name: &[u8], rules: &[u8], catalog: &CommandCatalog) -> Self {
+        let context = RuleContext { catalog, all_channels: false, ignores_unknown_commands: true };
+        let rules = if rules.is_empty() { b"+@all ~* &*" } else { rules };
+        let user = User::new(name, context);
+        let user = user.with_rules(rules.split(|byte| *byte == b' '), context).unwrap_or(user);
+        User { script_permissions: Rc::clone(&user.own_permissions), ..user }
+    }
+
     /// Returns a copy with all `rules` applied. A selector may span several arguments.
     ///
     /// # Errors

@@ -11,6 +11,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_engine::effects::{Effect, Effects};
+use quoris_engine::sessions::RequestMarker;
 use quoris_engine::spec::Flags;
 use quoris_engine::{
     Engine, EntryApplier, EntrySource, PREFETCH_BATCH, PrefetchTarget, Result, Stamp, Step,
@@ -74,7 +75,7 @@ impl<F: Frontend> Service<F> {
                     replies.sink.on_truncated_write(client, reply_start);
                 }
                 for effect in &effects[effect_count..executed.effect_count] {
-                    frontend.publish_effect(effect);
+                    frontend.publish_effect(effect, /* is_proposer */ true);
                 }
                 (stored_start, effect_count) = (executed.reply_end, executed.effect_count);
                 let call = self.call(batch, client, item);
@@ -130,6 +131,8 @@ struct BatchSource<'a, F: Frontend> {
     running: Option<Running<'a, F::Client>>,
     /// The last item has completed a transaction, which the engine has yet to learn.
     ends_transaction: bool,
+    /// The request whose replies the engine is recording.
+    request: Option<RequestMarker>,
     discarded_reply: Vec<u8>,
 }
 
@@ -154,6 +157,7 @@ impl<'a, F: Frontend> BatchSource<'a, F> {
             reply_start: 0,
             running: None,
             ends_transaction: false,
+            request: None,
             discarded_reply: Vec::new(),
         }
     }
@@ -182,6 +186,17 @@ impl<'a, F: Frontend> BatchSource<'a, F> {
             self.next_internal += 1;
             item
         })
+    }
+
+    /// Returns the step that starts or ends a forwarded request, if the next command needs one.
+    fn switch_request(&mut self) -> Option<Step<'static>> {
+        let batch = self.replies.batch;
+        let internal = batch.internal_commands.get(self.next_internal);
+        let is_internal =
+            internal.is_some_and(|(position, _)| *position as usize == self.next_item);
+        let is_recorded = !is_internal && batch.items[self.next_item].is_recorded;
+        let request = batch.client_ranges[self.next_range - 1].request.filter(|_| is_recorded);
+        (std::mem::replace(&mut self.request, request) != request).then_some(Step::Request(request))
     }
 
     /// Prefetches the memory that the next sixteen items will access.
@@ -216,6 +231,11 @@ impl<F: Frontend> EntrySource for BatchSource<'_, F> {
                 return Some(Step::EndTransaction);
             }
             let client = self.next_client(entry)?;
+            if batch.request_term.is_some()
+                && let Some(step) = self.switch_request()
+            {
+                return Some(step);
+            }
             if let Some(item) = self.take_internal() {
                 self.running = Some(Running::Internal);
                 let command = service.command(item.command_index).command;
@@ -239,7 +259,9 @@ impl<F: Frontend> EntrySource for BatchSource<'_, F> {
                     return Some(Step::Write { db, command, args, reply });
                 }
                 // The reply would be discarded.
-                ItemKind::Read if client.is_closed() => self.end_item(&call),
+                ItemKind::Read if client.is_closed() && self.request.is_none() => {
+                    self.end_item(&call)
+                }
                 ItemKind::Read | ItemKind::BlockedRead => {
                     self.replies.sink.start_timer(&call);
                     // Reads inside a transaction use the entry's timestamp.

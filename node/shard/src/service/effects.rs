@@ -198,11 +198,9 @@ impl<F: Frontend> Service<F> {
                     self.watches.borrow_mut().invalidate_db(&engine, db);
                     self.blocked.signal_all_keys_ready();
                 }
-                // Every replica applies a script's message, but only the proposer publishes it.
-                Effect::Publish { .. } if tag.is_none() => {}
                 Effect::Notify { .. } | Effect::Publish { .. } => {
                     if messages == Messages::Pending {
-                        frontend.publish_effect(&effect);
+                        frontend.publish_effect(&effect, tag.is_some());
                     }
                 }
                 Effect::ReplicationStream => {

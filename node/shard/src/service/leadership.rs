@@ -10,6 +10,7 @@ use quoris_shard_api::{
     Blocking as _, Frontend, LeaderState, Leadership, ReplicaState, ServiceState, ShardEvent,
     UnblockReason,
 };
+use quoris_types::{LogIndex, Term};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
@@ -49,6 +50,14 @@ impl<F: Frontend> Leadership for Service<F> {
             is_recovering: self.group.is_recovering(),
             is_reading_snapshot: self.shard.loading().is_reading(),
         }
+    }
+
+    fn leader_term(&self) -> Option<Term> {
+        self.group.leader_term()
+    }
+
+    fn has_applied(&self, index: LogIndex) -> bool {
+        self.shard.applied().is_some_and(|applied| applied.index >= index)
     }
 
     fn accepts_writes(&self) -> bool {

@@ -21,6 +21,7 @@ mod leadership;
 mod proposal_timeout;
 mod reads;
 mod scripts;
+mod sessions;
 mod watch;
 mod writes;
 

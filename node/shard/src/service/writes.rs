@@ -98,9 +98,13 @@ impl<F: Frontend> Writes<F::Client> for Service<F> {
         open_batch.received_at.get_or_insert_with(Instant::now);
         open_batch.times = self.frontend().on_batch_proposed();
         let empty_batch = pending.empty_batch();
+        let is_fenced =
+            open_batch.request_term.is_some_and(|term| Some(term) != self.group.leader_term());
         let tag = pending.push(std::mem::replace(&mut *open_batch, empty_batch));
         drop((open_batch, pending));
-        if has_scripts {
+        if is_fenced {
+            self.shard.sequencer().reject(tag, now_ms);
+        } else if has_scripts {
             self.shard.reserve_at(tag, bytes, now_ms);
             // An eviction ahead of the batch would delay it by a commit.
             self.eviction.evict_for_batch(bytes, commands);

@@ -52,7 +52,12 @@ impl ShardMachine {
             "entry {position} does not follow {:?}",
             self.applied
         );
-        self.applied = Some(position);
+        self.set_applied(Some(position));
+    }
+
+    fn set_applied(&mut self, position: Option<LogPosition>) {
+        self.applied = position;
+        self.shard().applied.set(position);
     }
 
     /// Returns the shard unless the node has stopped, which the snapshot builder may notice late.
@@ -133,7 +138,11 @@ impl StateMachine for ShardMachine {
             } else {
                 entry_cx.run_payload(entry.payload)
             };
-            entry_cx.finish()
+            let effects = entry_cx.finish();
+            if !skipped.is_empty() {
+                engine.clear_sessions();
+            }
+            effects
         });
         if is_suspect {
             shard.apply_monitor.end_suspect_entry();
@@ -302,7 +311,7 @@ impl StateMachine for ShardMachine {
         shard.libraries.notify();
         shard.migrations.on_slots_changed();
         shard.clients.get().on_state_replaced();
-        self.applied = position;
+        self.set_applied(position);
         Ok(())
     }
 }

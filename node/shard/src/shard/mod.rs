@@ -5,7 +5,7 @@ mod api;
 mod inspect;
 mod machine;
 
-use std::cell::{Ref, RefCell};
+use std::cell::{Cell, Ref, RefCell};
 use std::rc::{Rc, Weak};
 
 use quoris_cluster::Cluster;
@@ -14,6 +14,7 @@ use quoris_engine::{Engine, Rng};
 use quoris_env::event_log::EventLog;
 use quoris_env::{Clock, Entropy, SizeLimits, StopHandle};
 use quoris_resp::encode_command;
+use quoris_types::LogPosition;
 use tokio::task::JoinSet;
 
 pub use self::api::ShardMigrationHandler;
@@ -60,6 +61,8 @@ pub struct Shard {
     clock: Rc<ShardClock>,
     sequencer: Rc<Sequencer>,
     proposals: Rc<InternalProposals>,
+    /// The last entry that the state machine has applied.
+    applied: Cell<Option<LogPosition>>,
     headroom: Rc<Headroom>,
     eviction: Rc<Eviction>,
     admission: Rc<MemoryAdmission>,
@@ -161,6 +164,7 @@ impl Shard {
             clock,
             sequencer,
             proposals,
+            applied: Cell::new(None),
             headroom,
             eviction,
             admission,
@@ -377,6 +381,10 @@ impl Shard {
 
     pub(crate) fn clock(&self) -> &Rc<ShardClock> {
         &self.clock
+    }
+
+    pub(crate) fn applied(&self) -> Option<LogPosition> {
+        self.applied.get()
     }
 
     pub(crate) fn proposals(&self) -> &Rc<InternalProposals> {

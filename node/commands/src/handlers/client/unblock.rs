@@ -35,10 +35,9 @@ fn unblock(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     let session = u64::try_from(id).ok().and_then(|id| cx.gateway.clients.get(id));
     let unblocked = session.is_some_and(|session| match session.unblock.take() {
         Some(wait_interrupt) => wait_interrupt.send(error).is_ok(),
-        None => cx
-            .gateway
-            .service
-            .unblock(session.id, error.map_or(UnblockReason::Timeout, UnblockReason::Error)),
+        None => {
+            cx.gateway.unblock(&session, error.map_or(UnblockReason::Timeout, UnblockReason::Error))
+        }
     });
     reply.integer(i64::from(unblocked));
     Ok(Outcome::Done)

@@ -114,10 +114,10 @@ const fn admin_spec(name: &'static str, since: &'static str, summary: &'static s
         .tips(&[])
 }
 
-/// Returns the cluster handle, or an error with `cluster-enabled no`.
+/// Returns the cluster handle, or an error with `cluster-enabled no` or on the standalone port.
 fn require_cluster(cx: &NodeCx<'_>) -> Result<Rc<Cluster>> {
     let cluster = &cx.gateway.cluster;
-    if cluster.view.options().is_enabled {
+    if cluster.view.options().is_enabled && !cx.session.is_standalone() {
         Ok(Rc::clone(cluster))
     } else {
         Err(node_error::CLUSTER_DISABLED)

@@ -22,6 +22,8 @@ pub(super) struct InfoContext<'a> {
     /// The Raft status of this node's shard.
     pub(super) status: GroupStatus,
     pub(super) is_leader: bool,
+    /// The client uses the standalone port, on which the node appears as the only primary.
+    pub(super) is_standalone: bool,
     /// `Some` while the node is loading its data.
     pub(super) loading: Option<LoadingStatus>,
     pub(super) snapshot: SnapshotStatus,
@@ -41,6 +43,7 @@ impl<'a> InfoContext<'a> {
             cpu: process.cpu(),
             process,
             status: server.shard.status(),
+            is_standalone: false,
             is_leader: server.shard.is_leader(),
             loading: server.shard.loading().status(&server.shard),
             snapshot: server
@@ -51,6 +54,11 @@ impl<'a> InfoContext<'a> {
             archive: server.shard.try_group().and_then(|group| group.archive_status()),
             now_us: server.gateway.clock.unix_us(),
         }
+    }
+
+    /// Whether the client sees a node of a Redis Cluster.
+    pub(super) fn is_cluster(&self) -> bool {
+        self.config.cluster_enabled() && !self.is_standalone
     }
 
     /// How long the node has been running.

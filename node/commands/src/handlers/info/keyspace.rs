@@ -25,7 +25,7 @@ pub(super) const CLUSTER: Section = Section {
 };
 
 fields! { FIELDS:
-    "cluster_enabled" => |cx| cx.config.cluster_enabled(),
+    "cluster_enabled" => |cx| cx.is_cluster(),
     "quoris_cluster_id" => |cx| cx.server.identity.cluster_id.clone(),
     "quoris_shard_id" => |cx| cx.server.identity.shard_id.clone(),
 }

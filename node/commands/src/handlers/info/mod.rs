@@ -26,7 +26,6 @@ use self::context::InfoContext;
 use self::value::FieldValue;
 use self::writer::InfoWriter;
 use crate::declare::{NodeCommand, NodeCx};
-use crate::server::Server;
 
 pub(super) const COMMANDS: &[NodeCommand] = &[INFO];
 
@@ -94,13 +93,14 @@ fn no_lines(_: &InfoContext<'_>, _: &mut InfoWriter) {}
 
 fn info(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let section_names: Vec<&[u8]> = args.from(1).collect();
-    reply.verbatim("txt", render_sections(cx.server, &section_names).as_bytes());
+    reply.verbatim("txt", render_sections(cx, &section_names).as_bytes());
     Ok(Outcome::Done)
 }
 
 /// Renders the sections that the arguments select, in the standard order.
-pub(crate) fn render_sections(server: &Server, section_names: &[&[u8]]) -> String {
-    let cx = InfoContext::collect(server);
+fn render_sections(cx: &NodeCx<'_>, section_names: &[&[u8]]) -> String {
+    let is_standalone = cx.session.is_standalone();
+    let cx = InfoContext { is_standalone, ..InfoContext::collect(cx.server) };
     let mut out = InfoWriter::default();
     for section in SECTIONS.iter().filter(|section| is_selected(section, section_names)) {
         out.begin_section(section.title);

@@ -9,6 +9,7 @@ use quoris_types::{LogIndex, LogPosition};
 use super::context::InfoContext;
 use super::writer::InfoWriter;
 use super::{Section, fields};
+use crate::handlers::replication::quorum_followers;
 
 pub(super) const SECTION: Section = Section {
     name: "replication",
@@ -34,7 +35,10 @@ fields! { FIELDS:
     "slave_priority" => |cx| if_replica(cx, 100_u32),
     "slave_read_only" => |cx| if_replica(cx, true),
     "replica_announced" => |cx| if_replica(cx, true),
-    "connected_slaves" => |cx| known_followers(cx).count() + cx.server.psync.replicas().len(),
+    "connected_slaves" => |cx| {
+        let listed = known_followers(cx).count() + cx.server.psync.replicas().len();
+        if cx.is_standalone { quorum_followers(cx.server) } else { listed }
+    },
     "master_failover_state" => |_| "no-failover",
     "master_replid" => |cx| cx.server.identity.shard_id.clone(),
     "master_replid2" => |_| "0".repeat(40),
@@ -86,7 +90,7 @@ fn if_replica<T>(cx: &InfoContext<'_>, value: T) -> Option<T> {
 }
 
 fn is_master(cx: &InfoContext<'_>) -> bool {
-    cx.is_leader && master_link(cx).is_none()
+    (cx.is_leader || cx.is_standalone) && master_link(cx).is_none()
 }
 
 fn master_link(cx: &InfoContext<'_>) -> Option<MasterLink> {
@@ -116,6 +120,10 @@ fn known_followers<'a>(cx: &'a InfoContext<'_>) -> impl Iterator<Item = (String,
 }
 
 fn write_replicas(cx: &InfoContext<'_>, out: &mut InfoWriter) {
+    if cx.is_standalone {
+        // A client must not send reads to the cluster ports.
+        return;
+    }
     for (number, (host, port, offset)) in known_followers(cx).enumerate() {
         out.field(
             format_args!("slave{number}"),

@@ -46,7 +46,7 @@ fields! { SERVER:
     "redis_git_sha1" => |_| "00000000",
     "redis_git_dirty" => |_| false,
     "redis_build_id" => |_| "0000000000000000",
-    "redis_mode" => |cx| if cx.config.cluster_enabled() { "cluster" } else { "standalone" },
+    "redis_mode" => |cx| if cx.is_cluster() { "cluster" } else { "standalone" },
     "os" => |cx| cx.process.os_description(),
     "arch_bits" => |_| usize::BITS,
     "monotonic_clock" => |_| "POSIX clock_gettime",
@@ -56,7 +56,11 @@ fields! { SERVER:
     "process_id" => |cx| cx.process.id(),
     "process_supervised" => |_| "no",
     "run_id" => |cx| cx.server.identity.node_id.clone(),
-    "tcp_port" => |cx| cx.gateway.ports.get().main(),
+    "tcp_port" => |cx| {
+        let ports = cx.gateway.ports.get();
+        if cx.is_standalone { ports.main_standalone() } else { ports.main() }
+    },
+    "quoris_standalone_port" => |cx| cx.gateway.ports.get().main_standalone(),
     "quoris_host_ports" => |cx| cx.config.process_ports().map(|ports| format!("{}-{}", ports.start(), ports.end())),
     "server_time_usec" => |cx| cx.now_us,
     "uptime_in_seconds" => |cx| cx.uptime_s(),

@@ -4,7 +4,6 @@ use std::rc::Rc;
 
 use quoris_engine::spec::{Channels, Flags, Spec, pattern, string};
 use quoris_engine::{Args, Result};
-use quoris_gateway::acl::disconnect_if_subscription_denied;
 use quoris_gateway::session::Kind;
 use quoris_gateway::{Outcome, node_error};
 use quoris_resp::Writer;
@@ -83,19 +82,16 @@ fn subscribe(
     let hub = &cx.gateway.pubsub.hub;
     // Inside `EXEC` the command cannot wait for other nodes to acknowledge the subscription.
     let pending = if cx.session.in_exec.get() { None } else { hub.announce(kind, &names) };
-    let Some(announcement) = pending else {
-        hub.subscribe(cx.session, kind, &names, reply);
-        return Ok(Outcome::Pushed);
-    };
+    hub.subscribe(cx.session, kind, &names, reply);
+    let Some(announcement) = pending else { return Ok(Outcome::Pushed) };
+    // Only the confirmations wait. Some clients cause a message without having read them.
+    cx.session.transport.hold_output(true);
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
     Ok(Outcome::Async(Box::pin(async move {
         announcement.wait_for_acks().await;
-        gateway.clients.push(&session, |reply| {
-            gateway.pubsub.hub.subscribe(&session, kind, announcement.names(), reply);
-        });
+        session.transport.hold_output(false);
         // The confirmations are push messages, and the reply is empty.
         gateway.clients.reply(&session, |_| {});
-        disconnect_if_subscription_denied(&session);
         Ok(())
     })))
 }

@@ -13,6 +13,10 @@
 //! The payload may also hold *internal commands*: the shard adds them to set up state for later
 //! commands, such as a memory budget, and they have no client or reply.
 //!
+//! The commands of a [forwarded request](quoris_engine::sessions) follow its marker. Every replica
+//! must be able to answer them, so its reads are logged too, unless they follow its last write or
+//! transaction and can simply be repeated.
+//!
 //! A batch with scripts is [executed](super::scripts) first, and its entry holds the writes
 //! that were recorded then instead of the payload. If they are large, the batch is committed and
 //! answered in parts, each with its own entry.
@@ -29,10 +33,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quoris_consensus::ENTRY_BYTES_MAX;
+use quoris_engine::sessions::RequestMarker;
 use quoris_engine::{Args, CommandError, PreparedKey};
 use quoris_resp::{Span, Writer, encode_command};
-use quoris_shard_api::{BatchTimes, Client, ClientId, ItemKind, Request, Transaction, parse_spans};
-use quoris_types::LogIndex;
+use quoris_shard_api::{
+    BatchTimes, Client, ClientId, ForwardedRequest, ItemKind, Request, Transaction, parse_spans,
+};
+use quoris_types::{LogIndex, Term};
 use tokio::time::Instant;
 
 pub(crate) use self::pending::PendingBatches;
@@ -59,6 +66,8 @@ pub(crate) struct Item {
     /// The selected database.
     pub(crate) db: u16,
     pub(crate) kind: ItemKind,
+    /// Its reply is recorded in the session table.
+    pub(crate) is_recorded: bool,
     /// The first key with its precomputed hash, if any.
     pub(crate) prepared: Option<PreparedKey>,
     /// Offset of the command in `payload` or, if it is not logged, in `pipelined_reads`.
@@ -73,6 +82,8 @@ pub(crate) struct ClientRange<C> {
     pub(crate) client: Rc<C>,
     /// The index after its last item.
     pub(crate) end: u32,
+    /// Their request, if it was forwarded.
+    pub(crate) request: Option<RequestMarker>,
 }
 
 /// Writes that are proposed together, and the reads between them. `C` is the frontend's
@@ -93,6 +104,10 @@ pub(crate) struct Batch<C, S> {
     proposed: Bytes,
     /// The database that the payload has selected so far.
     db: u16,
+    /// The request that the end of the payload belongs to.
+    marker: Option<RequestMarker>,
+    /// The earliest term of its forwarded requests, if it has any.
+    pub(crate) request_term: Option<Term>,
     /// The sum of the upper estimates of what its writes allocate, in bytes.
     pub(crate) reserved_bytes: u64,
     /// The argument of its last `quoris.budget`, the internal command that limits the memory that
@@ -166,6 +181,8 @@ impl<C, S> Default for Batch<C, S> {
             received_at: None,
             proposed: Bytes::new(),
             db: 0,
+            marker: None,
+            request_term: None,
             reserved_bytes: 0,
             memory_budget: None,
             internal_commands: Vec::new(),
@@ -207,6 +224,7 @@ impl<C: Client, S> Batch<C, S> {
 
     /// Adds an internal command with index `command_index`. Its reply is discarded.
     pub(crate) fn push_internal(&mut self, command_index: u16, encode: impl FnOnce(&mut Vec<u8>)) {
+        self.switch_request(None);
         let (start, first_span) = (self.payload.len(), self.spans.len());
         encode(&mut self.payload);
         self.spans.extend(parse_spans(&self.payload[start..]));
@@ -217,8 +235,59 @@ impl<C: Client, S> Batch<C, S> {
 
     #[inline]
     pub(crate) fn push(&mut self, client: &Rc<C>, request: &Request<'_>, kind: ItemKind) {
+        if kind.is_logged() && (self.marker.is_some() || client.forwarded_request().is_some()) {
+            self.begin_logging(client);
+        }
         self.encode_request(request, kind);
         self.assign_to(client);
+    }
+
+    /// Prepares the payload for a write of `client`.
+    #[inline(never)]
+    fn begin_logging(&mut self, client: &C) {
+        match client.forwarded_request() {
+            None => self.switch_request(None),
+            Some(request) => {
+                self.switch_request(Some(request.marker));
+                if self.client_ranges.last().is_some_and(|range| range.client.id() == client.id()) {
+                    let previous = self.client_ranges.iter().nth_back(1);
+                    self.log_reads(previous.map_or(0, |range| range.end as usize));
+                }
+            }
+        }
+    }
+
+    #[inline]
+    fn switch_request(&mut self, marker: Option<RequestMarker>) {
+        if (marker.is_some() || self.marker.is_some()) && marker != self.marker {
+            RequestMarker::encode(marker, &mut self.payload);
+            self.marker = marker;
+        }
+    }
+
+    /// Copies to the payload the reads that follow the last recorded item, and that are at index
+    /// `first` or later.
+    fn log_reads(&mut self, first: usize) {
+        let recorded = self.items[first..].iter().rposition(|item| item.is_recorded);
+        for index in recorded.map_or(first, |last| first + last + 1)..self.items.len() {
+            if self.items[index].kind == ItemKind::Read {
+                self.select(self.items[index].db);
+                let item = &mut self.items[index];
+                let spans = &self.spans[item.first_span as usize..][..item.span_count as usize];
+                let args = Args::new(&self.pipelined_reads[item.start as usize..], spans);
+                encode_command(&mut self.payload, args.from(0));
+                item.is_recorded = true;
+            }
+        }
+    }
+
+    #[inline]
+    fn select(&mut self, db: u16) {
+        if self.db != db {
+            self.db = db;
+            let db = db.to_string();
+            encode_command(&mut self.payload, [b"SELECT" as &[u8], db.as_bytes()].into_iter());
+        }
     }
 
     /// Adds an encoded reply that follows a write of its client. It is sent even if the batch fails.
@@ -228,6 +297,7 @@ impl<C: Client, S> Batch<C, S> {
     }
 
     fn push_reply_item(&mut self, client: &C, write: impl FnOnce(&mut Writer<'_>)) {
+        debug_assert!(client.forwarded_request().is_none(), "no replica could repeat the reply");
         let start = self.pipelined_reads.len();
         write(&mut Writer::new(&mut self.pipelined_reads, client.protocol()));
         let len = (self.pipelined_reads.len() - start) as u32;
@@ -243,6 +313,9 @@ impl<C: Client, S> Batch<C, S> {
         exec: &Request<'_>,
         rejection_for: impl Fn(&Request<'_>) -> Option<CommandError>,
     ) {
+        if transaction.writes() {
+            self.begin_logging(client);
+        }
         let (start, first_span) = (self.pipelined_reads.len(), self.spans.len());
         let name = &exec.args[0];
         self.pipelined_reads.extend_from_slice(name);
@@ -262,6 +335,9 @@ impl<C: Client, S> Batch<C, S> {
                 Some(error) => self.push_reply_item(client, |reply| reply.error(error.as_str())),
                 None => self.encode_request(&request, kind),
             }
+            if client.forwarded_request().is_some() && transaction.writes() {
+                self.log_reads(self.items.len() - 1);
+            }
         }
         if transaction.writes() {
             encode_command(&mut self.payload, std::iter::once(&b"EXEC"[..]));
@@ -271,10 +347,8 @@ impl<C: Client, S> Batch<C, S> {
 
     /// Copies the request to the payload or the pipelined reads, and adds its item.
     fn encode_request(&mut self, request: &Request<'_>, kind: ItemKind) {
-        if kind.is_logged() && request.db != self.db {
-            let db = request.db.to_string();
-            encode_command(&mut self.payload, [b"SELECT" as &[u8], db.as_bytes()].into_iter());
-            self.db = request.db;
+        if kind.is_logged() {
+            self.select(request.db);
         }
         let out = if kind.is_logged() { &mut self.payload } else { &mut self.pipelined_reads };
         let (start, first_span) = (out.len(), self.spans.len());
@@ -300,6 +374,7 @@ impl<C: Client, S> Batch<C, S> {
             command_index,
             db,
             kind,
+            is_recorded: kind.is_logged() && self.marker.is_some(),
             prepared,
             start: start as u32,
             first_span: first_span as u32,
@@ -308,11 +383,22 @@ impl<C: Client, S> Batch<C, S> {
     }
 
     /// Assigns the items added since the last call to `client`.
+    #[inline]
     fn assign_to(&mut self, client: &Rc<C>) {
         let end = self.items.len() as u32;
         match self.client_ranges.last_mut() {
             Some(range) if range.client.id() == client.id() => range.end = end,
-            _ => self.client_ranges.push(ClientRange { client: Rc::clone(client), end }),
+            _ => self.add_client_range(client, end),
+        }
+    }
+
+    #[inline(never)]
+    fn add_client_range(&mut self, client: &Rc<C>, end: u32) {
+        let forwarded = client.forwarded_request();
+        let request = forwarded.map(|request| request.marker);
+        self.client_ranges.push(ClientRange { client: Rc::clone(client), end, request });
+        if let Some(ForwardedRequest { term, .. }) = forwarded {
+            self.request_term = Some(self.request_term.map_or(term, |it| it.min(term)));
         }
     }
 
@@ -332,8 +418,8 @@ impl<C: Client, S> Batch<C, S> {
         let complete_ranges = self.client_ranges.partition_point(|range| range.end <= end);
         let mut client_ranges = self.client_ranges.split_off(complete_ranges);
         if self.client_ranges.last().is_none_or(|range| range.end < end) {
-            let client = Rc::clone(&client_ranges[0].client);
-            self.client_ranges.push(ClientRange { client, end });
+            let (client, request) = (Rc::clone(&client_ranges[0].client), client_ranges[0].request);
+            self.client_ranges.push(ClientRange { client, end, request });
         }
         client_ranges.iter_mut().for_each(|range| range.end -= end);
         Some(Remainder { items: self.items.split_off(at), client_ranges })
@@ -376,6 +462,7 @@ impl<C: Client, S> Batch<C, S> {
         self.previous_part = None;
         self.received_at = None;
         self.db = 0;
+        (self.marker, self.request_term) = (None, None);
         self
     }
 }
@@ -416,6 +503,10 @@ mod tests {
         }
 
         fn script_caller(&self) -> Option<Rc<Caller>> {
+            None
+        }
+
+        fn forwarded_request(&self) -> Option<ForwardedRequest> {
             None
         }
     }

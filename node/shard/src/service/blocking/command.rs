@@ -118,6 +118,11 @@ impl BlockedCommand {
         }
     }
 
+    /// The command to retry, if it differs from what the client sent.
+    pub(crate) fn rewritten(&self) -> Option<&[u8]> {
+        (!self.original.is_empty()).then_some(&self.bytes)
+    }
+
     /// Calls `f` with the arguments as the client sent them.
     pub(crate) fn with_original_args<R>(&self, f: impl FnOnce(Args<'_>) -> R) -> R {
         if self.original.is_empty() {

@@ -92,6 +92,10 @@ impl<F: Frontend> Blocking<F::Client> for Service<F> {
         self.blocked.remove(client);
     }
 
+    fn rewritten_command(&self, client: ClientId) -> Option<Vec<u8>> {
+        self.blocked.get(client)?.command.rewritten().map(<[u8]>::to_vec)
+    }
+
     fn blocking_stats(&self) -> BlockingStats {
         self.blocked.stats()
     }
@@ -109,7 +113,12 @@ impl<F: Frontend> Service<F> {
     ) {
         let frontend = self.frontend();
         let time = (engine, now, frontend.expiry_cutoff_ms(now_ms));
-        let command = BlockedCommand::new(call.command, &call.args, call.db, time);
+        let mut command = BlockedCommand::new(call.command, &call.args, call.db, time);
+        if let (Some(deadline), Some(request)) =
+            (&mut command.deadline, call.client.forwarded_request())
+        {
+            *deadline = now + (*deadline - now).saturating_sub(request.elapsed);
+        }
         // One batch can block hundreds of clients, before any of them could be evicted.
         let memory_bytes = command.memory_usage();
         self.blocked.add(call.client, command);

@@ -12,8 +12,9 @@ use std::rc::Rc;
 
 use quoris_consensus::Outcome;
 use quoris_engine::scripting::ReadOnlyReason;
+use quoris_engine::sessions::RequestMarker;
 use quoris_engine::{Args, PREFETCH_BATCH, PrefetchTarget, PreparedKey, Result};
-use quoris_resp::{Protocol, Writer, parse_i64};
+use quoris_resp::{Protocol, Writer, parse_i64, split_reply};
 use quoris_shard_api::{
     Call, Client as _, Frontend, ItemKind, ReadOnlyVariant, ReplySink as _, parse_spans,
 };
@@ -170,7 +171,7 @@ impl<'a, F: Frontend> Executor<'a, F> {
         self.execution.replies.reserve(batch.client_ranges.len());
         self.execution.items.reserve(batch.items.len());
         let (mut prefetched_items, mut reply_bytes) = (0, 0);
-        'batch: for (client, indexes) in batch.clients() {
+        'batch: for ((client, indexes), range) in batch.clients().zip(&batch.client_ranges) {
             let mut output = self.sink.take_buffer();
             self.protocol = client.protocol();
             for index in indexes {
@@ -182,7 +183,8 @@ impl<'a, F: Frontend> Executor<'a, F> {
                     prefetched_items += self.prefetch(batch, &batch.items[index..]);
                 }
                 let call = service.call(batch, client, &batch.items[index]);
-                let executed = self.run_item(index, &call, &mut output);
+                let request = range.request.filter(|_| batch.items[index].is_recorded);
+                let executed = self.run_item(index, &call, request, &mut output);
                 if self.execution.stopped_script.is_some() || service.scripts.is_aborted.get() {
                     stop = Stop::Discarded;
                     break 'batch;
@@ -259,20 +261,23 @@ impl<'a, F: Frontend> Executor<'a, F> {
         item_count
     }
 
+    /// Runs one item. Records its reply if it is part of a forwarded `request`.
     fn run_item(
         &mut self,
         index: usize,
         call: &Call<'_, F::Client>,
+        request: Option<RequestMarker>,
         output: &mut Vec<u8>,
     ) -> ExecutedItem<F::ScriptCalls> {
         let mut script = None;
+        let (reply_start, write_count) = (output.len(), self.speculation.entry().write_count());
         let depends_on_engine = match call.kind {
             ItemKind::Exec(_) | ItemKind::ReadyReply => false,
             ItemKind::Node => {
                 self.protocol = protocol_after(call).unwrap_or(self.protocol);
                 call.command.observes_data || call.command.command.spec.name == "info"
             }
-            ItemKind::Read => !call.client.is_closed(),
+            ItemKind::Read => !call.client.is_closed() || request.is_some(),
             ItemKind::Write | ItemKind::BlockedWrite | ItemKind::BlockedRead => true,
         };
         let result = depends_on_engine.then(|| {
@@ -289,6 +294,12 @@ impl<'a, F: Frontend> Executor<'a, F> {
             let duration = self.sink.stop_timer(call);
             ItemResult { result, would_block: self.speculation.entry().would_block(), duration }
         });
+        let entry = self.speculation.entry();
+        if let Some(request) = request.filter(|it| !(it.may_block && entry.would_block())) {
+            // The reply to a write may have been truncated.
+            let reply = split_reply(&output[reply_start..]).map(|(reply, _)| reply);
+            entry.record_reply(request, reply, entry.write_count() > write_count);
+        }
         self.track_transaction(call.kind);
         let effect_count = self.speculation.entry().effect_count();
         ExecutedItem { result, reply_end: output.len(), effect_count, script }

@@ -42,6 +42,56 @@ pub(super) const FIELDS: Fields = &[
     ("pubsub_clients", gauge("redis_pubsub_clients", "Clients with subscriptions")),
     ("watching_clients", gauge("redis_watching_clients", "Clients that watch keys")),
     ("tracking_clients", gauge("redis_tracking_clients", "Clients with tracking enabled")),
+    (
+        "quoris_standalone_clients",
+        gauge("quoris_standalone_clients", "Clients of the standalone port"),
+    ),
+    (
+        "quoris_forwarding_connected",
+        gauge(
+            "quoris_forwarding_connected",
+            "1 while the standalone port has a stream to the leader",
+        ),
+    ),
+    (
+        "quoris_forwarding_held_clients",
+        gauge(
+            "quoris_forwarding_held_clients",
+            "Standalone clients whose commands wait for a leader",
+        ),
+    ),
+    (
+        "quoris_forwarding_requests",
+        counter(
+            "quoris_forwarding_requests",
+            "Requests forwarded to the leader, each with one or more commands",
+        ),
+    ),
+    (
+        "quoris_forwarding_streams_opened",
+        counter("quoris_forwarding_streams_opened", "Forwarding streams opened to a leader"),
+    ),
+    (
+        "quoris_forwarding_recovered_requests",
+        counter(
+            "quoris_forwarding_recovered_requests",
+            "Forwarded requests that were answered from stored replies after a failure",
+        ),
+    ),
+    (
+        "quoris_forwarding_failed_commands",
+        counter(
+            "quoris_forwarding_failed_commands",
+            "Forwarded commands that timed out, were stopped or lost their reply",
+        ),
+    ),
+    (
+        "quoris_forwarding_stored_bytes",
+        gauge(
+            "quoris_forwarding_stored_bytes",
+            "Large replies that are stored until their gateway has received them",
+        ),
+    ),
     ("total_connections_received", counter("redis_connections_received", "Connections accepted")),
     ("rejected_connections", counter("redis_rejected_connections", "Connections rejected")),
     ("total_commands_processed", counter("redis_commands_processed", "Commands processed")),

@@ -1,0 +1,295 @@
+//! Dispatch for the standalone port: collects the commands that the leader must run.
+//!
+//! They take the place of the open batch. Once a command has been collected, later data commands
+//! and ready replies follow it, and node commands wait until all of them are answered.
+
+use std::cell::RefCell;
+
+use quoris_engine::spec::Flags;
+use quoris_engine::{Args, CommandError, Run};
+use quoris_resp::encode_command;
+use quoris_shard_api::{ItemKind, Request, Transaction};
+
+use super::run::{Runner, StepResult};
+use crate::chunk::ParsedCommand;
+use crate::node_error;
+use crate::outbox::PAYLOAD_BYTES_MAX;
+use crate::registry::{CommandEntry, MultiRole};
+use crate::session::{ConnectionState, ForwardedTransaction, Part, Standalone, UnitKind};
+use crate::transactions::as_replicated_write;
+
+/// No further commands are collected beyond this size or number.
+const COLLECTED_BYTES_MAX: usize = 256 << 10;
+const COLLECTED_UNITS_MAX: usize = 1024;
+
+/// The limit on one command or transaction.
+const UNIT_BYTES_MAX: usize = PAYLOAD_BYTES_MAX - COLLECTED_BYTES_MAX;
+
+const WAIT_FOR_REPLIES: StepResult = StepResult::ParkAndRetry(ConnectionState::Batch);
+
+impl Runner<'_> {
+    /// Collects a command of a standalone client. Returns `None` if this node runs it itself.
+    #[inline(never)]
+    pub(super) fn forward_command(
+        &mut self,
+        client: &RefCell<Standalone>,
+        (parsed, entry): (&ParsedCommand, &CommandEntry),
+        input: &[u8],
+        output: &mut Vec<u8>,
+    ) -> Option<StepResult> {
+        let (args, mut setting) = (parsed.args(input), None);
+        let kind = match entry.command.run {
+            _ if entry.may_block(&args) && !entry.has_handler => {
+                UnitKind::Blocking { writes: entry.command.is_write() }
+            }
+            Run::Read(_) if !entry.has_handler && self.reads_locally(entry) => return None,
+            Run::Read(_) if !entry.has_handler => UnitKind::Read,
+            Run::Write(_) | Run::Script(_) if !self.gateway.is_cluster_wide(entry) => {
+                UnitKind::Write
+            }
+            _ if entry.multi_role == MultiRole::Watch && !self.session.is_in_multi() => {
+                UnitKind::Watch
+            }
+            _ if entry.multi_role == MultiRole::ConfigSet
+                && !self.gateway.service.replica_state().is_elected =>
+            {
+                setting = Some(as_replicated_write(&self.gateway.config.borrow(), &args)?);
+                UnitKind::Write
+            }
+            _ => match leader_command(entry) {
+                Some(kind) => kind,
+                None => return self.wait_for_own_writes(entry),
+            },
+        };
+        let is_pipelined = matches!(kind, UnitKind::Read | UnitKind::Write) && setting.is_none();
+        if let Some(step) =
+            self.wait_to_forward(is_pipelined, (kind.writes(), entry.pauses_as_write))
+        {
+            return Some(step);
+        }
+        if let Err(error) = self.check_forwarding(parsed.end - parsed.start) {
+            return Some(self.reject(entry, &error, output));
+        }
+        self.collect(client, entry, kind, |out| match (&setting, parsed.encoded(input)) {
+            (Some(command), _) => encode_command(out, command.iter().map(Vec::as_slice)),
+            (None, Some((bytes, _))) => out.extend_from_slice(bytes),
+            (None, None) => encode_command(out, args.from(0)),
+        });
+        Some(if is_pipelined {
+            StepResult::Next
+        } else {
+            StepResult::ParkAfter(ConnectionState::Batch)
+        })
+    }
+
+    /// Whether this node serves a read as the leader, without a proxy.
+    fn reads_locally(&mut self, entry: &CommandEntry) -> bool {
+        !self.has_joined_batch
+            && self.leader_state().has_lease
+            && !self.gateway.forwarder.is_draining()
+            && entry.read_variant.is_none()
+            && !self.state.is_running_script
+            && !self.session.tracks_reads.get()
+            && self.gateway.routing.is_single_shard()
+    }
+
+    /// Parks a node command that reports the state of the local replica, until that has applied the
+    /// client's last write or the wait has timed out.
+    fn wait_for_own_writes(&self, entry: &CommandEntry) -> Option<StepResult> {
+        let index = self.session.last_write_index.get()?;
+        let reports_state = entry.container == Some("config") || entry.command.spec.name == "info";
+        if !reports_state || self.has_joined_batch || self.gateway.service.has_applied(index) {
+            return None;
+        }
+        if self.wait_timed_out() {
+            self.session.last_write_index.set(None);
+            return None;
+        }
+        self.gateway.parked.await_entry();
+        Some(StepResult::ParkAndRetry(ConnectionState::Leader))
+    }
+
+    /// Returns the step for a command that cannot be collected yet. Unless `may_follow` is set, it
+    /// must be the first.
+    fn wait_to_forward(
+        &self,
+        may_follow: bool,
+        (writes, pauses_as_write): (bool, bool),
+    ) -> Option<StepResult> {
+        if self.has_joined_batch && (!may_follow || self.is_batch_full()) {
+            return Some(WAIT_FOR_REPLIES);
+        }
+        let is_paused = self.gateway.forwarder.is_draining()
+            || self.gateway.parked.is_paused(writes, pauses_as_write);
+        is_paused.then_some(StepResult::ParkAndRetry(ConnectionState::Paused))
+    }
+
+    fn check_forwarding(&self, request_bytes: usize) -> Result<(), CommandError> {
+        if request_bytes > UNIT_BYTES_MAX {
+            return Err(node_error::TOO_LARGE_TO_FORWARD);
+        }
+        if self.gateway.forwarder.has_room() { Ok(()) } else { Err(node_error::TRY_AGAIN) }
+    }
+
+    pub(super) fn collect(
+        &mut self,
+        client: &RefCell<Standalone>,
+        entry: &CommandEntry,
+        kind: UnitKind,
+        encode: impl FnOnce(&mut Vec<u8>),
+    ) {
+        let client = &mut *client.borrow_mut();
+        if !std::mem::replace(&mut self.has_joined_batch, true) {
+            let mut tracking = self.session.tracking.borrow_mut();
+            client.has_caching_override =
+                tracking.as_mut().is_some_and(|it| std::mem::take(&mut it.has_caching_override));
+            client.keeps_watches = client.watch_epoch.is_some();
+        }
+        client.push(kind, encode);
+        self.command_count += 1;
+        self.last_command = Some(entry.command_index);
+    }
+
+    /// Whether no further command may follow those in the open batch, or those collected.
+    pub(super) fn is_batch_full(&self) -> bool {
+        match self.session.standalone().map(RefCell::borrow) {
+            Some(it) => {
+                it.buffer.len() > COLLECTED_BYTES_MAX || it.units.len() >= COLLECTED_UNITS_MAX
+            }
+            None => self.gateway.service.make_room(true).is_err(),
+        }
+    }
+
+    /// Adds an encoded reply behind the client's commands in the open batch, or those collected.
+    pub(super) fn submit_reply(&self, reply: &[u8]) {
+        match self.session.standalone() {
+            Some(client) => client.borrow_mut().push(UnitKind::Reply(reply.to_vec()), |_| {}),
+            None => self.gateway.service.submit_reply(self.session, reply),
+        }
+    }
+
+    /// `EXEC` of a standalone client, whose conditions are valid.
+    pub(super) fn forward_transaction(
+        &mut self,
+        client: &RefCell<Standalone>,
+        (entry, args): (&CommandEntry, &Args<'_>),
+        output: &mut Vec<u8>,
+    ) -> StepResult {
+        let queued = self.session.transaction.borrow();
+        let transaction = queued.as_ref().expect("EXEC was preceded by MULTI");
+        let watch_epoch = client.borrow().watch_epoch;
+        let has_checks = watch_epoch.is_some() || args.len() > 1;
+        let is_local = !has_checks && !transaction.needs_data() && !self.observes_data(transaction);
+        // The leader checks watched keys only at the start of a request, and later commands must
+        // see the effect of node commands such as `SELECT`.
+        let has_node_command = transaction.has_node_command();
+        let may_follow =
+            !(is_local || has_checks || has_node_command || client.borrow().keeps_watches);
+        let pauses = (transaction.writes(), transaction.pauses_as_write);
+        if let Some(step) = self.wait_to_forward(may_follow, pauses) {
+            return step;
+        }
+        let admitted = self.check_forwarding(transaction.bytes());
+        drop(queued);
+        if !is_local && let Err(error) = admitted {
+            return self.reject(entry, &error, output);
+        }
+        let transaction = self.session.transaction.take().expect("the transaction is still queued");
+        if is_local {
+            self.count_call(entry);
+            return self.start_read_only(transaction, entry, args, output);
+        }
+        let parts: Vec<_> = transaction
+            .requests()
+            .map(|(kind, it)| self.part_of(&transaction, kind, &it))
+            .collect();
+        let mut commands = Vec::new();
+        let command_count = self.encode_transaction((&transaction, &parts), args, &mut commands);
+        let has_local_parts = parts.iter().any(|part| !matches!(part, Part::Leader));
+        let forwarded = ForwardedTransaction {
+            command_count,
+            writes: transaction.writes(),
+            watch_epoch,
+            parts: has_local_parts.then_some((transaction, parts)),
+        };
+        let kind = UnitKind::Transaction(Box::new(forwarded));
+        self.collect(client, entry, kind, |out| out.append(&mut commands));
+        self.gateway.unwatch(self.session);
+        if has_local_parts || has_node_command || command_count == 0 {
+            StepResult::ParkAfter(ConnectionState::Batch)
+        } else {
+            StepResult::Next
+        }
+    }
+
+    fn observes_data(&self, transaction: &Transaction) -> bool {
+        let registry = &self.gateway.registry;
+        transaction.requests().any(|(_, it)| registry.entry(it.command_index).observes_data)
+    }
+
+    /// Decides where a queued command runs.
+    fn part_of(&self, transaction: &Transaction, kind: ItemKind, request: &Request<'_>) -> Part {
+        let entry = self.gateway.registry.entry(request.command_index);
+        match (self.recheck_permissions(request), entry.command.spec.name) {
+            (Some(error), _) => Part::Error(error),
+            _ if kind != ItemKind::Node => Part::Leader,
+            (_, "publish" | "spublish") if transaction.writes() => Part::Publish,
+            // The leader encodes all replies in one protocol.
+            (_, "hello") if request.args.len() > 1 => Part::Error(node_error::NOT_IN_EXEC),
+            // Only the leader could answer it, and no replica could repeat the reply.
+            (_, name) if entry.observes_data && (transaction.writes() || name == "debug") => {
+                Part::Error(node_error::NOT_IN_EXEC)
+            }
+            _ if entry.observes_data => Part::Leader,
+            _ => Part::Gateway,
+        }
+    }
+
+    /// Appends the transaction that the leader runs, and returns the number of its replies.
+    fn encode_transaction(
+        &self,
+        (transaction, parts): (&Transaction, &[Part]),
+        exec: &Args<'_>,
+        out: &mut Vec<u8>,
+    ) -> usize {
+        let (mut db, mut count) = (self.session.options.db.get(), 0);
+        encode_command(out, [&b"MULTI"[..]].into_iter());
+        for ((_, request), part) in transaction.requests().zip(parts) {
+            if !matches!(part, Part::Leader | Part::Publish) {
+                continue;
+            }
+            if std::mem::replace(&mut db, request.db) != request.db {
+                encode_command(out, [b"SELECT", db.to_string().as_bytes()].into_iter());
+            }
+            let args = request.args;
+            match part {
+                Part::Publish => {
+                    encode_command(
+                        out,
+                        [PUBLISH_COMMAND, &args[0], &args[1], &args[2]].into_iter(),
+                    );
+                }
+                _ => encode_command(out, args.from(0)),
+            }
+            count += 1;
+        }
+        encode_command(out, exec.from(0));
+        count
+    }
+}
+
+/// The internal write that publishes a message through the log.
+const PUBLISH_COMMAND: &[u8] = b"quoris.publish";
+
+/// Returns the kind of a node command that is about the data or the running script, and therefore
+/// runs on the leader.
+fn leader_command(entry: &CommandEntry) -> Option<UnitKind> {
+    let controls_script =
+        matches!(entry.container, Some("script" | "function")) && entry.has(Flags::ALLOW_BUSY);
+    let reads_data = entry.observes_data && entry.container == Some("memory");
+    let name = entry.command.spec.name;
+    if name == "debug" || entry.deletes_keys() || controls_script && name == "kill" {
+        return Some(UnitKind::Node { is_repeatable: false });
+    }
+    (controls_script || reads_data).then_some(UnitKind::Node { is_repeatable: true })
+}

@@ -1,0 +1,273 @@
+//! Sends the commands of standalone clients to the leader, and holds them while there is none.
+//!
+//! [`crate::standalone`] describes the protocol, maintains the stream and delivers the replies.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quoris_proto::forwarding as wire;
+use quoris_proto::forwarding::gateway_message::Body;
+use quoris_proto::forwarding::tracking::Mode as WireMode;
+use quoris_proto::forwarding::unblock::Reason;
+use quoris_resp::Protocol;
+use quoris_shard_api::UnblockReason;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use crate::outbox::Outbox;
+use crate::session::{ConnectionState, Mode, Session, Standalone, Status, UnitKind};
+
+/// Further commands are rejected while those that wait for a leader take this many bytes.
+const HELD_BYTES_MAX: usize = 64 << 20;
+
+/// A stream that the leader has confirmed.
+pub(crate) struct OutboundStream {
+    pub(crate) epoch: u64,
+    /// This node is the leader, so the stream is in memory.
+    pub(crate) is_local: bool,
+    pub(crate) outbox: Rc<Outbox<wire::GatewayMessage>>,
+}
+
+impl OutboundStream {
+    pub(crate) fn send(&self, client: u64, body: Body, payload_bytes: usize) {
+        self.outbox.push(wire::GatewayMessage { client, body: Some(body) }, payload_bytes);
+    }
+}
+
+/// Counters of [`Forwarder`] since the node started.
+#[derive(Debug, Default)]
+pub struct ForwardingStats {
+    /// Requests sent, each with one or more commands.
+    pub requests: Cell<u64>,
+    /// Streams that a leader has confirmed.
+    pub streams_opened: Cell<u64>,
+    /// Requests that were answered from the session table after their stream had ended.
+    pub recovered_requests: Cell<u64>,
+    /// Commands and transactions that got an error because no leader served them in time, or
+    /// because their reply was lost.
+    pub failed_commands: Cell<u64>,
+}
+
+/// This node's end of its stream to the leader.
+#[derive(Default)]
+pub struct Forwarder {
+    stream: RefCell<Option<OutboundStream>>,
+    /// The clients whose commands wait for a leader, and the size of those commands.
+    held: RefCell<BTreeMap<u64, (Rc<Session>, usize)>>,
+    held_bytes: Cell<usize>,
+    /// When the last stream ended.
+    disconnected_at: Cell<Option<Instant>>,
+    /// The node is stopping, so no further commands are dispatched.
+    is_draining: Cell<bool>,
+    /// Signals that a client has been added to `held`.
+    pub(crate) client_held: Notify,
+    /// Signals that the shard may have another leader.
+    pub(crate) leader_changed: Notify,
+    pub stats: ForwardingStats,
+}
+
+impl Forwarder {
+    /// Whether it has a stream to a leader.
+    pub fn is_connected(&self) -> bool {
+        self.stream.borrow().is_some()
+    }
+
+    /// Whether it has a stream, or had one within `duration`.
+    pub(crate) fn was_connected_within(&self, duration: Duration) -> bool {
+        self.is_connected()
+            || self.disconnected_at.get().is_some_and(|at| Instant::now() - at < duration)
+    }
+
+    /// The number of clients whose commands wait for a leader.
+    pub fn held_count(&self) -> usize {
+        self.held.borrow().len()
+    }
+
+    /// Stops dispatching the commands of standalone clients. Those in flight are still answered.
+    pub(crate) fn drain(&self) {
+        self.is_draining.set(true);
+    }
+
+    #[inline]
+    pub(crate) fn is_draining(&self) -> bool {
+        self.is_draining.get()
+    }
+
+    pub(crate) fn epoch(&self) -> Option<u64> {
+        self.stream.borrow().as_ref().map(|stream| stream.epoch)
+    }
+
+    pub(crate) fn replace_stream(&self, stream: Option<OutboundStream>) -> Option<OutboundStream> {
+        let previous = self.stream.replace(stream);
+        if previous.is_some() {
+            self.disconnected_at.set(Some(Instant::now()));
+        }
+        previous
+    }
+
+    /// Whether this node has sent requests to itself that it has yet to receive.
+    #[inline]
+    pub(crate) fn has_local_backlog(&self) -> bool {
+        self.stream.borrow().as_ref().is_some_and(|it| it.is_local && it.outbox.bytes() > 0)
+    }
+
+    /// Whether more commands may wait for a leader.
+    #[inline]
+    pub(crate) fn has_room(&self) -> bool {
+        self.held_bytes.get() < HELD_BYTES_MAX
+    }
+
+    /// Keeps a client's units until there is a stream, or until they are tried again.
+    pub(crate) fn hold(&self, session: &Rc<Session>, client: &mut Standalone) {
+        client.held_since.get_or_insert_with(Instant::now);
+        self.unhold(session.id);
+        self.held.borrow_mut().insert(session.id, (Rc::clone(session), client.commands.len()));
+        self.held_bytes.update(|bytes| bytes + client.commands.len());
+        self.client_held.notify_one();
+        if !matches!(session.state(), ConnectionState::Blocked { .. }) {
+            session.state.set(ConnectionState::Forwarding);
+            session.transport.wake_if_stalled();
+        }
+    }
+
+    #[inline]
+    pub(crate) fn unhold(&self, client: u64) {
+        if let Some((_, bytes)) = self.held.borrow_mut().remove(&client) {
+            self.held_bytes.update(|total| total - bytes);
+        }
+    }
+
+    /// Returns the held clients in the order in which their commands arrived.
+    pub(crate) fn held(&self) -> Vec<Rc<Session>> {
+        let mut held: Vec<_> = self.held.borrow().values().map(|it| Rc::clone(&it.0)).collect();
+        held.sort_by_key(|session| session.standalone().map(|client| client.borrow().started_at));
+        held
+    }
+
+    /// Sends the client's next units as one request, or holds them if there is no stream. The first
+    /// unit must have a command.
+    pub(crate) fn send(&self, session: &Rc<Session>, client: &mut Standalone) {
+        let stream = self.stream.borrow();
+        let Some(stream) = &*stream else { return self.hold(session, client) };
+        self.unhold(session.id);
+        send_settings(stream, session, client);
+        let first = &client.units[0];
+        let may_block = matches!(first.kind, UnitKind::Blocking { .. });
+        // The commands of a unit that the gateway has answered since are left out.
+        let (mut range, mut count) = (first.range.start..first.range.start, 0);
+        for unit in &client.units {
+            if matches!(unit.kind, UnitKind::Reply(_)) && !unit.range.is_empty() {
+                break;
+            }
+            (range.end, count) = (unit.range.end, count + 1);
+        }
+        (client.number, client.sent_count) = (client.number + 1, count);
+        client.status = Status::Sent;
+        let elapsed = client.started_at.filter(|_| may_block).map(|it| Instant::now() - it);
+        let request = wire::Request {
+            number: client.number,
+            commands: client.commands.slice(range.clone()),
+            db: session.options.db.get().into(),
+            resp3: session.options.protocol.get() == Protocol::Resp3,
+            may_block,
+            elapsed_ms: elapsed.map_or(0, |elapsed| elapsed.as_millis() as u64),
+            keeps_watches: client.keeps_watches,
+            has_caching_override: client.has_caching_override,
+        };
+        stream.send(session.id, Body::Request(request), range.len());
+        self.stats.requests.update(|count| count + 1);
+        if !matches!(session.state(), ConnectionState::Blocked { .. }) {
+            let state =
+                if may_block { ConnectionState::FirstAttempt } else { ConnectionState::Batch };
+            session.state.set(state);
+        }
+    }
+
+    /// Tells the leader that the replies to a request need no longer be stored.
+    pub(crate) fn release(&self, client: u64, number: u64) {
+        if let Some(stream) = &*self.stream.borrow() {
+            stream.send(client, Body::Release(number), 0);
+        }
+    }
+
+    /// Has the client's settings sent again. If it tracks keys or has just stopped to, the leader
+    /// needs them before its next request.
+    pub(crate) fn on_settings_changed(&self, session: &Session) {
+        let Some(client) = session.standalone() else { return };
+        let client = &mut *client.borrow_mut();
+        client.proxy_user = None;
+        if let Some(stream) = &*self.stream.borrow()
+            && (session.tracking.borrow().is_some() || client.proxy_epoch == Some(stream.epoch))
+        {
+            send_settings(stream, session, client);
+        }
+    }
+
+    /// Ends a client's blocking command unless it has been served. Returns false if it has none.
+    pub(crate) fn unblock(&self, session: &Session, reason: UnblockReason) -> bool {
+        let Some(mut client) = session.standalone().map(RefCell::borrow_mut) else { return false };
+        if client.blocking_command().is_none() {
+            return false;
+        }
+        if client.unblock.is_none()
+            && client.status == Status::Sent
+            && let Some(stream) = &*self.stream.borrow()
+        {
+            let reason = Some(match &reason {
+                UnblockReason::Timeout => Reason::Timeout(true),
+                UnblockReason::Error(error) => Reason::Error(error.as_str().to_owned()),
+                _ => Reason::Disconnected(true),
+            });
+            stream.send(session.id, Body::Unblock(wire::Unblock { reason }), 0);
+        }
+        client.unblock.get_or_insert(reason);
+        true
+    }
+
+    /// Drops the commands of a client that has disconnected, and has its proxy removed.
+    pub(crate) fn on_disconnect(&self, session: &Session) {
+        let Some(client) = session.standalone().map(RefCell::take) else { return };
+        self.unhold(session.id);
+        if let Some(stream) = &*self.stream.borrow()
+            && client.proxy_epoch.is_some()
+        {
+            stream.send(session.id, Body::Closed(wire::Closed {}), 0);
+        }
+    }
+}
+
+/// Sends the client's settings unless its proxy has them.
+#[inline]
+fn send_settings(stream: &OutboundStream, session: &Session, client: &mut Standalone) {
+    let user = session.auth.user().expect("the connection has been set up");
+    let is_same_user = client.proxy_user.as_ref().is_some_and(|known| Rc::ptr_eq(known, &user));
+    if is_same_user && client.proxy_epoch == Some(stream.epoch) {
+        return;
+    }
+    let tracking = session.tracking.borrow().as_ref().map(|tracking| wire::Tracking {
+        mode: i32::from(match tracking.mode {
+            Mode::All => WireMode::All,
+            Mode::OptIn => WireMode::OptIn,
+            Mode::OptOut => WireMode::OptOut,
+            Mode::Broadcast => WireMode::Broadcast,
+        }),
+        noloop: tracking.noloop,
+        prefixes: tracking.prefixes.iter().cloned().map(Bytes::from).collect(),
+    });
+    let prefix_bytes: usize = tracking.iter().flat_map(|it| &it.prefixes).map(Bytes::len).sum();
+    let settings = wire::Settings {
+        address: session.endpoint.peer.to_string(),
+        name: session.labels.name.borrow().clone().into(),
+        user: user.name.clone().into(),
+        script_rules: user.script_rules().into(),
+        no_touch: session.options.no_touch.get(),
+        no_evict: session.options.no_evict.get(),
+        tracking,
+    };
+    let bytes = settings.name.len() + settings.script_rules.len() + prefix_bytes;
+    stream.send(session.id, Body::Settings(settings), bytes);
+    (client.proxy_epoch, client.proxy_user) = (Some(stream.epoch), Some(user));
+}

@@ -1,0 +1,192 @@
+//! Runs the requests of one proxy.
+//!
+//! A request ends with the first batch that it joins, or before that if it has already produced a
+//! reply. Its executed commands are thus either all unlogged, or a prefix that the session table
+//! records.
+
+use std::future::poll_fn;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::rc::Rc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use quoris_engine::sessions::{RequestId, RequestMarker};
+use quoris_proto::forwarding as wire;
+use quoris_proto::forwarding::leader_message::Body;
+use quoris_proto::forwarding::tracking::Mode as WireMode;
+use quoris_resp::Protocol;
+use quoris_shard_api::{ForwardedRequest, UnblockReason};
+use tokio::time::Instant;
+
+use crate::clients::LARGE_OUTPUT_BYTES;
+use crate::dispatch::process_input;
+use crate::gateway::Gateway;
+use crate::outbox::PAYLOAD_BYTES_MAX;
+use crate::session::{
+    CloseState, ConnectionState, Endpoint, InboundStream, Mode, Options, Origin, Proxy, Session,
+};
+use crate::users::User;
+
+/// Creates the proxy of the client with ID `client` on the stream's gateway, and starts its task.
+pub(super) fn create(
+    gateway: &Rc<Gateway>,
+    stream: &Rc<InboundStream>,
+    client: u64,
+    settings: &wire::Settings,
+) -> Rc<Session> {
+    let local = SocketAddr::from((Ipv4Addr::UNSPECIFIED, gateway.ports.get().main()));
+    let peer = settings.address.parse().unwrap_or(local);
+    let endpoint = Endpoint { peer, local, descriptor: -1, is_encrypted: false };
+    let origin = Origin::Proxy(Box::new(Proxy::new(Rc::clone(stream), client)));
+    let (id, now_ms) = (gateway.clients.next_id(), gateway.service.unix_ms(Instant::now()));
+    let session = Rc::new(Session::new(id, Box::new(tokio::io::empty()), endpoint, origin, now_ms));
+    configure(gateway, &session, settings);
+    gateway.clients.insert(&session);
+    tokio::task::spawn_local(serve(Rc::clone(gateway), Rc::clone(&session)));
+    session
+}
+
+pub(super) fn configure(gateway: &Gateway, session: &Session, settings: &wire::Settings) {
+    let catalog = gateway.registry.catalog();
+    let user = User::from_script_rules(&settings.user, &settings.script_rules, catalog);
+    session.auth.set_checked_user(Rc::new(user));
+    session.labels.name.replace(settings.name.to_vec());
+    session.options.no_touch.set(settings.no_touch);
+    session.options.no_evict.set(settings.no_evict);
+    let Some(tracking) = &settings.tracking else { return gateway.tracking.stop(session) };
+    let mode = match tracking.mode() {
+        WireMode::All => Mode::All,
+        WireMode::OptIn => Mode::OptIn,
+        WireMode::OptOut => Mode::OptOut,
+        WireMode::Broadcast => Mode::Broadcast,
+    };
+    let prefixes = tracking.prefixes.iter().map(|prefix| prefix.to_vec()).collect();
+    gateway
+        .tracking
+        .start(session, Options { mode, noloop: tracking.noloop, redirect: 0, prefixes });
+}
+
+pub(super) fn start_request(gateway: &Rc<Gateway>, session: &Rc<Session>, request: wire::Request) {
+    let Some(proxy) = session.proxy() else { return };
+    let protocol = if request.resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
+    let id = RequestId { client: proxy.client, number: request.number };
+    let marker =
+        RequestMarker { session: proxy.stream.session, id, protocol, may_block: request.may_block };
+    let elapsed = Duration::from_millis(request.elapsed_ms);
+    proxy.request.set(Some(ForwardedRequest { marker, term: proxy.stream.term, elapsed }));
+    proxy.commands.set(request.commands);
+    session.options.protocol.set(protocol);
+    session.options.db.set(request.db as u16);
+    // Leadership was confirmed only for earlier requests.
+    session.waits.read_index_confirmed.set(false);
+    if !request.keeps_watches {
+        gateway.service.unwatch(session.id);
+    }
+    if let Some(tracking) = &mut *session.tracking.borrow_mut() {
+        tracking.has_caching_override = request.has_caching_override;
+    }
+    advance(gateway, session, proxy);
+    if matches!(session.state(), ConnectionState::AsyncCommand { .. }) {
+        session.transport.wake_if_stalled();
+    }
+}
+
+/// Ends the proxy's blocking command unless it has been served.
+pub(super) fn unblock(gateway: &Gateway, session: &Session, reason: UnblockReason) {
+    let Some(proxy) = session.proxy() else { return };
+    if !gateway.service.unblock(session.id, reason) {
+        // If it has not run yet, its gateway answers it after an empty response.
+        proxy.commands.take();
+    }
+}
+
+/// Continues the proxy's requests after they have waited, until it is closed.
+async fn serve(gateway: Rc<Gateway>, session: Rc<Session>) {
+    let _node_commands = gateway.node_commands.upgrade();
+    let Some(proxy) = session.proxy() else { return };
+    poll_fn(|cx| {
+        session.transport.register_waker(cx);
+        loop {
+            advance(&gateway, &session, proxy);
+            if session.transport.close_state() == CloseState::Now {
+                return Poll::Ready(());
+            }
+            if poll_async_command(&gateway, &session, cx).is_pending() {
+                session.transport.mark_stalled();
+                return Poll::Pending;
+            }
+        }
+    })
+    .await;
+    if proxy.is_attached() {
+        proxy.send(Body::Closed(wire::Closed {}), 0);
+    }
+    gateway.release_session(&session);
+}
+
+/// Ready if the proxy had an asynchronous command, and that has now completed.
+fn poll_async_command(gateway: &Gateway, session: &Rc<Session>, cx: &mut Context<'_>) -> Poll<()> {
+    let mut command = session.async_command.borrow_mut();
+    let Some(future) = command.as_mut() else { return Poll::Pending };
+    let result = std::task::ready!(future.as_mut().poll(cx));
+    *command = None;
+    session.state.set(ConnectionState::Ready);
+    if let Err(error) = result {
+        gateway.stats.count_error(&error);
+        gateway.clients.reply(session, |reply| reply.error(error.as_str()));
+    }
+    Poll::Ready(())
+}
+
+/// Dispatches the current request as far as it can run, and responds once it has ended.
+fn advance(gateway: &Rc<Gateway>, session: &Rc<Session>, proxy: &Proxy) {
+    while proxy.request.get().is_some() && session.transport.close_state() != CloseState::Now {
+        if gateway.service.leader_term() != Some(proxy.stream.term) {
+            proxy.stream.outbox.close();
+        }
+        if !proxy.is_attached() {
+            return;
+        }
+        match session.state() {
+            ConnectionState::Ready => {}
+            ConnectionState::Blocked { .. } if !proxy.is_reported_blocked.replace(true) => {
+                let command = gateway.service.rewritten_command(session.id).unwrap_or_default();
+                let bytes = command.len();
+                return proxy.send(Body::Blocked(wire::Blocked { command: command.into() }), bytes);
+            }
+            _ => return,
+        }
+        let commands = proxy.commands.take();
+        if commands.is_empty() {
+            return respond(gateway, session, proxy);
+        }
+        let progress = process_input(gateway, session, &commands, Instant::now());
+        if session.state().retries_command() {
+            proxy.commands.set(commands.slice(progress.consumed..));
+        }
+    }
+}
+
+fn respond(gateway: &Gateway, session: &Session, proxy: &Proxy) {
+    proxy.request.set(None);
+    proxy.is_reported_blocked.set(false);
+    // The request may have ended inside a transaction.
+    session.transaction.take();
+    let output = session.transport.take_output();
+    let bytes = output.len();
+    if bytes > PAYLOAD_BYTES_MAX {
+        return gateway.clients.evict_for_oversized_reply(session, bytes);
+    }
+    let replies = if bytes > LARGE_OUTPUT_BYTES {
+        output.into()
+    } else {
+        let copy = Bytes::copy_from_slice(&output);
+        gateway.clients.recycle_buffer(output);
+        copy
+    };
+    gateway.clients.set_memory_usage(session, 0);
+    let log_index = session.last_write_index.get().map_or(0, |index| index.0);
+    proxy.send(Body::Response(wire::Response { replies, log_index }), bytes);
+    proxy.deferred_invalidations.take().into_iter().for_each(|it| proxy.send_invalidation(it));
+}

@@ -1,0 +1,69 @@
+//! The state of a *proxy*: the session that represents another gateway's client on the leader.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+
+use bytes::Bytes;
+use quoris_proto::forwarding as wire;
+use quoris_proto::forwarding::leader_message::Body;
+use quoris_shard_api::ForwardedRequest;
+use quoris_types::Term;
+
+use crate::outbox::Outbox;
+
+/// A gateway's stream as the leader sees it. It is valid for one epoch and one term, and until the
+/// ACL users change.
+pub(crate) struct InboundStream {
+    pub(crate) session: u64,
+    pub(crate) epoch: u64,
+    pub(crate) term: Term,
+    pub(crate) acl_version: u64,
+    /// Closing it ends the stream. No proxy of a closed stream may run or be served.
+    pub(crate) outbox: Rc<Outbox<wire::LeaderMessage>>,
+}
+
+pub struct Proxy {
+    pub(crate) stream: Rc<InboundStream>,
+    /// The client's ID on its gateway.
+    pub(crate) client: u64,
+    /// The current request, as the shard identifies it.
+    pub(crate) request: Cell<Option<ForwardedRequest>>,
+    /// Its commands that have yet to be dispatched. Empty once no more of them may run.
+    pub(crate) commands: Cell<Bytes>,
+    /// The gateway has been told that it blocks.
+    pub(crate) is_reported_blocked: Cell<bool>,
+    /// The number of its commands and transactions that the shard has rejected.
+    pub(crate) rejected_count: Cell<usize>,
+    /// Invalidations that must follow its response, which may contain the stale values.
+    pub(crate) deferred_invalidations: RefCell<Vec<wire::Invalidation>>,
+}
+
+impl Proxy {
+    pub(crate) fn new(stream: Rc<InboundStream>, client: u64) -> Self {
+        Proxy {
+            stream,
+            client,
+            request: Cell::default(),
+            commands: Cell::default(),
+            is_reported_blocked: Cell::default(),
+            rejected_count: Cell::default(),
+            deferred_invalidations: RefCell::default(),
+        }
+    }
+
+    /// Whether its stream is open.
+    #[inline]
+    pub(crate) fn is_attached(&self) -> bool {
+        !self.stream.outbox.is_closed()
+    }
+
+    pub(crate) fn send(&self, body: Body, payload_bytes: usize) {
+        let message = wire::LeaderMessage { client: self.client, body: Some(body) };
+        self.stream.outbox.push(message, payload_bytes);
+    }
+
+    pub(crate) fn send_invalidation(&self, invalidation: wire::Invalidation) {
+        let bytes = invalidation.keys.iter().map(Bytes::len).sum();
+        self.send(Body::Invalidation(invalidation), bytes);
+    }
+}

@@ -1,0 +1,134 @@
+//! The state of a client of the standalone port: its commands that wait for a reply from the leader.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use quoris_engine::CommandError;
+use quoris_shard_api::{Transaction, UnblockReason};
+use tokio::time::Instant;
+
+use crate::users::User;
+
+/// A command, transaction or ready reply. Each produces one reply to the client.
+pub(crate) struct Unit {
+    /// Its RESP commands in [`Standalone::commands`]. Empty for [`UnitKind::Reply`].
+    pub(crate) range: Range<usize>,
+    pub(crate) kind: UnitKind,
+}
+
+pub(crate) enum UnitKind {
+    Read,
+    Write,
+    /// A command that may block.
+    Blocking {
+        writes: bool,
+    },
+    Watch,
+    /// A node command that concerns the leader. The session table does not record it, so it is sent
+    /// again only if `is_repeatable`.
+    Node {
+        is_repeatable: bool,
+    },
+    Transaction(Box<ForwardedTransaction>),
+    /// A reply that the gateway has produced itself.
+    Reply(Vec<u8>),
+}
+
+impl UnitKind {
+    /// Whether it may change the state of the shard.
+    pub(crate) fn writes(&self) -> bool {
+        match self {
+            Self::Write => true,
+            Self::Read | Self::Watch | Self::Reply(_) => false,
+            Self::Blocking { writes } => *writes,
+            Self::Node { is_repeatable } => !is_repeatable,
+            Self::Transaction(transaction) => transaction.writes,
+        }
+    }
+}
+
+pub(crate) struct ForwardedTransaction {
+    /// The number of its commands that the leader runs.
+    pub(crate) command_count: usize,
+    pub(crate) writes: bool,
+    /// The epoch in which the client watched keys, if it did.
+    pub(crate) watch_epoch: Option<u64>,
+    /// The queued commands and where each gets its reply, unless the leader answers all.
+    pub(crate) parts: Option<(Box<Transaction>, Vec<Part>)>,
+}
+
+/// Where a command of a transaction gets its reply.
+pub(crate) enum Part {
+    Leader,
+    /// A node command, which the gateway runs after the transaction has committed.
+    Gateway,
+    /// A message that is published through the log. The gateway counts the receivers.
+    Publish,
+    Error(CommandError),
+}
+
+/// Where a client's units are.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Status {
+    /// It has none, or they have not been sent.
+    #[default]
+    Unsent,
+    /// The next are sent once the client has read its output.
+    Throttled,
+    /// A request is on the current stream.
+    Sent,
+    /// A request was on a stream that has ended. The next stream reveals its outcome.
+    InDoubt,
+}
+
+#[derive(Default)]
+pub struct Standalone {
+    /// Collects the commands of `units` while the client's input is dispatched.
+    pub(crate) buffer: Vec<u8>,
+    /// The contents of `buffer` afterwards.
+    pub(crate) commands: Bytes,
+    pub(crate) units: VecDeque<Unit>,
+    pub(crate) status: Status,
+    /// When `units` were dispatched.
+    pub(crate) started_at: Option<Instant>,
+    /// The version of the ACL users with which they were checked.
+    pub(crate) acl_version: u64,
+    /// Since when they have been unable to reach a leader that serves them.
+    pub(crate) held_since: Option<Instant>,
+    /// The number of the latest request, and how many of `units` it covers.
+    pub(crate) number: u64,
+    pub(crate) sent_count: usize,
+    /// `CLIENT CACHING` applies to the first unit.
+    pub(crate) has_caching_override: bool,
+    /// The client watched keys when `units` were dispatched.
+    pub(crate) keeps_watches: bool,
+    /// The epoch of the first `WATCH` since the client last unwatched. A later epoch lacks that key.
+    pub(crate) watch_epoch: Option<u64>,
+    /// Why its blocking command ends unless it has been served.
+    pub(crate) unblock: Option<UnblockReason>,
+    /// The last epoch in which the leader has created a proxy for it.
+    pub(crate) proxy_epoch: Option<u64>,
+    /// The user in the settings of that proxy. `None` if the settings must be sent again.
+    pub(crate) proxy_user: Option<Rc<User>>,
+}
+
+impl Standalone {
+    /// Adds a unit whose commands `encode` appends.
+    pub(crate) fn push(&mut self, kind: UnitKind, encode: impl FnOnce(&mut Vec<u8>)) {
+        let start = self.buffer.len();
+        encode(&mut self.buffer);
+        self.units.push_back(Unit { range: start..self.buffer.len(), kind });
+    }
+
+    /// Returns the encoded command if the client waits for a blocking one.
+    pub(crate) fn blocking_command(&self) -> Option<&[u8]> {
+        let unit = self.units.front().filter(|it| matches!(it.kind, UnitKind::Blocking { .. }))?;
+        self.commands.get(unit.range.clone())
+    }
+
+    pub(super) fn memory_usage(&self) -> usize {
+        self.buffer.capacity() + self.commands.len() + self.units.capacity() * size_of::<Unit>()
+    }
+}

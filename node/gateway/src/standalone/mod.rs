@@ -1,0 +1,200 @@
+//! The standalone port, on which every node appears as one Redis primary.
+//!
+//! The node that holds a client's connection is its *gateway*. The gateway authenticates the client,
+//! runs its node commands, and forwards its data commands to the leader of the shard. There a
+//! [proxy](crate::proxy) session runs them. A gateway that is the leader forwards writes to itself,
+//! and serves reads directly under its lease.
+//!
+//! # Exactly once
+//!
+//! ```text
+//! gateway                                  leader                       log
+//!    │── Open(epoch 1) ───────────────────►│─────────────────────────► open 1
+//!    │── Request 7: INCR a, INCR b ───────►│─────────────────────────► request 7: INCR a, INCR b
+//!    │                                     ✗
+//!    │── Open(epoch 2, outstanding 7) ──────────► new leader ────────► open 2
+//!    │◄─ Opened: 7 has executed 2 commands, with these replies
+//! ```
+//!
+//! 1. A client has at most one request outstanding. The leader executes a prefix of it, and the
+//!    gateway sends the rest as a new request.
+//! 2. Every replica records the executed prefix and its replies in the
+//!    [session table](quoris_engine::sessions).
+//! 3. After any failure the gateway opens a new stream. The leader closes the previous one, and
+//!    commits an entry for the new epoch. Requests are appended only in the term of their stream, so
+//!    none of an earlier epoch can follow that entry.
+//! 4. The table then tells which commands were executed. The gateway delivers their replies and
+//!    sends the others again, so the leader never receives a duplicate.
+//!
+//! Watched keys, blocked commands and tracked keys belong to one stream. When it ends, `EXEC` fails,
+//! a blocking command is sent again with the rest of its timeout, and client caches are invalidated.
+//!
+//! The gateway checks permissions. The leader ends a stream when the ACL users change, and accepts
+//! the next one only from a gateway that has applied the change.
+//!
+//! If no leader serves a command within `standalone-timeout`, it gets an error that tells whether it
+//! may have been executed.
+
+mod replies;
+mod stream;
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use quoris_engine::{Args, CommandError};
+use quoris_resp::{Writer, split_reply};
+use quoris_shard_api::{UnblockReason, parse_spans};
+use tokio::time::{Instant, sleep};
+
+pub(crate) use self::stream::maintain_stream;
+use crate::gateway::Gateway;
+use crate::node_error;
+use crate::session::{ConnectionState, Session, Standalone, Status, Unit, UnitKind};
+
+/// How often held commands are sent again or checked for their deadline.
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Forwards the units that dispatch has collected for a client.
+pub(crate) fn start(gateway: &Rc<Gateway>, session: &Rc<Session>, now: Instant) {
+    let Some(client) = session.standalone() else { return };
+    let mut state = client.borrow_mut();
+    (state.commands, state.started_at) = (std::mem::take(&mut state.buffer).into(), Some(now));
+    state.acl_version = gateway.acl.version();
+    drop(state);
+    advance(gateway, session);
+}
+
+/// Continues with a client's units, of which none is in flight. Resumes the client if none is left.
+pub(crate) fn advance(gateway: &Rc<Gateway>, session: &Rc<Session>) {
+    let Some(state) = session.standalone() else { return };
+    loop {
+        let client = &mut *state.borrow_mut();
+        client.status = Status::Unsent;
+        if client.units.is_empty() {
+            return finish(gateway, session, client);
+        }
+        if client.acl_version != gateway.acl.version() && client.unblock.is_none() {
+            recheck_permissions(gateway, session, client);
+        }
+        if let Some(reply) = local_reply(gateway, session, client) {
+            client.units.pop_front();
+            if !reply.is_empty() {
+                gateway.clients.reply(session, |writer| writer.raw(&reply));
+            }
+        } else if session.transport.output_bytes() > crate::clients::OUTPUT_PAUSE_BYTES {
+            client.status = Status::Throttled;
+            gateway.forwarder.unhold(session.id);
+            session.state.set(ConnectionState::Forwarding);
+            // The connection's task continues once the flusher has sent the output.
+            session.transport.mark_stalled();
+            return gateway.clients.flusher.mark_dirty(session);
+        } else {
+            return gateway.forwarder.send(session, client);
+        }
+    }
+}
+
+fn finish(gateway: &Gateway, session: &Rc<Session>, client: &mut Standalone) {
+    gateway.forwarder.unhold(session.id);
+    (client.commands, client.held_since) = (bytes::Bytes::new(), None);
+    client.units.shrink_to(16);
+    if client.unblock.take() == Some(UnblockReason::Disconnected) {
+        session.transport.close_after_reply();
+    }
+    session.state.set(ConnectionState::Ready);
+    session.has_pending_commands.set(session.input_bytes() > 0);
+    gateway.clients.flusher.mark_dirty(session);
+}
+
+/// Answers the units that the client may no longer run, after the ACL users have changed.
+#[cold]
+fn recheck_permissions(gateway: &Gateway, session: &Session, client: &mut Standalone) {
+    client.acl_version = gateway.acl.version();
+    if session.auth.is_unrestricted() {
+        return;
+    }
+    for unit in &mut client.units {
+        let mut commands = &client.commands[unit.range.clone()];
+        while !matches!(unit.kind, UnitKind::Reply(_))
+            && let Some((command, rest)) = split_reply(commands)
+        {
+            commands = rest;
+            let spans = parse_spans(command);
+            let args = Args::new(command, &spans);
+            let error = match gateway.registry.find(&args) {
+                Some(entry) if session.auth.is_authenticated() => {
+                    gateway.acl.denial(session, entry, &args)
+                }
+                // The user was deleted, or the command was replaced by an internal one.
+                _ => Some(node_error::TRY_AGAIN),
+            };
+            error.inspect(|error| fail_unit(gateway, unit, error));
+        }
+    }
+}
+
+/// Returns the reply to the client's first unit if that must not be sent. It is empty if the client
+/// has disconnected.
+fn local_reply(gateway: &Gateway, session: &Session, client: &mut Standalone) -> Option<Vec<u8>> {
+    let mut reply = Vec::new();
+    let mut writer = Writer::new(&mut reply, session.options.protocol.get());
+    let is_stale = |epoch| Some(epoch) != gateway.forwarder.epoch();
+    match (&mut client.units[0].kind, &client.unblock) {
+        (UnitKind::Reply(reply), _) => return Some(std::mem::take(reply)),
+        (_, Some(UnblockReason::Timeout)) => writer.null_array(),
+        (_, Some(UnblockReason::Error(error))) => writer.error(error.as_str()),
+        (_, Some(_)) => {}
+        (UnitKind::Transaction(it), _) if it.watch_epoch.is_some_and(is_stale) => {
+            writer.null_array();
+        }
+        _ => {
+            let error = gateway.check_forwarding().err()?;
+            gateway.stats.count_error(&error);
+            writer.error(error.as_str());
+        }
+    }
+    Some(reply)
+}
+
+/// Answers a unit with an error of the gateway instead of sending it.
+fn fail_unit(gateway: &Gateway, unit: &mut Unit, error: &CommandError) {
+    if !matches!(unit.kind, UnitKind::Reply(_)) {
+        gateway.stats.count_error(error);
+        gateway.forwarder.stats.failed_commands.update(|count| count + 1);
+        unit.kind = UnitKind::Reply(format!("-{error}\r\n").into_bytes());
+    }
+}
+
+/// Sends held commands again, and fails those that have exceeded `standalone-timeout`. Runs until
+/// dropped.
+pub(crate) async fn retry_held_commands(gateway: Rc<Gateway>) {
+    loop {
+        if gateway.forwarder.held_count() == 0 {
+            gateway.forwarder.client_held.notified().await;
+        }
+        sleep(RETRY_INTERVAL).await;
+        let (now, timeout) = (Instant::now(), gateway.config.borrow().standalone_timeout());
+        for session in gateway.forwarder.held() {
+            let Some(state) = session.standalone() else { continue };
+            let mut client = state.borrow_mut();
+            if client.held_since.is_some_and(|since| now - since >= timeout) {
+                time_out(&gateway, &mut client);
+            } else if client.status == Status::InDoubt
+                || !gateway.forwarder.is_connected() && client.unblock.is_none()
+            {
+                continue;
+            }
+            drop(client);
+            advance(&gateway, &session);
+        }
+    }
+}
+
+fn time_out(gateway: &Gateway, client: &mut Standalone) {
+    let in_doubt_count = if client.status == Status::InDoubt { client.sent_count } else { 0 };
+    for (position, unit) in client.units.iter_mut().enumerate() {
+        let is_unknown = position < in_doubt_count && unit.kind.writes();
+        let error = if is_unknown { node_error::OUTCOME_UNKNOWN } else { node_error::TRY_AGAIN };
+        fail_unit(gateway, unit, &error);
+    }
+}

@@ -1,0 +1,208 @@
+//! Exactly-once workload: every node has a client that stays connected to its standalone port, and
+//! never retries or times out.
+//!
+//! Each client has its own keys, and therefore knows every reply in advance. It checks that:
+//!
+//! - No command is lost, repeated or reordered, and every read sees exactly the preceding writes.
+//! - A command fails for lack of a leader only after `standalone-timeout`.
+//! - Its connection closes only if its gateway stops or the session may have expired.
+//! - A subscriber gets every message of the client's scripts once, or is disconnected.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use quoris_client::Connection;
+use quoris_resp::Reply;
+use tokio::time::{sleep, timeout};
+use turmoil::net::TcpStream;
+
+use super::{Context, now_ms};
+use crate::client::{connect_to_gateway, send_pipeline};
+use crate::machine::Machine;
+use crate::nodes::PORT;
+
+const RECONNECT_DELAY: Duration = Duration::from_millis(100);
+/// A node that has closed its connections is gone after this time.
+const STOP_TIMEOUT: Duration = Duration::from_secs(3);
+/// The leader expires a session that has had no stream for this multiple of `standalone-timeout`.
+const SESSION_TIMEOUT_FACTOR: u64 = 6;
+
+/// Increments `KEYS[1]`, and publishes the next number of `KEYS[2]` on the channel `ARGV[1]`.
+const SCRIPT: &str = "redis.call('PUBLISH', ARGV[1], KEYS[2] .. ' ' .. redis.call('INCR', KEYS[2]))
+    return redis.call('INCR', KEYS[1])";
+
+/// Runs until `context.stop` is set.
+pub async fn run(context: &mut Context) {
+    let Some(timeout_ms) = context.standalone_timeout_ms else { return };
+    let nodes = 0..context.machines.len();
+    let writers: Vec<_> =
+        nodes.clone().map(|node| write(context.fork(node as u64 + 1), node, timeout_ms)).collect();
+    tokio::join!(join_all(writers), join_all(nodes.map(|node| subscribe(context, node))));
+}
+
+fn channel(context: &Context) -> String {
+    format!("once:{}", context.client)
+}
+
+/// Connects to the node if it is a member.
+async fn connect(context: &Context, node: usize) -> Option<Connection<TcpStream>> {
+    sleep(RECONNECT_DELAY).await;
+    let address = format!("{}:{PORT}", context.machines[node].ip);
+    context.nodes.contains(&address).then_some(())?;
+    timeout(STOP_TIMEOUT, connect_to_gateway(&address)).await.ok()?.ok()
+}
+
+async fn write(mut context: Context, node: usize, timeout_ms: u64) {
+    let (machine, mut generation) = (Rc::clone(&context.machines[node]), 0);
+    let server = || machine.running_server().map(|server| Rc::downgrade(&server));
+    while !context.stop.get() {
+        let started_as = server();
+        let Some(mut connection) = connect(&context, node).await else { continue };
+        // After an error the values are unknown, so each connection has new keys.
+        generation += 1;
+        let mut model =
+            Model::new(&format!("once:{}:{node}:{generation}", context.client), channel(&context));
+        while !context.stop.get() {
+            let (commands, expected) = model.random_pipeline(&mut context);
+            let requests: Vec<_> =
+                commands.iter().map(|it| it.iter().map(String::as_str).collect()).collect();
+            let (sent_ms, was_serving) = (now_ms(), is_serving(&machine));
+            let result = tokio::select! {
+                biased;
+                result = send_pipeline(&mut connection, &requests) => result,
+                // A crashed host sends no reset.
+                () = until(|| !is_same(server().as_ref(), started_as.as_ref())) => break,
+            };
+            let waited_ms = now_ms() - sent_ms;
+            let Ok(replies) = result else {
+                let has_stopped = until(|| !is_same(server().as_ref(), started_as.as_ref()));
+                let may_have_expired = waited_ms >= SESSION_TIMEOUT_FACTOR * timeout_ms;
+                assert!(
+                    may_have_expired || timeout(STOP_TIMEOUT, has_stopped).await.is_ok(),
+                    "node{node} closed a connection and kept running: {commands:?}"
+                );
+                break;
+            };
+            if let Some(error) = replies.iter().find_map(first_error) {
+                check_error(error, waited_ms >= timeout_ms, was_serving && is_serving(&machine));
+                break;
+            }
+            assert_eq!(replies, expected, "node{node} answered {commands:?} wrongly");
+            context.think().await;
+        }
+    }
+}
+
+fn is_same<T>(a: Option<&std::rc::Weak<T>>, b: Option<&std::rc::Weak<T>>) -> bool {
+    a.zip(b).is_some_and(|(a, b)| a.ptr_eq(b))
+}
+
+async fn until(is_done: impl Fn() -> bool) {
+    while !is_done() {
+        sleep(RECONNECT_DELAY).await;
+    }
+}
+
+fn first_error(reply: &Reply) -> Option<&str> {
+    reply.as_error().or_else(|| reply.as_slice()?.iter().find_map(first_error))
+}
+
+/// Whether the node has loaded its data and is a member of the cluster.
+fn is_serving(machine: &Machine) -> bool {
+    machine.running_server().is_some_and(|server| {
+        !server.shard.loading().rejects_commands() && server.gateway.check_membership().is_ok()
+    })
+}
+
+fn check_error(error: &str, has_timed_out: bool, is_serving: bool) {
+    let is_explained = match error.split(' ').next() {
+        _ if error.starts_with("ERR outcome unknown") => has_timed_out,
+        Some("TRYAGAIN") => has_timed_out,
+        Some("LOADING" | "CLUSTERDOWN") => !is_serving,
+        // Memory is full, or a stall has hit a script.
+        _ => error.contains("OOM") || error.ends_with("script-time-limit"),
+    };
+    assert!(is_explained, "a gateway answered with an unexpected error: {error}");
+}
+
+/// A client's keys, and the value of its counter.
+struct Model {
+    counter: String,
+    messages: String,
+    list: String,
+    channel: String,
+    value: i64,
+}
+
+impl Model {
+    fn new(prefix: &str, channel: String) -> Self {
+        let [counter, messages, list] =
+            ["counter", "messages", "list"].map(|it| format!("{prefix}:{it}"));
+        Model { counter, messages, list, channel, value: 0 }
+    }
+
+    /// Returns commands and their replies.
+    fn random_pipeline(&mut self, context: &mut Context) -> (Vec<Vec<String>>, Vec<Reply>) {
+        let Model { counter, messages, list, channel, value } = self;
+        let (mut commands, mut replies) = (Vec::new(), Vec::new());
+        let mut add = |args: &[&str], reply| {
+            commands.push(args.iter().map(ToString::to_string).collect());
+            replies.push(reply);
+        };
+        let bulk = |text: &str| Reply::Bulk(text.into());
+        let simple = |text: &str| Reply::Simple(text.into());
+        let current = |value: i64| if value == 0 { Reply::Null } else { bulk(&value.to_string()) };
+        for _ in 0..=context.rng.below(6) {
+            let choice = context.rng.below(10);
+            *value += i64::from(choice >= 4);
+            match choice {
+                0..=2 => add(&["GET", counter], current(*value)),
+                3 => {
+                    add(&["LPUSH", list, "job"], Reply::Integer(1));
+                    add(&["BRPOP", list, "1"], Reply::Array(vec![bulk(list), bulk("job")]));
+                }
+                4 => {
+                    add(&["EVAL", SCRIPT, "2", counter, messages, channel], Reply::Integer(*value))
+                }
+                5 => {
+                    add(&["MULTI"], simple("OK"));
+                    for command in ["GET", "INCR", "GET"] {
+                        add(&[command, counter], simple("QUEUED"));
+                    }
+                    let results =
+                        vec![current(*value - 1), Reply::Integer(*value), current(*value)];
+                    add(&["EXEC"], Reply::Array(results));
+                }
+                _ => add(&["INCR", counter], Reply::Integer(*value)),
+            }
+        }
+        (commands, replies)
+    }
+}
+
+/// Checks that the numbers from each writer are consecutive on each connection.
+async fn subscribe(context: &Context, node: usize) {
+    while !context.stop.get() {
+        let Some(mut connection) = connect(context, node).await else { continue };
+        let subscribed =
+            timeout(STOP_TIMEOUT, connection.query(&["SUBSCRIBE", &channel(context)])).await;
+        if !matches!(subscribed, Ok(Ok(_))) {
+            continue;
+        }
+        let mut last_numbers = BTreeMap::new();
+        while !context.stop.get()
+            && let Ok(Ok(push)) = timeout(STOP_TIMEOUT, connection.receive()).await
+        {
+            let message = push.as_slice().and_then(|parts| parts.get(2)?.as_str()?.split_once(' '));
+            let (key, number) = message.expect("a message has a key and a number");
+            let number: u64 = number.parse().expect("a message has a number");
+            let last = last_numbers.insert(key.to_owned(), number);
+            assert!(
+                last.is_none_or(|last| last + 1 == number),
+                "node{node}: message {number} of {key} followed {last:?}"
+            );
+        }
+    }
+}

@@ -1,0 +1,160 @@
+//! Job queues, caches and client libraries without cluster support, during faults.
+//!
+//! Each program in `clients/frameworks.*` runs one job after another. For every line on its input it
+//! prints `busy` once three more have completed. After `stop` it prints how many jobs have failed
+//! and how many have run more than once.
+
+use std::process::Command;
+
+use quoris_tests::binaries::root;
+use quoris_tests::client::query_text;
+use quoris_tests::cluster::Cluster;
+use quoris_tests::node::Node;
+use quoris_tests::ports::free_port;
+use quoris_tests::prerequisite::skip;
+use quoris_tests::program::{Program, javascript, python};
+use quoris_tests::{http, wait};
+use tempfile::TempDir;
+
+use super::sentinel::{master_of, start_sentinels};
+use super::{ARGUMENTS, Client};
+
+const FRAMEWORKS: [&str; 5] = ["bullmq", "celery", "django", "rq", "sidekiq"];
+
+struct Programs(Vec<(&'static str, Program)>);
+
+impl Programs {
+    /// A job that has not completed after `job_timeout_s` counts as failed.
+    fn start(names: &[&'static str], (mode, port): (&str, u16), job_timeout_s: u32) -> Programs {
+        let start = |name: &&'static str| {
+            let mut command = match *name {
+                "bullmq" | "ioredis" | "node-redis" => javascript("tests/clients/frameworks.js"),
+                "sidekiq" => {
+                    let mut ruby =
+                        is_installed("sidekiq", "--version").then(|| Command::new("ruby"))?;
+                    ruby.arg(root().join("tests/clients/frameworks.rb"));
+                    ruby
+                }
+                _ => python("tests/clients/frameworks.py"),
+            };
+            command.args([name, mode, &port.to_string(), &job_timeout_s.to_string()]);
+            Some((*name, Program::start(command)))
+        };
+        let mut programs = Programs(names.iter().filter_map(start).collect());
+        programs.wait_for_progress();
+        programs
+    }
+
+    fn wait_for_progress(&mut self) {
+        self.0.iter_mut().for_each(|(_, program)| program.write_line("round"));
+        self.0.iter().for_each(|(name, program)| assert_eq!(program.read_line(), "busy", "{name}"));
+    }
+
+    /// Returns each program's name and summary.
+    fn stop(mut self) -> Vec<(&'static str, String)> {
+        self.0.iter_mut().for_each(|(_, program)| program.write_line("stop"));
+        let summaries: Vec<_> = self.0.iter().map(|(name, it)| (*name, it.read_line())).collect();
+        println!("{summaries:?}");
+        summaries
+    }
+}
+
+fn is_installed(program: &str, version_option: &str) -> bool {
+    let is_installed = Command::new(program).arg(version_option).output().is_ok();
+    if !is_installed {
+        skip(&format!("{program} is not installed"));
+    }
+    is_installed
+}
+
+/// Makes `node` the leader.
+fn transfer_to(cluster: &Cluster, node: usize) {
+    wait::until("the leadership has been transferred", || {
+        (cluster.leader_of("key") == node).then_some(()).or_else(|| {
+            query_text(cluster.nodes[node].address(), "CLUSTER FAILOVER");
+            None
+        })
+    });
+}
+
+#[test]
+fn frameworks_see_no_error_while_their_gateway_survives() {
+    let mut cluster = Cluster::start_gateways(3, &["--standalone-timeout", "100000"]);
+    let port = cluster.nodes[0].standalone_address().port();
+    let mut programs = Programs::start(&FRAMEWORKS, ("plain", port), 120);
+    for leader in [1, 2] {
+        transfer_to(&cluster, 0);
+        programs.wait_for_progress();
+        transfer_to(&cluster, leader);
+        cluster.nodes[leader].kill();
+        programs.wait_for_progress();
+        cluster.nodes[leader].restart();
+        transfer_to(&cluster, leader);
+        cluster.nodes[leader].signal("-STOP");
+        programs.wait_for_progress();
+        cluster.nodes[leader].signal("-CONT");
+        programs.wait_for_progress();
+    }
+    for (name, summary) in programs.stop() {
+        assert_eq!(summary, "0 errors, 0 repeated", "{name}");
+    }
+}
+
+/// Commands that were in flight on a failed gateway have an unknown outcome, so jobs may fail or run
+/// twice.
+#[test]
+fn frameworks_continue_behind_haproxy_after_each_gateway_fails() {
+    if !is_installed("haproxy", "-v") {
+        return;
+    }
+    let (port, admin_ports) = (free_port(), [(); 3].map(|()| free_port()));
+    let start = |admin: u16| {
+        Node::start_gateway(&[&ARGUMENTS[..], &["--admin-port", &admin.to_string()]].concat())
+    };
+    let mut cluster = Cluster::bootstrap(1, admin_ports.map(start).into());
+    let recipe = std::fs::read_to_string(root().join("deploy/haproxy.cfg"));
+    let mut config =
+        recipe.expect("the file exists").replace(":6379", &format!("127.0.0.1:{port}"));
+    for (number, (node, admin)) in (1..).zip(cluster.nodes.iter().zip(admin_ports)) {
+        let server = format!("{} port {admin}", node.standalone_address());
+        config = config.replace(&format!("10.0.0.{number}:6380 port 9121"), &server);
+    }
+    let wait_until_ready = |node: usize| {
+        wait::until("the gateway is ready", || {
+            http::get(admin_ports[node], "/readyz/standalone", "")
+                .starts_with("HTTP/1.1 200")
+                .then_some(())
+        });
+    };
+    (0..3).for_each(wait_until_ready);
+    let dir = TempDir::new().expect("failed to create a temp directory");
+    std::fs::write(dir.path().join("haproxy.cfg"), config).expect("failed to write the file");
+    let mut haproxy = Command::new("haproxy");
+    haproxy.arg("-db").arg("-f").arg(dir.path().join("haproxy.cfg"));
+    let _haproxy = Program::start(haproxy);
+    let address = ([127, 0, 0, 1], port).into();
+    wait::until("HAProxy listens", || std::net::TcpStream::connect(address).ok());
+    assert_eq!(Client::connect(address).call("PING"), "PONG");
+
+    let mut programs = Programs::start(&FRAMEWORKS, ("plain", port), 5);
+    for node in 0..3 {
+        cluster.nodes[node].kill();
+        programs.wait_for_progress();
+        cluster.nodes[node].restart();
+        wait_until_ready(node);
+    }
+    programs.stop();
+}
+
+#[test]
+fn sentinel_clients_continue_after_their_master_fails() {
+    let (mut cluster, sentinels) = start_sentinels(&[]);
+    // Most clients are given one Sentinel, and that must survive.
+    let first_master = master_of(&cluster, sentinels[0]);
+    let sentinel = sentinels[(first_master + 1) % 3];
+    let names = ["bullmq", "celery", "ioredis", "node-redis", "redis-py", "sidekiq"];
+    let mut programs = Programs::start(&names, ("sentinel", sentinel.port()), 5);
+    cluster.nodes[first_master].kill();
+    programs.wait_for_progress();
+    programs.stop();
+}

@@ -1,0 +1,133 @@
+//! End-to-end tests of the standalone port.
+
+mod commands;
+mod exactly_once;
+mod frameworks;
+mod outages;
+mod sentinel;
+
+use std::net::SocketAddr;
+
+use quoris_resp::Reply;
+use quoris_tests::client::{RespConnection, info, text};
+use quoris_tests::cluster::Cluster;
+use quoris_tests::node::Node;
+use quoris_tests::ports::free_port;
+use quoris_tests::proxy::Proxy;
+use quoris_tests::wait;
+
+/// The long timeouts avoid spurious elections and errors on a loaded machine.
+const ARGUMENTS: [&str; 6] =
+    ["--cluster-node-timeout", "2000", "--standalone-timeout", "100000", "--appendfsync", "no"];
+
+/// One shard of three nodes, whose cluster bus is reached through proxies.
+struct Shard {
+    cluster: Cluster,
+    proxies: Vec<Proxy>,
+    /// The first leader, and one of its followers.
+    leader: usize,
+    gateway: usize,
+}
+
+impl Shard {
+    fn start(arguments: &[&str]) -> Shard {
+        let start_node = |_| {
+            let port = free_port();
+            // A proxy must be able to read the requests.
+            let announced =
+                ["--cluster-announce-bus-port", &port.to_string(), "--tls-cluster", "no"];
+            let node = Node::start_gateway(&[&ARGUMENTS[..], &announced, arguments].concat());
+            (Proxy::start(port, SocketAddr::new(node.address().ip(), node.bus_port())), node)
+        };
+        let (proxies, nodes) = (0..3).map(start_node).unzip();
+        let cluster = Cluster::bootstrap(1, nodes);
+        let members = cluster.members_of("key");
+        let shard = Shard { cluster, proxies, leader: members[0], gateway: members[1] };
+        shard.proxies[shard.leader].enable_muting();
+        shard.wait_for_field("quoris_forwarding_connected", 1);
+        shard
+    }
+
+    /// Connects to the standalone port of the follower.
+    fn connect(&self) -> Client {
+        self.connect_to(self.gateway)
+    }
+
+    fn connect_to(&self, node: usize) -> Client {
+        Client::connect(self.cluster.nodes[node].standalone_address())
+    }
+
+    /// Connects to the cluster port of the first leader.
+    fn connect_to_leader(&self) -> Client {
+        Client::connect(self.cluster.nodes[self.leader].address())
+    }
+
+    fn kill_leader(&mut self) {
+        self.cluster.nodes[self.leader].kill();
+    }
+
+    /// A numeric `INFO` field of the follower.
+    fn field(&self, name: &str) -> u64 {
+        info(self.cluster.nodes[self.gateway].address(), name).expect("the field exists")
+    }
+
+    fn assert_one_request_recovered(&self) {
+        assert_eq!(self.field("quoris_forwarding_recovered_requests"), 1);
+    }
+
+    fn wait_for_field(&self, name: &str, value: u64) {
+        wait::until(&format!("{name} is {value}"), || (self.field(name) == value).then_some(()));
+    }
+}
+
+/// A client that never retries. Its requests are inline commands separated by `;`.
+struct Client(RespConnection);
+
+impl Client {
+    fn connect(address: SocketAddr) -> Client {
+        Client(RespConnection::connect(address).expect("failed to connect"))
+    }
+
+    /// Sends the commands as one pipeline.
+    fn send(&mut self, commands: &str) {
+        let lines = format!("{}\r\n", commands.replace("; ", "\r\n"));
+        self.0.send(lines.as_bytes()).expect("failed to send");
+    }
+
+    /// Reads `count` replies, and joins them with `;`.
+    fn read(&mut self, count: usize) -> String {
+        let replies = (0..count).map(|_| describe(&self.0.reply().expect("the server replies")));
+        replies.collect::<Vec<_>>().join("; ")
+    }
+
+    fn call(&mut self, commands: &str) -> String {
+        self.send(commands);
+        self.read(commands.split("; ").count())
+    }
+
+    /// Repeats `command` until its reply is `expected`.
+    fn wait_for(&mut self, command: &str, expected: &str) {
+        let condition = format!("{command} returns {expected}");
+        wait::until(&condition, || (self.call(command) == expected).then_some(()));
+    }
+
+    fn assert_closed(&mut self) {
+        let error = self.0.reply().expect_err("the connection is closed");
+        let is_timeout =
+            matches!(error.kind(), std::io::ErrorKind::WouldBlock | std::io::ErrorKind::TimedOut);
+        assert!(!is_timeout, "the connection is still open");
+    }
+}
+
+fn describe(reply: &Reply) -> String {
+    let join =
+        |parts: &mut dyn Iterator<Item = &Reply>| parts.map(describe).collect::<Vec<_>>().join(" ");
+    match reply {
+        Reply::Null => "nil".to_owned(),
+        Reply::Map(pairs) => format!("{{{}}}", join(&mut pairs.iter().flat_map(|(a, b)| [a, b]))),
+        _ => match reply.as_slice() {
+            Some(parts) => format!("[{}]", join(&mut parts.iter())),
+            None => text(reply),
+        },
+    }
+}
