@@ -36,13 +36,19 @@ pub(super) async fn record_integrity_events(event_log: Rc<dyn EventLog>, group: 
     }
 }
 
+/// Records how `after` differs from `before`. `is_first` tells that `after` is the first topology
+/// that the node has applied since it started.
+///
+/// Changes that were made while the node was down have been recorded by the other nodes. A skipped
+/// command is an exception, because that command can have restarted all of them.
 pub(super) fn record_topology_changes(
     event_log: &dyn EventLog,
-    before: &Topology,
-    after: &Topology,
+    (before, after): (&Topology, &Topology),
+    is_first: bool,
 ) {
     if event_log.is_enabled() {
-        diff_topology(before, after).into_iter().for_each(|event| event_log.record(event));
+        let is_new = |event: &Event| !is_first || matches!(event, Event::CommandSkipped { .. });
+        diff_topology(before, after).into_iter().filter(is_new).for_each(|it| event_log.record(it));
     }
 }
 

@@ -248,10 +248,9 @@ impl Cluster {
         if let Err(error) = bootstrap_config::store_topology(&*self.meta, topology) {
             tracing::warn!(%error, "failed to store the topology for the next start");
         }
-        // Do not log changes made while this node was down; the other nodes have logged them.
-        if let Some(previous) = self.view.set_topology(topology.clone()) {
-            events::record_topology_changes(&*self.event_log, &previous, topology);
-        }
+        let is_first = !self.view.is_formed();
+        let previous = self.view.set_topology(topology.clone());
+        events::record_topology_changes(&*self.event_log, (&previous, topology), is_first);
         self.versions.renegotiate();
         self.membership.refresh_join_state();
         self.membership.learn_fence(topology.fence());

@@ -195,12 +195,12 @@ impl ClusterView {
         self.update_coverage();
     }
 
-    /// Stores a topology that the topology group has applied. Returns the one that it applied
-    /// before, if it has applied any since the node started.
-    pub(crate) fn set_topology(&self, topology: Topology) -> Option<Rc<Topology>> {
+    /// Stores a topology that the topology group has applied. Returns the previous local copy.
+    pub(crate) fn set_topology(&self, topology: Topology) -> Rc<Topology> {
         let previous = self.topology.replace(Rc::new(topology));
         self.update_coverage();
-        self.is_formed.replace(true).then_some(previous)
+        self.is_formed.set(true);
+        previous
     }
 
     /// Wakes the receivers of [`Self::changes`].
