@@ -21,7 +21,7 @@ impl PortPair {
     }
 }
 
-/// What a node offers to clients without cluster support.
+/// A node's standalone and Sentinel ports, and the readiness of its standalone port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GatewayStatus {
     pub standalone: PortPair,

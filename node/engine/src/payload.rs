@@ -162,7 +162,7 @@ struct PayloadReader<'p> {
     /// Argument spans of the commands in `batch`.
     spans: Vec<Span>,
     batch: Vec<ParsedCommand>,
-    /// What follows `batch`, if that is not a command of the engine.
+    /// The transaction boundary, payload kind or session change that follows `batch`.
     marker: Option<Marker>,
 }
 

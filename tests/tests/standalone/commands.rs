@@ -1,5 +1,5 @@
-//! What a client of the standalone port sees while nothing fails. The differential tests cover data
-//! commands, transactions and blocking.
+//! Node commands, ACLs, tracking and pub/sub on the standalone port. The differential tests cover
+//! data commands, transactions and blocking.
 
 use quoris_tests::client::{info, query_text};
 use quoris_tests::cluster::Cluster;
