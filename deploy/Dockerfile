@@ -9,7 +9,7 @@ ENV PATH=/bin
 WORKDIR /data
 VOLUME /data
 # Client and cluster bus ports. With `--nodes N`, each is the first of N consecutive ports.
-EXPOSE 6379 16379
+EXPOSE 6379 6479 16379
 HEALTHCHECK --interval=2s --timeout=4s --start-period=10s --retries=5 \
     CMD ["/bin/cluster-cli", "ping", "127.0.0.1:6379"]
 ENTRYPOINT ["/bin/quoris-node"]

@@ -3,8 +3,9 @@
 #   export QUORIS_PASSWORD=$(openssl rand -hex 24)
 #   deploy/rootfs.sh
 #   docker-compose -f deploy/compose.yaml up -d --build
-#   REDISCLI_AUTH=$QUORIS_PASSWORD redis-cli -c -h 172.30.77.11 set greeting hello
+#   REDISCLI_AUTH=$QUORIS_PASSWORD redis-cli -h 172.30.77.10 set greeting hello
 #
+# That address is HAProxy, for any Redis client. Cluster clients connect to 172.30.77.11 instead.
 # The addresses are fixed so that clients on the host and in the container network
 # can follow redirects. QUORIS_NET overrides the first three octets of the subnet.
 # `create` runs on every start and does nothing if the cluster already exists.
@@ -16,6 +17,8 @@ x-node: &node
   restart: unless-stopped
   command: [--nodes, "3", --port, "6379", --bind, 0.0.0.0, --dir, /data, --cluster-require-join, "yes"]
   environment:
+    QUORIS_CONF_STANDALONE_PORT: 6479
+    QUORIS_CONF_ADMIN_PORT: 9121
     QUORIS_CONF_REQUIREPASS: ${QUORIS_PASSWORD:?the password for clients}
     # For the health check.
     QUORIS_PASSWORD: ${QUORIS_PASSWORD}
@@ -47,6 +50,22 @@ services:
         ipv4_address: ${QUORIS_NET:-172.30.77}.13
     volumes:
       - data-3:/data
+
+  haproxy:
+    image: ${HAPROXY_IMAGE:-haproxy:2.8}
+    restart: unless-stopped
+    command: [haproxy, -db, -f, /etc/haproxy.cfg]
+    environment:
+      QUORIS_HOST_1: ${QUORIS_NET:-172.30.77}.11
+      QUORIS_HOST_2: ${QUORIS_NET:-172.30.77}.12
+      QUORIS_HOST_3: ${QUORIS_NET:-172.30.77}.13
+    networks:
+      quoris:
+        ipv4_address: ${QUORIS_NET:-172.30.77}.10
+    volumes:
+      - ./haproxy.cfg:/etc/haproxy.cfg:ro
+    # HAProxy would otherwise wait for idle connections.
+    stop_signal: SIGTERM
 
   create:
     image: quoris:latest

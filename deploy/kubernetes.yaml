@@ -44,6 +44,7 @@ spec:
         - podSelector: {}
       ports:
         - port: 6379
+        - port: 6479
     # The admin port. Probes come from the kubelet, which no policy restricts.
     - from:
         - namespaceSelector: {}
@@ -85,6 +86,7 @@ data:
   quoris.conf: |
     nodes 1
     port 6379
+    standalone-port 6479
     bind * -::*
     admin-port 9121
     dir /data
@@ -141,6 +143,27 @@ spec:
     - name: redis
       port: 6379
       targetPort: redis
+---
+# Source: quoris/templates/services.yaml
+apiVersion: v1
+kind: Service
+metadata:
+  name: quoris-standalone
+  labels:
+    app.kubernetes.io/name: quoris
+    app.kubernetes.io/instance: quoris
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/component: standalone
+spec:
+  type: ClusterIP
+  selector:
+    app.kubernetes.io/name: quoris
+    app.kubernetes.io/instance: quoris
+  ports:
+    - name: redis
+      port: 6379
+      targetPort: standalone
 ---
 # Source: quoris/templates/operator.yaml
 apiVersion: apps/v1
@@ -245,7 +268,7 @@ spec:
         app.kubernetes.io/version: "0.1.0"
         app.kubernetes.io/managed-by: Helm
       annotations:
-        checksum/config: 62778c0fce984430d05cb3a292e131ae537168a1fd1e5c3556c84e2ee8b4d424
+        checksum/config: 7774433f8fa24d85a712023a12ac0705ce147bc6e15bcc6ffbbd7f6a3ef8a663
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
@@ -300,6 +323,8 @@ spec:
           ports:
             - name: redis
               containerPort: 6379
+            - name: standalone
+              containerPort: 6479
             - name: bus
               containerPort: 16379
             - name: admin
@@ -327,6 +352,8 @@ spec:
                   - /bin/cluster-cli
                   - drain
                   - --yes
+                  # Keeps accepting connections until the pod has left the endpoints of the Services.
+                  - --wait=3
                   - 127.0.0.1:6379
           resources:
             requests:

@@ -67,6 +67,19 @@ expect_progress() {
     fail "the client makes no progress"
 }
 
+# Increments counters on all shards through the Service for clients without cluster support.
+expect_standalone() {
+    local key reply
+    for key in a b c; do
+        for _ in $(seq 120); do
+            reply=$(REDISCLI_AUTH=$password timeout 5 redis-cli -h "${service/quoris/quoris-standalone}" incr $key 2>&1) || true
+            [[ $reply =~ ^[0-9]+$ ]] && continue 2
+            sleep 0.5
+        done
+        fail "the standalone Service does not serve $key: $reply"
+    done
+}
+
 SECONDS=0
 deploy/check.sh
 chart install
@@ -104,6 +117,7 @@ fi
 log "deleting a pod"
 kubectl delete pod quoris-0 >/dev/null
 expect_progress
+expect_standalone
 wait_until_ok "1 shard on 3 nodes" "the pod did not rejoin"
 
 log "deleting a pod with its volume"
@@ -118,6 +132,7 @@ log "scaling out to six pods"
 chart upgrade --set pods=6
 wait_until_ok "2 shards on 6 nodes" "there is no second shard"
 expect_progress
+expect_standalone
 
 log "scaling in to three pods"
 chart upgrade --set pods=3 --timeout 3m

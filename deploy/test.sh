@@ -111,6 +111,21 @@ expect_progress() { # HEALTHY_MACHINE
     fail "the client makes no progress"
 }
 
+# Increments counters on all shards through HAProxy.
+expect_haproxy() { # HOST PORT
+    local key
+    for key in a b c; do
+        eventually sh -c "timeout 5 redis-cli -h $1 -p $2 incr $key | grep -x '[0-9]*[0-9]'"
+    done
+}
+
+# The test has no access to a registry, so the image holds this machine's HAProxy.
+haproxy=$(command -v haproxy) || fail "haproxy is not installed"
+export HAPROXY_IMAGE=quoris-test-haproxy
+ldd "$haproxy" | grep -o '/[^ ]*' | tar --create --dereference "$haproxy" --files-from - 2>/dev/null |
+    docker import --change "ENV PATH=$(dirname "$haproxy")" - "$HAPROXY_IMAGE" >/dev/null
+
+export QUORIS_HOST_1=127.0.77.1 QUORIS_HOST_2=127.0.77.2 QUORIS_HOST_3=127.0.77.3
 export QUORIS_NET=${QUORIS_NET:-172.30.77} QUORIS_PASSWORD=secret REDISCLI_AUTH=secret
 compose build --quiet
 SECONDS=0
@@ -130,6 +145,7 @@ machine=$(leader)
 log "killing machine $machine, which leads a shard"
 compose kill "node-$machine"
 expect_progress "$(other_machine "$machine")"
+expect_haproxy "$(address 0)" 6379
 compose up --detach
 wait_until_ok "the killed machine did not recover"
 
@@ -165,6 +181,7 @@ for machine in 1 2 3; do
 done
 on_machine 1 exec -T nodes cluster-cli create --yes 127.0.77.{1,2,3}:6379
 eventually cli check 127.0.77.2:6379
+expect_haproxy 127.0.77.3 6579
 log "ok, compose.machine.yaml works"
 
 file=compose.standalone.yaml

@@ -23,6 +23,7 @@ use crate::{
     candidate::{InitialState, NewNode, inspect_all, inspect_initial},
     check::require_healthy,
     client::Client,
+    colocate,
     confirm::confirm,
     connection::{Connection, ReplyExt},
     diagnostics,
@@ -69,7 +70,7 @@ pub async fn run(args: &Create) -> CliResult {
             let mut progress = Progress::new(args.output.json);
             let deadline = Instant::now() + args.timeout;
             wait_until_healthy(&nodes, password, deadline, &mut progress).await?;
-            progress.finish();
+            add_rules(args, progress).await?;
             print_result(args, Formed::Now, None);
             return Ok(());
         }
@@ -78,7 +79,7 @@ pub async fn run(args: &Create) -> CliResult {
             let mut progress = Progress::new(args.output.json);
             wait_until_healthy(&nodes, password, Instant::now() + args.timeout, &mut progress)
                 .await?;
-            progress.finish();
+            add_rules(args, progress).await?;
         }
         print_result(args, Formed::Already, None);
         return Ok(());
@@ -101,9 +102,19 @@ pub async fn run(args: &Create) -> CliResult {
     confirm("Create this cluster?", args.confirmation.yes)?;
     let mut progress = Progress::new(args.output.json);
     execute_plan(&plan, &nodes, password, args.timeout, &mut progress).await?;
-    progress.finish();
+    add_rules(args, progress).await?;
     print_result(args, Formed::Now, Some(&plan));
     Ok(())
+}
+
+/// Adds the colocation rules to the formed cluster, as the last step.
+async fn add_rules(args: &Create, mut progress: Progress) -> CliResult {
+    let (password, scopes) = (args.auth.password.as_deref(), args.rules.scopes());
+    // The node has another cluster ID than when it was inspected.
+    let node = Endpoint::seed(args.nodes[0].address().clone());
+    let result = colocate::add_all(&node, password, &scopes, &mut progress).await;
+    progress.finish();
+    result.map_err(|error| CliError::unfinished(format!("the cluster is formed, but {error}")))
 }
 
 /// Forms a cluster of exactly these nodes without prompting. Used by `demo` and `operate`.

@@ -23,6 +23,9 @@ pub async fn run(args: &Drain) -> CliResult {
     for node in &args.nodes {
         drain(node, args).await?;
     }
+    if !args.confirmation.dry_run {
+        sleep(args.wait.unwrap_or_default()).await;
+    }
     Ok(())
 }
 

@@ -12,6 +12,7 @@ mod candidate;
 mod check;
 mod client;
 mod cluster_config;
+mod colocate;
 mod config;
 mod confirm;
 mod connection;
@@ -102,6 +103,7 @@ async fn run(command: &Command) -> CliResult {
         Command::RemoveShard(args) => membership::remove_shard(args).await,
         Command::Reshard(args) => reshard::reshard(args).await,
         Command::Rebalance(args) => reshard::rebalance(args).await,
+        Command::Colocate(args) => colocate::run(args).await,
         Command::Operate(args) => operate::run(args).await,
         Command::Jobs(args) => jobs::run(args).await,
         Command::Drain(args) => drain::run(args).await,

@@ -350,7 +350,9 @@ async fn restore_missing(
         targets.push(RecoveryTarget { shard: shard.to_string(), slots, requests });
     }
     let Some(mut plan) = source.plan else { return Ok(None) };
-    for part in &mut plan.parts {
+    // Under other colocation rules, any slot of a file can have keys of the missing ones.
+    let rules = &recovery.topology().colocation().rules;
+    for part in plan.parts.iter_mut().filter(|part| part.preamble.colocation.rules == *rules) {
         let slots: SlotSet = slots_in(&part.slots).filter(|slot| missing.contains(*slot)).collect();
         part.slots = slots.ranges().collect();
     }

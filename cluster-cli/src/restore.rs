@@ -10,13 +10,14 @@ use std::{
 };
 
 use quoris_resp::{Reply, encode_command};
-use quoris_types::Slot;
+use quoris_types::colocation::{Colocation, Scope};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use crate::{
     args::Restore,
     backup::OLD_FORMAT_WARNING,
+    colocate,
     confirm::confirm,
     connection::{Connection, ReplyExt},
     credentials::Credentials,
@@ -61,6 +62,12 @@ pub async fn run(args: &Restore) -> CliResult {
         None => None,
     };
     check_target_cluster(&initial_status, args.replace, args.yes)?;
+    if !args.data_only && args.selection.is_identity() {
+        let result = colocate::add_all(&args.node, password, &rules_of(&plan), &mut progress).await;
+        result.map_err(|error| {
+            CliError::new(error.code, format!("{error}; --data-only skips the colocation rules"))
+        })?;
+    }
 
     let mut writer =
         Writer::new(&args.node, Credentials::for_cluster(password), initial_status.view.clone());
@@ -95,6 +102,13 @@ pub async fn run(args: &Restore) -> CliResult {
     }
     plan.incomplete_reason
         .map_or(Ok(()), |reason| Err(CliError::unfinished(format!("partial restore: {reason}"))))
+}
+
+/// The scopes of the newest colocation rules in the files.
+fn rules_of(plan: &RestorePlan) -> Vec<Scope> {
+    let newest =
+        plan.parts.iter().map(|file| &file.preamble.colocation).max_by_key(|it| it.version);
+    newest.iter().flat_map(|it| &it.rules).map(|rule| rule.scope.clone()).collect()
 }
 
 /// Verifies all input before anything is written.
@@ -197,7 +211,12 @@ async fn load_files(
         let name = file.path.display().to_string();
         let len = file.path.metadata().map_or(0, |metadata| metadata.len());
         let loads_functions = newest.is_some_and(|newest| std::ptr::eq(newest, file));
-        let filter = Filter::new(selection, &file.slots, loads_functions, &source_keys);
+        let filter = Filter::new(
+            selection,
+            (&file.slots, &file.preamble.colocation),
+            loads_functions,
+            &source_keys,
+        );
         let mut attempts = 0;
         key_count += loop {
             attempts += 1;
@@ -225,6 +244,8 @@ struct Filter<'a> {
     selection: &'a Selection,
     /// The slots that are restored from this file.
     slots: SlotSet,
+    /// The rules under which the file was written.
+    colocation: &'a Colocation,
     loads_functions: bool,
     source_keys: &'a SourceKeys,
 }
@@ -232,12 +253,12 @@ struct Filter<'a> {
 impl<'a> Filter<'a> {
     fn new(
         selection: &'a Selection,
-        ranges: &[SlotRange],
+        (ranges, colocation): (&[SlotRange], &'a Colocation),
         loads_functions: bool,
         source_keys: &'a SourceKeys,
     ) -> Self {
         let slots = slots_in(ranges).collect();
-        Filter { selection, slots, loads_functions, source_keys }
+        Filter { selection, slots, colocation, loads_functions, source_keys }
     }
 
     /// Fails if another source key has already been restored under the name `target_key`.
@@ -262,7 +283,9 @@ impl<'a> Filter<'a> {
 
     /// Maps a source key to its database and name in the target, or `None` if it is not restored.
     fn map_key(&self, db: u16, key: &[u8]) -> Option<(u16, Vec<u8>)> {
-        self.selection.map_key(db, key).filter(|_| self.slots.contains(Slot::of_key(key)))
+        self.selection
+            .map_key(db, key)
+            .filter(|_| self.slots.contains(self.colocation.slot_of(db, key)))
     }
 }
 
@@ -298,7 +321,8 @@ pub fn check_target_cluster(status: &ClusterStatus, may_replace: bool, yes: bool
 pub async fn load_file(
     file: (&Path, u64, &str),
     unpacker: Connection,
-    (selection, slots): (&Selection, &[SlotRange]),
+    selection: &Selection,
+    slots: (&[SlotRange], &Colocation),
     writer: &mut Writer,
     progress: &mut Progress,
 ) -> CliResult<u64> {
@@ -367,6 +391,10 @@ async fn route_unpacked_commands(
     writer: &mut Writer,
 ) -> CliResult<Vec<Request>> {
     let mut requests = Vec::new();
+    writer.colocation().await?;
+    let map_key = |db, key: &[u8], writer: &Writer| {
+        filter.map_key(db, key).filter(|(db, key)| writer.is_target_of(*db, key))
+    };
     for request in unpacked.items() {
         let args: Vec<&[u8]> = request.items().iter().filter_map(Reply::as_bytes).collect();
         match args[..] {
@@ -375,14 +403,14 @@ async fn route_unpacked_commands(
                 *db = number.unwrap_or(0);
             }
             [b"RESTORE", key, ..] => {
-                let Some(renamed) = filter.map_key(*db, key) else { continue };
+                let Some(renamed) = map_key(*db, key, writer) else { continue };
                 filter.check_collision((*db, key), &renamed)?;
                 let (db, key) = renamed;
                 let args = [&args[..1], &[&key], &args[2..]].concat();
                 requests.push(Request::for_key(&key, db, &args));
             }
             [b"BLESS", verb, key, flag] => {
-                let key = filter.map_key(*db, key).filter(|_| writer.is_quoris());
+                let key = map_key(*db, key, writer).filter(|_| writer.is_quoris());
                 let Some((db, key)) = key else { continue };
                 let request = Request::for_key(&key, db, &[b"BLESS", verb, &key, flag]);
                 bless_requests.push(request.tolerate_missing_key());

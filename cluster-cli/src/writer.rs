@@ -14,11 +14,13 @@ use std::{
 
 use futures::future::join_all;
 use quoris_resp::{Reply, encode_command};
+use quoris_types::colocation::{Colocation, PREFIX_BYTES_MAX};
 use quoris_types::{Slot, SlotRange, SlotSet};
 use tokio::time::{Instant, sleep};
 
 use crate::{
     args::Side,
+    colocate,
     connection::Connection,
     credentials::Credentials,
     diagnostics::{self, ClusterStatus},
@@ -65,7 +67,10 @@ const UPLOAD_ATTEMPTS: u32 = 3;
 /// An encoded command with its database and slot.
 pub struct Request {
     db: u16,
+    /// The hash slot of its key.
     slot: Slot,
+    /// Enough of its key to find a colocation rule. `None` if it has no key.
+    key_prefix: Option<Vec<u8>>,
     bytes: Vec<u8>,
     /// The arguments of a `RESTORE` with a large payload; `bytes` is empty then.
     large_restore: Vec<Vec<u8>>,
@@ -77,12 +82,20 @@ impl Request {
     /// Creates a request that is routed by `key`.
     pub fn for_key(key: &[u8], db: u16, args: &[&[u8]]) -> Request {
         let slot = Slot::of_key(key);
+        let key_prefix = Some(key[..key.len().min(PREFIX_BYTES_MAX)].to_vec());
         match args {
             [b"RESTORE", _, _, payload, ..] if payload.len() > CHUNK_BYTES => {
                 let large_restore = args.iter().map(|arg| arg.to_vec()).collect();
-                Request { db, slot, bytes: Vec::new(), large_restore, tolerated_error: None }
+                Request {
+                    db,
+                    slot,
+                    key_prefix,
+                    bytes: Vec::new(),
+                    large_restore,
+                    tolerated_error: None,
+                }
             }
-            _ => Request { slot, ..Request::keyless(db, args) },
+            _ => Request { slot, key_prefix, ..Request::keyless(db, args) },
         }
     }
 
@@ -91,7 +104,19 @@ impl Request {
         let mut bytes = Vec::with_capacity(args.iter().map(|arg| arg.len() + 16).sum());
         encode_command(&mut bytes, args.iter().copied());
         let slot = SlotRange::ALL.start();
-        Request { db, slot, bytes, large_restore: Vec::new(), tolerated_error: None }
+        Request {
+            db,
+            slot,
+            key_prefix: None,
+            bytes,
+            large_restore: Vec::new(),
+            tolerated_error: None,
+        }
+    }
+
+    fn slot(&self, colocation: &Colocation) -> Slot {
+        let colocated = |key: &Vec<u8>| colocation.colocated_slot(self.db, key);
+        self.key_prefix.as_ref().and_then(colocated).unwrap_or(self.slot)
     }
 
     /// The command, its first argument and its database, for an error message.
@@ -114,6 +139,8 @@ pub struct Writer {
     seed: Endpoint,
     credentials: Credentials,
     view: View,
+    /// The target's rules, once they have been read.
+    colocation: Option<Colocation>,
     connections: BTreeMap<Endpoint, LeaderConnection>,
     /// Rotates the node that is asked first, so that one with a stale view cannot stall the writer.
     seed_rotation: usize,
@@ -144,6 +171,9 @@ impl LeaderConnection {
         recovery_targets: &[RecoveryTarget],
     ) -> CliResult<Self> {
         let mut node = Connection::open_as(leader, credentials).await?;
+        if credentials.side == Side::Cluster {
+            colocate::allow_colocated_keys(&mut node).await?;
+        }
         let id = node.identity().node.clone();
         if let Some(request) = recovery_targets.iter().find_map(|target| target.requests.get(&id)) {
             node.call(&["CLUSTER", "RECOVER", request]).await?;
@@ -162,6 +192,7 @@ impl Writer {
             seed: seed.clone(),
             credentials,
             view,
+            colocation: None,
             connections: BTreeMap::new(),
             seed_rotation: 0,
             recovery_targets: Vec::new(),
@@ -171,6 +202,22 @@ impl Writer {
     /// Routes the slots of `targets` to them instead of to their owners.
     pub fn set_recovery_targets(&mut self, targets: Vec<RecoveryTarget>) {
         self.recovery_targets = targets;
+    }
+
+    /// Returns the target's colocation rules.
+    pub async fn colocation(&mut self) -> CliResult<&Colocation> {
+        if self.colocation.is_none() && self.is_quoris() {
+            self.colocation = Some(colocate::fetch_rules(&mut self.connect().await?).await?);
+        }
+        Ok(self.colocation.get_or_insert_default())
+    }
+
+    /// Whether a key belongs to the slots that are written. That excludes keys only in a disaster
+    /// recovery. [`Writer::colocation`] must have been called.
+    pub fn is_target_of(&self, db: u16, key: &[u8]) -> bool {
+        let slot = || self.colocation.as_ref().expect("the rules have been read").slot_of(db, key);
+        self.recovery_targets.is_empty()
+            || self.recovery_targets.iter().any(|target| target.slots.contains(slot()))
     }
 
     /// Opens a separate connection to any reachable node.
@@ -231,7 +278,7 @@ impl Writer {
     /// `RESTORE key ttl payload [option ...]`.
     async fn restore_in_chunks(&mut self, db: u16, args: &[&[u8]]) -> CliResult<Reply> {
         let (key, ttl, payload, options) = (args[1], args[2], args[3], &args[4..]);
-        let chunks_key = chunks_key(key);
+        let chunks_key = chunks_key(self.colocation().await?, db, key);
         let request = |args: &[&[u8]]| Request::for_key(key, db, args);
         let upload = async {
             for _ in 0..UPLOAD_ATTEMPTS {
@@ -274,7 +321,8 @@ impl Writer {
         while !requests.is_empty() {
             let mut by_leader: BTreeMap<Endpoint, Vec<Indexed<Request>>> = BTreeMap::new();
             for (index, request) in requests {
-                by_leader.entry(self.leader_of(request.slot)).or_default().push((index, request));
+                let slot = request.slot(self.colocation().await?);
+                by_leader.entry(self.leader_of(slot)).or_default().push((index, request));
             }
             let sends = by_leader.into_iter().map(|(address, batch)| {
                 let connection = self.connections.remove(&address);
@@ -337,6 +385,10 @@ impl Writer {
             };
             let has_leader = |shard: &Shard| !is_needed(shard) || shard.leader().is_some();
             if view.shards.iter().all(has_leader) {
+                if self.is_quoris() {
+                    let Ok(colocation) = colocate::fetch_rules(&mut node).await else { continue };
+                    self.colocation = Some(colocation);
+                }
                 self.view = view;
                 return;
             }
@@ -345,7 +397,11 @@ impl Writer {
 }
 
 /// The name of the temporary hash for `key`: in the same slot, and the same in every run.
-fn chunks_key(key: &[u8]) -> Vec<u8> {
+fn chunks_key(colocation: &Colocation, db: u16, key: &[u8]) -> Vec<u8> {
+    if colocation.colocated_slot(db, key).is_some() {
+        let prefix = &key[..key.len().min(PREFIX_BYTES_MAX)];
+        return [prefix, b":quoris-restore:", crc64_hex(key).as_bytes()].concat();
+    }
     let mut tags = (0..u32::MAX).map(|number| number.to_string());
     let slot = Slot::of_key(key);
     let tag = tags

@@ -45,7 +45,7 @@ const MUTANTS: &[Mutant] = &[
         original: "let change = SessionChange::Open {",
         replacement: "if ENABLED && service.sessions().epochs().any(|(id, _)| id == *session) {
                 let executed = service.sessions().executed(*session).map(to_wire).collect();
-                let body = Some(leader_message::Body::Opened(wire::Opened { is_expired: false, executed }));
+                let body = Some(leader_message::Body::Opened(wire::Opened { is_expired: false, executed, has_feed_gap: false }));
                 self.stream.outbox.push(wire::LeaderMessage { client: 0, body }, 0);
                 let (session, epoch, outstanding) = (*session, *epoch, outstanding.collect());
                 drop(service.change_sessions(&SessionChange::Open { session, epoch, previous_epoch: 0, outstanding }));
@@ -78,8 +78,36 @@ const MUTANTS: &[Mutant] = &[
         description: "a gateway keeps its subscribers after it has skipped log entries",
         arguments: "--profile outages --workload exactly-once",
         file: "node/gateway/src/frontend.rs",
-        original: "self.close_standalone_subscribers();",
+        original: "self.close_standalone_subscribers(|_| true);",
         replacement: "if !ENABLED { ORIGINAL }",
+    },
+    Mutant {
+        description: "a gateway resends a request in doubt when another shard's stream opens",
+        arguments: "--profile migrations --workload exactly-once",
+        file: "node/gateway/src/standalone/stream.rs",
+        original: "it.borrow().shard == Some(shard)",
+        replacement: "ENABLED || ORIGINAL",
+    },
+    Mutant {
+        description: "a gateway in another shard misses the messages of a failed leader",
+        arguments: "--profile migrations --workload exactly-once",
+        file: "node/gateway/src/proxy/feed.rs",
+        original: "missed.into_iter()",
+        replacement: "ORIGINAL.filter(|_| !ENABLED)",
+    },
+    Mutant {
+        description: "a colocation rule takes effect although a shard has matching keys",
+        arguments: "--profile colocation",
+        file: "node/shard/src/colocation.rs",
+        original: "Some(scope) if slot_count < SLOT_COUNT",
+        replacement: "ORIGINAL && !ENABLED",
+    },
+    Mutant {
+        description: "the keys of a new colocation rule are not relocated",
+        arguments: "--profile colocation",
+        file: "node/engine/src/keyspace/colocation.rs",
+        original: "let moves_keys =",
+        replacement: "ORIGINAL !ENABLED &&",
     },
     Mutant {
         description: "the migration source hands over slots without sealing them",

@@ -8,9 +8,9 @@ use quoris_engine::version::STAMPED_VERSION_MIN;
 use quoris_shard::ENGINE_VERSION;
 
 use crate::faults::{
-    Fault, backups, clocks, crashes, disasters, disks, divergence, elections, file_loss,
-    leadership, maintenance, membership, memory, migrations, network, redis_replica, scripts,
-    secrets, snapshots, stalls, upgrades,
+    Fault, backups, clocks, colocation, crashes, disasters, disks, divergence, elections,
+    file_loss, leadership, maintenance, membership, memory, migrations, network, redis_replica,
+    scripts, secrets, snapshots, stalls, upgrades,
 };
 use crate::random::Random;
 use crate::workload::Workload;
@@ -25,6 +25,8 @@ pub enum FaultProfile {
     /// Slot migrations between two shards.
     #[value(name = "migrations")]
     Moves,
+    /// Changes of the colocation rules, and migrations of their slots.
+    Colocation,
     /// Membership changes.
     #[value(name = "membership")]
     Members,
@@ -122,7 +124,7 @@ const OUTAGES: FaultMix = &[
 
 impl FaultProfile {
     /// Every profile with its weight in the random choice.
-    const ALL: [(u64, FaultProfile); 15] = [
+    const ALL: [(u64, FaultProfile); 16] = [
         (4, FaultProfile::Outages),
         (3, FaultProfile::Storage),
         (4, FaultProfile::Moves),
@@ -138,6 +140,7 @@ impl FaultProfile {
         (2, FaultProfile::Maintenance),
         (1, FaultProfile::RedisReplica),
         (2, FaultProfile::Disasters),
+        (2, FaultProfile::Colocation),
     ];
 
     /// Picks a profile at random, by weight.
@@ -167,7 +170,7 @@ impl FaultProfile {
             }
             FaultProfile::Clocks => ClusterSpec { node_timeouts_ms: &[1600], ..spec },
             FaultProfile::Unsynced => ClusterSpec { appendfsync: "no", ..spec },
-            FaultProfile::Moves => {
+            FaultProfile::Moves | FaultProfile::Colocation => {
                 let (shards, nodes_per_shard) = *rng.choose(&[(2, 3), (2, 3), (2, 3), (3, 1)]);
                 ClusterSpec { shards, nodes_per_shard, ..spec }
             }
@@ -216,7 +219,7 @@ impl FaultProfile {
                 (2, crashes::crash_all),
                 (1, crashes::kill),
             ],
-            FaultProfile::Moves => &[
+            FaultProfile::Moves | FaultProfile::Colocation => &[
                 (3, crashes::crash_leader),
                 (1, crashes::crash_one),
                 (1, crashes::crash_all),
@@ -290,6 +293,14 @@ impl FaultProfile {
                 (1, maintenance::inspect),
                 (1, scripts::run_away),
             ],
+            FaultProfile::Colocation => &[
+                (6, colocation::change),
+                (3, migrations::start),
+                (1, migrations::cancel),
+                (2, snapshots::take),
+                (1, leadership::transfer),
+                (1, backups::take),
+            ],
             FaultProfile::Moves | FaultProfile::Disasters => &[
                 (6, migrations::start),
                 (3, migrations::back_and_forth),
@@ -338,7 +349,10 @@ impl FaultProfile {
     /// Returns the maximum number of instantaneous events in a run.
     pub(crate) fn events_max(self) -> u64 {
         match self {
-            FaultProfile::Moves | FaultProfile::Members | FaultProfile::Upgrades => 16,
+            FaultProfile::Moves
+            | FaultProfile::Colocation
+            | FaultProfile::Members
+            | FaultProfile::Upgrades => 16,
             _ => 10,
         }
     }

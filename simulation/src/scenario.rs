@@ -134,18 +134,20 @@ impl Scenario {
         let profile = self.profile.unwrap_or(random_profile);
         let mut spec = profile.random_spec(&mut rng.fork(2));
         spec.shards = self.shards.unwrap_or(spec.shards);
-        // The standalone port needs one shard, and a session table on every node.
+        // Only this workload has keys that colocation rules apply to.
+        let only_workload = self
+            .workload
+            .or((profile == FaultProfile::Colocation).then_some(Workload::ExactlyOnce));
+        // The standalone port needs a session table on every node.
         let (mut gateway_rng, is_required) =
-            (rng.fork(5), self.workload == Some(Workload::ExactlyOnce));
-        if spec.shards == 1
-            && spec.engine_version >= SESSIONS
-            && (is_required || gateway_rng.percent(GATEWAY_PERCENT))
+            (rng.fork(5), only_workload == Some(Workload::ExactlyOnce));
+        if spec.engine_version >= SESSIONS && (is_required || gateway_rng.percent(GATEWAY_PERCENT))
         {
             spec.standalone_timeout_ms = Some(*gateway_rng.choose(&[700, 10_000, 10_000]));
         }
         let schedule = faults::random_schedule(&mut rng.fork(3), (profile, spec), FAULTS_PER_RUN);
         let random_workloads = profile.random_workloads(&mut rng.fork(4), spec, WORKLOADS_PER_RUN);
-        let workloads = self.workload.map_or(random_workloads, |only| vec![only]);
+        let workloads = only_workload.map_or(random_workloads, |only| vec![only]);
         Plan { profile, spec, workloads, schedule, rng }
     }
 }
@@ -363,6 +365,7 @@ impl Run<'_> {
             // Other clients keep using the cluster port, so that both kinds share batches.
             uses_gateway: self.spec.standalone_timeout_ms.is_some() && client % 4 != 3,
             standalone_timeout_ms: self.spec.standalone_timeout_ms,
+            has_several_shards: self.spec.shards > 1,
             machines: self.harness.nodes.machines(),
             history: self.history.clone(),
             rng: self.rng.fork(100 + client as u64),

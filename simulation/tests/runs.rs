@@ -31,7 +31,10 @@ fn invariants_hold_in_every_profile() {
     for (profile, seed) in FaultProfile::value_variants().iter().zip(1..) {
         let report = Scenario { profile: Some(*profile), ..Scenario::new(seed) }.run();
         assert_eq!(report.violation, None, "{profile:?}, seed {seed}");
-        assert!(report.operations.len() > 100, "{profile:?}: too few operations");
+        // The only workload of that profile checks its replies itself, and records no operations.
+        if *profile != FaultProfile::Colocation {
+            assert!(report.operations.len() > 100, "{profile:?}: too few operations");
+        }
     }
 }
 

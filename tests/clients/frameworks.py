@@ -1,14 +1,17 @@
 """Frameworks with default settings: `frameworks.py NAME plain|sentinel PORT JOB_TIMEOUT`.
 
 See tests/standalone/frameworks.rs for the protocol. Celery and RQ run their own worker in a child
-process, which imports this file.
+process, which imports this file. SeaweedFS is a file server that stores its metadata with go-redis.
 """
 
+import atexit
 import os
+import socket
 import subprocess
 import sys
 import threading
 import time
+import urllib.request
 
 import redis
 
@@ -17,6 +20,10 @@ if __name__ == "__main__":
 NAME, MODE, PORT, JOB_TIMEOUT = os.environ["FRAMEWORK_ARGUMENTS"].split()
 URL = f"redis://127.0.0.1:{PORT}"
 errors = []
+
+# RQ's worker reads this setting.
+if MODE == "sentinel":
+    SENTINEL = {"INSTANCES": [("127.0.0.1", int(PORT))], "MASTER_NAME": "mymaster"}
 
 if MODE == "sentinel":
     client = redis.Sentinel([("127.0.0.1", int(PORT))]).master_for("mymaster")
@@ -28,9 +35,9 @@ def job(number):
     return client.hincrby(f"runs:{NAME}", number, 1)
 
 
-def start_worker(*arguments):
-    """Runs `python -m ...` for as long as this process lives. An exit counts as an error."""
-    command = ["setpriv", "--pdeathsig", "KILL", sys.executable, "-B", "-m", *arguments]
+def start_worker(*arguments, program=(sys.executable, "-B", "-m")):
+    """Runs a program for as long as this process lives. An exit counts as an error."""
+    command = ["setpriv", "--pdeathsig", "KILL", *program, *arguments]
 
     def supervise():
         while True:
@@ -57,7 +64,8 @@ def start_celery():
 def start_rq():
     import rq
 
-    start_worker("rq.cli", "worker", "--url", URL, "--quiet")
+    server = ["--config", "frameworks"] if MODE == "sentinel" else ["--url", URL]
+    start_worker("rq.cli", "worker", *server, "--quiet")
     queue = rq.Queue(connection=client)
 
     def run(number):
@@ -84,8 +92,42 @@ def start_django():
     return run
 
 
+def start_seaweedfs():
+    store, address = ("REDIS2_SENTINEL", "ADDRESSES") if MODE == "sentinel" else ("REDIS2", "ADDRESS")
+    os.environ["WEED_LEVELDB2_ENABLED"] = "false"
+    for name, value in ("ENABLED", "true"), (address, f"127.0.0.1:{PORT}"), ("MASTERNAME", "mymaster"):
+        os.environ[f"WEED_{store}_{name}"] = value
+    directory, first_port = os.environ["FRAMEWORK_DIR"], int(os.environ["FRAMEWORK_PORTS"])
+    ports = ["filer.port", "filer.port.grpc", "master.port", "master.port.grpc"]
+    start_worker(
+        *["server", f"-dir={directory}", "-ip=127.0.0.1", "-volume=false", "-master.peers=none"],
+        *["-filer", "-filer.saveToFilerLimit=1024", f"-filer.localSocket={directory}/socket"],
+        *[f"-{name}={port}" for port, name in enumerate(ports, first_port)],
+        program=[os.environ["WEED"], "-logtostderr"],
+    )
+    while socket.socket().connect_ex(("127.0.0.1", first_port)) != 0:
+        time.sleep(0.1)
+    # The location of these sockets cannot be configured.
+    for name, port in ("filer", first_port + 1), ("master", first_port + 3):
+        atexit.register(subprocess.run, ["rm", "-f", f"/tmp/seaweedfs-{name}-grpc-{port}.sock"])
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+
+    def run(number):
+        url, content = f"http://127.0.0.1:{first_port}/files/{number}", b"%d" % number
+        opener.open(urllib.request.Request(url, content, method="PUT"), timeout=int(JOB_TIMEOUT))
+        assert opener.open(url, timeout=int(JOB_TIMEOUT)).read() == content
+        assert client.exists(f"/files/{number}")
+
+    return run
+
+
 def main():
-    starters = {"celery": start_celery, "rq": start_rq, "django": start_django}
+    starters = {
+        "celery": start_celery,
+        "django": start_django,
+        "rq": start_rq,
+        "seaweedfs": start_seaweedfs,
+    }
     run = starters[NAME]() if NAME in starters else job
     stop, completed = threading.Event(), []
 

@@ -35,6 +35,11 @@ pub fn rclone() -> PathBuf {
     installed_path("rclone/bin/rclone")
 }
 
+/// Returns the path of SeaweedFS, which contains go-redis, or panics if it is not installed.
+pub fn seaweedfs() -> PathBuf {
+    installed_path("seaweedfs/bin/weed")
+}
+
 fn installed_path(path: &str) -> PathBuf {
     let program = root().join("target/tools").join(path);
     assert!(program.exists(), "{} is not installed: run make tools", program.display());

@@ -9,6 +9,7 @@ use std::process::{Child, Command};
 
 use quoris_tests::certificates::Authority;
 use quoris_tests::client::{query, text};
+use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::oracle::Redis;
 use quoris_tests::ports::free_port;
@@ -186,4 +187,41 @@ fn run_redis_rs_client(cluster: &TlsCluster) {
         let () = connection.set(format!("rs:{key}"), key).expect("the write succeeds");
         assert_eq!(connection.get(format!("rs:{key}")), Ok(key));
     }
+}
+
+#[test]
+fn sentinel_gives_a_tls_client_the_standalone_tls_port() {
+    let certificates = Certificates::new();
+    let [certificate, key, ca] =
+        ["node.crt", "node.key", "ca.crt"].map(|name| certificates.path(name));
+    let ports = [(); 2].map(|()| [free_port(), free_port()].map(|port| port.to_string()));
+    let start = |[standalone, sentinel]: &[String; 2]| {
+        let arguments = [
+            ["--standalone-tls-port", standalone],
+            ["--sentinel-tls-port", sentinel],
+            ["--tls-cert-file", &certificate],
+            ["--tls-key-file", &key],
+            ["--tls-ca-cert-file", &ca],
+        ];
+        Node::start_gateway(&arguments.concat())
+    };
+    let _cluster = Cluster::bootstrap(2, ports.iter().map(start).collect());
+    let call = |options: &[String], port: &str, command: &str| {
+        let mut client = Command::new("redis-cli");
+        client.args(options).args(["-p", port]).args(command.split(' '));
+        run_command(client, "")
+    };
+    let options = certificates.options();
+    let master = wait::until("the Sentinel knows a master", || {
+        let reply = call(&options, &ports[0][1], "SENTINEL get-master-addr-by-name mymaster");
+        Some(reply.stdout.strip_prefix("127.0.0.1\n")?.trim().to_owned())
+    });
+    assert!(ports.iter().any(|[standalone, _]| *standalone == master), "{master}");
+    // These keys are on different shards.
+    for command in ["SET a 1", "SET b 2"] {
+        assert_eq!(call(&options, &master, command).success(), "OK\n");
+    }
+    assert_eq!(call(&options, &master, "MGET a b").success(), "1\n2\n");
+    let without_certificate = &options[..3];
+    assert_ne!(call(without_certificate, &master, "PING").stdout, "PONG\n");
 }

@@ -89,6 +89,10 @@ pub struct AddShard {
     /// Do not migrate any slots to the new shard
     #[arg(long)]
     pub empty: bool,
+    /// Do not first colocate the databases in which standalone clients use keys of different slots
+    /// together; those commands then fail
+    #[arg(long)]
+    pub no_colocate: bool,
     /// How long to wait for the shard to form
     #[arg(long, value_name = "SECONDS", default_value = "60", value_parser = seconds)]
     pub timeout: Duration,
@@ -253,6 +257,9 @@ pub struct Drain {
     /// How long to wait for each node to transfer leadership
     #[arg(long, value_name = "SECONDS", default_value = "10", value_parser = seconds)]
     pub timeout: Duration,
+    /// Wait this long afterwards, so that load balancers stop opening connections before a shutdown
+    #[arg(long, value_name = "SECONDS", value_parser = seconds)]
+    pub wait: Option<Duration>,
     #[command(flatten)]
     pub confirmation: ConfirmOptions,
     #[command(flatten)]

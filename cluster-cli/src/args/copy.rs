@@ -3,7 +3,7 @@
 use clap::Args;
 
 use super::password::{Password, SOURCE, TARGET};
-use super::{AuthOptions, ConfirmOptions, Output};
+use super::{AuthOptions, ConfirmOptions, InitialRules, Output};
 use crate::{credentials::Credentials, endpoint::Endpoint, selection::Selection};
 
 /// The Redis or Valkey server being migrated from.
@@ -41,6 +41,8 @@ pub struct Import {
     /// Allow a non-empty cluster, and overwrite existing keys with the same names
     #[arg(long)]
     pub replace: bool,
+    #[command(flatten)]
+    pub rules: InitialRules,
     #[command(flatten)]
     pub confirmation: ConfirmOptions,
     #[command(flatten)]

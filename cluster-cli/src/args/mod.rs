@@ -1,6 +1,7 @@
 //! The command-line definition. Doc comments in these modules are the `--help` text.
 
 mod change;
+mod colocate;
 mod copy;
 mod inspect;
 mod password;
@@ -17,6 +18,7 @@ pub use self::change::{
     ConfigSet, ConfirmOptions, Drain, JobSelection, Jobs, JobsCommand, Operate, Rebalance,
     RemoveNode, RemoveShard, ReplaceNode, Reshard, RotateSecret, RotationPhase,
 };
+pub use self::colocate::{Colocate, ColocateAction, InitialRules};
 pub use self::copy::{Compare, Export, Import};
 pub use self::inspect::{InspectArgs, PingArgs, Top};
 use self::password::{CLUSTER, Password};
@@ -114,6 +116,8 @@ pub enum Command {
     Reshard(Reshard),
     /// Balance the shards with as few slot migrations as possible
     Rebalance(Rebalance),
+    /// Store a database or a key prefix in one slot, so that its keys can be used together
+    Colocate(Colocate),
     /// Run the controller: create, scale and repair a cluster to match a list of nodes
     Operate(Operate),
     /// List, watch, pause, resume or cancel slot migrations
@@ -263,6 +267,8 @@ pub struct Create {
     #[arg(long, value_name = "N", default_value_t = 2)]
     pub replicas: usize,
     #[command(flatten)]
+    pub rules: InitialRules,
+    #[command(flatten)]
     pub confirmation: ConfirmOptions,
     /// How long to wait for the cluster to form
     #[arg(long, value_name = "SECONDS", default_value = "60", value_parser = seconds)]
@@ -366,7 +372,7 @@ pub struct Restore {
     /// Restore the available data even if the backup or archive is incomplete; exits with code 5
     #[arg(long)]
     pub allow_partial: bool,
-    /// Restore keys and functions only, not users, roles and settings
+    /// Restore keys and functions only, not users, roles, settings and colocation rules
     #[arg(long)]
     pub data_only: bool,
     /// Allow a non-empty cluster, and overwrite existing keys with the same names
@@ -415,7 +421,8 @@ pub struct Demo {
     /// address, starting at 127.0.0.1
     #[arg(long)]
     pub hosts: bool,
-    /// Port of the first node; the others use consecutive ports, with bus ports 10000 higher
+    /// Port of the first node; the others use consecutive ports, with standalone ports 200 and
+    /// bus ports 10000 higher
     #[arg(long, default_value_t = 7000, value_parser = clap::value_parser!(u16).range(1..))]
     pub port: u16,
     /// Keep the data in this directory; by default it is deleted on exit

@@ -14,12 +14,14 @@ use std::{
 };
 
 use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
+use quoris_types::colocation::Scope;
 use tempfile::TempDir;
 
-use self::node::Process;
+use self::node::{Ports, Process};
 use crate::{
     address::Address,
     args::Demo,
+    colocate,
     create::{Formed, form_cluster},
     endpoint::Endpoint,
     error::{CliError, CliResult},
@@ -32,8 +34,10 @@ use crate::{
 const FORM_TIMEOUT: Duration = Duration::from_mins(1);
 const BUS_PORT_OFFSET: u16 = 10_000;
 /// The minimum offset of a process's dashboard port from its first node's port. It grows with the
-/// node count.
+/// node count. The standalone ports have twice the offset.
 const ADMIN_PORT_OFFSET: u16 = 100;
+/// The database in the printed URL. Cluster clients use database 0, which is spread over the shards.
+const COLOCATED_DB: u16 = 1;
 
 /// Runs the command until a signal ends it.
 pub async fn run(args: &Demo) -> CliResult {
@@ -48,7 +52,7 @@ pub async fn run(args: &Demo) -> CliResult {
         processes.push(Process::new(
             &program,
             nodes,
-            admin_port(&nodes[0], args),
+            other_ports(&nodes[0], args),
             data_root.path(),
             &name,
         )?);
@@ -75,6 +79,8 @@ async fn run_cluster(processes: &mut [Process], args: &Demo, addresses: &[Addres
     let replicas = usize::from(args.nodes_per_shard) - 1;
     let nodes: Vec<_> = addresses.iter().cloned().map(Endpoint::seed).collect();
     let formed = form_cluster(&nodes, replicas, None, FORM_TIMEOUT, &mut progress).await?;
+    let first = Endpoint::seed(addresses[0].clone());
+    colocate::add_all(&first, None, &[Scope::Database(COLOCATED_DB)], &mut progress).await?;
     progress.finish();
     print_instructions(args, addresses, formed);
     let mut supervisors: FuturesUnordered<_> =
@@ -96,18 +102,21 @@ fn print_instructions(args: &Demo, addresses: &[Address], formed: Formed) {
         "{} shards of {} nodes are running on ports {}-{}{hosts}{existing_note}",
         args.shards, args.nodes_per_shard, first.port, last.port
     ));
-    let dashboard = Address::new(&first.host, admin_port(first, args));
-    print_line(format_args!("  dashboard: http://{dashboard}/"));
-    print_line(format_args!("  redis-cli -c -p {}", first.port));
+    let Ports { admin, standalone } = other_ports(first, args);
+    let host = &first.host;
+    print_line(format_args!("  any Redis client: redis://{host}:{standalone}/{COLOCATED_DB}"));
+    print_line(format_args!("  cluster clients: redis-cli -c -p {}", first.port));
+    print_line(format_args!("  dashboard: http://{host}:{admin}/"));
     // Use the invoked path, so that the line can be copied.
     let tool = std::env::args().next().unwrap_or_else(|| "cluster-cli".into());
     print_line(format_args!("  {tool} status {first}"));
     print_line("Press Ctrl-C to stop.");
 }
 
-/// Returns the dashboard port of the process whose first node is `first`.
-fn admin_port(first: &Address, args: &Demo) -> u16 {
-    first.port + ADMIN_PORT_OFFSET.max(host_layout(args).1)
+/// Returns the other ports of the process whose first node is `first`.
+fn other_ports(first: &Address, args: &Demo) -> Ports {
+    let offset = ADMIN_PORT_OFFSET.max(host_layout(args).1);
+    Ports { admin: first.port + offset, standalone: first.port + 2 * offset }
 }
 
 /// The parent of the nodes' data directories: `--dir`, or a temporary directory.
@@ -173,7 +182,8 @@ fn free_addresses(args: &Demo) -> CliResult<Vec<Address>> {
     let ports = args.port..args.port + count;
     let mut addresses = Vec::new();
     for host in (1..=hosts).map(|host| format!("127.0.0.{host}")) {
-        let offsets = [0, BUS_PORT_OFFSET, ADMIN_PORT_OFFSET.max(count)];
+        let offsets =
+            [0, BUS_PORT_OFFSET, ADMIN_PORT_OFFSET.max(count), 2 * ADMIN_PORT_OFFSET.max(count)];
         for port in offsets.iter().flat_map(|offset| ports.clone().map(move |port| port + offset)) {
             std::net::TcpListener::bind((host.as_str(), port)).map_err(|error| {
                 CliError::aborted(format!(

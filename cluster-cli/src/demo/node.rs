@@ -26,12 +26,19 @@ const MIN_UPTIME: Duration = Duration::from_secs(3);
 const RESTART_DELAY: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+/// The other ports of the first node of a process.
+#[derive(Clone, Copy)]
+pub struct Ports {
+    pub admin: u16,
+    pub standalone: u16,
+}
+
 /// A child process and the settings needed to restart it.
 pub struct Process {
     program: PathBuf,
     /// The addresses of its nodes, on consecutive ports.
     addresses: Vec<Address>,
-    admin_port: u16,
+    ports: Ports,
     dir: PathBuf,
     child: Option<Child>,
     started_at: Instant,
@@ -43,7 +50,7 @@ impl Process {
     pub fn new(
         program: &Path,
         addresses: &[Address],
-        admin_port: u16,
+        ports: Ports,
         parent_dir: &Path,
         name: &str,
     ) -> CliResult<Self> {
@@ -52,7 +59,7 @@ impl Process {
             CliError::aborted(format!("cannot create {}: {error}", dir.display()))
         })?;
         let (program, addresses) = (program.to_owned(), addresses.to_vec());
-        Ok(Self { program, addresses, admin_port, dir, child: None, started_at: Instant::now() })
+        Ok(Self { program, addresses, ports, dir, child: None, started_at: Instant::now() })
     }
 
     /// Returns the first node's address, which identifies the process in messages.
@@ -75,7 +82,8 @@ impl Process {
         let (first, count) = (self.address(), self.addresses.len());
         let child = Command::new(&self.program)
             .args(["--port", &first.port.to_string(), "--bind", &first.host])
-            .args(["--nodes", &count.to_string(), "--admin-port", &self.admin_port.to_string()])
+            .args(["--nodes", &count.to_string(), "--admin-port", &self.ports.admin.to_string()])
+            .args(["--standalone-port", &self.ports.standalone.to_string()])
             .args(["--cluster-require-join", "yes"])
             .arg("--dir")
             .arg(&self.dir)

@@ -5,7 +5,7 @@
 
 use std::{rc::Rc, time::Duration};
 
-use quoris_types::Slot;
+use quoris_types::colocation::Colocation;
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -14,7 +14,10 @@ use super::{
     source::{Position, Source},
     values::{call_classifying_errors, catch_retryable},
 };
-use crate::{error::CliResult, table::pluralize};
+use crate::{
+    error::{CliError, CliResult},
+    table::pluralize,
+};
 
 /// The interval at which a listener's position is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -42,7 +45,8 @@ impl Copier<'_> {
             self.readers.values().map(|reader| Rc::clone(&reader.source)).collect();
         for source in sources {
             if let Err(reason) =
-                catch_retryable(wait_for_stream_end(&source, deadline).await)?.flatten()
+                catch_retryable(wait_for_stream_end(&source, &self.colocation, deadline).await)?
+                    .flatten()
             {
                 return Ok(Err(reason));
             }
@@ -93,6 +97,9 @@ impl Copier<'_> {
     /// Refreshes both topologies and checks that slot ownership is unambiguous.
     async fn check_ownership_stable(&mut self) -> CliResult<Attempt> {
         self.source.refresh_all().await?;
+        if self.source.layout.colocation().is_some_and(|it| it.rules != self.colocation.rules) {
+            return Err(CliError::unfinished("the colocation rules of the source have changed"));
+        }
         self.apply_layout_changes().await?;
         let target = &self.target.layout;
         // A migration in the target only matters while the target is being scanned for deleted
@@ -110,10 +117,14 @@ impl Copier<'_> {
 
 /// Waits until the listener of a source has recorded every write that was acknowledged before this
 /// call.
-async fn wait_for_stream_end(source: &Source, deadline: Instant) -> CliResult<Attempt> {
+async fn wait_for_stream_end(
+    source: &Source,
+    colocation: &Colocation,
+    deadline: Instant,
+) -> CliResult<Attempt> {
     let mut server = source.connect().await?;
     // A deposed Quoris leader cannot answer a read, so the offset that follows is current.
-    call_classifying_errors(&mut server, &["EXISTS", &key_owned_by(source)]).await?;
+    call_classifying_errors(&mut server, &["EXISTS", &key_owned_by(source, colocation)]).await?;
     let info = fetch_info(&mut server).await?;
     let (stream_id, end_offset) = info.replication_stream();
     let start_position = source.position.borrow().clone();
@@ -142,8 +153,8 @@ async fn wait_for_stream_end(source: &Source, deadline: Instant) -> CliResult<At
 }
 
 /// A key in one of the source's slots.
-fn key_owned_by(source: &Source) -> String {
+fn key_owned_by(source: &Source, colocation: &Colocation) -> String {
     let slots = source.slots.borrow();
     let mut keys = (0..1_000_000).map(|number| number.to_string());
-    keys.find(|key| slots.contains(Slot::of_key(key.as_bytes()))).unwrap_or_default()
+    keys.find(|key| slots.contains(colocation.slot_of(0, key.as_bytes()))).unwrap_or_default()
 }

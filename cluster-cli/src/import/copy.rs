@@ -15,7 +15,7 @@ use std::{
 };
 
 use quoris_resp::Reply;
-use quoris_types::{Slot, SlotSet};
+use quoris_types::{Slot, SlotSet, colocation::Colocation};
 use tokio::time::{Instant, timeout};
 
 use super::{
@@ -109,6 +109,8 @@ pub struct Copier<'a> {
     pub(super) readers: BTreeMap<Rc<str>, SourceReader>,
     /// For each slot, the history ID of the last master that was its only owner.
     pub(super) owners: Vec<Option<Rc<str>>>,
+    /// The colocation rules of the source at the start.
+    pub(super) colocation: Colocation,
     /// The newest `DUMP` format that all masters of the target accept.
     pub(super) target_dump_version: u16,
     /// Whether the warning that stream producer IDs are not copied has been printed.
@@ -149,6 +151,7 @@ impl<'a> Copier<'a> {
         let mut copier = Copier {
             functions: Functions::new(&target).await?,
             initial_evictions: target.layout.servers.iter().map(evicted).collect(),
+            colocation: source.layout.colocation().cloned().unwrap_or_default(),
             source,
             target,
             writer,
@@ -448,9 +451,10 @@ impl<'a> Copier<'a> {
             // An aborted migration can leave outdated keys on a master that does not own their
             // slot.
             let slots = to_ranges(source.slots.borrow().iter());
-            let filter = (self.selection, &slots[..]);
+            let slots = (&slots[..], &self.colocation);
             self.copied_keys +=
-                restore::load_file(file, rdb_decoder, filter, writer, progress).await?;
+                restore::load_file(file, rdb_decoder, self.selection, slots, writer, progress)
+                    .await?;
             source.snapshot.replace(Snapshot::Unused);
             return Ok(true);
         }
@@ -508,7 +512,7 @@ impl<'a> Copier<'a> {
         let (name, mut seen) = (source.endpoint(), 0);
         while let Some(mut keys) = scan.next().await? {
             seen += keys.len() as u64;
-            keys.retain(|(_, key)| slots.contains(Slot::of_key(key)));
+            keys.retain(|(db, key)| slots.contains(self.colocation.slot_of(*db, key)));
             self.copied_keys += self.copy_keys(keys).await? as u64;
             let tenths = (seen * 10).checked_div(scan.total).unwrap_or(10).min(10);
             self.progress.step(format!("{name}: {} % of the keys", tenths * 10));
@@ -519,7 +523,8 @@ impl<'a> Copier<'a> {
     /// Finds target keys whose source keys in `slots` were deleted, and marks them dirty. Returns
     /// false if the target has resharded meanwhile, so that a key may have been missed.
     async fn find_deleted_keys(&mut self, slots: &SlotSet) -> CliResult<bool> {
-        let is_affected = |(_, key): &DbKey| slots.contains(Slot::of_key(key));
+        let colocation = self.colocation.clone();
+        let is_affected = |(db, key): &DbKey| slots.contains(colocation.slot_of(*db, key));
         if slots.is_empty() {
             return Ok(true);
         }

@@ -7,10 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
 use quoris_resp::Reply;
+use quoris_types::colocation::Colocation;
 
 use super::info::{ServerInfo, fetch_info};
 use crate::{
     address::Address,
+    colocate,
     connection::{Connection, ReplyExt as _},
     credentials::Credentials,
     endpoint::{Endpoint, Identity},
@@ -32,6 +34,7 @@ pub struct Server {
     /// The slots that have an owner in its view.
     assigned_slots: Vec<SlotRange>,
     node_id: String,
+    colocation: Colocation,
 }
 
 impl Server {
@@ -98,6 +101,11 @@ impl Layout {
     /// The masters that own slots.
     pub fn masters(&self) -> impl Iterator<Item = &Server> {
         self.servers.iter().filter(|server| !server.slots.is_empty())
+    }
+
+    /// The newest colocation rules that a server has reported, or `None` if none has answered.
+    pub fn colocation(&self) -> Option<&Colocation> {
+        self.servers.iter().map(|server| &server.colocation).max_by_key(|it| it.version)
     }
 
     /// The slots of each [history ID](Server::history_id).
@@ -266,11 +274,13 @@ async fn query_server(
         peers: BTreeMap::new(),
         assigned_slots: Vec::new(),
         node_id: identity.node,
+        colocation: Colocation::default(),
     };
     if !server.info.is_cluster() {
         (server.slots, server.assigned_slots) = (vec![SlotRange::ALL], vec![SlotRange::ALL]);
         server.peers.insert(String::new(), connection.endpoint());
     } else if server.info.is_quoris() {
+        server.colocation = colocate::fetch_rules(&mut connection).await?;
         for shard in connection.view().await?.shards {
             if shard.members.iter().any(|member| member.id == server.node_id) {
                 server.slots.clone_from(&shard.slots);

@@ -49,6 +49,7 @@ use self::{
 use crate::{
     address::Address,
     args::{Export, Import},
+    colocate,
     confirm::confirm,
     connection::Connection,
     credentials::Credentials,
@@ -75,6 +76,9 @@ pub async fn import(args: &Import) -> CliResult {
         return Ok(());
     }
     restore::check_target_cluster(&status, args.replace, args.confirmation.yes)?;
+    let (scopes, mut progress) = (args.rules.scopes(), Progress::new(args.output.json));
+    colocate::add_all(&args.node, password, &scopes, &mut progress).await?;
+    progress.finish();
     let target = LayoutWatcher::open(&args.node, &Credentials::for_cluster(password)).await?;
     let writer = Writer::new(&args.node, Credentials::for_cluster(password), status.view);
     let stop_at = if args.cutover { StopCondition::Cutover } else { StopCondition::Interrupt };
@@ -172,7 +176,7 @@ async fn copy(
             }
         }
     };
-    let (keys, changes, cutover) = LocalSet::new().run_until(copying).await?;
+    let (keys, changes, cutover) = LocalSet::new().run_until(Box::pin(copying)).await?;
     cutover.iter().try_for_each(CutoverResult::require_writes_rejected)?;
     if is_json {
         print_line(json!({

@@ -13,6 +13,8 @@ use tokio::sync::Notify;
 
 use super::changes::Changes;
 use crate::{
+    args::Side,
+    colocate,
     connection::Connection,
     credentials::Credentials,
     endpoint::Endpoint,
@@ -106,9 +108,11 @@ impl Source {
 
     /// Opens a connection to the source.
     pub async fn connect(&self) -> CliResult<Connection> {
-        Ok(Connection::open_as(&self.endpoint(), &self.credentials)
-            .await?
-            .with_timeout(COMMAND_TIMEOUT))
+        let mut server = Connection::open_as(&self.endpoint(), &self.credentials).await?;
+        if self.credentials.side == Side::Cluster {
+            colocate::allow_colocated_keys(&mut server).await?;
+        }
+        Ok(server.with_timeout(COMMAND_TIMEOUT))
     }
 
     /// Whether a change to a value that is read now will be detected.

@@ -7,7 +7,6 @@
 use std::{collections::BTreeMap, rc::Rc};
 
 use quoris_resp::{Reply, encode_command};
-use quoris_types::Slot;
 use tokio::task::JoinHandle;
 
 use super::{
@@ -211,7 +210,7 @@ impl Copier<'_> {
     ) -> CliResult<BTreeMap<&'k DbKey, ReadResult>> {
         let mut groups: BTreeMap<_, Vec<&DbKey>> = BTreeMap::new();
         for db_key in keys {
-            let owner = self.owners[Slot::of_key(&db_key.1).index()].clone();
+            let owner = self.owners[self.colocation.slot_of(db_key.0, &db_key.1).index()].clone();
             groups.entry((owner, db_key.0)).or_default().push(db_key);
         }
         let mut values = BTreeMap::new();
@@ -308,7 +307,8 @@ impl Copier<'_> {
         (db, key): &DbKey,
         payload: &mut Vec<u8>,
     ) -> CliResult<Vec<Request>> {
-        let owner = self.owners[Slot::of_key(&source_key.1).index()].as_deref();
+        let owner =
+            self.owners[self.colocation.slot_of(source_key.0, &source_key.1).index()].as_deref();
         let reader = owner
             .and_then(|owner| self.readers.get_mut(owner))
             .expect("the key was just read from this owner");

@@ -1,5 +1,9 @@
 //! `cluster-cli add-shard` and `remove-shard`, including the slot migrations that they need.
 
+use std::collections::BTreeMap;
+
+use quoris_types::colocation::Scope;
+
 use super::{
     ChangePlan, DepartingNode, Departures, JoinTarget, colocation_penalty, connect, failure_domain,
     forget_nodes, invite, print_done, require_not_in_other_shard, wait_unless_detached,
@@ -9,7 +13,10 @@ use crate::{
     args::{AddShard, ChangeOptions, RemoveShard},
     candidate::{NewNode, inspect_joining},
     client::Client,
+    colocate,
+    diagnostics::ClusterStatus,
     error::{CliError, CliResult, ErrorCode},
+    findings::cross_slot_requests,
     jobs::{
         job::list_jobs,
         watch::{require_success, watch},
@@ -59,6 +66,11 @@ pub async fn add_shard(args: &AddShard) -> CliResult {
     let moves =
         if args.empty { vec![] } else { rebalance(&owners, &weights, &Costs::Even, TOLERANCE) };
     let mut plan = ChangePlan::default();
+    let scopes = if view.shards.len() == 1 {
+        plan_colocation(&client.cluster_status().await?, args.no_colocate, &mut plan)
+    } else {
+        Vec::new()
+    };
     let addresses: Vec<String> = args.nodes.iter().map(ToString::to_string).collect();
     plan.add_step(format!("{} form shard {}", addresses.join(", "), shard_letter(index)));
     if !moves.is_empty() {
@@ -70,12 +82,13 @@ pub async fn add_shard(args: &AddShard) -> CliResult {
     if !plan.confirm(options)? {
         return Ok(());
     }
+    let mut progress = Progress::new(options.output.json);
+    colocate::add_all(&options.node, client.password(), &scopes, &mut progress).await?;
     let (first, others) = nodes.split_first().expect("clap requires at least one node");
     let target =
         existing.map_or(JoinTarget::NewShard, |index| JoinTarget::Shard(&view.shards[index].id));
     invite(&mut client, first, target).await?;
     // The others can only join a shard that has a leader.
-    let mut progress = Progress::new(options.output.json);
     let first = std::slice::from_ref(first);
     let joined_view = wait_until_joined(&mut client, first, args.timeout, &mut progress).await?;
     progress.finish();
@@ -92,6 +105,31 @@ pub async fn add_shard(args: &AddShard) -> CliResult {
         rebalance(owners, &vec![1.0; view.shards.len()], &Costs::Even, TOLERANCE)
     };
     move_slots(client, &joined_view.shards[index].id, plan_rebalance, options).await.map(drop)
+}
+
+/// Reports the requests that only work on one shard, and returns the databases to colocate.
+fn plan_colocation(status: &ClusterStatus, is_declined: bool, plan: &mut ChangePlan) -> Vec<Scope> {
+    let mut by_db = BTreeMap::<u16, (u64, String)>::new();
+    for count in cross_slot_requests(status) {
+        by_db.entry(count.db).or_insert((0, count.command.to_uppercase())).0 += count.requests;
+    }
+    for (db, (requests, command)) in &by_db {
+        let seen = format!(
+            "standalone clients have sent {} with keys of different slots in database {db}, such \
+             as {command}",
+            pluralize(*requests, "request")
+        );
+        if is_declined {
+            plan.notes.push(format!("{seen}; they will get CROSSSLOT"));
+            continue;
+        }
+        plan.add_step(format!("database {db} is colocated"));
+        plan.notes.push(format!(
+            "{seen}. Colocation keeps them working, but the database stays on one shard and the \
+             cluster port stops serving it; --no-colocate skips this"
+        ));
+    }
+    by_db.into_keys().filter(|_| !is_declined).map(Scope::Database).collect()
 }
 
 /// Waits for the migrations to and from `shard` that an earlier run has started, and then makes the

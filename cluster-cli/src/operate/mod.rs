@@ -375,7 +375,14 @@ async fn execute(step: Step, seed: &Endpoint, inspected: &[Endpoint], args: &Ope
         }
         Step::AddShard(nodes) => {
             let (nodes, options) = (endpoints(&nodes), options());
-            membership::add_shard(&AddShard { nodes, empty: false, timeout, options }).await
+            membership::add_shard(&AddShard {
+                no_colocate: false,
+                nodes,
+                empty: false,
+                timeout,
+                options,
+            })
+            .await
         }
         Step::RemoveShard(shard) => {
             membership::remove_shard(&RemoveShard { shard, timeout, options: options() }).await

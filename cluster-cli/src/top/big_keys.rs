@@ -50,6 +50,7 @@ pub async fn scan_loop(
     sender: Sender<ScanUpdate>,
 ) -> CliResult {
     let mut node = Connection::open(&address, password.as_deref()).await?;
+    crate::colocate::allow_colocated_keys(&mut node).await?;
     node.call(&["READONLY"]).await?;
     let mut is_first_scan = true;
     loop {

@@ -82,9 +82,15 @@ placement:
 clusterDomain: cluster.local
 
 service:
-  # The Service that clients first connect to. Redirects then point at individual pods.
+  # The Service that cluster clients first connect to. Redirects then point at individual pods.
   type: ClusterIP
   annotations: {}
+  # The Service for all other clients, named RELEASE-standalone. It also works from outside Kubernetes.
+  standalone:
+    type: ClusterIP
+    annotations: {}
+  # How long a terminating pod keeps accepting connections. Raise it for an external load balancer.
+  drainSeconds: 3
 
 # Restricts who can connect to the pods. Requires a network plugin that enforces policies.
 networkPolicy:

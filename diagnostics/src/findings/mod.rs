@@ -1,6 +1,7 @@
 //! Health checks: pure functions that turn a [`ClusterStatus`] into findings with suggested fixes.
 //! `cluster-cli check` lists the findings and `cluster-cli doctor` explains them.
 
+mod colocation;
 mod consistency;
 mod jobs;
 mod nodes;
@@ -13,6 +14,7 @@ use std::cmp::Reverse;
 
 use serde::Serialize;
 
+pub use self::colocation::cross_slot_requests;
 pub use self::jobs::diagnose_migrations;
 pub use self::nodes::check_shard_time_ahead;
 use crate::{health::GroupStatus, status::ClusterStatus};
@@ -90,6 +92,7 @@ pub fn diagnose(status: &ClusterStatus) -> Vec<Finding> {
     findings.extend(slots::check(status));
     findings.extend(consistency::check(status));
     findings.extend(nodes::check(status));
+    findings.extend(colocation::check(status));
     if !accepts_changes(status) {
         findings.retain(|finding| finding.severity > Severity::Advice || finding.command.is_none());
     }

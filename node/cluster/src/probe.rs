@@ -41,6 +41,7 @@ impl Cluster {
                 && !self.membership.is_fenced(),
             duplicates: self.copies.cloned_peers(),
             split_from: self.membership.split_from(),
+            pending_colocation: self.view.topology().colocation().pending.clone(),
             is_rotating_secret: self.view.bootstrap_config().secret_versions().1.len() > 1,
             ..NodeHealth::default()
         }

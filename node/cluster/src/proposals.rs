@@ -7,6 +7,7 @@ use quoris_bus::{Peers, ProposeError};
 use quoris_consensus::{Proposal, Stamp};
 use quoris_env::Clock;
 use quoris_topology::{Change, ChangeOutcome, Topology};
+use quoris_types::colocation::Scope;
 use quoris_types::{GroupId, RaftId};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -20,22 +21,23 @@ const ENGINE_VERSION: u32 = 1;
 const TOPOLOGY_UNAVAILABLE: &str = "the topology group has no reachable leader; a quorum of its voters must be up. The change \
  may still be applied";
 
-/// The versions of the user record and of the function libraries in a topology.
+/// The versions of the users, the function libraries and the colocation rules in a topology.
 struct RecordVersions {
     users: u64,
     functions: u64,
+    colocation: u64,
 }
 
 impl RecordVersions {
-    /// Encodes both versions as big-endian integers.
+    /// Encodes the versions as big-endian integers.
     fn encode(&self) -> Bytes {
-        [self.users, self.functions].map(u64::to_be_bytes).concat().into()
+        [self.users, self.functions, self.colocation].map(u64::to_be_bytes).concat().into()
     }
 
     /// Earlier releases send an empty reply, which counts as version 0.
     fn decode(mut bytes: &[u8]) -> Self {
         let mut next = || bytes.try_get_u64().unwrap_or(0);
-        RecordVersions { users: next(), functions: next() }
+        RecordVersions { users: next(), functions: next(), colocation: next() }
     }
 }
 
@@ -57,6 +59,19 @@ impl Proposer {
         pending_proposals: PendingProposals,
     ) -> Self {
         Self { view, groups, peers, clock, pending_proposals }
+    }
+
+    /// Starts to add or remove a colocation rule, and waits until the local topology shows that.
+    ///
+    /// # Errors
+    /// Returns the topology's rejection, or that its group has no quorum.
+    pub async fn colocate(&self, scope: Scope, is_enabled: bool) -> Result<(), String> {
+        self.commit_change(&Change::Colocate { scope, is_enabled }).await?;
+        let deadline = Instant::now() + self.peers.timing().quorum_timeout();
+        self.catch_up_on_records(deadline)
+            .await
+            .then_some(())
+            .ok_or(TOPOLOGY_UNAVAILABLE.to_owned())
     }
 
     /// Commits an idempotent change, retrying until the quorum timeout.
@@ -135,8 +150,8 @@ impl Proposer {
         self.propose_for_reply(change).await.map(drop)
     }
 
-    /// Waits until this node has every change of users and function libraries that was committed
-    /// before the call. Returns false if that cannot be confirmed by `deadline`.
+    /// Waits until this node has every change of users, function libraries and colocation rules that
+    /// was committed before the call. Returns false if that cannot be confirmed by `deadline`.
     ///
     /// A request that would change nothing according to the local topology must call this before
     /// it is acknowledged, because the local topology may be stale.
@@ -152,7 +167,9 @@ impl Proposer {
             };
             let is_current = |(): &()| {
                 let local = self.record_versions();
-                local.users >= leader.users && local.functions >= leader.functions
+                local.users >= leader.users
+                    && local.functions >= leader.functions
+                    && local.colocation >= leader.colocation
             };
             changes.wait_for(is_current).await.is_ok()
         };
@@ -161,7 +178,11 @@ impl Proposer {
 
     fn record_versions(&self) -> RecordVersions {
         let topology = self.view.topology();
-        RecordVersions { users: topology.user_version(), functions: topology.function_version() }
+        RecordVersions {
+            users: topology.user_version(),
+            functions: topology.function_version(),
+            colocation: topology.colocation().version,
+        }
     }
 
     async fn propose_for_reply(&self, change: &Change) -> Result<Bytes, ProposeError> {

@@ -136,6 +136,11 @@ impl Server {
         NodeHealth {
             unavailable: unavailable_reason.map(str::to_owned),
             rejects_writes: write_rejection_reason.map(str::to_owned),
+            cross_slot: self
+                .gateway
+                .forwarder
+                .cross_slot
+                .counts(self.gateway.cluster.view.topology().colocation()),
             ..health
         }
     }

@@ -48,6 +48,7 @@ impl Engine {
             metadata.extend_from_slice(source);
         }
         metadata.extend_from_slice(self.keyspace.slots().to_text().as_bytes());
+        metadata.extend_from_slice(self.keyspace.placement().to_text().as_bytes());
         if let Some(stream) = &self.replication_stream {
             metadata.extend_from_slice(stream.to_text().as_bytes());
         }

@@ -92,6 +92,8 @@ pub enum Effect {
     /// The shard applied a new version of the cluster-wide function libraries, or recorded the
     /// client request that caused such a change.
     Functions,
+    /// The colocation rules have changed, or their keys have been relocated.
+    Colocation,
     /// Replicas must compare their state digests as of this entry.
     Verify,
     /// The [`ReplicationStream`](crate::ReplicationStream) started or stopped.

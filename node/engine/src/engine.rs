@@ -19,7 +19,7 @@ use crate::context::{LookupStats, ReadCx, WriteCx};
 use crate::effects::{Effects, Interests};
 use crate::error::{CommandError, DB_OUT_OF_RANGE, REPLY_TOO_LARGE, Result, WRONG_TYPE};
 use crate::growth::{REPEATED_ARGS_MIN, check_repeated_sources};
-use crate::keyspace::{DefragCursor, Entry, Garbage, KeyHasher, Keyspace, ValueRef};
+use crate::keyspace::{DefragCursor, Entry, Garbage, KeyHasher, Keyspace, Placement, ValueRef};
 use crate::propagation::{self, ReplicationBuffer, ReplicationStream};
 use crate::rng::Rng;
 use crate::scripting::{Caller, ReadOnlyReason, ScriptHooks, ScriptHost, Scripting};
@@ -141,6 +141,7 @@ impl Engine {
         let hasher = KeyHasher::new(self.keyspace.hasher().seed());
         let mut empty = Keyspace::new(self.keyspace.database_count(), hasher);
         empty.set_slots(self.keyspace.slots().clone());
+        empty.set_placement(Placement::clone(self.keyspace.placement()));
         core::mem::replace(&mut self.keyspace, empty).into_garbage()
     }
 
@@ -195,7 +196,7 @@ impl Engine {
         if params.db >= self.keyspace.database_count() {
             return finish_reply(Err(DB_OUT_OF_RANGE), mark, reply);
         }
-        if let Err(rejection) = self.keyspace.slots().check(command, &args) {
+        if let Err(rejection) = self.keyspace.check_slots(params.db, command, &args) {
             return finish_reply(Err(rejection), mark, reply);
         }
         if args.len() > REPEATED_ARGS_MIN
@@ -447,7 +448,7 @@ impl EntryApplier<'_> {
         if self.engine.snapshot_writer.is_some() {
             self.engine.reserve_for_rewrite(db, command, &args);
         }
-        let slot_check = self.engine.keyspace.slots().check(command, &args);
+        let slot_check = self.engine.keyspace.check_slots(db, command, &args);
         let mut cx = self.cx(db);
         let mark = reply.mark();
         cx.effects.would_block = false;

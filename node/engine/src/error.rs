@@ -126,6 +126,10 @@ errors! {
     REPLY_TOO_LARGE = "OOM the reply exceeds the memory available to this node";
     /// The slot is being migrated to another shard.
     SLOT_MIGRATING = "TRYAGAIN The slot is moving to another shard";
+    /// The colocation rule of a key is being added or removed.
+    RULE_CHANGING = "TRYAGAIN The colocation rule of a key is being changed";
+    /// `MOVE`, `COPY` or `SWAPDB` in a cluster with several shards.
+    CROSS_RULE = "CROSSSLOT The databases have different colocation rules";
     /// A scan cursor that is not a number.
     INVALID_CURSOR = "ERR invalid cursor";
 }

@@ -229,7 +229,7 @@ mod tests {
 
     use super::*;
     use crate::keyspace::usage::AccessClock;
-    use crate::keyspace::{Content, Key, StringRef};
+    use crate::keyspace::{Content, StringRef};
     use crate::{Seeds, Settings, Stamp};
 
     const NOW_MS: u64 = 5_000_000;
@@ -292,8 +292,7 @@ mod tests {
                 let mut work = WorkBudget::with_limit(20_000);
                 let victims = engine.find_victims(policy, 1000, now_ms, &mut rng, &mut work);
                 for (db, name) in &victims.keys {
-                    let hasher = engine.keyspace.hasher().clone();
-                    engine.keyspace.delete(*db, &Key::new(name, &hasher));
+                    engine.keyspace.delete(*db, &engine.keyspace.key(name));
                 }
             }
             assert!(engine.keyspace.database(0).len() < 2500, "many keys were evicted");

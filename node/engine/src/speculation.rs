@@ -451,5 +451,5 @@ fn check_script(engine: &Engine, db: u16, command: &'static Command, args: &Args
     if db >= engine.keyspace.database_count() {
         return Err(DB_OUT_OF_RANGE);
     }
-    engine.keyspace.slots().check(command, args)
+    engine.keyspace.check_slots(db, command, args)
 }

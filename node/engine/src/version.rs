@@ -32,7 +32,7 @@
 use crate::error::CommandError;
 
 /// The newest engine version that this release supports.
-pub const VERSION: u32 = 13;
+pub const VERSION: u32 = 14;
 
 /// The lowest version that new entries are stamped with.
 pub const STAMPED_VERSION_MIN: u32 = 6;
@@ -88,6 +88,9 @@ pub const LEX_REMOVAL_BY_RANK: u32 = 12;
 
 /// Entries can have the commands of [`crate::sessions`], and reads that belong to a request.
 pub const SESSIONS: u32 = 13;
+
+/// `quoris.colocation` and `quoris.relocate` exist.
+pub const COLOCATION: u32 = 14;
 
 /// The error for a request that needs a newer engine version than the shard has enabled.
 pub const UPGRADE_PENDING: CommandError = CommandError::fixed(

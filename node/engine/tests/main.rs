@@ -1,6 +1,7 @@
 //! Integration tests: the engine, driven by commands and compared with real servers.
 
 mod boundaries;
+mod colocation;
 mod corrupt_payloads;
 mod determinism;
 mod expiry;

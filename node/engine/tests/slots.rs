@@ -242,6 +242,15 @@ proptest! {
     fn source_and_target_together_match_unmigrated_engine(seed: u64) {
         let mut migration = Migration::new(seed);
         if migration.rng.below(2) == 0 {
+            // Each rule is in the slot of a key that may or may not migrate.
+            let [a, b, c] = [b"a", b"b", b"c"].map(|key| Slot::of_key(key));
+            let rules = format!("version 1\nrule {a} db 0\nrule {b} db 2\nrule {c} prefix {{crowd}}1");
+            let Migration { source, target, follower, reference, .. } = &mut migration;
+            for session in [source, target, follower, reference] {
+                crate::colocation::set_rules(session, &rules);
+            }
+        }
+        if migration.rng.below(2) == 0 {
             create_large_values(&mut |args| migration.run(args), 1500);
         }
         let small_keys = (0..2000).flat_map(|n| [format!("{{crowd}}{n}"), n.to_string()]);

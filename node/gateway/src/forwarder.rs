@@ -1,30 +1,36 @@
-//! Sends the commands of standalone clients to the leader, and holds them while there is none.
+//! Sends the commands of standalone clients to the leaders of the shards, and holds them while
+//! there is none.
 //!
-//! [`crate::standalone`] describes the protocol, maintains the stream and delivers the replies.
+//! [`crate::standalone`] describes the protocol, maintains the streams and delivers the replies.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, Ref, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quoris_config::KeyspaceEvents;
 use quoris_proto::forwarding as wire;
 use quoris_proto::forwarding::gateway_message::Body;
 use quoris_proto::forwarding::tracking::Mode as WireMode;
 use quoris_proto::forwarding::unblock::Reason;
 use quoris_resp::Protocol;
 use quoris_shard_api::UnblockReason;
+use quoris_topology::ShardId;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use crate::cross_slot::CrossSlotStats;
 use crate::outbox::Outbox;
-use crate::session::{ConnectionState, Mode, Session, Standalone, Status, UnitKind};
+use crate::session::{ConnectionState, Mode, RemoteProxy, Session, Standalone, Status, UnitKind};
 
 /// Further commands are rejected while those that wait for a leader take this many bytes.
 const HELD_BYTES_MAX: usize = 64 << 20;
 
 /// A stream that the leader has confirmed.
 pub(crate) struct OutboundStream {
+    pub(crate) shard: ShardId,
+    /// Unique among all streams of this node.
     pub(crate) epoch: u64,
     /// This node is the leader, so the stream is in memory.
     pub(crate) is_local: bool,
@@ -35,6 +41,15 @@ impl OutboundStream {
     pub(crate) fn send(&self, client: u64, body: Body, payload_bytes: usize) {
         self.outbox.push(wire::GatewayMessage { client, body: Some(body) }, payload_bytes);
     }
+}
+
+/// The commands that a client sends next.
+pub(crate) struct Request {
+    pub(crate) shard: ShardId,
+    pub(crate) commands: Bytes,
+    pub(crate) ownership: Option<wire::Ownership>,
+    /// The shard was chosen among several.
+    pub(crate) is_routed: bool,
 }
 
 /// Counters of [`Forwarder`] since the node started.
@@ -51,10 +66,12 @@ pub struct ForwardingStats {
     pub failed_commands: Cell<u64>,
 }
 
-/// This node's end of its stream to the leader.
-#[derive(Default)]
+/// This node's end of its streams to the leaders.
 pub struct Forwarder {
-    stream: RefCell<Option<OutboundStream>>,
+    pub(crate) own_shard: ShardId,
+    /// At most one per shard. That of the own shard comes first.
+    streams: RefCell<Vec<OutboundStream>>,
+    last_epoch: Cell<u64>,
     /// The clients whose commands wait for a leader, and the size of those commands.
     held: RefCell<BTreeMap<u64, (Rc<Session>, usize)>>,
     held_bytes: Cell<usize>,
@@ -64,20 +81,45 @@ pub struct Forwarder {
     is_draining: Cell<bool>,
     /// Signals that a client has been added to `held`.
     pub(crate) client_held: Notify,
-    /// Signals that the shard may have another leader.
+    /// Signals that a shard may have another leader.
     pub(crate) leader_changed: Notify,
+    /// Signals that held commands may have another shard.
+    pub(crate) topology_changed: Notify,
     pub stats: ForwardingStats,
+    pub cross_slot: CrossSlotStats,
 }
 
 impl Forwarder {
-    /// Whether it has a stream to a leader.
-    pub fn is_connected(&self) -> bool {
-        self.stream.borrow().is_some()
+    pub(crate) fn new(own_shard: ShardId) -> Self {
+        Forwarder {
+            own_shard,
+            streams: RefCell::default(),
+            last_epoch: Cell::default(),
+            held: RefCell::default(),
+            held_bytes: Cell::default(),
+            disconnected_at: Cell::default(),
+            is_draining: Cell::default(),
+            client_held: Notify::new(),
+            leader_changed: Notify::new(),
+            topology_changed: Notify::new(),
+            stats: ForwardingStats::default(),
+            cross_slot: CrossSlotStats::default(),
+        }
     }
 
-    /// Whether it has a stream, or had one within `duration`.
+    /// The number of shards to whose leader it has a stream.
+    pub fn stream_count(&self) -> usize {
+        self.streams.borrow().len()
+    }
+
+    #[inline]
+    fn stream(&self, shard: ShardId) -> Option<Ref<'_, OutboundStream>> {
+        Ref::filter_map(self.streams.borrow(), |it| it.iter().find(|it| it.shard == shard)).ok()
+    }
+
+    /// Whether it has some stream, or had one within `duration`.
     pub(crate) fn was_connected_within(&self, duration: Duration) -> bool {
-        self.is_connected()
+        self.stream_count() > 0
             || self.disconnected_at.get().is_some_and(|at| Instant::now() - at < duration)
     }
 
@@ -96,22 +138,43 @@ impl Forwarder {
         self.is_draining.get()
     }
 
-    pub(crate) fn epoch(&self) -> Option<u64> {
-        self.stream.borrow().as_ref().map(|stream| stream.epoch)
+    /// The epoch of the current stream to `shard`.
+    #[inline]
+    pub(crate) fn epoch(&self, shard: ShardId) -> Option<u64> {
+        self.stream(shard).map(|stream| stream.epoch)
     }
 
-    pub(crate) fn replace_stream(&self, stream: Option<OutboundStream>) -> Option<OutboundStream> {
-        let previous = self.stream.replace(stream);
-        if previous.is_some() {
-            self.disconnected_at.set(Some(Instant::now()));
+    pub(crate) fn next_epoch(&self) -> u64 {
+        self.last_epoch.update(|epoch| epoch + 1);
+        self.last_epoch.get()
+    }
+
+    /// Adds the stream to a shard that has none.
+    pub(crate) fn add_stream(&self, stream: OutboundStream) {
+        let streams = &mut *self.streams.borrow_mut();
+        streams.insert(if stream.shard == self.own_shard { 0 } else { streams.len() }, stream);
+    }
+
+    /// Closes the stream to `shard`. Returns whether there was one.
+    pub(crate) fn close_stream(&self, shard: ShardId) -> bool {
+        let removed = self.streams.borrow_mut().extract_if(.., |it| it.shard == shard).next();
+        let Some(stream) = removed else { return false };
+        stream.outbox.close();
+        self.disconnected_at.set(Some(Instant::now()));
+        true
+    }
+
+    /// Asks the leaders of the other shards for these keyspace notifications.
+    pub fn request_keyspace_events(&self, events: KeyspaceEvents) {
+        for stream in self.streams.borrow().iter().filter(|it| it.shard != self.own_shard) {
+            stream.send(0, Body::KeyspaceEvents(events.to_string()), 0);
         }
-        previous
     }
 
     /// Whether this node has sent requests to itself that it has yet to receive.
     #[inline]
     pub(crate) fn has_local_backlog(&self) -> bool {
-        self.stream.borrow().as_ref().is_some_and(|it| it.is_local && it.outbox.bytes() > 0)
+        self.streams.borrow().first().is_some_and(|it| it.is_local && it.outbox.bytes() > 0)
     }
 
     /// Whether more commands may wait for a leader.
@@ -147,37 +210,31 @@ impl Forwarder {
         held
     }
 
-    /// Sends the client's next units as one request, or holds them if there is no stream. The first
-    /// unit must have a command.
-    pub(crate) fn send(&self, session: &Rc<Session>, client: &mut Standalone) {
-        let stream = self.stream.borrow();
-        let Some(stream) = &*stream else { return self.hold(session, client) };
+    /// Sends a request for the units that are marked as sent, or holds them if there is no stream.
+    pub(crate) fn send(&self, session: &Rc<Session>, client: &mut Standalone, request: Request) {
+        let Request { shard, commands, ownership, is_routed } = request;
+        client.shard = Some(shard);
+        let Some(stream) = self.stream(shard) else { return self.hold(session, client) };
         self.unhold(session.id);
-        send_settings(stream, session, client);
-        let first = &client.units[0];
-        let may_block = matches!(first.kind, UnitKind::Blocking { .. });
-        // The commands of a unit that the gateway has answered since are left out.
-        let (mut range, mut count) = (first.range.start..first.range.start, 0);
-        for unit in &client.units {
-            if matches!(unit.kind, UnitKind::Reply(_)) && !unit.range.is_empty() {
-                break;
-            }
-            (range.end, count) = (unit.range.end, count + 1);
-        }
-        (client.number, client.sent_count) = (client.number + 1, count);
+        send_settings(&stream, session, client);
+        let may_block = matches!(client.units[0].kind, UnitKind::Blocking { .. });
+        let bytes = commands.len();
+        client.number += 1;
         client.status = Status::Sent;
         let elapsed = client.started_at.filter(|_| may_block).map(|it| Instant::now() - it);
         let request = wire::Request {
             number: client.number,
-            commands: client.commands.slice(range.clone()),
+            commands,
             db: session.options.db.get().into(),
             resp3: session.options.protocol.get() == Protocol::Resp3,
             may_block,
             elapsed_ms: elapsed.map_or(0, |elapsed| elapsed.as_millis() as u64),
             keeps_watches: client.keeps_watches,
             has_caching_override: client.has_caching_override,
+            ownership,
+            is_routed,
         };
-        stream.send(session.id, Body::Request(request), range.len());
+        stream.send(session.id, Body::Request(request), bytes);
         self.stats.requests.update(|count| count + 1);
         if !matches!(session.state(), ConnectionState::Blocked { .. }) {
             let state =
@@ -187,22 +244,23 @@ impl Forwarder {
     }
 
     /// Tells the leader that the replies to a request need no longer be stored.
-    pub(crate) fn release(&self, client: u64, number: u64) {
-        if let Some(stream) = &*self.stream.borrow() {
+    pub(crate) fn release(&self, shard: ShardId, client: u64, number: u64) {
+        if let Some(stream) = self.stream(shard) {
             stream.send(client, Body::Release(number), 0);
         }
     }
 
-    /// Has the client's settings sent again. If it tracks keys or has just stopped to, the leader
-    /// needs them before its next request.
+    /// Has the client's settings sent again. If it tracks keys or has just stopped to, the leaders
+    /// need them before its next request.
     pub(crate) fn on_settings_changed(&self, session: &Session) {
         let Some(client) = session.standalone() else { return };
         let client = &mut *client.borrow_mut();
-        client.proxy_user = None;
-        if let Some(stream) = &*self.stream.borrow()
-            && (session.tracking.borrow().is_some() || client.proxy_epoch == Some(stream.epoch))
-        {
-            send_settings(stream, session, client);
+        client.proxies.iter_mut().for_each(|proxy| proxy.user = None);
+        for stream in self.streams.borrow().iter() {
+            let has_proxy = client.proxies.iter().any(|proxy| proxy.epoch == stream.epoch);
+            if has_proxy || session.tracking.borrow().is_some() {
+                send_settings(stream, session, client);
+            }
         }
     }
 
@@ -214,7 +272,7 @@ impl Forwarder {
         }
         if client.unblock.is_none()
             && client.status == Status::Sent
-            && let Some(stream) = &*self.stream.borrow()
+            && let Some(stream) = client.shard.and_then(|shard| self.stream(shard))
         {
             let reason = Some(match &reason {
                 UnblockReason::Timeout => Reason::Timeout(true),
@@ -227,13 +285,11 @@ impl Forwarder {
         true
     }
 
-    /// Drops the commands of a client that has disconnected, and has its proxy removed.
+    /// Drops the commands of a client that has disconnected, and has its proxies removed.
     pub(crate) fn on_disconnect(&self, session: &Session) {
         let Some(client) = session.standalone().map(RefCell::take) else { return };
         self.unhold(session.id);
-        if let Some(stream) = &*self.stream.borrow()
-            && client.proxy_epoch.is_some()
-        {
+        for stream in client.proxies.iter().filter_map(|proxy| self.stream(proxy.shard)) {
             stream.send(session.id, Body::Closed(wire::Closed {}), 0);
         }
     }
@@ -243,8 +299,8 @@ impl Forwarder {
 #[inline]
 fn send_settings(stream: &OutboundStream, session: &Session, client: &mut Standalone) {
     let user = session.auth.user().expect("the connection has been set up");
-    let is_same_user = client.proxy_user.as_ref().is_some_and(|known| Rc::ptr_eq(known, &user));
-    if is_same_user && client.proxy_epoch == Some(stream.epoch) {
+    let proxy = client.proxies.iter().find(|proxy| proxy.epoch == stream.epoch);
+    if proxy.and_then(|proxy| proxy.user.as_ref()).is_some_and(|known| Rc::ptr_eq(known, &user)) {
         return;
     }
     let tracking = session.tracking.borrow().as_ref().map(|tracking| wire::Tracking {
@@ -269,5 +325,6 @@ fn send_settings(stream: &OutboundStream, session: &Session, client: &mut Standa
     };
     let bytes = settings.name.len() + settings.script_rules.len() + prefix_bytes;
     stream.send(session.id, Body::Settings(settings), bytes);
-    (client.proxy_epoch, client.proxy_user) = (Some(stream.epoch), Some(user));
+    client.proxies.retain(|proxy| proxy.shard != stream.shard);
+    client.proxies.push(RemoteProxy { shard: stream.shard, epoch: stream.epoch, user: Some(user) });
 }

@@ -17,6 +17,7 @@ use tokio::time::Instant;
 use crate::gateway::Gateway;
 use crate::node_error;
 use crate::observe::ExecutedCommand;
+use crate::proxy::feed;
 use crate::replies::Replies;
 use crate::scripts::HeldCalls;
 use crate::session::{CloseState, ConnectionState, Kind, Proxy, Session};
@@ -77,7 +78,9 @@ impl Frontend for Gateway {
 
     #[inline]
     fn interests(&self) -> Interests {
-        let (is_tracking, notifications) = (self.tracking.is_on(), self.notifications.is_enabled());
+        let is_tracking = self.tracking.is_on();
+        let notifications =
+            self.notifications.is_enabled() || self.notifications.is_requested_remotely.get();
         Interests { touched: is_tracking, script_reads: is_tracking, notifications }
     }
 
@@ -131,7 +134,8 @@ impl Frontend for Gateway {
             ShardEvent::StateReplaced => {
                 self.redis_replicas.restart();
                 self.tracking.invalidate_all();
-                self.close_standalone_subscribers();
+                self.close_standalone_subscribers(|_| true);
+                self.pubsub.backlog.borrow_mut().discard_through(self.service.applied_index());
             }
             ShardEvent::LeadershipLost => {
                 self.close_inbound_streams();
@@ -160,11 +164,15 @@ impl Frontend for Gateway {
     fn publish_effect(&self, effect: &Effect, is_proposer: bool) {
         match effect {
             Effect::Notify { class, event, db, key } => {
-                self.notifications.notify(*class, event, *db, key)
+                self.notifications.notify(*class, event, *db, key);
+                if self.notifications.is_requested_remotely.get() {
+                    feed::notify(self, *class, event, *db, key);
+                }
             }
             Effect::Publish { channel, message, sharded } => {
                 let kind = if *sharded { Kind::Shard } else { Kind::Channel };
                 self.pubsub.publish_logged(kind, (channel, message), is_proposer);
+                feed::publish(self, kind, (channel, message));
             }
             _ => {}
         }

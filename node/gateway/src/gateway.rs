@@ -30,7 +30,7 @@ use crate::observe::{ExecutedCommand, Instruments, Source};
 use crate::parking::ParkedClients;
 use crate::pubsub::{Hub, PubSub};
 use crate::registry::{CommandEntry, Registry, RenamedCommands};
-use crate::routing::{Routes, Routing};
+use crate::routing::{KeySlots, Routes, Routing};
 use crate::scripts::NodeScriptHooks;
 use crate::session::{ConnectionState, InboundStream, READ_BUFFER_BYTES, Session};
 use crate::socket::Ports;
@@ -54,7 +54,7 @@ pub struct Gateway {
     pub clients: Rc<Clients>,
     /// Clients that wait for a leader, a lease or the end of a pause.
     pub parked: Rc<ParkedClients>,
-    /// Sends the commands of standalone clients to the leader.
+    /// Sends the commands of standalone clients to the leaders.
     pub forwarder: Rc<Forwarder>,
     /// On the leader, the streams of gateways by session.
     pub(crate) inbound_streams: RefCell<BTreeMap<u64, Rc<InboundStream>>>,
@@ -156,7 +156,7 @@ impl Gateway {
             let script_hooks = Rc::new(NodeScriptHooks::new(gateway.clone()));
             let service = new_service(gateway.clone(), &registry, script_hooks.clone());
             let clients = Rc::new(Clients::new(config.clone(), stats.clone(), service.clone()));
-            let forwarder = Rc::new(Forwarder::default());
+            let forwarder = Rc::new(Forwarder::new(cluster.view.shard_id()));
             let hub = Rc::new(Hub::new(clients.clone()));
             let instruments = Rc::new(Instruments::new(
                 &config.borrow(),
@@ -344,7 +344,7 @@ impl Gateway {
     /// request.
     pub fn unwatch(&self, session: &Session) {
         match session.standalone() {
-            Some(client) => client.borrow_mut().watch_epoch = None,
+            Some(client) => client.borrow_mut().watch = None,
             None => self.service.unwatch(session.id),
         }
     }
@@ -370,19 +370,6 @@ impl Gateway {
         self.clients.remove(session);
     }
 
-    /// Checks that the commands of standalone clients can be forwarded.
-    ///
-    /// # Errors
-    /// Fails if this node is not a member of a cluster, or if that has several shards.
-    #[inline]
-    pub(crate) fn check_forwarding(&self) -> Result {
-        if !self.routing.is_single_shard() {
-            self.check_membership()?;
-            return Err(node_error::STANDALONE_NEEDS_ONE_SHARD);
-        }
-        if self.forwarder.is_connected() { Ok(()) } else { self.check_membership() }
-    }
-
     /// Whether new clients should use this node's standalone port. It stays ready during an
     /// election, when all nodes would otherwise fail this check together.
     ///
@@ -398,8 +385,6 @@ impl Gateway {
             "is loading its data"
         } else if self.check_membership().is_err() {
             "is not an active member of a cluster"
-        } else if !self.routing.is_single_shard() {
-            "is in a cluster with several shards"
         } else if !self.forwarder.was_connected_within(election) {
             "cannot reach a leader"
         } else {
@@ -439,21 +424,23 @@ impl Gateway {
         let outdated = streams.values().filter(|stream| stream.acl_version < self.acl.version());
         outdated.for_each(|stream| stream.outbox.close());
         if self.check_membership().is_err() {
-            self.close_standalone_subscribers();
+            self.close_standalone_subscribers(|_| true);
         }
+        self.forwarder.topology_changed.notify_one();
     }
 
-    /// Disconnects the subscribers of the standalone port, which would otherwise miss messages.
-    pub(crate) fn close_standalone_subscribers(&self) {
+    /// Disconnects the subscribers of the standalone port that may have missed a message.
+    pub(crate) fn close_standalone_subscribers(&self, is_affected: fn(&Session) -> bool) {
         let clients = self.clients.list();
         let subscribers = clients.iter().filter(|it| it.is_standalone() && it.is_subscriber());
-        subscribers.for_each(|session| session.transport.kill());
+        subscribers.filter(|it| is_affected(it)).for_each(|session| session.transport.kill());
     }
 
     /// Recomputes the slots that both the topology and the shard's log assign to this shard. Then
     /// retries parked requests and redirects blocked clients.
     pub fn refresh_owned_slots(&self) {
-        self.routing.refresh_owned_slots(|slot| self.service.serves(slot));
+        self.routing
+            .refresh_owned_slots(self.service.placement(), |slot| self.service.serves(slot));
         self.on_leader_change();
         self.redirect_blocked_clients();
     }
@@ -462,7 +449,15 @@ impl Gateway {
     pub(crate) fn redirect_blocked_clients(&self) {
         let (routes, is_leader) = (self.routing.routes(), self.service.replica_state().is_elected);
         self.service.unblock_matching(&|request| {
-            let (slot, uses_tls) = (request.slot?, request.client.endpoint.is_encrypted);
+            let (client, entry) = (request.client, self.registry.entry(request.command_index));
+            let mut slots = KeySlots::new(&self.routing, client.addressing());
+            slots.add_command(entry, &request.args, client.options.db.get());
+            let (slot, uses_tls) = match slots.slot() {
+                Ok(slot) => (slot?, client.endpoint.is_encrypted),
+                // Its gateway routes it again.
+                Err(_) if client.proxy().is_some() => return Some(UnblockReason::RoleChange),
+                Err(error) => return Some(UnblockReason::Error(error)),
+            };
             let route = routes.route_slot(slot, is_leader, request.is_follower_servable, uses_tls);
             if self.service.must_hold(slot, is_leader, route == Route::Local) {
                 return None;

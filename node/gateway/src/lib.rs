@@ -39,7 +39,8 @@
 //! composition    gateway
 //! components     acl, notifications, tracking, pubsub, observe, parking, forwarder
 //! clients        clients, session, unauthenticated
-//! values         registry, routing, users, stats, trace, socket, tls, node_error, outbox
+//! values         registry, routing, users, stats, trace, socket, tls, node_error, outbox,
+//!                split, cross_slot
 //! ```
 //!
 //! The gateway reaches its shard only through [`Gateway::service`], so it has no access to a
@@ -52,6 +53,7 @@ pub mod client_info;
 mod clients;
 mod command_timer;
 mod connection;
+mod cross_slot;
 mod dispatch;
 mod flush;
 mod forwarder;
@@ -74,6 +76,7 @@ mod scripts;
 mod sentinel;
 pub mod session;
 mod socket;
+mod split;
 mod standalone;
 mod stats;
 mod tasks;
@@ -86,6 +89,7 @@ pub mod users;
 
 pub use self::clients::Clients;
 pub use self::connection::{ListenError, Listener, Listeners};
+pub use self::cross_slot::CrossSlotStats;
 pub use self::forwarder::{Forwarder, ForwardingStats};
 pub use self::gateway::{Gateway, GatewayConfig, GatewayParts, ReplicaParts};
 pub use self::hooks::{NodeCommands, Outcome, RedisReplicas};

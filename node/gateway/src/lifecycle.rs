@@ -21,6 +21,7 @@ impl Gateway {
     pub fn start_tasks(self: &Rc<Self>, tasks: &mut JoinSet<()>) {
         tasks.spawn_local(flush::run(Rc::clone(self)));
         tasks.spawn_local(pubsub::run(Rc::clone(&self.pubsub)));
+        tasks.spawn_local(Rc::clone(&self.pubsub.hub).announce_subscriber_counts());
         tasks.spawn_local(Rc::clone(&self.clients).enforce_authentication_timeout());
         tasks.spawn_local(Rc::clone(&self.tasks).spawn_queued());
         tasks.spawn_local(proxy::expire_sessions(Rc::clone(self)));
@@ -29,7 +30,7 @@ impl Gateway {
             tasks.spawn_local(sentinel::monitor(Rc::clone(self)));
         }
         if ports.main_standalone() != 0 {
-            tasks.spawn_local(standalone::maintain_stream(Rc::clone(self)));
+            tasks.spawn_local(standalone::maintain_streams(Rc::clone(self)));
             tasks.spawn_local(standalone::retry_held_commands(Rc::clone(self)));
         }
     }

@@ -44,8 +44,8 @@ errors! {
     REPLY_LOST = "ERR the command was executed, but its reply was lost in a failover because it was too large";
     /// A command or transaction on the standalone port exceeds the message size of the cluster bus.
     TOO_LARGE_TO_FORWARD = "ERR the request is too large for the standalone port";
-    /// A data command on the standalone port of a cluster with several shards.
-    STANDALONE_NEEDS_ONE_SHARD = "ERR the standalone port requires a cluster with one shard; use the cluster port";
+    /// A key with a colocation rule on the cluster port, whose clients would compute the wrong slot.
+    COLOCATED_KEY = "ERR the key has a colocation rule; use the standalone port";
     /// Too many connections.
     MAX_CLIENTS = "ERR max number of clients reached";
     /// `CLUSTER …` with `cluster-enabled no`.

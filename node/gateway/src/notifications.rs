@@ -4,7 +4,7 @@
 //! leader. Key misses are the exception: they come from reads, and only the node that serves the
 //! read publishes them.
 
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::io::Write as _;
 use std::rc::Rc;
 
@@ -15,19 +15,22 @@ use quoris_shard_api::Reads;
 
 use crate::observe::ExecutedCommand;
 use crate::pubsub::Hub;
-use crate::session::Kind;
+use crate::session::{Kind, Session};
 
 /// Commands that inspect a key without reading its value. As in Redis, they cause no `keymiss`
 /// event.
 const NO_KEYMISS_COMMANDS: [&str; 2] = ["object", "memory"];
 
-/// The enabled event classes, and a scratch buffer for channel names.
+const CHANNEL_PREFIX_BYTES_MAX: usize = "__keyspace@65535__:".len();
+
+/// The enabled event classes.
 pub struct Notifications {
     hub: Rc<Hub>,
     events: Cell<KeyspaceEvents>,
     /// The last value of `notify-keyspace-events`, so that a warning about it is logged once.
     configured: Cell<KeyspaceEvents>,
-    channel: RefCell<Vec<u8>>,
+    /// The gateway of another shard needs the events, even if this node does not.
+    pub(crate) is_requested_remotely: Cell<bool>,
 }
 
 impl Notifications {
@@ -36,10 +39,14 @@ impl Notifications {
             hub,
             events: Cell::default(),
             configured: Cell::default(),
-            channel: RefCell::default(),
+            is_requested_remotely: Cell::default(),
         };
         notifications.configure(config);
         notifications
+    }
+
+    pub fn events(&self) -> KeyspaceEvents {
+        self.events.get()
     }
 
     /// Whether any event is enabled.
@@ -71,6 +78,51 @@ const fn keyspace_event_flag(class: EventClass) -> KeyspaceEvents {
     }
 }
 
+/// Calls `publish` with the channel and the payload of each message that `enabled` has for an event.
+pub(crate) fn for_each_key_message(
+    enabled: KeyspaceEvents,
+    class: EventClass,
+    event: (&str, u16, &[u8]),
+    publish: impl FnMut(&[u8], &[u8]),
+) {
+    if enabled.contains_any(keyspace_event_flag(class)) {
+        encode_messages(enabled, event, publish);
+    }
+}
+
+fn encode_messages(
+    enabled: KeyspaceEvents,
+    (event, db, key): (&str, u16, &[u8]),
+    mut publish: impl FnMut(&[u8], &[u8]),
+) {
+    let (event, mut channel) = (event.as_bytes(), Vec::new());
+    let channel_kinds = [
+        (KeyspaceEvents::KEYSPACE, "keyspace", key, event),
+        (KeyspaceEvents::KEYEVENT, "keyevent", event, key),
+    ];
+    for (flag, name, suffix, payload) in channel_kinds {
+        if enabled.contains_any(flag) {
+            channel.clear();
+            channel.reserve(CHANNEL_PREFIX_BYTES_MAX + suffix.len());
+            write!(channel, "__{name}@{db}__:").expect("writing to a Vec cannot fail");
+            channel.extend_from_slice(suffix);
+            publish(&channel, payload);
+        }
+    }
+}
+
+/// Whether a subscription of the client can match the channel of a notification.
+pub(crate) fn may_receive_notifications(session: &Session) -> bool {
+    let subscriptions = session.subscriptions.borrow();
+    let names = |kind| subscriptions.iter().flat_map(move |it| it.names(kind));
+    let is_compatible = |pattern: Rc<[u8]>| {
+        let literal = pattern.iter().take_while(|byte| !b"*?[\\".contains(byte));
+        literal.zip(b"__key").all(|(byte, expected)| byte == expected)
+    };
+    names(Kind::Channel).any(|name| name.starts_with(b"__key"))
+        || names(Kind::Pattern).any(is_compatible)
+}
+
 impl Notifications {
     /// Applies `notify-keyspace-events`.
     pub fn configure(&self, config: &Config) {
@@ -94,20 +146,9 @@ impl Notifications {
         if !events.contains_any(class) || !self.hub.has_subscribers() {
             return;
         }
-        let channel = &mut *self.channel.borrow_mut();
-        let event = event.as_bytes();
-        let channel_kinds = [
-            (KeyspaceEvents::KEYSPACE, "keyspace", key, event),
-            (KeyspaceEvents::KEYEVENT, "keyevent", event, key),
-        ];
-        for (flag, name, suffix, payload) in channel_kinds {
-            if events.contains_any(flag) {
-                channel.clear();
-                write!(channel, "__{name}@{db}__:").expect("writing to a Vec cannot fail");
-                channel.extend_from_slice(suffix);
-                self.hub.deliver(Kind::Channel, (channel, payload), None);
-            }
-        }
+        encode_messages(events, (event, db, key), |channel, payload| {
+            self.hub.deliver(Kind::Channel, (channel, payload), None);
+        });
     }
 
     /// Publishes `keymiss` for each missing key that a read command accessed, unless the read ran

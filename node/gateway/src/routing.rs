@@ -6,10 +6,14 @@
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
+use std::sync::Arc;
 
 use quoris_cluster::{Cluster, Route};
 use quoris_engine::commands::check_sort_pattern_slots;
+use quoris_engine::error::RULE_CHANGING;
+use quoris_engine::keyspace::Placement;
 use quoris_engine::{Args, CommandError, Slot, SlotSet};
+use quoris_proto::forwarding as wire;
 use quoris_shard_api::{CommandInfo, Keys};
 use quoris_types::RaftId;
 
@@ -71,6 +75,10 @@ pub struct Routing {
     /// The assigned slots that the shard's log also serves.
     owned_slots: RefCell<SlotSet>,
     is_single_shard: Cell<bool>,
+    /// The colocation rules in the shard's log.
+    placement: RefCell<Arc<Placement>>,
+    /// Caches [`Placement::is_plain`].
+    is_plain: Cell<bool>,
     master_link: Cell<Option<MasterLink>>,
 }
 
@@ -81,6 +89,8 @@ impl Routing {
             owned_slots: RefCell::new(routes.owned_slots()),
             is_single_shard: Cell::new(routes.is_single_shard()),
             routes: RefCell::new(routes),
+            placement: RefCell::default(),
+            is_plain: Cell::new(true),
             master_link: Cell::new(None),
         }
     }
@@ -97,7 +107,13 @@ impl Routing {
     }
 
     /// Recomputes the owned slots. `serves` tells whether the shard's log serves a slot.
-    pub(crate) fn refresh_owned_slots(&self, serves: impl Fn(Slot) -> bool) {
+    pub(crate) fn refresh_owned_slots(
+        &self,
+        placement: Arc<Placement>,
+        serves: impl Fn(Slot) -> bool,
+    ) {
+        self.is_plain.set(placement.is_plain());
+        self.placement.replace(placement);
         let owned = self.assigned_slots.borrow().iter().filter(|slot| serves(*slot)).collect();
         *self.owned_slots.borrow_mut() = owned;
     }
@@ -107,6 +123,30 @@ impl Routing {
     #[inline]
     pub fn owns(&self, slot: Slot) -> bool {
         self.owned_slots.borrow().contains(slot)
+    }
+
+    /// Whether the slot of every key is its hash slot, and no rule is about to change that.
+    #[inline]
+    pub(crate) fn is_plain(&self) -> bool {
+        self.is_plain.get()
+    }
+
+    /// Like [`Routing::owns`], for a key that the client may access now.
+    #[inline(never)]
+    pub(crate) fn owns_key(&self, addressing: Addressing, db: u16, key: &[u8]) -> bool {
+        let mut slots = KeySlots::new(self, addressing);
+        slots.add_key(db, key);
+        matches!(slots.slot(), Ok(Some(slot)) if self.owns(slot))
+    }
+
+    /// Whether the shard owns exactly the slots of these inclusive ranges, and has this version of
+    /// the colocation rules.
+    pub(crate) fn has_ownership(&self, ownership: &wire::Ownership) -> bool {
+        let (owned, placement) = (self.owned_slots.borrow(), self.placement.borrow());
+        let bounds = owned.ranges().flat_map(|range| [range.start(), range.end()]);
+        bounds.map(|slot| u32::from(slot.number())).eq(ownership.slot_ranges.iter().copied())
+            && placement.colocation().version == ownership.colocation_version
+            && !placement.is_relocating()
     }
 
     #[inline]
@@ -139,30 +179,113 @@ impl Routing {
     }
 }
 
-/// Returns the common slot of a command's keys, or `None` if it has no keys.
-pub(crate) fn common_slot(
-    entry: &CommandInfo,
-    args: &Args<'_>,
-    first_slot: Option<Slot>,
-    is_single_shard: bool,
-) -> Result<Option<Slot>, CommandError> {
-    match (entry.keys, first_slot) {
-        (Keys::None, _) => return Ok(None),
-        (Keys::One(_), Some(_)) => return Ok(first_slot),
-        _ => {}
+/// How a client finds the shard of a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Addressing {
+    /// By its hash slot, so it cannot use colocated keys.
+    HashSlots,
+    /// It also applies the colocation rules.
+    Colocation,
+    /// Through a gateway, which has decided whether the keys may have different slots.
+    Gateway,
+}
+
+/// Finds the slot by which a command or transaction is routed.
+pub(crate) struct KeySlots<'a> {
+    routing: &'a Routing,
+    addressing: Addressing,
+    /// That of the first key, or for a gateway of a key that this shard does not own.
+    slot: Option<Slot>,
+    error: Option<CommandError>,
+}
+
+impl<'a> KeySlots<'a> {
+    pub(crate) fn new(routing: &'a Routing, addressing: Addressing) -> Self {
+        KeySlots { routing, addressing, slot: None, error: None }
     }
-    let mut key_indexes = Vec::new();
-    for spec in entry.command.spec.key_specs.iter().flatten() {
-        // A malformed command fails in its handler, with the handler's error message.
-        let _ = spec.find_in(args.len(), |index| args.get(index), &mut key_indexes);
+
+    /// Whether further keys cannot change the result.
+    fn is_complete(&self) -> bool {
+        self.error.is_some() || self.slot.is_some() && self.routing.is_single_shard()
     }
-    let mut slots = key_indexes.iter().map(|index| Slot::of_key(args.get(*index)));
-    let Some(slot) = slots.next() else { return Ok(first_slot) };
-    if !is_single_shard {
-        if slots.any(|other| other != slot) {
-            return Err(node_error::CROSS_SLOT);
+
+    pub(crate) fn add_key(&mut self, db: u16, key: &[u8]) {
+        if self.is_complete() {
+            return;
         }
-        check_sort_pattern_slots(entry.command, args)?;
+        if self.routing.is_single_shard() {
+            self.slot = Some(Slot::of_key(key));
+            return;
+        }
+        let placement = self.routing.placement.borrow();
+        let colocated = placement.colocation().colocated_slot(db, key);
+        let slot = colocated.unwrap_or_else(|| Slot::of_key(key));
+        let first = self.slot.get_or_insert(slot);
+        self.error = match self.addressing {
+            _ if placement.is_blocked(db, key) => Some(RULE_CHANGING),
+            Addressing::HashSlots if colocated.is_some() => Some(node_error::COLOCATED_KEY),
+            Addressing::Gateway if !self.routing.owns(slot) => return *first = slot,
+            Addressing::Gateway => None,
+            _ => (*first != slot).then_some(node_error::CROSS_SLOT),
+        };
     }
-    Ok(Some(slot))
+
+    pub(crate) fn add_command(&mut self, entry: &CommandInfo, args: &Args<'_>, db: u16) {
+        if self.is_complete() {
+            return;
+        }
+        let mut has_keys = false;
+        for_each_key(entry, args, |index| {
+            has_keys = true;
+            self.add_key(db, args.get(index));
+        });
+        if self.is_complete() || self.routing.is_single_shard() {
+            return;
+        }
+        let placement = Arc::clone(&self.routing.placement.borrow());
+        let colocation = placement.colocation();
+        if has_keys {
+            self.error = check_sort_pattern_slots(colocation, db, entry.command, args).err();
+        } else if runs_script(entry)
+            && (colocation.database_slot(db).is_some() || placement.is_blocked(db, b""))
+        {
+            // In a colocated database, a script may access keys without declaring any.
+            self.add_key(db, b"");
+        }
+    }
+
+    /// Returns the slot, or `None` if there are no keys.
+    ///
+    /// # Errors
+    /// [`RULE_CHANGING`] if the request must wait, or why the client may not use these keys.
+    pub(crate) fn slot(self) -> Result<Option<Slot>, CommandError> {
+        self.error.map_or(Ok(self.slot), Err)
+    }
+}
+
+/// Whether it is `EVAL`, `FCALL` or one of their variants.
+pub(crate) fn runs_script(entry: &CommandInfo) -> bool {
+    entry.uses_interpreter && entry.keys != Keys::None
+}
+
+/// Calls `visit` with the argument index of each key.
+#[inline]
+pub(crate) fn for_each_key(entry: &CommandInfo, args: &Args<'_>, mut visit: impl FnMut(usize)) {
+    match entry.keys {
+        Keys::None => {}
+        Keys::One(index) if usize::from(index) < args.len() => visit(index.into()),
+        _ => {
+            entry.any_key(args, |index| {
+                visit(index);
+                false
+            });
+        }
+    }
+}
+
+/// Returns the hash slot of a command's first key or shard channel, if it has one.
+pub(crate) fn first_hash_slot(entry: &CommandInfo, args: &Args<'_>) -> Option<Slot> {
+    let mut first = None;
+    for_each_key(entry, args, |index| first = first.or(Some(index)));
+    first.map(|index| Slot::of_key(args.get(index)))
 }

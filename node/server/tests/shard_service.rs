@@ -507,8 +507,8 @@ fn watch_waits_for_a_write_in_flight_and_fails_after_it() {
         shard.service.watch(watcher.id, 0, b"key");
         assert_eq!(check(), KeyCheck::Passed { has_ttl: false });
         let mut transaction = Transaction::default();
-        shard.with_request(&["INCR", "key"], |it| transaction.push(it, ItemKind::Write, None));
-        shard.with_request(&["GET", "key"], |it| transaction.push(it, ItemKind::Read, None));
+        shard.with_request(&["INCR", "key"], |it| transaction.push(it, ItemKind::Write));
+        shard.with_request(&["GET", "key"], |it| transaction.push(it, ItemKind::Read));
         // The shard does not run the command that stands for `EXEC`.
         shard.with_request(&["DBSIZE"], |exec| {
             shard.service.submit_transaction(&watcher, &transaction, exec, &|_| None)

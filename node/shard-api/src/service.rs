@@ -5,8 +5,10 @@
 use std::cell::Ref;
 use std::io;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
+use quoris_engine::keyspace::Placement;
 use quoris_engine::sessions::{SessionChange, SessionTable};
 use quoris_engine::{
     Args, CommandError, KeyHasher, KeyState, PrefetchTarget, ReadParams, Result, Slot,
@@ -77,8 +79,8 @@ pub trait Leadership {
     /// The current term, if this node has won its election.
     fn leader_term(&self) -> Option<Term>;
 
-    /// Whether the local replica has applied the entry at `index`.
-    fn has_applied(&self, index: LogIndex) -> bool;
+    /// The last entry that the local replica has applied, or is applying.
+    fn applied_index(&self) -> Option<LogIndex>;
 
     /// Whether a write proposed now will be appended: this node is the leader, a quorum has
     /// acknowledged its term, and no leadership transfer is in progress.
@@ -98,6 +100,12 @@ pub trait Leadership {
     /// Whether a command for `slot` must wait for a migration. `is_local` is set if the topology
     /// routes it to this node.
     fn must_hold(&self, slot: Slot, is_leader: bool, is_local: bool) -> bool;
+
+    /// Whether a migration has stopped serving some slots whose keys are still here.
+    fn is_handing_over(&self) -> bool;
+
+    /// The colocation rules in the shard's log.
+    fn placement(&self) -> Arc<Placement>;
 
     /// Whether a disaster recovery is restoring `slot`.
     fn is_restoring(&self, slot: Slot) -> bool;
@@ -271,8 +279,6 @@ pub struct BlockedRequest<'a, C> {
     pub client: &'a C,
     pub command_index: u16,
     pub args: Args<'a>,
-    /// The slot of the first key that it waits on.
-    pub slot: Option<Slot>,
     /// It is a read of a `READONLY` client, which a follower may serve.
     pub is_follower_servable: bool,
 }

@@ -1,6 +1,6 @@
 //! The commands that a client has queued since `MULTI`, and the conditions of `EXEC`.
 
-use quoris_engine::{Args, PreparedKey, Slot};
+use quoris_engine::{Args, PreparedKey};
 use quoris_resp::{Span, encode_command};
 
 use crate::{ItemKind, Request, parse_spans};
@@ -29,8 +29,6 @@ pub struct Transaction {
     writes: bool,
     reads: bool,
     has_node_command: bool,
-    slot: Option<Slot>,
-    is_cross_slot: bool,
 }
 
 struct QueuedCommand {
@@ -44,8 +42,7 @@ struct QueuedCommand {
 }
 
 impl Transaction {
-    /// Adds a command, whose first key is in `slot`.
-    pub fn push(&mut self, request: &Request<'_>, kind: ItemKind, slot: Option<Slot>) {
+    pub fn push(&mut self, request: &Request<'_>, kind: ItemKind) {
         let (start, first_span) = (self.bytes.len(), self.spans.len());
         if let Some((bytes, spans)) = request.encoded {
             self.bytes.extend_from_slice(bytes);
@@ -66,9 +63,6 @@ impl Transaction {
         self.writes |= kind == ItemKind::Write;
         self.reads |= kind == ItemKind::Read;
         self.has_node_command |= kind == ItemKind::Node;
-        let is_other_slot = |slot: Slot| self.slot.is_some_and(|first| first != slot);
-        self.is_cross_slot |= slot.is_some_and(is_other_slot);
-        self.slot = self.slot.or(slot);
     }
 
     /// Records that a command was rejected, so that `EXEC` fails with `EXECABORT`.
@@ -93,16 +87,6 @@ impl Transaction {
     /// Whether it contains a node command, which may change the client's state.
     pub fn has_node_command(&self) -> bool {
         self.has_node_command
-    }
-
-    /// The slot of the first key.
-    pub fn slot(&self) -> Option<Slot> {
-        self.slot
-    }
-
-    /// Whether its keys are in more than one slot.
-    pub fn is_cross_slot(&self) -> bool {
-        self.is_cross_slot
     }
 
     pub fn len(&self) -> usize {
@@ -162,24 +146,22 @@ pub enum Predicate {
 mod tests {
     use super::*;
 
-    fn push(transaction: &mut Transaction, line: &str, kind: ItemKind, slot: u16) {
+    fn push(transaction: &mut Transaction, line: &str, kind: ItemKind) {
         let (mut spans, mut buffer) = (Vec::new(), Vec::new());
         quoris_resp::split_words(line.as_bytes(), &mut spans, &mut buffer)
             .expect("the line splits into arguments");
         let args = Args::new(&buffer, &spans);
         let request = Request { args, encoded: None, command_index: 0, db: 0, prepared: None };
-        transaction.push(&request, kind, Slot::new(slot));
+        transaction.push(&request, kind);
     }
 
     #[test]
     fn queued_commands_round_trip() {
         let mut transaction = Transaction::default();
-        push(&mut transaction, "SET a 1", ItemKind::Write, 5);
-        push(&mut transaction, "GET a", ItemKind::Read, 5);
-        assert!(transaction.writes() && !transaction.is_cross_slot());
-        push(&mut transaction, "GET other", ItemKind::Read, 6);
-        assert!(transaction.is_cross_slot());
-        assert_eq!(transaction.slot(), Slot::new(5));
+        push(&mut transaction, "SET a 1", ItemKind::Write);
+        push(&mut transaction, "GET a", ItemKind::Read);
+        push(&mut transaction, "GET other", ItemKind::Read);
+        assert!(transaction.writes());
         let line = |(_, request): (ItemKind, Request<'_>)| {
             let args: Vec<_> = request.args.from(0).map(String::from_utf8_lossy).collect();
             args.join(" ")

@@ -17,8 +17,8 @@
 //!    - [`speculation`] executes scripts before they are proposed;
 //!    - [`verify`] compares the state with the other replicas;
 //!    - [`saves`] and [`full_resync`] write snapshots, and [`loading`] tracks the startup;
-//!    - [`settings`] and [`libraries`] replicate the leader's configuration and the cluster's
-//!      function libraries;
+//!    - [`settings`], [`libraries`] and [`colocation`] replicate the leader's configuration and the
+//!      cluster's function libraries and colocation rules;
 //!    - [`migration`] migrates slots to other shards;
 //!    - [`time_reset`] sets shard time back, and [`poison`] implements safe mode.
 //! 4. **Composition**: [`Shard`] creates the components, spawns their tasks and offers the public
@@ -46,6 +46,7 @@ mod admission;
 mod background_writes;
 mod budget;
 mod clients;
+mod colocation;
 mod engine_cell;
 mod eviction;
 mod expiry;

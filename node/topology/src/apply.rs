@@ -15,6 +15,7 @@ use alloc::vec::Vec;
 use quoris_types::{Epoch, SLOT_COUNT, Slot, SlotRange, SlotSet, Term};
 
 use crate::change::{Change, ChangeError, ChangeOutcome};
+use crate::colocation::ColocationReport;
 use crate::departure::Departure;
 use crate::functions::Functions;
 use crate::id::{JobId, NodeId, ShardId};
@@ -37,6 +38,12 @@ enum Effect {
 
 use Effect::{ClientVisible, Internal, NoChange};
 
+impl Effect {
+    fn client_visible_if(has_changed: bool) -> Effect {
+        if has_changed { ClientVisible } else { NoChange }
+    }
+}
+
 impl Topology {
     /// Applies one entry of the topology group's log.
     pub fn apply(&mut self, change: Change) -> ChangeOutcome {
@@ -57,6 +64,16 @@ impl Topology {
                 self.set_shard_function_version(shard, version)
             }
             Change::SetUsers(change) => self.set_users(change),
+            // These advance the epoch, so that a node which replays the log keeps its newer copy.
+            Change::Colocate { scope, is_enabled } => {
+                self.colocate(scope, is_enabled).map(Effect::client_visible_if)
+            }
+            Change::FollowColocation { shard, report } => {
+                self.follow_colocation(shard, report).map(Effect::client_visible_if)
+            }
+            Change::AdoptColocation(colocation) => {
+                Ok(Effect::client_visible_if(self.adopt_colocation(colocation)))
+            }
             Change::StartMigrations { specs, at_ms } => self.start_migrations(&specs, at_ms),
             Change::AdvanceMigration { id, step, at_ms } => self.advance_migration(id, step, at_ms),
             Change::SettleMigration { id, side } => self.settle_migration(id, side),
@@ -150,9 +167,15 @@ impl Topology {
             return Err(ChangeError::TooManyShards);
         }
         let config_epoch = self.epoch.next();
-        let (members, leader, term) = ([node.id].into(), None, Term(0));
-        let function_version = 0;
-        self.shards.push(Shard { id, members, leader, term, config_epoch, function_version });
+        self.shards.push(Shard {
+            id,
+            members: [node.id].into(),
+            leader: None,
+            term: Term(0),
+            config_epoch,
+            function_version: 0,
+            colocation: ColocationReport::default(),
+        });
         self.nodes.insert(node.id, node);
         Ok(ClientVisible)
     }
@@ -330,6 +353,9 @@ impl Topology {
         if from == to {
             return Err(ChangeError::SameShard(to));
         }
+        if let Some(scope) = &self.colocation.pending {
+            return Err(ChangeError::ColocationPending(scope.clone()));
+        }
         let source = self.shard_position(from)?;
         let target = self.shard_position(to)?;
         if self.shards[target].members.is_empty() {
@@ -397,6 +423,7 @@ impl Topology {
         // Later steps can fail, so all of them modify a copy.
         let mut next = self.clone();
         next.fence.merge(&completion.fence);
+        next.end_colocation_change();
         next.recoveries.push((completion.fence.generation, at_ms));
         for (shard, slots) in &completion.owners {
             let position = next.shard_position(*shard)?;
@@ -477,7 +504,7 @@ impl Topology {
         position.ok_or(ChangeError::UnknownShard(id))
     }
 
-    fn shard_mut(&mut self, id: ShardId) -> Result<&mut Shard, ChangeError> {
+    pub(crate) fn shard_mut(&mut self, id: ShardId) -> Result<&mut Shard, ChangeError> {
         let position = self.shard_position(id)?;
         Ok(&mut self.shards[position])
     }

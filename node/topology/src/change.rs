@@ -6,9 +6,11 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
 
+use quoris_types::colocation::{Colocation, RULES_MAX, Scope};
 use quoris_types::{Epoch, Slot, SlotRange, Term};
 use serde::{Deserialize, Serialize};
 
+use crate::colocation::ColocationReport;
 use crate::functions::Functions;
 use crate::id::{JobId, NodeId, ShardId};
 use crate::migration::{InvalidTransition, MigrationSpec, Side, Step};
@@ -71,6 +73,12 @@ pub enum Change {
     },
     /// Creates, updates or deletes ACL users.
     SetUsers(UserChange),
+    /// Starts to add or remove a colocation rule, or cancels the opposite change.
+    Colocate { scope: Scope, is_enabled: bool },
+    /// Records that a shard has applied the current version of the colocation rules.
+    FollowColocation { shard: ShardId, report: ColocationReport },
+    /// Replaces the colocation rules with a shard's newer ones, which a disaster recovery has lost.
+    AdoptColocation(Colocation),
     /// Starts migrations atomically: either all of them start or none does.
     StartMigrations {
         #[serde(rename = "orders")]
@@ -158,6 +166,10 @@ pub enum ChangeError {
     UserVersionConflict { version: u64 },
     UsersTooLarge,
     GenerationConflict { generation: u64 },
+    ColocationPending(Scope),
+    RuleOverlap(Scope),
+    TooManyRules,
+    MigrationInProgress(JobId),
 }
 
 impl fmt::Display for ChangeError {
@@ -241,6 +253,12 @@ impl fmt::Display for ChangeError {
             Self::GenerationConflict { generation } => {
                 write!(f, "another recovery has completed generation {generation}")
             }
+            Self::ColocationPending(scope) => {
+                write!(f, "the colocation rule for {scope} is being changed")
+            }
+            Self::RuleOverlap(scope) => write!(f, "it overlaps the colocation rule for {scope}"),
+            Self::TooManyRules => write!(f, "a cluster can have {RULES_MAX} colocation rules"),
+            Self::MigrationInProgress(job) => write!(f, "migration {job} has not finished"),
             Self::UndecidedJob(job) => write!(f, "migration {job} has no outcome yet"),
         }
     }

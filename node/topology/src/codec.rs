@@ -13,6 +13,7 @@
 //! | 4 | departures (recently removed or replaced nodes) |
 //! | 5 | disaster recovery |
 //! | 6 | conditional removal of nodes |
+//! | 7 | colocation rules |
 //!
 //! The encoder writes the oldest format that can represent the value. A release can therefore share
 //! a cluster with its predecessor until a new feature is used.
@@ -29,6 +30,7 @@ use alloc::vec::Vec;
 use alloc::{format, vec};
 use core::fmt;
 
+use quoris_types::colocation::Colocation;
 use quoris_types::{Epoch, SLOT_COUNT, SlotRange};
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -45,12 +47,13 @@ use crate::topology::{FINISHED_JOBS_MAX, Shard, Topology};
 use crate::users::Users;
 
 /// The newest format that this release can read.
-pub const FORMAT_VERSION: u8 = 6;
+pub const FORMAT_VERSION: u8 = 7;
 const FORMAT_WITH_MIGRATIONS: u8 = 2;
 const FORMAT_WITH_USERS: u8 = 3;
 const FORMAT_WITH_DEPARTURES: u8 = 4;
 const FORMAT_WITH_RECOVERY: u8 = 5;
 const FORMAT_WITH_CONDITIONAL_REMOVAL: u8 = 6;
+const FORMAT_WITH_COLOCATION: u8 = 7;
 
 /// The maximum size of an encoded change that the decoder accepts.
 pub const CHANGE_BYTES_MAX: usize = 4 << 20;
@@ -131,6 +134,9 @@ impl Change {
             Self::RemoveNode { remaining, .. } if !remaining.is_empty() => {
                 FORMAT_WITH_CONDITIONAL_REMOVAL
             }
+            Self::Colocate { .. } | Self::FollowColocation { .. } | Self::AdoptColocation(_) => {
+                FORMAT_WITH_COLOCATION
+            }
             _ => 1,
         }
     }
@@ -167,6 +173,8 @@ struct TopologySnapshot {
     functions: Option<Functions>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     users: Option<Users>,
+    #[serde(default, skip_serializing_if = "Colocation::is_initial")]
+    colocation: Colocation,
     #[serde(default, skip_serializing_if = "Fence::is_initial")]
     fence: Fence,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -207,12 +215,14 @@ impl Topology {
             finished: self.finished.clone(),
             functions: self.functions().cloned(),
             users: self.users().map(|users| Users::clone(users)),
+            colocation: self.colocation.clone(),
             fence: self.fence.clone(),
             recoveries: self.recoveries.clone(),
             lost_addresses: self.lost_addresses.clone(),
             skipped: self.skipped.clone(),
         };
         let format = match (&snapshot.users, has_migrations) {
+            _ if !self.colocation.is_initial() => FORMAT_WITH_COLOCATION,
             _ if !(self.fence.is_initial() && self.skipped.is_empty()) => FORMAT_WITH_RECOVERY,
             _ if !snapshot.departures.is_empty() => FORMAT_WITH_DEPARTURES,
             (Some(_), _) => FORMAT_WITH_USERS,
@@ -244,6 +254,7 @@ impl Topology {
             finished: snapshot.finished,
             functions: snapshot.functions.map(Arc::new),
             users: snapshot.users.map(Arc::new),
+            colocation: snapshot.colocation,
             fence: snapshot.fence,
             recoveries: snapshot.recoveries,
             lost_addresses: snapshot.lost_addresses,

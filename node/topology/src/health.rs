@@ -8,6 +8,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use quoris_types::Term;
+use quoris_types::colocation::Scope;
 use serde::{Deserialize, Serialize};
 
 use crate::recovery::PoisonCommand;
@@ -37,6 +38,21 @@ pub struct NodeHealth {
     pub split_from: Vec<String>,
     /// Whether the node accepts more than one cluster secret, as it does during a rotation.
     pub is_rotating_secret: bool,
+    /// The scope of the colocation rule that is being changed, whose keys are blocked.
+    pub pending_colocation: Option<Scope>,
+    /// The requests of its standalone clients whose keys had different slots, unless a rule now
+    /// covers them. With several shards they have failed.
+    pub cross_slot: Vec<CrossSlotCount>,
+}
+
+/// The cross-slot requests in one database that one colocation rule would allow.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CrossSlotCount {
+    pub db: u16,
+    pub scope: Scope,
+    pub requests: u64,
+    /// The name of the latest command, or `exec` for a transaction.
+    pub command: String,
 }
 
 /// A node's state in one Raft group.

@@ -64,6 +64,7 @@ extern crate alloc;
 mod apply;
 mod change;
 pub mod codec;
+mod colocation;
 mod departure;
 pub mod format;
 mod functions;
@@ -85,6 +86,7 @@ mod users;
 
 pub use change::{Change, ChangeError, ChangeOutcome};
 pub use codec::DecodeError;
+pub use colocation::ColocationReport;
 pub use departure::{DEPARTURES_MAX, Departure};
 pub use format::View;
 pub use functions::Functions;

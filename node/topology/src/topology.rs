@@ -1,5 +1,5 @@
-//! The replicated cluster state (nodes, shards, slot ownership, migration jobs, function libraries
-//! and ACL users) and its accessors.
+//! The replicated cluster state (nodes, shards, slot ownership, migration jobs, function libraries,
+//! ACL users and colocation rules) and its accessors.
 //!
 //! These invariants are checked whenever a snapshot is decoded:
 //!
@@ -14,9 +14,11 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use quoris_types::colocation::Colocation;
 use quoris_types::{Epoch, Slot, SlotRange, Term};
 use serde::{Deserialize, Serialize};
 
+use crate::colocation::ColocationReport;
 use crate::departure::Departure;
 use crate::functions::Functions;
 use crate::id::{ClusterId, JobId, NodeId, ShardId};
@@ -47,6 +49,9 @@ pub struct Shard {
     /// for none.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub function_version: u64,
+    /// The last version of the [colocation rules](Topology::colocation) that the shard has reported.
+    #[serde(default, skip_serializing_if = "ColocationReport::is_initial")]
+    pub colocation: ColocationReport,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
@@ -90,6 +95,7 @@ pub struct Topology {
     pub(crate) finished: Vec<Migration>,
     pub(crate) functions: Option<Arc<Functions>>,
     pub(crate) users: Option<Arc<Users>>,
+    pub(crate) colocation: Colocation,
     pub(crate) fence: Fence,
     pub(crate) recoveries: Vec<(u64, u64)>,
     pub(crate) lost_addresses: Vec<(NodeId, Address)>,
@@ -118,6 +124,7 @@ impl Topology {
             finished: Vec::new(),
             functions: None,
             users: None,
+            colocation: Colocation::default(),
             fence: Fence::default(),
             recoveries: Vec::new(),
             lost_addresses: Vec::new(),
@@ -141,6 +148,7 @@ impl Topology {
                 term: Term(0),
                 config_epoch: Epoch(index as u64 + 1),
                 function_version: 0,
+                colocation: ColocationReport::default(),
             });
             for slot in shard.slots.iter().flat_map(|range| range.slots()) {
                 topology.slots.set(slot, Some(index));

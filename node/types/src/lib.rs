@@ -17,6 +17,7 @@
 
 extern crate alloc;
 
+pub mod colocation;
 mod crc64;
 mod ids;
 mod raft;

@@ -21,6 +21,10 @@ impl Default for SlotSet {
 }
 
 impl SlotSet {
+    pub fn all() -> Self {
+        SlotSet { words: Box::new([u64::MAX; SLOT_COUNT / WORD_BITS]) }
+    }
+
     /// Adds a slot and returns whether it was new.
     pub fn insert(&mut self, slot: Slot) -> bool {
         let is_new = !self.contains(slot);
@@ -31,6 +35,15 @@ impl SlotSet {
     /// Adds the slots of another set.
     pub fn insert_all(&mut self, other_set: &SlotSet) {
         self.words.iter_mut().zip(&*other_set.words).for_each(|(word, other)| *word |= other);
+    }
+
+    /// Removes the slots of another set.
+    pub fn remove_all(&mut self, other_set: &SlotSet) {
+        self.words.iter_mut().zip(&*other_set.words).for_each(|(word, other)| *word &= !other);
+    }
+
+    pub fn is_subset(&self, other_set: &SlotSet) -> bool {
+        self.words.iter().zip(&*other_set.words).all(|(word, other)| word & !other == 0)
     }
 
     /// Removes a slot and returns whether it was present.

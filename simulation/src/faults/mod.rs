@@ -6,6 +6,7 @@
 
 pub mod backups;
 pub mod clocks;
+pub mod colocation;
 pub mod crashes;
 pub mod disasters;
 pub mod disks;

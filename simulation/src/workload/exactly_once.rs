@@ -7,8 +7,12 @@
 //! - A command fails for lack of a leader only after `standalone-timeout`.
 //! - Its connection closes only if its gateway stops or the session may have expired.
 //! - A subscriber gets every message of the client's scripts once, or is disconnected.
+//!
+//! A client's *group* of keys shares a hash tag, and has a prefix or a database that a colocation
+//! rule may cover at any time. Unless it has a database, the client has one more key in another
+//! slot.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -42,6 +46,16 @@ pub async fn run(context: &mut Context) {
     tokio::join!(join_all(writers), join_all(nodes.map(|node| subscribe(context, node))));
 }
 
+/// The prefix of the groups of keys of a node's clients.
+pub(crate) fn group_prefix(node: usize) -> String {
+    format!("once:{node}:")
+}
+
+/// The database of a node's clients, unless they use database 0.
+pub(crate) fn group_database(node: usize) -> Option<u16> {
+    (node % 2 == 1).then_some(8 + node as u16)
+}
+
 fn channel(context: &Context) -> String {
     format!("once:{}", context.client)
 }
@@ -63,7 +77,7 @@ async fn write(mut context: Context, node: usize, timeout_ms: u64) {
         // After an error the values are unknown, so each connection has new keys.
         generation += 1;
         let mut model =
-            Model::new(&format!("once:{}:{node}:{generation}", context.client), channel(&context));
+            Model::new(node, &format!("{}:{generation}", context.client), channel(&context));
         while !context.stop.get() {
             let (commands, expected) = model.random_pipeline(&mut context);
             let requests: Vec<_> =
@@ -132,20 +146,26 @@ struct Model {
     counter: String,
     messages: String,
     list: String,
+    /// A second counter.
+    other: String,
     channel: String,
+    db: u16,
     value: i64,
+    other_value: i64,
 }
 
 impl Model {
-    fn new(prefix: &str, channel: String) -> Self {
-        let [counter, messages, list] =
-            ["counter", "messages", "list"].map(|it| format!("{prefix}:{it}"));
-        Model { counter, messages, list, channel, value: 0 }
+    fn new(node: usize, name: &str, channel: String) -> Self {
+        let [counter, messages, list, other] = ["counter", "messages", "list", "other"]
+            .map(|it| format!("{}{{{node}}}:{name}:{it}", group_prefix(node)));
+        let db = group_database(node).unwrap_or(0);
+        let other = if db == 0 { format!("spread:{node}:{name}") } else { other };
+        Model { counter, messages, list, other, channel, db, value: 0, other_value: 0 }
     }
 
     /// Returns commands and their replies.
     fn random_pipeline(&mut self, context: &mut Context) -> (Vec<Vec<String>>, Vec<Reply>) {
-        let Model { counter, messages, list, channel, value } = self;
+        let Model { counter, messages, list, other, channel, db, value, other_value } = self;
         let (mut commands, mut replies) = (Vec::new(), Vec::new());
         let mut add = |args: &[&str], reply| {
             commands.push(args.iter().map(ToString::to_string).collect());
@@ -154,10 +174,19 @@ impl Model {
         let bulk = |text: &str| Reply::Bulk(text.into());
         let simple = |text: &str| Reply::Simple(text.into());
         let current = |value: i64| if value == 0 { Reply::Null } else { bulk(&value.to_string()) };
+        add(&["SELECT", &db.to_string()], simple("OK"));
         for _ in 0..=context.rng.below(6) {
-            let choice = context.rng.below(10);
-            *value += i64::from(choice >= 4);
+            let choice = context.rng.below(13);
+            *value += i64::from((4..10).contains(&choice));
             match choice {
+                10 | 11 => {
+                    *other_value += 1;
+                    add(&["INCR", other], Reply::Integer(*other_value));
+                }
+                12 => add(
+                    &["MGET", other, counter],
+                    Reply::Array(vec![current(*other_value), current(*value)]),
+                ),
                 0..=2 => add(&["GET", counter], current(*value)),
                 3 => {
                     add(&["LPUSH", list, "job"], Reply::Integer(1));
@@ -182,7 +211,8 @@ impl Model {
     }
 }
 
-/// Checks that the numbers from each writer are consecutive on each connection.
+/// Checks that each connection gets the numbers from each writer once and without gaps. They are in
+/// order unless their key has migrated.
 async fn subscribe(context: &Context, node: usize) {
     while !context.stop.get() {
         let Some(mut connection) = connect(context, node).await else { continue };
@@ -191,18 +221,31 @@ async fn subscribe(context: &Context, node: usize) {
         if !matches!(subscribed, Ok(Ok(_))) {
             continue;
         }
-        let mut last_numbers = BTreeMap::new();
-        while !context.stop.get()
-            && let Ok(Ok(push)) = timeout(STOP_TIMEOUT, connection.receive()).await
-        {
+        // For each key, the first and the highest number, and those between that have yet to arrive.
+        let mut numbers = BTreeMap::<String, (u64, u64, BTreeSet<u64>)>::new();
+        let is_open = loop {
+            let push = match timeout(STOP_TIMEOUT, connection.receive()).await {
+                Ok(Ok(push)) => push,
+                result => break result.is_err(),
+            };
             let message = push.as_slice().and_then(|parts| parts.get(2)?.as_str()?.split_once(' '));
             let (key, number) = message.expect("a message has a key and a number");
             let number: u64 = number.parse().expect("a message has a number");
-            let last = last_numbers.insert(key.to_owned(), number);
+            let (first, last, missing) =
+                numbers.entry(key.to_owned()).or_insert((number, number - 1, BTreeSet::new()));
+            let is_late = missing.remove(&number) || number < *first;
             assert!(
-                last.is_none_or(|last| last + 1 == number),
-                "node{node}: message {number} of {key} followed {last:?}"
+                number == *last + 1 || context.has_several_shards && (is_late || number > *last),
+                "node{node}: message {number} of {key} followed {last}"
             );
-        }
+            missing.extend(*last + 1..number);
+            *last = number.max(*last);
+        };
+        // The writers stop after a period without faults.
+        numbers.retain(|_, (.., missing)| !missing.is_empty());
+        assert!(
+            !(is_open && context.stop.get()) || numbers.is_empty(),
+            "node{node}: a subscriber has missed messages: {numbers:?}"
+        );
     }
 }

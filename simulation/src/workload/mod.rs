@@ -24,6 +24,7 @@ use std::rc::Rc;
 use clap::ValueEnum;
 use quoris_resp::Reply;
 
+pub(crate) use self::exactly_once::{group_database, group_prefix};
 use crate::client::{Client, Outcome};
 use crate::history::{Completion, History, Invocation, PendingOperation};
 use crate::machine::Machine;
@@ -145,6 +146,7 @@ pub struct Context {
     pub uses_gateway: bool,
     /// `None` if the nodes have no standalone port.
     pub standalone_timeout_ms: Option<u64>,
+    pub has_several_shards: bool,
     pub(crate) machines: Vec<Rc<Machine>>,
     pub history: History,
     pub rng: Random,

@@ -28,6 +28,7 @@ use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::oracle::Redis;
 use quoris_tests::seeds;
+use quoris_tests::subprocess::cli;
 use scenario::{Step, generate, shrink};
 
 /// The default number of scenarios.
@@ -98,17 +99,38 @@ fn standalone_port_of_a_follower_sends_same_bytes_as_redis() {
     let arguments = ["--appendfsync", "no", "--cluster-node-timeout", "5000"];
     let cluster = Cluster::start_gateways(3, &arguments);
     let address = cluster.nodes[cluster.followers_of("key")[0]].standalone_address();
+    compare_scenarios(address, FORWARDED_SEEDS, remove_unforwarded_steps);
+}
+
+#[test]
+fn colocated_database_on_another_shard_sends_same_bytes_as_redis() {
+    let arguments = ["--appendfsync", "no", "--cluster-node-timeout", "5000"];
+    let cluster = Cluster::bootstrap(2, [(); 2].map(|()| Node::start_gateway(&arguments)).into());
+    let seed = cluster.nodes[0].address().to_string();
+    // The key `a` is on shard B.
+    let address = cluster.nodes[cluster.leader_of("a")].standalone_address();
+    let rules = cli(&["colocate", "--db", "0", "--yes", "--node", &seed]).success();
+    assert!(rules.contains("of shard A"), "{rules}");
     compare_scenarios(address, FORWARDED_SEEDS, |steps| {
-        // `WAIT` counts a follower, and Redis has no replica here. `HELLO` cannot switch the protocol
-        // inside a forwarded transaction.
-        let mut may_be_in_multi = BTreeSet::new();
+        remove_unforwarded_steps(steps);
+        // These use other databases, which are distributed, or change functions through the topology.
+        let words = ["SELECT", " MOVE ", " DB ", "SWAPDB", "FLUSHALL", "FUNCTION"];
         steps.retain(|step| {
-            if step.has_command(b"multi") {
-                may_be_in_multi.insert(step.connection);
-            }
-            !(step.has_command(b"wait")
-                || step.has_command(b"hello") && may_be_in_multi.contains(&step.connection))
+            !words.iter().any(|word| step.to_string().to_uppercase().contains(word))
         });
+    });
+}
+
+/// `WAIT` counts a follower, and Redis has no replica here. `HELLO` cannot switch the protocol inside
+/// a forwarded transaction.
+fn remove_unforwarded_steps(steps: &mut Vec<Step>) {
+    let mut may_be_in_multi = BTreeSet::new();
+    steps.retain(|step| {
+        if step.has_command(b"multi") {
+            may_be_in_multi.insert(step.connection);
+        }
+        !(step.has_command(b"wait")
+            || step.has_command(b"hello") && may_be_in_multi.contains(&step.connection))
     });
 }
 

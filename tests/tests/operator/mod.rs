@@ -54,12 +54,13 @@ use self::step::steps;
 use self::topology::SLOT_COUNT;
 
 /// The commands that every round of steps runs.
-const DRIVEN_COMMANDS: [&str; 36] = [
+const DRIVEN_COMMANDS: [&str; 37] = [
     "add-node",
     "add-shard",
     "backup",
     "backup verify",
     "check",
+    "colocate",
     "compare",
     "config get",
     "config set",

@@ -58,10 +58,12 @@ pub enum Operation {
     /// Stops a majority of a shard permanently, and continues with the rest.
     Recover,
     RotateSecret,
+    /// Adds or removes a rule for a prefix without keys.
+    Colocate,
 }
 
 impl Operation {
-    pub const ALL: [Operation; 24] = [
+    pub const ALL: [Operation; 25] = [
         Self::AddNode,
         Self::RemoveNode,
         Self::ReplaceNode,
@@ -86,6 +88,7 @@ impl Operation {
         Self::Repair,
         Self::Recover,
         Self::RotateSecret,
+        Self::Colocate,
     ];
 
     /// The operations of a second operator.
@@ -209,6 +212,15 @@ impl<'a> Planner<'a> {
                 let value = self.rng.u32(100..1000).to_string();
                 let pairs = DIRECTIVES.map(|name| format!("{name} {value}")).join(" ");
                 Task::change(&format!("config set {pairs}"), vec![Postcondition::Configured(value)])
+            }
+            Operation::Colocate => {
+                let (prefix, is_added) =
+                    (format!("rule{}:", self.rng.u8(..2)), self.rng.u8(..3) > 0);
+                let command = format!(
+                    "colocate {} --prefix {prefix}",
+                    if is_added { "add" } else { "remove" }
+                );
+                Task::change(&command, vec![Postcondition::Colocated { prefix, is_added }])
             }
             Operation::Backup => {
                 let dir = format!("backup-{:08x}", self.rng.u32(..));

@@ -52,6 +52,11 @@ pub enum Postcondition {
     Drained(String),
     /// All [`DIRECTIVES`] have this value on all members.
     Configured(String),
+    /// The cluster has a colocation rule for the prefix, or has none.
+    Colocated {
+        prefix: String,
+        is_added: bool,
+    },
     /// The jobs that the command lists under `field` are in one of these states.
     Jobs {
         field: &'static str,
@@ -77,6 +82,7 @@ impl Postcondition {
     pub fn survives(&self, other: Operation) -> bool {
         match self {
             Self::NodeRemoved(_) | Self::ShardRemoved(_) | Self::Jobs { .. } => true,
+            Self::Colocated { .. } => true,
             Self::Votes { .. } => !matches!(other, Operation::RemoveShard | Operation::Operate),
             Self::Owns { .. } | Self::SlotCount { .. } => !other.moves_slots(),
             Self::Configured(_) => other != Operation::ConfigSet && !other.changes_layout(),
@@ -128,6 +134,16 @@ impl Postcondition {
                     reply.and_then(|it| Some(text(it.as_slice()?.get(1)?))).as_ref() == Some(value)
                 })
             }),
+            Self::Colocated { prefix, is_added } => {
+                return poll("every member has the new rules", || {
+                    let is_current = |address| {
+                        let rules = query(address, "CLUSTER COLOCATION");
+                        let rules = rules.ok().and_then(|it| Some(text(it.as_slice()?.get(1)?)));
+                        rules.is_some_and(|rules| rules.contains(prefix) == *is_added)
+                    };
+                    Ok(topology.members().all(|it| is_current(it.address)).then_some(()))
+                });
+            }
             Self::Jobs { field, states } => {
                 let output: Value = stdout.parse()?;
                 // The list comes from one node, whose topology may lag.

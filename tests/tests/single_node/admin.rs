@@ -1,6 +1,6 @@
 //! The admin port: Prometheus metrics and health checks.
 
-use quoris_tests::client::query;
+use quoris_tests::client::{query, text};
 use quoris_tests::http::get;
 use quoris_tests::node::Node;
 use quoris_tests::ports::free_port;
@@ -75,8 +75,11 @@ fn only_health_checks_are_unauthenticated() {
     let admin_port = free_port();
     let node = Node::start(&["--admin-port", &admin_port.to_string()]);
     let port = node.address().port();
-    query(node.address(), "CONFIG SET requirepass secret").expect("the server replies");
     let status = |path: &str, header: &str| get(admin_port, path, header)[..12].to_owned();
+    // The admin server learns of a node shortly after that has started to serve clients.
+    wait::until("the node is ready", || (status("/readyz", "") == "HTTP/1.1 200").then_some(()));
+    let reply = query(node.address(), "CONFIG SET requirepass secret");
+    assert_eq!(text(&reply.expect("the server replies")), "OK");
     assert_eq!(status("/metrics", ""), "HTTP/1.1 401");
     assert!(get(admin_port, "/metrics", "").contains("www-authenticate: Basic realm="));
     // default:wrong, and default:secret.

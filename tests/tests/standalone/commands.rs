@@ -2,7 +2,6 @@
 //! data commands, transactions and blocking.
 
 use quoris_tests::client::{info, query_text};
-use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::wait;
 
@@ -188,17 +187,4 @@ fn single_node_serves_its_standalone_port_after_a_restart() {
     node.kill();
     node.restart();
     Client::connect(node.standalone_address()).wait_for("GET a", "2");
-}
-
-#[test]
-fn several_shards_are_refused() {
-    let cluster = Cluster::bootstrap(2, (0..2).map(|_| Node::start_gateway(&[])).collect());
-    let mut client = Client::connect(cluster.nodes[0].standalone_address());
-    for command in ["GET a", "SET b 1", "DBSIZE"] {
-        assert!(
-            client
-                .call(command)
-                .starts_with("ERR the standalone port requires a cluster with one shard")
-        );
-    }
 }

@@ -10,22 +10,27 @@ use quoris_tests::binaries::root;
 use quoris_tests::client::query_text;
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
-use quoris_tests::ports::free_port;
-use quoris_tests::prerequisite::skip;
+use quoris_tests::ports::{free_port, free_port_range};
+use quoris_tests::prerequisite::{seaweedfs, skip};
 use quoris_tests::program::{Program, javascript, python};
 use quoris_tests::{http, wait};
 use tempfile::TempDir;
 
+use super::colocation::{colocate, migrate_to_next_shard, slot_of};
 use super::sentinel::{master_of, start_sentinels};
-use super::{ARGUMENTS, Client};
+use super::{ARGUMENTS, Client, shards};
 
-const FRAMEWORKS: [&str; 5] = ["bullmq", "celery", "django", "rq", "sidekiq"];
+const FRAMEWORKS: [&str; 6] = ["bullmq", "celery", "django", "rq", "seaweedfs", "sidekiq"];
 
-struct Programs(Vec<(&'static str, Program)>);
+struct Programs {
+    running: Vec<(&'static str, Program)>,
+    _dir: TempDir,
+}
 
 impl Programs {
     /// A job that has not completed after `job_timeout_s` counts as failed.
     fn start(names: &[&'static str], (mode, port): (&str, u16), job_timeout_s: u32) -> Programs {
+        let dir = TempDir::new().expect("failed to create a temp directory");
         let start = |name: &&'static str| {
             let mut command = match *name {
                 "bullmq" | "ioredis" | "node-redis" => javascript("tests/clients/frameworks.js"),
@@ -37,23 +42,31 @@ impl Programs {
                 }
                 _ => python("tests/clients/frameworks.py"),
             };
+            if *name == "seaweedfs" {
+                command.env("WEED", seaweedfs()).env("FRAMEWORK_DIR", dir.path());
+                command.env("FRAMEWORK_PORTS", free_port_range(4).to_string());
+            }
             command.args([name, mode, &port.to_string(), &job_timeout_s.to_string()]);
             Some((*name, Program::start(command)))
         };
-        let mut programs = Programs(names.iter().filter_map(start).collect());
+        let mut programs =
+            Programs { running: names.iter().filter_map(start).collect(), _dir: dir };
         programs.wait_for_progress();
         programs
     }
 
     fn wait_for_progress(&mut self) {
-        self.0.iter_mut().for_each(|(_, program)| program.write_line("round"));
-        self.0.iter().for_each(|(name, program)| assert_eq!(program.read_line(), "busy", "{name}"));
+        self.running.iter_mut().for_each(|(_, program)| program.write_line("round"));
+        self.running
+            .iter()
+            .for_each(|(name, program)| assert_eq!(program.read_line(), "busy", "{name}"));
     }
 
     /// Returns each program's name and summary.
     fn stop(mut self) -> Vec<(&'static str, String)> {
-        self.0.iter_mut().for_each(|(_, program)| program.write_line("stop"));
-        let summaries: Vec<_> = self.0.iter().map(|(name, it)| (*name, it.read_line())).collect();
+        self.running.iter_mut().for_each(|(_, program)| program.write_line("stop"));
+        let summaries: Vec<_> =
+            self.running.iter().map(|(name, it)| (*name, it.read_line())).collect();
         println!("{summaries:?}");
         summaries
     }
@@ -100,6 +113,21 @@ fn frameworks_see_no_error_while_their_gateway_survives() {
     }
 }
 
+#[test]
+fn frameworks_see_no_error_while_their_colocated_database_migrates() {
+    let cluster = shards::start(3, 1, &[]);
+    colocate(&cluster, "--db 0").success();
+    let (port, slot) = (cluster.nodes[0].standalone_address().port(), slot_of(&cluster, "db 0"));
+    let mut programs = Programs::start(&FRAMEWORKS, ("plain", port), 120);
+    for _ in 0..4 {
+        migrate_to_next_shard(&cluster, &slot);
+        programs.wait_for_progress();
+    }
+    for (name, summary) in programs.stop() {
+        assert_eq!(summary, "0 errors, 0 repeated", "{name}");
+    }
+}
+
 /// Commands that were in flight on a failed gateway have an unknown outcome, so jobs may fail or run
 /// twice.
 #[test]
@@ -113,11 +141,13 @@ fn frameworks_continue_behind_haproxy_after_each_gateway_fails() {
     };
     let mut cluster = Cluster::bootstrap(1, admin_ports.map(start).into());
     let recipe = std::fs::read_to_string(root().join("deploy/haproxy.cfg"));
-    let mut config =
-        recipe.expect("the file exists").replace(":6379", &format!("127.0.0.1:{port}"));
+    let mut config = recipe
+        .expect("the file exists")
+        .replace("${QUORIS_LISTEN-:6379}", &format!("127.0.0.1:{port}"));
     for (number, (node, admin)) in (1..).zip(cluster.nodes.iter().zip(admin_ports)) {
         let server = format!("{} port {admin}", node.standalone_address());
-        config = config.replace(&format!("10.0.0.{number}:6380 port 9121"), &server);
+        config =
+            config.replace(&format!("\"${{QUORIS_HOST_{number}-10.0.0.{number}}}:6479\""), &server);
     }
     let wait_until_ready = |node: usize| {
         wait::until("the gateway is ready", || {
@@ -152,7 +182,8 @@ fn sentinel_clients_continue_after_their_master_fails() {
     // Most clients are given one Sentinel, and that must survive.
     let first_master = master_of(&cluster, sentinels[0]);
     let sentinel = sentinels[(first_master + 1) % 3];
-    let names = ["bullmq", "celery", "ioredis", "node-redis", "redis-py", "sidekiq"];
+    let names =
+        ["bullmq", "celery", "ioredis", "node-redis", "redis-py", "rq", "seaweedfs", "sidekiq"];
     let mut programs = Programs::start(&names, ("sentinel", sentinel.port()), 5);
     cluster.nodes[first_master].kill();
     programs.wait_for_progress();

@@ -1,10 +1,12 @@
 //! End-to-end tests of the standalone port.
 
+mod colocation;
 mod commands;
 mod exactly_once;
 mod frameworks;
 mod outages;
 mod sentinel;
+mod shards;
 
 use std::net::SocketAddr;
 

@@ -12,7 +12,7 @@ use super::{Client, Shard};
 
 /// Calls `request` with increasing numbers until `stop` is set. Returns their count and the longest
 /// duration.
-fn repeat(stop: &AtomicBool, mut request: impl FnMut(u64)) -> (u64, Duration) {
+pub(super) fn repeat(stop: &AtomicBool, mut request: impl FnMut(u64)) -> (u64, Duration) {
     let (mut count, mut slowest) = (0, Duration::ZERO);
     while !stop.load(Ordering::Relaxed) {
         let started = Instant::now();
@@ -24,7 +24,7 @@ fn repeat(stop: &AtomicBool, mut request: impl FnMut(u64)) -> (u64, Duration) {
 }
 
 /// Sets the flag when a test panics, so that its threads end.
-struct StopGuard<'a>(&'a AtomicBool);
+pub(super) struct StopGuard<'a>(pub(super) &'a AtomicBool);
 
 impl Drop for StopGuard<'_> {
     fn drop(&mut self) {

@@ -7,6 +7,7 @@ data:
   quoris.conf: |
     nodes {{ .Values.nodes }}
     port 6379
+    standalone-port 6479
     bind * -::*
     admin-port 9121
     dir /data

@@ -34,6 +34,7 @@ spec:
         {{- range $node := until (int .Values.nodes) }}
         - port: {{ add 6379 $node }}
         {{- end }}
+        - port: 6479
         {{- range .Values.networkPolicy.extraClientPorts }}
         - port: {{ . }}
         {{- end }}

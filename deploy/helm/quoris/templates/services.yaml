@@ -38,3 +38,22 @@ spec:
     - name: redis
       port: 6379
       targetPort: redis
+---
+{{- /* For clients without cluster support. Any pod serves all keys, and never redirects. */}}
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ include "quoris.name" . }}-standalone
+  labels:
+    {{- include "quoris.labels" . | nindent 4 }}
+    app.kubernetes.io/component: standalone
+  {{- with .Values.service.standalone.annotations }}
+  annotations: {{- toYaml . | nindent 4 }}
+  {{- end }}
+spec:
+  type: {{ .Values.service.standalone.type }}
+  selector: {{- include "quoris.selector" . | nindent 4 }}
+  ports:
+    - name: redis
+      port: 6379
+      targetPort: standalone

@@ -93,6 +93,8 @@ spec:
           ports:
             - name: redis
               containerPort: 6379
+            - name: standalone
+              containerPort: 6479
             - name: bus
               containerPort: 16379
             - name: admin
@@ -120,6 +122,8 @@ spec:
                   - /bin/cluster-cli
                   - drain
                   - --yes
+                  # Keeps accepting connections until the pod has left the endpoints of the Services.
+                  - --wait={{ .Values.service.drainSeconds }}
                   {{- range $node := until $nodes }}
                   - 127.0.0.1:{{ add 6379 $node }}
                   {{- end }}

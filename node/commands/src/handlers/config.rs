@@ -130,6 +130,7 @@ fn show_help(_: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<
 
 fn resetstat(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     cx.gateway.stats.reset();
+    cx.gateway.forwarder.cross_slot.reset();
     cx.gateway.instruments.slots.reset();
     cx.server.defrag.keys_moved.set(0);
     cx.server.shard.reset_stats();
@@ -409,6 +410,7 @@ fn apply_change(server: &Server, change: &Change, reload_tls: bool) -> Result<()
     server.gateway.stats.tracks_latency.set(config.latency_tracking());
     server.gateway.instruments.configure(&config);
     server.gateway.notifications.configure(&config);
+    server.gateway.forwarder.request_keyspace_events(server.gateway.notifications.events());
     Ok(())
 }
 

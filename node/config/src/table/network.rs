@@ -33,6 +33,18 @@ const DIRECTIVES: &[Directive] = &[
         "Time in milliseconds for which a command on the standalone port waits for a leader. It \
          then gets an error that tells whether it may have been executed.",
     ),
+    flag(
+        "standalone-split-writes",
+        false,
+        "Lets the standalone port split `MSET`, `DEL` and `UNLINK` by shard if their keys have \
+         different slots. They are then not atomic.",
+    ),
+    flag(
+        "standalone-reorder-pipelines",
+        false,
+        "Lets the standalone port group the commands of a pipeline by shard, which saves a commit \
+         for each change of shard. Only commands for the same key keep their order.",
+    ),
     integer(
         "sentinel-port",
         PORT,

@@ -1,9 +1,11 @@
-//! Internal commands that leaders propose for slot migration; see [`crate::slots`].
+//! Internal commands that leaders propose for slot migration ([`crate::slots`]) and for colocation
+//! rules ([`Placement`](crate::keyspace::Placement)).
 //!
 //! `job` and `attempt` identify one attempt of a migration job. A "staged" slot is being imported
 //! and is not yet served to clients.
 
-use quoris_resp::Writer;
+use quoris_resp::{Writer, parse_i64};
+use quoris_types::colocation::Colocation;
 
 use crate::command::{Args, Command, Run};
 use crate::context::WriteCx;
@@ -12,7 +14,7 @@ use crate::error::{CommandError, NOT_INTEGER, Result, SYNTAX};
 use crate::slots::{MigrationAttempt, SlotChange, SlotSet, import};
 use crate::spec::{Flags, Group, Spec, integer, string};
 
-pub(super) const COMMANDS: &[Command] = &[CHANGE_SLOTS, IMPORT];
+pub(super) const COMMANDS: &[Command] = &[CHANGE_SLOTS, IMPORT, SET_COLOCATION, RELOCATE];
 
 const FLAGS: Flags = Flags::INTERNAL.or(Flags::NOSCRIPT);
 
@@ -44,6 +46,29 @@ const IMPORT: Command = Command {
     run: Run::Write(import_chunk),
 };
 
+/// `QUORIS.COLOCATION record`
+///
+/// An older version than the current one is ignored.
+const SET_COLOCATION: Command = Command {
+    spec: Spec::new("quoris.colocation", Group::Server, "0.1.0", "Replaces the colocation rules.")
+        .args(&[string("record")])
+        .flags(FLAGS),
+    run: Run::Write(set_colocation),
+};
+
+/// `QUORIS.RELOCATE end`
+const RELOCATE: Command = Command {
+    spec: Spec::new(
+        "quoris.relocate",
+        Group::Server,
+        "0.1.0",
+        "Relocates the keys of some tables.",
+    )
+    .args(&[integer("end")])
+    .flags(FLAGS),
+    run: Run::Write(relocate),
+};
+
 const BAD_RANGE: CommandError = CommandError::fixed("ERR Invalid or out of range slot");
 
 fn change_slots(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
@@ -68,5 +93,25 @@ fn import_chunk(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) ->
     let clock = cx.clock();
     let record_count = import(cx.keyspace, cx.settings, clock, attempt, args.get(3))?;
     reply.count(record_count);
+    Ok(())
+}
+
+fn set_colocation(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
+    let record = core::str::from_utf8(args.get(1)).ok().and_then(|text| text.parse().ok());
+    let colocation: Colocation = record.ok_or(SYNTAX)?;
+    if colocation.version >= cx.keyspace.colocation().version {
+        cx.keyspace_mut().set_colocation(colocation)?;
+        cx.effects.list.push(Effect::Colocation);
+    }
+    reply.ok();
+    Ok(())
+}
+
+fn relocate(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
+    let end = parse_i64(args.get(1)).and_then(|end| u16::try_from(end).ok());
+    if cx.keyspace_mut().relocate(end.ok_or(NOT_INTEGER)?) {
+        cx.effects.list.push(Effect::Colocation);
+    }
+    reply.ok();
     Ok(())
 }

@@ -96,7 +96,7 @@ impl<'e> ReadCx<'e> {
         );
         let bytes = args.get(index);
         match args.prepared_for(bytes) {
-            Some(prepared) => Key { bytes, slot: prepared.slot, hash: prepared.hash },
+            Some(prepared) => self.keyspace.prepared_key(bytes, prepared),
             None => self.keyspace.key(bytes),
         }
     }

@@ -121,7 +121,7 @@ impl WriteCx<'_> {
         );
         let bytes = args.get(index);
         match args.prepared_for(bytes) {
-            Some(prepared) => Key { bytes, slot: prepared.slot, hash: prepared.hash },
+            Some(prepared) => self.keyspace.prepared_key(bytes, prepared),
             None => self.keyspace.key(bytes),
         }
     }
@@ -311,7 +311,15 @@ impl WriteCx<'_> {
     /// check, because ownership may have changed since. Client commands are checked before they
     /// run.
     pub(crate) fn serves(&self, key: &Key<'_>) -> bool {
-        self.keyspace.slots().serves(key.slot)
+        self.keyspace.slots().serves(self.keyspace.slot_of(self.db, key))
+    }
+
+    /// Rejects a command that moves keys between two databases if that could change their shard.
+    pub(crate) fn check_same_slots(&self, first: u16, second: u16) -> Result {
+        let is_allowed = !self.settings.multi_shard
+            || first == second
+            || self.keyspace.placement().has_same_slots(first, second);
+        if is_allowed { Ok(()) } else { Err(crate::error::CROSS_RULE) }
     }
 
     /// Removes all keys of a database. The caller must have validated `db`.

@@ -53,7 +53,9 @@ pub struct Database {
     pub(super) snapshot_mark: bool,
     /// Present while a snapshot or slot migration must observe writes.
     pub(super) hooks: Option<Box<WriteHooks>>,
-    /// The slots that migration has closed to commands: staged (being imported), sealed (being
+    /// The slot of all its keys, if it has a colocation rule.
+    pub(super) colocated_slot: Option<Slot>,
+    /// The tables that migration has closed to commands: staged (being imported), sealed (being
     /// handed to another shard) or dropped (migrated away or canceled). `None` if there are none.
     pub(super) unserved: Option<Arc<UnservedSlots>>,
     /// Tables of emptied slots whose entries have not been freed yet.
@@ -72,8 +74,7 @@ impl Database {
     /// Returns the number of keys, including expired ones.
     pub fn len(&self) -> usize {
         let Some(unserved) = &self.unserved else { return self.key_count };
-        self.key_count
-            - unserved.staged.iter().map(|slot| self.slot_len_with_staged(slot)).sum::<usize>()
+        self.key_count - unserved.staged.iter().map(|table| self.table_len(table)).sum::<usize>()
     }
 
     /// Returns the number of keys, including staged ones.
@@ -114,15 +115,21 @@ impl Database {
 
     /// Returns the number of keys in a slot, including expired ones.
     pub fn slot_len(&self, slot: Slot) -> usize {
-        if self.is_staged(slot) { 0 } else { self.slot_len_with_staged(slot) }
+        let tables = self.tables_of_slot(slot).filter(|table| !self.is_staged(*table));
+        tables.map(|table| self.table_len(table)).sum()
     }
 
     /// Returns the number of keys in a slot, including staged ones.
     pub(crate) fn slot_len_with_staged(&self, slot: Slot) -> usize {
-        self.slots.get(slot.index()).map_or(0, SlotTable::len)
+        self.tables_of_slot(slot).map(|table| self.table_len(table)).sum()
     }
 
-    /// Returns whether a slot is being imported, which hides its keys from clients.
+    /// Returns the number of keys in a table, including staged ones.
+    pub(crate) fn table_len(&self, table: Slot) -> usize {
+        self.slots.get(table.index()).map_or(0, SlotTable::len)
+    }
+
+    /// Returns whether a table is being imported, which hides its keys from clients.
     #[inline]
     pub(super) fn is_staged(&self, slot: Slot) -> bool {
         self.unserved.as_ref().is_some_and(|unserved| unserved.staged.contains(slot))
@@ -346,16 +353,21 @@ impl Database {
 
     /// Iterates over the entries of a slot in unspecified order.
     pub fn slot_entries(&self, slot: Slot) -> impl Iterator<Item = &Entry> {
-        let is_visible = !self.is_staged(slot);
-        is_visible.then(|| self.slot_entries_with_staged(slot)).into_iter().flatten()
+        let tables = self.tables_of_slot(slot).filter(|table| !self.is_staged(*table));
+        tables.flat_map(|table| self.table_entries(table))
     }
 
     /// Like [`Database::slot_entries`], but includes staged entries.
     pub(crate) fn slot_entries_with_staged(&self, slot: Slot) -> impl Iterator<Item = &Entry> {
-        self.slots.get(slot.index()).into_iter().flat_map(SlotTable::iter)
+        self.tables_of_slot(slot).flat_map(|table| self.table_entries(table))
     }
 
-    /// Calls `visit` with the entries of a slot in the order of their hashes, until it breaks.
+    /// Iterates over the entries of a table, including staged ones.
+    pub(super) fn table_entries(&self, table: Slot) -> impl Iterator<Item = &Entry> {
+        self.slots.get(table.index()).into_iter().flat_map(SlotTable::iter)
+    }
+
+    /// Calls `visit` with the entries of a table in the order of their hashes, until it breaks.
     pub fn walk_slot<'a>(
         &'a self,
         slot: Slot,

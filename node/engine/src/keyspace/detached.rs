@@ -38,7 +38,7 @@ impl Detached {
 }
 
 impl Database {
-    /// Empties a slot.
+    /// Empties a table.
     pub(super) fn detach(&mut self, slot: Slot) {
         let Some(table) = self.slots.get_mut(slot.index()).filter(|table| table.len() > 0) else {
             return;
@@ -109,7 +109,7 @@ impl Keyspace {
     /// Empties `slots` in all databases by detaching their tables.
     pub(crate) fn detach_slots(&mut self, slots: &SlotSet) {
         for database in &mut self.databases {
-            slots.iter().for_each(|slot| database.detach(slot));
+            database.tables_of(slots).iter().for_each(|table| database.detach(table));
         }
     }
 

@@ -46,12 +46,13 @@ impl DirtyKeys {
 }
 
 impl Database {
-    pub(crate) fn track_dirty_slot(&mut self, slot: Slot) {
-        self.hooks_or_default().dirty.slots.get_or_insert_default().insert(slot);
+    pub(crate) fn track_dirty_table(&mut self, table: Slot) {
+        self.hooks_or_default().dirty.slots.get_or_insert_default().insert(table);
     }
 
     pub(crate) fn track_dirty_slots(&mut self, slots: &SlotSet) {
-        self.hooks_or_default().dirty.slots.get_or_insert_default().insert_all(slots);
+        let tables = self.tables_of(slots);
+        self.hooks_or_default().dirty.slots.get_or_insert_default().insert_all(&tables);
     }
 
     /// Clears the dirty flag of a key that is about to be sent.
@@ -89,12 +90,11 @@ impl Database {
     }
 
     fn untrack_dirty_slots(&mut self, slots: &SlotSet) {
+        let tables = self.tables_of(slots);
         let Some(hooks) = &mut self.hooks else { return };
-        hooks.dirty.keys_by_slot.retain(|slot, _| !slots.contains(*slot));
+        hooks.dirty.keys_by_slot.retain(|table, _| !tables.contains(*table));
         if let Some(tracked) = &mut hooks.dirty.slots {
-            slots.iter().for_each(|slot| {
-                tracked.remove(slot);
-            });
+            tracked.remove_all(&tables);
             if tracked.is_empty() {
                 hooks.dirty.slots = None;
             }
@@ -102,10 +102,11 @@ impl Database {
         self.drop_unused_hooks();
     }
 
-    /// Iterates over the slots that have dirty keys.
-    fn dirty_keys(&self) -> impl Iterator<Item = (Slot, &Keys)> {
-        let hooks = self.hooks.iter();
-        hooks.flat_map(|hooks| hooks.dirty.keys_by_slot.iter().map(|(slot, keys)| (*slot, keys)))
+    /// Iterates over the tables of `slots` that have dirty keys.
+    fn dirty_keys(&self, slots: &SlotSet) -> impl Iterator<Item = (Slot, &Keys)> {
+        let tables = self.hooks.iter().flat_map(|hooks| &hooks.dirty.keys_by_slot);
+        let tables = tables.map(|(table, keys)| (*table, keys));
+        tables.filter(|(table, _)| slots.contains(self.slot_of_table(*table)))
     }
 }
 
@@ -122,7 +123,7 @@ impl Keyspace {
     /// Takes the dirty keys of one of `slots` in one database, with the database number.
     pub(crate) fn take_dirty(&mut self, slots: &SlotSet) -> Option<(u16, Keys)> {
         (0..).zip(&mut self.databases).find_map(|(db, database)| {
-            let (slot, _) = database.dirty_keys().find(|(slot, _)| slots.contains(*slot))?;
+            let (slot, _) = database.dirty_keys(slots).next()?;
             let hooks = database.hooks.as_mut()?;
             Some((db, hooks.dirty.keys_by_slot.remove(&slot)?))
         })
@@ -130,11 +131,8 @@ impl Keyspace {
 
     /// Counts the dirty keys in `slots`.
     pub(crate) fn dirty_len(&self, slots: &SlotSet) -> u64 {
-        let keys_by_slot = self.databases.iter().flat_map(Database::dirty_keys);
-        keys_by_slot
-            .filter(|(slot, _)| slots.contains(*slot))
-            .map(|(_, keys)| keys.len() as u64)
-            .sum()
+        let tables = self.databases.iter().flat_map(|database| database.dirty_keys(slots));
+        tables.map(|(_, keys)| keys.len() as u64).sum()
     }
 
     /// Counts the keys in `slots` across all databases.

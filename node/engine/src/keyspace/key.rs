@@ -8,13 +8,14 @@ use quoris_types::Slot;
 #[derive(Clone, Copy, Debug)]
 pub struct Key<'a> {
     pub bytes: &'a [u8],
+    /// The number of its table, which is its slot unless its database is colocated.
     pub slot: Slot,
     /// Hash under the shard's seed.
     pub hash: u64,
 }
 
 impl<'a> Key<'a> {
-    /// Computes slot and hash.
+    /// Computes the hash slot and the hash, ignoring colocation rules.
     #[inline]
     pub fn new(bytes: &'a [u8], hasher: &KeyHasher) -> Self {
         Key { bytes, slot: Slot::of_key(bytes), hash: hasher.hash(bytes) }

@@ -8,7 +8,8 @@
 //! ```
 //!
 //! The tables stay small enough that resizing causes no noticeable pause. Counting or listing a
-//! slot needs no search, and migration, snapshots and digests work slot by slot.
+//! slot needs no search, and migration, snapshots and digests work slot by slot. Colocation
+//! rules change which table holds a key, or which slot a table belongs to: see [`Placement`].
 //!
 //! *Garbage* is removed data that is slow to free, which the caller drops off the node thread.
 //! *Saving* refers to the incremental snapshot in progress.
@@ -16,6 +17,7 @@
 //! The keyspace has no clock. Callers pass in the time when they check for expiration.
 
 mod active_expire;
+mod colocation;
 mod database;
 mod defrag;
 mod detached;
@@ -41,6 +43,7 @@ mod value_builder;
 mod write_hooks;
 
 pub(crate) use active_expire::{ExpiryScan, ExpiryScanCursor};
+pub use colocation::{Placement, SearchCursor};
 pub use database::{Database, PriorState};
 pub use defrag::DefragCursor;
 pub use garbage::Garbage;
@@ -94,6 +97,9 @@ pub struct Keyspace {
     flushed: Vec<Database>,
     /// Which slots are served.
     slots: SlotStates,
+    placement: Arc<Placement>,
+    /// Caches [`Placement::has_prefixes`], which is checked for every key.
+    has_prefixes: bool,
     /// Number of database flushes and swaps so far.
     flush_epoch: u64,
     pre_image_limit: Arc<saving::PreImageLimit>,
@@ -110,15 +116,11 @@ impl Keyspace {
             garbage,
             flushed,
             slots,
+            placement: Arc::default(),
+            has_prefixes: false,
             flush_epoch: 0,
             pre_image_limit: Arc::default(),
         }
-    }
-
-    /// Computes slot and hash of a key.
-    #[inline]
-    pub fn key<'a>(&self, bytes: &'a [u8]) -> Key<'a> {
-        Key::new(bytes, &self.hasher)
     }
 
     /// The hasher of this shard, part of the replicated state.
@@ -135,8 +137,8 @@ impl Keyspace {
     #[inline]
     pub(crate) fn ensure_database(&mut self, number: u16) {
         if number >= self.database_count() {
-            let unserved = self.slots.unserved();
-            self.databases.resize_with(number as usize + 1, || Database::with_unserved(unserved));
+            self.databases.resize_with(number as usize + 1, Database::default);
+            self.configure_databases();
         }
     }
 
@@ -155,6 +157,8 @@ impl Keyspace {
     /// Swaps two databases. No slot import may be in progress.
     pub fn swap(&mut self, first: u16, second: u16) {
         self.databases.swap(first as usize, second as usize);
+        self.configure_database(first);
+        self.configure_database(second);
         self.flush_epoch += 1;
     }
 
@@ -227,8 +231,8 @@ impl Keyspace {
         if self.is_any_staged() {
             return self.detach_visible(db);
         }
-        let empty = Database::with_unserved(self.slots.unserved());
-        let database = core::mem::replace(self.database_mut(db), empty);
+        let database = core::mem::take(self.database_mut(db));
+        self.configure_database(db);
         if database.snapshot_db_number().is_some() {
             self.flushed.push(database);
         } else if self.garbage.len() >= GARBAGE_MAX {

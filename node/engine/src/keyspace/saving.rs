@@ -20,6 +20,8 @@ use core::ops::ControlFlow;
 use core::sync::atomic::Ordering::Relaxed;
 use core::sync::atomic::{AtomicBool, AtomicUsize};
 
+use quoris_types::Slot;
+
 use super::Keyspace;
 use super::database::Database;
 use super::key::{Key, KeyHasher};
@@ -280,14 +282,19 @@ impl Database {
     }
 
     /// Returns the live entry of a key if it is unsaved, and hence unmodified.
-    pub(crate) fn unsaved_entry(&self, key: &[u8], hasher: &KeyHasher) -> Option<&Entry> {
-        self.get(&Key::new(key, hasher)).filter(|entry| entry.snapshot_mark() != self.snapshot_mark)
+    pub(crate) fn unsaved_entry(&self, key: &Key<'_>) -> Option<&Entry> {
+        self.get(key).filter(|entry| entry.snapshot_mark() != self.snapshot_mark)
     }
 
-    pub(crate) fn mark_saved(&self, key: &[u8], hasher: &KeyHasher) {
-        if let Some(entry) = self.unsaved_entry(key, hasher) {
-            entry.set_snapshot_mark(self.snapshot_mark);
-        }
+    /// Like [`Database::unsaved_entry`], for the key at which the walk has stopped. The current
+    /// colocation rules may name another table for it if this database has been flushed.
+    pub(crate) fn current_unsaved_entry(&self, key: &[u8], hasher: &KeyHasher) -> Option<&Entry> {
+        let slot = Slot::new(self.saving()?.slot as u16)?;
+        self.unsaved_entry(&Key { slot, ..Key::new(key, hasher) })
+    }
+
+    pub(crate) fn mark_saved(&self, entry: &Entry) {
+        entry.set_snapshot_mark(self.snapshot_mark);
     }
 
     /// Ends the snapshot after all entries were saved.

@@ -5,23 +5,42 @@
 //! clients). *Unserved* slots are those that are sealed, staged or dropped (their keys were deleted
 //! after a migration). To *detach* a slot is to empty it at once and free its entries later.
 
+use alloc::borrow::Cow;
 use alloc::sync::Arc;
 
-use quoris_types::Slot;
+use quoris_types::{SLOT_COUNT, Slot};
 
 use super::Keyspace;
 use super::database::Database;
+use crate::command::{Args, Command};
 use crate::error::Result;
 use crate::slots::{MigrationAttempt, SlotChange, SlotSet, SlotStates, UnservedSlots};
 
 impl Database {
-    pub(super) fn with_unserved(unserved: Option<&Arc<UnservedSlots>>) -> Database {
-        let mut database = Database::default();
-        database.unserved = unserved.cloned();
-        database
+    /// Returns the slot to which the keys of a table belong.
+    pub(crate) fn slot_of_table(&self, table: Slot) -> Slot {
+        self.colocated_slot.unwrap_or(table)
     }
 
-    /// Returns whether a slot is not served, so that background tasks must skip it.
+    /// Returns the tables that hold the keys of `slots`.
+    pub(crate) fn tables_of<'s>(&self, slots: &'s SlotSet) -> Cow<'s, SlotSet> {
+        match self.colocated_slot {
+            None => Cow::Borrowed(slots),
+            Some(slot) if slots.contains(slot) => Cow::Owned(SlotSet::all()),
+            Some(_) => Cow::Owned(SlotSet::default()),
+        }
+    }
+
+    /// Like [`Database::tables_of`], for one slot.
+    pub(super) fn tables_of_slot(&self, slot: Slot) -> impl Iterator<Item = Slot> + use<> {
+        let numbers = match self.colocated_slot {
+            None => slot.number()..slot.number() + 1,
+            Some(own) => 0..if own == slot { SLOT_COUNT as u16 } else { 0 },
+        };
+        numbers.filter_map(Slot::new)
+    }
+
+    /// Returns whether a table is not served, so that background tasks must skip it.
     pub(super) fn is_unserved(&self, slot: usize) -> bool {
         let Some(unserved) = &self.unserved else { return false };
         Slot::new(slot as u16).is_some_and(|slot| unserved.all.contains(slot))
@@ -38,8 +57,37 @@ impl Keyspace {
     /// Restores which slots are served.
     pub(crate) fn set_slots(&mut self, slots: SlotStates) {
         self.slots = slots;
-        for database in &mut self.databases {
-            database.unserved = self.slots.unserved().cloned();
+        self.configure_databases();
+    }
+
+    pub(super) fn configure_databases(&mut self) {
+        (0..self.database_count()).for_each(|db| self.configure_database(db));
+    }
+
+    /// Tells a database its colocated slot, and which of its tables are not served.
+    pub(super) fn configure_database(&mut self, db: u16) {
+        let database = &mut self.databases[usize::from(db)];
+        database.colocated_slot = self.placement.colocation().database_slot(db);
+        database.unserved = match (self.slots.unserved(), database.colocated_slot) {
+            (Some(unserved), Some(slot)) => unserved.all.contains(slot).then(|| {
+                let [all, staged, sealed] = [&unserved.all, &unserved.staged, &unserved.sealed]
+                    .map(|slots| database.tables_of(slots).into_owned());
+                Arc::new(UnservedSlots { all, staged, sealed })
+            }),
+            (unserved, _) => unserved.cloned(),
+        };
+    }
+
+    /// Rejects a command in database `db` with a key in an unserved slot. Internal commands are
+    /// exempt and check each key themselves.
+    ///
+    /// # Errors
+    /// Returns `TRYAGAIN` if a key's slot is not served.
+    #[inline]
+    pub(crate) fn check_slots(&self, db: u16, command: &Command, args: &Args<'_>) -> Result {
+        match self.slots.unserved() {
+            None => Ok(()),
+            Some(unserved) => unserved.check(self.colocation(), db, command, args),
         }
     }
 
@@ -73,7 +121,7 @@ impl Keyspace {
         self.set_slots(SlotStates::default());
     }
 
-    pub(crate) fn is_any_sealed(&self) -> bool {
+    pub fn is_any_sealed(&self) -> bool {
         self.slots.unserved().is_some_and(|unserved| !unserved.sealed.is_empty())
     }
 

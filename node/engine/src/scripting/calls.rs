@@ -135,7 +135,7 @@ impl<W: Backend> Dispatcher<W> {
         let seed = backend.next_random();
         let (slots, hooks) = backend.view(db, 0, |cx| {
             let hooks = cx.scripting.hooks.clone().filter(|hooks| hooks.is_observing());
-            (SlotRestriction::new(cx.settings, parameters.keys()), hooks)
+            (SlotRestriction::new(cx, parameters.keys()), hooks)
         });
         Dispatcher { backend, db, seed, slots, caller, hooks }
     }
@@ -195,8 +195,8 @@ impl<W: Backend> Dispatcher<W> {
         {
             return Err(rejection);
         }
-        self.slots.check(cx.settings, command, args)?;
-        cx.keyspace.slots().check(command, args)?;
+        self.slots.check(cx, command, args)?;
+        cx.keyspace.check_slots(cx.db, command, args)?;
         Ok(CallTarget::Command(command))
     }
 

@@ -23,6 +23,7 @@ mod rules;
 mod sha;
 mod shebang;
 mod stats;
+mod transfer;
 
 use alloc::boxed::Box;
 use alloc::rc::Rc;
@@ -41,6 +42,7 @@ pub use rules::rejections;
 pub use sha::Sha;
 pub use shebang::ScriptFlags;
 pub use stats::ScriptingStats;
+pub use transfer::SentScripts;
 
 use crate::acl::CommandCatalog;
 use crate::command::Args;

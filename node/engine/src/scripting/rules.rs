@@ -5,7 +5,8 @@ use alloc::vec::Vec;
 use quoris_types::Slot;
 
 use crate::command::{Args, Command, CommandTable, Run, find_subcommand};
-use crate::error::{CommandError, Result};
+use crate::context::ReadCx;
+use crate::error::{CommandError, RULE_CHANGING, Result};
 use crate::settings::Settings;
 use crate::spec::Flags;
 
@@ -145,29 +146,50 @@ pub(super) fn key_indexes(command: &'static Command, args: &Args<'_>) -> Vec<usi
 pub(super) struct SlotRestriction {
     /// The slot of the declared keys, if there are several shards.
     declared: Option<Slot>,
+    /// The declared keys are blocked, so the script was dispatched before that. The change of their
+    /// colocation rule waits for it.
+    precedes_rule_change: bool,
 }
 
 impl SlotRestriction {
-    pub(super) fn new<'a>(settings: &Settings, mut keys: impl Iterator<Item = &'a [u8]>) -> Self {
-        let first = if settings.multi_shard { keys.next() } else { None };
-        SlotRestriction { declared: first.map(Slot::of_key) }
+    /// In a colocated database, a script without declared keys was routed by the database's slot.
+    pub(super) fn new<'a>(cx: &ReadCx<'_>, mut keys: impl Iterator<Item = &'a [u8]>) -> Self {
+        if !cx.settings.multi_shard {
+            return SlotRestriction { declared: None, precedes_rule_change: false };
+        }
+        let (placement, first) = (cx.keyspace.placement(), keys.next());
+        let declared = match first {
+            Some(key) => Some(placement.colocation().slot_of(cx.db, key)),
+            None => placement.colocation().database_slot(cx.db),
+        };
+        SlotRestriction {
+            declared,
+            precedes_rule_change: placement.is_blocked(cx.db, first.unwrap_or_default()),
+        }
     }
 
     /// # Errors
-    /// Returns Redis's error if a key is outside the declared slot.
+    /// Returns Redis's error if a key is outside the declared slot, and `TRYAGAIN` if its
+    /// colocation rule is being changed.
     pub(super) fn check(
         self,
-        settings: &Settings,
+        cx: &ReadCx<'_>,
         command: &'static Command,
         args: &Args<'_>,
     ) -> Result {
-        if !settings.multi_shard {
+        if !cx.settings.multi_shard {
             return Ok(());
         }
-        for index in key_indexes(command, args) {
+        let placement = cx.keyspace.placement();
+        for key in key_indexes(command, args).into_iter().map(|index| args.get(index)) {
             match self.declared {
                 None => return Err(NOT_LOCAL),
-                Some(slot) if slot != Slot::of_key(args.get(index)) => return Err(OTHER_SLOT),
+                Some(slot) if slot != placement.colocation().slot_of(cx.db, key) => {
+                    return Err(OTHER_SLOT);
+                }
+                Some(_) if placement.is_blocked(cx.db, key) && !self.precedes_rule_change => {
+                    return Err(RULE_CHANGING);
+                }
                 Some(_) => {}
             }
         }

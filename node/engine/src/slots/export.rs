@@ -18,7 +18,7 @@ use super::chunk::ChunkBuilder;
 use super::{SlotSet, SlotState};
 use crate::engine::Engine;
 use crate::keyspace::usage::AccessClock;
-use crate::keyspace::{Entry, Key, Keyspace, StringRef, ValueRef};
+use crate::keyspace::{Entry, Keyspace, StringRef, ValueRef};
 use crate::rdb::{ChunkWriter, needs_chunks};
 use crate::work::WorkBudget;
 
@@ -86,7 +86,7 @@ pub(crate) struct Export {
 #[derive(Clone, Copy, Debug, Default)]
 struct ExportCursor {
     db: u16,
-    /// All slots with a lower number have been sent. It can be one past the last slot.
+    /// All tables with a lower number have been sent. It can be one past the last table.
     slot: u16,
     /// The position (48 bits of the key hash) within the slot from which to continue.
     from: u64,
@@ -203,15 +203,15 @@ impl Export {
         if database.len_with_staged() == 0 {
             database.track_dirty_slots(&self.slots);
         }
-        let next_slot = self.slots.first_from(slot).filter(|_| database.len_with_staged() > 0);
-        let Some(slot) = next_slot else {
+        let next_table = database.tables_of(&self.slots).first_from(slot);
+        let Some(slot) = next_table.filter(|_| database.len_with_staged() > 0) else {
             self.cursor = ExportCursor { db: db + 1, ..ExportCursor::default() };
             return;
         };
         if from == 0 {
-            database.track_dirty_slot(slot);
+            database.track_dirty_table(slot);
         }
-        if database.slot_len_with_staged(slot) == 0 {
+        if database.table_len(slot) == 0 {
             self.cursor = ExportCursor { db, slot: slot.number() + 1, from: 0 };
             work.charge(usize::from(slot.number().is_multiple_of(EMPTY_SLOTS_PER_UNIT)));
             return;
@@ -251,9 +251,8 @@ impl Export {
         chunk: &mut ChunkBuilder<'_>,
         work: &mut WorkBudget,
     ) {
-        let (database, hasher) = keyspace.database_and_hasher(db);
-        let db_key = (db, key.into());
-        let key = Key::new(key, hasher);
+        let (db_key, key) = ((db, key.into()), keyspace.key(key));
+        let database = keyspace.database_mut(db);
         database.clear_dirty(&key);
         self.held_back.remove(&db_key);
         work.charge(1);
@@ -261,7 +260,7 @@ impl Export {
             None => chunk.push_delete(db, key.bytes),
             Some(entry) if needs_chunks(entry.value()) => {
                 let bytes = estimated_bytes(entry);
-                let is_sealed = keyspace.slots().state(key.slot) == SlotState::Sealed;
+                let is_sealed = is_sealed(keyspace, db, key.bytes);
                 return self.start_large_value(db_key, bytes, is_sealed, chunk.now_ms());
             }
             Some(entry) => chunk.push_entry(db, entry),
@@ -286,14 +285,13 @@ impl Export {
     /// will be sent again.
     fn send_part(
         &mut self,
-        keyspace: &mut Keyspace,
+        keyspace: &Keyspace,
         db_key: DbKey,
         mut writer: ChunkWriter,
         chunk: &mut ChunkBuilder<'_>,
         work: &mut WorkBudget,
     ) {
-        let (database, hasher) = keyspace.database_and_hasher(db_key.0);
-        let key = Key::new(&db_key.1, hasher);
+        let (database, key) = (keyspace.database(db_key.0), keyspace.key(&db_key.1));
         let Some(entry) = database.get(&key).filter(|_| !database.is_dirty(&key)) else {
             return;
         };
@@ -317,11 +315,10 @@ impl Export {
     /// Requeues one held-back value that is sealed or has been quiet. Returns whether there was
     /// one.
     fn requeue_held_back(&mut self, keyspace: &Keyspace, now_ms: u64) -> bool {
-        let is_sealed =
-            |key: &[u8]| keyspace.slots().state(keyspace.key(key).slot) == SlotState::Sealed;
         let mut held_back = self.held_back.iter();
-        let found = held_back
-            .find(|((_, key), (since_ms, _))| since_ms + QUIET_MS <= now_ms || is_sealed(key));
+        let found = held_back.find(|((db, key), (since_ms, _))| {
+            since_ms + QUIET_MS <= now_ms || is_sealed(keyspace, *db, key)
+        });
         let Some(db_key) = found.map(|(db_key, _)| db_key.clone()) else { return false };
         self.held_back.remove(&db_key);
         self.start_counts.remove(&db_key);
@@ -358,6 +355,10 @@ impl Export {
             ..self.sent
         }
     }
+}
+
+fn is_sealed(keyspace: &Keyspace, db: u16, key: &[u8]) -> bool {
+    keyspace.slots().state(keyspace.slot_of(db, &keyspace.key(key))) == SlotState::Sealed
 }
 
 /// Estimates the encoded size of a large value.

@@ -156,9 +156,9 @@ impl Importer<'_> {
     /// Hashes a key, and fails unless its slot is staged for this attempt.
     fn staged_key<'k>(&self, key: &'k [u8]) -> Result<Key<'k>> {
         let key = self.keyspace.key(key);
-        let slots = self.keyspace.slots();
-        let is_staged = slots.state(key.slot) == SlotState::Staged
-            && slots.attempt(key.slot) == Some(self.attempt);
+        let (slots, slot) = (self.keyspace.slots(), self.keyspace.slot_of(self.db, &key));
+        let is_staged =
+            slots.state(slot) == SlotState::Staged && slots.attempt(slot) == Some(self.attempt);
         if is_staged { Ok(key) } else { Err(NOT_STAGED) }
     }
 }

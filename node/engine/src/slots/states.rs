@@ -8,6 +8,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 use core::fmt::{self, Write as _};
 
+use quoris_types::colocation::Colocation;
 use quoris_types::{SLOT_COUNT, Slot};
 
 use super::SlotSet;
@@ -290,46 +291,40 @@ impl SlotStates {
         }
         Some(SlotStates::from_records(&records))
     }
-
-    /// Rejects a command with a key in an unserved slot. Internal commands are exempt and check
-    /// each key themselves.
-    ///
-    /// # Errors
-    /// Returns `TRYAGAIN` if a key's slot is not served.
-    #[inline]
-    pub(crate) fn check(&self, command: &Command, args: &Args<'_>) -> Result {
-        match &self.unserved {
-            None => Ok(()),
-            Some(unserved) => unserved.check(command, args),
-        }
-    }
 }
 
 impl UnservedSlots {
-    fn check(&self, command: &Command, args: &Args<'_>) -> Result {
+    /// See [`Keyspace::check_slots`](crate::keyspace::Keyspace::check_slots).
+    pub(crate) fn check(
+        &self,
+        colocation: &Colocation,
+        db: u16,
+        command: &Command,
+        args: &Args<'_>,
+    ) -> Result {
+        let serves_key = |index: usize| {
+            let key = args.get(index);
+            let hash_slot =
+                || args.prepared_for(key).map_or_else(|| Slot::of_key(key), |it| it.slot);
+            !self.all.contains(colocation.colocated_slot(db, key).unwrap_or_else(hash_slot))
+        };
         let mut specs = command.spec.key_specs.iter().flatten();
         let is_served =
-            |spec: &KeySpec| spec.access == KeyAccess::NOT_KEY || self.serves_keys(spec, args);
+            |spec: &KeySpec| spec.access == KeyAccess::NOT_KEY || all_keys(spec, args, serves_key);
         let is_allowed = command.spec.flags.has(Flags::INTERNAL) || specs.all(is_served);
         if is_allowed { Ok(()) } else { Err(SLOT_MIGRATING) }
     }
+}
 
-    fn serves_keys(&self, spec: &KeySpec, args: &Args<'_>) -> bool {
-        if let (BeginSearch::Index(at), FindKeys::Range { last: 0, .. }) = (spec.begin, spec.find) {
-            return args.try_get(at).is_none_or(|_| self.serves_key(at, args));
-        }
-        let mut indexes = Vec::new();
-        // Malformed arguments are left for the handler to reject with its own error.
-        let _ = spec.find_in(args.len(), |index| args.get(index), &mut indexes);
-        indexes.into_iter().all(|index| self.serves_key(index, args))
+/// Whether `predicate` holds for the argument index of every key that `spec` finds.
+fn all_keys(spec: &KeySpec, args: &Args<'_>, predicate: impl Fn(usize) -> bool) -> bool {
+    if let (BeginSearch::Index(at), FindKeys::Range { last: 0, .. }) = (spec.begin, spec.find) {
+        return args.try_get(at).is_none_or(|_| predicate(at));
     }
-
-    #[inline]
-    fn serves_key(&self, index: usize, args: &Args<'_>) -> bool {
-        let prepared = args.prepared_key().filter(|prepared| prepared.arg_index as usize == index);
-        let slot = prepared.map_or_else(|| Slot::of_key(args.get(index)), |prepared| prepared.slot);
-        !self.all.contains(slot)
-    }
+    let mut indexes = Vec::new();
+    // Malformed arguments are left for the handler to reject with its own error.
+    let _ = spec.find_in(args.len(), |index| args.get(index), &mut indexes);
+    indexes.into_iter().all(predicate)
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 //! ```text
 //! "REDIS0010"
 //! 0xFA name value        metadata: hash seed, time and seed of the last entry, settings, scripts,
-//!                        sessions
+//!                        sessions, colocation rules
 //! 0xF5 source            a function library
 //! 0xFE number            selects the database
 //! 0xFB count count       database size hint: all keys, and keys with a TTL
@@ -39,4 +39,5 @@ const LAST_VERSION: &str = "quoris-last-engine-version";
 const CHARGED_BYTES: &str = "quoris-charged-bytes";
 const SETTING_PREFIX: &str = "quoris-setting-";
 const SLOTS: &str = "quoris-slots";
+const COLOCATION: &str = "quoris-colocation";
 const REPLICATION_STREAM: &str = "quoris-feed";

@@ -5,12 +5,12 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::{
-    CHARGED_BYTES, HASH_SEED, LAST_NOW_MS, LAST_SEED, LAST_VERSION, REPLICATION_STREAM,
+    CHARGED_BYTES, COLOCATION, HASH_SEED, LAST_NOW_MS, LAST_SEED, LAST_VERSION, REPLICATION_STREAM,
     SETTING_PREFIX, SLOTS, Skipped,
 };
 use crate::engine::{Engine, Seeds, Stamp};
 use crate::keyspace::usage::AccessClock;
-use crate::keyspace::{Content, Entry, KeyHasher, Keyspace, ValueBuilder};
+use crate::keyspace::{Content, Entry, KeyHasher, Keyspace, Placement, ValueBuilder};
 use crate::propagation::ReplicationStream;
 use crate::rdb::{EntryMetadata, Format, Input, PartialValue, RdbError, Record, crc64, load_entry};
 use crate::scripting::Scripting;
@@ -66,6 +66,7 @@ struct Metadata {
     charged_bytes: u64,
     settings: Settings,
     slots: SlotStates,
+    placement: Placement,
     replication_stream: Option<ReplicationStream>,
     sessions: SessionTable,
     /// Auxiliary fields about scripts, which are decoded on the engine's thread.
@@ -380,6 +381,10 @@ impl Metadata {
                 let text = core::str::from_utf8(&value).ok();
                 self.slots = text.and_then(SlotStates::from_text).ok_or(CORRUPT)?;
             }
+            COLOCATION => {
+                let text = core::str::from_utf8(&value).ok();
+                self.placement = text.and_then(Placement::from_text).ok_or(CORRUPT)?;
+            }
             _ => match name.strip_prefix(SETTING_PREFIX) {
                 Some(field) => self.settings.set_snapshot_field(field, number()?).ok_or(CORRUPT)?,
                 None if name.starts_with("quoris-") => {
@@ -401,7 +406,11 @@ impl Metadata {
             track_frequency: self.settings.track_frequency,
         };
         let builder = ValueBuilder::new(&hasher);
-        let keyspace = Keyspace::new(self.settings.databases, hasher);
+        let mut keyspace = Keyspace::new(self.settings.databases, hasher);
+        // The rules in another cluster's file do not apply to this one.
+        if seeds.is_none() {
+            keyspace.set_placement(self.placement.clone());
+        }
         Ok(KeyLoader { keyspace, builder, clock, db: 0 })
     }
 

@@ -3,10 +3,9 @@
 use alloc::vec::Vec;
 
 use quoris_resp::encode_command;
-use quoris_types::Slot;
 
-use super::{SLOTS, Skipped};
-use crate::keyspace::{KeyHasher, ValueBuilder};
+use super::{COLOCATION, SLOTS, Skipped};
+use crate::keyspace::{KeyHasher, Placement, ValueBuilder};
 use crate::rdb::{Format, Input, RdbError, Record, append_footer, crc64, load_value};
 use crate::slots::{SlotSet, SlotState, SlotStates};
 
@@ -26,6 +25,9 @@ pub struct RdbToCommands {
     /// Slots that were still being imported when the file was written. They are skipped, because
     /// the source shard's file has them.
     staged: SlotSet,
+    placement: Placement,
+    /// The database of the following keys.
+    db: u16,
     /// Byte offset of the next record in the file.
     position: u64,
     /// CRC-64 of the bytes before `position`.
@@ -52,6 +54,8 @@ impl Default for RdbToCommands {
             format: None,
             builder,
             staged,
+            placement: Placement::default(),
+            db: 0,
             position,
             checksum: 0,
             expects_checksum: false,
@@ -169,6 +173,7 @@ impl RdbToCommands {
         }
         match Record::read(format, input)? {
             Record::Database(number) => {
+                self.db = number;
                 let number = itoa::Buffer::new().format(number).as_bytes().to_vec();
                 encode_command(requests, [&b"SELECT"[..], &number].into_iter());
             }
@@ -185,7 +190,9 @@ impl RdbToCommands {
                 if is_empty {
                     self.skipped.record_empty_key();
                 }
-                if is_empty || self.staged.contains(Slot::of_key(&key)) {
+                if is_empty
+                    || self.staged.contains(self.placement.colocation().slot_of(self.db, &key))
+                {
                     *input = value_end;
                     return Ok(false);
                 }
@@ -222,6 +229,11 @@ impl RdbToCommands {
                 let states = core::str::from_utf8(&value).ok().and_then(SlotStates::from_text);
                 let states = states.ok_or(RdbError::Corrupt("auxiliary field"))?;
                 self.staged = states.slots_in_state(SlotState::Staged);
+                return Ok(false);
+            }
+            Record::Auxiliary { name, value } if *name == *COLOCATION.as_bytes() => {
+                let placement = core::str::from_utf8(&value).ok().and_then(Placement::from_text);
+                self.placement = placement.ok_or(RdbError::Corrupt("auxiliary field"))?;
                 return Ok(false);
             }
             Record::Auxiliary { name, value } => {

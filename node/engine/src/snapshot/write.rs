@@ -9,10 +9,11 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::ops::ControlFlow;
 
-use quoris_types::{SLOT_COUNT, Slot};
+use quoris_types::SLOT_COUNT;
+use quoris_types::colocation::Colocation;
 
 use super::{
-    CHARGED_BYTES, HASH_SEED, LAST_NOW_MS, LAST_SEED, LAST_VERSION, REPLICATION_STREAM,
+    CHARGED_BYTES, COLOCATION, HASH_SEED, LAST_NOW_MS, LAST_SEED, LAST_VERSION, REPLICATION_STREAM,
     SETTING_PREFIX, SLOTS,
 };
 use crate::command::{Args, Command};
@@ -72,6 +73,7 @@ enum RecordSink {
 struct FullResync {
     /// The slots to include, or `None` if all slots are served.
     served: Option<SlotSet>,
+    colocation: Colocation,
     /// Field TTLs of the current entry, which the Redis 7.0 format cannot hold.
     field_ttls: Vec<(Vec<u8>, u64)>,
     /// Commands that set those TTLs, to be sent after the RDB file.
@@ -112,6 +114,7 @@ impl Engine {
         let served = (served.len() < SLOT_COUNT).then_some(served);
         let full_resync = FullResync {
             served,
+            colocation: self.keyspace.colocation().clone(),
             field_ttls: Vec::new(),
             trailer: ReplicationBuffer::with_limit(trailer_bytes_max),
         };
@@ -267,7 +270,7 @@ impl Engine {
         }
         let (database, key) = (self.keyspace.database(db), self.keyspace.key(args.get(1)));
         if let Some(ValueRef::List(list)) = database.get(&key).map(Entry::value) {
-            let is_unsaved = database.unsaved_entry(key.bytes, self.keyspace.hasher()).is_some();
+            let is_unsaved = database.unsaved_entry(&key).is_some();
             let bytes = if is_unsaved { list.byte_len() } else { list.shared_bytes() };
             if !self.keyspace.pre_image_limit().try_reserve(bytes) {
                 self.abandon_pass();
@@ -356,6 +359,10 @@ impl Engine {
         if !slots.is_empty() {
             auxiliary(&[SLOTS], slots.as_bytes());
         }
+        let placement = self.keyspace.placement().to_text();
+        if !placement.is_empty() {
+            auxiliary(&[COLOCATION], placement.as_bytes());
+        }
         if let Some(stream) = &self.replication_stream {
             auxiliary(&[REPLICATION_STREAM], stream.to_text().as_bytes());
         }
@@ -404,7 +411,7 @@ impl SnapshotWriter {
             database.take_pre_images(|entry| pre_images.push((db, entry)));
         }
         for (db, entry) in pre_images {
-            if !self.sink.includes(&entry) {
+            if !self.sink.includes(db, &entry) {
                 keyspace.discard(entry);
             } else if is_large(entry.value()) {
                 self.large_pre_image_bytes += memory_bytes(&entry);
@@ -429,7 +436,7 @@ impl SnapshotWriter {
                     return ControlFlow::Break(());
                 }
                 key_progress.0 += 1;
-                if !sink.includes(entry) {
+                if !sink.includes(db, entry) {
                     return ControlFlow::Continue(());
                 }
                 if is_large(entry.value()) {
@@ -464,11 +471,11 @@ impl SnapshotWriter {
         if current.pre_image.is_none()
             && let Some(database) = database
         {
-            if let Some(entry) = database.unsaved_entry(&current.key, hasher) {
+            if let Some(entry) = database.current_unsaved_entry(&current.key, hasher) {
                 is_complete =
                     current.encoder.write_with(entry, self.sink.options(&self.limit), out);
                 if is_complete {
-                    database.mark_saved(&current.key, hasher);
+                    database.mark_saved(entry);
                 }
             } else {
                 let entry = database.take_pre_image(&current.key, hasher);
@@ -507,11 +514,12 @@ impl RecordSink {
     }
 
     /// Returns whether an entry belongs in the output.
-    fn includes(&self, entry: &Entry) -> bool {
+    fn includes(&self, db: u16, entry: &Entry) -> bool {
         match self {
             Self::Snapshot {
-                full_resync: Some(FullResync { served: Some(served), .. }), ..
-            } => served.contains(Slot::of_key(entry.key())),
+                full_resync: Some(FullResync { served: Some(served), colocation, .. }),
+                ..
+            } => served.contains(colocation.slot_of(db, entry.key())),
             _ => true,
         }
     }

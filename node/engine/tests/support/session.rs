@@ -287,6 +287,7 @@ fn render_effect(effect: &Effect) -> String {
         Effect::Settings => "  settings\n".into(),
         Effect::Functions => "  functions\n".into(),
         Effect::ReplicationStream => "  feed\n".into(),
+        Effect::Colocation => "colocation".to_owned(),
         Effect::Verify => "  verify\n".into(),
         Effect::Slots => "  slots\n".into(),
     }

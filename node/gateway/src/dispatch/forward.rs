@@ -6,9 +6,9 @@
 use std::cell::RefCell;
 
 use quoris_engine::spec::Flags;
-use quoris_engine::{Args, CommandError, Run};
+use quoris_engine::{Args, Run};
 use quoris_resp::encode_command;
-use quoris_shard_api::{ItemKind, Request, Transaction};
+use quoris_shard_api::{ItemKind, Keys, Request, Transaction};
 
 use super::run::{Runner, StepResult};
 use crate::chunk::ParsedCommand;
@@ -42,16 +42,19 @@ impl Runner<'_> {
             _ if entry.may_block(&args) && !entry.has_handler => {
                 UnitKind::Blocking { writes: entry.command.is_write() }
             }
-            Run::Read(_) if !entry.has_handler && self.reads_locally(entry) => return None,
+            Run::Read(_) if !entry.has_handler && self.reads_locally(parsed, entry, &args) => {
+                return None;
+            }
             Run::Read(_) if !entry.has_handler => UnitKind::Read,
             Run::Write(_) | Run::Script(_) if !self.gateway.is_cluster_wide(entry) => {
                 UnitKind::Write
             }
             _ if entry.multi_role == MultiRole::Watch && !self.session.is_in_multi() => {
-                UnitKind::Watch
+                UnitKind::Watch(None)
             }
             _ if entry.multi_role == MultiRole::ConfigSet
-                && !self.gateway.service.replica_state().is_elected =>
+                && !(self.gateway.service.replica_state().is_elected
+                    && self.gateway.routing.is_single_shard()) =>
             {
                 setting = Some(as_replicated_write(&self.gateway.config.borrow(), &args)?);
                 UnitKind::Write
@@ -67,8 +70,8 @@ impl Runner<'_> {
         {
             return Some(step);
         }
-        if let Err(error) = self.check_forwarding(parsed.end - parsed.start) {
-            return Some(self.reject(entry, &error, output));
+        if parsed.end - parsed.start > UNIT_BYTES_MAX {
+            return Some(self.reject(entry, &node_error::TOO_LARGE_TO_FORWARD, output));
         }
         self.collect(client, entry, kind, |out| match (&setting, parsed.encoded(input)) {
             (Some(command), _) => encode_command(out, command.iter().map(Vec::as_slice)),
@@ -83,14 +86,20 @@ impl Runner<'_> {
     }
 
     /// Whether this node serves a read as the leader, without a proxy.
-    fn reads_locally(&mut self, entry: &CommandEntry) -> bool {
+    fn reads_locally(
+        &mut self,
+        parsed: &ParsedCommand,
+        entry: &CommandEntry,
+        args: &Args<'_>,
+    ) -> bool {
         !self.has_joined_batch
             && self.leader_state().has_lease
             && !self.gateway.forwarder.is_draining()
             && entry.read_variant.is_none()
             && !self.state.is_running_script
             && !self.session.tracks_reads.get()
-            && self.gateway.routing.is_single_shard()
+            && (self.gateway.routing.is_single_shard()
+                || self.owns_only_key(entry, args, parsed.prepared.map(|key| key.slot)))
     }
 
     /// Parks a node command that reports the state of the local replica, until that has applied the
@@ -98,7 +107,10 @@ impl Runner<'_> {
     fn wait_for_own_writes(&self, entry: &CommandEntry) -> Option<StepResult> {
         let index = self.session.last_write_index.get()?;
         let reports_state = entry.container == Some("config") || entry.command.spec.name == "info";
-        if !reports_state || self.has_joined_batch || self.gateway.service.has_applied(index) {
+        if !reports_state
+            || self.has_joined_batch
+            || self.gateway.service.applied_index() >= Some(index)
+        {
             return None;
         }
         if self.wait_timed_out() {
@@ -124,13 +136,6 @@ impl Runner<'_> {
         is_paused.then_some(StepResult::ParkAndRetry(ConnectionState::Paused))
     }
 
-    fn check_forwarding(&self, request_bytes: usize) -> Result<(), CommandError> {
-        if request_bytes > UNIT_BYTES_MAX {
-            return Err(node_error::TOO_LARGE_TO_FORWARD);
-        }
-        if self.gateway.forwarder.has_room() { Ok(()) } else { Err(node_error::TRY_AGAIN) }
-    }
-
     pub(super) fn collect(
         &mut self,
         client: &RefCell<Standalone>,
@@ -143,9 +148,11 @@ impl Runner<'_> {
             let mut tracking = self.session.tracking.borrow_mut();
             client.has_caching_override =
                 tracking.as_mut().is_some_and(|it| std::mem::take(&mut it.has_caching_override));
-            client.keeps_watches = client.watch_epoch.is_some();
+            client.keeps_watches = client.watch.is_some();
         }
-        client.push(kind, encode);
+        let may_cross_slots =
+            matches!(entry.keys, Keys::Several(_)) || entry.multi_role == MultiRole::Exec;
+        client.push(kind, may_cross_slots, encode);
         self.command_count += 1;
         self.last_command = Some(entry.command_index);
     }
@@ -163,7 +170,9 @@ impl Runner<'_> {
     /// Adds an encoded reply behind the client's commands in the open batch, or those collected.
     pub(super) fn submit_reply(&self, reply: &[u8]) {
         match self.session.standalone() {
-            Some(client) => client.borrow_mut().push(UnitKind::Reply(reply.to_vec()), |_| {}),
+            Some(client) => {
+                client.borrow_mut().push(UnitKind::Reply(reply.to_vec()), false, |_| {})
+            }
             None => self.gateway.service.submit_reply(self.session, reply),
         }
     }
@@ -177,8 +186,8 @@ impl Runner<'_> {
     ) -> StepResult {
         let queued = self.session.transaction.borrow();
         let transaction = queued.as_ref().expect("EXEC was preceded by MULTI");
-        let watch_epoch = client.borrow().watch_epoch;
-        let has_checks = watch_epoch.is_some() || args.len() > 1;
+        let watch = client.borrow().watch;
+        let has_checks = watch.is_some() || args.len() > 1;
         let is_local = !has_checks && !transaction.needs_data() && !self.observes_data(transaction);
         // The leader checks watched keys only at the start of a request, and later commands must
         // see the effect of node commands such as `SELECT`.
@@ -189,10 +198,10 @@ impl Runner<'_> {
         if let Some(step) = self.wait_to_forward(may_follow, pauses) {
             return step;
         }
-        let admitted = self.check_forwarding(transaction.bytes());
+        let is_too_large = transaction.bytes() > UNIT_BYTES_MAX;
         drop(queued);
-        if !is_local && let Err(error) = admitted {
-            return self.reject(entry, &error, output);
+        if !is_local && is_too_large {
+            return self.reject(entry, &node_error::TOO_LARGE_TO_FORWARD, output);
         }
         let transaction = self.session.transaction.take().expect("the transaction is still queued");
         if is_local {
@@ -209,7 +218,7 @@ impl Runner<'_> {
         let forwarded = ForwardedTransaction {
             command_count,
             writes: transaction.writes(),
-            watch_epoch,
+            watch,
             parts: has_local_parts.then_some((transaction, parts)),
         };
         let kind = UnitKind::Transaction(Box::new(forwarded));

@@ -1,14 +1,15 @@
 //! Decides whether a command runs on this node, waits, or is redirected or rejected.
 
 use quoris_cluster::Route;
+use quoris_engine::error::RULE_CHANGING;
 use quoris_engine::spec::Flags;
 use quoris_engine::{Args, CommandError, Slot, version};
-use quoris_shard_api::{Keys, LeaderState, ReplicaState, Transaction};
+use quoris_shard_api::{Condition, ItemKind, Keys, LeaderState, ReplicaState, Transaction};
 
 use super::run::{RouteDecision, Runner};
 use crate::node_error;
 use crate::registry::CommandEntry;
-use crate::routing::common_slot;
+use crate::routing::{KeySlots, first_hash_slot};
 use crate::session::ConnectionState;
 
 impl Runner<'_> {
@@ -124,11 +125,8 @@ impl Runner<'_> {
             return RouteDecision::Reject(error);
         }
         let is_owned = self.gateway.routing.is_single_shard()
-            || match (entry.keys, first_slot) {
-                (Keys::None, _) => true,
-                (Keys::One(_), Some(slot)) => self.gateway.routing.owns(slot),
-                _ => false,
-            };
+            || entry.keys == Keys::None
+            || self.owns_only_key(entry, args, first_slot);
         if is_owned && leader_state.is_leader {
             if writes
                 || leader_state.has_lease
@@ -139,7 +137,44 @@ impl Runner<'_> {
             }
             return self.wait(ConnectionState::Lease);
         }
-        self.route_slow_path(entry, args, first_slot, writes, leader_state)
+        self.route_slow_path(entry, args, writes, leader_state)
+    }
+
+    /// Whether a command has one key, whose hash slot is `first_slot`, and this shard owns that key.
+    #[inline]
+    pub(super) fn owns_only_key(
+        &self,
+        entry: &CommandEntry,
+        args: &Args<'_>,
+        first_slot: Option<Slot>,
+    ) -> bool {
+        let routing = &self.gateway.routing;
+        match (entry.keys, first_slot) {
+            (Keys::One(_), Some(slot)) if routing.is_plain() => routing.owns(slot),
+            (Keys::One(index), Some(_)) => {
+                routing.owns_key(self.session.addressing(), self.db(), args.get(index.into()))
+            }
+            _ => false,
+        }
+    }
+
+    /// The database of the next command, which a queued `SELECT` may have chosen.
+    fn db(&self) -> u16 {
+        let selected = self.session.transaction.borrow().as_ref().and_then(|it| it.selected_db);
+        selected.unwrap_or(self.session.options.db.get())
+    }
+
+    fn key_slots(&self) -> KeySlots<'_> {
+        KeySlots::new(&self.gateway.routing, self.session.addressing())
+    }
+
+    /// Handles an error of [`KeySlots::slot`].
+    fn wait_or_reject(&mut self, error: CommandError) -> RouteDecision {
+        if error == RULE_CHANGING {
+            self.wait(ConnectionState::Leader)
+        } else {
+            RouteDecision::Reject(error)
+        }
     }
 
     #[cold]
@@ -147,17 +182,16 @@ impl Runner<'_> {
         &mut self,
         entry: &CommandEntry,
         args: &Args<'_>,
-        first_slot: Option<Slot>,
         writes: bool,
         leader_state: LeaderState,
     ) -> RouteDecision {
-        let slot =
-            match common_slot(entry, args, first_slot, self.gateway.routing.is_single_shard()) {
-                Ok(Some(slot)) => slot,
-                Ok(None) => return self.route_keyless(writes, leader_state),
-                Err(error) => return RouteDecision::Reject(error),
-            };
-        self.route_by_slot(slot, writes, !writes, leader_state)
+        let mut slots = self.key_slots();
+        slots.add_command(entry, args, self.db());
+        match slots.slot() {
+            Ok(Some(slot)) => self.route_by_slot(slot, writes, !writes, leader_state),
+            Ok(None) => self.route_keyless(writes, leader_state),
+            Err(error) => self.wait_or_reject(error),
+        }
     }
 
     /// Routes by slot. `needs_lease` is set if the result depends on the applied state.
@@ -248,12 +282,20 @@ impl Runner<'_> {
         entry: &CommandEntry,
         args: &Args<'_>,
     ) -> RouteDecision {
-        let slot = match common_slot(entry, args, None, self.gateway.routing.is_single_shard()) {
-            Ok(Some(slot)) => slot,
-            // Without a channel argument it applies to the client's own subscriptions.
-            Ok(None) => return RouteDecision::Execute,
-            Err(error) => return RouteDecision::Reject(error),
-        };
+        if self.session.standalone().is_some() {
+            // Its messages reach the subscribers of all shards.
+            return RouteDecision::Execute;
+        }
+        if self.session.proxy().is_some() {
+            // `MEMORY USAGE` and similar node commands that name a key.
+            return self.route_command(entry, args, None, false);
+        }
+        // Without a channel argument it applies to the client's own subscriptions.
+        let Some(slot) = first_hash_slot(entry, args) else { return RouteDecision::Execute };
+        let is_other_slot = |index| Slot::of_key(args.get(index)) != slot;
+        if !self.gateway.routing.is_single_shard() && entry.any_key(args, is_other_slot) {
+            return RouteDecision::Reject(node_error::CROSS_SLOT);
+        }
         let is_leader = self.leader_state().is_leader;
         match self.gateway.routing.routes().route_slot(
             slot,
@@ -275,21 +317,29 @@ impl Runner<'_> {
     pub(super) fn route_transaction(
         &mut self,
         transaction: &Transaction,
+        conditions: &[Condition],
         watches: bool,
     ) -> RouteDecision {
         if !transaction.needs_data() && !watches {
             return RouteDecision::Execute;
         }
-        if transaction.is_cross_slot() && !self.gateway.routing.is_single_shard() {
-            return RouteDecision::Reject(node_error::CROSS_SLOT);
+        let mut slots = self.key_slots();
+        for (_, request) in transaction.requests().filter(|(kind, _)| *kind != ItemKind::Node) {
+            let entry = self.gateway.registry.entry(request.command_index);
+            slots.add_command(entry, &request.args, request.db);
         }
+        conditions.iter().for_each(|condition| slots.add_key(condition.db, &condition.key));
+        let slot = match slots.slot() {
+            Ok(slot) => slot,
+            Err(error) => return self.wait_or_reject(error),
+        };
         let (writes, leader_state) = (transaction.writes(), self.leader_state());
         if let Some(error) = self.gateway.routing.replica_rejection(writes) {
             return RouteDecision::Reject(error);
         }
         let needs_lease = watches || !writes;
         let lacks_lease = leader_state.is_leader && needs_lease && !leader_state.has_lease;
-        match transaction.slot() {
+        match slot {
             Some(slot) => self.route_by_slot(slot, writes, needs_lease, leader_state),
             None if lacks_lease
                 && !self.has_joined_batch()

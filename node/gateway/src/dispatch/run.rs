@@ -24,7 +24,7 @@ use crate::hooks::Outcome;
 use crate::node_error;
 use crate::observe::ExecutedCommand;
 use crate::registry::{CommandEntry, MultiRole};
-use crate::routing::common_slot;
+use crate::routing::first_hash_slot;
 use crate::session::{ConnectionState, Session, UnitKind, apply_reply_mode};
 
 /// How the pipeline continues after a command.
@@ -251,7 +251,7 @@ impl<'a> Runner<'a> {
         if self.leader_state.is_some_and(|state| state.is_leader) {
             return false;
         }
-        let has_keys = || !matches!(common_slot(entry, args, None, true), Ok(None));
+        let has_keys = || first_hash_slot(entry, args).is_some();
         let replica = self.gateway.service.replica_state();
         !replica.is_elected
             && replica.knows_leader

@@ -8,7 +8,7 @@ use std::ops::ControlFlow;
 
 use quoris_engine::scripting::ReadOnlyReason;
 use quoris_engine::spec::Flags;
-use quoris_engine::{Args, CommandError, Run, Slot, error};
+use quoris_engine::{Args, CommandError, Run, error};
 use quoris_resp::{Writer, encode_command, parse_i64};
 use quoris_shard_api::{
     Condition, ItemKind, KeyCheck, Keys, ReadOnlyVariant, Request, Transaction, parse_spans,
@@ -19,7 +19,6 @@ use crate::chunk::ParsedCommand;
 use crate::clients::OUTPUT_PAUSE_BYTES;
 use crate::node_error;
 use crate::registry::{CommandEntry, MultiRole};
-use crate::routing::common_slot;
 use crate::session::{ConnectionState, apply_reply_mode};
 use crate::transactions::{
     SETTING_COMMAND, as_replicated_write, parse_conditions, run_queued_node_command,
@@ -80,12 +79,7 @@ impl Runner<'_> {
         if self.has_joined_batch && self.is_batch_full() {
             return StepResult::ParkAndRetry(ConnectionState::Batch);
         }
-        // All keys of a command share a slot, except with a single shard, where it does not matter.
-        let slot = match kind {
-            ItemKind::Node => None,
-            _ => first_slot.or_else(|| common_slot(entry, &args, None, true).ok().flatten()),
-        };
-        if self.add_to_transaction(parsed, entry, input, (kind, slot), pauses_as_write) {
+        if self.add_to_transaction(parsed, entry, input, kind, pauses_as_write) {
             self.gateway.clients.close_on_query_buffer_limit(self.session);
             return StepResult::ParkAfter(ConnectionState::Ready);
         }
@@ -102,7 +96,7 @@ impl Runner<'_> {
         parsed: &ParsedCommand,
         entry: &CommandEntry,
         input: &[u8],
-        (kind, slot): (ItemKind, Option<Slot>),
+        kind: ItemKind,
         pauses_as_write: bool,
     ) -> bool {
         let (args, encoded) = (parsed.args(input), parsed.encoded(input));
@@ -122,10 +116,10 @@ impl Runner<'_> {
                 self.gateway.registry.index_of(&command[0]).expect("the command is registered");
             let args = Args::new(&bytes, &spans);
             let request = Request { args, encoded: None, command_index, db, prepared: None };
-            transaction.push(&request, ItemKind::Write, None);
+            transaction.push(&request, ItemKind::Write);
         } else if entry.multi_role != MultiRole::Select || self.session.proxy().is_none() {
             // The gateway of a proxy answers `SELECT` itself.
-            transaction.push(&request, kind, slot);
+            transaction.push(&request, kind);
         }
         transaction.has_scripts |= entry.uses_interpreter;
         transaction.pauses_as_write |= pauses_as_write;
@@ -222,8 +216,7 @@ impl Runner<'_> {
             self.gateway.stats.record_failed(entry.command_index);
             return self.abort_with_error(None, &node_error::EXEC_ABORT, output);
         }
-        let (has_watches, slot) =
-            (self.gateway.service.watch_status(self.session.id).is_some(), transaction.slot());
+        let has_watches = self.gateway.service.watch_status(self.session.id).is_some();
         let (writes, is_denyoom) = (transaction.writes(), transaction.is_denyoom);
         let is_paused = self.gateway.parked.is_paused(writes, transaction.pauses_as_write);
         let conditions = match parse_conditions(args, self.session.options.db.get()) {
@@ -238,11 +231,7 @@ impl Runner<'_> {
             return self.forward_transaction(client, (entry, args), output);
         }
         let has_checks = has_watches || !conditions.is_empty();
-        let decision = match self.route_transaction(transaction, has_checks) {
-            RouteDecision::Execute => self.route_conditions(&conditions, slot, writes),
-            other => other,
-        };
-        let decision = match decision {
+        let decision = match self.route_transaction(transaction, &conditions, has_checks) {
             RouteDecision::Execute => self.check_transaction_speculation(transaction, has_checks),
             other => other,
         };
@@ -370,27 +359,6 @@ impl Runner<'_> {
         };
         // Writes that might touch a key could keep arriving forever. Aborting is always safe.
         if self.wait_timed_out() { ControlFlow::Continue(None) } else { wait(reason) }
-    }
-
-    /// Routes by the keys of the `EXEC` conditions. With several shards they must all be in one
-    /// slot, which is the transaction's if it has one.
-    fn route_conditions(
-        &mut self,
-        conditions: &[Condition],
-        slot: Option<Slot>,
-        writes: bool,
-    ) -> RouteDecision {
-        let mut slots = conditions.iter().map(|condition| Slot::of_key(&condition.key)).peekable();
-        let Some(&first_slot) = slots.peek() else { return RouteDecision::Execute };
-        let is_single_shard = self.gateway.routing.is_single_shard();
-        if !is_single_shard && !slots.all(|other| other == slot.unwrap_or(first_slot)) {
-            return RouteDecision::Reject(node_error::CROSS_SLOT);
-        }
-        if slot.is_some() {
-            return RouteDecision::Execute;
-        }
-        let leader_state = self.leader_state();
-        self.route_by_slot(first_slot, writes, true, leader_state)
     }
 
     /// Answers EXEC with null, because a watched key has changed or a condition does not hold.

@@ -10,7 +10,7 @@ use std::time::Duration;
 use quoris_engine::{Args, SLOT_COUNT, Slot};
 use quoris_shard_api::CommandInfo;
 
-use crate::routing::common_slot;
+use crate::routing::first_hash_slot;
 
 /// Resource usage attributed to a slot or key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -93,7 +93,7 @@ impl SlotStats {
 
     /// Attributes a command's cost to the slot of its first key, if it has one.
     pub(super) fn add(&self, entry: &CommandInfo, args: &Args<'_>, usage: ResourceUsage) {
-        if let Ok(Some(slot)) = common_slot(entry, args, None, true)
+        if let Some(slot) = first_hash_slot(entry, args)
             && let Some(total) = self.by_slot.borrow_mut().get_mut(slot.index())
         {
             *total += usage;

@@ -24,7 +24,8 @@ use crate::dispatch::process_input;
 use crate::gateway::Gateway;
 use crate::outbox::PAYLOAD_BYTES_MAX;
 use crate::session::{
-    CloseState, ConnectionState, Endpoint, InboundStream, Mode, Options, Origin, Proxy, Session,
+    Assumption, CloseState, ConnectionState, Endpoint, InboundStream, Mode, Options, Origin, Proxy,
+    Session,
 };
 use crate::users::User;
 
@@ -76,6 +77,11 @@ pub(super) fn start_request(gateway: &Rc<Gateway>, session: &Rc<Session>, reques
     let elapsed = Duration::from_millis(request.elapsed_ms);
     proxy.request.set(Some(ForwardedRequest { marker, term: proxy.stream.term, elapsed }));
     proxy.commands.set(request.commands);
+    proxy.assumption.replace(match request.ownership {
+        Some(ownership) => Assumption::Ownership(ownership),
+        None if request.is_routed => Assumption::None,
+        None => Assumption::SingleShard,
+    });
     session.options.protocol.set(protocol);
     session.options.db.set(request.db as u16);
     // Leadership was confirmed only for earlier requests.
@@ -158,12 +164,22 @@ fn advance(gateway: &Rc<Gateway>, session: &Rc<Session>, proxy: &Proxy) {
             _ => return,
         }
         let commands = proxy.commands.take();
-        if commands.is_empty() {
+        if commands.is_empty() || !is_routed_correctly(gateway, proxy) {
             return respond(gateway, session, proxy);
         }
         let progress = process_input(gateway, session, &commands, Instant::now());
         if session.state().retries_command() {
             proxy.commands.set(commands.slice(progress.consumed..));
+        }
+    }
+}
+
+fn is_routed_correctly(gateway: &Gateway, proxy: &Proxy) -> bool {
+    match &*proxy.assumption.borrow() {
+        Assumption::None => true,
+        Assumption::SingleShard => gateway.routing.is_single_shard(),
+        Assumption::Ownership(ownership) => {
+            gateway.routing.has_ownership(ownership) && !gateway.service.is_handing_over()
         }
     }
 }
@@ -186,7 +202,7 @@ fn respond(gateway: &Gateway, session: &Session, proxy: &Proxy) {
         copy
     };
     gateway.clients.set_memory_usage(session, 0);
-    let log_index = session.last_write_index.get().map_or(0, |index| index.0);
+    let log_index = session.last_write_index.take().map_or(0, |index| index.0);
     proxy.send(Body::Response(wire::Response { replies, log_index }), bytes);
     proxy.deferred_invalidations.take().into_iter().for_each(|it| proxy.send_invalidation(it));
 }

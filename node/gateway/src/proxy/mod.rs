@@ -5,7 +5,9 @@
 //! blocking apply unchanged. It has no socket, and is not listed as a client.
 
 mod client;
+pub(crate) mod feed;
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
@@ -82,7 +84,16 @@ impl StreamTask {
         if acl_version < gateway.acl.version() {
             return None;
         }
-        let stream = Rc::new(InboundStream { session, epoch, term, acl_version, outbox });
+        let stream = Rc::new(InboundStream {
+            session,
+            epoch,
+            term,
+            acl_version,
+            node: open.from,
+            feed_index: Cell::default(),
+            keyspace_events: Cell::default(),
+            outbox,
+        });
         let mut streams = gateway.inbound_streams.borrow_mut();
         if streams.get(&session).is_some_and(|previous| previous.epoch >= epoch) {
             return None;
@@ -95,7 +106,7 @@ impl StreamTask {
     }
 
     async fn run(mut self, open: wire::Open, frames: GatewayFrames) {
-        let (gateway, outbox) = (Rc::clone(&self.gateway), Rc::clone(&self.stream.outbox));
+        let (gateway, stream) = (Rc::clone(&self.gateway), Rc::clone(&self.stream));
         let serve = async {
             if self.open_session(open).await {
                 self.serve(frames).await;
@@ -103,9 +114,9 @@ impl StreamTask {
         };
         tokio::select! {
             biased;
-            () = outbox.closed() => {}
+            () = stream.outbox.closed() => {}
             () = serve => {}
-            () = quorum_loss(&gateway) => {}
+            () = quorum_loss(&gateway, || feed::report_progress(&gateway, &stream)) => {}
         }
     }
 
@@ -134,9 +145,14 @@ impl StreamTask {
         }
         let is_expired = current_epoch < *epoch;
         let executed = table.executed(*session).filter(|_| !is_expired).map(to_wire);
-        let opened = wire::Opened { is_expired, executed: executed.collect() };
+        let missed = open.feed.map(|feed| feed::missed_messages(&self.gateway, &feed));
+        let has_feed_gap = missed.as_ref().is_some_and(Option::is_none);
+        let opened = wire::Opened { is_expired, executed: executed.collect(), has_feed_gap };
         let body = Some(leader_message::Body::Opened(opened));
         self.stream.outbox.push(wire::LeaderMessage { client: 0, body }, table.stored_bytes());
+        if let Some(missed) = missed.filter(|_| !is_expired) {
+            feed::start(&self.gateway, &self.stream, missed.unwrap_or_default());
+        }
         !is_expired
     }
 
@@ -185,6 +201,10 @@ impl StreamTask {
             }
             (Body::Request(_) | Body::Unblock(_), None) => self.stream.outbox.close(),
             (Body::Release(number), _) => self.releases.push(RequestId { client: id, number }),
+            (Body::KeyspaceEvents(letters), _) => {
+                self.stream.keyspace_events.set(letters.parse().unwrap_or_default());
+                feed::update_notifications(gateway);
+            }
             (Body::Closed(_), _) => {
                 self.proxies.remove(&id).inspect(|proxy| proxy.transport.kill());
                 // A client without writes has nothing to release, and costs no log entry.
@@ -200,10 +220,12 @@ impl StreamTask {
 
 /// Completes when this leader cannot reach a quorum. It does not step down, so its gateways would
 /// otherwise consider themselves ready, and their blocked clients would wait without a limit.
-async fn quorum_loss(gateway: &Gateway) {
+/// Calls `on_check` periodically.
+async fn quorum_loss(gateway: &Gateway, on_check: impl Fn()) {
     let (service, timing) = (&gateway.service, gateway.cluster.peers.timing());
     loop {
         sleep(timing.ping_interval()).await;
+        on_check();
         let (now, now_ms) = (Instant::now(), service.now_ms());
         let may_serve =
             service.is_running_script() || service.leader_state(now, now_ms, 0).has_lease;
@@ -231,6 +253,8 @@ impl Drop for StreamTask {
         if streams.get(&self.stream.session).is_some_and(|it| Rc::ptr_eq(it, &self.stream)) {
             streams.remove(&self.stream.session);
         }
+        drop(streams);
+        feed::update_notifications(&self.gateway);
     }
 }
 

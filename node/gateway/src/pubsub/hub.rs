@@ -5,12 +5,15 @@
 //! acknowledge.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
+use std::time::Duration;
 
 use quoris_cluster::Route;
 use quoris_engine::acl::Permissions;
 use quoris_resp::Writer;
+use tokio::sync::Notify;
+use tokio::time::sleep;
 
 use super::interest::Interest;
 use super::{Message, Publisher, pattern_matches};
@@ -18,12 +21,18 @@ use crate::clients::Clients;
 use crate::routing::Routes;
 use crate::session::{CloseState, Confirmation, Kind, Session};
 
+/// Changes of the number of subscribers are collected for this long, and then announced together.
+const COUNT_DELAY: Duration = Duration::from_millis(10);
+
 /// All subscriptions of a node's clients.
 pub struct Hub {
     clients: Rc<Clients>,
     /// The subscribers by name, one table per [`Kind`].
     tables: [RefCell<BTreeMap<Rc<[u8]>, Subscribers>>; 3],
     pub(super) interest: Interest,
+    /// The names whose number of subscribers has yet to be announced, by [`Kind`].
+    recounted: [RefCell<BTreeSet<Rc<[u8]>>>; 3],
+    count_changed: Notify,
 }
 
 /// The subscribers of one channel or pattern.
@@ -66,7 +75,40 @@ impl Drop for Announcement {
 
 impl Hub {
     pub(crate) fn new(clients: Rc<Clients>) -> Self {
-        Hub { clients, tables: Default::default(), interest: Interest::default() }
+        Hub {
+            clients,
+            tables: Default::default(),
+            interest: Interest::default(),
+            recounted: Default::default(),
+            count_changed: Notify::new(),
+        }
+    }
+
+    /// Keeps the other nodes informed of the numbers of subscribers. Runs until dropped.
+    pub(crate) async fn announce_subscriber_counts(self: Rc<Self>) {
+        loop {
+            self.count_changed.notified().await;
+            sleep(COUNT_DELAY).await;
+            for kind in Kind::ALL {
+                let (table, mut by_count) =
+                    (self.tables[kind as usize].borrow(), BTreeMap::<_, Vec<_>>::new());
+                for name in self.recounted[kind as usize].take() {
+                    if let Some(subscribers) = table.get(&name) {
+                        by_count.entry(subscribers.clients.len()).or_default().push(name);
+                    }
+                }
+                for (count, names) in by_count {
+                    self.interest.broadcast(kind, &names, Some(count));
+                }
+            }
+        }
+    }
+
+    fn on_count_changed(&self, kind: Kind, name: &Rc<[u8]>) {
+        if !self.interest.has_no_peers() {
+            self.recounted[kind as usize].borrow_mut().insert(Rc::clone(name));
+            self.count_changed.notify_one();
+        }
     }
 
     /// Whether `permissions` allow all of the client's subscriptions.
@@ -93,7 +135,7 @@ impl Hub {
         if new_names.is_empty() && self.interest.is_acknowledged(sequence) {
             return None;
         }
-        let announced = self.interest.broadcast(kind, &new_names, true);
+        let announced = self.interest.broadcast(kind, &new_names, Some(1));
         for name in names {
             let subscribers = table.entry(Rc::clone(name)).or_default();
             subscribers.sequence =
@@ -111,7 +153,8 @@ impl Hub {
         if !is_on {
             return self.withdraw(Kind::Pattern, &wildcard);
         }
-        let sequence = self.interest.broadcast(Kind::Pattern, &wildcard, true);
+        let count = self.subscriber_count(Kind::Pattern, b"*");
+        let sequence = self.interest.broadcast(Kind::Pattern, &wildcard, Some(count));
         let mut table = self.tables[Kind::Pattern as usize].borrow_mut();
         let [name] = wildcard;
         let subscribers = table.entry(name).or_default();
@@ -132,7 +175,7 @@ impl Hub {
                 removed.push(Rc::clone(name));
             }
         }
-        self.interest.broadcast(kind, &removed, false);
+        self.interest.broadcast(kind, &removed, None);
     }
 
     /// Subscribes a client and writes a confirmation for each name.
@@ -164,6 +207,7 @@ impl Hub {
                 let subscribers =
                     table.get_mut(&name).expect("the name was just inserted if it was missing");
                 subscribers.clients.insert(session.id, Rc::clone(session));
+                self.on_count_changed(kind, &name);
             }
             Confirmation { kind, is_subscribe: true }.write(
                 Some(&name),
@@ -171,7 +215,7 @@ impl Hub {
                 reply,
             );
         }
-        let sequence = self.interest.broadcast(kind, &new_names, true);
+        let sequence = self.interest.broadcast(kind, &new_names, Some(1));
         for name in new_names {
             table.get_mut(&name).expect("the name was inserted above").sequence = sequence;
         }
@@ -234,6 +278,7 @@ impl Hub {
                     && let Some(subscribers) = table.get_mut(name)
                 {
                     subscribers.clients.remove(&session.id);
+                    self.on_count_changed(kind, name);
                     if subscribers.is_empty() {
                         table.remove(name);
                         removed.push(Rc::clone(name));
@@ -246,7 +291,7 @@ impl Hub {
         if subscriptions.as_ref().is_some_and(|subscribed| subscribed.is_empty()) {
             *subscriptions = None;
         }
-        self.interest.broadcast(kind, &removed, false);
+        self.interest.broadcast(kind, &removed, None);
     }
 
     /// Delivers a message to this node's subscribers and returns the number of deliveries. `kind`
@@ -332,8 +377,8 @@ impl Hub {
             .map_or(0, |subscribers| subscribers.clients.len())
     }
 
-    /// Unsubscribes clients from shard channels whose slots have migrated. The confirmation prompts
-    /// them to find the new owner.
+    /// Unsubscribes cluster clients from shard channels whose slots have migrated. The confirmation
+    /// prompts them to find the new owner.
     pub(crate) fn unsubscribe_migrated(&self, routes: &dyn Routes) {
         for name in self.names(Kind::Shard, None) {
             let slot = quoris_engine::Slot::of_key(&name);
@@ -344,7 +389,7 @@ impl Hub {
             let clients =
                 table.get(&name).map(|subscribers| subscribers.clients.clone()).unwrap_or_default();
             drop(table);
-            for session in clients.values() {
+            for session in clients.values().filter(|session| !session.is_standalone()) {
                 self.clients.push(session, |reply| {
                     self.unsubscribe(session, Kind::Shard, Some(&[&name]), reply);
                 });
@@ -352,10 +397,13 @@ impl Hub {
         }
     }
 
-    /// Visits every name that has a current or pending subscriber.
-    pub(super) fn for_each_name(&self, mut visit: impl FnMut(Kind, &Rc<[u8]>)) {
+    /// Visits every name that has a current or pending subscriber, with the number of current ones.
+    pub(super) fn for_each_name(&self, mut visit: impl FnMut(Kind, &Rc<[u8]>, usize)) {
         for kind in Kind::ALL {
-            self.tables[kind as usize].borrow().keys().for_each(|name| visit(kind, name));
+            self.tables[kind as usize]
+                .borrow()
+                .iter()
+                .for_each(|(name, it)| visit(kind, name, it.clients.len()));
         }
     }
 }

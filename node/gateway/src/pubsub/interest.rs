@@ -67,7 +67,9 @@ impl Hub {
         self: &Rc<Self>,
     ) -> (StreamRegistration, ReceiverStream<wire::Interest>) {
         let mut subscribed = Vec::new();
-        self.for_each_name(|kind, name| subscribed.push(wire_change(kind, name, true)));
+        self.for_each_name(|kind, name, count| {
+            subscribed.push(wire_change(kind, name, Some(count)))
+        });
         let sequence = self.interest.sequence.get();
         let parts = subscribed.chunks(NAMES_MAX).map(<[wire::Change]>::to_vec);
         let parts = parts.map(|changes| wire::Interest { number: 0, complete: false, changes });
@@ -98,12 +100,12 @@ impl Interest {
         self.streams.borrow().is_empty()
     }
 
-    /// Announces that `names` gained their first subscriber or lost their last. Returns the
-    /// update's sequence number.
-    pub(super) fn broadcast(&self, kind: Kind, names: &[Rc<[u8]>], subscribed: bool) -> u64 {
+    /// Announces the number of subscribers of `names`, or with `None` that their messages are no
+    /// longer needed. Returns the update's sequence number.
+    pub(super) fn broadcast(&self, kind: Kind, names: &[Rc<[u8]>], count: Option<usize>) -> u64 {
         for names in names.chunks(NAMES_MAX) {
             self.sequence.set(self.sequence.get() + 1);
-            let change = |name: &Rc<[u8]>| wire_change(kind, name, subscribed);
+            let change = |name: &Rc<[u8]>| wire_change(kind, name, count);
             let mut streams = self.streams.borrow_mut();
             if streams.is_empty() {
                 continue;
@@ -136,7 +138,8 @@ impl Interest {
     }
 }
 
-fn wire_change(kind: Kind, name: &[u8], subscribed: bool) -> wire::Change {
+fn wire_change(kind: Kind, name: &[u8], count: Option<usize>) -> wire::Change {
     let name = bytes::Bytes::copy_from_slice(name);
-    wire::Change { kind: wire_kind(kind).into(), name, subscribed }
+    let (subscribed, subscriber_count) = (count.is_some(), count.unwrap_or(0) as u64);
+    wire::Change { kind: wire_kind(kind).into(), name, subscribed, subscriber_count }
 }

@@ -20,29 +20,36 @@
 //! one publisher arrive in order, because they all take the same path.
 //!
 //! A standalone client outlives the leader, and would not notice a message that was lost with it.
-//! It therefore gets the messages of scripts and transactions from the log of its own node.
+//! It therefore gets the messages of scripts and transactions from the log of its own node, or
+//! from the [feed](crate::proxy::feed) of another shard.
 //!
 //! Invariant: only a subscription's confirmation waits for other nodes, and for at most
 //! [`ACK_TIMEOUT`].
 
+pub(crate) mod backlog;
 mod hub;
 mod interest;
 mod message;
 mod peer;
 mod relay;
 
+use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_cluster::Cluster;
+use quoris_types::RaftId;
 
+use self::backlog::Backlog;
 pub use self::hub::{Announcement, Hub};
 use self::message::Message;
 pub use self::message::Publisher;
+use self::peer::Peer;
 use self::relay::Relay;
 pub(crate) use self::relay::{InboundStreams, run};
 use crate::hooks::RedisReplicas;
-use crate::session::Kind;
+use crate::session::{Kind, Session};
 
 /// How long a subscription waits for other nodes to acknowledge it. A node that misses this
 /// deadline is about to lose its stream, and learns of the subscription on the next one.
@@ -51,6 +58,7 @@ pub(crate) const ACK_TIMEOUT: Duration = Duration::from_millis(250);
 /// Delivers published messages to local subscribers, other nodes and Redis replicas.
 pub struct PubSub {
     pub hub: Rc<Hub>,
+    pub(crate) backlog: RefCell<Backlog>,
     relay: Relay,
     cluster: Rc<Cluster>,
     redis_replicas: Rc<dyn RedisReplicas>,
@@ -62,11 +70,16 @@ impl PubSub {
         cluster: Rc<Cluster>,
         redis_replicas: Rc<dyn RedisReplicas>,
     ) -> Self {
-        PubSub { hub, relay: Relay::default(), cluster, redis_replicas }
+        PubSub {
+            hub,
+            backlog: RefCell::default(),
+            relay: Relay::default(),
+            cluster,
+            redis_replicas,
+        }
     }
 
-    /// Publishes a message cluster-wide, or within this shard for a shard channel. Returns the
-    /// number of deliveries to this node's clients.
+    /// Publishes a message cluster-wide. Returns the number of deliveries to this node's clients.
     pub fn publish(
         &self,
         kind: Kind,
@@ -80,13 +93,68 @@ impl PubSub {
     }
 
     /// Publishes a message of an applied log entry. The proposer sends it to all subscribers except
-    /// the standalone clients of other replicas, which get it from their own.
+    /// the standalone clients of other nodes, which get it from their own log or from a feed.
     pub(crate) fn publish_logged(&self, kind: Kind, message: (&[u8], &[u8]), is_proposer: bool) {
         if is_proposer {
             self.relay.publish(kind, message, /* is_logged */ true);
             self.redis_replicas.on_message(kind, message.0, message.1);
         }
         self.hub.deliver_to(kind, message, &mut None, |it| is_proposer || it.is_standalone());
+    }
+
+    /// Delivers a message or notification of another shard to the standalone clients.
+    pub(crate) fn deliver_from_feed(&self, kind: Kind, message: (&[u8], &[u8])) {
+        self.hub.deliver_to(kind, message, &mut None, Session::is_standalone);
+    }
+
+    /// Whether `node` may have a subscriber for a channel.
+    pub(crate) fn is_interested(&self, node: RaftId, channel: &[u8]) -> bool {
+        self.relay
+            .peers
+            .borrow()
+            .get(&node)
+            .is_none_or(|it| it.is_interested(Kind::Channel, channel))
+    }
+
+    /// Sums `count` over the other nodes if `session` is a standalone client, to which the cluster
+    /// appears as one server.
+    fn sum_over_peers(&self, session: &Session, count: impl FnMut(&Rc<Peer>) -> usize) -> usize {
+        if session.is_standalone() {
+            self.relay.peers.borrow().values().map(count).sum()
+        } else {
+            0
+        }
+    }
+
+    /// Counts the receivers of a message on other nodes, if the replies to `session` include them.
+    pub fn remote_receiver_count(&self, session: &Session, kind: Kind, channel: &[u8]) -> usize {
+        self.sum_over_peers(session, |peer| peer.receiver_count(kind, channel))
+    }
+
+    /// The reply to `PUBLISH` for `session`, without publishing.
+    pub(crate) fn receiver_count(&self, session: &Session, kind: Kind, channel: &[u8]) -> usize {
+        self.hub.receiver_count(kind, channel) + self.remote_receiver_count(session, kind, channel)
+    }
+
+    /// The reply to `PUBSUB NUMSUB` or `SHARDNUMSUB` for `session`.
+    pub fn subscriber_count(&self, session: &Session, kind: Kind, name: &[u8]) -> usize {
+        self.hub.subscriber_count(kind, name)
+            + self.sum_over_peers(session, |peer| peer.subscriber_count(kind, name))
+    }
+
+    /// The sorted names with subscribers that are visible to `session`, optionally filtered by
+    /// `pattern`.
+    pub fn names(
+        &self,
+        session: &Session,
+        kind: Kind,
+        pattern: Option<&[u8]>,
+    ) -> BTreeSet<Rc<[u8]>> {
+        let mut names: BTreeSet<_> = self.hub.names(kind, pattern).into_iter().collect();
+        for peer in self.relay.peers.borrow().values().filter(|_| session.is_standalone()) {
+            names.extend(peer.names(kind, pattern));
+        }
+        names
     }
 }
 

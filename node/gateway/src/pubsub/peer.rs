@@ -2,7 +2,8 @@
 //! subscribers there) and the queue of messages to forward to it.
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
 use quoris_proto::pubsub as wire;
@@ -31,8 +32,9 @@ pub(super) struct Peer {
 struct PeerInterest {
     /// The full set has been received, so other messages need not be forwarded.
     is_complete: bool,
-    /// Copied out of the received messages, so that those can be freed.
-    names: [BTreeSet<Box<[u8]>>; 3],
+    /// The number of subscribers by name. The names are copied out of the received messages, so
+    /// that those can be freed.
+    names: [BTreeMap<Rc<[u8]>, usize>; 3],
 }
 
 #[derive(Default)]
@@ -72,17 +74,39 @@ impl Peer {
         Peer { id, is_same_shard: Cell::new(false), interest, queue }
     }
 
-    /// Whether to forward a message to this node. Always true while its interest is unknown.
+    /// Whether to forward a message to this node. While its interest is unknown, that is so except
+    /// for the shard channels of another shard.
     pub(super) fn is_interested(&self, kind: Kind, channel: &[u8]) -> bool {
-        if kind == Kind::Shard && !self.is_same_shard.get() {
-            return false;
-        }
         let known_interest = self.interest.borrow();
-        if !known_interest.is_complete || known_interest.names[kind as usize].contains(channel) {
+        if !known_interest.is_complete && (kind != Kind::Shard || self.is_same_shard.get())
+            || known_interest.names[kind as usize].contains_key(channel)
+        {
             return true;
         }
-        let mut patterns = known_interest.names[Kind::Pattern as usize].iter();
+        let mut patterns = known_interest.names[Kind::Pattern as usize].keys();
         kind == Kind::Channel && patterns.any(|pattern| pattern_matches(pattern, channel))
+    }
+
+    pub(super) fn subscriber_count(&self, kind: Kind, name: &[u8]) -> usize {
+        self.interest.borrow().names[kind as usize].get(name).copied().unwrap_or(0)
+    }
+
+    /// The number of its subscriptions that match a channel.
+    pub(super) fn receiver_count(&self, kind: Kind, channel: &[u8]) -> usize {
+        let patterns = &self.interest.borrow().names[Kind::Pattern as usize];
+        let matching = patterns
+            .iter()
+            .filter(|(pattern, _)| kind == Kind::Channel && pattern_matches(pattern, channel));
+        self.subscriber_count(kind, channel) + matching.map(|(_, count)| count).sum::<usize>()
+    }
+
+    /// Its names that have subscribers, optionally filtered by `pattern`.
+    pub(super) fn names(&self, kind: Kind, pattern: Option<&[u8]>) -> Vec<Rc<[u8]>> {
+        let names = &self.interest.borrow().names[kind as usize];
+        let matching = names.iter().filter(|(name, count)| {
+            **count > 0 && pattern.is_none_or(|pattern| pattern_matches(pattern, name))
+        });
+        matching.map(|(name, _)| Rc::clone(name)).collect()
     }
 
     /// Queues a message, dropping the oldest ones if the queue is full.
@@ -114,7 +138,7 @@ impl Peer {
             };
             let names = &mut known_interest.names[kind as usize];
             if change.subscribed {
-                names.insert(change.name[..].into());
+                names.insert(change.name[..].into(), change.subscriber_count as u32 as usize);
             } else {
                 names.remove(&change.name[..]);
             }
@@ -188,7 +212,12 @@ mod tests {
     }
 
     fn change(kind: WireKind, name: &str, subscribed: bool) -> wire::Change {
-        wire::Change { kind: kind.into(), name: name.to_owned().into(), subscribed }
+        wire::Change {
+            kind: kind.into(),
+            name: name.to_owned().into(),
+            subscribed,
+            subscriber_count: 1,
+        }
     }
 
     fn next_batch(peer: &Peer, generation: u64) -> Option<wire::PublishBatch> {

@@ -23,12 +23,12 @@ use crate::session::Session;
 /// The receiving task yields after this many deliveries.
 const DELIVERIES_PER_YIELD: usize = 4000;
 
-/// An inbound stream and its sender.
-type Accepted = (RaftId, StreamRegistration, PublishStream);
+/// An inbound stream.
+type Accepted = (StreamRegistration, PublishStream);
 
 /// Forwards published messages to the other nodes.
 pub(crate) struct Relay {
-    peers: RefCell<BTreeMap<RaftId, Rc<Peer>>>,
+    pub(super) peers: RefCell<BTreeMap<RaftId, Rc<Peer>>>,
     /// Passes inbound streams from the bus handler to the task that runs [`run`].
     accepted_tx: mpsc::UnboundedSender<Accepted>,
     accepted_rx: RefCell<Option<mpsc::UnboundedReceiver<Accepted>>>,
@@ -137,7 +137,7 @@ async fn run_stream(pubsub: &PubSub, peer: &Rc<Peer>, generation: u64) -> std::i
 }
 
 /// Delivers another node's messages to local subscribers until its stream ends.
-async fn receive(pubsub: Weak<PubSub>, (from, registration, mut batches): Accepted) {
+async fn receive(pubsub: Weak<PubSub>, (registration, mut batches): Accepted) {
     let mut deliveries = 0;
     while let Some(batch) = batches.next().await {
         registration.record_ack(batch.acked_interest);
@@ -145,10 +145,7 @@ async fn receive(pubsub: Weak<PubSub>, (from, registration, mut batches): Accept
             let Some(pubsub) = pubsub.upgrade() else { return };
             let kind = if sharded { Kind::Shard } else { Kind::Channel };
             pubsub.redis_replicas.on_message(kind, &channel, &payload);
-            // An unknown sender may be a leader of this shard that is being removed.
-            let is_in_own_log = is_logged
-                && pubsub.relay.peers.borrow().get(&from).is_none_or(|it| it.is_same_shard.get());
-            let is_receiver = |session: &Session| !(is_in_own_log && session.is_standalone());
+            let is_receiver = |session: &Session| !(is_logged && session.is_standalone());
             deliveries += pubsub.hub.deliver_to(kind, (&channel, &payload), &mut None, is_receiver);
             if deliveries > DELIVERIES_PER_YIELD {
                 deliveries = 0;
@@ -184,7 +181,7 @@ impl PubSubHandler for InboundStreams {
         tracing::debug!(peer = %format_args!("{from:016x}"), "accepted a pub/sub stream");
         let (registration, interests) = pubsub.hub.register_stream();
         // Fails only while the node is stopping.
-        let _ = pubsub.relay.accepted_tx.send((from, registration, batches));
+        let _ = pubsub.relay.accepted_tx.send((registration, batches));
         interests.boxed_local()
     }
 }

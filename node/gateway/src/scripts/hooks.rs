@@ -148,7 +148,9 @@ impl ScriptHooks for NodeScriptHooks {
     fn subscriber_count(&self, channel: &[u8], sharded: bool) -> usize {
         let kind = if sharded { Kind::Shard } else { Kind::Channel };
         let script = self.script.borrow();
-        script.as_ref().map_or(0, |script| script.gateway.pubsub.hub.receiver_count(kind, channel))
+        script.as_ref().map_or(0, |script| {
+            script.gateway.pubsub.receiver_count(&script.session, kind, channel)
+        })
     }
 
     fn is_observing(&self) -> bool {

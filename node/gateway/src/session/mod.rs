@@ -30,15 +30,18 @@ use tokio::time::Instant;
 
 pub use self::auth::Auth;
 pub use self::options::{ClientLabels, ClientOptions, ReplyMode};
-pub(crate) use self::proxy::InboundStream;
 pub use self::proxy::Proxy;
+pub(crate) use self::proxy::{Assumption, InboundStream};
 pub use self::replica_link::{ReplicaLink, ReplicaState};
 pub use self::standalone::Standalone;
-pub(crate) use self::standalone::{ForwardedTransaction, Part, Status, Unit, UnitKind};
+pub(crate) use self::standalone::{
+    ForwardedTransaction, Part, RemoteProxy, Status, Unit, UnitKind, Watch, WatchedSlot,
+};
 pub(crate) use self::subscriptions::Confirmation;
 pub use self::subscriptions::{Kind, Subscriptions};
 pub use self::tracking::{ClientTracking, Mode, Options};
 pub use self::transport::{CloseState, Transport};
+use crate::routing::Addressing;
 use crate::socket::Socket;
 
 /// Size of the read buffer that all connections share.
@@ -251,6 +254,16 @@ impl Session {
             has_pending_commands: Cell::new(false),
             has_input_ended: Cell::new(false),
             dirty: Cell::new(false),
+        }
+    }
+
+    pub(crate) fn addressing(&self) -> Addressing {
+        if self.is_standalone() {
+            Addressing::Gateway
+        } else if self.options.knows_colocation.get() {
+            Addressing::Colocation
+        } else {
+            Addressing::HashSlots
         }
     }
 

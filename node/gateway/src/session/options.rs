@@ -30,6 +30,8 @@ pub struct ClientOptions {
     pub readonly: Cell<bool>,
     /// The connection may access the slots that a disaster recovery is restoring.
     pub restores_slots: Cell<bool>,
+    /// `CLIENT CAPA colocation`: the client routes by the colocation rules.
+    pub knows_colocation: Cell<bool>,
     /// `CLIENT NO-EVICT`.
     pub no_evict: Cell<bool>,
     /// `CLIENT NO-TOUCH`.
@@ -56,7 +58,13 @@ impl ClientOptions {
         if self.reply_mode.get() != ReplyMode::Skip {
             self.reply_mode.set(ReplyMode::On);
         }
-        for flag in [&self.readonly, &self.restores_slots, &self.no_evict, &self.no_touch] {
+        for flag in [
+            &self.readonly,
+            &self.restores_slots,
+            &self.knows_colocation,
+            &self.no_evict,
+            &self.no_touch,
+        ] {
             flag.set(false);
         }
     }

@@ -4,10 +4,11 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use bytes::Bytes;
+use quoris_config::KeyspaceEvents;
 use quoris_proto::forwarding as wire;
 use quoris_proto::forwarding::leader_message::Body;
 use quoris_shard_api::ForwardedRequest;
-use quoris_types::Term;
+use quoris_types::{RaftId, Term};
 
 use crate::outbox::Outbox;
 
@@ -18,8 +19,23 @@ pub(crate) struct InboundStream {
     pub(crate) epoch: u64,
     pub(crate) term: Term,
     pub(crate) acl_version: u64,
+    /// The gateway's node.
+    pub(crate) node: RaftId,
+    /// While it has a [feed](crate::proxy::feed), the log index that was last reported on it.
+    pub(crate) feed_index: Cell<Option<u64>>,
+    /// The notifications that the gateway has requested.
+    pub(crate) keyspace_events: Cell<KeyspaceEvents>,
     /// Closing it ends the stream. No proxy of a closed stream may run or be served.
     pub(crate) outbox: Rc<Outbox<wire::LeaderMessage>>,
+}
+
+/// A condition of a request, in addition to the ownership of its keys.
+#[derive(Default)]
+pub(crate) enum Assumption {
+    #[default]
+    None,
+    SingleShard,
+    Ownership(wire::Ownership),
 }
 
 pub struct Proxy {
@@ -30,6 +46,8 @@ pub struct Proxy {
     pub(crate) request: Cell<Option<ForwardedRequest>>,
     /// Its commands that have yet to be dispatched. Empty once no more of them may run.
     pub(crate) commands: Cell<Bytes>,
+    /// What the gateway has assumed about the shard in routing it.
+    pub(crate) assumption: RefCell<Assumption>,
     /// The gateway has been told that it blocks.
     pub(crate) is_reported_blocked: Cell<bool>,
     /// The number of its commands and transactions that the shard has rejected.
@@ -45,6 +63,7 @@ impl Proxy {
             client,
             request: Cell::default(),
             commands: Cell::default(),
+            assumption: RefCell::default(),
             is_reported_blocked: Cell::default(),
             rejected_count: Cell::default(),
             deferred_invalidations: RefCell::default(),

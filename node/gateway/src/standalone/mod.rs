@@ -1,7 +1,7 @@
 //! The standalone port, on which every node appears as one Redis primary.
 //!
 //! The node that holds a client's connection is its *gateway*. The gateway authenticates the client,
-//! runs its node commands, and forwards its data commands to the leader of the shard. There a
+//! runs its node commands, and forwards its data commands to the leader of their shard. There a
 //! [proxy](crate::proxy) session runs them. A gateway that is the leader forwards writes to itself,
 //! and serves reads directly under its lease.
 //!
@@ -32,9 +32,19 @@
 //! The gateway checks permissions. The leader ends a stream when the ACL users change, and accepts
 //! the next one only from a gateway that has applied the change.
 //!
+//! # Several shards
+//!
+//! The gateway has one stream and one session per shard. A client still has at most one request
+//! outstanding, so its commands take effect in order. [`plan`] chooses the shard of each request. A
+//! request in doubt is settled by the shard that it was sent to, so sessions do not migrate with
+//! slots. A command that concerns several shards is [split](crate::split).
+//!
+//! # Timeouts
+//!
 //! If no leader serves a command within `standalone-timeout`, it gets an error that tells whether it
 //! may have been executed.
 
+mod plan;
 mod replies;
 mod stream;
 
@@ -46,7 +56,7 @@ use quoris_resp::{Writer, split_reply};
 use quoris_shard_api::{UnblockReason, parse_spans};
 use tokio::time::{Instant, sleep};
 
-pub(crate) use self::stream::maintain_stream;
+pub(crate) use self::stream::maintain_streams;
 use crate::gateway::Gateway;
 use crate::node_error;
 use crate::session::{ConnectionState, Session, Standalone, Status, Unit, UnitKind};
@@ -60,6 +70,9 @@ pub(crate) fn start(gateway: &Rc<Gateway>, session: &Rc<Session>, now: Instant) 
     let mut state = client.borrow_mut();
     (state.commands, state.started_at) = (std::mem::take(&mut state.buffer).into(), Some(now));
     state.acl_version = gateway.acl.version();
+    if gateway.routing.is_single_shard() {
+        plan::record_cross_slot_units(gateway, session.options.db.get(), &state);
+    }
     drop(state);
     advance(gateway, session);
 }
@@ -76,7 +89,7 @@ pub(crate) fn advance(gateway: &Rc<Gateway>, session: &Rc<Session>) {
         if client.acl_version != gateway.acl.version() && client.unblock.is_none() {
             recheck_permissions(gateway, session, client);
         }
-        if let Some(reply) = local_reply(gateway, session, client) {
+        if let Some(reply) = local_reply(session, client) {
             client.units.pop_front();
             if !reply.is_empty() {
                 gateway.clients.reply(session, |writer| writer.raw(&reply));
@@ -88,8 +101,14 @@ pub(crate) fn advance(gateway: &Rc<Gateway>, session: &Rc<Session>) {
             // The connection's task continues once the flusher has sent the output.
             session.transport.mark_stalled();
             return gateway.clients.flusher.mark_dirty(session);
-        } else {
-            return gateway.forwarder.send(session, client);
+        } else if let Some(request) = plan::next_request(gateway, session, client) {
+            let forwarder = &gateway.forwarder;
+            let was_accepted = client.held_since.is_some()
+                || matches!(session.state(), ConnectionState::Blocked { .. });
+            if forwarder.has_room() || was_accepted || forwarder.epoch(request.shard).is_some() {
+                return forwarder.send(session, client, request);
+            }
+            time_out(gateway, client);
         }
     }
 }
@@ -135,23 +154,15 @@ fn recheck_permissions(gateway: &Gateway, session: &Session, client: &mut Standa
 
 /// Returns the reply to the client's first unit if that must not be sent. It is empty if the client
 /// has disconnected.
-fn local_reply(gateway: &Gateway, session: &Session, client: &mut Standalone) -> Option<Vec<u8>> {
+fn local_reply(session: &Session, client: &mut Standalone) -> Option<Vec<u8>> {
     let mut reply = Vec::new();
     let mut writer = Writer::new(&mut reply, session.options.protocol.get());
-    let is_stale = |epoch| Some(epoch) != gateway.forwarder.epoch();
     match (&mut client.units[0].kind, &client.unblock) {
         (UnitKind::Reply(reply), _) => return Some(std::mem::take(reply)),
         (_, Some(UnblockReason::Timeout)) => writer.null_array(),
         (_, Some(UnblockReason::Error(error))) => writer.error(error.as_str()),
         (_, Some(_)) => {}
-        (UnitKind::Transaction(it), _) if it.watch_epoch.is_some_and(is_stale) => {
-            writer.null_array();
-        }
-        _ => {
-            let error = gateway.check_forwarding().err()?;
-            gateway.stats.count_error(&error);
-            writer.error(error.as_str());
-        }
+        (_, None) => return None,
     }
     Some(reply)
 }
@@ -161,7 +172,7 @@ fn fail_unit(gateway: &Gateway, unit: &mut Unit, error: &CommandError) {
     if !matches!(unit.kind, UnitKind::Reply(_)) {
         gateway.stats.count_error(error);
         gateway.forwarder.stats.failed_commands.update(|count| count + 1);
-        unit.kind = UnitKind::Reply(format!("-{error}\r\n").into_bytes());
+        unit.answer(format!("-{error}\r\n").into_bytes());
     }
 }
 
@@ -172,16 +183,18 @@ pub(crate) async fn retry_held_commands(gateway: Rc<Gateway>) {
         if gateway.forwarder.held_count() == 0 {
             gateway.forwarder.client_held.notified().await;
         }
-        sleep(RETRY_INTERVAL).await;
+        tokio::select! {
+            biased;
+            () = gateway.forwarder.topology_changed.notified() => {}
+            () = sleep(RETRY_INTERVAL) => {}
+        }
         let (now, timeout) = (Instant::now(), gateway.config.borrow().standalone_timeout());
         for session in gateway.forwarder.held() {
             let Some(state) = session.standalone() else { continue };
             let mut client = state.borrow_mut();
             if client.held_since.is_some_and(|since| now - since >= timeout) {
                 time_out(&gateway, &mut client);
-            } else if client.status == Status::InDoubt
-                || !gateway.forwarder.is_connected() && client.unblock.is_none()
-            {
+            } else if client.status == Status::InDoubt || !may_proceed(&gateway, &client) {
                 continue;
             }
             drop(client);
@@ -190,10 +203,19 @@ pub(crate) async fn retry_held_commands(gateway: Rc<Gateway>) {
     }
 }
 
+/// Whether the held commands of a client, which are not in doubt, may get further now.
+fn may_proceed(gateway: &Gateway, client: &Standalone) -> bool {
+    client.unblock.is_some()
+        || client.shard.is_some_and(|shard| gateway.forwarder.epoch(shard).is_some())
+        || client.topology_epoch != gateway.cluster.view.topology().epoch()
+}
+
+/// Fails all units of a client, none of which may be on a current stream.
 fn time_out(gateway: &Gateway, client: &mut Standalone) {
-    let in_doubt_count = if client.status == Status::InDoubt { client.sent_count } else { 0 };
-    for (position, unit) in client.units.iter_mut().enumerate() {
-        let is_unknown = position < in_doubt_count && unit.kind.writes();
+    for unit in &mut client.units {
+        let may_have_run = client.status == Status::InDoubt && unit.is_sent
+            || unit.split.as_ref().is_some_and(|split| split.has_started());
+        let is_unknown = may_have_run && unit.kind.writes();
         let error = if is_unknown { node_error::OUTCOME_UNKNOWN } else { node_error::TRY_AGAIN };
         fail_unit(gateway, unit, &error);
     }

@@ -11,7 +11,9 @@ use quoris_types::LogIndex;
 use super::{advance, fail_unit};
 use crate::gateway::Gateway;
 use crate::node_error;
-use crate::session::{Kind, Part, Session, Standalone, Status, UnitKind, apply_reply_mode};
+use crate::session::{
+    Kind, Part, Session, Standalone, Status, Unit, UnitKind, Watch, apply_reply_mode,
+};
 use crate::transactions::run_queued_node_command;
 
 /// Handles the response to a client's request.
@@ -28,13 +30,19 @@ pub(super) fn on_response(gateway: &Rc<Gateway>, session: &Rc<Session>, response
         }
         // The leader cannot serve it yet.
         client.status = Status::Unsent;
+        if client.topology_epoch != gateway.cluster.view.topology().epoch()
+            && !gateway.routing.is_single_shard()
+        {
+            gateway.forwarder.topology_changed.notify_one();
+        }
         return gateway.forwarder.hold(session, &mut client);
     }
-    let log_index = Some(LogIndex(response.log_index)).filter(|_| response.log_index > 0);
-    if log_index > session.last_write_index.get() {
-        session.last_write_index.set(log_index);
+    if let Some(shard) = client.shard.filter(|_| response.log_index > 0) {
+        if shard == gateway.forwarder.own_shard {
+            session.last_write_index.set(Some(LogIndex(response.log_index)));
+        }
         if response.replies.len() > SMALL_REPLY_BYTES {
-            gateway.forwarder.release(session.id, client.number);
+            gateway.forwarder.release(shard, session.id, client.number);
         }
     }
     client.held_since = None;
@@ -65,7 +73,7 @@ fn group_replies(
     let (mut grouped, mut stored) = (Vec::new(), executed.replies.as_deref());
     let mut reply = Writer::new(&mut grouped, session.options.protocol.get());
     let mut commands_left = executed.command_count as usize;
-    for unit in client.units.iter_mut().filter(|unit| !unit.range.is_empty()) {
+    for unit in client.units.iter_mut().filter(|unit| unit.is_sent) {
         if commands_left == 0 {
             break;
         }
@@ -93,16 +101,20 @@ fn group_replies(
     grouped
 }
 
-/// Appends `replies`, which answer the client's first units that were sent, and removes those units.
+/// Appends `replies`, which answer the first of the client's units that were sent, and removes those
+/// units.
 fn deliver(gateway: &Rc<Gateway>, session: &Rc<Session>, mut replies: &[u8]) {
     let Some(state) = session.standalone() else { return };
     let mut output = gateway.clients.take_output(session);
     let mut client = state.borrow_mut();
+    let is_next = |unit: &mut Unit| {
+        unit.split.is_none() && (unit.is_sent || matches!(unit.kind, UnitKind::Reply(_)))
+    };
     while !replies.is_empty()
-        && let Some(unit) = client.units.pop_front()
+        && let Some(unit) = client.units.pop_front_if(is_next)
     {
         let (reply, rest) = match &unit.kind {
-            UnitKind::Reply(reply) if unit.range.is_empty() => (&reply[..], replies),
+            UnitKind::Reply(reply) if !unit.is_sent => (&reply[..], replies),
             // `DEBUG PROTOCOL` can add a push message to its reply.
             UnitKind::Node { .. } => (replies, &[][..]),
             _ => split_reply(replies).unwrap_or_default(),
@@ -123,19 +135,37 @@ fn deliver(gateway: &Rc<Gateway>, session: &Rc<Session>, mut replies: &[u8]) {
                 complete_transaction(gateway, session, (queued, parts), reply, &mut output);
                 client = state.borrow_mut();
             }
-            UnitKind::Watch if reply.starts_with(b"+") => {
-                client.watch_epoch = client.watch_epoch.or(gateway.forwarder.epoch());
+            UnitKind::Watch(slot) if reply.starts_with(b"+") => {
+                let epoch = client.shard.and_then(|shard| gateway.forwarder.epoch(shard));
+                client.watch = client.watch.or(epoch.map(|epoch| Watch { epoch, slot: *slot }));
                 output.extend_from_slice(reply);
             }
             _ => output.extend_from_slice(reply),
         }
         apply_reply_mode(session, &mut output, reply_start);
     }
+    if !replies.is_empty() {
+        store(&mut client, replies);
+    }
     drop(client);
     let capacity = output.capacity();
     gateway.clients.restore_output(session, output);
     gateway.clients.count_output(session, capacity);
     gateway.clients.flusher.mark_dirty(session);
+}
+
+/// Keeps the replies that cannot be appended yet: that to a part of a split unit, or those to units
+/// that were sent ahead of an earlier one.
+#[cold]
+fn store(client: &mut Standalone, mut replies: &[u8]) {
+    for unit in client.units.iter_mut().filter(|unit| unit.is_sent) {
+        let Some((reply, rest)) = split_reply(replies) else { return };
+        match &mut unit.split {
+            Some(split) => split.on_reply(reply),
+            None => unit.answer(reply.to_vec()),
+        }
+        replies = rest;
+    }
 }
 
 /// Appends the reply to `EXEC`, merging the leader's `reply` with those that the gateway produces.
@@ -164,7 +194,7 @@ fn complete_transaction(
             Part::Publish if element.starts_with(b"+") => {
                 let is_sharded = entry.command.spec.name == "spublish";
                 let kind = if is_sharded { Kind::Shard } else { Kind::Channel };
-                writer.count(gateway.pubsub.hub.receiver_count(kind, &request.args[1]));
+                writer.count(gateway.pubsub.receiver_count(session, kind, &request.args[1]));
             }
             Part::Leader | Part::Publish => writer.raw(element),
             Part::Error(error) => writer.error(error.as_str()),

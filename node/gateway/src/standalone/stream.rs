@@ -1,5 +1,6 @@
-//! Keeps a stream open to the leader of the shard, and settles the requests of the previous one.
+//! Keeps a stream open to the leader of each shard, and settles the requests of the previous one.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io;
 use std::rc::Rc;
@@ -9,65 +10,95 @@ use quoris_bus::LeaderFrames;
 use quoris_engine::CommandError;
 use quoris_proto::forwarding as wire;
 use quoris_proto::forwarding::leader_message::Body;
+use quoris_topology::ShardId;
 use quoris_types::RaftId;
+use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 
 use super::replies::{on_executed, on_response};
-use super::{RETRY_INTERVAL, advance, fail_unit};
+use super::{RETRY_INTERVAL, advance, fail_unit, time_out};
 use crate::forwarder::OutboundStream;
 use crate::gateway::Gateway;
 use crate::node_error;
 use crate::outbox::Outbox;
-use crate::session::{ConnectionState, Session, Status, UnitKind};
+use crate::session::{ConnectionState, Kind, Session, Status, Unit, UnitKind};
 
-/// This gateway's session in the shard's session table.
+/// This gateway's session in the session table of one shard.
 struct GatewaySession {
+    shard: ShardId,
     id: u64,
     /// The epoch of the latest attempt to open a stream.
     epoch: u64,
     /// The epoch of the latest stream that a leader has confirmed; 0 if none.
     confirmed_epoch: u64,
+    /// How far it has the [feed](crate::proxy::feed) of another shard.
+    feed_position: Option<wire::Position>,
 }
 
-/// Runs until dropped.
-pub(crate) async fn maintain_stream(gateway: Rc<Gateway>) {
+/// Follows the shards in the topology. Runs until dropped.
+pub(crate) async fn maintain_streams(gateway: Rc<Gateway>) {
+    let (view, mut tasks) = (&gateway.cluster.view, JoinSet::new());
+    let (mut changes, mut running) = (view.changes(), BTreeMap::<ShardId, AbortHandle>::new());
+    loop {
+        let (topology, own_shard) = (view.topology(), gateway.forwarder.own_shard);
+        let is_removed = |shard: &ShardId| *shard != own_shard && topology.shard(*shard).is_none();
+        for (shard, task) in running.extract_if(.., |shard, _| is_removed(shard)) {
+            task.abort();
+            on_shard_removed(&gateway, shard);
+        }
+        for shard in [own_shard].into_iter().chain(topology.shards().iter().map(|it| it.id)) {
+            let start = || tasks.spawn_local(maintain_stream(Rc::clone(&gateway), shard));
+            running.entry(shard).or_insert_with(start);
+        }
+        while tasks.try_join_next().is_some() {}
+        drop(topology);
+        if changes.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+async fn maintain_stream(gateway: Rc<Gateway>, shard: ShardId) {
     let peers = &gateway.cluster.peers;
-    let mut session = GatewaySession { id: peers.next_seed(), epoch: 0, confirmed_epoch: 0 };
+    let (id, feed_position) = (peers.next_seed(), None);
+    let mut session = GatewaySession { shard, id, epoch: 0, confirmed_epoch: 0, feed_position };
     let mut backoff = peers.retry_backoff();
     loop {
-        let known_leader = leader(&gateway);
+        let known_leader = leader(&gateway, shard);
+        let leader_change = || leader_change(&gateway, shard, known_leader);
         let Some(node) = known_leader else {
             // No change is signaled for an election before the node has started.
-            let _ = timeout(RETRY_INTERVAL, leader_change(&gateway, known_leader)).await;
+            let _ = timeout(RETRY_INTERVAL, leader_change()).await;
             continue;
         };
         tokio::select! {
             biased;
-            () = leader_change(&gateway, known_leader) => {}
+            () = leader_change() => {}
             Err(error) = run_stream(&gateway, &mut session, node) => {
                 tracing::debug!(leader = %format_args!("{node:016x}"), %error, "forwarding stream ended");
             }
         }
-        if let Some(stream) = gateway.forwarder.replace_stream(None) {
-            stream.outbox.close();
-            on_stream_lost(&gateway);
+        if gateway.forwarder.close_stream(shard) {
+            on_stream_lost(&gateway, shard);
             backoff.reset();
         }
         tokio::select! {
             biased;
-            () = leader_change(&gateway, known_leader) => backoff.reset(),
+            () = leader_change() => backoff.reset(),
             () = sleep(backoff.next_delay()) => {}
         }
     }
 }
 
-fn leader(gateway: &Gateway) -> Option<RaftId> {
-    gateway.cluster.leaders.leader().map(|leader| leader.raft_id())
+fn leader(gateway: &Gateway, shard: ShardId) -> Option<RaftId> {
+    let leaders = &gateway.cluster.leaders;
+    let is_own = shard == gateway.forwarder.own_shard;
+    if is_own { leaders.leader() } else { leaders.leader_of(shard) }.map(|it| it.raft_id())
 }
 
 /// Completes when the shard's leader is no longer `known`.
-async fn leader_change(gateway: &Gateway, known: Option<RaftId>) {
-    while leader(gateway) == known {
+async fn leader_change(gateway: &Gateway, shard: ShardId, known: Option<RaftId>) {
+    while leader(gateway, shard) == known {
         gateway.forwarder.leader_changed.notified().await;
     }
 }
@@ -78,24 +109,34 @@ async fn run_stream(
     session: &mut GatewaySession,
     leader: RaftId,
 ) -> io::Result<std::convert::Infallible> {
-    session.epoch += 1;
-    let outbox = Outbox::new();
+    session.epoch = gateway.forwarder.next_epoch();
+    let (shard, outbox) = (session.shard, Outbox::new());
     let mut frames = connect(gateway, session, leader, &outbox).await?;
     while let Some(frame) = frames.next().await {
         for wire::LeaderMessage { client, body } in frame.messages {
             match body {
                 Some(Body::Opened(opened)) if opened.is_expired => {
-                    on_session_expired(gateway);
+                    on_session_expired(gateway, shard);
                     (session.id, session.confirmed_epoch) = (gateway.cluster.peers.next_seed(), 0);
                     return Err(io::Error::other("the session has expired"));
                 }
                 Some(Body::Opened(opened)) => {
                     session.confirmed_epoch = session.epoch;
                     let is_local = leader == gateway.cluster.view.raft_id();
-                    let stream =
-                        OutboundStream { epoch: session.epoch, is_local, outbox: outbox.clone() };
-                    gateway.forwarder.replace_stream(Some(stream));
-                    on_stream_opened(gateway, opened.executed);
+                    let (epoch, outbox) = (session.epoch, outbox.clone());
+                    gateway.forwarder.add_stream(OutboundStream { shard, epoch, is_local, outbox });
+                    if shard != gateway.forwarder.own_shard {
+                        on_feed_opened(gateway, session, opened.has_feed_gap);
+                    }
+                    on_stream_opened(gateway, shard, opened.executed);
+                }
+                Some(Body::Publication(message)) => {
+                    session.feed_position = message.position.or(session.feed_position);
+                    let kind = if message.sharded { Kind::Shard } else { Kind::Channel };
+                    gateway.pubsub.deliver_from_feed(kind, (&message.channel, &message.payload));
+                }
+                Some(Body::FeedIndex(log_index)) => {
+                    session.feed_position = Some(wire::Position { log_index, ordinal: u64::MAX });
                 }
                 Some(body) => {
                     gateway.clients.get(client).inspect(|client| on_message(gateway, client, body));
@@ -105,6 +146,17 @@ async fn run_stream(
         }
     }
     Err(io::Error::other("closed by the leader"))
+}
+
+/// Disconnects the subscribers that may have missed a message or notification of another shard.
+fn on_feed_opened(gateway: &Gateway, session: &GatewaySession, has_gap: bool) {
+    let events = gateway.notifications.events();
+    gateway.forwarder.request_keyspace_events(events);
+    if has_gap {
+        gateway.close_standalone_subscribers(|_| true);
+    } else if events.is_enabled() && session.feed_position.is_some() {
+        gateway.close_standalone_subscribers(crate::notifications::may_receive_notifications);
+    }
 }
 
 async fn connect(
@@ -126,8 +178,10 @@ async fn connect(
             .forwarder
             .held()
             .iter()
-            .filter_map(|it| request_in_doubt(it))
+            .filter_map(|it| request_in_doubt(it, session.shard))
             .collect(),
+        feed: (session.shard != gateway.forwarder.own_shard)
+            .then_some(wire::Feed { position: session.feed_position }),
     };
     let frames = outbox.frames().map(|messages| wire::GatewayFrame { open: None, messages });
     if leader == open.from {
@@ -136,10 +190,10 @@ async fn connect(
     gateway.cluster.peers.open_forwarding_stream(open, frames.boxed_local()).await
 }
 
-fn request_in_doubt(session: &Session) -> Option<wire::RequestId> {
+fn request_in_doubt(session: &Session, shard: ShardId) -> Option<wire::RequestId> {
     let client = session.standalone()?.borrow();
     let id = wire::RequestId { client: session.id, number: client.number };
-    (client.status == Status::InDoubt).then_some(id)
+    (client.status == Status::InDoubt && client.shard == Some(shard)).then_some(id)
 }
 
 fn on_message(gateway: &Rc<Gateway>, session: &Rc<Session>, body: Body) {
@@ -160,45 +214,45 @@ fn on_message(gateway: &Rc<Gateway>, session: &Rc<Session>, body: Body) {
         }
         Body::Stopped(wire::Stopped { position, error }) => {
             let client = &mut *state.borrow_mut();
-            let mut sent = client.units.iter_mut().filter(|unit| !unit.range.is_empty());
+            let mut sent = client.units.iter_mut().filter(|unit| unit.is_sent);
             if let Some(unit) = sent.nth(position as usize) {
                 fail_unit(gateway, unit, &CommandError::text(error));
             }
         }
         Body::Invalidation(invalidation) => gateway.tracking.relay(session, &invalidation.keys),
         Body::Closed(_) => session.transport.kill(),
-        Body::Opened(_) => {}
+        Body::Opened(_) | Body::Publication(_) | Body::FeedIndex(_) => {}
     }
 }
 
 /// Marks the requests in flight as in doubt, and invalidates the caches of clients.
-fn on_stream_lost(gateway: &Rc<Gateway>) {
+fn on_stream_lost(gateway: &Rc<Gateway>, shard: ShardId) {
     for session in gateway.clients.list() {
         let Some(state) = session.standalone() else { continue };
         gateway.tracking.relay(&session, &[]);
         let client = &mut *state.borrow_mut();
-        if client.status == Status::Sent {
+        if client.status == Status::Sent && client.shard == Some(shard) {
             client.status = Status::InDoubt;
             gateway.forwarder.hold(&session, client);
         }
     }
 }
 
-/// Settles the requests in doubt, and sends all commands that are held.
-fn on_stream_opened(gateway: &Rc<Gateway>, executed: Vec<wire::Executed>) {
+/// Settles the requests in doubt, and sends the commands that are held for the shard.
+fn on_stream_opened(gateway: &Rc<Gateway>, shard: ShardId, executed: Vec<wire::Executed>) {
     let forwarder = &gateway.forwarder;
     forwarder.stats.streams_opened.update(|count| count + 1);
     let mut records = BTreeMap::new();
     for record in executed {
         let wire::RequestId { client, number } = record.id.unwrap_or_default();
-        forwarder.release(client, number);
+        forwarder.release(shard, client, number);
         records.insert((client, number), record);
     }
     for session in gateway.clients.list().iter().filter(|it| it.tracking.borrow().is_some()) {
         forwarder.on_settings_changed(session);
     }
-    for session in forwarder.held() {
-        if let Some(wire::RequestId { client, number }) = request_in_doubt(&session) {
+    for session in held_for(gateway, shard) {
+        if let Some(wire::RequestId { client, number }) = request_in_doubt(&session, shard) {
             match records.get(&(client, number)) {
                 Some(record) => on_executed(gateway, &session, record),
                 None => fail_unrepeatable(gateway, &session),
@@ -209,6 +263,33 @@ fn on_stream_opened(gateway: &Rc<Gateway>, executed: Vec<wire::Executed>) {
     // The old leader tracked the keys of recovered replies, and nothing tracked broadcast prefixes
     // in between.
     gateway.clients.list().iter().for_each(|session| gateway.tracking.relay(session, &[]));
+}
+
+/// Returns the clients whose commands wait for `shard`.
+fn held_for(gateway: &Gateway, shard: ShardId) -> Vec<Rc<Session>> {
+    let mut held = gateway.forwarder.held();
+    held.retain(|session| session.standalone().is_some_and(|it| it.borrow().shard == Some(shard)));
+    held
+}
+
+/// Routes the commands for a removed shard again. The writes in doubt can no longer be settled.
+fn on_shard_removed(gateway: &Rc<Gateway>, shard: ShardId) {
+    if gateway.forwarder.close_stream(shard) {
+        on_stream_lost(gateway, shard);
+    }
+    for session in held_for(gateway, shard) {
+        let Some(mut client) = session.standalone().map(RefCell::borrow_mut) else { continue };
+        let is_unsettled = |unit: &Unit| {
+            unit.is_sent
+                && unit.kind.writes()
+                && unit.split.as_ref().is_none_or(|it| !it.is_broadcast())
+        };
+        if client.status == Status::InDoubt && client.units.iter().any(is_unsettled) {
+            time_out(gateway, &mut client);
+        }
+        drop(client);
+        advance(gateway, &session);
+    }
 }
 
 /// Fails a node command in doubt that must not run twice.
@@ -222,9 +303,9 @@ fn fail_unrepeatable(gateway: &Gateway, session: &Session) {
 }
 
 /// Closes the clients whose writes in doubt can no longer be settled.
-fn on_session_expired(gateway: &Gateway) {
+fn on_session_expired(gateway: &Gateway, shard: ShardId) {
     tracing::warn!("the forwarding session has expired; closing clients with writes in flight");
-    for session in gateway.forwarder.held() {
+    for session in held_for(gateway, shard) {
         let Some(state) = session.standalone() else { continue };
         let client = &mut *state.borrow_mut();
         let was_in_doubt = std::mem::take(&mut client.status) == Status::InDoubt;

@@ -22,7 +22,7 @@ mod node_command;
 mod settings;
 
 pub use self::conditions::CONDITIONS;
-pub(crate) use self::conditions::parse_conditions;
+pub(crate) use self::conditions::{condition_keys, parse_conditions};
 pub(crate) use self::node_command::run_queued_node_command;
 pub use self::settings::SETTING_COMMAND;
 pub(crate) use self::settings::as_replicated_write;

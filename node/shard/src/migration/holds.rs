@@ -51,6 +51,11 @@ impl SlotHolds {
             && !self.sealing.borrow().contains(slot)
     }
 
+    /// Whether some slot is sealed, or its seal is in flight.
+    pub(crate) fn is_handing_over(&self, engine: &EngineCell) -> bool {
+        engine.borrow_uncommitted().keyspace().is_any_sealed() || !self.sealing.borrow().is_empty()
+    }
+
     /// Whether a command for `slot` must wait. `is_local` is set if the topology routes it here.
     pub(crate) fn must_hold(
         &self,

@@ -200,7 +200,8 @@ impl Migrations {
     async fn run_job(self: Rc<Self>, id: JobId, side: Side) -> TaskId {
         let ctx = LeaderJobContext::new(&self.access, id);
         // The state of the slots is known only after the log has been applied.
-        if self.access.group.get().renew_lease().await.is_err() {
+        if self.access.group.get().renew_lease().await.is_err() || !self.access.has_current_rules()
+        {
             sleep(RECHECK_INTERVAL).await;
         } else if side == Side::Source {
             self.sender.run(&ctx).await;
@@ -260,6 +261,12 @@ impl JobAccess {
 
     fn notify(&self) {
         self.signal.send_replace(());
+    }
+
+    /// Whether both shards of a job can agree on the keys of its slots. The colocation rules of
+    /// the topology do not change while it has a job.
+    fn has_current_rules(&self) -> bool {
+        crate::colocation::is_current(&self.engine, &self.cluster)
     }
 
     fn subscribe(&self) -> ChangeSignal {

@@ -13,6 +13,7 @@ use std::time::Duration;
 use futures::{StreamExt as _, stream};
 use quoris_bus::{ChunkAckStream, MigrationChunkStream};
 use quoris_engine::growth::Estimate;
+use quoris_engine::version::SCRIPT_EFFECTS;
 use quoris_proto::migration::chunk_ack::Status;
 use quoris_proto::migration::{ChunkAck, MigrationChunk, MigrationHeader};
 use quoris_shard_api::Admission;
@@ -155,6 +156,7 @@ impl SlotReceiver {
                         if let Err(reason) = self.admit(&access.engine, &chunk).await {
                             return ctx.propose_step(Step::Cancel { reason }).await;
                         }
+                        propose_scripts(&ctx, &chunk);
                         self.propose_chunk(&ctx, &progress, &chunk);
                     }
                     None => return,
@@ -260,6 +262,9 @@ impl SlotReceiver {
         if job.attempt > attempt || job.phase == Phase::Cancelled {
             return Err(lost_ack("the attempt has ended"));
         }
+        if !ctx.access.has_current_rules() {
+            return Err(not_ready_ack("the target has yet to apply the colocation rules"));
+        }
         let existing = self.imports.borrow().get(&ctx.id).cloned();
         let is_same_attempt = |progress: &Rc<ImportProgress>| {
             (progress.attempt, progress.term) == (attempt, ctx.term)
@@ -292,6 +297,19 @@ impl SlotReceiver {
             )),
             ProposalOutcome::Unknown => Err(not_ready_ack("the target has no quorum")),
         }
+    }
+}
+
+/// Adds the scripts of a chunk to the cache. If that fails, clients get `NOSCRIPT` and load them.
+fn propose_scripts(ctx: &LeaderJobContext, chunk: &MigrationChunk) {
+    let (engine, mut payload) = (ctx.access.engine.borrow_uncommitted(), Vec::new());
+    for script in &chunk.scripts {
+        engine.encode_received_script(&script.source, script.is_loaded, &mut payload);
+    }
+    let is_supported = engine.last_stamp().engine_version >= SCRIPT_EFFECTS;
+    drop(engine);
+    if is_supported && !payload.is_empty() {
+        ctx.access.proposals.propose_with_callback(payload.into(), drop);
     }
 }
 

@@ -15,9 +15,11 @@ use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
 use quoris_cluster::MigrationProgress;
+use quoris_engine::scripting::SentScripts;
 use quoris_engine::{ExportProgress, Rng, SlotSet};
 use quoris_env::MigrationLimits;
 use quoris_proto::migration::ChunkAck;
+use quoris_proto::migration::Script;
 use quoris_proto::migration::chunk_ack::Status;
 use quoris_topology::migration::{LocalSlotState, Side, SourceAction, Step};
 use quoris_topology::{JobId, Migration, ShardId};
@@ -504,6 +506,7 @@ async fn run_stream(
     let (stream_id, shared_channel) = (channel.outbox.begin_stream(), Rc::clone(channel));
     let chunks = stream::poll_fn(move |cx| shared_channel.outbox.poll_chunk(stream_id, cx));
     let (weak_engine, weak_clock) = (Rc::downgrade(&access.engine), Rc::downgrade(clock));
+    let mut sent_scripts = SentScripts::default();
     let chunks = chunks.map(move |mut chunk| {
         if let Some((engine, clock)) = weak_engine.upgrade().zip(weak_clock.upgrade()) {
             chunk.now_ms = clock.now_ms();
@@ -512,6 +515,10 @@ async fn run_stream(
             let last =
                 (0..keyspace.database_count()).rfind(|db| !keyspace.database(*db).is_empty());
             chunk.databases = last.map_or(0, |db| u32::from(db) + 1);
+            let scripts = engine.scripts_to_send(&mut sent_scripts).into_iter();
+            let to_wire =
+                |(source, is_loaded): (Vec<u8>, _)| Script { source: source.into(), is_loaded };
+            chunk.scripts = scripts.map(to_wire).collect();
         }
         chunk
     });

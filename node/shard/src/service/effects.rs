@@ -85,7 +85,9 @@ impl<F: Frontend> Clients for Service<F> {
     }
 
     fn on_slots_migrated(&self, slots: &SlotSet) {
-        self.watches.borrow_mut().invalidate_slots(slots);
+        let engine = self.engine.borrow_uncommitted();
+        self.watches.borrow_mut().invalidate_slots(engine.keyspace().colocation(), slots);
+        drop(engine);
         self.frontend().on_event(ShardEvent::SlotsMigrated);
     }
 
@@ -210,6 +212,13 @@ impl<F: Frontend> Service<F> {
                 Effect::Verify => self.shard.verifier().request(),
                 Effect::Settings => self.shard.settings().on_settings_changed(tag, stamp.now_ms),
                 Effect::Slots => self.shard.migrations().on_slots_changed(),
+                Effect::Colocation => {
+                    self.shard.migrations().on_slots_changed();
+                    if self.engine.borrow_uncommitted().settings().multi_shard {
+                        // Missing keys can be created on another shard from now on.
+                        self.on_slots_migrated(&SlotSet::all());
+                    }
+                }
             }
         }
         self.serve_ready_keys();

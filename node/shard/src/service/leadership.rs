@@ -1,11 +1,13 @@
 //! The leader lease, and the handling of leadership changes.
 
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
 use quoris_consensus::GroupHandle;
 use quoris_engine::Slot;
+use quoris_engine::keyspace::Placement;
 use quoris_shard_api::{
     Blocking as _, Frontend, LeaderState, Leadership, ReplicaState, ServiceState, ShardEvent,
     UnblockReason,
@@ -56,8 +58,8 @@ impl<F: Frontend> Leadership for Service<F> {
         self.group.leader_term()
     }
 
-    fn has_applied(&self, index: LogIndex) -> bool {
-        self.shard.applied().is_some_and(|applied| applied.index >= index)
+    fn applied_index(&self) -> Option<LogIndex> {
+        self.shard.applied().map(|applied| applied.index)
     }
 
     fn accepts_writes(&self) -> bool {
@@ -78,6 +80,14 @@ impl<F: Frontend> Leadership for Service<F> {
 
     fn must_hold(&self, slot: Slot, is_leader: bool, is_local: bool) -> bool {
         self.holds.must_hold(&self.engine, slot, is_leader, is_local)
+    }
+
+    fn is_handing_over(&self) -> bool {
+        self.holds.is_handing_over(&self.engine)
+    }
+
+    fn placement(&self) -> Arc<Placement> {
+        Arc::clone(self.engine.borrow_uncommitted().keyspace().placement())
     }
 
     fn is_restoring(&self, slot: Slot) -> bool {

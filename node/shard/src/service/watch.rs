@@ -19,10 +19,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quoris_engine::{Engine, KeyState, Result, Slot, SlotSet};
+use quoris_engine::{Engine, KeyState, Result, SlotSet};
 use quoris_shard_api::{
     ClientId, Condition, Frontend, KeyCheck, Keys, Predicate, WatchStatus, Watches,
 };
+use quoris_types::colocation::Colocation;
 
 use super::{Batch, Service};
 
@@ -92,8 +93,10 @@ impl WatchTable {
     }
 
     /// Invalidates the watchers of keys in slots that have migrated away.
-    pub(super) fn invalidate_slots(&mut self, slots: &SlotSet) {
-        self.invalidate_matching(|watched| slots.contains(Slot::of_key(&watched.key)));
+    pub(super) fn invalidate_slots(&mut self, colocation: &Colocation, slots: &SlotSet) {
+        self.invalidate_matching(|watched| {
+            slots.contains(colocation.slot_of(watched.db, &watched.key))
+        });
     }
 
     /// Invalidates all watchers, when changes may have been missed.

@@ -310,8 +310,8 @@ impl StateMachine for ShardMachine {
         shard.sync_settings();
         shard.libraries.notify();
         shard.migrations.on_slots_changed();
-        shard.clients.get().on_state_replaced();
         self.set_applied(position);
+        shard.clients.get().on_state_replaced();
         Ok(())
     }
 }

@@ -24,6 +24,7 @@ use crate::admission::MemoryAdmission;
 use crate::background_writes::BackgroundWrites;
 use crate::budget::{BackgroundStats, StepRunner};
 use crate::clients::ClientsLink;
+use crate::colocation::ColocationSync;
 use crate::engine_cell::EngineCell;
 use crate::eviction::{Eviction, VictimSelector};
 use crate::expiry::Expiry;
@@ -202,6 +203,14 @@ impl Shard {
             shard.settings.run(&shard.group, &shard.cluster, &shard.sequencer).await
         });
         self.spawn(tasks, async |shard| shard.libraries.run().await);
+        self.spawn(tasks, async |shard| {
+            let Shard {
+                engine, group, host, clients, cluster, sequencer, proposals, steps, ..
+            } = shard;
+            ColocationSync { engine, group, host, clients, cluster, sequencer, proposals, steps }
+                .run()
+                .await
+        });
         self.spawn(tasks, async |shard| Rc::clone(&shard.migrations).run().await);
         self.spawn(tasks, async |shard| shard.migrations.purge_dropped_slots(&shard.steps).await);
         self.spawn(tasks, async |shard| {

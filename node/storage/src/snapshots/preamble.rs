@@ -3,6 +3,8 @@
 //! Backup tools need a few of them and must not depend on the engine, which writes them. They are
 //! RDB records with uncompressed strings: auxiliary fields, function libraries and database sizes.
 
+use quoris_types::colocation::Colocation;
+
 use super::{SnapshotError, SnapshotFile, corrupt};
 
 const FUNCTION: u8 = 0xf5;
@@ -17,6 +19,7 @@ pub struct Preamble {
     pub hash_seed: [u8; 16],
     /// The migration states of slots: lines of `<state> <job> <attempt> <slot ranges>`.
     pub slot_states: String,
+    pub colocation: Colocation,
     /// The version of the cluster's function libraries that the shard has.
     pub functions_version: u64,
     /// The databases that contain keys.
@@ -55,6 +58,11 @@ impl Preamble {
         match name {
             b"quoris-hash-seed" => self.hash_seed = value.try_into().ok()?,
             b"quoris-slots" => self.slot_states = String::from_utf8(value).ok()?,
+            b"quoris-colocation" => {
+                // The progress of a relocation can follow an empty line.
+                self.colocation =
+                    str::from_utf8(&value).ok()?.split("\n\n").next()?.parse().ok()?;
+            }
             b"quoris-functions-version" => {
                 self.functions_version = str::from_utf8(&value).ok()?.parse().ok()?;
             }

@@ -64,7 +64,11 @@ fn encoder_uses_oldest_sufficient_format() {
     assert_eq!(remove_node(1).encode()[0], 1);
     let removal = Change::RemoveNode { node: node(1), remaining: vec![node(4)] };
     let bytes = removal.encode();
-    assert_eq!((bytes[0], Change::decode(&bytes)), (FORMAT_VERSION, Ok(removal)));
+    assert_eq!((bytes[0], Change::decode(&bytes)), (6, Ok(removal)));
+    let scope = quoris_types::colocation::Scope::Database(1);
+    let rule = Change::Colocate { scope, is_enabled: true };
+    let bytes = rule.encode();
+    assert_eq!((bytes[0], Change::decode(&bytes)), (FORMAT_VERSION, Ok(rule)));
     assert_eq!(Topology::restore(&topology.snapshot()), Ok(topology));
 }
 

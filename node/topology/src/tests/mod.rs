@@ -2,6 +2,7 @@
 
 mod apply;
 mod codec;
+mod colocation;
 mod leader_balance;
 mod plan;
 mod planner;

@@ -90,8 +90,11 @@ pub(super) const SETNAME: NodeCommand = NodeCommand::new(
     setname,
 );
 
-fn capa(_: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+fn capa(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     // Unknown capabilities are accepted for forward compatibility.
+    if args.from(2).any(|capability| capability.eq_ignore_ascii_case(b"colocation")) {
+        cx.session.options.knows_colocation.set(true);
+    }
     reply.ok();
     Ok(Outcome::Done)
 }

@@ -5,6 +5,7 @@
 //! all nodes share one replicated topology. They return an error that names the alternative.
 
 mod backup;
+mod colocation;
 mod downgrade;
 mod drain;
 mod events;
@@ -42,7 +43,7 @@ const CLUSTER: NodeCommand = NodeCommand::container(
     SUBCOMMANDS,
 );
 
-subcommands!(SUBCOMMANDS: 54 = [
+subcommands!(SUBCOMMANDS: 56 = [
     views::SLOTS,
     views::SHARDS,
     views::NODES,
@@ -96,6 +97,8 @@ subcommands!(SUBCOMMANDS: 54 = [
     migrate::MIGRATION,
     slot_stats::SLOT_STATS,
     verify::VERIFY,
+    colocation::COLOCATE,
+    colocation::COLOCATION,
     HELP,
 ]);
 
@@ -141,6 +144,10 @@ const HELP_LINES: &[&str] = &[
     "    Cancel all migrations whose outcome is not decided yet.",
     "CLAIM <cluster-id> [<proof> [<exempt-node-id>]]",
     "    Stop this standalone node from serving until it joins a cluster. RESET undoes it.",
+    "COLOCATE <ADD|REMOVE> <DB <number>|PREFIX <prefix>>",
+    "    Start to add or remove a colocation rule. Sent by cluster-cli colocate.",
+    "COLOCATION",
+    "    Return the colocation rules, and whether all shards have applied them.",
     "COUNT-FAILURE-REPORTS <node-id>",
     "    Return 1 if this node considers <node-id> failed, otherwise 0.",
     "COUNTKEYSINSLOT <slot>",

@@ -29,7 +29,7 @@ fields! { FIELDS:
     "quoris_standalone_clients" => |cx| count_clients(cx.gateway, Session::is_standalone),
     "quoris_proxied_clients" => |cx| cx.gateway.clients.proxy_count(),
     "quoris_forwarding_connected" => |cx| {
-        (cx.gateway.ports.get().main_standalone() != 0).then(|| cx.gateway.forwarder.is_connected())
+        (cx.gateway.ports.get().main_standalone() != 0).then(|| cx.gateway.forwarder.stream_count() >= cx.gateway.cluster.view.topology().shards().len())
     },
     "quoris_forwarding_held_clients" => |cx| cx.gateway.forwarder.held_count(),
     "quoris_forwarding_requests" => |cx| cx.gateway.forwarder.stats.requests.get(),

@@ -1,4 +1,5 @@
-//! `PUBSUB`: introspection of this node's subscriptions.
+//! `PUBSUB`: introspection of this node's subscriptions, or on the standalone port of the
+//! cluster's.
 
 use quoris_engine::spec::{Flags, Spec, pattern, string};
 use quoris_engine::{Args, CommandError, Result};
@@ -98,7 +99,7 @@ fn list_channels(
     if args.len() > 3 {
         return Err(CommandError::subcommand_syntax("PUBSUB", &args[1]));
     }
-    let names = cx.gateway.pubsub.hub.names(kind, args.try_get(2));
+    let names = cx.gateway.pubsub.names(cx.session, kind, args.try_get(2));
     reply.array(names.len());
     names.iter().for_each(|name| reply.bulk(name));
     Ok(Outcome::Done)
@@ -113,12 +114,12 @@ fn count_subscribers(
     reply.array((args.len() - 2) * 2);
     for name in args.from(2) {
         reply.bulk(name);
-        reply.count(cx.gateway.pubsub.hub.subscriber_count(kind, name));
+        reply.count(cx.gateway.pubsub.subscriber_count(cx.session, kind, name));
     }
     Ok(Outcome::Done)
 }
 
 fn numpat(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    reply.count(cx.gateway.pubsub.hub.len(Kind::Pattern));
+    reply.count(cx.gateway.pubsub.names(cx.session, Kind::Pattern, None).len());
     Ok(Outcome::Done)
 }

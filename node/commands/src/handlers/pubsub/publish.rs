@@ -55,7 +55,7 @@ fn publish_message(
     let publisher =
         appends_messages.then_some(Publisher { id: cx.session.id, messages: &mut messages });
     let receivers = cx.gateway.pubsub.publish(kind, &args[1], &args[2], publisher);
-    reply.count(receivers);
+    reply.count(receivers + cx.gateway.pubsub.remote_receiver_count(cx.session, kind, &args[1]));
     // As in Redis 7.2 and later, a client that publishes to itself gets the reply before the
     // message.
     reply.raw(&messages);

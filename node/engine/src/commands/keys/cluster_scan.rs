@@ -112,7 +112,7 @@ fn scan_step<'e>(
     slot_option: Option<Slot>,
     keys: &mut Vec<&'e [u8]>,
 ) -> Result<Option<String>> {
-    let pattern_slot = filter.pattern.and_then(slot_of_pattern);
+    let pattern_slot = filter.pattern.and_then(|pattern| slot_of_pattern(cx, pattern));
     // Both `SLOT` and a hash tag in the pattern narrow the range. It is empty if they disagree.
     let slot_at = |number| Slot::new(number).expect("the number is below the slot count");
     let first_slot = slot_option.max(pattern_slot).unwrap_or(slot_at(0));

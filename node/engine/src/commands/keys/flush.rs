@@ -132,6 +132,7 @@ fn swapdb(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
         number.ok_or(DB_OUT_OF_RANGE)
     };
     let (first, second) = (check_db(first)?, check_db(second)?);
+    cx.check_same_slots(first, second)?;
     if first != second {
         if cx.keyspace_mut().is_any_migrating() {
             return Err(SWAP_DURING_MIGRATION);

@@ -119,6 +119,7 @@ fn copy(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
             return Err(SYNTAX);
         }
     }
+    cx.check_same_slots(cx.db(), db)?;
     let (from, to) = (cx.key(&args, 1), cx.key(&args, 2));
     if db == cx.db() && from.bytes == to.bytes {
         return Err(SAME_OBJECT);
@@ -147,6 +148,7 @@ fn move_key(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Res
     if db == cx.db() {
         return Err(SAME_OBJECT);
     }
+    cx.check_same_slots(cx.db(), db)?;
     let key = cx.key(&args, 1);
     let can_move = cx.entry(&key).is_some() && cx.in_database(db).entry(&key).is_none();
     if can_move {

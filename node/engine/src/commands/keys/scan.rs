@@ -63,8 +63,12 @@ pub(super) const DBSIZE: Command = Command {
 const RANDOM_ATTEMPTS_MAX: usize = 100;
 const RANDOM_KEYS_EXAMINED_MAX: usize = 4096;
 
-/// A pattern with a fixed `{tag}` before its first wildcard can only match keys of one slot.
-pub(super) fn slot_of_pattern(pattern: &[u8]) -> Option<Slot> {
+/// A pattern with a fixed `{tag}` before its first wildcard can only match keys of one slot,
+/// unless a prefix rule overrides the tag.
+pub(super) fn slot_of_pattern(cx: &ReadCx<'_>, pattern: &[u8]) -> Option<Slot> {
+    if cx.keyspace().placement().has_prefixes() {
+        return None;
+    }
     let is_special = |byte: &u8| matches!(byte, b'*' | b'?' | b'[' | b'\\');
     let open = pattern.iter().position(|&byte| byte == b'{')?;
     let len = pattern[open + 1..].iter().position(|&byte| byte == b'}')?;
@@ -85,7 +89,7 @@ fn keys(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
         ControlFlow::Continue(())
     };
     let hasher = cx.keyspace().hasher();
-    let _ = match slot_of_pattern(pattern) {
+    let _ = match slot_of_pattern(cx, pattern) {
         Some(slot) => cx.database().walk_slot(slot, hasher, &mut visit),
         None => cx.database().walk(hasher, &mut visit),
     };

@@ -34,7 +34,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_engine::error::OUT_OF_MEMORY;
-use quoris_engine::{Args, Engine, Result, Slot};
+use quoris_engine::{Args, Engine, Result};
 use quoris_shard_api::{
     BlockedRequest, Blocking, BlockingStats, Call, Client as _, ClientEvent, ClientId, Frontend,
     Outcome, ReplySink, UnblockReason,
@@ -78,7 +78,6 @@ impl<F: Frontend> Blocking<F::Client> for Service<F> {
                 client: &*waiter.client,
                 command_index: waiter.command.command_index,
                 args: waiter.command.args(),
-                slot: waiter.command.keys().next().map(Slot::of_key),
                 is_follower_servable: waiter.is_follower_servable,
             };
             if let Some(reason) = reason_for(&request) {
@@ -156,8 +155,7 @@ impl<F: Frontend> Service<F> {
     pub(super) fn on_attempt_failed(&self, client: ClientId) {
         let Some(waiter) = self.blocked.get(client) else { return };
         // Writes to its other keys were ignored while the attempt was in flight.
-        let keys = waiter.command.keys().map(|key| (waiter.command.db, key.to_vec()));
-        self.blocked.ready_keys.borrow_mut().extend(keys);
+        self.blocked.signal_keys_ready(&waiter.command);
         if let Attempt::InFlight { pending_unblock: Some(reason) } = waiter.attempt.take() {
             self.unblock(client, reason);
         }

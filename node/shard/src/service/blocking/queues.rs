@@ -105,6 +105,11 @@ impl<C: Client> BlockedClients<C> {
         }
     }
 
+    /// Marks all keys of a blocked command for a check.
+    pub(super) fn signal_keys_ready(&self, command: &BlockedCommand) {
+        self.ready_keys.borrow_mut().extend(command.keys().map(|key| (command.db, key.to_vec())));
+    }
+
     /// Marks all keys with waiters for a check, for example after `SWAPDB` or a snapshot install.
     pub(crate) fn signal_all_keys_ready(&self) {
         self.ready_keys.borrow_mut().extend(self.keys_with(|_| true));

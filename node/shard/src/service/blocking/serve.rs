@@ -40,6 +40,16 @@ impl<F: Frontend> Service<F> {
     /// Adds an attempt for one waiter to the open batch. For `XREAD` it is a read and is not logged.
     pub(super) fn enqueue_attempt(&self, waiter: &Waiter<F::Client>) {
         let command = &waiter.command;
+        let serves = |key| {
+            let slot =
+                self.engine.borrow_uncommitted().keyspace().colocation().slot_of(command.db, key);
+            self.holds.serves(&self.engine, slot)
+        };
+        if !command.keys().take(1).all(serves) {
+            // No write may follow the slot's seal in the log. The waiter is redirected when the
+            // migration completes, or tried again if it is aborted.
+            return self.blocked.signal_keys_ready(command);
+        }
         waiter.attempt.replace(Attempt::InFlight { pending_unblock: None });
         if self.command(command.command_index).needs_budget {
             self.add_budget();

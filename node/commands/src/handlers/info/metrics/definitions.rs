@@ -50,7 +50,7 @@ pub(super) const FIELDS: Fields = &[
         "quoris_forwarding_connected",
         gauge(
             "quoris_forwarding_connected",
-            "1 while the standalone port has a stream to the leader",
+            "1 while the standalone port has a stream to the leader of every shard",
         ),
     ),
     (

@@ -13,7 +13,7 @@ mod query;
 use alloc::boxed::Box;
 
 use quoris_resp::Writer;
-use quoris_types::Slot;
+use quoris_types::colocation::Colocation;
 
 use self::order::{Elements, sorted_elements};
 use self::pattern::{KeyLookup, Pattern};
@@ -118,13 +118,24 @@ const GET_DENIED: CommandError =
 /// # Errors
 /// Returns Redis's error for the offending `BY` or `GET` option. A malformed request passes, so
 /// that the command reports its own error.
-pub fn check_sort_pattern_slots(command: &Command, args: &Args<'_>) -> Result {
+pub fn check_sort_pattern_slots(
+    colocation: &Colocation,
+    db: u16,
+    command: &Command,
+    args: &Args<'_>,
+) -> Result {
     if !matches!(command.spec.name, "sort" | "sort_ro") {
         return Ok(());
     }
     let Ok(query) = Query::parse(args, true) else { return Ok(()) };
-    let slot = Slot::of_key(args.get(1));
-    let is_same_slot = |pattern: &[u8]| Pattern::slot_of(pattern) == Some(slot);
+    let slot = colocation.slot_of(db, args.get(1));
+    let is_same_slot = |pattern: &[u8]| {
+        let literal = pattern.split(|byte| *byte == b'*').next().unwrap_or_default();
+        let may_match_prefix =
+            colocation.prefixes().any(|(it, _)| it.as_str().as_bytes().starts_with(literal));
+        let hash_slot = || Pattern::slot_of(pattern).filter(|_| !may_match_prefix);
+        colocation.colocated_slot(db, literal).or_else(hash_slot) == Some(slot)
+    };
     if query.by.is_some_and(|by| by.contains(&b'*') && !is_same_slot(by)) {
         return Err(BY_CROSS_SLOT);
     }
@@ -317,7 +328,11 @@ mod tests {
             if args.get(0) != b"SORT" {
                 command.spec.name = if line.starts_with('S') { "sort_ro" } else { "lpush" };
             }
-            assert_eq!(check_sort_pattern_slots(&command, &args), expected, "{line}");
+            assert_eq!(
+                check_sort_pattern_slots(&Colocation::default(), 0, &command, &args),
+                expected,
+                "{line}"
+            );
         }
     }
 

@@ -1,0 +1,57 @@
+//! Findings about colocation rules.
+
+use std::collections::BTreeMap;
+
+use quoris_topology::health::CrossSlotCount;
+
+use super::Finding;
+use crate::{status::ClusterStatus, table::pluralize};
+
+/// Only this many of the most frequent prefixes are reported.
+const FINDINGS_MAX: usize = 8;
+
+/// Sums the cross-slot requests that the nodes have reported, the most frequent first.
+pub fn cross_slot_requests(status: &ClusterStatus) -> Vec<CrossSlotCount> {
+    let mut totals = BTreeMap::new();
+    let healths = status.reports().filter_map(|report| report.health.as_ref().ok());
+    for count in healths.flat_map(|health| &health.cross_slot) {
+        let total = totals.entry((count.db, &count.scope));
+        total.or_insert_with(|| CrossSlotCount { requests: 0, ..count.clone() }).requests +=
+            count.requests;
+    }
+    let mut totals: Vec<_> = totals.into_values().collect();
+    totals.sort_by_key(|total| std::cmp::Reverse(total.requests));
+    totals
+}
+
+pub(super) fn check(status: &ClusterStatus) -> Vec<Finding> {
+    let Some(node) = status.view.members().find(|it| status.report(&it.id).is_some()) else {
+        return Vec::new();
+    };
+    let mut findings = Vec::new();
+    let mut healths = status.reports().filter_map(|report| report.health.as_ref().ok());
+    if let Some(scope) = healths.find_map(|health| health.pending_colocation.as_ref()) {
+        findings.push(Finding::degraded(
+            format!("the colocation rule for {scope} is being changed"),
+            "Its keys are unavailable until every shard has searched for them, and slots cannot \
+             migrate. To cancel the change, request the opposite with `cluster-cli colocate`.",
+        ));
+    }
+    let failed = cross_slot_requests(status).into_iter().filter(|_| status.view.shards.len() > 1);
+    findings
+        .extend(failed.take(FINDINGS_MAX).map(|CrossSlotCount { db, scope, requests, command }| {
+        let finding = Finding::advice(
+            format!(
+                "{} on the standalone port had keys of different slots: {scope}, such as {} in \
+                 database {db}",
+                pluralize(requests, "request"),
+                command.to_uppercase()
+            ),
+            "They get CROSSSLOT. A colocation rule stores such keys in one slot, and therefore on \
+             one shard. Only the standalone port serves them then. The rule is refused while \
+             matching keys exist on several shards.",
+        );
+        finding.with_fix(format_args!("colocate --{scope} --node {}", node.address))
+    }));
+    findings
+}

@@ -1,0 +1,72 @@
+//! `CLUSTER COLOCATE` and `CLUSTER COLOCATION`.
+
+use std::rc::Rc;
+
+use quoris_engine::spec::{integer, one_of, string, token};
+use quoris_engine::{Args, CommandError, Result, error, version};
+use quoris_gateway::Outcome;
+use quoris_resp::Writer;
+use quoris_types::colocation::{InvalidColocation, Scope};
+
+use super::{admin_spec, info_spec, require_cluster};
+use crate::declare::{NodeCommand, NodeCx};
+
+/// `CLUSTER COLOCATE <ADD | REMOVE> <DB number | PREFIX prefix>`
+pub(super) const COLOCATE: NodeCommand = NodeCommand::new(
+    admin_spec("colocate", "7.2.0", "Starts to add or remove a colocation rule.")
+        .sub_args(&[
+            one_of("action", &[token("add", "ADD"), token("remove", "REMOVE")]),
+            one_of("scope", &[integer("number").after("DB"), string("prefix").after("PREFIX")]),
+        ])
+        .redis_difference("Not in Redis. `CLUSTER COLOCATION` shows the result."),
+    colocate,
+);
+
+/// CLUSTER COLOCATION
+pub(super) const COLOCATION: NodeCommand = NodeCommand::new(
+    info_spec("colocation", "7.2.0", "Returns the colocation rules.")
+        .redis_difference("Not in Redis."),
+    colocation,
+);
+
+fn colocate(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
+    let cluster = require_cluster(cx)?;
+    let invalid = |error: InvalidColocation| CommandError::text(format!("ERR {error}"));
+    let is_enabled = match &args[2].to_ascii_lowercase()[..] {
+        b"add" => true,
+        b"remove" => false,
+        _ => return Err(error::SYNTAX),
+    };
+    let value = str::from_utf8(&args[4]).unwrap_or_default();
+    let scope = match &args[3].to_ascii_lowercase()[..] {
+        b"db" => Scope::Database(value.parse().map_err(|_| invalid(InvalidColocation::Database))?),
+        b"prefix" => Scope::Prefix(value.parse().map_err(invalid)?),
+        _ => return Err(error::SYNTAX),
+    };
+    let database_count = cx.gateway.config.borrow().databases() as u16;
+    if is_enabled && matches!(scope, Scope::Database(db) if db >= database_count) {
+        return Err(error::DB_OUT_OF_RANGE);
+    }
+    cx.gateway.check_membership()?;
+    if cx.gateway.service.engine_version() < version::COLOCATION {
+        return Err(version::UPGRADE_PENDING);
+    }
+    let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
+    Ok(Outcome::Async(Box::pin(async move {
+        let result = cluster.proposer.colocate(scope, is_enabled).await;
+        result.map_err(|reason| CommandError::text(format!("ERR {reason}")))?;
+        gateway.clients.reply(&session, |reply| reply.raw(b"+OK\r\n"));
+        Ok(())
+    })))
+}
+
+/// Replies with the record, and with whether all shards that own slots have applied it.
+fn colocation(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+    let topology = require_cluster(cx)?.view.topology();
+    reply.map(2);
+    reply.bulk(b"rules");
+    reply.bulk(topology.colocation().to_string().as_bytes());
+    reply.bulk(b"applied");
+    reply.integer(topology.is_colocation_applied().into());
+    Ok(Outcome::Done)
+}
