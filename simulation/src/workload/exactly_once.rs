@@ -6,12 +6,14 @@
 //! - No command is lost, repeated or reordered, and every read sees exactly the preceding writes.
 //! - A command fails for lack of a leader only after `standalone-timeout`.
 //! - Its connection closes only if its gateway stops or the session may have expired.
-//! - A subscriber gets every message of the client's scripts once, or is disconnected.
+//! - A subscriber gets every message of the scripts that were sent after it subscribed once, or is
+//!   disconnected.
 //!
 //! A client's *group* of keys shares a hash tag, and has a prefix or a database that a colocation
 //! rule may cover at any time. Unless it has a database, the client has one more key in another
 //! slot.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
@@ -37,13 +39,18 @@ const SESSION_TIMEOUT_FACTOR: u64 = 6;
 const SCRIPT: &str = "redis.call('PUBLISH', ARGV[1], KEYS[2] .. ' ' .. redis.call('INCR', KEYS[2]))
     return redis.call('INCR', KEYS[1])";
 
+/// For each key with messages, how many scripts have been sent that publish one.
+type SentMessages = RefCell<BTreeMap<String, u64>>;
+
 /// Runs until `context.stop` is set.
 pub async fn run(context: &mut Context) {
     let Some(timeout_ms) = context.standalone_timeout_ms else { return };
-    let nodes = 0..context.machines.len();
-    let writers: Vec<_> =
-        nodes.clone().map(|node| write(context.fork(node as u64 + 1), node, timeout_ms)).collect();
-    tokio::join!(join_all(writers), join_all(nodes.map(|node| subscribe(context, node))));
+    let (nodes, sent) = (0..context.machines.len(), &SentMessages::default());
+    let writers: Vec<_> = nodes
+        .clone()
+        .map(|node| write(context.fork(node as u64 + 1), node, timeout_ms, sent))
+        .collect();
+    tokio::join!(join_all(writers), join_all(nodes.map(|node| subscribe(context, node, sent))));
 }
 
 /// The prefix of the groups of keys of a node's clients.
@@ -68,7 +75,7 @@ async fn connect(context: &Context, node: usize) -> Option<Connection<TcpStream>
     timeout(STOP_TIMEOUT, connect_to_gateway(&address)).await.ok()?.ok()
 }
 
-async fn write(mut context: Context, node: usize, timeout_ms: u64) {
+async fn write(mut context: Context, node: usize, timeout_ms: u64, sent: &SentMessages) {
     let (machine, mut generation) = (Rc::clone(&context.machines[node]), 0);
     let server = || machine.running_server().map(|server| Rc::downgrade(&server));
     while !context.stop.get() {
@@ -82,6 +89,8 @@ async fn write(mut context: Context, node: usize, timeout_ms: u64) {
             let (commands, expected) = model.random_pipeline(&mut context);
             let requests: Vec<_> =
                 commands.iter().map(|it| it.iter().map(String::as_str).collect()).collect();
+            let script_count = commands.iter().filter(|command| command[0] == "EVAL").count();
+            *sent.borrow_mut().entry(model.messages.clone()).or_default() += script_count as u64;
             let (sent_ms, was_serving) = (now_ms(), is_serving(&machine));
             let result = tokio::select! {
                 biased;
@@ -213,7 +222,7 @@ impl Model {
 
 /// Checks that each connection gets the numbers from each writer once and without gaps. They are in
 /// order unless their key has migrated.
-async fn subscribe(context: &Context, node: usize) {
+async fn subscribe(context: &Context, node: usize, sent: &SentMessages) {
     while !context.stop.get() {
         let Some(mut connection) = connect(context, node).await else { continue };
         let subscribed =
@@ -221,6 +230,9 @@ async fn subscribe(context: &Context, node: usize) {
         if !matches!(subscribed, Ok(Ok(_))) {
             continue;
         }
+        // A gateway that lags delivers some of the earlier messages too.
+        let sent_earlier = sent.borrow().clone();
+        let last_optional = |key: &str| sent_earlier.get(key).copied().unwrap_or(0);
         // For each key, the first and the highest number, and those between that have yet to arrive.
         let mut numbers = BTreeMap::<String, (u64, u64, BTreeSet<u64>)>::new();
         let is_open = loop {
@@ -231,8 +243,9 @@ async fn subscribe(context: &Context, node: usize) {
             let message = push.as_slice().and_then(|parts| parts.get(2)?.as_str()?.split_once(' '));
             let (key, number) = message.expect("a message has a key and a number");
             let number: u64 = number.parse().expect("a message has a number");
+            let previous = last_optional(key).min(number - 1);
             let (first, last, missing) =
-                numbers.entry(key.to_owned()).or_insert((number, number - 1, BTreeSet::new()));
+                numbers.entry(key.to_owned()).or_insert((previous + 1, previous, BTreeSet::new()));
             let is_late = missing.remove(&number) || number < *first;
             assert!(
                 number == *last + 1 || context.has_several_shards && (is_late || number > *last),
@@ -242,7 +255,7 @@ async fn subscribe(context: &Context, node: usize) {
             *last = number.max(*last);
         };
         // The writers stop after a period without faults.
-        numbers.retain(|_, (.., missing)| !missing.is_empty());
+        numbers.retain(|key, (.., missing)| missing.last() > Some(&last_optional(key)));
         assert!(
             !(is_open && context.stop.get()) || numbers.is_empty(),
             "node{node}: a subscriber has missed messages: {numbers:?}"
