@@ -303,7 +303,11 @@ impl ReplayState {
                 bail!("entry {index} has a script that an older build logged: use its quoris-node")
             }
         }
-        Ok(applier.finish().list.iter().any(|effect| matches!(effect, Effect::Slots)))
+        let effects = applier.finish();
+        if self.skipped.iter().any(|skipped| (skipped.index, skipped.term) == (index, term)) {
+            self.engine.clear_sessions();
+        }
+        Ok(effects.list.iter().any(|effect| matches!(effect, Effect::Slots)))
     }
 
     fn save(&mut self, snapshots: &Snapshots) -> anyhow::Result<SnapshotFile> {
