@@ -96,9 +96,14 @@ pub async fn add_all(
     scopes: &[Scope],
     progress: &mut Progress,
 ) -> CliResult {
-    for scope in scopes {
+    for (index, scope) in scopes.iter().enumerate() {
         let mut client = Client::open(node, password).await?;
-        change(&mut client, (scope, true), DEFAULT_TIMEOUT, progress).await?;
+        match change(&mut client, (scope, true), DEFAULT_TIMEOUT, progress).await {
+            Err(error) if index > 0 => {
+                return Err(CliError::unfinished(format!("{error}; other rules were added")));
+            }
+            result => result?,
+        }
     }
     Ok(())
 }

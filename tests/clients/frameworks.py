@@ -1,4 +1,4 @@
-"""Frameworks with default settings: `frameworks.py NAME plain|sentinel PORT JOB_TIMEOUT`.
+"""Frameworks with default settings: `frameworks.py FRAMEWORK plain|sentinel PORT JOB_TIMEOUT`.
 
 See tests/standalone/frameworks.rs for the protocol. Celery and RQ run their own worker in a child
 process, which imports this file. SeaweedFS is a file server that stores its metadata with go-redis.
@@ -17,7 +17,7 @@ import redis
 
 if __name__ == "__main__":
     os.environ["FRAMEWORK_ARGUMENTS"] = " ".join(sys.argv[1:])
-NAME, MODE, PORT, JOB_TIMEOUT = os.environ["FRAMEWORK_ARGUMENTS"].split()
+FRAMEWORK, MODE, PORT, JOB_TIMEOUT = os.environ["FRAMEWORK_ARGUMENTS"].split()
 URL = f"redis://127.0.0.1:{PORT}"
 errors = []
 
@@ -32,7 +32,7 @@ else:
 
 
 def job(number):
-    return client.hincrby(f"runs:{NAME}", number, 1)
+    return client.hincrby(f"runs:{FRAMEWORK}", number, 1)
 
 
 def start_worker(*arguments, program=(sys.executable, "-B", "-m")):
@@ -46,7 +46,7 @@ def start_worker(*arguments, program=(sys.executable, "-B", "-m")):
     threading.Thread(target=supervise, daemon=True).start()
 
 
-if NAME == "celery":
+if FRAMEWORK == "celery":
     import celery
 
     url = URL.replace("redis", "sentinel") if MODE == "sentinel" else URL
@@ -70,7 +70,7 @@ def start_rq():
 
     def run(number):
         result = queue.enqueue("frameworks.job", number).latest_result(timeout=int(JOB_TIMEOUT))
-        assert result.return_value == 1
+        assert result.return_value == 1, result
 
     return run
 
@@ -128,7 +128,7 @@ def main():
         "rq": start_rq,
         "seaweedfs": start_seaweedfs,
     }
-    run = starters[NAME]() if NAME in starters else job
+    run = starters[FRAMEWORK]() if FRAMEWORK in starters else job
     stop, completed = threading.Event(), []
 
     def submit_jobs():
@@ -151,8 +151,8 @@ def main():
         print("busy", flush=True)
     stop.set()
     thread.join()
-    repeated = sum(int(runs) > 1 for runs in client.hvals(f"runs:{NAME}"))
-    print(f"{len(errors)} errors, {repeated} repeated", flush=True)
+    repeated = sum(int(runs) > 1 for runs in client.hvals(f"runs:{FRAMEWORK}"))
+    print(f"{len(errors)} errors, {repeated} repeated", *map(repr, errors[:3]), flush=True)
 
 
 if __name__ == "__main__":

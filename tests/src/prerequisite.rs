@@ -35,7 +35,7 @@ pub fn rclone() -> PathBuf {
     installed_path("rclone/bin/rclone")
 }
 
-/// Returns the path of SeaweedFS, which contains go-redis, or panics if it is not installed.
+/// Returns the path of `weed`, a file server that uses go-redis, or panics if it is not installed.
 pub fn seaweedfs() -> PathBuf {
     installed_path("seaweedfs/bin/weed")
 }

@@ -14,10 +14,7 @@ use super::{
     source::{Position, Source},
     values::{call_classifying_errors, catch_retryable},
 };
-use crate::{
-    error::{CliError, CliResult},
-    table::pluralize,
-};
+use crate::{error::CliResult, table::pluralize};
 
 /// The interval at which a listener's position is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -97,9 +94,6 @@ impl Copier<'_> {
     /// Refreshes both topologies and checks that slot ownership is unambiguous.
     async fn check_ownership_stable(&mut self) -> CliResult<Attempt> {
         self.source.refresh_all().await?;
-        if self.source.layout.colocation().is_some_and(|it| it.rules != self.colocation.rules) {
-            return Err(CliError::unfinished("the colocation rules of the source have changed"));
-        }
         self.apply_layout_changes().await?;
         let target = &self.target.layout;
         // A migration in the target only matters while the target is being scanned for deleted

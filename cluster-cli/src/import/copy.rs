@@ -318,6 +318,12 @@ impl<'a> Copier<'a> {
 
     /// Acts on the source's layout, which the caller has refreshed, and polls the target.
     pub(super) async fn apply_layout_changes(&mut self) -> CliResult {
+        if self.source.layout.colocation().is_some_and(|it| it.rules != self.colocation.rules) {
+            return Err(CliError::unfinished(
+                "the colocation rules of the source have changed, so the target is no longer \
+                 updated; run the command again with --replace",
+            ));
+        }
         self.update_owners(false);
         self.target.poll().await?;
         self.check_target_cluster()?;

@@ -67,7 +67,7 @@ pub async fn add_shard(args: &AddShard) -> CliResult {
         if args.empty { vec![] } else { rebalance(&owners, &weights, &Costs::Even, TOLERANCE) };
     let mut plan = ChangePlan::default();
     let scopes = if view.shards.len() == 1 {
-        plan_colocation(&client.cluster_status().await?, args.no_colocate, &mut plan)
+        plan_colocation(&client.cluster_status().await?, args.no_colocate, &mut plan)?
     } else {
         Vec::new()
     };
@@ -108,7 +108,11 @@ pub async fn add_shard(args: &AddShard) -> CliResult {
 }
 
 /// Reports the requests that only work on one shard, and returns the databases to colocate.
-fn plan_colocation(status: &ClusterStatus, is_declined: bool, plan: &mut ChangePlan) -> Vec<Scope> {
+fn plan_colocation(
+    status: &ClusterStatus,
+    is_declined: bool,
+    plan: &mut ChangePlan,
+) -> CliResult<Vec<Scope>> {
     let mut by_db = BTreeMap::<u16, (u64, String)>::new();
     for count in cross_slot_requests(status) {
         by_db.entry(count.db).or_insert((0, count.command.to_uppercase())).0 += count.requests;
@@ -123,13 +127,21 @@ fn plan_colocation(status: &ClusterStatus, is_declined: bool, plan: &mut ChangeP
             plan.notes.push(format!("{seen}; they will get CROSSSLOT"));
             continue;
         }
+        // Cluster clients use this database, and either choice is hard to undo.
+        if *db == 0 {
+            return Err(CliError::aborted(format!(
+                "{seen}. With a second shard they get CROSSSLOT. Either add a rule first \
+                 (`cluster-cli colocate --db 0` or `--prefix`), whose keys the cluster port then \
+                 refuses, or run `add-shard --no-colocate`"
+            )));
+        }
         plan.add_step(format!("database {db} is colocated"));
         plan.notes.push(format!(
             "{seen}. Colocation keeps them working, but the database stays on one shard and the \
              cluster port stops serving it; --no-colocate skips this"
         ));
     }
-    by_db.into_keys().filter(|_| !is_declined).map(Scope::Database).collect()
+    Ok(by_db.into_keys().filter(|_| !is_declined).map(Scope::Database).collect())
 }
 
 /// Waits for the migrations to and from `shard` that an earlier run has started, and then makes the

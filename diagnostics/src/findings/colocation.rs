@@ -33,8 +33,11 @@ pub(super) fn check(status: &ClusterStatus) -> Vec<Finding> {
     if let Some(scope) = healths.find_map(|health| health.pending_colocation.as_ref()) {
         findings.push(Finding::degraded(
             format!("the colocation rule for {scope} is being changed"),
-            "Its keys are unavailable until every shard has searched for them, and slots cannot \
-             migrate. To cancel the change, request the opposite with `cluster-cli colocate`.",
+            format!(
+                "Its keys are unavailable until every shard has searched for them, and slots \
+             cannot migrate. `cluster-cli colocate remove --{scope}` cancels an addition, and \
+             `cluster-cli colocate add --{scope}` a removal."
+            ),
         ));
     }
     let failed = cross_slot_requests(status).into_iter().filter(|_| status.view.shards.len() > 1);

@@ -120,10 +120,13 @@ impl Topology {
             return;
         }
         let preferred = Slot::of_key(scope.to_string().as_bytes());
-        let mut slots = Slot::all().chain(Slot::all()).skip(preferred.index()).take(SLOT_COUNT);
-        let slot = slots.find(|slot| {
+        let slots = Slot::all().chain(Slot::all()).skip(preferred.index()).take(SLOT_COUNT);
+        let possible = slots.filter(|slot| {
             self.shard_of(*slot).is_some_and(|owner| holders.iter().all(|it| *it == owner.id))
         });
+        // Rules that share a slot could never migrate to different shards.
+        let slot =
+            possible.min_by_key(|slot| self.colocation.rules.iter().any(|it| it.slot == *slot));
         self.colocation.rules.extend(slot.map(|slot| Rule { scope, slot }));
     }
 

@@ -81,8 +81,10 @@ impl Postcondition {
     /// Whether it holds even if another operator runs `other` at the same time.
     pub fn survives(&self, other: Operation) -> bool {
         match self {
-            Self::NodeRemoved(_) | Self::ShardRemoved(_) | Self::Jobs { .. } => true,
-            Self::Colocated { .. } => true,
+            Self::NodeRemoved(_)
+            | Self::ShardRemoved(_)
+            | Self::Jobs { .. }
+            | Self::Colocated { .. } => true,
             Self::Votes { .. } => !matches!(other, Operation::RemoveShard | Operation::Operate),
             Self::Owns { .. } | Self::SlotCount { .. } => !other.moves_slots(),
             Self::Configured(_) => other != Operation::ConfigSet && !other.changes_layout(),

@@ -272,3 +272,62 @@ fn backups_imports_and_exports_keep_colocated_keys() {
     cli(&["import", &single, &first, "--colocate-prefix", "key:1", "--cutover", "--yes"]).success();
     assert_complete(Client::connect(nodes[1].standalone_address()));
 }
+
+#[test]
+fn scripts_cannot_act_on_one_shard_of_a_distributed_database() {
+    let cluster = start(2, 1, &[]);
+    colocate(&cluster, "--db 1").success();
+    colocate(&cluster, "--prefix job:").success();
+    let client = &mut connect(&cluster, 1);
+    let mut run = |db: u16, call: &str, keys: &str| {
+        client.call(&format!("SELECT {db}; SET job:1 1"));
+        client.call(&format!("EVAL \"return redis.call({call})\" {keys}"))
+    };
+    for (db, call, keys) in [
+        (0, "'KEYS', '*'", "0"),
+        (0, "'KEYS', 'job:*'", "1 a"),
+        (0, "'FLUSHDB'", "1 job:1"),
+        (1, "'FLUSHALL'", "0"),
+        (1, "'SWAPDB', 2, 3", "0"),
+    ] {
+        assert!(run(db, call, keys).starts_with("CROSSSLOT"), "{call}");
+    }
+    assert_eq!(run(0, "'KEYS', 'job:*'", "1 job:1"), "[job:1]");
+    assert_eq!([run(1, "'DBSIZE'", "0"), run(1, "'FLUSHDB'", "0")], ["1", "OK"]);
+    // No rule would allow these.
+    for commands in ["SWAPDB 2 3", "MULTI; GET a; SELECT 2; GET b; EXEC"] {
+        assert!(client.call(commands).ends_with("hash to the same slot"), "{commands}");
+    }
+}
+
+#[test]
+fn rules_for_existing_keys_get_different_slots() {
+    let cluster = start(3, 1, &[]);
+    connect(&cluster, 0).call("SET e:{b} 1; SELECT 4; SET b 1");
+    colocate(&cluster, "--prefix e:").success();
+    colocate(&cluster, "--db 4").success();
+    assert_ne!(slot_of(&cluster, "prefix e:"), slot_of(&cluster, "db 4"));
+}
+
+#[test]
+fn add_shard_requires_a_choice_for_database_0() {
+    let cluster = start(1, 1, &[]);
+    assert_eq!(connect(&cluster, 0).call("DEL a b"), "0");
+    let node = Node::start_gateway(&ARGUMENTS);
+    let (old, new) = (address(&cluster), node.address().to_string());
+    assert_refused(&cli(&["add-shard", &new, "--yes", "--node", &old]), "--no-colocate");
+    cli(&["add-shard", &new, "--no-colocate", "--yes", "--node", &old]).success();
+    assert_eq!(colocate(&cluster, "list").success(), "no colocation rules\n");
+}
+
+#[test]
+fn export_stops_when_a_rule_changes() {
+    let (cluster, target) = (start(2, 1, &[]), Redis::start(&[]));
+    connect(&cluster, 0).call("SET a 1");
+    let (from, to) = (address(&cluster), target.address().to_string());
+    let export = std::thread::spawn(move || cli(&["export", &from, &to, "--yes"]));
+    Client::connect(target.address()).wait_for("GET a", "1");
+    colocate(&cluster, "--db 2").success();
+    let output = export.join().expect("the export has ended");
+    assert!(output.code == Some(5) && output.stderr.contains("colocation rules"), "{output:?}");
+}

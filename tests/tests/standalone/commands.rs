@@ -105,6 +105,35 @@ fn removed_gateway_closes_its_subscribers() {
     let id = query_text(shard.cluster.nodes[shard.gateway].address(), "CLUSTER MYID");
     assert_eq!(shard.connect_to_leader().call(&format!("CLUSTER FORGET {id}")), "OK");
     subscriber.assert_closed();
+    assert!(shard.connect().call("SUBSCRIBE news").starts_with("CLUSTERDOWN"));
+}
+
+#[test]
+fn revoked_users_cannot_change_users_through_a_lagging_node() {
+    let shard = Shard::start(&[]);
+    let mut admin = shard.connect_to_leader();
+    let gateway = &shard.cluster.nodes[shard.gateway];
+    for (revocation, attack) in [
+        ("ACL SETUSER app -@admin", "ACL SETUSER intruder on nopass +@all"),
+        ("ACL DELUSER app", "ACL SETUSER intruder on nopass +@all"),
+        ("ACL DELUSER app", "CONFIG SET requirepass stolen"),
+    ] {
+        assert_eq!(admin.call("ACL SETUSER app on >secret ~* +@all"), "OK");
+        let mut client = shard.connect();
+        client.wait_for("AUTH app secret", "OK");
+        client.wait_for("ACL GETUSER intruder", "nil");
+        gateway.signal("-STOP");
+        quoris_tests::wait::until("the user is revoked", || {
+            matches!(&*admin.call(revocation), "OK" | "0" | "1").then_some(())
+        });
+        client.send(attack);
+        gateway.signal("-CONT");
+        // The node may close the connection before it reads the command.
+        if let Ok(reply) = client.0.reply() {
+            assert!(reply.as_error().is_some(), "{attack} after {revocation}: {reply:?}");
+        }
+        assert_eq!(shard.connect_to_leader().call("ACL GETUSER intruder"), "nil");
+    }
 }
 
 #[test]

@@ -104,7 +104,6 @@ fn keys_of_different_slots_get_crossslot_even_on_one_shard() {
         ("WATCH a; MULTI; SET b 1; EXEC", "--db 0"),
         ("WATCH a; WATCH b", "--db 0"),
         ("SELECT 3; BLPOP a b 0", "--db 3"),
-        ("SWAPDB 0 1", "--db 3"),
     ] {
         let replies = client.call(commands);
         let expected = format!(

@@ -213,7 +213,7 @@ fn set(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
         return Err(to_command_error(error));
     }
     if sets_password {
-        return Ok(set_password(cx, change));
+        return Ok(set_password(cx, &args, change));
     }
     if let Some(name) = listener_directive {
         let (server, session) = (Rc::clone(cx.server), Rc::clone(cx.session));
@@ -241,7 +241,9 @@ fn set(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
 }
 
 /// Changes the default user's password cluster-wide.
-fn set_password(cx: &NodeCx<'_>, change: Change) -> Outcome {
+fn set_password(cx: &NodeCx<'_>, args: &Args<'_>, change: Change) -> Outcome {
+    let mut command = Vec::new();
+    quoris_resp::encode_command(&mut command, args.from(0));
     let (server, session) = (Rc::clone(cx.server), Rc::clone(cx.session));
     let password = server
         .gateway
@@ -250,20 +252,22 @@ fn set_password(cx: &NodeCx<'_>, change: Change) -> Outcome {
         .requirepass()
         .map(|secret| [b">", secret.as_bytes()].concat());
     Outcome::Async(Box::pin(async move {
-        let commit_result = commit_change(&server.gateway, &server.shard, |gateway| {
-            let rules = [b"resetpass", password.as_deref().unwrap_or(b"nopass")];
-            let current_user = gateway.acl.default_user();
-            let user = current_user
-                .with_rules(rules, gateway.acl.rule_context())
-                .expect("every password is valid");
-            // In a cluster, the current password may be known only to this node.
-            let is_single_node = gateway.cluster.view.is_single_node();
-            let set = AclTable::from_entries(
-                Some(user).filter(|user| !(is_single_node && user.has_same_rules(&current_user))),
-                Vec::new(),
-            );
-            Ok(Edit { set, ..Edit::default() })
-        });
+        let commit_result =
+            commit_change(&server.gateway, &server.shard, (&session, &command), |gateway| {
+                let rules = [b"resetpass", password.as_deref().unwrap_or(b"nopass")];
+                let current_user = gateway.acl.default_user();
+                let user = current_user
+                    .with_rules(rules, gateway.acl.rule_context())
+                    .expect("every password is valid");
+                // In a cluster, the current password may be known only to this node.
+                let is_single_node = gateway.cluster.view.is_single_node();
+                let set = AclTable::from_entries(
+                    Some(user)
+                        .filter(|user| !(is_single_node && user.has_same_rules(&current_user))),
+                    Vec::new(),
+                );
+                Ok(Edit { set, ..Edit::default() })
+            });
         if let Err(error) = commit_result.await {
             roll_back(&server, &change);
             return Err(error);

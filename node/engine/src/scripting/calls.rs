@@ -196,6 +196,11 @@ impl<W: Backend> Dispatcher<W> {
             return Err(rejection);
         }
         self.slots.check(cx, command, args)?;
+        if cx.settings.multi_shard
+            && self.hooks.as_ref().is_some_and(|it| it.has_standalone_client())
+        {
+            self.slots.check_keyless(cx, command, args)?;
+        }
         cx.keyspace.check_slots(cx.db, command, args)?;
         Ok(CallTarget::Command(command))
     }

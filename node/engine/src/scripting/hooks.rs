@@ -24,6 +24,11 @@ pub trait ScriptHooks {
     /// Returns whether the calls of the script that is starting should be reported.
     fn is_observing(&self) -> bool;
 
+    /// Returns whether the script's client sees the whole cluster as one server.
+    fn has_standalone_client(&self) -> bool {
+        false
+    }
+
     /// Called before a command runs.
     fn before_command(&self, args: &Args<'_>, db: u16);
 

@@ -30,6 +30,9 @@ const OTHER_SLOT: CommandError =
     CommandError::fixed("ERR Script attempted to access keys that do not hash to the same slot");
 const NOT_LOCAL: CommandError =
     CommandError::fixed("ERR Script attempted to access a non local key in a cluster node");
+const OTHER_SHARDS: CommandError = CommandError::fixed(
+    "CROSSSLOT Script attempted to run a command that concerns the keys of several shards",
+);
 /// A script tried to write on a node that is not the leader.
 pub(crate) const READ_ONLY_REPLICA: CommandError =
     CommandError::fixed("READONLY You can't write against a read only replica.");
@@ -194,5 +197,23 @@ impl SlotRestriction {
             }
         }
         Ok(())
+    }
+
+    /// Refuses a command that would cover only this shard's part of a database.
+    pub(super) fn check_keyless(
+        self,
+        cx: &ReadCx<'_>,
+        command: &Command,
+        args: &Args<'_>,
+    ) -> Result {
+        let colocation = cx.keyspace.colocation();
+        let slot = match command.spec.name {
+            // A prefix has no wildcards, so its rule covers every match.
+            "keys" => colocation.colocated_slot(cx.db, args.get(1)),
+            _ if command.spec.concerns_database() => colocation.database_slot(cx.db),
+            _ if command.spec.concerns_several_databases() => None,
+            _ => return Ok(()),
+        };
+        if slot.is_some() && slot == self.declared { Ok(()) } else { Err(OTHER_SHARDS) }
     }
 }

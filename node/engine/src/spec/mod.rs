@@ -58,6 +58,16 @@ pub struct Spec {
 pub type KeySpecs = [Option<KeySpec>; 3];
 
 impl Spec {
+    /// Whether the command reads or changes all keys of the selected database.
+    pub fn concerns_database(&self) -> bool {
+        matches!(self.name, "dbsize" | "flushdb" | "keys" | "randomkey" | "scan")
+    }
+
+    /// Whether the command changes all keys of more than one database.
+    pub fn concerns_several_databases(&self) -> bool {
+        matches!(self.name, "flushall" | "swapdb")
+    }
+
     /// A declaration without arguments or flags.
     pub const fn new(
         name: &'static str,

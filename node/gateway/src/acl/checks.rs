@@ -69,6 +69,20 @@ impl Acl {
         })
     }
 
+    /// Checks the RESP-encoded command that a client is running against the current users.
+    ///
+    /// # Errors
+    /// Returns `NOPERM`.
+    pub fn check_again(&self, session: &Session, command: &[u8]) -> Result<(), CommandError> {
+        if session.auth.is_revoked.get() {
+            return Err(crate::node_error::ACCESS_REVOKED);
+        }
+        let spans = quoris_shard_api::parse_spans(command);
+        let args = Args::new(command, &spans);
+        let entry = self.registry.find(&args);
+        entry.and_then(|entry| self.denial(session, entry, &args)).map_or(Ok(()), Err)
+    }
+
     /// Returns the error that replaces the reply of a queued command that the client may no longer
     /// run.
     pub(crate) fn denial_in_exec(

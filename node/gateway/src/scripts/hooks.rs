@@ -157,6 +157,11 @@ impl ScriptHooks for NodeScriptHooks {
         self.script.borrow().is_some()
     }
 
+    fn has_standalone_client(&self) -> bool {
+        let script = self.script.borrow();
+        script.as_ref().is_some_and(|it| it.session.is_standalone())
+    }
+
     fn before_command(&self, args: &Args<'_>, _: u16) {
         let Some(script) = &mut *self.script.borrow_mut() else { return };
         let entry = script.gateway.registry.find(args);

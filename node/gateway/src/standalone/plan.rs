@@ -5,11 +5,10 @@
 //! slots again, and does not execute what its shard does not own.
 
 use bytes::Bytes;
-use quoris_engine::spec::Group;
 use quoris_engine::{Args, CommandError, Slot};
 use quoris_proto::forwarding as wire;
 use quoris_resp::{Writer, parse_i64, split_reply};
-use quoris_shard_api::{Keys, parse_spans};
+use quoris_shard_api::parse_spans;
 use quoris_topology::{Down, ShardId, Topology};
 use quoris_types::colocation::Colocation;
 
@@ -17,6 +16,7 @@ use crate::clients::OUTPUT_PAUSE_BYTES;
 use crate::cross_slot::{self, KeySet};
 use crate::forwarder::Request;
 use crate::gateway::Gateway;
+use crate::node_error;
 use crate::registry::{CommandEntry, MultiRole};
 use crate::routing::{for_each_key, runs_script};
 use crate::session::{Session, Standalone, Unit, UnitKind, WatchedSlot};
@@ -138,6 +138,9 @@ fn route_first(
     extent.default_slot = watched.map(|it| it.slot).or(extent.default_slot);
     let is_other_slot = |slot| watched.is_some_and(|it| it.slot != slot);
     if extent.is_cross_slot() || extent.keys.slot().is_some_and(is_other_slot) {
+        if extent.has_several_databases {
+            return Err(Answer::Error(node_error::CROSS_SLOT));
+        }
         if watched.is_some() && !extent.is_cross_slot() {
             // The prefix of the watched keys is not known.
             extent.keys.add(db, b"");
@@ -227,6 +230,10 @@ struct Extent<'a> {
     needs_ownership: bool,
     /// A command concerns the keys of all slots.
     has_all_slots: bool,
+    /// The database that was used first.
+    db: Option<u16>,
+    /// Another database is used too, so no rule for a database would allow it.
+    has_several_databases: bool,
     /// The last command, which is `EXEC` for a transaction.
     last: Option<&'a CommandEntry>,
 }
@@ -243,6 +250,8 @@ impl<'a> Extent<'a> {
             default_slot: None,
             needs_ownership: false,
             has_all_slots: false,
+            db: None,
+            has_several_databases: false,
             last: None,
         };
         let (registry, mut db) = (&gateway.registry, first_db);
@@ -255,6 +264,7 @@ impl<'a> Extent<'a> {
             let mut has_keys = false;
             let mut add = |db, index: usize| {
                 has_keys = true;
+                extent.add_database(db);
                 extent
                     .keys
                     .add(db, &command[spans[index].start as usize..][..spans[index].len as usize]);
@@ -271,12 +281,17 @@ impl<'a> Extent<'a> {
         extent
     }
 
+    fn add_database(&mut self, db: u16) {
+        self.has_several_databases |= *self.db.get_or_insert(db) != db;
+    }
+
     fn add_keyless(&mut self, entry: &CommandEntry, db: u16, colocation: &Colocation) {
-        let (name, is_script) = (entry.command.spec.name, runs_script(entry));
-        let concerns_database = matches!(name, "dbsize" | "flushdb")
-            || entry.command.spec.group == Group::Generic
-                && entry.keys == Keys::None
-                && name != "help";
+        let (spec, is_script) = (&entry.command.spec, runs_script(entry));
+        let concerns_database = spec.concerns_database();
+        self.has_several_databases |= spec.concerns_several_databases();
+        if is_script || concerns_database {
+            self.add_database(db);
+        }
         if (is_script || concerns_database) && colocation.database_slot(db).is_some() {
             self.keys.add(db, b"");
             self.needs_ownership |= concerns_database;
@@ -284,7 +299,7 @@ impl<'a> Extent<'a> {
             // All gateways choose the same shard, so that `EVALSHA` finds the script of an `EVAL`.
             self.default_slot = Slot::new(0);
         } else {
-            self.has_all_slots |= concerns_database || matches!(name, "flushall" | "swapdb");
+            self.has_all_slots |= concerns_database || spec.concerns_several_databases();
         }
     }
 

@@ -89,7 +89,7 @@ fn setuser(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Ou
     };
     // Validate first, so that an invalid rule fails without a proposal.
     edit(cx.gateway)?;
-    Ok(commit_edit(cx, edit, |_, reply| reply.ok()))
+    Ok(commit_edit(cx, &args, edit, |_, reply| reply.ok()))
 }
 
 fn deluser(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
@@ -115,14 +115,14 @@ pub(super) fn remove_principals(cx: &NodeCx<'_>, kind: PrincipalKind, args: &Arg
         }
         Ok(Edit { removed: existing.map(|name| (kind, name.clone())).collect(), ..Edit::default() })
     };
-    commit_edit(cx, edit, |edit, reply| reply.count(edit.removed.len()))
+    commit_edit(cx, args, edit, |edit, reply| reply.count(edit.removed.len()))
 }
 
 pub(super) fn rule_error(kind: PrincipalKind, error: &RuleError) -> CommandError {
     CommandError::text(format!("ERR {}", error.explain(kind)))
 }
 
-fn load(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
+fn load(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     let path = cx.gateway.config.borrow().aclfile().map(ToOwned::to_owned);
     let path = path.ok_or(node_error::NO_ACL_FILE)?;
     let parsed = read_file(&path, cx.gateway.acl.rule_context());
@@ -145,7 +145,7 @@ fn load(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome>
             set: loaded,
         })
     };
-    Ok(commit_edit(cx, edit, |_, reply| reply.ok()))
+    Ok(commit_edit(cx, &args, edit, |_, reply| reply.ok()))
 }
 
 fn save(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
@@ -166,13 +166,16 @@ fn save(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outc
 /// Commits an edit through the topology group and then replies.
 pub(super) fn commit_edit(
     cx: &NodeCx<'_>,
+    args: &Args<'_>,
     edit: impl Fn(&Gateway) -> Result<Edit> + 'static,
     write_reply: impl FnOnce(&Edit, &mut Writer<'_>) + 'static,
 ) -> Outcome {
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
     let shard = Rc::clone(&cx.server.shard);
+    let mut command = Vec::new();
+    quoris_resp::encode_command(&mut command, args.from(0));
     Outcome::Async(Box::pin(async move {
-        let edit = commit_change(&gateway, &shard, edit).await?;
+        let edit = commit_change(&gateway, &shard, (&session, &command), edit).await?;
         gateway.clients.reply(&session, |reply| write_reply(&edit, reply));
         Ok(())
     }))

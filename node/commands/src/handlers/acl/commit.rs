@@ -13,6 +13,7 @@ use quoris_cluster::Cluster;
 use quoris_config::PrincipalKind;
 use quoris_engine::acl::RuleFormat;
 use quoris_engine::{CommandError, Result};
+use quoris_gateway::session::Session;
 use quoris_gateway::users::{AclTable, record_key};
 use quoris_gateway::{Gateway, node_error};
 use quoris_shard::Shard;
@@ -41,6 +42,7 @@ enum ProposalResult {
 }
 
 /// Commits the change that `edit` computes from the current users, retrying on conflicts.
+/// `command` is the RESP-encoded request of `session`.
 ///
 /// # Errors
 /// Returns the error of `edit`, or an error if the topology group does not commit the change in
@@ -48,6 +50,7 @@ enum ProposalResult {
 pub(crate) async fn commit_change(
     gateway: &Gateway,
     shard: &Shard,
+    (session, command): (&Session, &[u8]),
     edit: impl Fn(&Gateway) -> Result<Edit>,
 ) -> Result<Edit> {
     let cluster = &gateway.cluster;
@@ -55,6 +58,8 @@ pub(crate) async fn commit_change(
     let deadline = Instant::now() + timing.quorum_timeout();
     let mut has_caught_up = false;
     loop {
+        // The change commits only on top of this version, so a stale permission cannot authorize it.
+        gateway.acl.check_again(session, command)?;
         let (version, edit) = (cluster.view.topology().user_version() + 1, edit(gateway)?);
         let Some(proposal) = diff_record(cluster, version, &edit) else {
             if has_caught_up {

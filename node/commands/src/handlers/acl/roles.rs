@@ -67,7 +67,7 @@ fn setrole(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Ou
             .map_err(|error| rule_error(PrincipalKind::Role, &error))?;
         Ok(Edit { set: AclTable::from_entries(None, vec![role]), ..Edit::default() })
     };
-    Ok(commit_edit(cx, edit, |_, reply| reply.ok()))
+    Ok(commit_edit(cx, &args, edit, |_, reply| reply.ok()))
 }
 
 fn getrole(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {

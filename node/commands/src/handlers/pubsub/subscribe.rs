@@ -77,6 +77,10 @@ fn subscribe(
     if kind == Kind::Shard && cx.session.in_exec.get() {
         return Err(node_error::SSUBSCRIBE_DENIED);
     }
+    if cx.session.is_standalone() {
+        // A node outside the cluster receives none of its messages.
+        cx.gateway.check_membership()?;
+    }
     cx.gateway.clients.admit_client_state(&args)?;
     let names: Vec<Rc<[u8]>> = args.from(1).map(Rc::from).collect();
     let hub = &cx.gateway.pubsub.hub;
