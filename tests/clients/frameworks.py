@@ -69,7 +69,10 @@ def start_rq():
     queue = rq.Queue(connection=client)
 
     def run(number):
-        result = queue.enqueue("frameworks.job", number).latest_result(timeout=int(JOB_TIMEOUT))
+        queued, deadline = queue.enqueue("frameworks.job", number), time.time() + int(JOB_TIMEOUT)
+        # A longer block would hit the socket timeout of redis-py while the worker is starting.
+        while not (result := queued.latest_result(timeout=1)) and time.time() < deadline:
+            pass
         assert result.return_value == 1, result
 
     return run
