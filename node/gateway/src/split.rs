@@ -17,7 +17,7 @@ pub(crate) struct Part {
     pub(crate) needs_ownership: bool,
 }
 
-/// What [`Split::next`] has found.
+/// The next step of a split command.
 pub(crate) enum Next {
     Part(Part),
     /// The reply to the whole command.
@@ -26,7 +26,7 @@ pub(crate) enum Next {
     Unassigned,
 }
 
-/// What the parts must cover. `part` is what the latest one covers.
+/// The keys, slots or shards that a command must visit. `part` holds those of the latest part.
 enum Coverage {
     /// The keys at these argument indexes, each the first of `width` arguments.
     Keys { width: usize, remaining: Vec<usize>, part: Vec<usize> },

@@ -46,7 +46,7 @@ pub struct Proxy {
     pub(crate) request: Cell<Option<ForwardedRequest>>,
     /// Its commands that have yet to be dispatched. Empty once no more of them may run.
     pub(crate) commands: Cell<Bytes>,
-    /// What the gateway has assumed about the shard in routing it.
+    /// The shard state that the gateway relied on to route the request.
     pub(crate) assumption: RefCell<Assumption>,
     /// The gateway has been told that it blocks.
     pub(crate) is_reported_blocked: Cell<bool>,
