@@ -190,6 +190,9 @@ impl Cluster {
             self.own_address.clone(),
             shard.clone(),
         ));
+        let (drain, group) = (self.drain.clone(), shard.clone());
+        self.tasks
+            .spawn(async move { group.transfer_while_applying(|node| drain.may_lead(node)).await });
         self.tasks.spawn(balance::balance_leaders(Rc::clone(self), shard));
         for group in self.groups.both() {
             self.tasks

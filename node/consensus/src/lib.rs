@@ -102,6 +102,7 @@
 //! [`NotAppended`]: Outcome::NotAppended
 //! [`Unknown`]: Outcome::Unknown
 
+mod apply_backlog;
 mod archiver;
 mod cache_retention;
 mod clock;

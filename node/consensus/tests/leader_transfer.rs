@@ -4,10 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use quoris_consensus::GroupError;
+use quoris_consensus::{GroupError, Role};
+use quoris_types::RaftId;
+use tokio::sync::oneshot;
 
 use crate::common::cluster::Cluster;
-use crate::common::{ClusterSetup, run};
+use crate::common::{ClusterSetup, RecordingMachine, TIMEOUT, run};
 
 #[test]
 fn transfer_waits_for_in_flight_writes() {
@@ -96,5 +98,63 @@ fn transfer_chooses_a_reachable_voter() {
         let result = cluster.nodes[&alive].group.transfer_leader(dead).await;
         assert!(matches!(result, Err(GroupError::Refused(_))), "{result:?}");
         cluster.write("after").await;
+    });
+}
+
+/// Restarts a node, which applies nothing until the result is dropped.
+async fn restart_paused(cluster: &mut Cluster, id: RaftId) -> oneshot::Sender<()> {
+    cluster.power_fail(id).await;
+    let (resume, pause) = oneshot::channel();
+    let mut machine = RecordingMachine::default();
+    machine.pause = Some(pause);
+    cluster.nodes.insert(id, cluster.configs[&id].start_with_machine(machine).await);
+    resume
+}
+
+#[test]
+fn transfer_waits_until_the_target_has_applied_its_log() {
+    run(async {
+        let mut cluster = Cluster::start(3, ClusterSetup::default()).await;
+        cluster.write("before").await;
+        let target = 1 + cluster.leader().await.id % 3;
+        let resume = restart_paused(&mut cluster, target).await;
+        let group = &cluster.leader().await.group;
+        while group.probe_replication(TIMEOUT).await.is_none_or(|it| !it.contains(&target)) {}
+        let result = group.transfer_leader(target).await;
+        assert!(matches!(result, Err(GroupError::Refused(_))), "{result:?}");
+        drop(resume);
+        cluster.leader().await.group.transfer_leader(target).await.unwrap();
+    });
+}
+
+#[test]
+fn follower_counts_toward_the_quorum_while_it_applies_its_log() {
+    run(async {
+        let mut cluster = Cluster::start(2, ClusterSetup::default()).await;
+        let follower = 1 + cluster.leader().await.id % 2;
+        let _resume = restart_paused(&mut cluster, follower).await;
+        cluster.nodes[&follower].group.set_campaign_disabled(true);
+        cluster.write_many("entry", 3000).await;
+    });
+}
+
+#[test]
+fn leader_that_is_applying_its_log_transfers_leadership() {
+    run(async {
+        let mut cluster = Cluster::start(3, ClusterSetup::default()).await;
+        let old_leader = cluster.leader().await.id;
+        let (paused, other) = (1 + old_leader % 3, 1 + (old_leader + 1) % 3);
+        let _resume = restart_paused(&mut cluster, paused).await;
+        cluster.power_fail(other).await;
+        // The paused node now has the longer log, so only it can be elected.
+        cluster.write("before").await;
+        cluster.power_fail(old_leader).await;
+        cluster.restart(other).await;
+        let node = &cluster.nodes[&paused];
+        node.wait_for_state("is elected", |state| state.role == Role::Leader).await;
+        tokio::select! {
+            () = node.group.transfer_while_applying(|_| true) => panic!("the group has stopped"),
+            leader = cluster.leader() => assert_eq!(leader.id, other),
+        }
     });
 }

@@ -37,6 +37,7 @@ pub use self::env::GroupEnv;
 pub use self::export::ExportWriter;
 pub use self::membership::{DesiredMembership, MembershipStep};
 pub use self::status::GroupStatus;
+use crate::apply_backlog::FollowerBacklogs;
 use crate::archiver::{ArchiveHandle, ArchiveStatus};
 use crate::clock::{ClockSkew, FollowerClocks, NodeClock};
 use crate::election_gate::ElectionGate;
@@ -67,6 +68,7 @@ struct Inner {
     lease: Lease,
     clock: NodeClock,
     follower_clocks: FollowerClocks,
+    backlogs: FollowerBacklogs,
     scope: RngScope,
     stall_heartbeats: stall_heartbeats::StallHeartbeats,
     election_gate: ElectionGate,

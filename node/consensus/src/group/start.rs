@@ -22,6 +22,7 @@ use super::proposer::Proposer;
 use super::stall_heartbeats::StallHeartbeats;
 use super::transfer::LeaderTransfer;
 use super::{GroupHandle, Inner, election, heartbeats, status};
+use crate::apply_backlog::{ApplyBacklog, FollowerBacklogs};
 use crate::cache_retention::LogCacheRetention;
 use crate::clock::FollowerClocks;
 use crate::election_gate::ElectionGate;
@@ -116,7 +117,7 @@ impl GroupHandle {
             tags.clone(),
             log_size,
             snapshot_store.clone(),
-            cache_retention,
+            cache_retention.clone(),
             fault.clone(),
             SnapshotPacing {
                 chunk_bytes: env.limits.snapshot_chunk_bytes,
@@ -130,12 +131,13 @@ impl GroupHandle {
         let vote = vote_store.read().map_err(storage_error("read the vote"))?;
         let snapshot_tracker = adapter.snapshot_tracker();
         let cutoff = ReplicationCutoff::default();
-        let follower_clocks = FollowerClocks::default();
+        let (follower_clocks, backlogs) = (FollowerClocks::default(), FollowerBacklogs::default());
         let acks = AckRecorder {
             lease: lease.clone(),
             timing: options.timing,
             clock: env.clock.clone(),
             follower_clocks: follower_clocks.clone(),
+            backlogs: backlogs.clone(),
         };
         let start_future = start_raft(&options, env, (acks, &cutoff), &store, adapter);
         let (raft, voters) = env.scope.run(start_future).await?;
@@ -173,6 +175,8 @@ impl GroupHandle {
             snapshot_receiver: fetcher.receiver.clone(),
             integrity: Arc::clone(&integrity),
             leader_contact: leader_contact.clone(),
+            apply_backlog: ApplyBacklog::default(),
+            applied: cache_retention,
             fault: fault.clone(),
             unregistered,
         });
@@ -242,6 +246,7 @@ impl GroupHandle {
             lease,
             clock: env.clock.clone(),
             follower_clocks,
+            backlogs,
             scope: env.scope.clone(),
             stall_heartbeats,
             election_gate,
@@ -303,6 +308,10 @@ async fn open_storage(options: &GroupOptions, env: &GroupEnv) -> Result<StorageP
 
 /// Capacity of the compactor's task queue.
 const COMPACTION_TASKS_MAX: usize = 8;
+
+/// The number of commit index updates that may wait for the state machine. Beyond it, openraft
+/// neither acknowledges entries nor votes, so it must cover the replay of the log after a restart.
+const APPLY_QUEUE_MAX: u64 = 1 << 18;
 
 /// Starts openraft with elections disabled, and returns it with the current voters.
 async fn start_raft(
@@ -388,6 +397,7 @@ fn raft_config(options: &GroupOptions, entries_per_append: u64) -> Result<Config
         // Retention is measured in bytes; see `log_size`.
         max_in_snapshot_log_to_keep: u64::MAX,
         purge_batch_size: 1,
+        state_machine_channel_size: Some(APPLY_QUEUE_MAX),
         api_batch_capacity: 1,
         api_batch_linger_ms: 0,
         broadcast_submitted_on_append: Some(true),

@@ -22,7 +22,9 @@ use quoris_types::{LogIndex, RaftId, Term};
 use tokio::time::{Instant, sleep};
 
 use super::{GroupHandle, stopped_error};
+use crate::apply_backlog::APPLY_DELAY_MAX;
 use crate::error::GroupError;
+use crate::raft_state::{RaftState, Role};
 
 /// Time for the target to catch up, in election timeouts. Clients are not blocked meanwhile.
 const CATCH_UP_ELECTION_TIMEOUTS: u32 = 12;
@@ -174,6 +176,26 @@ impl GroupHandle {
         self.transfer_leader(target).await
     }
 
+    /// Transfers leadership whenever this node is elected while it is still applying its log and a
+    /// voter for which `may_lead` is true could serve clients sooner. Runs until the group stops.
+    pub async fn transfer_while_applying(&self, may_lead: impl Fn(RaftId) -> bool) {
+        let mut state = self.watch();
+        let is_applying = |state: &RaftState| state.role == Role::Leader && !state.is_ready_leader;
+        while state.wait_for(is_applying).await.is_ok() {
+            sleep(APPLY_DELAY_MAX).await;
+            let current = state.borrow().clone();
+            // Without committed entries to apply, the leader is waiting for a quorum instead.
+            if !is_applying(&current) || self.lag_entries() == 0 {
+                continue;
+            }
+            let mut others = current.voters.into_iter().filter(|voter| *voter != self.0.me);
+            if let Some(to) = others.find(|to| may_lead(*to) && self.is_nearly_caught_up(*to)) {
+                let (group, result) = (&self.0.group, self.transfer_leader(to).await);
+                tracing::info!(%group, ?result, "transferring leadership: the log is not applied yet");
+            }
+        }
+    }
+
     /// Polls until `condition` holds. Fails after `limit`, or if this node stops leading `term`.
     async fn wait_as_leader(
         &self,
@@ -195,7 +217,8 @@ impl GroupHandle {
         Ok(())
     }
 
-    /// Whether `node` acknowledges heartbeats and lags by at most [`LAG_BYTES_MAX`].
+    /// Whether `node` acknowledges heartbeats, lags by at most [`LAG_BYTES_MAX`] and has applied
+    /// the committed entries.
     fn is_nearly_caught_up(&self, node: RaftId) -> bool {
         let acked_at = {
             let metrics = self.0.raft.metrics();
@@ -204,7 +227,10 @@ impl GroupHandle {
         };
         let is_responsive = acked_at.is_some_and(|at| at.elapsed() < self.0.timing.election_max);
         let matched = self.match_index(node);
-        is_responsive && matched.is_some() && self.0.store.bytes_after(matched) <= LAG_BYTES_MAX
+        is_responsive
+            && !self.0.backlogs.contains(node)
+            && matched.is_some()
+            && self.0.store.bytes_after(matched) <= LAG_BYTES_MAX
     }
 
     fn match_index(&self, node: RaftId) -> Option<LogIndex> {

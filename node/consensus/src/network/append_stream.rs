@@ -23,6 +23,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status, Streaming};
 
 use super::chunking;
+use crate::apply_backlog::FollowerBacklogs;
 use crate::clock::{ClockSample, FollowerClocks, NodeClock};
 use crate::codec::{self, MalformedMessage};
 use crate::lease::{Grant, Lease};
@@ -46,13 +47,14 @@ pub(super) struct AppendStream {
     acks: AckRecorder,
 }
 
-/// Records the lease and the wall clock that a follower states in its replies.
+/// Records the lease, the wall clock and the backlog that a follower states in its replies.
 #[derive(Clone)]
 pub(crate) struct AckRecorder {
     pub(crate) lease: Lease,
     pub(crate) timing: Timing,
     pub(crate) clock: NodeClock,
     pub(crate) follower_clocks: FollowerClocks,
+    pub(crate) backlogs: FollowerBacklogs,
 }
 
 impl AckRecorder {
@@ -62,6 +64,7 @@ impl AckRecorder {
             let timeout = Duration::from_millis(reply.lease_ms.into());
             self.lease.record_grant(Grant { follower, term, sent_at, timeout }, &self.timing);
         }
+        self.backlogs.record(follower, reply.has_apply_backlog);
         let unix_ms = reply.unix_ms;
         let received_at = self.clock.boot_time();
         debug_assert!(sent_at <= received_at, "the boot clock, which times leases, went backward");

@@ -11,8 +11,8 @@ pub(crate) struct LeaderContact(Arc<Mutex<Option<Instant>>>);
 
 impl LeaderContact {
     /// Records that a request from a leader has arrived.
-    pub(super) fn record(&self) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+    pub(super) fn record(&self, now: Instant) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(now);
     }
 
     /// Returns the time of the last contact, or `None` if there has been none since startup.

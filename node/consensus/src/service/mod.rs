@@ -23,6 +23,7 @@ use quoris_proto::raft as wire;
 use quoris_proto::raft::raft_server::Raft;
 use quoris_types::LogIndex;
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
 
 pub(crate) use self::leader_contact::LeaderContact;
@@ -71,10 +72,15 @@ impl Raft for RaftService {
         check_against_leader(&member, codec::vote_from_wire(first.vote)?, first.view.take())
             .await?;
         let messages = stream::once(async { Ok(first) }).chain(inbound);
-        let Member { raft, scope, unregistered, lease_duration, clock, .. } = member.clone();
+        let (replier, unregistered) = (member.clone(), member.unregistered.clone());
         let requests = chunking::reassemble(messages).map(move |request| {
-            member.leader_contact.record();
+            let now = Instant::now();
+            member.leader_contact.record(now);
             let request = decode_append_request(request?)?;
+            if let Some(commit) = request.leader_commit {
+                let has_applied = |index| member.applied.has_applied(index);
+                member.apply_backlog.observe_commit(LogIndex(commit.index), now, has_applied);
+            }
             member.integrity.observe_commit(request.vote, request.leader_commit);
             let entries = request.entries.iter().map(|entry| entry.log_id);
             check_applied_not_superseded(
@@ -86,10 +92,10 @@ impl Raft for RaftService {
         });
         let requests = requests.scan((), until_error);
         let replies = async_stream::try_stream! {
-            let results = scope.run(async { raft.stream_append(requests) }).await;
+            let results = replier.scope.run(async { replier.raft.stream_append(requests) }).await;
             for await result in results {
                 let result = result.map_err(|fatal| group_stopped_status(&fatal))?;
-                yield encode_append_reply(&result, lease_duration, clock.unix_ms());
+                yield encode_append_reply(&result, &replier);
             }
         };
         let replies = replies
@@ -331,8 +337,7 @@ fn until_error<T>(_: &mut (), request: Result<T, Status>) -> std::future::Ready<
 
 fn encode_append_reply(
     result: &StreamAppendResult<TypeConfig>,
-    lease_duration: Duration,
-    unix_ms: u64,
+    member: &Member,
 ) -> wire::AppendReply {
     use wire::append_reply::{Matched, Result as Outcome};
     let outcome = match result {
@@ -342,8 +347,12 @@ fn encode_append_reply(
         }
         Err(StreamAppendError::HigherVote(vote)) => Outcome::HigherVote(codec::vote_to_wire(vote)),
     };
-    let lease_ms = u32::try_from(lease_duration.as_millis()).unwrap_or(u32::MAX);
-    wire::AppendReply { result: Some(outcome), lease_ms, unix_ms }
+    wire::AppendReply {
+        result: Some(outcome),
+        lease_ms: u32::try_from(member.lease_duration.as_millis()).unwrap_or(u32::MAX),
+        unix_ms: member.clock.unix_ms(),
+        has_apply_backlog: member.apply_backlog.exists(|index| member.applied.has_applied(index)),
+    }
 }
 
 fn group_stopped_status(fatal: &Fatal<TypeConfig>) -> Status {

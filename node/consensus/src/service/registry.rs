@@ -12,6 +12,8 @@ use tonic::Status;
 
 use super::LeaderContact;
 use super::snapshot_receiver::SnapshotReceiver;
+use crate::apply_backlog::ApplyBacklog;
+use crate::cache_retention::LogCacheRetention;
 use crate::clock::NodeClock;
 use crate::election_gate::ElectionGate;
 use crate::fault::GroupFault;
@@ -48,6 +50,9 @@ pub(crate) struct Member {
     /// Detects lost or rolled-back Raft state.
     pub(crate) integrity: Arc<Integrity>,
     pub(crate) leader_contact: LeaderContact,
+    pub(crate) apply_backlog: ApplyBacklog,
+    /// Provides the applied index.
+    pub(crate) applied: LogCacheRetention,
     pub(crate) fault: GroupFault,
     /// Becomes true when the group is unregistered.
     pub(crate) unregistered: watch::Receiver<bool>,

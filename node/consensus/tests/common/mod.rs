@@ -8,8 +8,10 @@ use std::collections::BTreeMap;
 use std::future::Future;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -72,6 +74,8 @@ pub struct RecordingMachine {
     pub entry_count: watch::Sender<usize>,
     /// Called when a no-op or membership entry is applied.
     pub on_skip: Option<Box<dyn FnMut(LogPosition)>>,
+    /// If set, nothing is applied until its sender is dropped.
+    pub pause: Option<oneshot::Receiver<()>>,
 }
 
 /// The callers that wait for a proposal's result, by the proposal's ID (its tag). A proposal that
@@ -81,6 +85,14 @@ type Waiters = Rc<RefCell<BTreeMap<u64, oneshot::Sender<Result<LogPosition, Outc
 impl StateMachine for RecordingMachine {
     fn applied(&self) -> Option<LogPosition> {
         self.applied
+    }
+
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if let Some(pause) = &mut self.pause {
+            let _ = ready!(Pin::new(pause).poll(cx));
+            self.pause = None;
+        }
+        Poll::Ready(())
     }
 
     fn apply(&mut self, entry: Committed<'_>) {
