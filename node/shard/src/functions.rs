@@ -6,8 +6,9 @@ use tokio::time::Instant;
 
 use crate::shard::Shard;
 
-/// Executes the `FUNCTION` command in `args` across the cluster. `wait_for_scripts` completes when
-/// no script is paused, or fails at the given deadline.
+/// Executes the `FUNCTION` command in `args` across the cluster. `admit` is called before each
+/// attempt, once this node has the current users. It completes when no script is paused, and fails
+/// at the given deadline or if the client has lost its permission.
 ///
 /// # Errors
 /// Returns the command's own error, or an error if the topology group does not commit the change in
@@ -15,7 +16,7 @@ use crate::shard::Shard;
 pub async fn change_functions(
     shard: &Shard,
     args: &Args<'_>,
-    wait_for_scripts: impl AsyncFn(Instant) -> Result,
+    admit: impl AsyncFn(Instant) -> Result,
 ) -> Result<FunctionDryRun> {
-    shard.libraries().change(args, wait_for_scripts).await
+    shard.libraries().change(args, admit).await
 }

@@ -66,6 +66,24 @@ pub(super) fn scan(client: &mut Client, options: &str) -> Vec<String> {
 }
 
 #[test]
+fn revoked_users_cannot_load_functions_through_a_lagging_node() {
+    let cluster = start(3, 1, &[]);
+    let library = "#!lua name=intruder\nredis.register_function('f', function() end)";
+    for lagging in 0..3 {
+        let mut admin = connect(&cluster, (lagging + 1) % 3);
+        assert_eq!(admin.call("ACL SETUSER app on >secret ~* +@all"), "OK");
+        let mut client = connect(&cluster, lagging);
+        client.wait_for("AUTH app secret", "OK");
+        cluster.nodes[lagging].signal("-STOP");
+        admin.wait_for("ACL SETUSER app -function", "OK");
+        client.send(&format!("FUNCTION LOAD {library:?}"));
+        cluster.nodes[lagging].signal("-CONT");
+        let reply = client.read(1);
+        assert!(reply.starts_with("NOPERM"), "{reply}");
+    }
+}
+
+#[test]
 fn commands_are_routed_by_key_and_keep_their_order() {
     let cluster = start(3, 1, &[]);
     let client = &mut connect(&cluster, 0);

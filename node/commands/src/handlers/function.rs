@@ -30,8 +30,11 @@ fn change_functions(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> 
     Ok(Outcome::Async(Box::pin(async move {
         let spans = parse_spans(&request);
         let args = Args::new(&request, &spans);
-        let wait_until_idle = async |deadline| wait_for_script_end(&gateway, deadline).await;
-        let dry_run = functions::change_functions(&shard, &args, wait_until_idle).await?;
+        let admit = async |deadline| {
+            wait_for_script_end(&gateway, deadline).await?;
+            gateway.acl.check_again(&session, &request)
+        };
+        let dry_run = functions::change_functions(&shard, &args, admit).await?;
         gateway.clients.reply(&session, |reply| dry_run.write_reply(reply));
         Ok(())
     })))

@@ -91,21 +91,16 @@ impl Acl {
         entry: &CommandEntry,
         args: &Args<'_>,
     ) -> Option<CommandError> {
-        if session.auth.is_unrestricted() {
-            return None;
-        }
-        let Err(acl_error) = self.check_permissions(session, entry, args) else {
-            return session.check_options(entry, args).err();
-        };
-        self.log_denied_command(session, entry, args, &acl_error, Context::Multi);
-        let reason = match acl_error.denial {
-            Denial::Command => "no permission to execute the command or subcommand",
-            Denial::Key(_) => "no permission to touch the specified keys",
-            Denial::Channel(_) => {
-                "no permission to access one of the channels used as arguments to the command"
-            }
-        };
-        Some(CommandError::text(format!("{DENIED_AT_EXEC_PREFIX}{reason}")))
+        self.recheck(session, (entry, args), Context::Multi, |acl_error| {
+            let reason = match acl_error.denial {
+                Denial::Command => "no permission to execute the command or subcommand",
+                Denial::Key(_) => "no permission to touch the specified keys",
+                Denial::Channel(_) => {
+                    "no permission to access one of the channels used as arguments to the command"
+                }
+            };
+            CommandError::text(format!("{DENIED_AT_EXEC_PREFIX}{reason}"))
+        })
     }
 
     /// Logs a denied command.
@@ -181,14 +176,25 @@ impl Acl {
         entry: &CommandEntry,
         args: &Args<'_>,
     ) -> Option<CommandError> {
+        self.recheck(session, (entry, args), Context::TopLevel, |acl_error| acl_error.error)
+    }
+
+    /// Checks a command again. A denial by the user's permissions is logged and passed to `describe`.
+    fn recheck(
+        &self,
+        session: &Session,
+        (entry, args): (&CommandEntry, &Args<'_>),
+        context: Context,
+        describe: impl FnOnce(AclError) -> CommandError,
+    ) -> Option<CommandError> {
         if session.auth.is_unrestricted() {
             return None;
         }
         let Err(acl_error) = self.check_permissions(session, entry, args) else {
             return session.check_options(entry, args).err();
         };
-        self.log_denied_command(session, entry, args, &acl_error, Context::TopLevel);
-        Some(acl_error.error)
+        self.log_denied_command(session, entry, args, &acl_error, context);
+        Some(describe(acl_error))
     }
 
     /// Unblocks, with an error, the clients that may no longer run their blocked command.

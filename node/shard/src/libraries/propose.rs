@@ -26,7 +26,7 @@ impl FunctionLibraries {
     pub(crate) async fn change(
         &self,
         args: &Args<'_>,
-        wait_for_scripts: impl AsyncFn(Instant) -> Result,
+        admit: impl AsyncFn(Instant) -> Result,
     ) -> Result<FunctionDryRun> {
         let timing = self.cluster.peers.timing();
         let deadline = Instant::now() + timing.quorum_timeout();
@@ -39,7 +39,7 @@ impl FunctionLibraries {
             if !caught_up.await {
                 return Err(TOPOLOGY_UNAVAILABLE);
             }
-            wait_for_scripts(deadline).await?;
+            admit(deadline).await?;
             timeout_at(deadline, self.engine.committed())
                 .await
                 .map_err(|_| TOPOLOGY_UNAVAILABLE)?;
