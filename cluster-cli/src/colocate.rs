@@ -65,7 +65,8 @@ pub async fn run(args: &Colocate) -> CliResult {
 }
 
 async fn print_rules(client: &mut Client, is_json: bool) -> CliResult {
-    let ((colocation, _), view) = (state(client).await?, client.view().await?);
+    let (colocation, _) = parse(&client.call(&["CLUSTER", "COLOCATION", "SYNC"]).await?)?;
+    let view = client.view().await?;
     let owners = view.owners();
     let shard = |rule: &Rule| owners[rule.slot.index()];
     if is_json {

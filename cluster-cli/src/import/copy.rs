@@ -321,7 +321,7 @@ impl<'a> Copier<'a> {
         if self.source.layout.colocation().is_some_and(|it| it.rules != self.colocation.rules) {
             return Err(CliError::unfinished(
                 "the colocation rules of the source have changed, so the target is no longer \
-                 updated; run the command again with --replace",
+                 updated; empty the target and run the command again",
             ));
         }
         self.update_owners(false);

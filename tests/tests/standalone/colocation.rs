@@ -156,6 +156,13 @@ fn a_change_is_canceled_if_a_shard_is_down() {
 }
 
 #[test]
+fn list_fails_if_the_rules_cannot_be_verified() {
+    let mut cluster = start(3, 1, &[]);
+    cluster.nodes[1..].iter_mut().for_each(Node::kill);
+    assert_refused(&colocate(&cluster, "list"), "may be outdated");
+}
+
+#[test]
 fn clients_see_no_error_while_their_keys_are_colocated() {
     let cluster = start(2, 1, &[]);
     let [counter, producer, consumer] = &mut [0, 1, 0].map(|node| connect(&cluster, node));

@@ -2,14 +2,20 @@
 
 use std::rc::Rc;
 
+use quoris_cluster::Cluster;
 use quoris_engine::spec::{integer, one_of, string, token};
 use quoris_engine::{Args, CommandError, Result, error, version};
 use quoris_gateway::Outcome;
 use quoris_resp::Writer;
 use quoris_types::colocation::{InvalidColocation, Scope};
+use tokio::time::Instant;
 
 use super::{admin_spec, info_spec, require_cluster};
 use crate::declare::{NodeCommand, NodeCx};
+
+const NOT_CURRENT: CommandError = CommandError::fixed(
+    "ERR the rules may be outdated: this node cannot reach a quorum of the topology group",
+);
 
 /// `CLUSTER COLOCATE <ADD | REMOVE> <DB number | PREFIX prefix>`
 pub(super) const COLOCATE: NodeCommand = NodeCommand::new(
@@ -22,10 +28,13 @@ pub(super) const COLOCATE: NodeCommand = NodeCommand::new(
     colocate,
 );
 
-/// CLUSTER COLOCATION
+/// `CLUSTER COLOCATION [SYNC]`
 pub(super) const COLOCATION: NodeCommand = NodeCommand::new(
     info_spec("colocation", "7.2.0", "Returns the colocation rules.")
-        .redis_difference("Not in Redis."),
+        .sub_args(&[token("sync", "SYNC").optional()])
+        .redis_difference(
+            "Not in Redis. With `SYNC`, the node first catches up with the topology group.",
+        ),
     colocation,
 );
 
@@ -60,13 +69,32 @@ fn colocate(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<O
     })))
 }
 
-/// Replies with the record, and with whether all shards that own slots have applied it.
-fn colocation(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    let topology = require_cluster(cx)?.view.topology();
+fn colocation(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+    let cluster = require_cluster(cx)?;
+    if args.len() == 2 {
+        write_rules(&cluster, reply);
+        return Ok(Outcome::Done);
+    }
+    if args.len() > 3 || !args[2].eq_ignore_ascii_case(b"sync") {
+        return Err(error::SYNTAX);
+    }
+    let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
+    Ok(Outcome::Async(Box::pin(async move {
+        let deadline = Instant::now() + cluster.peers.timing().quorum_timeout();
+        if !cluster.proposer.catch_up_on_records(deadline).await {
+            return Err(NOT_CURRENT);
+        }
+        gateway.clients.reply(&session, |reply| write_rules(&cluster, reply));
+        Ok(())
+    })))
+}
+
+/// Writes the record, and whether all shards that own slots have applied it.
+fn write_rules(cluster: &Cluster, reply: &mut Writer<'_>) {
+    let topology = cluster.view.topology();
     reply.map(2);
     reply.bulk(b"rules");
     reply.bulk(topology.colocation().to_string().as_bytes());
     reply.bulk(b"applied");
     reply.integer(topology.is_colocation_applied().into());
-    Ok(Outcome::Done)
 }
