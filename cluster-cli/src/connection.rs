@@ -218,6 +218,8 @@ pub fn reply_error(address: &Address, command: &[&str], text: &str) -> CliError 
         ))
     } else if is_transient(text) {
         CliError::unfinished(format!("{address} cannot serve {command} yet: {text}"))
+    } else if text.ends_with("may still be applied") {
+        CliError::unfinished(format!("the outcome of {command} on {address} is unknown: {text}"))
     } else if is_unknown_command(text) {
         CliError::aborted(format!(
             "{address} does not support {command}: its release is older than cluster-cli; \

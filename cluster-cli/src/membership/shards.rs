@@ -113,6 +113,13 @@ fn plan_colocation(
     is_declined: bool,
     plan: &mut ChangePlan,
 ) -> CliResult<Vec<Scope>> {
+    for member in status.view.members().filter(|member| status.health(&member.id).is_none()) {
+        plan.notes.push(format!(
+            "{} does not respond, so its standalone clients were not checked for requests that get \
+             CROSSSLOT with a second shard",
+            member.address
+        ));
+    }
     let mut by_db = BTreeMap::<u16, (u64, String)>::new();
     for count in cross_slot_requests(status) {
         by_db.entry(count.db).or_insert((0, count.command.to_uppercase())).0 += count.requests;

@@ -11,6 +11,7 @@
 //! | it becomes the leader | it proposes the pending values that differ; clients wait until they are applied |
 //! | `CONFIG SET` on the leader | proposes an entry; a pending value for the same directive is dropped |
 //! | `CONFIG SET` on a follower | is rejected with an error that names the leader |
+//! | the cluster gets a second shard, or loses it | whether it has several becomes a pending value |
 //! | an entry changes a setting | every replica updates its configuration, so `CONFIG GET` is accurate |
 //!
 //! The file of the first leader therefore decides, and an edited file takes effect once its node
@@ -114,6 +115,12 @@ impl PendingSettings {
         }
     }
 
+    fn set_multi_shard(&self, is_multi_shard: bool) {
+        let mut values = self.values.borrow_mut();
+        values.retain(|(name, _)| *name != Settings::MULTI_SHARD);
+        values.push((Settings::MULTI_SHARD, if is_multi_shard { "yes" } else { "no" }.to_owned()));
+    }
+
     fn clear(&self) {
         self.values.borrow_mut().clear();
         self.cleared.notify_one();
@@ -155,7 +162,20 @@ impl SettingsSync {
                 None => pending.clear(),
             }
         };
+        let (mut topology_changes, mut was_multi_shard) = (cluster.view.changes(), None);
         loop {
+            topology_changes.borrow_and_update();
+            // The topology of a starting node can be older than its shard's log, so one shard counts
+            // only after there have been several.
+            let is_multi_shard = !cluster.view.is_single_shard();
+            if is_multi_shard || was_multi_shard.is_some() {
+                let has_changed = was_multi_shard.replace(is_multi_shard) != Some(is_multi_shard);
+                let is_applied =
+                    self.engine.borrow_uncommitted().settings().multi_shard == is_multi_shard;
+                if has_changed || !is_applied {
+                    pending.set_multi_shard(is_multi_shard);
+                }
+            }
             let renew_lease = async || group.renew_lease().await.is_ok();
             pending.replicate(|| group.is_leader(), renew_lease, propose).await;
             if group.is_leader() {
@@ -164,8 +184,10 @@ impl SettingsSync {
                 // Revert local changes that were never committed.
                 self.sync_config();
             }
-            if raft_state.changed().await.is_err() {
-                return;
+            tokio::select! {
+                biased;
+                changed = raft_state.changed() => if changed.is_err() { return },
+                changed = topology_changes.changed() => if changed.is_err() { return },
             }
         }
     }

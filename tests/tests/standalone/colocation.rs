@@ -156,10 +156,11 @@ fn a_change_is_canceled_if_a_shard_is_down() {
 }
 
 #[test]
-fn list_fails_if_the_rules_cannot_be_verified() {
+fn colocate_reports_no_result_without_a_quorum() {
     let mut cluster = start(3, 1, &[]);
     cluster.nodes[1..].iter_mut().for_each(Node::kill);
     assert_refused(&colocate(&cluster, "list"), "may be outdated");
+    assert_eq!(colocate(&cluster, "--db 1").code, Some(5));
 }
 
 #[test]
@@ -305,6 +306,32 @@ fn scripts_cannot_act_on_one_shard_of_a_distributed_database() {
     for commands in ["SWAPDB 2 3", "MULTI; GET a; SELECT 2; GET b; EXEC"] {
         assert!(client.call(commands).ends_with("hash to the same slot"), "{commands}");
     }
+}
+
+#[test]
+fn scripts_follow_the_number_of_shards_without_a_restart() {
+    let cluster = start(1, 1, &[]);
+    let (client, script) = (&mut connect(&cluster, 0), "EVAL \"return redis.call('FLUSHALL')\" 0");
+    let node = Node::start_gateway(&ARGUMENTS);
+    let (old, new) = (address(&cluster), node.address().to_string());
+    cli(&["add-shard", &new, "--yes", "--node", &old]).success();
+    assert!(client.call(script).starts_with("CROSSSLOT"));
+    cli(&["remove-shard", &new, "--yes", "--node", &old]).success();
+    client.wait_for(script, "OK");
+    let removed = &mut Client::connect(node.standalone_address());
+    wait::until("PUBLISH fails", || {
+        removed.call("PUBLISH a b").starts_with("CLUSTERDOWN").then_some(())
+    });
+}
+
+#[test]
+fn add_shard_names_a_gateway_whose_counts_are_unknown() {
+    let mut cluster = start(1, 3, &[]);
+    cluster.nodes[2].kill();
+    let node = Node::start_gateway(&ARGUMENTS);
+    let (old, new) = (address(&cluster), node.address().to_string());
+    let output = cli(&["add-shard", &new, "--dry-run", "--node", &old]);
+    assert!(format!("{output:?}").contains("were not checked"), "{output:?}");
 }
 
 #[test]

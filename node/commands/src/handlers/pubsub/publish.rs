@@ -47,6 +47,10 @@ fn publish_message(
     args: Args<'_>,
     reply: &mut Writer<'_>,
 ) -> Result<Outcome> {
+    if cx.session.is_standalone() {
+        // The messages of a node outside the cluster reach none of its subscribers.
+        cx.gateway.check_membership()?;
+    }
     // Inside `EXEC` this reply is an array element, so no message may be written after it.
     // `CLIENT REPLY` would suppress such a message together with the reply.
     let appends_messages =
