@@ -301,7 +301,12 @@ pub async fn inspect_node(address: &Endpoint, password: Option<&str>) -> CliResu
     let view = node.view().await?;
     let info = parse_info(&node.call(&["CLUSTER", "INFO"]).await?);
     let join_state = JoinState::from_info(&info);
-    let server_info = parse_info(&node.call(&["INFO", "keyspace", "memory"]).await?);
+    let server_info = parse_info(&node.call(&["INFO", "keyspace", "memory", "persistence"]).await?);
+    if join_state != JoinState::Joined && server_info.get("loading").is_some_and(|it| it == "1") {
+        return Err(CliError::unreachable(format!(
+            "{address} is loading its data, so it is not known whether it is empty; try again"
+        )));
+    }
     let memory_capacity = ["quoris_available_memory", "used_memory"]
         .iter()
         .map(|name| quoris_diagnostics::status::info_number::<u64>(&server_info, name))
