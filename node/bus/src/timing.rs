@@ -21,7 +21,7 @@ use quoris_backoff::Backoff;
 /// let ms = Duration::from_millis;
 /// // `cluster-node-timeout 2000`
 /// let timing = Timing::for_timeout(ms(2000));
-/// assert_eq!(timing.heartbeat, ms(250));
+/// assert_eq!(timing.heartbeat, ms(500));
 /// assert_eq!((timing.election_min, timing.election_max), (ms(1000), ms(2000)));
 ///
 /// // The lease is 90 % of the follower's timeout or the leader's own, whichever is shorter.
@@ -30,7 +30,8 @@ use quoris_backoff::Backoff;
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
-    /// Interval between a leader's heartbeats.
+    /// Interval between a leader's heartbeats to a voter, before [`quoris_env::next_tick`] rounds
+    /// it.
     pub heartbeat: Duration,
     /// Minimum time that a follower waits after its leader's lease has expired before it campaigns.
     pub election_min: Duration,
@@ -40,11 +41,11 @@ pub struct Timing {
 }
 
 impl Default for Timing {
-    /// A heartbeat every 50 ms and election timeouts of 200 to 400 ms. A leader whose port refuses
+    /// A heartbeat about every 100 ms and election timeouts of 200 to 400 ms. A leader whose port refuses
     /// connections is replaced in about 0.4 s, and an unresponsive one in up to 0.8 s.
     fn default() -> Self {
         Self {
-            heartbeat: Duration::from_millis(50),
+            heartbeat: Duration::from_millis(100),
             election_min: Duration::from_millis(200),
             election_max: Duration::from_millis(400),
         }
@@ -55,7 +56,7 @@ impl Timing {
     /// The timing of a node whose longest election timeout is `timeout`.
     pub fn for_timeout(timeout: Duration) -> Self {
         let timeout = timeout.max(Duration::from_millis(8));
-        Self { heartbeat: timeout / 8, election_min: timeout / 2, election_max: timeout }
+        Self { heartbeat: timeout / 4, election_min: timeout / 2, election_max: timeout }
     }
 
     /// All durations times `factor`; at least a millisecond each.
@@ -111,19 +112,34 @@ impl Timing {
         self.election_min
     }
 
-    /// For the connection that carries pings, heartbeats and votes. The interval is longer than the
-    /// ping interval, so a healthy connection is never probed.
+    /// For the connection that carries pings, heartbeats and votes, while it has a call in progress.
+    /// The interval is longer than that of any heartbeat.
     pub(crate) fn control_keepalive(&self) -> Keepalive {
         Keepalive { interval: self.ping_interval() * 3 / 2, timeout: self.at_least(1500, 1) }
     }
 
-    /// For all other connections. Their number is quadratic in the cluster size, so probes are
-    /// rare, and a reply may be queued behind a large entry.
+    /// For outgoing connections with bulk traffic, where a reply may be queued behind a large entry.
     pub(crate) fn keepalive(&self) -> Keepalive {
         Keepalive { interval: self.ping_interval() * 3, timeout: self.at_least(3000, 1) }
     }
 
-    /// Interval between two pings to the same node. Pings also spread addresses and leader hints,
+    /// For incoming connections. Every node has some from every other, so probes are only the last
+    /// resort for those that [`Peers::close_inbound`](crate::Peers::close_inbound) misses.
+    pub(crate) fn inbound_keepalive(&self) -> Keepalive {
+        Keepalive { interval: Duration::from_mins(2), ..self.keepalive() }
+    }
+
+    /// Minimum interval between probes of the pub/sub connection to a peer that seems healthy.
+    pub(crate) fn pubsub_probe_interval(&self) -> Duration {
+        self.ping_interval() * 15
+    }
+
+    /// A peer that has been silent for this long loses its connections to this node.
+    pub fn disconnect_timeout(&self) -> Duration {
+        self.keepalive().interval + self.keepalive().timeout
+    }
+
+    /// Interval between two rounds of pings. Pings also spread addresses and leader hints,
     /// so the interval does not grow with the node timeout.
     pub fn ping_interval(&self) -> Duration {
         Duration::from_secs(1)
@@ -139,7 +155,17 @@ impl Timing {
         self.election_max.max(self.ping_interval() * 2)
     }
 
-    /// A follower that has heard from its leader within this time considers its state current.
+    /// A learner never campaigns, so it gets no heartbeat within this time of its last reply.
+    pub fn learner_heartbeat(&self) -> Duration {
+        (self.election_max * 2).min(Duration::from_millis(800))
+    }
+
+    /// Like [`Timing::leader_contact_timeout`], for a learner.
+    pub fn learner_contact_timeout(&self) -> Duration {
+        self.at_least(2500, 1)
+    }
+
+    /// A voter that has heard from its leader within this time considers its state current.
     pub fn leader_contact_timeout(&self) -> Duration {
         self.at_least(1000, 1)
     }

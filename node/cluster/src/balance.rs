@@ -13,8 +13,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_consensus::GroupHandle;
+use quoris_env::next_tick;
 use quoris_topology::{LeaderHints, NodeId, next_leader_transfer};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::cluster::Cluster;
 
@@ -36,7 +37,7 @@ pub(super) async fn balance_leaders(cluster: Rc<Cluster>, group: GroupHandle) {
     // The current inputs, and when they last changed.
     let mut stable_since = (cluster.balance_inputs(), Instant::now());
     loop {
-        sleep(CHECK_INTERVAL).await;
+        next_tick(CHECK_INTERVAL).await;
         let inputs = cluster.balance_inputs();
         if inputs != stable_since.0 {
             stable_since = (inputs, Instant::now());

@@ -97,6 +97,11 @@ impl CopyDetector {
         }
     }
 
+    /// Whether `check` comes from another process than the previous message of `node`.
+    pub(super) fn has_restarted(&self, node: RaftId, check: &CopyCheck) -> bool {
+        self.records.borrow().get(&node).is_some_and(|peer| peer.instances[0] != check.instance)
+    }
+
     /// Handles the [`CopyCheck`] from `node`, which may be another process with this node's ID.
     /// `is_for_me` is false if the sender expected a different node at this address.
     pub(super) fn on_copy_check(&self, node: RaftId, check: &CopyCheck, is_for_me: bool) {

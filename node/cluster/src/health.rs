@@ -70,8 +70,13 @@ impl FailureDetector {
         self.pongs[RECEIVED] += 1;
     }
 
-    pub fn on_ping_failed(&mut self, node: NodeId, now: Timestamp) {
+    /// Records a failed ping. Most peers are pinged rarely, so the silence of one that was
+    /// responsive counts from `presumed_alive_at` at the earliest.
+    pub fn on_ping_failed(&mut self, node: NodeId, presumed_alive_at: Instant, now: Timestamp) {
         let peer = self.peer_entry(node, now);
+        if !peer.last_ping_failed {
+            peer.seen_at = peer.seen_at.max(presumed_alive_at);
+        }
         peer.last_ping_failed = true;
         peer.ping_sent_ms = 0;
         (peer.inbound_since_ms, peer.outbound_since_ms) = (None, None);
@@ -217,7 +222,7 @@ mod tests {
         assert_eq!(detector.health(node, at(1).at, TIMEOUT).pong_received_ms, 1_001_000);
         assert!(detector.begin_ping(node, at(2)));
         assert_eq!(detector.health(node, at(2).at, TIMEOUT).ping_sent_ms, 1_002_000);
-        detector.on_ping_failed(node, at(3));
+        detector.on_ping_failed(node, at(0).at, at(3));
         assert_eq!(detector.unresponsive_for(node, at(15).at), Duration::from_secs(14));
         assert_eq!(liveness(&detector, 15), Liveness::Suspected);
         assert_eq!(liveness(&detector, 16), Liveness::Failed);
@@ -227,6 +232,16 @@ mod tests {
         assert_eq!((health.liveness, health.offset), (Liveness::Alive, 9));
         assert!(health.is_connected);
         assert_eq!(detector.unresponsive_for(node, at(30).at), Duration::ZERO);
+    }
+
+    #[test]
+    fn one_failed_ping_does_not_fail_a_peer_that_is_rarely_pinged() {
+        let (at, node, mut detector) = (clock(), fixture::node(2), FailureDetector::default());
+        detector.on_pong(node, 7, at(0));
+        detector.on_ping_failed(node, at(99).at, at(100));
+        detector.on_ping_failed(node, at(100).at, at(101));
+        assert_eq!(detector.health(node, at(113).at, TIMEOUT).liveness, Liveness::Suspected);
+        assert_eq!(detector.health(node, at(114).at, TIMEOUT).liveness, Liveness::Failed);
     }
 
     #[test]

@@ -192,7 +192,7 @@ impl Leaders {
             self.tasks.spawn(async move {
                 let cluster_id = leaders.view.cluster_id();
                 let request = leaders.peers.announce(node.raft_id(), &cluster_id, announcement);
-                // A node that misses the announcement learns the leader from the next ping.
+                // A node that misses the announcement learns the leader from its next ping.
                 if let Ok(Err(error)) = timeout(leaders.peers.timing().rpc_timeout(), request).await
                 {
                     tracing::debug!(%node, %error, "failed to announce leadership");

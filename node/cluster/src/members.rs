@@ -15,9 +15,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_consensus::{DesiredMembership, GroupHandle};
+use quoris_env::next_tick;
 use quoris_topology::{Change, Epoch, NodeId, revise_voters};
 use quoris_types::{RaftId, Term};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::cluster::Cluster;
 
@@ -118,7 +119,7 @@ async fn reconcile(
         tokio::select! {
             changed = raft_state.changed() => if changed.is_err() { return },
             changed = topology_changes.changed() => if changed.is_err() { return },
-            () = sleep(RECONCILE_INTERVAL), if state.is_ready_leader || cluster.membership.is_removed() => {}
+            () = next_tick(RECONCILE_INTERVAL), if state.is_ready_leader || cluster.membership.is_removed() => {}
         }
     }
 }
@@ -147,7 +148,7 @@ pub(super) async fn maintain_topology(cluster: Rc<Cluster>) {
         tokio::select! {
             changed = raft_state.changed() => if changed.is_err() { return },
             changed = topology_changes.changed() => if changed.is_err() { return },
-            () = sleep(delay), if is_ready_leader => {}
+            () = next_tick(delay), if is_ready_leader => {}
         }
     }
 }
@@ -192,9 +193,6 @@ impl Cluster {
     /// the local topology is nearly current.
     fn has_topology_contact(&self) -> bool {
         let Some(group) = self.groups.topology_group() else { return false };
-        let is_recent = |contact_at: Instant| {
-            contact_at.elapsed() < self.peers.timing().leader_contact_timeout()
-        };
-        group.is_leader() || group.last_leader_contact().is_some_and(is_recent)
+        group.is_leader() || group.has_leader_contact()
     }
 }

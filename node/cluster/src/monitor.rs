@@ -24,8 +24,9 @@ const FAILED_ROUNDS_MIN: u32 = 2;
 struct FailedPeer {
     /// The number of ping rounds in which the peer was found to have failed.
     rounds: u32,
-    /// When the peer last responded, in Unix milliseconds.
-    last_seen_ms: u64,
+    /// When the peer last responded, in Unix milliseconds; `None` if it has not since this node
+    /// started.
+    last_seen_ms: Option<u64>,
 }
 
 /// The liveness of the peers, as observed through pings.
@@ -131,9 +132,11 @@ impl PeerMonitor {
         for node in topology.nodes().filter(|node| node.id != self.view.local_id()) {
             let health = self.health_of(node.id);
             if health.liveness == Liveness::Failed {
-                let failure = failed_peers
-                    .entry(node.id)
-                    .or_insert(FailedPeer { rounds: 0, last_seen_ms: health.pong_received_ms });
+                let silence = self.detector().unresponsive_for(node.id, Instant::now());
+                let last_seen_ms = (health.pong_received_ms > 0)
+                    .then(|| now_ms.saturating_sub(silence.as_millis() as u64));
+                let failure =
+                    failed_peers.entry(node.id).or_insert(FailedPeer { rounds: 0, last_seen_ms });
                 failure.rounds += 1;
                 if failure.rounds == FAILED_ROUNDS_MIN {
                     self.event_log.record(Event::NodeLost { node: EventNode::from_node(node) });
@@ -142,9 +145,7 @@ impl PeerMonitor {
                 && let Some(failure) = failed_peers.remove(&node.id)
                 && failure.rounds >= FAILED_ROUNDS_MIN
             {
-                // The downtime is unknown if the peer has not responded since this node started.
-                let silent_ms =
-                    (failure.last_seen_ms > 0).then(|| now_ms.saturating_sub(failure.last_seen_ms));
+                let silent_ms = failure.last_seen_ms.map(|seen_ms| now_ms.saturating_sub(seen_ms));
                 self.event_log
                     .record(Event::NodeFound { node: EventNode::from_node(node), silent_ms });
             }

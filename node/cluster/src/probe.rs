@@ -19,6 +19,9 @@ use crate::groups::QuorumLoss;
 /// Below the three seconds that `cluster-cli` and the dashboard wait for a reply.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Spares a large cluster a quadratic number of messages per health check.
+const PROBED_PEERS_MAX: usize = 8;
+
 impl Cluster {
     /// The state of both groups, without sending anything: no probe results and no unreachable
     /// peers.
@@ -93,18 +96,16 @@ impl Cluster {
         }
     }
 
-    /// Pings the peers that this node needs for an election or a topology change, and those whose
-    /// last ping failed. For the others the periodic pings are recent enough, and a large cluster
-    /// is spared a quadratic number of messages.
+    /// Pings the peers that this node needs for an election or a topology change, those whose last
+    /// ping failed, and [`PROBED_PEERS_MAX`] others. For the rest it reports their last ping.
     async fn probe_peers(&self) -> Vec<UnreachablePeer> {
         let topology = self.view.topology();
         let is_reachable = |node: NodeId| self.monitor.detector().is_reachable(node);
         let topology_leader = self.groups.topology_group().and_then(|group| group.leader());
         let others = || topology.nodes().filter(|node| node.id != self.view.local_id());
+        let scheduled = self.gossip.scheduled_peers(PROBED_PEERS_MAX);
         let to_ping = others().filter(|node| {
-            node.shard == self.view.shard_id()
-                || Some(node.id.raft_id()) == topology_leader
-                || !is_reachable(node.id)
+            scheduled.contains(&node.id) || Some(node.id.raft_id()) == topology_leader
         });
         let requests = to_ping.map(async |node| {
             // A peer that is known to be down must not delay every probe.

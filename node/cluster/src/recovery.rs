@@ -11,6 +11,7 @@ use std::rc::Rc;
 
 use futures::future::join_all;
 use quoris_consensus::GroupHandle;
+use quoris_env::next_tick;
 use quoris_storage::{MetaError, TERMS_PER_GENERATION, replace_private_file};
 use quoris_topology::recovery::protocol::{GroupKind, LogStatus, NodeStatus};
 use quoris_topology::recovery::{Completion, Fence, PoisonCommand};
@@ -193,7 +194,7 @@ impl Cluster {
 /// Background task that pings the lost nodes while this node leads the topology group.
 pub(super) async fn contact_lost_nodes(cluster: Rc<Cluster>) {
     loop {
-        tokio::time::sleep(cluster.peers.timing().ping_interval() * LOST_PING_INTERVALS).await;
+        next_tick(cluster.peers.timing().ping_interval() * LOST_PING_INTERVALS).await;
         let (topology, time_limit) =
             (cluster.view.topology(), cluster.peers.timing().connect_timeout());
         let is_leader = cluster.groups.topology_group().is_some_and(|group| group.is_leader());

@@ -4,11 +4,10 @@
 //! finished. Followers therefore report a backlog in their append replies, and leadership is only
 //! transferred to a follower without one.
 
-use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use quoris_types::{LogIndex, RaftId};
+use quoris_types::LogIndex;
 use tokio::time::Instant;
 
 /// A member has a backlog if a committed entry has not been applied within this time.
@@ -49,29 +48,6 @@ impl ApplyBacklog {
     }
 
     fn sample(&self) -> MutexGuard<'_, Option<Sample>> {
-        self.0.lock().expect("the mutex is not poisoned")
-    }
-}
-
-/// The followers whose latest reply reported a backlog. All clones share them.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct FollowerBacklogs(Arc<Mutex<BTreeSet<RaftId>>>);
-
-impl FollowerBacklogs {
-    pub(crate) fn record(&self, follower: RaftId, has_backlog: bool) {
-        let mut followers = self.followers();
-        if has_backlog {
-            followers.insert(follower);
-        } else {
-            followers.remove(&follower);
-        }
-    }
-
-    pub(crate) fn contains(&self, follower: RaftId) -> bool {
-        self.followers().contains(&follower)
-    }
-
-    fn followers(&self) -> MutexGuard<'_, BTreeSet<RaftId>> {
         self.0.lock().expect("the mutex is not poisoned")
     }
 }

@@ -110,6 +110,7 @@ mod codec;
 mod election_gate;
 mod error;
 mod fault;
+mod followers;
 mod group;
 mod integrity;
 mod lease;

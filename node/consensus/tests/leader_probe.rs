@@ -121,11 +121,11 @@ fn closed_port_shortens_failover_to_the_lease() {
         let mut cluster = Cluster::start().await;
         let Timing { heartbeat, election_min, election_max } = Timing::default();
         // The lease began with the last heartbeat.
-        let lease = election_max.saturating_sub(heartbeat * 2);
+        let lease = election_max.saturating_sub(heartbeat * 3 / 2);
         for _ in 0..3 {
             let outage = cluster.measure_failover(false).await;
             assert!(outage >= lease, "a leader was elected before the lease expired: {outage:?}");
-            assert!(outage < election_max + heartbeat, "{outage:?}");
+            assert!(outage < election_max + heartbeat / 2, "{outage:?}");
             let outage = cluster.measure_failover(true).await;
             assert!(
                 outage >= lease + election_min,

@@ -8,6 +8,7 @@
 pub mod event_log;
 mod seeds;
 mod threads;
+mod ticks;
 mod transport;
 
 use std::rc::Rc;
@@ -23,6 +24,7 @@ pub use self::seeds::SeedSequence;
 pub use self::threads::{
     Durability, Offload, SyncerFactory, ThreadSpawner, spawn_thread, sync_inline, sync_on_threads,
 };
+pub use self::ticks::{next_tick, set_tick_origin};
 pub use self::transport::{Tcp, Transport};
 
 /// The clocks that a node reads besides tokio's monotonic one.

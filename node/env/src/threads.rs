@@ -31,8 +31,12 @@ pub type ThreadSpawner = Arc<dyn Fn(&str, BoxFuture<'static, ()>) -> io::Result<
 /// If the operating system cannot start a thread.
 #[expect(clippy::disallowed_methods, reason = "the task must run outside the node thread")]
 pub fn spawn_thread(name: &str, task: BoxFuture<'static, ()>) -> io::Result<()> {
+    let origin = tokio::time::Instant::now();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    std::thread::Builder::new().name(name.to_owned()).spawn(move || runtime.block_on(task))?;
+    std::thread::Builder::new().name(name.to_owned()).spawn(move || {
+        crate::set_tick_origin(origin);
+        runtime.block_on(task);
+    })?;
     Ok(())
 }
 

@@ -112,6 +112,7 @@ fn run_node<S: Future<Output = ()> + 'static>(
 ) -> anyhow::Result<Exit> {
     let env = open_env(config)?;
     permissions::restrict_existing(config);
+    quoris_env::set_tick_origin(tokio::time::Instant::now());
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .on_thread_start(process.thread_start_hook())

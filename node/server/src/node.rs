@@ -313,7 +313,14 @@ fn load_cluster<T: Transport>(
     let encryption = bus_encryption(config, bootstrap_config.is_bus_encrypted());
     let tls = BusTls::new(&bootstrap_config.secrets(), encryption, env.offload);
     let (transport, seed) = (env.transport.clone(), env.entropy.next_u64());
-    let peers = Peers::new(transport, address_book, tls, raft_timing(config), seed);
+    let peers = Peers::new(
+        bootstrap_config.node_id().raft_id(),
+        transport,
+        address_book,
+        tls,
+        raft_timing(config),
+        seed,
+    );
     let cluster = Cluster::new(bootstrap_config, options, (addresses, peers.clone()), stop, env)?;
     Ok((cluster, peers))
 }
@@ -327,7 +334,7 @@ fn start_watchdog(
 ) -> StallWatchdog {
     let config = server.gateway.config.borrow();
     let watchdog = StallWatchdog::new(config.engine_stall_timeout());
-    tasks.spawn_local(watchdog.clone().run(peers.clone(), raft_timing(&config), spawner));
+    tasks.spawn_local(watchdog.clone().run(peers.clone(), spawner));
     watchdog
 }
 

@@ -293,7 +293,14 @@ impl TestShard {
         let encryption = settings::bus_encryption(&config, false);
         let (addresses, tls) =
             (Addresses::default(), BusTls::new(&bootstrap.secrets(), encryption, env.offload));
-        let peers = Peers::new(env.transport, Arc::new(addresses.clone()), tls, timing, 0);
+        let peers = Peers::new(
+            bootstrap.node_id().raft_id(),
+            env.transport,
+            Arc::new(addresses.clone()),
+            tls,
+            timing,
+            0,
+        );
         let cluster =
             Cluster::new(bootstrap, options, (addresses, peers.clone()), stop.clone(), &env)
                 .expect("the metadata is readable");

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use quoris_engine::version::VOLATILE_EVICTION;
 use quoris_engine::{EvictionPolicy, Rng, Settings, Victims};
+use quoris_env::next_tick;
 use quoris_resp::encode_command;
 use tokio::time::sleep;
 
@@ -257,7 +258,7 @@ impl Eviction {
                 self.headroom.measure();
                 self.headroom.check_maxmemory();
             }
-            sleep(CHECK_INTERVAL).await;
+            next_tick(CHECK_INTERVAL).await;
             self.usage.free_released_pre_images();
             if !self.group.is_leader() {
                 self.is_full.set(None);

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_engine::{Effects, ExpiryCursor};
+use quoris_env::next_tick;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
@@ -73,7 +74,7 @@ impl Expiry {
         let mut cursor = ExpiryCursor::default();
         loop {
             let hz = host.get().options().hz.clamp(1, 500);
-            sleep(Duration::from_secs(1) / hz).await;
+            next_tick(Duration::from_secs(1) / hz).await;
             let mut has_more_fields = false;
             while self.may_scan() {
                 let now_ms = clock.now_ms();

@@ -21,7 +21,8 @@ use std::time::Duration;
 use quoris_cluster::Cluster;
 use quoris_consensus::{CLOCK_SKEW_MAX_MS, ClockSkew};
 use quoris_env::Clock;
-use tokio::time::{Instant, sleep};
+use quoris_env::next_tick;
+use tokio::time::Instant;
 
 use crate::group::GroupCell;
 
@@ -179,7 +180,7 @@ impl ShardClock {
         let group = self.group.get();
         let (mut was_skewed, mut was_ahead) = (false, false);
         loop {
-            sleep(CHECK_INTERVAL).await;
+            next_tick(CHECK_INTERVAL).await;
             let Some(skew) = self.clock_skew() else {
                 self.time.correction_ms.set(0);
                 continue;

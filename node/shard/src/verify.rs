@@ -27,6 +27,7 @@ use bytes::Bytes;
 use quoris_backoff::Backoff;
 use quoris_cluster::{Cluster, DigestComparison};
 use quoris_consensus::GroupHandle;
+use quoris_env::next_tick;
 use quoris_env::{Exit, StopHandle};
 use quoris_types::{LogIndex, LogPosition, RaftId};
 use tokio::sync::Notify;
@@ -185,7 +186,7 @@ impl ReplicaVerifier {
         // A replica had diverged and has not been verified since.
         let mut is_unconfirmed = false;
         loop {
-            sleep(COMPARE_INTERVAL).await;
+            next_tick(COMPARE_INTERVAL).await;
             let comparison = self.cluster.digests.compare_digests();
             if (&comparison.diverged, &comparison.undecided)
                 != (&previous.diverged, &previous.undecided)

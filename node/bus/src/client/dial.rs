@@ -3,6 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -15,11 +16,18 @@ use tonic::body::Body;
 
 use super::peers::{CONNECTION_WINDOW, STREAM_WINDOW, TrafficClass};
 use crate::timing::Timing;
-use crate::tls::{BusTls, Credential};
+use crate::tls::{BusTls, CloseSignal, Credential};
 
 /// Concurrent outgoing handshakes per traffic class. Classes do not share the limit, so that the
 /// many pub/sub connections of a large cluster cannot delay replication.
 const HANDSHAKES_MAX: usize = 8;
+
+/// An open connection.
+#[derive(Clone)]
+pub(super) struct Dialed {
+    pub(super) sender: SendRequest<Body>,
+    pub(super) close_signal: Option<Arc<CloseSignal>>,
+}
 
 /// A [`Dialer`] as a trait object, which hides its transport type.
 pub(super) trait Dial: Send + Sync {
@@ -28,7 +36,7 @@ pub(super) trait Dial: Send + Sync {
         address: &'a str,
         class: TrafficClass,
         credential: Option<&'a Credential>,
-    ) -> BoxFuture<'a, io::Result<SendRequest<Body>>>;
+    ) -> BoxFuture<'a, io::Result<Dialed>>;
 
     /// Opens a TCP connection and closes it again.
     fn probe<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<()>>;
@@ -52,7 +60,7 @@ impl<T: Transport> Dialer<T> {
         address: &str,
         class: TrafficClass,
         credential: Option<&Credential>,
-    ) -> io::Result<SendRequest<Body>> {
+    ) -> io::Result<Dialed> {
         let timing = self.timing;
         // Name resolution can take much longer than a TCP handshake.
         let is_hostname = address.parse::<SocketAddr>().is_err();
@@ -78,11 +86,13 @@ impl<T: Transport> Dialer<T> {
         } else {
             timing.keepalive()
         };
+        // See `Peers::probe_pubsub`.
+        let interval = Some(keepalive.interval).filter(|_| class != TrafficClass::PubSub);
+        let close_signal = stream.close_signal();
         let http2 = Builder::new(TokioExecutor::new())
             .timer(TokioTimer::new())
-            .keep_alive_interval(keepalive.interval)
+            .keep_alive_interval(interval)
             .keep_alive_timeout(keepalive.timeout)
-            .keep_alive_while_idle(true)
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
             .handshake(TokioIo::new(stream));
@@ -92,7 +102,7 @@ impl<T: Transport> Dialer<T> {
                 tracing::debug!(%error, "bus connection failed");
             }
         });
-        Ok(sender)
+        Ok(Dialed { sender, close_signal })
     }
 }
 
@@ -102,7 +112,7 @@ impl<T: Transport> Dial for Dialer<T> {
         address: &'a str,
         class: TrafficClass,
         credential: Option<&'a Credential>,
-    ) -> BoxFuture<'a, io::Result<SendRequest<Body>>> {
+    ) -> BoxFuture<'a, io::Result<Dialed>> {
         Box::pin(self.connect(address, class, credential))
     }
 

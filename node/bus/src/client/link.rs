@@ -14,20 +14,21 @@
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
 use hyper::body::Incoming;
-use hyper::client::conn::http2::SendRequest;
 use quoris_backoff::Backoff;
 use quoris_types::RaftId;
 use tokio::sync::Notify;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
 
-use super::peers::{Peers, TrafficClass};
-use crate::server::responder;
+use super::dial::Dialed;
+use super::peers::{Peers, TrafficClass, origin};
+use crate::server::{CallerId, responder};
 use crate::tls::Credential;
 
 /// The result of a connection attempt. The error is shared by all RPCs that waited for the attempt.
@@ -35,7 +36,7 @@ type ConnectResult = Result<Connection, Arc<io::Error>>;
 
 #[derive(Clone)]
 struct Connection {
-    sender: SendRequest<Body>,
+    dialed: Dialed,
     credential: Option<Arc<Credential>>,
     established_at: Instant,
 }
@@ -63,6 +64,8 @@ struct State {
     backoff: Backoff,
     /// The earliest start of the next attempt.
     not_before: Option<Instant>,
+    /// When the latest probe started.
+    probed_at: Option<Instant>,
 }
 
 impl State {
@@ -83,7 +86,14 @@ impl State {
 impl Link {
     pub(super) fn new(target: RaftId, class: TrafficClass, backoff: Backoff) -> Self {
         let address = String::new();
-        let state = State { address, connection: None, attempt: None, backoff, not_before: None };
+        let state = State {
+            address,
+            connection: None,
+            attempt: None,
+            backoff,
+            not_before: None,
+            probed_at: None,
+        };
         Self { target, class, state: Mutex::new(state), retry_now: Notify::new() }
     }
 
@@ -91,6 +101,26 @@ impl Link {
     pub(super) fn retry_now(&self) {
         self.state().not_before = None;
         self.retry_now.notify_waiters();
+    }
+
+    /// Sends an empty request on the open connection, unless it was opened or probed within
+    /// `interval`, and closes the connection if there is no response of any kind within `time_limit`.
+    pub(super) fn probe(&self, interval: Duration, time_limit: Duration) {
+        let mut state = self.state();
+        let Some(Connection { mut dialed, established_at, .. }) = state.connection.clone() else {
+            return;
+        };
+        if state.probed_at.unwrap_or(established_at).max(established_at).elapsed() < interval {
+            return;
+        }
+        state.probed_at = Some(Instant::now());
+        tokio::spawn(async move {
+            let mut request = Request::new(Body::empty());
+            *request.uri_mut() = origin();
+            if timeout(time_limit, dialed.sender.send_request(request)).await.is_err() {
+                dialed.close_signal.inspect(|signal| signal.close());
+            }
+        });
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -107,7 +137,7 @@ impl Link {
             }
             if let Some(connection) = state.connection.clone() {
                 let is_current = connection.has_presented_secret(peers);
-                if is_current && !connection.sender.is_closed() {
+                if is_current && !connection.dialed.sender.is_closed() {
                     return Ok(connection);
                 }
                 state.connection = None;
@@ -134,6 +164,8 @@ impl Link {
         }
         if result.is_ok() && self.class == TrafficClass::Control {
             peers.retry_now_for_classes(self.target, |class| class != TrafficClass::Control);
+            // Whatever broke the previous connection may have broken that one too.
+            peers.probe_pubsub(self.target, true);
         }
         Ok(result?)
     }
@@ -156,12 +188,12 @@ impl Link {
                 continue;
             }
             let credential = peers.tls().presented();
-            let sender = tokio::select! {
+            let dialed = tokio::select! {
                 biased;
                 result = peers.dial(&address, self.class, credential.as_deref()) => result?,
                 () = self.wait_for_new_address(&address, peers) => continue,
             };
-            return Ok(Connection { sender, credential, established_at: Instant::now() });
+            return Ok(Connection { dialed, credential, established_at: Instant::now() });
         }
     }
 
@@ -208,7 +240,11 @@ impl tower::Service<Request<Body>> for Channel {
             if let Some(credential) = &connection.credential {
                 credential.secret.add_to(request.headers_mut());
             }
-            let response = connection.sender.send_request(request).await?;
+            if link.class != TrafficClass::Control {
+                CallerId { node: peers.local_id(), class: link.class as u8 }
+                    .add_to(request.headers_mut());
+            }
+            let response = connection.dialed.sender.send_request(request).await?;
             if responder(response.headers()).is_some_and(|node| node != link.target) {
                 link.discard(&connection);
             }

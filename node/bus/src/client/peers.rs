@@ -9,7 +9,6 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use hyper::client::conn::http2::SendRequest;
 use quoris_backoff::Backoff;
 use quoris_env::{SeedSequence, Transport};
 use quoris_proto::admin::admin_client::AdminClient;
@@ -18,11 +17,11 @@ use quoris_proto::migration::migration_client::MigrationClient;
 use quoris_proto::pubsub::pub_sub_client::PubSubClient;
 use quoris_proto::raft::raft_client::RaftClient;
 use quoris_types::RaftId;
-use tonic::body::Body;
 use tonic::codegen::http::Uri;
 
-use super::dial::{Dial, Dialer};
+use super::dial::{Dial, Dialed, Dialer};
 use super::link::{Channel, Link};
+use crate::server::InboundConnections;
 use crate::timing::Timing;
 use crate::tls::{BusTls, Credential};
 
@@ -65,6 +64,8 @@ pub trait AddressBook: Send + Sync {
 pub struct Peers(Arc<Inner>);
 
 struct Inner {
+    me: RaftId,
+    inbound: InboundConnections,
     tls: BusTls,
     address_book: Arc<dyn AddressBook>,
     /// See [`Peers::at_address`].
@@ -77,9 +78,10 @@ struct Inner {
 }
 
 impl Peers {
-    /// Creates a client that connects over `transport` and `tls` to the addresses in
+    /// Creates the client of node `me`, which connects over `transport` and `tls` to the addresses in
     /// `address_book`. `seed` must come from the node's entropy; it seeds the jitter of retries.
     pub fn new<T: Transport>(
+        me: RaftId,
         transport: T,
         address_book: Arc<dyn AddressBook>,
         tls: BusTls,
@@ -87,6 +89,8 @@ impl Peers {
         seed: u64,
     ) -> Self {
         Self(Arc::new(Inner {
+            me,
+            inbound: InboundConnections::default(),
             dialer: Arc::new(Dialer::new(transport, tls.clone(), timing)),
             tls,
             address_book,
@@ -116,6 +120,8 @@ impl Peers {
         is_candidate_address: bool,
     ) -> Self {
         Self(Arc::new(Inner {
+            me: self.0.me,
+            inbound: self.0.inbound.clone(),
             tls: self.0.tls.clone(),
             address_book,
             is_candidate_address,
@@ -129,6 +135,31 @@ impl Peers {
     /// Whether the address is only a candidate, at which an unrelated node may be running.
     pub(super) fn is_candidate_address(&self) -> bool {
         self.0.is_candidate_address
+    }
+
+    pub(super) fn local_id(&self) -> RaftId {
+        self.0.me
+    }
+
+    pub(crate) fn inbound(&self) -> &InboundConnections {
+        &self.0.inbound
+    }
+
+    /// Ends the streams that a failed node has opened to this one.
+    pub fn close_inbound(&self, node: RaftId) {
+        self.0.inbound.close(node);
+    }
+
+    /// Tests the pub/sub connection to `target` in the background, unless that was done recently,
+    /// and closes it if it is broken. Every node has one to every other, so it has no keepalive
+    /// timer. Call this after each ping instead; `is_suspected` says that the ping has failed.
+    pub fn probe_pubsub(&self, target: RaftId, is_suspected: bool) {
+        let timing = self.0.timing;
+        let interval = if is_suspected { Duration::ZERO } else { timing.pubsub_probe_interval() };
+        let links = self.0.links.lock().expect("the mutex is not poisoned");
+        if let Some(link) = links.get(&target).and_then(|links| links.get(&TrafficClass::PubSub)) {
+            link.probe(interval, timing.keepalive().timeout);
+        }
     }
 
     pub fn tls(&self) -> &BusTls {
@@ -240,7 +271,7 @@ impl Peers {
         address: &str,
         class: TrafficClass,
         credential: Option<&Credential>,
-    ) -> io::Result<SendRequest<Body>> {
+    ) -> io::Result<Dialed> {
         self.0.dialer.dial(address, class, credential).await
     }
 
@@ -255,7 +286,7 @@ impl Peers {
 }
 
 /// HTTP/2 requires an authority. It is never resolved.
-fn origin() -> Uri {
+pub(super) fn origin() -> Uri {
     Uri::from_static("http://quoris-bus")
 }
 

@@ -8,6 +8,7 @@ use tonic::service::Interceptor;
 use tonic::{Request, Status};
 
 use super::admission::Caller;
+use super::inbound::{CallerId, InboundConnections};
 use crate::secret::{SECRET_HEADER, Secret};
 use crate::tls::BusTls;
 
@@ -20,11 +21,14 @@ pub(super) fn read_limit(tls: &BusTls) -> usize {
 
 /// Server interceptor that rejects calls without an accepted secret.
 #[derive(Clone)]
-pub(super) struct Authenticator(pub(super) BusTls);
+pub(super) struct Authenticator {
+    pub(super) tls: BusTls,
+    pub(super) inbound: InboundConnections,
+}
 
 impl Interceptor for Authenticator {
     fn call(&mut self, request: Request<()>) -> Result<Request<()>, Status> {
-        let accepted = self.0.accepted();
+        let accepted = self.tls.accepted();
         if accepted.is_empty() {
             return Err(Status::unauthenticated(
                 "this node has no cluster secret: it has no peers",
@@ -41,6 +45,9 @@ impl Interceptor for Authenticator {
         };
         if let Some(caller) = request.extensions().get::<Arc<Caller>>() {
             caller.set_authenticated(credential);
+            if let Some(id) = CallerId::from_metadata(request.metadata()) {
+                self.inbound.register(id, &caller.close_signal);
+            }
         }
         Ok(request)
     }
@@ -75,7 +82,8 @@ mod tests {
             let mut request = Request::new(());
             *request.metadata_mut() = MetadataMap::from_headers(headers);
             let tls = BusTls::new(server_secret.as_slice(), Encryption::Off, Offload::Inline);
-            let result = Authenticator(tls).call(request);
+            let result =
+                Authenticator { tls, inbound: InboundConnections::default() }.call(request);
             assert_eq!(result.is_ok(), is_accepted, "{server_secret:?} {client_secret:?}");
             if let Err(status) = result {
                 assert_eq!(status.code(), Code::Unauthenticated);

@@ -6,6 +6,7 @@ mod admin;
 mod admission;
 mod auth;
 mod forwarding;
+mod inbound;
 mod migration;
 mod pubsub;
 
@@ -32,6 +33,7 @@ pub(crate) use self::admin::decode_propose_result;
 pub use self::admin::{Admin, Announcement, ProposeError};
 pub use self::admission::{Admission, UNAUTHENTICATED_MAX};
 pub use self::forwarding::{ForwardingHandler, GatewayFrames, LeaderFrames};
+pub(crate) use self::inbound::{CallerId, InboundConnections};
 pub use self::migration::{ChunkAckStream, MigrationChunkStream, MigrationHandler};
 pub use self::pubsub::{InterestStream, PubSubHandler, PublishStream};
 use crate::client::peers::{
@@ -79,7 +81,10 @@ impl<G: RaftHandler> Bus<G> {
         shutdown: impl Future<Output = ()> + 'static,
     ) -> io::Result<()> {
         let (close, closed) = watch::channel(false);
-        let authenticator = auth::Authenticator(self.peers.tls().clone());
+        let authenticator = auth::Authenticator {
+            tls: self.peers.tls().clone(),
+            inbound: self.peers.inbound().clone(),
+        };
         let connections = accept::connections::<T>(
             listener,
             self.peers.tls().clone(),
@@ -124,7 +129,7 @@ impl<G: RaftHandler> Bus<G> {
             shutdown.await;
             let _ = close.send(true);
         });
-        let keepalive = self.peers.timing().keepalive();
+        let keepalive = self.peers.timing().inbound_keepalive();
         Server::builder()
             .http2_keepalive_interval(Some(keepalive.interval))
             .http2_keepalive_timeout(Some(keepalive.timeout))

@@ -20,7 +20,7 @@ pub(crate) struct CloseSignal {
 }
 
 impl CloseSignal {
-    pub(super) fn close(&self) {
+    pub(crate) fn close(&self) {
         self.is_closed.store(true, Ordering::Relaxed);
         self.read_waker.wake();
     }
@@ -48,6 +48,10 @@ impl<S: Stream> BusStream<S> {
 
     pub(crate) fn is_encrypted(&self) -> bool {
         matches!(self.kind, Kind::Encrypted(_))
+    }
+
+    pub(crate) fn close_signal(&self) -> Option<Arc<CloseSignal>> {
+        self.close_signal.clone()
     }
 
     pub(super) fn with_close_signal(self, close_signal: Arc<CloseSignal>) -> Self {

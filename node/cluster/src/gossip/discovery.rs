@@ -18,6 +18,7 @@ use bytes::Bytes;
 use futures::future::{join_all, select_ok};
 use quoris_backoff::Backoff;
 use quoris_bus::AddressBook as _;
+use quoris_env::next_tick;
 use quoris_topology::{Address, NodeId};
 use quoris_types::RaftId;
 use serde::{Deserialize, Serialize};
@@ -37,7 +38,7 @@ pub(crate) struct Discovery {
     dialed: Option<(RaftId, String)>,
     /// In a ping: nodes that the sender cannot reach.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    unreachable: Vec<RaftId>,
+    pub(super) unreachable: Vec<RaftId>,
     /// In a reply: where the sender reaches those nodes.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     relayed: Vec<(RaftId, String)>,
@@ -56,14 +57,15 @@ pub(crate) async fn contact_seeds(gossip: Rc<Gossip>) {
     let timing = gossip.peers.timing();
     let mut backoff = gossip.peers.backoff(timing.ping_interval(), timing.ping_interval() * 4);
     loop {
-        sleep(backoff.next_delay()).await;
         if gossip.state.unreachable.borrow().is_empty() {
             backoff.reset();
+            next_tick(timing.ping_interval()).await;
             continue;
         }
         let (seeds, me) = (gossip.view.options().seeds.clone(), gossip.view.raft_id());
         let ping = |seed| gossip.test_address(me, seed, timing.handshake_timeout());
         join_all(seeds.into_iter().map(ping)).await;
+        sleep(backoff.next_delay()).await;
     }
 }
 

@@ -1,10 +1,13 @@
-//! Periodic pings to every peer, and the gossip that they carry.
+//! Periodic pings, and the gossip that they carry.
 //!
 //! Both the ping and its reply carry the sender's address, replication offset and, for a leader,
-//! its term. A node that has moved or was suspended is therefore up to date within one ping
-//! interval (a second by default). A stable cluster does not depend on any of this.
+//! its term. A node pings only a few peers per round ([`schedule`]), but all of them when its
+//! status changes or when it is the first to notice a failure. A node that has moved or was
+//! suspended is therefore up to date within one ping interval (a second). A stable cluster does not
+//! depend on any of this.
 
 mod discovery;
+mod schedule;
 mod users;
 
 use std::cell::RefCell;
@@ -16,14 +19,16 @@ use std::rc::Rc;
 use bytes::Bytes;
 use quoris_bus::Peers;
 use quoris_consensus::GroupHandle;
+use quoris_env::next_tick;
 use quoris_topology::recovery::Fence;
 use quoris_topology::{Address, JobId, NodeId, ShardId, Term, Topology};
 use quoris_types::RaftId;
 use serde::{Deserialize, Serialize};
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio::time::{Instant, timeout};
 
 use self::discovery::Discovery;
 pub(crate) use self::discovery::contact_seeds;
+use self::schedule::{Peer, PingSchedule};
 use crate::addresses::Addresses;
 use crate::copies::{CopyCheck, CopyDetector};
 use crate::digests::{DigestReport, Digests};
@@ -41,6 +46,9 @@ use crate::redis_replicas::RedisReplicas;
 use crate::tasks::Tasks;
 use crate::versions::EngineVersions;
 use crate::view::ClusterView;
+
+/// Free memory above this does not limit any change of the topology.
+const AMPLE_MEMORY_BYTES: u64 = 256 << 20;
 
 /// The sender's status, in a ping or its reply. Fields may be added; older releases ignore unknown
 /// ones.
@@ -93,32 +101,75 @@ struct PingPayload {
     copy_check: CopyCheck,
 }
 
-/// Background task that pings every peer once per ping interval.
+/// The part of a [`PingPayload`] whose changes all peers must learn promptly.
+#[derive(Debug, PartialEq, Eq)]
+struct BroadcastStatus {
+    address: Address,
+    has_data: bool,
+    leader_term: Option<Term>,
+    voters: BTreeSet<RaftId>,
+    quorum_loss: QuorumLoss,
+    moves: Vec<(JobId, MigrationProgress)>,
+    /// The number of significant bits, so that only large changes count.
+    free_memory_bits: Option<u32>,
+}
+
+impl From<PingPayload> for BroadcastStatus {
+    fn from(payload: PingPayload) -> Self {
+        let PingPayload {
+            address, applied, leader_term, voters, quorum_loss, moves, memory, ..
+        } = payload;
+        let free_memory_bits =
+            memory.and_then(|memory| memory.free_bytes().min(AMPLE_MEMORY_BYTES).checked_ilog2());
+        Self {
+            address,
+            has_data: applied > 0,
+            leader_term,
+            voters,
+            quorum_loss,
+            moves,
+            free_memory_bits,
+        }
+    }
+}
+
+/// Background task that sends one round of pings per ping interval.
 pub(crate) async fn ping_loop(gossip: Rc<Gossip>) {
-    let mut rounds = interval(gossip.peers.timing().ping_interval());
-    rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let (timing, mut previous_status) = (gossip.peers.timing(), None);
     loop {
-        rounds.tick().await;
         gossip.monitor.record_liveness_changes();
         gossip.monitor.log_quorum_changes();
         gossip.state.unreachable.replace(gossip.unreachable_peers());
         for node in gossip.unlisted_members() {
             gossip.tasks.spawn(ping_unlisted(Rc::clone(&gossip), node));
         }
-        for node in gossip.view.peer_ids() {
-            let now = gossip.monitor.now();
-            if gossip.monitor.detector_mut().begin_ping(node, now) {
-                gossip.tasks.spawn(ping(Rc::clone(&gossip), node));
-            }
+        let status = gossip.ping_payload(gossip.view.raft_id(), None, Discovery::default());
+        let status = Some(BroadcastStatus::from(status));
+        // A removed node needs the current removal notice of every peer.
+        if status != previous_status || gossip.membership.is_removed() {
+            gossip.state.schedule.borrow_mut().set_all_due();
+            previous_status = status;
         }
+        for node in gossip.scheduled_peers(1) {
+            let silence = gossip.monitor.detector().unresponsive_for(node, Instant::now());
+            if silence >= timing.disconnect_timeout() {
+                gossip.peers.close_inbound(node.raft_id());
+            }
+            gossip.spawn_ping(node);
+        }
+        next_tick(timing.ping_interval()).await;
     }
 }
 
 /// Pings a peer, waits for the reply and updates the failure detector.
 pub(crate) async fn ping(gossip: Rc<Gossip>, node: NodeId) {
+    gossip.state.schedule.borrow_mut().record_ping(node);
+    let started_at = Instant::now();
     let result = gossip.exchange_ping(node.raft_id()).await;
     let now = gossip.monitor.now();
     gossip.on_ping_outcome(node.raft_id(), result.is_ok());
+    gossip.peers.probe_pubsub(node.raft_id(), result.is_err());
+    let is_reported = gossip.state.reported_unreachable.borrow_mut().remove(&node);
     match result {
         Ok(payload) => {
             let offset = gossip.apply_gossip(node, payload, true);
@@ -126,7 +177,12 @@ pub(crate) async fn ping(gossip: Rc<Gossip>, node: NodeId) {
         }
         Err(error) => {
             tracing::debug!(%node, %error, "ping failed");
-            gossip.on_ping_failed(node, now);
+            let is_news = gossip.monitor.detector().is_reachable(node) && !is_reported;
+            gossip.on_ping_failed(node, started_at, now);
+            if is_news {
+                gossip.state.unreachable.replace(gossip.unreachable_peers());
+                gossip.ping_all();
+            }
         }
     }
 }
@@ -165,6 +221,9 @@ pub struct Gossip {
 pub(crate) struct GossipState {
     /// The peers that were unreachable when the current round of pings began.
     unreachable: RefCell<Vec<RaftId>>,
+    /// The peers that another node has reported as unreachable since their last ping.
+    reported_unreachable: RefCell<BTreeSet<NodeId>>,
+    schedule: RefCell<PingSchedule>,
     address_searches: RefCell<discovery::AddressSearches>,
     /// The ACL version that each peer last reported.
     peer_user_versions: RefCell<BTreeMap<NodeId, u64>>,
@@ -193,13 +252,49 @@ impl Gossip {
     }
 
     fn ping_all(self: &Rc<Self>) {
+        self.state.schedule.borrow_mut().set_all_due();
         for node in self.view.peer_ids() {
+            self.spawn_ping(node);
+        }
+    }
+
+    /// Pings `node`, unless a ping to it is outstanding.
+    fn spawn_ping(self: &Rc<Self>, node: NodeId) {
+        if self.monitor.detector_mut().begin_ping(node, self.monitor.now()) {
             self.tasks.spawn(ping(Rc::clone(self), node));
+        }
+    }
+
+    /// The peers of one round of pings, including the `extra` least recently pinged ones.
+    pub(crate) fn scheduled_peers(&self, extra: usize) -> BTreeSet<NodeId> {
+        let (topology, detector) = (self.view.topology(), self.monitor.detector());
+        let (me, shard) = (self.view.local_id(), self.view.shard_id());
+        let peers = topology.nodes().filter(|node| node.id != me).map(|node| Peer {
+            id: node.id,
+            is_in_shard: node.shard == shard,
+            is_reachable: detector.is_reachable(node.id),
+        });
+        self.state.schedule.borrow().select(me, &peers.collect::<Vec<_>>(), extra)
+    }
+
+    /// Verifies another node's report that it cannot reach `nodes`.
+    fn on_reported_unreachable(self: &Rc<Self>, nodes: &[RaftId]) {
+        for node in nodes.iter().filter_map(|node| self.view.node_id(*node)) {
+            if self.monitor.detector().is_reachable(node) {
+                self.state.reported_unreachable.borrow_mut().insert(node);
+                self.state.schedule.borrow_mut().set_due(node);
+                self.spawn_ping(node);
+            }
         }
     }
 
     /// Forgets the nodes that are not in `topology`.
     pub(crate) fn retain_peers(&self, topology: &Topology) {
+        for node in self.view.peer_ids().into_iter().filter(|node| topology.node(*node).is_none()) {
+            if self.addresses.is_reachable(node.raft_id()) == Some(false) {
+                self.peers.close_inbound(node.raft_id());
+            }
+        }
         self.state.peer_user_versions.borrow_mut().retain(|node, _| topology.node(*node).is_some());
         self.gateways.retain_peers(|node| topology.node(node).is_some());
     }
@@ -222,6 +317,12 @@ impl Gossip {
     pub(crate) fn on_ping(self: &Rc<Self>, from: RaftId, source: IpAddr, payload: &[u8]) -> Bytes {
         let payload: Option<PingPayload> = serde_json::from_slice(payload).ok();
         if let Some(payload) = &payload {
+            if let Some(node) = self.view.node_id(from)
+                && self.copies.has_restarted(from, &payload.copy_check)
+            {
+                // The ping replaces the connections to the previous process.
+                self.state.schedule.borrow_mut().set_due(node);
+            }
             self.copies.on_copy_check(
                 from,
                 &payload.copy_check,
@@ -234,6 +335,7 @@ impl Gossip {
         }
         if let Some(payload) = &payload {
             self.on_recoveries(from, payload);
+            self.on_reported_unreachable(&payload.discovery.unreachable);
         }
         let discovery = payload.as_ref().map_or_else(Discovery::default, |payload| {
             self.on_ping_addresses(from, source, &payload.address, &payload.discovery)
@@ -284,8 +386,13 @@ impl Gossip {
         }
     }
 
-    fn on_ping_failed(&self, node: NodeId, now: Timestamp) {
-        self.monitor.detector_mut().on_ping_failed(node, now);
+    fn on_ping_failed(&self, node: NodeId, started_at: Instant, now: Timestamp) {
+        let presumed_alive_at = started_at.checked_sub(self.peers.timing().ping_interval());
+        self.monitor.detector_mut().on_ping_failed(
+            node,
+            presumed_alive_at.unwrap_or(started_at),
+            now,
+        );
         self.membership.expire_removal_notice(node);
     }
 
@@ -295,6 +402,16 @@ impl Gossip {
         removed: Option<RemovalNotice>,
         discovery: Discovery,
     ) -> Bytes {
+        let payload = self.ping_payload(to, removed, discovery);
+        serde_json::to_vec(&payload).expect("all map keys are strings").into()
+    }
+
+    fn ping_payload(
+        &self,
+        to: RaftId,
+        removed: Option<RemovalNotice>,
+        discovery: Discovery,
+    ) -> PingPayload {
         let shard = self.groups.shard_group();
         let led_group = shard.filter(GroupHandle::is_leader);
         let leader_term = led_group.as_ref().map(GroupHandle::term);
@@ -308,7 +425,7 @@ impl Gossip {
         let engine_version = self.versions.newest_version();
         let (is_drained, moves) = (self.drain.is_drained(), self.migrations.own_progress());
         let users = self.view.topology().user_version();
-        let payload = PingPayload {
+        PingPayload {
             address,
             discovery,
             shard: Some(self.view.shard_id()),
@@ -330,8 +447,7 @@ impl Gossip {
             recoveries: (!self.membership.is_fenced())
                 .then(|| self.view.topology().recoveries().to_vec()),
             copy_check: self.copies.copy_check_for(to),
-        };
-        serde_json::to_vec(&payload).expect("all map keys are strings").into()
+        }
     }
 
     /// Applies a peer's gossip and returns its replication offset. A payload that could not be

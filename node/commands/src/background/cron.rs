@@ -4,8 +4,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_env::event_log::Event;
+use quoris_env::next_tick;
 use quoris_gateway::session::ConnectionState;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::server::Server;
 
@@ -15,7 +16,7 @@ pub(crate) async fn run(server: Rc<Server>) {
     loop {
         // Read on every iteration, because `CONFIG SET` can change it.
         let hz = server.gateway.config.borrow().hz().clamp(1, 500);
-        sleep(Duration::from_secs(1) / hz).await;
+        next_tick(Duration::from_secs(1) / hz).await;
         if server.gateway.instruments.cron_paused.get() {
             continue;
         }

@@ -8,6 +8,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_engine::keyspace::DefragCursor;
+use quoris_env::next_tick;
 use quoris_shard::DefragStep;
 use tokio::time::sleep;
 
@@ -23,7 +24,7 @@ pub(crate) async fn run(server: Rc<Server>) {
     // Fragmentation that the last pass could not remove does not trigger another pass.
     let mut residual_bytes = 0;
     loop {
-        sleep(CHECK_INTERVAL).await;
+        next_tick(CHECK_INTERVAL).await;
         if !server.gateway.config.borrow().activedefrag() {
             continue;
         }

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use quoris_engine::Result;
+use quoris_env::next_tick;
 use quoris_gateway::acl::proof_context;
 use quoris_gateway::host_and_port;
 use quoris_interop::Target as RespClient;
@@ -32,6 +33,9 @@ const RETRY_DELAY_AFTER_REPLY: Duration = Duration::from_secs(2);
 pub(crate) async fn claim_loop(server: Rc<Server>) {
     let mut answered_at = BTreeMap::new();
     loop {
+        while server.gateway.cluster.unresponsive_members().is_empty() {
+            next_tick(CLAIM_INTERVAL).await;
+        }
         let jitter = (server.entropy.next_u64() % 100) as f64 / 100.0;
         sleep(CLAIM_INTERVAL.mul_f64(0.5 + jitter)).await;
         answered_at.retain(|_, instant: &mut Instant| instant.elapsed() < RETRY_DELAY_AFTER_REPLY);

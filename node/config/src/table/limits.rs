@@ -100,7 +100,7 @@ const DIRECTIVES: &[Directive] = &[
     special(
         "hz",
         Kind::Clamped { min: 1, max: 500, default: 10 },
-        "Frequency of periodic background tasks, in runs per second.",
+        "Frequency of periodic background tasks, in runs per second. The interval is rounded to a power of two milliseconds.",
     ),
     integer("active-expire-effort", (1, 10), 1, "Effort spent on active expiration.")
         .ignored("active expiration scans every slot that may contain expired keys"),

@@ -56,10 +56,18 @@ impl GroupHandle {
         if self.is_leader() {
             return Some(self.0.me);
         }
-        let is_recent =
-            |contact_at: Instant| contact_at.elapsed() < self.0.timing.leader_contact_timeout();
-        let is_live = self.last_leader_contact().is_some_and(is_recent);
-        self.leader().filter(|leader| is_live && *leader != self.0.me)
+        self.leader().filter(|leader| self.has_leader_contact() && *leader != self.0.me)
+    }
+
+    /// Whether this node has heard from a leader recently enough to consider its state current.
+    pub fn has_leader_contact(&self) -> bool {
+        let timing = self.0.timing;
+        let time_limit = if self.is_voter() {
+            timing.leader_contact_timeout()
+        } else {
+            timing.learner_contact_timeout()
+        };
+        self.last_leader_contact().is_some_and(|contact_at| contact_at.elapsed() < time_limit)
     }
 
     /// The number of entries that are known to be committed and have not been applied on this node.

@@ -3,7 +3,7 @@
 //! A follower that receives no heartbeats cannot tell a failed leader from a slow one, or from its
 //! own slowness, so it normally waits well beyond the leader's lease before it campaigns. If the
 //! leader's address refuses connections, however, the machine is up and the process is not. A
-//! follower that has missed a few heartbeats therefore probes that address. If the connection is
+//! follower that has missed a heartbeat therefore probes that address. If the connection is
 //! refused, it campaigns as soon as the lease has expired.
 //!
 //! This never shortens the lease. The refusal may come from a firewall in front of a leader that
@@ -12,16 +12,17 @@
 //! unreachable.
 //!
 //! All followers detect the failure at the same time. They campaign in alternating time slots to
-//! avoid split votes.
+//! avoid split votes. A follower whose log turns out to be shorter loses its slot to the next one.
 //!
 //! [pre-vote]: openraft::Config::enable_pre_vote
 
 use std::time::Duration;
 
 use quoris_bus::{Peers, Timing};
+use quoris_env::next_tick;
 use quoris_types::{GroupId, RaftId, Term};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::election_gate::ElectionGate;
 use crate::group::GroupEnv;
@@ -29,9 +30,6 @@ use crate::machine_adapter::Raft;
 use crate::options::GroupOptions;
 use crate::raft_state::{RaftState, Role};
 use crate::service::LeaderContact;
-
-/// The leader is probed after this many heartbeat intervals without contact.
-const MISSED_HEARTBEATS: f64 = 2.4;
 
 /// Length of one follower's time slot. An election takes a few milliseconds.
 const CAMPAIGN_SLOT: Duration = Duration::from_millis(40);
@@ -70,7 +68,7 @@ impl LeaderProbe {
 
     /// Monitors the current leader until the group stops.
     pub(super) async fn run(self, mut state: watch::Receiver<RaftState>) {
-        let probe_after = self.timing.heartbeat.mul_f64(MISSED_HEARTBEATS);
+        let probe_after = self.timing.election_min;
         let mut logged_term = None;
         loop {
             let current = state.borrow_and_update().clone();
@@ -87,7 +85,7 @@ impl LeaderProbe {
                 self.log_leader(leader, current.term, "leader changed");
             }
             if last_contact.elapsed() < probe_after {
-                sleep_until(last_contact + probe_after).await;
+                next_tick(self.timing.heartbeat).await;
             } else if Instant::now() < self.probe_deadline(last_contact)
                 && self.refuses_connections(leader).await
             {
@@ -98,7 +96,7 @@ impl LeaderProbe {
                     tracing::warn!(%group, "failed to elect a leader: no quorum of voters responds");
                 }
             } else {
-                sleep(self.timing.heartbeat).await;
+                sleep(self.timing.heartbeat / 2).await;
             }
         }
     }
@@ -135,7 +133,6 @@ impl LeaderProbe {
     ) {
         let candidates = initial.voters.iter().filter(|voter| Some(**voter) != initial.leader);
         let candidates: Vec<_> = candidates.collect();
-        let rank = candidates.iter().position(|voter| **voter == self.me).unwrap_or(0);
         let lease_expires_at = last_contact + self.timing.election_max;
         while Instant::now() < self.probe_deadline(last_contact)
             && self.leader_contact.last() == Some(last_contact)
@@ -147,7 +144,10 @@ impl LeaderProbe {
                 return;
             }
             let slot = lease_expires_at.elapsed().as_nanos() / CAMPAIGN_SLOT.as_nanos();
-            let is_own_slot = slot as usize % candidates.len().max(1) == rank;
+            let in_turn = candidates.iter().cycle().skip(slot as usize).take(candidates.len());
+            let mut eligible =
+                in_turn.filter(|voter| !self.leader_contact.is_outdated_candidate(***voter));
+            let is_own_slot = eligible.next().is_some_and(|voter| **voter == self.me);
             if is_own_slot && self.election_gate.may_campaign() {
                 // A stopped group reports the error in its `RaftState`.
                 let _ = self.raft.trigger().elect(true).await;

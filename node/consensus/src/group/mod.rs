@@ -8,13 +8,13 @@ mod export;
 mod fetch_snapshot;
 mod force;
 mod health;
-mod heartbeats;
 mod leader_probe;
 mod membership;
 mod proposer;
 mod stall_heartbeats;
 mod start;
 mod status;
+mod timers;
 mod transfer;
 
 use std::collections::BTreeSet;
@@ -37,11 +37,11 @@ pub use self::env::GroupEnv;
 pub use self::export::ExportWriter;
 pub use self::membership::{DesiredMembership, MembershipStep};
 pub use self::status::GroupStatus;
-use crate::apply_backlog::FollowerBacklogs;
 use crate::archiver::{ArchiveHandle, ArchiveStatus};
 use crate::clock::{ClockSkew, FollowerClocks, NodeClock};
 use crate::election_gate::ElectionGate;
 use crate::error::{GroupError, NotLeader};
+use crate::followers::Followers;
 use crate::integrity::{Integrity, IntegrityEvent};
 use crate::lease::Lease;
 use crate::log::LogStore;
@@ -68,7 +68,7 @@ struct Inner {
     lease: Lease,
     clock: NodeClock,
     follower_clocks: FollowerClocks,
-    backlogs: FollowerBacklogs,
+    followers: Followers,
     scope: RngScope,
     stall_heartbeats: stall_heartbeats::StallHeartbeats,
     election_gate: ElectionGate,

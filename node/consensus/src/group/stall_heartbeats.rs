@@ -2,6 +2,8 @@
 //!
 //! The watchdog is a thread that sends a leader's heartbeats while the node thread is stalled.
 
+use std::time::Duration;
+
 use quoris_proto::raft as wire;
 use quoris_types::{GroupId, RaftId, Term};
 
@@ -23,10 +25,6 @@ impl StallHeartbeats {
     pub(super) fn update(&self, state: &RaftState, lease: &Lease) {
         let Some(watchdog) = &self.watchdog else { return };
         let leader_term = lease.leader_term().filter(|_| state.fault.is_none());
-        let mut members = state.voters.union(&state.learners);
-        if members.any(|member| *member != self.me) {
-            watchdog.ensure_started();
-        }
         // Learners never campaign, and in the topology group most nodes are learners.
         let heartbeats = leader_term.map(|term| {
             state
@@ -37,6 +35,13 @@ impl StallHeartbeats {
                 .collect()
         });
         watchdog.set_heartbeats(&self.group, heartbeats.unwrap_or_default());
+    }
+
+    /// Reports that the node thread is sending heartbeats every `interval`.
+    pub(super) fn record_progress(&self, interval: Duration) {
+        if let Some(watchdog) = &self.watchdog {
+            watchdog.record_progress(&self.group, interval);
+        }
     }
 
     /// Disables the heartbeats until the next update.

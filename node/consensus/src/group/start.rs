@@ -20,14 +20,16 @@ use super::fetch_snapshot::SnapshotFetcher;
 use super::leader_probe::LeaderProbe;
 use super::proposer::Proposer;
 use super::stall_heartbeats::StallHeartbeats;
+use super::timers::Timers;
 use super::transfer::LeaderTransfer;
-use super::{GroupHandle, Inner, election, heartbeats, status};
-use crate::apply_backlog::{ApplyBacklog, FollowerBacklogs};
+use super::{GroupHandle, Inner, election, status};
+use crate::apply_backlog::ApplyBacklog;
 use crate::cache_retention::LogCacheRetention;
 use crate::clock::FollowerClocks;
 use crate::election_gate::ElectionGate;
 use crate::error::GroupError;
 use crate::fault::GroupFault;
+use crate::followers::Followers;
 use crate::group::GroupEnv;
 use crate::integrity::{self, Integrity, LeaderViewSource, check_at_startup};
 use crate::lease::Lease;
@@ -131,13 +133,13 @@ impl GroupHandle {
         let vote = vote_store.read().map_err(storage_error("read the vote"))?;
         let snapshot_tracker = adapter.snapshot_tracker();
         let cutoff = ReplicationCutoff::default();
-        let (follower_clocks, backlogs) = (FollowerClocks::default(), FollowerBacklogs::default());
+        let (follower_clocks, followers) = (FollowerClocks::default(), Followers::default());
         let acks = AckRecorder {
             lease: lease.clone(),
             timing: options.timing,
             clock: env.clock.clone(),
             follower_clocks: follower_clocks.clone(),
-            backlogs: backlogs.clone(),
+            followers: followers.clone(),
         };
         let start_future = start_raft(&options, env, (acks, &cutoff), &store, adapter);
         let (raft, voters) = env.scope.run(start_future).await?;
@@ -188,7 +190,7 @@ impl GroupHandle {
             )));
         };
         if let Some(watchdog) = &env.watchdog {
-            watchdog.register(&options.group, raft.clone(), election_gate.clone());
+            watchdog.register(&options.group);
         }
         if is_quarantined {
             let lift_quarantine =
@@ -212,7 +214,7 @@ impl GroupHandle {
             raft.clone(),
             lease.clone(),
             fault,
-            stall_heartbeats.clone(),
+            (stall_heartbeats.clone(), followers.clone()),
             state_sender,
         );
         tokio::spawn(env.scope.run(publish_task));
@@ -220,9 +222,15 @@ impl GroupHandle {
         let leader_probe =
             LeaderProbe::new(&options, env, &raft, (&leader_contact, &election_gate));
         tokio::spawn(env.scope.run(leader_probe.run(raft_state.clone())));
-        let extra_heartbeats =
-            heartbeats::run(raft.clone(), lease.clone(), options.timing, raft_state.clone());
-        tokio::spawn(env.scope.run(extra_heartbeats));
+        let timers = Timers {
+            me: options.raft_id,
+            raft: raft.clone(),
+            lease: lease.clone(),
+            timing: options.timing,
+            leader_contact: leader_contact.clone(),
+            stall_heartbeats: stall_heartbeats.clone(),
+        };
+        tokio::spawn(env.scope.run(timers.run(raft_state.clone())));
         if longest_lease > timeout {
             tokio::spawn(election::record_shorter_promise(
                 vote_store,
@@ -246,7 +254,7 @@ impl GroupHandle {
             lease,
             clock: env.clock.clone(),
             follower_clocks,
-            backlogs,
+            followers,
             scope: env.scope.clone(),
             stall_heartbeats,
             election_gate,
@@ -388,9 +396,9 @@ fn raft_config(options: &GroupOptions, entries_per_append: u64) -> Result<Config
         election_timeout_min: millis(options.timing.election_min),
         election_timeout_max: millis(options.timing.election_max),
         // Entries that have just been acknowledged make a heartbeat superfluous. The cap lets the
-        // extra heartbeats for followers with shorter timeouts through.
+        // heartbeats for followers with shorter timeouts through.
         heartbeat_min_interval: Some(
-            millis(options.timing.heartbeat.min(Timing::default().heartbeat)) / 2,
+            millis(options.timing.heartbeat.min(Timing::default().heartbeat)) / 4,
         ),
         max_payload_entries: entries_per_append,
         snapshot_policy: SnapshotPolicy::Never,
@@ -408,6 +416,8 @@ fn raft_config(options: &GroupOptions, entries_per_append: u64) -> Result<Config
         // failure.
         allow_log_reversion: Some(true),
         enable_elect: false,
+        // See `timers`.
+        enable_heartbeat: false,
         ..Config::default()
     };
     config.validate().map_err(|error| GroupError::Refused(error.to_string()))

@@ -10,6 +10,7 @@ use tokio::sync::watch;
 
 use super::stall_heartbeats::StallHeartbeats;
 use crate::fault::GroupFault;
+use crate::followers::Followers;
 use crate::lease::Lease;
 use crate::machine_adapter::Raft;
 use crate::raft_state::{RaftState, Role};
@@ -87,12 +88,12 @@ impl RaftState {
     }
 }
 
-/// Publishes the [`RaftState`] and updates the watchdog until the group stops.
+/// Publishes the [`RaftState`] and updates the watchdog and `followers` until the group stops.
 pub(super) async fn publish_state(
     raft: Raft,
     lease: Lease,
     fault: GroupFault,
-    stall_heartbeats: StallHeartbeats,
+    (stall_heartbeats, followers): (StallHeartbeats, Followers),
     raft_state: watch::Sender<RaftState>,
 ) {
     let mut server_metrics = raft.server_metrics();
@@ -103,6 +104,7 @@ pub(super) async fn publish_state(
         let (is_stopped, waits_for_apply) =
             (state.role == Role::Stopped, state.role == Role::Leader && !state.is_ready_leader);
         stall_heartbeats.update(&state, &lease);
+        followers.reset(&state.voters);
         raft_state.send_if_modified(|published| {
             let changed = *published != state;
             *published = state;

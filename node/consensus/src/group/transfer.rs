@@ -228,7 +228,7 @@ impl GroupHandle {
         let is_responsive = acked_at.is_some_and(|at| at.elapsed() < self.0.timing.election_max);
         let matched = self.match_index(node);
         is_responsive
-            && !self.0.backlogs.contains(node)
+            && !self.0.followers.has_apply_backlog(node)
             && matched.is_some()
             && self.0.store.bytes_after(matched) <= LAG_BYTES_MAX
     }

@@ -29,11 +29,11 @@ use std::time::Duration;
 use openraft::RaftMetrics;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use quoris_env::Offload;
+use quoris_env::next_tick;
 use quoris_proto::raft as wire;
 use quoris_storage::{GroupWatermark, LostWrites, Meta};
 use quoris_types::{GroupId, LogPosition, RaftId, Term};
 use tokio::sync::{Notify, watch};
-use tokio::time::sleep;
 
 pub(crate) use self::startup::{StartupCheck, check_at_startup};
 use crate::codec;
@@ -214,7 +214,7 @@ impl Integrity {
                 biased;
                 _ = raft_state.wait_for(|state| state.role == Role::Stopped) => return,
                 () = self.state.recovery_started.notified() => {}
-                () = sleep(delay) => {}
+                () = next_tick(delay) => {}
             }
             let result = if !self.election_gate.is_recovering() {
                 self.record_applied();

@@ -23,9 +23,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status, Streaming};
 
 use super::chunking;
-use crate::apply_backlog::FollowerBacklogs;
 use crate::clock::{ClockSample, FollowerClocks, NodeClock};
 use crate::codec::{self, MalformedMessage};
+use crate::followers::{Followers, LatestReply};
 use crate::lease::{Grant, Lease};
 use crate::types::TypeConfig;
 
@@ -54,7 +54,7 @@ pub(crate) struct AckRecorder {
     pub(crate) timing: Timing,
     pub(crate) clock: NodeClock,
     pub(crate) follower_clocks: FollowerClocks,
-    pub(crate) backlogs: FollowerBacklogs,
+    pub(crate) followers: Followers,
 }
 
 impl AckRecorder {
@@ -64,11 +64,17 @@ impl AckRecorder {
             let timeout = Duration::from_millis(reply.lease_ms.into());
             self.lease.record_grant(Grant { follower, term, sent_at, timeout }, &self.timing);
         }
-        self.backlogs.record(follower, reply.has_apply_backlog);
-        let unix_ms = reply.unix_ms;
+        let wire::AppendReply { unix_ms, has_apply_backlog, .. } = *reply;
         let received_at = self.clock.boot_time();
         debug_assert!(sent_at <= received_at, "the boot clock, which times leases, went backward");
         self.follower_clocks.record(follower, ClockSample { unix_ms, sent_at, received_at });
+        self.followers.record_reply(follower, LatestReply { received_at, has_apply_backlog });
+    }
+
+    /// Whether `member` is a learner that has replied too recently to need a heartbeat.
+    pub(super) fn skips_heartbeat(&self, member: RaftId) -> bool {
+        let is_recent = |at| self.clock.boot_time() < at + self.timing.learner_heartbeat();
+        self.followers.learner_replied_at(member).is_some_and(is_recent)
     }
 }
 

@@ -185,6 +185,7 @@ where
                     if let Some(last) = matched {
                         let stage = Stage::Replicated(self.network.target);
                         self.network.factory.timeline.record(stage, LogIndex(last.index));
+                        self.record_match(LogIndex(last.index));
                     }
                     self.next_index =
                         Some(matched.map_or(LogIndex::FIRST, |log_id| LogIndex(log_id.index + 1)));
@@ -202,6 +203,14 @@ where
             }
         };
         Some((result, self))
+    }
+
+    /// Tells the pacer whether the quorum needed this follower for new entries through `index`.
+    fn record_match(&mut self, index: LogIndex) {
+        let Network { factory, target, class, .. } = &*self.network;
+        if *class == TrafficClass::Entries && self.next_index <= Some(index) {
+            self.pacer.set_urgent(factory.acks.followers.record_match(*target, index));
+        }
     }
 
     /// Sends requests until a reply arrives. Returns `None` once all requests have been answered.
@@ -315,6 +324,9 @@ impl RaftNetworkV2<TypeConfig> for Network {
         let is_single = input.size_hint().1 == Some(1);
         let class = if is_single { TrafficClass::Control } else { TrafficClass::Entries };
         Box::pin(async move {
+            if is_single && self.factory.acks.skips_heartbeat(self.target) {
+                return Ok(stream::empty().boxed());
+            }
             match self.stream_for(class) {
                 Ok(append_stream) => append_stream.begin_session(),
                 // openraft backs off only while it is polled for a request, so take one before

@@ -9,6 +9,11 @@
 //! The latter condition also protects the lease. openraft treats the reply to an earlier request
 //! with the same last index as an acknowledgment of the later, empty one. It would then count the
 //! lease from the send time of a request that the follower may never have received.
+//!
+//! Replication is *thrifty* (Lamport and Massa, "Cheap Paxos"; Moraru et al., EPaxos): only the
+//! followers that the quorum needed for their latest entries get new ones at once. The others get at
+//! most one round of requests per [`COMMIT_DELAY`]. If a needed follower slows down, another
+//! overtakes it within that delay and takes its place.
 
 use std::future::Future as _;
 use std::pin::Pin;
@@ -33,25 +38,38 @@ pub(super) struct Pacer {
     next_index: LogIndex,
     /// Whether openraft has returned `Pending` since the last request.
     is_drained: bool,
-    /// Expires when openraft may be polled without new entries.
+    /// Whether new entries are sent without waiting for `commit_timer`.
+    is_urgent: bool,
+    /// Expires when openraft may be polled without urgent entries.
     commit_timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl Pacer {
     pub(super) fn new(log_bounds: LogBounds) -> Self {
-        Self { log_bounds, next_index: LogIndex::FIRST, is_drained: false, commit_timer: None }
+        Self {
+            log_bounds,
+            next_index: LogIndex::FIRST,
+            is_drained: false,
+            is_urgent: true,
+            commit_timer: None,
+        }
     }
 
     /// Whether to poll openraft for a request now. `is_busy` says that a request is still
     /// unanswered. If the result is false, the task is woken by the timer, by a reply, or by
     /// openraft when there are new entries.
     pub(super) fn should_poll(&mut self, cx: &mut Context<'_>, is_busy: bool) -> bool {
-        if !self.is_drained || self.log_bounds.end() > self.next_index {
+        let has_entries = self.log_bounds.end() > self.next_index;
+        if !self.is_drained || has_entries && self.is_urgent {
             return true;
         }
         // The reply wakes the task too.
-        !is_busy
+        (has_entries || !is_busy)
             && self.commit_timer.as_mut().is_none_or(|timer| timer.as_mut().poll(cx).is_ready())
+    }
+
+    pub(super) fn set_urgent(&mut self, is_urgent: bool) {
+        self.is_urgent = is_urgent;
     }
 
     /// Records that openraft had no request and has registered the task's waker.
@@ -105,6 +123,20 @@ mod tests {
         tokio::time::sleep(COMMIT_DELAY * 2).await;
         assert!(!pacer.should_poll(&mut cx, true));
         assert!(pacer.should_poll(&mut cx, false));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn entries_that_are_not_urgent_wait_for_the_delay_only() {
+        let mut cx = Context::from_waker(Waker::noop());
+        let log_bounds = LogBounds::default();
+        let mut pacer = Pacer::new(log_bounds.clone());
+        pacer.set_urgent(false);
+        pacer.on_sent(&request(0..3));
+        pacer.on_pending();
+        log_bounds.set_last(Some(LogIndex(3)));
+        assert!(!pacer.should_poll(&mut cx, false));
+        tokio::time::sleep(COMMIT_DELAY * 2).await;
+        assert!(pacer.should_poll(&mut cx, true));
     }
 
     #[tokio::test(start_paused = true)]

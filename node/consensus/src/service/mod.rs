@@ -72,11 +72,14 @@ impl Raft for RaftService {
         check_against_leader(&member, codec::vote_from_wire(first.vote)?, first.view.take())
             .await?;
         let messages = stream::once(async { Ok(first) }).chain(inbound);
-        let (replier, unregistered) = (member.clone(), member.unregistered.clone());
+        let (follower, unregistered) = (member.clone(), member.unregistered.clone());
         let requests = chunking::reassemble(messages).map(move |request| {
             let now = Instant::now();
-            member.leader_contact.record(now);
             let request = decode_append_request(request?)?;
+            // A deposed leader must not keep the election timer from running.
+            if request.vote.leader_id.term >= member.raft.metrics().borrow_watched().current_term {
+                member.leader_contact.record(now);
+            }
             if let Some(commit) = request.leader_commit {
                 let has_applied = |index| member.applied.has_applied(index);
                 member.apply_backlog.observe_commit(LogIndex(commit.index), now, has_applied);
@@ -92,10 +95,10 @@ impl Raft for RaftService {
         });
         let requests = requests.scan((), until_error);
         let replies = async_stream::try_stream! {
-            let results = replier.scope.run(async { replier.raft.stream_append(requests) }).await;
+            let results = follower.scope.run(async { follower.raft.stream_append(requests) }).await;
             for await result in results {
                 let result = result.map_err(|fatal| group_stopped_status(&fatal))?;
-                yield encode_append_reply(&result, &replier);
+                yield encode_append_reply(&result, &follower);
             }
         };
         let replies = replies
@@ -118,8 +121,12 @@ impl Raft for RaftService {
         request: Request<wire::VoteRequest>,
     ) -> Result<Response<wire::VoteReply>, Status> {
         let (member, request) = self.admit_vote_request(request.into_inner())?;
-        let reply = member.scope.run(member.raft.pre_vote(request)).await;
-        Ok(Response::new(encode_vote_reply(&reply.map_err(unavailable)?)))
+        let (candidate, last) = (request.vote.leader_id.voted_for, request.last_log_id);
+        let reply = member.scope.run(member.raft.pre_vote(request)).await.map_err(unavailable)?;
+        if last < reply.last_log_id {
+            member.leader_contact.record_outdated_candidate(candidate);
+        }
+        Ok(Response::new(encode_vote_reply(&reply)))
     }
 
     /// Reports how much of a snapshot has already arrived, so that the leader can resume there.

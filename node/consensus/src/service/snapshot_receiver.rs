@@ -4,11 +4,13 @@
 //! identical file, resumes at that offset.
 
 use std::sync::{Arc, Mutex as SyncMutex, PoisonError};
+use std::time::Duration;
 
 use quoris_proto::raft as wire;
 use quoris_proto::raft::snapshot_chunk::Part;
 use quoris_storage::{PartialSnapshot, SnapshotError};
 use tokio::sync::Mutex;
+use tokio::time::timeout;
 use tonic::{Status, Streaming};
 
 use crate::snapshot_store::{SnapshotData, SnapshotStore};
@@ -18,6 +20,9 @@ const IN_MEMORY_BYTES_MAX: u64 = 64 << 20;
 
 /// Size of one write to the disk, in full messages.
 const MESSAGES_PER_WRITE: usize = 4;
+
+/// A transfer that delivers nothing for this long is ended, because it blocks the next one.
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Receives one snapshot at a time. Cheap to clone.
 #[derive(Clone)]
@@ -144,9 +149,11 @@ async fn read_buffered(
     inbound: &mut Streaming<wire::SnapshotChunk>,
     bytes_min: usize,
 ) -> Result<Vec<u8>, Status> {
+    let timed_out = |_| Status::deadline_exceeded("the snapshot transfer has stalled");
     let mut bytes = Vec::new();
     while bytes.len() < bytes_min
-        && let Some(chunk) = inbound.message().await?
+        && let Some(chunk) =
+            timeout(CHUNK_TIMEOUT, inbound.message()).await.map_err(timed_out)??
     {
         let Some(Part::Data(data)) = chunk.part else {
             return Err(Status::invalid_argument("unexpected second snapshot header"));

@@ -369,11 +369,11 @@ impl NodeConfig {
         let tls =
             BusTls::new(self.setup.secret.as_slice(), self.setup.encryption, Offload::Threads);
         let address_book = Arc::new(self.address_book.clone());
-        let peers = Peers::new(transport.clone(), address_book, tls, self.setup.timing, self.id);
+        let peers =
+            Peers::new(self.id, transport.clone(), address_book, tls, self.setup.timing, self.id);
         let watchdog = self.setup.has_watchdog.then(|| {
             let watchdog = StallWatchdog::new(Duration::from_secs(5));
-            let (peers, timing) = (peers.clone(), self.setup.timing);
-            tokio::spawn(watchdog.clone().run(peers, timing, Arc::new(spawn_thread)));
+            tokio::spawn(watchdog.clone().run(peers.clone(), Arc::new(spawn_thread)));
             watchdog
         });
         // `Meta` is the metadata store, which holds votes and membership.

@@ -9,8 +9,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_config::Config;
+use quoris_env::next_tick;
 use quoris_shard_api::Memory;
-use tokio::time::sleep;
 
 pub(crate) use self::limits::LARGE_OUTPUT_BYTES;
 use self::output::Flusher;
@@ -73,7 +73,7 @@ impl Clients {
     /// Enforces `authentication-timeout` until it is dropped.
     pub(crate) async fn enforce_authentication_timeout(self: Rc<Self>) {
         loop {
-            sleep(AUTHENTICATION_CHECK_INTERVAL).await;
+            next_tick(AUTHENTICATION_CHECK_INTERVAL).await;
             let Some(timeout) = self.config.borrow().authentication_timeout() else { continue };
             self.unauthenticated.close_expired(timeout);
         }

@@ -16,11 +16,12 @@ use futures::StreamExt as _;
 use quoris_bus::{ForwardingHandler, GatewayFrames, LeaderFrames};
 use quoris_engine::sessions::{Executed, RequestId, SessionChange};
 use quoris_engine::{CommandError, version};
+use quoris_env::next_tick;
 use quoris_proto::forwarding as wire;
 use quoris_proto::forwarding::unblock::Reason;
 use quoris_proto::forwarding::{gateway_message, leader_message};
 use quoris_shard_api::UnblockReason;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::gateway::Gateway;
 use crate::outbox::Outbox;
@@ -224,7 +225,7 @@ impl StreamTask {
 async fn quorum_loss(gateway: &Gateway, on_check: impl Fn()) {
     let (service, timing) = (&gateway.service, gateway.cluster.peers.timing());
     loop {
-        sleep(timing.ping_interval()).await;
+        next_tick(timing.ping_interval()).await;
         on_check();
         let (now, now_ms) = (Instant::now(), service.now_ms());
         let may_serve =
@@ -264,7 +265,7 @@ pub(crate) async fn expire_sessions(gateway: Rc<Gateway>) {
     // For each session and epoch without a stream, when a check first found it so.
     let mut detached = BTreeMap::new();
     loop {
-        sleep(EXPIRY_CHECK_INTERVAL).await;
+        next_tick(EXPIRY_CHECK_INTERVAL).await;
         let session_timeout = gateway.config.borrow().standalone_timeout() * SESSION_TIMEOUT_FACTOR;
         let previous = std::mem::take(&mut detached);
         if !service.accepts_writes() {

@@ -12,7 +12,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_cluster::{GatewayStatus, PortPair};
-use tokio::time::sleep;
+use quoris_env::next_tick;
 
 pub(crate) use self::commands::process_input;
 use self::instances::{Instance, instances};
@@ -26,7 +26,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) async fn monitor(gateway: Rc<Gateway>) {
     loop {
         update(&gateway);
-        sleep(CHECK_INTERVAL).await;
+        next_tick(CHECK_INTERVAL).await;
     }
 }
 

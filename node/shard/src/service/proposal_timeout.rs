@@ -11,8 +11,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_consensus::Outcome;
+use quoris_env::next_tick;
 use quoris_shard_api::{Frontend, Leadership as _};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::Service;
 
@@ -30,7 +31,7 @@ impl<F: Frontend> Service<F> {
                 as usize
         ]);
         loop {
-            sleep(CHECK_INTERVAL).await;
+            next_tick(CHECK_INTERVAL).await;
             recent_tags.push_back(self.pending_batches.borrow().newest_tag());
             let cutoff_tag = recent_tags.pop_front().expect("an element was just pushed");
             if self.scripts.is_running() {

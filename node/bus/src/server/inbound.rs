@@ -1,0 +1,65 @@
+//! Closes incoming connections that their node has abandoned.
+//!
+//! A node that loses power or is partitioned does not close its connections, and their streams keep
+//! holding resources here: subscriptions, blocked clients or a snapshot transfer. Each node uses
+//! one connection per traffic class, so a new one replaces the previous one. The failure detector
+//! closes those of a node that does not return. Control connections hold nothing and are not
+//! tracked.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
+
+use quoris_types::RaftId;
+use tonic::codegen::http::{HeaderMap, HeaderValue};
+use tonic::metadata::MetadataMap;
+
+use crate::tls::CloseSignal;
+
+/// Its value is `<node>/<class>`, both decimal.
+const CALLER_HEADER: &str = "quoris-caller";
+
+/// The node that has opened a connection, and the number of the connection's traffic class.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct CallerId {
+    pub(crate) node: RaftId,
+    pub(crate) class: u8,
+}
+
+impl CallerId {
+    pub(crate) fn add_to(self, headers: &mut HeaderMap) {
+        let value = HeaderValue::try_from(format!("{}/{}", self.node, self.class));
+        headers.insert(CALLER_HEADER, value.expect("the value is ASCII"));
+    }
+
+    pub(super) fn from_metadata(metadata: &MetadataMap) -> Option<Self> {
+        let (node, class) = metadata.get(CALLER_HEADER)?.to_str().ok()?.split_once('/')?;
+        Some(Self { node: node.parse().ok()?, class: class.parse().ok()? })
+    }
+}
+
+/// The latest connection of each caller. All clones share them.
+#[derive(Clone, Default)]
+pub(crate) struct InboundConnections(Arc<Mutex<BTreeMap<CallerId, Weak<CloseSignal>>>>);
+
+impl InboundConnections {
+    /// Records the connection of an authenticated call, and closes the one that it replaces.
+    pub(super) fn register(&self, caller: CallerId, connection: &Arc<CloseSignal>) {
+        let previous = self.connections().insert(caller, Arc::downgrade(connection));
+        if let Some(previous) = previous.as_ref().and_then(Weak::upgrade)
+            && !Arc::ptr_eq(&previous, connection)
+        {
+            previous.close();
+        }
+    }
+
+    pub(crate) fn close(&self, node: RaftId) {
+        let callers = CallerId { node, class: 0 }..=CallerId { node, class: u8::MAX };
+        for (_, connection) in self.connections().extract_if(callers, |_, _| true) {
+            connection.upgrade().inspect(|connection| connection.close());
+        }
+    }
+
+    fn connections(&self) -> MutexGuard<'_, BTreeMap<CallerId, Weak<CloseSignal>>> {
+        self.0.lock().expect("the mutex is not poisoned")
+    }
+}
