@@ -5,6 +5,7 @@ use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
 use core::fmt::Write as _;
+use core::num::NonZeroU32;
 use core::ops::Range;
 
 use quoris_resp::{Span, Writer};
@@ -143,8 +144,8 @@ pub struct Args<'a> {
 /// Slot and hash of a key, computed at parse time for prefetching and reused during execution.
 #[derive(Clone, Copy, Debug)]
 pub struct PreparedKey {
-    /// Index of the key among the arguments.
-    pub arg_index: u32,
+    /// Index of the key among the arguments. Zero is the command name, so an `Option` costs nothing.
+    arg_index: NonZeroU32,
     pub slot: Slot,
     /// Hash of the key under the engine's seed.
     pub hash: u64,
@@ -155,7 +156,13 @@ impl PreparedKey {
     #[inline]
     pub fn new(hasher: &KeyHasher, arg_index: usize, key: &[u8]) -> Self {
         let Key { slot, hash, .. } = Key::new(key, hasher);
-        PreparedKey { arg_index: arg_index as u32, slot, hash }
+        let arg_index = NonZeroU32::new(arg_index as u32).expect("the command name is not a key");
+        PreparedKey { arg_index, slot, hash }
+    }
+
+    #[inline]
+    pub(crate) fn arg_index(self) -> usize {
+        self.arg_index.get() as usize
     }
 }
 
@@ -172,14 +179,15 @@ impl<'a> Args<'a> {
         self
     }
 
+    /// Returns the precomputed slot and hash if they belong to argument `index`.
     #[inline]
-    pub(crate) fn prepared_key(&self) -> Option<PreparedKey> {
-        self.prepared
+    pub(crate) fn prepared_at(&self, index: usize) -> Option<PreparedKey> {
+        self.prepared.filter(|prepared| prepared.arg_index() == index)
     }
 
     /// Returns the precomputed slot and hash if `bytes` is the very slice they were computed for.
     pub(crate) fn prepared_for(&self, bytes: &[u8]) -> Option<PreparedKey> {
-        self.prepared.filter(|prepared| core::ptr::eq(self.get(prepared.arg_index as usize), bytes))
+        self.prepared.filter(|prepared| core::ptr::eq(self.get(prepared.arg_index()), bytes))
     }
 
     /// Returns the number of arguments, including the command name.

@@ -270,7 +270,8 @@ impl<'p> PayloadReader<'p> {
             *target = PrefetchTarget::new(
                 parsed_command.db,
                 parsed_command.command.spec.group,
-                &self.args(parsed_command),
+                parsed_command.prepared,
+                || self.args(parsed_command),
             );
         }
         engine.prefetch(&targets);

@@ -32,10 +32,15 @@ pub struct PrefetchTarget<'a> {
 impl<'a> PrefetchTarget<'a> {
     /// Returns `None` if `args` carries no precomputed key hash.
     #[inline]
-    pub fn new(db: u16, group: Group, args: &Args<'a>) -> Option<Self> {
-        let key = args.prepared_key()?;
+    pub fn new(
+        db: u16,
+        group: Group,
+        key: Option<PreparedKey>,
+        args: impl FnOnce() -> Args<'a>,
+    ) -> Option<Self> {
+        let key = key?;
         let member = match group {
-            Group::Hash | Group::Set => args.try_get(key.arg_index as usize + 1),
+            Group::Hash | Group::Set => args().try_get(key.arg_index() + 1),
             _ => None,
         };
         Some(PrefetchTarget { db, key, member })

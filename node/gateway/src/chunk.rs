@@ -1,9 +1,9 @@
 //! Parses commands in chunks, so that the memory of their keys can be prefetched while the first
 //! one runs.
 
-use quoris_engine::{Args, PREFETCH_BATCH, PrefetchTarget, PreparedKey};
+use quoris_engine::{Args, KeyHasher, PREFETCH_BATCH, PrefetchTarget, PreparedKey};
 use quoris_resp::{Limits, Parsed, ProtocolError, Span};
-use quoris_shard_api::Reads;
+use quoris_shard_api::{Reads, Request};
 
 use crate::registry::{Registry, RenamedCommands, ResolvedName};
 use crate::session::Input;
@@ -28,6 +28,22 @@ impl ParsedCommand {
     pub(crate) fn args<'a>(&'a self, input: &'a [u8]) -> Args<'a> {
         let bytes = if self.is_inline { &self.inline_args } else { &input[self.start..self.end] };
         Args::new(bytes, &self.spans).with_prepared_key(self.prepared)
+    }
+
+    #[inline]
+    pub(crate) fn request<'a>(
+        &'a self,
+        input: &'a [u8],
+        command_index: u16,
+        db: u16,
+    ) -> Request<'a> {
+        Request {
+            args: self.args(input),
+            encoded: self.encoded(input),
+            command_index,
+            db,
+            prepared: self.prepared,
+        }
     }
 
     /// Returns the RESP encoding as received, or `None` for an inline request.
@@ -67,6 +83,8 @@ pub(crate) enum ParseStop {
 pub(crate) struct Chunk {
     commands: [ParsedCommand; PREFETCH_BATCH],
     len: usize,
+    /// A command reads a key.
+    has_reads: bool,
     /// Offset in the input after the last parsed command.
     pub(crate) end: usize,
 }
@@ -76,17 +94,19 @@ impl Chunk {
         &self.commands[..self.len]
     }
 
-    /// Parses up to `limit` commands, starting at `offset`. With `is_forwarded` they come from a
+    /// Parses up to `limit` commands, starting at `offset`, and computes the slot and hash of each
+    /// one's first key. With `is_forwarded` they come from a
     /// gateway, which has restored their names and may have added internal commands.
+    #[inline(never)]
     pub(crate) fn parse(
         &mut self,
         state: &mut Input,
         limits: &Limits,
-        (registry, is_forwarded): (&Registry, bool),
+        (registry, hasher, is_forwarded): (&Registry, &KeyHasher, bool),
         (bytes, offset): (&[u8], usize),
         limit: usize,
     ) -> ParseStop {
-        self.len = 0;
+        (self.len, self.has_reads) = (0, false);
         self.end = offset;
         while self.len < limit {
             let command = &mut self.commands[self.len];
@@ -116,45 +136,41 @@ impl Chunk {
             command.start = self.end;
             self.end += consumed;
             command.end = self.end;
-            command.prepared = None;
             let exists = registry.renamed.is_empty()
                 || is_forwarded
                 || command.restore_name(&registry.renamed, bytes);
-            let entry = match registry.find(&command.args(bytes)) {
+            let args = command.args(bytes);
+            let entry = match registry.find(&args) {
                 None if is_forwarded => registry.find_internal(&command.args(bytes)),
                 entry => entry.filter(|_| exists),
             };
+            command.prepared = entry.and_then(|entry| {
+                let index = entry.keys.first()?;
+                let key = PreparedKey::new(hasher, index, args.try_get(index)?);
+                self.has_reads |= !entry.command.is_write();
+                Some(key)
+            });
             command.command_index = entry.map(|entry| entry.command_index);
             self.len += 1;
         }
         ParseStop::More
     }
 
-    /// Computes the slot and hash of each command's first key, and prefetches memory for reads.
-    /// Writes are prefetched when they are applied.
-    pub(crate) fn prepare(
-        &mut self,
-        shard: &dyn Reads,
-        registry: &Registry,
-        input: &[u8],
-        db: u16,
-    ) {
-        let (is_pipeline, hasher) = (self.len > 1, shard.key_hasher());
-        let (mut upcoming, mut reads) = ([None; PREFETCH_BATCH], 0);
-        for parsed_command in &mut self.commands[..self.len] {
-            let Some(command_index) = parsed_command.command_index else { continue };
-            let entry = registry.entry(command_index);
-            let Some(key_index) = entry.keys.first() else { continue };
-            let Some(key) = parsed_command.args(input).try_get(key_index) else { continue };
-            parsed_command.prepared = Some(PreparedKey::new(&hasher, key_index, key));
-            if is_pipeline && !entry.command.is_write() {
-                let group = entry.command.spec.group;
-                upcoming[reads] = PrefetchTarget::new(db, group, &parsed_command.args(input));
-                reads += 1;
+    /// Prefetches memory for the reads of a pipeline. Writes are prefetched when they are applied.
+    #[inline]
+    pub(crate) fn prefetch(&self, shard: &dyn Reads, registry: &Registry, input: &[u8], db: u16) {
+        if self.len < 2 || !self.has_reads {
+            return;
+        }
+        let mut upcoming = [None; PREFETCH_BATCH];
+        for (parsed, target) in self.parsed().iter().zip(&mut upcoming) {
+            let command = parsed.command_index.map(|index| registry.entry(index).command);
+            if let Some(command) = command.filter(|command| !command.is_write()) {
+                *target = PrefetchTarget::new(db, command.spec.group, parsed.prepared, || {
+                    parsed.args(input)
+                });
             }
         }
-        if reads > 0 {
-            shard.prefetch(&upcoming[..reads]);
-        }
+        shard.prefetch(&upcoming[..self.len]);
     }
 }

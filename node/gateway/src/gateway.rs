@@ -248,8 +248,20 @@ impl Gateway {
 
     /// Reports an executed command to the instrumentation, client tracking and `keymiss`
     /// notifications.
-    #[inline]
+    #[inline(always)]
+    #[expect(clippy::inline_always, reason = "measured: `executed` is then built only if needed")]
     pub(crate) fn after_command(&self, executed: &ExecutedCommand<'_>) {
+        if self.instruments.should_record(executed.duration)
+            || self.tracking.is_on()
+            || executed.session.tracks_reads.get()
+            || self.notifications.is_keymiss_enabled()
+        {
+            self.report_command(&ExecutedCommand { ..*executed });
+        }
+    }
+
+    #[inline(never)]
+    fn report_command(&self, executed: &ExecutedCommand<'_>) {
         if self.instruments.should_record(executed.duration) {
             self.instruments.record_command(executed, Source::Client);
         }

@@ -164,7 +164,24 @@ impl RequestParser {
     ///
     /// # Errors
     /// [`ProtocolError`], after which the connection has to be closed.
+    #[inline]
     pub fn next(
+        &mut self,
+        buffer: &[u8],
+        limits: &Limits,
+        spans: &mut Vec<Span>,
+        inline_args: &mut Vec<u8>,
+    ) -> Result<Parsed, ProtocolError> {
+        if self.remaining_args.is_none()
+            && let Some(consumed) = parse_short_request(buffer, limits, spans)
+        {
+            return Ok(Parsed::Command { consumed });
+        }
+        self.next_incrementally(buffer, limits, spans, inline_args)
+    }
+
+    #[inline(never)]
+    fn next_incrementally(
         &mut self,
         buffer: &[u8],
         limits: &Limits,
@@ -215,6 +232,34 @@ impl RequestParser {
         *self = RequestParser::default();
         Ok(Parsed::Command { consumed })
     }
+}
+
+/// The fast path for a complete request of up to nine arguments of up to 999 bytes, which is within
+/// the limits before authentication. Returns its length, or `None` for any other input.
+#[inline(always)]
+#[expect(clippy::inline_always, reason = "measured: it runs for every request")]
+fn parse_short_request(buffer: &[u8], limits: &Limits, spans: &mut Vec<Span>) -> Option<usize> {
+    let &[b'*', count @ b'1'..=b'9', b'\r', _] = buffer.first_chunk()? else { return None };
+    if limits.arguments_max < 9 || limits.bulk_bytes_max < 999 {
+        return None;
+    }
+    let digit = |byte: u8| u32::from(byte - b'0');
+    let mut position = 4;
+    spans.clear();
+    for _ in b'0'..count {
+        // The shortest argument is `$0\r\n\r\n`.
+        let (len, line_bytes) = match *buffer.get(position as usize..position as usize + 6)? {
+            [b'$', a @ b'0'..=b'9', b'\r', ..] => (digit(a), 4),
+            [b'$', a @ b'1'..=b'9', b @ b'0'..=b'9', b'\r', ..] => (digit(a) * 10 + digit(b), 5),
+            [b'$', a @ b'1'..=b'9', b @ b'0'..=b'9', c @ b'0'..=b'9', b'\r', _] => {
+                (digit(a) * 100 + digit(b) * 10 + digit(c), 6)
+            }
+            _ => return None,
+        };
+        spans.push(Span { start: position + line_bytes, len });
+        position += line_bytes + len + 2;
+    }
+    Some(position as usize).filter(|end| *end <= buffer.len())
 }
 
 /// Reads `*<count>\r\n` at the start of `buffer`. Returns the count and the offset after the line.

@@ -189,9 +189,21 @@ impl<'a> Writer<'a> {
         if !self.reserve(bytes.len() + 16) {
             return;
         }
-        self.write_line_unchecked(b'$', itoa::Buffer::new().format(bytes.len() as i64).as_bytes());
+        match bytes.len() {
+            len @ 0..10 => self.out.extend_from_slice(&[b'$', b'0' + len as u8, b'\r', b'\n']),
+            len @ 10..100 => {
+                let (tens, ones) = (b'0' + len as u8 / 10, b'0' + len as u8 % 10);
+                self.out.extend_from_slice(&[b'$', tens, ones, b'\r', b'\n']);
+            }
+            len => self.write_long_bulk_header(len),
+        }
         self.out.extend_from_slice(bytes);
         self.out.extend_from_slice(b"\r\n");
+    }
+
+    #[inline(never)]
+    fn write_long_bulk_header(&mut self, len: usize) {
+        self.write_line_unchecked(b'$', itoa::Buffer::new().format(len).as_bytes());
     }
 
     /// An integer printed into a bulk string.

@@ -11,6 +11,9 @@ use serde::{Deserialize, Serialize};
 /// The number of hash slots, fixed by the Redis Cluster protocol.
 pub const SLOT_COUNT: usize = 16384;
 
+/// Up to this length, testing a key for a hash tag word by word is cheaper than calling `memchr`.
+const SHORT_KEY_BYTES: usize = 40;
+
 /// A hash slot, below [`SLOT_COUNT`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "u16", into = "u16")]
@@ -102,6 +105,25 @@ fn crc16(bytes: &[u8]) -> u16 {
 /// Returns the hash tag of a key, or the whole key if it has none.
 #[inline]
 fn hash_tag(key: &[u8]) -> &[u8] {
+    if (8..=SHORT_KEY_BYTES).contains(&key.len()) {
+        let words = key.as_chunks().0.iter().chain(key.last_chunk());
+        if !words.fold(false, |found, word| found | has_open_brace(*word)) {
+            return key;
+        }
+    }
+    find_hash_tag(key)
+}
+
+/// Tests eight bytes at once for one that is zero after the XOR (Warren, "Hacker's Delight", 6-1).
+#[inline]
+fn has_open_brace(word: [u8; 8]) -> bool {
+    let repeat = |byte| u64::from_ne_bytes([byte; 8]);
+    let word = u64::from_ne_bytes(word) ^ repeat(b'{');
+    word.wrapping_sub(repeat(1)) & !word & repeat(0x80) != 0
+}
+
+#[inline(never)]
+fn find_hash_tag(key: &[u8]) -> &[u8] {
     let Some(open) = memchr::memchr(b'{', key) else { return key };
     match memchr::memchr(b'}', &key[open + 1..]) {
         None | Some(0) => key,

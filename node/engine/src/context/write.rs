@@ -120,7 +120,7 @@ impl WriteCx<'_> {
             "argument {index} is not a declared key"
         );
         let bytes = args.get(index);
-        match args.prepared_for(bytes) {
+        match args.prepared_at(index) {
             Some(prepared) => self.keyspace.prepared_key(bytes, prepared),
             None => self.keyspace.key(bytes),
         }

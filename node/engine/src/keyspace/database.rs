@@ -224,7 +224,13 @@ impl Database {
             self.insert(key, entry, hasher);
             return (PriorState::Missing, None);
         };
-        let (old_bytes, old_expiry) = (entry.allocated_bytes(), entry.expire_at_ms());
+        let old_expiry = entry.expire_at_ms();
+        let is_persistent = old_expiry.is_none() && expiry.at_ms().is_none();
+        if is_persistent && self.hooks.is_none() && entry.overwrite_in_place(&content) {
+            entry.record_access(clock);
+            return (PriorState::Live, None);
+        }
+        let old_bytes = entry.allocated_bytes();
         let expired = old_expiry.is_some_and(|expire_at_ms| expire_at_ms <= now_ms);
         let replaced = match &mut self.hooks {
             None => entry.overwrite(content),

@@ -339,6 +339,13 @@ impl Entry {
     /// Records an access in the LRU/LFU metadata.
     #[inline]
     pub fn record_access(&self, clock: usage::AccessClock) {
+        if !clock.is_unchanged(self.access()) || self.rank() != EvictionRank::default() {
+            self.update_access(clock);
+        }
+    }
+
+    #[inline(never)]
+    fn update_access(&self, clock: usage::AccessClock) {
         let access = clock.after_access(self.access());
         self.set_access(access);
         self.set_rank(clock.rank(access));
@@ -452,7 +459,8 @@ impl Entry {
         self.set_header(header.with_inline_len(bytes.len()).with_raw(false));
     }
 
-    #[inline]
+    #[inline(always)]
+    #[expect(clippy::inline_always, reason = "measured: most callers expect one kind")]
     pub fn value(&self) -> ValueRef<'_> {
         let header = self.header();
         // SAFETY: the kind says what the value word is, or that the bytes are inline and how many.
@@ -516,8 +524,14 @@ impl Entry {
     /// Replaces the value in place if it fits. Otherwise reallocates and returns the old entry.
     #[inline]
     pub(super) fn overwrite(&mut self, content: Content<'_>) -> Option<Entry> {
+        (!self.overwrite_in_place(&content)).then(|| self.replace_value(content))
+    }
+
+    /// Replaces the value and returns true if that leaves the size of the entry unchanged.
+    #[inline]
+    pub(super) fn overwrite_in_place(&mut self, content: &Content<'_>) -> bool {
         let header = self.header();
-        match (&content, header.kind()) {
+        match (content, header.kind()) {
             (Content::String(StringRef::Bytes(bytes)), Kind::Inline)
                 if header.fits_inline(bytes.len()) =>
             {
@@ -527,9 +541,9 @@ impl Entry {
                 // SAFETY: the kind says that the word is an integer.
                 unsafe { self.value_word::<i64>().write(*value) }
             }
-            _ => return Some(self.replace_value(content)),
+            _ => return false,
         }
-        None
+        true
     }
 
     /// Replaces the value in a new allocation and returns the old entry.

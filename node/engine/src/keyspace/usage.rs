@@ -54,6 +54,12 @@ impl AccessClock {
         lfu_clock(self.now_ms) << 8 | log_increment(counter, self.now_ms ^ u64::from(access) << 32)
     }
 
+    /// Whether an access now certainly leaves `access` as it is.
+    #[inline]
+    pub(super) fn is_unchanged(self, access: u32) -> bool {
+        !self.track_frequency && access == lru_clock(self.now_ms)
+    }
+
     /// Returns the eviction rank of an entry that was just accessed.
     #[inline]
     pub(super) fn rank(self, access: u32) -> EvictionRank {

@@ -19,6 +19,7 @@
 
 mod acl;
 mod admission;
+mod direct;
 mod expiry;
 mod forward;
 mod route;
@@ -107,7 +108,7 @@ fn dispatch_commands(
 ) -> (Progress, ConnectionState) {
     let mut chunk = gateway.chunk.borrow_mut();
     let (mut offset, arguments_max) = (0, gateway.service.request_arguments_max());
-    let is_proxy = session.proxy().is_some();
+    let (is_proxy, hasher) = (session.proxy().is_some(), gateway.service.key_hasher());
     loop {
         // Before a client has authenticated, every command can change what is allowed next.
         let authenticated = session.auth.is_authenticated();
@@ -123,14 +124,18 @@ fn dispatch_commands(
         let parse_stop = chunk.parse(
             state,
             &limits,
-            (&gateway.registry, is_proxy),
+            (&gateway.registry, &hasher, is_proxy),
             (input, offset),
             commands_max,
         );
-        chunk.prepare(&*gateway.service, &gateway.registry, input, session.options.db.get());
+        chunk.prefetch(&*gateway.service, &gateway.registry, input, session.options.db.get());
         for parsed in chunk.parsed() {
             let reply_start = output.len();
-            let step = runner.run_command(parsed, input, output);
+            let step = if runner.run_directly(parsed, input, output) {
+                StepResult::Next
+            } else {
+                runner.run_command(parsed, input, output)
+            };
             if matches!(step, StepResult::Next | StepResult::ParkAfter(_)) {
                 record_sizes(
                     gateway,

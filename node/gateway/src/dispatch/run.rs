@@ -54,6 +54,8 @@ pub(super) struct Runner<'a> {
     /// The state of the shard at `now`.
     pub(super) state: ServiceState,
     leader_state: Option<LeaderState>,
+    /// Nothing about the connection or the node keeps a command from [running directly](super::direct).
+    pub(super) is_unconstrained: bool,
     /// A write of this pipeline is in the open batch.
     pub(super) has_joined_batch: bool,
     pub(super) timer: CommandTimer<'a>,
@@ -70,6 +72,7 @@ impl<'a> Runner<'a> {
             now,
             state: gateway.service.state(now),
             leader_state: None,
+            is_unconstrained: false,
             has_joined_batch: false,
             timer: CommandTimer::new(&gateway.stats, &gateway.instruments, now),
             command_count: 0,
@@ -100,14 +103,14 @@ impl<'a> Runner<'a> {
     }
 
     /// Checks, routes and executes one command.
-    #[inline(always)]
-    #[expect(clippy::inline_always, reason = "measured: it runs for every request")]
+    #[inline(never)]
     pub(super) fn run_command(
         &mut self,
         parsed: &ParsedCommand,
         input: &[u8],
         output: &mut Vec<u8>,
     ) -> StepResult {
+        self.is_unconstrained = false;
         let args = parsed.args(input);
         let Some(command_index) = parsed.command_index else {
             return self.reject_unknown(&args, output);
@@ -181,13 +184,7 @@ impl<'a> Runner<'a> {
             };
         }
         let db = self.session.options.db.get();
-        let request = || Request {
-            args,
-            encoded: parsed.encoded(input),
-            command_index,
-            db,
-            prepared: parsed.prepared,
-        };
+        let request = || parsed.request(input, command_index, db);
         let request_bytes = parsed.end - parsed.start;
         if writes && entry.needs_admission(request_bytes) {
             match self.admit(|is_overdue| {
@@ -206,24 +203,18 @@ impl<'a> Runner<'a> {
         if !writes && !self.has_joined_batch {
             return self.execute_read(entry, args, output);
         }
-        self.add_to_batch(entry, &request(), writes)
-    }
-
-    /// Adds a command to the open batch.
-    #[inline(always)]
-    #[expect(clippy::inline_always, reason = "it runs for every write")]
-    fn add_to_batch(
-        &mut self,
-        entry: &CommandEntry,
-        request: &Request<'_>,
-        writes: bool,
-    ) -> StepResult {
-        self.gateway.service.submit(self.session, request, writes);
-        self.has_joined_batch = true;
-        if entry.may_block(&request.args) {
+        self.submit(&request(), writes);
+        if entry.may_block(&args) {
             return StepResult::ParkAfter(ConnectionState::FirstAttempt);
         }
         StepResult::Next
+    }
+
+    /// Adds a command to the open batch.
+    #[inline]
+    pub(super) fn submit(&mut self, request: &Request<'_>, writes: bool) {
+        self.gateway.service.submit(self.session, request, writes);
+        self.has_joined_batch = true;
     }
 
     /// Returns the read-only variant to run instead of a scripting command. That applies if the
@@ -512,8 +503,7 @@ impl<'a> Runner<'a> {
             db: self.session.options.db.get(),
             prepared: None,
         };
-        self.gateway.service.submit(self.session, &request, true);
-        self.has_joined_batch = true;
+        self.submit(&request, /* writes */ true);
     }
 
     pub(super) fn reject(

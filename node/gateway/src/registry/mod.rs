@@ -47,6 +47,27 @@ impl MultiRole {
     }
 }
 
+/// What a command does that needs no special handling: it is not a script, never blocks, and exists
+/// in every engine version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum DirectAccess {
+    Read,
+    Write,
+}
+
+impl DirectAccess {
+    fn for_command(info: &CommandInfo) -> Option<DirectAccess> {
+        let is_special = info.read_variant.is_some()
+            || info.has(Flags::BLOCKING)
+            || info.command.spec.min_engine_version > 0;
+        match info.command.run {
+            Run::Read(_) if !is_special => Some(DirectAccess::Read),
+            Run::Write(_) if !is_special => Some(DirectAccess::Write),
+            _ => None,
+        }
+    }
+}
+
 /// An executable command or subcommand, with the properties that dispatch needs.
 pub struct CommandEntry {
     info: CommandInfo,
@@ -55,6 +76,7 @@ pub struct CommandEntry {
     /// The minimum engine version of the shard; 0 for any.
     pub(crate) min_engine_version: u32,
     pub(crate) multi_role: MultiRole,
+    pub(crate) direct_access: Option<DirectAccess>,
     /// The node runs it, through [`NodeCommands`](crate::NodeCommands). An engine write with a
     /// handler uses it only if the write is cluster-wide.
     pub has_handler: bool,
@@ -104,11 +126,13 @@ impl Registry {
         let mut entries = Vec::new();
         let mut push = |command, container| {
             let info = CommandInfo::new(entries.len() as u16, command, container);
+            let has_handler = has_handler(&info);
             entries.push(CommandEntry {
                 pauses_as_write: is_paused_as_write(command, container),
                 min_engine_version: command.spec.min_engine_version,
                 multi_role: MultiRole::for_command(command, container),
-                has_handler: has_handler(&info),
+                direct_access: DirectAccess::for_command(&info).filter(|_| !has_handler),
+                has_handler,
                 info,
             });
         };

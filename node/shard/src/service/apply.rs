@@ -209,7 +209,7 @@ impl<'a, F: Frontend> BatchSource<'a, F> {
         let mut targets = [None; PREFETCH_BATCH];
         for (item, target) in items.iter().zip(&mut targets) {
             let group = service.command(item.command_index).command.spec.group;
-            *target = PrefetchTarget::new(item.db, group, &batch.args(item));
+            *target = PrefetchTarget::new(item.db, group, item.prepared, || batch.args(item));
         }
         engine.prefetch(&targets);
     }

@@ -284,10 +284,15 @@ impl<C: Client, S> Batch<C, S> {
     #[inline]
     fn select(&mut self, db: u16) {
         if self.db != db {
-            self.db = db;
-            let db = db.to_string();
-            encode_command(&mut self.payload, [b"SELECT" as &[u8], db.as_bytes()].into_iter());
+            self.encode_select(db);
         }
+    }
+
+    #[cold]
+    fn encode_select(&mut self, db: u16) {
+        self.db = db;
+        let db = db.to_string();
+        encode_command(&mut self.payload, [b"SELECT" as &[u8], db.as_bytes()].into_iter());
     }
 
     /// Adds an encoded reply that follows a write of its client. It is sent even if the batch fails.

@@ -248,10 +248,10 @@ impl<'a, F: Frontend> Executor<'a, F> {
                 let key_count = args.try_get(2).and_then(parse_i64).unwrap_or(0).max(0);
                 (3..args.len()).take(key_count as usize).any(|index| {
                     let key = PreparedKey::new(engine.keyspace().hasher(), index, args.get(index));
-                    add(PrefetchTarget::new(item.db, group, &args.with_prepared_key(Some(key))))
+                    add(PrefetchTarget::new(item.db, group, Some(key), || args))
                 })
             } else {
-                add(PrefetchTarget::new(item.db, group, &args))
+                add(PrefetchTarget::new(item.db, group, item.prepared, || args))
             };
             if is_full {
                 break;
