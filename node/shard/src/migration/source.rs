@@ -17,12 +17,13 @@ use futures::{StreamExt as _, stream};
 use quoris_cluster::MigrationProgress;
 use quoris_engine::scripting::SentScripts;
 use quoris_engine::{ExportProgress, Rng, SlotSet};
-use quoris_env::MigrationLimits;
+use quoris_env::{MigrationLimits, next_tick};
 use quoris_proto::migration::ChunkAck;
 use quoris_proto::migration::Script;
 use quoris_proto::migration::chunk_ack::Status;
 use quoris_topology::migration::{LocalSlotState, Side, SourceAction, Step};
 use quoris_topology::{JobId, Migration, ShardId};
+use quoris_types::LogIndex;
 use send_wrapper::SendWrapper;
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -45,6 +46,12 @@ const SEAL_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Initial backoff before a repeated attempt starts sending.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(500);
 
+/// Interval between chunks while the shard serves clients. A burst of chunks would occupy both node
+/// threads for milliseconds.
+const CHUNK_INTERVAL: Duration = Duration::from_millis(1);
+/// A shard that has neither read nor logged anything for this long has no clients to yield to.
+const IDLE_AFTER: Duration = Duration::from_millis(100);
+
 /// State of the attempt that this leader is running.
 struct ActiveAttempt {
     attempt: u32,
@@ -62,6 +69,7 @@ struct ActiveAttempt {
     has_sent_seal_time: bool,
     rate_limiter: RateLimiter,
     meter: ProgressMeter,
+    activity: ClientActivity,
 }
 
 /// State shared with the stream task: outgoing chunks and the target's latest status.
@@ -223,6 +231,7 @@ impl SlotSender {
             has_sent_seal_time: false,
             rate_limiter: RateLimiter { last_sent_at: Instant::now() + delay, last_chunk_bytes: 0 },
             meter: ProgressMeter::default(),
+            activity: ClientActivity::default(),
         })
     }
 
@@ -290,8 +299,10 @@ impl SlotSender {
         if progress.is_first_pass_done && !has_sent_chunk && unacknowledged_bytes > 0 {
             // Only acknowledgments can bring the remaining data below the limit for sealing.
             signal.wait().await;
+        } else if !progress.is_first_pass_done && active.activity.has_clients(&ctx.access) {
+            // Later passes are not slowed down, because they must outpace the clients' writes.
+            next_tick(CHUNK_INTERVAL).await;
         } else {
-            // Let clients run.
             yield_now().await;
         }
         Ok(())
@@ -400,6 +411,23 @@ impl ActiveAttempt {
         let doublings =
             scanned_at.elapsed().as_millis() / limits.tail_doubling_interval.as_millis();
         remaining_bytes <= limits.tail_bytes << doublings.min(16)
+    }
+}
+
+/// Detects whether clients use the shard.
+#[derive(Default)]
+struct ClientActivity {
+    /// The number of key lookups and the last log index, and when they last changed.
+    latest: Option<((u64, Option<LogIndex>), Instant)>,
+}
+
+impl ClientActivity {
+    fn has_clients(&mut self, access: &JobAccess) -> bool {
+        let engine = access.engine.borrow_uncommitted();
+        let lookups = engine.lookups().hits.get() + engine.lookups().misses.get();
+        let counters = (lookups, access.group.get().status().last_index);
+        self.latest.take_if(|(previous, _)| *previous != counters);
+        self.latest.get_or_insert((counters, Instant::now())).1.elapsed() < IDLE_AFTER
     }
 }
 
