@@ -2,7 +2,7 @@
 //! other.
 //!
 //! Messages can be lost under faults. A subscriber must not get one twice, or out of order with the
-//! others of the same connection. After recovery, a message must reach a subscriber on every node.
+//! others of the same connection. After recovery, every member must receive messages from the others.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -27,20 +27,31 @@ pub async fn run(context: &mut Context) {
     tokio::join!(publish(context), receive(&mut subscriber));
 }
 
-/// Publishes until a subscriber on each node has received a message.
+/// Publishes until a subscriber on each member has received a message from another member.
 pub async fn finish(context: &mut Context) {
-    let mut publisher = context.connect();
-    for address in context.nodes.all() {
-        loop {
-            let delivery = async {
-                let mut subscriber = subscribe(&address).await?;
-                publisher.pipeline(&[vec!["PUBLISH", CHANNEL, "0/0 0"]]).await;
-                subscriber.receive().await
+    let (addresses, channel) = (context.nodes.all(), format!("{CHANNEL}:{}", context.client));
+    for address in &addresses {
+        let choice = context.rng.next_u64() as usize;
+        let delivery = async || {
+            let mut subscriber = connect(address).await?;
+            let info = subscriber.query(&["CLUSTER", "INFO"]).await?;
+            let members = subscriber.query(&["CLUSTER", "NODES"]).await?;
+            let is_peer = |other: &&String| {
+                *other != address
+                    && members.as_str().is_some_and(|it| it.contains(&format!(" {other}@")))
             };
-            if let Ok(Ok(_)) = timeout(10 * IDLE_TIMEOUT, delivery).await {
-                break;
+            let peers: Vec<_> = addresses.iter().filter(is_peer).collect();
+            // A node that was removed or declared lost is never `ok`.
+            if peers.is_empty() || !info.as_str().is_some_and(|it| it.contains("cluster_state:ok"))
+            {
+                return io::Result::Ok(());
             }
-            publisher.switch_to_next_node();
+            subscriber.query(&["SUBSCRIBE", &channel]).await?;
+            let mut publisher = connect(peers[choice % peers.len()]).await?;
+            publisher.query(&["PUBLISH", &channel, "final"]).await?;
+            subscriber.receive().await.map(drop)
+        };
+        while !matches!(timeout(3 * IDLE_TIMEOUT, delivery()).await, Ok(Ok(()))) {
             sleep(IDLE_TIMEOUT).await;
         }
     }
