@@ -180,12 +180,18 @@ impl Leaders {
         self.update_hints(|hints| hints.record_leader(shard, leader, term));
     }
 
-    /// Announces to all peers, and records in the topology, that this node leads its shard in
+    /// Announces to the reachable peers, and records in the topology, that this node leads its shard in
     /// `term`.
     async fn announce(self: Rc<Self>, group: GroupHandle, term: Term) {
         let shard = self.view.shard_id();
         let me = self.view.local_id();
-        for node in self.view.peer_ids() {
+        // The others would each need a new connection. They learn the leader from their first ping.
+        let contacted = self
+            .view
+            .peer_ids()
+            .into_iter()
+            .filter(|node| self.monitor.detector().is_reachable(*node));
+        for node in contacted {
             let shard = group.group().clone();
             let announcement = Announcement { shard, leader: me.raft_id(), term };
             let leaders = Rc::clone(&self);

@@ -410,3 +410,42 @@ where
         out.extend_from_slice(b"\r\n");
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fast_path_agrees_with_the_incremental_parser() {
+        let (mut request, limits) = (Vec::new(), Limits::default());
+        encode_command(
+            &mut request,
+            [0, 9, 10, 99, 100].map(|len| &[b'1'; 100][..len]).into_iter(),
+        );
+        assert_eq!(parse_short_request(&request, &limits, &mut Vec::new()), Some(request.len()));
+        let check = |input: &[u8]| {
+            let (mut fast, mut spans) = (Vec::new(), Vec::new());
+            let Some(consumed) = parse_short_request(input, &limits, &mut fast) else { return };
+            let parsed = RequestParser::default().next_incrementally(
+                input,
+                &limits,
+                &mut spans,
+                &mut Vec::new(),
+            );
+            assert_eq!(
+                (parsed, spans),
+                (Ok(Parsed::Command { consumed }), fast),
+                "{}",
+                input.escape_ascii()
+            );
+        };
+        for position in 0..request.len() {
+            check(&request[..position]);
+            for byte in *b"*$-019/:\r\n" {
+                let mut mutated = request.repeat(2);
+                mutated[position] = byte;
+                check(&mutated);
+            }
+        }
+    }
+}

@@ -145,6 +145,19 @@ mod tests {
         }
     }
 
+    #[test]
+    fn hash_tag_is_found_at_every_position() {
+        for (len, filler) in (3..50).flat_map(|len| [(len, b'z'), (len, b'{' | 0x80)]) {
+            let mut key = alloc::vec![filler; len];
+            assert_eq!(hash_tag(&key), key);
+            for open in 0..len - 2 {
+                key.fill(filler);
+                key[open..open + 3].copy_from_slice(b"{t}");
+                assert_eq!(hash_tag(&key), b"t", "at {open} of {len}");
+            }
+        }
+    }
+
     /// The expected values are the `CLUSTER KEYSLOT` replies of Redis 7.0.15.
     #[test]
     fn key_slot_matches_redis() {

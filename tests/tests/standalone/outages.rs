@@ -108,6 +108,23 @@ fn errors_without_a_quorum_tell_whether_a_command_may_have_been_executed() {
 }
 
 #[test]
+fn leader_releases_the_blocked_clients_of_a_frozen_gateway() {
+    let shard = Shard::start(&[]);
+    let (mut client, leader) = (shard.connect(), shard.cluster.nodes[shard.leader].address());
+    let wait_for_blocked = |count: u64| {
+        let condition = format!("{count} clients are blocked");
+        wait::until(&condition, || (info(leader, "blocked_clients") == Some(count)).then_some(()));
+    };
+    client.send("BRPOP queue 0");
+    wait_for_blocked(1);
+    shard.cluster.nodes[shard.gateway].signal("-STOP");
+    wait_for_blocked(0);
+    assert_eq!(shard.connect_to_leader().call("LPUSH queue job; LLEN queue"), "1; 1");
+    shard.cluster.nodes[shard.gateway].signal("-CONT");
+    assert_eq!(client.read(1), "[queue job]");
+}
+
+#[test]
 fn stopping_gateway_answers_every_command_that_it_executes() {
     let shard = &mut Shard::start(&[]);
     for node in [shard.gateway, shard.leader] {

@@ -6,6 +6,8 @@
 //!   address changes or a connection has outlived the longest delay. Merely connecting does not
 //!   reset it, because a peer may accept connections and close them at once.
 //! - [`Link::retry_now`] skips the current delay when there is evidence that the peer is back.
+//! - The first pub/sub connection waits for the first control connection. Pings open those at a
+//!   limited rate, so a starting cluster does not run all its handshakes at once.
 //! - Every response names the node that sent it. A connection that reaches another node is
 //!   discarded, so the next attempt resolves the address again.
 //! - Every call carries the secret with which its connection was opened. When the node starts to
@@ -64,6 +66,7 @@ struct State {
     backoff: Backoff,
     /// The earliest start of the next attempt.
     not_before: Option<Instant>,
+    has_ever_connected: bool,
     /// When the latest probe started.
     probed_at: Option<Instant>,
 }
@@ -92,6 +95,7 @@ impl Link {
             attempt: None,
             backoff,
             not_before: None,
+            has_ever_connected: false,
             probed_at: None,
         };
         Self { target, class, state: Mutex::new(state), retry_now: Notify::new() }
@@ -121,6 +125,10 @@ impl Link {
                 dialed.close_signal.inspect(|signal| signal.close());
             }
         });
+    }
+
+    pub(super) fn has_ever_connected(&self) -> bool {
+        self.state().has_ever_connected
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -161,6 +169,7 @@ impl Link {
             let mut state = self.state();
             state.attempt = None;
             state.connection = result.as_ref().ok().cloned();
+            state.has_ever_connected |= result.is_ok();
         }
         if result.is_ok() && self.class == TrafficClass::Control {
             peers.retry_now_for_classes(self.target, |class| class != TrafficClass::Control);
@@ -174,6 +183,10 @@ impl Link {
         loop {
             let retry_now = self.retry_now.notified();
             let address = peers.address(self.target)?;
+            if self.class == TrafficClass::PubSub && !peers.has_contacted(self.target) {
+                timeout(peers.timing().handshake_timeout(), retry_now).await?;
+                continue;
+            }
             let wait_until = {
                 let (mut state, now) = (self.state(), Instant::now());
                 state.set_address(&address);

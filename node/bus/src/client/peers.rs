@@ -162,6 +162,13 @@ impl Peers {
         }
     }
 
+    /// Whether a control connection to `target` has ever been opened.
+    pub(super) fn has_contacted(&self, target: RaftId) -> bool {
+        let links = self.0.links.lock().expect("the mutex is not poisoned");
+        let link = links.get(&target).and_then(|links| links.get(&TrafficClass::Control));
+        link.is_some_and(|link| link.has_ever_connected())
+    }
+
     pub fn tls(&self) -> &BusTls {
         &self.0.tls
     }

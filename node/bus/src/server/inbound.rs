@@ -63,3 +63,24 @@ impl InboundConnections {
         self.0.lock().expect("the mutex is not poisoned")
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn connection_is_closed_when_it_is_replaced_or_its_node_fails() {
+        let (inbound, connections) =
+            (InboundConnections::default(), [(); 4].map(|()| Arc::<CloseSignal>::default()));
+        for (index, node, class) in [(0, 1, 1), (1, 1, 2), (1, 1, 2), (2, 2, 1), (3, 1, 1)] {
+            let mut headers = HeaderMap::new();
+            CallerId { node, class }.add_to(&mut headers);
+            let caller = CallerId::from_metadata(&MetadataMap::from_headers(headers)).unwrap();
+            inbound.register(caller, &connections[index]);
+        }
+        let closed = || connections.each_ref().map(|connection| connection.is_closed());
+        assert_eq!(closed(), [true, false, false, false]);
+        inbound.close(1);
+        assert_eq!(closed(), [true, true, false, true]);
+    }
+}

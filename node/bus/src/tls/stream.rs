@@ -24,6 +24,10 @@ impl CloseSignal {
         self.is_closed.store(true, Ordering::Relaxed);
         self.read_waker.wake();
     }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.is_closed.load(Ordering::Relaxed)
+    }
 }
 
 /// A plaintext or TLS stream whose reads fail once its close signal is set.
@@ -77,7 +81,7 @@ impl<S: Stream> AsyncRead for BusStream<S> {
     ) -> Poll<io::Result<()>> {
         if let Some(close_signal) = &self.close_signal {
             close_signal.read_waker.register(cx.waker());
-            if close_signal.is_closed.load(Ordering::Relaxed) {
+            if close_signal.is_closed() {
                 return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
             }
         }

@@ -28,7 +28,7 @@ use tokio::time::{Instant, timeout};
 
 use self::discovery::Discovery;
 pub(crate) use self::discovery::contact_seeds;
-use self::schedule::{Peer, PingSchedule};
+use self::schedule::{Peer, PingLimits, PingSchedule, SMALL_CLUSTER_NODES};
 use crate::addresses::Addresses;
 use crate::copies::{CopyCheck, CopyDetector};
 use crate::digests::{DigestReport, Digests};
@@ -150,7 +150,7 @@ pub(crate) async fn ping_loop(gossip: Rc<Gossip>) {
             gossip.state.schedule.borrow_mut().set_all_due();
             previous_status = status;
         }
-        for node in gossip.scheduled_peers(1) {
+        for node in gossip.rotated(gossip.scheduled_peers(1)) {
             let silence = gossip.monitor.detector().unresponsive_for(node, Instant::now());
             if silence >= timing.disconnect_timeout() {
                 gossip.peers.close_inbound(node.raft_id());
@@ -163,9 +163,16 @@ pub(crate) async fn ping_loop(gossip: Rc<Gossip>) {
 
 /// Pings a peer, waits for the reply and updates the failure detector.
 pub(crate) async fn ping(gossip: Rc<Gossip>, node: NodeId) {
-    gossip.state.schedule.borrow_mut().record_ping(node);
-    let started_at = Instant::now();
-    let result = gossip.exchange_ping(node.raft_id()).await;
+    let exchange = async {
+        gossip.state.schedule.borrow_mut().record_ping(node);
+        (Instant::now(), gossip.exchange_ping(node.raft_id()).await)
+    };
+    let (started_at, result) = if gossip.is_rate_limited(node) {
+        let is_reachable = gossip.monitor.detector().is_reachable(node);
+        gossip.state.limits.run(is_reachable, exchange).await
+    } else {
+        exchange.await
+    };
     let now = gossip.monitor.now();
     gossip.on_ping_outcome(node.raft_id(), result.is_ok());
     gossip.peers.probe_pubsub(node.raft_id(), result.is_err());
@@ -224,6 +231,7 @@ pub(crate) struct GossipState {
     /// The peers that another node has reported as unreachable since their last ping.
     reported_unreachable: RefCell<BTreeSet<NodeId>>,
     schedule: RefCell<PingSchedule>,
+    limits: PingLimits,
     address_searches: RefCell<discovery::AddressSearches>,
     /// The ACL version that each peer last reported.
     peer_user_versions: RefCell<BTreeMap<NodeId, u64>>,
@@ -253,9 +261,16 @@ impl Gossip {
 
     fn ping_all(self: &Rc<Self>) {
         self.state.schedule.borrow_mut().set_all_due();
-        for node in self.view.peer_ids() {
+        for node in self.rotated(self.view.peer_ids()) {
             self.spawn_ping(node);
         }
+    }
+
+    /// Orders `nodes` by ID, starting after this node, so that not all nodes ping the same one first.
+    fn rotated(&self, nodes: impl IntoIterator<Item = NodeId>) -> Vec<NodeId> {
+        let (me, mut nodes) = (self.view.local_id(), Vec::from_iter(nodes));
+        nodes.sort_unstable_by_key(|node| (*node < me, *node));
+        nodes
     }
 
     /// Pings `node`, unless a ping to it is outstanding.
@@ -263,6 +278,13 @@ impl Gossip {
         if self.monitor.detector_mut().begin_ping(node, self.monitor.now()) {
             self.tasks.spawn(ping(Rc::clone(self), node));
         }
+    }
+
+    /// Whether pings to `node` are subject to [`PingLimits`].
+    fn is_rate_limited(&self, node: NodeId) -> bool {
+        let topology = self.view.topology();
+        topology.nodes().nth(SMALL_CLUSTER_NODES).is_some()
+            && topology.node(node).is_some_and(|node| node.shard != self.view.shard_id())
     }
 
     /// The peers of one round of pings, including the `extra` least recently pinged ones.

@@ -9,10 +9,16 @@
 //!   another node has reported the peer as unreachable;
 //! - every peer that has not answered its last ping;
 //! - the one remaining peer that it has not pinged for the longest time.
+//!
+//! In a large cluster, [`PingLimits`] spreads out the bursts.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
+use std::time::Duration;
 
 use quoris_topology::NodeId;
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
 
 /// A peer, as far as the schedule depends on it.
 #[derive(Clone, Copy, Debug)]
@@ -61,6 +67,40 @@ impl PingSchedule {
     }
 }
 
+/// With at most this many nodes, pings are not limited.
+pub(super) const SMALL_CLUSTER_NODES: usize = 16;
+
+/// Limits the concurrent pings to other shards. When all nodes start or change at once, unlimited
+/// pings and their TLS handshakes overload the hosts until they time out, which causes more of them.
+#[derive(Debug)]
+pub(super) struct PingLimits {
+    reachable: Semaphore,
+    /// These pings need a new connection.
+    unreachable: Semaphore,
+}
+
+impl Default for PingLimits {
+    fn default() -> Self {
+        Self { reachable: Semaphore::new(2), unreachable: Semaphore::new(1) }
+    }
+}
+
+impl PingLimits {
+    /// Runs `ping` in its turn. A slow one stops counting, so that failed peers delay the others only
+    /// briefly.
+    pub(super) async fn run<T>(&self, is_reachable: bool, ping: impl Future<Output = T>) -> T {
+        let (permits, hold_ms) =
+            if is_reachable { (&self.reachable, 100) } else { (&self.unreachable, 500) };
+        let (permit, mut ping) = (permits.acquire().await, pin!(ping));
+        let result = timeout(Duration::from_millis(hold_ms), &mut ping).await;
+        drop(permit);
+        match result {
+            Ok(result) => result,
+            Err(_) => ping.await,
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -87,6 +127,19 @@ mod tests {
             assert!(rounds.iter().all(|pinged| pinged.len() == 4));
             assert_eq!(rounds.iter().flatten().collect::<BTreeSet<_>>().len(), peers.len());
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn unanswered_pings_start_at_a_limited_rate_and_do_not_delay_reachable_peers() {
+        let (limits, origin) = (PingLimits::default(), tokio::time::Instant::now());
+        let unanswered = async || {
+            let started_ms = origin.elapsed().as_millis();
+            tokio::time::sleep(Duration::from_secs(10)).await;
+            started_ms
+        };
+        let pings =
+            [false, false, false, true].map(|is_reachable| limits.run(is_reachable, unanswered()));
+        assert_eq!(futures::future::join_all(pings).await, [0, 500, 1000, 0]);
     }
 
     #[test]
