@@ -27,7 +27,8 @@
 //! - `failover`: 20 leader kills
 //! - `features`: TLS, a restricted ACL user, a Redis replica
 //! - `sustained`: large values for one minute
-//! - `scale`: bootstrap 45 nodes, then restart them all at once
+//! - `scale`: failover, resharding and a full restart with 99 nodes
+//! - `idle-cluster`: CPU usage of idle clusters
 #![allow(clippy::disallowed_methods, reason = "a benchmark measures real time")]
 
 mod blocking_latency;
@@ -82,7 +83,7 @@ fn main() -> Result<()> {
     }
     if suites.is_empty() {
         let all = "single collections messages scripts idle replicated standalone memory eviction \
-                   snapshots catch-up migration failover features sustained scale";
+                   snapshots catch-up migration failover features sustained scale idle-cluster";
         suites = all.split_whitespace().map(str::to_owned).collect();
     }
     println!(
@@ -108,6 +109,7 @@ fn main() -> Result<()> {
             "failover" => failover::run(options)?,
             "features" => features::run(options)?,
             "scale" => scale::run()?,
+            "idle-cluster" => scale::idle()?,
             "sustained" => single::sustained(options)?,
             other => bail!("unknown benchmark suite {other}"),
         }

@@ -3,7 +3,7 @@
 //! latency.
 
 use std::net::SocketAddr;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -12,14 +12,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use quoris_engine::Slot;
 use quoris_resp::Reply;
+use quoris_tests::binaries;
 use quoris_tests::client::{RespConnection, query, text};
 use quoris_tests::cluster::Cluster;
-use quoris_tests::ports::free_port;
-use quoris_tests::{binaries, wait};
-use tempfile::TempDir;
 
 use crate::BenchOptions;
-use crate::servers::{self, Durability, quoris_arguments};
+use crate::servers::{Durability, RedisCluster, quoris_arguments};
 use crate::steady::{Sample, percentile};
 
 const VALUE_BYTES: usize = 16 * 1024;
@@ -46,7 +44,7 @@ pub fn run(options: BenchOptions) -> Result<()> {
         command
     })?;
     drop(quoris);
-    let redis = RedisCluster::start()?;
+    let redis = RedisCluster::start(3, /* replicas */ 0)?;
     let ids: Result<Vec<String>> =
         redis.addresses.iter().map(|node| Ok(text(&query(*node, "CLUSTER MYID")?))).collect();
     let ids = ids?;
@@ -192,53 +190,5 @@ impl Client {
             self.connections.len() - 1
         };
         Ok(&mut self.connections[index].1)
-    }
-}
-
-/// A Redis Cluster of three masters without replicas.
-struct RedisCluster {
-    addresses: Vec<SocketAddr>,
-    processes: Vec<Child>,
-    dirs: Vec<TempDir>,
-}
-
-impl RedisCluster {
-    fn start() -> Result<RedisCluster> {
-        let mut masters =
-            RedisCluster { addresses: Vec::new(), processes: Vec::new(), dirs: Vec::new() };
-        for _ in 0..3 {
-            let (dir, port, bus) = (TempDir::new()?, free_port(), free_port());
-            let mut command = Command::new(servers::redis_program());
-            command.args(["--port", &port.to_string(), "--cluster-port", &bus.to_string()]);
-            command.args(["--bind", "127.0.0.1"]);
-            command.args(["--save", "", "--appendonly", "no", "--cluster-enabled", "yes"]);
-            command.arg("--dir").arg(dir.path()).stdout(Stdio::null());
-            masters.processes.push(command.spawn().context("start redis-server")?);
-            let address = SocketAddr::from(([127, 0, 0, 1], port));
-            wait::until("redis-server replies", || query(address, "PING").ok());
-            masters.addresses.push(address);
-            masters.dirs.push(dir);
-        }
-        let mut create = Command::new("redis-cli");
-        create.args(["--cluster", "create", "--cluster-yes"]);
-        create.args(masters.addresses.iter().map(SocketAddr::to_string));
-        let output = create.output().context("start redis-cli")?;
-        ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
-        wait::until("the cluster of redis-server serves all slots", || {
-            let is_ok = |node: &SocketAddr| {
-                query(*node, "CLUSTER INFO").is_ok_and(|info| text(&info).contains("state:ok"))
-            };
-            masters.addresses.iter().all(is_ok).then_some(())
-        });
-        Ok(masters)
-    }
-}
-
-impl Drop for RedisCluster {
-    fn drop(&mut self) {
-        for process in &mut self.processes {
-            let _ = process.kill();
-            let _ = process.wait();
-        }
     }
 }

@@ -1,16 +1,18 @@
-//! Bootstraps a large cluster with default settings, then kills and restarts all its nodes at once.
+//! Bootstraps a large cluster with default settings, kills a leader, moves slots, and then kills and
+//! restarts all its nodes at once.
 //!
-//! `NODES` sets the size (default 45, a multiple of three). `TLS_CLUSTER=no` runs without bus TLS.
+//! `NODES` sets the size (default 99, a multiple of three). `TLS_CLUSTER=no` runs without bus TLS.
 
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use quoris_tests::client::{query, text};
+use quoris_tests::client::{info, query, text};
+use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::subprocess::cli;
 
-use crate::servers::cpu_time_of;
+use crate::servers::{RedisCluster, cpu_time_of};
 
 /// Enough keys to reach every shard.
 const KEYS_PER_NODE: usize = 10;
@@ -18,7 +20,7 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// Prints the durations, and fails if the cluster does not serve or has lost a key.
 pub fn run() -> Result<()> {
-    let count: usize = std::env::var("NODES").map_or(Ok(45), |count| count.parse())?;
+    let count: usize = std::env::var("NODES").map_or(Ok(99), |count| count.parse())?;
     let tls = std::env::var("TLS_CLUSTER").ok();
     let arguments: Vec<_> = tls.iter().flat_map(|tls| ["--tls-cluster", tls]).collect();
     let mut nodes: Vec<_> = (0..count).map(|_| Node::start(&arguments)).collect();
@@ -33,7 +35,26 @@ pub fn run() -> Result<()> {
     println!("| `cluster-cli create` returns | {:.1?} |", started.elapsed());
     on_every_key(&nodes, "SET {} before", "OK")?;
     println!("| every shard has accepted a write | {:.1?} |", started.elapsed());
-    println!("| CPU of all nodes when idle | {:.2} cores |", idle_cores(&nodes));
+    println!("| CPU of all nodes when idle | {:.2} cores |", idle_cores(|| cpu_time(&nodes)));
+
+    let is_leader = |node: &&mut Node| {
+        info::<String>(node.address(), "role").is_some_and(|role| role == "master")
+    };
+    let leader = nodes.iter_mut().skip(1).find(is_leader).context("no node leads")?;
+    leader.kill();
+    let started = Instant::now();
+    on_every_key(&nodes, "SET {} before", "OK")?;
+    println!(
+        "| every shard has accepted a write after a leader was killed | {:.1?} |",
+        started.elapsed()
+    );
+    nodes.iter_mut().filter(|node| node.pid().is_none()).for_each(Node::restart);
+
+    let started = Instant::now();
+    let output =
+        cli(&["reshard", "--yes", "--node", &addresses[0], "--to", "B", "--slots", "8000-9999"]);
+    ensure!(output.code == Some(0), "reshard failed: {}", output.stderr);
+    println!("| `cluster-cli reshard` has moved 2,000 slots | {:.1?} |", started.elapsed());
 
     nodes.iter_mut().for_each(Node::kill);
     let started = Instant::now();
@@ -56,7 +77,13 @@ pub fn run() -> Result<()> {
 
 /// Runs `template` for each key, following one redirection, until the reply is `expected`.
 fn on_every_key(nodes: &[Node], template: &str, expected: &str) -> Result<()> {
-    for (number, node) in nodes.iter().cycle().take(nodes.len() * KEYS_PER_NODE).enumerate() {
+    for (number, node) in nodes
+        .iter()
+        .filter(|node| node.pid().is_some())
+        .cycle()
+        .take(nodes.len() * KEYS_PER_NODE)
+        .enumerate()
+    {
         let command = template.replace("{}", &format!("key:{number}"));
         retry(&command, || {
             let mut reply = text(&query(node.address(), &command)?);
@@ -83,10 +110,31 @@ fn retry(operation: &str, attempt: impl Fn() -> Result<()>) -> Result<()> {
     }
 }
 
-/// Measures the CPU usage of all nodes over five seconds, in cores.
-fn idle_cores(nodes: &[Node]) -> f64 {
-    let cpu = || nodes.iter().filter_map(Node::pid).map(cpu_time_of).sum::<Duration>();
-    let (before, started) = (cpu(), Instant::now());
-    thread::sleep(Duration::from_secs(5));
-    cpu().saturating_sub(before).div_duration_f64(started.elapsed())
+/// Compares the CPU usage of idle clusters with that of Redis Cluster.
+pub fn idle() -> Result<()> {
+    println!("### CPU usage of an idle cluster in shards of three\n");
+    println!("| nodes | Quoris | Redis | ratio |\n|---|---|---|---|");
+    for count in [9, 30] {
+        let quoris = {
+            let cluster = Cluster::start(count / 3, 3, &[]);
+            idle_cores(|| cpu_time(&cluster.nodes))
+        };
+        let redis = RedisCluster::start(count, /* replicas */ 2)?;
+        let redis = idle_cores(|| redis.cpu_time());
+        println!("| {count} | {quoris:.3} cores | {redis:.3} cores | **{:.1}×** |", quoris / redis);
+    }
+    println!();
+    Ok(())
+}
+
+fn cpu_time(nodes: &[Node]) -> Duration {
+    nodes.iter().filter_map(Node::pid).map(cpu_time_of).sum()
+}
+
+/// Lets a new cluster settle, and measures the growth of `cpu_time` in cores.
+fn idle_cores(cpu_time: impl Fn() -> Duration) -> f64 {
+    thread::sleep(Duration::from_secs(7));
+    let (before, started) = (cpu_time(), Instant::now());
+    thread::sleep(Duration::from_secs(8));
+    cpu_time().saturating_sub(before).div_duration_f64(started.elapsed())
 }

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use quoris_tests::client::{query, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
@@ -20,6 +20,8 @@ use tempfile::TempDir;
 pub enum Durability {
     /// No persistence in Redis; the log without `fdatasync` in Quoris.
     Memory,
+    /// A log with `appendfsync no` in both.
+    Log,
     /// `appendfsync always` in both.
     Always,
 }
@@ -150,6 +152,7 @@ fn redis_process(
     command.args(["--bind", "127.0.0.1"]);
     match durability {
         Durability::Memory => command.args(["--appendonly", "no"]),
+        Durability::Log => command.args(["--appendonly", "yes", "--appendfsync", "no"]),
         Durability::Always => command.args(["--appendonly", "yes", "--appendfsync", "always"]),
     };
     if let Some(leader) = master_port {
@@ -180,7 +183,7 @@ pub fn quoris_replicated(durability: Durability) -> Server {
 
 /// Returns the node flags for a persistence mode.
 pub fn quoris_arguments(durability: Durability) -> [&'static str; 2] {
-    ["--appendfsync", if durability == Durability::Memory { "no" } else { "always" }]
+    ["--appendfsync", if durability == Durability::Always { "always" } else { "no" }]
 }
 
 const PIN_LAUNCHER: &[&str] = &["taskset", "-c", "0"];
@@ -223,4 +226,62 @@ pub fn baseline_version() -> Result<String> {
         .output()
         .context("run redis-server --version")?;
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+}
+
+/// A Redis Cluster without persistence.
+pub struct RedisCluster {
+    pub addresses: Vec<SocketAddr>,
+    processes: Vec<Child>,
+    dirs: Vec<TempDir>,
+}
+
+impl RedisCluster {
+    pub fn cpu_time(&self) -> Duration {
+        self.processes.iter().map(|process| cpu_time_of(process.id())).sum()
+    }
+
+    pub fn start(nodes: usize, replicas: usize) -> Result<RedisCluster> {
+        let mut cluster =
+            RedisCluster { addresses: Vec::new(), processes: Vec::new(), dirs: Vec::new() };
+        for _ in 0..nodes {
+            let (dir, port, bus) = (TempDir::new()?, free_port(), free_port());
+            let mut command = Command::new(redis_program());
+            command.args(["--port", &port.to_string(), "--cluster-port", &bus.to_string()]);
+            command.args(["--bind", "127.0.0.1"]);
+            command.args(["--save", "", "--appendonly", "no", "--cluster-enabled", "yes"]);
+            command.arg("--dir").arg(dir.path()).stdout(Stdio::null());
+            cluster.processes.push(command.spawn().context("start redis-server")?);
+            let address = SocketAddr::from(([127, 0, 0, 1], port));
+            wait::until("redis-server replies", || query(address, "PING").ok());
+            cluster.addresses.push(address);
+            cluster.dirs.push(dir);
+        }
+        let mut create = Command::new("redis-cli");
+        create.args([
+            "--cluster",
+            "create",
+            "--cluster-yes",
+            "--cluster-replicas",
+            &replicas.to_string(),
+        ]);
+        create.args(cluster.addresses.iter().map(SocketAddr::to_string));
+        let output = create.output().context("start redis-cli")?;
+        ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
+        wait::until("the cluster of redis-server serves all slots", || {
+            let is_ok = |node: &SocketAddr| {
+                query(*node, "CLUSTER INFO").is_ok_and(|info| text(&info).contains("state:ok"))
+            };
+            cluster.addresses.iter().all(is_ok).then_some(())
+        });
+        Ok(cluster)
+    }
+}
+
+impl Drop for RedisCluster {
+    fn drop(&mut self) {
+        for process in &mut self.processes {
+            let _ = process.kill();
+            let _ = process.wait();
+        }
+    }
 }
