@@ -144,8 +144,8 @@ pub struct Args<'a> {
 /// Slot and hash of a key, computed at parse time for prefetching and reused during execution.
 #[derive(Clone, Copy, Debug)]
 pub struct PreparedKey {
-    /// Index of the key among the arguments. Zero is the command name, so an `Option` costs nothing.
-    arg_index: NonZeroU32,
+    /// Index of the key among the arguments plus one, so that an `Option` costs no space.
+    position: NonZeroU32,
     pub slot: Slot,
     /// Hash of the key under the engine's seed.
     pub hash: u64,
@@ -156,13 +156,12 @@ impl PreparedKey {
     #[inline]
     pub fn new(hasher: &KeyHasher, arg_index: usize, key: &[u8]) -> Self {
         let Key { slot, hash, .. } = Key::new(key, hasher);
-        let arg_index = NonZeroU32::new(arg_index as u32).expect("the command name is not a key");
-        PreparedKey { arg_index, slot, hash }
+        PreparedKey { position: NonZeroU32::MIN.saturating_add(arg_index as u32), slot, hash }
     }
 
     #[inline]
     pub(crate) fn arg_index(self) -> usize {
-        self.arg_index.get() as usize
+        self.position.get() as usize - 1
     }
 }
 
