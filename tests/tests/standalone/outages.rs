@@ -112,8 +112,10 @@ fn leader_releases_the_blocked_clients_of_a_frozen_gateway() {
     let shard = Shard::start(&[]);
     let (mut client, leader) = (shard.connect(), shard.cluster.nodes[shard.leader].address());
     let wait_for_blocked = |count: u64| {
-        let condition = format!("{count} clients are blocked");
-        wait::until(&condition, || (info(leader, "blocked_clients") == Some(count)).then_some(()));
+        let condition = format!("{count} keys have a blocked client");
+        wait::until(&condition, || {
+            (info(leader, "total_blocking_keys") == Some(count)).then_some(())
+        });
     };
     client.send("BRPOP queue 0");
     wait_for_blocked(1);
