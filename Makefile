@@ -3,7 +3,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help verify fix test test-all test-clients test-deploy tools dashboard docs run bench sim mutants coverage oracle differential operator sanitize fuzz soak
+.PHONY: help verify fix test test-all test-clients test-deploy tools dashboard docs run bench instructions sim mutants coverage oracle differential operator sanitize fuzz soak
 
 CARGO ?= cargo
 PORT ?= 7000
@@ -19,6 +19,7 @@ TARGET ?=
 SECONDS ?= 60
 MINUTES ?= 60
 ARGS ?=
+BUILD ?= release
 
 # The reference servers and the test runner, from `make tools`.
 export PATH := $(CURDIR)/target/tools/bin:$(PATH)
@@ -103,6 +104,10 @@ operator: tools ## Run random cluster-cli operations and faults on real processe
 bench: tools ## Benchmark against redis-server; BENCH='single --quick' runs a subset
 	$(CARGO) build --release --locked -p quoris-server -p quoris-cluster-cli
 	QUORIS_BIN_DIR=target/release $(CARGO) bench --profile quick --locked -p quoris-tests --bench compare -- $(BENCH)
+
+instructions: tools ## Check the instructions per request against their budgets (requires valgrind); BUILD=debug
+	$(if $(filter debug,$(BUILD)),CARGO_INCREMENTAL=0 $(CARGO) test --workspace --locked --no-run --quiet,$(CARGO) build --release --locked -p quoris-server -p quoris-cluster-cli)
+	.ci/instructions $(BUILD)
 
 sim: ## Run the deterministic cluster simulation; SEEDS=100 (count) FROM=7 (first seed) PROFILE=name ARGS=--help
 	$(CARGO) run --profile sim --locked -p quoris-simulation --bin simulate -- --seeds $(SEEDS) --from $(FROM) $(PROFILE:%=--profile %) $(ARGS)
