@@ -32,6 +32,13 @@ struct Mutant {
 
 const MUTANTS: &[Mutant] = &[
     Mutant {
+        description: "a broken pubsub connection is never probed",
+        arguments: "--profile outages --workload pub-sub",
+        file: "node/bus/src/client/peers.rs",
+        original: "link.probe(interval, timing.keepalive().timeout);",
+        replacement: "if !ENABLED { ORIGINAL }",
+    },
+    Mutant {
         description: "a gateway sends executed commands again",
         arguments: "--profile outages --workload exactly-once",
         file: "node/gateway/src/standalone/stream.rs",
