@@ -1,4 +1,4 @@
-//! What a leader knows about its followers from their append replies, beyond openraft's progress.
+//! Per-follower state from append replies: reply time, apply backlog and acknowledgment order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};

@@ -47,8 +47,8 @@ impl MultiRole {
     }
 }
 
-/// What a command does that needs no special handling: it is not a script, never blocks, and exists
-/// in every engine version.
+/// The access type of a command that is eligible for the fast path: it is not a script, never
+/// blocks, and exists in every engine version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DirectAccess {
     Read,
