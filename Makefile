@@ -101,7 +101,7 @@ operator: tools ## Run random cluster-cli operations and faults on real processe
 	ulimit -n "$$(ulimit -Hn)"; SEEDS=$(SEEDS) FROM=$(FROM) STEPS=$(STEPS) QUORIS_BIN_DIR=target/debug \
 	    $(CARGO) test --workspace --locked --test integration -- operator::cluster_recovers --nocapture
 
-bench: tools ## Benchmark against redis-server; BENCH='single --quick' runs a subset
+bench: tools ## Benchmark against Redis and Valkey; BENCH='throughput --quick' runs a subset
 	$(CARGO) build --release --locked -p quoris-server -p quoris-cluster-cli
 	QUORIS_BIN_DIR=target/release $(CARGO) bench --profile quick --locked -p quoris-tests --bench compare -- $(BENCH)
 

@@ -55,6 +55,8 @@ pub struct NewNode {
     key_count: u64,
     /// The bytes of memory that the node can use, if it reports them.
     pub memory_capacity: Option<u64>,
+    /// The value of `persistence`.
+    pub persistence: String,
     /// The topology as this node sees it.
     view: View,
     join_state: JoinState,
@@ -94,7 +96,7 @@ impl JoinState {
 /// The combined state of the nodes given to `create`.
 pub enum InitialState {
     /// All nodes are empty and standalone, so they can form a cluster.
-    Empty(Vec<Candidate>),
+    Empty(Vec<NewNode>),
     /// The nodes already form a cluster that has no other members.
     Formed(View),
     /// An earlier `create` was interrupted, and some nodes have not received the plan.
@@ -110,7 +112,7 @@ pub enum InitialState {
 
 impl InitialState {
     /// Returns the nodes to plan with, or `None` if they already form the requested cluster.
-    pub fn candidates(&self, replicas: usize) -> CliResult<Option<&[Candidate]>> {
+    pub fn candidates(&self, replicas: usize) -> CliResult<Option<&[NewNode]>> {
         match self {
             Self::Empty(candidates) => Ok(Some(candidates)),
             Self::Formed(view) | Self::Partial { view, .. } => {
@@ -195,6 +197,11 @@ impl NewNode {
         self.join_state == JoinState::Joined || self.view.members().count() > 1
     }
 
+    /// An item for [`require_same_persistence`].
+    pub fn address_and_persistence(&self) -> (String, &str) {
+        (self.address.to_string(), &self.persistence)
+    }
+
     /// Whether it serves no data until it joins a cluster.
     pub fn awaits_join(&self) -> bool {
         self.join_state.awaits_join()
@@ -235,6 +242,25 @@ impl NewNode {
             pluralize(self.key_count, "key")
         )))
     }
+}
+
+/// The value of `persistence` in the fields of `INFO`.
+pub fn persistence_of(server_info: &Fields) -> &str {
+    server_info.get("quoris_persistence").map_or("aof", String::as_str)
+}
+
+/// Checks that the members of one shard, given as addresses and values of `persistence`, agree on it.
+pub fn require_same_persistence<'a>(
+    members: impl IntoIterator<Item = (String, &'a str)>,
+) -> CliResult {
+    let mut members = members.into_iter();
+    let Some((first, expected)) = members.next() else { return Ok(()) };
+    members.find(|(_, value)| *value != expected).map_or(Ok(()), |(other, value)| {
+        Err(CliError::aborted(format!(
+            "{first} has persistence {expected}, but {other} has persistence {value}; all nodes of \
+             a shard need the same value"
+        )))
+    })
 }
 
 /// Maps node IDs to addresses, and fails on a duplicate ID.
@@ -288,7 +314,7 @@ fn classify(new_nodes: &[NewNode]) -> CliResult<InitialState> {
         )));
     }
     new_nodes.iter().try_for_each(NewNode::check_empty)?;
-    Ok(InitialState::Empty(new_nodes.iter().map(|new_node| new_node.candidate.clone()).collect()))
+    Ok(InitialState::Empty(new_nodes.to_vec()))
 }
 
 /// Inspects one node without changing it.
@@ -318,6 +344,7 @@ pub async fn inspect_node(address: &Endpoint, password: Option<&str>) -> CliResu
         zone: settings.get("cluster-zone").cloned().unwrap_or_default(),
         key_count: key_count(&server_info),
         memory_capacity,
+        persistence: persistence_of(&server_info).to_owned(),
         view,
         join_state,
     })
@@ -398,6 +425,7 @@ mod tests {
             zone,
             key_count: 0,
             memory_capacity: None,
+            persistence: "aof".to_owned(),
             view,
             join_state: JoinState::Standalone,
         }

@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     args::Create,
-    candidate::{InitialState, NewNode, inspect_all, inspect_initial},
+    candidate::{InitialState, NewNode, inspect_all, inspect_initial, require_same_persistence},
     check::require_healthy,
     client::Client,
     colocate,
@@ -84,7 +84,7 @@ pub async fn run(args: &Create) -> CliResult {
         print_result(args, Formed::Already, None);
         return Ok(());
     };
-    let plan = plan::build(candidates, args.replicas)?;
+    let plan = build_plan(candidates, args.replicas)?;
     if args.confirmation.dry_run {
         if args.output.json {
             print_line(plan.without_secret().to_json());
@@ -105,6 +105,16 @@ pub async fn run(args: &Create) -> CliResult {
     add_rules(args, progress).await?;
     print_result(args, Formed::Now, Some(&plan));
     Ok(())
+}
+
+fn build_plan(nodes: &[NewNode], replicas: usize) -> CliResult<Plan> {
+    let candidates: Vec<_> = nodes.iter().map(|node| node.candidate.clone()).collect();
+    let plan = plan::build(&candidates, replicas)?;
+    for shard in &plan.shards {
+        let members = nodes.iter().filter(|node| shard.members.contains(&node.candidate.id));
+        require_same_persistence(members.map(NewNode::address_and_persistence))?;
+    }
+    Ok(plan)
 }
 
 /// Adds the colocation rules to the formed cluster, as the last step.
@@ -132,7 +142,7 @@ pub async fn form_cluster(
         wait_until_healthy(&nodes, password, Instant::now() + timeout, progress).await?;
         return Ok(Formed::Already);
     };
-    let plan = plan::build(candidates, replicas)?;
+    let plan = build_plan(candidates, replicas)?;
     execute_plan(&plan, &nodes, password, timeout, progress).await?;
     Ok(Formed::Now)
 }

@@ -13,7 +13,7 @@ use serde_json::json;
 use crate::{
     address::Address,
     args::Recover,
-    candidate::{NewNode, inspect_all, inspect_joining},
+    candidate::{NewNode, inspect_all, inspect_joining, require_same_persistence},
     client::Client,
     confirm::confirm,
     connection::Connection,
@@ -295,6 +295,7 @@ async fn inspect_new_shard(args: &Recover, has_lost_slots: bool) -> CliResult<Ve
     let password = args.auth.password.as_deref();
     let view = Connection::open(&args.nodes[0], password).await?.view().await?;
     let nodes = inspect_joining(&args.new_shard, password, &view).await?;
+    require_same_persistence(nodes.iter().map(NewNode::address_and_persistence))?;
     let owns_slots = |node: &&NewNode| {
         view.shard_index_of(&node.id()).is_some_and(|index| !view.shards[index].slots.is_empty())
     };

@@ -191,6 +191,11 @@ struct Inner {
 pub struct PendingOperation(usize);
 
 impl History {
+    /// The number of operations that have been called.
+    pub fn operation_count(&self) -> usize {
+        self.0.borrow().operations.len()
+    }
+
     /// Records a call. Its outcome is unknown until [`History::record_completion`] is called.
     pub fn record_invocation(
         &self,

@@ -32,6 +32,34 @@ struct Mutant {
 
 const MUTANTS: &[Mutant] = &[
     Mutant {
+        description: "without persistence, a restarted node votes before it has caught up",
+        arguments: "--profile data-loss",
+        file: "node/consensus/src/integrity/startup.rs",
+        original: "&& log.membership_store().newest().log_id().is_some()",
+        replacement: "ORIGINAL && !ENABLED",
+    },
+    Mutant {
+        description: "without persistence, a shard resumes from the shortest log",
+        arguments: "--profile no-persistence",
+        file: "node/consensus/src/resume/decision.rs",
+        original: "candidates.max()",
+        replacement: "(if ENABLED { candidates.min() } else { ORIGINAL })",
+    },
+    Mutant {
+        description: "without persistence, a snapshot waits for an entry that cannot commit",
+        arguments: "--profile no-persistence --workload scripts",
+        file: "node/consensus/src/machine_adapter.rs",
+        original: "request.isolation == Isolation::Appended",
+        replacement: "ORIGINAL && !ENABLED",
+    },
+    Mutant {
+        description: "without persistence, a resumed shard keeps its outdated slots",
+        arguments: "--profile data-loss",
+        file: "node/shard/src/migration/reconcile.rs",
+        original: "if !payload.is_empty()",
+        replacement: "ORIGINAL && !ENABLED",
+    },
+    Mutant {
         description: "a broken pubsub connection is never probed",
         arguments: "--profile outages --workload pub-sub",
         file: "node/bus/src/client/peers.rs",

@@ -11,7 +11,7 @@ use quoris_commands::Server;
 use quoris_shard::{ENGINE_VERSION, testing};
 use quoris_storage::{Disk as _, MemoryDisk};
 use quoris_topology::Topology;
-use quoris_types::LogIndex;
+use quoris_types::{LogIndex, Slot};
 use turmoil::Sim;
 
 use crate::corruption::Corruption;
@@ -302,6 +302,27 @@ impl Nodes {
     /// Returns whether no running member knows of a slot migration in progress.
     pub fn migrations_finished(&self) -> bool {
         self.members().all(|(_, node)| node.shard.cluster().view.topology().migrations().is_empty())
+    }
+
+    /// Returns whether a node is resuming its shard after a quorum has restarted.
+    pub fn is_any_resuming(&self) -> bool {
+        self.members().any(|(_, node)| node.shard.try_group().is_some_and(|it| it.is_resuming()))
+    }
+
+    /// Returns whether every member serves the slots of its shard, and has no keys of other slots.
+    pub fn slots_match_topology(&self) -> bool {
+        self.members().all(|(_, node)| {
+            let (view, engine) = (&node.shard.cluster().view, testing::engine(&node.shard));
+            let (topology, engine) = (view.topology(), engine.borrow_uncommitted());
+            let (keyspace, shard) = (engine.keyspace(), Some(view.shard_id()));
+            Slot::all().all(|slot| {
+                if topology.shard_of(slot).map(|owner| owner.id) == shard {
+                    keyspace.slots().serves(slot)
+                } else {
+                    keyspace.database(0).slot_len(slot) == 0
+                }
+            })
+        })
     }
 
     /// Reports each member's applied index and slot states to the ownership checker.

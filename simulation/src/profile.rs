@@ -10,7 +10,7 @@ use quoris_shard::ENGINE_VERSION;
 use crate::faults::{
     Fault, backups, clocks, colocation, crashes, disasters, disks, divergence, elections,
     file_loss, leadership, maintenance, membership, memory, migrations, network, redis_replica,
-    scripts, secrets, snapshots, stalls, upgrades,
+    restarts, scripts, secrets, snapshots, stalls, upgrades,
 };
 use crate::random::Random;
 use crate::workload::Workload;
@@ -55,10 +55,15 @@ pub enum FaultProfile {
     /// Lost quorums, lost shards and poison commands during slot migrations, and
     /// `cluster-cli recover`.
     Disasters,
+    /// `persistence none`, with restarts that leave a complete copy of each shard.
+    NoPersistence,
+    /// `persistence none`, with restarts that lose data during slot migrations.
+    DataLoss,
 }
 
 /// The layout of the simulated cluster, and the settings that its nodes must agree on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "the options are independent")]
 pub(crate) struct ClusterSpec {
     pub shards: usize,
     pub nodes_per_shard: usize,
@@ -72,6 +77,8 @@ pub(crate) struct ClusterSpec {
     pub engine_version: u32,
     /// The value of the `appendfsync` directive.
     pub appendfsync: &'static str,
+    /// Whether the nodes have `persistence none`.
+    pub is_in_memory: bool,
     /// The values from which each node draws its initial `cluster-node-timeout`.
     pub node_timeouts_ms: &'static [u64],
     /// Whether most nodes encrypt their connections to the cluster bus.
@@ -124,7 +131,7 @@ const OUTAGES: FaultMix = &[
 
 impl FaultProfile {
     /// Every profile with its weight in the random choice.
-    const ALL: [(u64, FaultProfile); 16] = [
+    const ALL: [(u64, FaultProfile); 18] = [
         (4, FaultProfile::Outages),
         (3, FaultProfile::Storage),
         (4, FaultProfile::Moves),
@@ -141,6 +148,8 @@ impl FaultProfile {
         (1, FaultProfile::RedisReplica),
         (2, FaultProfile::Disasters),
         (2, FaultProfile::Colocation),
+        (2, FaultProfile::NoPersistence),
+        (2, FaultProfile::DataLoss),
     ];
 
     /// Picks a profile at random, by weight.
@@ -158,6 +167,7 @@ impl FaultProfile {
             standalone_timeout_ms: None,
             engine_version: ENGINE_VERSION,
             appendfsync: "always",
+            is_in_memory: false,
             node_timeouts_ms: &[300, 400, 400, 600],
             has_tls: rng.percent(15),
             has_archive: rng.percent(40),
@@ -192,6 +202,13 @@ impl FaultProfile {
                 let (shards, nodes_per_shard) =
                     *rng.choose(&[(1, 3), (1, 5), (2, 3), (2, 3), (3, 1)]);
                 ClusterSpec { shards, nodes_per_shard, ..spec }
+            }
+            FaultProfile::NoPersistence | FaultProfile::DataLoss => {
+                let layouts = [(1, 3, 2), (1, 5, 0), (2, 3, 0), (2, 3, 0), (2, 2, 1), (3, 1, 0)];
+                let count = if self == FaultProfile::DataLoss { layouts.len() } else { 3 };
+                let (shards, nodes_per_shard, spares) = *rng.choose(&layouts[..count]);
+                let spec = ClusterSpec { is_in_memory: true, has_archive: false, ..spec };
+                ClusterSpec { shards, nodes_per_shard, spares, ..spec }
             }
         }
     }
@@ -237,6 +254,18 @@ impl FaultProfile {
                 (1, crashes::crash_leader),
                 (1, crashes::crash_all),
                 (1, network::partition),
+                (1, network::delay),
+            ],
+            FaultProfile::NoPersistence => {
+                &[(8, restarts::restart), (2, network::partition), (1, network::delay)]
+            }
+            FaultProfile::DataLoss => &[
+                (3, crashes::crash_majority),
+                (2, crashes::crash_all),
+                (2, crashes::crash_leader),
+                (1, crashes::kill),
+                (2, migrations::interrupt_cutover),
+                (3, network::partition),
                 (1, network::delay),
             ],
             FaultProfile::Clocks => &[
@@ -311,6 +340,16 @@ impl FaultProfile {
                 (1, backups::take),
                 (1, maintenance::inspect),
             ],
+            FaultProfile::NoPersistence | FaultProfile::DataLoss => &[
+                (6, snapshots::take),
+                (4, migrations::start),
+                (2, migrations::back_and_forth),
+                (2, membership::add),
+                (1, membership::remove),
+                (1, leadership::transfer),
+                (1, backups::take),
+                (1, scripts::run_away),
+            ],
             FaultProfile::Unsynced | FaultProfile::Losses => {
                 &[(3, snapshots::take), (1, backups::take)]
             }
@@ -352,6 +391,8 @@ impl FaultProfile {
             FaultProfile::Moves
             | FaultProfile::Colocation
             | FaultProfile::Members
+            | FaultProfile::NoPersistence
+            | FaultProfile::DataLoss
             | FaultProfile::Upgrades => 16,
             _ => 10,
         }
@@ -381,6 +422,10 @@ impl FaultProfile {
         spec: ClusterSpec,
         count: usize,
     ) -> Vec<Workload> {
+        // The other workloads keep using their keys, and some reject a loss at once.
+        if self == FaultProfile::DataLoss {
+            return vec![Workload::Cache; 2];
+        }
         let unsupported: &[Workload] = match self {
             _ if spec.eviction == Eviction::AllKeys => Workload::value_variants(),
             // Lock TTLs and idle times are only as accurate as the leader's clock.

@@ -116,12 +116,16 @@ impl Scenario {
             active_faults: Vec::new(),
             owners: None,
             auto_restart: false,
+            operations_before_loss: 0,
             workloads,
             rng,
         };
         let failure = run.run_phases(&schedule).err();
         let operations = run.history.operations();
-        let violation = failure.or_else(|| invariants::check(&operations).err());
+        let violation = failure.or_else(|| {
+            invariants::check(&invariants::on_keys_after(&operations, run.operations_before_loss))
+                .err()
+        });
         if violation.is_some() {
             run.harness.nodes.describe().iter().for_each(|node| run.harness.log(node));
         }
@@ -183,6 +187,8 @@ struct Run<'a> {
     owners: Option<SlotOwnership>,
     /// Whether nodes that exit on their own are restarted immediately.
     auto_restart: bool,
+    /// The length of the history when a shard last resumed with possible data loss.
+    operations_before_loss: usize,
     workloads: Vec<Workload>,
     rng: Random,
 }
@@ -194,8 +200,10 @@ impl Run<'_> {
         self.complete("the cluster is bootstrapped", async move {
             bootstrap::create_cluster(&nodes, replicas, rng).await;
         })?;
-        self.owners =
-            self.harness.nodes.topology().map(|topology| SlotOwnership::from_topology(&topology));
+        // A log that loses entries can contradict what the checker has seen.
+        let topology =
+            self.harness.nodes.topology().filter(|_| self.profile != FaultProfile::DataLoss);
+        self.owners = topology.map(|topology| SlotOwnership::from_topology(&topology));
         if !self.scenario.fsync_works {
             self.harness.nodes.ignore_syncs();
         }
@@ -277,6 +285,11 @@ impl Run<'_> {
         self.step_until("all migrations have finished", |run| {
             run.harness.nodes.migrations_finished()
         })?;
+        if self.spec.is_in_memory {
+            self.step_until("the slots match the topology", |run| {
+                run.harness.nodes.slots_match_topology()
+            })?;
+        }
         self.wait_until_writable()
     }
 
@@ -420,6 +433,9 @@ impl Run<'_> {
         }
         self.active_faults.iter().for_each(|fault| fault.after_step(&mut self.harness));
         faults::disasters::recover_from_safe_mode(&mut self.harness);
+        if self.profile == FaultProfile::DataLoss && self.harness.nodes.is_any_resuming() {
+            self.operations_before_loss = self.history.operation_count();
+        }
         // The nodes would repair a divergence before the final comparison.
         if !self.harness.has_corrupted_state
             && let Some(node) = self.harness.nodes.diverged()

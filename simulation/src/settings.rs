@@ -72,6 +72,9 @@ impl NodeSettings {
             settings.set("standalone-port", STANDALONE_PORT);
             settings.set("standalone-timeout", timeout_ms);
         }
+        if spec.is_in_memory {
+            settings.set("persistence", "none");
+        }
         if spec.has_archive {
             settings.set("archive-dir", ARCHIVE_DIR);
             settings.set("archive-timeout", 1);

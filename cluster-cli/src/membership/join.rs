@@ -13,7 +13,7 @@ use quoris_diagnostics::table::format_bytes;
 
 use super::Departures;
 use crate::{
-    candidate::NewNode,
+    candidate::{NewNode, persistence_of, require_same_persistence},
     client::Client,
     connection::{Connection, ReplyExt},
     create::{fetch_plan_key, send_sealed_plan},
@@ -42,14 +42,22 @@ pub enum JoinTarget<'a> {
 /// Checks that a node that has not joined yet can hold the data of a shard.
 ///
 /// # Errors
-/// Fails if every member that responds uses more memory for data than the node has.
-pub async fn require_memory_for_shard(
+/// Fails if it has another value of `persistence`, or if every member that responds uses more memory
+/// for data than the node has.
+pub async fn require_fit_for_shard(
     client: &mut Client,
     node: &NewNode,
     shard: &crate::view::Shard,
 ) -> CliResult {
-    let Some(capacity) = node.memory_capacity.filter(|_| !node.has_joined()) else { return Ok(()) };
+    if node.has_joined() {
+        return Ok(());
+    }
     let status = client.cluster_status().await?;
+    let members = shard.members.iter().filter_map(|member| {
+        Some((member.address.to_string(), persistence_of(&status.report(&member.id)?.server_info)))
+    });
+    require_same_persistence(members.chain([node.address_and_persistence()]))?;
+    let Some(capacity) = node.memory_capacity else { return Ok(()) };
     let reports = shard.members.iter().filter_map(|member| status.report(&member.id));
     let data_bytes = reports.filter(|report| report.key_count > 0).map(|report| {
         let transient = info_number(&report.server_info, "mem_not_counted_for_evict");

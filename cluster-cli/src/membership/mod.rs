@@ -71,7 +71,7 @@ pub async fn add_node(args: &AddNode) -> CliResult {
         )));
     }
     for (node, shard_index) in nodes.iter().zip(&shard_indexes) {
-        join::require_memory_for_shard(&mut client, node, &view.shards[*shard_index]).await?;
+        join::require_fit_for_shard(&mut client, node, &view.shards[*shard_index]).await?;
     }
     plan.note_even_sizes(&sizes);
     if !plan.confirm(options)? {

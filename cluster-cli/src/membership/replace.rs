@@ -57,7 +57,7 @@ pub async fn replace_node(args: &ReplaceNode) -> CliResult {
         return Ok(());
     }
 
-    super::join::require_memory_for_shard(&mut client, new, shard).await?;
+    super::join::require_fit_for_shard(&mut client, new, shard).await?;
     client.call_if_known(&["CLUSTER", "SUCCESSOR", &old.id, &new.id()]).await?;
     let leaving = std::slice::from_ref(&old);
     if is_full {

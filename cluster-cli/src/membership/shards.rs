@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     args::{AddShard, ChangeOptions, RemoveShard},
-    candidate::{NewNode, inspect_joining},
+    candidate::{NewNode, inspect_joining, require_same_persistence},
     client::Client,
     colocate,
     diagnostics::ClusterStatus,
@@ -44,6 +44,7 @@ pub async fn add_shard(args: &AddShard) -> CliResult {
         return Err(CliError::aborted("a shard must have 1, 3 or 5 nodes"));
     }
     let nodes = inspect_joining(&args.nodes, client.password(), &view).await?;
+    require_same_persistence(nodes.iter().map(NewNode::address_and_persistence))?;
     // If an interrupted run has already added some of the nodes, continue with their shard.
     let existing = nodes.iter().find_map(|node| view.shard_index_of(&node.id()));
     if let Some(index) = existing {

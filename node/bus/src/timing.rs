@@ -191,6 +191,12 @@ impl Timing {
         self.at_least(15_000, 3)
     }
 
+    /// How long a shard without persistence, of which a quorum has restarted, waits for the other
+    /// voters before it resumes without their data.
+    pub fn survivor_timeout(&self) -> Duration {
+        self.at_least(10_000, 5)
+    }
+
     /// How long a node that shuts down tries to transfer its leadership. Capped to stay within the
     /// stop timeouts of service managers.
     pub fn handover_timeout(&self) -> Duration {

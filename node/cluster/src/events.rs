@@ -20,6 +20,9 @@ pub(super) async fn record_integrity_events(event_log: Rc<dyn EventLog>, group: 
             event_log.record(match event {
                 IntegrityEvent::StateLost { reason } => Event::StateLost { group, reason },
                 IntegrityEvent::CaughtUp => Event::CaughtUp { group },
+                IntegrityEvent::Resumed { last_index } => {
+                    Event::ShardResumed { shard: group, last_index }
+                }
                 IntegrityEvent::DivergentEntriesSaved { path, were_committed } => {
                     let path = path.display().to_string();
                     if were_committed {

@@ -1,6 +1,7 @@
 //! Proposes topology changes, forwarding them to the topology group's leader if necessary.
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
 use quoris_bus::{Peers, ProposeError};
@@ -18,6 +19,8 @@ use crate::view::ClusterView;
 /// The engine version in the header of every topology entry.
 const ENGINE_VERSION: u32 = 1;
 
+const APPLY_POLL_INTERVAL: Duration = Duration::from_millis(5);
+
 const TOPOLOGY_UNAVAILABLE: &str = "the topology group has no reachable leader; a quorum of its voters must be up. The change \
  may still be applied";
 
@@ -26,18 +29,23 @@ struct RecordVersions {
     users: u64,
     functions: u64,
     colocation: u64,
+    /// The commit index of the topology group.
+    index: u64,
 }
 
 impl RecordVersions {
     /// Encodes the versions as big-endian integers.
     fn encode(&self) -> Bytes {
-        [self.users, self.functions, self.colocation].map(u64::to_be_bytes).concat().into()
+        [self.users, self.functions, self.colocation, self.index]
+            .map(u64::to_be_bytes)
+            .concat()
+            .into()
     }
 
     /// Earlier releases send an empty reply, which counts as version 0.
     fn decode(mut bytes: &[u8]) -> Self {
         let mut next = || bytes.try_get_u64().unwrap_or(0);
-        RecordVersions { users: next(), functions: next(), colocation: next() }
+        RecordVersions { users: next(), functions: next(), colocation: next(), index: next() }
     }
 }
 
@@ -156,15 +164,9 @@ impl Proposer {
     /// A request that would change nothing according to the local topology must call this before
     /// it is acknowledged, because the local topology may be stale.
     pub async fn catch_up_on_records(&self, deadline: Instant) -> bool {
-        let no_op = Change::FollowFunctions { shard: self.view.shard_id(), version: 0 };
-        let (mut backoff, mut changes) = (self.peers.retry_backoff(), self.view.changes());
+        let mut changes = self.view.changes();
         let catch_up = async {
-            let leader = loop {
-                match self.propose_for_reply(&no_op).await {
-                    Ok(reply) => break RecordVersions::decode(&reply),
-                    Err(_) => sleep(backoff.next_delay()).await,
-                }
-            };
+            let leader = self.committed_versions().await;
             let is_current = |(): &()| {
                 let local = self.record_versions();
                 local.users >= leader.users
@@ -176,12 +178,38 @@ impl Proposer {
         self.view.is_single_node() || timeout_at(deadline, catch_up).await == Ok(true)
     }
 
+    /// Like [`Proposer::catch_up_on_records`], for all changes of the topology.
+    pub async fn catch_up(&self, deadline: Instant) -> bool {
+        let applied = || Some(self.groups.topology_group()?.status().applied?.index.0);
+        let catch_up = async {
+            let index = self.committed_versions().await.index;
+            while applied() < Some(index) {
+                sleep(APPLY_POLL_INTERVAL).await;
+            }
+        };
+        self.view.is_single_node() || timeout_at(deadline, catch_up).await.is_ok()
+    }
+
+    /// Commits a change without effect, and returns the leader's versions after it.
+    async fn committed_versions(&self) -> RecordVersions {
+        let no_op = Change::FollowFunctions { shard: self.view.shard_id(), version: 0 };
+        let mut backoff = self.peers.retry_backoff();
+        loop {
+            match self.propose_for_reply(&no_op).await {
+                Ok(reply) => return RecordVersions::decode(&reply),
+                Err(_) => sleep(backoff.next_delay()).await,
+            }
+        }
+    }
+
     fn record_versions(&self) -> RecordVersions {
         let topology = self.view.topology();
+        let committed = self.groups.topology_group().and_then(|group| group.status().committed);
         RecordVersions {
             users: topology.user_version(),
             functions: topology.function_version(),
             colocation: topology.colocation().version,
+            index: committed.map_or(0, |position| position.index.0),
         }
     }
 

@@ -26,6 +26,16 @@ macro_rules! choices {
 }
 
 choices! {
+    /// `persistence`: where a node keeps its shard's log and snapshots.
+    Persistence {
+        /// In the data directory.
+        Aof = "aof",
+        /// Only in memory.
+        None = "none",
+    }
+}
+
+choices! {
     /// `appendfsync`: when the log is synced to disk.
     AppendFsync {
         /// Writes are acknowledged from the page cache and synced once per second.

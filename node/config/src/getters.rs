@@ -7,7 +7,7 @@ use quoris_resp::parse_double;
 
 use super::choices::{
     AppendFsync, BusEncryption, EndpointType, LogFormat, LogLevel, MaxMemoryPolicy, Permission,
-    TlsClientAuth,
+    Persistence, TlsClientAuth,
 };
 use super::secrets::FILE_DIRECTIVES;
 use super::table::index_of;
@@ -118,6 +118,7 @@ getters! {
     dir -> &Path = text("dir") => Path::new;
     /// The RDB file in `dir` that a new node imports.
     dbfilename -> &str = text("dbfilename");
+    persistence -> Persistence = number("persistence") => Persistence::from_index;
     appendonly -> bool = flag("appendonly");
     appendfilename -> &str = text("appendfilename");
     appenddirname -> &str = text("appenddirname");

@@ -235,6 +235,12 @@ impl Loader {
     /// Reads the secret files, collects notices about ignored directives and makes `dir` absolute.
     fn into_config(mut self) -> Result<Config, ConfigError> {
         self.read_secret_files()?;
+        if self.config.is_in_memory() && self.config.archive_dir().is_some() {
+            let origin = table::find_index("archive-dir").and_then(|it| self.origins[it].clone());
+            let message =
+                "archive-dir: there is no log to archive with persistence none; remove one";
+            return fail(origin.unwrap_or(Origin::Flags), message.to_owned());
+        }
         for (index, origin) in self.origins.iter().enumerate() {
             let directive = &DIRECTIVES[index];
             let is_default = self.config.values[index] == directive.default_value();

@@ -59,10 +59,20 @@ impl Config {
         Ok(change)
     }
 
+    /// Whether `persistence` is `none`.
+    pub fn is_in_memory(&self) -> bool {
+        self.persistence() == crate::Persistence::None
+    }
+
+    /// Whether every write is synced to disk before it is acknowledged.
+    pub fn syncs_every_write(&self) -> bool {
+        !self.is_in_memory() && self.appendfsync() == crate::AppendFsync::Always
+    }
+
     /// A warning if `appendfsync` can lose acknowledged writes. The stock `redis.conf` sets
     /// `everysec`, so the choice is often not deliberate.
     pub(crate) fn durability_warning(&self) -> Option<String> {
-        (self.appendfsync() != crate::AppendFsync::Always).then(|| {
+        (!self.is_in_memory() && !self.syncs_every_write()).then(|| {
             format!(
                 "appendfsync is '{}': acknowledged writes can be lost if a quorum of the shard loses \
                  power. Set 'appendfsync always' (the default) to prevent this",

@@ -11,7 +11,11 @@
 //! the group may need its vote to remove it.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use quoris_types::RaftId;
+
+use crate::types::NO_LEADER;
 
 /// Shared by a group's election timer and its entry in the cluster bus's group registry.
 #[derive(Clone, Debug)]
@@ -23,6 +27,8 @@ struct Inner {
     campaign_disabled: AtomicBool,
     is_suspended: AtomicBool,
     is_recovering: AtomicBool,
+    /// The member from which the group resumes, or [`NO_LEADER`].
+    survivor: AtomicU64,
 }
 
 impl ElectionGate {
@@ -33,6 +39,7 @@ impl ElectionGate {
             campaign_disabled: AtomicBool::new(false),
             is_suspended: AtomicBool::new(false),
             is_recovering: AtomicBool::new(false),
+            survivor: AtomicU64::new(NO_LEADER),
         }))
     }
 
@@ -62,10 +69,24 @@ impl ElectionGate {
         self.0.is_recovering.store(is_recovering, Ordering::Relaxed);
     }
 
+    /// Sets the one candidate for which this node votes while it is recovering; see
+    /// [`crate::resume`].
+    pub(crate) fn set_survivor(&self, survivor: Option<RaftId>) {
+        self.0.survivor.store(survivor.unwrap_or(NO_LEADER), Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_survivor(&self, candidate: RaftId) -> bool {
+        candidate != NO_LEADER && self.0.survivor.load(Ordering::Relaxed) == candidate
+    }
+
+    /// Whether this node may campaign as the survivor, for which there is no substitute.
+    pub(crate) fn may_resume(&self) -> bool {
+        !self.is_quarantined() && !self.0.is_suspended.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn may_campaign(&self) -> bool {
         !self.is_recovering()
-            && !self.is_quarantined()
-            && !self.0.is_suspended.load(Ordering::Relaxed)
+            && self.may_resume()
             && !self.0.campaign_disabled.load(Ordering::Relaxed)
     }
 }

@@ -20,6 +20,8 @@ pub(crate) struct GroupFault {
     first_error: Arc<watch::Sender<Option<String>>>,
     /// Whether any of the errors was caused by a full disk.
     is_out_of_space: Arc<AtomicBool>,
+    /// Whether the first error was raised with [`GroupFault::raise_resync`].
+    needs_resync: Arc<AtomicBool>,
 }
 
 impl GroupFault {
@@ -28,6 +30,7 @@ impl GroupFault {
             lease,
             first_error: Arc::new(watch::channel(None).0),
             is_out_of_space: Arc::default(),
+            needs_resync: Arc::default(),
         }
     }
 
@@ -37,6 +40,26 @@ impl GroupFault {
 
     pub(crate) fn is_out_of_space(&self) -> bool {
         self.is_out_of_space.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn needs_resync(&self) -> bool {
+        self.needs_resync.load(Ordering::Relaxed)
+    }
+
+    /// Like [`GroupFault::raise`], for a group in memory whose state is unusable. A restart repairs
+    /// that, because the node then receives the leader's state.
+    pub(crate) fn raise_resync(&self, reason: impl fmt::Display) -> io::Error {
+        self.lease.poison();
+        self.first_error.send_if_modified(|first| {
+            let is_first = first.is_none();
+            if is_first {
+                tracing::warn!(%reason, "discarding this replica's data for a full resync");
+                self.needs_resync.store(true, Ordering::Relaxed);
+                *first = Some(reason.to_string());
+            }
+            is_first
+        });
+        io::Error::other(reason.to_string())
     }
 
     /// Ends the leader lease permanently, records the error if it is the first, and returns it as

@@ -62,6 +62,10 @@
 //! in one term. The commit index is stored only as a hint for the `integrity` module. After a
 //! restart, a node loads its snapshot and waits for a leader to send the commit index.
 //!
+//! With [`LogKind::Memory`] only the vote and the membership are stored. Snapshots are streamed on
+//! demand (module `snapshot_stream`), and a group that has lost a quorum of its logs resumes by
+//! itself (module `resume`).
+//!
 //! After a storage error the group stops on this node: it acknowledges nothing more, revokes its
 //! lease at once, stops sending heartbeats so that another leader is elected, and reports the cause
 //! in [`RaftState::fault`]. It does not retry, because the contents of a file are undefined after a
@@ -113,6 +117,7 @@ mod fault;
 mod followers;
 mod group;
 mod integrity;
+mod leader_contact;
 mod lease;
 mod load_progress;
 mod log;
@@ -123,10 +128,12 @@ mod network;
 mod options;
 mod outcome;
 mod raft_state;
+mod resume;
 mod runtime;
 mod service;
 mod snapshot_status;
 mod snapshot_store;
+mod snapshot_stream;
 mod timeline;
 mod types;
 mod watch;

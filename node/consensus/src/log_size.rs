@@ -117,7 +117,7 @@ impl LogSizeTracker {
 
     /// Requests a purge of the whole log up to the snapshot at `index`.
     pub(crate) fn purge_through_snapshot(&self, index: LogIndex) {
-        // This is the first task, so the channel has room.
+        // If the channel is full, a later request covers this one.
         let _ = self.tasks.try_send(CompactionTask::Purge { upto: index, snapshot: index });
     }
 

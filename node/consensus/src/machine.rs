@@ -2,11 +2,11 @@
 
 use std::task::{Context, Poll};
 
-use quoris_types::LogPosition;
+use quoris_types::{LogPosition, Term};
 
 use crate::load_progress::LoadProgress;
 use crate::snapshot_store::{SnapshotLoader, SnapshotVerifier};
-use crate::types::Committed;
+use crate::types::{Committed, Stamp};
 
 /// Result of one step of serializing a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,6 +69,14 @@ pub trait StateMachine: 'static {
     fn poll_snapshot_ready(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let _ = cx;
         Poll::Ready(())
+    }
+
+    /// Called if [`StateMachine::poll_snapshot_ready`] stays pending. Returns true if the state
+    /// includes the uncommitted entry with this term and stamp, and nothing else that is
+    /// uncommitted. A snapshot that begins now is then one of the state after that entry.
+    fn include_uncommitted(&mut self, term: Term, stamp: Stamp) -> bool {
+        let _ = (term, stamp);
+        false
     }
 
     /// Starts a snapshot of the state as of [`StateMachine::applied`] and appends its first bytes

@@ -15,17 +15,19 @@ use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use quoris_backoff::Backoff;
 use quoris_types::LogIndex;
 use send_wrapper::SendWrapper;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 
 use crate::cache_retention::LogCacheRetention;
 use crate::fault::GroupFault;
 use crate::load_progress::LoadProgress;
+use crate::log::MemoryLog;
 use crate::log_size::LogSizeTracker;
 use crate::machine::{SnapshotProgress, StateMachine};
 use crate::outcome::CommittedTags;
 use crate::snapshot_status::SnapshotTracker;
-use crate::snapshot_store::{SnapshotData, SnapshotStore};
+use crate::snapshot_store::{SnapshotData, SnapshotSink, SnapshotStore};
+use crate::snapshot_stream::{Isolation, SnapshotRequest};
 use crate::types::{
     Committed, Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig, to_position,
 };
@@ -44,6 +46,9 @@ const CHUNK_PAUSE: Duration = Duration::from_millis(1);
 
 /// Poll interval while the state machine reports [`SnapshotProgress::Busy`].
 const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+/// How long a snapshot for a follower waits for an executed entry to commit before it includes it.
+const COMMIT_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Delays between attempts to write a snapshot.
 pub(crate) fn snapshot_backoff(seed: u64) -> Backoff {
@@ -81,6 +86,21 @@ struct State {
     /// Whether an [`ApplyPause`] exists.
     is_apply_paused: Cell<bool>,
     apply_resumed: Notify,
+}
+
+impl State {
+    /// Describes a snapshot of the applied state.
+    fn applied_meta(&self) -> SnapshotMeta {
+        let last_membership = self.membership.borrow().clone();
+        SnapshotMeta { last_log_id: self.applied.get(), last_membership }
+    }
+
+    /// The snapshot that openraft sees if none are stored.
+    fn on_demand_snapshot(&self) -> Option<Snapshot> {
+        let SnapshotStore::Streamed { source, .. } = &self.snapshots else { return None };
+        let snapshot = SnapshotData::OnDemand(source.clone(), source.hold_log());
+        self.applied.get().map(|_| Snapshot { meta: self.applied_meta(), snapshot })
+    }
 }
 
 /// Keeps entries from being applied until it is dropped. They are still replicated and committed.
@@ -146,6 +166,32 @@ impl MachineAdapter {
 
     pub(crate) fn snapshot_tracker(&self) -> SnapshotTracker {
         self.state.snapshot_tracker.clone()
+    }
+
+    /// Returns the task that streams the requested snapshots of a group whose log is `log`. It ends
+    /// with the group.
+    pub(crate) fn stream_snapshots(
+        &self,
+        log: MemoryLog,
+        mut requests: mpsc::UnboundedReceiver<SnapshotRequest>,
+    ) -> impl Future<Output = ()> + Send + use<> {
+        let state = Rc::downgrade(&self.state);
+        SendWrapper::new(async move {
+            let mut pauses_apply = false;
+            while let Some(request) = requests.recv().await {
+                let Some(state) = state.upgrade() else { return };
+                let result = stream_snapshot(&state, &log, request, pauses_apply).await;
+                pauses_apply = matches!(result, Err(SnapshotBuildError::OutOfMemory));
+                match result {
+                    Ok(()) => state.snapshot_tracker.on_completed(),
+                    Err(SnapshotBuildError::Failed(error)) => {
+                        tracing::warn!(%error, "failed to stream a snapshot");
+                        state.snapshot_tracker.on_failed();
+                    }
+                    Err(_) => state.snapshot_tracker.on_abandoned(),
+                }
+            }
+        })
     }
 
     /// Restores the state machine from the newest intact snapshot. A corrupt snapshot is
@@ -324,12 +370,18 @@ impl RaftStateMachine<TypeConfig> for MachineAdapter {
             .load_snapshot(meta, &data, LoadProgress::default())
             .await
             .and_then(|result| result.map_err(|corruption| invalid_data(&corruption)));
-        result.map_err(|error| self.fault.raise("restore the snapshot", error))
+        result.map_err(|error| match data {
+            SnapshotData::Incoming(_) => {
+                self.fault.raise_resync(format_args!("the snapshot transfer has failed: {error}"))
+            }
+            _ => self.fault.raise("restore the snapshot", error),
+        })
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         let newest = self.state.snapshots.newest()?;
-        Ok(newest.map(|(meta, snapshot)| Snapshot { meta, snapshot }))
+        let stored = newest.map(|(meta, snapshot)| Snapshot { meta, snapshot });
+        Ok(stored.or_else(|| self.state.on_demand_snapshot()))
     }
 }
 
@@ -383,6 +435,11 @@ impl RaftSnapshotBuilder<TypeConfig> for IncrementalSnapshotBuilder {
         let mut pauses_apply = false;
         loop {
             let state = SendWrapper::new(self.state.upgrade().ok_or_else(group_stopped_error)?);
+            if let Some(snapshot) = state.on_demand_snapshot() {
+                let index = snapshot.meta.last_log_id.map_or(0, |last| last.index);
+                state.log_size.borrow().purge_through_snapshot(LogIndex(index));
+                return Ok(snapshot);
+            }
             let tracker = state.snapshot_tracker.clone();
             tracker.on_started();
             let result = SendWrapper::new(write_snapshot(&state, pauses_apply)).await;
@@ -418,34 +475,86 @@ fn group_stopped_error() -> io::Error {
     io::Error::other("the group has stopped")
 }
 
-/// Serializes the state machine in chunks and stores the snapshot. A chunk is written when it is
-/// full, or early when it completes an item that was split across chunks, as the verifier requires.
+/// Serializes the state machine and stores the snapshot.
 async fn write_snapshot(state: &State, pauses_apply: bool) -> Result<Snapshot, SnapshotBuildError> {
     if state.applied.get().is_none() {
         // The snapshot of an empty log is not stored.
         let meta = SnapshotMeta::default();
         return Ok(Snapshot { meta, snapshot: SnapshotData::Bytes(Bytes::new()) });
     }
-    let mut chunk = Vec::with_capacity(state.snapshot_chunk_bytes * 5 / 4);
-    let mut progress = loop {
-        poll_fn(|cx| state.machine.borrow_mut().poll_snapshot_ready(cx)).await;
-        let progress = state.machine.borrow_mut().begin_snapshot(&mut chunk);
-        if progress != SnapshotProgress::Busy {
-            break progress;
-        }
-        tokio::time::sleep(BUSY_POLL_INTERVAL).await;
-    };
-    if progress == SnapshotProgress::Replaced {
-        return Err(SnapshotBuildError::Replaced);
-    }
-    let meta = SnapshotMeta {
-        last_log_id: state.applied.get(),
-        last_membership: state.membership.borrow().clone(),
-    };
+    let (meta, first_step) = begin_snapshot(state, None).await?;
     let last = meta.last_log_id.expect("an entry has been applied");
     let verifier = state.machine.borrow().verifier();
-    let mut sink =
-        state.snapshots.begin_write(&meta, verifier).map_err(SnapshotBuildError::Failed)?;
+    let sink = state.snapshots.begin_write(&meta, verifier).map_err(SnapshotBuildError::Failed)?;
+    let data = serialize(state, first_step, sink, pauses_apply).await?;
+    state.snapshots.persist(&meta, &data).map_err(SnapshotBuildError::Failed)?;
+    state.log_size.borrow_mut().on_snapshot_saved(LogIndex(last.index), data.len());
+    Ok(Snapshot { meta, snapshot: data })
+}
+
+/// Serializes the state machine for the sender of `request`.
+async fn stream_snapshot(
+    state: &State,
+    log: &MemoryLog,
+    mut request: SnapshotRequest,
+    pauses_apply: bool,
+) -> Result<(), SnapshotBuildError> {
+    let log = (request.isolation == Isolation::Appended).then_some(log);
+    state.snapshot_tracker.on_started();
+    // A request for the committed state must not block the one that lets an entry commit.
+    let (meta, first_step) = tokio::select! {
+        biased;
+        () = request.expired() => return Err(SnapshotBuildError::Replaced),
+        begun = begin_snapshot(state, log) => begun?,
+    };
+    let sink = SnapshotSink::Stream(request.accept(meta));
+    serialize(state, first_step, sink, pauses_apply).await.map(drop)
+}
+
+/// The first bytes of a snapshot, and whether more follow.
+struct FirstStep {
+    chunk: Vec<u8>,
+    progress: SnapshotProgress,
+}
+
+/// Fixes the state of a snapshot. With a `log`, that may include its first unapplied batch.
+async fn begin_snapshot(
+    state: &State,
+    log: Option<&MemoryLog>,
+) -> Result<(SnapshotMeta, FirstStep), SnapshotBuildError> {
+    let mut chunk = Vec::with_capacity(state.snapshot_chunk_bytes * 5 / 4);
+    loop {
+        let committed = poll_fn(|cx| state.machine.borrow_mut().poll_snapshot_ready(cx));
+        let meta = tokio::select! {
+            biased;
+            () = committed => state.applied_meta(),
+            () = async { tokio::time::sleep(COMMIT_TIMEOUT).await }, if log.is_some() => {
+                let batch = log.and_then(|log| log.next_batch(state.applied_meta()));
+                let Some((stamp, meta)) = batch else { continue };
+                let term = to_position(meta.last_log_id.expect("a batch has a log ID")).term;
+                if !state.machine.borrow_mut().include_uncommitted(term, stamp) {
+                    continue;
+                }
+                meta
+            }
+        };
+        let progress = state.machine.borrow_mut().begin_snapshot(&mut chunk);
+        match progress {
+            SnapshotProgress::Busy => tokio::time::sleep(BUSY_POLL_INTERVAL).await,
+            SnapshotProgress::Replaced => return Err(SnapshotBuildError::Replaced),
+            _ => return Ok((meta, FirstStep { chunk, progress })),
+        }
+    }
+}
+
+/// Writes the rest of a snapshot. A chunk is written when it is full, or early when it completes an
+/// item that was split across chunks, as the verifier requires.
+async fn serialize(
+    state: &State,
+    FirstStep { mut chunk, mut progress }: FirstStep,
+    mut sink: SnapshotSink,
+    pauses_apply: bool,
+) -> Result<SnapshotData, SnapshotBuildError> {
     let (mut is_record_split, mut pause) = (false, None);
     loop {
         // A machine that is busy may be waiting for an entry.
@@ -485,8 +594,5 @@ async fn write_snapshot(state: &State, pauses_apply: bool) -> Result<Snapshot, S
         tokio::task::yield_now().await;
         progress = state.machine.borrow_mut().continue_snapshot(&mut chunk);
     }
-    let data = sink.finish().await.map_err(SnapshotBuildError::Failed)?;
-    state.snapshots.persist(&meta, &data).map_err(SnapshotBuildError::Failed)?;
-    state.log_size.borrow_mut().on_snapshot_saved(LogIndex(last.index), data.len());
-    Ok(Snapshot { meta, snapshot: data })
+    sink.finish().await.map_err(SnapshotBuildError::Failed)
 }

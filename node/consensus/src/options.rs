@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use quoris_bus::Timing;
 use quoris_env::Durability;
+use quoris_proto::raft as wire;
 use quoris_storage::{GroupWatermark, LogOptions};
 use quoris_types::{GroupId, RaftId};
 
@@ -33,9 +34,24 @@ pub struct GroupOptions {
 }
 
 impl GroupOptions {
+    pub fn is_in_memory(&self) -> bool {
+        matches!(self.log, LogKind::Memory)
+    }
+
+    /// A route from this node, without a destination.
+    pub(crate) fn route(&self) -> wire::Route {
+        wire::Route {
+            cluster_id: self.cluster_id.clone(),
+            group_id: self.group.0.clone(),
+            from: self.raft_id,
+            to: 0,
+            is_in_memory: self.is_in_memory(),
+        }
+    }
+
     pub(crate) fn watermark_path(&self) -> PathBuf {
         self.data_dir.join(match self.log {
-            LogKind::Segments { .. } => GroupWatermark::SHARD,
+            LogKind::Segments { .. } | LogKind::Memory => GroupWatermark::SHARD,
             LogKind::Meta => GroupWatermark::TOPOLOGY,
         })
     }
@@ -57,4 +73,6 @@ pub enum LogKind {
     },
     /// In the metadata store, with a copy of the log in memory.
     Meta,
+    /// Only in memory. A restart loses both.
+    Memory,
 }

@@ -1,5 +1,5 @@
 //! Stores a group's snapshots: in files for a shard, and in the metadata store for the small
-//! topology group.
+//! topology group. A shard whose log is in memory stores none; see [`crate::snapshot_stream`].
 //!
 //! A snapshot may be larger than the free memory. It is therefore written and read in chunks, on
 //! another thread if there is one, and passed around as an open file.
@@ -20,6 +20,7 @@ use tokio::task::JoinHandle;
 
 use crate::codec::{self, MalformedMessage};
 use crate::load_progress::LoadProgress;
+use crate::snapshot_stream::{ChunkSender, IncomingSnapshot, LogHold, SnapshotSource};
 use crate::types::{LogId, SnapshotMeta};
 
 /// The previous snapshot is kept as a fallback, in case the newest is corrupt and the log still
@@ -43,21 +44,27 @@ pub enum SnapshotData {
     Bytes(Bytes),
     /// An open file, which stays readable after it is deleted.
     File(SnapshotFile),
+    /// The state is serialized when it is sent.
+    OnDemand(SnapshotSource, #[expect(dead_code, reason = "held until it is dropped")] LogHold),
+    /// The state is loaded while it is received.
+    Incoming(IncomingSnapshot),
 }
 
 impl SnapshotData {
+    /// The size in bytes, or 0 if it is not known in advance.
     pub(crate) fn len(&self) -> u64 {
         match self {
             Self::Bytes(bytes) => bytes.len() as u64,
             Self::File(file) => file.file_bytes(),
+            Self::OnDemand(..) | Self::Incoming(_) => 0,
         }
     }
 
     /// Distinguishes this snapshot from others at the same log position. Zero for one in memory.
     pub(crate) fn checksum(&self) -> io::Result<u64> {
         match self {
-            Self::Bytes(_) => Ok(0),
             Self::File(file) => Ok(file.checksum()?),
+            _ => Ok(0),
         }
     }
 
@@ -82,6 +89,7 @@ impl SnapshotData {
                     Err(error) => Err(error.into()),
                 }
             }
+            Self::OnDemand(..) | Self::Incoming(_) => Err(not_stored_error()),
         }
     }
 
@@ -93,8 +101,13 @@ impl SnapshotData {
                 Ok(bytes.slice(offset as usize..end))
             }
             Self::File(file) => Ok(file.read_chunk(offset, CHUNK_BYTES)?),
+            Self::OnDemand(..) | Self::Incoming(_) => Err(not_stored_error()),
         }
     }
+}
+
+fn not_stored_error() -> io::Error {
+    io::Error::other("the snapshot is not stored")
 }
 
 /// Decodes a snapshot incrementally. May run on any thread.
@@ -141,6 +154,8 @@ pub(crate) enum SnapshotStore {
     Files { snapshots: Snapshots, group: GroupId, offload: Offload },
     /// A single value in the metadata store, for the topology group.
     Meta { meta: Arc<dyn Meta>, key: Vec<u8> },
+    /// Nothing is stored.
+    Streamed { source: SnapshotSource, offload: Offload },
 }
 
 impl SnapshotStore {
@@ -154,7 +169,7 @@ impl SnapshotStore {
 
     pub(crate) fn offload(&self) -> Offload {
         match self {
-            Self::Files { offload, .. } => *offload,
+            Self::Files { offload, .. } | Self::Streamed { offload, .. } => *offload,
             Self::Meta { .. } => Offload::Inline,
         }
     }
@@ -197,6 +212,7 @@ impl SnapshotStore {
             (Self::Files { snapshots, .. }, SnapshotData::File(file)) => {
                 Ok(snapshots.import(file)?)
             }
+            (Self::Streamed { .. }, SnapshotData::Incoming(_)) => Ok(()),
             _ => Err(io::Error::other("snapshot does not match the group's storage kind")),
         }
     }
@@ -217,6 +233,7 @@ impl SnapshotStore {
                 Some(value) => Ok(Some(decode_from_meta_store(value.into())?)),
                 None => Ok(None),
             },
+            Self::Streamed { .. } => Ok(None),
         }
     }
 
@@ -234,7 +251,7 @@ impl SnapshotStore {
     pub(crate) fn quarantined(&self) -> io::Result<Vec<PathBuf>> {
         match self {
             Self::Files { snapshots, .. } => Ok(snapshots.quarantined()?),
-            Self::Meta { .. } => Ok(Vec::new()),
+            Self::Meta { .. } | Self::Streamed { .. } => Ok(Vec::new()),
         }
     }
 
@@ -257,6 +274,16 @@ impl SnapshotStore {
         mut loader: Box<dyn SnapshotLoader>,
         progress: LoadProgress,
     ) -> io::Result<anyhow::Result<Box<dyn SnapshotLoader>>> {
+        if let SnapshotData::Incoming(incoming) = snapshot {
+            while let Some(chunk) = incoming.next_chunk().await? {
+                let feed = move || loader.feed(&chunk).map(|()| loader);
+                match self.offload().run(feed).await? {
+                    Ok(returned) => loader = returned,
+                    Err(corruption) => return Ok(Err(corruption)),
+                }
+            }
+            return Ok(Ok(loader));
+        }
         let snapshot = snapshot.clone();
         let read = move || {
             let result = snapshot.read_into(&mut *loader, &progress)?;
@@ -277,6 +304,8 @@ pub(crate) enum SnapshotSink {
         chunks: mpsc::Sender<WriterMessage>,
         writer_task: JoinHandle<io::Result<SnapshotFile>>,
     },
+    /// A follower or an export that has requested the snapshot.
+    Stream(ChunkSender),
 }
 
 pub(crate) enum WriterMessage {
@@ -298,6 +327,7 @@ impl SnapshotSink {
     ) -> io::Result<()> {
         match self {
             Self::Bytes(bytes) => bytes.append(chunk),
+            Self::Stream(sender) => sender.send(Some(std::mem::take(chunk).into())).await,
             Self::Inline { writer, .. } => {
                 writer.write(chunk, is_inside_record)?;
                 chunk.clear();
@@ -318,10 +348,14 @@ impl SnapshotSink {
         Ok(())
     }
 
-    /// Completes the snapshot. A file is durable on return.
+    /// Completes the snapshot. A file is durable on return. A stream leaves no data.
     pub(crate) async fn finish(self) -> io::Result<SnapshotData> {
         match self {
             Self::Bytes(bytes) => Ok(SnapshotData::Bytes(bytes.into())),
+            Self::Stream(mut sender) => {
+                sender.send(None).await;
+                Ok(SnapshotData::Bytes(Bytes::new()))
+            }
             Self::Inline { writer, snapshots } => {
                 Ok(SnapshotData::File(finish_and_prune(*writer, &snapshots)?))
             }

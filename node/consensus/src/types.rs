@@ -95,6 +95,14 @@ pub(crate) type Membership = openraft::Membership<RaftId, EmptyNode>;
 pub(crate) type StoredMembership = openraft::alias::StoredMembershipOf<TypeConfig>;
 pub(crate) type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
 
+/// The leader of a term that a node starts by itself. No node has this ID.
+pub(crate) const NO_LEADER: RaftId = 0;
+
+/// Whether no log can contain both entries.
+pub(crate) fn conflicts(a: LogId, b: LogId) -> bool {
+    supersedes(a, b) || supersedes(b, a)
+}
+
 /// Whether a log that contains `newer` cannot contain `older`, because `newer` has a higher term at
 /// the same or a lower index.
 pub(crate) fn supersedes(newer: LogId, older: LogId) -> bool {

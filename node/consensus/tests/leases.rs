@@ -44,6 +44,7 @@ impl Candidate {
             group_id: "shard".to_owned(),
             from: 77,
             to: self.to,
+            is_in_memory: false,
         };
         let mut request = Request::new(wire::VoteRequest {
             route: Some(route),

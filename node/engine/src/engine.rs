@@ -56,6 +56,8 @@ pub struct Seeds {
 pub struct Engine {
     /// See [`Engine::recorded_bytes`].
     pub(crate) recorded_bytes: usize,
+    /// See [`Engine::has_script_written`].
+    pub(crate) has_script_written: bool,
     pub(crate) keyspace: Keyspace,
     pub(crate) settings: Settings,
     pub(crate) last_stamp: Stamp,
@@ -88,6 +90,7 @@ impl Engine {
             last_stamp: Stamp::default(),
             charged_bytes: 0,
             recorded_bytes: 0,
+            has_script_written: false,
             scripting: Scripting::default(),
             table: CommandTable::new(FAMILIES),
             lookups: LookupStats::default(),

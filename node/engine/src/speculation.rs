@@ -122,6 +122,11 @@ impl Engine {
     pub fn recorded_bytes(&self) -> usize {
         self.recorded_bytes
     }
+
+    /// Whether a script is running that has executed a write command.
+    pub fn has_script_written(&self) -> bool {
+        self.has_script_written
+    }
 }
 
 impl SpeculativeEntry {
@@ -191,7 +196,9 @@ impl SpeculativeEntry {
         let result = checked.and_then(|()| {
             self.begin_atomic();
             let result = handler(&mut ScriptCx { engine, entry: self, db, caller }, args, reply);
-            self.end_atomic(&mut engine.borrow_mut());
+            let mut engine = engine.borrow_mut();
+            engine.has_script_written = false;
+            self.end_atomic(&mut engine);
             result
         });
         finish_reply(result, mark, reply)
@@ -275,6 +282,7 @@ impl SpeculativeEntry {
         }
         encode_command(&mut self.payload, args.from(0));
         engine.recorded_bytes = self.payload.capacity();
+        engine.has_script_written = self.has_script_written;
         self.write_count += 1;
         let first_key = self.mark_written(engine, command, &args);
         let (args, in_script) = (args.with_prepared_key(first_key), self.has_script_written);

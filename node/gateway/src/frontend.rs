@@ -3,7 +3,6 @@
 
 use std::rc::Rc;
 
-use quoris_config::AppendFsync;
 use quoris_engine::effects::Effect;
 use quoris_engine::scripting::Caller;
 use quoris_engine::{Interests, ReadParams, Result};
@@ -71,7 +70,7 @@ impl Frontend for Gateway {
     fn options(&self) -> ServiceOptions {
         let config = self.config.borrow();
         ServiceOptions {
-            syncs_every_batch: config.appendfsync() == AppendFsync::Always,
+            syncs_every_batch: config.syncs_every_write(),
             script_time_limit: config.script_time_limit(),
         }
     }

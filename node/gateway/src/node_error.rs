@@ -64,6 +64,10 @@ errors! {
     SAVE_DURING_REWRITE = "ERR Another child process is active (AOF?): can't BGSAVE right now. Use BGSAVE SCHEDULE in order to schedule a BGSAVE whenever possible.";
     /// `SAVE` when the snapshot cannot be written.
     SAVE_FAILED = "ERR failed to write the snapshot, see the server log";
+    /// `SAVE`, `BGSAVE` and `BGREWRITEAOF` with `persistence none`.
+    NO_PERSISTENCE = "ERR this node stores no data because persistence is none; use cluster-cli backup";
+    /// `WAITAOF` with `persistence none`.
+    WAITAOF_WITHOUT_AOF = "ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.";
     /// `MODULE LOAD` and related subcommands, which are always disabled.
     NO_MODULES = "ERR MODULE command not allowed. If the enable-module-command option is set to \"local\", you can run it from a local connection, otherwise you need to set this option in the configuration file, and then restart the server.";
     /// `REPLICAOF` or `SLAVEOF` on a node of a multi-node cluster.

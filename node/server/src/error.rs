@@ -52,6 +52,12 @@ pub enum StartError {
     #[error("{path}: import failed: {reason}; regenerate the file without the offending data, or \
      move it away to start empty", path = path.display())]
     Import { path: PathBuf, reason: String },
+    /// `persistence none` would ignore the stored data.
+    #[error("{dir}: the directory holds data, which persistence none would ignore; nothing was deleted. Remove the directive, or use an empty directory", dir = dir.display())]
+    HoldsData { dir: PathBuf },
+    /// The node belongs to a shard without persistence.
+    #[error("{dir}: this node was created with persistence none; set that directive again, or use an empty directory", dir = dir.display())]
+    WasInMemory { dir: PathBuf },
     /// The topology group failed to start.
     #[error("{dir}: cannot start the topology group: {source}", dir = dir.display())]
     Topology {

@@ -220,6 +220,10 @@ impl Node {
         if let Some(group) = group {
             group.shutdown().await;
         }
+        // A restart in this process reuses the configuration, which shows the shard's values.
+        for (name, value) in self.server.shard.pending_settings() {
+            self.server.gateway.config.borrow_mut().apply_replicated(name, &value);
+        }
         self.bus.close(timing.shutdown_timeout()).await;
         self.server.event_log.record(Event::Stopped { reason: exit.as_str().to_owned() });
         exit
@@ -372,7 +376,7 @@ async fn start_shard(
 ) -> Result<GroupHandle, StartError> {
     let (dir, redis_files) = data_paths(server);
     let state_machine = Rc::new(RefCell::new(ShardMachine::new(&server.shard)));
-    let options = group_options(server, log_options);
+    let options = select_persistence(server, group_options(server, log_options), env)?;
     let seeds = Seeds { hash: server.identity.hash_seed };
     let start = async {
         let imported =
@@ -419,6 +423,27 @@ fn recovery_instructions(server: &Server, dir: &Path) -> String {
         dir.display(),
         peer_endpoints[0]
     )
+}
+
+/// Applies `persistence` to the options of a shard on disk.
+///
+/// # Errors
+/// Fails if the data directory was used with the other value.
+fn select_persistence(
+    server: &Server,
+    on_disk: GroupOptions,
+    env: &consensus::GroupEnv,
+) -> Result<GroupOptions, StartError> {
+    let dir = on_disk.data_dir.clone();
+    let read_error = |source| StartError::System { operation: "read the data directory", source };
+    if !server.gateway.config.borrow().is_in_memory() {
+        let was_in_memory = on_disk.was_in_memory(&*env.meta).map_err(read_error)?;
+        return if was_in_memory { Err(StartError::WasInMemory { dir }) } else { Ok(on_disk) };
+    }
+    if on_disk.has_stored_data(&*env.disk).map_err(read_error)? {
+        return Err(StartError::HoldsData { dir });
+    }
+    Ok(GroupOptions { log: LogKind::Memory, ..on_disk })
 }
 
 fn group_options(server: &Server, log_options: LogOptions) -> GroupOptions {

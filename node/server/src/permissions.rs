@@ -17,13 +17,14 @@ const STICKY_BIT: u32 = 0o1000;
 
 /// The entries of a node's data directory, apart from the `node-N` directories of a multi-node
 /// process.
-const DATA_DIR_ENTRIES: [&str; 12] = [
+const DATA_DIR_ENTRIES: [&str; 13] = [
     "node.id",
     "lock",
     "formation",
     "aof",
     "meta",
     "snapshots",
+    "copies",
     "journal",
     "lost-writes",
     "recovery",

@@ -372,8 +372,9 @@ pub trait Scripts<C> {
     /// The encoded request of the running script if it is a function, and otherwise nothing.
     fn running_function_request(&self) -> Vec<u8>;
 
-    /// Ends the running script. If it has written, its batch is discarded.
-    fn kill_script(&self);
+    /// Ends the running script. If it has written, its batch is discarded. Returns false if that
+    /// would lose the only copy of the data.
+    fn kill_script(&self) -> bool;
 
     /// Whether the running script has been told to end.
     fn is_script_stopped(&self) -> bool;

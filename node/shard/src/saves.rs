@@ -5,10 +5,12 @@
 //! equivalent of an AOF rewrite. Only one snapshot is taken at a time.
 
 use std::cell::Cell;
+use std::io;
 use std::time::Duration;
 
 use quoris_consensus::GroupHandle;
 use quoris_env::event_log::{Event, EventLog};
+use quoris_storage::SnapshotFile;
 use quoris_types::{LogIndex, LogPosition};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
@@ -201,10 +203,23 @@ impl SaveState {
     }
 }
 
+/// Returns a file with everything applied so far. With `persistence none` it is temporary.
+///
+/// # Errors
+/// Fails if the snapshot cannot be written.
+pub(crate) async fn snapshot_file(group: &GroupHandle) -> io::Result<SnapshotFile> {
+    if group.is_in_memory() {
+        return group.export_state().await;
+    }
+    let is_taken = take_snapshot(group).await;
+    let newest = group.newest_snapshot().await.map_err(io::Error::other)?;
+    newest.filter(|_| is_taken).ok_or_else(|| io::Error::other("the snapshot could not be written"))
+}
+
 /// Ensures that a snapshot covers everything applied so far, and returns whether that
 /// succeeded. An existing snapshot may suffice. After a write error it returns false, while the
 /// group keeps retrying in the background.
-pub(crate) async fn take_snapshot(group: &GroupHandle) -> bool {
+async fn take_snapshot(group: &GroupHandle) -> bool {
     let index = |position: Option<LogPosition>| position.map(|position| position.index);
     let target_index = index(group.status().applied);
     let failures = group.snapshot_status().failures;

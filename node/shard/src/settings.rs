@@ -90,6 +90,13 @@ impl PendingSettings {
         self.values.borrow().is_empty()
     }
 
+    /// The pending values that come from the configuration.
+    pub(crate) fn directives(&self) -> Vec<(&'static str, String)> {
+        let is_directive =
+            |name| ![Settings::MULTI_SHARD, Settings::SYNC_INCOMPLETE].contains(name);
+        self.values.borrow().iter().filter(|(name, _)| is_directive(name)).cloned().collect()
+    }
+
     /// The payload that applies them to `settings`, if they differ.
     pub(crate) fn payload_for(&self, settings: &Settings) -> Option<Bytes> {
         build_payload(&self.values.borrow(), settings)

@@ -12,16 +12,18 @@
 //!
 //! Writes are never undone in memory, because a copy of a large collection would cost O(n). If the
 //! entry is rejected or overwritten, or a script that has written is killed, the node transfers its
-//! leadership and restarts in place from its snapshot and its committed log.
+//! leadership and restarts in place from its snapshot and its committed log. With `persistence none`
+//! it receives the state of the next leader, so a script cannot be killed if there is none.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use quoris_cluster::Cluster;
-use quoris_consensus::{Committed, ENTRY_BYTES_MAX, Outcome};
+use quoris_consensus::{Committed, ENTRY_BYTES_MAX, Outcome, Stamp};
+use quoris_engine::effects::Effects;
 use quoris_engine::scripting::Caller;
 use quoris_engine::sessions::REPLY_BYTES_MAX;
 use quoris_engine::{Args, Command, Interests, Result, SpeculativeEntry};
@@ -46,12 +48,16 @@ const SNAPSHOT_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// forwarded requests.
 const METADATA_BYTES: usize = REPLY_BYTES_MAX + (4 << 20);
 
+const REPLACED: &str = "another entry was committed in its place";
+const OVERWRITTEN: &str = "a new leader has overwritten the entry";
+
 /// Begins speculations, and ends them when the outcome of their entry is known.
 pub(crate) struct Speculator {
     limits: ScriptLimits,
     reload_requested: Notify,
     /// The current snapshot has too little memory for copy-on-write, so nothing may be written.
     is_snapshot_exclusive: Cell<bool>,
+    finished_early: RefCell<Option<Box<FinishedEntry>>>,
     engine: Rc<EngineCell>,
     group: Rc<GroupCell>,
     host: Rc<HostLink>,
@@ -59,6 +65,15 @@ pub(crate) struct Speculator {
     cluster: Rc<Cluster>,
     sequencer: Rc<Sequencer>,
     headroom: Rc<Headroom>,
+}
+
+/// A proposed entry that the engine has completed before its commit; see
+/// [`Speculator::finish_early`].
+struct FinishedEntry {
+    tag: u64,
+    term: Term,
+    stamp: Stamp,
+    effects: Effects,
 }
 
 /// An entry that is being executed. Dropping it reports the entry as not appended, and reloads the
@@ -176,6 +191,7 @@ impl Speculator {
             limits: ScriptLimits::default(),
             reload_requested: Notify::new(),
             is_snapshot_exclusive: Cell::new(false),
+            finished_early: RefCell::default(),
             engine: Rc::clone(engine),
             group: Rc::clone(group),
             host: Rc::clone(host),
@@ -283,33 +299,81 @@ impl Speculator {
         self.sequencer.on_proposal_done();
     }
 
+    /// Completes the proposed entry in the engine if it has this term and stamp, so that a snapshot
+    /// can include it. Its replies and effects still wait for the commit, and no key can be read.
+    pub(crate) fn finish_early(&self, term: Term, stamp: Stamp) -> bool {
+        if let Some((tag, entry)) = self.engine.take_proposed() {
+            if entry.matches(term, to_engine_stamp(stamp))
+                && let Ok(mut engine) = self.engine.try_borrow_for_maintenance()
+            {
+                let effects = entry.commit(&mut engine);
+                self.finished_early.replace(Some(Box::new(FinishedEntry {
+                    tag,
+                    term,
+                    stamp,
+                    effects,
+                })));
+            } else {
+                self.engine.set_proposed(tag, entry);
+            }
+        }
+        self.finished_early.borrow().as_ref().is_some_and(|it| (it.term, it.stamp) == (term, stamp))
+    }
+
+    pub(crate) fn has_finished_early(&self) -> bool {
+        self.finished_early.borrow().is_some()
+    }
+
     /// Ends the speculation, if any, before a committed entry is applied. Returns true if that
     /// entry is the speculative one, which is then complete.
     #[inline]
     pub(crate) fn settle(&self, committed: &Committed<'_>) -> bool {
-        let Some((tag, entry)) = self.engine.take_proposed() else { return false };
-        let stamp = to_engine_stamp(committed.stamp);
-        if !entry.matches(committed.position.term, stamp) {
-            self.roll_back(entry, "another entry was committed in its place");
+        let Some((tag, entry)) = self.engine.take_proposed() else {
+            return self
+                .finished_early
+                .take()
+                .is_some_and(|it| self.settle_finished(*it, committed));
+        };
+        if !entry.matches(committed.position.term, to_engine_stamp(committed.stamp)) {
+            self.roll_back(entry, REPLACED);
             return false;
         }
         let effects = entry.commit(&mut self.engine.unchecked().borrow_mut());
-        self.end_speculation();
-        self.clients.get().on_speculation_committed(tag, effects, stamp, committed.position);
+        self.deliver(tag, effects, committed);
         true
+    }
+
+    #[cold]
+    fn settle_finished(&self, entry: FinishedEntry, committed: &Committed<'_>) -> bool {
+        let is_same = (entry.term, entry.stamp) == (committed.position.term, committed.stamp);
+        if is_same {
+            self.deliver(entry.tag, entry.effects, committed);
+        } else {
+            self.reload(REPLACED);
+        }
+        is_same
+    }
+
+    fn deliver(&self, tag: u64, effects: Effects, committed: &Committed<'_>) {
+        self.end_speculation();
+        let stamp = to_engine_stamp(committed.stamp);
+        self.clients.get().on_speculation_committed(tag, effects, stamp, committed.position);
     }
 
     /// Handles a committed entry without commands. One of a later term proves that the speculative
     /// entry, which would have preceded it, is lost.
     pub(crate) fn settle_at_no_op(&self, position: LogPosition) {
         if let Some(entry) = self.engine.take_proposed_if(|_, entry| position.term > entry.term()) {
-            self.roll_back(entry, "a new leader has overwritten the entry");
+            self.roll_back(entry, OVERWRITTEN);
+        }
+        if self.finished_early.borrow_mut().take_if(|entry| position.term > entry.term).is_some() {
+            self.reload(OVERWRITTEN);
         }
     }
 
     /// Forgets the speculation, because a snapshot replaces the state.
     pub(crate) fn discard(&self) {
-        if self.engine.take_proposed().is_some() {
+        if self.engine.take_proposed().is_some() || self.finished_early.take().is_some() {
             self.end_speculation();
         }
     }
@@ -320,6 +384,10 @@ impl Speculator {
             entry.cancel(&mut self.engine.unchecked().borrow_mut());
             return self.end_speculation();
         }
+        self.reload(reason);
+    }
+
+    fn reload(&self, reason: &str) {
         tracing::warn!(reason, "discarding uncommitted script writes; reloading the data");
         self.engine.invalidate();
         self.reload_requested.notify_one();

@@ -13,7 +13,7 @@
 //! 4. A replica that differs from the majority has diverged, even if it is the leader. It stops
 //!    serving, transfers leadership and takes no snapshots. It fetches a snapshot from a correct
 //!    replica and restarts from that snapshot and its own log. It keeps its vote and log, so no
-//!    acknowledged entry is lost.
+//!    acknowledged entry is lost. With `persistence none` it just restarts.
 //! 5. When it is back, the leader starts another round.
 //!
 //! If no majority agrees, the diverged replica cannot be identified. All replicas log an error and
@@ -221,6 +221,13 @@ impl ReplicaVerifier {
         self.engine.mark_diverged();
         host.get().retry_parked();
         let group = group.get();
+        if group.is_in_memory() {
+            // The restart discards the state, so another replica must be able to take over.
+            while group.is_leader() && !group.can_restart_safely() {
+                sleep(CATCH_UP_POLL_INTERVAL).await;
+            }
+            return self.cluster.drain.transfer_all_leadership().await;
+        }
         tokio::select! {
             () = avoid_leadership(&group, &comparison.matching, self.cluster.peers.retry_backoff()) => {}
             () = fetch_snapshot(&group, &comparison.matching, self.cluster.peers.background_backoff()) => {}

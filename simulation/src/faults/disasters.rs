@@ -194,7 +194,7 @@ fn start_recovery(harness: &mut Harness, backup: Option<Vec<SavedKey>>, seed: u6
 
 /// Returns enough members of the shard to break its quorum, and spares those with the most recent
 /// logs. Returns none unless all members are voters.
-fn majority_of(nodes: &Nodes, shard: &str) -> Vec<usize> {
+pub(super) fn majority_of(nodes: &Nodes, shard: &str) -> Vec<usize> {
     let members: Vec<_> = nodes.members().filter(|(_, node)| shard_of(node) == shard).collect();
     let statuses = members.iter().map(|(index, node)| (*index, node.shard.status()));
     let mut statuses: Vec<_> = statuses.collect();

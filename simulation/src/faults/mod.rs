@@ -20,6 +20,7 @@ pub mod memory;
 pub mod migrations;
 pub mod network;
 pub mod redis_replica;
+pub mod restarts;
 pub mod scripts;
 pub mod secrets;
 pub mod snapshots;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quoris_resp::Reply;
 
-use super::Fault;
+use super::{Fault, restarts};
 use crate::client::query;
 use crate::harness::Harness;
 use crate::profile::ClusterSpec;
@@ -19,14 +19,20 @@ const RUNAWAY: &str =
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
-struct RunawayScript;
+struct RunawayScript {
+    /// Without persistence, a script that has written ends only if another node can take over.
+    needs_redundancy: bool,
+}
 
-pub fn run_away(_: &mut Random, _: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(RunawayScript)
+pub fn run_away(_: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    Rc::new(RunawayScript { needs_redundancy: spec.is_in_memory })
 }
 
 impl Fault for RunawayScript {
     fn begin(&self, harness: &mut Harness) {
+        if self.needs_redundancy && !restarts::is_redundant(harness) {
+            return;
+        }
         let seeds = harness.nodes.seeds();
         harness.spawn_admin_task(async move |_| {
             let [list, ..] = script::keys(0);

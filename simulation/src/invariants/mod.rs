@@ -33,6 +33,12 @@ pub fn check(history: &[Operation]) -> Result<(), String> {
     consumer_groups::check(history)
 }
 
+/// Returns the operations on the keys that none of the first `count` operations has used.
+pub fn on_keys_after(history: &[Operation], count: usize) -> Vec<Operation> {
+    let used: std::collections::BTreeSet<_> = history[..count].iter().map(|it| &it.key).collect();
+    history.iter().filter(|operation| !used.contains(&operation.key)).cloned().collect()
+}
+
 /// Groups the operations by key, sorted by key.
 fn by_key(history: &[Operation]) -> Vec<(&str, Vec<&Operation>)> {
     let mut keys = std::collections::BTreeMap::<&str, Vec<&Operation>>::new();

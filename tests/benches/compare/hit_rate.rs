@@ -40,7 +40,8 @@ pub fn run(options: BenchOptions) -> Result<()> {
     for trace in traces.all() {
         let (mut servers, mut clients) = (Vec::new(), Vec::new());
         for policy in POLICIES {
-            for server in [servers::quoris_unpinned(), servers::redis_unpinned()?] {
+            for server in [servers::quoris_unpinned(Durability::Memory), servers::redis_unpinned()?]
+            {
                 let maxmemory = set_maxmemory(server.address, DATA_BYTES, policy);
                 // If a server rejects the policy, its error is printed instead of a result.
                 clients.push(maxmemory.and_then(|_| Client::connect(server.address)));

@@ -1,4 +1,4 @@
-//! Benchmarks Quoris against the newest installed redis-server on the same machine.
+//! Benchmarks Quoris against Redis, and its throughput also against Valkey, on the same machine.
 //!
 //! Results are ratios: the two servers run in alternating rounds of a few seconds, so that
 //! background noise affects both. Throughput is the median over the rounds. Server CPU time per
@@ -7,17 +7,17 @@
 //!
 //! ```text
 //! make bench                        all suites
-//! make bench BENCH='single --quick' one suite, with short rounds
+//! make bench BENCH='memory --quick' one suite, with short rounds
 //! ```
 //!
 //! Suites:
 //!
-//! - `single`: one node without fsync
+//! - `throughput`: one and three nodes against Redis and Valkey, with each kind of persistence.
+//!   Without `--quick`, it updates the manual. `throughput:single-none` runs one table.
 //! - `collections`: collection commands on one node
 //! - `messages`: scripts, transactions, pub/sub and blocking commands on one node
 //! - `scripts`: expensive scripts on one node, and a job queue on three
 //! - `idle`: memory used by 10,000 connections
-//! - `replicated`: a three-node shard
 //! - `standalone`: the standalone port, against the cluster port and against twemproxy
 //! - `memory`: bytes per key and per element
 //! - `eviction`: behavior at `maxmemory`
@@ -44,19 +44,21 @@ mod load;
 mod memory;
 mod messages;
 mod migration;
-mod replicated;
+mod plot;
 mod requests;
 mod scale;
 mod scripts;
 mod servers;
-mod single;
 mod snapshots;
 mod standalone;
 mod steady;
+mod sustained;
 mod table;
+mod throughput;
 mod traces;
 
 use anyhow::{Result, bail};
+use quoris_tests::prerequisite::Product;
 
 /// The duration and coverage of a benchmark run.
 #[derive(Clone, Copy, Debug)]
@@ -82,24 +84,23 @@ fn main() -> Result<()> {
         }
     }
     if suites.is_empty() {
-        let all = "single collections messages scripts idle replicated standalone memory eviction \
+        let all = "throughput collections messages scripts idle standalone memory eviction \
                    snapshots catch-up migration failover features sustained scale idle-cluster";
         suites = all.split_whitespace().map(str::to_owned).collect();
     }
     println!(
         "Machine: {}\nBaseline: {}\n",
         servers::describe_machine(),
-        servers::baseline_version()?
+        servers::version_of(Product::Redis8)?
     );
     println!("P is the pipeline depth, and conn. the number of client connections.\n");
     for suite in suites {
         match suite.as_str() {
-            "single" => single::run(options)?,
+            "throughput" => throughput::run(options, "")?,
             "collections" => collections::run(options)?,
             "messages" => messages::run(options)?,
             "scripts" => scripts::run(options)?,
             "idle" => idle::run()?,
-            "replicated" => replicated::run(options)?,
             "standalone" => standalone::run(options)?,
             "memory" => memory::run(options)?,
             "eviction" => eviction::run(options)?,
@@ -110,8 +111,11 @@ fn main() -> Result<()> {
             "features" => features::run(options)?,
             "scale" => scale::run()?,
             "idle-cluster" => scale::idle()?,
-            "sustained" => single::sustained(options)?,
-            other => bail!("unknown benchmark suite {other}"),
+            "sustained" => sustained::run(options)?,
+            other => match other.strip_prefix("throughput:") {
+                Some(filter) => throughput::run(options, filter)?,
+                None => bail!("unknown benchmark suite {other}"),
+            },
         }
     }
     Ok(())

@@ -18,11 +18,11 @@ use tempfile::TempDir;
 /// The persistence mode of a benchmark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Durability {
-    /// No persistence in Redis; the log without `fdatasync` in Quoris.
+    /// No persistence.
     Memory,
-    /// A log with `appendfsync no` in both.
+    /// A log with `appendfsync no`.
     Log,
-    /// `appendfsync always` in both.
+    /// A log with `appendfsync always`.
     Always,
 }
 
@@ -80,19 +80,24 @@ impl Server {
 
 /// One redis-server, pinned to the first core.
 pub fn redis(durability: Durability) -> Result<Server> {
-    redis_standalone(durability, true)
+    peer(Product::Redis8, durability)
+}
+
+/// One server of `product`, pinned to the first core.
+pub fn peer(product: Product, durability: Durability) -> Result<Server> {
+    peer_standalone(product, durability, true)
 }
 
 /// One redis-server without persistence that runs on any core.
 pub fn redis_unpinned() -> Result<Server> {
-    redis_standalone(Durability::Memory, false)
+    peer_standalone(Product::Redis8, Durability::Memory, false)
 }
 
-fn redis_standalone(durability: Durability, pinned: bool) -> Result<Server> {
+fn peer_standalone(product: Product, durability: Durability, pinned: bool) -> Result<Server> {
     let dir = TempDir::new()?;
     let port = free_port();
-    let process =
-        redis_process(port, dir.path().to_str().context("path")?, durability, None, pinned)?;
+    let path = dir.path().to_str().context("path")?;
+    let process = peer_process((product, durability), port, path, None, pinned)?;
     let server = Server::from_redis(port, vec![process], vec![dir]);
     wait::until("redis-server replies", || query(server.address, "PING").ok());
     Ok(server)
@@ -114,12 +119,23 @@ pub fn twemproxy(backend: &Server) -> Result<Server> {
 
 /// A redis-server with two asynchronous replicas.
 pub fn redis_replicated(durability: Durability) -> Result<Server> {
+    peer_replicated(Product::Redis8, durability)
+}
+
+/// A server of `product` with two asynchronous replicas.
+pub fn peer_replicated(product: Product, durability: Durability) -> Result<Server> {
     let (mut processes, mut dirs, mut ports) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..3 {
         let dir = TempDir::new()?;
         let port = free_port();
         let path = dir.path().to_str().context("path")?.to_owned();
-        processes.push(redis_process(port, &path, durability, ports.first().copied(), false)?);
+        processes.push(peer_process(
+            (product, durability),
+            port,
+            &path,
+            ports.first().copied(),
+            false,
+        )?);
         ports.push(port);
         dirs.push(dir);
     }
@@ -136,20 +152,20 @@ pub fn redis_program() -> OsString {
     Product::Redis8.program().into()
 }
 
-fn redis_process(
+fn peer_process(
+    (product, durability): (Product, Durability),
     port: u16,
     dir: &str,
-    durability: Durability,
     master_port: Option<u16>,
     pinned: bool,
 ) -> Result<Child> {
     let launcher: &[&str] = if pinned { PIN_LAUNCHER } else { &[] };
-    let args = launcher.iter().map(OsString::from).chain([redis_program()]);
+    let args = launcher.iter().map(OsString::from).chain([product.program().into()]);
     let args: Vec<OsString> = args.collect();
     let mut command = Command::new(&args[0]);
     command.args(&args[1..]);
     command.args(["--port", &port.to_string(), "--dir", dir, "--save", "", "--daemonize", "no"]);
-    command.args(["--bind", "127.0.0.1"]);
+    command.args(["--bind", "127.0.0.1", "--repl-diskless-sync-delay", "0"]);
     match durability {
         Durability::Memory => command.args(["--appendonly", "no"]),
         Durability::Log => command.args(["--appendonly", "yes", "--appendfsync", "no"]),
@@ -166,9 +182,9 @@ pub fn quoris(durability: Durability) -> Server {
     Server::from_nodes(vec![Node::start_with_launcher(PIN_LAUNCHER, &quoris_arguments(durability))])
 }
 
-/// One Quoris node without fsync that runs on any core.
-pub fn quoris_unpinned() -> Server {
-    Server::from_nodes(vec![Node::start(&quoris_arguments(Durability::Memory))])
+/// One Quoris node that runs on any core.
+pub fn quoris_unpinned(durability: Durability) -> Server {
+    Server::from_nodes(vec![Node::start(&quoris_arguments(durability))])
 }
 
 /// A shard of three Quoris nodes; requests go to its leader.
@@ -183,7 +199,11 @@ pub fn quoris_replicated(durability: Durability) -> Server {
 
 /// Returns the node flags for a persistence mode.
 pub fn quoris_arguments(durability: Durability) -> [&'static str; 2] {
-    ["--appendfsync", if durability == Durability::Always { "always" } else { "no" }]
+    match durability {
+        Durability::Memory => ["--persistence", "none"],
+        Durability::Log => ["--appendfsync", "no"],
+        Durability::Always => ["--appendfsync", "always"],
+    }
 }
 
 const PIN_LAUNCHER: &[&str] = &["taskset", "-c", "0"];
@@ -219,13 +239,13 @@ pub fn describe_machine() -> String {
     format!("{} cores,{}, Linux {}", cores, model.trim_start_matches(['\t', ':']), kernel.trim())
 }
 
-/// Returns the version string of the redis-server baseline.
-pub fn baseline_version() -> Result<String> {
-    let output = Command::new(redis_program())
-        .arg("--version")
-        .output()
-        .context("run redis-server --version")?;
-    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+/// Returns the name and version of a peer, such as "Redis 8.8.0".
+pub fn version_of(product: Product) -> Result<String> {
+    let output = Command::new(product.program()).arg("--version").output()?;
+    let output = String::from_utf8_lossy(&output.stdout);
+    let version = output.split(' ').find_map(|word| word.strip_prefix("v="));
+    let name = if product == Product::Valkey9 { "Valkey" } else { "Redis" };
+    Ok(format!("{name} {}", version.context("no version")?))
 }
 
 /// A Redis Cluster without persistence.

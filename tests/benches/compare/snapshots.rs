@@ -10,7 +10,7 @@ use quoris_tests::wait;
 
 use crate::BenchOptions;
 use crate::load;
-use crate::servers::{self, Server};
+use crate::servers::{self, Durability, Server};
 use crate::steady::{SteadyLoad, percentile};
 
 /// The number of writers. Each sends 1,000 writes per second.
@@ -27,7 +27,7 @@ pub fn run(options: BenchOptions) -> Result<()> {
          |---|---|---|---|---|---|---|"
     );
     for _ in 0..options.rounds.div_ceil(2) {
-        measure_snapshot("Quoris", &servers::quoris_unpinned(), keys)?;
+        measure_snapshot("Quoris", &servers::quoris_unpinned(Durability::Log), keys)?;
         measure_snapshot("Redis", &servers::redis_unpinned()?, keys)?;
     }
     println!();

@@ -40,9 +40,18 @@ pub fn compare_with(
     options: BenchOptions,
     round: impl Fn(SocketAddr) -> Result<Measurement>,
 ) -> Result<[Summary; 2]> {
-    let mut rounds: [Vec<(Measurement, Duration)>; 2] = [Vec::new(), Vec::new()];
+    compare_all([subject, baseline], options, round)
+}
+
+/// Like [`compare_with`], for any number of servers.
+pub fn compare_all<const N: usize>(
+    servers: [&Server; N],
+    options: BenchOptions,
+    round: impl Fn(SocketAddr) -> Result<Measurement>,
+) -> Result<[Summary; N]> {
+    let mut rounds: [Vec<(Measurement, Duration)>; N] = std::array::from_fn(|_| Vec::new());
     for _ in 0..options.rounds {
-        for (server, rounds) in [subject, baseline].into_iter().zip(&mut rounds) {
+        for (server, rounds) in servers.into_iter().zip(&mut rounds) {
             let before = server.cpu_time();
             let measurement = round(server.address)?;
             // The CPU time includes the warm-up, which adds a fifth to the round.

@@ -18,6 +18,7 @@ mod interop;
 mod lost_state;
 mod membership;
 mod memory_limits;
+mod no_persistence;
 mod power_loss;
 mod recovery;
 mod redirects;

@@ -3,7 +3,7 @@
 //! The contents of a file are undefined after a failed write, so the group cannot simply continue.
 //! If the disk is full, the node stays up without the group: it redirects clients and reports the
 //! fault. Once there is space again, it reloads its data in the same process. Any other failure of
-//! the shard's group stops the node.
+//! the shard's group stops the node, unless a restart without persistence repairs it.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -33,6 +33,9 @@ pub(crate) async fn run(server: Rc<Server>) {
     tokio::select! {
         () = topology_out_of_space => {}
         fault = wait_for_fault(&shard) => {
+            if shard.needs_resync() {
+                return server.stop(Exit::Restart);
+            }
             // Not every error that a full disk causes says so.
             if !shard.is_out_of_space() && !is_disk_full(&server).await {
                 tracing::error!(error = %fault, "the shard has stopped");

@@ -6,7 +6,7 @@ use quoris_engine::spec::{Categories, Flags, Group, Spec, token};
 use quoris_engine::{Args, Result, error};
 use quoris_gateway::{Outcome, node_error};
 use quoris_resp::Writer;
-use quoris_shard::SaveKind;
+use quoris_shard::{SaveKind, SaveState};
 
 use crate::declare::{NodeCommand, NodeCx};
 
@@ -52,8 +52,15 @@ const BGREWRITEAOF: NodeCommand = NodeCommand::new(
     bgrewriteaof,
 );
 
+fn saves<'a>(cx: &NodeCx<'a>) -> Result<&'a SaveState> {
+    if cx.gateway.config.borrow().is_in_memory() {
+        return Err(node_error::NO_PERSISTENCE);
+    }
+    Ok(cx.server.shard.saves())
+}
+
 fn save(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
-    let saves = cx.server.shard.saves();
+    let saves = saves(cx)?;
     if saves.job().is_some() {
         return Err(node_error::SAVE_IN_PROGRESS);
     }
@@ -77,7 +84,7 @@ fn bgsave(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
         2 if args[1].eq_ignore_ascii_case(b"schedule") => true,
         _ => return Err(error::SYNTAX),
     };
-    let saves = cx.server.shard.saves();
+    let saves = saves(cx)?;
     match saves.job().map(|job| job.kind) {
         None => {
             saves.begin(SaveKind::Save);
@@ -99,7 +106,7 @@ fn lastsave(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<
 }
 
 fn bgrewriteaof(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    let saves = cx.server.shard.saves();
+    let saves = saves(cx)?;
     match saves.job().map(|job| job.kind) {
         None => {
             saves.begin(SaveKind::Rewrite);

@@ -9,7 +9,6 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use quoris_config::AppendFsync;
 use quoris_engine::spec::{Categories, Flags, Group, Spec, integer};
 use quoris_engine::{Args, Result, error};
 use quoris_gateway::session::Session;
@@ -94,9 +93,12 @@ fn waitaof(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     let numreplicas = parse_i64(&args[2]).filter(|count| *count >= 0);
     let numreplicas = numreplicas.ok_or(error::MUST_BE_POSITIVE)?;
     let deadline = parse_deadline(&args[3])?;
+    if numlocal > 0 && cx.gateway.config.borrow().is_in_memory() {
+        return Err(node_error::WAITAOF_WITHOUT_AOF);
+    }
     let (server, session) = (Rc::clone(cx.server), Rc::clone(cx.session));
     if session.in_exec.get() {
-        let fsync_always = server.gateway.config.borrow().appendfsync() == AppendFsync::Always;
+        let fsync_always = server.gateway.config.borrow().syncs_every_write();
         reply.array(2);
         reply.integer(i64::from(fsync_always));
         reply.integer(if fsync_always { followers_with_last_write(&server, &session) } else { 0 });
@@ -105,7 +107,7 @@ fn waitaof(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     Ok(Outcome::Async(Box::pin(async move {
         // Only with `always` does a replicated entry imply a synced one. Otherwise the followers'
         // sync progress is unknown.
-        let fsync_always = server.gateway.config.borrow().appendfsync() == AppendFsync::Always;
+        let fsync_always = server.gateway.config.borrow().syncs_every_write();
         let is_synced = Cell::new(fsync_always);
         let wait = async {
             if fsync_always {

@@ -20,6 +20,12 @@ pub(crate) const NODE_SUBCOMMANDS: &[NodeSubcommand] = &[
 
 const NOT_BUSY: CommandError = CommandError::fixed("NOTBUSY No scripts in execution right now.");
 
+const UNKILLABLE: CommandError = CommandError::fixed(
+    "UNKILLABLE Sorry the script already executed write commands against the dataset. You can \
+     either wait the script termination or kill the server in a hard way using the SHUTDOWN \
+     NOSAVE command.",
+);
+
 fn kill_script(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     kill(cx, reply, false)
 }
@@ -34,7 +40,9 @@ fn kill(cx: &NodeCx<'_>, reply: &mut Writer<'_>, is_function: bool) -> Result<Ou
     if running.is_function != is_function {
         return Err(node_error::busy(running.is_function));
     }
-    service.kill_script();
+    if !service.kill_script() {
+        return Err(UNKILLABLE);
+    }
     reply.ok();
     Ok(Outcome::Done)
 }

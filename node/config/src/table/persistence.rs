@@ -1,7 +1,7 @@
 //! Directives for the log, snapshots, archiving and replication with Redis.
 
 use super::Group;
-use crate::choices::AppendFsync;
+use crate::choices::{AppendFsync, Persistence};
 use crate::directive::{Directive, choice, flag, integer, memory, text};
 use crate::validators;
 
@@ -21,6 +21,15 @@ const DIRECTIVES: &[Directive] = &[
         .validated_by(validators::directory)
         .immutable()
         .node_local(),
+    choice(
+        "persistence",
+        Persistence::KEYWORDS,
+        "aof",
+        "Whether the shard's data is stored in `dir` (`aof`) or only in memory (`none`). With \
+         `none`, a shard loses data when a quorum of its nodes restarts. All nodes of a shard need \
+         the same value, and a data directory keeps its first one.",
+    )
+    .immutable(),
     text(
         "dbfilename",
         "dump.rdb",
@@ -31,7 +40,7 @@ const DIRECTIVES: &[Directive] = &[
     flag(
         "appendonly",
         true,
-        "Which Redis data a new node loads: the AOF (`yes`) or the RDB file (`no`). If not set, the AOF if there is one, otherwise the RDB file. The node's own log is always on.",
+        "Which Redis data a new node loads: the AOF (`yes`) or the RDB file (`no`). If not set, the AOF if there is one, otherwise the RDB file. It does not turn off the node's own log; see `persistence`.",
     ),
     text(
         "appendfilename",
@@ -79,7 +88,9 @@ const DIRECTIVES: &[Directive] = &[
         256 * MIB,
         "Amount of log retained after a snapshot so that lagging replicas can catch up, or \
          the size of the snapshot if that is larger. 0 retains nothing. Also sets the partial \
-         resync backlog for Redis replicas, capped at 16 MiB.",
+         resync backlog for Redis replicas, capped at 16 MiB. With `persistence none`, at most \
+         16 MiB are retained for a disconnected replica, and at least 256 MiB for one that is \
+         catching up.",
     ),
     integer(
         "repl-backlog-ttl",

@@ -6,24 +6,30 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use quoris_storage::{Disk, SnapshotMeta, SnapshotWriter, Snapshots};
+use quoris_storage::{Disk, Meta, SnapshotMeta, SnapshotWriter, Snapshots};
 use quoris_types::{LogIndex, Term};
 
 use crate::codec;
+use crate::log::MembershipStore;
 use crate::options::{GroupOptions, LogKind};
 use crate::types::{LogId, Membership, StoredMembership};
 
 impl GroupOptions {
     /// Whether the disk holds a log, a snapshot or a watermark file (the record of how far the log
-    /// had advanced) of this group. Always true for a group in the metadata store.
+    /// had advanced) of this group. Always true for other kinds of log than segments.
     ///
     /// # Errors
     /// Returns the I/O error if the directories cannot be read.
     pub fn has_stored_state(&self, disk: &dyn Disk) -> io::Result<bool> {
+        Ok(disk.exists(&self.watermark_path())? || self.has_stored_data(disk)?)
+    }
+
+    /// Like [`GroupOptions::has_stored_state`], but ignores the watermark file.
+    ///
+    /// # Errors
+    /// Returns the I/O error if the directories cannot be read.
+    pub fn has_stored_data(&self, disk: &dyn Disk) -> io::Result<bool> {
         let LogKind::Segments { log_dir, snapshot_dir, .. } = &self.log else { return Ok(true) };
-        if disk.exists(&self.watermark_path())? {
-            return Ok(true);
-        }
         for dir in [log_dir, snapshot_dir] {
             // Incomplete files left by a crash do not count.
             let is_complete = |name: &String| {
@@ -35,6 +41,14 @@ impl GroupOptions {
             }
         }
         Ok(false)
+    }
+
+    /// Whether `meta` shows that this node has run the group with [`LogKind::Memory`].
+    ///
+    /// # Errors
+    /// Returns the error of the metadata store.
+    pub fn was_in_memory(&self, meta: &dyn Meta) -> io::Result<bool> {
+        MembershipStore::exists(meta, &self.group)
     }
 
     /// Starts the initial snapshot of a new group in which this node is the sole voter.

@@ -5,27 +5,91 @@
 //! it is replicating, so a slow follower could pin the leader's whole log. If a purge is still
 //! pending when the next is due, replication to such followers is aborted and they receive a
 //! snapshot.
+//!
+//! A log in memory is kept short instead; see [`MemoryRetention`].
 
 use std::time::Duration;
 
-use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver as _;
+use openraft::{Instant as _, ServerState};
 use quoris_types::LogIndex;
 use tokio::sync::{mpsc, watch};
 
 use crate::archiver::{ArchiveHandle, Archiver};
 use crate::group::GroupEnv;
-use crate::log::{LogStore, SegmentStore};
-use crate::log_size::CompactionTask;
+use crate::log::{LogStore, MemoryLog, SegmentStore};
+use crate::log_size::{CompactionLimits, CompactionTask};
 use crate::machine_adapter::Raft;
 use crate::network::ReplicationCutoff;
 use crate::options::{GroupOptions, LogKind};
+use crate::snapshot_stream::SnapshotSource;
 use crate::types::TypeConfig;
 
 type Metrics = openraft::RaftMetrics<TypeConfig>;
 
 /// How long to wait for a purge after slow followers have been cut off.
 const PURGE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A log in memory is purged whenever it has grown by this much.
+const MEMORY_PURGE_STEP_BYTES: u64 = 1 << 20;
+/// The most that such a log retains for followers that are disconnected.
+const MEMORY_BACKLOG_BYTES_MAX: u64 = 16 << 20;
+/// The least that it retains for followers that are catching up.
+const MEMORY_CATCH_UP_BYTES_MIN: u64 = 256 << 20;
+/// A follower that has not responded for this long counts as disconnected.
+const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(3);
+/// How often a purge that is waiting for a follower is retried.
+const MEMORY_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+impl CompactionLimits {
+    /// The limits that apply to `store`.
+    pub(super) fn for_store(self, store: &LogStore) -> Self {
+        match store {
+            LogStore::Memory(_) => Self { snapshot_after: MEMORY_PURGE_STEP_BYTES, ..self },
+            LogStore::Segments(_) | LogStore::Meta(_) => self,
+        }
+    }
+}
+
+/// Decides how much of a log in memory is kept: a short backlog, and up to a limit whatever a
+/// connected follower still needs. These correspond to Redis's replication backlog and its output
+/// buffer limit for replicas.
+pub(super) struct MemoryRetention {
+    pub(super) log: MemoryLog,
+    pub(super) snapshots: SnapshotSource,
+    pub(super) limits: watch::Receiver<CompactionLimits>,
+}
+
+impl MemoryRetention {
+    fn is_over_limit(&self) -> bool {
+        self.log.bytes_after(None) > self.limits.borrow().retained.max(MEMORY_CATCH_UP_BYTES_MIN)
+    }
+
+    /// Limits a purge through `upto` so that the backlog remains.
+    fn backlog_limit(&self, upto: LogIndex, metrics: &Metrics) -> Option<LogIndex> {
+        let has_followers = metrics.membership_config.nodes().nth(1).is_some();
+        let bytes = self.limits.borrow().retained.min(MEMORY_BACKLOG_BYTES_MAX);
+        self.log.purge_index_for(if has_followers { bytes } else { 0 }).min(Some(upto))
+    }
+
+    /// Limits a purge through `upto` to the entries that no connected follower needs.
+    fn follower_limit(&self, upto: LogIndex, metrics: &Metrics) -> Option<LogIndex> {
+        if self.is_over_limit() {
+            return Some(upto);
+        }
+        if self.snapshots.is_log_held() {
+            return None;
+        }
+        let is_connected = |member| {
+            let acked = metrics.heartbeat.as_ref().and_then(|acked| *acked.get(member)?);
+            acked.is_some_and(|acked| acked.elapsed() < FOLLOWER_TIMEOUT)
+        };
+        let matched = metrics.replication.iter().flatten().filter_map(|(member, matched)| {
+            matched.filter(|matched| Some(*matched) >= metrics.purged && is_connected(member))
+        });
+        matched.map(|matched| LogIndex(matched.index)).chain([upto]).min()
+    }
+}
 
 /// Holds back purges until the entries are archived.
 pub(super) struct ArchiveHold {
@@ -89,6 +153,7 @@ pub(super) fn start_archiver(
 pub(super) struct Compactor {
     pub(super) raft: Raft,
     pub(super) archive_hold: Option<ArchiveHold>,
+    pub(super) memory: Option<MemoryRetention>,
     pub(super) cutoff: ReplicationCutoff,
 }
 
@@ -106,6 +171,8 @@ impl Compactor {
                     None => return,
                 },
                 () = changed_if_some(&mut archived), if purge_target.is_some() => None,
+                () = async { tokio::time::sleep(MEMORY_RETRY_INTERVAL).await },
+                    if purge_target.is_some() && self.memory.is_some() => None,
             };
             match next_task {
                 Some(CompactionTask::Snapshot) => {
@@ -122,14 +189,24 @@ impl Compactor {
                     if wait.metrics(has_snapshot, "the snapshot is known").await.is_err() {
                         return;
                     }
-                    purge_target = purge_target.max(Some(upto));
-                    self.cut_off_slow_followers(last_requested).await;
+                    let upto = self.memory.as_ref().map_or(Some(upto), |memory| {
+                        memory.backlog_limit(upto, &self.raft.metrics().borrow_watched())
+                    });
+                    purge_target = purge_target.max(upto);
+                    if self.memory.as_ref().is_none_or(MemoryRetention::is_over_limit) {
+                        self.cut_off_slow_followers(last_requested).await;
+                    }
                 }
                 None => {}
             }
             let Some(upto) = purge_target else { continue };
-            let allowed =
-                self.archive_hold.as_ref().map_or(Some(upto), |hold| hold.purge_limit(upto));
+            let allowed = match (&self.archive_hold, &self.memory) {
+                (Some(hold), _) => hold.purge_limit(upto),
+                (_, Some(memory)) => {
+                    memory.follower_limit(upto, &self.raft.metrics().borrow_watched())
+                }
+                (None, None) => Some(upto),
+            };
             if allowed == purge_target {
                 purge_target = None;
             }

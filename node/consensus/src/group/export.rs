@@ -1,20 +1,33 @@
 //! Exports snapshots to non-members: backups, and full resyncs of Redis replicas.
 
 use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use quoris_storage::{SnapshotError, SnapshotFile, Snapshots};
+use quoris_storage::{Disk, SnapshotError, SnapshotFile, Snapshots};
+use tokio::sync::{Mutex, OwnedMutexGuard};
 
 use super::{GroupHandle, stopped_error};
 use crate::error::GroupError;
 use crate::snapshot_store::{SnapshotData, SnapshotSink, SnapshotStore};
+use crate::snapshot_stream::Isolation;
 use crate::types::{LogId, SnapshotMeta};
+
+/// The directory of the temporary files.
+pub(super) struct ExportDir {
+    pub(super) disk: Arc<dyn Disk>,
+    pub(super) path: PathBuf,
+    /// Held while a file is written, because opening the directory clears it.
+    pub(super) lock: Arc<Mutex<()>>,
+}
 
 /// Writes a temporary snapshot file, separate from the group's own snapshots.
 pub struct ExportWriter {
     sink: SnapshotSink,
     /// The export directory.
     exports: Snapshots,
+    _lock: OwnedMutexGuard<()>,
 }
 
 impl ExportWriter {
@@ -35,31 +48,54 @@ impl ExportWriter {
         self.exports.prune(0)?;
         match data? {
             SnapshotData::File(file) => Ok(file),
-            SnapshotData::Bytes(_) => unreachable!("a shard's snapshots are files"),
+            _ => unreachable!("a shard's snapshots are files"),
         }
     }
 }
 
 impl GroupHandle {
-    /// Starts a temporary snapshot file for a shard. Only one may be written at a time.
+    /// Starts a temporary snapshot file for a shard. Waits until no other is being written.
     ///
     /// # Errors
     /// Returns the I/O error if the export directory cannot be cleared or the file cannot be
     /// created.
     pub async fn begin_export(&self) -> io::Result<ExportWriter> {
-        let disk_and_dir = self.0.export_dir.clone().expect("a shard's log has a directory");
-        let group = self.0.group.0.clone();
+        let last_log_id = Some(LogId::new_term_index(0, 0));
+        self.open_export(&SnapshotMeta { last_log_id, ..SnapshotMeta::default() }).await
+    }
+
+    /// Writes the applied state of a group whose log is in memory to an unlinked file.
+    ///
+    /// # Errors
+    /// Returns an error if the log is not in memory, if the state is unavailable or replaced, or if
+    /// the file cannot be written.
+    pub async fn export_state(&self) -> io::Result<SnapshotFile> {
+        let SnapshotStore::Streamed { source, .. } = &self.0.integrity.snapshots else {
+            return Err(io::Error::other("the group stores its snapshots"));
+        };
+        let mut snapshot = source.begin(Isolation::Committed).await?;
+        if snapshot.meta.last_log_id.is_none() {
+            return Err(io::Error::other("no entry has been applied"));
+        }
+        let mut writer = self.open_export(&snapshot.meta).await?;
+        while let Some(chunk) = snapshot.next_chunk().await? {
+            writer.write(&mut chunk.into()).await?;
+        }
+        writer.finish().await
+    }
+
+    async fn open_export(&self, meta: &SnapshotMeta) -> io::Result<ExportWriter> {
+        let ExportDir { disk, path, lock } = &self.0.export_dir;
+        let lock = Arc::clone(lock).lock_owned().await;
+        let (disk, path, group) = (Arc::clone(disk), path.clone(), self.0.group.0.clone());
         let open = move || {
-            let exports = Snapshots::open(disk_and_dir.0, &disk_and_dir.1, &group)?;
+            let exports = Snapshots::open(disk, &path, &group)?;
             exports.prune(0)?;
             Ok::<_, SnapshotError>(exports)
         };
         let exports = self.0.offload.run(open).await??;
         let store = SnapshotStore::in_files(exports.clone(), self.0.group.clone(), self.0.offload);
-        let last_log_id = Some(LogId::new_term_index(0, 0));
-        let sink =
-            store.begin_write(&SnapshotMeta { last_log_id, ..SnapshotMeta::default() }, None)?;
-        Ok(ExportWriter { sink, exports })
+        Ok(ExportWriter { sink: store.begin_write(meta, None)?, exports, _lock: lock })
     }
 
     /// Returns the shard's newest snapshot, if any. It stays readable after a newer one replaces
@@ -71,7 +107,7 @@ impl GroupHandle {
         let newest = self.0.scope.run(self.0.raft.get_snapshot()).await.map_err(stopped_error)?;
         Ok(newest.and_then(|newest| match newest.snapshot {
             SnapshotData::File(file) => Some(file),
-            SnapshotData::Bytes(_) => None,
+            _ => None,
         }))
     }
 

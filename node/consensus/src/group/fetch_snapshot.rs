@@ -17,7 +17,8 @@ use crate::service::SnapshotReceiver;
 
 /// The resources needed to fetch a snapshot.
 pub(super) struct SnapshotFetcher {
-    pub(super) cluster_id: String,
+    /// A route from this node.
+    pub(super) route: wire::Route,
     pub(super) peers: Peers,
     pub(super) receiver: SnapshotReceiver,
 }
@@ -33,13 +34,8 @@ impl GroupHandle {
     /// Returns an error if the member is unreachable, the transfer is interrupted or the local
     /// write fails.
     pub async fn fetch_snapshot(&self, peer: RaftId, min_index: LogIndex) -> io::Result<LogIndex> {
-        let SnapshotFetcher { cluster_id, peers, receiver } = &self.0.fetcher;
-        let route = wire::Route {
-            cluster_id: cluster_id.clone(),
-            group_id: self.0.group.0.clone(),
-            from: self.0.me,
-            to: peer,
-        };
+        let SnapshotFetcher { route, peers, receiver } = &self.0.fetcher;
+        let route = wire::Route { to: peer, ..route.clone() };
         let request = wire::FetchSnapshotRequest { route: Some(route), index: min_index.0 };
         let fetch = async {
             let mut client =

@@ -16,10 +16,7 @@ use quoris_types::{LogPosition, RaftId, Term};
 
 use super::{GroupHandle, stopped_error};
 use crate::error::GroupError;
-use crate::types::{Entry, LogId, Membership, Vote, to_log_id, to_position};
-
-/// The leader of a forced term. No node has this ID.
-const NO_LEADER: RaftId = 0;
+use crate::types::{Entry, LogId, Membership, NO_LEADER, Vote, to_log_id, to_position};
 
 impl GroupHandle {
     /// Returns the last position in this node's log, and the voter sets of its latest membership.

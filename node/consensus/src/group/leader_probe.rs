@@ -26,10 +26,10 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::election_gate::ElectionGate;
 use crate::group::GroupEnv;
+use crate::leader_contact::LeaderContact;
 use crate::machine_adapter::Raft;
 use crate::options::GroupOptions;
 use crate::raft_state::{RaftState, Role};
-use crate::service::LeaderContact;
 
 /// Length of one follower's time slot. An election takes a few milliseconds.
 const CAMPAIGN_SLOT: Duration = Duration::from_millis(40);

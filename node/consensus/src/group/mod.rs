@@ -19,7 +19,7 @@ mod transfer;
 
 use std::collections::BTreeSet;
 use std::io;
-use std::path::PathBuf;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
 use openraft::async_runtime::watch::WatchReceiver as _;
@@ -28,7 +28,6 @@ use openraft::raft::ClientWriteResponse;
 use openraft::{EmptyNode, ReadPolicy};
 use quoris_bus::Timing;
 use quoris_env::{Durability, Offload, SyncerFactory};
-use quoris_storage::Disk;
 use quoris_types::{GroupId, LogIndex, LogPosition, RaftId, Term};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
@@ -43,12 +42,14 @@ use crate::election_gate::ElectionGate;
 use crate::error::{GroupError, NotLeader};
 use crate::followers::Followers;
 use crate::integrity::{Integrity, IntegrityEvent};
+use crate::leader_contact::LeaderContact;
 use crate::lease::Lease;
 use crate::log::LogStore;
 use crate::machine_adapter::Raft;
 use crate::raft_state::RaftState;
+use crate::resume::Resumer;
 use crate::runtime::RngScope;
-use crate::service::{LeaderContact, Registration};
+use crate::service::Registration;
 use crate::snapshot_status::{SnapshotStatus, SnapshotTracker};
 use crate::timeline::EntryTimeline;
 use crate::types::{Proposal, TypeConfig, to_log_id};
@@ -82,8 +83,9 @@ struct Inner {
     archive: Option<ArchiveHandle>,
     registration: Mutex<Option<Registration>>,
     fetcher: fetch_snapshot::SnapshotFetcher,
-    /// Disk and directory for snapshots that are exported for a full resync.
-    export_dir: Option<(Arc<dyn Disk>, PathBuf)>,
+    export_dir: export::ExportDir,
+    /// `Some` if the log is in memory.
+    resumer: Option<Arc<Resumer>>,
 }
 
 impl GroupHandle {
@@ -136,6 +138,31 @@ impl GroupHandle {
     /// Whether [`RaftState::fault`] was caused by a full disk.
     pub fn is_out_of_space(&self) -> bool {
         self.0.integrity.fault.is_out_of_space()
+    }
+
+    /// Whether the log is of kind [`LogKind::Memory`](crate::LogKind::Memory).
+    pub fn is_in_memory(&self) -> bool {
+        self.0.resumer.is_some()
+    }
+
+    /// Whether [`RaftState::fault`] is repaired by starting the group again. Only a group in memory
+    /// has such faults.
+    pub fn needs_resync(&self) -> bool {
+        self.0.integrity.fault.needs_resync()
+    }
+
+    /// Whether a quorum of a group in memory has restarted, and the group continues from this
+    /// node's log. That log may lack committed entries. Becomes true before the node is elected, and
+    /// stays so until it follows another leader or calls [`GroupHandle::finish_resume`].
+    #[inline]
+    pub fn is_resuming(&self) -> bool {
+        self.0.resumer.as_ref().is_some_and(|resumer| resumer.is_resuming.load(Ordering::Relaxed))
+    }
+
+    pub fn finish_resume(&self) {
+        if let Some(resumer) = &self.0.resumer {
+            resumer.is_resuming.store(false, Ordering::Relaxed);
+        }
     }
 
     /// Subscribes to the list of state losses and recoveries since the group started. It only
@@ -251,7 +278,8 @@ impl GroupHandle {
 
     /// Returns the current Raft state and log positions.
     pub fn status(&self) -> GroupStatus {
-        GroupStatus::from_raft(&self.0.raft, self.0.raft_state.borrow().clone())
+        let status = GroupStatus::from_raft(&self.0.raft, self.0.raft_state.borrow().clone());
+        GroupStatus { snapshot: status.snapshot.filter(|_| !self.is_in_memory()), ..status }
     }
 
     /// When this node last received a request from a leader, if it has since startup.
@@ -302,7 +330,7 @@ impl GroupHandle {
     }
 
     /// Starts a snapshot unless one is in progress, after which the log is compacted. A failed
-    /// snapshot is retried immediately.
+    /// snapshot is retried immediately. A log in memory is only compacted.
     ///
     /// # Errors
     /// [`GroupError::Stopped`].
@@ -328,7 +356,7 @@ impl GroupHandle {
     /// Changes the snapshot threshold and the log retention. The retention applies from the next
     /// snapshot on.
     pub fn set_compaction_limits(&self, limits: crate::CompactionLimits) {
-        self.0.compaction_limits.send_replace(limits);
+        self.0.compaction_limits.send_replace(limits.for_store(&self.0.store));
     }
 
     /// Archives all applied entries without waiting for a full segment. Returns when that is done
@@ -368,11 +396,11 @@ impl GroupHandle {
     /// level. With [`Durability::EverySec`] this can take a second.
     ///
     /// # Errors
-    /// Returns the I/O error if the sync fails.
+    /// Returns the I/O error if the sync fails. A log in memory has nothing to sync.
     pub async fn sync(&self) -> io::Result<()> {
         match &self.0.store {
             LogStore::Segments(store) => store.sync().await,
-            LogStore::Meta(_) => Ok(()),
+            LogStore::Meta(_) | LogStore::Memory(_) => Ok(()),
         }
     }
 
@@ -382,6 +410,7 @@ impl GroupHandle {
         match &self.0.store {
             LogStore::Segments(store) => store.cached_bytes(),
             LogStore::Meta(_) => 0,
+            LogStore::Memory(log) => log.bytes_after(None) as usize,
         }
     }
 

@@ -16,8 +16,8 @@ use crate::watchdog::{Heartbeat, StallWatchdog};
 pub(super) struct StallHeartbeats {
     pub(super) watchdog: Option<StallWatchdog>,
     pub(super) group: GroupId,
-    pub(super) cluster_id: String,
-    pub(super) me: RaftId,
+    /// A route from this node.
+    pub(super) route: wire::Route,
 }
 
 impl StallHeartbeats {
@@ -30,7 +30,7 @@ impl StallHeartbeats {
             state
                 .voters
                 .iter()
-                .filter(|member| **member != self.me)
+                .filter(|member| **member != self.route.from)
                 .map(|to| self.heartbeat(term, *to))
                 .collect()
         });
@@ -58,12 +58,7 @@ impl StallHeartbeats {
     }
 
     fn heartbeat(&self, term: Term, to: RaftId) -> Heartbeat {
-        let route = wire::Route {
-            cluster_id: self.cluster_id.clone(),
-            group_id: self.group.0.clone(),
-            from: self.me,
-            to,
-        };
-        Heartbeat { vote: wire::Vote { term: term.0, node: self.me, committed: true }, route }
+        let vote = wire::Vote { term: term.0, node: self.route.from, committed: true };
+        Heartbeat { vote, route: wire::Route { to, ..self.route.clone() } }
     }
 }

@@ -3,19 +3,20 @@
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::io;
-use std::path::PathBuf;
 use std::rc::Rc;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 
 use futures::future::LocalBoxFuture;
 use openraft::storage::RaftLogStorage;
 use openraft::{Config, SnapshotPolicy};
 use quoris_bus::Timing;
-use quoris_storage::{Disk, GroupWatermark, Log, LostWrites, Snapshots};
+use quoris_storage::{GroupWatermark, Log, LostWrites, Snapshots};
 use quoris_types::RaftId;
 use tokio::sync::{mpsc, watch};
 
-use super::compaction::{Compactor, start_archiver};
+use super::compaction::{Compactor, MemoryRetention, start_archiver};
+use super::export::ExportDir;
 use super::fetch_snapshot::SnapshotFetcher;
 use super::leader_probe::LeaderProbe;
 use super::proposer::Proposer;
@@ -32,8 +33,11 @@ use crate::fault::GroupFault;
 use crate::followers::Followers;
 use crate::group::GroupEnv;
 use crate::integrity::{self, Integrity, LeaderViewSource, check_at_startup};
+use crate::leader_contact::LeaderContact;
 use crate::lease::Lease;
-use crate::log::{AsyncMeta, LogStore, MetaLogStore, SegmentStore, VoteStore};
+use crate::log::{
+    AsyncMeta, LogStore, MembershipStore, MemoryLog, MetaLogStore, SegmentStore, VoteStore,
+};
 use crate::log_size::LogSizeTracker;
 use crate::machine::StateMachine;
 use crate::machine_adapter::{
@@ -43,17 +47,11 @@ use crate::network::{AckRecorder, NetworkFactory, ReplicationCutoff};
 use crate::options::{GroupOptions, LogKind};
 use crate::outcome::{CommittedTags, OutcomeCallback};
 use crate::raft_state::RaftState;
-use crate::service::{LeaderContact, Member, SnapshotReceiver};
+use crate::resume::Resumer;
+use crate::service::{Member, SnapshotReceiver};
 use crate::snapshot_store::SnapshotStore;
+use crate::snapshot_stream::{SnapshotRequest, SnapshotSource};
 use crate::types::{TypeConfig, supersedes};
-
-impl LogKind {
-    /// Disk and directory for exported snapshots.
-    fn export_dir(&self, env: &GroupEnv) -> Option<(Arc<dyn Disk>, PathBuf)> {
-        let Self::Segments { snapshot_dir, .. } = self else { return None };
-        Some((env.disk.clone(), snapshot_dir.with_file_name("copies")))
-    }
-}
 
 /// The storage components of a group, which are opened first.
 struct StorageParts {
@@ -63,6 +61,8 @@ struct StorageParts {
     store: LogStore,
     snapshot_store: SnapshotStore,
     cache_retention: LogCacheRetention,
+    /// `Some` if the log is in memory.
+    memory: Option<(MemoryLog, SnapshotSource, mpsc::UnboundedReceiver<SnapshotRequest>)>,
 }
 
 impl From<RestoreError> for GroupError {
@@ -108,10 +108,17 @@ impl GroupHandle {
         let longest_lease = parts.vote_store.extend_promise(timeout).await;
         let longest_lease = longest_lease.map_err(storage_error("record the lease duration"))?;
         let tags = CommittedTags::default();
-        let StorageParts { lease, fault, store, snapshot_store, cache_retention, vote_store } =
-            parts;
+        let StorageParts {
+            lease,
+            fault,
+            store,
+            snapshot_store,
+            cache_retention,
+            vote_store,
+            memory,
+        } = parts;
         let (task_sender, tasks) = mpsc::channel(COMPACTION_TASKS_MAX);
-        let compaction_limits = watch::Sender::new(options.compaction);
+        let compaction_limits = watch::Sender::new(options.compaction.for_store(&store));
         let log_size =
             LogSizeTracker::new(options.raft_id, compaction_limits.subscribe(), task_sender);
         let mut adapter = MachineAdapter::new(
@@ -127,6 +134,10 @@ impl GroupHandle {
             },
         );
         adapter.recover(store.purged(), |index| store.bytes_after(index)).await?;
+        let memory = memory.map(|(log, snapshots, requests)| {
+            tokio::spawn(adapter.stream_snapshots(log.clone(), requests));
+            MemoryRetention { log, snapshots, limits: compaction_limits.subscribe() }
+        });
         let startup_check =
             check_at_startup(&options, (&store, adapter.applied()), (&*env.meta, &vote_store));
         let startup = startup_check.await?;
@@ -144,6 +155,9 @@ impl GroupHandle {
         let start_future = start_raft(&options, env, (acks, &cutoff), &store, adapter);
         let (raft, voters) = env.scope.run(start_future).await?;
 
+        let voters = memory
+            .as_ref()
+            .map_or(voters, |memory| memory.log.membership_store().newest().voter_ids().collect());
         let is_quarantined = election::may_have_promised(options.raft_id, vote.as_ref(), &voters);
         let election_gate = ElectionGate::new(is_quarantined);
         election_gate.set_recovering(startup.loss.is_some());
@@ -161,8 +175,19 @@ impl GroupHandle {
             state: integrity::IntegrityState::new(startup),
         });
         let leader_contact = LeaderContact::default();
+        let resumer = memory.as_ref().map(|memory| {
+            Arc::new(Resumer {
+                route: options.route(),
+                timing: options.timing,
+                log: memory.log.clone(),
+                peers: env.peers.clone(),
+                integrity: Arc::clone(&integrity),
+                leader_contact: leader_contact.clone(),
+                is_resuming: AtomicBool::new(false),
+            })
+        });
         let fetcher = SnapshotFetcher {
-            cluster_id: options.cluster_id.clone(),
+            route: options.route(),
             peers: env.peers.clone(),
             receiver: SnapshotReceiver::new(snapshot_store, env.limits.message_bytes),
         };
@@ -180,6 +205,7 @@ impl GroupHandle {
             apply_backlog: ApplyBacklog::default(),
             applied: cache_retention,
             fault: fault.clone(),
+            resumer: resumer.clone(),
             unregistered,
         });
         let Some(registration) = registration else {
@@ -201,14 +227,13 @@ impl GroupHandle {
         }
 
         let (archive_hold, archive_handle) = start_archiver(&options, (&raft, &store), env).unzip();
-        let compactor = Compactor { raft: raft.clone(), archive_hold, cutoff };
+        let compactor = Compactor { raft: raft.clone(), archive_hold, memory, cutoff };
         tokio::spawn(env.scope.run(compactor.run(tasks)));
         let (state_sender, raft_state) = watch::channel(RaftState::from_raft(&raft, &lease, None));
         let stall_heartbeats = StallHeartbeats {
             watchdog: env.watchdog.clone(),
             group: options.group.clone(),
-            cluster_id: options.cluster_id.clone(),
-            me: options.raft_id,
+            route: options.route(),
         };
         let publish_task = status::publish_state(
             raft.clone(),
@@ -219,6 +244,9 @@ impl GroupHandle {
         );
         tokio::spawn(env.scope.run(publish_task));
         tokio::spawn(env.scope.run(Arc::clone(&integrity).run(raft_state.clone())));
+        if let Some(resumer) = &resumer {
+            tokio::spawn(env.scope.run(Arc::clone(resumer).run(raft_state.clone())));
+        }
         let leader_probe =
             LeaderProbe::new(&options, env, &raft, (&leader_contact, &election_gate));
         tokio::spawn(env.scope.run(leader_probe.run(raft_state.clone())));
@@ -243,7 +271,12 @@ impl GroupHandle {
         let proposer = Proposer::new(&options, &raft, tags, on_outcome);
         tokio::spawn(env.scope.run(proposer.run(proposal_queue)));
         Ok(Self(Arc::new(Inner {
-            export_dir: options.log.export_dir(env),
+            export_dir: ExportDir {
+                disk: env.disk.clone(),
+                path: options.data_dir.join("copies"),
+                lock: Arc::default(),
+            },
+            resumer,
             group: options.group,
             me: options.raft_id,
             timing: options.timing,
@@ -282,6 +315,7 @@ async fn open_storage(options: &GroupOptions, env: &GroupEnv) -> Result<StorageP
     let watermark = watermark.map_err(storage_error("open the watermark"))?;
     let vote_store =
         VoteStore::new(async_meta.clone(), group, lease.clone(), fault.clone(), watermark);
+    let mut memory = None;
     let (store, snapshot_store) = match &options.log {
         LogKind::Segments { log_dir, snapshot_dir, options: log_options, .. } => {
             let (disk, dir, log_options) = (env.disk.clone(), log_dir.clone(), *log_options);
@@ -310,8 +344,16 @@ async fn open_storage(options: &GroupOptions, env: &GroupEnv) -> Result<StorageP
                 .map_err(storage_error("read the log"))?;
             (LogStore::Meta(store), SnapshotStore::in_meta(env.meta.clone(), group))
         }
+        LogKind::Memory => {
+            let membership_store = MembershipStore::open(async_meta, group, fault.clone())
+                .map_err(storage_error("read the membership"))?;
+            let log = MemoryLog::new(vote_store.clone(), membership_store);
+            let (source, requests) = SnapshotSource::new();
+            memory = Some((log.clone(), source.clone(), requests));
+            (LogStore::Memory(log), SnapshotStore::Streamed { source, offload: env.offload })
+        }
     };
-    Ok(StorageParts { lease, fault, vote_store, store, snapshot_store, cache_retention })
+    Ok(StorageParts { lease, fault, vote_store, store, snapshot_store, cache_retention, memory })
 }
 
 /// Capacity of the compactor's task queue.
@@ -332,9 +374,7 @@ async fn start_raft(
     let views = LeaderViewSource::new(store.clone());
     let network = NetworkFactory {
         views: views.clone(),
-        cluster_id: options.cluster_id.clone(),
-        group: options.group.clone(),
-        me: options.raft_id,
+        route: options.route(),
         peers: env.peers.clone(),
         lease: acks.lease.clone(),
         acks,
@@ -342,10 +382,7 @@ async fn start_raft(
         message_bytes: env.limits.message_bytes,
         cutoff: cutoff.clone(),
         timeline: store.timeline(),
-        log_bounds: match store {
-            LogStore::Segments(log) => log.bounds(),
-            LogStore::Meta(log) => log.bounds(),
-        },
+        log_bounds: store.bounds(),
     };
     let config = Arc::new(raft_config(options, env.limits.entries_per_append)?);
     let raft = match store {
@@ -353,6 +390,9 @@ async fn start_raft(
             build_raft(options.raft_id, config, network, log.clone(), adapter).await
         }
         LogStore::Meta(log) => {
+            build_raft(options.raft_id, config, network, log.clone(), adapter).await
+        }
+        LogStore::Memory(log) => {
             build_raft(options.raft_id, config, network, log.clone(), adapter).await
         }
     }?;

@@ -176,6 +176,14 @@ impl GroupHandle {
         self.transfer_leader(target).await
     }
 
+    /// Whether this leader can restart without the loss of a committed entry: its log is on disk, or
+    /// another voter is ready to take over.
+    pub fn can_restart_safely(&self) -> bool {
+        let voters = self.0.raft_state.borrow().voters.clone();
+        !self.is_in_memory()
+            || voters.into_iter().any(|node| node != self.0.me && self.is_nearly_caught_up(node))
+    }
+
     /// Transfers leadership whenever this node is elected while it is still applying its log and a
     /// voter for which `may_lead` is true could serve clients sooner. Runs until the group stops.
     pub async fn transfer_while_applying(&self, may_lead: impl Fn(RaftId) -> bool) {

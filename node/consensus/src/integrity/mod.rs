@@ -32,7 +32,7 @@ use quoris_env::Offload;
 use quoris_env::next_tick;
 use quoris_proto::raft as wire;
 use quoris_storage::{GroupWatermark, LostWrites, Meta};
-use quoris_types::{GroupId, LogPosition, RaftId, Term};
+use quoris_types::{GroupId, LogIndex, LogPosition, RaftId, Term};
 use tokio::sync::{Notify, watch};
 
 pub(crate) use self::startup::{StartupCheck, check_at_startup};
@@ -60,6 +60,12 @@ pub enum IntegrityEvent {
     },
     /// The node has caught up and votes again.
     CaughtUp,
+    /// A quorum of a group without persistence has restarted, and the group continues from this
+    /// node's log.
+    Resumed {
+        /// The end of that log, or `None` if the group is empty.
+        last_index: Option<LogIndex>,
+    },
     /// The node has saved a copy of entries that the leader does not have.
     DivergentEntriesSaved {
         /// The directory of the copy.
@@ -183,6 +189,14 @@ impl Integrity {
         }
     }
 
+    /// Starts recovery because a snapshot from a leader is about to replace the state. openraft
+    /// counts a streamed snapshot as part of the log before it has arrived.
+    pub(crate) fn expect_snapshot(&self, leader_vote: Vote, last: Option<LogPosition>) {
+        if leader_vote.leader_id.term >= self.raft.metrics().borrow_watched().current_term {
+            self.enter_recovery(last);
+        }
+    }
+
     /// Records the commit index in a request from a leader.
     #[inline]
     pub(crate) fn observe_commit(&self, leader_vote: Vote, commit: Option<LogId>) {
@@ -237,17 +251,25 @@ impl Integrity {
         self.watermark.close();
     }
 
-    async fn begin_recovery(&self, last_known: LogPosition) -> io::Result<()> {
+    /// Returns false if the node was recovering already.
+    fn enter_recovery(&self, last_known: Option<LogPosition>) -> bool {
         {
             let mut target = self.target();
-            target.last_known = target.last_known.max(Some(last_known));
+            target.last_known = target.last_known.max(last_known);
             if self.election_gate.is_recovering() {
-                return Ok(());
+                return false;
             }
             target.committed = None;
         }
         self.set_recovering(true);
         self.state.recovery_started.notify_one();
+        true
+    }
+
+    async fn begin_recovery(&self, last_known: LogPosition) -> io::Result<()> {
+        if !self.enter_recovery(Some(last_known)) {
+            return Ok(());
+        }
         let reason = format!("the log lacks entry {}, which it acknowledged", last_known.index);
         log_state_loss(&self.group, &reason);
         self.report(IntegrityEvent::StateLost { reason });
@@ -282,7 +304,8 @@ impl Integrity {
 
     /// Stores the applied position in the watermark, as a lower bound of the commit index.
     fn record_applied(&self) {
-        let applied = self.applied();
+        // Without a stored log, there is nothing to compare the position with after a restart.
+        let applied = self.applied().filter(|_| !matches!(self.store, LogStore::Memory(_)));
         self.watermark.update(|marks| marks.committed = marks.committed.max(applied));
     }
 
@@ -295,7 +318,7 @@ impl Integrity {
         self.offload.run(move || sync_watermark(&watermark, &*meta, &group)).await?
     }
 
-    fn report(&self, event: IntegrityEvent) {
+    pub(crate) fn report(&self, event: IntegrityEvent) {
         self.state.events.send_modify(|events| events.push(event));
     }
 

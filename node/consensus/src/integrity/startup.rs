@@ -121,7 +121,11 @@ pub(crate) async fn check_at_startup(
     }) {
         tracing::error!(group = %options.group, reason, "starting despite lost state");
     }
-    if let Some(reason) = &loss {
+    if let LogStore::Memory(log) = store
+        && log.membership_store().newest().log_id().is_some()
+    {
+        loss = Some("it has restarted with persistence none".to_owned());
+    } else if let Some(reason) = &loss {
         if !options.has_replicas {
             return Err(GroupError::LostState(reason.clone()));
         }
@@ -163,6 +167,7 @@ fn read_stored_state(
             (last, log.first_index().is_some(), log.was_torn())
         }),
         LogStore::Meta(store) => (store.last().map(to_position), false, false),
+        LogStore::Memory(_) => (None, false, false),
     };
     Ok(StoredState {
         marks: vote_store.watermark().marks(),
@@ -183,6 +188,7 @@ fn attach_watermark(store: &LogStore, watermark: &GroupWatermark) -> io::Result<
         LogStore::Meta(store) => {
             store.last().into_iter().for_each(|id| watermark.raise(to_position(id)))
         }
+        LogStore::Memory(_) => {}
     }
     Ok(())
 }

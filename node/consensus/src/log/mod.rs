@@ -1,6 +1,9 @@
 //! openraft log stores. A shard's log is stored in segment files, and the topology group's log in
-//! the metadata store. The votes of both are in the metadata store.
+//! the metadata store. With `persistence none`, a shard's log is in memory. All votes are in the
+//! metadata store.
 
+mod membership;
+mod memory;
 mod meta;
 mod segments;
 #[cfg(test)]
@@ -16,24 +19,39 @@ use quoris_env::Offload;
 use quoris_storage::Meta;
 use quoris_types::LogIndex;
 
+pub(crate) use self::membership::MembershipStore;
+pub(crate) use self::memory::MemoryLog;
 pub(crate) use self::meta::MetaLogStore;
 pub(crate) use self::segments::SegmentStore;
 pub(crate) use self::vote::VoteStore;
 use crate::timeline::EntryTimeline;
+
+/// Bytes read at a time for a follower or for the state machine. At least one entry is read, however
+/// large.
+const READ_BATCH_BYTES: usize = 1 << 20;
 
 /// A group's log store.
 #[derive(Clone)]
 pub(crate) enum LogStore {
     Segments(SegmentStore),
     Meta(MetaLogStore),
+    Memory(MemoryLog),
 }
 
 impl LogStore {
-    /// The last purged index. Always `None` for the metadata store.
+    pub(crate) fn bounds(&self) -> LogBounds {
+        match self {
+            Self::Segments(store) => store.bounds(),
+            Self::Meta(store) => store.bounds(),
+            Self::Memory(log) => log.bounds(),
+        }
+    }
+
+    /// The last purged index of a log in segment files.
     pub(crate) fn purged(&self) -> Option<LogIndex> {
         match self {
             Self::Segments(store) => store.purged(),
-            Self::Meta(_) => None,
+            Self::Meta(_) | Self::Memory(_) => None,
         }
     }
 
@@ -42,6 +60,7 @@ impl LogStore {
         match self {
             Self::Segments(store) => store.timeline(),
             Self::Meta(_) => EntryTimeline::default(),
+            Self::Memory(log) => log.timeline(),
         }
     }
 
@@ -50,6 +69,7 @@ impl LogStore {
         match self {
             Self::Segments(store) => store.bytes_after(index),
             Self::Meta(_) => 0,
+            Self::Memory(log) => log.bytes_after(index),
         }
     }
 }
@@ -82,8 +102,16 @@ impl LogBounds {
         index < LogIndex(self.start.load(Ordering::Relaxed))
     }
 
-    fn set_start(&self, start: LogIndex) {
-        self.start.store(start.0, Ordering::Relaxed);
+    /// Whether a log that starts at `first` can serve a follower that needs the entry `requested`.
+    ///
+    /// When a follower turns out to have lost entries, openraft purges without regard to the
+    /// replication stream that it has abandoned. That stream would send any entries that it gets as
+    /// if there were no gap.
+    fn check_start(&self, requested: u64, first: u64) -> bool {
+        if first > requested {
+            self.start.store(first, Ordering::Relaxed);
+        }
+        first <= requested
     }
 
     /// The last index plus one.

@@ -16,16 +16,12 @@ use quoris_storage::{Log, LogError, LogRange, Syncer};
 use quoris_types::{LogIndex, LogPosition, Term};
 use tokio::sync::oneshot;
 
-use super::{LogBounds, VoteStore, clamp_range};
+use super::{LogBounds, READ_BATCH_BYTES, VoteStore, clamp_range};
 use crate::cache_retention::LogCacheRetention;
 use crate::codec;
 use crate::fault::GroupFault;
 use crate::timeline::{EntryTimeline, Stage};
 use crate::types::{Entry, LogId, TypeConfig, Vote, to_log_id};
-
-/// Bytes read at a time for a follower or for the state machine. At least one
-/// entry is read, however large.
-const READ_BATCH_BYTES: usize = 1 << 20;
 
 /// Bytes of applied entries that stay cached on a node without followers.
 const SOLE_MEMBER_CACHE_BYTES: usize = 256 << 10;
@@ -182,11 +178,7 @@ impl RaftLogReader<TypeConfig> for SegmentStore {
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let range = self.available_range(&(start..end));
-        // When a follower turns out to have lost entries, openraft purges without regard to the
-        // replication stream that it has abandoned. That stream would send any entries returned
-        // here as if there were no gap.
-        if range.start > start {
-            self.0.bounds.set_start(LogIndex(range.start));
+        if !self.0.bounds.check_start(start, range.start) {
             return Ok(Vec::new());
         }
         if range.is_empty() {

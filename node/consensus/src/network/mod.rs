@@ -24,7 +24,7 @@ use openraft::{EmptyNode, OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use quoris_bus::{Peers, TrafficClass};
 use quoris_env::Offload;
 use quoris_proto::raft as wire;
-use quoris_types::{GroupId, LogIndex, RaftId, Term};
+use quoris_types::{LogIndex, RaftId, Term};
 use tonic::Status;
 
 pub(crate) use self::append_stream::AckRecorder;
@@ -36,6 +36,7 @@ use crate::integrity::LeaderViewSource;
 use crate::lease::Lease;
 use crate::log::LogBounds;
 use crate::snapshot_store::SnapshotData;
+use crate::snapshot_stream::Isolation;
 use crate::timeline::{EntryTimeline, Stage};
 use crate::types::{TypeConfig, Vote};
 
@@ -46,9 +47,8 @@ type AppendResult = Result<StreamAppendResult<TypeConfig>, RpcError>;
 /// Creates a [`Network`] for each openraft task that communicates with a member.
 #[derive(Clone)]
 pub(crate) struct NetworkFactory {
-    pub(crate) cluster_id: String,
-    pub(crate) group: GroupId,
-    pub(crate) me: RaftId,
+    /// A route from this node.
+    pub(crate) route: wire::Route,
     pub(crate) peers: Peers,
     pub(crate) lease: Lease,
     pub(crate) acks: AckRecorder,
@@ -76,12 +76,7 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
     type Network = Network;
 
     async fn new_client(&mut self, target: RaftId, _node: &EmptyNode) -> Network {
-        let route = wire::Route {
-            cluster_id: self.cluster_id.clone(),
-            group_id: self.group.0.clone(),
-            from: self.me,
-            to: target,
-        };
+        let route = wire::Route { to: target, ..self.route.clone() };
         Network {
             target,
             route,
@@ -388,17 +383,28 @@ impl RaftNetworkV2<TypeConfig> for Network {
             .raft_client(self.target, TrafficClass::Snapshots)
             .map_err(unreachable)?;
         let read_error = |error: io::Error| StreamingError::Unreachable(Unreachable::new(&error));
-        let mut header = snapshot::build_header(self.route.clone(), Some(&vote), &snapshot)
-            .map_err(read_error)?;
-        header.view = self.factory.leader_view(&vote, self.target);
-        let data = snapshot.snapshot;
+        let build_header = |snapshot: &Snapshot| {
+            let header = snapshot::build_header(self.route.clone(), Some(&vote), snapshot)?;
+            Ok(wire::SnapshotHeader {
+                view: self.factory.leader_view(&vote, self.target),
+                ..header
+            })
+        };
+        let mut header = build_header(&snapshot).map_err(read_error)?;
         let NetworkFactory { offload, message_bytes, .. } = self.factory;
         let send = async {
-            let progress = client.find_snapshot(header.clone()).await?;
-            header.offset = progress.into_inner().received;
-            client
-                .install_snapshot(snapshot::chunk_stream(header, data, offload, message_bytes))
-                .await
+            // This also keeps an unreachable follower from causing a serialization.
+            header.offset = client.find_snapshot(header.clone()).await?.into_inner().received;
+            let SnapshotData::OnDemand(source, _) = &snapshot.snapshot else {
+                let data = snapshot.snapshot.clone();
+                let chunks = snapshot::chunk_stream(header, data, offload, message_bytes);
+                return client.install_snapshot(chunks).await;
+            };
+            let outgoing = source.begin(Isolation::Appended).await?;
+            let begun =
+                Snapshot { meta: outgoing.meta.clone(), snapshot: snapshot.snapshot.clone() };
+            let chunks = snapshot::outgoing_stream(build_header(&begun)?, outgoing, message_bytes);
+            client.install_snapshot(chunks).await
         };
         let reply = tokio::select! {
             reply = send => reply,

@@ -11,6 +11,7 @@ use quoris_proto::raft::snapshot_chunk::Part;
 use super::Snapshot;
 use crate::codec;
 use crate::snapshot_store::SnapshotData;
+use crate::snapshot_stream::OutgoingSnapshot;
 use crate::types::Vote;
 
 /// Builds the header of a transfer. `vote` is the leader's vote, or `None` if the receiver is
@@ -56,6 +57,27 @@ pub(crate) fn chunk_stream(
             }
         }
     });
+    with_header(header, reads)
+}
+
+/// Like [`chunk_stream`], for a snapshot that is being produced. If that fails, the receiver cannot
+/// load it.
+pub(crate) fn outgoing_stream(
+    header: wire::SnapshotHeader,
+    snapshot: OutgoingSnapshot,
+    message_bytes: usize,
+) -> impl Stream<Item = wire::SnapshotChunk> + Send + 'static {
+    let reads = stream::unfold(snapshot, move |mut snapshot| async move {
+        let bytes = snapshot.next_chunk().await.ok()??;
+        Some((split_chunks(bytes, message_bytes), snapshot))
+    });
+    with_header(header, reads)
+}
+
+fn with_header(
+    header: wire::SnapshotHeader,
+    reads: impl Stream<Item = Vec<Bytes>>,
+) -> impl Stream<Item = wire::SnapshotChunk> {
     let data = reads.flat_map(stream::iter).map(Part::Data);
     let parts = stream::once(async move { Part::Header(header) }).chain(data);
     parts.map(|part| wire::SnapshotChunk { part: Some(part) })

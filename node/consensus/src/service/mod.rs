@@ -1,7 +1,6 @@
 //! The Raft service of the cluster bus: routes each request to its group, decodes it and passes it
 //! to openraft.
 
-mod leader_contact;
 mod registry;
 mod snapshot_receiver;
 
@@ -26,13 +25,12 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
 
-pub(crate) use self::leader_contact::LeaderContact;
 pub use self::registry::Registry;
 pub(crate) use self::registry::{Member, Registration};
 pub(crate) use self::snapshot_receiver::SnapshotReceiver;
 use crate::codec::{self, MalformedMessage};
 use crate::network::{Snapshot, chunking, snapshot};
-use crate::types::{LogId, SnapshotMeta, TypeConfig, Vote, supersedes};
+use crate::types::{LogId, SnapshotMeta, TypeConfig, Vote, conflicts, to_position};
 
 /// Poll interval while waiting for a snapshot that a peer has requested.
 const SNAPSHOT_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -162,7 +160,13 @@ impl Raft for RaftService {
             )?,
         };
         check_applied_not_superseded(&member, vote, meta.last_log_id.into_iter())?;
-        let snapshot = member.snapshot_receiver.receive(&header, &mut inbound).await?;
+        let snapshot = if let Some(resumer) = &member.resumer {
+            resumer.log.membership_store().record(&meta.last_membership).await?;
+            member.integrity.expect_snapshot(vote, meta.last_log_id.map(to_position));
+            member.snapshot_receiver.stream(inbound)
+        } else {
+            member.snapshot_receiver.receive(&header, &mut inbound).await?
+        };
         let snapshot = openraft::Snapshot { meta, snapshot };
         let install = member.raft.install_full_snapshot(vote, snapshot);
         let response =
@@ -200,6 +204,9 @@ impl Raft for RaftService {
     ) -> Result<Response<SnapshotChunkStream>, Status> {
         let wire::FetchSnapshotRequest { route, index } = request.into_inner();
         let member = self.groups.find(route.clone())?;
+        if member.resumer.is_some() {
+            return Err(Status::failed_precondition("this group stores no snapshots"));
+        }
         let newest = member.scope.run(snapshot_covering(&member, LogIndex(index))).await?;
         let header = snapshot::build_header(route.unwrap_or_default(), None, &newest);
         let header = header.map_err(|error| Status::internal(error.to_string()))?;
@@ -208,6 +215,15 @@ impl Raft for RaftService {
         let chunks =
             snapshot::chunk_stream(header, newest.snapshot, offload, message_bytes).map(Ok);
         Ok(Response::new(Box::pin(chunks.take_until(wait_until_true(member.unregistered)))))
+    }
+
+    async fn report(
+        &self,
+        request: Request<wire::Route>,
+    ) -> Result<Response<wire::ReplicaReport>, Status> {
+        let resumer = self.groups.find(Some(request.into_inner()))?.resumer;
+        let resumer = resumer.ok_or_else(|| Status::failed_precondition("the log is on disk"))?;
+        Ok(Response::new(resumer.report_to_wire()))
     }
 }
 
@@ -228,7 +244,7 @@ fn refuse_if_recovering(member: &Member) -> Result<(), Status> {
     Ok(())
 }
 
-/// Stops the group if the leader's log conflicts with entries that this node has applied.
+/// Stops the group if the leader's log conflicts with entries that this node has applied or will apply.
 ///
 /// Raft rules this out unless a quorum loses entries that it has acknowledged. openraft does not
 /// recheck entries that it knows to be committed, and would continue with a diverged state.
@@ -241,11 +257,16 @@ fn check_applied_not_superseded(
         let metrics = member.raft.metrics();
         let metrics = metrics.borrow_watched();
         // Conflicting entries from a deposed leader are normal.
-        metrics.last_applied.filter(|_| leader.leader_id.term >= metrics.current_term)
+        let applied = metrics.last_applied.max(metrics.local_committed);
+        applied.filter(|_| leader.leader_id.term >= metrics.current_term)
     };
     let conflict =
-        applied.and_then(|applied_id| entries.find(|entry| supersedes(*entry, applied_id)));
+        applied.and_then(|applied_id| entries.find(|entry| conflicts(*entry, applied_id)));
     let Some(LogId { index, .. }) = conflict else { return Ok(()) };
+    if member.resumer.is_some() {
+        let reason = format_args!("the shard has resumed without this node's entry {index}");
+        return Err(unavailable(member.fault.raise_resync(reason)));
+    }
     let error = io::Error::other(format!(
         "this node has writes that its shard has lost, at entry {index}: a quorum lost power \
          before syncing them; run `cluster-cli repair` to resync it from the other replicas"
@@ -295,7 +316,9 @@ impl RaftService {
         request: wire::VoteRequest,
     ) -> Result<(Member, VoteRequest<TypeConfig>), Status> {
         let member = self.groups.find(request.route)?;
-        refuse_if_recovering(&member)?;
+        if !request.vote.is_some_and(|vote| member.election_gate.is_survivor(vote.node)) {
+            refuse_if_recovering(&member)?;
+        }
         if member.election_gate.is_quarantined() && !request.leadership_transfer {
             return Err(Status::unavailable(
                 "this node has restarted and earlier leases may still be valid",
@@ -358,7 +381,8 @@ fn encode_append_reply(
         result: Some(outcome),
         lease_ms: u32::try_from(member.lease_duration.as_millis()).unwrap_or(u32::MAX),
         unix_ms: member.clock.unix_ms(),
-        has_apply_backlog: member.apply_backlog.exists(|index| member.applied.has_applied(index)),
+        has_apply_backlog: member.election_gate.is_recovering()
+            || member.apply_backlog.exists(|index| member.applied.has_applied(index)),
     }
 }
 

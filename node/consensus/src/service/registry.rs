@@ -10,7 +10,6 @@ use quoris_types::{GroupId, RaftId};
 use tokio::sync::watch;
 use tonic::Status;
 
-use super::LeaderContact;
 use super::snapshot_receiver::SnapshotReceiver;
 use crate::apply_backlog::ApplyBacklog;
 use crate::cache_retention::LogCacheRetention;
@@ -18,7 +17,9 @@ use crate::clock::NodeClock;
 use crate::election_gate::ElectionGate;
 use crate::fault::GroupFault;
 use crate::integrity::Integrity;
+use crate::leader_contact::LeaderContact;
 use crate::machine_adapter::Raft;
+use crate::resume::Resumer;
 use crate::runtime::RngScope;
 
 /// The running groups of a node. Clones share the registry.
@@ -26,6 +27,8 @@ use crate::runtime::RngScope;
 pub struct Registry {
     groups: Arc<Mutex<BTreeMap<GroupId, Member>>>,
     fenced: Arc<Mutex<BTreeSet<RaftId>>>,
+    /// The peers that have been reported for a different kind of log.
+    mismatched: Arc<Mutex<BTreeSet<RaftId>>>,
 }
 
 impl fmt::Debug for Registry {
@@ -54,6 +57,8 @@ pub(crate) struct Member {
     /// Provides the applied index.
     pub(crate) applied: LogCacheRetention,
     pub(crate) fault: GroupFault,
+    /// `Some` if the group's log is in memory.
+    pub(crate) resumer: Option<Arc<Resumer>>,
     /// Becomes true when the group is unregistered.
     pub(crate) unregistered: watch::Receiver<bool>,
 }
@@ -92,7 +97,7 @@ impl Registry {
     }
 
     /// Looks up the group that a call addresses. Rejects a call for another cluster, another node
-    /// or an unknown group.
+    /// or an unknown group, and one from a member with a different kind of log.
     pub(super) fn find(&self, route: Option<Route>) -> Result<Member, Status> {
         let route = route.ok_or_else(|| Status::invalid_argument("route is missing"))?;
         let fenced = self.fenced.lock().expect("the mutex is not poisoned");
@@ -110,6 +115,13 @@ impl Registry {
         if member.me != route.to {
             let me = member.me;
             return Err(Status::failed_precondition(format!("this is node {me:016x}")));
+        }
+        if route.is_in_memory != member.resumer.is_some() {
+            const REASON: &str = "all members of a shard must have the same persistence setting";
+            if self.mismatched.lock().expect("the mutex is not poisoned").insert(route.from) {
+                tracing::error!(peer = %format_args!("{:016x}", route.from), "{REASON}");
+            }
+            return Err(Status::failed_precondition(REASON));
         }
         Ok(member.clone())
     }

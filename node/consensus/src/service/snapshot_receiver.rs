@@ -3,9 +3,10 @@
 //! The bytes received before a connection breaks are kept. The leader, or a later leader with an
 //! identical file, resumes at that offset.
 
+use std::io;
 use std::sync::{Arc, Mutex as SyncMutex, PoisonError};
-use std::time::Duration;
 
+use futures::stream::{self, StreamExt as _};
 use quoris_proto::raft as wire;
 use quoris_proto::raft::snapshot_chunk::Part;
 use quoris_storage::{PartialSnapshot, SnapshotError};
@@ -14,15 +15,13 @@ use tokio::time::timeout;
 use tonic::{Status, Streaming};
 
 use crate::snapshot_store::{SnapshotData, SnapshotStore};
+use crate::snapshot_stream::{CHUNK_TIMEOUT, IncomingSnapshot};
 
 /// Size limit for a snapshot that is held in memory.
 const IN_MEMORY_BYTES_MAX: u64 = 64 << 20;
 
 /// Size of one write to the disk, in full messages.
 const MESSAGES_PER_WRITE: usize = 4;
-
-/// A transfer that delivers nothing for this long is ended, because it blocks the next one.
-const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Receives one snapshot at a time. Cheap to clone.
 #[derive(Clone)]
@@ -88,6 +87,17 @@ impl SnapshotReceiver {
         let matching =
             partial.as_ref().filter(|partial| partial.id == SnapshotId::from_header(header));
         matching.map_or(0, PartialTransfer::received_bytes)
+    }
+
+    /// Returns a snapshot that reads from `inbound` while it is loaded.
+    pub(super) fn stream(&self, inbound: Streaming<wire::SnapshotChunk>) -> SnapshotData {
+        let bytes_min = self.message_bytes;
+        let chunks = stream::try_unfold(inbound, move |mut inbound| async move {
+            let bytes = read_buffered(&mut inbound, bytes_min).await;
+            let bytes = bytes.map_err(|status| io::Error::other(status.message().to_owned()))?;
+            Ok((!bytes.is_empty()).then_some((bytes, inbound)))
+        });
+        SnapshotData::Incoming(IncomingSnapshot::new(chunks.boxed()))
     }
 
     /// Receives the rest of a snapshot. A file is added to this node's snapshots.

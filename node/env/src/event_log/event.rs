@@ -159,6 +159,13 @@ pub enum Event {
         /// `topology`, or the ID of the shard.
         group: String,
     },
+    /// A quorum of a shard with `persistence none` has restarted, and the shard continues from this
+    /// node.
+    ShardResumed {
+        shard: String,
+        /// The end of this node's log, or `None` if the shard is empty.
+        last_index: Option<LogIndex>,
+    },
     /// A disaster recovery was completed.
     Recovered { generation: u64 },
     /// This node was declared lost by a disaster recovery, and stopped serving.
@@ -233,6 +240,7 @@ impl Event {
             | Event::EntriesDiscarded { .. }
             | Event::StateLost { .. }
             | Event::CaughtUp { .. }
+            | Event::ShardResumed { .. }
             | Event::Fenced { .. }
             | Event::SafeMode { .. }
             | Event::DiskFull { .. }
@@ -249,6 +257,7 @@ impl fmt::Display for EventNode {
 
 /// Formats the event as one human-readable line.
 impl fmt::Display for Event {
+    #[expect(clippy::too_many_lines, reason = "one arm per event")]
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Event::Started { version } => write!(f, "started, version {version}"),
@@ -329,6 +338,14 @@ impl fmt::Display for Event {
                 write!(f, "stopped voting in group {group:.8} after losing state: {reason}")
             }
             Event::CaughtUp { group } => write!(f, "caught up; voting in group {group:.8} again"),
+            Event::ShardResumed { shard, last_index: None } => {
+                write!(f, "shard {shard:.8} resumed empty after a quorum restarted")
+            }
+            Event::ShardResumed { shard, last_index: Some(index) } => write!(
+                f,
+                "shard {shard:.8} resumed from entry {index} after a quorum restarted; later \
+                 writes are lost"
+            ),
             Event::Recovered { generation } => {
                 write!(f, "disaster recovery completed; the cluster is in generation {generation}")
             }

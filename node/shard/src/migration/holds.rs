@@ -127,6 +127,10 @@ impl SlotHolds {
         });
     }
 
+    pub(super) fn retry_parked(&self) {
+        self.host.get().retry_parked();
+    }
+
     /// Tells the host that the result of [`SlotHolds::serves`] or [`SlotHolds::must_hold`] has
     /// changed.
     pub(super) fn on_ownership_change(&self) {

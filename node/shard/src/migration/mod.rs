@@ -37,6 +37,7 @@ mod entries;
 mod holds;
 mod outbox;
 mod receiver;
+mod reconcile;
 mod recovery;
 mod source;
 mod target;
@@ -200,7 +201,10 @@ impl Migrations {
     async fn run_job(self: Rc<Self>, id: JobId, side: Side) -> TaskId {
         let ctx = LeaderJobContext::new(&self.access, id);
         // The state of the slots is known only after the log has been applied.
-        if self.access.group.get().renew_lease().await.is_err() || !self.access.has_current_rules()
+        let group = self.access.group.get();
+        if group.renew_lease().await.is_err()
+            || group.is_resuming()
+            || !self.access.has_current_rules()
         {
             sleep(RECHECK_INTERVAL).await;
         } else if side == Side::Source {
@@ -314,7 +318,7 @@ impl LeaderJobContext {
     /// node no longer leads in the same term.
     fn job(&self) -> Option<Migration> {
         let group = self.access.group.get();
-        let is_leader = group.is_leader() && group.term() == self.term;
+        let is_leader = group.is_leader() && group.term() == self.term && !group.is_resuming();
         let cluster = &self.access.cluster;
         let is_active = is_leader && !cluster.membership.is_recovery_pending();
         is_active.then(|| cluster.view.topology().migration(self.id).cloned()).flatten()

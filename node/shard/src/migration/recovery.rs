@@ -110,7 +110,12 @@ fn has_keys(engine: &Engine, slot: Slot) -> bool {
 
 /// Encodes the slot transitions for `action`. A sealed or staged slot can only be served or dropped
 /// by the attempt that put it in that state. All other transitions use new attempts of `job`.
-fn transitions(engine: &Engine, job: JobId, action: SlotAction, slots: &SlotSet) -> Bytes {
+pub(super) fn transitions(
+    engine: &Engine,
+    job: JobId,
+    action: SlotAction,
+    slots: &SlotSet,
+) -> Bytes {
     let states = engine.keyspace().slots();
     let own = states.groups().filter(|(_, attempt, _)| attempt.job == *job.as_bytes());
     let next = own.map(|(_, attempt, _)| attempt.number as u32).max().unwrap_or(0) + 1;

@@ -33,8 +33,9 @@ pub(super) async fn run(ctx: &LeaderJobContext, receiver: &SlotReceiver) {
                 continue;
             }
             TargetAction::Serve => {
-                debug_assert_eq!(
-                    attempt, job.attempt,
+                // A shard without persistence may have resumed from a lagging replica.
+                debug_assert!(
+                    attempt == job.attempt || ctx.access.group.get().is_in_memory(),
                     "the staged keys are of the decided attempt"
                 );
                 SlotTransition::Serve

@@ -12,6 +12,7 @@ use quoris_engine::growth::Estimate;
 use quoris_engine::{Slot, SlotSet, WorkBudget};
 use quoris_proto::migration::MigrationHeader;
 use quoris_shard_api::Admission;
+use quoris_storage::SnapshotFile;
 use quoris_topology::recovery::protocol::{SlotAction, SlotReport};
 use tokio::time::Instant;
 
@@ -189,9 +190,9 @@ impl Shard {
         self.steps.run(task, run)
     }
 
-    /// See [`saves::take_snapshot`].
-    pub async fn take_snapshot(&self) -> bool {
-        saves::take_snapshot(&self.group()).await
+    /// See [`saves::snapshot_file`].
+    pub async fn snapshot_file(&self) -> io::Result<SnapshotFile> {
+        saves::snapshot_file(&self.group()).await
     }
 
     /// See [`crate::full_resync::ResyncWriter::begin`].

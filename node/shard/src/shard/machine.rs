@@ -9,13 +9,14 @@ use std::task::{Context, Poll};
 
 use anyhow::Context as _;
 use quoris_consensus::{
-    Committed, LoadProgress, SnapshotLoader, SnapshotProgress, SnapshotVerifier, StateMachine,
+    Committed, LoadProgress, SnapshotLoader, SnapshotProgress, SnapshotVerifier, Stamp,
+    StateMachine,
 };
 use quoris_engine::effects::Effects;
 use quoris_engine::snapshot::{Loader, SnapshotChecker};
 use quoris_engine::version::{SCRIPT_EFFECTS, is_obsolete};
 use quoris_engine::{Engine, PayloadError, Seeds, Settings};
-use quoris_types::LogPosition;
+use quoris_types::{LogPosition, Term};
 
 use super::Shard;
 use crate::budget::BackgroundTask;
@@ -197,6 +198,10 @@ impl StateMachine for ShardMachine {
         }
     }
 
+    fn include_uncommitted(&mut self, term: Term, stamp: Stamp) -> bool {
+        self.running_shard().is_some_and(|shard| shard.speculator.finish_early(term, stamp))
+    }
+
     fn apply_done(&mut self) {
         if let Some(shard) = self.shard.upgrade() {
             shard.apply_monitor.clear();
@@ -209,8 +214,10 @@ impl StateMachine for ShardMachine {
             return SnapshotProgress::Busy;
         }
         shard.limit_step_bytes();
+        let is_complete = shard.engine.is_committed() || shard.speculator.has_finished_early();
         // A paused script borrows the engine.
-        let Ok(mut engine) = shard.engine.try_borrow_mut() else { return SnapshotProgress::Busy };
+        let engine = shard.engine.try_borrow_for_maintenance().ok().filter(|_| is_complete);
+        let Some(mut engine) = engine else { return SnapshotProgress::Busy };
         if engine.is_digesting() {
             shard.verifier.expedite();
             return SnapshotProgress::Busy;

@@ -212,6 +212,7 @@ impl Shard {
                 .await
         });
         self.spawn(tasks, async |shard| Rc::clone(&shard.migrations).run().await);
+        self.spawn(tasks, async |shard| shard.migrations.reconcile_slots().await);
         self.spawn(tasks, async |shard| shard.migrations.purge_dropped_slots(&shard.steps).await);
         self.spawn(tasks, async |shard| {
             shard.apply_monitor.end_safe_mode_when_skipped(&shard.cluster).await
@@ -272,6 +273,11 @@ impl Shard {
         !self.settings.pending().is_empty()
     }
 
+    /// Returns those settings, as names and values.
+    pub fn pending_settings(&self) -> Vec<(&'static str, String)> {
+        self.settings.pending().directives()
+    }
+
     /// `DEBUG SET-ACTIVE-EXPIRE`.
     pub fn set_active_expiry(&self, is_enabled: bool) {
         self.expiry.set_enabled(is_enabled);
@@ -323,13 +329,15 @@ impl Shard {
     }
 
     /// Whether this node may serve clients as the leader: its settings have been replicated, its
-    /// state is valid, and it has joined its cluster and has not been removed.
+    /// state is valid and matches the topology, and it has joined its cluster and has not been
+    /// removed.
     #[inline]
     pub fn can_serve(&self) -> bool {
         self.settings.pending().is_empty()
             && !self.engine.has_diverged()
             && !self.engine.is_invalid()
             && self.cluster.membership.membership_error().is_none()
+            && !self.try_group().is_some_and(|group| group.is_resuming())
     }
 
     /// Bytes of the log that are in memory, including the entry that scripts are recording.

@@ -160,11 +160,7 @@ async fn snapshot_at(server: &Server, offset: u64) -> Result<SnapshotFile> {
         }
         sleep(POLL_INTERVAL).await;
     }
-    if !server.shard.take_snapshot().await {
-        return Err(SNAPSHOT_FAILED);
-    }
-    let newest = group.newest_snapshot().await.map_err(|error| snapshot_read_error(&error))?;
-    newest.ok_or(SNAPSHOT_FAILED)
+    server.shard.snapshot_file().await.map_err(|error| snapshot_read_error(&error))
 }
 
 fn snapshot_read_error(error: &dyn std::error::Error) -> CommandError {

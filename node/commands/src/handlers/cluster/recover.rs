@@ -127,12 +127,7 @@ async fn handle_step(server: &Server, session: &Session, step: Step) -> Result<V
 
 /// Saves the shard's current state in the directory of the recovery.
 async fn save_snapshot(server: &Server) -> io::Result<()> {
-    let failed = || io::Error::other("the snapshot could not be written");
-    if !server.shard.take_snapshot().await {
-        return Err(failed());
-    }
-    let snapshot = server.shard.group().newest_snapshot().await.map_err(io::Error::other)?;
-    let (snapshot, cluster) = (snapshot.ok_or_else(failed)?, &server.gateway.cluster);
+    let (snapshot, cluster) = (server.shard.snapshot_file().await?, &server.gateway.cluster);
     let name = format!("shard-index-{}.rdb", snapshot.meta().index);
     let path = cluster.recovery_dir(cluster.membership.generation()).join(name);
     tracing::warn!(path = %path.display(), "saving outdated keys before they are deleted");

@@ -67,7 +67,7 @@ impl<F: Frontend, T> ScriptFiber<F, T> {
                 .get()
                 .is_some_and(|it| !limit.is_zero() && now - it.started_at >= limit)
             {
-                scripts.stop(StopReason::TimeLimit);
+                self.service.try_stop_script(StopReason::TimeLimit);
             }
             self.service.frontend().on_event(ShardEvent::ScriptYielded);
             if let Some(result) = self.run_slice() {

@@ -64,6 +64,16 @@ impl<F: Frontend> Service<F> {
         ScriptEnd { result, is_stopped: is_aborted || stop_reason.is_some(), calls }
     }
 
+    /// Ends the running script, unless its writes could not be undone. Returns whether it did.
+    pub(super) fn try_stop_script(&self, reason: StopReason) -> bool {
+        let can_stop = !self.engine.borrow_uncommitted().has_script_written()
+            || self.group.get().can_restart_safely();
+        if can_stop {
+            self.scripts.stop(reason);
+        }
+        can_stop
+    }
+
     /// Runs a script as a read at `now_ms`. Returns the keys that it read, if its client tracks
     /// them, and its calls if it is speculative.
     pub(super) fn run_read_script(
@@ -120,8 +130,8 @@ impl<F: Frontend> Scripts<F::Client> for Service<F> {
         self.scripts.function_request.borrow().clone()
     }
 
-    fn kill_script(&self) {
-        self.scripts.stop(StopReason::Killed);
+    fn kill_script(&self) -> bool {
+        self.try_stop_script(StopReason::Killed)
     }
 
     fn is_script_stopped(&self) -> bool {

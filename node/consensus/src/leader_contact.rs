@@ -19,7 +19,7 @@ struct State {
 
 impl LeaderContact {
     /// Records that a request from a leader has arrived.
-    pub(super) fn record(&self, now: Instant) {
+    pub(crate) fn record(&self, now: Instant) {
         let mut state = self.state();
         state.last = Some(now);
         state.outdated_candidates.clear();
@@ -30,7 +30,7 @@ impl LeaderContact {
         self.state().last
     }
 
-    pub(super) fn record_outdated_candidate(&self, candidate: RaftId) {
+    pub(crate) fn record_outdated_candidate(&self, candidate: RaftId) {
         if !self.is_outdated_candidate(candidate) {
             self.state().outdated_candidates.push(candidate);
         }

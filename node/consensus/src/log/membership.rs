@@ -1,0 +1,69 @@
+//! Persists the newest membership of a group whose log is in memory.
+//!
+//! The key `raft/<group>/membership` holds the membership and the log ID of its entry. It is synced
+//! before that entry is acknowledged, so every quorum of an earlier membership includes a node that
+//! knows a later one.
+
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use quoris_storage::Meta;
+use quoris_types::GroupId;
+
+use super::AsyncMeta;
+use crate::codec;
+use crate::fault::GroupFault;
+use crate::types::StoredMembership;
+
+/// Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct MembershipStore {
+    store: AsyncMeta,
+    key: Vec<u8>,
+    fault: GroupFault,
+    newest: Arc<Mutex<StoredMembership>>,
+}
+
+impl MembershipStore {
+    pub(crate) fn open(store: AsyncMeta, group: &GroupId, fault: GroupFault) -> io::Result<Self> {
+        let key = key_of(group);
+        let bytes = store.meta.get(&key)?;
+        let newest = bytes.map(|bytes| codec::stored_membership_from_bytes(&bytes)).transpose()?;
+        Ok(Self { store, key, fault, newest: Arc::new(Mutex::new(newest.unwrap_or_default())) })
+    }
+
+    /// Whether this node has been a member of `group` with its log in memory.
+    pub(crate) fn exists(meta: &dyn Meta, group: &GroupId) -> io::Result<bool> {
+        Ok(meta.get(&key_of(group))?.is_some())
+    }
+
+    /// The membership with the highest log ID that this node has stored. It has no log ID if there
+    /// is none.
+    pub(crate) fn newest(&self) -> StoredMembership {
+        self.lock().clone()
+    }
+
+    /// Stores `membership` durably, unless a newer one is stored.
+    pub(crate) async fn record(&self, membership: &StoredMembership) -> io::Result<()> {
+        let written = async {
+            {
+                let mut newest = self.lock();
+                if membership.log_id() < newest.log_id() {
+                    return Ok(());
+                }
+                self.store.meta.put(&self.key, &codec::stored_membership_to_bytes(membership))?;
+                newest.clone_from(membership);
+            }
+            self.store.flush().await
+        };
+        written.await.map_err(|error| self.fault.raise("write the membership", error))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, StoredMembership> {
+        self.newest.lock().expect("the mutex is not poisoned")
+    }
+}
+
+fn key_of(group: &GroupId) -> Vec<u8> {
+    format!("raft/{group}/membership").into_bytes()
+}

@@ -1,0 +1,237 @@
+//! `persistence none`: restarts, snapshots that are never stored, and the refused combinations.
+//!
+//! Exit code of `cluster-cli` checked here: 4 (rejected, nothing changed).
+
+use std::fs;
+use std::net::SocketAddr;
+use std::path::Path;
+
+use quoris_tests::client::{RespConnection, info, query, query_text, text};
+use quoris_tests::cluster::Cluster;
+use quoris_tests::migration::{start_migration, wait_until_moved};
+use quoris_tests::node::Node;
+use quoris_tests::subprocess::cli;
+use quoris_tests::wait;
+use tempfile::TempDir;
+
+const ARGUMENTS: [&str; 4] = ["--persistence", "none", "--cluster-node-timeout", "1000"];
+
+/// Together with their values, the keys are larger than the log that a leader retains.
+const KEYS: usize = 400;
+const VALUE_BYTES: usize = 64 << 10;
+const VALUE_WORD: &str = "confidential";
+
+/// Starts a shard of three nodes with [`KEYS`] keys. Returns the leader's index first.
+fn start_filled_shard() -> (Cluster, [usize; 3]) {
+    let cluster = Cluster::start(1, 3, &ARGUMENTS);
+    let leader = cluster.leader_of("key");
+    fill(cluster.nodes[leader].address());
+    (cluster, [0, 1, 2].map(|step| (leader + step) % 3))
+}
+
+fn fill(leader: SocketAddr) {
+    let mut conn = RespConnection::connect(leader).expect("failed to connect");
+    let value = VALUE_WORD.repeat(VALUE_BYTES / VALUE_WORD.len());
+    for number in 0..KEYS {
+        let reply = conn.call(&["SET", &format!("key:{number}"), &value]);
+        assert_eq!(text(&reply.expect("the server replies")), "OK");
+    }
+}
+
+fn key_count(node: &Node) -> Option<usize> {
+    Some(query(node.address(), "DBSIZE").ok()?.as_integer()? as usize)
+}
+
+fn wait_until_voting(node: &Node, keys: usize) {
+    wait::until("the node votes and has the keys", || {
+        let role: String = info(node.address(), "quoris_role")?;
+        (["leader", "follower"].contains(&&*role) && key_count(node)? == keys).then_some(())
+    });
+}
+
+/// Sends a command with `key` to its leader until the reply is not an error.
+fn call_leader(cluster: &Cluster, key: &str, request: &str) -> String {
+    wait::until("the leader serves the key", || {
+        let reply = query(cluster.nodes[cluster.leader_of(key)].address(), request).ok()?;
+        reply.as_error().is_none().then(|| text(&reply))
+    })
+}
+
+fn wait_for_event(node: &Node, event: &str) {
+    wait::until(event, || {
+        let events = cli(&["log", "events", &node.address().to_string()]).stdout;
+        events.contains(event).then_some(())
+    });
+}
+
+fn has_value_on_disk(path: &Path) -> bool {
+    match fs::read_dir(path) {
+        Ok(entries) => entries.flatten().any(|entry| has_value_on_disk(&entry.path())),
+        Err(_) => fs::read(path).is_ok_and(|it| String::from_utf8_lossy(&it).contains(VALUE_WORD)),
+    }
+}
+
+#[test]
+fn rolling_restart_keeps_the_data_and_stores_none_of_it() {
+    let (mut cluster, order) = start_filled_shard();
+    for index in order {
+        cluster.nodes[index].kill();
+        cluster.nodes[index].restart();
+        wait_until_voting(&cluster.nodes[index], KEYS);
+    }
+    for node in &cluster.nodes {
+        assert!(node.log().contains("installing a snapshot"), "{}", node.log());
+        assert!(!node.log().contains("a quorum has restarted"), "{}", node.log());
+        assert!(!has_value_on_disk(&node.data_dir()));
+        let log_bytes: usize = info(node.address(), "mem_replication_backlog").expect("a field");
+        assert!(log_bytes < KEYS * VALUE_BYTES / 4 * 3, "{log_bytes}");
+    }
+}
+
+#[test]
+fn shard_resumes_from_the_survivor() {
+    let (mut cluster, [leader, survivor, other]) = start_filled_shard();
+    wait_until_voting(&cluster.nodes[survivor], KEYS);
+    [leader, other].into_iter().for_each(|index| cluster.nodes[index].kill());
+    [leader, other].into_iter().for_each(|index| cluster.nodes[index].restart());
+    cluster.nodes.iter().for_each(|node| wait_until_voting(node, KEYS));
+    assert_eq!(call_leader(&cluster, "new", "SET new 1"), "OK");
+    wait_for_event(&cluster.nodes[survivor], "resumed from entry");
+}
+
+/// The script's writes are in the leader's state, and can commit only after a follower has received
+/// that state.
+#[test]
+fn followers_catch_up_while_a_script_waits_for_them() {
+    let (mut cluster, [leader, first, second]) = start_filled_shard();
+    let address = cluster.nodes[leader].address();
+    let mut conn = RespConnection::connect(address).expect("failed to connect");
+    let script = "redis.call('SET', 'script', 1) return 7";
+    let mut request = Vec::new();
+    quoris_resp::encode_command(&mut request, ["EVAL", script, "0"].map(str::as_bytes).into_iter());
+    [first, second].into_iter().for_each(|index| cluster.nodes[index].kill());
+    conn.send(&request).expect("failed to send");
+    [first, second].into_iter().for_each(|index| cluster.nodes[index].restart());
+    // On a slow machine the script is rejected, or its outcome is unknown.
+    let reply = conn.reply().expect("the server replies");
+    let has_written = call_leader(&cluster, "script", "GET script") == "1";
+    assert!(has_written || reply.as_error().is_some(), "{reply:?}");
+    cluster.nodes.iter().for_each(|node| wait_until_voting(node, KEYS + usize::from(has_written)));
+}
+
+#[test]
+fn survivor_that_returns_late_discards_its_data() {
+    let (mut cluster, [late, first, second]) = start_filled_shard();
+    cluster.nodes[late].signal("-STOP");
+    [first, second].into_iter().for_each(|index| cluster.nodes[index].kill());
+    [first, second].into_iter().for_each(|index| cluster.nodes[index].restart());
+    wait::until("a restarted node accepts a write", || {
+        let accepts =
+            |index: &usize| query_text(cluster.nodes[*index].address(), "SET a 1") == "OK";
+        [first, second].iter().any(accepts).then_some(())
+    });
+    let has_reported = |node: &Node| node.log().contains("the shard resumes empty");
+    wait::until("the loss is logged", || cluster.nodes.iter().any(has_reported).then_some(()));
+    cluster.nodes[late].signal("-CONT");
+    cluster.nodes.iter().for_each(|node| wait_until_voting(node, 1));
+}
+
+#[test]
+fn full_restart_keeps_the_slots_and_the_configured_policy() {
+    let arguments = [&ARGUMENTS[..], &["--maxmemory-policy", "allkeys-lru"]].concat();
+    let mut cluster = Cluster::start(2, 1, &arguments);
+    // The key is in slot 12539.
+    let source = cluster.leader_of("key");
+    call_leader(&cluster, "key", "SET key 1");
+    start_migration(&cluster, "12000 13000", 1 - source);
+    wait_until_moved(&cluster);
+    cluster.nodes.iter_mut().for_each(Node::kill);
+    cluster.nodes.iter_mut().for_each(Node::restart);
+    cluster.nodes.iter().for_each(|node| wait_for_event(node, "resumed empty"));
+    cluster.wait_until_healthy();
+    assert_eq!(call_leader(&cluster, "key", "SET key 2 NX"), "OK");
+    assert_eq!(cluster.leader_of("key"), 1 - source);
+    start_migration(&cluster, "12000 13000", source);
+    wait::until("the key is back", || (key_count(&cluster.nodes[source])? == 1).then_some(()));
+    let memory = query_text(cluster.nodes[source].address(), "INFO memory");
+    assert!(memory.contains("maxmemory_policy:allkeys-lru"), "{memory}");
+}
+
+#[test]
+fn backup_works_although_save_does_not() {
+    let source = Node::start(&ARGUMENTS);
+    fill(source.address());
+    for request in ["SAVE", "BGSAVE", "BGREWRITEAOF"] {
+        assert!(query_text(source.address(), request).contains("persistence is none"), "{request}");
+    }
+    assert!(query_text(source.address(), "WAITAOF 1 0 0").contains("appendonly is disabled"));
+    let dir = TempDir::new().expect("failed to create a temp directory");
+    let path = dir.path().join("backup").display().to_string();
+    cli(&["backup", &path, &source.address().to_string()]).success();
+    assert!(!has_value_on_disk(&source.data_dir()));
+    let target = Node::start(&[]);
+    cli(&["restore", &path, &target.address().to_string()]).success();
+    assert_eq!(key_count(&target), Some(KEYS));
+}
+
+#[test]
+fn script_that_has_written_to_the_only_copy_cannot_be_killed() {
+    let limits = ["--busy-reply-threshold", "1", "--script-time-limit", "1"];
+    let node = Node::start(&[&ARGUMENTS[..], &limits].concat());
+    let mut conn = RespConnection::connect(node.address()).expect("failed to connect");
+    let reply = conn.call(&["EVAL", "while true do end", "0"]).expect("the server replies");
+    assert!(text(&reply).contains("script-time-limit"), "{reply:?}");
+    conn.send(b"EVAL \"redis.call('SET', 'a', 1) while true do end\" 0\r\n")
+        .expect("failed to send");
+    wait::until("the script runs", || {
+        query_text(node.address(), "PING").starts_with("BUSY").then_some(())
+    });
+    assert!(query_text(node.address(), "SCRIPT KILL").starts_with("UNKILLABLE"));
+}
+
+#[test]
+fn data_directory_keeps_its_persistence() {
+    let start_error = |node: &Node| {
+        let output = node.run_until_exit();
+        assert_eq!(output.code, Some(1), "{output:?}");
+        output.stdout + &output.stderr
+    };
+    let mut durable = Node::start(&["--appendonly", "no"]);
+    assert_eq!(query_text(durable.address(), "SET key 1"), "OK");
+    durable.kill();
+    durable.set_arguments(&ARGUMENTS);
+    assert!(start_error(&durable).contains("the directory holds data"));
+    durable.set_arguments(&[]);
+    durable.restart();
+    assert_eq!(query_text(durable.address(), "GET key"), "1");
+
+    let mut cache = Node::start(&ARGUMENTS);
+    assert_eq!(query_text(cache.address(), "SET key 1"), "OK");
+    cache.kill();
+    cache.set_arguments(&[]);
+    assert!(start_error(&cache).contains("was created with persistence none"));
+    cache.set_arguments(&["--persistence", "none", "--archive-dir", "/"]);
+    assert!(start_error(&cache).contains("no log to archive"));
+    cache.set_arguments(&ARGUMENTS);
+    fs::write(cache.data_dir().join("dump.rdb"), "REDIS").expect("failed to write the file");
+    assert!(start_error(&cache).contains("persistence none cannot load it"));
+}
+
+#[test]
+fn shard_with_mixed_persistence_is_refused() {
+    let (durable, cache, third) = (Node::start(&[]), Node::start(&ARGUMENTS), Node::start(&[]));
+    let [first, second, third] = [&durable, &cache, &third].map(|node| node.address().to_string());
+    let create = ["create", "--yes", "--replicas", "2", &first, &second, &third];
+    for arguments in [&create[..], &["add-node", "--yes", &second, "--node", &first]] {
+        let output = cli(arguments);
+        assert_eq!(output.code, Some(4), "{output:?}");
+        assert!(output.stderr.contains("all nodes of a shard need the same value"), "{output:?}");
+    }
+    // A node that is invited without cluster-cli receives no entries.
+    assert_eq!(query_text(durable.address(), "SET key 1"), "OK");
+    let mut cluster = Cluster::from_nodes(1, vec![durable]);
+    cluster.invite(cache, "");
+    cluster.nodes[1].wait_for_log("must have the same persistence setting");
+    assert_eq!(query_text(cluster.nodes[0].address(), "SET key 2"), "OK");
+    assert!(!query_text(cluster.nodes[1].address(), "INFO keyspace").contains("db0"));
+}
