@@ -5,6 +5,10 @@
 //! belong, the others take `k`. When the parts hold more than [`PART_LOAD`] entries each on
 //! average, part number `j` is split into itself and a new last part. So no part ever holds much
 //! more than twice the average, and an insertion rehashes one part at most.
+//!
+//! The parts fill at the same rate, so all of them would outgrow their tables just after their
+//! number reaches a power of two. They are enlarged beforehand, at regular intervals.
+//!
 //! Source: Witold Litwin, "Linear hashing: a new tool for file and table addressing", VLDB 1980.
 
 use alloc::vec::Vec;
@@ -16,6 +20,9 @@ use crate::keyspace::prefetch;
 /// How many entries a part holds on average before one is split. A little less than 7/8 of a
 /// power of two, so that a part that was just split fits the smaller table.
 const PART_LOAD: usize = 3400;
+
+/// The number of insertions between two parts being enlarged in advance.
+const ENLARGE_INTERVAL: usize = PART_LOAD / 8;
 
 /// Entry numbers by key hash.
 #[derive(Clone, Debug, Default)]
@@ -36,14 +43,16 @@ impl Index {
         if self.len >= self.parts.len() * PART_LOAD {
             self.split(&rehash);
         }
+        if self.len.is_multiple_of(ENLARGE_INTERVAL)
+            && let Some(table) = self.part_to_enlarge().and_then(|part| self.parts.get_mut(part))
+            && table.capacity() < PART_LOAD * 3 / 2
+        {
+            resize(table, 2 * PART_LOAD, &rehash);
+        }
         let part = self.part_of(hash);
         let table = &mut self.parts[part];
         if table.len() == table.capacity() {
-            let len = (2 * table.len()).max(3);
-            let old = core::mem::replace(table, HashTable::with_capacity(len));
-            for number in sorted_numbers(old) {
-                table.insert_unique(rehash(number), number, |&number| rehash(number));
-            }
+            resize(table, (2 * table.len()).max(3), &rehash);
         }
         table.insert_unique(hash, number, |&number| rehash(number));
         self.len += 1;
@@ -119,6 +128,17 @@ impl Index {
         if part < parts { part } else { part & (mask >> 1) }
     }
 
+    /// Returns the part that is due to be enlarged, if the number of parts is about to reach a power
+    /// of two. A small index is exempt, and so is one that has spare parts from [`Index::reserve`].
+    fn part_to_enlarge(&self) -> Option<usize> {
+        let parts = self.parts.len();
+        if parts < 8 || parts != self.len / PART_LOAD + 1 {
+            return None;
+        }
+        let next_power = parts.next_power_of_two();
+        next_power.checked_sub((next_power * PART_LOAD - self.len).div_ceil(ENLARGE_INTERVAL))
+    }
+
     /// Adds a part, and moves the entries that now hash to it out of the part that is split.
     fn split(&mut self, rehash: &impl Fn(u32) -> u64) {
         let new_part = self.parts.len();
@@ -128,14 +148,22 @@ impl Index {
         }
         let source = split_source(new_part);
         let old = core::mem::take(&mut self.parts[source]);
+        let capacity = if self.part_to_enlarge().is_some() { 2 * PART_LOAD } else { old.len() / 2 };
         for part in [source, new_part] {
-            self.parts[part] = HashTable::with_capacity(old.len() / 2);
+            self.parts[part] = HashTable::with_capacity(capacity);
         }
         for number in sorted_numbers(old) {
             let hash = rehash(number);
             let part = self.part_of(hash);
             self.parts[part].insert_unique(hash, number, |&number| rehash(number));
         }
+    }
+}
+
+/// Moves a part's entries into a new table with room for `capacity` entries.
+fn resize(part: &mut HashTable<u32>, capacity: usize, rehash: &impl Fn(u32) -> u64) {
+    for number in sorted_numbers(core::mem::replace(part, HashTable::with_capacity(capacity))) {
+        part.insert_unique(rehash(number), number, |&number| rehash(number));
     }
 }
 
@@ -178,6 +206,22 @@ mod tests {
                 |number| index.find(hash_of(number), |&found| found == number) == Some(number)
             ));
             index.insert(hash_of(count), count, hash_of);
+        }
+    }
+
+    #[test]
+    fn parts_do_not_all_grow_at_the_same_time() {
+        const BATCH: u32 = 2000;
+        let (mut index, moved) = (Index::default(), Cell::new(0));
+        for number in 0..1_000_000 {
+            index.insert(hash_of(number), number, |number| {
+                moved.set(moved.get() + 1);
+                hash_of(number)
+            });
+            if number % BATCH == 0 {
+                let moved = moved.take();
+                assert!(moved <= 16 * BATCH, "{moved} moved in the batch before {number}");
+            }
         }
     }
 
