@@ -34,6 +34,7 @@ mod disk;
 mod faults;
 mod harness;
 pub mod history;
+pub mod idle_traffic;
 pub mod invariants;
 mod machine;
 mod memory;

@@ -4,6 +4,7 @@
 //! invariant is violated.
 
 use std::collections::BTreeSet;
+use std::num::NonZeroU8;
 use std::process::{self, Command, ExitCode, Output};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc;
@@ -12,6 +13,7 @@ use std::{env, thread};
 
 use clap::Parser;
 use quoris_simulation::Scenario;
+use quoris_simulation::idle_traffic::IdleTraffic;
 use quoris_simulation::profile::FaultProfile;
 use quoris_simulation::workload::Workload;
 
@@ -65,10 +67,16 @@ struct Options {
     /// Run the first seed in this process, for a debugger or profiler
     #[arg(long)]
     in_process: bool,
+    /// Instead of running seeds, count the messages of idle clusters with these numbers of shards
+    #[arg(long, value_name = "SHARDS", value_delimiter = ',')]
+    idle_traffic: Vec<NonZeroU8>,
 }
 
 fn main() -> ExitCode {
     let options = Options::parse();
+    if !options.idle_traffic.is_empty() {
+        return print_idle_traffic(&options.idle_traffic);
+    }
     if options.in_process {
         return run_in_process(&options);
     }
@@ -77,6 +85,23 @@ fn main() -> ExitCode {
     let arguments = child_arguments(seed, &skipped).join(" ");
     println!("to replay: make sim ARGS='{arguments} --trace'");
     ExitCode::FAILURE
+}
+
+fn print_idle_traffic(shard_counts: &[NonZeroU8]) -> ExitCode {
+    for shards in shard_counts {
+        match IdleTraffic::measure(shards.get().into()) {
+            Ok(IdleTraffic { mean, max }) => {
+                println!(
+                    "{shards} shards: {mean:.1} messages per node and second, at most {max:.1}"
+                );
+            }
+            Err(error) => {
+                println!("{shards} shards: {error}");
+                return ExitCode::FAILURE;
+            }
+        }
+    }
+    ExitCode::SUCCESS
 }
 
 #[expect(clippy::disallowed_methods, reason = "the thread is outside the simulation")]

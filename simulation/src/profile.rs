@@ -99,6 +99,21 @@ pub(crate) enum Eviction {
 }
 
 impl ClusterSpec {
+    pub const ONE_SHARD: ClusterSpec = ClusterSpec {
+        shards: 1,
+        nodes_per_shard: 3,
+        spares: 0,
+        has_standalone: false,
+        standalone_timeout_ms: None,
+        engine_version: ENGINE_VERSION,
+        appendfsync: "always",
+        is_in_memory: false,
+        node_timeouts_ms: &[300, 400, 400, 600],
+        has_tls: false,
+        has_archive: false,
+        eviction: Eviction::Off,
+    };
+
     /// Returns the number of members and spares. They have the lowest node indexes.
     pub fn node_count(self) -> usize {
         self.shards * self.nodes_per_shard + self.spares
@@ -160,18 +175,9 @@ impl FaultProfile {
     /// Draws a cluster that suits this profile.
     pub(crate) fn random_spec(self, rng: &mut Random) -> ClusterSpec {
         let spec = ClusterSpec {
-            shards: 1,
-            nodes_per_shard: 3,
-            spares: 0,
-            has_standalone: false,
-            standalone_timeout_ms: None,
-            engine_version: ENGINE_VERSION,
-            appendfsync: "always",
-            is_in_memory: false,
-            node_timeouts_ms: &[300, 400, 400, 600],
             has_tls: rng.percent(15),
             has_archive: rng.percent(40),
-            eviction: Eviction::Off,
+            ..ClusterSpec::ONE_SHARD
         };
         match self {
             FaultProfile::Storage | FaultProfile::Losses | FaultProfile::Stalls => spec,

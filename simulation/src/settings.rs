@@ -51,9 +51,18 @@ pub struct NodeSettings {
 }
 
 impl NodeSettings {
+    /// Returns the production defaults, except that the cluster bus does not use TLS.
+    pub fn defaults() -> NodeSettings {
+        let mut settings = NodeSettings::default();
+        settings.set("cluster-port", BUS_PORT);
+        settings.set("cluster-require-join", "yes");
+        settings.set("tls-cluster", "no");
+        settings
+    }
+
     /// Draws the settings of a node of the cluster `spec`.
     pub fn random(rng: &mut Random, spec: ClusterSpec) -> NodeSettings {
-        let mut settings = NodeSettings { directives: BTreeMap::new(), limits: random_limits(rng) };
+        let mut settings = NodeSettings { limits: random_limits(rng), ..NodeSettings::defaults() };
         for (name, values) in CHOICES {
             settings.set(name, rng.choose(values));
         }
@@ -62,8 +71,6 @@ impl NodeSettings {
                 settings.set(name, rng.choose(values));
             }
         }
-        settings.set("cluster-port", BUS_PORT);
-        settings.set("cluster-require-join", "yes");
         settings.set("appendfsync", spec.appendfsync);
         settings.set("cluster-node-timeout", rng.choose(spec.node_timeouts_ms));
         let uses_tls = spec.has_tls && rng.percent(80);

@@ -5,6 +5,7 @@ use std::process::{Command, Output};
 
 use clap::ValueEnum as _;
 use quoris_simulation::Scenario;
+use quoris_simulation::idle_traffic::IdleTraffic;
 use quoris_simulation::profile::FaultProfile;
 use quoris_simulation::workload::Workload;
 
@@ -52,6 +53,13 @@ fn invariants_hold_with_three_shards() {
     let profile = Some(FaultProfile::Moves);
     let report = Scenario { profile, shards: Some(3), ..Scenario::new(1) }.run();
     assert_eq!(report.violation, None);
+}
+
+#[test]
+fn idle_traffic_per_node_does_not_grow_with_the_cluster() {
+    let [small, large] = [3, 8].map(|shards| IdleTraffic::measure(shards).unwrap().mean);
+    assert!(small > 1.0, "only {small} messages per second were counted");
+    assert!(large < 1.5 * small, "{large} messages per second at 24 nodes, {small} at 9");
 }
 
 /// Without fsync, either an acknowledged write is lost, or a replica stops because it has entries
