@@ -89,7 +89,7 @@ const DIRECTIVES: &[Directive] = &[
         (0, i64::MAX),
         0,
         "Bandwidth limit in bytes per second for each outgoing slot migration job; 0 for no \
-         limit.",
+         limit. A job also slows down by itself while its source shard serves clients.",
     ),
     text(
         "cluster-announce-ip",
