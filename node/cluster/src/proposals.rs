@@ -221,6 +221,10 @@ impl Proposer {
         };
         let time_limit = self.peers.timing().quorum_timeout();
         let result = if leader == self.view.raft_id() {
+            // The first leader must commit the plan first, or the change would be rejected.
+            if !self.view.is_formed() && !matches!(change, Change::Form(_)) {
+                return Err(ProposeError::NotAppended { leader: None });
+            }
             timeout(time_limit, self.propose_local(payload)).await
         } else {
             timeout(time_limit, self.forward(leader, payload)).await

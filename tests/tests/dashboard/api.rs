@@ -33,7 +33,7 @@ fn run_commands(admin_port: u16, session: &str, request: &Value) -> Value {
 fn commands_run_as_logged_in_user() {
     let (node, admin_port) = start_node();
     for line in ["ACL SETUSER ann on >secret ~* +get +ping", "CONFIG SET requirepass word"] {
-        query(node.address(), line).expect("the server replies");
+        assert_eq!(quoris_tests::client::query_text(node.address(), line), "OK");
     }
     for credentials in
         [json!({}), json!({"user": "ann", "password": "word"}), json!({"password": ""})]
