@@ -224,9 +224,9 @@ const MUTANTS: &[Mutant] = &[
     Mutant {
         description: "a leader sends entries across the gap that a purge has left",
         arguments: "--profile no-fsync",
-        file: "node/consensus/src/log/segments.rs",
-        original: "if range.start > start",
-        replacement: "ORIGINAL && !ENABLED",
+        file: "node/consensus/src/log/mod.rs",
+        original: "first <= requested",
+        replacement: "ORIGINAL || ENABLED",
     },
     Mutant {
         description: "log entries are acknowledged before fsync",

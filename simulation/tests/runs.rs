@@ -58,7 +58,7 @@ fn invariants_hold_with_three_shards() {
 #[test]
 fn idle_traffic_per_node_does_not_grow_with_the_cluster() {
     let [small, large] = [3, 8].map(|shards| IdleTraffic::measure(shards).unwrap().mean);
-    assert!(small > 1.0, "only {small} messages per second were counted");
+    assert!((10.0..40.0).contains(&small), "{small} messages per second at 9 nodes");
     assert!(large < 1.5 * small, "{large} messages per second at 24 nodes, {small} at 9");
 }
 

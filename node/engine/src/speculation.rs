@@ -43,9 +43,6 @@ use crate::spec::Group;
 /// Bits of the filter of written keys.
 const FILTER_BITS: usize = 1 << 16;
 
-/// A payload with more unused capacity than this is shrunk before it is proposed.
-const SPARE_BYTES_MAX: usize = 64 << 10;
-
 /// The keys that an entry may have changed, in any database. It has false positives, but no false
 /// negatives.
 struct WrittenKeys {
@@ -395,9 +392,7 @@ impl SpeculativeEntry {
             }
         }
         // The log accounts only for the length of an entry.
-        if self.payload.capacity() - self.payload.len() > SPARE_BYTES_MAX {
-            self.payload.shrink_to_fit();
-        }
+        self.payload.shrink_to_fit();
         engine.recorded_bytes = self.payload.capacity();
         core::mem::take(&mut self.payload)
     }

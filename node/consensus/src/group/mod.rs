@@ -410,7 +410,7 @@ impl GroupHandle {
         match &self.0.store {
             LogStore::Segments(store) => store.cached_bytes(),
             LogStore::Meta(_) => 0,
-            LogStore::Memory(log) => log.bytes_after(None) as usize,
+            LogStore::Memory(log) => log.memory_bytes(),
         }
     }
 

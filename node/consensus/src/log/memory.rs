@@ -11,11 +11,14 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader};
-use quoris_types::LogIndex;
+use quoris_types::{LogIndex, size_class};
 
 use super::{LogBounds, MembershipStore, READ_BATCH_BYTES, VoteStore, clamp_range};
 use crate::timeline::{EntryTimeline, Stage};
 use crate::types::{Entry, LogId, SnapshotMeta, Stamp, StoredMembership, TypeConfig, Vote};
+
+/// The allocation through which the clones of a payload share it.
+const REFERENCE_COUNT_BYTES: usize = 24;
 
 /// Cheap to clone.
 #[derive(Clone)]
@@ -68,7 +71,7 @@ impl Entries {
     fn push(&mut self, entry: Entry) {
         assert_eq!(entry.log_id.index, self.indexes().end, "entries are appended in order");
         let payload_bytes = match &entry.payload {
-            EntryPayload::Normal(batch) => batch.payload.len(),
+            EntryPayload::Normal(batch) => size_class(batch.payload.len()) + REFERENCE_COUNT_BYTES,
             EntryPayload::Blank | EntryPayload::Membership(_) => 0,
         };
         self.queue.push_back((self.end_offset, entry));
@@ -103,6 +106,13 @@ impl MemoryLog {
     pub(crate) fn bytes_after(&self, index: Option<LogIndex>) -> u64 {
         let entries = self.entries();
         entries.end_offset - entries.offset_at(entries.count_through(index.map(|index| index.0)))
+    }
+
+    /// The memory of all entries, and the unused capacity of their queue.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        let entries = self.entries();
+        let unused = entries.queue.capacity() - entries.queue.len();
+        (entries.end_offset - entries.offset_at(0)) as usize + unused * size_of::<(u64, Entry)>()
     }
 
     /// The lowest index through which the log must be purged so that at most `bytes` remain.

@@ -31,9 +31,14 @@ use crate::types::TypeConfig;
 
 /// Maximum number of requests in flight.
 const WINDOW_REQUESTS: usize = 64;
-/// Bytes in flight after which no further request is sent. One request may
-/// exceed it by its own size.
-const WINDOW_BYTES: usize = 16 << 20;
+/// Bytes in flight after which no further request is sent. One request may exceed it by its own
+/// size. Entries that are in flight but no longer in the log cache count toward `maxmemory`.
+const WINDOW_BYTES: usize = 4 << 20;
+/// The same until the follower has replied on this stream. Streams to a stalled follower are opened
+/// repeatedly, and each keeps its requests until the connection closes.
+const INITIAL_WINDOW_BYTES: usize = 256 << 10;
+/// More bytes in flight than is usual for a follower that is in sync.
+const CATCH_UP_BYTES: usize = 512 << 10;
 
 /// A stream of appends to one follower.
 pub(super) struct AppendStream {
@@ -41,6 +46,7 @@ pub(super) struct AppendStream {
     replies: Replies,
     in_flight: VecDeque<InFlight>,
     in_flight_bytes: usize,
+    has_replied: bool,
     /// Number of the current session.
     session: u64,
     follower: RaftId,
@@ -110,6 +116,7 @@ impl AppendStream {
             replies: Replies::Pending(Box::pin(call)),
             in_flight: VecDeque::new(),
             in_flight_bytes: 0,
+            has_replied: false,
             session: 0,
             follower,
             acks,
@@ -122,12 +129,12 @@ impl AppendStream {
     }
 
     pub(super) fn has_capacity(&self) -> bool {
-        self.in_flight.len() < WINDOW_REQUESTS && self.in_flight_bytes < WINDOW_BYTES
+        let window_bytes = if self.has_replied { WINDOW_BYTES } else { INITIAL_WINDOW_BYTES };
+        self.in_flight.len() < WINDOW_REQUESTS && self.in_flight_bytes < window_bytes
     }
 
-    /// Whether more bytes are in flight than is usual for a follower that is in sync.
     pub(super) fn is_catching_up(&self) -> bool {
-        self.in_flight_bytes >= WINDOW_BYTES / 32
+        self.in_flight_bytes >= CATCH_UP_BYTES
     }
 
     /// Whether a request of this session is still unanswered.
@@ -163,27 +170,24 @@ impl AppendStream {
         Ok(())
     }
 
-    /// Returns the next reply of this session. Cancel safe.
-    pub(super) async fn next_session_reply(
+    /// Returns the next reply, or `None` if it belongs to an earlier session. Cancel safe.
+    pub(super) async fn next_reply(
         &mut self,
-    ) -> Result<StreamAppendResult<TypeConfig>, Status> {
-        loop {
-            let reply = self.next_wire_reply().await?;
-            let request = self
-                .in_flight
-                .pop_front()
-                .ok_or_else(|| Status::internal("received a reply without a request"))?;
-            self.in_flight_bytes -= request.bytes;
-            self.acks.record(self.follower, &request, &reply);
-            let result = decode_reply(reply)?;
-            if request.session == self.session {
-                return Ok(result);
-            }
-            if result.is_err() {
-                // The follower closes the stream after a rejection.
-                return Err(Status::aborted("an earlier append was refused"));
-            }
+    ) -> Result<Option<StreamAppendResult<TypeConfig>>, Status> {
+        let reply = self.next_wire_reply().await?;
+        let request = self
+            .in_flight
+            .pop_front()
+            .ok_or_else(|| Status::internal("received a reply without a request"))?;
+        self.in_flight_bytes -= request.bytes;
+        self.has_replied = true;
+        self.acks.record(self.follower, &request, &reply);
+        let result = decode_reply(reply)?;
+        if request.session == self.session {
+            return Ok(Some(result));
         }
+        // The follower closes the stream after a rejection.
+        result.map(|_| None).map_err(|_| Status::aborted("an earlier append was refused"))
     }
 
     async fn next_wire_reply(&mut self) -> Result<wire::AppendReply, Status> {

@@ -162,7 +162,8 @@ struct AppendSession<'a, S> {
 enum SessionEvent {
     /// The entries that the follower needs next are about to be purged.
     CutOff,
-    Reply(Result<StreamAppendResult<TypeConfig>, Status>),
+    /// `None` for a reply to an earlier session, which only frees capacity.
+    Reply(Option<Result<StreamAppendResult<TypeConfig>, Status>>),
     Request(Option<AppendEntriesRequest<TypeConfig>>),
 }
 
@@ -227,7 +228,8 @@ where
                     let reason = "the follower is lagging and blocks log purging";
                     return Some(Err(Status::aborted(reason)));
                 }
-                SessionEvent::Reply(reply) => return Some(reply),
+                SessionEvent::Reply(Some(reply)) => return Some(reply),
+                SessionEvent::Reply(None) => {}
                 SessionEvent::Request(Some(request)) => {
                     let next = request.prev_log_id.map_or(0, |log_id| log_id.index + 1);
                     if *class == TrafficClass::Entries
@@ -268,13 +270,13 @@ where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
 {
     let (has_capacity, is_busy) = (append_stream.has_capacity(), append_stream.awaits_reply());
-    let mut reply = pin!(append_stream.next_session_reply());
+    let mut reply = pin!(append_stream.next_reply());
     let event = poll_fn(|cx| {
         if cut_off.as_mut().poll(cx).is_ready() {
             return Poll::Ready(SessionEvent::CutOff);
         }
         if let Poll::Ready(reply) = reply.as_mut().poll(cx) {
-            return Poll::Ready(SessionEvent::Reply(reply));
+            return Poll::Ready(SessionEvent::Reply(reply.transpose()));
         }
         if let Some(input) = &mut input
             && has_capacity

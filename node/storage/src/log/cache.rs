@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use quoris_types::LogIndex;
+use quoris_types::{LogIndex, size_class};
 
 use super::record::Record;
 
@@ -82,5 +82,5 @@ impl Cache {
 }
 
 fn memory_bytes(record: &Record) -> usize {
-    size_of::<Record>() + record.payload.len()
+    size_of::<Record>() + size_class(record.payload.len())
 }

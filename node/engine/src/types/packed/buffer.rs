@@ -3,6 +3,8 @@
 use alloc::vec::Vec;
 use core::ops::Range;
 
+use quoris_types::size_class;
+
 /// Reserves `extra` more bytes, rounding up to the allocator's size class instead of doubling.
 #[inline]
 pub(in crate::types) fn reserve(bytes: &mut Vec<u8>, extra: usize) {
@@ -10,13 +12,6 @@ pub(in crate::types) fn reserve(bytes: &mut Vec<u8>, extra: usize) {
     if needed > bytes.capacity() {
         bytes.reserve_exact(size_class(needed) - bytes.len());
     }
-}
-
-/// Rounds up to an allocator size class. There are four per power of two, so growth is still
-/// geometric.
-const fn size_class(bytes: usize) -> usize {
-    let step = bytes.next_power_of_two() / 8;
-    bytes.next_multiple_of(if step < 8 { 8 } else { step })
 }
 
 /// Releases memory if well over half of the capacity is unused.

@@ -410,6 +410,8 @@ impl<C: Client, S> Batch<C, S> {
     /// Closes the batch and returns its payload, to be proposed.
     pub(crate) fn close(&mut self) -> Bytes {
         assert!(self.payload.len() <= ENTRY_BYTES_MAX, "requests are bounded when they are read");
+        // The log accounts only for the length of an entry.
+        self.payload.shrink_to_fit();
         self.proposed = Bytes::from(std::mem::take(&mut self.payload));
         self.proposed.clone()
     }
