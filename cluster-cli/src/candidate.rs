@@ -244,11 +244,6 @@ impl NewNode {
     }
 }
 
-/// The value of `persistence` in the fields of `INFO`.
-pub fn persistence_of(server_info: &Fields) -> &str {
-    server_info.get("quoris_persistence").map_or("aof", String::as_str)
-}
-
 /// Checks that the members of one shard, given as addresses and values of `persistence`, agree on it.
 pub fn require_same_persistence<'a>(
     members: impl IntoIterator<Item = (String, &'a str)>,
@@ -344,7 +339,7 @@ pub async fn inspect_node(address: &Endpoint, password: Option<&str>) -> CliResu
         zone: settings.get("cluster-zone").cloned().unwrap_or_default(),
         key_count: key_count(&server_info),
         memory_capacity,
-        persistence: persistence_of(&server_info).to_owned(),
+        persistence: quoris_diagnostics::status::persistence_of(&server_info).to_owned(),
         view,
         join_state,
     })

@@ -14,7 +14,7 @@ use crate::{
     endpoint::Identity,
     health::{GroupStatus, NodeHealth},
     reply::ReplyExt,
-    view::{Member, Role, View},
+    view::{Member, Role, Shard, View},
 };
 
 /// The `name:value` lines of a reply, by name.
@@ -220,6 +220,12 @@ impl ClusterStatus {
         Some(applied(report)?.saturating_sub(applied(self.report(&follower.id)?)?))
     }
 
+    /// The value of `persistence` in a shard, if one of its members has responded.
+    pub fn persistence(&self, shard: &Shard) -> Option<&str> {
+        let report = shard.members.iter().find_map(|member| self.report(&member.id))?;
+        Some(persistence_of(&report.server_info))
+    }
+
     /// The address to name in recommended commands: that of the topology leader, which needs no
     /// other node to forward a change, or else of any node that answered.
     pub fn suggested_seed(&self) -> String {
@@ -255,6 +261,11 @@ pub fn parse_info(reply: &Reply) -> Fields {
     let text = reply.text().unwrap_or_default();
     let pairs = text.lines().filter_map(|line| line.split_once(':'));
     pairs.map(|(name, value)| (name.into(), value.trim_end().into())).collect()
+}
+
+/// The value of `persistence` in the fields of `INFO`.
+pub fn persistence_of(server_info: &Fields) -> &str {
+    server_info.get("quoris_persistence").map_or("aof", String::as_str)
 }
 
 /// Parses a numeric field.

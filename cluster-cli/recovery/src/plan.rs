@@ -115,7 +115,8 @@ impl Plan {
             plan.steps.push("the nodes are reconnected at their current addresses".to_owned());
         }
         let mut lost = BTreeSet::new();
-        if plan.add_group("the topology group", GroupKind::Topology, &Vec::from_iter(survivors))? {
+        let remaining = in_shards_with_data(survivors)?;
+        if plan.add_group("the topology group", GroupKind::Topology, &remaining)? {
             lost.extend(missing.iter().map(|node| node.id));
         }
         for (index, shard) in topology.shards().iter().enumerate() {
@@ -265,6 +266,24 @@ impl Plan {
         }
         unskippable
     }
+}
+
+/// The survivors whose shard has a survivor with data. The others are declared lost.
+fn in_shards_with_data(survivors: &[Survivor]) -> Result<Vec<&Survivor>, Error> {
+    let may_have_data = |node: &Survivor| {
+        node.status.shard_log.last.is_some() || node.status.shard_log.fault.is_some()
+    };
+    let shards: BTreeSet<ShardId> =
+        survivors.iter().filter(|node| may_have_data(node)).map(|node| node.status.shard).collect();
+    if shards.is_empty() {
+        return Err(Error::Refused(
+            "none of these nodes has data. With persistence none, a shard resumes by itself once \
+             most of its nodes are running. Otherwise create a new cluster with empty data \
+             directories, and restore a backup into it"
+                .to_owned(),
+        ));
+    }
+    Ok(survivors.iter().filter(|node| shards.contains(&node.status.shard)).collect())
 }
 
 /// A node whose storage has failed cannot report its log, which may be the most recent one.

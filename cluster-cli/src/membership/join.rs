@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use quoris_diagnostics::table::format_bytes;
+use quoris_diagnostics::{status::persistence_of, table::format_bytes};
 
 use super::Departures;
 use crate::{
-    candidate::{NewNode, persistence_of, require_same_persistence},
+    candidate::{NewNode, require_same_persistence},
     client::Client,
     connection::{Connection, ReplyExt},
     create::{fetch_plan_key, send_sealed_plan},

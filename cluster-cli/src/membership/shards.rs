@@ -67,8 +67,14 @@ pub async fn add_shard(args: &AddShard) -> CliResult {
     let moves =
         if args.empty { vec![] } else { rebalance(&owners, &weights, &Costs::Even, TOLERANCE) };
     let mut plan = ChangePlan::default();
+    let status = client.cluster_status().await?;
+    let is_durable = |shard| status.persistence(shard) == Some("aof");
+    if nodes[0].persistence == "none" && status.view.shards.iter().any(is_durable) {
+        let note = "these nodes have persistence none: keys that move to them are no longer stored on disk";
+        plan.notes.push(note.into());
+    }
     let scopes = if view.shards.len() == 1 {
-        plan_colocation(&client.cluster_status().await?, args.no_colocate, &mut plan)?
+        plan_colocation(&status, args.no_colocate, &mut plan)?
     } else {
         Vec::new()
     };

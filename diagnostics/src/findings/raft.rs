@@ -20,6 +20,11 @@ const BUS_HINT: &str = "Check that the announced bus ports are open between the 
 const MOVED_HINT: &str = "If nodes have changed their addresses, run `cluster-cli recover` with \
                           the current addresses of all nodes.";
 
+const IN_MEMORY_HINT: &str = "With persistence none, a restart discards a node's data, so restart \
+                              only nodes that have stopped, and reconnect the others. If most nodes \
+                              of a shard have restarted, it resumes by itself without the data of \
+                              nodes that stay unreachable.";
+
 /// Evaluates the shards, the topology group and the bus.
 pub fn check(status: &ClusterStatus) -> Vec<Finding> {
     let topology = GroupStatus::topology(status);
@@ -106,10 +111,12 @@ fn cannot_commit_finding(
     let has_lost_state = |id: &&&str| group.has_lost_state(id);
     let damaged = voters.iter().filter(has_lost_state).count();
     let (size, reachable) = (voters.len(), voters.len() - unreachable.len());
+    let nodes = format_addresses(status, &unreachable);
     let restart = if unreachable.is_empty() {
         String::new()
+    } else if unreachable.iter().any(|id| is_in_memory(status, id)) {
+        format!("These nodes are unreachable: {nodes}. {IN_MEMORY_HINT} ")
     } else {
-        let nodes = format_addresses(status, &unreachable);
         format!("Restart these nodes with their data directories: {nodes}. ")
     };
     if size > 0 && (reachable - damaged) * 2 <= size {
@@ -146,6 +153,12 @@ fn cannot_commit_finding(
     Finding::broken(text, format!("{effect} {advice} {restart}{BUS_HINT} {MOVED_HINT}"))
 }
 
+/// Whether the shard of node `id` is known to have `persistence none`.
+fn is_in_memory(status: &ClusterStatus, id: &str) -> bool {
+    let shard = status.view.shard_index_of(id).map(|index| &status.view.shards[index]);
+    shard.and_then(|shard| status.persistence(shard)) == Some("none")
+}
+
 fn reconfiguring_finding(name: &str) -> Finding {
     Finding::degraded(
         format!("a membership change of {name} is still in progress"),
@@ -175,7 +188,11 @@ fn check_member(
             }
             // Replacing a node needs a quorum in its shard and in the topology group.
             if shard.confirmed_leader().is_none() || topology.confirmed_leader().is_none() {
-                let advice = "Restart it with its data directory.";
+                let advice = if is_in_memory(status, id) {
+                    IN_MEMORY_HINT
+                } else {
+                    "Restart it with its data directory."
+                };
                 return Some(Finding::degraded(text, format!("{advice} Error: {error}")));
             }
             // After an interrupted replacement in place, two members have this address.

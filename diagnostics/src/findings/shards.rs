@@ -16,7 +16,25 @@ pub fn check(status: &ClusterStatus) -> Vec<Finding> {
         shards.clone().filter_map(|(index, shard)| check_size(index, shard, status)).collect();
     findings.extend(shards.filter_map(|(index, shard)| check_placement(index, shard, status)));
     findings.extend(check_leader_balance(status));
+    findings.extend(check_persistence(status));
     findings
+}
+
+/// Whether a key is durable should not depend on its slot.
+fn check_persistence(status: &ClusterStatus) -> Option<Finding> {
+    let shards_with = |value| {
+        let shards = status.view.shards.iter().enumerate();
+        let matching = shards.filter(|(_, shard)| status.persistence(shard) == Some(value));
+        matching.map(|(index, _)| shard_letter(index).to_string()).collect::<Vec<_>>().join(", ")
+    };
+    let (in_memory, durable) = (shards_with("none"), shards_with("aof"));
+    (!in_memory.is_empty() && !durable.is_empty()).then(|| {
+        Finding::advice(
+            format!("persistence is none in shard {in_memory}, but aof in shard {durable}"),
+            "A key that migrates to a shard without persistence is lost when most nodes of that \
+             shard restart.",
+        )
+    })
 }
 
 /// Reports an even size, which adds no fault tolerance, and a shard smaller than the largest, which

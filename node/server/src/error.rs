@@ -52,6 +52,9 @@ pub enum StartError {
     #[error("{path}: import failed: {reason}; regenerate the file without the offending data, or \
      move it away to start empty", path = path.display())]
     Import { path: PathBuf, reason: String },
+    /// A node with `persistence none` has found an RDB or AOF file.
+    #[error("{path}: {reason}, and move the file away", path = path.display())]
+    ImportInMemory { path: PathBuf, reason: String },
     /// `persistence none` would ignore the stored data.
     #[error("{dir}: the directory holds data, which persistence none would ignore; nothing was deleted. Remove the directive, or use an empty directory", dir = dir.display())]
     HoldsData { dir: PathBuf },

@@ -381,7 +381,13 @@ async fn start_shard(
     let start = async {
         let imported =
             import_redis_data(&server.shard, (&redis_files, seeds), &options, &env.disk).await;
-        imported.map_err(|ImportError { path, reason }| StartError::Import { path, reason })?;
+        imported.map_err(|ImportError { path, reason }| {
+            if options.is_in_memory() {
+                StartError::ImportInMemory { path, reason }
+            } else {
+                StartError::Import { path, reason }
+            }
+        })?;
         Ok::<_, StartError>(
             GroupHandle::start(options, state_machine, on_proposal_failure, env).await,
         )

@@ -235,3 +235,67 @@ fn shard_with_mixed_persistence_is_refused() {
     assert_eq!(query_text(cluster.nodes[0].address(), "SET key 2"), "OK");
     assert!(!query_text(cluster.nodes[1].address(), "INFO keyspace").contains("db0"));
 }
+
+/// The log grows while a follower is stopped. With `persistence aof`, the entries that are sent to
+/// that follower are read from disk instead.
+#[test]
+fn stopped_follower_does_not_count_toward_maxmemory() {
+    let value = "x".repeat(1000);
+    let pipeline: String = (0..17).map(|key| format!("SET {key} {value}\r\n")).collect();
+    for persistence in ["none", "aof"] {
+        let arguments = ["--persistence", persistence, "--appendfsync", "no"];
+        let cluster = Cluster::start(1, 3, &[&ARGUMENTS[2..], &arguments].concat());
+        let leader = cluster.leader_of("key");
+        let mut conn = RespConnection::connect(cluster.nodes[leader].address()).unwrap();
+        let counted_bytes = |conn: &mut RespConnection| {
+            let fields = text(&conn.call(&["INFO", "memory"]).expect("the server replies"));
+            let bytes =
+                |name| fields.lines().find_map(|it| it.strip_prefix(name)?.parse::<i64>().ok());
+            bytes("used_memory:").unwrap() - bytes("mem_not_counted_for_evict:").unwrap()
+        };
+        let before = counted_bytes(&mut conn);
+        cluster.nodes[(leader + 1) % 3].signal("-STOP");
+        for round in 0..3000 {
+            conn.send(pipeline.as_bytes()).expect("failed to send");
+            (0..17).for_each(|_| assert_eq!(text(&conn.reply().expect("a reply")), "OK"));
+            if round % 100 == 0 {
+                let growth = counted_bytes(&mut conn) - before;
+                assert!(growth < 10 << 20, "{persistence}: {growth} bytes after {round} rounds");
+            }
+        }
+    }
+}
+
+#[test]
+fn start_deletes_the_file_of_an_interrupted_backup() {
+    let mut node = Node::start(&ARGUMENTS);
+    node.kill();
+    let copies = node.data_dir().join("copies");
+    fs::create_dir_all(&copies).expect("failed to create the directory");
+    fs::write(copies.join("1-1.tmp"), VALUE_WORD).expect("failed to write the file");
+    node.restart();
+    assert!(!has_value_on_disk(&node.data_dir()));
+}
+
+#[test]
+fn tools_explain_a_shard_whose_only_reachable_node_has_restarted() {
+    let mut cluster = Cluster::start(1, 3, &ARGUMENTS);
+    cluster.nodes.iter_mut().for_each(Node::kill);
+    cluster.nodes[0].restart();
+    let address = cluster.nodes[0].address().to_string();
+    let advice = cli(&["doctor", &address]).stdout;
+    assert!(advice.contains("With persistence none") && !advice.contains("Restart"), "{advice}");
+    let output = cli(&["recover", "--yes", "--empty", &address]);
+    assert_eq!(output.code, Some(4), "{output:?}");
+    assert!(output.stderr.contains("none of these nodes has data"), "{output:?}");
+}
+
+#[test]
+fn tools_warn_about_shards_with_different_persistence() {
+    let (durable, cache) = (Cluster::start(1, 1, &[]), Node::start(&ARGUMENTS));
+    let [seed, new] = [&durable.nodes[0], &cache].map(|node| node.address().to_string());
+    let output = cli(&["add-shard", "--yes", "--empty", &new, "--node", &seed]);
+    assert!(format!("{output:?}").contains("no longer stored on disk"), "{output:?}");
+    let advice = cli(&["doctor", &seed]).stdout;
+    assert!(advice.contains("persistence is none in shard"), "{advice}");
+}

@@ -1,7 +1,7 @@
 //! Exports snapshots to non-members: backups, and full resyncs of Redis replicas.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -16,10 +16,21 @@ use crate::types::{LogId, SnapshotMeta};
 
 /// The directory of the temporary files.
 pub(super) struct ExportDir {
-    pub(super) disk: Arc<dyn Disk>,
-    pub(super) path: PathBuf,
+    disk: Arc<dyn Disk>,
+    path: PathBuf,
     /// Held while a file is written, because opening the directory clears it.
-    pub(super) lock: Arc<Mutex<()>>,
+    lock: Arc<Mutex<()>>,
+}
+
+impl ExportDir {
+    /// Deletes the files that a crash has left in the directory, if it exists.
+    pub(super) fn open(disk: Arc<dyn Disk>, data_dir: &Path) -> io::Result<ExportDir> {
+        let path = data_dir.join("copies");
+        if disk.exists(&path)? {
+            disk.list(&path)?.iter().try_for_each(|name| disk.remove_file(&path.join(name)))?;
+        }
+        Ok(ExportDir { disk, path, lock: Arc::default() })
+    }
 }
 
 /// Writes a temporary snapshot file, separate from the group's own snapshots.

@@ -100,6 +100,8 @@ impl GroupHandle {
         on_outcome: OutcomeCallback,
         env: &GroupEnv,
     ) -> Result<Self, GroupError> {
+        let export_dir = ExportDir::open(env.disk.clone(), &options.data_dir)
+            .map_err(storage_error("clear the export directory"))?;
         if machine.borrow().applied().is_some() {
             return Err(GroupError::Refused("a group starts with an empty machine".to_owned()));
         }
@@ -271,11 +273,7 @@ impl GroupHandle {
         let proposer = Proposer::new(&options, &raft, tags, on_outcome);
         tokio::spawn(env.scope.run(proposer.run(proposal_queue)));
         Ok(Self(Arc::new(Inner {
-            export_dir: ExportDir {
-                disk: env.disk.clone(),
-                path: options.data_dir.join("copies"),
-                lock: Arc::default(),
-            },
+            export_dir,
             resumer,
             group: options.group,
             me: options.raft_id,
