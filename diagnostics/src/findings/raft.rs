@@ -111,13 +111,12 @@ fn cannot_commit_finding(
     let has_lost_state = |id: &&&str| group.has_lost_state(id);
     let damaged = voters.iter().filter(has_lost_state).count();
     let (size, reachable) = (voters.len(), voters.len() - unreachable.len());
-    let nodes = format_addresses(status, &unreachable);
     let restart = if unreachable.is_empty() {
         String::new()
-    } else if unreachable.iter().any(|id| is_in_memory(status, id)) {
-        format!("These nodes are unreachable: {nodes}. {IN_MEMORY_HINT} ")
     } else {
-        format!("Restart these nodes with their data directories: {nodes}. ")
+        let nodes = format_addresses(status, &unreachable);
+        let advice = format!("Restart these nodes with their data directories: {nodes}.");
+        restart_advice(&advice, &unreachable, status) + " "
     };
     if size > 0 && (reachable - damaged) * 2 <= size {
         let damage = if damaged > 0 {
@@ -153,10 +152,18 @@ fn cannot_commit_finding(
     Finding::broken(text, format!("{effect} {advice} {restart}{BUS_HINT} {MOVED_HINT}"))
 }
 
-/// Whether the shard of node `id` is known to have `persistence none`.
-fn is_in_memory(status: &ClusterStatus, id: &str) -> bool {
-    let shard = status.view.shard_index_of(id).map(|index| &status.view.shards[index]);
-    shard.and_then(|shard| status.persistence(shard)) == Some("none")
+/// Returns `advice` to restart the nodes `ids`, unless a restart would discard their data.
+fn restart_advice(advice: &str, ids: &[&str], status: &ClusterStatus) -> String {
+    let shards = ids.iter().filter_map(|id| status.view.shard_index_of(id));
+    let values: Vec<_> =
+        shards.map(|index| status.persistence(&status.view.shards[index])).collect();
+    if values.contains(&Some("none")) {
+        IN_MEMORY_HINT.to_owned()
+    } else if values.contains(&None) {
+        format!("{advice} {IN_MEMORY_HINT}")
+    } else {
+        advice.to_owned()
+    }
 }
 
 fn reconfiguring_finding(name: &str) -> Finding {
@@ -188,11 +195,7 @@ fn check_member(
             }
             // Replacing a node needs a quorum in its shard and in the topology group.
             if shard.confirmed_leader().is_none() || topology.confirmed_leader().is_none() {
-                let advice = if is_in_memory(status, id) {
-                    IN_MEMORY_HINT
-                } else {
-                    "Restart it with its data directory."
-                };
+                let advice = restart_advice("Restart it with its data directory.", &[id], status);
                 return Some(Finding::degraded(text, format!("{advice} Error: {error}")));
             }
             // After an interrupted replacement in place, two members have this address.
@@ -339,6 +342,18 @@ mod tests {
         };
         assert!(command("running").starts_with("cluster-cli remove-node silent "));
         assert!(command("silent too").starts_with("cluster-cli replace-node silent NEW:PORT "));
+    }
+
+    #[test]
+    fn restart_advice_has_a_warning_if_the_persistence_of_a_shard_is_unknown() {
+        for (silent, has_warning) in [(2, false), (3, true)] {
+            let mut view = healthy_view();
+            for (index, member) in view.shards[1].members.iter_mut().take(silent).enumerate() {
+                member.id = format!("silent {index}");
+            }
+            let findings = check(&status_from_view(view));
+            assert_eq!(findings[0].explanation.contains("persistence none"), has_warning);
+        }
     }
 
     #[test]
