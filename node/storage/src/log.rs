@@ -87,6 +87,7 @@ mod range;
 mod read;
 mod record;
 mod recover;
+mod recycled_file;
 mod segment;
 mod tail;
 mod terms;

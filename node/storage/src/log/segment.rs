@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use quoris_types::LogIndex;
 
 use super::error::LogError;
+use super::recycled_file::RecycledFile;
 use crate::disk::{Disk, DiskFile, OpenMode, parent};
 
 /// Bytes of a segment's header.
@@ -102,7 +103,11 @@ impl Segment {
             }
             None => OpenMode::CreateNew,
         };
-        let file = disk.open(&path, mode).map_err(LogError::io("create the segment", &path))?;
+        let mut file = disk.open(&path, mode).map_err(LogError::io("create the segment", &path))?;
+        if spare.is_some() {
+            let recycled = RecycledFile::new(file);
+            file = Box::new(recycled.map_err(LogError::io("measure the segment", &path))?);
+        }
         file.write_all_at(&header.encode(), 0)
             .map_err(LogError::io("write the header of the segment", &path))?;
         let file =
