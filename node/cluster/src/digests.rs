@@ -1,9 +1,9 @@
 //! Detects replica divergence by comparing the state digests of this shard's members.
 //!
-//! Each replica sends its latest [`DigestReport`] in its pings and does the comparison itself. The
-//! digest that a quorum of voters reports is taken as correct. Without such a quorum, as in any
-//! disagreement between two voters, the faulty replica cannot be identified and an operator has to
-//! decide.
+//! Each replica sends its latest [`DigestReport`] in its pings, at once if it is new, and does the
+//! comparison itself. The digest that a quorum of voters reports is taken as correct. Without such a
+//! quorum, as in any disagreement between two voters, the faulty replica cannot be identified and an
+//! operator has to decide.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,7 +26,11 @@ pub(super) struct DigestReport {
 
 /// The last report of each replica.
 #[derive(Debug, Default)]
-pub(super) struct DigestReports(BTreeMap<RaftId, DigestReport>);
+pub(super) struct DigestReports {
+    latest: BTreeMap<RaftId, DigestReport>,
+    /// The last comparison in which a digest had a quorum.
+    last_decided: DigestComparison,
+}
 
 /// The result of comparing the digests reported for one log index.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -45,25 +49,40 @@ impl DigestReports {
     /// Replaces a replica's report. A replica that has restarted reports `None`.
     fn update(&mut self, from: RaftId, report: Option<DigestReport>) {
         match report {
-            Some(report) => self.0.insert(from, report),
-            None => self.0.remove(&from),
+            Some(report) => self.latest.insert(from, report),
+            None => self.latest.remove(&from),
         };
     }
 
-    /// Compares the members' reports at the index that `me` reported, or else at the highest index.
+    /// Like [`Self::compare_latest`], but a divergence stands until a later round has a quorum.
+    /// Otherwise frequent rounds could replace the reports before the caller sees a complete set.
     fn compare(
+        &mut self,
+        me: RaftId,
+        voters: &BTreeSet<RaftId>,
+        learners: &BTreeSet<RaftId>,
+    ) -> DigestComparison {
+        let latest = self.compare_latest(me, voters, learners);
+        if !latest.matching.is_empty() {
+            self.last_decided.clone_from(&latest);
+        }
+        if self.last_decided.diverged.is_empty() { latest } else { self.last_decided.clone() }
+    }
+
+    /// Compares the members' reports at the index that `me` reported, or else at the highest index.
+    fn compare_latest(
         &self,
         me: RaftId,
         voters: &BTreeSet<RaftId>,
         learners: &BTreeSet<RaftId>,
     ) -> DigestComparison {
         let is_member = |id: &RaftId| voters.contains(id) || learners.contains(id);
-        let highest_index = self.0.values().map(|report| report.index).max();
-        let Some(index) = self.0.get(&me).map(|report| report.index).or(highest_index) else {
+        let highest_index = self.latest.values().map(|report| report.index).max();
+        let Some(index) = self.latest.get(&me).map(|report| report.index).or(highest_index) else {
             return DigestComparison::default();
         };
         let mut by_digest: BTreeMap<&str, Vec<RaftId>> = BTreeMap::new();
-        for (id, report) in &self.0 {
+        for (id, report) in &self.latest {
             if report.index == index && is_member(id) {
                 by_digest.entry(&report.digest).or_default().push(*id);
             }
@@ -101,18 +120,19 @@ impl Digests {
     }
 
     /// Records the digest of this node's state at `index`.
-    pub fn report_digest(&self, index: LogIndex, digest: u128) {
+    pub(super) fn on_own_digest(&self, index: LogIndex, digest: u128) {
         let report = DigestReport { index, digest: format!("{digest:032x}") };
-        self.reports.borrow_mut().update(self.view.raft_id(), Some(report));
+        self.update(self.view.raft_id(), Some(report));
     }
 
     pub(super) fn own_digest(&self) -> Option<DigestReport> {
-        self.reports.borrow().0.get(&self.view.raft_id()).cloned()
+        self.reports.borrow().latest.get(&self.view.raft_id()).cloned()
     }
 
-    /// Records the digest from a ping of another member of this shard.
-    pub(super) fn on_peer_digest(&self, from: RaftId, report: Option<DigestReport>) {
+    /// Records the report of a member of this shard, and any divergence that it reveals.
+    pub(super) fn update(&self, from: RaftId, report: Option<DigestReport>) {
         self.reports.borrow_mut().update(from, report);
+        self.compare_digests();
     }
 
     /// Compares the digests currently known for this node's shard.
@@ -120,7 +140,7 @@ impl Digests {
         let Some(group) = self.groups.shard_group() else { return DigestComparison::default() };
         let raft_state = group.watch();
         let raft_state = raft_state.borrow();
-        let reports = self.reports.borrow();
+        let mut reports = self.reports.borrow_mut();
         reports.compare(self.view.raft_id(), &raft_state.voters, &raft_state.learners)
     }
 
@@ -230,5 +250,19 @@ mod tests {
         }
         let diverged_learner = compare(1, 2, &[(1, 7, "a"), (2, 7, "a"), (9, 7, "b")]);
         assert_eq!(diverged_learner.diverged, [9]);
+    }
+
+    #[test]
+    fn divergence_stands_until_a_later_round_has_a_quorum() {
+        let mut reports = DigestReports::default();
+        let mut report = |from, index, digest: &str| {
+            let (index, digest) = (LogIndex(index), digest.to_owned());
+            reports.update(from, Some(DigestReport { index, digest }));
+            reports.compare(1, &(1..=3).collect(), &BTreeSet::new()).diverged
+        };
+        assert!(report(1, 7, "a").is_empty() && report(2, 7, "b").is_empty());
+        assert_eq!(report(3, 7, "a"), [2]);
+        assert_eq!(report(1, 8, "c"), [2]);
+        assert!(report(2, 8, "c").is_empty());
     }
 }

@@ -174,7 +174,7 @@ impl ReplicaVerifier {
         });
         if let Some(digest) = digest {
             self.digest_index.set(None);
-            self.cluster.digests.report_digest(index, digest);
+            self.cluster.gossip.report_digest(index, digest);
             tracing::info!(index = index.0, digest = %format_args!("{digest:032x}"), "computed state digest");
         }
     }

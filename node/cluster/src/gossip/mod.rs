@@ -22,7 +22,7 @@ use quoris_consensus::GroupHandle;
 use quoris_env::next_tick;
 use quoris_topology::recovery::Fence;
 use quoris_topology::{Address, JobId, NodeId, ShardId, Term, Topology};
-use quoris_types::RaftId;
+use quoris_types::{LogIndex, RaftId};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 
@@ -256,6 +256,16 @@ impl Gossip {
     pub fn set_gateway_status(self: &Rc<Self>, status: GatewayStatus) {
         if self.gateways.set_local(status) && self.groups.shard_group().is_some() {
             self.ping_all();
+        }
+    }
+
+    /// Records the digest of this node's state at `index`, and sends it to the members of its shard.
+    pub fn report_digest(self: &Rc<Self>, index: LogIndex, digest: u128) {
+        self.digests.on_own_digest(index, digest);
+        let (topology, shard) = (self.view.topology(), self.view.shard_id());
+        let members = topology.nodes().filter(|node| node.shard == shard).map(|node| node.id);
+        for node in members.filter(|node| *node != self.view.local_id()) {
+            self.spawn_ping(node);
         }
     }
 
@@ -523,7 +533,7 @@ impl Gossip {
         }
         if shard == Some(self.view.shard_id()) {
             self.versions.learn_relayed_versions(shard_versions);
-            self.digests.on_peer_digest(node.raft_id(), verified);
+            self.digests.update(node.raft_id(), verified);
             if is_followed {
                 self.redis_replicas.mark_redis_replicas_seen();
             }
