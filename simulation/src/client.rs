@@ -79,6 +79,11 @@ impl Client {
         self.connection_count
     }
 
+    /// Whether the next request is sent on the same connection as the last.
+    pub fn is_connected(&self) -> bool {
+        self.connection.is_some() && self.nodes.contains(&self.address)
+    }
+
     /// Closes the connection, and sends the next request to another node.
     pub fn switch_to_next_node(&mut self) {
         self.switch_node(self.next_node());
@@ -175,7 +180,7 @@ impl Client {
     /// Runs a transaction on the connection of the preceding [`Client::watch`]. Returns the outcome
     /// of `EXEC`, which is a null reply if a watched key changed.
     pub async fn exec(&mut self, commands: &[&[&str]]) -> Outcome {
-        if self.connection.is_none() || !self.nodes.contains(&self.address) {
+        if !self.is_connected() {
             // A new connection would not be watching the keys.
             return Outcome::Refused;
         }

@@ -62,12 +62,11 @@ async fn publish(context: &mut Context) {
     let (mut session, mut sequence) = (0, 0);
     while !context.stop.get() {
         sequence += 1;
-        let connection = client.connection_number();
-        let message = format!("{}/{session} {sequence}", context.client);
-        let is_sent = client.pipeline(&[vec!["PUBLISH", CHANNEL, &message]]).await.is_some();
-        if !is_sent || client.connection_number() != connection {
+        if !client.is_connected() {
             session += 1;
         }
+        let message = format!("{}/{session} {sequence}", context.client);
+        client.pipeline(&[vec!["PUBLISH", CHANNEL, &message]]).await;
         context.think().await;
     }
 }
