@@ -1,7 +1,5 @@
 //! Draws bar charts as SVG.
 
-use std::fmt::Write as _;
-
 pub const SERVER_NAMES: [&str; 3] = ["Quoris", "Redis", "Valkey"];
 const COLORS: [&str; 3] = ["#0072b2", "#d55e00", "#999999"];
 
@@ -24,26 +22,28 @@ pub fn relative_bars(cases: &[(String, [f64; 3])]) -> String {
          font-family=\"sans-serif\" font-size=\"12\">\n\
          <rect width=\"100%\" height=\"100%\" fill=\"white\"/>\n"
     );
-    let mut bar = |x: usize, y: usize, width: f64, color: &str, label: &str| {
-        let _ = writeln!(
-            svg,
-            "<rect x=\"{x}\" y=\"{y}\" width=\"{width:.0}\" height=\"{}\" fill=\"{color}\"/>\
-             <text x=\"{:.0}\" y=\"{}\">{label}</text>",
-            BAR_HEIGHT - 1,
-            x as f64 + width + 4.0,
-            y + BAR_HEIGHT - 2,
-        );
-    };
     for (index, (name, color)) in SERVER_NAMES.into_iter().zip(COLORS).enumerate() {
-        bar(LABEL_WIDTH + index * 90, 8, BAR_HEIGHT as f64, color, name);
+        svg += &bar(LABEL_WIDTH + index * 90, 8, BAR_HEIGHT as f64, color, name);
     }
     for (index, (case, rates)) in cases.iter().enumerate() {
         let top = LEGEND_HEIGHT + index * GROUP_HEIGHT;
-        bar(4, top + BAR_HEIGHT, 0.0, "none", case);
+        svg += &text(8.0, top + BAR_HEIGHT, case);
         for (row, (ratio, color)) in relative(rates).into_iter().zip(COLORS).enumerate() {
             let width = ratio / ratio_max * BAR_WIDTH_MAX;
-            bar(LABEL_WIDTH, top + row * BAR_HEIGHT, width, color, &format!("{ratio:.2}×"));
+            svg += &bar(LABEL_WIDTH, top + row * BAR_HEIGHT, width, color, &format!("{ratio:.2}×"));
         }
     }
     svg + "</svg>\n"
+}
+
+/// A bar with its label on the right.
+fn bar(x: usize, top: usize, width: f64, color: &str, label: &str) -> String {
+    let (height, label) = (BAR_HEIGHT - 1, text(x as f64 + width + 4.0, top, label));
+    format!(
+        "<rect x=\"{x}\" y=\"{top}\" width=\"{width:.0}\" height=\"{height}\" fill=\"{color}\"/>{label}"
+    )
+}
+
+fn text(x: f64, top: usize, label: &str) -> String {
+    format!("<text x=\"{x:.0}\" y=\"{}\">{label}</text>\n", top + BAR_HEIGHT - 2)
 }
