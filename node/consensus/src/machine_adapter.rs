@@ -320,6 +320,11 @@ impl RaftStateMachine<TypeConfig> for MachineAdapter {
     where
         Strm: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
+        if self.tags.is_empty() {
+            // A follower learns the commit index together with new entries. The leader is waiting
+            // for their acknowledgment, so that is sent first.
+            tokio::task::yield_now().await;
+        }
         let mut slice_deadline = Instant::now() + APPLY_TIME_SLICE;
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;

@@ -47,6 +47,11 @@ impl CommittedTags {
         self.0.lock().expect("the mutex is not poisoned").push_back((index, tag));
     }
 
+    /// Whether no proposal of this node is waiting to be applied.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.lock().expect("the mutex is not poisoned").is_empty()
+    }
+
     /// Removes and returns the tag of the entry at `index`. Must be called in log order.
     pub(crate) fn take(&self, index: LogIndex) -> Option<u64> {
         let mut queue = self.0.lock().expect("the mutex is not poisoned");
