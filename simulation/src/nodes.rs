@@ -10,7 +10,8 @@ use std::time::Duration;
 use quoris_commands::Server;
 use quoris_shard::{ENGINE_VERSION, testing};
 use quoris_storage::{Disk as _, MemoryDisk};
-use quoris_topology::Topology;
+use quoris_topology::migration::Phase;
+use quoris_topology::{Migration, SlotSet, Topology};
 use quoris_types::{LogIndex, Slot};
 use turmoil::Sim;
 
@@ -310,16 +311,24 @@ impl Nodes {
     }
 
     /// Returns whether every member serves the slots of its shard, and has no keys of other slots.
+    /// A slot that has migrated to the shard must also have keys or a record of its arrival.
     pub fn slots_match_topology(&self) -> bool {
         self.members().all(|(_, node)| {
             let (view, engine) = (&node.shard.cluster().view, testing::engine(&node.shard));
             let (topology, engine) = (view.topology(), engine.borrow_uncommitted());
             let (keyspace, shard) = (engine.keyspace(), Some(view.shard_id()));
+            let moved =
+                topology.finished_migrations().iter().filter(|job| job.phase == Phase::Moved);
+            let moved: SlotSet = moved.flat_map(Migration::slots).collect();
             Slot::all().all(|slot| {
+                let is_empty = keyspace.database(0).slot_len(slot) == 0;
                 if topology.shard_of(slot).map(|owner| owner.id) == shard {
-                    keyspace.slots().serves(slot)
+                    let is_forgotten = moved.contains(slot)
+                        && is_empty
+                        && keyspace.slots().attempt(slot).is_none();
+                    keyspace.slots().serves(slot) && !is_forgotten
                 } else {
-                    keyspace.database(0).slot_len(slot) == 0
+                    is_empty
                 }
             })
         })

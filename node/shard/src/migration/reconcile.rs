@@ -7,7 +7,7 @@
 //! their jobs have settled.
 
 use quoris_engine::{Engine, Slot, SlotSet, SlotState};
-use quoris_topology::migration::Step;
+use quoris_topology::migration::{Phase, Step};
 use quoris_topology::recovery::protocol::SlotAction;
 use quoris_topology::{JobId, Migration, ShardId, Topology};
 use tokio::time::{Instant, sleep};
@@ -83,14 +83,18 @@ fn jobs_of(topology: &Topology, shard: ShardId) -> impl Iterator<Item = &Migrati
 
 /// Encodes the transitions that make the slots outside of jobs match `topology`. With `is_resuming`,
 /// it also drops the empty slots of other shards, so that a later leader with a stale topology does
-/// not serve them.
+/// not serve them, and records the arrival of empty slots whose migration the shard has forgotten, so
+/// that a disaster recovery does not report their keys as missing.
 fn corrections(engine: &Engine, topology: &Topology, shard: ShardId, is_resuming: bool) -> Vec<u8> {
     let keyspace = engine.keyspace();
     let databases = (0..keyspace.database_count()).map(|db| keyspace.database(db));
     let databases: Vec<_> = databases.filter(|database| !database.is_empty()).collect();
     let in_jobs: SlotSet = jobs_of(topology, shard).flat_map(Migration::slots).collect();
+    let moved = topology.finished_migrations().iter().chain(topology.migrations());
+    let moved = moved.filter(|job| is_resuming && job.to == shard && job.phase == Phase::Moved);
+    let received: SlotSet = moved.flat_map(Migration::slots).collect();
     let (mut to_reset, mut to_drop) = (SlotSet::default(), SlotSet::default());
-    for slot in Slot::all().filter(|slot| !in_jobs.contains(*slot)) {
+    for slot in Slot::all() {
         // The keys of a slot without an owner stay, as they do in a shard with persistence.
         let Some(owner) = topology.shard_of(slot) else { continue };
         let was_used = || {
@@ -98,6 +102,8 @@ fn corrections(engine: &Engine, topology: &Topology, shard: ShardId, is_resuming
                 || databases.iter().any(|database| database.slot_len(slot) > 0)
         };
         match (owner.id == shard, keyspace.slots().state(slot)) {
+            (true, _) if received.contains(slot) && !was_used() => _ = to_reset.insert(slot),
+            _ if in_jobs.contains(slot) => {}
             (true, SlotState::Served) | (false, SlotState::Dropped) => {}
             (true, _) => _ = to_reset.insert(slot),
             (false, _) if is_resuming || was_used() => _ = to_drop.insert(slot),
