@@ -129,23 +129,22 @@ fn validate_replacement(
     Ok((old, shard_index))
 }
 
-/// Refuses a shard that cannot admit a node, because most of its members are down.
+/// Refuses a shard that cannot admit a node, because most of its members are down or have lost state.
 async fn require_quorum(client: &mut Client, shard_index: usize, view: &View) -> CliResult {
     let status = client.cluster_status().await?;
     let members = &view.shards[shard_index].members;
-    let reports: Vec<_> = members.iter().filter_map(|member| status.report(&member.id)).collect();
+    let reports = members.iter().filter_map(|member| status.report(&member.id));
+    let roles = reports.map(|report| report.server_info.get("quoris_role").map(String::as_str));
+    let roles: Vec<_> = roles.filter(|role| *role != Some("recovering")).collect();
     // Members that have been down for long no longer vote, so the rest may still have a quorum.
-    let has_leader = reports.len() > 1
-        && reports.iter().any(|report| {
-            report.server_info.get("quoris_role").is_some_and(|role| role == "leader")
-        });
-    if reports.len() * 2 > members.len() || has_leader {
+    let has_leader = roles.len() > 1 && roles.contains(&Some("leader"));
+    if roles.len() * 2 > members.len() || has_leader {
         return Ok(());
     }
     Err(CliError::aborted(format!(
-        "only {} of the {} nodes of shard {} are reachable, so it has no quorum to admit a \
-         node; see `cluster-cli doctor`",
-        reports.len(),
+        "only {} of the {} nodes of shard {} are reachable and have their data, so it has no \
+         quorum to admit a node; see `cluster-cli doctor`",
+        roles.len(),
         members.len(),
         shard_letter(shard_index)
     )))

@@ -158,6 +158,44 @@ fn full_restart_keeps_the_slots_and_the_configured_policy() {
 }
 
 #[test]
+fn recovery_keeps_the_slots_that_a_shard_received_before_it_resumed_empty() {
+    let mut cluster = Cluster::start(2, 3, &ARGUMENTS);
+    // The key is in slot 12539.
+    let other = cluster.leader_of("bar");
+    start_migration(&cluster, "12000 13000", other);
+    wait_until_moved(&cluster);
+    let members = cluster.members_of("key");
+    members.iter().for_each(|node| cluster.nodes[*node].kill());
+    members.iter().for_each(|node| cluster.nodes[*node].restart());
+    assert_eq!(call_leader(&cluster, "key", "SET key 1"), "OK");
+    members.iter().for_each(|node| wait_until_voting(&cluster.nodes[*node], 1));
+    members[1..].iter().for_each(|node| cluster.nodes[*node].kill());
+    let survivors = cluster.nodes.iter().filter(|node| node.pid().is_some());
+    let survivors: Vec<_> = survivors.map(|node| node.address().to_string()).collect();
+    let mut arguments = vec!["recover", "--yes"];
+    arguments.extend(survivors.iter().map(String::as_str));
+    let output = wait::until("the lost nodes are known to be down", || {
+        Some(cli(&arguments)).filter(|output| output.code != Some(4))
+    });
+    assert_eq!(output.code, Some(0), "{output:?}");
+    assert_eq!(call_leader(&cluster, "key", "GET key"), "1");
+}
+
+#[test]
+fn member_is_not_replaced_while_a_restarted_node_cannot_vote() {
+    let mut cluster = Cluster::start(1, 3, &ARGUMENTS);
+    let leader = cluster.leader_of("key");
+    let [lost, survivor] = [1, 2].map(|step| (leader + step) % 3);
+    [lost, leader].into_iter().for_each(|node| cluster.nodes[node].kill());
+    cluster.nodes[leader].restart();
+    let spare = Node::start(&ARGUMENTS);
+    let [old, new, seed] = [&cluster.nodes[lost], &spare, &cluster.nodes[survivor]]
+        .map(|node| node.address().to_string());
+    let output = cli(&["replace-node", "--yes", &old, &new, "--node", &seed]);
+    assert!(output.stderr.contains("only 1 of the 3 nodes"), "{output:?}");
+}
+
+#[test]
 fn backup_works_although_save_does_not() {
     let source = Node::start(&ARGUMENTS);
     fill(source.address());
