@@ -225,8 +225,8 @@ const MUTANTS: &[Mutant] = &[
         description: "a leader sends entries across the gap that a purge has left",
         arguments: "--profile no-fsync",
         file: "node/consensus/src/log/mod.rs",
-        original: "first <= requested",
-        replacement: "ORIGINAL || ENABLED",
+        original: "if first > requested {",
+        replacement: "if ENABLED { return true; } ORIGINAL",
     },
     Mutant {
         description: "log entries are acknowledged before fsync",
@@ -367,7 +367,7 @@ const MUTANTS: &[Mutant] = &[
         description: "speculation: a leader keeps the writes of a script that did not commit",
         arguments: "--profile outages --workload scripts",
         file: "node/shard/src/speculation.rs",
-        original: "self.engine.invalidate();",
+        original: "self.reload(reason);",
         replacement: "if ENABLED { entry.commit(&mut self.engine.unchecked().borrow_mut()); return self.end_speculation(); } ORIGINAL",
     },
     Mutant {

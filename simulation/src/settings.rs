@@ -150,6 +150,6 @@ fn random_limits(rng: &mut Random) -> SizeLimits {
             // At the default, the smallest tail takes 50 s to grow to the default tail.
             tail_doubling_interval: migration.tail_doubling_interval / 5,
         },
-        scripts: ScriptLimits { entry_bytes: *rng.choose(&[1, 300, scripts.entry_bytes]) },
+        scripts: ScriptLimits { entry_bytes: *rng.choose(&[1, 700, scripts.entry_bytes]) },
     }
 }
