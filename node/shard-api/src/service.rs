@@ -65,6 +65,8 @@ pub struct ReplicaState {
     pub is_recovering: bool,
     /// It is still reading its snapshot at startup.
     pub is_reading_snapshot: bool,
+    /// It has applied the log that it started with, so its data is no older than before the restart.
+    pub is_loaded: bool,
 }
 
 /// Leadership, the lease and the ownership of slots.

@@ -111,6 +111,15 @@ impl Loading {
         self.stage.get() == Stage::Reading
     }
 
+    /// Whether the entry at `index` is being replayed: it was in the log before the node started.
+    pub(crate) fn is_replayed(&self, index: Option<LogIndex>) -> bool {
+        match self.stage.get() {
+            Stage::Reading => true,
+            Stage::Applying(end) => index <= end,
+            Stage::Done => false,
+        }
+    }
+
     /// Moves to the log replay stage once the group has started. `end` is the last index of the
     /// log.
     pub(crate) fn on_snapshot_loaded(&self, end: Option<LogIndex>) {

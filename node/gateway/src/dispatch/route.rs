@@ -209,11 +209,11 @@ impl Runner<'_> {
         {
             return RouteDecision::Execute;
         }
-        // A learner has only part of the data.
+        // A learner has only part of the data, and so has a node that is replaying its log.
         let has_full_data = || {
             matches!(
                 shard.replica_state(),
-                ReplicaState { has_valid_state: true, is_voter: true, .. }
+                ReplicaState { has_valid_state: true, is_voter: true, is_loaded: true, .. }
             )
         };
         let may_read = self.session.options.readonly.get() && has_full_data();
@@ -266,10 +266,16 @@ impl Runner<'_> {
             return self.wait(ConnectionState::Leader);
         }
         match (replica.knows_leader, writes) {
-            (true, false) if !replica.is_voter => RouteDecision::Reject(node_error::LOADING),
+            (true, false) if !(replica.is_voter && replica.is_loaded) => {
+                RouteDecision::Reject(node_error::LOADING)
+            }
             (true, false) => RouteDecision::Execute,
             (true, true) => RouteDecision::Reject(node_error::READ_ONLY),
-            (false, false) if self.session.options.readonly.get() && !replica.is_recovering => {
+            (false, false)
+                if self.session.options.readonly.get()
+                    && replica.is_loaded
+                    && !replica.is_recovering =>
+            {
                 RouteDecision::Execute
             }
             (false, _) => self.wait(ConnectionState::Leader),
