@@ -55,6 +55,9 @@ fn leader_that_rejects_writes_is_neither_healthy_nor_ready() {
     let node = Node::start(&["--admin-port", &admin_port.to_string()]);
     let status = |path: &str| get(admin_port, path, "")[9..12].to_owned();
     let check = || cli(&["check", &node.address().to_string()]).code;
+    let wait_until_ready =
+        || wait::until("the node is ready", || (status("/readyz") == "200").then_some(()));
+    wait_until_ready();
     for (cause, remedy) in [
         ("CONFIG SET maxmemory 1", "CONFIG SET maxmemory 0"),
         ("CLIENT PAUSE 600000 WRITE", "CLIENT UNPAUSE"),
@@ -65,7 +68,7 @@ fn leader_that_rejects_writes_is_neither_healthy_nor_ready() {
         assert_eq!(status("/readyz?exclude=topology&exclude=writes"), "200", "{cause}");
         assert_ne!(check(), Some(0), "{cause}");
         query(node.address(), remedy).expect("the server replies");
-        wait::until("the node is ready", || (status("/readyz") == "200").then_some(()));
+        wait_until_ready();
         assert_eq!(check(), Some(0), "{remedy}");
     }
 }
