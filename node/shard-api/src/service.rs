@@ -65,7 +65,7 @@ pub struct ReplicaState {
     pub is_recovering: bool,
     /// It is still reading its snapshot at startup.
     pub is_reading_snapshot: bool,
-    /// It has applied the log that it started with, so its data is no older than before the restart.
+    /// It has applied the log that it started with.
     pub is_loaded: bool,
 }
 
