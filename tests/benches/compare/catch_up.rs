@@ -12,6 +12,7 @@ use quoris_tests::wait;
 
 use crate::BenchOptions;
 use crate::load;
+use crate::page::report;
 use crate::servers::{self, Durability, quoris_arguments};
 use crate::steady::{SteadyLoad, percentile};
 
@@ -41,9 +42,9 @@ fn fill(address: SocketAddr, keys: u64) -> Result<()> {
 /// Runs the benchmark and prints its table.
 pub fn run(options: BenchOptions) -> Result<()> {
     let keys = if options.quick { 2_000_000 } else { 10_000_000 };
-    println!("### Catch-up of a replica that missed {keys} keys of {VALUE_BYTES} bytes\n");
-    println!("Write latencies are before → during the catch-up.\n");
-    println!(
+    report!("### Catch-up of a replica that missed {keys} keys of {VALUE_BYTES} bytes\n");
+    report!("Write latencies are before → during the catch-up.\n");
+    report!(
         "| server | loading | slowest write while loading | catch-up | p50 | p99 | p99.9 | max |\n\
          |---|---|---|---|---|---|---|---|"
     );
@@ -51,7 +52,7 @@ pub fn run(options: BenchOptions) -> Result<()> {
         measure_quoris(&format!("Quoris, {name}"), durability, keys)?;
         measure_redis(&format!("Redis, {name}"), durability, keys)?;
     }
-    println!();
+    report!();
     Ok(())
 }
 
@@ -115,7 +116,7 @@ fn measure(name: &str, keys: u64, running: &[SocketAddr], catch_up: impl FnOnce(
         let [before, during] = ranges.map(|range| latency_ms(range, quantile));
         format!("{before:.2} → {during:.2} ms")
     });
-    println!(
+    report!(
         "| {name} | {:.1} s | {:.0} ms | {:.1} s | {} |",
         seconds(filling),
         latency_ms(filling, 1.0),

@@ -1,4 +1,5 @@
-//! Collection commands at pipeline depth 16: one node against one redis-server, both without fsync.
+//! Collection commands at pipeline depth 16: one node against one redis-server, both without
+//! persistence.
 //!
 //! Reads target a few large collections, and writes target 1,000 smaller ones that grow during the
 //! run. Members and fields are 12 bytes long. Each pop is paired with a push in the same pipeline,
@@ -7,6 +8,7 @@
 use anyhow::Result;
 
 use crate::load::{self, Case, Load, RequestKind};
+use crate::page::report;
 use crate::requests::{Argument as _, PaddedNumber, append_array_header, request};
 use crate::servers::{self, Durability, Server};
 use crate::{BenchOptions, table};
@@ -151,7 +153,7 @@ fn geo_point(number: u64) -> (f64, f64) {
 
 /// Runs the benchmark and prints its table.
 pub fn run(options: BenchOptions) -> Result<()> {
-    table::header("Collections at pipeline 16, 50 connections, `appendfsync no`");
+    table::header("Collections at pipeline 16, 50 connections, no persistence");
     servers::pin_load();
     let quoris = servers::quoris(Durability::Memory);
     let redis = servers::redis(Durability::Memory)?;
@@ -173,7 +175,7 @@ pub fn run(options: BenchOptions) -> Result<()> {
         }
     }
     servers::unpin_load();
-    println!();
+    report!();
     Ok(())
 }
 

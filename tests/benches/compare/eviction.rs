@@ -10,6 +10,7 @@ use anyhow::{Context, Result, ensure};
 use quoris_tests::client::{RespConnection, text};
 
 use crate::load::{self, Case, Load, RequestKind};
+use crate::page::report;
 use crate::requests::{PaddedNumber, request};
 use crate::servers::{self, Durability, Server};
 use crate::{BenchOptions, hit_rate, table};
@@ -45,7 +46,7 @@ pub fn run(options: BenchOptions) -> Result<()> {
 
 /// Measures write throughput and peak memory while every write forces an eviction.
 fn throughput(options: BenchOptions) -> Result<()> {
-    table::header("Writes at `maxmemory`, 50 connections, `appendfsync no`");
+    table::header("Writes at `maxmemory`, 50 connections, no persistence");
     servers::pin_load();
     let mut peaks = Vec::new();
     for policy in ["allkeys-lru", "allkeys-lfu"] {
@@ -80,8 +81,8 @@ fn throughput(options: BenchOptions) -> Result<()> {
         }
     }
     servers::unpin_load();
-    println!("\n| peak memory, relative to the limit | used | resident |\n|---|---|---|");
-    println!("{}\n", peaks.join("\n"));
+    report!("\n| peak memory, relative to the limit | used | resident |\n|---|---|---|");
+    report!("{}\n", peaks.join("\n"));
     Ok(())
 }
 

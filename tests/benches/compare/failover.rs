@@ -10,6 +10,7 @@ use quoris_tests::client::{query, text};
 use quoris_tests::cluster::Cluster;
 
 use crate::BenchOptions;
+use crate::page::report;
 use crate::servers::{Durability, quoris_arguments};
 
 /// Prints the distribution of outages, and fails if an acknowledged write is missing.
@@ -22,7 +23,7 @@ pub fn run(options: BenchOptions) -> Result<()> {
         (0..rounds).map(|_| transfer_leadership(&mut writer)).collect();
     let rejected = writer.rejected;
     report("`CLUSTER FAILOVER`", transfer_outages?, &writer)?;
-    println!("Writes rejected with an error other than `MOVED`: {rejected}\n");
+    report!("Writes rejected with an error other than `MOVED`: {rejected}\n");
     let kill_outages: Result<Vec<_>> =
         (0..rounds).map(|_| kill_leader(&mut cluster, &mut writer)).collect();
     report("`kill -9` of the leader", kill_outages?, &writer)
@@ -66,12 +67,12 @@ fn report(title: &str, mut outages: Vec<Duration>, writer: &Writer) -> Result<()
     ensure!(missing == 0, "{missing} acknowledged writes are missing");
     outages.sort_unstable();
     let rounds = outages.len();
-    println!(
+    report!(
         "### Write outage after {title}: {rounds} rounds, {} writes acknowledged\n",
         writer.written
     );
-    println!("| min | median | max | acknowledged writes lost |\n|---|---|---|---|");
-    println!(
+    report!("| min | median | max | acknowledged writes lost |\n|---|---|---|---|");
+    report!(
         "| {} ms | **{} ms** | {} ms | {missing} |\n",
         outages[0].as_millis(),
         outages[rounds / 2].as_millis(),

@@ -13,6 +13,7 @@ use quoris_tests::{subprocess, wait};
 use tempfile::TempDir;
 
 use crate::load::{Load, Measurement, RequestKind, populate};
+use crate::page::report;
 use crate::servers::{self, Durability, Server};
 use crate::{BenchOptions, table};
 
@@ -44,7 +45,7 @@ pub fn run(options: BenchOptions) -> Result<()> {
     });
     compare("SET with a Redis replica attached", RequestKind::Set)?;
     servers::unpin_load();
-    println!();
+    report!();
     Ok(())
 }
 
@@ -92,6 +93,6 @@ fn compare_tls(options: BenchOptions) -> Result<()> {
         })?;
         table::row(&format!("GET P{pipeline}"), &summaries);
     }
-    println!();
+    report!();
     Ok(())
 }

@@ -16,6 +16,7 @@ use quoris_tests::cluster::Cluster;
 
 use crate::BenchOptions;
 use crate::eviction::set_maxmemory;
+use crate::page::report;
 use crate::requests::{PaddedNumber, request};
 use crate::servers::{self, Durability, quoris_arguments};
 use crate::traces::{CacheRequest, Trace, Traces};
@@ -32,9 +33,9 @@ const POLICIES: [&str; 3] = ["allkeys-lru", "allkeys-lfu", "allkeys-lrm"];
 
 /// Runs the benchmark and prints its table.
 pub fn run(options: BenchOptions) -> Result<()> {
-    println!("### Cache hit rate at `maxmemory` for identical request sequences\n");
-    println!("| workload | policy | Quoris | Redis | difference (percentage points) |");
-    println!("|---|---|---|---|---|");
+    report!("### Cache hit rate at `maxmemory` for identical request sequences\n");
+    report!("| workload | policy | Quoris | Redis | difference (percentage points) |");
+    report!("|---|---|---|---|---|");
     let traces = Traces::new();
     let seconds = if options.quick { 10 } else { 30 };
     for trace in traces.all() {
@@ -52,18 +53,18 @@ pub fn run(options: BenchOptions) -> Result<()> {
         for (policy, pair) in POLICIES.iter().zip(clients.chunks(2)) {
             let ratios = [&pair[0], &pair[1]].map(|client| client.as_ref().map(Client::hit_ratio));
             match ratios {
-                [Ok(quoris), Ok(redis)] => println!(
+                [Ok(quoris), Ok(redis)] => report!(
                     "| {} | {policy} | {quoris:.1} % | {redis:.1} % | **{:+.1}** |",
                     trace.name,
                     quoris - redis
                 ),
                 [Err(error), _] | [_, Err(error)] => {
-                    println!("| {} | {policy} | {error} | | |", trace.name);
+                    report!("| {} | {policy} | {error} | | |", trace.name);
                 }
             }
         }
     }
-    println!();
+    report!();
     Ok(())
 }
 
@@ -97,12 +98,12 @@ fn sleep_until_next_batch(started: Instant, number: usize) {
 
 /// Kills the leader of a three-node shard and compares the hit ratio before and after.
 pub fn across_failover(options: BenchOptions) -> Result<()> {
-    println!("### Cache hit rate when the leader of three nodes is killed\n");
-    println!(
+    report!("### Cache hit rate when the leader of three nodes is killed\n");
+    report!(
         "| policy | before | first second after | first ten seconds after | \
          change over ten seconds (percentage points) |"
     );
-    println!("|---|---|---|---|---|");
+    report!("|---|---|---|---|---|");
     let traces = Traces::new();
     for policy in &POLICIES[..2] {
         let mut cluster = Cluster::start(1, 3, &quoris_arguments(Durability::Memory));
@@ -136,12 +137,12 @@ pub fn across_failover(options: BenchOptions) -> Result<()> {
         let first_second = measure(&mut client, 1)?;
         let next_nine_seconds = measure(&mut client, 9)?;
         let after = (first_second + next_nine_seconds * 9.0) / 10.0;
-        println!(
+        report!(
             "| {policy} | {before:.1} % | {first_second:.1} % | {after:.1} % | **{:+.1}** |",
             after - before
         );
     }
-    println!();
+    report!();
     Ok(())
 }
 

@@ -6,6 +6,7 @@ use std::net::TcpStream;
 use anyhow::{Context, Result, ensure};
 use quoris_tests::client::RespConnection;
 
+use crate::page::report;
 use crate::servers::{self, Durability, Server};
 
 /// Requires a sufficient limit on open files, such as `ulimit -n 20000`.
@@ -36,14 +37,14 @@ const CASES: [Case; 3] = [
 
 /// Runs the benchmark and prints its table.
 pub fn run() -> Result<()> {
-    println!("### Resident bytes per connection, with {CONNECTIONS} idle connections\n");
-    println!("| connection state | Quoris | Redis | ratio |\n|---|---|---|---|");
+    report!("### Resident bytes per connection, with {CONNECTIONS} idle connections\n");
+    report!("| connection state | Quoris | Redis | ratio |\n|---|---|---|---|");
     for case in &CASES {
         let quoris = bytes_per_connection(&servers::quoris(Durability::Memory), case)?;
         let redis = bytes_per_connection(&servers::redis(Durability::Memory)?, case)?;
-        println!("| {} | {quoris:.0} | {redis:.0} | **{:.2}×** |", case.name, quoris / redis);
+        report!("| {} | {quoris:.0} | {redis:.0} | **{:.2}×** |", case.name, quoris / redis);
     }
-    println!();
+    report!();
     Ok(())
 }
 

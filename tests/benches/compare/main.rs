@@ -10,10 +10,12 @@
 //! make bench BENCH='memory --quick' one suite, with short rounds
 //! ```
 //!
+//! Without `--quick`, each suite replaces its part of the manual's performance page.
+//!
 //! Suites:
 //!
 //! - `throughput`: one and three nodes against Redis and Valkey, with each kind of persistence.
-//!   Without `--quick`, it updates the manual. `throughput:single-none` runs one table.
+//!   `throughput:single-none` only prints one table.
 //! - `collections`: collection commands on one node
 //! - `messages`: scripts, transactions, pub/sub and blocking commands on one node
 //! - `scripts`: expensive scripts on one node, and a job queue on three
@@ -44,6 +46,7 @@ mod load;
 mod memory;
 mod messages;
 mod migration;
+mod page;
 mod plot;
 mod requests;
 mod scale;
@@ -58,7 +61,6 @@ mod throughput;
 mod traces;
 
 use anyhow::{Result, bail};
-use quoris_tests::prerequisite::Product;
 
 /// The duration and coverage of a benchmark run.
 #[derive(Clone, Copy, Debug)]
@@ -88,12 +90,8 @@ fn main() -> Result<()> {
                    snapshots catch-up migration failover features sustained scale idle-cluster";
         suites = all.split_whitespace().map(str::to_owned).collect();
     }
-    println!(
-        "Machine: {}\nBaseline: {}\n",
-        servers::describe_machine(),
-        servers::version_of(Product::Redis8)?
-    );
-    println!("P is the pipeline depth, and conn. the number of client connections.\n");
+    let run = page::describe_run()?;
+    println!("{run}\nP is the pipeline depth, and conn. the number of client connections.\n");
     for suite in suites {
         match suite.as_str() {
             "throughput" => throughput::run(options, "")?,
@@ -116,6 +114,10 @@ fn main() -> Result<()> {
                 Some(filter) => throughput::run(options, filter)?,
                 None => bail!("unknown benchmark suite {other}"),
             },
+        }
+        let report = page::take_report();
+        if !options.quick && !suite.contains(':') {
+            page::update(&suite, &report, &run)?;
         }
     }
     Ok(())

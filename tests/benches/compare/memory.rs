@@ -8,6 +8,7 @@ use anyhow::Result;
 
 use crate::BenchOptions;
 use crate::load;
+use crate::page::report;
 use crate::servers::{self, Durability, Server};
 
 const ITEMS: u64 = 1_000_000;
@@ -78,13 +79,13 @@ const CASES: &[Case] = &[
 
 /// Runs the benchmark and prints its table.
 pub fn run(options: BenchOptions) -> Result<()> {
-    println!("### Memory: growth of the resident set when the data set doubles\n");
-    println!("| bytes per item | Quoris | Redis | ratio |\n|---|---|---|---|");
+    report!("### Memory: growth of the resident set when the data set doubles\n");
+    report!("| bytes per item | Quoris | Redis | ratio |\n|---|---|---|---|");
     measure_case(&STRING_WITHOUT_TTL)?;
     if !options.quick {
         CASES.iter().try_for_each(measure_case)?;
     }
-    println!();
+    report!();
     Ok(())
 }
 
@@ -94,10 +95,10 @@ fn measure_case(case: &Case) -> Result<()> {
     let redis = bytes_per_item(&servers::redis(Durability::Memory)?, case)?;
     match quoris {
         Ok(quoris) => {
-            println!("| {name} | {quoris:.1} | {redis:.1} | **{:.2}×** |", quoris / redis)
+            report!("| {name} | {quoris:.1} | {redis:.1} | **{:.2}×** |", quoris / redis)
         }
         // Print a Quoris error, such as an unsupported command, in its cell and continue.
-        Err(error) => println!("| {name} | {error} | {redis:.1} | |"),
+        Err(error) => report!("| {name} | {error} | {redis:.1} | |"),
     }
     Ok(())
 }

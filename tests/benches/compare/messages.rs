@@ -1,11 +1,12 @@
 //! Scripts, transactions, pub/sub and blocking pops: one node against one redis-server, both
-//! without fsync.
+//! without persistence.
 
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
 use crate::load::{self, Case, Load, RequestKind};
+use crate::page::report;
 use crate::servers::{self, Durability, Server};
 use crate::{BenchOptions, blocking_latency, fan_out, table};
 
@@ -99,7 +100,9 @@ const CASES: &[Case] = &[
 
 /// Runs the benchmarks and prints their table.
 pub fn run(options: BenchOptions) -> Result<()> {
-    table::header("Scripts, transactions and pub/sub, `appendfsync no`");
+    table::header(
+        "Scripts, transactions and pub/sub at pipeline 16, 50 connections, no persistence",
+    );
     servers::pin_load();
     let quoris = servers::quoris(Durability::Memory);
     let redis = servers::redis(Durability::Memory)?;
@@ -126,7 +129,7 @@ pub fn run(options: BenchOptions) -> Result<()> {
     })?;
     table::row("LPUSH to a client blocked in BLPOP", &summaries);
     servers::unpin_load();
-    println!();
+    report!();
     Ok(())
 }
 

@@ -17,6 +17,7 @@ use quoris_tests::client::{RespConnection, query, text};
 use quoris_tests::cluster::Cluster;
 
 use crate::BenchOptions;
+use crate::page::report;
 use crate::servers::{Durability, RedisCluster, quoris_arguments};
 use crate::steady::{Sample, percentile};
 
@@ -31,9 +32,9 @@ const WRITE_INTERVAL: Duration = Duration::from_millis(2);
 pub fn run(options: BenchOptions) -> Result<()> {
     let keys = if options.quick { 1 << 14 } else { 1 << 16 };
     let megabytes = (keys as usize * VALUE_BYTES) >> 20;
-    println!("### Migrating a quarter of {megabytes} MB between two shards under write load\n");
-    println!("Write latencies are before → during the migration.\n");
-    println!("| server | MB/s | p50 | p99 | max | errors |\n|---|---|---|---|---|---|");
+    report!("### Migrating a quarter of {megabytes} MB between two shards under write load\n");
+    report!("Write latencies are before → during the migration.\n");
+    report!("| server | MB/s | p50 | p99 | max | errors |\n|---|---|---|---|---|---|");
     let quoris = Cluster::start(3, 1, &quoris_arguments(Durability::Memory));
     let addresses = quoris.addresses();
     measure_reshard("Quoris", &addresses, keys, &|| {
@@ -55,7 +56,7 @@ pub fn run(options: BenchOptions) -> Result<()> {
         command.args(["--cluster-slots", &SLOTS.to_string()]);
         command
     })?;
-    println!();
+    report!();
     Ok(())
 }
 
@@ -105,7 +106,7 @@ fn measure_reshard(
         )
     };
     let megabytes = (migrating_keys.len() * VALUE_BYTES) as f64 / f64::from(1 << 20);
-    println!(
+    report!(
         "| {name} | {:.0} | {} | {} | {} | {errors} |",
         megabytes / (finished_at - started).as_secs_f64(),
         cell(0.5),

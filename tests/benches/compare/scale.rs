@@ -12,6 +12,7 @@ use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::subprocess::cli;
 
+use crate::page::report;
 use crate::servers::{RedisCluster, cpu_time_of};
 
 /// Enough keys to reach every shard.
@@ -24,7 +25,7 @@ pub fn run() -> Result<()> {
     let tls = std::env::var("TLS_CLUSTER").ok();
     let arguments: Vec<_> = tls.iter().flat_map(|tls| ["--tls-cluster", tls]).collect();
     let mut nodes: Vec<_> = (0..count).map(|_| Node::start(&arguments)).collect();
-    println!("### {count} nodes in shards of three\n\n| step | result |\n|---|---|");
+    report!("### {count} nodes in shards of three\n\n| step | result |\n|---|---|");
 
     let addresses: Vec<_> = nodes.iter().map(|node| node.address().to_string()).collect();
     let mut create = vec!["create", "--yes", "--replicas", "2"];
@@ -32,10 +33,10 @@ pub fn run() -> Result<()> {
     let started = Instant::now();
     let output = cli(&create);
     ensure!(output.code == Some(0), "create failed: {}", output.stderr);
-    println!("| `cluster-cli create` returns | {:.1?} |", started.elapsed());
+    report!("| `cluster-cli create` returns | {:.1?} |", started.elapsed());
     on_every_key(&nodes, "SET {} before", "OK")?;
-    println!("| every shard has accepted a write | {:.1?} |", started.elapsed());
-    println!("| CPU of all nodes when idle | {:.2} cores |", idle_cores(|| cpu_time(&nodes)));
+    report!("| every shard has accepted a write | {:.1?} |", started.elapsed());
+    report!("| CPU of all nodes when idle | {:.2} cores |", idle_cores(|| cpu_time(&nodes)));
 
     let is_leader = |node: &&mut Node| {
         info::<String>(node.address(), "role").is_some_and(|role| role == "master")
@@ -44,7 +45,7 @@ pub fn run() -> Result<()> {
     leader.kill();
     let started = Instant::now();
     on_every_key(&nodes, "SET {} before", "OK")?;
-    println!(
+    report!(
         "| every shard has accepted a write after a leader was killed | {:.1?} |",
         started.elapsed()
     );
@@ -54,7 +55,7 @@ pub fn run() -> Result<()> {
     let output =
         cli(&["reshard", "--yes", "--node", &addresses[0], "--to", "B", "--slots", "8000-9999"]);
     ensure!(output.code == Some(0), "reshard failed: {}", output.stderr);
-    println!("| `cluster-cli reshard` has moved 2,000 slots | {:.1?} |", started.elapsed());
+    report!("| `cluster-cli reshard` has moved 2,000 slots | {:.1?} |", started.elapsed());
 
     nodes.iter_mut().for_each(Node::kill);
     let started = Instant::now();
@@ -65,13 +66,13 @@ pub fn run() -> Result<()> {
     });
     on_every_key(&nodes, "GET {}", "before")?;
     on_every_key(&nodes, "SET {} after", "OK")?;
-    println!("| every shard serves after a restart of all nodes | {:.1?} |", started.elapsed());
+    report!("| every shard serves after a restart of all nodes | {:.1?} |", started.elapsed());
     retry("`check`", || {
         let checked = cli(&["check", &addresses[0]]);
         ensure!(checked.code == Some(0), "{}{}", checked.stdout, checked.stderr);
         Ok(())
     })?;
-    println!("| `cluster-cli check` passes after the restart | {:.1?} |\n", started.elapsed());
+    report!("| `cluster-cli check` passes after the restart | {:.1?} |\n", started.elapsed());
     Ok(())
 }
 
@@ -112,8 +113,8 @@ fn retry(operation: &str, attempt: impl Fn() -> Result<()>) -> Result<()> {
 
 /// Compares the CPU usage of idle clusters with that of Redis Cluster.
 pub fn idle() -> Result<()> {
-    println!("### CPU usage of an idle cluster in shards of three\n");
-    println!("| nodes | Quoris | Redis | ratio |\n|---|---|---|---|");
+    report!("### CPU usage of an idle cluster in shards of three\n");
+    report!("| nodes | Quoris | Redis | ratio |\n|---|---|---|---|");
     for count in [9, 30] {
         let quoris = {
             let cluster = Cluster::start(count / 3, 3, &[]);
@@ -121,9 +122,9 @@ pub fn idle() -> Result<()> {
         };
         let redis = RedisCluster::start(count, /* replicas */ 2)?;
         let redis = idle_cores(|| redis.cpu_time());
-        println!("| {count} | {quoris:.3} cores | {redis:.3} cores | **{:.1}×** |", quoris / redis);
+        report!("| {count} | {quoris:.3} cores | {redis:.3} cores | **{:.1}×** |", quoris / redis);
     }
-    println!();
+    report!();
     Ok(())
 }
 

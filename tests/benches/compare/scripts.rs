@@ -7,6 +7,7 @@ use anyhow::{Context, Result, ensure};
 use quoris_tests::client::RespConnection;
 
 use crate::BenchOptions;
+use crate::page::report;
 use crate::servers::{self, Durability, Server};
 
 /// A command that runs a script, and its integer reply.
@@ -64,7 +65,7 @@ pub fn run(options: BenchOptions) -> Result<()> {
 }
 
 fn compare_cpu_time(options: BenchOptions) -> Result<()> {
-    println!(
+    report!(
         "### Expensive scripts, CPU time\n\n| case | Quoris | Redis | ratio |\n|---|---|---|---|"
     );
     let servers = [servers::quoris(Durability::Memory), servers::redis(Durability::Memory)?];
@@ -85,9 +86,9 @@ fn compare_cpu_time(options: BenchOptions) -> Result<()> {
             }
         }
         let [quoris, redis] = lowest.map(|time| time.as_secs_f64() * 1000.0);
-        println!("| {} | {quoris:.1} ms | {redis:.1} ms | {:.2}× |", case.name, quoris / redis);
+        report!("| {} | {quoris:.1} ms | {redis:.1} ms | {:.2}× |", case.name, quoris / redis);
     }
-    println!();
+    report!();
     Ok(())
 }
 
@@ -108,17 +109,17 @@ fn cpu_time(server: &Server, case: &Case) -> Result<Duration> {
 }
 
 fn compare_bullmq(options: BenchOptions) -> Result<()> {
-    println!("### BullMQ, three nodes, `appendfsync always`\n");
-    println!(
+    report!("### BullMQ, three nodes, `appendfsync always`\n");
+    report!(
         "| queued jobs | added/s, Quoris / Redis | completed/s, Quoris / Redis |\n|---|---|---|"
     );
     let sizes: &[u32] = if options.quick { &[30_000] } else { &[30_000, 1_000_000] };
     for &jobs in sizes {
         let quoris = bullmq_rates(&servers::quoris_replicated(Durability::Always), jobs)?;
         let redis = bullmq_rates(&servers::redis_replicated(Durability::Always)?, jobs)?;
-        println!("| {jobs} | {} / {} | {} / {} |", quoris.0, redis.0, quoris.1, redis.1);
+        report!("| {jobs} | {} / {} | {} / {} |", quoris.0, redis.0, quoris.1, redis.1);
     }
-    println!();
+    report!();
     Ok(())
 }
 

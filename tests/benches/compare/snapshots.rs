@@ -10,6 +10,7 @@ use quoris_tests::wait;
 
 use crate::BenchOptions;
 use crate::load;
+use crate::page::report;
 use crate::servers::{self, Durability, Server};
 use crate::steady::{SteadyLoad, percentile};
 
@@ -20,9 +21,9 @@ const VALUE_BYTES: usize = 32;
 /// Runs the benchmark and prints its table.
 pub fn run(options: BenchOptions) -> Result<()> {
     let keys = if options.quick { 1_000_000 } else { 5_000_000 };
-    println!("### Snapshot of {keys} keys under {CONNECTIONS},000 writes per second\n");
-    println!("Write latencies are before → during the snapshot.\n");
-    println!(
+    report!("### Snapshot of {keys} keys under {CONNECTIONS},000 writes per second\n");
+    report!("Write latencies are before → during the snapshot.\n");
+    report!(
         "| server | duration | memory, relative to before | p50 | p99 | p99.9 | max |\n\
          |---|---|---|---|---|---|---|"
     );
@@ -30,7 +31,7 @@ pub fn run(options: BenchOptions) -> Result<()> {
         measure_snapshot("Quoris", &servers::quoris_unpinned(Durability::Log), keys)?;
         measure_snapshot("Redis", &servers::redis_unpinned()?, keys)?;
     }
-    println!();
+    report!();
     Ok(())
 }
 
@@ -60,7 +61,7 @@ fn measure_snapshot(name: &str, server: &Server, keys: u64) -> Result<()> {
             latency_ms([started, finished_at])
         )
     };
-    println!(
+    report!(
         "| {name} | {:.1} s | {:.2}× | {} | {} | {} | {} |",
         (finished_at - started).as_secs_f64(),
         1.0 + (peak - anonymous) / resident,

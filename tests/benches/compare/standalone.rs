@@ -7,6 +7,7 @@ use anyhow::Result;
 use quoris_tests::cluster::Cluster;
 
 use crate::load::{Load, RequestKind, populate};
+use crate::page::report;
 use crate::servers::{self, Durability, Server};
 use crate::{BenchOptions, table};
 
@@ -41,6 +42,6 @@ fn compare(subject: &Server, baseline: &Server, options: BenchOptions) -> Result
             table::row(&format!("{name} P{pipeline}, 50 conn."), &summaries);
         }
     }
-    println!();
+    report!();
     Ok(())
 }

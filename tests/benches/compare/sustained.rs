@@ -3,6 +3,7 @@
 use anyhow::Result;
 
 use crate::load::{Load, RequestKind};
+use crate::page::report;
 use crate::servers::{self, Durability};
 use crate::{BenchOptions, table};
 
@@ -23,6 +24,6 @@ pub fn run(options: BenchOptions) -> Result<()> {
         table::row(&format!("SET P{pipeline}"), &table::compare(&quoris, &redis, &load, options)?);
     }
     servers::unpin_load();
-    println!();
+    report!();
     Ok(())
 }

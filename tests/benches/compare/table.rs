@@ -7,6 +7,7 @@ use anyhow::Result;
 
 use crate::BenchOptions;
 use crate::load::{self, Load, Measurement};
+use crate::page::report;
 use crate::servers::Server;
 
 /// The results of one server in one case.
@@ -69,7 +70,7 @@ pub fn compare_all<const N: usize>(
 
 /// Prints a row for a case that could not be measured.
 pub fn skipped_row(case: &str, reason: &str) {
-    println!("| {case} | {reason} | | | | | | | |");
+    report!("| {case} | {reason} | | | | | | | |");
 }
 
 fn median<T: PartialOrd + Copy>(mut values: Vec<T>) -> T {
@@ -84,17 +85,17 @@ pub fn header(title: &str) {
 
 /// Prints the table header with custom names for the two servers.
 pub fn header_against(title: &str, [subject, baseline]: [&str; 2]) {
-    println!("### {title}\n");
-    println!(
+    report!("### {title}\n");
+    report!(
         "| case | {subject} req/s | {baseline} req/s | ratio | CPU/req {subject} | \
          CPU/req {baseline} | CPU ratio | p50 {subject} / {baseline} | p99 {subject} / {baseline} |"
     );
-    println!("|---|---|---|---|---|---|---|---|---|");
+    report!("|---|---|---|---|---|---|---|---|---|");
 }
 
 /// Prints one row of a comparison table.
 pub fn row(case: &str, [subject, baseline]: &[Summary; 2]) {
-    println!(
+    report!(
         "| {case} | {:.0} | {:.0} | **{:.2}×** | {:.2} µs | {:.2} µs | {:.2}× | {} / {} µs | {} / {} µs |",
         subject.rate,
         baseline.rate,
