@@ -53,8 +53,8 @@ pub enum StartError {
      move it away to start empty", path = path.display())]
     Import { path: PathBuf, reason: String },
     /// A node with `persistence none` has found an RDB or AOF file.
-    #[error("{path}: {reason}, and move the file away", path = path.display())]
-    ImportInMemory { path: PathBuf, reason: String },
+    #[error("{path}: a node with persistence none cannot load it; use cluster-cli restore, and move the file away", path = path.display())]
+    ImportInMemory { path: PathBuf },
     /// `persistence none` would ignore the stored data.
     #[error("{dir}: the directory holds data, which persistence none would ignore; nothing was deleted. Remove the directive, or use an empty directory", dir = dir.display())]
     HoldsData { dir: PathBuf },

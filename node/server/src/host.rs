@@ -28,24 +28,27 @@ use quoris_env::{Clock, Entropy as _, Env, Exit, Offload, Tcp, spawn_thread, syn
 use quoris_gateway::Ports;
 use quoris_gateway::process::Process;
 use quoris_shard::ENGINE_VERSION;
-use quoris_storage::{Compaction, DataDir, Disk, RealDisk, disk, open_meta};
+use quoris_storage::{Compaction, DataDir, Disk, Meta, RealDisk, disk, open_meta};
 
 use self::nodes::Supervisor;
 use crate::descriptors::DescriptorBudget;
 use crate::logging::Logging;
 use crate::node::StartupFiles;
 use crate::process::{Arena, SystemProcess};
-use crate::{Node, StartError, SystemClock, SystemEntropy, permissions};
+use crate::{Node, StartError, SystemClock, SystemEntropy, permissions, persistence};
 
 /// Runs all configured nodes until the last one has stopped.
 ///
 /// # Errors
-/// Returns an error if process-wide setup fails, or if a node fails to start while no other node is
-/// running.
+/// Returns an error if process-wide setup fails, if `persistence` does not fit a data directory, or
+/// if a node fails to start while no other node is running.
 pub fn run(mut config: Config, logging: &Logging) -> anyhow::Result<Exit> {
     let descriptors = DescriptorBudget::reserve(&config)?;
     descriptors.limit_maxclients(&mut config);
     let configs = config.into_node_configs()?;
+    if configs.len() > 1 {
+        configs.iter().try_for_each(check_persistence)?;
+    }
     let registry = NodeRegistry::new(
         configs.iter().map(|config| Ports::from_config(config).main()).filter(|port| *port > 0),
     );
@@ -62,6 +65,21 @@ pub fn run(mut config: Config, logging: &Logging) -> anyhow::Result<Exit> {
     // Flush the last log records, which give the reason for the exit.
     exporter.into_iter().for_each(telemetry::ExporterHandle::shutdown);
     result
+}
+
+/// Checks a node's `persistence` before any node of the process starts, because a new node keeps the
+/// value of its first start. A damaged directory only stops its own node, which reports it later.
+fn check_persistence(config: &Config) -> Result<(), StartError> {
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+    let data = DataDir::is_initialized(&*disk, config.dir())
+        .then(|| DataDir::open(&disk, config.dir(), SystemEntropy.next_id()).ok())
+        .flatten();
+    let data = data.filter(|data| data.has_state(&*disk).unwrap_or(false));
+    let meta = data.as_ref().and_then(|data| open_meta(&disk, data, Compaction::Inline).ok());
+    match persistence::check(config, &*disk, meta.as_ref().map(|meta| meta as &dyn Meta)) {
+        Err(StartError::System { .. } | StartError::Import { .. }) => Ok(()),
+        result => result,
+    }
 }
 
 /// Starts the OTLP exporter if `otlp-endpoint` is set.

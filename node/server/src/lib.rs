@@ -28,6 +28,7 @@ pub mod host;
 pub mod logging;
 mod node;
 mod permissions;
+mod persistence;
 pub mod process;
 mod purge;
 pub mod replay;

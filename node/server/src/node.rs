@@ -36,6 +36,7 @@ use quoris_storage::{Disk, LogOptions, LostWrites, read_file};
 use tokio::task::JoinSet;
 
 use crate::error::StartError;
+use crate::persistence;
 
 /// A running node.
 pub struct Node {
@@ -70,6 +71,7 @@ impl Node {
         unauthenticated_max: usize,
         files: &mut StartupFiles,
     ) -> Result<Node, StartError> {
+        persistence::check(&config, &*env.disk, Some(&*env.meta))?;
         // Bind the client ports first, because the cluster options depend on them.
         let bind_addrs = bind_addresses(&config).map_err(StartError::Bind)?;
         let tls = or_previous(Tls::start(&config, env).map(Rc::new), &mut files.tls)?;
@@ -354,15 +356,7 @@ fn configured_secret(config: &Config, disk: &dyn Disk) -> Result<Option<Secret>,
 
 /// Returns the data directory and the Redis RDB and AOF files that a new node imports from it.
 fn data_paths(server: &Server) -> (PathBuf, RedisFiles) {
-    let config = server.gateway.config.borrow();
-    let files = RedisFiles {
-        dir: config.dir().to_owned(),
-        rdb_name: config.dbfilename().to_owned(),
-        aof_dir_name: config.appenddirname().to_owned(),
-        aof_name: config.appendfilename().to_owned(),
-        appendonly: config.explicit_value("appendonly").map(|_| config.appendonly()),
-        load_truncated: config.aof_load_truncated(),
-    };
+    let files = persistence::redis_files(&server.gateway.config.borrow());
     (files.dir.clone(), files)
 }
 
@@ -376,18 +370,12 @@ async fn start_shard(
 ) -> Result<GroupHandle, StartError> {
     let (dir, redis_files) = data_paths(server);
     let state_machine = Rc::new(RefCell::new(ShardMachine::new(&server.shard)));
-    let options = select_persistence(server, group_options(server, log_options), env)?;
+    let options = group_options(server, log_options);
     let seeds = Seeds { hash: server.identity.hash_seed };
     let start = async {
         let imported =
             import_redis_data(&server.shard, (&redis_files, seeds), &options, &env.disk).await;
-        imported.map_err(|ImportError { path, reason }| {
-            if options.is_in_memory() {
-                StartError::ImportInMemory { path, reason }
-            } else {
-                StartError::Import { path, reason }
-            }
-        })?;
+        imported.map_err(|ImportError { path, reason }| StartError::Import { path, reason })?;
         Ok::<_, StartError>(
             GroupHandle::start(options, state_machine, on_proposal_failure, env).await,
         )
@@ -431,27 +419,6 @@ fn recovery_instructions(server: &Server, dir: &Path) -> String {
     )
 }
 
-/// Applies `persistence` to the options of a shard on disk.
-///
-/// # Errors
-/// Fails if the data directory was used with the other value.
-fn select_persistence(
-    server: &Server,
-    on_disk: GroupOptions,
-    env: &consensus::GroupEnv,
-) -> Result<GroupOptions, StartError> {
-    let dir = on_disk.data_dir.clone();
-    let read_error = |source| StartError::System { operation: "read the data directory", source };
-    if !server.gateway.config.borrow().is_in_memory() {
-        let was_in_memory = on_disk.was_in_memory(&*env.meta).map_err(read_error)?;
-        return if was_in_memory { Err(StartError::WasInMemory { dir }) } else { Ok(on_disk) };
-    }
-    if on_disk.has_stored_data(&*env.disk).map_err(read_error)? {
-        return Err(StartError::HoldsData { dir });
-    }
-    Ok(GroupOptions { log: LogKind::Memory, ..on_disk })
-}
-
 fn group_options(server: &Server, log_options: LogOptions) -> GroupOptions {
     let (config, cluster) = (server.gateway.config.borrow(), server.shard.cluster());
     let topology = cluster.view.topology();
@@ -465,11 +432,15 @@ fn group_options(server: &Server, log_options: LogOptions) -> GroupOptions {
         raft_id: server.identity.raft_id(),
         timing: raft_timing(&config),
         durability: durability(&config),
-        log: LogKind::Segments {
-            log_dir: config.dir().join("aof"),
-            snapshot_dir: config.dir().join("snapshots"),
-            options: LogOptions { segment_bytes: config.aof_segment_size(), ..log_options },
-            archive: archive_options(&config),
+        log: if config.is_in_memory() {
+            LogKind::Memory
+        } else {
+            LogKind::Segments {
+                log_dir: config.dir().join("aof"),
+                snapshot_dir: config.dir().join("snapshots"),
+                options: LogOptions { segment_bytes: config.aof_segment_size(), ..log_options },
+                archive: archive_options(&config),
+            }
         },
         compaction: compaction_limits(&config),
     }

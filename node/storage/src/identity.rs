@@ -89,6 +89,11 @@ impl DataDir {
         Ok(DataDir { path: dir.to_owned(), node_id, is_new: !has_id, _lock: lock })
     }
 
+    /// Whether `dir` is known to be a node's data directory.
+    pub fn is_initialized(disk: &dyn Disk, dir: &Path) -> bool {
+        disk.exists(&dir.join(ID_FILE)).unwrap_or(false)
+    }
+
     /// The node's id: 40 hexadecimal digits in lower case.
     pub fn node_id(&self) -> String {
         self.node_id.borrow().clone()

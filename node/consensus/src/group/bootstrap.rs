@@ -14,6 +14,36 @@ use crate::log::MembershipStore;
 use crate::options::{GroupOptions, LogKind};
 use crate::types::{LogId, Membership, StoredMembership};
 
+/// Whether one of the directories holds a complete file.
+///
+/// # Errors
+/// Returns the I/O error if the directories cannot be read.
+pub fn has_log_or_snapshot(
+    disk: &dyn Disk,
+    log_dir: &Path,
+    snapshot_dir: &Path,
+) -> io::Result<bool> {
+    // Incomplete files left by a crash do not count.
+    let is_complete = |name: &String| {
+        let extension = Path::new(name).extension();
+        !extension.is_some_and(|suffix| suffix == "tmp" || suffix == "partial")
+    };
+    for dir in [log_dir, snapshot_dir] {
+        if disk.exists(dir)? && disk.list(dir)?.iter().any(is_complete) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Whether `meta` shows that this node has run a group with [`LogKind::Memory`].
+///
+/// # Errors
+/// Returns the error of the metadata store.
+pub fn was_in_memory(meta: &dyn Meta) -> io::Result<bool> {
+    MembershipStore::any_exists(meta)
+}
+
 impl GroupOptions {
     /// Whether the disk holds a log, a snapshot or a watermark file (the record of how far the log
     /// had advanced) of this group. Always true for other kinds of log than segments.
@@ -21,34 +51,9 @@ impl GroupOptions {
     /// # Errors
     /// Returns the I/O error if the directories cannot be read.
     pub fn has_stored_state(&self, disk: &dyn Disk) -> io::Result<bool> {
-        Ok(disk.exists(&self.watermark_path())? || self.has_stored_data(disk)?)
-    }
-
-    /// Like [`GroupOptions::has_stored_state`], but ignores the watermark file.
-    ///
-    /// # Errors
-    /// Returns the I/O error if the directories cannot be read.
-    pub fn has_stored_data(&self, disk: &dyn Disk) -> io::Result<bool> {
         let LogKind::Segments { log_dir, snapshot_dir, .. } = &self.log else { return Ok(true) };
-        for dir in [log_dir, snapshot_dir] {
-            // Incomplete files left by a crash do not count.
-            let is_complete = |name: &String| {
-                let extension = Path::new(name).extension();
-                !extension.is_some_and(|suffix| suffix == "tmp" || suffix == "partial")
-            };
-            if disk.exists(dir)? && disk.list(dir)?.iter().any(is_complete) {
-                return Ok(true);
-            }
-        }
-        Ok(false)
-    }
-
-    /// Whether `meta` shows that this node has run the group with [`LogKind::Memory`].
-    ///
-    /// # Errors
-    /// Returns the error of the metadata store.
-    pub fn was_in_memory(&self, meta: &dyn Meta) -> io::Result<bool> {
-        MembershipStore::exists(meta, &self.group)
+        Ok(disk.exists(&self.watermark_path())?
+            || has_log_or_snapshot(disk, log_dir, snapshot_dir)?)
     }
 
     /// Starts the initial snapshot of a new group in which this node is the sole voter.

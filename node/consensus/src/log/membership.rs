@@ -32,9 +32,12 @@ impl MembershipStore {
         Ok(Self { store, key, fault, newest: Arc::new(Mutex::new(newest.unwrap_or_default())) })
     }
 
-    /// Whether this node has been a member of `group` with its log in memory.
-    pub(crate) fn exists(meta: &dyn Meta, group: &GroupId) -> io::Result<bool> {
-        Ok(meta.get(&key_of(group))?.is_some())
+    /// Whether this node has been a member of a group with its log in memory.
+    pub(crate) fn any_exists(meta: &dyn Meta) -> io::Result<bool> {
+        Ok(meta
+            .scan(KEY_PREFIX.as_bytes())?
+            .iter()
+            .any(|(key, _)| key.ends_with(KEY_SUFFIX.as_bytes())))
     }
 
     /// The membership with the highest log ID that this node has stored. It has no log ID if there
@@ -64,6 +67,9 @@ impl MembershipStore {
     }
 }
 
+const KEY_PREFIX: &str = "raft/";
+const KEY_SUFFIX: &str = "/membership";
+
 fn key_of(group: &GroupId) -> Vec<u8> {
-    format!("raft/{group}/membership").into_bytes()
+    format!("{KEY_PREFIX}{group}{KEY_SUFFIX}").into_bytes()
 }

@@ -57,6 +57,15 @@ pub(super) struct DataSets {
 }
 
 impl RedisFiles {
+    /// Returns the path of the AOF or else of the RDB file, if the directory has one.
+    ///
+    /// # Errors
+    /// Fails if the directory cannot be read.
+    pub fn first_existing(&self, disk: &dyn Disk) -> Result<Option<PathBuf>, ImportError> {
+        let DataSets { aof, rdb } = self.find(disk)?;
+        Ok(aof.or(rdb).map(|data_set| data_set.path().clone()))
+    }
+
     pub(super) fn find(&self, disk: &dyn Disk) -> Result<DataSets, ImportError> {
         let existing = |name: &str| {
             let path = self.dir.join(name);

@@ -63,10 +63,6 @@ pub async fn import_redis_data(
     let Some(data_set) = found.aof.as_ref().or(found.rdb.as_ref()) else { return Ok(()) };
     let path = data_set.path();
     let to_import_error = |error: std::io::Error| import_error(path, error.to_string());
-    if options.is_in_memory() {
-        let reason = "a node with persistence none cannot load it; use cluster-cli restore";
-        return Err(import_error(path, reason.to_owned()));
-    }
     if !shard.cluster().view.bootstrap_config().is_standalone()
         || options.has_stored_state(&**disk).map_err(to_import_error)?
     {
