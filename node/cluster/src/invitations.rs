@@ -162,30 +162,32 @@ impl Cluster {
             .await
     }
 
-    /// Checks that a quorum of the shard's voters is reachable, both with and without `node`.
+    /// Checks that a quorum of the shard's voters can vote, both with and without `node`.
     fn check_quorum_without(&self, shard: &Shard, node: NodeId) -> Result<(), String> {
-        let is_reachable = |member: &NodeId| {
+        let can_vote = |member: &NodeId| {
             let health = self.monitor.health_of(*member);
             let was_seen = *member == self.view.local_id() || health.pong_received_ms > 0;
-            was_seen && health.liveness == Liveness::Alive
+            // A node that has lost its state advertises offset 0 until it has caught up.
+            was_seen && health.liveness == Liveness::Alive && health.offset > 0
         };
         let voters = self.leaders.voters_of(shard);
-        let alive = voters.iter().filter(|member| is_reachable(member)).count();
+        let alive = voters.iter().filter(|member| can_vote(member)).count();
         let (id, count) = (shard.id, voters.len());
         if alive * 2 <= count {
             return Err(format!(
-                "shard {id} has no quorum: {alive} of its {count} voters are reachable"
+                "shard {id} has no quorum: {alive} of its {count} voters are reachable and \
+                 have their data"
             ));
         }
         let others: Vec<_> = voters.into_iter().filter(|member| *member != node).collect();
-        let alive = others.iter().filter(|member| is_reachable(member)).count();
+        let alive = others.iter().filter(|member| can_vote(member)).count();
         match others.len() {
             0 => Err(format!(
                 "node {node} holds the only complete copy of shard {id}, which owns slots"
             )),
             count if alive * 2 <= count => Err(format!(
                 "without node {node}, shard {id} would have no quorum: {alive} of its {count} \
-                 other voters are reachable"
+                 other voters are reachable and have their data"
             )),
             _ => Ok(()),
         }

@@ -139,7 +139,8 @@ impl Leaders {
             None => self.shard_voters.borrow().get(&shard.id).cloned(),
         };
         let members = shard.members.iter().copied();
-        match voters {
+        // A node that has lost its log knows no voters.
+        match voters.filter(|voters| !voters.is_empty()) {
             Some(voters) => members.filter(|member| voters.contains(&member.raft_id())).collect(),
             None => members.collect(),
         }
