@@ -69,6 +69,22 @@ impl DigestReports {
         if self.last_decided.diverged.is_empty() { latest } else { self.last_decided.clone() }
     }
 
+    /// Like [`Self::compare`], but if the round that `me` has reported has no result, returns
+    /// the round on which a quorum agrees.
+    fn last_result(
+        &mut self,
+        me: RaftId,
+        voters: &BTreeSet<RaftId>,
+        learners: &BTreeSet<RaftId>,
+    ) -> DigestComparison {
+        let own = self.compare(me, voters, learners);
+        if !own.matching.is_empty() || !own.undecided.is_empty() {
+            return own;
+        }
+        let mut others = voters.iter().map(|voter| self.compare_latest(*voter, voters, learners));
+        others.find(|other| !other.matching.is_empty()).unwrap_or(own)
+    }
+
     /// Compares the members' reports at the index that `me` reported, or else at the highest index.
     fn compare_latest(
         &self,
@@ -137,11 +153,29 @@ impl Digests {
 
     /// Compares the digests currently known for this node's shard.
     pub fn compare_digests(&self) -> DigestComparison {
+        self.evaluate(DigestReports::compare)
+    }
+
+    /// Returns the result of the last verification for `INFO` and `CLUSTER INFO`, even if this node
+    /// has skipped that round or has not finished it.
+    pub fn last_result(&self) -> DigestComparison {
+        self.evaluate(DigestReports::last_result)
+    }
+
+    fn evaluate(
+        &self,
+        compare: fn(
+            &mut DigestReports,
+            RaftId,
+            &BTreeSet<RaftId>,
+            &BTreeSet<RaftId>,
+        ) -> DigestComparison,
+    ) -> DigestComparison {
         let Some(group) = self.groups.shard_group() else { return DigestComparison::default() };
         let raft_state = group.watch();
         let raft_state = raft_state.borrow();
         let mut reports = self.reports.borrow_mut();
-        reports.compare(self.view.raft_id(), &raft_state.voters, &raft_state.learners)
+        compare(&mut reports, self.view.raft_id(), &raft_state.voters, &raft_state.learners)
     }
 
     /// Writes a divergence to the event log.
@@ -177,6 +211,16 @@ mod tests {
             );
         }
         digests.compare(me, &(1..=voters).collect(), &BTreeSet::from([9]))
+    }
+
+    #[test]
+    fn node_that_skipped_a_round_shows_its_result() {
+        let mut digests = DigestReports::default();
+        for (from, index) in [(1, 5), (2, 7), (3, 7)] {
+            digests.update(from, Some(DigestReport { index: LogIndex(index), digest: "a".into() }));
+        }
+        let result = digests.last_result(1, &BTreeSet::from([1, 2, 3]), &BTreeSet::new());
+        assert_eq!((result.index, result.matching), (LogIndex(7), vec![2, 3]));
     }
 
     /// Case name, number of voters, reports and expected result.

@@ -126,6 +126,12 @@ impl FailureDetector {
         self.by_id.get(&node).map(|peer| &peer.quorum_loss)
     }
 
+    /// Returns the peers that last reported leading their shard without a quorum.
+    pub fn shard_leaders_without_quorum(&self) -> Vec<NodeId> {
+        let peers = self.by_id.iter().filter(|(_, peer)| peer.quorum_loss.shard);
+        peers.map(|(node, _)| *node).collect()
+    }
+
     /// Whether a ping or pong has ever arrived from the node.
     pub fn was_ever_seen(&self, node: NodeId) -> bool {
         self.by_id.get(&node).is_some_and(|peer| peer.pong_received_ms > 0)

@@ -80,21 +80,29 @@ impl Cluster {
 
     /// The standard fields of `CLUSTER INFO`, as `name:value` lines.
     pub fn info_text(&self) -> String {
-        let messages = self.monitor.message_counts();
-        let inputs = InfoInputs { messages: &messages, ..self.info_inputs() };
+        let (messages, leaders) = (self.monitor.message_counts(), self.leaders_without_quorum());
+        let inputs = InfoInputs { messages: &messages, ..self.info_inputs(&leaders) };
         self.with_view(false, |view| view.info(&inputs))
     }
 
     pub fn summary(&self) -> ClusterSummary {
-        self.with_view(false, |view| view.summary(&self.info_inputs()))
+        let leaders = self.leaders_without_quorum();
+        self.with_view(false, |view| view.summary(&self.info_inputs(&leaders)))
     }
 
-    fn info_inputs(&self) -> InfoInputs<'static> {
+    fn info_inputs<'a>(&self, leaders_without_quorum: &'a [NodeId]) -> InfoInputs<'a> {
         InfoInputs {
             require_full_coverage: self.view.options().require_full_coverage,
             is_removed: self.membership.is_removed(),
+            leaders_without_quorum,
             ..InfoInputs::default()
         }
+    }
+
+    fn leaders_without_quorum(&self) -> Vec<NodeId> {
+        let mut leaders = self.monitor.detector().shard_leaders_without_quorum();
+        leaders.extend(self.groups.quorum_loss().shard.then(|| self.view.local_id()));
+        leaders
     }
 
     /// Calls `render` with the topology as presented to TLS or plaintext clients.

@@ -230,6 +230,22 @@ fn operate_fails_on_a_cluster_that_is_down() {
 }
 
 #[test]
+fn slots_of_a_leader_without_a_quorum_count_as_failed() {
+    let mut cluster = Cluster::start(2, 3, &TIMEOUT_ARGS);
+    let members = cluster.members_of("key");
+    let observers =
+        [members[0], cluster.leader_of("bar")].map(|node| cluster.nodes[node].address());
+    let wait_for_state = |state: &str| {
+        let has_state = |node: &_| query_text(*node, "CLUSTER INFO").contains(state);
+        wait::until(state, || observers.iter().all(has_state).then_some(()));
+    };
+    members[1..].iter().for_each(|node| cluster.nodes[*node].kill());
+    wait_for_state("cluster_slots_fail:8192");
+    cluster.nodes[members[1]].restart();
+    wait_for_state("cluster_slots_fail:0");
+}
+
+#[test]
 fn a_leader_that_rejects_writes_is_not_healthy() {
     let node = Node::start(&[]);
     for (fault, undo, reason) in [

@@ -7,8 +7,8 @@ use core::fmt::{self, Write};
 use quoris_types::SLOT_COUNT;
 
 use super::{Liveness, View};
-use crate::Epoch;
 use crate::topology::Shard;
+use crate::{Epoch, NodeId};
 
 /// Node-local inputs to `CLUSTER INFO`.
 #[derive(Debug, Clone, Copy, Default)]
@@ -18,6 +18,8 @@ pub struct InfoInputs<'a> {
     pub require_full_coverage: bool,
     /// The local node was removed from the cluster, so it reports the state `fail`.
     pub is_removed: bool,
+    /// The shard leaders that are known to have no quorum. Their slots count as failed.
+    pub leaders_without_quorum: &'a [NodeId],
     /// Bus message counts by type. Zero counts are omitted from the reply.
     pub messages: &'a [MessageCount],
     /// The number of links dropped because their buffer was full.
@@ -36,14 +38,15 @@ pub struct MessageCount {
 /// The state of the cluster, as `CLUSTER INFO` and the metrics report it.
 #[derive(Clone, Copy, Debug)]
 pub struct ClusterSummary {
-    /// Whether `cluster_state` is `ok`.
+    /// Whether `cluster_state` is `ok`: every slot is served or, without full coverage, at least one
+    /// is.
     pub is_ok: bool,
     pub slots_assigned: u16,
     /// Assigned slots whose leader responds.
     pub slots_ok: u16,
     /// Assigned slots whose leader has missed a ping.
     pub slots_suspected: u16,
-    /// Assigned slots whose leader has failed or is unknown.
+    /// Assigned slots whose leader has failed, is unknown or has no quorum.
     pub slots_failed: u16,
     pub nodes: u64,
     /// Shards that own slots.
@@ -61,7 +64,7 @@ struct Coverage {
 
 impl View<'_> {
     pub fn summary(&self, inputs: &InfoInputs<'_>) -> ClusterSummary {
-        let coverage = self.coverage();
+        let coverage = self.coverage(inputs);
         ClusterSummary {
             is_ok: coverage.is_ok(inputs.require_full_coverage) && !inputs.is_removed,
             slots_assigned: coverage.assigned,
@@ -82,12 +85,6 @@ impl View<'_> {
         text
     }
 
-    /// Whether `cluster_state` is `ok`: every slot is served or, without full
-    /// coverage, at least one is.
-    pub fn is_ok(&self, require_full_coverage: bool) -> bool {
-        self.coverage().is_ok(require_full_coverage)
-    }
-
     fn write_info(&self, text: &mut String, inputs: &InfoInputs<'_>) -> fmt::Result {
         let summary = self.summary(inputs);
         let my_epoch = self.topology.shard_of_node(self.myself).map(|shard| shard.config_epoch);
@@ -106,12 +103,12 @@ impl View<'_> {
         write!(text, "total_cluster_links_buffer_limit_exceeded:{}\r\n", inputs.links_over_limit)
     }
 
-    fn coverage(&self) -> Coverage {
+    fn coverage(&self, inputs: &InfoInputs<'_>) -> Coverage {
         let mut coverage = Coverage::default();
         for (range, shard) in self.topology.slot_ranges() {
             let count = range.slot_count();
             coverage.assigned += count;
-            match self.liveness_of(shard) {
+            match self.liveness_of(shard, inputs) {
                 Liveness::Alive => {}
                 Liveness::Suspected => coverage.suspected += count,
                 Liveness::Failed => coverage.failed += count,
@@ -120,9 +117,10 @@ impl View<'_> {
         coverage
     }
 
-    /// Returns the liveness of the shard's leader, or `Failed` if it has none.
-    fn liveness_of(&self, shard: &Shard) -> Liveness {
+    /// Returns the liveness of the shard's leader, or `Failed` if it has none with a quorum.
+    fn liveness_of(&self, shard: &Shard, inputs: &InfoInputs<'_>) -> Liveness {
         match self.hints.leader_of(shard) {
+            Some(leader) if inputs.leaders_without_quorum.contains(&leader) => Liveness::Failed,
             Some(leader) if leader == self.myself => Liveness::Alive,
             Some(leader) => (self.health)(leader).liveness,
             None => Liveness::Failed,

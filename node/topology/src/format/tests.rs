@@ -330,7 +330,9 @@ fn cluster_state_reflects_slot_coverage() {
         let values: Vec<&str> =
             text.lines().take(5).filter_map(|line| Some(line.split_once(':')?.1)).collect();
         assert_eq!(values, expected, "{name}");
-        assert!(with_view(&topology, EndpointType::Ip, health, |view| view.is_ok(false)), "{name}");
+        let partial = InfoInputs::default();
+        let summary = with_view(&topology, EndpointType::Ip, health, |view| view.summary(&partial));
+        assert!(summary.is_ok, "{name}");
     }
 }
 

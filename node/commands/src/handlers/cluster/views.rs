@@ -171,7 +171,7 @@ fn info(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outc
     let cluster = require_cluster(cx)?;
     let mut text = cluster.info_text();
     // Append the result of the last replica verification, and this node's join state.
-    let comparison = cluster.digests.compare_digests();
+    let comparison = cluster.digests.last_result();
     let fields = [
         ("cluster_verified_index", comparison.index.to_string()),
         ("cluster_replicas_matching", comparison.matching.len().to_string()),

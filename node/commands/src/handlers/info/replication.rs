@@ -76,9 +76,9 @@ fields! { FIELDS:
     "quoris_last_index" => |cx| cx.status.last_index.unwrap_or(LogIndex::FIRST),
     "quoris_commit_index" => |cx| index(cx.status.committed),
     "quoris_applied_index" => |cx| index(cx.status.applied),
-    "quoris_verified_index" => |cx| cx.gateway.cluster.digests.compare_digests().index,
-    "quoris_replicas_diverged" => |cx| cx.gateway.cluster.digests.compare_digests().diverged.len(),
-    "quoris_replicas_undecided" => |cx| cx.gateway.cluster.digests.compare_digests().undecided.len(),
+    "quoris_verified_index" => |cx| cx.gateway.cluster.digests.last_result().index,
+    "quoris_replicas_diverged" => |cx| cx.gateway.cluster.digests.last_result().diverged.len(),
+    "quoris_replicas_undecided" => |cx| cx.gateway.cluster.digests.last_result().undecided.len(),
 }
 
 fn index(position: Option<LogPosition>) -> u64 {
