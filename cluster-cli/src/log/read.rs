@@ -8,7 +8,7 @@ use std::{
 };
 
 use quoris_resp::Reply;
-use quoris_storage::{LogItem, LogTail, RealDisk, Record, RecordKind};
+use quoris_storage::{DataDir, LogItem, LogTail, RealDisk, Record, RecordKind};
 use quoris_types::LogIndex;
 use serde_json::{Value, json};
 use tokio::time::sleep;
@@ -67,6 +67,12 @@ pub fn verify(args: &VerifyArgs) -> CliResult {
 /// Opens the log, given either a data directory or the log directory itself.
 fn open_log(dir: &Path) -> CliResult<LogTail> {
     let aof_dir: PathBuf = dir.join("aof");
+    if !aof_dir.is_dir() && DataDir::is_initialized(&RealDisk, dir) {
+        return Err(CliError::aborted(format!(
+            "{}: this data directory has no log; a node with persistence none writes none",
+            dir.display()
+        )));
+    }
     let dir = if aof_dir.is_dir() { aof_dir } else { dir.to_owned() };
     if dir.is_dir() {
         Ok(LogTail::new(Arc::new(RealDisk), &dir))

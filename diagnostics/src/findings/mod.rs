@@ -26,7 +26,7 @@ pub enum Severity {
     Advice,
     /// Every slot is served, but with less redundancy than configured.
     Degraded,
-    /// A shard or the topology group cannot commit, or some slots have no owner.
+    /// A shard or the topology group cannot commit, or some slots may have no owner.
     Broken,
 }
 

@@ -7,7 +7,7 @@ use super::Finding;
 use crate::{
     health::{GroupStatus, local_fault},
     naming::shard_letter,
-    status::ClusterStatus,
+    status::{ClusterStatus, persistence_of},
     view::{Member, Shard},
 };
 
@@ -90,12 +90,54 @@ fn check_shard(
             voters.extend(shard.members.iter().map(|member| member.id.as_str()));
         }
         let effect = "Its keys can be neither read nor written.";
-        findings.push(cannot_commit_finding(name, effect, &group, &voters, status));
+        findings.push(
+            resuming_finding(name, &voters, status)
+                .unwrap_or_else(|| cannot_commit_finding(name, effect, &group, &voters, status)),
+        );
     }
     let members = shard.members.iter();
     findings
         .extend(members.filter_map(|member| check_member(member, name, &group, topology, status)));
     findings
+}
+
+/// Whether the node responded, has `persistence none`, and has not caught up since its restart.
+fn has_discarded_data(id: &str, status: &ClusterStatus) -> bool {
+    status.report(id).is_some_and(|report| persistence_of(&report.server_info) == "none")
+        && status.health(id).is_some_and(|health| health.shard.has_lost_state)
+}
+
+/// Reports a shard with `persistence none` that resumes by itself, because a quorum is reachable and
+/// too many voters have restarted for an ordinary election.
+fn resuming_finding(name: &str, voters: &[&str], status: &ClusterStatus) -> Option<Finding> {
+    let (reachable, unreachable): (Vec<&str>, Vec<&str>) =
+        voters.iter().partition(|id| status.report(id).is_some());
+    let restarted = reachable.iter().filter(|id| has_discarded_data(id, status)).count();
+    let size = voters.len();
+    if reachable.len() * 2 <= size || restarted * 2 < size {
+        return None;
+    }
+    let (outcome, loss) = if restarted == reachable.len() {
+        ("is about to resume without its data", "No reachable node has a complete copy.")
+    } else {
+        ("is resuming", "Writes that have not reached the remaining nodes are lost.")
+    };
+    let rescue = if unreachable.is_empty() {
+        String::new()
+    } else {
+        let nodes = format_addresses(status, &unreachable);
+        format!(
+            " The shard waits about ten seconds for {nodes}. Reconnect such a node without \
+             restarting it, or its data is discarded."
+        )
+    };
+    Some(Finding::broken(
+        format!("{name} {outcome}: {restarted} of {size} voters have restarted"),
+        format!(
+            "With persistence none, a restart discards a node's data. {loss}{rescue} If this \
+             persists, the nodes cannot communicate. {BUS_HINT}"
+        ),
+    ))
 }
 
 /// Explains why no member of a group has committed a health probe.
@@ -124,17 +166,26 @@ fn cannot_commit_finding(
         } else {
             String::new()
         };
-        let finding = Finding::broken(
-            format!(
-                "{name} has lost its quorum: {reachable} of {size} voters are reachable{damage}"
-            ),
-            format!(
-                "{effect} {restart}No node can be added, removed or replaced until the quorum is back. \
-                 {MOVED_HINT} Only if the directories are lost for good, continue from the \
-                 survivors, which can lose the latest writes."
-            ),
+        let text = format!(
+            "{name} has lost its quorum: {reachable} of {size} voters are reachable{damage}"
         );
-        let source = if reachable == 0 { " --backup DIR" } else { "" };
+        let advice = format!(
+            "{effect} {restart}No node can be added, removed or replaced until the quorum is back."
+        );
+        let has_data = |id: &str| status.report(id).is_some() && !has_discarded_data(id, status);
+        // A recovery needs a node with data.
+        if !status.view.members().any(|member| has_data(&member.id)) {
+            let last_resort = "No reachable node has data. If the others are lost for good, create a \
+                               new cluster with empty data directories.";
+            return Finding::broken(text, format!("{advice} {last_resort}"));
+        }
+        let last_resort = "Only if the directories are lost for good, continue from the survivors, \
+                           which can lose the latest writes.";
+        let finding = Finding::broken(text, format!("{advice} {MOVED_HINT} {last_resort}"));
+        let is_lost = |shard: &Shard| {
+            !shard.slots.is_empty() && !shard.members.iter().any(|member| has_data(&member.id))
+        };
+        let source = if status.view.shards.iter().any(is_lost) { " --backup DIR" } else { "" };
         return finding.with_fix(format_args!("{}{source}", super::recovery::command(status)));
     }
     let text = match group.leader() {
@@ -372,6 +423,37 @@ mod tests {
         let recover = "cluster-cli recover 127.0.0.1:7000 127.0.0.1:7003 127.0.0.1:7004";
         let commands: Vec<_> = findings.iter().filter_map(|it| it.command.as_deref()).collect();
         assert_eq!(commands, [recover; 2]);
+    }
+
+    #[test]
+    fn a_shard_that_resumes_by_itself_needs_no_recovery() {
+        for (third, expected) in
+            [("silent", "is about to resume without its data"), ("survivor", "is resuming")]
+        {
+            let mut view = healthy_view();
+            view.shards[1].members[0].role = Role::Follower;
+            view.shards[1].members[2].id = third.into();
+            let mut status = status_from_view(view);
+            for node in [3, 4] {
+                health(&mut status, node).shard.has_lost_state = true;
+                let report = status.nodes[node].report.as_mut().expect("the node responded");
+                report.server_info.insert("quoris_persistence".into(), "none".into());
+            }
+            let finding = check(&status).swap_remove(0);
+            assert_eq!(finding.text, format!("shard B {expected}: 2 of 3 voters have restarted"));
+            assert_eq!(finding.command, None);
+        }
+    }
+
+    #[test]
+    fn an_unfinished_recovery_does_not_promise_that_every_slot_is_served() {
+        let mut status = status_from_view(healthy_view());
+        health(&mut status, 1).is_recovery_pending = true;
+        let findings = super::super::diagnose(&status);
+        assert_eq!(
+            finding_lines(&findings),
+            ["broken: a disaster recovery has not been completed"]
+        );
     }
 
     #[test]

@@ -29,10 +29,10 @@ pub fn check(status: &ClusterStatus) -> Vec<Finding> {
         findings.push(finding.with_fix(command(status)));
     }
     if nodes().any(|(_, health)| health.is_recovery_pending) {
-        let finding = Finding::degraded(
+        let finding = Finding::broken(
             "a disaster recovery has not been completed".to_owned(),
-            "Slots cannot migrate meanwhile. If it was interrupted, run it again with the same \
-             options.",
+            "Slots that no survivor has are not served, and no slot can migrate. If it was \
+             interrupted, run it again with the same options.",
         );
         findings.push(finding.with_fix(command(status)));
     }

@@ -182,10 +182,11 @@ fn recovery_keeps_the_slots_that_a_shard_received_before_it_resumed_empty() {
 }
 
 #[test]
-fn member_is_not_replaced_while_a_restarted_node_cannot_vote() {
+fn member_is_not_replaced_or_removed_while_a_restarted_node_cannot_vote() {
     let mut cluster = Cluster::start(1, 3, &ARGUMENTS);
     let leader = cluster.leader_of("key");
     let [lost, survivor] = [1, 2].map(|step| (leader + step) % 3);
+    let lost_id = query_text(cluster.nodes[lost].address(), "CLUSTER MYID");
     [lost, leader].into_iter().for_each(|node| cluster.nodes[node].kill());
     cluster.nodes[leader].restart();
     let spare = Node::start(&ARGUMENTS);
@@ -193,6 +194,14 @@ fn member_is_not_replaced_while_a_restarted_node_cannot_vote() {
         .map(|node| node.address().to_string());
     let output = cli(&["replace-node", "--yes", &old, &new, "--node", &seed]);
     assert!(output.stderr.contains("only 1 of the 3 nodes"), "{output:?}");
+    let survivor_id = query_text(cluster.nodes[survivor].address(), "CLUSTER MYID");
+    for (asked, id) in [(survivor, &lost_id), (leader, &lost_id), (leader, &survivor_id)] {
+        wait::until("only the survivor counts", || {
+            let reply = query_text(cluster.nodes[asked].address(), &format!("CLUSTER FORGET {id}"));
+            assert_ne!(reply, "OK");
+            reply.contains("no quorum: 1 of its 3 voters").then_some(())
+        });
+    }
 }
 
 #[test]
@@ -253,6 +262,25 @@ fn data_directory_keeps_its_persistence() {
     cache.set_arguments(&ARGUMENTS);
     fs::write(cache.data_dir().join("dump.rdb"), "REDIS").expect("failed to write the file");
     assert!(start_error(&cache).contains("persistence none cannot load it"));
+}
+
+#[test]
+fn process_starts_no_node_if_one_directory_has_another_persistence() {
+    let durable = ["--persistence", "aof"];
+    for (first, second, reason) in [
+        (&durable[..], &ARGUMENTS[..], "the directory holds data"),
+        (&ARGUMENTS, &durable, "was created with persistence none"),
+    ] {
+        let mut node = Node::start(first);
+        assert_eq!(query_text(node.address(), "SET key 1"), "OK");
+        node.kill();
+        // The port ranges must not overlap. They are never bound.
+        node.set_ports([1000, 2000]);
+        node.set_arguments(&[second, &["--nodes", "2"]].concat());
+        let output = node.run_until_exit();
+        assert!(output.code == Some(1) && output.stderr.contains(reason), "{output:?}");
+        assert!(!node.data_dir().join("node-2").exists(), "the new node has started");
+    }
 }
 
 #[test]
@@ -323,6 +351,9 @@ fn tools_explain_a_shard_whose_only_reachable_node_has_restarted() {
     let address = cluster.nodes[0].address().to_string();
     let advice = cli(&["doctor", &address]).stdout;
     assert!(advice.contains("With persistence none") && !advice.contains("Restart"), "{advice}");
+    assert!(!advice.contains("$ cluster-cli recover"), "{advice}");
+    let verified = cli(&["log", "verify", &cluster.nodes[0].data_dir().display().to_string()]);
+    assert!(verified.stderr.contains("this data directory has no log"), "{verified:?}");
     let output = cli(&["recover", "--yes", "--empty", &address]);
     assert_eq!(output.code, Some(4), "{output:?}");
     assert!(output.stderr.contains("none of these nodes has data"), "{output:?}");
