@@ -86,7 +86,8 @@ fn new_node_imports_redis_rdb() {
 /// Writes after the last rewrite are imported too, except for a truncated final command.
 #[test]
 fn new_node_imports_redis_aof() {
-    let redis = Redis::start(&["--appendonly", "yes"]);
+    // With `everysec`, Redis can reply before it has written to the file.
+    let redis = Redis::start(&["--appendonly", "yes", "--appendfsync", "always"]);
     let mut conn = RespConnection::connect(redis.address()).expect("failed to connect");
     let (before_rewrite, after_rewrite) = WRITES.split_at(6);
     call_all(&mut conn, before_rewrite);
