@@ -58,8 +58,14 @@ impl Cluster {
         if let Some(plan) = self.bootstrap_plan_for(node) {
             return Ok(plan);
         }
-        // A node accepts clients shortly before its topology group has applied the plan.
-        self.proposer.wait_for_topology(|_| self.view.is_formed()).await?;
+        // A node accepts clients shortly before its topology group has applied the plan and
+        // recorded the first leader, without which a shard admits no member.
+        let awaits_election = |shard: &Shard| shard.members.len() == 1 && !shard.is_bootstrapped();
+        let is_ready = |topology: &Topology| {
+            self.view.is_formed()
+                && !topology.shard(self.view.shard_id()).is_some_and(awaits_election)
+        };
+        self.proposer.wait_for_topology(is_ready).await?;
         self.ensure_host_recorded(local_host).await?;
         let topology = self.view.topology();
         let is_added = |topology: &Topology| topology.node(node).is_some();
