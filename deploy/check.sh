@@ -98,6 +98,9 @@ expect_rejected "'podz' not allowed" --set podz=3
 expect_rejected "exactly one of backup.url and backup.existingClaim" --set backup.enabled=true
 expect_rejected "at '/backup/url'" --set backup.url=/backups
 expect_rejected "at '/backup/keep'" --set backup.keep=0
+expect_rejected "persistence none" --set 'config=persistence none,archive.existingClaim=archive'
+expect_rendered 'nodes=1,memory=128' 'memory: 320Mi'
+expect_rendered 'nodes=1,memory=128,config=persistence none' 'memory: 576Mi'
 s3_backup=backup.enabled=true,backup.url=s3://bucket/prefix,backup.existingSecret=s3,archive.existingClaim=archive
 volume_backup=backup.enabled=true,backup.existingClaim=backups
 expect_rendered "$s3_backup" '^kind: CronJob' '- "s3://bucket/prefix"' '- --archive=/archive' '- --archive-dir' \

@@ -46,9 +46,16 @@ capabilities:
   drop: [ALL]
 {{- end -}}
 
-{{- /* Pod memory: maxmemory of all nodes plus 50% overhead, plus 128 MiB for the process. */ -}}
+{{- /* Not empty if `config` sets `persistence none`. */ -}}
+{{- define "quoris.inMemory" -}}
+{{ regexFind `(?im)^\s*persistence\s+["']?none` .Values.config }}
+{{- end }}
+
+{{- /* Pod memory: maxmemory of all nodes plus 50% overhead, plus 128 MiB for the process. Without
+persistence, each node also keeps up to 256 MiB of log for a follower that has stalled. */ -}}
 {{- define "quoris.memory" -}}
-{{ add (div (mul .Values.memory .Values.nodes 3) 2) 128 }}Mi
+{{- $log := ternary 0 256 (empty (include "quoris.inMemory" .)) -}}
+{{ add (div (mul .Values.memory .Values.nodes 3) 2) (mul .Values.nodes $log) 128 }}Mi
 {{- end -}}
 
 {{- /* Arguments of the controller: the announced name of every node, grouped by shard. */ -}}

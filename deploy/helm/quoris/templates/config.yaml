@@ -1,3 +1,6 @@
+{{- if and .Values.archive.existingClaim (include "quoris.inMemory" .) }}
+{{- fail "archive.existingClaim cannot be combined with persistence none, which writes no log" }}
+{{- end -}}
 apiVersion: v1
 kind: ConfigMap
 metadata:
