@@ -181,11 +181,16 @@ fn cannot_commit_finding(
         }
         let last_resort = "Only if the directories are lost for good, continue from the survivors, \
                            which can lose the latest writes.";
-        let finding = Finding::broken(text, format!("{advice} {MOVED_HINT} {last_resort}"));
         let is_lost = |shard: &Shard| {
             !shard.slots.is_empty() && !shard.members.iter().any(|member| has_data(&member.id))
         };
-        let source = if status.view.shards.iter().any(is_lost) { " --backup DIR" } else { "" };
+        let (source, alternative) = if status.view.shards.iter().any(is_lost) {
+            (" --backup DIR", " Without a backup, --empty gives up the keys that no survivor has.")
+        } else {
+            ("", "")
+        };
+        let finding =
+            Finding::broken(text, format!("{advice} {MOVED_HINT} {last_resort}{alternative}"));
         return finding.with_fix(format_args!("{}{source}", super::recovery::command(status)));
     }
     let text = match group.leader() {
