@@ -101,6 +101,8 @@ impl Server {
         let shard = &self.shard;
         let unavailable_reason = if self.gateway.cluster.membership.is_fenced() {
             Some("was declared lost by a disaster recovery")
+        } else if self.gateway.cluster.membership.is_removed() {
+            Some("was removed from its cluster")
         } else if self.gateway.cluster.membership.is_in_safe_mode() {
             Some("is in safe mode")
         } else if shard.loading().status(shard).is_some() {
@@ -109,10 +111,10 @@ impl Server {
             Some("is loading a snapshot from the leader")
         } else if self.gateway.cluster.groups.is_recovering() {
             Some("has lost state and is catching up")
+        } else if self.gateway.cluster.groups.shard_group().is_some_and(|it| it.is_catching_up()) {
+            Some("is catching up with its leader")
         } else if self.gateway.cluster.membership.awaits_join() {
             Some("has not joined its cluster")
-        } else if self.gateway.cluster.membership.is_removed() {
-            Some("was removed from its cluster")
         } else if shard.has_diverged() {
             Some("has diverged from the other replicas")
         } else if self.gateway.busy_error(tokio::time::Instant::now()).is_some() {

@@ -109,6 +109,7 @@
 mod apply_backlog;
 mod archiver;
 mod cache_retention;
+mod catch_up;
 mod clock;
 mod codec;
 mod election_gate;

@@ -65,7 +65,8 @@ pub struct ReplicaState {
     pub is_recovering: bool,
     /// It is still reading its snapshot at startup.
     pub is_reading_snapshot: bool,
-    /// It has applied the log that it started with.
+    /// It has applied the log that it started with, and the entries that were committed before it
+    /// started or joined.
     pub is_loaded: bool,
 }
 

@@ -123,6 +123,30 @@ fn restarted_follower_neither_serves_old_data_nor_repeats_notifications() {
 }
 
 #[test]
+fn follower_serves_no_reads_until_it_has_applied_the_writes_that_it_missed() {
+    const WRITES: usize = 200_000;
+    const PIPELINE: usize = 1000;
+    let cluster = &mut start_cluster();
+    let (leader, follower) = (cluster.leader_of("key"), cluster.followers_of("key")[0]);
+    cluster.nodes[follower].kill();
+    let mut writer = connect(cluster, leader);
+    for _ in 0..WRITES / PIPELINE {
+        writer.send("INCR key\r\n".repeat(PIPELINE).as_bytes()).expect("failed to send");
+        for _ in 0..PIPELINE {
+            let reply = writer.reply().expect("the server replies");
+            assert!(reply.as_integer().is_some(), "{reply:?}");
+        }
+    }
+    cluster.nodes[follower].restart();
+    let mut reader = connect(cluster, follower);
+    reader.call(&["READONLY"]).expect("the server replies");
+    let first_value = wait::until("the follower serves a read", || {
+        reader.call(&["GET", "key"]).ok().filter(|reply| reply.as_error().is_none())
+    });
+    assert_eq!(text(&first_value), WRITES.to_string());
+}
+
+#[test]
 fn follower_rejects_flush() {
     let cluster = &mut start_cluster();
     let follower = cluster.followers_of("foo")[0];

@@ -70,6 +70,14 @@ impl GroupHandle {
         self.last_leader_contact().is_some_and(|contact_at| contact_at.elapsed() < time_limit)
     }
 
+    /// Whether this follower has yet to apply entries that were committed before it started or
+    /// joined. It can be a voter meanwhile, because voting only needs the log.
+    pub fn is_catching_up(&self) -> bool {
+        let applied = self.0.raft.metrics().borrow_watched().last_applied;
+        self.0.catch_up.is_pending(applied.map(|applied| LogIndex(applied.index)))
+            && !self.is_leader()
+    }
+
     /// The number of entries that are known to be committed and have not been applied on this node.
     pub fn lag_entries(&self) -> u64 {
         let metrics = self.0.raft.metrics();

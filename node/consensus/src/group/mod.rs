@@ -38,6 +38,7 @@ pub use self::export::ExportWriter;
 pub use self::membership::{DesiredMembership, MembershipStep};
 pub use self::status::GroupStatus;
 use crate::archiver::{ArchiveHandle, ArchiveStatus};
+use crate::catch_up::CatchUpTarget;
 use crate::clock::{ClockSkew, FollowerClocks, NodeClock};
 use crate::election_gate::ElectionGate;
 use crate::error::{GroupError, NotLeader};
@@ -78,6 +79,7 @@ struct Inner {
     proposals: mpsc::UnboundedSender<proposer::QueuedProposal>,
     raft_state: watch::Receiver<RaftState>,
     leader_contact: LeaderContact,
+    catch_up: CatchUpTarget,
     transfer: transfer::LeaderTransfer,
     snapshot_tracker: SnapshotTracker,
     compaction_limits: watch::Sender<crate::CompactionLimits>,

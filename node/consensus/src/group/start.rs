@@ -26,6 +26,7 @@ use super::transfer::LeaderTransfer;
 use super::{GroupHandle, Inner, election, status};
 use crate::apply_backlog::ApplyBacklog;
 use crate::cache_retention::LogCacheRetention;
+use crate::catch_up::CatchUpTarget;
 use crate::clock::FollowerClocks;
 use crate::election_gate::ElectionGate;
 use crate::error::GroupError;
@@ -161,6 +162,7 @@ impl GroupHandle {
             .as_ref()
             .map_or(voters, |memory| memory.log.membership_store().newest().voter_ids().collect());
         let is_quarantined = election::may_have_promised(options.raft_id, vote.as_ref(), &voters);
+        let catch_up = CatchUpTarget::default();
         let election_gate = ElectionGate::new(is_quarantined);
         election_gate.set_recovering(startup.loss.is_some());
         let integrity = Arc::new(Integrity {
@@ -205,6 +207,7 @@ impl GroupHandle {
             integrity: Arc::clone(&integrity),
             leader_contact: leader_contact.clone(),
             apply_backlog: ApplyBacklog::default(),
+            catch_up: catch_up.clone(),
             applied: cache_retention,
             fault: fault.clone(),
             resumer: resumer.clone(),
@@ -275,6 +278,7 @@ impl GroupHandle {
         Ok(Self(Arc::new(Inner {
             export_dir,
             resumer,
+            catch_up,
             group: options.group,
             me: options.raft_id,
             timing: options.timing,

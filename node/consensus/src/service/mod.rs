@@ -20,7 +20,7 @@ use openraft::raft::{
 use quoris_bus::{RaftHandler, wait_until_true};
 use quoris_proto::raft as wire;
 use quoris_proto::raft::raft_server::Raft;
-use quoris_types::LogIndex;
+use quoris_types::{LogIndex, Term};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
@@ -81,6 +81,9 @@ impl Raft for RaftService {
             if let Some(commit) = request.leader_commit {
                 let has_applied = |index| member.applied.has_applied(index);
                 member.apply_backlog.observe_commit(LogIndex(commit.index), now, has_applied);
+                member
+                    .catch_up
+                    .observe_commit(Term(request.vote.leader_id.term), LogIndex(commit.index));
             }
             member.integrity.observe_commit(request.vote, request.leader_commit);
             let entries = request.entries.iter().map(|entry| entry.log_id);
