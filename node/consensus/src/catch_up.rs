@@ -1,11 +1,12 @@
 //! Decides when a follower that has just started or joined has applied the entries that it missed.
 //!
-//! The target is the higher of the first two commit indexes that it receives. One is not enough:
-//! openraft builds a request before its retry delay, so the first can predate this node's start.
+//! The target is the higher of the first two commit indexes that it receives and that are in their
+//! leader's term. One is not enough: openraft builds a request before its retry delay, so the first
+//! can predate this node's start. An index of an earlier term may be too low (Raft, section 8).
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use quoris_types::{LogIndex, Term};
+use quoris_types::{LogIndex, LogPosition, Term};
 
 /// The index that this node must apply. All clones share it.
 #[derive(Clone, Debug, Default)]
@@ -13,29 +14,35 @@ pub(crate) struct CatchUpTarget(Arc<Mutex<Option<Target>>>);
 
 #[derive(Clone, Copy, Debug)]
 struct Target {
-    /// The term of the first request.
+    /// The term of the last request that has counted toward `index`.
     term: Term,
     index: LogIndex,
-    is_confirmed: bool,
+    /// How many more requests count toward `index`.
+    requests_left: u8,
 }
 
 impl CatchUpTarget {
-    /// Called with the leader's term and commit index of each append request.
-    pub(crate) fn observe_commit(&self, term: Term, index: LogIndex) {
-        match &mut *self.target() {
-            target @ None => *target = Some(Target { term, index, is_confirmed: false }),
-            Some(target) if !target.is_confirmed => {
-                (target.index, target.is_confirmed) = (target.index.max(index), true);
-            }
+    /// Called with the leader's term and commit position of each append request.
+    pub(crate) fn observe_commit(&self, term: Term, commit: LogPosition) {
+        let mut target = self.target();
+        let target = target.get_or_insert(Target { term, index: LogIndex(0), requests_left: 2 });
+        if commit.term != term {
+            return;
+        }
+        if target.requests_left > 0 {
+            target.requests_left -= 1;
+            // The log of a later term can be shorter, as below.
+            let earlier = if term > target.term { LogIndex(0) } else { target.index };
+            (target.term, target.index) = (term, earlier.max(commit.index));
+        } else if term > target.term {
             // After a quorum restart or a disaster recovery, the log can be shorter.
-            Some(target) if term > target.term => target.index = target.index.min(index),
-            Some(_) => {}
+            target.index = target.index.min(commit.index);
         }
     }
 
     /// Whether a leader has made contact, and `applied` may be behind its commit index of that time.
     pub(crate) fn is_pending(&self, applied: Option<LogIndex>) -> bool {
-        self.target().is_some_and(|target| !target.is_confirmed || applied < Some(target.index))
+        self.target().is_some_and(|target| target.requests_left > 0 || applied < Some(target.index))
     }
 
     fn target(&self) -> MutexGuard<'_, Option<Target>> {
@@ -47,6 +54,10 @@ impl CatchUpTarget {
 mod tests {
     use super::*;
 
+    fn position(term: u64, index: u64) -> LogPosition {
+        LogPosition { term: Term(term), index: LogIndex(index) }
+    }
+
     #[test]
     fn target_ignores_an_outdated_request_and_follows_a_shorter_log() {
         for requests in [[5, 10, 20], [10, 5, 20], [10, 10, 5]] {
@@ -54,11 +65,13 @@ mod tests {
             let is_pending = |applied| target.is_pending(Some(LogIndex(applied)));
             assert!(!is_pending(0));
             for commit in requests {
-                target.observe_commit(Term(1), LogIndex(commit));
+                target.observe_commit(Term(1), position(1, commit));
                 assert!(is_pending(9), "{requests:?}");
             }
             assert!(!is_pending(10), "{requests:?}");
-            target.observe_commit(Term(2), LogIndex(3));
+            target.observe_commit(Term(2), position(1, 1));
+            assert!(is_pending(9), "the new leader has not committed an entry yet");
+            target.observe_commit(Term(2), position(2, 3));
             assert!(is_pending(2) && !is_pending(3), "{requests:?}");
         }
     }

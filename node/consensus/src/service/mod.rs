@@ -83,7 +83,7 @@ impl Raft for RaftService {
                 member.apply_backlog.observe_commit(LogIndex(commit.index), now, has_applied);
                 member
                     .catch_up
-                    .observe_commit(Term(request.vote.leader_id.term), LogIndex(commit.index));
+                    .observe_commit(Term(request.vote.leader_id.term), to_position(commit));
             }
             member.integrity.observe_commit(request.vote, request.leader_commit);
             let entries = request.entries.iter().map(|entry| entry.log_id);
