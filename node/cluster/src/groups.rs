@@ -58,7 +58,8 @@ impl Groups {
     /// Returns the offset reported to peers and clients. It is 0 until this replica has caught up
     /// and votes.
     pub(crate) fn advertised_offset(&self) -> u64 {
-        if self.shard_group().is_some_and(|group| group.is_voter()) { self.offset() } else { 0 }
+        let serves_reads = |group: GroupHandle| group.is_voter() && !group.is_catching_up();
+        if self.shard_group().is_some_and(serves_reads) { self.offset() } else { 0 }
     }
 
     /// Returns the shard's applied index plus one, or 0 if nothing is applied, as in

@@ -47,6 +47,11 @@ impl TestCluster {
         }
         let all: Vec<usize> = (0..nodes).collect();
         cluster.wait_until_healthy(&all);
+        for index in all {
+            wait_until("the node has caught up", || {
+                cluster.try_query(index, &["DBSIZE"]).filter(|reply| !reply.starts_with("-LOADING"))
+            });
+        }
         cluster
     }
 
