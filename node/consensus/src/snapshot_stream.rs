@@ -148,3 +148,26 @@ impl fmt::Debug for IncomingSnapshot {
         f.write_str("IncomingSnapshot")
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn stalled_consumer_delays_the_producer_once_and_gets_an_incomplete_snapshot() {
+        let (sender, chunks) = mpsc::channel(QUEUED_CHUNKS_MAX);
+        let mut sender = ChunkSender(Some(sender));
+        let produce = async {
+            for _ in 0..QUEUED_CHUNKS_MAX + 5 {
+                sender.send(Some(Bytes::new())).await;
+            }
+            sender.send(None).await;
+        };
+        tokio::time::timeout(CHUNK_TIMEOUT * 3 / 2, produce).await.unwrap();
+        let mut snapshot = OutgoingSnapshot { meta: SnapshotMeta::default(), chunks };
+        for _ in 0..QUEUED_CHUNKS_MAX {
+            assert!(snapshot.next_chunk().await.unwrap().is_some());
+        }
+        assert!(snapshot.next_chunk().await.is_err());
+    }
+}

@@ -6,7 +6,7 @@
 use std::io;
 use std::sync::{Arc, Mutex as SyncMutex, PoisonError};
 
-use futures::stream::{self, StreamExt as _};
+use futures::stream::{self, Stream, StreamExt as _, TryStreamExt as _};
 use quoris_proto::raft as wire;
 use quoris_proto::raft::snapshot_chunk::Part;
 use quoris_storage::{PartialSnapshot, SnapshotError};
@@ -156,14 +156,14 @@ impl SnapshotReceiver {
 
 /// Reads chunks until at least `bytes_min` have arrived or the stream ends. Empty at the end.
 async fn read_buffered(
-    inbound: &mut Streaming<wire::SnapshotChunk>,
+    inbound: &mut (impl Stream<Item = Result<wire::SnapshotChunk, Status>> + Unpin),
     bytes_min: usize,
 ) -> Result<Vec<u8>, Status> {
     let timed_out = |_| Status::deadline_exceeded("the snapshot transfer has stalled");
     let mut bytes = Vec::new();
     while bytes.len() < bytes_min
         && let Some(chunk) =
-            timeout(CHUNK_TIMEOUT, inbound.message()).await.map_err(timed_out)??
+            timeout(CHUNK_TIMEOUT, inbound.try_next()).await.map_err(timed_out)??
     {
         let Some(Part::Data(data)) = chunk.part else {
             return Err(Status::invalid_argument("unexpected second snapshot header"));
@@ -196,4 +196,17 @@ async fn receive_in_memory(
         return Err(Status::aborted("fewer bytes than announced"));
     }
     Ok(SnapshotData::Bytes(bytes.into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn transfer_ends_when_the_sender_stalls() {
+        let chunk = wire::SnapshotChunk { part: Some(Part::Data(vec![0].into())) };
+        let mut inbound = stream::iter([Ok(chunk)]).chain(stream::pending());
+        let result = timeout(2 * CHUNK_TIMEOUT, read_buffered(&mut inbound, 2)).await;
+        assert_eq!(result.unwrap().unwrap_err().code(), tonic::Code::DeadlineExceeded);
+    }
 }

@@ -425,7 +425,10 @@ impl ClientActivity {
     fn has_clients(&mut self, access: &JobAccess) -> bool {
         let engine = access.engine.borrow_uncommitted();
         let lookups = engine.lookups().hits.get() + engine.lookups().misses.get();
-        let counters = (lookups, access.group.get().status().last_index);
+        self.has_changed_recently((lookups, access.group.get().status().last_index))
+    }
+
+    fn has_changed_recently(&mut self, counters: (u64, Option<LogIndex>)) -> bool {
         self.latest.take_if(|(previous, _)| *previous != counters);
         self.latest.get_or_insert((counters, Instant::now())).1.elapsed() < IDLE_AFTER
     }
@@ -583,5 +586,22 @@ impl TransferChannel {
         self.is_served.set(status == Status::Serving);
         self.last_error.borrow_mut().clear();
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn read_or_write_paces_the_migration_until_the_shard_is_idle_again() {
+        let mut activity = ClientActivity::default();
+        for (lookups, last_index) in [(0, 1), (1, 1), (1, 2)] {
+            let counters = (lookups, Some(LogIndex(last_index)));
+            for is_paced in [true, true, false] {
+                assert_eq!(activity.has_changed_recently(counters), is_paced, "{counters:?}");
+                sleep(IDLE_AFTER / 2).await;
+            }
+        }
     }
 }
