@@ -9,7 +9,7 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use quoris_consensus::{GroupStatus, LoadProgress};
-use quoris_types::LogIndex;
+use quoris_types::{LogIndex, LogPosition, Term};
 use tokio::time::{Instant, sleep};
 
 use crate::group::GroupCell;
@@ -37,8 +37,11 @@ pub struct Loading {
 enum Stage {
     /// The snapshot is being read. The Raft group has not started yet.
     Reading,
-    /// The log is being applied up to this index, its end at startup.
-    Applying(Option<LogIndex>),
+    /// The log is being applied. `end` is its last index at startup, and `term` this node's term then.
+    Applying {
+        end: Option<LogIndex>,
+        term: Term,
+    },
     Done,
 }
 
@@ -111,19 +114,22 @@ impl Loading {
         self.stage.get() == Stage::Reading
     }
 
-    /// Whether the entry at `index` is being replayed: it was in the log before the node started.
-    pub(crate) fn is_replayed(&self, index: Option<LogIndex>) -> bool {
+    /// Whether the entry at `position` is being replayed: it was in the log before the node started.
+    /// A later leader may have replaced the uncommitted entries at the end of that log.
+    pub(crate) fn is_replayed(&self, position: Option<LogPosition>) -> bool {
         match self.stage.get() {
             Stage::Reading => true,
-            Stage::Applying(end) => index <= end,
+            Stage::Applying { end, term } => {
+                position.is_none_or(|it| Some(it.index) <= end && it.term <= term)
+            }
             Stage::Done => false,
         }
     }
 
     /// Moves to the log replay stage once the group has started. `end` is the last index of the
-    /// log.
-    pub(crate) fn on_snapshot_loaded(&self, end: Option<LogIndex>) {
-        self.stage.set(Stage::Applying(end));
+    /// log, and `term` the current term.
+    pub(crate) fn on_snapshot_loaded(&self, end: Option<LogIndex>, term: Term) {
+        self.stage.set(Stage::Applying { end, term });
     }
 
     /// Returns the progress, or `None` once loading is complete.
@@ -131,7 +137,7 @@ impl Loading {
         let total_bytes = self.progress.total_bytes();
         let loaded_bytes = match (self.stage.get(), group.try_get()) {
             (Stage::Done, _) => return None,
-            (Stage::Applying(end), Some(group)) => {
+            (Stage::Applying { end, .. }, Some(group)) => {
                 if is_applied(&group.status(), end) {
                     return None;
                 }
@@ -174,6 +180,23 @@ impl Loading {
         self.rejects_commands.set(false);
         if self.is_large.get() {
             tracing::info!(elapsed = ?self.started_at.get().elapsed(), "data loaded");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn entry_of_a_later_leader_is_not_replayed() {
+        let loading = Loading::new();
+        loading.on_snapshot_loaded(Some(LogIndex(10)), Term(2));
+        for (term, index, is_replayed) in
+            [(1, 5, true), (2, 10, true), (2, 11, false), (3, 9, false)]
+        {
+            let position = LogPosition { term: Term(term), index: LogIndex(index) };
+            assert_eq!(loading.is_replayed(Some(position)), is_replayed, "{position:?}");
         }
     }
 }

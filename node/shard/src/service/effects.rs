@@ -6,8 +6,7 @@ use quoris_consensus::Outcome;
 use quoris_engine::effects::{Effect, Effects};
 use quoris_engine::{Interests, SlotSet, Stamp};
 use quoris_shard_api::{
-    BatchTrace, Client as _, ClientEvent, Frontend, Leadership as _, ShardEvent, Writers,
-    Writes as _,
+    BatchTrace, Client as _, ClientEvent, Frontend, ShardEvent, Writers, Writes as _,
 };
 use quoris_types::{LogIndex, LogPosition};
 
@@ -201,7 +200,7 @@ impl<F: Frontend> Service<F> {
                     self.watches.borrow_mut().invalidate_db(&engine, db);
                     self.blocked.signal_all_keys_ready();
                 }
-                Effect::Notify { .. } if self.shard.loading().is_replayed(self.applied_index()) => {
+                Effect::Notify { .. } if self.shard.loading().is_replayed(self.shard.applied()) => {
                 }
                 Effect::Notify { .. } | Effect::Publish { .. } => {
                     if messages == Messages::Pending {

@@ -185,7 +185,7 @@ impl Shard {
     pub fn set_group(&self, group: GroupHandle) {
         self.group.set(group);
         let status = self.group.status();
-        self.loading.on_snapshot_loaded(status.last_index);
+        self.loading.on_snapshot_loaded(status.last_index, status.raft_state.term);
         self.apply_monitor.check_for_poison(&self.cluster, &status);
     }
 
