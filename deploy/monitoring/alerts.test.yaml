@@ -149,6 +149,20 @@ tests:
           - { labels: '{alertname="QuorisLogWriteFailure"}', value: 1 }
           - { labels: '{alertname="QuorisReplicaDivergence"}', value: 1 }
 
+  - name: a shard without persistence resumes
+    interval: 1m
+    input_series:
+      - series: quoris_resumed_seconds_ago{job="quoris", instance="a:9121", port="6379"}
+        values: _x10 5+60x120
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 11m
+        exp_samples:
+          - { labels: '{alertname="QuorisShardResumed"}', value: 1 }
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 75m
+        exp_samples: []
+
   - name: scheduled backups stop, or never succeed
     interval: 1m
     input_series:

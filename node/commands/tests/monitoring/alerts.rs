@@ -79,6 +79,14 @@ const ALERTS: &[Alert] = &[
         description: "A shard has no leader, or all of its nodes are down. cluster-cli check identifies the shard.",
     },
     Alert {
+        name: "QuorisShardResumed",
+        severity: Warning,
+        expr: "quoris_resumed_seconds_ago < 3600",
+        for_duration: "",
+        summary: "The shard of {{ $labels.instance }}, port {{ $labels.port }}, resumed {{ $value | humanizeDuration }} ago and may have lost data",
+        description: "A quorum of its nodes restarted with persistence none. cluster-cli log events shows whether the shard resumed empty or from a remaining node.",
+    },
+    Alert {
         name: "QuorisReplicationLag",
         severity: Warning,
         expr: "quoris_follower_lag > ignoring (follower) group_left () (1000 + 30 * clamp_min(deriv(quoris_last_index[2m]), 0)) and quoris_follower_up == 1",

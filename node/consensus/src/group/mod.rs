@@ -162,6 +162,11 @@ impl GroupHandle {
         self.0.resumer.as_ref().is_some_and(|resumer| resumer.is_resuming.load(Ordering::Relaxed))
     }
 
+    /// When the group last resumed from this node, if it has since the node started.
+    pub fn resumed_at(&self) -> Option<Instant> {
+        *self.0.resumer.as_ref()?.resumed_at.lock().expect("the mutex is not poisoned")
+    }
+
     pub fn finish_resume(&self) {
         if let Some(resumer) = &self.0.resumer {
             resumer.is_resuming.store(false, Ordering::Relaxed);

@@ -17,8 +17,8 @@
 mod decision;
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 
 use futures::future::join_all;
 use openraft::EntryPayload;
@@ -49,6 +49,7 @@ pub(crate) struct Resumer {
     pub(crate) leader_contact: LeaderContact,
     /// See [`GroupHandle::is_resuming`](crate::GroupHandle::is_resuming).
     pub(crate) is_resuming: AtomicBool,
+    pub(crate) resumed_at: Mutex<Option<Instant>>,
 }
 
 /// The progress of one period without a leader.
@@ -144,6 +145,7 @@ impl Resumer {
                 "a quorum has restarted with persistence none; the shard resumes {}",
                 if last_index.is_some() { "from this node and may have lost recent writes" } else { "empty" }
             );
+            *self.resumed_at.lock().expect("the mutex is not poisoned") = Some(Instant::now());
             self.integrity.report(event);
         }
         if self.integrity.election_gate.is_recovering()

@@ -65,6 +65,10 @@ fields! { FIELDS:
         cx.server.shard.replication_stream(|stream| stream.end_offset).unwrap_or(0)
     },
     "quoris_draining" => |cx| cx.gateway.cluster.drain.is_drained(),
+    "quoris_resumed_seconds_ago" => |cx| {
+        let resumed_at = cx.server.shard.try_group().and_then(|group| group.resumed_at());
+        resumed_at.map(|at| at.elapsed().as_secs())
+    },
     "quoris_clock_skew_ms" => |cx| {
         let skew = cx.server.shard.clock_skew();
         skew.map(|skew| skew.quorum_offset_ms().saturating_neg())

@@ -140,6 +140,13 @@ pub(super) const FIELDS: Fields = &[
     ("quoris_applied_index", gauge("quoris_applied_index", "Index of the last applied entry")),
     ("quoris_entries_proposed", counter("quoris_entries_proposed", "Entries proposed by the node")),
     ("quoris_draining", gauge("quoris_draining", "1 if the node is drained of leadership")),
+    (
+        "quoris_resumed_seconds_ago",
+        gauge(
+            "quoris_resumed_seconds_ago",
+            "Time since a shard without persistence resumed from this node",
+        ),
+    ),
     ("quoris_replicas_diverged", gauge("quoris_replicas_diverged", "Replicas that have diverged")),
     (
         "quoris_replicas_undecided",
