@@ -58,9 +58,9 @@ pub enum StartError {
     /// `persistence none` would ignore the stored data.
     #[error("{dir}: the directory holds data, which persistence none would ignore; nothing was deleted. Remove the directive, or use an empty directory", dir = dir.display())]
     HoldsData { dir: PathBuf },
-    /// The node belongs to a shard without persistence.
-    #[error("{dir}: this node was created with persistence none; set that directive again, or use an empty directory", dir = dir.display())]
-    WasInMemory { dir: PathBuf },
+    /// The node was created with `persistence` set to `stored`, and now has the other value.
+    #[error("{dir}: this node was created with persistence {stored}; set that directive again, or use an empty directory", dir = dir.display())]
+    OtherPersistence { dir: PathBuf, stored: String },
     /// The topology group failed to start.
     #[error("{dir}: cannot start the topology group: {source}", dir = dir.display())]
     Topology {

@@ -28,7 +28,7 @@ use quoris_env::{Clock, Entropy as _, Env, Exit, Offload, Tcp, spawn_thread, syn
 use quoris_gateway::Ports;
 use quoris_gateway::process::Process;
 use quoris_shard::ENGINE_VERSION;
-use quoris_storage::{Compaction, DataDir, Disk, Meta, RealDisk, disk, open_meta};
+use quoris_storage::{Compaction, DataDir, Disk, DiskMeta, Meta, RealDisk, disk, open_meta};
 
 use self::nodes::Supervisor;
 use crate::descriptors::DescriptorBudget;
@@ -47,7 +47,7 @@ pub fn run(mut config: Config, logging: &Logging) -> anyhow::Result<Exit> {
     descriptors.limit_maxclients(&mut config);
     let configs = config.into_node_configs()?;
     if configs.len() > 1 {
-        configs.iter().try_for_each(check_persistence)?;
+        check_persistence(&configs)?;
     }
     let registry = NodeRegistry::new(
         configs.iter().map(|config| Ports::from_config(config).main()).filter(|port| *port > 0),
@@ -67,19 +67,41 @@ pub fn run(mut config: Config, logging: &Logging) -> anyhow::Result<Exit> {
     result
 }
 
-/// Checks a node's `persistence` before any node of the process starts, because a new node keeps the
-/// value of its first start. A damaged directory only stops its own node, which reports it later.
-fn check_persistence(config: &Config) -> Result<(), StartError> {
+/// Checks `persistence` before any node of the process starts, because a new node keeps the value of
+/// its first start. A locked or damaged directory only stops its own node, which reports it later,
+/// unless no other directory can confirm the value.
+fn check_persistence(configs: &[Config]) -> Result<(), StartError> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-    let data = DataDir::is_initialized(&*disk, config.dir())
-        .then(|| DataDir::open(&disk, config.dir(), SystemEntropy.next_id()).ok())
-        .flatten();
-    let data = data.filter(|data| data.has_state(&*disk).unwrap_or(false));
-    let meta = data.as_ref().and_then(|data| open_meta(&disk, data, Compaction::Inline).ok());
-    match persistence::check(config, &*disk, meta.as_ref().map(|meta| meta as &dyn Meta)) {
-        Err(StartError::System { .. } | StartError::Import { .. }) => Ok(()),
-        result => result,
+    let (mut is_confirmed, mut first_error) = (false, None);
+    for config in configs {
+        let opened = open_existing_meta(&disk, config).unwrap_or_else(|error| {
+            first_error.get_or_insert(error);
+            None
+        });
+        is_confirmed |= opened.is_some();
+        let meta = opened.as_ref().map(|(meta, _lock)| meta as &dyn Meta);
+        match persistence::check(config, &*disk, meta) {
+            Err(StartError::System { .. } | StartError::Import { .. }) => {}
+            result => result?,
+        }
     }
+    first_error.filter(|_| !is_confirmed).map_or(Ok(()), Err)
+}
+
+/// Opens and locks a node's metadata store. Returns `None` if the node has no state yet.
+fn open_existing_meta(
+    disk: &Arc<dyn Disk>,
+    config: &Config,
+) -> Result<Option<(DiskMeta, DataDir)>, StartError> {
+    if !DataDir::is_initialized(&**disk, config.dir()) {
+        return Ok(None);
+    }
+    let data = DataDir::open(disk, config.dir(), SystemEntropy.next_id())?;
+    let read_error = |source| StartError::System { operation: "read the data directory", source };
+    if !data.has_state(&**disk).map_err(read_error)? {
+        return Ok(None);
+    }
+    Ok(Some((open_meta(disk, &data, Compaction::Inline)?, data)))
 }
 
 /// Starts the OTLP exporter if `otlp-endpoint` is set.

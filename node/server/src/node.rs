@@ -376,6 +376,7 @@ async fn start_shard(
         let imported =
             import_redis_data(&server.shard, (&redis_files, seeds), &options, &env.disk).await;
         imported.map_err(|ImportError { path, reason }| StartError::Import { path, reason })?;
+        persistence::record(&server.gateway.config.borrow(), &*env.meta)?;
         Ok::<_, StartError>(
             GroupHandle::start(options, state_machine, on_proposal_failure, env).await,
         )

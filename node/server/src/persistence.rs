@@ -1,18 +1,21 @@
 //! Refuses a data directory that was used with another value of `persistence`.
 
 use quoris_config::Config;
-use quoris_consensus::{has_log_or_snapshot, was_in_memory};
+use quoris_consensus::has_log_or_snapshot;
 use quoris_shard::{ImportError, RedisFiles};
 use quoris_storage::{Disk, Meta};
 
 use crate::error::StartError;
 
+/// The metadata key that holds the value of `persistence` at the node's first start.
+const KEY: &[u8] = b"persistence";
+
 /// Compares `persistence` with the contents of the data directory, without changing them. `meta` is
 /// the directory's metadata store, if it has one.
 ///
 /// # Errors
-/// Fails if the node would ignore stored data, if it was created with `persistence none` and now has
-/// another value, or if the directory cannot be read.
+/// Fails if the node would ignore stored data, if it was created with another value, or if
+/// the directory cannot be read.
 pub(crate) fn check(
     config: &Config,
     disk: &dyn Disk,
@@ -20,18 +23,37 @@ pub(crate) fn check(
 ) -> Result<(), StartError> {
     let dir = config.dir().to_owned();
     let read_error = |source| StartError::System { operation: "read the data directory", source };
-    if !config.is_in_memory() {
-        let was_in_memory = meta.map_or(Ok(false), was_in_memory).map_err(read_error)?;
-        return if was_in_memory { Err(StartError::WasInMemory { dir }) } else { Ok(()) };
-    }
-    if has_log_or_snapshot(disk, &dir.join("aof"), &dir.join("snapshots")).map_err(read_error)? {
+    if config.is_in_memory()
+        && has_log_or_snapshot(disk, &dir.join("aof"), &dir.join("snapshots"))
+            .map_err(read_error)?
+    {
         return Err(StartError::HoldsData { dir });
+    }
+    if let Some(stored) = meta.map_or(Ok(None), |meta| meta.get(KEY))?
+        && stored != config.persistence().as_str().as_bytes()
+    {
+        let stored = String::from_utf8_lossy(&stored).into_owned();
+        return Err(StartError::OtherPersistence { dir, stored });
+    }
+    if !config.is_in_memory() {
+        return Ok(());
     }
     match redis_files(config).first_existing(disk) {
         Ok(None) => Ok(()),
         Ok(Some(path)) => Err(StartError::ImportInMemory { path }),
         Err(ImportError { path, reason }) => Err(StartError::Import { path, reason }),
     }
+}
+
+/// Stores the value of `persistence` durably, for [`check`] at later starts.
+///
+/// # Errors
+/// Returns the error of the metadata store.
+pub(crate) fn record(config: &Config, meta: &dyn Meta) -> Result<(), StartError> {
+    if meta.get(KEY)?.is_none() {
+        meta.put_durable(KEY, config.persistence().as_str().as_bytes())?;
+    }
+    Ok(())
 }
 
 /// The Redis RDB and AOF files that a new node imports from its data directory.

@@ -97,6 +97,10 @@ fn shard_resumes_from_the_survivor() {
     cluster.nodes.iter().for_each(|node| wait_until_voting(node, KEYS));
     assert_eq!(call_leader(&cluster, "new", "SET new 1"), "OK");
     wait_for_event(&cluster.nodes[survivor], "resumed from entry");
+    let has_resumed = |index: usize| {
+        info::<u64>(cluster.nodes[index].address(), "quoris_resumed_seconds_ago").is_some()
+    };
+    assert_eq!([leader, survivor, other].map(has_resumed), [false, true, false]);
 }
 
 /// The script's writes are in the leader's state, and can commit only after a follower has received
@@ -251,6 +255,10 @@ fn data_directory_keeps_its_persistence() {
     durable.set_arguments(&[]);
     durable.restart();
     assert_eq!(query_text(durable.address(), "GET key"), "1");
+    durable.kill();
+    fs::remove_dir_all(durable.data_dir().join("aof")).expect("failed to remove the log");
+    durable.set_arguments(&ARGUMENTS);
+    assert!(start_error(&durable).contains("was created with persistence aof"));
 
     let mut cache = Node::start(&ARGUMENTS);
     assert_eq!(query_text(cache.address(), "SET key 1"), "OK");
@@ -281,6 +289,24 @@ fn process_starts_no_node_if_one_directory_has_another_persistence() {
         assert!(output.code == Some(1) && output.stderr.contains(reason), "{output:?}");
         assert!(!node.data_dir().join("node-2").exists(), "the new node has started");
     }
+}
+
+#[test]
+fn process_starts_no_new_node_if_no_directory_confirms_the_persistence() {
+    let mut node = Node::start(&ARGUMENTS);
+    assert_eq!(query_text(node.address(), "SET key 1"), "OK");
+    // The port ranges must not overlap.
+    node.set_ports([1000, 2000]);
+    node.set_arguments(&["--nodes", "2"]);
+    let assert_refused = |node: &Node, reason| {
+        let output = node.run_until_exit();
+        assert!(output.code == Some(1) && output.stderr.contains(reason), "{output:?}");
+        assert!(!node.data_dir().join("node-2").exists(), "the new node has started");
+    };
+    assert_refused(&node, "locked by a running node");
+    node.kill();
+    fs::remove_dir_all(node.data_dir().join("meta")).expect("failed to remove the metadata");
+    assert_refused(&node, "meta.log");
 }
 
 #[test]
