@@ -61,6 +61,8 @@ pub struct Machine {
     pub thread: NodeThread,
     /// Whether the node's process is running.
     pub is_up: Cell<bool>,
+    /// How often the node has begun to start, including restarts within its process.
+    pub start_count: Cell<u64>,
     /// Whether the machine stays off until the end of the run.
     pub is_lost: Cell<bool>,
     /// Why the node exited on its own; taken by the harness.
@@ -105,6 +107,7 @@ impl Machine {
         let env = self.open_env(rng)?;
         loop {
             let config = self.settings.borrow().to_config(&self.ip);
+            self.start_count.update(|count| count + 1);
             let node = Node::start(config, &env).await?;
             self.has_lost_files.set(false);
             *self.memory.server.borrow_mut() = Rc::downgrade(node.server());

@@ -343,6 +343,20 @@ const MUTANTS: &[Mutant] = &[
         replacement: "Some(Watcher::Invalidated) if ENABLED => return KeyCheck::Passed { has_ttl: false }, ORIGINAL",
     },
     Mutant {
+        description: "catch-up: a follower serves reads before it has applied the entries that it missed",
+        arguments: "--profile outages",
+        file: "node/consensus/src/catch_up.rs",
+        original: "applied < Some(target.index)",
+        replacement: "ORIGINAL && !ENABLED",
+    },
+    Mutant {
+        description: "catch-up: a follower serves reads before a leader has made contact",
+        arguments: "--profile outages",
+        file: "node/consensus/src/catch_up.rs",
+        original: "target.requests_left > 0 ||",
+        replacement: "target.requests_left == 1 || !ENABLED && ORIGINAL",
+    },
+    Mutant {
         description: "a follower serves reads without READONLY",
         arguments: "--profile outages",
         file: "node/gateway/src/dispatch/route.rs",

@@ -10,6 +10,7 @@ use quoris_engine::version::SESSIONS;
 use crate::faults::{self, Fault, ScheduledFault, migrations};
 use crate::harness::Harness;
 use crate::history::{History, Operation};
+use crate::invariants::follower_catch_up::FollowerCatchUp;
 use crate::invariants::slot_ownership::SlotOwnership;
 use crate::invariants::{liveness, redis_replication, replica_equality, restore};
 use crate::nodes::Nodes;
@@ -115,6 +116,7 @@ impl Scenario {
             running_clients: Rc::default(),
             active_faults: Vec::new(),
             owners: None,
+            catch_up: FollowerCatchUp::default(),
             auto_restart: false,
             operations_before_loss: 0,
             workloads,
@@ -185,6 +187,7 @@ struct Run<'a> {
     active_faults: Vec<Rc<dyn Fault>>,
     /// Slot ownership according to the shard logs; `None` before bootstrap.
     owners: Option<SlotOwnership>,
+    catch_up: FollowerCatchUp,
     /// Whether nodes that exit on their own are restarted immediately.
     auto_restart: bool,
     /// The length of the history when a shard last resumed with possible data loss.
@@ -441,6 +444,10 @@ impl Run<'_> {
             && let Some(node) = self.harness.nodes.diverged()
         {
             return Err(format!("node{node} has diverged from its shard"));
+        }
+        // These profiles can lose applied entries.
+        if !matches!(self.profile, FaultProfile::DataLoss | FaultProfile::Disasters) {
+            self.catch_up.observe(&self.harness.nodes)?;
         }
         match &mut self.owners {
             Some(owners) if self.spec.shards > 1 => {

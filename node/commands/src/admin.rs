@@ -112,7 +112,7 @@ impl Server {
         } else if self.gateway.cluster.groups.is_recovering() {
             Some("has lost state and is catching up")
         } else if self.gateway.cluster.groups.shard_group().is_some_and(|it| it.is_catching_up()) {
-            Some("is catching up with its leader")
+            Some("has not caught up with a leader since it started")
         } else if self.gateway.cluster.membership.awaits_join() {
             Some("has not joined its cluster")
         } else if shard.has_diverged() {

@@ -7,10 +7,13 @@
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use quoris_types::{LogIndex, LogPosition, Term};
+use tokio::sync::watch;
+
+use crate::raft_state::RaftState;
 
 /// The index that this node must apply. All clones share it.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct CatchUpTarget(Arc<Mutex<Option<Target>>>);
+pub(crate) struct CatchUpTarget(Arc<Mutex<Target>>);
 
 #[derive(Clone, Copy, Debug)]
 struct Target {
@@ -21,11 +24,16 @@ struct Target {
     requests_left: u8,
 }
 
+impl Default for Target {
+    fn default() -> Self {
+        Target { term: Term(0), index: LogIndex(0), requests_left: 2 }
+    }
+}
+
 impl CatchUpTarget {
     /// Called with the leader's term and commit position of each append request.
     pub(crate) fn observe_commit(&self, term: Term, commit: LogPosition) {
         let mut target = self.target();
-        let target = target.get_or_insert(Target { term, index: LogIndex(0), requests_left: 2 });
         if commit.term != term {
             return;
         }
@@ -40,12 +48,20 @@ impl CatchUpTarget {
         }
     }
 
-    /// Whether a leader has made contact, and `applied` may be behind its commit index of that time.
-    pub(crate) fn is_pending(&self, applied: Option<LogIndex>) -> bool {
-        self.target().is_some_and(|target| target.requests_left > 0 || applied < Some(target.index))
+    /// Ends the catch-up once this node has applied an entry as the leader.
+    pub(crate) async fn complete_when_leader(self, mut states: watch::Receiver<RaftState>) {
+        if states.wait_for(|state| state.is_ready_leader).await.is_ok() {
+            *self.target() = Target { requests_left: 0, ..Target::default() };
+        }
     }
 
-    fn target(&self) -> MutexGuard<'_, Option<Target>> {
+    /// Whether the target is still unknown, or ahead of `applied`.
+    pub(crate) fn is_pending(&self, applied: Option<LogIndex>) -> bool {
+        let target = self.target();
+        target.requests_left > 0 || applied < Some(target.index)
+    }
+
+    fn target(&self) -> MutexGuard<'_, Target> {
         self.0.lock().expect("the mutex is not poisoned")
     }
 }
@@ -63,7 +79,7 @@ mod tests {
         for requests in [[5, 10, 20], [10, 5, 20], [10, 10, 5]] {
             let target = CatchUpTarget::default();
             let is_pending = |applied| target.is_pending(Some(LogIndex(applied)));
-            assert!(!is_pending(0));
+            assert!(is_pending(100), "no leader has made contact");
             for commit in requests {
                 target.observe_commit(Term(1), position(1, commit));
                 assert!(is_pending(9), "{requests:?}");
@@ -74,5 +90,15 @@ mod tests {
             target.observe_commit(Term(2), position(2, 3));
             assert!(is_pending(2) && !is_pending(3), "{requests:?}");
         }
+    }
+
+    #[test]
+    fn commit_index_of_an_earlier_term_does_not_count() {
+        let target = CatchUpTarget::default();
+        let is_pending = |applied| target.is_pending(Some(LogIndex(applied)));
+        (0..2).for_each(|_| target.observe_commit(Term(3), position(1, 5)));
+        assert!(is_pending(5));
+        (0..2).for_each(|_| target.observe_commit(Term(3), position(3, 9)));
+        assert!(is_pending(8) && !is_pending(9));
     }
 }

@@ -3,6 +3,7 @@
 pub mod atomicity;
 pub mod bank;
 pub mod consumer_groups;
+pub(crate) mod follower_catch_up;
 pub mod linearizability;
 pub mod list_append;
 pub mod list_moves;

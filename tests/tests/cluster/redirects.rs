@@ -127,15 +127,14 @@ fn follower_serves_no_reads_until_it_has_applied_the_writes_that_it_missed() {
     const WRITES: usize = 200_000;
     const PIPELINE: usize = 1000;
     let cluster = &mut start_cluster();
-    let (leader, follower) = (cluster.leader_of("key"), cluster.followers_of("key")[0]);
+    let follower = cluster.followers_of("key")[0];
     cluster.nodes[follower].kill();
-    let mut writer = connect(cluster, leader);
-    for _ in 0..WRITES / PIPELINE {
-        writer.send("INCR key\r\n".repeat(PIPELINE).as_bytes()).expect("failed to send");
-        for _ in 0..PIPELINE {
-            let reply = writer.reply().expect("the server replies");
-            assert!(reply.as_integer().is_some(), "{reply:?}");
-        }
+    for batch in 0..WRITES / PIPELINE {
+        let requests = format!("SET key {}\r\n", (batch + 1) * PIPELINE).repeat(PIPELINE);
+        wait::until("the leader accepts the writes", || {
+            let replies = raw_reply(cluster, cluster.leader_of("key"), requests.trim_end());
+            (replies == "+OK\r\n".repeat(PIPELINE)).then_some(())
+        });
     }
     cluster.nodes[follower].restart();
     let mut reader = connect(cluster, follower);
@@ -144,6 +143,29 @@ fn follower_serves_no_reads_until_it_has_applied_the_writes_that_it_missed() {
         reader.call(&["GET", "key"]).ok().filter(|reply| reply.as_error().is_none())
     });
     assert_eq!(text(&first_value), WRITES.to_string());
+}
+
+#[test]
+fn follower_with_a_complete_snapshot_serves_no_reads_until_it_reaches_a_leader() {
+    let cluster = &mut Cluster::start(1, 3, &["--cluster-node-timeout", "1000"]);
+    let (leader, follower) = (cluster.leader_of("key"), cluster.followers_of("key")[0]);
+    let read = |cluster: &Cluster| raw_reply(cluster, follower, "READONLY\r\nGET key");
+    assert_eq!(raw_reply(cluster, leader, "SET key old"), "+OK\r\n");
+    wait::until("the follower has the write", || read(cluster).contains("old").then_some(()));
+    assert_eq!(raw_reply(cluster, follower, "SAVE"), "+OK\r\n");
+    cluster.nodes[follower].kill();
+    assert_eq!(raw_reply(cluster, cluster.leader_of("key"), "SET key new"), "+OK\r\n");
+    cluster.nodes.iter_mut().for_each(Node::kill);
+    cluster.nodes[follower].restart();
+    let replies = read(cluster);
+    assert!(replies.starts_with("+OK\r\n-"), "{replies}");
+    let shards = raw_reply(cluster, follower, "CLUSTER SHARDS");
+    assert!(shards.contains("loading"), "{shards}");
+    (1..3).for_each(|step| cluster.nodes[(follower + step) % 3].restart());
+    let replies = wait::until("the follower serves a read", || {
+        Some(read(cluster)).filter(|replies| !replies.contains('-'))
+    });
+    assert_eq!(replies, "+OK\r\n$3\r\nnew\r\n");
 }
 
 #[test]

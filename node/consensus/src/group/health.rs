@@ -70,7 +70,7 @@ impl GroupHandle {
         self.last_leader_contact().is_some_and(|contact_at| contact_at.elapsed() < time_limit)
     }
 
-    /// Whether this follower has yet to apply entries that were committed before it started or
+    /// Whether this follower may have yet to apply entries that were committed before it started or
     /// joined. It can be a voter meanwhile, because voting only needs the log.
     pub fn is_catching_up(&self) -> bool {
         let applied = self.0.raft.metrics().borrow_watched().last_applied;

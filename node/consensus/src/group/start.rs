@@ -250,6 +250,7 @@ impl GroupHandle {
         );
         tokio::spawn(env.scope.run(publish_task));
         tokio::spawn(env.scope.run(Arc::clone(&integrity).run(raft_state.clone())));
+        tokio::spawn(catch_up.clone().complete_when_leader(raft_state.clone()));
         if let Some(resumer) = &resumer {
             tokio::spawn(env.scope.run(Arc::clone(resumer).run(raft_state.clone())));
         }
