@@ -251,6 +251,7 @@ impl FaultProfile {
                 (1, network::delay),
                 (2, migrations::pause),
                 (4, migrations::interrupt_cutover),
+                (2, migrations::delay_reload),
             ],
             FaultProfile::Disasters => &[
                 (4, disasters::lose_majority),

@@ -12,3 +12,13 @@ pub fn engine(shard: &Shard) -> &EngineCell {
 pub fn collects_touched_keys(shard: &Shard) -> bool {
     shard.clients().get().interests().touched
 }
+
+/// Puts a node with a committed state into the state that follows a stopped script, without the
+/// restart that normally ends it. Returns false if the state is not committed.
+pub fn invalidate_state(shard: &Shard) -> bool {
+    let is_committed = shard.engine().try_borrow_mut().is_ok();
+    if is_committed {
+        shard.engine().invalidate();
+    }
+    is_committed
+}

@@ -1,6 +1,7 @@
 //! Slot migrations: an admin client starts, cancels, pauses and resumes them.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use quoris_commands::Server;
@@ -12,6 +13,7 @@ use super::Fault;
 use super::crashes::crash_leader;
 use super::disasters::lose_majority;
 use crate::harness::Harness;
+use crate::nodes::shard_of;
 use crate::profile::{ClusterSpec, FaultGenerator};
 use crate::random::Random;
 
@@ -39,6 +41,22 @@ struct InterruptCutover {
     interruption: Rc<dyn Fault>,
     steps: u64,
     steps_since_seal: Cell<u64>,
+}
+
+/// During `cutover`, one follower of each shard has an invalid state, like a former leader whose
+/// script was stopped. These followers restart when the fault ends.
+#[derive(Debug)]
+struct DelayReload {
+    cutover: Rc<dyn Fault>,
+    followers: RefCell<Vec<usize>>,
+}
+
+/// Crashes every leader during the cutover, so that a node with an invalid state may be elected.
+pub fn delay_reload(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    Rc::new(DelayReload {
+        cutover: during_cutover(rng, spec, crash_leader),
+        followers: RefCell::default(),
+    })
 }
 
 /// Cancels a migration or crashes every leader during the cutover.
@@ -136,6 +154,33 @@ impl Fault for InterruptCutover {
 
     fn end(&self, harness: &mut Harness) {
         harness.nodes.restart_stopped(&mut harness.sim);
+    }
+}
+
+impl Fault for DelayReload {
+    fn begin(&self, harness: &mut Harness) {
+        let mut shards = BTreeSet::new();
+        for (index, node) in harness.nodes.members() {
+            if !node.shard.is_leader()
+                && shards.insert(shard_of(&node))
+                && testing::invalidate_state(&node.shard)
+            {
+                harness.log(&format!("node{index} has an invalid state"));
+                self.followers.borrow_mut().push(index);
+            }
+        }
+        self.cutover.begin(harness);
+    }
+
+    fn after_step(&self, harness: &mut Harness) {
+        self.cutover.after_step(harness);
+    }
+
+    fn end(&self, harness: &mut Harness) {
+        for node in self.followers.take() {
+            harness.nodes.kill(&mut harness.sim, node);
+        }
+        self.cutover.end(harness);
     }
 }
 

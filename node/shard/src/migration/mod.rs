@@ -177,12 +177,9 @@ impl Migrations {
         }
     }
 
-    /// Returns the unsettled job sides of this shard, if this node is its leader and no disaster
-    /// recovery is pending.
+    /// Returns the unsettled job sides of this shard, if this node may run them.
     fn unsettled_jobs(&self) -> Vec<(JobId, Side)> {
-        if !self.access.group.get().is_leader()
-            || self.access.cluster.membership.is_recovery_pending()
-        {
+        if !self.access.may_run_jobs() {
             return Vec::new();
         }
         let cluster = &self.access.cluster;
@@ -267,6 +264,14 @@ impl JobAccess {
         self.signal.send_replace(());
     }
 
+    /// Whether this node is the leader, its slot states are those of its applied log, and no disaster
+    /// recovery is pending. A node that waits to reload its state skips entries, but can be elected.
+    fn may_run_jobs(&self) -> bool {
+        self.group.get().is_leader()
+            && self.engine.has_valid_state()
+            && !self.cluster.membership.is_recovery_pending()
+    }
+
     /// Whether both shards of a job can agree on the keys of its slots. The colocation rules of
     /// the topology do not change while it has a job.
     fn has_current_rules(&self) -> bool {
@@ -314,14 +319,13 @@ impl LeaderJobContext {
         sleep(delay).await;
     }
 
-    /// Returns the job's record, or `None` if it is gone, a disaster recovery is pending, or this
-    /// node no longer leads in the same term.
+    /// Returns the job's record, or `None` if it is gone, the term has changed, or this node may no
+    /// longer [run jobs](JobAccess::may_run_jobs).
     fn job(&self) -> Option<Migration> {
         let group = self.access.group.get();
-        let is_leader = group.is_leader() && group.term() == self.term && !group.is_resuming();
-        let cluster = &self.access.cluster;
-        let is_active = is_leader && !cluster.membership.is_recovery_pending();
-        is_active.then(|| cluster.view.topology().migration(self.id).cloned()).flatten()
+        let is_active =
+            self.access.may_run_jobs() && group.term() == self.term && !group.is_resuming();
+        is_active.then(|| self.access.cluster.view.topology().migration(self.id).cloned()).flatten()
     }
 
     /// Returns the job's state according to this shard's log, and the slots that are in that state.

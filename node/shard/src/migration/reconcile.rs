@@ -41,7 +41,11 @@ impl Migrations {
         let (access, cluster) = (&self.access, &self.access.cluster);
         let (group, shard) = (access.group.get(), cluster.view.shard_id());
         let plan = || {
-            let engine = access.engine.try_borrow_uncommitted().ok()?;
+            let engine = access
+                .engine
+                .try_borrow_uncommitted()
+                .ok()
+                .filter(|_| access.engine.has_valid_state())?;
             Some(corrections(&engine, &cluster.view.topology(), shard, is_resuming))
         };
         // A disaster recovery changes the slots itself, and needs a shard that serves.
