@@ -145,7 +145,7 @@ pub use clock::{CLOCK_SKEW_MAX_MS, ClockSkew, NodeClock};
 pub use error::{GroupError, NotLeader};
 pub use group::{
     DesiredMembership, ExportWriter, GroupEnv, GroupHandle, GroupStatus, MembershipStep,
-    has_log_or_snapshot,
+    has_log_or_snapshot, was_in_memory,
 };
 pub use integrity::IntegrityEvent;
 pub use load_progress::LoadProgress;

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use quoris_cluster::BootstrapConfigError;
+use quoris_config::Persistence;
 use quoris_consensus::GroupError;
 use quoris_gateway::users::AclConfigError;
 use quoris_gateway::{ListenError, TlsError};
@@ -58,9 +59,9 @@ pub enum StartError {
     /// `persistence none` would ignore the stored data.
     #[error("{dir}: the directory holds data, which persistence none would ignore; nothing was deleted. Remove the directive, or use an empty directory", dir = dir.display())]
     HoldsData { dir: PathBuf },
-    /// The node was created with `persistence` set to `stored`, and now has the other value.
-    #[error("{dir}: this node was created with persistence {stored}; set that directive again, or use an empty directory", dir = dir.display())]
-    OtherPersistence { dir: PathBuf, stored: String },
+    /// The node was created with the other value of `persistence`.
+    #[error("{dir}: this node was created with persistence {value}; set that directive again, or use an empty directory", dir = dir.display(), value = created_with.as_str())]
+    OtherPersistence { dir: PathBuf, created_with: Persistence },
     /// The topology group failed to start.
     #[error("{dir}: cannot start the topology group: {source}", dir = dir.display())]
     Topology {

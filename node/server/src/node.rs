@@ -376,7 +376,6 @@ async fn start_shard(
         let imported =
             import_redis_data(&server.shard, (&redis_files, seeds), &options, &env.disk).await;
         imported.map_err(|ImportError { path, reason }| StartError::Import { path, reason })?;
-        persistence::record(&server.gateway.config.borrow(), &*env.meta)?;
         Ok::<_, StartError>(
             GroupHandle::start(options, state_machine, on_proposal_failure, env).await,
         )
@@ -390,6 +389,9 @@ async fn start_shard(
             return Err(StartError::Stopped);
         }
     };
+    if result.is_ok() {
+        persistence::record(&server.gateway.config.borrow(), &*env.meta);
+    }
     result.map_err(|source| match source {
         GroupError::Gap(error) => {
             StartError::LogGap { reason: error, instructions: recovery_instructions(server, &dir) }

@@ -1,14 +1,14 @@
 //! Refuses a data directory that was used with another value of `persistence`.
 
-use quoris_config::Config;
-use quoris_consensus::has_log_or_snapshot;
+use quoris_config::{Config, Persistence};
+use quoris_consensus::{has_log_or_snapshot, was_in_memory};
 use quoris_shard::{ImportError, RedisFiles};
 use quoris_storage::{Disk, Meta};
 
 use crate::error::StartError;
 
-/// The metadata key that holds the value of `persistence` at the node's first start.
-const KEY: &[u8] = b"persistence";
+/// The metadata key that [`record`] writes.
+const HAS_LOG_KEY: &[u8] = b"has-log";
 
 /// Compares `persistence` with the contents of the data directory, without changing them. `meta` is
 /// the directory's metadata store, if it has one.
@@ -23,20 +23,17 @@ pub(crate) fn check(
 ) -> Result<(), StartError> {
     let dir = config.dir().to_owned();
     let read_error = |source| StartError::System { operation: "read the data directory", source };
-    if config.is_in_memory()
-        && has_log_or_snapshot(disk, &dir.join("aof"), &dir.join("snapshots"))
-            .map_err(read_error)?
-    {
+    if !config.is_in_memory() {
+        if meta.map_or(Ok(false), was_in_memory).map_err(read_error)? {
+            return Err(StartError::OtherPersistence { dir, created_with: Persistence::None });
+        }
+        return Ok(());
+    }
+    if has_log_or_snapshot(disk, &dir.join("aof"), &dir.join("snapshots")).map_err(read_error)? {
         return Err(StartError::HoldsData { dir });
     }
-    if let Some(stored) = meta.map_or(Ok(None), |meta| meta.get(KEY))?
-        && stored != config.persistence().as_str().as_bytes()
-    {
-        let stored = String::from_utf8_lossy(&stored).into_owned();
-        return Err(StartError::OtherPersistence { dir, stored });
-    }
-    if !config.is_in_memory() {
-        return Ok(());
+    if meta.map_or(Ok(None), |meta| meta.get(HAS_LOG_KEY))?.is_some() {
+        return Err(StartError::OtherPersistence { dir, created_with: Persistence::Aof });
     }
     match redis_files(config).first_existing(disk) {
         Ok(None) => Ok(()),
@@ -45,15 +42,16 @@ pub(crate) fn check(
     }
 }
 
-/// Stores the value of `persistence` durably, for [`check`] at later starts.
-///
-/// # Errors
-/// Returns the error of the metadata store.
-pub(crate) fn record(config: &Config, meta: &dyn Meta) -> Result<(), StartError> {
-    if meta.get(KEY)?.is_none() {
-        meta.put_durable(KEY, config.persistence().as_str().as_bytes())?;
+/// Records durably that the node has started its shard with a log, so that [`check`] can tell even
+/// if the log is deleted. A shard in memory leaves its own record, which [`was_in_memory`] reads.
+/// After a failure, the next start tries again.
+pub(crate) fn record(config: &Config, meta: &dyn Meta) {
+    if !config.is_in_memory()
+        && matches!(meta.get(HAS_LOG_KEY), Ok(None))
+        && let Err(error) = meta.put_durable(HAS_LOG_KEY, &[])
+    {
+        tracing::warn!(%error, "failed to record the value of persistence");
     }
-    Ok(())
 }
 
 /// The Redis RDB and AOF files that a new node imports from its data directory.

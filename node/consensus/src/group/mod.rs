@@ -32,7 +32,7 @@ use quoris_types::{GroupId, LogIndex, LogPosition, RaftId, Term};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
-pub use self::bootstrap::has_log_or_snapshot;
+pub use self::bootstrap::{has_log_or_snapshot, was_in_memory};
 pub use self::env::GroupEnv;
 pub use self::export::ExportWriter;
 pub use self::membership::{DesiredMembership, MembershipStep};

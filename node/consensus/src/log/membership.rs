@@ -7,6 +7,7 @@
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use quoris_storage::Meta;
 use quoris_types::GroupId;
 
 use super::AsyncMeta;
@@ -29,6 +30,14 @@ impl MembershipStore {
         let bytes = store.meta.get(&key)?;
         let newest = bytes.map(|bytes| codec::stored_membership_from_bytes(&bytes)).transpose()?;
         Ok(Self { store, key, fault, newest: Arc::new(Mutex::new(newest.unwrap_or_default())) })
+    }
+
+    /// Whether this node has been a member of a group with its log in memory.
+    pub(crate) fn any_exists(meta: &dyn Meta) -> io::Result<bool> {
+        Ok(meta
+            .scan(KEY_PREFIX.as_bytes())?
+            .iter()
+            .any(|(key, _)| key.ends_with(KEY_SUFFIX.as_bytes())))
     }
 
     /// The membership with the highest log ID that this node has stored. It has no log ID if there
@@ -58,6 +67,9 @@ impl MembershipStore {
     }
 }
 
+const KEY_PREFIX: &str = "raft/";
+const KEY_SUFFIX: &str = "/membership";
+
 fn key_of(group: &GroupId) -> Vec<u8> {
-    format!("raft/{group}/membership").into_bytes()
+    format!("{KEY_PREFIX}{group}{KEY_SUFFIX}").into_bytes()
 }
