@@ -154,11 +154,14 @@ tests:
     input_series:
       - series: quoris_resumed_seconds_ago{job="quoris", instance="a:9121", port="6379"}
         values: _x10 5+60x120
+      # This node restarts again after it has resumed its shard.
+      - series: quoris_resumed_seconds_ago{job="quoris", instance="b:9121", port="6379"}
+        values: _x10 5 stale
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
-        eval_time: 11m
+        eval_time: 30m
         exp_samples:
-          - { labels: '{alertname="QuorisShardResumed"}', value: 1 }
+          - { labels: '{alertname="QuorisShardResumed"}', value: 2 }
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 75m
         exp_samples: []

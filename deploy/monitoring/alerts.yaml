@@ -41,11 +41,11 @@ groups:
           summary: '{{ $value }} slots of {{ $labels.job }} are not served'
           description: 'A shard has no leader, or all of its nodes are down. cluster-cli check identifies the shard.'
       - alert: QuorisShardResumed
-        expr: 'quoris_resumed_seconds_ago < 3600'
+        expr: 'last_over_time(quoris_resumed_seconds_ago[1h]) < 3600'
         labels:
           severity: warning
         annotations:
-          summary: 'The shard of {{ $labels.instance }}, port {{ $labels.port }}, resumed {{ $value | humanizeDuration }} ago and may have lost data'
+          summary: 'The shard of {{ $labels.instance }}, port {{ $labels.port }}, has resumed and may have lost data'
           description: 'A quorum of its nodes restarted with persistence none. cluster-cli log events shows whether the shard resumed empty or from a remaining node.'
       - alert: QuorisReplicationLag
         expr: 'quoris_follower_lag > ignoring (follower) group_left () (1000 + 30 * clamp_min(deriv(quoris_last_index[2m]), 0)) and quoris_follower_up == 1'

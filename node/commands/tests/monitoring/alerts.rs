@@ -81,9 +81,9 @@ const ALERTS: &[Alert] = &[
     Alert {
         name: "QuorisShardResumed",
         severity: Warning,
-        expr: "quoris_resumed_seconds_ago < 3600",
+        expr: "last_over_time(quoris_resumed_seconds_ago[1h]) < 3600",
         for_duration: "",
-        summary: "The shard of {{ $labels.instance }}, port {{ $labels.port }}, resumed {{ $value | humanizeDuration }} ago and may have lost data",
+        summary: "The shard of {{ $labels.instance }}, port {{ $labels.port }}, has resumed and may have lost data",
         description: "A quorum of its nodes restarted with persistence none. cluster-cli log events shows whether the shard resumed empty or from a remaining node.",
     },
     Alert {
