@@ -215,8 +215,8 @@ async fn was_removed(client: &mut Client, id: &str) -> bool {
     Departures::fetch(client).await.is_ok_and(|departures| departures.get(id).is_some())
 }
 
-/// Whether a node sees itself in the shard it was invited to, votes there and receives the log.
-/// Before that it is standalone, and then a learner.
+/// Whether a node sees itself in the shard it was invited to, votes there, receives the log and has
+/// applied it. Before that it is standalone, and then a learner.
 fn is_fully_joined(status: &ClusterStatus, id: &str) -> bool {
     let is_voter = || {
         let report = status.report(id)?;
@@ -230,7 +230,8 @@ fn is_fully_joined(status: &ClusterStatus, id: &str) -> bool {
             votes
                 && has_current_topology
                 && expected? == actual?
-                && info_number(&report.server_info, "loading") != Some(1),
+                && info_number(&report.server_info, "loading") != Some(1)
+                && !report.health.as_ref().is_ok_and(|health| health.unavailable.is_some()),
         )
     };
     is_voter().unwrap_or(false) && status.is_replicating(id)
@@ -265,6 +266,11 @@ mod tests {
         assert!(joined_with_info("loading", "0"));
         assert!(!is_fully_joined(&status, "unknown"));
         assert_eq!(key_progress(&status, &id), (1500, 1500));
+        for unavailable in [Some("has not caught up".to_owned()), None] {
+            let new_node = status.nodes[2].report.as_mut().expect("the node responded");
+            new_node.health.as_mut().expect("it is healthy").unavailable.clone_from(&unavailable);
+            assert_eq!(is_fully_joined(&status, &id), unavailable.is_none());
+        }
         let new_node = status.nodes[2].report.as_mut().expect("the node responded");
         new_node.view.shards[0].id = "its own".into();
         assert!(!is_fully_joined(&status, &id), "the node has not accepted its invitation yet");
