@@ -1,7 +1,7 @@
 //! Control and inspection of the simulated machines from outside the simulated network.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
@@ -209,7 +209,7 @@ impl Nodes {
         self.machines.iter().enumerate().filter_map(running)
     }
 
-    /// Returns the topology and Raft status of each running node, for diagnosing a failed run.
+    /// Returns the topology, slot states and Raft status of each running node, for diagnosing a failed run.
     pub fn describe(&self) -> Vec<String> {
         let describe_node = |(node_index, node): (usize, Rc<Server>)| {
             let shard = node.shard.try_group().map(|group| group.status());
@@ -217,7 +217,11 @@ impl Nodes {
             let applied = node.shard.cluster().view.topology();
             let members: Vec<&str> = applied.nodes().map(|member| member.host.as_str()).collect();
             let (name, epoch) = (&self.machines[node_index].name, applied.epoch());
-            format!("{name}: epoch {epoch} with {members:?}, {shard:?}, topology {topology:?}")
+            let slots =
+                testing::engine(&node.shard).borrow_uncommitted().keyspace().slots().to_text();
+            format!(
+                "{name}: epoch {epoch} with {members:?}, slots {slots:?}, {shard:?}, topology {topology:?}"
+            )
         };
         self.running().map(describe_node).collect()
     }
@@ -267,6 +271,13 @@ impl Nodes {
                 |node: &Server| node.shard.cluster().view.topology().epoch() == topology.epoch();
             self.members().filter(|(_, node)| is_current(node)).count() == topology.nodes().len()
         })
+    }
+
+    /// Returns whether all running members have the same version of the ACL users.
+    pub fn agree_on_users(&self) -> bool {
+        let versions =
+            self.members().map(|(_, node)| node.shard.cluster().view.topology().user_version());
+        versions.collect::<BTreeSet<_>>().len() <= 1
     }
 
     /// Returns whether all members are running, and the replicas of each shard have fully applied

@@ -219,6 +219,10 @@ impl Run<'_> {
         self.step_until("the clients have stopped", |run| run.running_clients.get() == 0)?;
         faults::memory::remove_maxmemory(&self.harness);
         self.step_until("maxmemory is removed", |run| run.harness.admin_tasks_done())?;
+        // An ACL change waits only for a limited time for a node that lags.
+        self.step_until("the members agree on the users", |run| {
+            run.harness.nodes.agree_on_users()
+        })?;
         self.start_final_reads();
         self.step_until("the final reads have completed", |run| run.running_clients.get() == 0)?;
         if let Some((master, replica)) = self.harness.redis_link.take() {

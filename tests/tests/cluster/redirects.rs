@@ -157,8 +157,14 @@ fn follower_with_a_complete_snapshot_serves_no_reads_until_it_reaches_a_leader()
     assert_eq!(raw_reply(cluster, cluster.leader_of("key"), "SET key new"), "+OK\r\n");
     cluster.nodes.iter_mut().for_each(Node::kill);
     cluster.nodes[follower].restart();
+    let mut download = connect(cluster, follower);
+    download.call(&["REPLCONF", "rdb-only", "1"]).expect("the server replies");
+    download.send(b"SYNC\r\n").expect("failed to send");
     let replies = read(cluster);
     assert!(replies.starts_with("+OK\r\n-"), "{replies}");
+    for request in ["CLUSTER COUNTKEYSINSLOT 12539", "CLUSTER GETKEYSINSLOT 12539 1"] {
+        assert!(raw_reply(cluster, follower, request).starts_with("-LOADING"), "{request}");
+    }
     let shards = raw_reply(cluster, follower, "CLUSTER SHARDS");
     assert!(shards.contains("loading"), "{shards}");
     (1..3).for_each(|step| cluster.nodes[(follower + step) % 3].restart());
@@ -166,6 +172,8 @@ fn follower_with_a_complete_snapshot_serves_no_reads_until_it_reaches_a_leader()
         Some(read(cluster)).filter(|replies| !replies.contains('-'))
     });
     assert_eq!(replies, "+OK\r\n$3\r\nnew\r\n");
+    let rdb = download.read_to_end().expect("the download completes");
+    assert!(String::from_utf8_lossy(&rdb).contains("key\u{3}new"), "{rdb:?}");
 }
 
 #[test]

@@ -5,6 +5,7 @@
 //! takes.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use openraft::Instant as _;
@@ -70,12 +71,11 @@ impl GroupHandle {
         self.last_leader_contact().is_some_and(|contact_at| contact_at.elapsed() < time_limit)
     }
 
-    /// Whether this follower may have yet to apply entries that were committed before it started or
-    /// joined. It can be a voter meanwhile, because voting only needs the log.
+    /// Whether this node may have yet to apply entries that were committed before it started or
+    /// joined. It can be a voter meanwhile, because voting only needs the log. Always false for the
+    /// topology group.
     pub fn is_catching_up(&self) -> bool {
-        let applied = self.0.raft.metrics().borrow_watched().last_applied;
-        self.0.catch_up.is_pending(applied.map(|applied| LogIndex(applied.index)))
-            && !self.is_leader()
+        self.0.is_catching_up.load(Ordering::Relaxed) && !self.0.raft_state.borrow().is_ready_leader
     }
 
     /// The number of entries that are known to be committed and have not been applied on this node.

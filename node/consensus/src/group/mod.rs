@@ -19,7 +19,7 @@ mod transfer;
 
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use openraft::async_runtime::watch::WatchReceiver as _;
@@ -38,7 +38,6 @@ pub use self::export::ExportWriter;
 pub use self::membership::{DesiredMembership, MembershipStep};
 pub use self::status::GroupStatus;
 use crate::archiver::{ArchiveHandle, ArchiveStatus};
-use crate::catch_up::CatchUpTarget;
 use crate::clock::{ClockSkew, FollowerClocks, NodeClock};
 use crate::election_gate::ElectionGate;
 use crate::error::{GroupError, NotLeader};
@@ -79,7 +78,7 @@ struct Inner {
     proposals: mpsc::UnboundedSender<proposer::QueuedProposal>,
     raft_state: watch::Receiver<RaftState>,
     leader_contact: LeaderContact,
-    catch_up: CatchUpTarget,
+    is_catching_up: Arc<AtomicBool>,
     transfer: transfer::LeaderTransfer,
     snapshot_tracker: SnapshotTracker,
     compaction_limits: watch::Sender<crate::CompactionLimits>,

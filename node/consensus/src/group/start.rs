@@ -26,7 +26,7 @@ use super::transfer::LeaderTransfer;
 use super::{GroupHandle, Inner, election, status};
 use crate::apply_backlog::ApplyBacklog;
 use crate::cache_retention::LogCacheRetention;
-use crate::catch_up::CatchUpTarget;
+use crate::catch_up::CatchUp;
 use crate::clock::FollowerClocks;
 use crate::election_gate::ElectionGate;
 use crate::error::GroupError;
@@ -162,7 +162,6 @@ impl GroupHandle {
             .as_ref()
             .map_or(voters, |memory| memory.log.membership_store().newest().voter_ids().collect());
         let is_quarantined = election::may_have_promised(options.raft_id, vote.as_ref(), &voters);
-        let catch_up = CatchUpTarget::default();
         let election_gate = ElectionGate::new(is_quarantined);
         election_gate.set_recovering(startup.loss.is_some());
         let integrity = Arc::new(Integrity {
@@ -208,7 +207,6 @@ impl GroupHandle {
             integrity: Arc::clone(&integrity),
             leader_contact: leader_contact.clone(),
             apply_backlog: ApplyBacklog::default(),
-            catch_up: catch_up.clone(),
             applied: cache_retention,
             fault: fault.clone(),
             resumer: resumer.clone(),
@@ -250,7 +248,18 @@ impl GroupHandle {
         );
         tokio::spawn(env.scope.run(publish_task));
         tokio::spawn(env.scope.run(Arc::clone(&integrity).run(raft_state.clone())));
-        tokio::spawn(catch_up.clone().complete_when_leader(raft_state.clone()));
+        let is_shard = !matches!(options.log, LogKind::Meta);
+        let is_catching_up = Arc::new(AtomicBool::new(is_shard));
+        if is_shard {
+            let catch_up = CatchUp {
+                route: options.route(),
+                timing: options.timing,
+                raft: raft.clone(),
+                peers: env.peers.clone(),
+                is_pending: Arc::clone(&is_catching_up),
+            };
+            tokio::spawn(env.scope.run(catch_up.run(raft_state.clone())));
+        }
         if let Some(resumer) = &resumer {
             tokio::spawn(env.scope.run(Arc::clone(resumer).run(raft_state.clone())));
         }
@@ -280,7 +289,7 @@ impl GroupHandle {
         Ok(Self(Arc::new(Inner {
             export_dir,
             resumer,
-            catch_up,
+            is_catching_up,
             group: options.group,
             me: options.raft_id,
             timing: options.timing,

@@ -9,7 +9,6 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use futures::stream::{self, Stream, StreamExt};
-use openraft::RaftMetrics;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::Fatal;
 use openraft::metrics::WaitError;
@@ -17,10 +16,11 @@ use openraft::raft::{
     AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderRequest,
     VoteRequest, VoteResponse,
 };
+use openraft::{RaftMetrics, ReadPolicy};
 use quoris_bus::{RaftHandler, wait_until_true};
 use quoris_proto::raft as wire;
 use quoris_proto::raft::raft_server::Raft;
-use quoris_types::{LogIndex, Term};
+use quoris_types::LogIndex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
@@ -81,9 +81,6 @@ impl Raft for RaftService {
             if let Some(commit) = request.leader_commit {
                 let has_applied = |index| member.applied.has_applied(index);
                 member.apply_backlog.observe_commit(LogIndex(commit.index), now, has_applied);
-                member
-                    .catch_up
-                    .observe_commit(Term(request.vote.leader_id.term), to_position(commit));
             }
             member.integrity.observe_commit(request.vote, request.leader_commit);
             let entries = request.entries.iter().map(|entry| entry.log_id);
@@ -227,6 +224,21 @@ impl Raft for RaftService {
         let resumer = self.groups.find(Some(request.into_inner()))?.resumer;
         let resumer = resumer.ok_or_else(|| Status::failed_precondition("the log is on disk"))?;
         Ok(Response::new(resumer.report_to_wire()))
+    }
+
+    async fn read_index(
+        &self,
+        request: Request<wire::Route>,
+    ) -> Result<Response<wire::LogId>, Status> {
+        let Member { raft, scope, .. } = self.groups.find(Some(request.into_inner()))?;
+        let confirm = async {
+            let linearizer =
+                raft.get_read_linearizer(ReadPolicy::ReadIndex).await.map_err(unavailable)?;
+            linearizer.await_ready(&raft).await.map_err(unavailable)
+        };
+        let applied = scope.run(confirm).await?.applied().copied();
+        let applied = applied.ok_or_else(|| unavailable("no entry has been applied"))?;
+        Ok(Response::new(codec::log_id_to_wire(applied)))
     }
 }
 

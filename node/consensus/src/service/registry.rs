@@ -13,7 +13,6 @@ use tonic::Status;
 use super::snapshot_receiver::SnapshotReceiver;
 use crate::apply_backlog::ApplyBacklog;
 use crate::cache_retention::LogCacheRetention;
-use crate::catch_up::CatchUpTarget;
 use crate::clock::NodeClock;
 use crate::election_gate::ElectionGate;
 use crate::fault::GroupFault;
@@ -55,7 +54,6 @@ pub(crate) struct Member {
     pub(crate) integrity: Arc<Integrity>,
     pub(crate) leader_contact: LeaderContact,
     pub(crate) apply_backlog: ApplyBacklog,
-    pub(crate) catch_up: CatchUpTarget,
     /// Provides the applied index.
     pub(crate) applied: LogCacheRetention,
     pub(crate) fault: GroupFault,

@@ -51,8 +51,7 @@ impl<F: Frontend> Leadership for Service<F> {
             is_installing_snapshot: engine.is_installing_snapshot(),
             is_recovering: self.group.is_recovering(),
             is_reading_snapshot: self.shard.loading().is_reading(),
-            is_loaded: self.shard.loading().status(&self.shard).is_none()
-                && !group.is_some_and(|group| group.is_catching_up()),
+            is_loaded: self.shard.is_loaded(),
         }
     }
 

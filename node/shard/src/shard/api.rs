@@ -195,9 +195,16 @@ impl Shard {
         saves::snapshot_file(&self.group()).await
     }
 
+    /// Whether this node has applied the log that it started with, and the entries that were
+    /// committed before it started or joined. Until then its data must not be served.
+    pub fn is_loaded(&self) -> bool {
+        self.loading().status(self).is_none()
+            && !self.try_group().is_some_and(|group| group.is_catching_up())
+    }
+
     /// See [`crate::full_resync::ResyncWriter::begin`].
     pub fn begin_full_resync(&self) -> bool {
-        self.resync.begin(&self.verifier)
+        self.is_loaded() && self.resync.begin(&self.verifier)
     }
 
     /// See [`crate::full_resync::ResyncWriter::write`].

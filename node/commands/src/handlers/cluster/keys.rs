@@ -59,6 +59,14 @@ fn key_slot(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
     Ok(Outcome::Done)
 }
 
+/// Rejects a read on a replica that is still applying the entries that it missed. A sole voter has
+/// missed none.
+fn require_loaded(cx: &NodeCx<'_>) -> Result {
+    let shard = &cx.server.shard;
+    let is_replicated = shard.try_group().is_some_and(|group| group.has_other_voters());
+    if is_replicated && !shard.is_loaded() { Err(node_error::LOADING) } else { Ok(()) }
+}
+
 fn count_keys_in_slot(
     cx: &mut NodeCx<'_>,
     args: Args<'_>,
@@ -67,6 +75,7 @@ fn count_keys_in_slot(
     require_cluster(cx)?;
     let number = parse_i64(&args[2]).ok_or(error::NOT_INTEGER)?;
     let slot = checked_slot(number).ok_or(INVALID_SLOT)?;
+    require_loaded(cx)?;
     reply.count(cx.server.shard.slot_key_count(Some(cx.session.options.db.get()), slot));
     Ok(Outcome::Done)
 }
@@ -80,6 +89,7 @@ fn get_keys_in_slot(
     let number = parse_i64(&args[2]).ok_or(error::NOT_INTEGER)?;
     let count = parse_i64(&args[3]).ok_or(error::NOT_INTEGER)?;
     let slot = checked_slot(number).filter(|_| count >= 0).ok_or(INVALID_SLOT_OR_COUNT)?;
+    require_loaded(cx)?;
     let (shard, db) = (&cx.server.shard, cx.session.options.db.get());
     let limit = shard.slot_key_count(Some(db), slot).min(count as usize);
     reply.array(limit);
