@@ -108,6 +108,8 @@ impl Machine {
         loop {
             let config = self.settings.borrow().to_config(&self.ip);
             self.start_count.update(|count| count + 1);
+            // A crash can leave the previous server in a reference cycle.
+            self.memory.server.take();
             let node = Node::start(config, &env).await?;
             self.has_lost_files.set(false);
             *self.memory.server.borrow_mut() = Rc::downgrade(node.server());
