@@ -140,8 +140,8 @@ wait_until_ok "1 shard on 3 nodes" "the second shard was not removed"
 expect_progress
 
 if [ -x "$prometheus" ]; then
-    # This deployment uses neither archiving nor client TLS.
-    deploy/monitoring/check-dashboard.py http://127.0.0.1:9090 quoris quoris_archive quoris_certificate ||
+    # This deployment uses no archiving, client TLS or persistence none.
+    deploy/monitoring/check-dashboard.py http://127.0.0.1:9090 quoris quoris_archive quoris_certificate quoris_resumed ||
         fail "some dashboard queries return no data"
 else
     log "dashboard not checked, Prometheus is not installed"
