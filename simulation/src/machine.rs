@@ -10,10 +10,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use quoris_bus::Multiplexer;
 use quoris_commands::Server;
 use quoris_env::event_log::NoopEventLog;
-use quoris_env::{Clock, Durability, Entropy, Env, Exit, Offload, SyncerFactory};
-use quoris_server::Node;
+use quoris_env::{Clock, Durability, Entropy, Env, Exit, Offload, SyncerFactory, ThreadSpawner};
+use quoris_server::{Node, ProcessState};
 use quoris_storage::{Compaction, DataDir, Disk, MemoryDisk, PendingSync, Syncer, open_meta};
 use tokio::sync::{Notify, mpsc};
 use tokio::task::spawn_local;
@@ -40,6 +41,7 @@ pub struct Machine {
     /// The turmoil host name.
     pub name: String,
     pub ip: String,
+    pub transport: SimulatedTcp,
     pub disk: MemoryDisk,
     /// The network volume of all machines.
     pub shared_disk: MemoryDisk,
@@ -105,12 +107,15 @@ impl Machine {
 
     async fn run_node(&self, rng: Random) -> Result<Exit, Box<dyn Error>> {
         let env = self.open_env(rng)?;
+        let has_multiplexer = self.settings.borrow().has_multiplexer;
+        let multiplexer = has_multiplexer.then(|| Multiplexer::start(&task_spawner()));
+        let mut process = ProcessState::new(multiplexer.transpose()?);
         loop {
             let config = self.settings.borrow().to_config(&self.ip);
             self.start_count.update(|count| count + 1);
             // A crash can leave the previous server in a reference cycle.
             self.memory.server.take();
-            let node = Node::start(config, &env).await?;
+            let node = Node::start_in_process(config, &env, &mut process).await?;
             self.has_lost_files.set(false);
             *self.memory.server.borrow_mut() = Rc::downgrade(node.server());
             node.server().gateway.instruments.set_process(self.memory.clone());
@@ -138,7 +143,7 @@ impl Machine {
         data.replace_id_if_emptied(&*disk, entropy.next_id())?;
         let meta = open_meta(&disk, &data, Compaction::Inline)?;
         Ok(Env {
-            transport: SimulatedTcp,
+            transport: self.transport.clone(),
             disk,
             meta: Arc::new(meta),
             data: Rc::new(data),
@@ -148,13 +153,18 @@ impl Machine {
             syncers,
             offload: Offload::Inline,
             engine_version: self.engine_version.get(),
-            watchdog_spawner: Some(Arc::new(|_name, task| {
-                tokio::spawn(task);
-                Ok(())
-            })),
+            watchdog_spawner: Some(task_spawner()),
             limits: self.settings.borrow().limits,
         })
     }
+}
+
+/// Runs each would-be thread as a task, which a stall of the node thread does not affect.
+fn task_spawner() -> ThreadSpawner {
+    Arc::new(|_name, task| {
+        tokio::spawn(task);
+        Ok(())
+    })
 }
 
 async fn take_snapshots(node: Weak<Server>, trigger: Rc<Notify>) {

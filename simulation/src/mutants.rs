@@ -350,6 +350,13 @@ const MUTANTS: &[Mutant] = &[
         replacement: "applied_index_at_least(Some(if ENABLED { 0 } else { index })",
     },
     Mutant {
+        description: "a shared connection keeps calling a node that has restarted",
+        arguments: "--profile outages --workload scripts",
+        file: "node/bus/src/multiplexer/server.rs",
+        original: "!endpoint.calls.is_closed()",
+        replacement: "ORIGINAL || ENABLED",
+    },
+    Mutant {
         description: "a leader with an invalid state runs migrations",
         arguments: "--profile migrations",
         file: "node/shard/src/migration/mod.rs",

@@ -17,6 +17,7 @@ use crate::nodes::Nodes;
 use crate::profile::{ClusterSpec, FaultProfile};
 use crate::random::Random;
 use crate::system_clock::SystemClock;
+use crate::transport::LATENCY_MAX;
 use crate::workload::{Context, Workload};
 use crate::{bootstrap, invariants, panics};
 
@@ -165,7 +166,7 @@ fn random_network(rng: &mut Random) -> turmoil::Builder {
         .simulation_duration(Duration::from_hours(1))
         .tick_duration(Duration::from_millis(1))
         .min_message_latency(Duration::from_micros(200))
-        .max_message_latency(Duration::from_millis(*rng.choose(&[3, 8, 8, 20])))
+        .max_message_latency(LATENCY_MAX * *rng.choose(&[3, 8, 8, 20]) / 20)
         .tcp_capacity(4096)
         .ephemeral_ports(20_000..=65_000)
         .enable_random_order();

@@ -48,6 +48,8 @@ pub struct NodeSettings {
     /// The values of directives, by name.
     directives: BTreeMap<&'static str, String>,
     pub limits: SizeLimits,
+    /// Whether the process shares bus connections, as one with several nodes does.
+    pub has_multiplexer: bool,
 }
 
 impl NodeSettings {
@@ -62,7 +64,8 @@ impl NodeSettings {
 
     /// Draws the settings of a node of the cluster `spec`.
     pub fn random(rng: &mut Random, spec: ClusterSpec) -> NodeSettings {
-        let mut settings = NodeSettings { limits: random_limits(rng), ..NodeSettings::defaults() };
+        let (limits, has_multiplexer) = (random_limits(rng), rng.percent(70));
+        let mut settings = NodeSettings { limits, has_multiplexer, ..NodeSettings::defaults() };
         for (name, values) in CHOICES {
             settings.set(name, rng.choose(values));
         }

@@ -1,41 +1,141 @@
 //! The [`Transport`] implementation for the simulated network.
+//!
+//! turmoil does not retransmit, so a connection that loses a segment in a partition never delivers
+//! more data in that direction. This models a connection that a firewall has forgotten. Such a
+//! connection cannot acknowledge data either, so the opposite direction stops too when the partition
+//! ends. Otherwise its traffic would hide the failure from every keepalive.
 
 use std::future::Future;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use quoris_env::Transport;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use turmoil::net::{TcpListener, TcpStream};
 
-/// TCP over turmoil.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct SimulatedTcp;
+/// The highest latency of any run. A partition also drops the segments that are in flight.
+pub const LATENCY_MAX: Duration = Duration::from_millis(20);
 
 /// Under turmoil a refused connection fails instantly and leaks its port. Without this delay, a
 /// retry loop would exhaust the ports while no simulated time passes.
 const CONNECT_FAILURE_DELAY: Duration = Duration::from_millis(20);
 
-impl Transport for SimulatedTcp {
-    type Stream = TcpStream;
-    type Listener = TcpListener;
+/// One machine's TCP over turmoil.
+#[derive(Clone, Debug, Default)]
+pub struct SimulatedTcp(Arc<Mutex<Vec<Outage>>>);
 
-    fn connect(&self, address: &str) -> impl Future<Output = io::Result<TcpStream>> + Send {
+/// A period of simulated time in which the segments to `peer` are lost.
+#[derive(Debug)]
+struct Outage {
+    peer: IpAddr,
+    start: Duration,
+    end: Option<Duration>,
+}
+
+impl SimulatedTcp {
+    /// Records that the network starts to drop this machine's segments to `peer`.
+    pub fn on_partition(&self, peer: IpAddr, now: Duration) {
+        self.outages().push(Outage { peer, start: now.saturating_sub(LATENCY_MAX), end: None });
+    }
+
+    pub fn on_repair(&self, peer: IpAddr, now: Duration) {
+        for outage in self.outages().iter_mut().filter(|outage| outage.peer == peer) {
+            outage.end.get_or_insert(now);
+        }
+    }
+
+    fn outages(&self) -> MutexGuard<'_, Vec<Outage>> {
+        self.0.lock().expect("the mutex is not poisoned")
+    }
+
+    fn wrap(&self, stream: TcpStream) -> io::Result<SimulatedStream> {
+        let (peer, transport) = (stream.peer_addr()?.ip(), self.clone());
+        Ok(SimulatedStream { stream, peer, transport, written_at: None })
+    }
+}
+
+impl Transport for SimulatedTcp {
+    type Stream = SimulatedStream;
+    type Listener = (TcpListener, SimulatedTcp);
+
+    fn connect(&self, address: &str) -> impl Future<Output = io::Result<Self::Stream>> + Send {
         let address = address.to_owned();
         async move {
             let stream = TcpStream::connect(address).await;
             if stream.is_err() {
                 tokio::time::sleep(CONNECT_FAILURE_DELAY).await;
             }
-            stream
+            self.wrap(stream?)
         }
     }
 
-    async fn bind(&self, address: SocketAddr) -> io::Result<TcpListener> {
-        TcpListener::bind(address).await
+    async fn bind(&self, address: SocketAddr) -> io::Result<Self::Listener> {
+        Ok((TcpListener::bind(address).await?, self.clone()))
     }
 
-    async fn accept(listener: &mut TcpListener) -> io::Result<(TcpStream, SocketAddr)> {
-        listener.accept().await
+    async fn accept(listener: &mut Self::Listener) -> io::Result<(Self::Stream, SocketAddr)> {
+        let (stream, peer) = listener.0.accept().await?;
+        Ok((listener.1.wrap(stream)?, peer))
+    }
+}
+
+pub struct SimulatedStream {
+    stream: TcpStream,
+    peer: IpAddr,
+    transport: SimulatedTcp,
+    /// The simulated time of the first write that was lost, or else of the latest write.
+    written_at: Option<Duration>,
+}
+
+impl SimulatedStream {
+    /// If a write was lost, returns whether its outage has ended.
+    fn has_outage_ended(&self) -> Option<bool> {
+        let at = self.written_at?;
+        let is_cause = |outage: &&Outage| {
+            outage.peer == self.peer && outage.start <= at && outage.end.is_none_or(|end| at < end)
+        };
+        Some(self.transport.outages().iter().find(is_cause)?.end.is_some())
+    }
+}
+
+impl AsyncRead for SimulatedStream {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let start = buf.filled().len();
+        loop {
+            ready!(Pin::new(&mut self.stream).poll_read(cx, buf))?;
+            if buf.filled().len() == start || self.has_outage_ended() != Some(true) {
+                return Poll::Ready(Ok(()));
+            }
+            buf.set_filled(start);
+        }
+    }
+}
+
+impl AsyncWrite for SimulatedStream {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        if self.has_outage_ended().is_none() {
+            self.written_at = turmoil::sim_elapsed();
+        }
+        Pin::new(&mut self.stream).poll_write(cx, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
     }
 }

@@ -11,9 +11,12 @@
 //! calls that reach it because an address was reassigned. A node without a secret has no peers and
 //! rejects all calls.
 //!
+//! Processes that run several nodes share their control and pub/sub connections ([`Multiplexer`]).
+//!
 //! This crate stores no addresses: it queries the [`AddressBook`] for every connection.
 
 mod client;
+mod multiplexer;
 mod secret;
 mod server;
 mod timing;
@@ -21,6 +24,7 @@ mod tls;
 
 pub use client::link::Channel;
 pub use client::peers::{AddressBook, MESSAGE_BYTES_MAX, Peers, TrafficClass};
+pub use multiplexer::Multiplexer;
 pub use secret::Secret;
 pub use server::{
     Admin, Admission, Announcement, Bus, ChunkAckStream, ForwardingHandler, GatewayFrames,

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use subtle::ConstantTimeEq as _;
 use tonic::codegen::http::{HeaderMap, HeaderValue};
 
 pub(crate) const SECRET_HEADER: &str = "quoris-secret";
@@ -21,6 +22,11 @@ impl Secret {
     /// Returns the secret in plain text.
     pub fn reveal(&self) -> &str {
         &self.0
+    }
+
+    /// Compares two secrets in constant time.
+    pub(crate) fn ct_eq(&self, other: &Self) -> bool {
+        self.0.as_bytes().ct_eq(other.0.as_bytes()).into()
     }
 
     /// Adds the secret to the headers of an outgoing call.

@@ -7,6 +7,7 @@ mod leader_probe;
 mod leader_transfer;
 mod leases;
 mod membership;
+mod multiplexer;
 mod replication;
 mod snapshots;
 mod watchdog;

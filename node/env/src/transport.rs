@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::os::fd::AsRawFd as _;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use socket2::{Domain, Protocol, Socket, Type};
+use socket2::{Domain, Protocol, SockRef, Socket, Type};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -26,6 +26,15 @@ pub trait Transport: Clone + Send + Sync + 'static {
     fn accept(
         listener: &mut Self::Listener,
     ) -> impl Future<Output = io::Result<(Self::Stream, SocketAddr)>> + Send;
+
+    /// Makes the calling thread's runtime wait for the stream's events, instead of the runtime that
+    /// opened it. The default suits streams that are not tied to a runtime.
+    ///
+    /// # Errors
+    /// Returns an error if the process is out of file descriptors.
+    fn move_to_current_runtime(_stream: &mut Self::Stream) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// Listen backlog. The kernel may cap it.
@@ -50,8 +59,12 @@ impl Tcp {
     }
 }
 
-fn has_reserved_descriptor(stream: &TcpStream) -> bool {
-    stream.as_raw_fd() as usize >= FIRST_RESERVED_DESCRIPTOR.load(Ordering::Relaxed)
+/// Closes `stream` if it has a reserved descriptor.
+fn check_descriptor(stream: TcpStream) -> io::Result<TcpStream> {
+    if stream.as_raw_fd() as usize >= FIRST_RESERVED_DESCRIPTOR.load(Ordering::Relaxed) {
+        return Err(io::Error::other("too many open connections; raise ulimit -n"));
+    }
+    Ok(stream)
 }
 
 impl Transport for Tcp {
@@ -59,10 +72,7 @@ impl Transport for Tcp {
     type Listener = TcpListener;
 
     async fn connect(&self, address: &str) -> io::Result<TcpStream> {
-        let stream = TcpStream::connect(address).await?;
-        if has_reserved_descriptor(&stream) {
-            return Err(io::Error::other("too many open connections; raise ulimit -n"));
-        }
+        let stream = check_descriptor(TcpStream::connect(address).await?)?;
         stream.set_nodelay(true)?;
         Ok(stream)
     }
@@ -85,11 +95,17 @@ impl Transport for Tcp {
     async fn accept(listener: &mut TcpListener) -> io::Result<(TcpStream, SocketAddr)> {
         loop {
             let (stream, peer) = listener.accept().await?;
-            if !has_reserved_descriptor(&stream) {
+            if let Ok(stream) = check_descriptor(stream) {
                 stream.set_nodelay(true)?;
                 return Ok((stream, peer));
             }
         }
+    }
+
+    fn move_to_current_runtime(stream: &mut TcpStream) -> io::Result<()> {
+        let duplicate = TcpStream::from_std(SockRef::from(&*stream).try_clone()?.into())?;
+        *stream = check_descriptor(duplicate)?;
+        Ok(())
     }
 }
 

@@ -1,7 +1,7 @@
 //! A host: one process that runs one or more nodes.
 //!
-//! A single node runs on the main thread. Multiple nodes run on one thread each and share no state;
-//! the main thread supervises them:
+//! A single node runs on the main thread. Multiple nodes run on one thread each and share only
+//! [bus connections](Multiplexer); the main thread supervises them:
 //!
 //! - A node that fails or cannot start is restarted after a delay. The other nodes are unaffected.
 //! - A node that a client shut down stays down until the process restarts.
@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use quoris_admin::{NodeRegistry, telemetry};
+use quoris_bus::Multiplexer;
 use quoris_commands::settings::bind_addresses;
 use quoris_config::Config;
 use quoris_env::event_log::EventLogWriter;
@@ -33,9 +34,8 @@ use quoris_storage::{Compaction, DataDir, Disk, DiskMeta, Meta, RealDisk, disk, 
 use self::nodes::Supervisor;
 use crate::descriptors::DescriptorBudget;
 use crate::logging::Logging;
-use crate::node::StartupFiles;
 use crate::process::{Arena, SystemProcess};
-use crate::{Node, StartError, SystemClock, SystemEntropy, permissions, persistence};
+use crate::{Node, ProcessState, StartError, SystemClock, SystemEntropy, permissions, persistence};
 
 /// Runs all configured nodes until the last one has stopped.
 ///
@@ -58,7 +58,7 @@ pub fn run(mut config: Config, logging: &Logging) -> anyhow::Result<Exit> {
     let exporter = start_otlp_exporter(&configs[0], logging, &registry)?;
     let result = if let [config] = &configs[..] {
         let process = SystemProcess::for_node(logging.clone(), Arena::create(), 1, descriptors);
-        run_node(config, (process, &registry), shutdown_signal, || {})
+        run_node(config, (process, &registry, None), shutdown_signal, || {})
     } else {
         Supervisor::run(configs, logging, &registry, descriptors)
     };
@@ -146,25 +146,27 @@ fn start_admin_server(
 /// completes.
 fn run_node<S: Future<Output = ()> + 'static>(
     config: &Config,
-    (process, registry): (SystemProcess, &NodeRegistry),
+    (process, registry, multiplexer): (SystemProcess, &NodeRegistry, Option<Multiplexer>),
     stop: impl Fn() -> S,
     on_ready: impl Fn(),
 ) -> anyhow::Result<Exit> {
-    let env = open_env(config)?;
-    permissions::restrict_existing(config);
+    // The nodes of a process get here together, so their heartbeats can share packets.
     quoris_env::set_tick_origin(tokio::time::Instant::now());
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .on_thread_start(process.thread_start_hook())
         .build_local(tokio::runtime::LocalOptions::default())
         .context("start the runtime")?;
-    let bus_limit = process.descriptors.unauthenticated_on_bus();
+    let env = open_env(config)?;
+    permissions::restrict_existing(config);
+    let mut state = ProcessState::new(multiplexer);
+    state.unauthenticated_max = process.descriptors.unauthenticated_on_bus();
     let process: Rc<dyn Process> = Rc::new(process);
     let mut config = config.clone();
     runtime.block_on(async {
-        let (mut has_run, mut files) = (false, StartupFiles::default());
+        let mut has_run = false;
         loop {
-            let node = match Node::start_with_bus_limit(config.clone(), &env, bus_limit, &mut files).await {
+            let node = match Node::start_in_process(config.clone(), &env, &mut state).await {
                 Ok(node) => node,
                 Err(StartError::Stopped) => return Ok(Exit::Shutdown),
                 // The disk has filled up again during a restart.

@@ -35,5 +35,5 @@ pub mod replay;
 mod system;
 
 pub use self::error::StartError;
-pub use self::node::Node;
+pub use self::node::{Node, ProcessState};
 pub use self::system::{SystemClock, SystemEntropy};

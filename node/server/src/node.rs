@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use quoris_bus::{Admission, Bus, BusTls, Peers, Secret};
+use quoris_bus::{Admission, Bus, BusTls, Multiplexer, Peers, Secret};
 use quoris_cluster::{
     Addresses, BootstrapConfig, BusListeners, Cluster, ClusterAdmin, ClusterOptions, Identity,
 };
@@ -54,27 +54,22 @@ impl Node {
     /// Returns a [`StartError`] if the configuration is invalid, a port cannot be bound, or the
     /// stored data cannot be loaded.
     pub async fn start<T: Transport>(config: Config, env: &Env<T>) -> Result<Node, StartError> {
-        Self::start_with_bus_limit(
-            config,
-            env,
-            quoris_bus::UNAUTHENTICATED_MAX,
-            &mut StartupFiles::default(),
-        )
-        .await
+        Self::start_in_process(config, env, &mut ProcessState::new(None)).await
     }
 
-    /// Like [`Node::start`], with a limit on unauthenticated connections to the cluster bus.
-    /// `files` is shared by the successive starts of a node within one process.
-    pub(crate) async fn start_with_bus_limit<T: Transport>(
+    /// Like [`Node::start`], for a node that may restart or share its process with others.
+    ///
+    /// # Errors
+    /// As [`Node::start`].
+    pub async fn start_in_process<T: Transport>(
         config: Config,
         env: &Env<T>,
-        unauthenticated_max: usize,
-        files: &mut StartupFiles,
+        process: &mut ProcessState,
     ) -> Result<Node, StartError> {
         persistence::check(&config, &*env.disk, Some(&*env.meta))?;
         // Bind the client ports first, because the cluster options depend on them.
         let bind_addrs = bind_addresses(&config).map_err(StartError::Bind)?;
-        let tls = or_previous(Tls::start(&config, env).map(Rc::new), &mut files.tls)?;
+        let tls = or_previous(Tls::start(&config, env).map(Rc::new), &mut process.files.tls)?;
         let listeners = Listeners::new(&env.transport);
         let (mut bound_listeners, ports) =
             listeners.bind(&bind_addrs, Ports::from_config(&config)).await?;
@@ -82,8 +77,7 @@ impl Node {
 
         let options = cluster_options(&config, ports);
         let stop = StopHandle::default();
-        let secret = or_previous(configured_secret(&config, &*env.disk), &mut files.secret)?;
-        let (cluster, peers) = load_cluster(&config, options, secret, stop.clone(), env)?;
+        let (cluster, peers) = load_cluster(&config, options, process, stop.clone(), env)?;
         if let Some(address) = cluster.gossip.find_running_original().await {
             return Err(StartError::Cloned { dir: config.dir().to_owned(), address });
         }
@@ -95,7 +89,7 @@ impl Node {
         // Create the shard, still empty, and the gateway that serves its clients.
         let shard = new_shard(&config, &cluster, &identity, stop.clone(), env)?;
         let users = load_configured(&config, quoris_commands::registry().catalog());
-        let users = or_previous(users, &mut files.users)?;
+        let users = or_previous(users, &mut process.files.users)?;
         let server_parts = ServerParts {
             config,
             identity,
@@ -128,7 +122,7 @@ impl Node {
             watchdog,
             limits: env.limits.replication,
         };
-        let admission = Admission::with_limit(timing, unauthenticated_max);
+        let admission = Admission::with_limit(timing, process.unauthenticated_max);
         let bus = BusListeners::open(&env.transport, &bind_addrs, bus_port, || Bus {
             groups: group_env.registry.clone(),
             admin: Rc::new(ClusterAdmin(Rc::clone(&cluster))),
@@ -232,10 +226,26 @@ impl Node {
     }
 }
 
+/// What the process provides for the successive starts of one node.
+pub struct ProcessState {
+    multiplexer: Option<Multiplexer>,
+    /// The limit on unauthenticated connections to the cluster bus.
+    pub(crate) unauthenticated_max: usize,
+    files: StartupFiles,
+}
+
+impl ProcessState {
+    /// With a `multiplexer`, the node shares bus connections with the other nodes that use it.
+    pub fn new(multiplexer: Option<Multiplexer>) -> Self {
+        let unauthenticated_max = quoris_bus::UNAUTHENTICATED_MAX;
+        Self { multiplexer, unauthenticated_max, files: StartupFiles::default() }
+    }
+}
+
 /// The last valid contents of the files that a node reads when it starts. Any client can cause an
 /// in-process restart with a script, so a file that has become invalid must not prevent one.
 #[derive(Default)]
-pub(crate) struct StartupFiles {
+struct StartupFiles {
     tls: Option<Rc<Tls>>,
     users: Option<AclTable>,
     #[expect(clippy::option_option, reason = "the inner option is the value that was loaded")]
@@ -307,10 +317,11 @@ fn warn_of_lost_writes<T: Transport>(env: &Env<T>) {
 fn load_cluster<T: Transport>(
     config: &Config,
     options: ClusterOptions,
-    secret: Option<Secret>,
+    process: &mut ProcessState,
     stop: StopHandle,
     env: &Env<T>,
 ) -> Result<(Rc<Cluster>, Peers), StartError> {
+    let secret = or_previous(configured_secret(config, &*env.disk), &mut process.files.secret)?;
     let local = options.address.to_address();
     let bootstrap_config =
         BootstrapConfig::load(&env.disk, &*env.meta, &env.data, &local, secret, &*env.entropy)?;
@@ -319,7 +330,7 @@ fn load_cluster<T: Transport>(
     let encryption = bus_encryption(config, bootstrap_config.is_bus_encrypted());
     let tls = BusTls::new(&bootstrap_config.secrets(), encryption, env.offload);
     let (transport, seed) = (env.transport.clone(), env.entropy.next_u64());
-    let peers = Peers::new(
+    let mut peers = Peers::new(
         bootstrap_config.node_id().raft_id(),
         transport,
         address_book,
@@ -327,6 +338,9 @@ fn load_cluster<T: Transport>(
         raft_timing(config),
         seed,
     );
+    if let Some(multiplexer) = process.multiplexer.clone() {
+        peers = peers.with_multiplexer(multiplexer);
+    }
     let cluster = Cluster::new(bootstrap_config, options, (addresses, peers.clone()), stop, env)?;
     Ok((cluster, peers))
 }

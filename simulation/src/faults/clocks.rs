@@ -5,7 +5,7 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use super::network::for_each_link;
+use super::network::set_isolated;
 use super::{Fault, pick_index};
 use crate::harness::Harness;
 use crate::profile::ClusterSpec;
@@ -64,7 +64,7 @@ impl Fault for ChangeTimeouts {
 impl Fault for IsolateLeader {
     fn begin(&self, harness: &mut Harness) {
         let leaders = harness.nodes.leaders();
-        for_each_link(harness, &leaders, |sim, from, to| sim.partition(from, to));
+        set_isolated(harness, &leaders, true);
         for node in 0..harness.nodes.names().len() {
             if leaders.contains(&node) {
                 harness.nodes.set_drift(node, harness.sim.elapsed(), self.drift);
@@ -76,7 +76,7 @@ impl Fault for IsolateLeader {
     }
 
     fn end(&self, harness: &mut Harness) {
-        for_each_link(harness, &self.leaders.take(), |sim, from, to| sim.repair(from, to));
+        set_isolated(harness, &self.leaders.take(), false);
     }
 }
 

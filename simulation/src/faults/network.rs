@@ -45,23 +45,21 @@ fn pick_minority(rng: &mut Random, node_count: usize) -> Vec<usize> {
 
 impl Fault for Partition {
     fn begin(&self, harness: &mut Harness) {
-        for_each_link(harness, &self.0, |sim, from, to| sim.partition(from, to));
+        set_isolated(harness, &self.0, true);
     }
 
     fn end(&self, harness: &mut Harness) {
-        for_each_link(harness, &self.0, |sim, from, to| sim.repair(from, to));
+        set_isolated(harness, &self.0, false);
     }
 }
 
 impl Fault for OneWayPartition {
     fn begin(&self, harness: &mut Harness) {
-        let names = harness.nodes.names();
-        harness.sim.partition_oneway(names[self.from].as_str(), names[self.to].as_str());
+        set_dropping(harness, (self.from, self.to), true);
     }
 
     fn end(&self, harness: &mut Harness) {
-        let names = harness.nodes.names();
-        harness.sim.repair_oneway(names[self.from].as_str(), names[self.to].as_str());
+        set_dropping(harness, (self.from, self.to), false);
     }
 }
 
@@ -72,6 +70,29 @@ impl Fault for Delay {
 
     fn end(&self, harness: &mut Harness) {
         for_each_link(harness, &self.0, |sim, from, to| sim.release(from, to));
+    }
+}
+
+/// Starts or stops dropping the packets between `side` and the other nodes.
+pub(super) fn set_isolated(harness: &mut Harness, side: &[usize], is_isolated: bool) {
+    for &inner in side {
+        for outer in (0..harness.nodes.names().len()).filter(|node| !side.contains(node)) {
+            set_dropping(harness, (inner, outer), is_isolated);
+            set_dropping(harness, (outer, inner), is_isolated);
+        }
+    }
+}
+
+/// Starts or stops dropping the packets in one direction.
+fn set_dropping(harness: &Harness, (from, to): (usize, usize), is_dropping: bool) {
+    let (sim, from) = (&harness.sim, harness.nodes.machine(from));
+    let to = sim.lookup(harness.nodes.machine(to).name.as_str());
+    if is_dropping {
+        sim.partition_oneway(from.name.as_str(), to);
+        from.transport.on_partition(to, sim.elapsed());
+    } else {
+        sim.repair_oneway(from.name.as_str(), to);
+        from.transport.on_repair(to, sim.elapsed());
     }
 }
 

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::net::{SocketAddr, TcpListener};
+use std::ops::Range;
+use std::thread::JoinHandle;
 
-use quoris_tests::client::{query, text};
+use quoris_tests::client::{RespConnection, query, text};
 use quoris_tests::node::Node;
 use quoris_tests::ports::free_port_range;
 use quoris_tests::subprocess::cli;
@@ -29,6 +31,40 @@ fn hosts_of_shards(node: SocketAddr) -> Vec<Vec<String>> {
 
 fn is_alive(address: SocketAddr) -> bool {
     query(address, "PING").is_ok_and(|reply| text(&reply) == "PONG")
+}
+
+/// Counts the established TCP connections to these local ports.
+fn count_connections(ports: Range<u16>) -> usize {
+    let table = std::fs::read_to_string("/proc/net/tcp").expect("the table is readable");
+    let local_port = |row: &str| {
+        let columns: Vec<_> = row.split_whitespace().collect();
+        u16::from_str_radix(columns[1].split_once(':')?.1, 16).ok().filter(|_| columns[3] == "01")
+    };
+    table.lines().filter_map(local_port).filter(|port| ports.contains(port)).count()
+}
+
+fn assert_messages_reach_every_node(hosts: &[SocketAddr]) {
+    let nodes_of = |host: &SocketAddr| {
+        let (ip, port) = (host.ip(), host.port());
+        (port..port + SHARDS as u16).map(move |port| SocketAddr::new(ip, port))
+    };
+    let subscribe = |node| {
+        let mut connection = RespConnection::connect(node).expect("failed to connect");
+        connection.call(&["SUBSCRIBE", "news"]).expect("the server replies");
+        connection
+    };
+    let subscribers: Vec<_> = hosts.iter().flat_map(nodes_of).map(subscribe).collect();
+    let readers = subscribers.into_iter().map(|mut it| std::thread::spawn(move || it.reply()));
+    let readers: Vec<_> = readers.collect();
+    // A stream that has yet to be reopened after the crash loses its messages.
+    wait::until("every subscriber has a message", || {
+        query(hosts[0], "PUBLISH news hello").expect("the server replies");
+        readers.iter().all(JoinHandle::is_finished).then_some(())
+    });
+    for reader in readers {
+        let message = reader.join().expect("the reader does not panic").expect("a message arrives");
+        assert_eq!(text(&message.as_slice().expect("a message is an array")[2]), "hello");
+    }
 }
 
 #[test]
@@ -73,6 +109,12 @@ fn cluster_survives_host_crash() {
         (leaders.len() == HOSTS).then_some(())
     });
     writer.wait_for_rounds(1);
+    assert_messages_reach_every_node(&addresses);
+    // Each process has a control and a pub/sub connection to each, and log replication has its own.
+    let connections_max = 2 * HOSTS * HOSTS + SHARDS * HOSTS * (HOSTS - 1) + 2 * SHARDS * HOSTS;
+    wait::until("the hosts share their connections", || {
+        (count_connections(ports[1]..ports[1] + count) <= connections_max).then_some(())
+    });
     writer.finish().assert_present_via(connect_to(&addresses));
     let status = hosts[0].terminate().expect("failed to send SIGTERM");
     assert!(status.success(), "{status}");

@@ -15,8 +15,9 @@ use tokio::time::timeout;
 use tonic::body::Body;
 
 use super::peers::{CONNECTION_WINDOW, STREAM_WINDOW, TrafficClass};
+use crate::multiplexer::{Preface, SHARED_WINDOW};
 use crate::timing::Timing;
-use crate::tls::{BusTls, CloseSignal, Credential};
+use crate::tls::{BusStream, BusTls, CloseSignal, Credential};
 
 /// Concurrent outgoing handshakes per traffic class. Classes do not share the limit, so that the
 /// many pub/sub connections of a large cluster cannot delay replication.
@@ -24,19 +25,28 @@ const HANDSHAKES_MAX: usize = 8;
 
 /// An open connection.
 #[derive(Clone)]
-pub(super) struct Dialed {
-    pub(super) sender: SendRequest<Body>,
-    pub(super) close_signal: Option<Arc<CloseSignal>>,
+pub(crate) struct Dialed {
+    pub(crate) sender: SendRequest<Body>,
+    pub(crate) close_signal: Arc<CloseSignal>,
+    pub(crate) is_encrypted: bool,
 }
 
 /// A [`Dialer`] as a trait object, which hides its transport type.
-pub(super) trait Dial: Send + Sync {
+pub(crate) trait Dial: Send + Sync {
     fn dial<'a>(
         &'a self,
         address: &'a str,
         class: TrafficClass,
         credential: Option<&'a Credential>,
     ) -> BoxFuture<'a, io::Result<Dialed>>;
+
+    /// Opens a shared connection. Returns `None` if the server does not accept `preface`.
+    fn dial_shared<'a>(
+        &'a self,
+        address: &'a str,
+        credential: &'a Credential,
+        preface: Preface,
+    ) -> BoxFuture<'a, io::Result<Option<Dialed>>>;
 
     /// Opens a TCP connection and closes it again.
     fn probe<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<()>>;
@@ -55,18 +65,21 @@ impl<T: Transport> Dialer<T> {
         Self { transport, tls, timing, handshakes }
     }
 
+    async fn connect_tcp(&self, address: &str) -> io::Result<T::Stream> {
+        // Name resolution can take much longer than a TCP handshake.
+        let (is_hostname, timing) = (address.parse::<SocketAddr>().is_err(), self.timing);
+        let limit = if is_hostname { timing.handshake_timeout() } else { timing.connect_timeout() };
+        with_timeout(limit, self.transport.connect(address)).await
+    }
+
+    /// Opens a TCP connection and performs the TLS handshake, if encryption is enabled.
     async fn connect(
         &self,
         address: &str,
         class: TrafficClass,
         credential: Option<&Credential>,
-    ) -> io::Result<Dialed> {
-        let timing = self.timing;
-        // Name resolution can take much longer than a TCP handshake.
-        let is_hostname = address.parse::<SocketAddr>().is_err();
-        let limit = if is_hostname { timing.handshake_timeout() } else { timing.connect_timeout() };
-        let stream = with_timeout(limit, self.transport.connect(address)).await?;
-
+    ) -> io::Result<BusStream<T::Stream>> {
+        let (timing, stream) = (self.timing, self.connect_tcp(address).await?);
         let permit = self.handshakes[class as usize].acquire().await.map_err(io::Error::other)?;
         let mut handshake = pin!(with_timeout(
             timing.handshake_timeout(),
@@ -76,25 +89,34 @@ impl<T: Transport> Dialer<T> {
         // the permit, so that it does not keep this node from reaching healthy peers.
         let result_with_permit = timeout(timing.handshake_slot_timeout(), &mut handshake).await;
         drop(permit);
-        let stream = match result_with_permit {
-            Ok(result) => result?,
-            Err(_) => handshake.await?,
-        };
+        match result_with_permit {
+            Ok(result) => result,
+            Err(_) => handshake.await,
+        }
+    }
 
+    /// Starts HTTP/2 in a task of the current runtime. `window` is the connection's flow-control
+    /// window in bytes.
+    async fn start_http2(
+        &self,
+        stream: BusStream<T::Stream>,
+        class: TrafficClass,
+        window: u32,
+    ) -> io::Result<Dialed> {
         let keepalive = if class == TrafficClass::Control {
-            timing.control_keepalive()
+            self.timing.control_keepalive()
         } else {
-            timing.keepalive()
+            self.timing.keepalive()
         };
         // See `Peers::probe_pubsub`.
         let interval = Some(keepalive.interval).filter(|_| class != TrafficClass::PubSub);
-        let close_signal = stream.close_signal();
+        let (close_signal, is_encrypted) = (stream.close_signal(), stream.is_encrypted());
         let http2 = Builder::new(TokioExecutor::new())
             .timer(TokioTimer::new())
             .keep_alive_interval(interval)
             .keep_alive_timeout(keepalive.timeout)
             .initial_stream_window_size(STREAM_WINDOW)
-            .initial_connection_window_size(CONNECTION_WINDOW)
+            .initial_connection_window_size(window)
             .handshake(TokioIo::new(stream));
         let (sender, connection) = http2.await.map_err(io::Error::other)?;
         tokio::spawn(async move {
@@ -102,7 +124,7 @@ impl<T: Transport> Dialer<T> {
                 tracing::debug!(%error, "bus connection failed");
             }
         });
-        Ok(Dialed { sender, close_signal })
+        Ok(Dialed { sender, close_signal, is_encrypted })
     }
 }
 
@@ -113,11 +135,29 @@ impl<T: Transport> Dial for Dialer<T> {
         class: TrafficClass,
         credential: Option<&'a Credential>,
     ) -> BoxFuture<'a, io::Result<Dialed>> {
-        Box::pin(self.connect(address, class, credential))
+        Box::pin(async move {
+            let stream = self.connect(address, class, credential).await?;
+            self.start_http2(stream, class, CONNECTION_WINDOW).await
+        })
+    }
+
+    fn dial_shared<'a>(
+        &'a self,
+        address: &'a str,
+        credential: &'a Credential,
+        preface: Preface,
+    ) -> BoxFuture<'a, io::Result<Option<Dialed>>> {
+        Box::pin(async move {
+            let mut stream = self.connect(address, preface.class, Some(credential)).await?;
+            if !timeout(self.timing.handshake_timeout(), preface.send(&mut stream)).await? {
+                return Ok(None);
+            }
+            self.start_http2(stream, preface.class, SHARED_WINDOW).await.map(Some)
+        })
     }
 
     fn probe<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<()>> {
-        Box::pin(async move { self.transport.connect(address).await.map(drop) })
+        Box::pin(async move { self.connect_tcp(address).await.map(drop) })
     }
 }
 

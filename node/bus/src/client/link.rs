@@ -10,6 +10,7 @@
 //!   limited rate, so a starting cluster does not run all its handshakes at once.
 //! - Every response names the node that sent it. A connection that reaches another node is
 //!   discarded, so the next attempt resolves the address again.
+//! - A link uses a [shared connection](crate::multiplexer) if both processes offer one.
 //! - Every call carries the secret with which its connection was opened. When the node starts to
 //!   present another secret, new calls use a new connection.
 
@@ -30,6 +31,7 @@ use tonic::codegen::http::{Request, Response};
 
 use super::dial::Dialed;
 use super::peers::{Peers, TrafficClass, origin};
+use crate::multiplexer::{SharedConnection, TARGET_HEADER, relay};
 use crate::server::{CallerId, responder};
 use crate::tls::Credential;
 
@@ -39,6 +41,8 @@ type ConnectResult = Result<Connection, Arc<io::Error>>;
 #[derive(Clone)]
 struct Connection {
     dialed: Dialed,
+    /// Keeps a shared connection available to the other links of the process.
+    shared: Option<Arc<SharedConnection>>,
     credential: Option<Arc<Credential>>,
     established_at: Instant,
 }
@@ -122,7 +126,7 @@ impl Link {
             let mut request = Request::new(Body::empty());
             *request.uri_mut() = origin();
             if timeout(time_limit, dialed.sender.send_request(request)).await.is_err() {
-                dialed.close_signal.inspect(|signal| signal.close());
+                dialed.close_signal.close();
             }
         });
     }
@@ -200,14 +204,28 @@ impl Link {
                 let _ = timeout_at(deadline, retry_now).await;
                 continue;
             }
-            let credential = peers.tls().presented();
-            let dialed = tokio::select! {
+            tokio::select! {
                 biased;
-                result = peers.dial(&address, self.class, credential.as_deref()) => result?,
-                () = self.wait_for_new_address(&address, peers) => continue,
-            };
-            return Ok(Connection { dialed, credential, established_at: Instant::now() });
+                result = self.dial(&address, peers) => return result,
+                () = self.wait_for_new_address(&address, peers) => {}
+            }
         }
+    }
+
+    async fn dial(&self, address: &str, peers: &Peers) -> io::Result<Connection> {
+        let credential = peers.tls().presented();
+        let shared = match (peers.multiplexer().filter(|it| it.is_shared(self.class)), &credential)
+        {
+            (Some(multiplexer), Some(credential)) => {
+                multiplexer.connect(peers, (self.target, address), self.class, credential).await?
+            }
+            _ => None,
+        };
+        let dialed = match &shared {
+            Some(shared) => shared.dialed.clone(),
+            None => peers.dialer().dial(address, self.class, credential.as_deref()).await?,
+        };
+        Ok(Connection { dialed, shared, credential, established_at: Instant::now() })
     }
 
     /// Completes when the peer is reported back at an address other than `address`.
@@ -256,6 +274,12 @@ impl tower::Service<Request<Body>> for Channel {
             if link.class != TrafficClass::Control {
                 CallerId { node: peers.local_id(), class: link.class as u8 }
                     .add_to(request.headers_mut());
+            }
+            if connection.shared.is_some() {
+                request.headers_mut().insert(TARGET_HEADER, link.target.into());
+                let (body, forward) = relay(std::mem::take(request.body_mut()));
+                *request.body_mut() = body;
+                tokio::spawn(forward);
             }
             let response = connection.dialed.sender.send_request(request).await?;
             if responder(response.headers()).is_some_and(|node| node != link.target) {

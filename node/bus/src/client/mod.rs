@@ -1,7 +1,7 @@
 //! The client side of the cluster bus.
 
 mod admin;
-mod dial;
+pub(crate) mod dial;
 mod forwarding;
 pub(crate) mod link;
 mod migration;

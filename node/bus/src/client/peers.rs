@@ -19,11 +19,12 @@ use quoris_proto::raft::raft_client::RaftClient;
 use quoris_types::RaftId;
 use tonic::codegen::http::Uri;
 
-use super::dial::{Dial, Dialed, Dialer};
+use super::dial::{Dial, Dialer};
 use super::link::{Channel, Link};
+use crate::multiplexer::Multiplexer;
 use crate::server::InboundConnections;
 use crate::timing::Timing;
-use crate::tls::{BusTls, Credential};
+use crate::tls::BusTls;
 
 /// HTTP/2 flow-control windows of one stream and of one connection, in bytes.
 pub(crate) const STREAM_WINDOW: u32 = 4 << 20;
@@ -71,6 +72,7 @@ struct Inner {
     /// See [`Peers::at_address`].
     is_candidate_address: bool,
     dialer: Arc<dyn Dial>,
+    multiplexer: Option<Multiplexer>,
     timing: Timing,
     /// Seeds the jitter of backoffs.
     seeds: SeedSequence,
@@ -92,6 +94,7 @@ impl Peers {
             me,
             inbound: InboundConnections::default(),
             dialer: Arc::new(Dialer::new(transport, tls.clone(), timing)),
+            multiplexer: None,
             tls,
             address_book,
             is_candidate_address: false,
@@ -101,35 +104,41 @@ impl Peers {
         }))
     }
 
+    /// Returns a client that shares its control and pub/sub connections with the other nodes of
+    /// this process. A [`Bus`](crate::Bus) with this client also accepts shared connections.
+    #[must_use]
+    pub fn with_multiplexer(&self, multiplexer: Multiplexer) -> Self {
+        let inner = self.without_connections();
+        Self(Arc::new(Inner { multiplexer: Some(multiplexer), ..inner }))
+    }
+
     /// Returns a client for the same peers with its own connections, for use in another runtime.
     #[must_use]
     pub fn with_new_connections(&self) -> Self {
-        self.with_address_book(Arc::clone(&self.0.address_book), false)
+        Self(Arc::new(self.without_connections()))
     }
 
     /// Sends all RPCs to `address` (`"host:port"`) over new connections, which close when the
     /// result is dropped. Used to test a candidate address without disturbing other traffic.
     #[must_use]
     pub fn at_address(&self, address: String) -> Self {
-        self.with_address_book(Arc::new(FixedAddress(address)), true)
+        let (address_book, inner) = (Arc::new(FixedAddress(address)), self.without_connections());
+        Self(Arc::new(Inner { address_book, is_candidate_address: true, ..inner }))
     }
 
-    fn with_address_book(
-        &self,
-        address_book: Arc<dyn AddressBook>,
-        is_candidate_address: bool,
-    ) -> Self {
-        Self(Arc::new(Inner {
+    fn without_connections(&self) -> Inner {
+        Inner {
             me: self.0.me,
             inbound: self.0.inbound.clone(),
             tls: self.0.tls.clone(),
-            address_book,
-            is_candidate_address,
+            address_book: Arc::clone(&self.0.address_book),
+            is_candidate_address: false,
             dialer: Arc::clone(&self.0.dialer),
+            multiplexer: None,
             timing: self.0.timing,
             seeds: self.0.seeds.clone(),
             links: Mutex::default(),
-        }))
+        }
     }
 
     /// Whether the address is only a candidate, at which an unrelated node may be running.
@@ -137,7 +146,7 @@ impl Peers {
         self.0.is_candidate_address
     }
 
-    pub(super) fn local_id(&self) -> RaftId {
+    pub(crate) fn local_id(&self) -> RaftId {
         self.0.me
     }
 
@@ -273,13 +282,12 @@ impl Peers {
         })
     }
 
-    pub(super) async fn dial(
-        &self,
-        address: &str,
-        class: TrafficClass,
-        credential: Option<&Credential>,
-    ) -> io::Result<Dialed> {
-        self.0.dialer.dial(address, class, credential).await
+    pub(crate) fn dialer(&self) -> &Arc<dyn Dial> {
+        &self.0.dialer
+    }
+
+    pub(crate) fn multiplexer(&self) -> Option<&Multiplexer> {
+        self.0.multiplexer.as_ref()
     }
 
     fn channel(&self, target: RaftId, class: TrafficClass) -> io::Result<Channel> {
@@ -293,7 +301,7 @@ impl Peers {
 }
 
 /// HTTP/2 requires an authority. It is never resolved.
-pub(super) fn origin() -> Uri {
+pub(crate) fn origin() -> Uri {
     Uri::from_static("http://quoris-bus")
 }
 

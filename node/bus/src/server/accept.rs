@@ -11,23 +11,24 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use futures::{StreamExt as _, stream};
-use quoris_backoff::Backoff;
 use quoris_env::Transport;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 use tonic::transport::server::Connected;
 
 use super::admission::{Admission, Caller, Ticket};
 use super::auth::read_limit;
-use crate::tls::{BusStream, BusTls, Stream};
+use crate::Peers;
+use crate::multiplexer::Preface;
+use crate::tls::{BusStream, Peeked, Stream};
 
 /// Yields connections that are ready for HTTP/2. Never ends: accept errors, such as a lack of file
-/// descriptors, are retried after `backoff`.
+/// descriptors, are retried with a backoff.
 pub(super) fn connections<T: Transport>(
     listener: T::Listener,
-    tls: BusTls,
+    peers: Peers,
     admission: Admission,
-    backoff: Backoff,
 ) -> impl futures::Stream<Item = Result<AcceptedConnection<T::Stream>, Infallible>> {
+    let backoff = peers.retry_backoff();
     let admitted = stream::unfold((listener, backoff), move |(mut listener, mut backoff)| {
         let admission = admission.clone();
         async move {
@@ -45,32 +46,55 @@ pub(super) fn connections<T: Transport>(
             Some(((stream, ticket), (listener, backoff)))
         }
     });
-    let handshakes = admitted.map(move |(stream, ticket)| handshake(stream, ticket, tls.clone()));
+    let handshakes =
+        admitted.map(move |(stream, ticket)| handshake::<T>(stream, ticket, peers.clone()));
     // The tickets limit the concurrency.
     handshakes.buffer_unordered(usize::MAX).filter_map(|accepted| ready(accepted.map(Ok)))
 }
 
-/// Performs the TLS handshake, if any. Returns `None` if it fails or the ticket ends first.
-async fn handshake<S: Stream>(
-    stream: S,
+/// Performs the handshake within the ticket's deadline. Returns `None` if that fails, or if the
+/// connection is a shared one.
+async fn handshake<T: Transport>(
+    stream: T::Stream,
     mut ticket: Ticket,
-    tls: BusTls,
-) -> Option<AcceptedConnection<S>> {
+    peers: Peers,
+) -> Option<AcceptedConnection<T::Stream>> {
     let caller = ticket.caller();
-    let close_signal = Arc::clone(&caller.close_signal);
-    let bus_stream = tokio::select! {
+    let mut stream = tokio::select! {
         biased;
-        bus_stream = tls.accept(stream, caller.source, close_signal) => bus_stream?,
+        stream = negotiate::<T>(stream, &caller, &peers) => stream?,
         _ = poll_fn(|cx| ticket.poll_authenticated(cx)) => return None,
     };
     // The TLS handshake has proved that the peer knows the secret.
-    let ticket = (!bus_stream.is_encrypted()).then_some(ticket);
-    Some(AcceptedConnection { stream: bus_stream, caller, ticket, read_limit: read_limit(&tls) })
+    let ticket = (!stream.get_mut().is_encrypted()).then_some(ticket);
+    Some(AcceptedConnection { stream, caller, ticket, read_limit: read_limit(peers.tls()) })
+}
+
+/// Performs the TLS handshake, if any, and passes a shared connection to the multiplexer.
+async fn negotiate<T: Transport>(
+    stream: T::Stream,
+    caller: &Caller,
+    peers: &Peers,
+) -> Option<Peeked<BusStream<T::Stream>>> {
+    let tls = peers.tls();
+    let mut stream = tls.accept(stream, caller.source, Arc::clone(&caller.close_signal)).await?;
+    let Some(multiplexer) = peers.multiplexer() else { return Some(Peeked::new(stream, None)) };
+    let first_byte = stream.read_u8().await.ok()?;
+    let mut stream = Peeked::new(stream, Some(first_byte));
+    if first_byte != Preface::FIRST_BYTE {
+        return Some(stream);
+    }
+    let (preface, accepted) = (Preface::read(&mut stream).await.ok()?, tls.accepted());
+    let credential = accepted.iter().find(|it| preface.matches(peers.local_id(), &it.secret))?;
+    caller.set_authenticated(credential);
+    let remote = (caller.source, credential.secret.clone());
+    multiplexer.accept::<T>(stream, &preface, remote, peers.timing());
+    None
 }
 
 /// An accepted connection, whose I/O is limited until it authenticates.
 pub(super) struct AcceptedConnection<S> {
-    stream: BusStream<S>,
+    stream: Peeked<BusStream<S>>,
     caller: Arc<Caller>,
     /// `None` once the connection is authenticated.
     ticket: Option<Ticket>,

@@ -86,14 +86,7 @@ impl Admission {
     /// Waits for a free slot, evicting another connection if necessary.
     pub(super) async fn admit(&self, source: IpAddr) -> Ticket {
         let slot = self.acquire_slot().await;
-        let caller = Arc::new(Caller {
-            source,
-            close_signal: Arc::default(),
-            accepted_at: Instant::now(),
-            is_authenticated: AtomicBool::new(false),
-            is_evicted: AtomicBool::new(false),
-            waker: AtomicWaker::new(),
-        });
+        let caller = Caller::new(source);
         self.0.pending().push(Arc::clone(&caller));
         let deadline = Box::pin(sleep(self.0.timeout));
         Ticket { caller, deadline, admission: Arc::clone(&self.0), _slot: slot }
@@ -118,9 +111,9 @@ impl Admission {
 
 /// The remote end of an accepted connection. Attached to each of its requests.
 #[derive(Debug)]
-pub(super) struct Caller {
+pub(crate) struct Caller {
     pub(super) source: IpAddr,
-    pub(super) close_signal: Arc<CloseSignal>,
+    pub(crate) close_signal: Arc<CloseSignal>,
     accepted_at: Instant,
     is_authenticated: AtomicBool,
     is_evicted: AtomicBool,
@@ -128,6 +121,17 @@ pub(super) struct Caller {
 }
 
 impl Caller {
+    pub(crate) fn new(source: IpAddr) -> Arc<Self> {
+        Arc::new(Self {
+            source,
+            close_signal: Arc::default(),
+            accepted_at: Instant::now(),
+            is_authenticated: AtomicBool::new(false),
+            is_evicted: AtomicBool::new(false),
+            waker: AtomicWaker::new(),
+        })
+    }
+
     /// Lifts the limits from the connection, which then lasts until `credential` is retired.
     pub(super) fn set_authenticated(&self, credential: &Credential) {
         if !self.is_authenticated.swap(true, Ordering::Relaxed) {

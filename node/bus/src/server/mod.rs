@@ -14,6 +14,7 @@ use std::future::Future;
 use std::io;
 use std::rc::Rc;
 
+use futures::StreamExt as _;
 use quoris_env::Transport;
 use quoris_proto::admin::admin_server::AdminServer;
 use quoris_proto::forwarding::forwarding_server::ForwardingServer;
@@ -23,14 +24,17 @@ use quoris_proto::raft::raft_server::{Raft, RaftServer};
 use quoris_types::RaftId;
 use send_wrapper::SendWrapper;
 use tokio::sync::watch;
+use tokio::task::JoinSet;
 use tonic::body::Body;
-use tonic::codegen::http::{HeaderMap, HeaderValue, Response};
+use tonic::codegen::http::{HeaderMap, Response};
+use tonic::service::Routes;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Server;
 use tower::util::MapResponseLayer;
 
 pub(crate) use self::admin::decode_propose_result;
 pub use self::admin::{Admin, Announcement, ProposeError};
+pub(crate) use self::admission::Caller;
 pub use self::admission::{Admission, UNAUTHENTICATED_MAX};
 pub use self::forwarding::{ForwardingHandler, GatewayFrames, LeaderFrames};
 pub(crate) use self::inbound::{CallerId, InboundConnections};
@@ -85,15 +89,10 @@ impl<G: RaftHandler> Bus<G> {
             tls: self.peers.tls().clone(),
             inbound: self.peers.inbound().clone(),
         };
-        let connections = accept::connections::<T>(
-            listener,
-            self.peers.tls().clone(),
-            self.admission,
-            self.peers.retry_backoff(),
-        );
-        let me = HeaderValue::from(self.admin.raft_id());
+        let connections = accept::connections::<T>(listener, self.peers.clone(), self.admission);
+        let me = self.admin.raft_id();
         let add_responder_header = MapResponseLayer::new(move |mut response: Response<Body>| {
-            response.headers_mut().insert(RESPONDER_HEADER, me.clone());
+            set_responder(response.headers_mut(), me);
             response
         });
         let raft = RaftServer::new(self.groups.into_service(closed.clone()))
@@ -121,7 +120,10 @@ impl<G: RaftHandler> Bus<G> {
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
         let pubsub = self.pubsub.map(|messages| {
-            let service = pubsub::PubSubService { handler: SendWrapper::new(messages), closed };
+            let service = pubsub::PubSubService {
+                handler: SendWrapper::new(messages),
+                closed: closed.clone(),
+            };
             let server = PubSubServer::new(service).max_decoding_message_size(MESSAGE_BYTES_MAX);
             InterceptedService::new(server, authenticator.clone())
         });
@@ -129,6 +131,21 @@ impl<G: RaftHandler> Bus<G> {
             shutdown.await;
             let _ = close.send(true);
         });
+        let mut routes = Routes::builder();
+        routes.add_service(InterceptedService::new(raft, authenticator.clone()));
+        routes.add_service(InterceptedService::new(admin, authenticator));
+        pubsub.map(|service| routes.add_service(service));
+        migration.map(|service| routes.add_service(service));
+        forwarding.map(|service| routes.add_service(service));
+        let routes = routes.routes().prepare();
+
+        // Dropping the set aborts the task.
+        let mut shared_calls = JoinSet::new();
+        if let Some(multiplexer) = self.peers.multiplexer() {
+            let calls = multiplexer.register(me, self.peers.tls().clone(), routes.clone());
+            let calls = calls.take_until(wait_until_true(closed));
+            shared_calls.spawn(calls.for_each_concurrent(None, |call| call));
+        }
         let keepalive = self.peers.timing().inbound_keepalive();
         Server::builder()
             .http2_keepalive_interval(Some(keepalive.interval))
@@ -137,15 +154,17 @@ impl<G: RaftHandler> Bus<G> {
             .initial_connection_window_size(CONNECTION_WINDOW)
             .max_frame_size(FRAME_BYTES)
             .layer(add_responder_header)
-            .add_service(InterceptedService::new(raft, authenticator.clone()))
-            .add_service(InterceptedService::new(admin, authenticator))
-            .add_optional_service(pubsub)
-            .add_optional_service(migration)
-            .add_optional_service(forwarding)
+            .add_routes(routes)
             .serve_with_incoming_shutdown(connections, shutdown_signal)
             .await
-            .map_err(io::Error::other)
+            .map_err(io::Error::other)?;
+        shared_calls.join_all().await;
+        Ok(())
     }
+}
+
+pub(crate) fn set_responder(headers: &mut HeaderMap, node: RaftId) {
+    headers.insert(RESPONDER_HEADER, node.into());
 }
 
 /// The node that sent a response, if its headers name one.

@@ -29,10 +29,7 @@ impl Credential {
     /// Closes `connection` when the secret is retired, or now if it already is.
     pub(crate) fn register(&self, connection: &Arc<CloseSignal>) {
         match &mut *self.connections() {
-            Some(connections) => {
-                connections.retain(|other| other.strong_count() > 0);
-                connections.push(Arc::downgrade(connection));
-            }
+            Some(connections) => connection.add_to(connections),
             None => connection.close(),
         }
     }

@@ -28,8 +28,7 @@ use tokio::task::JoinSet;
 use tokio_rustls::{LazyConfigAcceptor, TlsConnector};
 
 pub(crate) use self::credential::Credential;
-use self::stream::Peeked;
-pub(crate) use self::stream::{BusStream, CloseSignal};
+pub(crate) use self::stream::{BusStream, CloseSignal, Peeked};
 use crate::secret::Secret;
 
 /// The first byte of a TLS connection. An HTTP/2 preface never starts with it.
@@ -115,6 +114,27 @@ impl BusTls {
         *self.0.encryption.read().expect("the mutex is not poisoned")
     }
 
+    /// Whether outgoing connections use TLS.
+    pub(crate) fn encrypts(&self) -> bool {
+        self.encryption() != Encryption::Off
+    }
+
+    /// Whether an incoming connection with these properties would be accepted.
+    pub(crate) fn accepts(&self, secret: &Secret, is_encrypted: bool) -> bool {
+        (is_encrypted || self.encryption() != Encryption::Required)
+            && self.accepted().iter().any(|credential| credential.secret.ct_eq(secret))
+    }
+
+    /// Closes an outgoing connection when the mode changes or `credential` is retired.
+    pub(crate) fn track_outgoing(
+        &self,
+        connection: &Arc<CloseSignal>,
+        credential: Option<&Credential>,
+    ) {
+        connection.add_to(&mut self.0.outgoing.lock().expect("the mutex is not poisoned"));
+        credential.inspect(|credential| credential.register(connection));
+    }
+
     /// Performs the client handshake on `stream`, if encryption is enabled. `address` is used for
     /// logging.
     pub(crate) async fn connect<S: Stream>(
@@ -134,31 +154,21 @@ impl BusTls {
         credential: Option<&Credential>,
     ) -> io::Result<BusStream<S>> {
         let close_signal = Arc::new(CloseSignal::default());
-        {
-            let mut outgoing = self.0.outgoing.lock().expect("the mutex is not poisoned");
-            outgoing.retain(|connection| connection.strong_count() > 0);
-            outgoing.push(Arc::downgrade(&close_signal));
-        }
-        if let Some(credential) = credential {
-            credential.register(&close_signal);
-        }
+        self.track_outgoing(&close_signal, credential);
         let peeked = Peeked::new(stream, None);
         let keys = credential.map(|credential| &credential.keys);
-        let keys = keys.filter(|_| self.encryption() != Encryption::Off);
-        let bus_stream = match keys {
-            None => BusStream::plain(peeked),
+        Ok(match keys.filter(|_| self.encrypts()) {
+            None => BusStream::plain(peeked, close_signal),
             Some(keys) => {
                 let connector = TlsConnector::from(Arc::clone(&keys.client));
                 // The name only selects the server's key. The key proves cluster membership, and
                 // each call names its target.
                 let name =
                     ServerName::try_from(keys.name.clone()).expect("the server name is valid");
-                BusStream::encrypted(
-                    self.run_handshake(connector.connect(name, peeked)).await?.into(),
-                )
+                let stream = self.run_handshake(connector.connect(name, peeked)).await?;
+                BusStream::encrypted(stream.into(), close_signal)
             }
-        };
-        Ok(bus_stream.with_close_signal(close_signal))
+        })
     }
 
     /// Accepts a TLS or plaintext connection. Returns `None` if it is rejected. The accept loop
@@ -169,9 +179,9 @@ impl BusTls {
         from: IpAddr,
         close_signal: Arc<CloseSignal>,
     ) -> Option<BusStream<S>> {
-        let result = self.try_accept(stream, &close_signal).await;
+        let result = self.try_accept(stream, close_signal).await;
         self.log_handshake_result(&from.to_string(), result.as_ref().err(), "accept");
-        Some(result.ok()?.with_close_signal(close_signal))
+        result.ok()
     }
 
     /// Logs a handshake failure once per peer, until a handshake with it succeeds. Broken
@@ -194,21 +204,20 @@ impl BusTls {
     async fn try_accept<S: Stream>(
         &self,
         mut stream: S,
-        close_signal: &Arc<CloseSignal>,
+        close_signal: Arc<CloseSignal>,
     ) -> io::Result<BusStream<S>> {
         let first_byte = stream.read_u8().await?;
         let peeked = Peeked::new(stream, Some(first_byte));
         if first_byte != TLS_HANDSHAKE_BYTE {
-            let is_refused = self.encryption() == Encryption::Required;
-            let message = "the peer did not use TLS";
-            let plaintext_error = || io::Error::new(io::ErrorKind::InvalidData, message);
-            return if is_refused { Err(plaintext_error()) } else { Ok(BusStream::plain(peeked)) };
+            if self.encryption() == Encryption::Required {
+                return Err(io::Error::new(io::ErrorKind::InvalidData, "the peer did not use TLS"));
+            }
+            return Ok(BusStream::plain(peeked, close_signal));
         }
         let accepted = self.accepted();
         let presented = accepted.first().cloned();
         let presented =
             presented.ok_or_else(|| io::Error::other("this node has no cluster secret"))?;
-        let close_signal = Arc::clone(close_signal);
         let handshake = async move {
             let start = LazyConfigAcceptor::new(Acceptor::default(), peeked).await?;
             let name = start.client_hello().server_name().unwrap_or_default().to_owned();
@@ -217,9 +226,9 @@ impl BusTls {
             let credential = named.cloned().unwrap_or(presented);
             let stream = start.into_stream(Arc::clone(&credential.keys.server)).await?;
             credential.register(&close_signal);
-            Ok(stream)
+            Ok(BusStream::encrypted(stream.into(), close_signal))
         };
-        Ok(BusStream::encrypted(self.run_handshake(handshake).await?.into()))
+        self.run_handshake(handshake).await
     }
 
     /// Runs a handshake on the handshake thread, which is started on first use.

@@ -1,9 +1,10 @@
 //! One connection between two nodes, encrypted or not.
 
+use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 
 use futures::task::AtomicWaker;
@@ -28,12 +29,28 @@ impl CloseSignal {
     pub(crate) fn is_closed(&self) -> bool {
         self.is_closed.load(Ordering::Relaxed)
     }
+
+    /// Adds the signal to `signals` once, and removes those of connections that have ended.
+    pub(super) fn add_to(self: &Arc<Self>, signals: &mut Vec<Weak<Self>>) {
+        signals.retain(|other| other.strong_count() > 0 && other.as_ptr() != Arc::as_ptr(self));
+        signals.push(Arc::downgrade(self));
+    }
+
+    /// Completes when the signal is set. Only one task may wait at a time.
+    pub(crate) async fn closed(&self) {
+        poll_fn(|cx| self.poll_closed(cx)).await;
+    }
+
+    fn poll_closed(&self, cx: &Context<'_>) -> Poll<()> {
+        self.read_waker.register(cx.waker());
+        if self.is_closed() { Poll::Ready(()) } else { Poll::Pending }
+    }
 }
 
 /// A plaintext or TLS stream whose reads fail once its close signal is set.
 pub(crate) struct BusStream<S> {
     kind: Kind<S>,
-    close_signal: Option<Arc<CloseSignal>>,
+    close_signal: Arc<CloseSignal>,
 }
 
 enum Kind<S> {
@@ -42,24 +59,28 @@ enum Kind<S> {
 }
 
 impl<S: Stream> BusStream<S> {
-    pub(super) fn plain(stream: Peeked<S>) -> Self {
-        Self { kind: Kind::Plain(stream), close_signal: None }
+    pub(super) fn plain(stream: Peeked<S>, close_signal: Arc<CloseSignal>) -> Self {
+        Self { kind: Kind::Plain(stream), close_signal }
     }
 
-    pub(super) fn encrypted(stream: TlsStream<Peeked<S>>) -> Self {
-        Self { kind: Kind::Encrypted(Box::new(stream)), close_signal: None }
+    pub(super) fn encrypted(stream: TlsStream<Peeked<S>>, close_signal: Arc<CloseSignal>) -> Self {
+        Self { kind: Kind::Encrypted(Box::new(stream)), close_signal }
     }
 
     pub(crate) fn is_encrypted(&self) -> bool {
         matches!(self.kind, Kind::Encrypted(_))
     }
 
-    pub(crate) fn close_signal(&self) -> Option<Arc<CloseSignal>> {
-        self.close_signal.clone()
+    pub(crate) fn close_signal(&self) -> Arc<CloseSignal> {
+        Arc::clone(&self.close_signal)
     }
 
-    pub(super) fn with_close_signal(self, close_signal: Arc<CloseSignal>) -> Self {
-        Self { close_signal: Some(close_signal), ..self }
+    /// The transport's stream.
+    pub(crate) fn get_mut(&mut self) -> &mut S {
+        match &mut self.kind {
+            Kind::Plain(stream) => stream.get_mut(),
+            Kind::Encrypted(stream) => stream.get_mut().0.get_mut(),
+        }
     }
 }
 
@@ -79,11 +100,8 @@ impl<S: Stream> AsyncRead for BusStream<S> {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if let Some(close_signal) = &self.close_signal {
-            close_signal.read_waker.register(cx.waker());
-            if close_signal.is_closed() {
-                return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
-            }
+        if self.close_signal.poll_closed(cx).is_ready() {
+            return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
         }
         delegate!(self, poll_read, cx, buf)
     }
@@ -122,15 +140,19 @@ impl<S: Stream> AsyncWrite for BusStream<S> {
     }
 }
 
-/// A stream that replays its first byte, if that was consumed to detect TLS.
-pub(super) struct Peeked<S> {
+/// A stream that replays its first byte, if that was consumed to detect the protocol.
+pub(crate) struct Peeked<S> {
     first_byte: Option<u8>,
     stream: S,
 }
 
 impl<S> Peeked<S> {
-    pub(super) fn new(stream: S, first_byte: Option<u8>) -> Self {
+    pub(crate) fn new(stream: S, first_byte: Option<u8>) -> Self {
         Self { first_byte, stream }
+    }
+
+    pub(crate) fn get_mut(&mut self) -> &mut S {
+        &mut self.stream
     }
 }
 

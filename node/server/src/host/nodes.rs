@@ -1,12 +1,14 @@
 //! The supervisor of a multi-node host: runs each node on its own thread and restarts failed nodes.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use quoris_admin::NodeRegistry;
 use quoris_backoff::Backoff;
+use quoris_bus::Multiplexer;
 use quoris_config::Config;
-use quoris_env::{Entropy as _, Exit};
+use quoris_env::{Entropy as _, Exit, ThreadSpawner, spawn_thread};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -32,6 +34,7 @@ pub(super) struct Supervisor {
     logging: Logging,
     registry: NodeRegistry,
     descriptors: DescriptorBudget,
+    multiplexer: Multiplexer,
     /// Events are paired with the index of their node in `nodes`.
     event_sender: UnboundedSender<(usize, NodeEvent)>,
     events: UnboundedReceiver<(usize, NodeEvent)>,
@@ -85,7 +88,10 @@ impl Supervisor {
             state: NodeState::Stopped,
         });
         let (nodes, logging, registry) = (nodes.collect(), logging.clone(), registry.clone());
-        let supervisor = Supervisor { nodes, logging, registry, descriptors, event_sender, events };
+        let spawner: ThreadSpawner = Arc::new(spawn_thread);
+        let multiplexer = Multiplexer::start(&spawner).context("start the bus threads")?;
+        let supervisor =
+            Supervisor { nodes, logging, registry, descriptors, multiplexer, event_sender, events };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         runtime.context("start the runtime")?.block_on(supervisor.supervise())
     }
@@ -140,6 +146,7 @@ impl Supervisor {
         let (config, arena) = (node.config.clone(), node.arena);
         let (stop, logging) = (node.stop.subscribe(), self.logging.clone());
         let (event_sender, registry) = (self.event_sender.clone(), self.registry.clone());
+        let multiplexer = Some(self.multiplexer.clone());
         let thread = std::thread::Builder::new().name(format!("node-{}", config.port()));
         let run = move || {
             let _span = tracing::error_span!("node", port = config.port()).entered();
@@ -153,9 +160,10 @@ impl Supervisor {
             };
             // The receiver is gone while the process exits.
             let send_event = |event| drop(event_sender.send((index, event)));
-            let result = run_node(&config, (process, &registry), stop_requested, || {
-                send_event(NodeEvent::Ready)
-            });
+            let result =
+                run_node(&config, (process, &registry, multiplexer), stop_requested, || {
+                    send_event(NodeEvent::Ready)
+                });
             send_event(NodeEvent::Exited(result));
         };
         if let Err(error) = thread.stack_size(STACK_BYTES).spawn(run) {
