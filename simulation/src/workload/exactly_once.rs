@@ -223,8 +223,10 @@ impl Model {
 /// Checks that each connection gets the numbers from each writer once and without gaps. They are in
 /// order unless their key has migrated.
 async fn subscribe(context: &Context, node: usize, sent: &SentMessages) {
+    let start_count = || context.machines[node].start_count.get();
     while !context.stop.get() {
         let Some(mut connection) = connect(context, node).await else { continue };
+        let started_as = start_count();
         let subscribed =
             timeout(STOP_TIMEOUT, connection.query(&["SUBSCRIBE", &channel(context)])).await;
         if !matches!(subscribed, Ok(Ok(_))) {
@@ -238,7 +240,8 @@ async fn subscribe(context: &Context, node: usize, sent: &SentMessages) {
         let is_open = loop {
             let push = match timeout(STOP_TIMEOUT, connection.receive()).await {
                 Ok(Ok(push)) => push,
-                result => break result.is_err(),
+                // A crashed host sends no reset.
+                result => break result.is_err() && start_count() == started_as,
             };
             let message = push.as_slice().and_then(|parts| parts.get(2)?.as_str()?.split_once(' '));
             let (key, number) = message.expect("a message has a key and a number");
