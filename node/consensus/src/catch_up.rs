@@ -14,7 +14,6 @@ use quoris_proto::raft as wire;
 use quoris_types::RaftId;
 use tokio::sync::watch;
 use tokio::time::timeout;
-use tonic::Code;
 
 use crate::machine_adapter::Raft;
 use crate::raft_state::RaftState;
@@ -72,10 +71,6 @@ impl CatchUp {
     async fn request_read_index(&self, to: RaftId) -> Option<u64> {
         let mut client = self.peers.raft_client(to, TrafficClass::Control).ok()?;
         let call = client.read_index(wire::Route { to, ..self.route.clone() });
-        match timeout(self.timing.rpc_timeout(), call).await.ok()? {
-            Ok(reply) => Some(reply.into_inner().index),
-            // A leader of an earlier build must not block a rolling upgrade.
-            Err(status) => (status.code() == Code::Unimplemented).then_some(0),
-        }
+        Some(timeout(self.timing.rpc_timeout(), call).await.ok()?.ok()?.into_inner().index)
     }
 }
