@@ -40,7 +40,10 @@ pub(super) fn start(gateway: &Gateway, stream: &InboundStream, missed: Vec<wire:
 /// from a snapshot after its last message.
 pub(super) fn report_progress(gateway: &Gateway, stream: &InboundStream) {
     let (index, _) = end_of(gateway.service.applied_index());
-    if stream.feed_index.get().is_some_and(|reported| reported < index) {
+    // A node that is about to reload its state skips entries, and with them their messages.
+    if stream.feed_index.get().is_some_and(|reported| reported < index)
+        && gateway.service.replica_state().has_valid_state
+    {
         stream.feed_index.set(Some(index));
         stream
             .outbox
