@@ -196,7 +196,7 @@ async fn wait_until(
                     format_count(total)
                 );
                 progress.set_fraction((done / nodes.len() as f64).min(0.99), &text);
-                text
+                health_problem(&status, id).into_iter().fold(text, |text, it| text + "; " + &it)
             }
             Err(error) => error.to_string(),
         };
@@ -231,10 +231,18 @@ fn is_fully_joined(status: &ClusterStatus, id: &str) -> bool {
                 && has_current_topology
                 && expected? == actual?
                 && info_number(&report.server_info, "loading") != Some(1)
-                && !report.health.as_ref().is_ok_and(|health| health.unavailable.is_some()),
+                && health_problem(status, id).is_none(),
         )
     };
     is_voter().unwrap_or(false) && status.is_replicating(id)
+}
+
+/// Why a node that has responded does not serve clients, or why that is unknown.
+fn health_problem(status: &ClusterStatus, id: &str) -> Option<String> {
+    match &status.report(id)?.health {
+        Ok(health) => health.unavailable.clone(),
+        Err(error) => Some(format!("CLUSTER HEALTH failed: {error}")),
+    }
 }
 
 /// Returns the key counts of a node and of its leader. The first is capped at the second.
@@ -271,6 +279,12 @@ mod tests {
             new_node.health.as_mut().expect("it is healthy").unavailable.clone_from(&unavailable);
             assert_eq!(is_fully_joined(&status, &id), unavailable.is_none());
         }
+        let mut unverified = status_from_view(healthy_view());
+        let role = ("quoris_role".into(), "follower".into());
+        unverified.nodes[2].report.as_mut().expect("it responded").server_info.extend([role]);
+        assert!(is_fully_joined(&unverified, &id));
+        unverified.nodes[2].report.as_mut().expect("it responded").health = Err("NOPERM".into());
+        assert!(!is_fully_joined(&unverified, &id));
         let new_node = status.nodes[2].report.as_mut().expect("the node responded");
         new_node.view.shards[0].id = "its own".into();
         assert!(!is_fully_joined(&status, &id), "the node has not accepted its invitation yet");
