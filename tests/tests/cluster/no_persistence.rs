@@ -10,8 +10,9 @@ use quoris_tests::client::{RespConnection, info, query, query_text, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::migration::{start_migration, wait_until_moved};
 use quoris_tests::node::Node;
+use quoris_tests::ports::free_port;
 use quoris_tests::subprocess::cli;
-use quoris_tests::wait;
+use quoris_tests::{http, wait};
 use tempfile::TempDir;
 
 const ARGUMENTS: [&str; 4] = ["--persistence", "none", "--cluster-node-timeout", "1000"];
@@ -101,6 +102,22 @@ fn shard_resumes_from_the_survivor() {
         info::<u64>(cluster.nodes[index].address(), "quoris_resumed_seconds_ago").is_some()
     };
     assert_eq!([leader, survivor, other].map(has_resumed), [false, true, false]);
+}
+
+#[test]
+fn metrics_report_a_resumed_shard() {
+    let admin_ports = [free_port(), free_port(), free_port()];
+    let start =
+        |port: u16| Node::start(&[&ARGUMENTS[..], &["--admin-port", &port.to_string()]].concat());
+    let mut cluster = Cluster::bootstrap(1, admin_ports.map(start).into());
+    let is_reported = || {
+        let metrics = admin_ports.map(|port| http::get(port, "/metrics", ""));
+        metrics.concat().contains("\nquoris_resumed_seconds_ago{")
+    };
+    assert!(!is_reported());
+    cluster.nodes.iter_mut().for_each(Node::kill);
+    cluster.nodes.iter_mut().for_each(Node::restart);
+    wait::until("a node reports that it has resumed the shard", || is_reported().then_some(()));
 }
 
 /// The script's writes are in the leader's state, and can commit only after a follower has received

@@ -148,13 +148,20 @@ fn follower_serves_no_reads_until_it_has_applied_the_writes_that_it_missed() {
 #[test]
 fn follower_with_a_complete_snapshot_serves_no_reads_until_it_reaches_a_leader() {
     let cluster = &mut Cluster::start(1, 3, &["--cluster-node-timeout", "1000"]);
-    let (leader, follower) = (cluster.leader_of("key"), cluster.followers_of("key")[0]);
+    let follower = cluster.followers_of("key")[0];
     let read = |cluster: &Cluster| raw_reply(cluster, follower, "READONLY\r\nGET key");
-    assert_eq!(raw_reply(cluster, leader, "SET key old"), "+OK\r\n");
+    let write = |cluster: &Cluster, request: &str| {
+        let is_accepted =
+            |node: &Node| query(node.address(), request).is_ok_and(|it| text(&it) == "OK");
+        wait::until("a leader accepts the write", || {
+            cluster.nodes.iter().any(is_accepted).then_some(())
+        });
+    };
+    write(cluster, "SET key old");
     wait::until("the follower has the write", || read(cluster).contains("old").then_some(()));
     assert_eq!(raw_reply(cluster, follower, "SAVE"), "+OK\r\n");
     cluster.nodes[follower].kill();
-    assert_eq!(raw_reply(cluster, cluster.leader_of("key"), "SET key new"), "+OK\r\n");
+    write(cluster, "SET key new");
     cluster.nodes.iter_mut().for_each(Node::kill);
     cluster.nodes[follower].restart();
     let mut download = connect(cluster, follower);
