@@ -256,7 +256,7 @@ fn failed_caller_and_retired_secret_reset_only_their_streams() {
         let from_failed = failed.open_stream(&target).await;
         let mut unaffected = caller.open_stream(&target).await;
         let to_rotated = caller.open_stream(&rotated).await;
-        target.peers.close_inbound(failed.id);
+        target.peers.close_inbound(failed.id, Duration::ZERO);
         from_failed.wait_until_closed().await;
         rotated.peers.tls().set_secrets(Secret::new("another").as_slice());
         to_rotated.wait_until_closed().await;

@@ -154,9 +154,10 @@ impl Peers {
         &self.0.inbound
     }
 
-    /// Ends the streams that a failed node has opened to this one.
-    pub fn close_inbound(&self, node: RaftId) {
-        self.0.inbound.close(node);
+    /// Ends the streams that a failed node has opened to this one, except on connections with a call
+    /// in the last `silence`. An overloaded node misses pings, but would reopen those at once.
+    pub fn close_inbound(&self, node: RaftId, silence: Duration) {
+        self.0.inbound.close(node, silence);
     }
 
     /// Tests the pub/sub connection to `target` in the background, unless that was done recently,

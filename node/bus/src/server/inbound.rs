@@ -8,8 +8,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::time::Duration;
 
 use quoris_types::RaftId;
+use tokio::time::Instant;
 use tonic::codegen::http::{HeaderMap, HeaderValue};
 use tonic::metadata::MetadataMap;
 
@@ -37,29 +39,37 @@ impl CallerId {
     }
 }
 
+struct Inbound {
+    connection: Weak<CloseSignal>,
+    /// When its latest call began.
+    called_at: Instant,
+}
+
 /// The latest connection of each caller. All clones share them.
 #[derive(Clone, Default)]
-pub(crate) struct InboundConnections(Arc<Mutex<BTreeMap<CallerId, Weak<CloseSignal>>>>);
+pub(crate) struct InboundConnections(Arc<Mutex<BTreeMap<CallerId, Inbound>>>);
 
 impl InboundConnections {
     /// Records the connection of an authenticated call, and closes the one that it replaces.
     pub(super) fn register(&self, caller: CallerId, connection: &Arc<CloseSignal>) {
-        let previous = self.connections().insert(caller, Arc::downgrade(connection));
-        if let Some(previous) = previous.as_ref().and_then(Weak::upgrade)
+        let inbound = Inbound { connection: Arc::downgrade(connection), called_at: Instant::now() };
+        let previous = self.connections().insert(caller, inbound);
+        if let Some(previous) = previous.and_then(|it| it.connection.upgrade())
             && !Arc::ptr_eq(&previous, connection)
         {
             previous.close();
         }
     }
 
-    pub(crate) fn close(&self, node: RaftId) {
+    pub(crate) fn close(&self, node: RaftId, silence: Duration) {
         let callers = CallerId { node, class: 0 }..=CallerId { node, class: u8::MAX };
-        for (_, connection) in self.connections().extract_if(callers, |_, _| true) {
-            connection.upgrade().inspect(|connection| connection.close());
+        let is_silent = |_: &CallerId, it: &mut Inbound| it.called_at.elapsed() >= silence;
+        for (_, inbound) in self.connections().extract_if(callers, is_silent) {
+            inbound.connection.upgrade().inspect(|connection| connection.close());
         }
     }
 
-    fn connections(&self) -> MutexGuard<'_, BTreeMap<CallerId, Weak<CloseSignal>>> {
+    fn connections(&self) -> MutexGuard<'_, BTreeMap<CallerId, Inbound>> {
         self.0.lock().expect("the mutex is not poisoned")
     }
 }
@@ -80,7 +90,9 @@ mod tests {
         }
         let closed = || connections.each_ref().map(|connection| connection.is_closed());
         assert_eq!(closed(), [true, false, false, false]);
-        inbound.close(1);
+        inbound.close(1, Duration::from_hours(1));
+        assert_eq!(closed(), [true, false, false, false], "the node has called recently");
+        inbound.close(1, Duration::ZERO);
         assert_eq!(closed(), [true, true, false, true]);
     }
 }

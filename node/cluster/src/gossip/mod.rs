@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
 use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use quoris_bus::Peers;
@@ -153,7 +154,7 @@ pub(crate) async fn ping_loop(gossip: Rc<Gossip>) {
         for node in gossip.rotated(gossip.scheduled_peers(1)) {
             let silence = gossip.monitor.detector().unresponsive_for(node, Instant::now());
             if silence >= timing.disconnect_timeout() {
-                gossip.peers.close_inbound(node.raft_id());
+                gossip.peers.close_inbound(node.raft_id(), timing.disconnect_timeout());
             }
             gossip.spawn_ping(node);
         }
@@ -324,7 +325,7 @@ impl Gossip {
     pub(crate) fn retain_peers(&self, topology: &Topology) {
         for node in self.view.peer_ids().into_iter().filter(|node| topology.node(*node).is_none()) {
             if self.addresses.is_reachable(node.raft_id()) == Some(false) {
-                self.peers.close_inbound(node.raft_id());
+                self.peers.close_inbound(node.raft_id(), Duration::ZERO);
             }
         }
         self.state.peer_user_versions.borrow_mut().retain(|node, _| topology.node(*node).is_some());
