@@ -27,6 +27,7 @@ struct Inner {
     campaign_disabled: AtomicBool,
     is_suspended: AtomicBool,
     is_recovering: AtomicBool,
+    is_reloading: AtomicBool,
     /// The member from which the group resumes, or [`NO_LEADER`].
     survivor: AtomicU64,
 }
@@ -39,6 +40,7 @@ impl ElectionGate {
             campaign_disabled: AtomicBool::new(false),
             is_suspended: AtomicBool::new(false),
             is_recovering: AtomicBool::new(false),
+            is_reloading: AtomicBool::new(false),
             survivor: AtomicU64::new(NO_LEADER),
         }))
     }
@@ -69,6 +71,16 @@ impl ElectionGate {
         self.0.is_recovering.store(is_recovering, Ordering::Relaxed);
     }
 
+    /// See [`GroupHandle::prepare_reload`](crate::GroupHandle::prepare_reload).
+    pub(crate) fn set_reloading(&self) {
+        self.0.is_reloading.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether the node has a state that it could serve as the leader.
+    pub(crate) fn has_usable_state(&self) -> bool {
+        !self.is_recovering() && !self.0.is_reloading.load(Ordering::Relaxed)
+    }
+
     /// Sets the one candidate for which this node votes while it is recovering; see
     /// [`crate::resume`].
     pub(crate) fn set_survivor(&self, survivor: Option<RaftId>) {
@@ -85,7 +97,7 @@ impl ElectionGate {
     }
 
     pub(crate) fn may_campaign(&self) -> bool {
-        !self.is_recovering()
+        self.has_usable_state()
             && self.may_resume()
             && !self.0.campaign_disabled.load(Ordering::Relaxed)
     }

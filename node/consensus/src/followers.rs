@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quoris_types::{LogIndex, RaftId};
 
-/// Shared by the append streams of a group. Only performance depends on it being current.
+/// Shared by the append streams of a group. Raft's safety does not depend on it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Followers(Arc<Mutex<State>>);
 

@@ -222,6 +222,7 @@ impl ReplicaVerifier {
         host.get().retry_parked();
         let group = group.get();
         if group.is_in_memory() {
+            group.prepare_reload();
             // The restart discards the state, so another replica must be able to take over.
             while group.is_leader() && !group.can_restart_safely() {
                 sleep(CATCH_UP_POLL_INTERVAL).await;

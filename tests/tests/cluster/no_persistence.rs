@@ -257,6 +257,39 @@ fn script_that_has_written_to_the_only_copy_cannot_be_killed() {
     assert!(query_text(node.address(), "SCRIPT KILL").starts_with("UNKILLABLE"));
 }
 
+/// The first leader still replies to the second one shortly before it discards its data.
+#[test]
+fn scripts_that_are_killed_on_successive_leaders_keep_a_copy_of_the_data() {
+    let (mut cluster, [first, second, down]) = start_filled_shard();
+    wait_until_voting(&cluster.nodes[second], KEYS);
+    cluster.nodes[down].kill();
+    let [first, second] = [first, second].map(|index| cluster.nodes[index].address());
+    for node in [first, second] {
+        assert_eq!(query_text(node, "CONFIG SET busy-reply-threshold 1"), "OK");
+    }
+    let kill_script = |node| {
+        let mut script = RespConnection::connect(node).ok()?;
+        query(node, "SET key:0 1").ok().filter(|reply| text(reply) == "OK")?;
+        script.send(b"EVAL \"redis.call('SET', 'a', 1) while true do end\" 0\r\n").ok()?;
+        let mut replies = (0..1000).map(|_| query_text(node, "SCRIPT KILL"));
+        replies.find(|reply| !reply.starts_with("NOTBUSY"))
+    };
+    let mut previous = None;
+    for _ in 0..2 {
+        let mut nodes = [first, second].into_iter().filter(|it| Some(*it) != previous).cycle();
+        let (node, reply) = wait::until("the leader runs the script", || {
+            nodes.next().and_then(|node| Some((node, kill_script(node)?)))
+        });
+        if reply.starts_with("UNKILLABLE") {
+            return;
+        }
+        assert_eq!(reply, "OK");
+        previous = Some(node);
+    }
+    let running = cluster.nodes.iter().filter(|node| node.pid().is_some());
+    running.for_each(|node| wait_until_voting(node, KEYS));
+}
+
 #[test]
 fn data_directory_keeps_its_persistence() {
     let start_error = |node: &Node| {

@@ -204,6 +204,13 @@ impl GroupHandle {
         self.0.raft.runtime_config().elect(self.0.election_gate.may_campaign());
     }
 
+    /// Declares that this node is about to restart, because its state is invalid. It stops
+    /// campaigning, and tells leaders that it cannot take over. It still votes and replicates.
+    pub fn prepare_reload(&self) {
+        self.0.election_gate.set_reloading();
+        self.0.raft.runtime_config().elect(false);
+    }
+
     /// A committed position that this node has synced. Its log never ends before it, unless the
     /// data directory is rolled back.
     pub fn durable_commit(&self) -> Option<LogPosition> {

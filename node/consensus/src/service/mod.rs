@@ -396,7 +396,7 @@ fn encode_append_reply(
         result: Some(outcome),
         lease_ms: u32::try_from(member.lease_duration.as_millis()).unwrap_or(u32::MAX),
         unix_ms: member.clock.unix_ms(),
-        has_apply_backlog: member.election_gate.is_recovering()
+        has_apply_backlog: !member.election_gate.has_usable_state()
             || member.apply_backlog.exists(|index| member.applied.has_applied(index)),
     }
 }
