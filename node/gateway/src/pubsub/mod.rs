@@ -9,7 +9,7 @@
 //!
 //! # Between nodes
 //!
-//! Every node has a stream to every other node ([`relay`]), each on a dedicated connection. It
+//! Every node has a stream to every other node ([`relay`]), apart from other bus traffic. It
 //! forwards only the messages that the peer is interested in. Nodes announce which names have
 //! subscribers ([`interest`]): the full set when a stream opens, and changes after that. Until a
 //! peer's interest is known, it receives everything.
@@ -23,8 +23,8 @@
 //! It therefore gets the messages of scripts and transactions from the log of its own node, or
 //! from the [feed](crate::proxy::feed) of another shard.
 //!
-//! Invariant: only a subscription's confirmation waits for other nodes, and for at most
-//! [`ACK_TIMEOUT`].
+//! Invariant: a stalled node delays no client for long. A subscription's confirmation waits for at
+//! most [`ACK_TIMEOUT`], and so does a publisher for [congested](PubSub::is_congested) nodes.
 
 pub(crate) mod backlog;
 mod hub;
@@ -40,6 +40,7 @@ use std::time::Duration;
 
 use quoris_cluster::Cluster;
 use quoris_types::RaftId;
+use tokio::time::{Instant, sleep};
 
 use self::backlog::Backlog;
 pub use self::hub::{Announcement, Hub};
@@ -54,6 +55,9 @@ use crate::session::{Kind, Session};
 /// How long a subscription waits for other nodes to acknowledge it. A node that misses this
 /// deadline is about to lose its stream, and learns of the subscription on the next one.
 pub(crate) const ACK_TIMEOUT: Duration = Duration::from_millis(250);
+
+const CONGESTION_TIMEOUT: Duration = Duration::from_millis(250);
+const CONGESTION_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Delivers published messages to local subscribers, other nodes and Redis replicas.
 pub struct PubSub {
@@ -90,6 +94,21 @@ impl PubSub {
         self.relay.publish(kind, (channel, payload), /* is_logged */ false);
         self.redis_replicas.on_message(kind, channel, payload);
         self.hub.deliver(kind, (channel, payload), publisher)
+    }
+
+    /// Whether a node with subscribers for `channel` has a long queue that still advances. The
+    /// publisher should then wait, because a full queue drops messages.
+    pub fn is_congested(&self, kind: Kind, channel: &[u8]) -> bool {
+        let peers = self.relay.peers.borrow();
+        peers.values().any(|peer| peer.is_congested() && peer.is_interested(kind, channel))
+    }
+
+    /// Waits for at most 250 ms, so that faster publishers cannot starve this one.
+    pub async fn wait_while_congested(&self, kind: Kind, channel: &[u8]) {
+        let deadline = Instant::now() + CONGESTION_TIMEOUT;
+        while self.is_congested(kind, channel) && Instant::now() < deadline {
+            sleep(CONGESTION_POLL_INTERVAL).await;
+        }
     }
 
     /// Publishes a message of an applied log entry. The proposer sends it to all subscribers except

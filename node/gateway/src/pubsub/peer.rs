@@ -5,15 +5,21 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use quoris_proto::pubsub as wire;
 use quoris_proto::pubsub::change::Kind as WireKind;
 use quoris_types::RaftId;
+use tokio::time::Instant;
 
 use super::{Kind, pattern_matches};
 
 /// Limit on the bytes queued for one node. Beyond it, the oldest messages are dropped.
 const QUEUE_BYTES_MAX: usize = 32 << 20;
+/// Publishers wait while more than this is queued for a node that is not stalled.
+const CONGESTED_BYTES: usize = 4 << 20;
+/// A node is stalled if its stream has taken no message for this long.
+const STALL_TIMEOUT: Duration = Duration::from_millis(250);
 /// A batch is sent once it reaches this size.
 const BATCH_BYTES: usize = 64 << 10;
 /// Bytes charged per message in addition to its channel and payload.
@@ -47,6 +53,8 @@ struct Queue {
     generation: u64,
     /// Messages dropped since the queue was last empty.
     dropped: u64,
+    /// When the stream last took a message, or the queue was last empty.
+    progress_at: Option<Instant>,
     waker: Option<Waker>,
 }
 
@@ -109,9 +117,20 @@ impl Peer {
         matching.map(|(name, _)| Rc::clone(name)).collect()
     }
 
+    /// Whether messages are published faster than this node receives them, so that slowing down the
+    /// publishers would prevent their loss.
+    pub(super) fn is_congested(&self) -> bool {
+        let queue = self.queue.borrow();
+        queue.bytes > CONGESTED_BYTES
+            && queue.progress_at.is_some_and(|at| at.elapsed() < STALL_TIMEOUT)
+    }
+
     /// Queues a message, dropping the oldest ones if the queue is full.
     pub(super) fn push(&self, publication: wire::Publication) {
         let queue = &mut *self.queue.borrow_mut();
+        if queue.messages.is_empty() {
+            queue.progress_at = Some(Instant::now());
+        }
         queue.bytes += charged_bytes(&publication);
         queue.messages.push_back(publication);
         while queue.bytes > QUEUE_BYTES_MAX && queue.messages.len() > 1 {
@@ -197,6 +216,7 @@ impl Peer {
             let (peer, dropped) = (self.id, std::mem::take(&mut queue.dropped));
             tracing::warn!(peer = %format_args!("{peer:016x}"), dropped, "dropped pub/sub messages for a slow node");
         }
+        queue.progress_at = Some(Instant::now());
         batch.acked_interest = ack.unwrap_or_default();
         Poll::Ready(Some(batch))
     }
@@ -262,6 +282,23 @@ mod tests {
         let batch = next_batch(&peer, new).expect("the stream is open");
         assert_eq!(batch.publications, [publication("a", "1")]);
         assert_eq!(batch.acked_interest, 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn long_queue_is_congested_only_while_it_advances() {
+        let peer = Peer::new(7);
+        let generation = peer.begin_stream();
+        let large = "x".repeat(CONGESTED_BYTES / 2);
+        peer.push(publication("a", &large));
+        assert!(!peer.is_congested());
+        (0..2).for_each(|_| peer.push(publication("a", &large)));
+        assert!(peer.is_congested());
+        tokio::time::advance(STALL_TIMEOUT).await;
+        assert!(!peer.is_congested(), "a stalled node does not delay publishers");
+        next_batch(&peer, generation);
+        assert!(peer.is_congested());
+        next_batch(&peer, generation);
+        assert!(!peer.is_congested());
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! PUBLISH and SPUBLISH.
 
+use std::rc::Rc;
+
 use quoris_engine::spec::{Channels, Flags, string};
 use quoris_engine::{Args, Result};
 use quoris_gateway::Outcome;
@@ -51,6 +53,9 @@ fn publish_message(
         // The messages of a node outside the cluster reach none of its subscribers.
         cx.gateway.check_membership()?;
     }
+    if !cx.session.in_exec.get() && cx.gateway.pubsub.is_congested(kind, &args[1]) {
+        return Ok(publish_and_wait(cx, kind, args));
+    }
     // Inside `EXEC` this reply is an array element, so no message may be written after it.
     // `CLIENT REPLY` would suppress such a message together with the reply.
     let appends_messages =
@@ -64,4 +69,19 @@ fn publish_message(
     // message.
     reply.raw(&messages);
     Ok(Outcome::Done)
+}
+
+/// Publishes a message, and delays the reply until the congestion has ended.
+fn publish_and_wait(cx: &NodeCx<'_>, kind: Kind, args: Args<'_>) -> Outcome {
+    let (server, session) = (Rc::clone(cx.server), Rc::clone(cx.session));
+    let (channel, payload) = (args[1].to_vec(), args[2].to_vec());
+    Outcome::Async(Box::pin(async move {
+        let pubsub = &server.gateway.pubsub;
+        let receivers = pubsub.publish(kind, &channel, &payload, None)
+            + pubsub.remote_receiver_count(&session, kind, &channel);
+        drop(payload);
+        pubsub.wait_while_congested(kind, &channel).await;
+        server.gateway.clients.reply(&session, |reply| reply.count(receivers));
+        Ok(())
+    }))
 }
