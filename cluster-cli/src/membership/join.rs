@@ -237,11 +237,12 @@ fn is_fully_joined(status: &ClusterStatus, id: &str) -> bool {
     is_voter().unwrap_or(false) && status.is_replicating(id)
 }
 
-/// Why a node that has responded does not serve clients, or why that is unknown.
+/// Why a node does not serve clients, or why that is unknown.
 fn health_problem(status: &ClusterStatus, id: &str) -> Option<String> {
-    match &status.report(id)?.health {
-        Ok(health) => health.unavailable.clone(),
-        Err(error) => Some(format!("CLUSTER HEALTH failed: {error}")),
+    match status.report(id).map(|report| &report.health) {
+        Some(Ok(health)) => health.unavailable.clone(),
+        Some(Err(error)) => Some(format!("CLUSTER HEALTH failed: {error}")),
+        None => Some("it does not respond".to_owned()),
     }
 }
 
@@ -285,6 +286,7 @@ mod tests {
         assert!(is_fully_joined(&unverified, &id));
         unverified.nodes[2].report.as_mut().expect("it responded").health = Err("NOPERM".into());
         assert!(!is_fully_joined(&unverified, &id));
+        assert_eq!(health_problem(&status, "unknown").as_deref(), Some("it does not respond"));
         let new_node = status.nodes[2].report.as_mut().expect("the node responded");
         new_node.view.shards[0].id = "its own".into();
         assert!(!is_fully_joined(&status, &id), "the node has not accepted its invitation yet");
