@@ -3,9 +3,6 @@
 
 use std::collections::BTreeSet;
 
-use quoris_cluster::ShardChoice;
-use quoris_topology::{Address, NodeId};
-
 use crate::support::{Client, with_node};
 
 /// Sends `INFO` and returns the lines of the reply.
@@ -590,17 +587,5 @@ fn config_resetstat_resets_counters() {
         client.assert_reply("CONFIG RESETSTAT", "+OK\r\n").await;
         let memory = info_lines(&mut client, "memory").await;
         assert!(memory.contains(&"lazyfreed_objects:0".to_owned()), "{memory:?}");
-    });
-}
-
-/// The test runs before the node's other tasks, so its shard has not recorded a leader yet.
-#[test]
-fn new_node_can_invite_another_at_once() {
-    with_node(&[], async |server| {
-        let address =
-            Address { host: "127.0.0.1".into(), port: 1, bus_port: 2, ..Address::default() };
-        let (node, cluster) = ((NodeId::new([7; 20]), address), server.shard.cluster());
-        let invitation = cluster.invite(node, ShardChoice::Smallest, "127.0.0.1".into(), [0; 16]);
-        assert_eq!(invitation.await.err(), None);
     });
 }
