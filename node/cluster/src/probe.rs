@@ -110,12 +110,13 @@ impl Cluster {
         let requests = to_ping.map(async |node| {
             // A peer that is known to be down must not delay every probe.
             let time_limit = if is_reachable(node.id) { PROBE_TIMEOUT } else { PROBE_TIMEOUT / 4 };
-            let result = timeout(time_limit, ping(self.gossip.clone(), node.id)).await;
-            result.is_err().then_some(node.id)
+            let is_blocked = self.peers.has_blocked_port(node.id.raft_id());
+            let test = async { tokio::join!(is_blocked, ping(self.gossip.clone(), node.id)).0 };
+            timeout(time_limit, test).await.unwrap_or(true).then_some(node.id)
         });
-        let timed_out: Vec<NodeId> = join_all(requests).await.into_iter().flatten().collect();
+        let failed: Vec<NodeId> = join_all(requests).await.into_iter().flatten().collect();
         let unreachable =
-            others().filter(|node| timed_out.contains(&node.id) || !is_reachable(node.id));
+            others().filter(|node| failed.contains(&node.id) || !is_reachable(node.id));
         let peer = |node: &Node| UnreachablePeer {
             id: node.id.to_string(),
             bus: self.addresses.bus_address(node.id.raft_id()).unwrap_or_default(),

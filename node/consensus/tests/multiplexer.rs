@@ -280,7 +280,9 @@ fn plaintext_connection_serves_no_node_that_needs_tls() {
         let plaintext = caller.open_stream(&lenient).await;
         caller.peers.tls().set_encryption(Encryption::On);
         plaintext.wait_until_closed().await;
-        assert!(caller.reaches(&strict).await);
+        let mut encrypted = caller.open_stream(&strict).await;
+        caller.peers.tls().set_encryption(Encryption::Required);
+        assert!(encrypted.is_open().await);
     });
 }
 
@@ -293,6 +295,8 @@ fn node_with_a_closed_port_is_unreachable() {
         machine.0.0.lock().unwrap().insert(blocked.id, ([127, 0, 0, 1], 1).into());
         assert!(caller.reaches(&open).await);
         assert!(!caller.reaches(&blocked).await);
+        assert!(caller.peers.has_blocked_port(blocked.id).await);
+        assert!(!caller.peers.has_blocked_port(open.id).await);
     });
 }
 

@@ -227,6 +227,15 @@ impl Peers {
         }
     }
 
+    /// Whether the bus port of `target` is unreachable although a ping may succeed, because it uses a
+    /// shared connection to the port of another node.
+    pub async fn has_blocked_port(&self, target: RaftId) -> bool {
+        let (Some(_), Ok(address)) = (self.multiplexer(), self.address(target)) else {
+            return false;
+        };
+        self.0.dialer.probe(&address).await.is_err()
+    }
+
     /// Whether a TCP connection to `target` is refused, which means that no process listens there.
     pub async fn refuses_connections(&self, target: RaftId) -> bool {
         let Ok(address) = self.address(target) else { return false };

@@ -98,12 +98,12 @@ impl BusTls {
         self.accepted().first().cloned()
     }
 
-    /// Changes the mode. A change closes all outgoing connections, so that they reconnect in the
-    /// new mode.
+    /// Changes the mode. Turning TLS on or off closes all outgoing connections, so that they
+    /// reconnect in the new mode.
     pub fn set_encryption(&self, encryption: Encryption) {
         let mut current = self.0.encryption.write().expect("the mutex is not poisoned");
-        if *current != encryption {
-            *current = encryption;
+        let previous = std::mem::replace(&mut *current, encryption);
+        if (previous == Encryption::Off) != (encryption == Encryption::Off) {
             let outgoing =
                 std::mem::take(&mut *self.0.outgoing.lock().expect("the mutex is not poisoned"));
             outgoing.iter().filter_map(Weak::upgrade).for_each(|connection| connection.close());
