@@ -110,8 +110,10 @@ impl Cluster {
         let requests = to_ping.map(async |node| {
             // A peer that is known to be down must not delay every probe.
             let time_limit = if is_reachable(node.id) { PROBE_TIMEOUT } else { PROBE_TIMEOUT / 4 };
-            let is_blocked = self.peers.has_blocked_port(node.id.raft_id());
-            let test = async { tokio::join!(is_blocked, ping(self.gossip.clone(), node.id)).0 };
+            let test = async {
+                ping(self.gossip.clone(), node.id).await;
+                is_reachable(node.id) && self.peers.has_blocked_port(node.id.raft_id()).await
+            };
             timeout(time_limit, test).await.unwrap_or(true).then_some(node.id)
         });
         let failed: Vec<NodeId> = join_all(requests).await.into_iter().flatten().collect();

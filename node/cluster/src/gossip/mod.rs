@@ -180,6 +180,7 @@ pub(crate) async fn ping(gossip: Rc<Gossip>, node: NodeId) {
     let is_reported = gossip.state.reported_unreachable.borrow_mut().remove(&node);
     match result {
         Ok(payload) => {
+            gossip.state.limits.record_round_trip(started_at.elapsed());
             let offset = gossip.apply_gossip(node, payload, true);
             gossip.monitor.detector_mut().on_pong(node, offset, now);
         }

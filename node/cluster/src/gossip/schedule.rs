@@ -12,6 +12,7 @@
 //!
 //! In a large cluster, [`PingLimits`] spreads out the bursts.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::time::Duration;
@@ -77,22 +78,33 @@ pub(super) struct PingLimits {
     reachable: Semaphore,
     /// These pings need a new connection.
     unreachable: Semaphore,
+    /// A moving average over the answered pings.
+    round_trip: Cell<Duration>,
 }
 
 impl Default for PingLimits {
     fn default() -> Self {
-        Self { reachable: Semaphore::new(2), unreachable: Semaphore::new(1) }
+        Self {
+            reachable: Semaphore::new(2),
+            unreachable: Semaphore::new(1),
+            round_trip: Cell::default(),
+        }
     }
 }
 
 impl PingLimits {
-    /// Runs `ping` in its turn. A slow one stops counting, so that failed peers delay the others only
-    /// briefly.
+    pub(super) fn record_round_trip(&self, duration: Duration) {
+        self.round_trip.update(|average| (average * 3 + duration) / 4);
+    }
+
+    /// Runs `ping` in its turn. One that is much slower than usual stops counting, so that failed
+    /// peers delay the others only briefly. If all are slow, more pings would add to the overload.
     pub(super) async fn run<T>(&self, is_reachable: bool, ping: impl Future<Output = T>) -> T {
         let (permits, hold_ms) =
             if is_reachable { (&self.reachable, 100) } else { (&self.unreachable, 500) };
         let (permit, mut ping) = (permits.acquire().await, pin!(ping));
-        let result = timeout(Duration::from_millis(hold_ms), &mut ping).await;
+        let hold = Duration::from_millis(hold_ms).max(self.round_trip.get() * 4);
+        let result = timeout(hold, &mut ping).await;
         drop(permit);
         match result {
             Ok(result) => result,
@@ -140,6 +152,11 @@ mod tests {
         let pings =
             [false, false, false, true].map(|is_reachable| limits.run(is_reachable, unanswered()));
         assert_eq!(futures::future::join_all(pings).await, [0, 500, 1000, 0]);
+
+        limits.record_round_trip(Duration::from_millis(800));
+        let started_ms =
+            futures::future::join_all([(); 3].map(|()| limits.run(true, unanswered()))).await;
+        assert_eq!(started_ms[2] - started_ms[0], 800, "slow replies lower the rate");
     }
 
     #[test]
