@@ -226,7 +226,7 @@ impl Node {
     }
 }
 
-/// What the process provides for the successive starts of one node.
+/// The state of a node that is kept across its restarts within one process.
 pub struct ProcessState {
     multiplexer: Option<Multiplexer>,
     /// The limit on unauthenticated connections to the cluster bus.

@@ -13,7 +13,7 @@
 //! Writes are never undone in memory, because a copy of a large collection would cost O(n). If the
 //! entry is rejected or overwritten, or a script that has written is killed, the node transfers its
 //! leadership and restarts in place from its snapshot and its committed log. With `persistence none`
-//! it receives the state of the next leader, so a script cannot be killed if there is none.
+//! it receives the state of the next leader, so a batch waits until one could be elected.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -41,8 +41,9 @@ use crate::headroom::Headroom;
 use crate::host::HostLink;
 use crate::sequencer::{Reservation, Sequencer, to_engine_stamp};
 
-/// How often a batch checks whether a snapshot that excludes writes has ended.
-const SNAPSHOT_POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// How often a batch checks whether a snapshot that excludes writes has ended, or whether followers
+/// have caught up.
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// An upper bound of what an entry holds besides writes: its term and predecessor, and the replies to
 /// forwarded requests.
@@ -245,9 +246,10 @@ impl Speculator {
     async fn next_reservation(&self) -> (Reservation, Term) {
         let (group, sequencer) = (self.group.get(), &self.sequencer);
         let mut raft_state = group.watch();
-        let mut confirmed_tag = None;
+        let (mut confirmed_tag, mut waiting_since) = (None, None);
         loop {
             let Some(reservation) = sequencer.first_reservation() else {
+                waiting_since = None;
                 sequencer.changed().await;
                 continue;
             };
@@ -276,7 +278,15 @@ impl Speculator {
                 yield_now().await;
             } else if self.is_snapshot_exclusive.get() && self.engine.borrow().is_writing_snapshot()
             {
-                sleep(SNAPSHOT_POLL_INTERVAL).await;
+                sleep(POLL_INTERVAL).await;
+            } else if !group.can_restart_safely() && group.has_other_voters() {
+                // An endless script could not be stopped, and would keep them from catching up.
+                let limit = self.cluster.peers.timing().leaderless_timeout();
+                if waiting_since.get_or_insert_with(Instant::now).elapsed() < limit {
+                    sleep(POLL_INTERVAL).await;
+                } else {
+                    self.sequencer.reject_reservation();
+                }
             } else if confirmed_tag == Some(reservation.tag) || group.can_read(Instant::now()) {
                 return (reservation, term);
             } else {

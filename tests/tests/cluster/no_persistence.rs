@@ -22,6 +22,8 @@ const KEYS: usize = 400;
 const VALUE_BYTES: usize = 64 << 10;
 const VALUE_WORD: &str = "confidential";
 
+const ENDLESS_SCRIPT: [&str; 3] = ["EVAL", "redis.call('SET', 'a', 1) while true do end", "0"];
+
 /// Starts a shard of three nodes with [`KEYS`] keys. Returns the leader's index first.
 fn start_filled_shard() -> (Cluster, [usize; 3]) {
     let cluster = Cluster::start(1, 3, &ARGUMENTS);
@@ -270,8 +272,10 @@ fn scripts_that_are_killed_on_successive_leaders_keep_a_copy_of_the_data() {
     let kill_script = |node| {
         let mut script = RespConnection::connect(node).ok()?;
         query(node, "SET key:0 1").ok().filter(|reply| text(reply) == "OK")?;
-        script.send(b"EVAL \"redis.call('SET', 'a', 1) while true do end\" 0\r\n").ok()?;
-        let mut replies = (0..1000).map(|_| query_text(node, "SCRIPT KILL"));
+        let script = std::thread::spawn(move || script.call(&ENDLESS_SCRIPT));
+        // The script can wait for a follower before it starts, or be rejected.
+        let kill = || (!script.is_finished()).then(|| query_text(node, "SCRIPT KILL"));
+        let mut replies = std::iter::from_fn(kill);
         replies.find(|reply| !reply.starts_with("NOTBUSY"))
     };
     let mut previous = None;
@@ -288,6 +292,27 @@ fn scripts_that_are_killed_on_successive_leaders_keep_a_copy_of_the_data() {
     }
     let running = cluster.nodes.iter().filter(|node| node.pid().is_some());
     running.for_each(|node| wait_until_voting(node, KEYS));
+}
+
+/// Each stop makes a leader discard its data, so the third one has the only copy at first.
+#[test]
+fn endless_script_that_is_retried_on_every_leader_is_always_stopped() {
+    let (cluster, _) = start_filled_shard();
+    for node in &cluster.nodes {
+        wait_until_voting(node, KEYS);
+        assert_eq!(query_text(node.address(), "CONFIG SET script-time-limit 1"), "OK");
+    }
+    let is_stopped = |node: &Node| {
+        let reply =
+            RespConnection::connect(node.address()).and_then(|mut it| it.call(&ENDLESS_SCRIPT));
+        reply.is_ok_and(|reply| text(&reply).contains("script-time-limit"))
+    };
+    for _ in 0..6 {
+        wait::until("a leader stops the script", || {
+            cluster.nodes.iter().any(is_stopped).then_some(())
+        });
+    }
+    cluster.nodes.iter().for_each(|node| wait_until_voting(node, KEYS));
 }
 
 #[test]

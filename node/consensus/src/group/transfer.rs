@@ -177,11 +177,14 @@ impl GroupHandle {
     }
 
     /// Whether this leader can restart without the loss of a committed entry: its log is on disk, or
-    /// another voter is ready to take over.
+    /// enough other voters are ready to elect one of them with this node's vote.
     pub fn can_restart_safely(&self) -> bool {
+        if !self.is_in_memory() {
+            return true;
+        }
         let voters = self.0.raft_state.borrow().voters.clone();
-        !self.is_in_memory()
-            || voters.into_iter().any(|node| node != self.0.me && self.is_nearly_caught_up(node))
+        let is_ready = |node: &&RaftId| **node != self.0.me && self.is_nearly_caught_up(**node);
+        voters.iter().filter(is_ready).count() >= (voters.len() / 2).max(1)
     }
 
     /// Transfers leadership whenever this node is elected while it is still applying its log and a
