@@ -6,8 +6,9 @@ use std::sync::{Arc, Condvar, Mutex};
 
 use quoris_env::{Exit, Offload};
 use quoris_storage::{Disk, DiskFile, DiskLock, OpenMode};
+use quoris_tests::ports::free_port;
 
-use crate::support::{Client, free_port, run_local, start_node, test_env};
+use crate::support::{Client, run_local, start_node, test_env};
 
 const LOADING: &str = "-LOADING Redis is loading the dataset in memory\r\n";
 

@@ -15,6 +15,7 @@ use quoris_config::Config;
 use quoris_env::Exit;
 use quoris_server::Node;
 use quoris_storage::{Disk, MemoryDisk, OpenMode};
+use quoris_tests::ports::free_port;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -23,7 +24,7 @@ use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
-use crate::support::{Client, free_port, run_local, start_node, test_env_on};
+use crate::support::{Client, run_local, start_node, test_env_on};
 
 /// The TLS flags of every node in these tests.
 const TLS_FLAGS: [&str; 8] = [

@@ -2,11 +2,9 @@
 //! that loses unsynced data.
 
 use std::cell::Cell;
-use std::net::TcpListener;
 use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU16, Ordering};
 use std::thread::JoinHandle;
 
 use quoris_commands::Server;
@@ -18,6 +16,7 @@ use quoris_resp::encode_command;
 use quoris_server::{Node, SystemClock};
 use quoris_shard::testing;
 use quoris_storage::{DataDir, DiskMeta, MemoryDisk};
+use quoris_tests::ports::free_port;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::cluster::connection::Connection;
@@ -200,16 +199,4 @@ async fn apply_corruptions(server: &Server, injected: &mut mpsc::UnboundedReceiv
         drop(applier.finish());
     }
     std::future::pending().await
-}
-
-/// Returns a free port below the ephemeral range.
-fn free_port() -> u16 {
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    let first = 20_000 + (std::process::id() % 100) as u16 * 100;
-    loop {
-        let port = first + NEXT.fetch_add(1, Ordering::Relaxed);
-        if TcpListener::bind(("127.0.0.1", port)).is_ok() {
-            return port;
-        }
-    }
 }

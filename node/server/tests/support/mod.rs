@@ -102,11 +102,6 @@ pub fn run_local<F: Future>(future: F) -> F::Output {
     runtime.block_on(future)
 }
 
-pub fn free_port() -> u16 {
-    let listener = std::net::TcpListener::bind(("127.0.0.1", 0)).expect("failed to bind a port");
-    listener.local_addr().expect("the socket is bound").port()
-}
-
 /// Waits until exactly `count` clients are blocked on keys.
 pub async fn wait_until_blocked(server: &Server, count: usize) {
     wait_until_parked(server, |state| matches!(state, ConnectionState::Blocked { .. }), count)
