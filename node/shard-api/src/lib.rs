@@ -40,6 +40,6 @@ pub use self::request::{ForwardedRequest, ItemKind, Request, is_null_reply, pars
 pub use self::service::{
     Admission, BlockedRequest, Blocking, BlockingStats, FiberResult, KeyCheck, LeaderState,
     Leadership, Memory, NoRoom, Reads, ReplicaState, RunningScript, Scripts, ServiceState,
-    Sessions, ShardService, WatchStatus, Watches, Writes,
+    Sessions, ShardService, StopScriptError, WatchStatus, Watches, Writes,
 };
 pub use self::transaction::{Condition, Predicate, Transaction};

@@ -331,10 +331,19 @@ pub trait Sessions {
 }
 
 /// A script that has started and not finished.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RunningScript {
     pub started_at: Instant,
     pub is_function: bool,
+}
+
+/// Why a script was not stopped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StopScriptError {
+    /// It has finished in the meantime.
+    NotRunning,
+    /// It has written, and discarding its writes would lose the only copy of the data.
+    OnlyCopy,
 }
 
 /// The reply of a closure that runs scripts.
@@ -375,9 +384,12 @@ pub trait Scripts<C> {
     /// The encoded request of the running script if it is a function, and otherwise nothing.
     fn running_function_request(&self) -> Vec<u8>;
 
-    /// Ends the running script. If it has written, its batch is discarded. Returns false if that
-    /// would lose the only copy of the data.
-    fn kill_script(&self) -> bool;
+    /// Ends `script`. If it has written, its batch is discarded, which with `persistence none` first
+    /// needs a reply from the followers.
+    fn kill_script(
+        self: Rc<Self>,
+        script: RunningScript,
+    ) -> LocalBoxFuture<'static, std::result::Result<(), StopScriptError>>;
 
     /// Whether the running script has been told to end.
     fn is_script_stopped(&self) -> bool;

@@ -224,7 +224,7 @@ impl ReplicaVerifier {
         if group.is_in_memory() {
             group.prepare_reload();
             // The restart discards the state, so another replica must be able to take over.
-            while group.is_leader() && !group.can_restart_safely() {
+            while group.is_leader() && !group.confirm_safe_restart().await {
                 sleep(CATCH_UP_POLL_INTERVAL).await;
             }
             return self.cluster.drain.transfer_all_leadership().await;

@@ -259,6 +259,66 @@ fn script_that_has_written_to_the_only_copy_cannot_be_killed() {
     assert!(query_text(node.address(), "SCRIPT KILL").starts_with("UNKILLABLE"));
 }
 
+/// Starts a shard of `size` nodes whose leader runs [`ENDLESS_SCRIPT`] without a time limit. Returns
+/// the leader's index first.
+fn start_busy_shard(size: usize) -> (Cluster, Vec<usize>) {
+    let limits = ["--busy-reply-threshold", "1", "--script-time-limit", "0"];
+    let cluster = Cluster::start(1, size, &[&ARGUMENTS[..], &limits].concat());
+    let leader = cluster.leader_of("key");
+    let address = cluster.nodes[leader].address();
+    fill(address);
+    cluster.nodes.iter().for_each(|node| wait_until_voting(node, KEYS));
+    let mut conn = RespConnection::connect(address).expect("failed to connect");
+    // The script is rejected while the followers are not ready.
+    std::thread::spawn(move || {
+        while conn.call(&ENDLESS_SCRIPT).is_ok_and(|it| text(&it).starts_with("TRYAGAIN")) {}
+    });
+    wait::until("the script runs", || {
+        query_text(address, "PING").starts_with("BUSY").then_some(())
+    });
+    (cluster, (0..size).map(|step| (leader + step) % size).collect())
+}
+
+/// The leader has recent acknowledgements from the failed followers when `SCRIPT KILL` arrives.
+#[test]
+fn script_is_not_killed_just_after_a_quorum_has_failed() {
+    for (size, failures) in [(3, 2), (5, 3)] {
+        let (mut cluster, nodes) = start_busy_shard(size);
+        nodes[1..=failures].iter().for_each(|node| cluster.nodes[*node].kill());
+        let reply = query_text(cluster.nodes[nodes[0]].address(), "SCRIPT KILL");
+        assert!(reply.starts_with("UNKILLABLE"), "{size} nodes: {reply}");
+    }
+}
+
+#[test]
+fn script_is_killed_without_data_loss_after_a_minority_has_failed() {
+    let (mut cluster, nodes) = start_busy_shard(5);
+    nodes[1..=2].iter().for_each(|node| cluster.nodes[*node].kill());
+    wait::until("the script is killed", || {
+        (query_text(cluster.nodes[nodes[0]].address(), "SCRIPT KILL") == "OK").then_some(())
+    });
+    let running = cluster.nodes.iter().filter(|node| node.pid().is_some());
+    running.for_each(|node| wait_until_voting(node, KEYS));
+}
+
+/// The restarted followers need a snapshot, which the leader cannot send during the script.
+#[test]
+fn check_reports_a_script_on_the_leader_with_the_only_copy() {
+    let (mut cluster, nodes) = start_busy_shard(3);
+    nodes[1..].iter().for_each(|node| cluster.nodes[*node].kill());
+    nodes[1..].iter().for_each(|node| cluster.nodes[*node].restart());
+    let [leader, follower] = [0, 1].map(|index| cluster.nodes[nodes[index]].address().to_string());
+    let output = wait::until("all nodes respond", || {
+        Some(cli(&["doctor", &follower])).filter(|output| {
+            output.stdout.contains(&format!("{leader} of shard A is running a long script"))
+                && !output.stdout.contains("unreachable")
+        })
+    });
+    assert!(output.stdout.contains("only copy"), "{output:?}");
+    assert!(!output.stdout.contains("resume"), "{output:?}");
+    assert_eq!(cli(&["check", &follower]).code, Some(1));
+}
+
 /// The first leader still replies to the second one shortly before it discards its data.
 #[test]
 fn scripts_that_are_killed_on_successive_leaders_keep_a_copy_of_the_data() {

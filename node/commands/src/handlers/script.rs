@@ -1,9 +1,11 @@
 //! `SCRIPT KILL`, `FUNCTION KILL` and `FUNCTION STATS`.
 
+use std::rc::Rc;
+
 use quoris_engine::{Args, CommandError, Result};
 use quoris_gateway::{Outcome, node_error};
 use quoris_resp::Writer;
-use quoris_shard_api::parse_spans;
+use quoris_shard_api::{StopScriptError, parse_spans};
 
 use crate::declare::{Handler, NodeCx};
 
@@ -26,25 +28,30 @@ const UNKILLABLE: CommandError = CommandError::fixed(
      NOSAVE command.",
 );
 
-fn kill_script(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    kill(cx, reply, false)
+fn kill_script(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
+    kill(cx, false)
 }
 
-fn kill_function(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    kill(cx, reply, true)
+fn kill_function(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
+    kill(cx, true)
 }
 
-fn kill(cx: &NodeCx<'_>, reply: &mut Writer<'_>, is_function: bool) -> Result<Outcome> {
+fn kill(cx: &NodeCx<'_>, is_function: bool) -> Result<Outcome> {
     let service = &cx.gateway.service;
     let running = service.running_script().ok_or(NOT_BUSY)?;
     if running.is_function != is_function {
         return Err(node_error::busy(running.is_function));
     }
-    if !service.kill_script() {
-        return Err(UNKILLABLE);
-    }
-    reply.ok();
-    Ok(Outcome::Done)
+    let stopped = Rc::clone(service).kill_script(running);
+    let (server, session) = (Rc::clone(cx.server), Rc::clone(cx.session));
+    Ok(Outcome::Async(Box::pin(async move {
+        stopped.await.map_err(|error| match error {
+            StopScriptError::NotRunning => NOT_BUSY,
+            StopScriptError::OnlyCopy => UNKILLABLE,
+        })?;
+        server.gateway.clients.reply(&session, |reply| reply.simple("OK"));
+        Ok(())
+    })))
 }
 
 fn function_stats(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {

@@ -98,9 +98,14 @@ impl GroupHandle {
     }
 
     fn is_acknowledging(&self, member: RaftId) -> bool {
+        member == self.0.me || self.has_acknowledged_within(member, self.0.timing.election_max * 3)
+    }
+
+    /// Whether `member` has acknowledged a request that this leader sent at most `age_max` ago.
+    pub(super) fn has_acknowledged_within(&self, member: RaftId, age_max: Duration) -> bool {
         let metrics = self.0.raft.metrics();
         let metrics = metrics.borrow_watched();
         let acked = metrics.heartbeat.as_ref().and_then(|acked| *acked.get(&member)?);
-        member == self.0.me || acked.is_some_and(|at| at.elapsed() < self.0.timing.election_max * 3)
+        acked.is_some_and(|sent_at| sent_at.elapsed() <= age_max)
     }
 }

@@ -16,7 +16,6 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use quoris_types::{LogIndex, RaftId, Term};
 use tokio::time::{Instant, sleep};
@@ -178,12 +177,43 @@ impl GroupHandle {
 
     /// Whether this leader can restart without the loss of a committed entry: its log is on disk, or
     /// enough other voters are ready to elect one of them with this node's vote.
+    ///
+    /// A failed voter counts for up to an election timeout. Call
+    /// [`GroupHandle::confirm_safe_restart`] before discarding the state.
     pub fn can_restart_safely(&self) -> bool {
+        !self.is_in_memory() || self.has_successors(self.0.timing.election_max)
+    }
+
+    /// Like [`GroupHandle::can_restart_safely`], but counts only voters that acknowledge a request
+    /// sent after this call. Takes at most an election timeout, and does not wait if the log is on
+    /// disk.
+    pub async fn confirm_safe_restart(&self) -> bool {
         if !self.is_in_memory() {
             return true;
         }
+        let started_at = Instant::now();
+        if self.can_restart_safely() {
+            // A stopped group reports the error in its `RaftState`.
+            let _ = self.0.scope.run(self.0.raft.trigger().heartbeat()).await;
+        }
+        while self.can_restart_safely() && started_at.elapsed() < self.0.timing.election_max {
+            if self.has_successors(started_at.elapsed()) {
+                return true;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        false
+    }
+
+    /// Whether the other voters that are caught up, and have acknowledged a request of at most
+    /// `age_max`, form a quorum with this node.
+    fn has_successors(&self, age_max: Duration) -> bool {
         let voters = self.0.raft_state.borrow().voters.clone();
-        let is_ready = |node: &&RaftId| **node != self.0.me && self.is_nearly_caught_up(**node);
+        let is_ready = |node: &&RaftId| {
+            **node != self.0.me
+                && self.has_acknowledged_within(**node, age_max)
+                && self.is_nearly_caught_up(**node)
+        };
         voters.iter().filter(is_ready).count() >= (voters.len() / 2).max(1)
     }
 
@@ -231,14 +261,8 @@ impl GroupHandle {
     /// Whether `node` acknowledges heartbeats, lags by at most [`LAG_BYTES_MAX`] and has applied
     /// the committed entries.
     fn is_nearly_caught_up(&self, node: RaftId) -> bool {
-        let acked_at = {
-            let metrics = self.0.raft.metrics();
-            let metrics = metrics.borrow_watched();
-            metrics.heartbeat.as_ref().and_then(|acked| *acked.get(&node)?)
-        };
-        let is_responsive = acked_at.is_some_and(|at| at.elapsed() < self.0.timing.election_max);
         let matched = self.match_index(node);
-        is_responsive
+        self.has_acknowledged_within(node, self.0.timing.election_max)
             && !self.0.followers.has_apply_backlog(node)
             && matched.is_some()
             && self.0.store.bytes_after(matched) <= LAG_BYTES_MAX

@@ -62,12 +62,12 @@ impl<F: Frontend, T> ScriptFiber<F, T> {
             }
             let (now, limit) =
                 (Instant::now(), self.service.frontend().options().script_time_limit);
-            if scripts
-                .current
-                .get()
-                .is_some_and(|it| !limit.is_zero() && now - it.started_at >= limit)
+            if let Some(script) = scripts.current.get()
+                && !limit.is_zero()
+                && now - script.started_at >= limit
             {
-                self.service.try_stop_script(StopReason::TimeLimit);
+                // After a failure, the script continues and the next slice tries again.
+                let _ = self.service.stop_script(script, StopReason::TimeLimit).await;
             }
             self.service.frontend().on_event(ShardEvent::ScriptYielded);
             if let Some(result) = self.run_slice() {

@@ -3,11 +3,12 @@
 use std::io;
 use std::rc::Rc;
 
+use futures::future::LocalBoxFuture;
 use quoris_engine::{Args, Result};
 use quoris_resp::{Writer, encode_command};
 use quoris_shard_api::{
     Call, Client as _, CommandInfo, FiberResult, Frontend, ReadOnlyVariant, RunningScript, Scripts,
-    error,
+    StopScriptError, error,
 };
 use tokio::time::Instant;
 
@@ -64,14 +65,23 @@ impl<F: Frontend> Service<F> {
         ScriptEnd { result, is_stopped: is_aborted || stop_reason.is_some(), calls }
     }
 
-    /// Ends the running script, unless its writes could not be undone. Returns whether it did.
-    pub(super) fn try_stop_script(&self, reason: StopReason) -> bool {
-        let can_stop = !self.engine.borrow_uncommitted().has_script_written()
-            || self.group.get().can_restart_safely();
-        if can_stop {
-            self.scripts.stop(reason);
+    /// Ends `script`, unless its writes could not be undone.
+    pub(super) async fn stop_script(
+        &self,
+        script: RunningScript,
+        reason: StopReason,
+    ) -> std::result::Result<(), StopScriptError> {
+        let is_running = || self.scripts.current.get() == Some(script);
+        let has_written = is_running() && self.engine.borrow_uncommitted().has_script_written();
+        let can_stop = !has_written || self.group.get().confirm_safe_restart().await;
+        if !is_running() {
+            return Err(StopScriptError::NotRunning);
         }
-        can_stop
+        if !can_stop {
+            return Err(StopScriptError::OnlyCopy);
+        }
+        self.scripts.stop(reason);
+        Ok(())
     }
 
     /// Runs a script as a read at `now_ms`. Returns the keys that it read, if its client tracks
@@ -130,8 +140,11 @@ impl<F: Frontend> Scripts<F::Client> for Service<F> {
         self.scripts.function_request.borrow().clone()
     }
 
-    fn kill_script(&self) -> bool {
-        self.try_stop_script(StopReason::Killed)
+    fn kill_script(
+        self: Rc<Self>,
+        script: RunningScript,
+    ) -> LocalBoxFuture<'static, std::result::Result<(), StopScriptError>> {
+        Box::pin(async move { self.stop_script(script, StopReason::Killed).await })
     }
 
     fn is_script_stopped(&self) -> bool {
