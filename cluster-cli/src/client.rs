@@ -83,14 +83,16 @@ impl Client {
                     let error = reply_error(&self.nodes[0], command, &text);
                     match parse_redirect(&text) {
                         Some(target) => self.follow_redirect(&target).await,
-                        None if error.is_from_removed_node() => self.rotate_node(),
+                        None if error.is_from_removed_node() || error.is_from_busy_node() => {
+                            self.rotate_node()
+                        }
                         None if is_transient(&text) => {}
                         None => return Err(error),
                     }
                     error
                 }
                 Ok(reply) => return Ok(reply),
-                Err(error) if error.code == ErrorCode::Unreachable => {
+                Err(error) if error.code == ErrorCode::Unreachable || error.is_from_busy_node() => {
                     self.rotate_node();
                     unreachable_count += 1;
                     if unreachable_count < self.nodes.len() {

@@ -28,7 +28,8 @@ use crate::{
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Error codes after which a retry may succeed.
-const TRANSIENT_ERROR_CODES: [&str; 4] = ["TRYAGAIN", "LOADING", "CLUSTERDOWN", "MASTERDOWN"];
+const TRANSIENT_ERROR_CODES: [&str; 5] =
+    ["TRYAGAIN", "LOADING", "CLUSTERDOWN", "MASTERDOWN", "BUSY "];
 
 /// A safety limit, far above any reply to a single command that `cluster-cli` expects. Pipelines
 /// and replication streams are exempt, because they carry values of any size.

@@ -49,6 +49,11 @@ impl CliError {
         self.message.contains("was removed from its cluster")
     }
 
+    /// Whether the node refused because it is running a long script.
+    pub fn is_from_busy_node(&self) -> bool {
+        quoris_diagnostics::status::is_busy_error(&self.message)
+    }
+
     /// Creates an error with [`ErrorCode::Unfinished`].
     pub fn unfinished(message: impl Into<String>) -> Self {
         Self::new(ErrorCode::Unfinished, message)

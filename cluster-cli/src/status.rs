@@ -98,7 +98,7 @@ fn shard_rows(index: usize, shard: &Shard, status: &ClusterStatus) -> Vec<Vec<St
                 format_count(report.key_count),
                 format_bytes(report.memory_bytes),
             ],
-            Err(_) => ["unreachable".into(), lag, "-".into(), "-".into()],
+            Err(_) => [health_label(node, status).into(), lag, "-".into(), "-".into()],
         });
         row
     };

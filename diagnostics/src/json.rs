@@ -30,6 +30,7 @@ pub fn health_label(node_status: &MemberStatus, status: &ClusterStatus) -> &'sta
             .is_ok_and(|report| info_number(&report.server_info, field) == Some(1))
     };
     match () {
+        () if node_status.is_busy() => "busy",
         () if node_status.report.is_err() => "unreachable",
         () if has_flag("loading") => "loading",
         () if status.health(id).is_none() => "unknown",

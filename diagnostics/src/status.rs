@@ -117,6 +117,18 @@ pub struct MemberStatus {
     pub report: Result<NodeReport, String>,
 }
 
+impl MemberStatus {
+    /// Whether the node has refused to report because it is running a long script.
+    pub fn is_busy(&self) -> bool {
+        self.report.as_ref().is_err_and(|error| is_busy_error(error))
+    }
+}
+
+/// Whether an error message contains the `BUSY` reply of a server that is running a long script.
+pub fn is_busy_error(message: &str) -> bool {
+    message.contains("BUSY Redis is busy running a script")
+}
+
 /// The status of all nodes of a cluster, collected in one pass.
 #[derive(Debug)]
 pub struct ClusterStatus {
@@ -190,6 +202,11 @@ impl ClusterStatus {
 
     pub fn node(&self, id: &str) -> Option<&MemberStatus> {
         self.nodes.iter().find(|node_status| node_status.member.id == id)
+    }
+
+    /// Whether the member has responded, with a report or with `BUSY`.
+    pub fn is_reachable(&self, id: &str) -> bool {
+        self.node(id).is_some_and(|node| node.report.is_ok() || node.is_busy())
     }
 
     /// Iterates over the reports of the nodes that responded.

@@ -27,7 +27,7 @@ const STREAM_TYPES: [u8; 5] = [15, 19, 21, 26, 27];
 /// Whether an error reply means that the key is temporarily unavailable on this server.
 pub fn is_key_unavailable(error: &str) -> bool {
     let code = error.split(' ').next().unwrap_or_default();
-    ["MOVED", "ASK", "REDIRECT", "READONLY", "BUSY"].contains(&code)
+    ["MOVED", "ASK", "REDIRECT", "READONLY"].contains(&code)
 }
 
 /// Turns an error that a retry may overcome into `Ok(Err(reason))`. Any other ends the copy.

@@ -25,6 +25,10 @@ const IN_MEMORY_HINT: &str = "With persistence none, a restart discards a node's
                               of a shard have restarted, it resumes by itself without the data of \
                               nodes that stay unreachable.";
 
+const SCRIPT_HINT: &str = "Wait for the script, or send SCRIPT KILL or FUNCTION KILL to that node. \
+                           With persistence none, the reply UNKILLABLE means that the node has the \
+                           only copy of its shard's data, which a restart would discard.";
+
 /// Evaluates the shards, the topology group and the bus.
 pub fn check(status: &ClusterStatus) -> Vec<Finding> {
     let topology = GroupStatus::topology(status);
@@ -44,13 +48,11 @@ pub fn check(status: &ClusterStatus) -> Vec<Finding> {
         let effect = "Shards with a quorum still serve their keys, but nodes, slots, users and \
                       functions cannot be changed.";
         let voters: Vec<&str> = topology.voters().iter().map(String::as_str).collect();
-        findings.push(cannot_commit_finding(
-            "the topology group",
-            effect,
-            &topology,
-            &voters,
-            status,
-        ));
+        let name = "the topology group";
+        findings
+            .push(script_finding(name, &topology, &voters, status).unwrap_or_else(|| {
+                cannot_commit_finding(name, effect, &topology, &voters, status)
+            }));
     }
     findings.extend(check_bus(status));
     findings
@@ -75,7 +77,7 @@ fn check_shard(
         findings.extend(state.is_reconfiguring.then(|| reconfiguring_finding(name)));
     } else if shard.slots.is_empty()
         && topology.confirmed_leader().is_some()
-        && shard.members.iter().all(|member| status.report(&member.id).is_none())
+        && shard.members.iter().all(|member| !status.is_reachable(&member.id))
     {
         let finding = Finding::broken(
             format!("{name} owns no slots, and none of its nodes is reachable"),
@@ -91,7 +93,8 @@ fn check_shard(
         }
         let effect = "Its keys can be neither read nor written.";
         findings.push(
-            resuming_finding(name, &voters, status)
+            script_finding(name, &group, &voters, status)
+                .or_else(|| resuming_finding(name, &voters, status))
                 .unwrap_or_else(|| cannot_commit_finding(name, effect, &group, &voters, status)),
         );
     }
@@ -99,6 +102,24 @@ fn check_shard(
     findings
         .extend(members.filter_map(|member| check_member(member, name, &group, topology, status)));
     findings
+}
+
+/// Reports a group whose state is unknown because a long script occupies its leader, or any voter if
+/// no leader is known.
+fn script_finding(
+    name: &str,
+    group: &GroupStatus<'_>,
+    voters: &[&str],
+    status: &ClusterStatus,
+) -> Option<Finding> {
+    let busy = |id: &str| status.node(id).filter(|node| node.is_busy());
+    let text = if let Some(leader) = group.leader() {
+        format!("the leader of {name}, {}, is running a long script", busy(leader)?.member.address)
+    } else {
+        let address = &voters.iter().find_map(|id| busy(id))?.member.address;
+        format!("no leader of {name} is known, and {address} is running a long script")
+    };
+    Some(Finding::broken(text, format!("The node replies BUSY to its clients. {SCRIPT_HINT}")))
 }
 
 /// Whether the node responded, has `persistence none`, and has not caught up since its restart.
@@ -111,7 +132,7 @@ fn has_discarded_data(id: &str, status: &ClusterStatus) -> bool {
 /// too many voters have restarted for an ordinary election.
 fn resuming_finding(name: &str, voters: &[&str], status: &ClusterStatus) -> Option<Finding> {
     let (reachable, unreachable): (Vec<&str>, Vec<&str>) =
-        voters.iter().partition(|id| status.report(id).is_some());
+        voters.iter().partition(|id| status.is_reachable(id));
     let restarted = reachable.iter().filter(|id| has_discarded_data(id, status)).count();
     let size = voters.len();
     if reachable.len() * 2 <= size || restarted * 2 < size {
@@ -148,7 +169,7 @@ fn cannot_commit_finding(
     voters: &[&str],
     status: &ClusterStatus,
 ) -> Finding {
-    let is_unreachable = |id: &&str| status.report(id).is_none();
+    let is_unreachable = |id: &&str| !status.is_reachable(id);
     let unreachable: Vec<&str> = voters.iter().copied().filter(is_unreachable).collect();
     let has_lost_state = |id: &&&str| group.has_lost_state(id);
     let damaged = voters.iter().filter(has_lost_state).count();
@@ -240,8 +261,15 @@ fn check_member(
 ) -> Option<Finding> {
     let (id, address) = (&member.id, &member.address);
     let name = format!("{address} of {shard_name}");
-    let report = match &status.node(id)?.report {
+    let node = status.node(id)?;
+    let report = match &node.report {
         Ok(report) => report,
+        Err(_) if node.is_busy() => {
+            return Some(Finding::degraded(
+                format!("{name} is running a long script"),
+                SCRIPT_HINT,
+            ));
+        }
         Err(error) => {
             let text = format!("{name} is unreachable");
             if shard.replicates_to(id) {
@@ -428,6 +456,29 @@ mod tests {
         let recover = "cluster-cli recover 127.0.0.1:7000 127.0.0.1:7003 127.0.0.1:7004";
         let commands: Vec<_> = findings.iter().filter_map(|it| it.command.as_deref()).collect();
         assert_eq!(commands, [recover; 2]);
+    }
+
+    #[test]
+    fn a_node_that_runs_a_script_is_neither_restarted_nor_replaced() {
+        let leader = "broken: the leader of shard B, 127.0.0.1:7003, is running a long script";
+        let unknown = "broken: no leader of shard B is known, and 127.0.0.1:7003 is running a \
+                       long script";
+        for (busy, expected) in [
+            (3..4, leader),
+            (3..6, unknown),
+            (4..5, "degraded: 127.0.0.1:7004 of shard B is running a long script"),
+        ] {
+            let mut status = status_from_view(healthy_view());
+            for node in &mut status.nodes[busy] {
+                node.report = Err("BUSY Redis is busy running a script.".into());
+            }
+            let findings = check(&status);
+            assert_eq!(finding_lines(&findings)[0], expected);
+            for finding in findings {
+                assert!(finding.explanation.contains("SCRIPT KILL"), "{finding:?}");
+                assert_eq!(finding.command, None);
+            }
+        }
     }
 
     #[test]
