@@ -13,7 +13,7 @@ pub struct Proxy {
     pub port: u16,
     /// The open connections; `None` while blocked.
     connections: Arc<Mutex<Option<Vec<TcpStream>>>>,
-    is_dropped: Arc<AtomicBool>,
+    is_closed: Arc<AtomicBool>,
     may_mute: Arc<AtomicBool>,
 }
 
@@ -24,11 +24,11 @@ impl Proxy {
         let proxy = Proxy {
             port,
             connections: Arc::clone(&open),
-            is_dropped: Arc::default(),
+            is_closed: Arc::default(),
             may_mute: Arc::default(),
         };
         let may_mute = Arc::clone(&proxy.may_mute);
-        let is_dropped = Arc::clone(&proxy.is_dropped);
+        let is_closed = Arc::clone(&proxy.is_closed);
         let forward = move |client: TcpStream| -> io::Result<()> {
             let mut open = open.lock().expect("the lock is not poisoned");
             let Some(open) = open.as_mut() else { return Ok(()) };
@@ -49,7 +49,7 @@ impl Proxy {
         };
         std::thread::spawn(move || {
             let clients = listener.incoming().flatten();
-            for client in clients.take_while(|_| !is_dropped.load(Ordering::Relaxed)) {
+            for client in clients.take_while(|_| !is_closed.load(Ordering::Relaxed)) {
                 // If the target is down, the client sees its connection close.
                 let _ = forward(client);
             }
@@ -61,6 +61,13 @@ impl Proxy {
     /// connection.
     pub fn enable_muting(&self) {
         self.may_mute.store(true, Ordering::SeqCst);
+    }
+
+    /// Closes the port. Established connections keep working.
+    pub fn stop_listening(&self) {
+        self.is_closed.store(true, Ordering::Relaxed);
+        // Wakes the accepting thread.
+        let _ = TcpStream::connect(("127.0.0.1", self.port));
     }
 
     pub fn set_blocked(&self, is_blocked: bool) {
@@ -78,9 +85,7 @@ impl Proxy {
 impl Drop for Proxy {
     fn drop(&mut self) {
         self.set_blocked(true);
-        self.is_dropped.store(true, Ordering::Relaxed);
-        // Wakes the accepting thread.
-        let _ = TcpStream::connect(("127.0.0.1", self.port));
+        self.stop_listening();
     }
 }
 

@@ -8,6 +8,7 @@ use std::thread::JoinHandle;
 use quoris_tests::client::{RespConnection, query, text};
 use quoris_tests::node::Node;
 use quoris_tests::ports::free_port_range;
+use quoris_tests::proxy::Proxy;
 use quoris_tests::subprocess::cli;
 use quoris_tests::wait;
 
@@ -118,6 +119,31 @@ fn cluster_survives_host_crash() {
     writer.finish().assert_present_via(connect_to(&addresses));
     let status = hosts[0].terminate().expect("failed to send SIGTERM");
     assert!(status.success(), "{status}");
+}
+
+/// Pings still succeed, because they use an established, shared connection.
+#[test]
+fn check_reports_the_closed_bus_port_of_one_node_on_a_host() {
+    let [port, bus_port, announced] = [(); 3].map(|()| free_port_range(2));
+    let proxies = [0, 1].map(|node| {
+        Proxy::start(announced + node, SocketAddr::from(([127, 0, 0, 1], bus_port + node)))
+    });
+    let arguments = ["--cluster-announce-bus-port", &announced.to_string()];
+    let mut hosts = [(1, &arguments[..]), (2, &[])]
+        .map(|(host, arguments)| Node::prepare_host(host, [port, bus_port], 2, arguments));
+    for host in &mut hosts {
+        host.restart();
+        let second = SocketAddr::new(host.address().ip(), port + 1);
+        wait::until("the second node responds", || is_alive(second).then_some(()));
+    }
+    let [first, second] = hosts.each_ref().map(|host| host.address().to_string());
+    cli(&["create", "--yes", "--replicas", "0", &first, &second]).success();
+
+    proxies[1].stop_listening();
+    let finding = format!("the cluster bus at 127.0.0.1:{} is unreachable", announced + 1);
+    wait::until("check reports the port", || {
+        cli(&["check", &first]).stdout.contains(&finding).then_some(())
+    });
 }
 
 #[test]
