@@ -17,7 +17,7 @@ pub use quoris_diagnostics::reply::ReplyExt;
 use crate::{
     address::Address,
     credentials::Credentials,
-    diagnostics::{info_number, parse_info},
+    diagnostics::{info_number, is_busy_error, parse_info},
     endpoint::{Endpoint, Identity},
     error::{CliError, CliResult},
     tls::{self, Stream},
@@ -216,6 +216,10 @@ pub fn reply_error(address: &Address, command: &[&str], text: &str) -> CliError 
     } else if text.starts_with("CLUSTERDOWN This node was removed") {
         CliError::unreachable(format!(
             "{address} is no longer a member; name another node ({text})"
+        ))
+    } else if is_busy_error(text) {
+        CliError::unfinished(format!(
+            "{address} is running a long script; wait, or name another node ({text})"
         ))
     } else if is_transient(text) {
         CliError::unfinished(format!("{address} cannot serve {command} yet: {text}"))

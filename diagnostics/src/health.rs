@@ -55,6 +55,11 @@ impl<'a> GroupStatus<'a> {
         with_leader.max_by_key(|(_, state)| state.term)?.1.leader.as_deref()
     }
 
+    /// Whether any member reports that its leader has a quorum. This proves less than a probe.
+    pub fn has_quorum(&self) -> bool {
+        self.reports.iter().any(|(_, state)| state.has_quorum)
+    }
+
     /// Whether the member has received the leader's probe.
     pub fn replicates_to(&self, id: &str) -> bool {
         let members = self.confirmed_leader().and_then(|(_, state)| state.probe.as_ref());

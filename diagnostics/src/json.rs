@@ -23,6 +23,7 @@ pub fn health_label(node_status: &MemberStatus, status: &ClusterStatus) -> &'sta
     let shard = &status.view.shards[status.view.shard_index_of(id).expect("a member has a shard")];
     let topology = GroupStatus::topology(status);
     let misses_topology = topology.confirmed_leader().is_some() && !topology.replicates_to(id);
+    let leader = shard.leader().and_then(|leader| status.node(&leader.id));
     let has_flag = |field: &str| {
         node_status
             .report
@@ -35,6 +36,7 @@ pub fn health_label(node_status: &MemberStatus, status: &ClusterStatus) -> &'sta
         () if has_flag("loading") => "loading",
         () if status.health(id).is_none() => "unknown",
         () if status.health(id).and_then(local_fault).is_some() => "unavailable",
+        () if leader.is_some_and(MemberStatus::is_busy) => "leader busy",
         () if GroupStatus::shard(status, shard).confirmed_leader().is_none() => "no quorum",
         () if !status.is_replicating(id) || misses_topology => "not in sync",
         () if has_flag("quoris_draining") => "drained",

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::Finding;
+use super::{Finding, Severity};
 use crate::{
     health::{GroupStatus, local_fault},
     naming::shard_letter,
@@ -25,10 +25,6 @@ const IN_MEMORY_HINT: &str = "With persistence none, a restart discards a node's
                               of a shard have restarted, it resumes by itself without the data of \
                               nodes that stay unreachable.";
 
-const SCRIPT_HINT: &str = "Wait for the script, or send SCRIPT KILL or FUNCTION KILL to that node. \
-                           With persistence none, the reply UNKILLABLE means that the node has the \
-                           only copy of its shard's data, which a restart would discard.";
-
 /// Evaluates the shards, the topology group and the bus.
 pub fn check(status: &ClusterStatus) -> Vec<Finding> {
     let topology = GroupStatus::topology(status);
@@ -49,10 +45,12 @@ pub fn check(status: &ClusterStatus) -> Vec<Finding> {
                       functions cannot be changed.";
         let voters: Vec<&str> = topology.voters().iter().map(String::as_str).collect();
         let name = "the topology group";
-        findings
-            .push(script_finding(name, &topology, &voters, status).unwrap_or_else(|| {
-                cannot_commit_finding(name, effect, &topology, &voters, status)
-            }));
+        // A script does not block this group. It only keeps the leader from reporting.
+        let severity = if topology.has_quorum() { Severity::Degraded } else { Severity::Broken };
+        findings.push(match script_finding(name, &topology, &voters, status) {
+            Some(finding) => Finding { severity, ..finding },
+            None => cannot_commit_finding(name, effect, &topology, &voters, status),
+        });
     }
     findings.extend(check_bus(status));
     findings
@@ -113,13 +111,30 @@ fn script_finding(
     status: &ClusterStatus,
 ) -> Option<Finding> {
     let busy = |id: &str| status.node(id).filter(|node| node.is_busy());
-    let text = if let Some(leader) = group.leader() {
-        format!("the leader of {name}, {}, is running a long script", busy(leader)?.member.address)
+    let node = group.leader().map_or_else(|| voters.iter().find_map(|id| busy(id)), busy)?;
+    let Member { id, address, .. } = &node.member;
+    let text = if group.leader().is_some() {
+        format!("the leader of {name}, {address}, is running a long script")
     } else {
-        let address = &voters.iter().find_map(|id| busy(id))?.member.address;
         format!("no leader of {name} is known, and {address} is running a long script")
     };
-    Some(Finding::broken(text, format!("The node replies BUSY to its clients. {SCRIPT_HINT}")))
+    let advice = script_advice(id, status);
+    Some(Finding::broken(
+        text,
+        format!("The node replies BUSY to clients and health checks. {advice}"),
+    ))
+}
+
+fn script_advice(id: &str, status: &ClusterStatus) -> String {
+    let advice = "Wait for the script, or send SCRIPT KILL or FUNCTION KILL to that node.";
+    let shard = status.view.shard_index_of(id).map(|index| &status.view.shards[index]);
+    if shard.and_then(|shard| status.persistence(shard)).is_some_and(|value| value != "none") {
+        return advice.to_owned();
+    }
+    format!(
+        "{advice} With persistence none, the reply UNKILLABLE means that the node has the only copy \
+         of its shard's data, which a restart would discard."
+    )
 }
 
 /// Whether the node responded, has `persistence none`, and has not caught up since its restart.
@@ -265,10 +280,8 @@ fn check_member(
     let report = match &node.report {
         Ok(report) => report,
         Err(_) if node.is_busy() => {
-            return Some(Finding::degraded(
-                format!("{name} is running a long script"),
-                SCRIPT_HINT,
-            ));
+            let text = format!("{name} is running a long script");
+            return Some(Finding::degraded(text, script_advice(id, status)));
         }
         Err(error) => {
             let text = format!("{name} is unreachable");
@@ -479,6 +492,16 @@ mod tests {
                 assert_eq!(finding.command, None);
             }
         }
+    }
+
+    #[test]
+    fn a_script_on_the_topology_leader_only_degrades_the_topology_group() {
+        let mut status = status_from_view(healthy_view());
+        status.nodes[0].report = Err("BUSY Redis is busy running a script.".into());
+        let text = "the leader of the topology group, 127.0.0.1:7000, is running a long script";
+        assert!(finding_lines(&check(&status)).contains(&format!("degraded: {text}")));
+        (1..6).for_each(|node| health(&mut status, node).topology.has_quorum = false);
+        assert!(finding_lines(&check(&status)).contains(&format!("broken: {text}")));
     }
 
     #[test]
