@@ -63,6 +63,12 @@ impl Server {
         self.stop.request(exit);
     }
 
+    /// Declares that the node will stop soon. It keeps serving, but fails its health checks and no
+    /// longer takes over the leadership of its shard.
+    pub fn prepare_stop(&self) {
+        self.shard.try_group().inspect(|group| group.prepare_stop());
+    }
+
     /// Returns a receiver that holds the exit reason once a stop has been requested.
     pub fn stopped(&self) -> watch::Receiver<Option<Exit>> {
         self.stop.subscribe()

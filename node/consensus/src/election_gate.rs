@@ -27,7 +27,7 @@ struct Inner {
     campaign_disabled: AtomicBool,
     is_suspended: AtomicBool,
     is_recovering: AtomicBool,
-    is_reloading: AtomicBool,
+    is_stopping: AtomicBool,
     /// The member from which the group resumes, or [`NO_LEADER`].
     survivor: AtomicU64,
 }
@@ -40,7 +40,7 @@ impl ElectionGate {
             campaign_disabled: AtomicBool::new(false),
             is_suspended: AtomicBool::new(false),
             is_recovering: AtomicBool::new(false),
-            is_reloading: AtomicBool::new(false),
+            is_stopping: AtomicBool::new(false),
             survivor: AtomicU64::new(NO_LEADER),
         }))
     }
@@ -71,14 +71,18 @@ impl ElectionGate {
         self.0.is_recovering.store(is_recovering, Ordering::Relaxed);
     }
 
-    /// See [`GroupHandle::prepare_reload`](crate::GroupHandle::prepare_reload).
-    pub(crate) fn set_reloading(&self) {
-        self.0.is_reloading.store(true, Ordering::Relaxed);
+    /// See [`GroupHandle::prepare_stop`](crate::GroupHandle::prepare_stop).
+    pub(crate) fn set_stopping(&self) {
+        self.0.is_stopping.store(true, Ordering::Relaxed);
     }
 
-    /// Whether the node has a state that it could serve as the leader.
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.0.is_stopping.load(Ordering::Relaxed)
+    }
+
+    /// Whether the node has a state that it could serve as the leader, and will keep it.
     pub(crate) fn has_usable_state(&self) -> bool {
-        !self.is_recovering() && !self.0.is_reloading.load(Ordering::Relaxed)
+        !self.is_recovering() && !self.is_stopping()
     }
 
     /// Sets the one candidate for which this node votes while it is recovering; see

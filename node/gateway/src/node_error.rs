@@ -37,7 +37,7 @@ errors! {
     DIVERGED = "CLUSTERDOWN This node has diverged from its shard and is being rebuilt";
     /// Leadership or the quorum was lost before the request reached any log, and no new leader is
     /// known. Nothing was executed: retry.
-    TRY_AGAIN = "TRYAGAIN The request was not executed: the shard has no quorum, is electing a leader or is reloading its data";
+    TRY_AGAIN = "TRYAGAIN The request was not executed: the shard has no quorum, is electing a leader, is reloading its data or is running a long script";
     /// Leadership or the quorum was lost while the write was in flight. It may have been executed
     /// or may still be, so a client that retries must tolerate executing it twice.
     OUTCOME_UNKNOWN = "ERR outcome unknown: leadership or quorum was lost while this write was being replicated";

@@ -5,8 +5,8 @@
 //!
 //! - A node that fails or cannot start is restarted after a delay. The other nodes are unaffected.
 //! - A node that a client shut down stays down until the process restarts.
-//! - SIGTERM and SIGINT stop the nodes one at a time, so that each can transfer leadership,
-//!   possibly to a node of this host that stops later.
+//! - SIGTERM and SIGINT stop the nodes one at a time, so that each can transfer leadership. None
+//!   of them takes over a shard in the meantime.
 //! - The process exits when no node is running. The exit status is nonzero if a node failed.
 //!
 //! A panic indicates a bug and may leave inconsistent state in memory, so it terminates the process
@@ -58,7 +58,7 @@ pub fn run(mut config: Config, logging: &Logging) -> anyhow::Result<Exit> {
     let exporter = start_otlp_exporter(&configs[0], logging, &registry)?;
     let result = if let [config] = &configs[..] {
         let process = SystemProcess::for_node(logging.clone(), Arena::create(), 1, descriptors);
-        run_node(config, (process, &registry, None), shutdown_signal, || {})
+        run_node(config, (process, &registry, None), (std::future::pending, shutdown_signal), || {})
     } else {
         Supervisor::run(configs, logging, &registry, descriptors)
     };
@@ -142,12 +142,12 @@ fn start_admin_server(
 
 /// Runs a node on the calling thread, restarting it whenever it exits with `Exit::Restart`.
 ///
-/// Calls `on_ready` after each start. The node shuts down when the future returned by `stop`
-/// completes.
-fn run_node<S: Future<Output = ()> + 'static>(
+/// Calls `on_ready` after each start. The node prepares to stop when the future returned by
+/// `stop_planned` completes, and shuts down when that of `stop` does.
+fn run_node<P: Future<Output = ()> + 'static, S: Future<Output = ()> + 'static>(
     config: &Config,
     (process, registry, multiplexer): (SystemProcess, &NodeRegistry, Option<Multiplexer>),
-    stop: impl Fn() -> S,
+    (stop_planned, stop): (impl Fn() -> P, impl Fn() -> S),
     on_ready: impl Fn(),
 ) -> anyhow::Result<Exit> {
     // The nodes of a process get here together, so their heartbeats can share packets.
@@ -189,9 +189,16 @@ fn run_node<S: Future<Output = ()> + 'static>(
             let admin_task =
                 tokio::task::spawn_local(registration.serve_queries(Rc::clone(&server)));
             on_ready();
-            let (stop, node_server) = (stop(), Rc::clone(&server));
+            let (planned, stop, node_server) = (stop_planned(), stop(), Rc::clone(&server));
             let stop_task = tokio::task::spawn_local(async move {
-                stop.await;
+                tokio::pin!(stop);
+                tokio::select! {
+                    () = &mut stop => {}
+                    () = planned => {
+                        node_server.prepare_stop();
+                        stop.await;
+                    }
+                }
                 node_server.stop(Exit::Shutdown);
             });
             let exit = node.run().await;

@@ -194,6 +194,7 @@ impl Node {
         // The sender lives as long as the node.
         let exit = stopped.wait_for(Option::is_some).await.map_or(None, |exit| *exit);
         let exit = exit.unwrap_or(Exit::Shutdown);
+        self.server.prepare_stop();
         let timing = self.server.shard.cluster().peers.timing();
         if exit == Exit::Shutdown {
             self.server.finish_archive().await;

@@ -400,7 +400,7 @@ impl Speculator {
     fn reload(&self, reason: &str) {
         tracing::warn!(reason, "discarding uncommitted script writes; reloading the data");
         self.engine.invalidate();
-        self.group.try_get().inspect(|group| group.prepare_reload());
+        self.group.try_get().inspect(|group| group.prepare_stop());
         self.reload_requested.notify_one();
         self.retry_waiting();
     }

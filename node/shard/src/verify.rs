@@ -222,7 +222,7 @@ impl ReplicaVerifier {
         host.get().retry_parked();
         let group = group.get();
         if group.is_in_memory() {
-            group.prepare_reload();
+            group.prepare_stop();
             // The restart discards the state, so another replica must be able to take over.
             while group.is_leader() && !group.confirm_safe_restart().await {
                 sleep(CATCH_UP_POLL_INTERVAL).await;

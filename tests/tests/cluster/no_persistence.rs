@@ -290,6 +290,38 @@ fn script_is_not_killed_just_after_a_quorum_has_failed() {
     }
 }
 
+/// The follower keeps replicating while it redirects its recent clients.
+#[test]
+fn follower_that_is_shutting_down_does_not_allow_a_script_to_be_killed() {
+    let (mut cluster, nodes) = start_busy_shard(3);
+    cluster.nodes[nodes[1]].kill();
+    let mut client =
+        RespConnection::connect(cluster.nodes[nodes[2]].address()).expect("failed to connect");
+    client.call(&["PING"]).expect("the server replies");
+    cluster.nodes[nodes[2]].signal("-TERM");
+    // The node needs a few iterations of its event loop to see the signal. It may also exit.
+    for _ in 0..20 {
+        let _ = client.call(&["PING"]);
+    }
+    let reply = query_text(cluster.nodes[nodes[0]].address(), "SCRIPT KILL");
+    assert!(reply.starts_with("UNKILLABLE"), "{reply}");
+}
+
+#[test]
+fn node_is_unhealthy_until_it_has_reloaded_after_a_killed_script() {
+    let (cluster, nodes) = start_busy_shard(3);
+    let leader = cluster.nodes[nodes[0]].address();
+    let mut client = RespConnection::connect(leader).expect("failed to connect");
+    wait::until("the script is killed", || {
+        (query_text(leader, "SCRIPT KILL") == "OK").then_some(())
+    });
+    wait::until("the reload closes the connection", || {
+        let Ok(reply) = client.call(&["CLUSTER", "HEALTH"]) else { return Some(()) };
+        assert!(!text(&reply).contains(r#""unavailable":null"#), "{reply:?}");
+        None
+    });
+}
+
 #[test]
 fn script_is_killed_without_data_loss_after_a_minority_has_failed() {
     let (mut cluster, nodes) = start_busy_shard(5);

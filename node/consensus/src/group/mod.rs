@@ -204,11 +204,16 @@ impl GroupHandle {
         self.0.raft.runtime_config().elect(self.0.election_gate.may_campaign());
     }
 
-    /// Declares that this node is about to restart, because its state is invalid. It stops
-    /// campaigning, and tells leaders that it cannot take over. It still votes and replicates.
-    pub fn prepare_reload(&self) {
-        self.0.election_gate.set_reloading();
+    /// Declares that this node is about to shut down or restart. It stops campaigning, and tells
+    /// leaders that it cannot take over. It still votes and replicates.
+    pub fn prepare_stop(&self) {
+        self.0.election_gate.set_stopping();
         self.0.raft.runtime_config().elect(false);
+    }
+
+    /// Whether [`GroupHandle::prepare_stop`] has been called.
+    pub fn is_stopping(&self) -> bool {
+        self.0.election_gate.is_stopping()
     }
 
     /// A committed position that this node has synced. Its log never ends before it, unless the

@@ -45,9 +45,17 @@ struct SupervisedNode {
     config: Config,
     /// The node's jemalloc arena, which separates its memory usage from that of other nodes.
     arena: Option<Arena>,
-    stop: watch::Sender<bool>,
+    stop: watch::Sender<StopRequest>,
     state: NodeState,
     restart_backoff: Backoff,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum StopRequest {
+    None,
+    /// The process is exiting, and other nodes stop first.
+    Planned,
+    Now,
 }
 
 enum NodeState {
@@ -84,7 +92,7 @@ impl Supervisor {
                 RESTART_DELAY_MAX,
                 SystemEntropy.next_u64(),
             ),
-            stop: watch::Sender::new(false),
+            stop: watch::Sender::new(StopRequest::None),
             state: NodeState::Stopped,
         });
         let (nodes, logging, registry) = (nodes.collect(), logging.clone(), registry.clone());
@@ -123,8 +131,11 @@ impl Supervisor {
     /// Stops the nodes one at a time. Does not wait for nodes that are still starting, because they
     /// have no leadership to transfer.
     async fn stop_all(&mut self) {
+        for node in &self.nodes {
+            node.stop.send_replace(StopRequest::Planned);
+        }
         for index in 0..self.nodes.len() {
-            self.nodes[index].stop.send_replace(true);
+            self.nodes[index].stop.send_replace(StopRequest::Now);
             let deadline = Instant::now() + STOP_STAGGER;
             while matches!(self.nodes[index].state, NodeState::Running)
                 && let Ok((index, event)) = timeout_at(deadline, next_event(&mut self.events)).await
@@ -151,19 +162,19 @@ impl Supervisor {
         let run = move || {
             let _span = tracing::error_span!("node", port = config.port()).entered();
             let process = SystemProcess::for_node(logging, arena, node_count, descriptors);
-            let stop_requested = || {
+            let wait_for = |level| {
                 let mut stop = stop.clone();
                 async move {
                     // A dropped sender means that the process is exiting.
-                    let _ = stop.wait_for(|is_requested| *is_requested).await;
+                    let _ = stop.wait_for(|request| *request >= level).await;
                 }
             };
             // The receiver is gone while the process exits.
             let send_event = |event| drop(event_sender.send((index, event)));
-            let result =
-                run_node(&config, (process, &registry, multiplexer), stop_requested, || {
-                    send_event(NodeEvent::Ready)
-                });
+            let stop = (|| wait_for(StopRequest::Planned), || wait_for(StopRequest::Now));
+            let result = run_node(&config, (process, &registry, multiplexer), stop, || {
+                send_event(NodeEvent::Ready)
+            });
             send_event(NodeEvent::Exited(result));
         };
         if let Err(error) = thread.stack_size(STACK_BYTES).spawn(run) {
