@@ -192,12 +192,16 @@ impl Default for StopHandle {
 }
 
 impl StopHandle {
-    /// Requests that the node stop. Only the first request takes effect.
+    /// Requests that the node stop. Only the first request takes effect, except that a shutdown
+    /// replaces a restart.
     pub fn request(&self, exit: Exit) {
         self.0.send_if_modified(|current| {
-            let is_first = current.is_none();
-            current.get_or_insert(exit);
-            is_first
+            let is_accepted =
+                matches!((*current, exit), (None, _) | (Some(Exit::Restart), Exit::Shutdown));
+            if is_accepted {
+                *current = Some(exit);
+            }
+            is_accepted
         });
     }
 

@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use futures::FutureExt as _;
 use quoris_admin::{NodeRegistry, telemetry};
 use quoris_bus::Multiplexer;
 use quoris_commands::settings::bind_addresses;
@@ -58,7 +59,14 @@ pub fn run(mut config: Config, logging: &Logging) -> anyhow::Result<Exit> {
     let exporter = start_otlp_exporter(&configs[0], logging, &registry)?;
     let result = if let [config] = &configs[..] {
         let process = SystemProcess::for_node(logging.clone(), Arena::create(), 1, descriptors);
-        run_node(config, (process, &registry, None), (std::future::pending, shutdown_signal), || {})
+        // One future for all starts, so that a signal between two of them is not lost.
+        let signal = shutdown_signal().shared();
+        run_node(
+            config,
+            (process, &registry, None),
+            (std::future::pending, || signal.clone()),
+            || {},
+        )
     } else {
         Supervisor::run(configs, logging, &registry, descriptors)
     };

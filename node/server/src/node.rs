@@ -222,6 +222,8 @@ impl Node {
             self.server.gateway.config.borrow_mut().apply_replicated(name, &value);
         }
         self.bus.close(timing.shutdown_timeout()).await;
+        // A shutdown may have been requested during a restart.
+        let exit = stopped.borrow().unwrap_or(exit);
         self.server.event_log.record(Event::Stopped { reason: exit.as_str().to_owned() });
         exit
     }

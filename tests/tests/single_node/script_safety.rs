@@ -31,6 +31,22 @@ fn assert_error(reply: &Reply, expected: &str) {
 }
 
 #[test]
+fn sigterm_during_a_reload_stops_the_node() {
+    let mut node = Node::start(&["--busy-reply-threshold", "1"]);
+    let mut script = RespConnection::connect(node.address()).expect("failed to connect");
+    script
+        .send(b"EVAL \"redis.call('SET', 'a', 1) while true do end\" 0\r\n")
+        .expect("failed to send");
+    wait::until("the script runs", || {
+        query_text(node.address(), "PING").starts_with("BUSY").then_some(())
+    });
+    assert_eq!(query_text(node.address(), "SCRIPT KILL"), "OK");
+    script.reply().expect("the script is answered");
+    node.signal("-TERM");
+    wait::until("the process exits", || node.has_exited().then_some(()));
+}
+
+#[test]
 fn reload_survives_files_that_have_become_invalid() {
     let mut node = Node::prepare(&[], &[]);
     let identity = Authority::new("tests").issue("node");
