@@ -86,7 +86,8 @@ pub fn local_fault(health: &NodeHealth) -> Option<String> {
     if let Some(fault) = health.shard.fault.as_ref().or(health.topology.fault.as_ref()) {
         return Some(format!("cannot write its log: {fault}"));
     }
-    health.unavailable.clone()
+    let stopping = health.is_stopping.then(|| "is about to stop or to reload its data".to_owned());
+    health.unavailable.clone().or(stopping)
 }
 
 /// The conditions that a readiness probe ignores, from its `exclude` parameters.

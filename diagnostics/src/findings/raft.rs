@@ -132,8 +132,9 @@ fn script_advice(id: &str, status: &ClusterStatus) -> String {
         return advice.to_owned();
     }
     format!(
-        "{advice} With persistence none, the reply UNKILLABLE means that the node has the only copy \
-         of its shard's data, which a restart would discard."
+        "{advice} With persistence none, the reply UNKILLABLE means that the node may have the only \
+         copy of its shard's data, which a restart would discard. Try again when its followers are \
+         healthy."
     )
 }
 
@@ -329,7 +330,11 @@ fn check_member(
         return None;
     }
     if let Some(reason) = local_fault(health) {
-        let advice = if reason.contains("No space left") {
+        let is_full = reason.contains("No space left");
+        let advice = if is_full && persistence_of(&report.server_info) == "none" {
+            "Free some space, and do not restart the node. It then discards its data and catches up, \
+             once the other voters of its shard form a healthy quorum. A shard of one node resumes empty."
+        } else if is_full {
             "Free some space. The node then resumes without a restart."
         } else {
             "It cannot take over from its leader meanwhile. If this persists, see the node's log."
@@ -502,6 +507,14 @@ mod tests {
         assert!(finding_lines(&check(&status)).contains(&format!("degraded: {text}")));
         (1..6).for_each(|node| health(&mut status, node).topology.has_quorum = false);
         assert!(finding_lines(&check(&status)).contains(&format!("broken: {text}")));
+    }
+
+    #[test]
+    fn a_leader_that_waits_for_its_turn_to_stop_only_degrades_the_cluster() {
+        let mut status = status_from_view(healthy_view());
+        health(&mut status, 0).is_stopping = true;
+        let text = "degraded: 127.0.0.1:7000 of shard A is about to stop or to reload its data";
+        assert_eq!(finding_lines(&check(&status)), [text]);
     }
 
     #[test]

@@ -39,6 +39,7 @@ impl Cluster {
                 &topology_voters.collect(),
                 |loss| loss.topology,
             ),
+            is_stopping: self.groups.shard_group().is_some_and(|group| group.is_stopping()),
             poison: self.membership.poison(),
             is_recovery_pending: self.membership.is_recovery_pending()
                 && !self.membership.is_fenced(),

@@ -117,8 +117,6 @@ impl Server {
             Some("has not joined its cluster")
         } else if shard.has_diverged() {
             Some("has diverged from the other replicas")
-        } else if shard.try_group().is_some_and(|group| group.is_stopping()) {
-            Some("is about to stop or to reload its data")
         } else if self.gateway.busy_error(tokio::time::Instant::now()).is_some() {
             Some("is busy running a script")
         } else {

@@ -21,6 +21,8 @@ pub struct NodeHealth {
     pub unavailable: Option<String>,
     /// Why the node, as leader, rejects or holds client writes although its log accepts entries.
     pub rejects_writes: Option<String>,
+    /// Whether the node is about to shut down or restart. It may still serve as the leader.
+    pub is_stopping: bool,
     /// The node's shard.
     pub shard: GroupHealth,
     /// The topology group.

@@ -317,7 +317,8 @@ fn node_is_unhealthy_until_it_has_reloaded_after_a_killed_script() {
     });
     wait::until("the reload closes the connection", || {
         let Ok(reply) = client.call(&["CLUSTER", "HEALTH"]) else { return Some(()) };
-        assert!(!text(&reply).contains(r#""unavailable":null"#), "{reply:?}");
+        let is_reported = text(&reply).contains(r#""is_stopping":true"#);
+        assert!(is_reported || reply.as_error().is_some(), "{}", text(&reply));
         None
     });
 }

@@ -4,6 +4,9 @@
 //! If the disk is full, the node stays up without the group: it redirects clients and reports the
 //! fault. Once there is space again, it reloads its data in the same process. Any other failure of
 //! the shard's group stops the node, unless a restart without persistence repairs it.
+//!
+//! Without persistence, a full disk usually stops only the topology group, and the reload discards
+//! the shard's data. The node therefore keeps serving, and the nodes of a shard reload in turn.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -46,17 +49,43 @@ pub(crate) async fn run(server: Rc<Server>) {
     tracing::error!("the disk is full; this node resumes when space is freed");
     let full_since = Instant::now();
     // Without a quorum the transfer cannot succeed, and must not delay the resumption.
-    let _ = timeout(TRANSFER_TIMEOUT, server.gateway.cluster.drain.transfer_all_leadership()).await;
+    let transfer =
+        || timeout(TRANSFER_TIMEOUT, server.gateway.cluster.drain.transfer_all_leadership());
+    if shard.is_in_memory() {
+        // An election would stop the shard's group on every voter whose disk is full.
+        shard.mark_unreliable();
+    } else {
+        let _ = transfer().await;
+    }
     loop {
         sleep(SPACE_POLL_INTERVAL).await;
         if !is_disk_full(&server).await && server.storage.meta.resume().is_ok() {
             break;
         }
     }
-    tracing::warn!("the disk has free space again; reloading");
     let duration_ms = full_since.elapsed().as_millis() as u64;
+    if shard.is_in_memory() {
+        tokio::select! {
+            biased;
+            _ = wait_for_fault(&shard) => {}
+            () = wait_for_turn(&server, &shard) => {}
+        }
+        server.prepare_stop();
+        let _ = transfer().await;
+        server.gateway.cluster.leaders.announce_successor().await;
+    }
+    tracing::warn!("the disk has free space again; reloading");
     server.event_log.record(Event::DiskFull { duration_ms });
     server.stop(Exit::Restart);
+}
+
+/// Waits until the shard keeps its data without this node.
+async fn wait_for_turn(server: &Server, shard: &GroupHandle) {
+    tracing::warn!("the disk has free space again; waiting until the other replicas form a quorum");
+    let mut backoff = server.gateway.cluster.peers.background_backoff();
+    while !shard.try_reserve_restart().await {
+        sleep(backoff.next_delay()).await;
+    }
 }
 
 /// Returns the error that stopped the group. Never completes after a regular shutdown.

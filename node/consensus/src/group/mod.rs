@@ -161,6 +161,25 @@ impl GroupHandle {
         self.0.resumer.as_ref().is_some_and(|resumer| resumer.is_resuming.load(Ordering::Relaxed))
     }
 
+    /// Declares that this node cannot record a vote, so that no other member restarts in reliance on
+    /// it. Lasts until the next [`GroupHandle::try_reserve_restart`].
+    pub fn mark_unreliable(&self) {
+        if let Some(resumer) = &self.0.resumer {
+            resumer.is_unreliable.store(true, Ordering::SeqCst);
+        }
+    }
+
+    /// Whether this node may restart now. If its log is in memory, the other voters must form a
+    /// quorum without those that are recovering or about to restart, unless there are none or this
+    /// node is recovering itself. After `true` the caller must restart, because other members no
+    /// longer count it. Takes at most an election timeout.
+    pub async fn try_reserve_restart(&self) -> bool {
+        match &self.0.resumer {
+            Some(resumer) => self.0.scope.run(resumer.try_reserve_restart()).await,
+            None => true,
+        }
+    }
+
     /// When the group last resumed from this node, if it has since the node started.
     pub fn resumed_at(&self) -> Option<Instant> {
         *self.0.resumer.as_ref()?.resumed_at.lock().expect("the mutex is not poisoned")

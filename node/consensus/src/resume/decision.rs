@@ -9,6 +9,7 @@ use crate::types::{LogId, Membership, StoredMembership};
 
 /// What a member reports about itself.
 #[derive(Clone, Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "the conditions are independent")]
 pub(crate) struct ReplicaReport {
     pub(crate) term: Term,
     /// The end of its log.
@@ -20,6 +21,8 @@ pub(crate) struct ReplicaReport {
     pub(crate) has_leader: bool,
     /// It has decided that the group resumes from its log.
     pub(crate) is_resuming: bool,
+    /// It is about to lose its log, or cannot record a vote.
+    pub(crate) is_unreliable: bool,
 }
 
 pub(super) type Reports = BTreeMap<RaftId, ReplicaReport>;

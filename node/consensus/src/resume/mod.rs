@@ -49,6 +49,8 @@ pub(crate) struct Resumer {
     pub(crate) leader_contact: LeaderContact,
     /// See [`GroupHandle::is_resuming`](crate::GroupHandle::is_resuming).
     pub(crate) is_resuming: AtomicBool,
+    /// Keeps other members from counting this node in [`Resumer::try_reserve_restart`].
+    pub(crate) is_unreliable: AtomicBool,
     pub(crate) resumed_at: Mutex<Option<Instant>>,
 }
 
@@ -104,6 +106,7 @@ impl Resumer {
             is_recovering: report.is_recovering,
             has_leader: report.has_leader,
             is_resuming: report.is_resuming,
+            is_unreliable: report.is_unreliable,
         }
     }
 
@@ -117,7 +120,26 @@ impl Resumer {
             is_recovering: self.integrity.election_gate.is_recovering(),
             has_leader: metrics.state.is_leader() || self.has_leader(),
             is_resuming: self.is_resuming.load(Ordering::Relaxed),
+            is_unreliable: self.is_unreliable.load(Ordering::SeqCst)
+                || self.integrity.election_gate.is_stopping()
+                || self.integrity.fault.watch().borrow().is_some(),
         }
+    }
+
+    /// See [`GroupHandle::try_reserve_restart`](crate::GroupHandle::try_reserve_restart).
+    pub(crate) async fn try_reserve_restart(&self) -> bool {
+        // The flag is set before the others are asked, so of two nodes at least one sees the other's.
+        self.is_unreliable.store(true, Ordering::SeqCst);
+        let (me, newest) = (self.route.from, self.log.membership_store().newest());
+        let reports = self.ask_all(newest.voter_ids().collect()).await;
+        let is_reliable = |voter| {
+            reports.get(&voter).is_some_and(|report| !report.is_recovering && !report.is_unreliable)
+        };
+        let is_reserved = self.integrity.election_gate.is_recovering()
+            || newest.voter_ids().all(|voter| voter == me)
+            || is_quorum(newest.membership(), is_reliable);
+        self.is_unreliable.store(is_reserved, Ordering::SeqCst);
+        is_reserved
     }
 
     fn has_leader(&self) -> bool {
@@ -159,9 +181,7 @@ impl Resumer {
     async fn advance(&self, attempt: &mut Attempt) {
         let me = self.route.from;
         attempt.known_voters.extend(self.log.membership_store().newest().voter_ids());
-        let others = attempt.known_voters.iter().filter(|voter| **voter != me);
-        let reports = join_all(others.map(async |voter| Some((*voter, self.ask(*voter).await?))));
-        let mut reports: Reports = reports.await.into_iter().flatten().collect();
+        let mut reports = self.ask_all(attempt.known_voters.clone()).await;
         reports.insert(me, self.report());
         let newest = newest_membership(&reports);
         attempt.known_voters.extend(newest.voter_ids());
@@ -195,6 +215,13 @@ impl Resumer {
         }
     }
 
+    /// Returns the reports of the other `members` that reply.
+    async fn ask_all(&self, members: BTreeSet<RaftId>) -> Reports {
+        let others = members.into_iter().filter(|member| *member != self.route.from);
+        let reports = others.map(async |member| Some((member, self.ask(member).await?)));
+        join_all(reports).await.into_iter().flatten().collect()
+    }
+
     async fn ask(&self, to: RaftId) -> Option<ReplicaReport> {
         let mut client = self.peers.raft_client(to, TrafficClass::Control).ok()?;
         let call = client.report(wire::Route { to, ..self.route.clone() });
@@ -209,6 +236,7 @@ impl Resumer {
             is_recovering: reply.is_recovering,
             has_leader: reply.has_leader,
             is_resuming: reply.is_resuming,
+            is_unreliable: reply.is_unreliable,
         })
     }
 

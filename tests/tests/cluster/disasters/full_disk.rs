@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use quoris_tests::client::query_text;
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
+use quoris_tests::subprocess::cli;
 use quoris_tests::wait;
 
 use super::{
@@ -28,9 +29,9 @@ ssize_t pwrite64(int fd, const void *bytes, size_t len, off_t offset) {
 "#;
 
 /// Starts three nodes. A node's disk is full while the file `full` exists in its directory.
-fn start_with_fillable_disks() -> Cluster {
+fn start_with_fillable_disks(arguments: &[&str]) -> Cluster {
     let start_node = || {
-        let mut node = Node::prepare(&[], &ARGUMENTS);
+        let mut node = Node::prepare(&[], &[&ARGUMENTS[..], arguments].concat());
         let flag = format!("DISK_FULL={}", node.dir().join("full").display());
         node.set_launcher(&["env", &node.compile_preload(DISK_FULL_PRELOAD), &flag]);
         node.restart();
@@ -41,7 +42,7 @@ fn start_with_fillable_disks() -> Cluster {
 
 #[test]
 fn a_leader_steps_down_if_a_background_write_finds_its_disk_full() {
-    let cluster = start_with_fillable_disks();
+    let cluster = start_with_fillable_disks(&[]);
     // The leader writes its watermark within a second after a write, unless it has just done so.
     wait::until("a leader has failed to write its watermark", || {
         assert_eq!(send(&cluster, &format!("SET {FIRST} 1")), "OK");
@@ -65,7 +66,7 @@ fn a_leader_steps_down_if_a_background_write_finds_its_disk_full() {
 
 #[test]
 fn a_full_disk_is_survived_without_a_restart() {
-    let mut cluster = start_with_fillable_disks();
+    let mut cluster = start_with_fillable_disks(&[]);
     fill(&cluster, "before");
     let members = cluster.members_of(FIRST);
     // First the leader's disk fills up, and then all disks.
@@ -87,4 +88,26 @@ fn a_full_disk_is_survived_without_a_restart() {
         assert_filled(&cluster, "one");
         assert!(!cluster.nodes.iter_mut().any(Node::has_exited));
     }
+}
+
+/// A full disk stops the topology group, and the reload that repairs it discards the node's data.
+#[test]
+fn full_disks_lose_no_data_without_persistence() {
+    // An election cannot be recorded on a full disk, so a slow machine must not cause one.
+    let arguments = ["--persistence", "none", "--cluster-node-timeout", "5000"];
+    let cluster = start_with_fillable_disks(&arguments);
+    fill(&cluster, "before");
+    let flags: Vec<_> = cluster.nodes.iter().map(|node| node.dir().join("full")).collect();
+    flags.iter().for_each(|flag| fs::write(flag, "").expect("failed to create the file"));
+    // Each check appends an entry to the topology log.
+    wait::until("a quorum has noticed", || {
+        cli(&["check", &cluster.nodes[0].address().to_string()]);
+        let noticed = cluster.nodes.iter().filter(|node| node.log().contains("the disk is full"));
+        (noticed.count() >= 2).then_some(())
+    });
+    fill(&cluster, "full");
+    flags.iter().for_each(|flag| fs::remove_file(flag).expect("failed to remove the file"));
+    wait_until_check_passes(&cluster);
+    assert_filled(&cluster, "full");
+    assert!(!cluster.nodes.iter().any(|node| node.log().contains("a quorum has restarted")));
 }
