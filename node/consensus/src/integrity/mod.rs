@@ -31,6 +31,7 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use quoris_env::Offload;
 use quoris_env::next_tick;
 use quoris_proto::raft as wire;
+use quoris_storage::disk::is_out_of_space;
 use quoris_storage::{GroupWatermark, LostWrites, Meta};
 use quoris_types::{GroupId, LogIndex, LogPosition, RaftId, Term};
 use tokio::sync::{Notify, watch};
@@ -315,7 +316,15 @@ impl Integrity {
         }
         let (watermark, meta) = (self.watermark.clone(), Arc::clone(&self.meta));
         let group = self.group.clone();
-        self.offload.run(move || sync_watermark(&watermark, &*meta, &group)).await?
+        if !matches!(self.store, LogStore::Memory(_)) {
+            return self.offload.run(move || sync_watermark(&watermark, &*meta, &group)).await?;
+        }
+        // A full disk must not stop a group in memory, or make the metadata store fail. The
+        // watermark of such a group only has a copy of the vote, and may lag.
+        match self.offload.run(move || watermark.sync(|_| Ok(()))).await? {
+            Err(error) if is_out_of_space(&error) => Ok(()),
+            result => result,
+        }
     }
 
     pub(crate) fn report(&self, event: IntegrityEvent) {

@@ -97,6 +97,10 @@ fn full_disks_lose_no_data_without_persistence() {
     let arguments = ["--persistence", "none", "--cluster-node-timeout", "5000"];
     let cluster = start_with_fillable_disks(&arguments);
     fill(&cluster, "before");
+    // The nodes sync the watermarks with their new votes up to a second later.
+    let follower = &cluster.nodes[(cluster.leader_of(FIRST) + 1) % 3];
+    cli(&["failover", "--yes", &follower.address().to_string()]).success();
+    wait_until_check_passes(&cluster);
     let flags: Vec<_> = cluster.nodes.iter().map(|node| node.dir().join("full")).collect();
     flags.iter().for_each(|flag| fs::write(flag, "").expect("failed to create the file"));
     // Each check appends an entry to the topology log.
