@@ -259,6 +259,20 @@ fn script_that_has_written_to_the_only_copy_cannot_be_killed() {
     assert!(query_text(node.address(), "SCRIPT KILL").starts_with("UNKILLABLE"));
 }
 
+/// The leader cannot cancel the transfer, and the restarted followers do not start an election.
+#[test]
+fn shard_resumes_after_both_followers_restart_during_a_leadership_transfer() {
+    let (mut cluster, [leader, followers @ ..]) = start_filled_shard();
+    cluster.nodes.iter().for_each(|node| wait_until_voting(node, KEYS));
+    followers.iter().for_each(|node| cluster.nodes[*node].signal("-STOP"));
+    assert_eq!(query_text(cluster.nodes[leader].address(), "CLUSTER DRAIN"), "OK");
+    cluster.nodes[leader].wait_for_log("could not transfer leadership");
+    followers.iter().for_each(|node| cluster.nodes[*node].kill());
+    followers.iter().for_each(|node| cluster.nodes[*node].restart());
+    cluster.nodes.iter().for_each(|node| wait_until_voting(node, KEYS));
+    assert_eq!(call_leader(&cluster, "key", "SET key 1"), "OK");
+}
+
 /// Starts a shard of `size` nodes whose leader runs [`ENDLESS_SCRIPT`] without a time limit. Returns
 /// the leader's index first.
 fn start_busy_shard(size: usize) -> (Cluster, Vec<usize>) {

@@ -17,6 +17,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
+use openraft::raft::VoteRequest;
 use quoris_types::{LogIndex, RaftId, Term};
 use tokio::time::{Instant, sleep};
 
@@ -24,6 +25,7 @@ use super::{GroupHandle, stopped_error};
 use crate::apply_backlog::APPLY_DELAY_MAX;
 use crate::error::GroupError;
 use crate::raft_state::{RaftState, Role};
+use crate::types::{LogId, Vote};
 
 /// Time for the target to catch up, in election timeouts. Clients are not blocked meanwhile.
 const CATCH_UP_ELECTION_TIMEOUTS: u32 = 12;
@@ -138,6 +140,9 @@ impl GroupHandle {
         self.0.lease.revoke();
         self.0.stall_heartbeats.clear();
         self.0.scope.run(self.0.raft.trigger().transfer_leader(to)).await.map_err(stopped_error)?;
+        if self.is_in_memory() {
+            self.step_down_after(timeout * TAKEOVER_ELECTION_TIMEOUTS, term, to);
+        }
         let new_leader = state.wait_for(|current| {
             current.term > initial.term && current.leader.is_some_and(|leader| leader != self.0.me)
         });
@@ -235,6 +240,25 @@ impl GroupHandle {
                 tracing::info!(%group, ?result, "transferring leadership: the log is not applied yet");
             }
         }
+    }
+
+    /// Ends `term` after `delay` if this node still leads it, by voting for `successor` in the next.
+    ///
+    /// Followers that have lost their logs do not start an election, so a transfer to one of them
+    /// would leave this node a leader that rejects all proposals. Without a leader, the group
+    /// [resumes](crate::resume) from this node.
+    fn step_down_after(&self, delay: Duration, term: Term, successor: RaftId) {
+        let (raft, lease) = (self.0.raft.clone(), self.0.lease.clone());
+        tokio::spawn(self.0.scope.run(async move {
+            sleep(delay).await;
+            if lease.leader_term() == Some(term) {
+                let last_index = raft.metrics().borrow_watched().last_log_index;
+                let last = last_index.map(|index| LogId::new_term_index(term.0, index));
+                let request = VoteRequest::new(Vote::new(term.0 + 1, successor), last);
+                // A stopped group reports the error in its `RaftState`.
+                let _ = raft.vote(VoteRequest { leadership_transfer: true, ..request }).await;
+            }
+        }));
     }
 
     /// Polls until `condition` holds. Fails after `limit`, or if this node stops leading `term`.
