@@ -90,7 +90,7 @@ fn check_disk_space(status: &ClusterStatus) -> Vec<Finding> {
                 format_bytes(free),
                 format_bytes(total)
             ),
-            "A node with a full disk stops acknowledging writes. Free some space or move the \
+            "A node with a full disk cannot write its logs or vote. Free some space or move the \
              node.",
         )
     })

@@ -28,6 +28,7 @@ struct Inner {
     is_suspended: AtomicBool,
     is_recovering: AtomicBool,
     is_stopping: AtomicBool,
+    is_disk_full: AtomicBool,
     /// The member from which the group resumes, or [`NO_LEADER`].
     survivor: AtomicU64,
 }
@@ -41,6 +42,7 @@ impl ElectionGate {
             is_suspended: AtomicBool::new(false),
             is_recovering: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),
+            is_disk_full: AtomicBool::new(false),
             survivor: AtomicU64::new(NO_LEADER),
         }))
     }
@@ -80,9 +82,14 @@ impl ElectionGate {
         self.0.is_stopping.load(Ordering::Relaxed)
     }
 
-    /// Whether the node has a state that it could serve as the leader, and will keep it.
+    pub(crate) fn set_disk_full(&self, is_full: bool) {
+        self.0.is_disk_full.store(is_full, Ordering::Relaxed);
+    }
+
+    /// Whether the node has a state that it could serve as the leader, will keep it, and can record
+    /// a vote.
     pub(crate) fn has_usable_state(&self) -> bool {
-        !self.is_recovering() && !self.is_stopping()
+        !self.is_recovering() && !self.is_stopping() && !self.0.is_disk_full.load(Ordering::Relaxed)
     }
 
     /// Sets the one candidate for which this node votes while it is recovering; see

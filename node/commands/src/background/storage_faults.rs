@@ -53,7 +53,7 @@ pub(crate) async fn run(server: Rc<Server>) {
         || timeout(TRANSFER_TIMEOUT, server.gateway.cluster.drain.transfer_all_leadership());
     if shard.is_in_memory() {
         // An election would stop the shard's group on every voter whose disk is full.
-        shard.mark_unreliable();
+        shard.set_disk_full(true);
     } else {
         let _ = transfer().await;
     }
@@ -65,6 +65,7 @@ pub(crate) async fn run(server: Rc<Server>) {
     }
     let duration_ms = full_since.elapsed().as_millis() as u64;
     if shard.is_in_memory() {
+        shard.set_disk_full(false);
         tokio::select! {
             biased;
             _ = wait_for_fault(&shard) => {}
@@ -83,7 +84,13 @@ pub(crate) async fn run(server: Rc<Server>) {
 async fn wait_for_turn(server: &Server, shard: &GroupHandle) {
     tracing::warn!("the disk has free space again; waiting until the other replicas form a quorum");
     let mut backoff = server.gateway.cluster.peers.background_backoff();
-    while !shard.try_reserve_restart().await {
+    // A voter that is lost for good cannot be replaced while the topology group is stopped.
+    let overdue_at = Instant::now() + server.gateway.cluster.peers.timing().survivor_timeout();
+    while !shard.try_reserve_restart(Instant::now() >= overdue_at).await {
+        if Instant::now() >= overdue_at {
+            // Only a follower can rely on the leader alone.
+            let _ = timeout(TRANSFER_TIMEOUT, shard.transfer_to_best_voter(|_| true)).await;
+        }
         sleep(backoff.next_delay()).await;
     }
 }

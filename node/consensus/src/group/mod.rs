@@ -161,23 +161,24 @@ impl GroupHandle {
         self.0.resumer.as_ref().is_some_and(|resumer| resumer.is_resuming.load(Ordering::Relaxed))
     }
 
-    /// Declares that this node cannot record a vote, so that no other member restarts in reliance on
-    /// it. Lasts until the next [`GroupHandle::try_reserve_restart`].
-    pub fn mark_unreliable(&self) {
-        if let Some(resumer) = &self.0.resumer {
-            resumer.is_unreliable.store(true, Ordering::SeqCst);
-        }
+    /// While the disk is full, this node cannot record a vote. It does not campaign, and tells other
+    /// members not to rely on it.
+    pub fn set_disk_full(&self, is_full: bool) {
+        self.0.election_gate.set_disk_full(is_full);
+        self.0.raft.runtime_config().elect(self.0.election_gate.may_campaign());
     }
 
     /// Whether this node may restart now. If its log is in memory, the other voters must form a
     /// quorum without those that are recovering or about to restart, unless there are none or this
-    /// node is recovering itself. After `true` the caller must restart, because other members no
-    /// longer count it. Takes at most an election timeout.
-    pub async fn try_reserve_restart(&self) -> bool {
-        match &self.0.resumer {
-            Some(resumer) => self.0.scope.run(resumer.try_reserve_restart()).await,
-            None => true,
-        }
+    /// node is recovering itself. With `accepts_outage`, another node that leads is enough, although
+    /// the group then commits nothing until this node has caught up.
+    ///
+    /// After `true` the caller must restart, because other members no longer count it. Takes at most
+    /// an election timeout.
+    pub async fn try_reserve_restart(&self, accepts_outage: bool) -> bool {
+        let Some(resumer) = &self.0.resumer else { return true };
+        let leader = self.live_leader().filter(|_| accepts_outage);
+        self.0.scope.run(resumer.try_reserve_restart(leader)).await
     }
 
     /// When the group last resumed from this node, if it has since the node started.

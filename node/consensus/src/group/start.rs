@@ -187,7 +187,7 @@ impl GroupHandle {
                 integrity: Arc::clone(&integrity),
                 leader_contact: leader_contact.clone(),
                 is_resuming: AtomicBool::new(false),
-                is_unreliable: AtomicBool::new(false),
+                is_restart_reserved: AtomicBool::new(false),
                 resumed_at: Mutex::default(),
             })
         });

@@ -50,7 +50,7 @@ pub(crate) struct Resumer {
     /// See [`GroupHandle::is_resuming`](crate::GroupHandle::is_resuming).
     pub(crate) is_resuming: AtomicBool,
     /// Keeps other members from counting this node in [`Resumer::try_reserve_restart`].
-    pub(crate) is_unreliable: AtomicBool,
+    pub(crate) is_restart_reserved: AtomicBool,
     pub(crate) resumed_at: Mutex<Option<Instant>>,
 }
 
@@ -120,25 +120,25 @@ impl Resumer {
             is_recovering: self.integrity.election_gate.is_recovering(),
             has_leader: metrics.state.is_leader() || self.has_leader(),
             is_resuming: self.is_resuming.load(Ordering::Relaxed),
-            is_unreliable: self.is_unreliable.load(Ordering::SeqCst)
-                || self.integrity.election_gate.is_stopping()
+            is_unreliable: self.is_restart_reserved.load(Ordering::SeqCst)
+                || !self.integrity.election_gate.has_usable_state()
                 || self.integrity.fault.watch().borrow().is_some(),
         }
     }
 
-    /// See [`GroupHandle::try_reserve_restart`](crate::GroupHandle::try_reserve_restart).
-    pub(crate) async fn try_reserve_restart(&self) -> bool {
+    /// See [`GroupHandle::try_reserve_restart`](crate::GroupHandle::try_reserve_restart). A reliable
+    /// `leader` replaces the quorum.
+    pub(crate) async fn try_reserve_restart(&self, leader: Option<RaftId>) -> bool {
         // The flag is set before the others are asked, so of two nodes at least one sees the other's.
-        self.is_unreliable.store(true, Ordering::SeqCst);
+        self.is_restart_reserved.store(true, Ordering::SeqCst);
         let (me, newest) = (self.route.from, self.log.membership_store().newest());
         let reports = self.ask_all(newest.voter_ids().collect()).await;
-        let is_reliable = |voter| {
-            reports.get(&voter).is_some_and(|report| !report.is_recovering && !report.is_unreliable)
-        };
+        let is_reliable = |voter| reports.get(&voter).is_some_and(|report| !report.is_unreliable);
         let is_reserved = self.integrity.election_gate.is_recovering()
             || newest.voter_ids().all(|voter| voter == me)
+            || leader.is_some_and(is_reliable)
             || is_quorum(newest.membership(), is_reliable);
-        self.is_unreliable.store(is_reserved, Ordering::SeqCst);
+        self.is_restart_reserved.store(is_reserved, Ordering::SeqCst);
         is_reserved
     }
 

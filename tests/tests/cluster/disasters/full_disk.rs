@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
-use quoris_tests::client::query_text;
+use quoris_tests::client::{RespConnection, query_text, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::subprocess::cli;
@@ -90,28 +90,74 @@ fn a_full_disk_is_survived_without_a_restart() {
     }
 }
 
+/// An election cannot be recorded on a full disk, so a slow machine must not cause one.
+const IN_MEMORY: [&str; 4] = ["--persistence", "none", "--cluster-node-timeout", "3000"];
+
+/// Fills the disks of `nodes`, and waits until `count` of them have noticed.
+fn fill_disks(cluster: &Cluster, nodes: &[usize], count: usize) {
+    let nodes: Vec<&Node> = nodes.iter().map(|node| &cluster.nodes[*node]).collect();
+    for node in &nodes {
+        fs::write(node.dir().join("full"), "").expect("failed to create the file");
+    }
+    // Each check appends an entry to the topology log.
+    wait::until("the nodes have noticed", || {
+        cli(&["check", &nodes[0].address().to_string()]);
+        let noticed = nodes.iter().filter(|node| node.log().contains("the disk is full"));
+        (noticed.count() >= count).then_some(())
+    });
+}
+
+fn free_disk(node: &Node) {
+    fs::remove_file(node.dir().join("full")).expect("failed to remove the file");
+}
+
 /// A full disk stops the topology group, and the reload that repairs it discards the node's data.
 #[test]
 fn full_disks_lose_no_data_without_persistence() {
-    // An election cannot be recorded on a full disk, so a slow machine must not cause one.
-    let arguments = ["--persistence", "none", "--cluster-node-timeout", "5000"];
-    let cluster = start_with_fillable_disks(&arguments);
+    let cluster = start_with_fillable_disks(&IN_MEMORY);
     fill(&cluster, "before");
     // The nodes sync the watermarks with their new votes up to a second later.
     let follower = &cluster.nodes[(cluster.leader_of(FIRST) + 1) % 3];
     cli(&["failover", "--yes", &follower.address().to_string()]).success();
     wait_until_check_passes(&cluster);
-    let flags: Vec<_> = cluster.nodes.iter().map(|node| node.dir().join("full")).collect();
-    flags.iter().for_each(|flag| fs::write(flag, "").expect("failed to create the file"));
-    // Each check appends an entry to the topology log.
-    wait::until("a quorum has noticed", || {
-        cli(&["check", &cluster.nodes[0].address().to_string()]);
-        let noticed = cluster.nodes.iter().filter(|node| node.log().contains("the disk is full"));
-        (noticed.count() >= 2).then_some(())
-    });
+    fill_disks(&cluster, &[0, 1, 2], 2);
     fill(&cluster, "full");
-    flags.iter().for_each(|flag| fs::remove_file(flag).expect("failed to remove the file"));
+    cluster.nodes.iter().for_each(free_disk);
     wait_until_check_passes(&cluster);
     assert_filled(&cluster, "full");
     assert!(!cluster.nodes.iter().any(|node| node.log().contains("a quorum has restarted")));
+}
+
+#[test]
+fn followers_with_full_disks_do_not_allow_a_script_to_start_without_persistence() {
+    let cluster =
+        start_with_fillable_disks(&[&IN_MEMORY[..], &["--script-time-limit", "1"]].concat());
+    fill(&cluster, "before");
+    let leader = cluster.leader_of(FIRST);
+    let followers = [1, 2].map(|step| (leader + step) % 3);
+    fill_disks(&cluster, &followers, 2);
+    // The replies to these entries tell the leader.
+    fill(&cluster, "full");
+    let script = ["EVAL", "redis.call('SET', 'a', 1) while true do end", "0"];
+    let conn = RespConnection::connect(cluster.nodes[leader].address());
+    let reply = conn.and_then(|mut conn| conn.call(&script)).expect("the server replies");
+    assert!(text(&reply).starts_with("TRYAGAIN"), "{}", text(&reply));
+    assert_filled(&cluster, "full");
+}
+
+/// The dead node can only be replaced once the other one has reloaded.
+#[test]
+fn a_node_without_persistence_reloads_although_another_voter_is_dead() {
+    let mut cluster = start_with_fillable_disks(&IN_MEMORY);
+    fill(&cluster, "before");
+    let leader = cluster.leader_of(FIRST);
+    fill_disks(&cluster, &[leader], 1);
+    cluster.nodes[(leader + 1) % 3].kill();
+    free_disk(&cluster.nodes[leader]);
+    wait::until("only the dead node is missing", || {
+        (cli(&["check", &cluster.nodes[leader].address().to_string()]).code == Some(6))
+            .then_some(())
+    });
+    cluster.nodes[leader].wait_for_log("free space again; reloading");
+    assert_filled(&cluster, "before");
 }
