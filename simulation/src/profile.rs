@@ -57,7 +57,7 @@ pub enum FaultProfile {
     Disasters,
     /// `persistence none`, with restarts that leave a complete copy of each shard.
     NoPersistence,
-    /// `persistence none`, with restarts that lose data during slot migrations.
+    /// `persistence none`, with restarts and full disks that lose data during slot migrations.
     DataLoss,
 }
 
@@ -271,6 +271,7 @@ impl FaultProfile {
                 (2, crashes::crash_all),
                 (2, crashes::crash_leader),
                 (1, crashes::kill),
+                (2, disks::full),
                 (2, migrations::interrupt_cutover),
                 (3, network::partition),
                 (1, network::delay),
