@@ -16,6 +16,8 @@ pub struct Corruption {
     path: PathBuf,
     offset: u64,
     mask: u8,
+    /// The byte before the flip.
+    original: u8,
 }
 
 impl Corruption {
@@ -28,13 +30,16 @@ impl Corruption {
         let path = Path::new(dir).join(files.get(rng.below(files.len().max(1) as u64) as usize)?);
         let len = disk.open(&path, OpenMode::Read).ok()?.len().ok()?;
         let mask = 1 << rng.below(8);
-        let corruption = Corruption { path, offset: rng.below(len.max(1)), mask };
+        let offset = rng.below(len.max(1));
+        let corruption =
+            Corruption { original: read_byte(disk, &path, offset)?, path, offset, mask };
         corruption.flip(disk).then_some(corruption)
     }
 
-    /// Restores the original byte. Returns false if the file no longer exists.
+    /// Restores the original byte. Returns false if the node has deleted or overwritten it.
     pub fn undo(self, disk: &MemoryDisk) -> bool {
-        self.flip(disk)
+        read_byte(disk, &self.path, self.offset) == Some(self.original ^ self.mask)
+            && self.flip(disk)
     }
 
     /// Like [`Corruption::undo`] for a stopped node, which may have renamed a damaged snapshot.
@@ -46,4 +51,10 @@ impl Corruption {
     fn flip(&self, disk: &MemoryDisk) -> bool {
         disk.corrupt(&self.path, self.offset, self.mask).is_ok()
     }
+}
+
+fn read_byte(disk: &MemoryDisk, path: &Path, offset: u64) -> Option<u8> {
+    let mut byte = [0];
+    disk.open(path, OpenMode::Read).ok()?.read_exact_at(&mut byte, offset).ok()?;
+    Some(byte[0])
 }
