@@ -82,6 +82,10 @@ impl ElectionGate {
         self.0.is_stopping.load(Ordering::Relaxed)
     }
 
+    pub(crate) fn is_disk_full(&self) -> bool {
+        self.0.is_disk_full.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn set_disk_full(&self, is_full: bool) {
         self.0.is_disk_full.store(is_full, Ordering::Relaxed);
     }
@@ -89,7 +93,7 @@ impl ElectionGate {
     /// Whether the node has a state that it could serve as the leader, will keep it, and can record
     /// a vote.
     pub(crate) fn has_usable_state(&self) -> bool {
-        !self.is_recovering() && !self.is_stopping() && !self.0.is_disk_full.load(Ordering::Relaxed)
+        !self.is_recovering() && !self.is_stopping() && !self.is_disk_full()
     }
 
     /// Sets the one candidate for which this node votes while it is recovering; see

@@ -108,8 +108,8 @@ impl GroupHandle {
     ///
     /// # Errors
     /// [`GroupError::NotLeader`] if this node is not the leader. [`GroupError::Refused`] if `to` is
-    /// not another voter or is lagging, in which case this node remains the leader, or if no new
-    /// leader is elected in time.
+    /// not another voter or is lagging, or needs a vote that this node cannot record, in which case
+    /// this node remains the leader, or if no new leader is elected in time.
     pub async fn transfer_leader(&self, to: RaftId) -> Result<(), GroupError> {
         let mut state = self.watch();
         let initial = state.borrow_and_update().clone();
@@ -131,6 +131,11 @@ impl GroupHandle {
             error,
         )
         .await?;
+        if self.0.election_gate.is_disk_full() && !self.confirm_safe_restart().await {
+            return refuse(
+                "the disk is full, and the other voters do not form a quorum".to_owned(),
+            );
+        }
         self.0.transfer.held_term.store(term.0 + 1, Ordering::Relaxed);
         let is_ready = || self.0.transfer.is_idle() && self.has_whole_log(to);
         let error = || "timed out waiting for in-flight writes".to_owned();
@@ -211,7 +216,7 @@ impl GroupHandle {
     }
 
     /// Whether the other voters that are caught up, and have acknowledged a request of at most
-    /// `age_max`, form a quorum with this node.
+    /// `age_max`, form a quorum with this node, or without it if it cannot record a vote.
     fn has_successors(&self, age_max: Duration) -> bool {
         let voters = self.0.raft_state.borrow().voters.clone();
         let is_ready = |node: &&RaftId| {
@@ -219,7 +224,8 @@ impl GroupHandle {
                 && self.has_acknowledged_within(**node, age_max)
                 && self.is_nearly_caught_up(**node)
         };
-        voters.iter().filter(is_ready).count() >= (voters.len() / 2).max(1)
+        let needed = voters.len() / 2 + usize::from(self.0.election_gate.is_disk_full());
+        voters.iter().filter(is_ready).count() >= needed.max(1)
     }
 
     /// Transfers leadership whenever this node is elected while it is still applying its log and a

@@ -161,3 +161,16 @@ fn a_node_without_persistence_reloads_although_another_voter_is_dead() {
     cluster.nodes[leader].wait_for_log("free space again; reloading");
     assert_filled(&cluster, "before");
 }
+
+#[test]
+fn a_leader_with_a_full_disk_starts_no_transfer_that_needs_its_vote_without_persistence() {
+    let mut cluster = start_with_fillable_disks(&IN_MEMORY);
+    fill(&cluster, "before");
+    let leader = cluster.leader_of(FIRST);
+    fill_disks(&cluster, &[leader], 1);
+    cluster.nodes[(leader + 1) % 3].kill();
+    let leader = &cluster.nodes[leader];
+    assert_eq!(query_text(leader.address(), "CLUSTER DRAIN"), "OK");
+    leader.wait_for_log("the other voters do not form a quorum");
+    fill(&cluster, "full");
+}
