@@ -28,23 +28,25 @@ fn archive(dir: &TempDir) -> Archive {
     )
 }
 
-/// Returns the archived batches, and asserts that the indexes are contiguous.
+/// Returns the archived batches, and asserts that the indexes are contiguous. The segments of
+/// concurrent writers can overlap, and must then have the same entries.
 fn archived_batches(archive: &Archive) -> Vec<Bytes> {
     if archive.segments().unwrap().is_empty() {
         return Vec::new();
     }
-    let (mut batches, mut next_index) = (Vec::new(), 0);
+    let mut records = Vec::new();
     let mut tail = LogTail::new(Arc::new(RealDisk), archive.dir());
     let result = tail.read(|item| {
         let LogItem::Record(record) = item else { panic!("{item:?}") };
-        assert_eq!(record.index, LogIndex(next_index));
-        next_index += 1;
-        if record.kind == RecordKind::Batch {
-            batches.push(record.payload);
+        if let Some(earlier) = records.get(record.index.0 as usize) {
+            assert_eq!(&record, earlier);
+        } else {
+            assert_eq!(record.index, LogIndex(records.len() as u64));
+            records.push(record);
         }
     });
     result.unwrap();
-    batches
+    records.into_iter().filter(|it| it.kind == RecordKind::Batch).map(|it| it.payload).collect()
 }
 
 async fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
