@@ -4,6 +4,7 @@
 //! The pair is recorded in the topology first. A rerun then knows that NEW is a member because of
 //! this replacement, and which shard OLD belonged to after it has been removed.
 
+use quoris_diagnostics::health::NodeHealth;
 use quoris_topology::SHARD_MEMBERS_MAX;
 
 use super::{
@@ -129,11 +130,16 @@ fn validate_replacement(
     Ok((old, shard_index))
 }
 
-/// Refuses a shard that cannot admit a node, because most of its members are down or have lost state.
+/// Refuses a shard that cannot admit a node, because most of its members are down, have lost state
+/// or cannot write to their disks.
 async fn require_quorum(client: &mut Client, shard_index: usize, view: &View) -> CliResult {
     let status = client.cluster_status().await?;
     let members = &view.shards[shard_index].members;
     let reports = members.iter().filter_map(|member| status.report(&member.id));
+    let reports = reports.filter(|report| {
+        let has_fault = |it: &NodeHealth| it.shard.fault.is_some() || it.topology.fault.is_some();
+        !report.health.as_ref().is_ok_and(has_fault)
+    });
     let roles = reports.map(|report| report.server_info.get("quoris_role").map(String::as_str));
     let roles: Vec<_> = roles.filter(|role| *role != Some("recovering")).collect();
     // Members that have been down for long no longer vote, so the rest may still have a quorum.
@@ -142,8 +148,8 @@ async fn require_quorum(client: &mut Client, shard_index: usize, view: &View) ->
         return Ok(());
     }
     Err(CliError::aborted(format!(
-        "only {} of the {} nodes of shard {} are reachable and have their data, so it has no \
-         quorum to admit a node; see `cluster-cli doctor`",
+        "only {} of the {} nodes of shard {} are reachable, have their data and can write, so it \
+         has no quorum to admit a node; see `cluster-cli doctor`",
         roles.len(),
         members.len(),
         shard_letter(shard_index)

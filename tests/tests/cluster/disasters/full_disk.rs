@@ -174,3 +174,18 @@ fn a_leader_with_a_full_disk_starts_no_transfer_that_needs_its_vote_without_pers
     leader.wait_for_log("the other voters do not form a quorum");
     fill(&cluster, "full");
 }
+
+/// The follower could not record the new membership, and the shard would lose its quorum.
+#[test]
+fn a_dead_node_is_not_replaced_while_the_other_follower_has_a_full_disk() {
+    let mut cluster = start_with_fillable_disks(&IN_MEMORY);
+    let leader = cluster.leader_of(FIRST);
+    let [full, dead] = [1, 2].map(|step| (leader + step) % 3);
+    fill_disks(&cluster, &[full], 1);
+    cluster.nodes[dead].kill();
+    let spare = Node::start(&IN_MEMORY);
+    let [old, new, seed] = [&cluster.nodes[dead], &spare, &cluster.nodes[leader]]
+        .map(|node| node.address().to_string());
+    let output = cli(&["replace-node", "--yes", &old, &new, "--node", &seed]);
+    assert!(output.stderr.contains("only 1 of the 3 nodes"), "{output:?}");
+}
