@@ -35,7 +35,8 @@ from concurrent.futures import ThreadPoolExecutor
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 READ_ONLY = re.compile(r"cluster-cli (status|check|doctor|jobs|log events|ping)\b|redis-cli .*\b(get|info)\b")
 DEMO = "cluster-cli demo"
-READY = re.compile(r"\bready\b|Ready to accept|Ctrl-C|^replicating", re.M)
+# The word "ready" alone also occurs in the progress messages of the demo.
+READY = re.compile(r": ready id=|Ready to accept|Ctrl-C|^replicating", re.M)
 # Each 10.x address simulates a separate machine, so it gets its own /var/lib.
 PRIVATE_VAR_LIB = """unshare --mount sh -c 'mkdir -p $0; mount --bind $0 /var/lib; exec "$@"' /var/machine-{} """
 # Transient error right after a cluster is created. The command had no effect and can be retried.
@@ -176,8 +177,7 @@ def test_page(page):
     terminal = Terminal("/var/tmp/reader")
     name, steps = os.path.relpath(page, ROOT), list(commands(page))
     if not any(re.search(f"quoris-node.* --port 7000|{DEMO}", command) for _, command, _ in steps):
-        terminal.start(f"{DEMO} &")
-        run(terminal, "cluster-cli check", ["ok:"])
+        steps = [[0, f"{DEMO} &", []], [0, "cluster-cli check", ["ok:"]], *steps]
     for number, command, expected in steps:
         failure = run(terminal, command, expected)
         if failure is not None:
