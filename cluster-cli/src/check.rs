@@ -132,8 +132,8 @@ mod tests {
         view.shards[1].members[2].id = "silent".into();
         let expected = "
 degraded: 127.0.0.1:7005 of shard B is unreachable
-  Restart it, or replace it with an empty node if it is permanently lost. Error:
-  no answer
+  Restart it, or replace it with an empty node if it is permanently lost. If its
+  disk is full, free space first. Error: no answer
   $ cluster-cli replace-node 127.0.0.1:7005 NEW:PORT --node 127.0.0.1:7000
 ";
         assert_eq!(explain(&diagnose(&status_from_view(view))), expected);

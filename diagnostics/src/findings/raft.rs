@@ -299,7 +299,8 @@ fn check_member(
             // After an interrupted replacement in place, two members have this address.
             let seed = status.suggested_seed();
             let other = status.view.members().find(|it| it.address == *address && it.id != *id);
-            let replace = "Restart it, or replace it with an empty node if it is permanently lost.";
+            let replace = "Restart it, or replace it with an empty node if it is permanently lost. \
+                           If its disk is full, free space first.";
             let (advice, command) = match other {
                 Some(other) if shard.replicates_to(&other.id) => (
                     "Another member of its shard has taken over its address. Remove it if it is \
