@@ -133,7 +133,9 @@ impl Resumer {
         self.is_restart_reserved.store(true, Ordering::SeqCst);
         let (me, newest) = (self.route.from, self.log.membership_store().newest());
         let reports = self.ask_all(newest.voter_ids().collect()).await;
-        let is_reliable = |voter| reports.get(&voter).is_some_and(|report| !report.is_unreliable);
+        // Earlier builds report only `is_recovering`.
+        let is_reliable =
+            |voter| reports.get(&voter).is_some_and(|it| !it.is_unreliable && !it.is_recovering);
         let is_reserved = self.integrity.election_gate.is_recovering()
             || newest.voter_ids().all(|voter| voter == me)
             || leader.is_some_and(is_reliable)
