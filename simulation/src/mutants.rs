@@ -46,6 +46,20 @@ const MUTANTS: &[Mutant] = &[
         replacement: "(if ENABLED { candidates.min() } else { ORIGINAL })",
     },
     Mutant {
+        description: "without persistence, a vote on a full disk stops the group",
+        arguments: "--profile no-persistence",
+        file: "node/consensus/src/log/vote.rs",
+        original: "self.has_watermark_fallback && is_out_of_space(&error)",
+        replacement: "ORIGINAL && !ENABLED",
+    },
+    Mutant {
+        description: "without persistence, nodes reload together after full disks",
+        arguments: "--profile no-persistence",
+        file: "node/commands/src/background/storage_faults.rs",
+        original: "if wait_for_turn(server, shard).await",
+        replacement: "if ENABLED || wait_for_turn(server, shard).await",
+    },
+    Mutant {
         description: "without persistence, a snapshot waits for an entry that cannot commit",
         arguments: "--profile no-persistence --workload scripts",
         file: "node/consensus/src/machine_adapter.rs",

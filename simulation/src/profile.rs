@@ -263,9 +263,12 @@ impl FaultProfile {
                 (1, network::partition),
                 (1, network::delay),
             ],
-            FaultProfile::NoPersistence => {
-                &[(8, restarts::restart), (2, network::partition), (1, network::delay)]
-            }
+            FaultProfile::NoPersistence => &[
+                (8, restarts::restart),
+                (3, restarts::fill_disks),
+                (2, network::partition),
+                (1, network::delay),
+            ],
             FaultProfile::DataLoss => &[
                 (3, crashes::crash_majority),
                 (2, crashes::crash_all),

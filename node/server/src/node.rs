@@ -66,6 +66,8 @@ impl Node {
         env: &Env<T>,
         process: &mut ProcessState,
     ) -> Result<Node, StartError> {
+        // A write of the previous run may have failed on a full disk.
+        env.meta.resume()?;
         persistence::check(&config, &*env.disk, Some(&*env.meta))?;
         // Bind the client ports first, because the cluster options depend on them.
         let bind_addrs = bind_addresses(&config).map_err(StartError::Bind)?;

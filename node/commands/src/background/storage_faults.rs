@@ -8,6 +8,7 @@
 //! Without persistence, a full disk usually stops only the topology group, and the reload discards
 //! the shard's data. The node therefore keeps serving, and the nodes of a shard reload in turn.
 
+use std::convert::Infallible;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,51 +49,93 @@ pub(crate) async fn run(server: Rc<Server>) {
     }
     tracing::error!("the disk is full; this node resumes when space is freed");
     let full_since = Instant::now();
-    // Without a quorum the transfer cannot succeed, and must not delay the resumption.
-    let transfer =
-        || timeout(TRANSFER_TIMEOUT, server.gateway.cluster.drain.transfer_all_leadership());
-    if shard.is_in_memory() {
-        // An election would stop the shard's group on every voter whose disk is full.
-        shard.set_disk_full(true);
+    let freed_at = if shard.is_in_memory() {
+        serve_until_turn(&server, &shard).await
     } else {
-        let _ = transfer().await;
-    }
-    loop {
-        sleep(SPACE_POLL_INTERVAL).await;
-        if !is_disk_full(&server).await && server.storage.meta.resume().is_ok() {
-            break;
-        }
-    }
-    let duration_ms = full_since.elapsed().as_millis() as u64;
-    if shard.is_in_memory() {
-        shard.set_disk_full(false);
-        tokio::select! {
-            biased;
-            _ = wait_for_fault(&shard) => {}
-            () = wait_for_turn(&server, &shard) => {}
-        }
-        server.prepare_stop();
-        let _ = transfer().await;
-        server.gateway.cluster.leaders.announce_successor().await;
-    }
+        transfer_leadership(&server).await;
+        wait_for_space(&server).await;
+        Instant::now()
+    };
     tracing::warn!("the disk has free space again; reloading");
+    let duration_ms = (freed_at - full_since).as_millis() as u64;
     server.event_log.record(Event::DiskFull { duration_ms });
     server.stop(Exit::Restart);
 }
 
-/// Waits until the shard keeps its data without this node.
-async fn wait_for_turn(server: &Server, shard: &GroupHandle) {
+/// Waits until the disk has space and the shard, which is in memory, keeps its data without this
+/// node. Returns when the space was freed.
+async fn serve_until_turn(server: &Server, shard: &GroupHandle) -> Instant {
+    let freed_at = loop {
+        shard.set_disk_full(true);
+        tokio::select! {
+            biased;
+            () = wait_for_space(server) => {}
+            never = avoid_leadership(server, shard) => match never {},
+        }
+        let freed_at = Instant::now();
+        shard.set_disk_full(false);
+        if wait_for_turn(server, shard).await {
+            break freed_at;
+        }
+        tracing::error!("the disk is full again");
+    };
+    server.prepare_stop();
+    server.gateway.cluster.leaders.announce_successor().await;
+    freed_at
+}
+
+/// Transfers leadership whenever the other voters form a quorum, because this node's topology is
+/// outdated. The first attempt is delayed, so that followers can report their own full disks.
+async fn avoid_leadership(server: &Server, shard: &GroupHandle) -> Infallible {
+    loop {
+        sleep(SPACE_POLL_INTERVAL).await;
+        if shard.is_leader() && shard.can_restart_safely() {
+            transfer_leadership(server).await;
+        }
+    }
+}
+
+/// Returns true once this node may discard its data, or false if the disk fills up before that.
+async fn wait_for_turn(server: &Server, shard: &GroupHandle) -> bool {
     tracing::warn!("the disk has free space again; waiting until the other replicas form a quorum");
     let mut backoff = server.gateway.cluster.peers.background_backoff();
     // A voter that is lost for good cannot be replaced while the topology group is stopped.
     let overdue_at = Instant::now() + server.gateway.cluster.peers.timing().survivor_timeout();
-    while !shard.try_reserve_restart(Instant::now() >= overdue_at).await {
-        if Instant::now() >= overdue_at {
-            // Only a follower can rely on the leader alone.
-            let _ = timeout(TRANSFER_TIMEOUT, shard.transfer_to_best_voter(|_| true)).await;
+    while shard.watch().borrow().fault.is_none() {
+        let is_overdue = Instant::now() >= overdue_at;
+        // Only a follower can rely on the leader alone.
+        let must_transfer = is_overdue && shard.is_leader() && shard.can_restart_safely();
+        if must_transfer || shard.try_reserve_restart(is_overdue).await {
+            if !has_space(server).await {
+                return false;
+            }
+            transfer_leadership(server).await;
+            // The other voters may have failed in the meantime.
+            if shard.try_reserve_restart(is_overdue).await {
+                break;
+            }
         }
         sleep(backoff.next_delay()).await;
     }
+    true
+}
+
+/// Has a timeout, because a transfer without a quorum must not delay the reload.
+async fn transfer_leadership(server: &Server) {
+    let _ = timeout(TRANSFER_TIMEOUT, server.gateway.cluster.drain.transfer_all_leadership()).await;
+}
+
+async fn wait_for_space(server: &Server) {
+    loop {
+        sleep(SPACE_POLL_INTERVAL).await;
+        if has_space(server).await {
+            return;
+        }
+    }
+}
+
+async fn has_space(server: &Server) -> bool {
+    !is_disk_full(server).await && server.storage.meta.resume().is_ok()
 }
 
 /// Returns the error that stopped the group. Never completes after a regular shutdown.

@@ -130,7 +130,8 @@ impl GroupHandle {
     /// without notification. `leader_since` is the time at which this node became the leader.
     ///
     /// # Errors
-    /// [`GroupError::NotLeader`], or [`GroupError::Refused`] if the group rejects the change.
+    /// [`GroupError::NotLeader`], or [`GroupError::Refused`] if the group rejects the change or
+    /// the disk is full.
     pub async fn reconcile_membership(
         &self,
         desired: &DesiredMembership,
@@ -139,6 +140,11 @@ impl GroupHandle {
         let Some(step) = next_step(&self.membership_view(leader_since), desired) else {
             return Ok(None);
         };
+        // Failing to store the membership would stop the group.
+        if self.0.election_gate.is_disk_full() && !matches!(step, MembershipStep::TransferLeader(_))
+        {
+            return Err(GroupError::Refused("the disk is full".to_owned()));
+        }
         match &step {
             MembershipStep::LeaveJoint => {
                 self.apply_change(ChangeMembers::AddVoterIds(BTreeSet::new())).await?

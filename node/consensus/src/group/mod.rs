@@ -161,8 +161,8 @@ impl GroupHandle {
         self.0.resumer.as_ref().is_some_and(|resumer| resumer.is_resuming.load(Ordering::Relaxed))
     }
 
-    /// While the disk is full, this node cannot record a vote. It does not campaign, and tells other
-    /// members not to rely on it.
+    /// While the disk is full, this node cannot record a membership, and on some file systems not
+    /// even a vote. It does not campaign, and tells other members not to rely on it.
     pub fn set_disk_full(&self, is_full: bool) {
         self.0.election_gate.set_disk_full(is_full);
         self.0.raft.runtime_config().elect(self.0.election_gate.may_campaign());
@@ -173,8 +173,8 @@ impl GroupHandle {
     /// node is recovering itself. With `accepts_outage`, another node that leads is enough, although
     /// the group then commits nothing until this node has caught up.
     ///
-    /// After `true` the caller must restart, because other members no longer count it. Takes at most
-    /// an election timeout.
+    /// After `true`, other members no longer count this node, so the caller must restart or call
+    /// this again. Takes at most an election timeout.
     pub async fn try_reserve_restart(&self, accepts_outage: bool) -> bool {
         let Some(resumer) = &self.0.resumer else { return true };
         let leader = self.live_leader().filter(|_| accepts_outage);

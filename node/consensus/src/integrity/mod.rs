@@ -320,7 +320,7 @@ impl Integrity {
             return self.offload.run(move || sync_watermark(&watermark, &*meta, &group)).await?;
         }
         // A full disk must not stop a group in memory, or make the metadata store fail. The
-        // watermark of such a group only has a copy of the vote, and may lag.
+        // watermark of such a group only has the vote, which was synced when it was saved.
         match self.offload.run(move || watermark.sync(|_| Ok(()))).await? {
             Err(error) if is_out_of_space(&error) => Ok(()),
             result => result,

@@ -10,7 +10,7 @@ use quoris_types::{LogPosition, Term};
 
 use super::{log_state_loss, sequence_key, sync_watermark};
 use crate::error::GroupError;
-use crate::log::{LogStore, VoteStore};
+use crate::log::{LogStore, VoteStore, newer_vote};
 use crate::options::GroupOptions;
 use crate::types::{LogId, Vote, to_position};
 
@@ -50,10 +50,7 @@ impl StoredState {
 
     /// The vote in the watermark, if the metadata store has an older one.
     fn lost_vote(&self) -> Option<Vote> {
-        let saved = self.marks.vote?;
-        let rank = self.vote.map(|vote| (vote.leader_id.term, vote.committed));
-        let vote = if saved.is_committed { Vote::new_committed } else { Vote::new };
-        (rank < Some((saved.term.0, saved.is_committed))).then(|| vote(saved.term.0, saved.node))
+        newer_vote(self.marks.vote, self.vote)
     }
 
     /// Describes the first inconsistency that shows that state was lost, if there is one.

@@ -82,6 +82,8 @@ impl Entries {
 impl MemoryLog {
     pub(crate) fn new(vote_store: VoteStore, membership_store: MembershipStore) -> Self {
         let (entries, bounds, timeline) = Default::default();
+        // A failed vote would stop the group, and the restart that follows discards the log.
+        let vote_store = vote_store.with_watermark_fallback();
         Self(Arc::new(Inner { entries, vote_store, membership_store, bounds, timeline }))
     }
 

@@ -23,7 +23,7 @@ pub(crate) use self::membership::MembershipStore;
 pub(crate) use self::memory::MemoryLog;
 pub(crate) use self::meta::MetaLogStore;
 pub(crate) use self::segments::SegmentStore;
-pub(crate) use self::vote::VoteStore;
+pub(crate) use self::vote::{VoteStore, newer_vote};
 use crate::timeline::EntryTimeline;
 
 /// Bytes read at a time for a follower or for the state machine. At least one entry is read, however

@@ -202,6 +202,24 @@ async fn a_synced_log_survives_a_crash() {
 }
 
 #[tokio::test]
+async fn a_vote_on_a_full_disk_survives_a_crash_with_the_watermark_fallback() {
+    for crash_seed in 0..20 {
+        let disk = MemoryDisk::new();
+        let open = || StoreParts::open(&disk).vote_store.with_watermark_fallback();
+        let store = open();
+        store.save(&Vote::new(1, ME)).await.unwrap();
+        store.watermark().sync(|_| Ok(())).unwrap();
+        disk.set_full(true);
+        let vote = Vote::new(2, ME + 1);
+        store.save(&vote).await.unwrap();
+        assert_eq!(store.read().unwrap(), Some(vote));
+        disk.crash(crash_seed);
+        disk.set_full(false);
+        assert_eq!(open().read().unwrap(), Some(vote));
+    }
+}
+
+#[tokio::test]
 async fn reads_are_chunked_without_splitting_entries() {
     use futures::StreamExt;
     let mut store = StoreParts::open(&MemoryDisk::new()).segment_store();

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use prost::Message;
 use quoris_proto::raft as wire;
+use quoris_storage::disk::is_out_of_space;
 use quoris_storage::{GroupWatermark, SavedVote};
 use quoris_types::{GroupId, Term};
 
@@ -24,6 +25,7 @@ pub(crate) struct VoteStore {
     fault: GroupFault,
     /// Holds a second copy of the vote, so that its loss can be detected.
     watermark: GroupWatermark,
+    has_watermark_fallback: bool,
 }
 
 impl VoteStore {
@@ -35,7 +37,23 @@ impl VoteStore {
         watermark: GroupWatermark,
     ) -> Self {
         let key = |name: &str| format!("raft/{group}/{name}").into_bytes();
-        Self { store, vote_key: key("vote"), promise_key: key("promise"), lease, fault, watermark }
+        let (vote_key, promise_key) = (key("vote"), key("promise"));
+        Self {
+            store,
+            vote_key,
+            promise_key,
+            lease,
+            fault,
+            watermark,
+            has_watermark_fallback: false,
+        }
+    }
+
+    /// Returns a store that syncs a vote only to the watermark if the disk is full. That file is
+    /// overwritten in place, which needs no space except on a copy-on-write file system. The next
+    /// start copies the vote to the metadata store.
+    pub(crate) fn with_watermark_fallback(self) -> Self {
+        Self { has_watermark_fallback: true, ..self }
     }
 
     pub(crate) fn watermark(&self) -> &GroupWatermark {
@@ -43,6 +61,12 @@ impl VoteStore {
     }
 
     pub(crate) fn read(&self) -> io::Result<Option<Vote>> {
+        let stored = self.read_from_meta()?;
+        let fallback = self.watermark.marks().vote.filter(|_| self.has_watermark_fallback);
+        Ok(newer_vote(fallback, stored).or(stored))
+    }
+
+    fn read_from_meta(&self) -> io::Result<Option<Vote>> {
         let Some(bytes) = self.store.meta.get(&self.vote_key)? else { return Ok(None) };
         let vote = wire::Vote::decode(&bytes[..]).map_err(codec::MalformedMessage::from)?;
         Ok(Some(codec::vote_from_wire(Some(vote))?))
@@ -94,10 +118,28 @@ impl VoteStore {
             self.store.meta.put(&self.vote_key, &bytes)?;
             self.store.flush().await
         };
-        written.await.map_err(|error| self.fault.raise("write the vote", error))?;
+        let raise = |error| self.fault.raise("write the vote", error);
+        let needs_fallback = match written.await {
+            Ok(()) => false,
+            Err(error) if self.has_watermark_fallback && is_out_of_space(&error) => true,
+            Err(error) => return Err(raise(error)),
+        };
         let (term, node) = (vote.leader_id.term, vote.leader_id.voted_for);
         let saved = SavedVote { term: Term(term), node, is_committed: vote.committed };
         self.watermark.update(|marks| marks.vote = Some(saved));
+        if needs_fallback {
+            let watermark = self.watermark.clone();
+            let synced = self.store.offload.run(move || watermark.sync(|_| Ok(()))).await;
+            synced.flatten().map_err(raise)?;
+        }
         Ok(())
     }
+}
+
+/// Returns the vote from a watermark if it is newer than the `stored` one.
+pub(crate) fn newer_vote(saved: Option<SavedVote>, stored: Option<Vote>) -> Option<Vote> {
+    let saved = saved?;
+    let rank = stored.map(|vote| (vote.leader_id.term, vote.committed));
+    let vote = if saved.is_committed { Vote::new_committed } else { Vote::new };
+    (rank < Some((saved.term.0, saved.is_committed))).then(|| vote(saved.term.0, saved.node))
 }

@@ -99,6 +99,10 @@ impl MemoryDisk {
         self.state().faults.is_full = is_full;
     }
 
+    pub fn is_full(&self) -> bool {
+        self.state().faults.is_full
+    }
+
     /// While the disk is slow, its files report [`IoPressure::Slow`].
     pub fn set_slow(&self, is_slow: bool) {
         self.state().faults.is_slow = is_slow;

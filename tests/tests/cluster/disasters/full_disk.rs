@@ -13,14 +13,18 @@ use super::{
     ARGUMENTS, FIRST, assert_filled, fill, send, wait_for_finding, wait_until_check_passes,
 };
 
-/// Makes positioned writes fail with `ENOSPC` while the file `$DISK_FULL` exists.
+/// Makes positioned writes fail with `ENOSPC` while the file `$DISK_FULL` exists. If that file is
+/// empty, even overwrites fail, as on a copy-on-write file system.
 const DISK_FULL_PRELOAD: &str = r#"
 #include <errno.h>
 #include <stdlib.h>
+#include <sys/stat.h>
 #include <sys/syscall.h>
 #include <unistd.h>
 ssize_t pwrite64(int fd, const void *bytes, size_t len, off_t offset) {
-    if (access(getenv("DISK_FULL"), F_OK) == 0) {
+    struct stat flag, file;
+    if (stat(getenv("DISK_FULL"), &flag) == 0 && fstat(fd, &file) == 0
+        && (flag.st_size == 0 || offset + len > file.st_size)) {
         errno = ENOSPC;
         return -1;
     }
@@ -90,7 +94,7 @@ fn a_full_disk_is_survived_without_a_restart() {
     }
 }
 
-/// An election cannot be recorded on a full disk, so a slow machine must not cause one.
+/// A vote cannot be recorded if overwrites fail, so a slow machine must not cause an election.
 const IN_MEMORY: [&str; 4] = ["--persistence", "none", "--cluster-node-timeout", "3000"];
 
 /// Fills the disks of `nodes`, and waits until `count` of them have noticed.
@@ -129,6 +133,65 @@ fn full_disks_lose_no_data_without_persistence() {
 }
 
 #[test]
+fn an_election_succeeds_on_full_disks_without_persistence() {
+    let cluster = start_with_fillable_disks(&IN_MEMORY);
+    fill(&cluster, "before");
+    let follower = &cluster.nodes[(cluster.leader_of(FIRST) + 1) % 3];
+    // A pending sync of the topology's watermark would reveal the full disks before the election.
+    std::thread::sleep(Duration::from_secs(2));
+    for node in &cluster.nodes {
+        let flag = node.dir().join("full");
+        // A rename keeps the node from seeing the empty file.
+        fs::write(flag.with_extension("new"), "overwrites succeed").expect("failed to write");
+        fs::rename(flag.with_extension("new"), flag).expect("failed to rename the file");
+    }
+    query_text(follower.address(), "CLUSTER FAILOVER");
+    // The new leader records itself in the topology.
+    wait::until("two nodes have noticed", || {
+        let noticed = cluster.nodes.iter().filter(|node| node.log().contains("the disk is full"));
+        (noticed.count() >= 2).then_some(())
+    });
+    fill(&cluster, "full");
+    cluster.nodes.iter().for_each(free_disk);
+    wait_until_check_passes(&cluster);
+    assert_filled(&cluster, "full");
+}
+
+/// The node receives no changes of slots or users.
+#[test]
+fn a_leader_with_a_full_disk_transfers_its_leadership_without_persistence() {
+    let cluster = start_with_fillable_disks(&IN_MEMORY);
+    fill(&cluster, "before");
+    let leader = cluster.leader_of(FIRST);
+    fill_disks(&cluster, &[leader], 1);
+    wait::until("the node redirects clients", || {
+        query_text(cluster.nodes[leader].address(), "GET key:0").starts_with("MOVED").then_some(())
+    });
+    assert_filled(&cluster, "before");
+}
+
+#[test]
+fn a_node_without_persistence_does_not_reload_if_its_disk_fills_again() {
+    let cluster = start_with_fillable_disks(&IN_MEMORY);
+    fill(&cluster, "before");
+    let leader = cluster.leader_of(FIRST);
+    let followers = [1, 2].map(|step| (leader + step) % 3);
+    fill_disks(&cluster, &followers, 2);
+    let node = &cluster.nodes[followers[0]];
+    free_disk(node);
+    node.wait_for_log("waiting until the other replicas form a quorum");
+    fs::write(node.dir().join("full"), "").expect("failed to create the file");
+    free_disk(&cluster.nodes[followers[1]]);
+    wait::until("the node's turn has come", || {
+        ["is full again", "again; reloading"].iter().any(|it| node.log().contains(it)).then_some(())
+    });
+    assert!(!node.log().contains("again; reloading"));
+    free_disk(node);
+    wait_until_check_passes(&cluster);
+    assert_filled(&cluster, "before");
+}
+
+#[test]
 fn followers_with_full_disks_do_not_allow_a_script_to_start_without_persistence() {
     let cluster =
         start_with_fillable_disks(&[&IN_MEMORY[..], &["--script-time-limit", "1"]].concat());
@@ -151,8 +214,8 @@ fn a_node_without_persistence_reloads_although_another_voter_is_dead() {
     let mut cluster = start_with_fillable_disks(&IN_MEMORY);
     fill(&cluster, "before");
     let leader = cluster.leader_of(FIRST);
-    fill_disks(&cluster, &[leader], 1);
     cluster.nodes[(leader + 1) % 3].kill();
+    fill_disks(&cluster, &[leader], 1);
     free_disk(&cluster.nodes[leader]);
     wait::until("only the dead node is missing", || {
         (cli(&["check", &cluster.nodes[leader].address().to_string()]).code == Some(6))
@@ -167,8 +230,8 @@ fn a_leader_with_a_full_disk_starts_no_transfer_that_needs_its_vote_without_pers
     let mut cluster = start_with_fillable_disks(&IN_MEMORY);
     fill(&cluster, "before");
     let leader = cluster.leader_of(FIRST);
-    fill_disks(&cluster, &[leader], 1);
     cluster.nodes[(leader + 1) % 3].kill();
+    fill_disks(&cluster, &[leader], 1);
     let leader = &cluster.nodes[leader];
     assert_eq!(query_text(leader.address(), "CLUSTER DRAIN"), "OK");
     leader.wait_for_log("the other voters do not form a quorum");
