@@ -62,7 +62,7 @@ fn check_last_snapshot(member: &Member, report: &NodeReport) -> Option<Finding> 
     None
 }
 
-/// Nodes on one host usually share a disk, so equal-sized disks on a host are reported once.
+/// Nodes on one host usually share a disk, so full disks of equal size on a host are reported once.
 fn check_disk_space(status: &ClusterStatus) -> Vec<Finding> {
     // (host, total bytes) -> (least free bytes, nodes).
     let mut disks: BTreeMap<(&str, u64), (u64, Vec<&Member>)> = BTreeMap::new();
@@ -70,14 +70,15 @@ fn check_disk_space(status: &ClusterStatus) -> Vec<Finding> {
         let Some(report) = status.report(&member.id) else { continue };
         let size = |field| info_number::<u64>(&report.server_info, field);
         let sizes = size("quoris_disk_total_bytes").zip(size("quoris_disk_free_bytes"));
-        let Some((total, free)) = sizes.filter(|(total, _)| *total > 0) else { continue };
+        let is_full = |(total, free): &(u64, u64)| {
+            *total > 0 && *free as f64 <= *total as f64 * (1.0 - DISK_FULL_RATIO)
+        };
+        let Some((total, free)) = sizes.filter(is_full) else { continue };
         let disk = disks.entry((&member.address.host, total)).or_insert((free, Vec::new()));
         disk.0 = free.min(disk.0);
         disk.1.push(member);
     }
-    let is_full = |total: u64, free: u64| free as f64 <= total as f64 * (1.0 - DISK_FULL_RATIO);
-    let full = disks.into_iter().filter(|((_, total), (free, _))| is_full(*total, *free));
-    full.map(|((host, total), (free, members))| {
+    disks.into_iter().map(|((host, total), (free, members))| {
         let owner = match members[..] {
             [member] => member.address.to_string(),
             _ => format!("{} on {host}", pluralize(members.len() as u64, "node")),
@@ -266,10 +267,11 @@ mod tests {
     #[test]
     fn shared_disk_is_reported_once() {
         let mut status = status_from_view(healthy_view());
-        for (index, node_status) in status.nodes.iter_mut().enumerate().take(4) {
+        for (index, node_status) in status.nodes.iter_mut().enumerate() {
             let report = node_status.report.as_mut().expect("the node responded");
+            let free_bytes = if index < 4 { 100 - index } else { 1000 };
             report.server_info.insert("quoris_disk_total_bytes".into(), "1024".into());
-            report.server_info.insert("quoris_disk_free_bytes".into(), (100 - index).to_string());
+            report.server_info.insert("quoris_disk_free_bytes".into(), free_bytes.to_string());
         }
         let expected = "advice: the disk of 4 nodes on 127.0.0.1 has 97 B left of 1.0 KiB";
         assert_eq!(finding_lines(&check(&status)), [expected]);
