@@ -24,7 +24,8 @@ const SHUTDOWN: NodeCommand = NodeCommand::new(
     Spec::new("shutdown", Group::Server, "1.0.0", "Transfers leadership and stops the node.")
         .redis_difference(
             "`SAVE`, `NOSAVE` and `FORCE` have no effect: every acknowledged write is already \
-             in the log, and with `persistence none` nothing is saved.",
+             in the log, and with `persistence none` nothing is saved. `ABORT` always fails, \
+             because a shutdown cannot be canceled.",
         )
         .args(&[
             one_of("save", &[token("nosave", "NOSAVE"), token("save", "SAVE")]).optional(),
