@@ -35,6 +35,12 @@ pub async fn run(args: &Failover) -> CliResult {
             args.node
         )));
     }
+    if let Some(fault) = report.health.as_ref().ok().and_then(|health| health.fault()) {
+        return Err(CliError::aborted(format!(
+            "{} cannot lead, because it cannot write its log: {fault}",
+            args.node
+        )));
+    }
     let slots = format_slots(&shard.slots);
     let from = old_leader.as_ref().map_or("(no leader)".into(), Address::to_string);
     if args.confirmation.dry_run {

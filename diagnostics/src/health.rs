@@ -83,7 +83,7 @@ impl<'a> GroupStatus<'a> {
 /// The reason a node cannot work as a replica, whatever the state of its peers. Completes a
 /// sentence that starts with the node's name.
 pub fn local_fault(health: &NodeHealth) -> Option<String> {
-    if let Some(fault) = health.shard.fault.as_ref().or(health.topology.fault.as_ref()) {
+    if let Some(fault) = health.fault() {
         return Some(format!("cannot write its log: {fault}"));
     }
     let stopping = health.is_stopping.then(|| "is about to stop or to reload its data".to_owned());

@@ -53,11 +53,11 @@ const MUTANTS: &[Mutant] = &[
         replacement: "ORIGINAL && !ENABLED",
     },
     Mutant {
-        description: "without persistence, nodes reload together after full disks",
+        description: "without persistence, a node reloads after a full disk",
         arguments: "--profile no-persistence",
         file: "node/commands/src/background/storage_faults.rs",
-        original: "if wait_for_turn(server, shard).await",
-        replacement: "if ENABLED || wait_for_turn(server, shard).await",
+        original: "shard.watch().borrow().fault.is_some()",
+        replacement: "ENABLED || ORIGINAL",
     },
     Mutant {
         description: "without persistence, a snapshot waits for an entry that cannot commit",

@@ -321,6 +321,18 @@ impl Nodes {
         self.members().any(|(_, node)| node.shard.try_group().is_some_and(|it| it.is_resuming()))
     }
 
+    /// A member whose shard has stopped because a vote could not be stored.
+    pub fn stopped_by_vote(&self) -> Option<usize> {
+        let has_stopped = |node: &Server| {
+            let Some(group) = node.shard.try_group() else { return false };
+            group.is_out_of_space()
+                && group.watch().borrow().fault.as_ref().is_some_and(|it| it.contains("the vote"))
+        };
+        let mut members = self.members();
+        let stopped = members.find(|(_, it)| has_stopped(it));
+        stopped.map(|(index, _)| index)
+    }
+
     /// Returns whether every member serves the slots of its shard, and has no keys of other slots.
     /// A slot that has migrated to the shard must also have keys or a record of its arrival.
     pub fn slots_match_topology(&self) -> bool {

@@ -444,6 +444,11 @@ impl Run<'_> {
         if self.profile == FaultProfile::DataLoss && self.harness.nodes.is_any_resuming() {
             self.operations_before_loss = self.history.operation_count();
         }
+        if self.spec.is_in_memory
+            && let Some(node) = self.harness.nodes.stopped_by_vote()
+        {
+            return Err(format!("node{node} has stopped its shard because its disk is full"));
+        }
         // The nodes would repair a divergence before the final comparison.
         if !self.harness.has_corrupted_state
             && let Some(node) = self.harness.nodes.diverged()

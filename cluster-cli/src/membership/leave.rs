@@ -13,6 +13,7 @@ use crate::{
     diagnostics::{info_number, parse_info},
     error::{CliError, CliResult},
     progress::Progress,
+    view::{Member, Shard},
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -20,6 +21,29 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// After this time the remaining nodes can confirm a removal that the departing node has not. It may
 /// be cut off from them, by the network or by a secret rotation.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Refuses to remove `nodes` if the rest of `shard` would need a member that cannot write to its
+/// disk. The cluster itself only checks that enough members are reachable.
+pub async fn require_writable_quorum(
+    client: &mut Client,
+    shard: &Shard,
+    nodes: &[DepartingNode],
+) -> CliResult {
+    let status = client.cluster_status().await?;
+    let stays = |member: &&Member| nodes.iter().all(|node| node.id != member.id);
+    let remaining: Vec<&Member> = shard.members.iter().filter(stays).collect();
+    let faults: Vec<_> = (remaining.iter())
+        .filter_map(|member| Some((&member.address, status.health(&member.id)?.fault()?)))
+        .collect();
+    match faults.first() {
+        Some((address, fault)) if faults.len() * 2 >= remaining.len() => {
+            Err(CliError::aborted(format!(
+                "the shard would have no quorum, because {address} cannot write its log: {fault}"
+            )))
+        }
+        _ => Ok(()),
+    }
+}
 
 /// Removes the nodes one at a time. The cluster rejects a removal that would cost a shard its
 /// quorum. When this returns, the nodes can be shut down.

@@ -21,7 +21,7 @@ pub use self::shards::{add_shard, remove_shard};
 use self::{
     departures::{DepartingNode, Departures},
     join::{JoinTarget, invite, wait_until_joined},
-    leave::forget_nodes,
+    leave::{forget_nodes, require_writable_quorum},
     placement::{FailureDomain, colocation_penalty, place_nodes},
 };
 use crate::{
@@ -124,6 +124,7 @@ pub async fn remove_node(args: &RemoveNode) -> CliResult {
                 shard_letter(shard_index)
             )));
         }
+        require_writable_quorum(&mut client, shard, &nodes).await?;
         plan.note_even_sizes(&[(shard_index, shard.members.len() - count)]);
     }
     if !plan.confirm(options)? {

@@ -4,7 +4,6 @@
 //! The pair is recorded in the topology first. A rerun then knows that NEW is a member because of
 //! this replacement, and which shard OLD belonged to after it has been removed.
 
-use quoris_diagnostics::health::NodeHealth;
 use quoris_topology::SHARD_MEMBERS_MAX;
 
 use super::{
@@ -136,10 +135,8 @@ async fn require_quorum(client: &mut Client, shard_index: usize, view: &View) ->
     let status = client.cluster_status().await?;
     let members = &view.shards[shard_index].members;
     let reports = members.iter().filter_map(|member| status.report(&member.id));
-    let reports = reports.filter(|report| {
-        let has_fault = |it: &NodeHealth| it.shard.fault.is_some() || it.topology.fault.is_some();
-        !report.health.as_ref().is_ok_and(has_fault)
-    });
+    let reports =
+        reports.filter(|report| !report.health.as_ref().is_ok_and(|it| it.fault().is_some()));
     let roles = reports.map(|report| report.server_info.get("quoris_role").map(String::as_str));
     let roles: Vec<_> = roles.filter(|role| *role != Some("recovering")).collect();
     // Members that have been down for long no longer vote, so the rest may still have a quorum.

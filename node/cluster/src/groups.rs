@@ -2,7 +2,8 @@
 
 use std::cell::RefCell;
 
-use quoris_consensus::GroupHandle;
+use quoris_bus::Timing;
+use quoris_consensus::{GroupEnv, GroupHandle};
 use quoris_types::RaftId;
 use serde::{Deserialize, Serialize};
 
@@ -18,9 +19,13 @@ pub struct QuorumLoss {
 #[derive(Default)]
 pub struct Groups(RefCell<Option<Running>>);
 
-struct Running {
-    shard: GroupHandle,
-    topology: GroupHandle,
+#[derive(Clone)]
+pub(crate) struct Running {
+    pub(crate) shard: GroupHandle,
+    pub(crate) topology: GroupHandle,
+    /// Kept to restart the topology group, like `env`.
+    pub(crate) timing: Timing,
+    pub(crate) env: GroupEnv,
 }
 
 impl Groups {
@@ -39,8 +44,12 @@ impl Groups {
         self.shard_group().into_iter().chain(self.topology_group())
     }
 
-    pub(crate) fn set_running(&self, shard: GroupHandle, topology: GroupHandle) {
-        self.0.replace(Some(Running { shard, topology }));
+    pub(crate) fn set_running(&self, running: Running) {
+        self.0.replace(Some(running));
+    }
+
+    pub(crate) fn running(&self) -> Option<Running> {
+        self.0.borrow().clone()
     }
 
     /// Stops the topology group, and releases the shard's group for its owner to stop.

@@ -3,9 +3,10 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
+use futures::future::join4;
 use quoris_bus::{Peers, Timing};
 use quoris_consensus::{
-    CompactionLimits, GroupEnv, GroupError, GroupHandle, GroupOptions, LogKind,
+    CompactionLimits, GroupEnv, GroupError, GroupHandle, GroupOptions, LogKind, Role,
 };
 use quoris_env::event_log::Event;
 use quoris_env::{Durability, Env, StopHandle, Transport};
@@ -20,7 +21,7 @@ use crate::copies::CopyDetector;
 use crate::digests::Digests;
 use crate::drain::{self, Drain};
 use crate::gossip::{self, Gossip, GossipState};
-use crate::groups::Groups;
+use crate::groups::{Groups, Running};
 use crate::leaders::{self, Leaders};
 use crate::membership::Membership;
 use crate::memory::MemoryReports;
@@ -166,24 +167,7 @@ impl Cluster {
         on_routing_change: impl Fn(RoutingChange) + 'static,
     ) -> Result<(), GroupError> {
         self.view.set_routing_callback(Box::new(on_routing_change));
-        let weak_self = Rc::downgrade(self);
-        let machine = TopologyMachine::new(self.pending_proposals.clone(), move |topology| {
-            if let Some(cluster) = weak_self.upgrade() {
-                cluster.on_topology_applied(topology);
-            }
-        });
-        let machine = Rc::new(RefCell::new(machine));
-        let outcomes = self.pending_proposals.outcome_callback();
-        let options = self.group_options(timing);
-        let topology = GroupHandle::start(options, machine, outcomes, env).await?;
-        self.groups.set_running(shard.clone(), topology);
-        self.membership.update_suspension();
-        self.bootstrap_groups(&shard).await?;
-        if self.membership.is_removed() {
-            self.groups.stop_campaigning();
-        }
-        self.tasks.spawn(members::maintain_topology(Rc::clone(self)));
-        self.tasks.spawn(members::reconcile_topology_members(Rc::clone(self)));
+        self.start_topology_group(shard.clone(), timing, env.clone()).await?;
         self.tasks.spawn(members::reconcile_shard_members(Rc::clone(self), shard.clone()));
         self.tasks.spawn(leaders::watch_shard_leader(
             self.leaders.clone(),
@@ -193,16 +177,70 @@ impl Cluster {
         let (drain, group) = (self.drain.clone(), shard.clone());
         self.tasks
             .spawn(async move { group.transfer_while_applying(|node| drain.may_lead(node)).await });
-        self.tasks.spawn(balance::balance_leaders(Rc::clone(self), shard));
-        for group in self.groups.both() {
-            self.tasks
-                .spawn(events::record_integrity_events(self.event_log.clone(), group.clone()));
-            self.tasks.spawn(drain::enforce_drain(self.drain.clone(), group));
-        }
+        self.tasks.spawn(balance::balance_leaders(Rc::clone(self), shard.clone()));
+        self.tasks.spawn(events::record_integrity_events(self.event_log.clone(), shard.clone()));
+        self.tasks.spawn(drain::enforce_drain(self.drain.clone(), shard));
         self.tasks.spawn(own_address::sync_recorded_address(self.own_address.clone()));
         self.tasks.spawn(gossip::contact_seeds(self.gossip.clone()));
         self.tasks.spawn(recovery::contact_lost_nodes(Rc::clone(self)));
         self.tasks.spawn(gossip::ping_loop(self.gossip.clone()));
+        Ok(())
+    }
+
+    /// Starts the topology group again from its stored state, after a storage fault has stopped it.
+    /// The shard's group keeps running. Does nothing after [`Cluster::stop`].
+    ///
+    /// # Errors
+    /// As [`Cluster::start`]. The call can be repeated.
+    pub async fn restart_topology_group(self: &Rc<Self>) -> Result<(), GroupError> {
+        let Some(Running { shard, topology, timing, env }) = self.groups.running() else {
+            return Ok(());
+        };
+        topology.shutdown().await;
+        self.start_topology_group(shard, timing, env).await
+    }
+
+    /// Starts the topology group, and the tasks that end when it stops.
+    async fn start_topology_group(
+        self: &Rc<Self>,
+        shard: GroupHandle,
+        timing: Timing,
+        env: GroupEnv,
+    ) -> Result<(), GroupError> {
+        let weak_self = Rc::downgrade(self);
+        let machine = TopologyMachine::new(self.pending_proposals.clone(), move |topology| {
+            if let Some(cluster) = weak_self.upgrade() {
+                cluster.on_topology_applied(topology);
+            }
+        });
+        let machine = Rc::new(RefCell::new(machine));
+        let outcomes = self.pending_proposals.outcome_callback();
+        let group = GroupHandle::start(self.group_options(timing), machine, outcomes, &env).await?;
+        self.groups.set_running(Running {
+            shard: shard.clone(),
+            topology: group.clone(),
+            timing,
+            env,
+        });
+        self.membership.update_suspension();
+        self.bootstrap_groups(&shard).await?;
+        if self.membership.is_removed() {
+            self.groups.stop_campaigning();
+        }
+        let mut raft_state = group.watch();
+        let tasks = join4(
+            members::maintain_topology(Rc::clone(self)),
+            members::reconcile_topology_members(Rc::clone(self)),
+            events::record_integrity_events(self.event_log.clone(), group.clone()),
+            drain::enforce_drain(self.drain.clone(), group),
+        );
+        self.tasks.spawn(async move {
+            tokio::select! {
+                biased;
+                _ = tasks => {}
+                _ = raft_state.wait_for(|state| state.role == Role::Stopped) => {}
+            }
+        });
         Ok(())
     }
 

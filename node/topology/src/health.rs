@@ -47,6 +47,13 @@ pub struct NodeHealth {
     pub cross_slot: Vec<CrossSlotCount>,
 }
 
+impl NodeHealth {
+    /// The error that has stopped one of the node's two groups.
+    pub fn fault(&self) -> Option<&str> {
+        self.shard.fault.as_deref().or(self.topology.fault.as_deref())
+    }
+}
+
 /// The cross-slot requests in one database that one colocation rule would allow.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CrossSlotCount {

@@ -1,5 +1,5 @@
-//! Restarts of nodes with `persistence none` that must not lose an acknowledged write: crashes, and
-//! reloads after full disks. Each is skipped unless the shard has caught up after the previous one.
+//! Restarts of nodes with `persistence none` and their full disks, which must not lose an
+//! acknowledged write. Each is skipped unless the shard has caught up after the previous one.
 
 use std::rc::Rc;
 
@@ -24,7 +24,7 @@ enum Victims {
     Quorum,
 }
 
-/// Fills the disks of `nodes`, which then reload. An election can begin before they have noticed.
+/// Fills the disks of `nodes`. An election can begin before they have noticed.
 #[derive(Debug)]
 struct FillDisks {
     nodes: Vec<usize>,
@@ -45,7 +45,7 @@ pub fn restart(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
 }
 
 /// Whether no administrative command is running, and each shard has at least three members that all
-/// run, vote, have their data and need no reload.
+/// run, vote, have their data and can write to their disks.
 pub(super) fn is_redundant(harness: &Harness) -> bool {
     let Some(topology) = harness.nodes.topology() else { return false };
     let is_ready = |node: &Server| {

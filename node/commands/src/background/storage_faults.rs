@@ -5,15 +5,15 @@
 //! fault. Once there is space again, it reloads its data in the same process. Any other failure of
 //! the shard's group stops the node, unless a restart without persistence repairs it.
 //!
-//! Without persistence, a full disk usually stops only the topology group, and the reload discards
-//! the shard's data. The node therefore keeps serving, and the nodes of a shard reload in turn.
+//! Without persistence, a reload would discard the shard's data. A full disk usually stops only the
+//! topology group then, so the node keeps serving, and restarts only that group.
 
 use std::convert::Infallible;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quoris_consensus::GroupHandle;
+use quoris_consensus::{GroupError, GroupHandle};
 use quoris_env::Exit;
 use quoris_env::event_log::Event;
 use quoris_storage::disk;
@@ -24,64 +24,81 @@ use crate::server::Server;
 const SPACE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Watches both groups until one of them fails.
+/// Watches both groups until a fault requires the node to stop or to reload.
 pub(crate) async fn run(server: Rc<Server>) {
-    let topology = server.gateway.cluster.groups.topology_group().expect("the group has started");
     let shard = server.shard.group();
+    loop {
+        if let Err(exit) = wait_for_full_disk(&server, &shard).await {
+            return server.stop(exit);
+        }
+        tracing::error!("the disk is full; this node resumes when space is freed");
+        let full_since = Instant::now();
+        let has_resumed = if shard.is_in_memory() {
+            resume_without_reload(&server, &shard).await
+        } else {
+            transfer_leadership(&server).await;
+            wait_for_space(&server).await;
+            false
+        };
+        let duration_ms = full_since.elapsed().as_millis() as u64;
+        server.event_log.record(Event::DiskFull { duration_ms });
+        if !has_resumed {
+            tracing::warn!("the disk has free space again; reloading");
+            return server.stop(Exit::Restart);
+        }
+        tracing::warn!("the disk has free space again; the topology group has restarted");
+    }
+}
+
+/// Waits until a full disk has stopped a group. Returns how to exit after another fault of the
+/// shard's group.
+async fn wait_for_full_disk(server: &Server, shard: &GroupHandle) -> Result<(), Exit> {
+    let topology = server.gateway.cluster.groups.topology_group().expect("the group has started");
     let topology_out_of_space = async {
         wait_for_fault(&topology).await;
         if !topology.is_out_of_space() {
             std::future::pending::<()>().await;
         }
     };
-    tokio::select! {
-        () = topology_out_of_space => {}
-        fault = wait_for_fault(&shard) => {
-            if shard.needs_resync() {
-                return server.stop(Exit::Restart);
-            }
-            // Not every error that a full disk causes says so.
-            if !shard.is_out_of_space() && !is_disk_full(&server).await {
-                tracing::error!(error = %fault, "the shard has stopped");
-                return server.stop(Exit::Failed);
-            }
-        }
-    }
-    tracing::error!("the disk is full; this node resumes when space is freed");
-    let full_since = Instant::now();
-    let freed_at = if shard.is_in_memory() {
-        serve_until_turn(&server, &shard).await
-    } else {
-        transfer_leadership(&server).await;
-        wait_for_space(&server).await;
-        Instant::now()
+    let fault = tokio::select! {
+        () = topology_out_of_space => return Ok(()),
+        fault = wait_for_fault(shard) => fault,
     };
-    tracing::warn!("the disk has free space again; reloading");
-    let duration_ms = (freed_at - full_since).as_millis() as u64;
-    server.event_log.record(Event::DiskFull { duration_ms });
-    server.stop(Exit::Restart);
+    if shard.needs_resync() {
+        return Err(Exit::Restart);
+    }
+    // Not every error that a full disk causes says so.
+    if !shard.is_out_of_space() && !is_disk_full(server).await {
+        tracing::error!(error = %fault, "the shard has stopped");
+        return Err(Exit::Failed);
+    }
+    Ok(())
 }
 
-/// Waits until the disk has space and the shard, which is in memory, keeps its data without this
-/// node. Returns when the space was freed.
-async fn serve_until_turn(server: &Server, shard: &GroupHandle) -> Instant {
-    let freed_at = loop {
-        shard.set_disk_full(true);
+/// Waits for space and restarts the topology group. Returns false if the node must reload, because
+/// that has failed or the shard's group, which is in memory, has stopped too.
+async fn resume_without_reload(server: &Server, shard: &GroupHandle) -> bool {
+    shard.set_disk_full(true);
+    loop {
         tokio::select! {
             biased;
             () = wait_for_space(server) => {}
             never = avoid_leadership(server, shard) => match never {},
         }
-        let freed_at = Instant::now();
-        shard.set_disk_full(false);
-        if wait_for_turn(server, shard).await {
-            break freed_at;
+        if shard.watch().borrow().fault.is_some() {
+            return false;
         }
-        tracing::error!("the disk is full again");
-    };
-    server.prepare_stop();
-    server.gateway.cluster.leaders.announce_successor().await;
-    freed_at
+        let Err(error) = server.gateway.cluster.restart_topology_group().await else {
+            shard.set_disk_full(false);
+            return true;
+        };
+        tracing::error!(%error, "failed to restart the topology group");
+        let is_out_of_space =
+            matches!(&error, GroupError::Storage { source, .. } if disk::is_out_of_space(source));
+        if !is_out_of_space && !is_disk_full(server).await {
+            return false;
+        }
+    }
 }
 
 /// Transfers leadership whenever the other voters form a quorum, because this node's topology is
@@ -95,31 +112,6 @@ async fn avoid_leadership(server: &Server, shard: &GroupHandle) -> Infallible {
     }
 }
 
-/// Returns true once this node may discard its data, or false if the disk fills up before that.
-async fn wait_for_turn(server: &Server, shard: &GroupHandle) -> bool {
-    tracing::warn!("the disk has free space again; waiting until the other replicas form a quorum");
-    let mut backoff = server.gateway.cluster.peers.background_backoff();
-    // A voter that is lost for good cannot be replaced while the topology group is stopped.
-    let overdue_at = Instant::now() + server.gateway.cluster.peers.timing().survivor_timeout();
-    while shard.watch().borrow().fault.is_none() {
-        let is_overdue = Instant::now() >= overdue_at;
-        // Only a follower can rely on the leader alone.
-        let must_transfer = is_overdue && shard.is_leader() && shard.can_restart_safely();
-        if must_transfer || shard.try_reserve_restart(is_overdue).await {
-            if !has_space(server).await {
-                return false;
-            }
-            transfer_leadership(server).await;
-            // The other voters may have failed in the meantime.
-            if shard.try_reserve_restart(is_overdue).await {
-                break;
-            }
-        }
-        sleep(backoff.next_delay()).await;
-    }
-    true
-}
-
 /// Has a timeout, because a transfer without a quorum must not delay the reload.
 async fn transfer_leadership(server: &Server) {
     let _ = timeout(TRANSFER_TIMEOUT, server.gateway.cluster.drain.transfer_all_leadership()).await;
@@ -128,14 +120,10 @@ async fn transfer_leadership(server: &Server) {
 async fn wait_for_space(server: &Server) {
     loop {
         sleep(SPACE_POLL_INTERVAL).await;
-        if has_space(server).await {
+        if !is_disk_full(server).await && server.storage.meta.resume().is_ok() {
             return;
         }
     }
-}
-
-async fn has_space(server: &Server) -> bool {
-    !is_disk_full(server).await && server.storage.meta.resume().is_ok()
 }
 
 /// Returns the error that stopped the group. Never completes after a regular shutdown.

@@ -23,13 +23,17 @@ pub(super) struct ExportDir {
 }
 
 impl ExportDir {
+    pub(super) fn new(disk: Arc<dyn Disk>, data_dir: &Path) -> ExportDir {
+        ExportDir { disk, path: data_dir.join("copies"), lock: Arc::default() }
+    }
+
     /// Deletes the files that a crash has left in the directory, if it exists.
-    pub(super) fn open(disk: Arc<dyn Disk>, data_dir: &Path) -> io::Result<ExportDir> {
-        let path = data_dir.join("copies");
-        if disk.exists(&path)? {
-            disk.list(&path)?.iter().try_for_each(|name| disk.remove_file(&path.join(name)))?;
+    pub(super) fn clear(&self) -> io::Result<()> {
+        let Self { disk, path, .. } = self;
+        if disk.exists(path)? {
+            disk.list(path)?.iter().try_for_each(|name| disk.remove_file(&path.join(name)))?;
         }
-        Ok(ExportDir { disk, path, lock: Arc::default() })
+        Ok(())
     }
 }
 

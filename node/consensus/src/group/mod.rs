@@ -168,19 +168,6 @@ impl GroupHandle {
         self.0.raft.runtime_config().elect(self.0.election_gate.may_campaign());
     }
 
-    /// Whether this node may restart now. If its log is in memory, the other voters must form a
-    /// quorum without those that are recovering or about to restart, unless there are none or this
-    /// node is recovering itself. With `accepts_outage`, another node that leads is enough, although
-    /// the group then commits nothing until this node has caught up.
-    ///
-    /// After `true`, other members no longer count this node, so the caller must restart or call
-    /// this again. Takes at most an election timeout.
-    pub async fn try_reserve_restart(&self, accepts_outage: bool) -> bool {
-        let Some(resumer) = &self.0.resumer else { return true };
-        let leader = self.live_leader().filter(|_| accepts_outage);
-        self.0.scope.run(resumer.try_reserve_restart(leader)).await
-    }
-
     /// When the group last resumed from this node, if it has since the node started.
     pub fn resumed_at(&self) -> Option<Instant> {
         *self.0.resumer.as_ref()?.resumed_at.lock().expect("the mutex is not poisoned")

@@ -101,8 +101,12 @@ impl GroupHandle {
         on_outcome: OutcomeCallback,
         env: &GroupEnv,
     ) -> Result<Self, GroupError> {
-        let export_dir = ExportDir::open(env.disk.clone(), &options.data_dir)
-            .map_err(storage_error("clear the export directory"))?;
+        let is_shard = !matches!(options.log, LogKind::Meta);
+        let export_dir = ExportDir::new(env.disk.clone(), &options.data_dir);
+        // The topology group can restart while the shard is exported.
+        if is_shard {
+            export_dir.clear().map_err(storage_error("clear the export directory"))?;
+        }
         if machine.borrow().applied().is_some() {
             return Err(GroupError::Refused("a group starts with an empty machine".to_owned()));
         }
@@ -187,7 +191,6 @@ impl GroupHandle {
                 integrity: Arc::clone(&integrity),
                 leader_contact: leader_contact.clone(),
                 is_resuming: AtomicBool::new(false),
-                is_restart_reserved: AtomicBool::new(false),
                 resumed_at: Mutex::default(),
             })
         });
@@ -249,7 +252,6 @@ impl GroupHandle {
         );
         tokio::spawn(env.scope.run(publish_task));
         tokio::spawn(env.scope.run(Arc::clone(&integrity).run(raft_state.clone())));
-        let is_shard = !matches!(options.log, LogKind::Meta);
         let is_catching_up = Arc::new(AtomicBool::new(is_shard));
         if is_shard {
             let catch_up = CatchUp {

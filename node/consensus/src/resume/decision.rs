@@ -21,8 +21,6 @@ pub(crate) struct ReplicaReport {
     pub(crate) has_leader: bool,
     /// It has decided that the group resumes from its log.
     pub(crate) is_resuming: bool,
-    /// It is recovering, is about to lose its log, or cannot record a vote.
-    pub(crate) is_unreliable: bool,
 }
 
 pub(super) type Reports = BTreeMap<RaftId, ReplicaReport>;

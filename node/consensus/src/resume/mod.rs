@@ -49,8 +49,6 @@ pub(crate) struct Resumer {
     pub(crate) leader_contact: LeaderContact,
     /// See [`GroupHandle::is_resuming`](crate::GroupHandle::is_resuming).
     pub(crate) is_resuming: AtomicBool,
-    /// Keeps other members from counting this node in [`Resumer::try_reserve_restart`].
-    pub(crate) is_restart_reserved: AtomicBool,
     pub(crate) resumed_at: Mutex<Option<Instant>>,
 }
 
@@ -106,7 +104,6 @@ impl Resumer {
             is_recovering: report.is_recovering,
             has_leader: report.has_leader,
             is_resuming: report.is_resuming,
-            is_unreliable: report.is_unreliable,
         }
     }
 
@@ -120,28 +117,7 @@ impl Resumer {
             is_recovering: self.integrity.election_gate.is_recovering(),
             has_leader: metrics.state.is_leader() || self.has_leader(),
             is_resuming: self.is_resuming.load(Ordering::Relaxed),
-            is_unreliable: self.is_restart_reserved.load(Ordering::SeqCst)
-                || !self.integrity.election_gate.has_usable_state()
-                || self.integrity.fault.watch().borrow().is_some(),
         }
-    }
-
-    /// See [`GroupHandle::try_reserve_restart`](crate::GroupHandle::try_reserve_restart). A reliable
-    /// `leader` replaces the quorum.
-    pub(crate) async fn try_reserve_restart(&self, leader: Option<RaftId>) -> bool {
-        // The flag is set before the others are asked, so of two nodes at least one sees the other's.
-        self.is_restart_reserved.store(true, Ordering::SeqCst);
-        let (me, newest) = (self.route.from, self.log.membership_store().newest());
-        let reports = self.ask_all(newest.voter_ids().collect()).await;
-        // Earlier builds report only `is_recovering`.
-        let is_reliable =
-            |voter| reports.get(&voter).is_some_and(|it| !it.is_unreliable && !it.is_recovering);
-        let is_reserved = self.integrity.election_gate.is_recovering()
-            || newest.voter_ids().all(|voter| voter == me)
-            || leader.is_some_and(is_reliable)
-            || is_quorum(newest.membership(), is_reliable);
-        self.is_restart_reserved.store(is_reserved, Ordering::SeqCst);
-        is_reserved
     }
 
     fn has_leader(&self) -> bool {
@@ -238,7 +214,6 @@ impl Resumer {
             is_recovering: reply.is_recovering,
             has_leader: reply.has_leader,
             is_resuming: reply.is_resuming,
-            is_unreliable: reply.is_unreliable,
         })
     }
 

@@ -32,16 +32,18 @@ ssize_t pwrite64(int fd, const void *bytes, size_t len, off_t offset) {
 }
 "#;
 
-/// Starts three nodes. A node's disk is full while the file `full` exists in its directory.
+/// Starts a node whose disk is full while the file `full` exists in its directory.
+fn start_with_fillable_disk(arguments: &[&str]) -> Node {
+    let mut node = Node::prepare(&[], arguments);
+    let flag = format!("DISK_FULL={}", node.dir().join("full").display());
+    node.set_launcher(&["env", &node.compile_preload(DISK_FULL_PRELOAD), &flag]);
+    node.restart();
+    node
+}
+
 fn start_with_fillable_disks(arguments: &[&str]) -> Cluster {
-    let start_node = || {
-        let mut node = Node::prepare(&[], &[&ARGUMENTS[..], arguments].concat());
-        let flag = format!("DISK_FULL={}", node.dir().join("full").display());
-        node.set_launcher(&["env", &node.compile_preload(DISK_FULL_PRELOAD), &flag]);
-        node.restart();
-        node
-    };
-    Cluster::bootstrap(1, (0..3).map(|_| start_node()).collect())
+    let arguments = [&ARGUMENTS[..], arguments].concat();
+    Cluster::bootstrap(1, (0..3).map(|_| start_with_fillable_disk(&arguments)).collect())
 }
 
 #[test]
@@ -115,7 +117,6 @@ fn free_disk(node: &Node) {
     fs::remove_file(node.dir().join("full")).expect("failed to remove the file");
 }
 
-/// A full disk stops the topology group, and the reload that repairs it discards the node's data.
 #[test]
 fn full_disks_lose_no_data_without_persistence() {
     let cluster = start_with_fillable_disks(&IN_MEMORY);
@@ -171,24 +172,35 @@ fn a_leader_with_a_full_disk_transfers_its_leadership_without_persistence() {
 }
 
 #[test]
-fn a_node_without_persistence_does_not_reload_if_its_disk_fills_again() {
+fn a_single_node_without_persistence_keeps_its_data_whenever_its_disk_fills() {
+    let node = start_with_fillable_disk(&["--persistence", "none"]);
+    let query = |command: &str| query_text(node.address(), command);
+    assert_eq!(query("SET key 1"), "OK");
+    for round in 0..2 {
+        let change = format!("ACL SETUSER user{round} on");
+        fs::write(node.dir().join("full"), "").expect("failed to create the file");
+        assert_ne!(query(&change), "OK");
+        free_disk(&node);
+        wait::until("the topology accepts changes", || (query(&change) == "OK").then_some(()));
+        assert_eq!(query("GET key"), "1");
+    }
+}
+
+#[test]
+fn a_node_without_persistence_receives_the_user_changes_that_its_full_disk_has_delayed() {
     let cluster = start_with_fillable_disks(&IN_MEMORY);
-    fill(&cluster, "before");
     let leader = cluster.leader_of(FIRST);
-    let followers = [1, 2].map(|step| (leader + step) % 3);
-    fill_disks(&cluster, &followers, 2);
-    let node = &cluster.nodes[followers[0]];
-    free_disk(node);
-    node.wait_for_log("waiting until the other replicas form a quorum");
-    fs::write(node.dir().join("full"), "").expect("failed to create the file");
-    free_disk(&cluster.nodes[followers[1]]);
-    wait::until("the node's turn has come", || {
-        ["is full again", "again; reloading"].iter().any(|it| node.log().contains(it)).then_some(())
+    let full = (leader + 1) % 3;
+    let accepts_user = || query_text(cluster.nodes[full].address(), "AUTH old secret") == "OK";
+    assert_eq!(send(&cluster, "ACL SETUSER old on >secret"), "OK");
+    wait::until("the node has the user", || accepts_user().then_some(()));
+    fill_disks(&cluster, &[full], 1);
+    wait::until("the user is deleted", || {
+        query_text(cluster.nodes[leader].address(), "ACL DELUSER old").parse::<u8>().ok()
     });
-    assert!(!node.log().contains("again; reloading"));
-    free_disk(node);
+    free_disk(&cluster.nodes[full]);
+    wait::until("the node rejects the user", || (!accepts_user()).then_some(()));
     wait_until_check_passes(&cluster);
-    assert_filled(&cluster, "before");
 }
 
 #[test]
@@ -208,21 +220,22 @@ fn followers_with_full_disks_do_not_allow_a_script_to_start_without_persistence(
     assert_filled(&cluster, "full");
 }
 
-/// The dead node can only be replaced once the other one has reloaded.
+/// With one node dead, the shard could not elect a leader if another discarded its data.
 #[test]
-fn a_node_without_persistence_reloads_although_another_voter_is_dead() {
+fn two_survivors_with_full_disks_resume_without_persistence() {
     let mut cluster = start_with_fillable_disks(&IN_MEMORY);
     fill(&cluster, "before");
     let leader = cluster.leader_of(FIRST);
-    cluster.nodes[(leader + 1) % 3].kill();
-    fill_disks(&cluster, &[leader], 1);
-    free_disk(&cluster.nodes[leader]);
+    let followers = [1, 2].map(|step| (leader + step) % 3);
+    fill_disks(&cluster, &followers, 2);
+    cluster.nodes[leader].kill();
+    let survivors = followers.map(|node| &cluster.nodes[node]);
+    survivors.into_iter().for_each(free_disk);
     wait::until("only the dead node is missing", || {
-        (cli(&["check", &cluster.nodes[leader].address().to_string()]).code == Some(6))
-            .then_some(())
+        (cli(&["check", &survivors[0].address().to_string()]).code == Some(6)).then_some(())
     });
-    cluster.nodes[leader].wait_for_log("free space again; reloading");
     assert_filled(&cluster, "before");
+    assert!(!survivors.iter().any(|node| node.log().contains("reloading")));
 }
 
 #[test]
@@ -251,4 +264,18 @@ fn a_dead_node_is_not_replaced_while_the_other_follower_has_a_full_disk() {
         .map(|node| node.address().to_string());
     let output = cli(&["replace-node", "--yes", &old, &new, "--node", &seed]);
     assert!(output.stderr.contains("only 1 of the 3 nodes"), "{output:?}");
+}
+
+#[test]
+fn tools_do_not_make_a_shard_depend_on_a_node_with_a_full_disk() {
+    let cluster = start_with_fillable_disks(&IN_MEMORY);
+    let leader = cluster.leader_of(FIRST);
+    let followers = [1, 2].map(|step| (leader + step) % 3);
+    fill_disks(&cluster, &followers[..1], 1);
+    let [full, healthy] = followers.map(|node| cluster.nodes[node].address().to_string());
+    let seed = cluster.nodes[leader].address().to_string();
+    for command in [&["failover", &full][..], &["remove-node", &healthy, "--node", &seed]] {
+        let output = cli(&[command, &["--dry-run"]].concat());
+        assert!(output.stderr.contains("cannot write its log"), "{output:?}");
+    }
 }
