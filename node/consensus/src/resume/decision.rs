@@ -9,7 +9,6 @@ use crate::types::{LogId, Membership, StoredMembership};
 
 /// What a member reports about itself.
 #[derive(Clone, Debug, Default)]
-#[expect(clippy::struct_excessive_bools, reason = "the conditions are independent")]
 pub(crate) struct ReplicaReport {
     pub(crate) term: Term,
     /// The end of its log.

@@ -185,7 +185,7 @@ pub enum Event {
     },
     /// Two processes run with the same node ID.
     DuplicateNode { node: EventNode },
-    /// This node stopped replicating because its disk was full, and has resumed.
+    /// A full disk had stopped a Raft group of this node, which has resumed.
     DiskFull { duration_ms: u64 },
     /// Events were dropped because the queue was full.
     EventsLost { count: u64 },
