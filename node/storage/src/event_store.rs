@@ -30,6 +30,18 @@ pub enum EventStoreError {
     Database { path: PathBuf, source: sled::Error },
 }
 
+impl EventStoreError {
+    /// Whether the cause is a full disk, so that the database is not corrupt.
+    pub fn is_out_of_space(&self) -> bool {
+        match self {
+            Self::Io { source, .. } | Self::Database { source: sled::Error::Io(source), .. } => {
+                crate::disk::is_out_of_space(source)
+            }
+            Self::Database { .. } => false,
+        }
+    }
+}
+
 /// An open event database.
 #[derive(Debug)]
 pub struct EventStore {

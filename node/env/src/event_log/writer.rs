@@ -4,7 +4,8 @@
 //! are dropped and counted, and the count is recorded once there is room.
 //!
 //! The database may fail at any time, with an error or a panic. It is then set aside and a new one
-//! is created, up to [`OPEN_ATTEMPTS_MAX`] times.
+//! is created, up to [`OPEN_ATTEMPTS_MAX`] times. If the cause is a full disk, the same database is
+//! opened again when space is freed.
 
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
@@ -14,6 +15,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
+use quoris_storage::disk::{self, RealDisk};
 use quoris_storage::event_store::Series;
 use quoris_storage::{EventStoreError, event_store as storage, run_isolated};
 use serde::Serialize;
@@ -32,6 +34,7 @@ const OPEN_ATTEMPTS_MAX: u32 = 3;
 /// How long a shutdown waits for the queued events to be written.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 const READ_TIMEOUT: Duration = Duration::from_secs(3);
+const SPACE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// An [`EventLog`] stored on disk.
 pub struct EventLogWriter {
@@ -144,17 +147,24 @@ fn run_writer(dir: &Path, messages: Receiver<Message>) {
     // Shared, because a thread that panics never releases what it owns.
     let messages = Arc::new(Mutex::new(messages));
     for _ in 0..OPEN_ATTEMPTS_MAX {
-        let (db_dir, queue) = (dir.to_owned(), Arc::clone(&messages));
-        let reason =
-            match run_isolated("quoris-event-db", move || process_messages(&db_dir, &queue)) {
-                Ok(Ok(())) => return,
-                Ok(Err(EventStoreError::Database { source, .. })) => source.to_string(),
-                Ok(Err(error @ EventStoreError::Io { .. })) => {
-                    tracing::warn!(%error, "event log disabled");
-                    return;
-                }
-                Err(panic) => panic.to_string(),
-            };
+        let result = loop {
+            let (db_dir, queue) = (dir.to_owned(), Arc::clone(&messages));
+            let result = run_isolated("quoris-event-db", move || process_messages(&db_dir, &queue));
+            if !matches!(&result, Ok(Err(error)) if error.is_out_of_space()) {
+                break result;
+            }
+            tracing::warn!("the event log is unavailable until disk space is freed");
+            wait_for_space(dir);
+        };
+        let reason = match result {
+            Ok(Ok(())) => return,
+            Ok(Err(EventStoreError::Database { source, .. })) => source.to_string(),
+            Ok(Err(error @ EventStoreError::Io { .. })) => {
+                tracing::warn!(%error, "event log disabled");
+                return;
+            }
+            Err(panic) => panic.to_string(),
+        };
         match storage::EventStore::quarantine(dir) {
             Ok(quarantine_path) => {
                 tracing::warn!(path = %quarantine_path.display(), error = %reason, "the event log is unreadable and was set aside; starting a new one")
@@ -166,6 +176,16 @@ fn run_writer(dir: &Path, messages: Receiver<Message>) {
         }
     }
     tracing::warn!(dir = %dir.display(), "event log disabled until the next start");
+}
+
+#[expect(clippy::disallowed_methods, reason = "the writer has its own thread")]
+fn wait_for_space(dir: &Path) {
+    loop {
+        std::thread::sleep(SPACE_POLL_INTERVAL);
+        if !disk::is_full(&RealDisk, dir) {
+            return;
+        }
+    }
 }
 
 /// The open database and its series.

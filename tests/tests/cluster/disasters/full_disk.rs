@@ -187,6 +187,22 @@ fn a_single_node_without_persistence_keeps_its_data_whenever_its_disk_fills() {
 }
 
 #[test]
+fn a_full_disk_does_not_discard_the_event_log() {
+    let cluster = start_with_fillable_disks(&IN_MEMORY);
+    let leader = cluster.leader_of(FIRST);
+    let node = &cluster.nodes[leader];
+    // The node records the transfer of its leadership.
+    fill_disks(&cluster, &[leader], 1);
+    node.wait_for_log("the event log is un");
+    free_disk(node);
+    wait::until("the node records events again", || {
+        let events = cli(&["log", "events", &node.address().to_string()]).stdout;
+        events.contains("after the disk was full").then_some(())
+    });
+    assert!(!node.log().contains("set aside"));
+}
+
+#[test]
 fn a_node_without_persistence_receives_the_user_changes_that_its_full_disk_has_delayed() {
     let cluster = start_with_fillable_disks(&IN_MEMORY);
     let leader = cluster.leader_of(FIRST);
