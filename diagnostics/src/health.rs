@@ -106,6 +106,13 @@ pub struct Exclusions {
 /// # Errors
 /// The first unmet condition, worded as in [`local_fault`].
 pub fn readiness(id: &str, health: &NodeHealth, exclude: Exclusions) -> Result<(), String> {
+    let without_topology;
+    let health = if exclude.topology {
+        without_topology = NodeHealth { topology: GroupHealth::default(), ..health.clone() };
+        &without_topology
+    } else {
+        health
+    };
     if let Some(fault) = local_fault(health) {
         return Err(fault);
     }
@@ -162,6 +169,9 @@ mod tests {
                 .contains("topology group")
         );
         assert_eq!(unready_reason(false, |health| health.topology.has_quorum = false), "");
+        let stop_topology = |health: &mut NodeHealth| health.topology.fault = Some("full".into());
+        assert_eq!(unready_reason(true, stop_topology), "cannot write its log: full");
+        assert_eq!(unready_reason(false, stop_topology), "");
         assert_eq!(
             unready_reason(true, |health| health.rejects_writes = Some("is full".into())),
             "is full"
