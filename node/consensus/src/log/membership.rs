@@ -22,6 +22,8 @@ pub(crate) struct MembershipStore {
     key: Vec<u8>,
     fault: GroupFault,
     newest: Arc<Mutex<StoredMembership>>,
+    /// The last membership that is known to be durable. Locked during a write.
+    synced: Arc<tokio::sync::Mutex<StoredMembership>>,
 }
 
 impl MembershipStore {
@@ -29,7 +31,9 @@ impl MembershipStore {
         let key = key_of(group);
         let bytes = store.meta.get(&key)?;
         let newest = bytes.map(|bytes| codec::stored_membership_from_bytes(&bytes)).transpose()?;
-        Ok(Self { store, key, fault, newest: Arc::new(Mutex::new(newest.unwrap_or_default())) })
+        let newest = newest.unwrap_or_default();
+        let synced = Arc::new(newest.clone().into());
+        Ok(Self { store, key, fault, newest: Arc::new(Mutex::new(newest)), synced })
     }
 
     /// Whether this node has been a member of a group with its log in memory.
@@ -46,20 +50,22 @@ impl MembershipStore {
         self.lock().clone()
     }
 
-    /// Stores `membership` durably, unless a newer one is stored.
+    /// Stores `membership` durably, unless it or a newer one is stored. Receiving a snapshot
+    /// therefore usually needs no disk space.
     pub(crate) async fn record(&self, membership: &StoredMembership) -> io::Result<()> {
+        // A canceled call may have left `newest` unsynced.
+        let mut synced = self.synced.lock().await;
+        if *membership == *synced || membership.log_id() < self.lock().log_id() {
+            return Ok(());
+        }
         let written = async {
-            {
-                let mut newest = self.lock();
-                if membership.log_id() < newest.log_id() {
-                    return Ok(());
-                }
-                self.store.meta.put(&self.key, &codec::stored_membership_to_bytes(membership))?;
-                newest.clone_from(membership);
-            }
+            self.store.meta.put(&self.key, &codec::stored_membership_to_bytes(membership))?;
+            self.lock().clone_from(membership);
             self.store.flush().await
         };
-        written.await.map_err(|error| self.fault.raise("write the membership", error))
+        written.await.map_err(|error| self.fault.raise("write the membership", error))?;
+        synced.clone_from(membership);
+        Ok(())
     }
 
     fn lock(&self) -> MutexGuard<'_, StoredMembership> {

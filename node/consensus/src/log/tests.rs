@@ -220,6 +220,23 @@ async fn a_vote_on_a_full_disk_survives_a_crash_with_the_watermark_fallback() {
 }
 
 #[tokio::test]
+async fn only_a_new_membership_needs_disk_space() {
+    let disk = MemoryDisk::new();
+    let StoreParts { meta, group, fault, .. } = StoreParts::open(&disk);
+    let async_meta = AsyncMeta { meta, offload: Offload::Inline };
+    let store = super::MembershipStore::open(async_meta, &group, fault).unwrap();
+    let at = |index| {
+        let log_id = LogId::new_term_index(1, index);
+        crate::types::StoredMembership::new(Some(log_id), openraft::Membership::default())
+    };
+    store.record(&at(5)).await.unwrap();
+    disk.set_full(true);
+    store.record(&at(4)).await.unwrap();
+    store.record(&at(5)).await.unwrap();
+    store.record(&at(6)).await.unwrap_err();
+}
+
+#[tokio::test]
 async fn reads_are_chunked_without_splitting_entries() {
     use futures::StreamExt;
     let mut store = StoreParts::open(&MemoryDisk::new()).segment_store();
