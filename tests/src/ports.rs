@@ -3,12 +3,13 @@
 use std::net::{TcpListener, UdpSocket};
 use std::sync::atomic::{AtomicU16, Ordering};
 
-/// The range lies below the ephemeral ports, so that an outgoing connection cannot take the port of
-/// a stopped server.
+/// The range and its default bus ports lie below the ephemeral ports, so that an outgoing connection
+/// cannot take the port of a stopped server.
 const FIRST_PORT: u16 = 12_000;
-const PORT_COUNT: u16 = 18_000;
+const PORT_COUNT: u16 = 10_000;
+const BUS_PORT_OFFSET: u16 = 10_000;
 
-/// Returns a free port. It stays reserved until the process exits.
+/// Returns a free port. It and its default bus port stay reserved until the process exits.
 pub fn free_port() -> u16 {
     free_port_range(1)
 }
@@ -22,7 +23,9 @@ pub fn free_port_range(len: u16) -> u16 {
         .map(|_| {
             FIRST_PORT + (NEXT.fetch_add(len, Ordering::Relaxed) % PORT_COUNT + start) % PORT_COUNT
         })
-        .find(|first| (*first..first + len).all(reserve))
+        .find(|first| {
+            (*first..first + len).all(|port| reserve(port) && reserve(port + BUS_PORT_OFFSET))
+        })
         .expect("no free port range is left")
 }
 

@@ -124,10 +124,13 @@ fn clients_get_loading_error_during_snapshot_load() {
         env.disk = Arc::new(SlowDisk(env.disk, Arc::clone(&gate)));
         env.offload = Offload::Threads;
         let port = free_port();
-        let starting = tokio::task::spawn_local(async move {
+        let mut starting = tokio::task::spawn_local(async move {
             start_node(&env, &["--port", &port.to_string()]).await
         });
-        let mut client = Client::connect_when_ready(port).await;
+        let mut client = tokio::select! {
+            client = Client::connect_when_ready(port) => client,
+            _ = &mut starting => panic!("the start has ended before the node accepted a client"),
+        };
         for command in ["PING", "GET big", "SET a 1", "WATCH a", "FLUSHALL", "SAVE", "DBSIZE"] {
             client.assert_reply(command, LOADING).await;
         }

@@ -14,8 +14,9 @@ use quoris_env::{Entropy, Env, Exit, Offload, Tcp, sync_inline};
 use quoris_gateway::Routes;
 use quoris_gateway::session::{ConnectionState, Session};
 use quoris_resp::Reply;
-use quoris_server::{Node, StartError, SystemClock};
+use quoris_server::{Node, SystemClock};
 use quoris_storage::{DataDir, Disk, DiskMeta, MemoryDisk};
+use quoris_tests::ports::free_port;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
@@ -68,15 +69,10 @@ pub fn test_env_on(memory: &MemoryDisk) -> Env<Tcp> {
 /// Starts a node on a free port.
 pub async fn start_node(env: &Env<Tcp>, flags: &[&str]) -> RunningNode {
     let base_flags = ["--port", "0", "--bind", "127.0.0.1", "--dir", "/node"];
-    let start = || {
-        let config = Config::from_flags(&[&base_flags[..], flags].concat());
-        Node::start(config.expect("the flags are valid"), env)
-    };
-    let node = match start().await {
-        // The bus port is derived from the free client port, and can be in use.
-        Err(StartError::Bus { .. }) => start().await,
-        result => result,
-    };
+    // The default bus port is derived from the ephemeral client port, and can be in use.
+    let bus_flags = ["--cluster-port", &free_port().to_string()];
+    let config = Config::from_flags(&[&base_flags[..], &bus_flags, flags].concat());
+    let node = Node::start(config.expect("the flags are valid"), env).await;
     let node = node.expect("the node starts");
     let server = Rc::clone(node.server());
     RunningNode { server, task: tokio::task::spawn_local(node.run()) }
