@@ -168,6 +168,11 @@ impl GroupHandle {
         self.0.raft.runtime_config().elect(self.0.election_gate.may_campaign());
     }
 
+    /// Whether a full disk has stopped the group, or [`GroupHandle::set_disk_full`] has reported one.
+    pub fn is_disk_full(&self) -> bool {
+        self.is_out_of_space() || self.0.election_gate.is_disk_full()
+    }
+
     /// When the group last resumed from this node, if it has since the node started.
     pub fn resumed_at(&self) -> Option<Instant> {
         *self.0.resumer.as_ref()?.resumed_at.lock().expect("the mutex is not poisoned")

@@ -295,3 +295,14 @@ fn tools_do_not_make_a_shard_depend_on_a_node_with_a_full_disk() {
         assert!(output.stderr.contains("cannot write its log"), "{output:?}");
     }
 }
+
+#[test]
+fn cluster_failover_fails_on_a_node_with_a_full_disk() {
+    let cluster = start_with_fillable_disks(&IN_MEMORY);
+    let follower = (cluster.leader_of(FIRST) + 1) % 3;
+    fill_disks(&cluster, &[follower], 1);
+    for command in ["CLUSTER FAILOVER", "CLUSTER FAILOVER FORCE", "CLUSTER FAILOVER TAKEOVER"] {
+        let reply = query_text(cluster.nodes[follower].address(), command);
+        assert!(reply.starts_with("ERR This node's disk is full"), "{command}: {reply}");
+    }
+}

@@ -31,6 +31,8 @@ const DRAINED: CommandError =
     CommandError::fixed("ERR This node is drained: run CLUSTER UNDRAIN to allow it to lead");
 const RECOVERING: CommandError =
     CommandError::fixed("ERR This node has lost state and cannot lead until it has caught up");
+const DISK_FULL: CommandError =
+    CommandError::fixed("ERR This node's disk is full: free space to allow it to lead");
 const NOT_A_REPLICA: CommandError =
     CommandError::fixed("ERR You should send CLUSTER FAILOVER to a replica");
 const MASTER_UNKNOWN: CommandError =
@@ -60,6 +62,9 @@ fn failover(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<O
     }
     if cx.server.shard.is_recovering() {
         return Err(RECOVERING);
+    }
+    if cx.server.shard.try_group().is_some_and(|group| group.is_disk_full()) {
+        return Err(DISK_FULL);
     }
     let leader = cluster.leaders.leader();
     if leader.is_none() && !is_forced {
