@@ -37,6 +37,7 @@ const MAGIC: [u8; 8] = *b"QUORWMK\n";
 const BODY_BYTES: usize = 72;
 const COPY_BYTES: usize = BODY_BYTES + 4;
 const COPY_STRIDE_BYTES: u64 = 4096;
+const FILE_BYTES: u64 = 2 * COPY_STRIDE_BYTES + COPY_BYTES as u64;
 const UNSYNCED_COPY: u64 = 0;
 
 /// A Raft vote.
@@ -105,7 +106,8 @@ impl GroupWatermark {
     pub const TOPOLOGY: &str = "topology.watermark";
 
     /// Opens or creates the file. Without a valid copy, the contents are the default, with sequence
-    /// 0.
+    /// 0. All copies are allocated, so that later writes need no space, except on a copy-on-write
+    /// file system.
     ///
     /// # Errors
     /// Returns the I/O error.
@@ -121,8 +123,11 @@ impl GroupWatermark {
         }
         if len > 0 {
             rewrite_in_place(file.as_ref(), 0..len)?;
-            file.sync_data()?;
         }
+        if len < FILE_BYTES {
+            file.write_all_at(&vec![0; (FILE_BYTES - len) as usize], len)?;
+        }
+        file.sync_data()?;
         disk.sync_dir(parent(path))?;
         copies.sort_by_key(|(_, marks)| marks.sequence);
         let marks = copies.last().map(|(_, marks)| *marks).unwrap_or_default();
@@ -178,12 +183,18 @@ impl GroupWatermark {
             return Ok(());
         }
         drop(state);
-        // Alternates between copies 1 and 2.
-        let copy = 3 - synced.copy;
-        self.0.file.write_all_at(&encode(&marks), copy * COPY_STRIDE_BYTES)?;
-        self.0.file.sync_data()?;
-        *synced = LastSync { copy, sequence: marks.sequence };
+        self.write_synced(&mut synced, &marks)?;
         on_synced(marks.sequence)
+    }
+
+    /// Makes the contents durable even if they are unchanged, to test that the file is writable.
+    ///
+    /// # Errors
+    /// Returns the I/O error. The last synced copy remains valid.
+    pub fn rewrite(&self) -> io::Result<()> {
+        let mut synced = self.synced();
+        let State { marks, is_closed, .. } = *self.state();
+        if is_closed { Ok(()) } else { self.write_synced(&mut synced, &marks) }
     }
 
     /// Whether [`GroupWatermark::sync`] is known to have nothing to do. Never waits for the disk.
@@ -210,6 +221,15 @@ impl GroupWatermark {
                 marks.durable = marks.durable.max(Some(durable))
             });
         }
+    }
+
+    fn write_synced(&self, synced: &mut LastSync, marks: &WatermarkContents) -> io::Result<()> {
+        // Alternates between copies 1 and 2.
+        let copy = 3 - synced.copy;
+        self.0.file.write_all_at(&encode(marks), copy * COPY_STRIDE_BYTES)?;
+        self.0.file.sync_data()?;
+        *synced = LastSync { copy, sequence: marks.sequence };
+        Ok(())
     }
 
     fn update_locked(&self, state: &mut State, change: impl FnOnce(&mut WatermarkContents)) {
@@ -310,6 +330,18 @@ mod tests {
                 [Some(position_at(4)), Some(position_at(5))].contains(&durable),
                 "seed {seed}: {durable:?}"
             );
+        }
+    }
+
+    #[test]
+    fn a_new_watermark_needs_no_further_space() {
+        let (disk, path) = (MemoryDisk::new(), Path::new("/data/shard.watermark"));
+        disk.create_dir_all(parent(path)).unwrap();
+        let watermark = GroupWatermark::open(&disk, path).unwrap();
+        disk.set_full(true);
+        for index in 1..=3 {
+            watermark.raise(position_at(index));
+            watermark.sync(|_| Ok(())).unwrap();
         }
     }
 
