@@ -30,6 +30,9 @@ pub async fn run(args: &Events) -> CliResult {
     reader.add_members(&mut seed).await?;
     let mut merger = EventMerger::default();
     let mut events = merger.merge(reader.fetch_events().await);
+    if reader.by_endpoint.values().all(|node| node.is_unreachable) {
+        return Err(CliError::unreachable("cannot read the events of any node"));
+    }
     if since_ms.is_none() {
         let excess = events.len().saturating_sub(DEFAULT_COUNT);
         events.drain(..excess);

@@ -10,6 +10,7 @@
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -47,6 +48,8 @@ pub struct EventLogWriter {
     thread_exited: Cell<Option<Receiver<()>>>,
     /// Number of dropped events that have not been reported yet.
     dropped: Cell<u64>,
+    /// Set while the thread leaves the queue unread because the disk is full.
+    is_waiting_for_space: Arc<AtomicBool>,
 }
 
 /// A request to the writer thread. Events and samples carry their Unix time in milliseconds.
@@ -67,6 +70,7 @@ impl EventLogWriter {
             messages: Cell::new(Some(messages)),
             thread_exited: Cell::default(),
             dropped: Cell::new(0),
+            is_waiting_for_space: Arc::default(),
         }
     }
 
@@ -105,9 +109,10 @@ impl EventLog for EventLogWriter {
         let Some(messages) = self.messages.take() else { return };
         let (exit_guard, thread_exited) = sync_channel(0);
         let (dir, node_span) = (self.dir.clone(), tracing::Span::current());
+        let is_waiting_for_space = Arc::clone(&self.is_waiting_for_space);
         let thread = std::thread::Builder::new().name("quoris-events".to_owned());
         let spawned = thread.spawn(move || {
-            node_span.in_scope(|| run_writer(&dir, messages));
+            node_span.in_scope(|| run_writer(&dir, messages, &is_waiting_for_space));
             drop::<SyncSender<()>>(exit_guard);
         });
         match spawned {
@@ -121,7 +126,9 @@ impl EventLog for EventLogWriter {
         query: Query,
     ) -> LocalBoxFuture<'static, Result<Vec<Record>, EventLogUnavailable>> {
         let (response_tx, response_rx) = oneshot::channel();
-        if !self.send(Message::Read(query, response_tx)) {
+        if self.is_waiting_for_space.load(Ordering::Relaxed)
+            || !self.send(Message::Read(query, response_tx))
+        {
             return Box::pin(std::future::ready(Err(EventLogUnavailable)));
         }
         Box::pin(async move {
@@ -143,7 +150,7 @@ impl Drop for EventLogWriter {
 }
 
 /// Serves the queue until it is closed or the database has failed too often.
-fn run_writer(dir: &Path, messages: Receiver<Message>) {
+fn run_writer(dir: &Path, messages: Receiver<Message>, is_waiting_for_space: &AtomicBool) {
     // Shared, because a thread that panics never releases what it owns.
     let messages = Arc::new(Mutex::new(messages));
     for _ in 0..OPEN_ATTEMPTS_MAX {
@@ -153,8 +160,10 @@ fn run_writer(dir: &Path, messages: Receiver<Message>) {
             if !matches!(&result, Ok(Err(error)) if error.is_out_of_space()) {
                 break result;
             }
+            is_waiting_for_space.store(true, Ordering::Relaxed);
             tracing::warn!("the event log is unavailable until disk space is freed");
             wait_for_space(dir);
+            is_waiting_for_space.store(false, Ordering::Relaxed);
         };
         let reason = match result {
             Ok(Ok(())) => return,
