@@ -78,24 +78,25 @@ fn check_disk_space(status: &ClusterStatus) -> Vec<Finding> {
         disk.0 = free.min(disk.0);
         disk.1.push(member);
     }
-    disks.into_iter().map(|((host, total), (free, members))| {
-        let owner = match members[..] {
-            [member] => member.address.to_string(),
-            _ => format!("{} on {host}", pluralize(members.len() as u64, "node")),
-        };
-        let is_exhausted = free <= DISK_EXHAUSTED_BYTES.min(total / 100);
-        Finding::new(
-            if is_exhausted { Severity::Degraded } else { Severity::Advice },
-            format!(
-                "the disk of {owner} has {} left of {}",
-                format_bytes(free),
-                format_bytes(total)
-            ),
-            "A node with a full disk cannot write its logs or vote. Free some space or move the \
-             node.",
-        )
-    })
-    .collect()
+    disks
+        .into_iter()
+        .map(|((host, total), (free, members))| {
+            let owner = match members[..] {
+                [member] => member.address.to_string(),
+                _ => format!("{} on {host}", pluralize(members.len() as u64, "node")),
+            };
+            let is_exhausted = free <= DISK_EXHAUSTED_BYTES.min(total / 100);
+            Finding::new(
+                if is_exhausted { Severity::Degraded } else { Severity::Advice },
+                format!(
+                    "the disk of {owner} has {} left of {}",
+                    format_bytes(free),
+                    format_bytes(total)
+                ),
+                "A node with a full disk cannot write its logs. Free some space or move the node.",
+            )
+        })
+        .collect()
 }
 
 fn check_memory(member: &Member, report: &NodeReport) -> Option<Finding> {

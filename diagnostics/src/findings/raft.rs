@@ -333,9 +333,8 @@ fn check_member(
     if let Some(reason) = local_fault(health) {
         let is_full = reason.contains("No space left");
         let advice = if is_full && persistence_of(&report.server_info) == "none" {
-            "Free some space. Until then, restart no node of its shard: an election needs free space, and \
-             can otherwise lose the data. The node then discards its data and catches up, once other \
-             nodes can serve the shard. A shard of one node resumes empty."
+            "Free some space. Until then, do not restart, add or remove a node of its shard. The node \
+             keeps its data, unless it has failed to store a vote or a membership change."
         } else if is_full {
             "Free some space. The node then resumes without a restart."
         } else {
