@@ -103,13 +103,33 @@ async fn resume_without_reload(server: &Server, shard: &GroupHandle) -> bool {
 
 /// Transfers leadership whenever the other voters form a quorum, because this node's topology is
 /// outdated. The first attempt is delayed, so that followers can report their own full disks.
+///
+/// The node campaigns only after a period without a leader. It may then have the only complete log,
+/// and would reject every other candidate.
 async fn avoid_leadership(server: &Server, shard: &GroupHandle) -> Infallible {
+    let leaderless_timeout = server.gateway.cluster.peers.timing().leaderless_timeout();
+    let (mut leader_seen_at, mut was_leaderless) = (Instant::now(), None);
     loop {
         sleep(SPACE_POLL_INTERVAL).await;
+        let contact =
+            if shard.is_leader() { Some(Instant::now()) } else { shard.last_leader_contact() };
+        leader_seen_at = contact.map_or(leader_seen_at, |at| at.max(leader_seen_at));
+        let is_leaderless = leader_seen_at.elapsed() >= leaderless_timeout;
+        if was_leaderless.replace(is_leaderless) != Some(is_leaderless) {
+            shard.set_campaign_on_full_disk(is_leaderless && can_store_vote(shard).await);
+        }
         if shard.is_leader() && shard.can_restart_safely() {
             transfer_leadership(server).await;
         }
     }
+}
+
+/// A campaign whose vote cannot be stored would stop the group, which would lose its log.
+async fn can_store_vote(shard: &GroupHandle) -> bool {
+    let result = shard.check_vote_storage().await;
+    result
+        .inspect_err(|error| tracing::warn!(%error, "cannot campaign until space is freed"))
+        .is_ok()
 }
 
 /// Has a timeout, because a transfer without a quorum must not delay the reload.

@@ -168,6 +168,22 @@ impl GroupHandle {
         self.0.raft.runtime_config().elect(self.0.election_gate.may_campaign());
     }
 
+    /// Sets whether this node campaigns despite its full disk, until the next
+    /// [`GroupHandle::set_disk_full`]. Call [`GroupHandle::check_vote_storage`] first.
+    pub fn set_campaign_on_full_disk(&self, is_allowed: bool) {
+        self.0.election_gate.set_campaign_on_full_disk(is_allowed);
+        self.0.raft.runtime_config().elect(self.0.election_gate.may_campaign());
+    }
+
+    /// Checks that a group in memory can store a vote, by overwriting its watermark.
+    ///
+    /// # Errors
+    /// Returns the I/O error, as on a full copy-on-write file system. The group keeps running.
+    pub async fn check_vote_storage(&self) -> io::Result<()> {
+        let watermark = self.0.integrity.watermark.clone();
+        self.0.integrity.offload.run(move || watermark.rewrite()).await?
+    }
+
     /// Whether a full disk has stopped the group, or [`GroupHandle::set_disk_full`] has reported one.
     pub fn is_disk_full(&self) -> bool {
         self.is_out_of_space() || self.0.election_gate.is_disk_full()

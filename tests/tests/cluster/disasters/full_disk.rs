@@ -113,6 +113,13 @@ fn fill_disks(cluster: &Cluster, nodes: &[usize], count: usize) {
     });
 }
 
+fn fill_disk_but_allow_overwrites(node: &Node) {
+    let flag = node.dir().join("full");
+    // A rename keeps the node from seeing the empty file.
+    fs::write(flag.with_extension("new"), "overwrites succeed").expect("failed to write");
+    fs::rename(flag.with_extension("new"), flag).expect("failed to rename the file");
+}
+
 fn free_disk(node: &Node) {
     fs::remove_file(node.dir().join("full")).expect("failed to remove the file");
 }
@@ -141,10 +148,7 @@ fn an_election_succeeds_on_full_disks_without_persistence() {
     // A pending sync of the topology's watermark would reveal the full disks before the election.
     std::thread::sleep(Duration::from_secs(2));
     for node in &cluster.nodes {
-        let flag = node.dir().join("full");
-        // A rename keeps the node from seeing the empty file.
-        fs::write(flag.with_extension("new"), "overwrites succeed").expect("failed to write");
-        fs::rename(flag.with_extension("new"), flag).expect("failed to rename the file");
+        fill_disk_but_allow_overwrites(node);
     }
     query_text(follower.address(), "CLUSTER FAILOVER");
     // The new leader records itself in the topology.
@@ -156,6 +160,39 @@ fn an_election_succeeds_on_full_disks_without_persistence() {
     cluster.nodes.iter().for_each(free_disk);
     wait_until_check_passes(&cluster);
     assert_filled(&cluster, "full");
+}
+
+/// The other follower cannot be elected, because it lacks acknowledged writes.
+#[test]
+fn a_follower_with_a_full_disk_and_the_longest_log_is_elected() {
+    let mut cluster = start_with_fillable_disks(&IN_MEMORY);
+    let leader = cluster.leader_of(FIRST);
+    let [full, lagging] = [1, 2].map(|step| (leader + step) % 3);
+    fill_disks(&cluster, &[full], 1);
+    fill_disk_but_allow_overwrites(&cluster.nodes[full]);
+    cluster.nodes[lagging].signal("-STOP");
+    // This is more than the socket buffers of the paused node can hold.
+    let command = format!("SET big {}", "x".repeat(1 << 20));
+    for _ in 0..32 {
+        assert_eq!(query_text(cluster.nodes[leader].address(), &command), "OK");
+    }
+    assert_eq!(query_text(cluster.nodes[leader].address(), "SET key last"), "OK");
+    cluster.nodes[leader].kill();
+    cluster.nodes[lagging].signal("-CONT");
+    wait::until("the node serves the last write", || {
+        (query_text(cluster.nodes[full].address(), "GET key") == "last").then_some(())
+    });
+}
+
+#[test]
+fn log_events_fails_if_no_event_log_is_readable() {
+    let node = start_with_fillable_disk(&["--persistence", "none"]);
+    fs::write(node.dir().join("full"), "").expect("failed to create the file");
+    assert_eq!(query_text(node.address(), "CONFIG SET maxmemory-samples 7"), "OK");
+    node.wait_for_log("the event log is unavailable");
+    let output = cli(&["log", "events", &node.address().to_string()]);
+    assert_eq!(output.code, Some(3), "{output:?}");
+    assert!(output.stderr.contains("event log is currently unreadable"), "{output:?}");
 }
 
 /// The node receives no changes of slots or users.
@@ -246,6 +283,7 @@ fn two_survivors_with_full_disks_resume_without_persistence() {
     fill_disks(&cluster, &followers, 2);
     cluster.nodes[leader].kill();
     let survivors = followers.map(|node| &cluster.nodes[node]);
+    survivors.iter().for_each(|node| node.wait_for_log("cannot campaign until space is freed"));
     survivors.into_iter().for_each(free_disk);
     wait::until("only the dead node is missing", || {
         (cli(&["check", &survivors[0].address().to_string()]).code == Some(6)).then_some(())
