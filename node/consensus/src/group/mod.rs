@@ -162,7 +162,8 @@ impl GroupHandle {
     }
 
     /// While the disk is full, this node cannot record a membership, and on some file systems not
-    /// even a vote. It does not campaign, and tells other members not to rely on it.
+    /// even a vote. It tells other members not to rely on it, and campaigns only after
+    /// [`GroupHandle::set_campaign_on_full_disk`].
     pub fn set_disk_full(&self, is_full: bool) {
         self.0.election_gate.set_disk_full(is_full);
         self.0.raft.runtime_config().elect(self.0.election_gate.may_campaign());
