@@ -52,7 +52,7 @@ impl MemoryAdmission {
         if estimate.min > writable {
             let fits_after_eviction =
                 limit.is_some_and(|memory_limit| estimate.min <= overshoot_bytes_max(memory_limit));
-            let should_wait = fits_after_eviction && self.eviction.is_evicting();
+            let should_wait = fits_after_eviction && self.eviction.evict_if_needed();
             return if should_wait { Admission::Wait } else { Admission::Reject };
         }
         // In-flight estimates are upper bounds. They delay a write until the real usage is known.

@@ -162,6 +162,16 @@ impl Eviction {
         self.usage.in_flight_bytes() > 0
     }
 
+    /// Starts an eviction if one is due, and returns whether one is in flight. The headroom can
+    /// have been measured again since the last check.
+    #[cold]
+    pub(crate) fn evict_if_needed(&self) -> bool {
+        if !self.is_evicting() {
+            self.recheck_full();
+        }
+        self.is_evicting()
+    }
+
     /// Tries to evict keys, and returns whether memory is still full. Always false on a follower.
     #[cold]
     fn recheck_full(&self) -> bool {
@@ -258,21 +268,24 @@ impl Eviction {
                 self.headroom.measure();
                 self.headroom.check_maxmemory();
             }
+            self.check().await;
             next_tick(CHECK_INTERVAL).await;
-            self.usage.free_released_pre_images();
-            if !self.group.is_leader() {
-                self.is_full.set(None);
-                continue;
-            }
-            match self.host.get().memory_limit() {
-                Some(limit) => {
-                    while self.evict_step(limit, STEP_KEYS) {
-                        sleep(STEP_PAUSE).await;
-                    }
-                }
-                None => self.set_full(false),
-            }
-            self.replicate_oom_state(false);
         }
+    }
+
+    async fn check(&self) {
+        self.usage.free_released_pre_images();
+        if !self.group.is_leader() {
+            return self.is_full.set(None);
+        }
+        match self.host.get().memory_limit() {
+            Some(limit) => {
+                while self.evict_step(limit, STEP_KEYS) {
+                    sleep(STEP_PAUSE).await;
+                }
+            }
+            None => self.set_full(false),
+        }
+        self.replicate_oom_state(false);
     }
 }

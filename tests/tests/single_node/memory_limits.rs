@@ -5,6 +5,7 @@
 
 use std::io::{ErrorKind, Write as _};
 use std::net::TcpStream;
+use std::path::PathBuf;
 
 use quoris_resp::{Reply, encode_command};
 use quoris_tests::client::{RespConnection, info, query_text, text};
@@ -584,12 +585,19 @@ const PHYSICAL_KILOBYTES: u64 = 200 << 10;
 /// A node that sees a machine with [`PHYSICAL_KILOBYTES`] of memory. Nothing enforces that limit.
 pub fn start_on_small_machine(arguments: &[&str]) -> Node {
     let mut node = Node::prepare(&[], arguments);
-    let meminfo = node.dir().join("meminfo");
-    std::fs::write(&meminfo, format!("MemTotal: {PHYSICAL_KILOBYTES} kB\n")).unwrap();
+    let meminfo = set_physical_memory(&node, PHYSICAL_KILOBYTES);
     let variable = format!("MEMINFO={}", meminfo.display());
     node.set_launcher(&["env", &node.compile_preload(MEMINFO_PRELOAD), &variable]);
     node.restart();
     node
+}
+
+/// Replaces the file that the node reads instead of `/proc/meminfo`, and returns its path.
+fn set_physical_memory(node: &Node, kilobytes: u64) -> PathBuf {
+    let [temporary, meminfo] = ["meminfo.new", "meminfo"].map(|name| node.dir().join(name));
+    std::fs::write(&temporary, format!("MemTotal: {kilobytes} kB\n")).unwrap();
+    std::fs::rename(temporary, &meminfo).unwrap();
+    meminfo
 }
 
 /// Returns a field of the node's `/proc/PID/status`.
@@ -715,6 +723,21 @@ fn a_cache_keeps_accepting_writes_when_fragmentation_fills_the_process() {
         let used: u64 = info(node.address(), "used_memory").unwrap();
         assert!(used > 30 << 20, "the cache has only {used} bytes left");
     }
+}
+
+#[test]
+fn a_cache_evicts_when_a_measurement_between_two_writes_finds_the_process_full() {
+    let node = start_on_small_machine(&["--maxmemory", "1gb", "--maxmemory-policy", "allkeys-lru"]);
+    for round in 0..5 {
+        set_physical_memory(&node, 2 * PHYSICAL_KILOBYTES);
+        let set = |key| format!("SETRANGE {round}:{key} 100000 x");
+        assert_eq!(oom_count(&pipeline(&node, (0..1200).map(set))), 0);
+        // `ACL SETUSER` measures the free memory, but does not evict.
+        set_physical_memory(&node, PHYSICAL_KILOBYTES * 3 / 4);
+        let replies = pipeline(&node, [set(0), format!("ACL SETUSER user{round}"), set(1200)]);
+        assert_eq!(oom_count(&replies), 0, "round {round}");
+    }
+    assert!(info::<u64>(node.address(), "evicted_keys").unwrap() > 0);
 }
 
 #[test]
