@@ -53,6 +53,13 @@ const MUTANTS: &[Mutant] = &[
         replacement: "ORIGINAL && !ENABLED",
     },
     Mutant {
+        description: "without persistence, a node with a full disk never campaigns",
+        arguments: "--profile no-persistence",
+        file: "node/commands/src/background/storage_faults.rs",
+        original: "is_leaderless && can_store_vote(shard).await",
+        replacement: "!ENABLED && ORIGINAL",
+    },
+    Mutant {
         description: "without persistence, a node reloads after a full disk",
         arguments: "--profile no-persistence",
         file: "node/commands/src/background/storage_faults.rs",

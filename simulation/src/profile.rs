@@ -266,6 +266,7 @@ impl FaultProfile {
             FaultProfile::NoPersistence => &[
                 (8, restarts::restart),
                 (3, restarts::fill_disks),
+                (2, restarts::fail_over_with_full_followers),
                 (2, network::partition),
                 (1, network::delay),
             ],
