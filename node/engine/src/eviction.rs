@@ -271,6 +271,25 @@ mod tests {
     }
 
     #[test]
+    fn sampling_stays_cheap_in_a_slot_that_has_lost_most_of_its_keys() {
+        let mut engine = engine_with_keys(0);
+        let names: Vec<_> = (0..100_000).map(|n| format!("{{slot}}{n}")).collect();
+        for name in &names {
+            let key = engine.keyspace.key(name.as_bytes());
+            let entry = Entry::new(key.bytes, Content::String(StringRef::Integer(1)), None);
+            engine.keyspace.insert(0, &key, entry);
+        }
+        for name in &names[1000..] {
+            engine.keyspace.delete(0, &engine.keyspace.key(name.as_bytes()));
+        }
+        let order = EvictionOrder::Lru;
+        let policy = EvictionPolicy { order, volatile_only: false, samples_per_victim: 10 };
+        let (mut rng, mut work) = (Rng::new(1), WorkBudget::with_limit(10_000));
+        let victims = engine.find_victims(policy, usize::MAX, NOW_MS, &mut rng, &mut work);
+        assert!(victims.keys.len() >= 400, "{} victims", victims.keys.len());
+    }
+
+    #[test]
     fn hot_keys_survive_lru_and_lfu() {
         for order in [EvictionOrder::Lru, EvictionOrder::Lfu] {
             let (mut engine, mut rng) = (engine_with_keys(4000), Rng::new(3));

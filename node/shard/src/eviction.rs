@@ -48,6 +48,11 @@ const COMMAND_BYTES: usize = 1 << 10;
 const STEP_KEYS: usize = 10_000;
 /// Additional keys examined for each command of the batch that triggers the eviction.
 const KEYS_PER_COMMAND: usize = 40;
+/// One more key is examined for each this many bytes of the batch, so that eviction keeps up when
+/// large values replace small ones.
+const BYTES_PER_KEY: usize = 8;
+/// Larger batches do not lengthen a step further. Their writes wait in admission instead.
+const BATCH_BYTES_COUNTED_MAX: usize = 16 << 20;
 
 /// Chooses the keys to evict.
 pub(crate) struct VictimSelector {
@@ -135,7 +140,8 @@ impl Eviction {
         self.headroom.note_allocation(bytes + commands * COMMAND_BYTES);
         if let Some(limit) = self.host.get().memory_limit() {
             self.usage.add(bytes as u64);
-            self.evict_step(limit, STEP_KEYS + commands * KEYS_PER_COMMAND);
+            let keys_for_bytes = bytes.min(BATCH_BYTES_COUNTED_MAX) / BYTES_PER_KEY;
+            self.evict_step(limit, STEP_KEYS + commands * KEYS_PER_COMMAND + keys_for_bytes);
         } else {
             self.set_full(false);
         }

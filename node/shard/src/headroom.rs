@@ -179,7 +179,8 @@ impl Headroom {
     }
 
     /// Limits the memory that a snapshot in progress may use for the old values of the keys that
-    /// the next entries modify. Writes may use the other half of the available memory.
+    /// the next entries modify. Together with those that it already holds, which include deleted
+    /// and evicted keys, they may use half of the available memory. Writes may use the other half.
     #[inline]
     pub(crate) fn limit_pre_images(&self) {
         let (mut engine, limited_at) = (self.engine.borrow_mut(), &self.pre_images_limited_at);
@@ -187,8 +188,9 @@ impl Headroom {
             && limited_at.get().is_none_or(|at| at.elapsed() >= PRE_IMAGE_LIMIT_INTERVAL)
         {
             limited_at.set(Some(Instant::now()));
-            let memory = self.host.get().process_memory();
-            engine.limit_pre_images((memory.free_bytes() / 2) as usize);
+            let free_bytes = self.host.get().process_memory().free_bytes() as usize;
+            let held_bytes = engine.unshared_pre_image_bytes();
+            engine.limit_pre_images(free_bytes.saturating_sub(held_bytes) / 2);
         }
     }
 

@@ -584,10 +584,16 @@ const PHYSICAL_KILOBYTES: u64 = 200 << 10;
 
 /// A node that sees a machine with [`PHYSICAL_KILOBYTES`] of memory. Nothing enforces that limit.
 pub fn start_on_small_machine(arguments: &[&str]) -> Node {
+    start_on_small_machine_with_preload(arguments, "")
+}
+
+/// Like [`start_on_small_machine`], and also loads the C code `preload` into the process.
+fn start_on_small_machine_with_preload(arguments: &[&str], preload: &str) -> Node {
     let mut node = Node::prepare(&[], arguments);
     let meminfo = set_physical_memory(&node, PHYSICAL_KILOBYTES);
     let variable = format!("MEMINFO={}", meminfo.display());
-    node.set_launcher(&["env", &node.compile_preload(MEMINFO_PRELOAD), &variable]);
+    let library = node.compile_preload(&[MEMINFO_PRELOAD, preload].concat());
+    node.set_launcher(&["env", &library, &variable]);
     node.restart();
     node
 }
@@ -738,6 +744,45 @@ fn a_cache_evicts_when_a_measurement_between_two_writes_finds_the_process_full()
         assert_eq!(oom_count(&replies), 0, "round {round}");
     }
     assert!(info::<u64>(node.address(), "evicted_keys").unwrap() > 0);
+}
+
+/// Blocks all large writes to snapshot files.
+const STALLED_SNAPSHOT_PRELOAD: &str = r#"
+#include <stdio.h>
+ssize_t pwrite64(int fd, const void *bytes, size_t len, off_t offset) {
+    char link[32], path[4096] = {0};
+    sprintf(link, "/proc/self/fd/%d", fd);
+    readlink(link, path, sizeof path - 1);
+    while (len > 65536 && strstr(path, "snapshot")) sleep(1);
+    return syscall(SYS_pwrite64, fd, bytes, len, offset);
+}
+"#;
+
+#[test]
+fn keys_that_are_evicted_during_a_slow_snapshot_do_not_fill_the_process() {
+    let policy = ["--maxmemory", "92mb", "--maxmemory-policy", "allkeys-lru"];
+    let node = start_on_small_machine_with_preload(&policy, STALLED_SNAPSHOT_PRELOAD);
+    for key in 0..600 {
+        if key == 300 {
+            query_text(node.address(), "BGSAVE");
+        }
+        assert_eq!(query_text(node.address(), &format!("SETRANGE {key} 1000000 x")), "1000001");
+    }
+    assert_eq!(info(node.address(), "rdb_saves"), Some(0), "the snapshot has not stalled");
+}
+
+#[test]
+fn eviction_keeps_up_when_large_values_replace_small_ones() {
+    let policy = ["--maxmemory", "40mb", "--maxmemory-policy", "allkeys-lru"];
+    let node = Node::start(&[&policy[..], &["--persistence", "none"]].concat());
+    for batch in 0..100 {
+        pipeline(&node, (0..5000).map(|key| format!("SET {{slot}}{batch}:{key} {key:050}")));
+    }
+    let (mut conn, value) = (RespConnection::connect(node.address()).unwrap(), "v".repeat(1 << 19));
+    for key in 0..200 {
+        assert_eq!(text(&conn.call(&["SET", &format!("{{slot}}{key}"), &value]).unwrap()), "OK");
+        assert!(used_memory(&node) < 48 * MB, "{} bytes at key {key}", used_memory(&node));
+    }
 }
 
 #[test]

@@ -53,16 +53,26 @@ impl Database {
             {
                 continue;
             }
-            // A large slot is split into parts. Take one of them at random.
-            let (part, _) =
-                self.slots[index].part_at_position(random_below(1 << POSITION_BITS) as u64);
-            for entry in part {
-                if !volatile_only || entry.has_expiry_hint() {
-                    found += 1;
-                    visit(entry);
+            // A large slot is split into parts. Start at a random one, and continue if deletions
+            // have left it nearly empty: the other slots may have no keys.
+            let (table, mut taken) = (&self.slots[index], 0);
+            let mut position = random_below(1 << POSITION_BITS) as u64;
+            for _ in 0..count {
+                let (part, next_position) = table.part_at_position(position);
+                for entry in part {
+                    if !volatile_only || entry.has_expiry_hint() {
+                        found += 1;
+                        visit(entry);
+                    }
                 }
+                taken += part.len();
+                if taken >= count.min(table.len()) {
+                    break;
+                }
+                position = next_position.unwrap_or(0);
+                visited += 1;
             }
-            visited += part.len();
+            visited += taken;
         }
         visited + (next + self.slots.len() - end) / SLOTS_PER_WORK_UNIT + 1
     }

@@ -91,17 +91,21 @@ pub(super) struct PreImages {
     entries: Vec<Entry>,
     /// The whole size of the entries, including storage that they still share with live values.
     bytes: usize,
+    /// The sum of [`Entry::unshared_bytes`].
+    unshared_bytes: usize,
 }
 
 impl PreImages {
     pub(super) fn push(&mut self, entry: Entry) {
         self.bytes += memory_bytes(&entry);
+        self.unshared_bytes += entry.unshared_bytes();
         self.entries.push(entry);
     }
 
     fn remove(&mut self, index: usize) -> Entry {
         let entry = self.entries.swap_remove(index);
         self.bytes -= memory_bytes(&entry);
+        self.unshared_bytes = self.unshared_bytes.saturating_sub(entry.unshared_bytes());
         entry
     }
 }
@@ -174,6 +178,12 @@ impl Keyspace {
         let flushed_bytes: usize = self.flushed.iter().map(Database::entry_bytes).sum();
         let databases = self.databases.iter().chain(&self.flushed);
         flushed_bytes + databases.map(Database::pre_image_bytes).sum::<usize>()
+    }
+
+    /// A lower bound for the memory that abandoning the snapshot would free.
+    pub(crate) fn unshared_pre_image_bytes(&self) -> usize {
+        let savings = self.databases.iter().chain(&self.flushed).filter_map(Database::saving);
+        savings.map(|saving| saving.pre_images.unshared_bytes).sum()
     }
 
     pub(crate) fn pre_image_limit(&self) -> &PreImageLimit {

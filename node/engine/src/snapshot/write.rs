@@ -243,6 +243,11 @@ impl Engine {
         self.keyspace.pre_image_bytes() + writer.large_pre_image_bytes
     }
 
+    /// Returns a lower bound for the memory held by pre-images.
+    pub fn unshared_pre_image_bytes(&self) -> usize {
+        self.keyspace.unshared_pre_image_bytes()
+    }
+
     /// Takes the large values that a snapshot or digest has released since the last entry. The
     /// caller should drop them on another thread.
     pub fn take_garbage(&mut self) -> Vec<crate::Garbage> {
