@@ -3,11 +3,14 @@
 use std::collections::BTreeSet;
 
 use super::Finding;
+use crate::health::GroupStatus;
 use crate::status::ClusterStatus;
+use crate::view::{Shard, format_slots, slots_in, to_ranges};
 
-/// Runs both checks.
+/// Runs all checks.
 pub fn check(status: &ClusterStatus) -> Vec<Finding> {
     let mut findings = check_topology(status);
+    findings.extend(status.view.shards.iter().filter_map(|shard| check_leader(status, shard)));
     findings.extend(check_divergence(status));
     findings
 }
@@ -25,6 +28,27 @@ fn check_topology(status: &ClusterStatus) -> Vec<Finding> {
         )
     };
     disagreeing.map(|node_status| finding(&node_status.member.address)).collect()
+}
+
+/// Reports the slots that a shard's leader redirects, because it has missed their arrival and is
+/// cut off from the topology group.
+fn check_leader(status: &ClusterStatus, shard: &Shard) -> Option<Finding> {
+    let (leader, _) = GroupStatus::shard(status, shard).confirmed_leader()?;
+    if status.health(&leader.id)?.topology.has_quorum {
+        return None;
+    }
+    let view = &status.report(&leader.id)?.view;
+    let known = &view.shards[view.shard_index_of(&leader.id)?];
+    let missed = to_ranges(slots_in(&shard.slots).filter(|slot| !known.owns(*slot)));
+    let (address, slots) = (&leader.address, format_slots(&missed));
+    (!missed.is_empty()).then(|| {
+        Finding::broken(
+            format!("{address} does not know that its shard owns slots {slots}"),
+            "It leads the shard and redirects their keys, so they can be neither read nor written. \
+             Restore its cluster bus connections to the other shards, or fail over to a replica \
+             that has them.",
+        )
+    })
 }
 
 /// Reports the divergences that the replicas have found by comparing their digests.
@@ -85,6 +109,18 @@ mod tests {
         }
         let actual = finding_lines(&check(&status));
         assert_eq!(actual, ["degraded: replicas 127.0.0.1:7000 and 127.0.0.1:7001 have diverged"]);
+    }
+
+    #[test]
+    fn leader_that_cannot_learn_of_its_slots_is_broken() {
+        let mut status = status_from_view(healthy_view());
+        let leader = status.nodes[0].report.as_mut().expect("the node responded");
+        leader.view.shards[0].slots = slot_ranges(&[(0, 8000)]);
+        assert_eq!(check(&status).len(), 1, "the change may be in transit");
+        let leader = status.nodes[0].report.as_mut().expect("the node responded");
+        leader.health.as_mut().expect("the node responded").topology.has_quorum = false;
+        let expected = "broken: 127.0.0.1:7000 does not know that its shard owns slots 8001-8191";
+        assert_eq!(finding_lines(&check(&status))[1], expected);
     }
 
     #[test]
