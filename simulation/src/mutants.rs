@@ -60,10 +60,17 @@ const MUTANTS: &[Mutant] = &[
         replacement: "!ENABLED && ORIGINAL",
     },
     Mutant {
+        description: "without persistence, a node with a full disk keeps its old topology",
+        arguments: "--profile no-persistence",
+        file: "node/cluster/src/topology_poll.rs",
+        original: "copy.index > cluster.proposer.local_index()",
+        replacement: "!ENABLED && ORIGINAL",
+    },
+    Mutant {
         description: "without persistence, a node reloads after a full disk",
         arguments: "--profile no-persistence",
         file: "node/commands/src/background/storage_faults.rs",
-        original: "shard.watch().borrow().fault.is_some()",
+        original: "shard.has_fault()",
         replacement: "ENABLED || ORIGINAL",
     },
     Mutant {

@@ -6,11 +6,12 @@ use std::rc::Rc;
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;
-use quoris_bus::{Admin, Announcement, ProposeError};
+use quoris_bus::{Admin, Announcement, ProposeError, TopologyCopy};
 use quoris_consensus::GroupHandle;
-use quoris_types::{GroupId, RaftId};
+use quoris_types::{GroupId, LogIndex, RaftId};
 
 use crate::cluster::Cluster;
+use crate::topology_poll;
 
 /// The [`Admin`] service of the cluster bus.
 pub struct ClusterAdmin(pub Rc<Cluster>);
@@ -70,6 +71,10 @@ impl Admin for ClusterAdmin {
             cluster.start_leader_transfer(&shard, to)
         }
         .boxed_local()
+    }
+
+    fn copy_topology(&self, index: LogIndex) -> TopologyCopy {
+        topology_poll::copy_topology(&self.0, index)
     }
 }
 

@@ -17,10 +17,11 @@
 //! # Sources of cluster state
 //!
 //! The *topology* is replicated to all nodes by the topology group (`state_machine`). Any node can
-//! propose a change, which is forwarded to that group's leader (`proposals`). Gossip is faster but
-//! may be wrong: leaders announce themselves to all nodes (`leaders`), and pings carry addresses
-//! (`gossip`). Gossip only decides where a client or a message is sent next. Whether a
-//! node may *serve* a request is decided by its own Raft group.
+//! propose a change, which is forwarded to that group's leader (`proposals`). A node whose group
+//! has stopped polls its peers instead (`topology_poll`). Gossip is faster but may be wrong: leaders
+//! announce themselves to all nodes (`leaders`), and pings carry addresses (`gossip`). Gossip only
+//! decides where a client or a message is sent next. Whether a node may *serve* a request is decided
+//! by its own Raft group.
 //!
 //! Each node persists the last topology it has seen. After a full restart, nodes therefore find
 //! each other even if all their addresses have changed since the cluster was formed.
@@ -74,6 +75,7 @@ mod routes;
 mod state_machine;
 mod status;
 mod tasks;
+mod topology_poll;
 mod versions;
 mod view;
 

@@ -12,7 +12,7 @@ use quoris_env::event_log::Event;
 use quoris_env::{Durability, Env, StopHandle, Transport};
 use quoris_storage::MetaError;
 use quoris_topology::Topology;
-use quoris_types::GroupId;
+use quoris_types::{GroupId, LogIndex};
 
 use crate::addresses::Addresses;
 use crate::bootstrap_config::{self, BootstrapConfig, RotationError, RotationStep};
@@ -34,7 +34,7 @@ use crate::state_machine::{PendingProposals, TopologyMachine};
 use crate::tasks::Tasks;
 use crate::versions::EngineVersions;
 use crate::view::{ClusterView, RoutingChange};
-use crate::{balance, events, members, recovery};
+use crate::{balance, events, members, recovery, topology_poll};
 
 /// The topology group's log is compacted when it has grown by this much.
 const SNAPSHOT_LOG_BYTES: u64 = 1 << 20;
@@ -200,7 +200,8 @@ impl Cluster {
         self.start_topology_group(shard, timing, env).await
     }
 
-    /// Starts the topology group, and the tasks that end when it stops.
+    /// Starts the topology group, and the tasks that end when it stops. After a fault, the node
+    /// polls the topology until the group is replaced.
     async fn start_topology_group(
         self: &Rc<Self>,
         shard: GroupHandle,
@@ -208,11 +209,12 @@ impl Cluster {
         env: GroupEnv,
     ) -> Result<(), GroupError> {
         let weak_self = Rc::downgrade(self);
-        let machine = TopologyMachine::new(self.pending_proposals.clone(), move |topology| {
-            if let Some(cluster) = weak_self.upgrade() {
-                cluster.on_topology_applied(topology);
-            }
-        });
+        let machine =
+            TopologyMachine::new(self.pending_proposals.clone(), move |topology, index| {
+                if let Some(cluster) = weak_self.upgrade() {
+                    cluster.on_topology_applied(topology, index);
+                }
+            });
         let machine = Rc::new(RefCell::new(machine));
         let outcomes = self.pending_proposals.outcome_callback();
         let group = GroupHandle::start(self.group_options(timing), machine, outcomes, &env).await?;
@@ -234,11 +236,17 @@ impl Cluster {
             events::record_integrity_events(self.event_log.clone(), group.clone()),
             drain::enforce_drain(self.drain.clone(), group),
         );
+        let cluster = Rc::clone(self);
         self.tasks.spawn(async move {
             tokio::select! {
                 biased;
                 _ = tasks => {}
                 _ = raft_state.wait_for(|state| state.role == Role::Stopped) => {}
+            }
+            if raft_state.wait_for(|state| state.fault.is_some()).await.is_ok() {
+                let is_current = |group: GroupHandle| group.watch().same_channel(&raft_state);
+                let is_stopped = || cluster.groups.topology_group().is_some_and(is_current);
+                topology_poll::poll_topology(&cluster, is_stopped).await;
             }
         });
         Ok(())
@@ -277,18 +285,24 @@ impl Cluster {
         self.view.notify_routing_change(RoutingChange::Topology);
     }
 
-    /// Adopts a topology that the topology group has applied.
-    fn on_topology_applied(&self, topology: &Topology) {
-        if self.view.is_stale_topology(topology) {
+    /// Stores and adopts a topology that the topology group has applied up to `index`.
+    fn on_topology_applied(&self, topology: &Topology, index: LogIndex) {
+        if self.view.is_stale_topology(topology, index) {
             return;
         }
+        if let Err(error) = bootstrap_config::store_topology(&*self.meta, topology) {
+            tracing::warn!(%error, "failed to store the topology for the next start");
+        }
+        self.view.set_polled_index(LogIndex::default());
+        self.adopt_topology(topology);
+    }
+
+    /// Passes a committed topology to all components.
+    pub(crate) fn adopt_topology(&self, topology: &Topology) {
         self.addresses.record(topology);
         self.leaders.retain_known(topology);
         self.monitor.detector_mut().retain(|node| topology.node(node).is_some());
         self.gossip.retain_peers(topology);
-        if let Err(error) = bootstrap_config::store_topology(&*self.meta, topology) {
-            tracing::warn!(%error, "failed to store the topology for the next start");
-        }
         let is_first = !self.view.is_formed();
         let previous = self.view.set_topology(topology.clone());
         events::record_topology_changes(&*self.event_log, (&previous, topology), is_first);

@@ -1,5 +1,6 @@
 //! Proposes topology changes, forwarding them to the topology group's leader if necessary.
 
+use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use quoris_consensus::{Proposal, Stamp};
 use quoris_env::Clock;
 use quoris_topology::{Change, ChangeOutcome, Topology};
 use quoris_types::colocation::Scope;
-use quoris_types::{GroupId, RaftId};
+use quoris_types::{GroupId, LogIndex, RaftId};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::groups::Groups;
@@ -56,6 +57,8 @@ pub struct Proposer {
     peers: Peers,
     clock: Rc<dyn Clock>,
     pending_proposals: PendingProposals,
+    /// The leader according to a peer, while the local group has stopped.
+    polled_leader: Cell<Option<RaftId>>,
 }
 
 impl Proposer {
@@ -66,7 +69,17 @@ impl Proposer {
         clock: Rc<dyn Clock>,
         pending_proposals: PendingProposals,
     ) -> Self {
-        Self { view, groups, peers, clock, pending_proposals }
+        Self { view, groups, peers, clock, pending_proposals, polled_leader: Cell::default() }
+    }
+
+    pub(crate) fn set_polled_leader(&self, leader: Option<RaftId>) {
+        self.polled_leader.set(leader);
+    }
+
+    /// The local topology includes the changes up to this log index.
+    pub(crate) fn local_index(&self) -> LogIndex {
+        let applied = self.groups.topology_group().and_then(|group| group.status().applied);
+        applied.map(|position| position.index).unwrap_or_default().max(self.view.polled_index())
     }
 
     /// Starts to add or remove a colocation rule, and waits until the local topology shows that.
@@ -180,10 +193,9 @@ impl Proposer {
 
     /// Like [`Proposer::catch_up_on_records`], for all changes of the topology.
     pub async fn catch_up(&self, deadline: Instant) -> bool {
-        let applied = || Some(self.groups.topology_group()?.status().applied?.index.0);
         let catch_up = async {
             let index = self.committed_versions().await.index;
-            while applied() < Some(index) {
+            while self.local_index().0 < index {
                 sleep(APPLY_POLL_INTERVAL).await;
             }
         };
@@ -216,7 +228,9 @@ impl Proposer {
     async fn propose_for_reply(&self, change: &Change) -> Result<Bytes, ProposeError> {
         let payload = Bytes::from(change.encode());
         let group = self.groups.topology_group();
-        let Some(leader) = group.and_then(|group| group.leader()) else {
+        let leader = group
+            .and_then(|it| if it.has_fault() { self.polled_leader.get() } else { it.leader() });
+        let Some(leader) = leader else {
             return Err(ProposeError::NotAppended { leader: None });
         };
         let time_limit = self.peers.timing().quorum_timeout();

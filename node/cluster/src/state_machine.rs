@@ -12,7 +12,7 @@ use quoris_consensus::{
     BufferLoader, Committed, OutcomeCallback, SnapshotLoader, SnapshotProgress, StateMachine,
 };
 use quoris_topology::{Change, ChangeOutcome, Topology};
-use quoris_types::LogPosition;
+use quoris_types::{LogIndex, LogPosition};
 use tokio::sync::oneshot;
 
 /// The result of applying a proposal, or the reason why it was not applied under its tag.
@@ -54,6 +54,8 @@ impl PendingProposals {
     }
 }
 
+type ChangeCallback = Box<dyn Fn(&Topology, LogIndex)>;
+
 /// Applies the topology group's log.
 pub struct TopologyMachine {
     topology: Topology,
@@ -61,13 +63,16 @@ pub struct TopologyMachine {
     pending: PendingProposals,
     /// The topology has changed since `on_change` was last called.
     is_dirty: bool,
-    on_change: Box<dyn Fn(&Topology)>,
+    on_change: ChangeCallback,
 }
 
 impl TopologyMachine {
-    /// Creates an empty state machine. `on_change` is called with the topology after it changes,
-    /// and must not call back into the group.
-    pub fn new(pending: PendingProposals, on_change: impl Fn(&Topology) + 'static) -> Self {
+    /// Creates an empty state machine. `on_change` is called with the topology and the applied
+    /// index after a change, and must not call back into the group.
+    pub fn new(
+        pending: PendingProposals,
+        on_change: impl Fn(&Topology, LogIndex) + 'static,
+    ) -> Self {
         Self {
             topology: Topology::unformed(),
             applied: None,
@@ -75,6 +80,10 @@ impl TopologyMachine {
             is_dirty: false,
             on_change: Box::new(on_change),
         }
+    }
+
+    fn report_change(&self) {
+        (self.on_change)(&self.topology, self.applied.map(|it| it.index).unwrap_or_default());
     }
 }
 
@@ -104,7 +113,7 @@ impl StateMachine for TopologyMachine {
 
     fn apply_done(&mut self) {
         if std::mem::take(&mut self.is_dirty) {
-            (self.on_change)(&self.topology);
+            self.report_change();
         }
     }
 
@@ -128,14 +137,13 @@ impl StateMachine for TopologyMachine {
             .expect("the loader was created by this state machine");
         self.topology = Topology::restore(&loaded.0)?;
         self.applied = position;
-        (self.on_change)(&self.topology);
+        self.report_change();
         Ok(())
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use quoris_types::LogIndex;
     use quoris_types::Term;
     use std::cell::RefCell;
     use std::rc::Rc;
@@ -160,7 +168,7 @@ mod tests {
         let pending = PendingProposals::default();
         let seen = Rc::new(RefCell::new(Vec::new()));
         let epochs = Rc::clone(&seen);
-        let machine = TopologyMachine::new(pending.clone(), move |topology| {
+        let machine = TopologyMachine::new(pending.clone(), move |topology, _| {
             epochs.borrow_mut().push(topology.epoch());
         });
         (machine, pending, seen)

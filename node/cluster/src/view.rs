@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use quoris_topology::{Change, NodeId, SLOT_COUNT, ShardId, Topology};
-use quoris_types::RaftId;
+use quoris_types::{LogIndex, RaftId};
 use tokio::sync::watch;
 
 use crate::bootstrap_config::BootstrapConfig;
@@ -26,6 +26,8 @@ pub struct ClusterView {
     options: RefCell<Rc<ClusterOptions>>,
     /// The latest applied topology or, until the group applies one, the stored copy or the plan.
     topology: RefCell<Rc<Topology>>,
+    /// The log index of `topology` if it was polled from a peer, and otherwise 0.
+    polled_index: Cell<LogIndex>,
     is_formed: Cell<bool>,
     is_down: Cell<bool>,
     changes: watch::Sender<()>,
@@ -42,6 +44,7 @@ impl ClusterView {
             bootstrap_config,
             options: RefCell::new(Rc::new(options)),
             topology: RefCell::new(Rc::new(topology)),
+            polled_index: Cell::default(),
             is_formed: Cell::new(false),
             is_down: Cell::new(false),
             changes: watch::channel(()).0,
@@ -97,16 +100,26 @@ impl ClusterView {
         self.changes.subscribe()
     }
 
-    /// Whether `applied` is older than the local copy. The group replays its log at every start and
-    /// for every joining node. Adopting those old states would readmit deleted users and lose the
-    /// current addresses of the peers that are needed for a quorum.
-    pub(crate) fn is_stale_topology(&self, applied: &Topology) -> bool {
+    /// Whether `applied`, the state at the log index `index`, is older than the local copy. The
+    /// group replays its log at every start and for every joining node. Adopting those old states
+    /// would readmit deleted users and lose the current addresses of the peers that are needed for
+    /// a quorum.
+    pub(crate) fn is_stale_topology(&self, applied: &Topology, index: LogIndex) -> bool {
         let version = |topology: &Topology| {
             (topology.epoch(), topology.user_version(), topology.function_version())
         };
         let has_local_node = applied.node(self.bootstrap_config.node_id()).is_some()
             || applied.was_removed(self.raft_id());
-        !has_local_node || version(applied) < version(&self.topology())
+        !has_local_node
+            || (version(applied), index) < (version(&self.topology()), self.polled_index())
+    }
+
+    pub(crate) fn polled_index(&self) -> LogIndex {
+        self.polled_index.get()
+    }
+
+    pub(crate) fn set_polled_index(&self, index: LogIndex) {
+        self.polled_index.set(index);
     }
 
     pub(crate) fn notify_routing_change(&self, change: RoutingChange) {
@@ -195,7 +208,7 @@ impl ClusterView {
         self.update_coverage();
     }
 
-    /// Stores a topology that the topology group has applied. Returns the previous local copy.
+    /// Stores a committed topology. Returns the previous local copy.
     pub(crate) fn set_topology(&self, topology: Topology) -> Rc<Topology> {
         let previous = self.topology.replace(Rc::new(topology));
         self.update_coverage();

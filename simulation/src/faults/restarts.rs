@@ -37,8 +37,8 @@ struct FillDisks {
 }
 
 /// Fills the disks of the followers of one shard, and crashes the leader once only a node with a
-/// full disk can win the election. The disks stay full until the shard has a leader again, so that
-/// a failed election cannot go unnoticed.
+/// full disk can win the election. The disks stay full until the shard has a leader again and the
+/// nodes have the current topology, so that a failure of either cannot go unnoticed.
 #[derive(Debug)]
 struct FailoverWithFullFollowers {
     /// A member of the shard.
@@ -178,14 +178,18 @@ impl Fault for FailoverWithFullFollowers {
         harness.nodes.restart_stopped(&mut harness.sim);
         for node in self.full_nodes.take() {
             let (machines, disk) = (harness.nodes.machines(), harness.nodes.disk(node).clone());
-            let needs_leader = move || {
+            let epoch = harness.nodes.topology().map(|topology| topology.epoch());
+            let is_waiting = move || {
                 let mut servers = machines.iter().filter_map(|machine| machine.running_server());
                 machines[node].running_server().is_some_and(|follower| {
-                    avoids_leadership(&follower) && !servers.any(|it| is_leader_of(&it, &follower))
+                    let cluster = follower.shard.cluster();
+                    let is_current = Some(cluster.view.topology().epoch()) >= epoch;
+                    let has_leader = servers.any(|it| is_leader_of(&it, &follower));
+                    avoids_leadership(&follower) && !(has_leader && is_current)
                 })
             };
             harness.spawn_admin_task(async move |_| {
-                while needs_leader() {
+                while is_waiting() {
                     sleep(Duration::from_millis(100)).await;
                 }
                 disk.set_full(false);
@@ -220,8 +224,7 @@ impl FailoverWithFullFollowers {
 /// Whether the node has noticed its full disk, and still has its data.
 fn avoids_leadership(node: &Server) -> bool {
     let Some(group) = node.shard.try_group() else { return false };
-    let has_fault = group.watch().borrow().fault.is_some();
-    group.is_disk_full() && !has_fault && node.shard.has_valid_state()
+    group.is_disk_full() && !group.has_fault() && node.shard.has_valid_state()
 }
 
 fn is_leader_of(node: &Server, member: &Server) -> bool {

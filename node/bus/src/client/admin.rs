@@ -4,11 +4,11 @@ use std::io;
 
 use bytes::Bytes;
 use quoris_proto::admin as wire;
-use quoris_types::{GroupId, RaftId};
+use quoris_types::{GroupId, LogIndex, RaftId};
 use tonic::{Code, Status};
 
 use super::peers::Peers;
-use crate::server::{Announcement, ProposeError, decode_propose_result};
+use crate::server::{Announcement, ProposeError, TopologyCopy, decode_propose_result};
 
 impl Peers {
     /// Forwards `payload` to `target`, the leader of `group`, and waits until it has been applied
@@ -112,6 +112,24 @@ impl Peers {
         let reply = reply.map_err(|status| rpc_error(&status))?.into_inner();
         let refusal = || io::Error::new(io::ErrorKind::PermissionDenied, reply.reason);
         if reply.accepted { Ok(()) } else { Err(refusal()) }
+    }
+
+    /// Asks `target` for its topology, if that has changes after the log index `index`.
+    ///
+    /// # Errors
+    /// Returns an error if `target` is unreachable or rejects the call.
+    pub async fn fetch_topology(
+        &self,
+        target: RaftId,
+        cluster_id: &str,
+        index: LogIndex,
+    ) -> io::Result<TopologyCopy> {
+        let request =
+            wire::FetchTopologyRequest { cluster_id: cluster_id.to_owned(), index: index.0 };
+        let reply = self.admin_client(target)?.fetch_topology(request).await;
+        let wire::FetchTopologyReply { index, topology, leader } =
+            reply.map_err(|status| rpc_error(&status))?.into_inner();
+        Ok(TopologyCopy { index: LogIndex(index), topology, leader })
     }
 }
 

@@ -1,5 +1,5 @@
-//! The admin service of the cluster bus: forwarded proposals, leader announcements, pings and
-//! leadership transfer requests.
+//! The admin service of the cluster bus: forwarded proposals, leader announcements, pings,
+//! leadership transfer requests and copies of the topology.
 
 use std::net::IpAddr;
 use std::rc::Rc;
@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 use quoris_proto::admin as wire;
 use quoris_proto::admin::admin_server::Admin as Service;
-use quoris_types::{GroupId, RaftId, Term};
+use quoris_types::{GroupId, LogIndex, RaftId, Term};
 use send_wrapper::SendWrapper;
 use thiserror::Error;
 use tonic::{Request, Response, Status};
@@ -24,6 +24,17 @@ pub struct Announcement {
     pub leader: RaftId,
     /// The leader's term. Announcements from older terms must be ignored.
     pub term: Term,
+}
+
+/// A node's copy of the topology.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TopologyCopy {
+    /// The copy includes the changes up to this log index of the topology group.
+    pub index: LogIndex,
+    /// The encoded topology. Empty if the requester's is as recent.
+    pub topology: Bytes,
+    /// The leader of the topology group, if the node knows it.
+    pub leader: Option<RaftId>,
 }
 
 /// Why a forwarded proposal did not take effect.
@@ -83,6 +94,12 @@ pub trait Admin: 'static {
     ) -> LocalBoxFuture<'static, Result<(), String>> {
         let reason = format!("this node cannot transfer leadership of {group} to {to:016x}");
         Box::pin(std::future::ready(Err(reason)))
+    }
+
+    /// Returns this node's topology to a peer that has the changes up to `index`.
+    fn copy_topology(&self, index: LogIndex) -> TopologyCopy {
+        let _ = index;
+        TopologyCopy::default()
     }
 }
 
@@ -147,6 +164,16 @@ impl Service for AdminService {
         let accepted = result.is_ok();
         let reason = result.err().unwrap_or_default();
         Ok(Response::new(wire::RequestTransferReply { accepted, reason }))
+    }
+
+    async fn fetch_topology(
+        &self,
+        request: Request<wire::FetchTopologyRequest>,
+    ) -> Result<Response<wire::FetchTopologyReply>, Status> {
+        let wire::FetchTopologyRequest { cluster_id, index } = request.into_inner();
+        self.check_cluster_id(&cluster_id)?;
+        let TopologyCopy { index, topology, leader } = self.0.copy_topology(LogIndex(index));
+        Ok(Response::new(wire::FetchTopologyReply { index: index.0, topology, leader }))
     }
 }
 

@@ -85,7 +85,7 @@ async fn resume_without_reload(server: &Server, shard: &GroupHandle) -> bool {
             () = wait_for_space(server) => {}
             never = avoid_leadership(server, shard) => match never {},
         }
-        if shard.watch().borrow().fault.is_some() {
+        if shard.has_fault() {
             return false;
         }
         let Err(error) = server.gateway.cluster.restart_topology_group().await else {
@@ -101,8 +101,8 @@ async fn resume_without_reload(server: &Server, shard: &GroupHandle) -> bool {
     }
 }
 
-/// Transfers leadership whenever the other voters form a quorum, because this node's topology is
-/// outdated. The first attempt is delayed, so that followers can report their own full disks.
+/// Transfers leadership whenever the other voters form a quorum, because this node cannot change
+/// the membership. The first attempt is delayed, so that followers can report their own full disks.
 ///
 /// The node campaigns only after a period without a leader. It may then have the only complete log,
 /// and would reject every other candidate.

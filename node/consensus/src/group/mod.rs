@@ -275,6 +275,11 @@ impl GroupHandle {
         self.0.raft_state.borrow().leader
     }
 
+    /// Whether a fault has stopped the group.
+    pub fn has_fault(&self) -> bool {
+        self.0.raft_state.borrow().fault.is_some()
+    }
+
     /// The newest term that this node knows of.
     pub fn term(&self) -> Term {
         self.0.raft_state.borrow().term

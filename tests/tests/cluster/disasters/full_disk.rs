@@ -10,7 +10,7 @@ use quoris_tests::subprocess::cli;
 use quoris_tests::wait;
 
 use super::{
-    ARGUMENTS, FIRST, assert_filled, fill, send, wait_for_finding, wait_until_check_passes,
+    ARGUMENTS, FIRST, LAST, assert_filled, fill, send, wait_for_finding, wait_until_check_passes,
 };
 
 /// Makes positioned writes fail with `ENOSPC` while the file `$DISK_FULL` exists. If that file is
@@ -195,7 +195,7 @@ fn log_events_fails_if_no_event_log_is_readable() {
     assert!(output.stderr.contains("event log is currently unreadable"), "{output:?}");
 }
 
-/// The node receives no changes of slots or users.
+/// The node cannot change the membership.
 #[test]
 fn a_leader_with_a_full_disk_transfers_its_leadership_without_persistence() {
     let cluster = start_with_fillable_disks(&IN_MEMORY);
@@ -240,7 +240,7 @@ fn a_full_disk_does_not_discard_the_event_log() {
 }
 
 #[test]
-fn a_node_without_persistence_receives_the_user_changes_that_its_full_disk_has_delayed() {
+fn a_node_with_a_full_disk_receives_user_changes() {
     let cluster = start_with_fillable_disks(&IN_MEMORY);
     let leader = cluster.leader_of(FIRST);
     let full = (leader + 1) % 3;
@@ -251,9 +251,48 @@ fn a_node_without_persistence_receives_the_user_changes_that_its_full_disk_has_d
     wait::until("the user is deleted", || {
         query_text(cluster.nodes[leader].address(), "ACL DELUSER old").parse::<u8>().ok()
     });
-    free_disk(&cluster.nodes[full]);
     wait::until("the node rejects the user", || (!accepts_user()).then_some(()));
+    wait::until("the node forwards a change", || {
+        (query_text(cluster.nodes[full].address(), "ACL SETUSER new") == "OK").then_some(())
+    });
+    free_disk(&cluster.nodes[full]);
     wait_until_check_passes(&cluster);
+    assert!(!accepts_user());
+}
+
+/// Starts two shards of three nodes without persistence, and fills the disks of the followers of
+/// the shard of [`FIRST`]. Returns that shard's leader and followers.
+fn start_two_shards_with_full_followers() -> (Cluster, usize, [usize; 2]) {
+    let arguments = [&ARGUMENTS[..], &IN_MEMORY].concat();
+    let nodes = (0..6).map(|_| start_with_fillable_disk(&arguments));
+    let cluster = Cluster::bootstrap(2, nodes.collect());
+    let leader = cluster.leader_of(FIRST);
+    let shard_of = |node: usize| query_text(cluster.nodes[node].address(), "CLUSTER MYSHARDID");
+    let followers = (0..6).filter(|node| *node != leader && shard_of(*node) == shard_of(leader));
+    let followers: [usize; 2] =
+        followers.collect::<Vec<_>>().try_into().expect("a shard has 3 nodes");
+    fill_disks(&cluster, &followers, 2);
+    followers.iter().for_each(|node| fill_disk_but_allow_overwrites(&cluster.nodes[*node]));
+    (cluster, leader, followers)
+}
+
+#[test]
+fn a_leader_with_a_full_disk_serves_and_migrates_the_slots_that_have_arrived_since() {
+    let (mut cluster, leader, followers) = start_two_shards_with_full_followers();
+    let (source, get) = (cluster.leader_of(LAST), format!("GET {LAST}"));
+    let move_slot = |cluster: &Cluster, target: usize| {
+        let [via, to] = [source, target].map(|node| cluster.nodes[node].address().to_string());
+        cli(&["reshard", "--slots", "15495", "--to", &to, "--yes", "--node", &via]).success();
+    };
+    assert_eq!(send(&cluster, &format!("SET {LAST} moved")), "OK");
+    move_slot(&cluster, leader);
+    cluster.nodes[leader].kill();
+    cluster.nodes[leader].restart();
+    wait::until("a follower serves the slot", || {
+        followers.iter().find(|node| query_text(cluster.nodes[**node].address(), &get) == "moved")
+    });
+    move_slot(&cluster, source);
+    assert_eq!(send(&cluster, &get), "moved");
 }
 
 #[test]
