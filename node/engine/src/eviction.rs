@@ -290,6 +290,24 @@ mod tests {
     }
 
     #[test]
+    fn sampling_is_bounded_if_the_last_keys_with_a_ttl_share_a_slot() {
+        let mut engine = engine_with_keys(200_000);
+        for n in (0..200_000).step_by(10) {
+            engine.keyspace.delete(0, &engine.keyspace.key(format!("key:{n}").as_bytes()));
+        }
+        for name in (0..1000).map(|n| format!("{{slot}}{n}")) {
+            let key = engine.keyspace.key(name.as_bytes());
+            let content = Content::String(StringRef::Integer(1));
+            engine.keyspace.insert(0, &key, Entry::new(key.bytes, content, Some(2 * NOW_MS)));
+        }
+        let order = EvictionOrder::Ttl;
+        let policy = EvictionPolicy { order, volatile_only: true, samples_per_victim: 10 };
+        let (mut rng, mut work) = (Rng::new(1), WorkBudget::with_limit(10_000));
+        let victims = engine.find_victims(policy, usize::MAX, NOW_MS, &mut rng, &mut work);
+        assert!(!victims.keys.is_empty() && work.used() < 20_000, "{} units", work.used());
+    }
+
+    #[test]
     fn hot_keys_survive_lru_and_lfu() {
         for order in [EvictionOrder::Lru, EvictionOrder::Lfu] {
             let (mut engine, mut rng) = (engine_with_keys(4000), Rng::new(3));

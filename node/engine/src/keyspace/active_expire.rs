@@ -83,6 +83,7 @@ impl Database {
             self.expiry_bounds = MinTree::new(SLOT_COUNT, u64::MAX);
         }
         self.expiry_bounds.lower(key.slot.index(), at_ms);
+        self.last_expiring_slot = key.slot.index();
         if let Some(SlotTable::Many(parts)) = self.slots.get_mut(key.slot.index()) {
             parts.lower_expiry_bound(key.hash, at_ms);
         }

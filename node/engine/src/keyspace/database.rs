@@ -43,6 +43,8 @@ pub struct Database {
     /// Per-slot lower bound on the next expiration; see [`super::active_expire`]. Allocated with
     /// the first TTL.
     pub(super) expiry_bounds: MinTree,
+    /// The index of the slot in which a TTL was last set. A hint for [`super::sample`].
+    pub(super) last_expiring_slot: usize,
     key_count: usize,
     expiring_count: usize,
     blessed_count: usize,

@@ -15,6 +15,8 @@ use super::table::POSITION_BITS;
 const SPARSE_TTL_RATIO: usize = 4;
 /// Number of slots skipped per work unit.
 const SLOTS_PER_WORK_UNIT: usize = 16;
+/// The search for keys with a TTL ends after this many work units, even if it has found none.
+const SAMPLE_WORK_MAX: usize = 4096;
 
 impl Database {
     /// Calls `visit` with about `count` adjacent entries (more if a slot is large) without reading
@@ -36,7 +38,7 @@ impl Database {
         // reduced modulo the slot count, so that it can be compared with `end`.
         let mut next = if is_sparse { random_below(self.slots.len()) } else { first_slot };
         let end = next + self.slots.len();
-        while found < count && next < end {
+        while found < count && next < end && visited < SAMPLE_WORK_MAX {
             let index = next % self.slots.len();
             next += 1;
             if is_sparse && self.expiry_bounds.get(index) == u64::MAX {
@@ -48,32 +50,59 @@ impl Database {
                 visited += 1;
                 continue;
             }
-            if self.slots[index].len() == 0
-                || Slot::new(index as u16).is_none_or(|slot| self.is_staged(slot))
-            {
-                continue;
+            if self.slots[index].len() > 0 {
+                let slot = self.sample_slot(index, count, volatile_only, random_below, visit);
+                (found, visited) = (found + slot.found, visited + slot.work);
             }
-            // A large slot is split into parts. Start at a random one, and continue if deletions
-            // have left it nearly empty: the other slots may have no keys.
-            let (table, mut taken) = (&self.slots[index], 0);
-            let mut position = random_below(1 << POSITION_BITS) as u64;
-            for _ in 0..count {
-                let (part, next_position) = table.part_at_position(position);
-                for entry in part {
-                    if !volatile_only || entry.has_expiry_hint() {
-                        found += 1;
-                        visit(entry);
-                    }
-                }
-                taken += part.len();
-                if taken >= count.min(table.len()) {
-                    break;
-                }
-                position = next_position.unwrap_or(0);
-                visited += 1;
-            }
-            visited += taken;
+        }
+        if visited >= SAMPLE_WORK_MAX && found < count {
+            // Slots whose keys with a TTL were deleted cannot be skipped. The remaining ones may
+            // all be in one slot.
+            let index = self.last_expiring_slot;
+            visited += self.sample_slot(index, count, volatile_only, random_below, visit).work;
         }
         visited + (next + self.slots.len() - end) / SLOTS_PER_WORK_UNIT + 1
     }
+
+    /// A large slot is split into parts. This starts at a random one, and continues if deletions
+    /// have left it nearly empty, because the other slots may have no keys.
+    fn sample_slot<'a>(
+        &'a self,
+        index: usize,
+        count: usize,
+        volatile_only: bool,
+        random_below: &mut dyn FnMut(usize) -> usize,
+        visit: &mut dyn FnMut(&'a Entry),
+    ) -> SlotSample {
+        let (table, mut sample, mut taken) = (&self.slots[index], SlotSample::default(), 0);
+        if Slot::new(index as u16).is_none_or(|slot| self.is_staged(slot)) {
+            return sample;
+        }
+        let mut position = random_below(1 << POSITION_BITS) as u64;
+        for _ in 0..count {
+            let (part, next_position) = table.part_at_position(position);
+            for entry in part {
+                if !volatile_only || entry.has_expiry_hint() {
+                    sample.found += 1;
+                    visit(entry);
+                }
+            }
+            taken += part.len();
+            if taken >= count.min(table.len()) {
+                break;
+            }
+            position = next_position.unwrap_or(0);
+            sample.work += 1;
+        }
+        sample.work += taken;
+        sample
+    }
+}
+
+#[derive(Default)]
+struct SlotSample {
+    /// Entries that were passed to the caller.
+    found: usize,
+    /// Work units used.
+    work: usize,
 }
