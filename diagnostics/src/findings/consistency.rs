@@ -30,17 +30,25 @@ fn check_topology(status: &ClusterStatus) -> Vec<Finding> {
     disagreeing.map(|node_status| finding(&node_status.member.address)).collect()
 }
 
-/// Reports the slots that a shard's leader redirects, because it has missed their arrival and is
-/// cut off from the topology group.
+/// Reports the slots that a shard's leader cannot serve while it is cut off from the topology group:
+/// it has sealed them for a migration, or has missed their arrival.
 fn check_leader(status: &ClusterStatus, shard: &Shard) -> Option<Finding> {
     let (leader, _) = GroupStatus::shard(status, shard).confirmed_leader()?;
-    if status.health(&leader.id)?.topology.has_quorum {
+    let (address, health) = (&leader.address, status.health(&leader.id)?);
+    if health.topology.has_quorum {
         return None;
+    }
+    if health.has_sealed_slots {
+        return Some(Finding::broken(
+            format!("{address} cannot complete the handover of slots that it has sealed"),
+            "Requests for these slots wait until the node reaches a quorum of the topology group. \
+             `cluster-cli jobs` lists them.",
+        ));
     }
     let view = &status.report(&leader.id)?.view;
     let known = &view.shards[view.shard_index_of(&leader.id)?];
     let missed = to_ranges(slots_in(&shard.slots).filter(|slot| !known.owns(*slot)));
-    let (address, slots) = (&leader.address, format_slots(&missed));
+    let slots = format_slots(&missed);
     (!missed.is_empty()).then(|| {
         Finding::broken(
             format!("{address} does not know that its shard owns slots {slots}"),
@@ -121,6 +129,18 @@ mod tests {
         leader.health.as_mut().expect("the node responded").topology.has_quorum = false;
         let expected = "broken: 127.0.0.1:7000 does not know that its shard owns slots 8001-8191";
         assert_eq!(finding_lines(&check(&status))[1], expected);
+    }
+
+    #[test]
+    fn sealed_slots_are_broken_only_without_a_topology_quorum() {
+        for (has_quorum, count) in [(true, 0), (false, 1)] {
+            let mut status = status_from_view(healthy_view());
+            let leader = status.nodes[0].report.as_mut().expect("the node responded");
+            let health = leader.health.as_mut().expect("the node responded");
+            (health.has_sealed_slots, health.topology.has_quorum) = (true, has_quorum);
+            let lines = finding_lines(&check(&status));
+            assert_eq!(lines.iter().filter(|it| it.starts_with("broken")).count(), count);
+        }
     }
 
     #[test]

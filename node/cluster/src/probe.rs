@@ -45,6 +45,7 @@ impl Cluster {
                 && !self.membership.is_fenced(),
             duplicates: self.copies.cloned_peers(),
             split_from: self.membership.split_from(),
+            has_sealed_slots: self.migrations.own_progress().iter().any(|(_, it)| it.is_sealed),
             pending_colocation: self.view.topology().colocation().pending.clone(),
             is_rotating_secret: self.view.bootstrap_config().secret_versions().1.len() > 1,
             ..NodeHealth::default()

@@ -202,6 +202,11 @@ impl Proposer {
         self.view.is_single_node() || timeout_at(deadline, catch_up).await.is_ok()
     }
 
+    /// Returns whether the topology group commits a change without effect within the quorum timeout.
+    pub async fn confirm_quorum(&self) -> bool {
+        timeout(self.peers.timing().quorum_timeout(), self.committed_versions()).await.is_ok()
+    }
+
     /// Commits a change without effect, and returns the leader's versions after it.
     async fn committed_versions(&self) -> RecordVersions {
         let no_op = Change::FollowFunctions { shard: self.view.shard_id(), version: 0 };

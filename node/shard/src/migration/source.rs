@@ -43,6 +43,8 @@ use crate::time::ShardClock;
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum time for which sealed slots wait for the final acknowledgments. The attempt then fails.
 const SEAL_TIMEOUT: Duration = Duration::from_millis(1500);
+/// The slots are sealed only within this time after the topology group has committed an entry.
+const QUORUM_CONFIRMATION_TTL: Duration = Duration::from_millis(500);
 /// Initial backoff before a repeated attempt starts sending.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(500);
 
@@ -63,6 +65,8 @@ struct ActiveAttempt {
     exported: ExportProgress,
     /// When the initial scan of the slots finished. Only changed keys remain after that.
     scanned_at: Option<Instant>,
+    /// When the topology group last committed an entry for this attempt's seal.
+    quorum_confirmed_at: Option<Instant>,
     /// When the slots were sealed.
     sealed_at: Option<Instant>,
     /// The target has been sent a shard timestamp from the time of the seal or later.
@@ -227,6 +231,7 @@ impl SlotSender {
             _streams: streams,
             exported: ExportProgress::default(),
             scanned_at: None,
+            quorum_confirmed_at: None,
             sealed_at: None,
             has_sent_seal_time: false,
             rate_limiter: RateLimiter { last_sent_at: Instant::now() + delay, last_chunk_bytes: 0 },
@@ -293,7 +298,11 @@ impl SlotSender {
             return Ok(());
         }
         if !is_sealed && active.is_ready_to_seal(limits) {
-            return self.seal(ctx, job, active.attempt).await;
+            if active.quorum_confirmed_at.is_some_and(|at| at.elapsed() < QUORUM_CONFIRMATION_TTL) {
+                return self.seal(ctx, job, active.attempt).await;
+            }
+            ctx.confirm_quorum(active).await;
+            return Ok(());
         }
         let has_sent_chunk = active.channel.outbox.bytes() > unacknowledged_bytes;
         if progress.is_first_pass_done && !has_sent_chunk && unacknowledged_bytes > 0 {
@@ -368,6 +377,18 @@ impl SlotSender {
 }
 
 impl LeaderJobContext {
+    /// Checks that the topology group can commit. Only its entries end a seal, so clients would
+    /// otherwise be held until it has a quorum again.
+    async fn confirm_quorum(&self, active: &mut ActiveAttempt) {
+        let is_confirmed = self.access.cluster.proposer.confirm_quorum().await;
+        active.quorum_confirmed_at = is_confirmed.then(Instant::now);
+        if !is_confirmed {
+            let reason = "the handover waits for a quorum of the topology group";
+            tracing::warn!(job = %self.id, "{reason}");
+            reason.clone_into(&mut active.channel.last_error.borrow_mut());
+        }
+    }
+
     /// Waits until the target serves the slots. Clients redirected earlier would be bounced back.
     async fn wait_for_target(&self, active: Option<&ActiveAttempt>, signal: &mut ChangeSignal) {
         let deadline = Instant::now() + CONFIRM_TIMEOUT;

@@ -739,3 +739,27 @@ fn a_rolled_back_directory_is_detected_after_the_leader_has_failed() {
     wait_until_replicated(&cluster.nodes[victim], "key:0", "value");
     wait_until_check_passes(&cluster);
 }
+
+#[test]
+fn a_migration_does_not_seal_its_slots_without_a_topology_quorum() {
+    let mut cluster = start(5, 1);
+    let (source, target) = (cluster.leader_of(LAST), cluster.leader_of(FIRST));
+    let others: Vec<_> = (0..5).filter(|node| ![source, target].contains(node)).collect();
+    let address = cluster.nodes[source].address();
+    for key in 0..200 {
+        assert_eq!(query_text(address, &format!("SETRANGE {LAST}{key} 19999 x")), "20000");
+    }
+    assert_eq!(query_text(address, "CONFIG SET migration-max-bytes-per-sec 1000"), "OK");
+    start_migration(&cluster, "15495 15495", target);
+    wait::until("the transfer has begun", || {
+        let newest = jobs(address).into_iter().next()?;
+        newest.into_iter().find(|(name, value)| name == "keys_sent" && value != "0")
+    });
+    others.iter().for_each(|node| cluster.nodes[*node].kill());
+    assert_eq!(query_text(address, "CONFIG SET migration-max-bytes-per-sec 0"), "OK");
+    cluster.nodes[source].wait_for_log("the handover waits for a quorum");
+    assert_eq!(query_text(address, &format!("APPEND {LAST}0 y")), "20001");
+    others.iter().for_each(|node| cluster.nodes[*node].restart());
+    wait_until_moved(&cluster);
+    assert_eq!(send(&cluster, &format!("STRLEN {LAST}0")), "20001");
+}
