@@ -290,11 +290,23 @@ impl Cluster {
         if self.view.is_stale_topology(topology, index) {
             return;
         }
+        self.store_topology(topology);
+        self.view.set_polled_index(LogIndex::default());
+        self.adopt_topology(topology);
+    }
+
+    /// Stores the topology that was polled while the disk was full, so that a reload does not
+    /// readmit the users that were deleted in that time.
+    pub fn store_polled_topology(&self) {
+        if self.view.polled_index() > LogIndex::default() {
+            self.store_topology(&self.view.topology());
+        }
+    }
+
+    fn store_topology(&self, topology: &Topology) {
         if let Err(error) = bootstrap_config::store_topology(&*self.meta, topology) {
             tracing::warn!(%error, "failed to store the topology for the next start");
         }
-        self.view.set_polled_index(LogIndex::default());
-        self.adopt_topology(topology);
     }
 
     /// Passes a committed topology to all components.

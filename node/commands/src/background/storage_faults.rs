@@ -141,7 +141,7 @@ async fn wait_for_space(server: &Server) {
     loop {
         sleep(SPACE_POLL_INTERVAL).await;
         if !is_disk_full(server).await && server.storage.meta.resume().is_ok() {
-            return;
+            return server.gateway.cluster.store_polled_topology();
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
-use quoris_tests::client::{RespConnection, query_text, text};
+use quoris_tests::client::{RespConnection, query, query_text, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::subprocess::cli;
@@ -258,6 +258,29 @@ fn a_node_with_a_full_disk_receives_user_changes() {
     free_disk(&cluster.nodes[full]);
     wait_until_check_passes(&cluster);
     assert!(!accepts_user());
+}
+
+#[test]
+fn a_reload_after_a_full_disk_does_not_readmit_a_deleted_user() {
+    let mut cluster = start_with_fillable_disks(&[]);
+    let leader = cluster.leader_of(FIRST);
+    let (full, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    let address = cluster.nodes[full].address();
+    let authenticate = || query(address, "AUTH old secret").ok().map(|reply| text(&reply) == "OK");
+    assert_eq!(send(&cluster, "ACL SETUSER old on >secret"), "OK");
+    wait::until("the node has the user", || authenticate().filter(|is_valid| *is_valid));
+    fill_disks(&cluster, &[full], 1);
+    wait::until("the user is deleted", || {
+        query_text(cluster.nodes[leader].address(), "ACL DELUSER old").parse::<u8>().ok()
+    });
+    wait::until("the node rejects the user", || authenticate().filter(|is_valid| !is_valid));
+    // The node cannot learn of the deletion again.
+    [leader, other].into_iter().for_each(|node| cluster.nodes[node].kill());
+    free_disk(&cluster.nodes[full]);
+    wait::until("the node has reloaded", || {
+        (cluster.nodes[full].log().rsplit_once("reloading")?.1.contains("ready")).then_some(())
+    });
+    assert_eq!(authenticate(), Some(false));
 }
 
 /// Starts two shards of three nodes without persistence, and fills the disks of the followers of
