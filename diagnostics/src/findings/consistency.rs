@@ -38,7 +38,7 @@ fn check_leader(status: &ClusterStatus, shard: &Shard) -> Option<Finding> {
     if health.topology.has_quorum {
         return None;
     }
-    if health.has_sealed_slots {
+    if health.sealed_migrations > 0 {
         return Some(Finding::broken(
             format!("{address} cannot complete the handover of slots that it has sealed"),
             "Requests for these slots wait until the node reaches a quorum of the topology group. \
@@ -137,7 +137,7 @@ mod tests {
             let mut status = status_from_view(healthy_view());
             let leader = status.nodes[0].report.as_mut().expect("the node responded");
             let health = leader.health.as_mut().expect("the node responded");
-            (health.has_sealed_slots, health.topology.has_quorum) = (true, has_quorum);
+            (health.sealed_migrations, health.topology.has_quorum) = (1, has_quorum);
             let lines = finding_lines(&check(&status));
             assert_eq!(lines.iter().filter(|it| it.starts_with("broken")).count(), count);
         }

@@ -30,6 +30,7 @@ impl Cluster {
         let shard = topology.shard(self.view.shard_id());
         let shard_voters = shard.iter().flat_map(|shard| &shard.members).map(NodeId::raft_id);
         let topology_voters = topology.voters().iter().map(NodeId::raft_id);
+        let migrations = self.migrations.own_progress();
         NodeHealth {
             shard: self.group_health(self.groups.shard_group(), &shard_voters.collect(), |loss| {
                 loss.shard
@@ -45,7 +46,7 @@ impl Cluster {
                 && !self.membership.is_fenced(),
             duplicates: self.copies.cloned_peers(),
             split_from: self.membership.split_from(),
-            has_sealed_slots: self.migrations.own_progress().iter().any(|(_, it)| it.is_sealed),
+            sealed_migrations: migrations.iter().filter(|(_, job)| job.is_sealed).count(),
             pending_colocation: self.view.topology().colocation().pending.clone(),
             is_rotating_secret: self.view.bootstrap_config().secret_versions().1.len() > 1,
             ..NodeHealth::default()

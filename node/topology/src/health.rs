@@ -40,8 +40,8 @@ pub struct NodeHealth {
     pub split_from: Vec<String>,
     /// Whether the node accepts more than one cluster secret, as it does during a rotation.
     pub is_rotating_secret: bool,
-    /// Whether the node has sealed slots for a migration, and holds their clients.
-    pub has_sealed_slots: bool,
+    /// The number of migrations whose slots the node has sealed. It holds their clients.
+    pub sealed_migrations: usize,
     /// The scope of the colocation rule that is being changed, whose keys are blocked.
     pub pending_colocation: Option<Scope>,
     /// The requests of its standalone clients whose keys had different slots, unless a rule now
