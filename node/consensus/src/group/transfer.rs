@@ -234,10 +234,11 @@ impl GroupHandle {
         let mut state = self.watch();
         let is_applying = |state: &RaftState| state.role == Role::Leader && !state.is_ready_leader;
         while state.wait_for(is_applying).await.is_ok() {
+            let committed = self.status().committed.map(|position| position.index);
             sleep(APPLY_DELAY_MAX).await;
-            let current = state.borrow().clone();
-            // Without committed entries to apply, the leader is waiting for a quorum instead.
-            if !is_applying(&current) || self.lag_entries() == 0 {
+            let (current, applied) = (state.borrow().clone(), self.status().applied);
+            // Entries that were committed in the meantime have waited for a quorum instead.
+            if !is_applying(&current) || applied.map(|position| position.index) >= committed {
                 continue;
             }
             let mut others = current.voters.into_iter().filter(|voter| *voter != self.0.me);
