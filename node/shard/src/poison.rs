@@ -2,8 +2,8 @@
 //!
 //! Such an entry is in the log at the next start, so only the replay at startup is watched. The file
 //! `apply.marker` names what is being applied. It only has to survive a crash of the process, so it
-//! is not synced. A power failure can therefore leave any earlier marker, except one that names a
-//! command: that is erased durably.
+//! is not synced. A power failure during the replay can therefore leave any earlier marker, except
+//! one that names a command. That is erased durably, and so is the last marker of the replay.
 //!
 //! | marker at startup | behavior |
 //! |---|---|
@@ -63,6 +63,8 @@ pub struct ApplyMonitor {
     replay_end: Cell<u64>,
     /// Whether the file names an entry that this process has started to apply.
     is_marked: Cell<bool>,
+    /// Whether the file has been written since it was last synced.
+    is_dirty: Cell<bool>,
     /// Resumes the apply loop when safe mode ends.
     waker: Cell<Option<Waker>>,
 }
@@ -81,6 +83,7 @@ impl ApplyMonitor {
             suspect: RefCell::new(Marker::parse(&read_file(disk, &path)?)),
             replay_end: Cell::new(u64::MAX),
             is_marked: Cell::new(false),
+            is_dirty: Cell::new(false),
             waker: Cell::default(),
         })
     }
@@ -112,15 +115,31 @@ impl ApplyMonitor {
     }
 
     /// Called after an entry that has crashed this node before has been applied.
-    #[cold]
     pub(crate) fn end_suspect_entry(&self) {
+        self.clear_durably();
+    }
+
+    /// Called when the entries through `applied` have been applied, and no other has been started.
+    #[inline]
+    pub(crate) fn end_entries(&self, applied: Option<LogPosition>) {
+        if !self.is_dirty.get() {
+            return;
+        }
+        if applied.is_some_and(|applied| applied.index >= LogIndex(self.replay_end.get())) {
+            self.clear_durably();
+        } else {
+            self.clear();
+        }
+    }
+
+    #[cold]
+    fn clear_durably(&self) {
         self.clear();
+        self.is_dirty.set(false);
         let _ = self.file.sync_data();
     }
 
-    /// Called when no entry is being applied.
-    #[inline]
-    pub(crate) fn clear(&self) {
+    fn clear(&self) {
         if self.is_marked.get() {
             self.write("");
             self.is_marked.set(false);
@@ -129,6 +148,7 @@ impl ApplyMonitor {
 
     fn write(&self, line: &str) {
         self.is_marked.set(true);
+        self.is_dirty.set(true);
         // Without the marker the node works as usual, but cannot find a poison command.
         let _ = self.file.write_all_at(format!("{line:MARKER_BYTES$}").as_bytes(), 0);
     }
@@ -233,18 +253,36 @@ mod tests {
         );
     }
 
-    #[test]
-    fn power_failure_does_not_bring_back_the_marker_of_an_applied_command() {
+    fn assert_no_marker_after_power_failure(apply: impl Fn(&ApplyMonitor)) {
         for seed in 0..100 {
             let (disk, dir) = (MemoryDisk::default(), Path::new("/data"));
             disk.create_dir_all(dir).expect("the disk works");
             let monitor = ApplyMonitor::open(&*disk.mount(), dir).expect("the disk works");
             disk.sync_dir(Path::new("/")).and(disk.sync_dir(dir)).expect("the disk works");
-            monitor.write("7 2 0 SET key");
-            monitor.end_suspect_entry();
+            apply(&monitor);
             disk.crash(seed);
             let monitor = ApplyMonitor::open(&*disk.mount(), dir).expect("the disk works");
             assert_eq!(monitor.suspect.take(), None, "seed {seed}");
         }
+    }
+
+    #[test]
+    fn power_failure_does_not_bring_back_the_marker_of_an_applied_command() {
+        assert_no_marker_after_power_failure(|monitor| {
+            monitor.write("7 2 0 SET key");
+            monitor.end_suspect_entry();
+        });
+    }
+
+    #[test]
+    fn power_failure_after_the_replay_does_not_bring_back_a_marker() {
+        assert_no_marker_after_power_failure(|monitor| {
+            // The log ends with a no-op entry, which is not marked.
+            let last = LogPosition { index: AT.index + 1, ..AT };
+            monitor.replay_end.set(last.index.0);
+            monitor.begin_entry(AT);
+            monitor.end_entries(Some(AT));
+            monitor.end_entries(Some(last));
+        });
     }
 }

@@ -204,7 +204,7 @@ impl StateMachine for ShardMachine {
 
     fn apply_done(&mut self) {
         if let Some(shard) = self.shard.upgrade() {
-            shard.apply_monitor.clear();
+            shard.apply_monitor.end_entries(self.applied);
         }
     }
 
