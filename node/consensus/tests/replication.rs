@@ -1,22 +1,30 @@
 //! Multi-node groups over real sockets: elections, crashes, snapshots, authentication, address
 //! changes, membership changes and disk failures.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use quoris_bus::{Announcement, ProposeError, Secret};
 use quoris_consensus::{GroupError, Outcome, Role};
-use quoris_env::Durability;
+use quoris_env::{Durability, Tcp};
 use quoris_proto::raft::VoteRequest;
 use quoris_proto::raft::raft_client::RaftClient;
 use quoris_storage::disk::Fault;
 use quoris_types::{GroupId, LogIndex, Term};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::time::Instant;
 use tonic::Code;
 use tonic::transport::Endpoint;
 
 use crate::common::cluster::Cluster;
-use crate::common::{CLUSTER, ClusterSetup, NodeConfig, TestAddressBook, TestLogKind, run};
+use crate::common::{
+    CLUSTER, ClusterSetup, NodeConfig, RecordingMachine, TestAddressBook, TestLogKind, run,
+};
 
 #[test]
 fn a_killed_leader_is_replaced_and_catches_up_when_it_returns() {
@@ -332,6 +340,56 @@ fn leader_with_failed_disk_stops_and_is_replaced() {
             cluster.nodes[&successor].propose("after").await.unwrap();
         });
     }
+}
+
+/// Forwards the connections of `listener` to `target`, and counts the bytes sent to it.
+async fn forward(listener: TcpListener, target: SocketAddr, bytes: Rc<Cell<usize>>) {
+    while let Ok((client, _)) = listener.accept().await {
+        let (mut server, bytes) = (TcpStream::connect(target).await.unwrap(), Rc::clone(&bytes));
+        tokio::task::spawn_local(async move {
+            let ((mut requests, mut replies), (mut from, mut to)) =
+                (client.into_split(), server.split());
+            let send = async {
+                let mut buffer = vec![0; 1 << 16];
+                while let len @ 1.. = requests.read(&mut buffer).await? {
+                    bytes.update(|total| total + len);
+                    to.write_all(&buffer[..len]).await?;
+                }
+                Ok(())
+            };
+            tokio::try_join!(send, tokio::io::copy(&mut from, &mut replies))
+        });
+    }
+}
+
+#[test]
+fn large_entries_are_not_resent_to_a_stopped_follower() {
+    const ENTRY_BYTES: usize = 1 << 20;
+    run(async {
+        let mut cluster = Cluster::start(3, ClusterSetup::default()).await;
+        let id = 1 + cluster.leader().await.id % 3;
+        cluster.power_fail(id).await;
+        let bind = async || TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (proxy, listener, bytes) = (bind().await, bind().await, Rc::default());
+        cluster.address_book.0.lock().unwrap().insert(id, proxy.local_addr().unwrap());
+        tokio::task::spawn_local(forward(proxy, listener.local_addr().unwrap(), Rc::clone(&bytes)));
+        let (config, machine) = (cluster.configs[&id].clone(), RecordingMachine::default());
+        cluster.nodes.insert(id, config.start_with_transport(&Tcp, listener, machine).await);
+        cluster.write("before").await;
+        cluster.wait_for_agreement(1).await;
+
+        config.disk.fail_syncs(Fault::Io, u32::MAX);
+        cluster.write(vec![b'x'; ENTRY_BYTES]).await;
+        cluster.nodes[&id].wait_for_state("has stopped", |state| state.fault.is_some()).await;
+        // The leader retries at least four times per second.
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        assert!(bytes.get() < 2 * ENTRY_BYTES, "{} bytes", bytes.get());
+
+        cluster.power_fail(id).await;
+        config.disk.clear_faults();
+        cluster.restart(id).await;
+        cluster.wait_for_agreement(2).await;
+    });
 }
 
 #[test]

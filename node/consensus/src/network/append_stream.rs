@@ -34,8 +34,8 @@ const WINDOW_REQUESTS: usize = 64;
 /// Bytes in flight after which no further request is sent. One request may exceed it by its own
 /// size. Entries that are in flight but no longer in the log cache count toward `maxmemory`.
 const WINDOW_BYTES: usize = 4 << 20;
-/// The same until the follower has replied on this stream. Streams to a stalled follower are opened
-/// repeatedly, and each keeps its requests until the connection closes.
+/// Maximum bytes sent until the follower has replied on this stream. Streams to a stalled or stopped
+/// follower are opened repeatedly, and each keeps its requests until the connection closes.
 const INITIAL_WINDOW_BYTES: usize = 256 << 10;
 /// More bytes in flight than is usual for a follower that is in sync.
 const CATCH_UP_BYTES: usize = 512 << 10;
@@ -47,6 +47,9 @@ pub(super) struct AppendStream {
     in_flight: VecDeque<InFlight>,
     in_flight_bytes: usize,
     has_replied: bool,
+    /// The request that exceeds the initial window. It counts as in flight, and is sent after the
+    /// first reply.
+    deferred: Option<wire::AppendRequest>,
     /// Number of the current session.
     session: u64,
     follower: RaftId,
@@ -98,6 +101,8 @@ struct InFlight {
     term: Term,
     /// The leader's boot time when it sent the request.
     sent_at: Duration,
+    /// The request only obtains the first reply, and is unknown to openraft.
+    is_probe: bool,
 }
 
 impl AppendStream {
@@ -117,6 +122,7 @@ impl AppendStream {
             in_flight: VecDeque::new(),
             in_flight_bytes: 0,
             has_replied: false,
+            deferred: None,
             session: 0,
             follower,
             acks,
@@ -157,20 +163,29 @@ impl AppendStream {
             request.view = view();
         }
         let bytes = request.encoded_len();
-        self.requests
-            .try_send(request)
-            .map_err(|_| Status::unavailable("the append stream has ended"))?;
-        self.in_flight.push_back(InFlight {
-            session: self.session,
-            bytes,
-            term: Term(term),
-            sent_at,
-        });
+        let in_flight =
+            InFlight { session: self.session, bytes, term: Term(term), sent_at, is_probe: false };
+        if self.has_replied || self.in_flight_bytes + bytes <= INITIAL_WINDOW_BYTES {
+            self.enqueue(request)?;
+        } else {
+            if self.is_first_request() {
+                self.enqueue(probe_for(&mut request))?;
+                self.in_flight.push_back(InFlight { bytes: 0, is_probe: true, ..in_flight });
+            }
+            self.deferred = Some(request);
+        }
+        self.in_flight.push_back(in_flight);
         self.in_flight_bytes += bytes;
         Ok(())
     }
 
-    /// Returns the next reply, or `None` if it belongs to an earlier session. Cancel safe.
+    fn enqueue(&self, request: wire::AppendRequest) -> Result<(), Status> {
+        let result = self.requests.try_send(request);
+        result.map_err(|_| Status::unavailable("the append stream has ended"))
+    }
+
+    /// Returns the next reply, or `None` if it belongs to an earlier session or accepts a probe.
+    /// Cancel safe.
     pub(super) async fn next_reply(
         &mut self,
     ) -> Result<Option<StreamAppendResult<TypeConfig>>, Status> {
@@ -183,7 +198,10 @@ impl AppendStream {
         self.has_replied = true;
         self.acks.record(self.follower, &request, &reply);
         let result = decode_reply(reply)?;
-        if request.session == self.session {
+        if let Some(deferred) = self.deferred.take().filter(|_| result.is_ok()) {
+            self.enqueue(deferred)?;
+        }
+        if request.session == self.session && !(request.is_probe && result.is_ok()) {
             return Ok(Some(result));
         }
         // The follower closes the stream after a rejection.
@@ -216,6 +234,18 @@ fn encode_request(
         prev: request.prev_log_id.map(codec::log_id_to_wire),
         commit: request.leader_commit.map(codec::log_id_to_wire),
         entries: request.entries.into_iter().map(codec::entry_to_wire).collect(),
+        ..Default::default()
+    }
+}
+
+/// Builds a request without entries that opens the stream instead of `first`. The follower rejects
+/// it exactly if it would reject `first`.
+fn probe_for(first: &mut wire::AppendRequest) -> wire::AppendRequest {
+    wire::AppendRequest {
+        route: first.route.take(),
+        view: first.view.take(),
+        vote: first.vote,
+        prev: first.prev,
         ..Default::default()
     }
 }

@@ -162,7 +162,7 @@ struct AppendSession<'a, S> {
 enum SessionEvent {
     /// The entries that the follower needs next are about to be purged.
     CutOff,
-    /// `None` for a reply to an earlier session, which only frees capacity.
+    /// `None` for a reply to a probe or to an earlier session, which only frees capacity.
     Reply(Option<Result<StreamAppendResult<TypeConfig>, Status>>),
     Request(Option<AppendEntriesRequest<TypeConfig>>),
 }

@@ -134,6 +134,9 @@ impl Raft for RaftService {
     ) -> Result<Response<wire::FindSnapshotReply>, Status> {
         let mut header = request.into_inner();
         let member = self.groups.find(header.route.take())?;
+        if let Some(fault) = member.fault.watch().borrow().as_ref() {
+            return Err(Status::unavailable(format!("the group has stopped: {fault}")));
+        }
         let received = member.snapshot_receiver.received_bytes(&header).await;
         Ok(Response::new(wire::FindSnapshotReply { received }))
     }
