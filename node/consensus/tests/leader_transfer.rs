@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use quoris_consensus::{GroupError, Role};
 use quoris_types::RaftId;
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
 
 use crate::common::cluster::Cluster;
 use crate::common::{ClusterSetup, RecordingMachine, TIMEOUT, run};
@@ -156,5 +157,38 @@ fn leader_that_is_applying_its_log_transfers_leadership() {
             () = node.group.transfer_while_applying(|_| true) => panic!("the group has stopped"),
             leader = cluster.leader() => assert_eq!(leader.id, other),
         }
+    });
+}
+
+#[test]
+fn time_until_the_first_commit_does_not_count_as_applying() {
+    const APPLY_DELAY_MAX: Duration = Duration::from_millis(100);
+    run(async {
+        let cluster = Cluster::start(3, ClusterSetup::default()).await;
+        cluster.write("before").await;
+        cluster.wait_for_agreement(1).await;
+        let old_leader = cluster.leader().await;
+        let node = &cluster.nodes[&(1 + old_leader.id % 3)];
+        let (_resume, pause) = oneshot::channel();
+        node.machine.borrow_mut().pause = Some(pause);
+        let (attempts, mut attempt) = mpsc::unbounded_channel();
+        let record_attempt = |_| attempts.send(Instant::now()).is_err();
+        let mut uncommitted_at = Instant::now();
+        let delay_commit = async {
+            node.wait_for_state("is elected", |state| state.role == Role::Leader).await;
+            if node.group.lag_entries() == 0 {
+                #[expect(clippy::disallowed_methods, reason = "all nodes run on this thread")]
+                std::thread::sleep(APPLY_DELAY_MAX / 2);
+                uncommitted_at = Instant::now();
+            }
+            attempt.recv().await.unwrap()
+        };
+        let elect = async { tokio::join!(old_leader.group.transfer_leader(node.id), delay_commit) };
+        let attempted_at = tokio::select! {
+            biased;
+            () = node.group.transfer_while_applying(record_attempt) => panic!("the group stopped"),
+            (_, attempted_at) = elect => attempted_at,
+        };
+        assert!(attempted_at >= uncommitted_at + APPLY_DELAY_MAX);
     });
 }
