@@ -37,7 +37,7 @@ pub fn start_migration(cluster: &Cluster, slots: &str, target: usize) {
     let target = id_of(cluster.nodes[target].address());
     let request = format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slots} NODE {target}");
     wait::until("the migration begins", || {
-        // The request is rejected during an election or the cleanup of the previous migration.
+        // The request is rejected during an election.
         let reply = query(any_running_node(cluster)?, &request).ok()?;
         (text(&reply) == "OK").then_some(())
     });

@@ -118,6 +118,22 @@ fn empty_slot_is_served_after_migrating_back() {
 }
 
 #[test]
+fn slots_can_be_migrated_again_as_soon_as_they_have_moved() {
+    let cluster = Cluster::start(2, 1, &["--cluster-node-timeout", "10000"]);
+    let [first, last] = ["{b}", "{a}"].map(|key| cluster.nodes[cluster.leader_of(key)].address());
+    for target in [first, last].repeat(5) {
+        let id = query_text(target, "CLUSTER MYID");
+        let request = format!("CLUSTER MIGRATESLOTS SLOTSRANGE 15495 15495 NODE {id}");
+        assert_eq!(query_text(first, &request), "OK");
+        wait::until("the slot has moved", || {
+            // A pause between the polls would leave time for the cleanup.
+            let is_moved = |(name, value): &(String, String)| name == "state" && value == "moved";
+            (0..1000).find(|_| jobs(first)[0].iter().any(is_moved))
+        });
+    }
+}
+
+#[test]
 fn migration_aborts_when_target_hits_maxmemory() {
     let (large, small) = (Node::start(&[]), Node::start(&[]));
     // The setting must survive joining the cluster.

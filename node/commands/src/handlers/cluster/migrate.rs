@@ -15,8 +15,9 @@ use quoris_gateway::Outcome;
 use quoris_resp::{Writer, parse_i64};
 use quoris_topology::format::Liveness;
 use quoris_topology::migration::{MigrationSpec, Step};
-use quoris_topology::{Change, JobId, NodeId, SLOT_COUNT, ShardId, SlotRange, Topology};
-use tokio::time::{Instant, sleep};
+use quoris_topology::{Change, JobId, Migration, NodeId, SLOT_COUNT, ShardId, SlotRange, Topology};
+use quoris_types::SlotSet;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{admin_spec, require_cluster};
 use crate::declare::{NodeCommand, NodeCx};
@@ -249,7 +250,7 @@ fn build_job_specs(
             if from == *target_shard {
                 return Err(slot_error("is already served by the target shard"));
             }
-            if topology.migration_of(slot).is_some() {
+            if topology.migration_of(slot).is_some_and(|job| !job.is_decided()) {
                 return Err(slot_error("is part of another migration"));
             }
             let spec = specs[first_spec..].iter().position(|spec| spec.from == from);
@@ -310,6 +311,7 @@ fn start_jobs(
     let (cluster, gateway, session) =
         (require_cluster(cx)?, cx.gateway.clone(), cx.session.clone());
     Ok(Outcome::Async(Box::pin(async move {
+        wait_until_unlocked(&cluster, &specs).await;
         let last_job_id = specs.last().map(|spec| spec.id);
         let at_ms = gateway.clock.unix_ms();
         commit_change(&cluster, &Change::StartMigrations { specs, at_ms }).await?;
@@ -323,6 +325,21 @@ fn start_jobs(
         gateway.clients.reply(&session, |reply| write_reply(reply));
         Ok(())
     })))
+}
+
+/// Waits for at most the quorum timeout until earlier jobs have released the slots of `specs`. A
+/// client sees a job end before both shards have cleaned up after it.
+async fn wait_until_unlocked(cluster: &Cluster, specs: &[MigrationSpec]) {
+    let ranges = specs.iter().flat_map(|spec| &spec.slots);
+    let slots: SlotSet = ranges.flat_map(|range| range.slots()).collect();
+    let is_unlocked = |(): &()| {
+        let topology = cluster.view.topology();
+        let locking = topology.migrations().iter().filter(|job| job.locks_slots());
+        !locking.flat_map(Migration::slots).any(|slot| slots.contains(slot))
+    };
+    let mut changes = cluster.view.changes();
+    // The topology group rejects the jobs if a slot is still locked.
+    let _ = timeout(cluster.peers.timing().quorum_timeout(), changes.wait_for(is_unlocked)).await;
 }
 
 fn undecided_jobs(cluster: &Cluster) -> Vec<JobId> {
