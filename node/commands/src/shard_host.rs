@@ -55,6 +55,7 @@ impl Host for Server {
 
     fn retry_parked(&self) {
         self.gateway.parked.resume_leaderless();
+        self.gateway.parked.resume_in_flight();
     }
 
     fn sync_settings(&self, settings: &Settings) -> Vec<&'static str> {

@@ -91,8 +91,8 @@ impl ParkedClients {
         self.awaits_entry.set(true);
     }
 
-    /// Retries the requests that wait for a batch in flight or for an entry.
-    pub(crate) fn resume_in_flight(&self) {
+    /// Retries the requests that wait for a batch in flight, an entry or memory.
+    pub fn resume_in_flight(&self) {
         if self.awaits_entry.take() {
             self.resume_leaderless();
         }

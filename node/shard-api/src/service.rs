@@ -426,6 +426,7 @@ pub trait Memory {
     /// Whether `denyoom` writes must be rejected or wait.
     fn is_out_of_memory(&self) -> bool;
 
-    /// Whether an eviction has been proposed and not yet applied.
-    fn is_evicting(&self) -> bool;
+    /// Whether an eviction is in flight or deleted values are being freed, so that a write that does
+    /// not fit should wait.
+    fn is_freeing_memory(&self) -> bool;
 }

@@ -51,8 +51,9 @@ const KEYS_PER_COMMAND: usize = 40;
 /// One more key is examined for each this many bytes of the batch, so that eviction keeps up when
 /// large values replace small ones.
 const BYTES_PER_KEY: usize = 8;
-/// Larger batches do not lengthen a step further. Their writes wait in admission instead.
-const BATCH_BYTES_COUNTED_MAX: usize = 16 << 20;
+/// Larger batches do not lengthen a step further, because it delays all clients. The background
+/// check evicts the rest, and writes wait in admission at the hard limit.
+const BATCH_BYTES_COUNTED_MAX: usize = 1 << 20;
 
 /// Chooses the keys to evict.
 pub(crate) struct VictimSelector {
@@ -93,6 +94,8 @@ pub(crate) struct Eviction {
     /// Whether writes that need memory must be rejected. `None` until that has been determined for
     /// the current limit, leader and data.
     is_full: Cell<Option<bool>>,
+    /// Whether a write may be waiting for the lazy-free thread, which cannot wake it.
+    is_lazy_free_awaited: Cell<bool>,
     usage: MemoryUsage,
     selector: VictimSelector,
     engine: Rc<EngineCell>,
@@ -114,6 +117,7 @@ impl Eviction {
     ) -> Self {
         Eviction {
             is_full: Cell::default(),
+            is_lazy_free_awaited: Cell::default(),
             usage,
             selector,
             engine: Rc::clone(engine),
@@ -163,19 +167,28 @@ impl Eviction {
         self.is_full.get() != Some(false) && self.recheck_full()
     }
 
-    /// Whether an eviction has been proposed and not yet applied.
-    pub(crate) fn is_evicting(&self) -> bool {
+    fn is_evicting(&self) -> bool {
         self.usage.in_flight_bytes() > 0
     }
 
-    /// Starts an eviction if one is due, and returns whether one is in flight. The headroom can
-    /// have been measured again since the last check.
+    /// Whether an eviction is in flight or deleted values are being freed. If so, the waiting writes
+    /// will be retried.
+    pub(crate) fn is_freeing_memory(&self) -> bool {
+        if self.usage.has_unfreed_values() {
+            self.is_lazy_free_awaited.set(true);
+            return true;
+        }
+        self.is_evicting()
+    }
+
+    /// Starts an eviction if one is due, and returns [`Eviction::is_freeing_memory`]. The headroom
+    /// can have been measured again since the last check.
     #[cold]
     pub(crate) fn evict_if_needed(&self) -> bool {
         if !self.is_evicting() {
             self.recheck_full();
         }
-        self.is_evicting()
+        self.is_freeing_memory()
     }
 
     /// Tries to evict keys, and returns whether memory is still full. Always false on a follower.
@@ -281,6 +294,9 @@ impl Eviction {
 
     async fn check(&self) {
         self.usage.free_released_pre_images();
+        if self.is_lazy_free_awaited.take() {
+            self.host.get().retry_parked();
+        }
         if !self.group.is_leader() {
             return self.is_full.set(None);
         }

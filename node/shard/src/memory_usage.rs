@@ -102,6 +102,11 @@ impl MemoryUsage {
         self.in_flight.borrow().iter().sum()
     }
 
+    /// Whether the lazy-free thread still holds deleted values. They count as used memory.
+    pub(crate) fn has_unfreed_values(&self) -> bool {
+        self.lazy_free.pending() > 0
+    }
+
     /// Bytes that count towards `limit`, as they will be when the proposed evictions have been
     /// applied.
     pub(crate) fn used_bytes(&self, limit: u64) -> u64 {

@@ -6,6 +6,7 @@ mod admin;
 mod advisories;
 mod blocking;
 mod blocking_introspection;
+mod cache;
 mod command_table;
 mod differences;
 mod directives;

@@ -26,10 +26,10 @@ impl Runner<'_> {
     }
 
     /// Decides about a write while the shard is out of memory. Waiting slows the clients down to
-    /// the rate at which eviction frees memory.
+    /// the rate at which memory is freed.
     #[cold]
     pub(super) fn wait_for_eviction_or_reject(&self) -> RouteDecision {
-        if self.gateway.service.is_evicting() && !self.wait_timed_out() {
+        if self.gateway.service.is_freeing_memory() && !self.wait_timed_out() {
             RouteDecision::Wait(ConnectionState::InFlight)
         } else {
             RouteDecision::Reject(error::OUT_OF_MEMORY)

@@ -98,7 +98,7 @@ impl<F: Frontend> Memory for Service<F> {
         self.eviction.is_out_of_memory()
     }
 
-    fn is_evicting(&self) -> bool {
-        self.eviction.is_evicting()
+    fn is_freeing_memory(&self) -> bool {
+        self.eviction.is_freeing_memory()
     }
 }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use quoris_bus::{ChunkAckStream, MigrationChunkStream, MigrationHandler};
 use quoris_consensus::ClockSkew;
 use quoris_engine::growth::Estimate;
-use quoris_engine::{Slot, SlotSet, WorkBudget};
+use quoris_engine::{Slot, SlotSet, SlotState, WorkBudget};
 use quoris_proto::migration::MigrationHeader;
 use quoris_shard_api::Admission;
 use quoris_storage::SnapshotFile;
@@ -130,8 +130,8 @@ impl Shard {
         self.eviction.is_out_of_memory()
     }
 
-    pub fn is_evicting(&self) -> bool {
-        self.eviction.is_evicting()
+    pub fn is_freeing_memory(&self) -> bool {
+        self.eviction.is_freeing_memory()
     }
 
     pub fn memory_limit_changed(&self) {
@@ -160,6 +160,16 @@ impl Shard {
 
     pub fn must_hold(&self, slot: Slot, is_leader: bool, is_local: bool) -> bool {
         self.migrations.holds().must_hold(&self.engine, slot, is_leader, is_local)
+    }
+
+    /// The number of slots that are sealed for a migration. Zero while a paused script borrows the
+    /// engine.
+    pub fn sealed_slot_count(&self) -> usize {
+        let engine = self.engine.try_borrow_uncommitted().ok();
+        let engine = engine.filter(|engine| engine.keyspace().is_any_sealed());
+        engine.map_or(0, |engine| {
+            engine.keyspace().slots().slots_in_state(SlotState::Sealed).iter().count()
+        })
     }
 
     pub fn is_restoring(&self, slot: Slot) -> bool {

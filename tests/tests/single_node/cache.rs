@@ -1,0 +1,149 @@
+//! A node at its memory limit evicts keys and keeps accepting writes.
+
+use quoris_tests::client::{RespConnection, info, query_text, text};
+use quoris_tests::node::Node;
+
+use super::memory_limits::{
+    MB, PHYSICAL_KILOBYTES, assert_peak_is_within_limit, oom_count, pipeline, set_physical_memory,
+    start_on_small_machine, start_on_small_machine_with_preload, used_memory,
+};
+
+#[test]
+fn a_cache_evicts_at_the_advised_maxmemory_and_warns_above_it() {
+    const WARNING: &str = "maxmemory is close to the process limit";
+    let node =
+        start_on_small_machine(&["--maxmemory", "92mb", "--maxmemory-policy", "allkeys-lru"]);
+    for batch in 0..200 {
+        let set = |key| format!("SETRANGE {batch}:{key} 1000 x");
+        assert_eq!(oom_count(&pipeline(&node, (0..1000).map(set))), 0);
+    }
+    assert!(!node.log().contains(WARNING));
+    assert_eq!(query_text(node.address(), "CONFIG SET maxmemory 160mb"), "OK");
+    node.wait_for_log(WARNING);
+}
+
+#[test]
+fn a_cache_keeps_accepting_writes_when_fragmentation_fills_the_process() {
+    for maxmemory in ["92mb", "1gb"] {
+        let policy = ["--maxmemory", maxmemory, "--maxmemory-policy", "allkeys-random"];
+        let node = start_on_small_machine(&[&policy[..], &["--appendfsync", "no"]].concat());
+        // The few remaining values of each size keep its pages from being reused for the next.
+        for bytes in [200, 700, 2000] {
+            for batch in 0..120 {
+                let set = |key| format!("SETRANGE {bytes}:{batch}:{key} {bytes} x");
+                let replies = pipeline(&node, (0..1_000_000 / bytes).map(set));
+                assert_eq!(oom_count(&replies), 0, "{maxmemory}: batch {batch} of size {bytes}");
+            }
+        }
+        assert_peak_is_within_limit(&node);
+        let used: u64 = info(node.address(), "used_memory").unwrap();
+        assert!(used > 30 << 20, "the cache has only {used} bytes left");
+    }
+}
+
+#[test]
+fn a_cache_evicts_when_a_measurement_between_two_writes_finds_the_process_full() {
+    let node = start_on_small_machine(&["--maxmemory", "1gb", "--maxmemory-policy", "allkeys-lru"]);
+    for round in 0..5 {
+        set_physical_memory(&node, 2 * PHYSICAL_KILOBYTES);
+        let set = |key| format!("SETRANGE {round}:{key} 100000 x");
+        assert_eq!(oom_count(&pipeline(&node, (0..1200).map(set))), 0);
+        // `ACL SETUSER` measures the free memory, but does not evict.
+        set_physical_memory(&node, PHYSICAL_KILOBYTES * 3 / 4);
+        let replies = pipeline(&node, [set(0), format!("ACL SETUSER user{round}"), set(1200)]);
+        assert_eq!(oom_count(&replies), 0, "round {round}");
+    }
+    assert!(info::<u64>(node.address(), "evicted_keys").unwrap() > 0);
+}
+
+/// Blocks all large writes to snapshot files.
+const STALLED_SNAPSHOT_PRELOAD: &str = r#"
+#include <stdio.h>
+ssize_t pwrite64(int fd, const void *bytes, size_t len, off_t offset) {
+    char link[32], path[4096] = {0};
+    sprintf(link, "/proc/self/fd/%d", fd);
+    readlink(link, path, sizeof path - 1);
+    while (len > 65536 && strstr(path, "snapshot")) sleep(1);
+    return syscall(SYS_pwrite64, fd, bytes, len, offset);
+}
+"#;
+
+#[test]
+fn keys_that_are_evicted_during_a_slow_snapshot_do_not_fill_the_process() {
+    let policy = ["--maxmemory", "92mb", "--maxmemory-policy", "allkeys-lru"];
+    let node = start_on_small_machine_with_preload(&policy, STALLED_SNAPSHOT_PRELOAD);
+    for key in 0..600 {
+        if key == 300 {
+            query_text(node.address(), "BGSAVE");
+        }
+        assert_eq!(query_text(node.address(), &format!("SETRANGE {key} 1000000 x")), "1000001");
+    }
+    assert_eq!(info(node.address(), "rdb_saves"), Some(0), "the snapshot has not stalled");
+}
+
+#[test]
+fn eviction_keeps_up_when_large_values_replace_small_ones() {
+    let policy = ["--maxmemory", "40mb", "--maxmemory-policy", "allkeys-lru"];
+    let node = Node::start(&[&policy[..], &["--persistence", "none"]].concat());
+    for batch in 0..100 {
+        pipeline(&node, (0..5000).map(|key| format!("SET {{slot}}{batch}:{key} {key:050}")));
+    }
+    let (mut conn, value) = (RespConnection::connect(node.address()).unwrap(), "v".repeat(1 << 19));
+    for key in 0..200 {
+        assert_eq!(text(&conn.call(&["SET", &format!("{{slot}}{key}"), &value]).unwrap()), "OK");
+        assert!(used_memory(&node) < 48 * MB, "{} bytes at key {key}", used_memory(&node));
+    }
+}
+
+#[test]
+fn overwriting_a_large_hash_during_snapshots_neither_evicts_nor_fails() {
+    for policy in ["allkeys-lru", "noeviction"] {
+        let node = Node::start(&["--maxmemory", "64mb", "--maxmemory-policy", policy]);
+        let (mut conn, value) =
+            (RespConnection::connect(node.address()).unwrap(), "v".repeat(4000));
+        // Fields that are far apart, so that each request copies many shared parts.
+        let mut write = |batch: usize| {
+            let fields: Vec<_> = (0..50).map(|field| (field * 200 + batch).to_string()).collect();
+            let pairs = fields.iter().flat_map(|field| [field.as_str(), &value]);
+            let request: Vec<&str> = ["HSET", "hash"].into_iter().chain(pairs).collect();
+            assert_eq!(conn.call(&request).unwrap().as_error(), None, "{policy}");
+        };
+        for round in 0..4 {
+            (0..200).for_each(&mut write);
+            query_text(node.address(), "BGSAVE");
+            assert_eq!(query_text(node.address(), "HLEN hash"), "10000", "{policy}: round {round}");
+        }
+        assert_eq!(info(node.address(), "evicted_keys"), Some(0));
+    }
+}
+
+/// The long node timeout lets a write wait for memory on a slow machine.
+fn start_with_small_keys(maxmemory: &str, policy: &str) -> Node {
+    let limit = ["--maxmemory", maxmemory, "--maxmemory-policy", policy];
+    let options = ["--persistence", "none", "--cluster-node-timeout", "30000"];
+    let node = Node::start(&[limit, options].concat());
+    for batch in 0..100 {
+        pipeline(&node, (0..5000).map(|key| format!("SET {batch}:{key} 1")));
+    }
+    node
+}
+
+#[test]
+fn a_large_write_is_followed_by_short_eviction_steps() {
+    let node = start_with_small_keys("20mb", "allkeys-lru");
+    let (mut conn, value) = (RespConnection::connect(node.address()).unwrap(), "v".repeat(8 << 20));
+    assert_eq!(text(&conn.call(&["SET", "large", &value]).unwrap()), "OK");
+    let steps: String = info(node.address(), "quoris_steps_eviction-cycle").unwrap();
+    let units_max: u64 = steps.rsplit_once("units_max=").unwrap().1.parse().unwrap();
+    assert!(units_max < 250_000, "{steps}");
+}
+
+#[test]
+fn a_write_waits_for_the_memory_of_flushed_keys() {
+    let node = start_with_small_keys("0", "noeviction");
+    assert_eq!(query_text(node.address(), "CONFIG SET maxmemory 10mb"), "OK");
+    let mut conn = RespConnection::connect(node.address()).unwrap();
+    let mut call = |request: &[&str]| text(&conn.call(request).unwrap());
+    assert!(call(&["SET", "key", "1"]).starts_with("OOM"));
+    assert_eq!([call(&["FLUSHALL"]), call(&["SET", "key", "1"])], ["OK", "OK"]);
+}
