@@ -35,10 +35,10 @@ fn check_topology(status: &ClusterStatus) -> Vec<Finding> {
 fn check_leader(status: &ClusterStatus, shard: &Shard) -> Option<Finding> {
     let (leader, _) = GroupStatus::shard(status, shard).confirmed_leader()?;
     let (address, health) = (&leader.address, status.health(&leader.id)?);
-    if health.topology.has_quorum {
+    if health.topology.has_quorum || health.polled_topology_leader.is_some() {
         return None;
     }
-    if health.sealed_migrations > 0 {
+    if health.sealed_slots > 0 {
         return Some(Finding::broken(
             format!("{address} cannot complete the handover of slots that it has sealed"),
             "Requests for these slots wait until the node reaches a quorum of the topology group. \
@@ -133,11 +133,14 @@ mod tests {
 
     #[test]
     fn sealed_slots_are_broken_only_without_a_topology_quorum() {
-        for (has_quorum, count) in [(true, 0), (false, 1)] {
+        for (has_quorum, is_polling, count) in
+            [(true, false, 0), (false, true, 0), (false, false, 1)]
+        {
             let mut status = status_from_view(healthy_view());
             let leader = status.nodes[0].report.as_mut().expect("the node responded");
             let health = leader.health.as_mut().expect("the node responded");
-            (health.sealed_migrations, health.topology.has_quorum) = (1, has_quorum);
+            (health.sealed_slots, health.topology.has_quorum) = (1, has_quorum);
+            health.polled_topology_leader = is_polling.then(String::new);
             let lines = finding_lines(&check(&status));
             assert_eq!(lines.iter().filter(|it| it.starts_with("broken")).count(), count);
         }

@@ -30,7 +30,8 @@ impl Cluster {
         let shard = topology.shard(self.view.shard_id());
         let shard_voters = shard.iter().flat_map(|shard| &shard.members).map(NodeId::raft_id);
         let topology_voters = topology.voters().iter().map(NodeId::raft_id);
-        let migrations = self.migrations.own_progress();
+        let is_polling = self.groups.topology_group().is_some_and(|group| group.has_fault());
+        let polled_leader = self.proposer.polled_leader().filter(|_| is_polling);
         NodeHealth {
             shard: self.group_health(self.groups.shard_group(), &shard_voters.collect(), |loss| {
                 loss.shard
@@ -46,7 +47,7 @@ impl Cluster {
                 && !self.membership.is_fenced(),
             duplicates: self.copies.cloned_peers(),
             split_from: self.membership.split_from(),
-            sealed_migrations: migrations.iter().filter(|(_, job)| job.is_sealed).count(),
+            polled_topology_leader: polled_leader.map(|leader| self.view.member_name(leader)),
             pending_colocation: self.view.topology().colocation().pending.clone(),
             is_rotating_secret: self.view.bootstrap_config().secret_versions().1.len() > 1,
             ..NodeHealth::default()
@@ -70,6 +71,23 @@ impl Cluster {
         health
     }
 
+    /// The leader of `group`, if this node is in contact with it and it has a quorum.
+    /// `has_lost_quorum` selects the group in a peer's report.
+    pub(crate) fn leader_with_quorum(
+        &self,
+        group: &GroupHandle,
+        has_lost_quorum: fn(&QuorumLoss) -> bool,
+    ) -> Option<RaftId> {
+        let leader = group.live_leader()?;
+        let has_quorum = if group.is_leader() {
+            group.has_quorum()
+        } else {
+            let leader = self.view.node_id(leader)?;
+            !self.monitor.detector().quorum_loss(leader).is_some_and(has_lost_quorum)
+        };
+        has_quorum.then_some(leader)
+    }
+
     fn group_health(
         &self,
         group: Option<GroupHandle>,
@@ -79,17 +97,10 @@ impl Cluster {
         let Some(group) = group else { return GroupHealth::default() };
         let raft_state = group.watch().borrow().clone();
         let leader = group.live_leader();
-        let has_quorum = match leader.and_then(|leader| self.view.node_id(leader)) {
-            _ if group.is_leader() => group.has_quorum(),
-            Some(leader) => {
-                !self.monitor.detector().quorum_loss(leader).is_some_and(has_lost_quorum)
-            }
-            None => false,
-        };
         GroupHealth {
             term: raft_state.term,
             leader: leader.map(|leader| self.view.member_name(leader)),
-            has_quorum,
+            has_quorum: self.leader_with_quorum(&group, has_lost_quorum).is_some(),
             voters: raft_state.voters.iter().map(|voter| self.view.member_name(*voter)).collect(),
             is_reconfiguring: raft_state.is_joint || raft_state.voters != *desired_voters,
             lag_entries: group.lag_entries(),

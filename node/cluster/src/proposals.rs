@@ -72,6 +72,10 @@ impl Proposer {
         Self { view, groups, peers, clock, pending_proposals, polled_leader: Cell::default() }
     }
 
+    pub(crate) fn polled_leader(&self) -> Option<RaftId> {
+        self.polled_leader.get()
+    }
+
     pub(crate) fn set_polled_leader(&self, leader: Option<RaftId>) {
         self.polled_leader.set(leader);
     }

@@ -17,16 +17,19 @@ use crate::cluster::Cluster;
 /// The cutover of a migration holds clients until both leaders have seen its decision.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Polls the leader of the topology group or, while that is unknown, each peer in turn. Ends when
-/// `is_stopped` returns false.
+/// Polls the leader of the topology group or, while no leader with a quorum is known, each peer in
+/// turn. Ends when `is_stopped` returns false.
 pub(crate) async fn poll_topology(cluster: &Cluster, is_stopped: impl Fn() -> bool) {
-    let mut leader = None;
-    for turn in 0_usize.. {
+    let (mut leader, mut peer_index) = (None, 0);
+    loop {
         let peers = cluster.view.peer_ids();
         if peers.is_empty() || !is_stopped() {
             return;
         }
-        let peer = leader.unwrap_or(peers[turn % peers.len()].raft_id());
+        let peer = leader.unwrap_or_else(|| {
+            peer_index = (peer_index + 1) % peers.len();
+            peers[peer_index].raft_id()
+        });
         leader = poll(cluster, peer).await.unwrap_or_else(|error| {
             tracing::debug!(%error, "failed to poll the topology");
             None
@@ -63,6 +66,6 @@ pub(crate) fn copy_topology(cluster: &Cluster, peer_index: LogIndex) -> Topology
     let index = cluster.proposer.local_index();
     let topology = if index > peer_index { cluster.view.topology().snapshot() } else { Vec::new() };
     let group = cluster.groups.topology_group().filter(|group| !group.has_fault());
-    let leader = group.and_then(|group| group.leader());
+    let leader = group.and_then(|group| cluster.leader_with_quorum(&group, |loss| loss.topology));
     TopologyCopy { index, topology: topology.into(), leader }
 }

@@ -138,6 +138,7 @@ impl Server {
         NodeHealth {
             unavailable: unavailable_reason.map(str::to_owned),
             rejects_writes: write_rejection_reason.map(str::to_owned),
+            sealed_slots: shard.sealed_slot_count(),
             cross_slot: self
                 .gateway
                 .forwarder

@@ -40,8 +40,11 @@ pub struct NodeHealth {
     pub split_from: Vec<String>,
     /// Whether the node accepts more than one cluster secret, as it does during a rotation.
     pub is_rotating_secret: bool,
-    /// The number of migrations whose slots the node has sealed. It holds their clients.
-    pub sealed_migrations: usize,
+    /// The number of slots that the shard's log has sealed for a migration. Their clients wait.
+    pub sealed_slots: usize,
+    /// The leader from which the node polls the topology while a storage fault has stopped its
+    /// topology group. `None` if that leader has no quorum.
+    pub polled_topology_leader: Option<String>,
     /// The scope of the colocation rule that is being changed, whose keys are blocked.
     pub pending_colocation: Option<Scope>,
     /// The requests of its standalone clients whose keys had different slots, unless a rule now
