@@ -132,7 +132,28 @@ impl<T: Transport> Recovery<T> {
         let observations = recovery.observe().await.map_err(Error::Unreachable)?;
         let name = |node: &Node| recovery.transport.address_of(node);
         recovery.plan = Plan::new(&recovery.survivors, &recovery.topology, &observations, name)?;
+        recovery.require_disk_space().await?;
         Ok(recovery)
+    }
+
+    /// Every remaining member must store the new generation. If only some could, they would be left
+    /// in an incomplete recovery.
+    async fn require_disk_space(&self) -> Result<(), Error> {
+        let Some(fence) = &self.plan.fence else { return Ok(()) };
+        let remaining = self.survivors.iter().filter(|node| !fence.lost.contains(&node.status.id));
+        let checks = remaining.map(async |node| {
+            // An earlier build rejects the request, which must not prevent its recovery.
+            let is_full = self.call(node, Request::CheckSpace).await.unwrap_or(false);
+            is_full.then_some(node.address.as_str())
+        });
+        let full: Vec<&str> = join_all(checks).await.into_iter().flatten().collect();
+        if full.is_empty() {
+            return Ok(());
+        }
+        Err(Error::Refused(format!(
+            "these nodes have a full disk and cannot record the recovery; free space first: {}",
+            full.join(" ")
+        )))
     }
 
     pub fn plan(&self) -> &Plan {

@@ -156,7 +156,7 @@ async fn wait_for_fault(group: &GroupHandle) -> String {
     }
 }
 
-async fn is_disk_full(server: &Server) -> bool {
+pub(crate) async fn is_disk_full(server: &Server) -> bool {
     let (disk, dir) =
         (Arc::clone(&server.storage.disk), server.gateway.config.borrow().dir().to_owned());
     let probe = server.storage.offload.run(move || disk::is_full(&*disk, &dir));

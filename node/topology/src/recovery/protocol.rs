@@ -29,6 +29,8 @@ pub enum Request {
     Status,
     /// Pings all other nodes, and replies with the IDs of those that answer.
     Probe,
+    /// Writes a test file to the data directory, and replies with whether the disk is full.
+    CheckSpace,
     /// Tests bus addresses (`host:port`) of unreachable nodes, and uses those that work.
     Reconnect(Vec<(NodeId, String)>),
     /// Stores the fence of a new generation durably, and replies with a [`NodeStatus`]. Fails if

@@ -8,9 +8,11 @@ use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::subprocess::cli;
 use quoris_tests::wait;
+use serde_json::Value;
 
 use super::{
-    ARGUMENTS, FIRST, LAST, assert_filled, fill, send, wait_for_finding, wait_until_check_passes,
+    ARGUMENTS, FIRST, LAST, assert_filled, assert_refused, fill, recover, send, wait_for_finding,
+    wait_until_check_passes,
 };
 
 /// Makes positioned writes fail with `ENOSPC` while the file `$DISK_FULL` exists. If that file is
@@ -258,6 +260,44 @@ fn a_node_with_a_full_disk_receives_user_changes() {
     free_disk(&cluster.nodes[full]);
     wait_until_check_passes(&cluster);
     assert!(!accepts_user());
+}
+
+/// Another peer may know a leader that has one.
+#[test]
+fn a_node_with_a_full_disk_does_not_rely_on_a_topology_leader_without_a_quorum() {
+    let cluster = start_with_fillable_disks(&IN_MEMORY);
+    let topology_leader = |node: &Node| {
+        let health = query_text(node.address(), "CLUSTER HEALTH");
+        let health: Value = serde_json::from_str(&health).expect("the reply is JSON");
+        [&health["topology"]["leader"], &health["polled_topology_leader"]].map(Value::clone)
+    };
+    let is_leader =
+        |node: &Node| topology_leader(node)[0] == query_text(node.address(), "CLUSTER MYID");
+    let leader = wait::until("a node leads", || cluster.nodes.iter().position(is_leader));
+    let [full, other] = [1, 2].map(|step| (leader + step) % 3);
+    fill_disks(&cluster, &[full], 1);
+    let has_polled_leader = || !topology_leader(&cluster.nodes[full])[1].is_null();
+    wait::until("the node polls the leader", || has_polled_leader().then_some(()));
+    cluster.nodes[other].signal("-STOP");
+    wait::until("the node looks for another leader", || (!has_polled_leader()).then_some(()));
+}
+
+#[test]
+fn recover_changes_nothing_while_a_survivor_has_a_full_disk() {
+    let mut cluster = start_with_fillable_disks(&IN_MEMORY);
+    fill(&cluster, "before");
+    let survivor = cluster.leader_of(FIRST);
+    [1, 2].into_iter().for_each(|step| cluster.nodes[(survivor + step) % 3].kill());
+    fill_disk_but_allow_overwrites(&cluster.nodes[survivor]);
+    let output = recover(&cluster, &[]);
+    // The node may have noticed by itself.
+    assert_refused(
+        &output,
+        if output.stderr.contains("its log") { "storage" } else { "full disk" },
+    );
+    free_disk(&cluster.nodes[survivor]);
+    wait::until("the recovery succeeds", || (recover(&cluster, &[]).code == Some(0)).then_some(()));
+    assert_filled(&cluster, "before");
 }
 
 #[test]

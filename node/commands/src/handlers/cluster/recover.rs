@@ -18,6 +18,7 @@ use serde::Serialize;
 use tokio::time::timeout;
 
 use super::admin_spec;
+use crate::background::storage_faults::is_disk_full;
 use crate::declare::{NodeCommand, NodeCx};
 use crate::server::Server;
 
@@ -65,6 +66,7 @@ async fn handle_request(server: &Server, session: &Session, request: Request) ->
             server.gateway.check_membership().map(|()| Vec::new())
         }
         Request::Probe => encode(Ok::<_, RecoveryError>(cluster.answering_peers().await)),
+        Request::CheckSpace => encode(Ok::<_, RecoveryError>(is_disk_full(server).await)),
         Request::Reconnect(addresses) => {
             cluster.reconnect(addresses).await;
             Ok(DONE.to_vec())
