@@ -15,7 +15,9 @@ use crate::{
     table::{format_bytes, format_count},
 };
 
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Longer, because each poll prints a line.
+const JSON_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Polls the given jobs until all have finished, and returns them. With `as_json`, prints one line
 /// per poll.
@@ -38,7 +40,7 @@ pub async fn watch(
             if jobs.iter().all(MigrationJob::has_ended) {
                 return Ok(jobs);
             }
-            sleep(POLL_INTERVAL).await;
+            sleep(if as_json { JSON_POLL_INTERVAL } else { POLL_INTERVAL }).await;
         }
     };
     let result = tokio::select! {
