@@ -14,7 +14,7 @@ use quoris_env::{Durability, Tcp};
 use quoris_proto::raft::VoteRequest;
 use quoris_proto::raft::raft_client::RaftClient;
 use quoris_storage::disk::Fault;
-use quoris_types::{GroupId, LogIndex, Term};
+use quoris_types::{GroupId, LogIndex, RaftId, Term};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::Instant;
@@ -362,19 +362,46 @@ async fn forward(listener: TcpListener, target: SocketAddr, bytes: Rc<Cell<usize
     }
 }
 
+/// Restarts a node, and returns the number of bytes that it receives from then on.
+async fn restart_with_proxy(cluster: &mut Cluster, id: RaftId) -> Rc<Cell<usize>> {
+    cluster.power_fail(id).await;
+    let bind = async || TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (proxy, listener, bytes) = (bind().await, bind().await, Rc::default());
+    cluster.address_book.0.lock().unwrap().insert(id, proxy.local_addr().unwrap());
+    tokio::task::spawn_local(forward(proxy, listener.local_addr().unwrap(), Rc::clone(&bytes)));
+    let (config, machine) = (&cluster.configs[&id], RecordingMachine::default());
+    cluster.nodes.insert(id, config.start_with_transport(&Tcp, listener, machine).await);
+    bytes
+}
+
+const ENTRY_BYTES: usize = 1 << 20;
+
 #[test]
-fn large_entries_are_not_resent_to_a_stopped_follower() {
-    const ENTRY_BYTES: usize = 1 << 20;
+fn new_leader_does_not_send_entries_that_a_follower_has_committed() {
     run(async {
         let mut cluster = Cluster::start(3, ClusterSetup::default()).await;
         let id = 1 + cluster.leader().await.id % 3;
-        cluster.power_fail(id).await;
-        let bind = async || TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (proxy, listener, bytes) = (bind().await, bind().await, Rc::default());
-        cluster.address_book.0.lock().unwrap().insert(id, proxy.local_addr().unwrap());
-        tokio::task::spawn_local(forward(proxy, listener.local_addr().unwrap(), Rc::clone(&bytes)));
-        let (config, machine) = (cluster.configs[&id].clone(), RecordingMachine::default());
-        cluster.nodes.insert(id, config.start_with_transport(&Tcp, listener, machine).await);
+        let bytes = restart_with_proxy(&mut cluster, id).await;
+        cluster.nodes[&id].group.set_campaign_disabled(true);
+        for _ in 0..4 {
+            cluster.write(vec![b'x'; ENTRY_BYTES]).await;
+        }
+        cluster.wait_for_agreement(4).await;
+        bytes.set(0);
+        cluster.power_fail(cluster.leader().await.id).await;
+        cluster.write("after").await;
+        cluster.wait_for_agreement(5).await;
+        assert!(bytes.get() < ENTRY_BYTES, "{} bytes", bytes.get());
+    });
+}
+
+#[test]
+fn large_entries_are_not_resent_to_a_stopped_follower() {
+    run(async {
+        let mut cluster = Cluster::start(3, ClusterSetup::default()).await;
+        let id = 1 + cluster.leader().await.id % 3;
+        let (bytes, config) =
+            (restart_with_proxy(&mut cluster, id).await, cluster.configs[&id].clone());
         cluster.write("before").await;
         cluster.wait_for_agreement(1).await;
 

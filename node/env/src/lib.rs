@@ -122,7 +122,8 @@ pub struct ReplicationLimits {
     /// Maximum number of entries in one append request.
     pub entries_per_append: u64,
     /// Size of the messages that carry a snapshot, or an entry of more than twice this size. Many
-    /// should fit into the window of a stream.
+    /// should fit into the window of a stream. Also the window of an append stream until the
+    /// follower has replied.
     pub message_bytes: usize,
     /// Approximate size of the chunks that are passed to the snapshot writer.
     pub snapshot_chunk_bytes: usize,

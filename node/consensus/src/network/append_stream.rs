@@ -5,6 +5,9 @@
 //! cost a round trip each time, so the call outlives the session. The follower sends exactly one
 //! reply per request, in order, and replies that belong to an earlier session are not passed to
 //! openraft.
+//!
+//! A new leader finds the end of a follower's log by binary search, and openraft fills each of those
+//! requests with entries. The stream omits the entries that the follower has already committed.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -34,9 +37,6 @@ const WINDOW_REQUESTS: usize = 64;
 /// Bytes in flight after which no further request is sent. One request may exceed it by its own
 /// size. Entries that are in flight but no longer in the log cache count toward `maxmemory`.
 const WINDOW_BYTES: usize = 4 << 20;
-/// Maximum bytes sent until the follower has replied on this stream. Streams to a stalled or stopped
-/// follower are opened repeatedly, and each keeps its requests until the connection closes.
-const INITIAL_WINDOW_BYTES: usize = 256 << 10;
 /// More bytes in flight than is usual for a follower that is in sync.
 const CATCH_UP_BYTES: usize = 512 << 10;
 
@@ -46,7 +46,12 @@ pub(super) struct AppendStream {
     replies: Replies,
     in_flight: VecDeque<InFlight>,
     in_flight_bytes: usize,
+    /// Maximum bytes sent until the follower has replied. Streams to a stalled or stopped follower
+    /// are opened repeatedly, and each keeps its requests until the connection closes.
+    initial_window_bytes: usize,
     has_replied: bool,
+    /// The follower has committed the entries below this index.
+    committed_entries: u64,
     /// The request that exceeds the initial window. It counts as in flight, and is sent after the
     /// first reply.
     deferred: Option<wire::AppendRequest>,
@@ -121,7 +126,9 @@ impl AppendStream {
             replies: Replies::Pending(Box::pin(call)),
             in_flight: VecDeque::new(),
             in_flight_bytes: 0,
+            initial_window_bytes: message_bytes,
             has_replied: false,
+            committed_entries: 0,
             deferred: None,
             session: 0,
             follower,
@@ -135,7 +142,7 @@ impl AppendStream {
     }
 
     pub(super) fn has_capacity(&self) -> bool {
-        let window_bytes = if self.has_replied { WINDOW_BYTES } else { INITIAL_WINDOW_BYTES };
+        let window_bytes = if self.has_replied { WINDOW_BYTES } else { self.initial_window_bytes };
         self.in_flight.len() < WINDOW_REQUESTS && self.in_flight_bytes < window_bytes
     }
 
@@ -165,7 +172,7 @@ impl AppendStream {
         let bytes = request.encoded_len();
         let in_flight =
             InFlight { session: self.session, bytes, term: Term(term), sent_at, is_probe: false };
-        if self.has_replied || self.in_flight_bytes + bytes <= INITIAL_WINDOW_BYTES {
+        if self.has_replied || self.in_flight_bytes + bytes <= self.initial_window_bytes {
             self.enqueue(request)?;
         } else {
             if self.is_first_request() {
@@ -179,7 +186,8 @@ impl AppendStream {
         Ok(())
     }
 
-    fn enqueue(&self, request: wire::AppendRequest) -> Result<(), Status> {
+    fn enqueue(&self, mut request: wire::AppendRequest) -> Result<(), Status> {
+        omit_entries_below(&mut request, self.committed_entries);
         let result = self.requests.try_send(request);
         result.map_err(|_| Status::unavailable("the append stream has ended"))
     }
@@ -196,6 +204,7 @@ impl AppendStream {
             .ok_or_else(|| Status::internal("received a reply without a request"))?;
         self.in_flight_bytes -= request.bytes;
         self.has_replied = true;
+        self.committed_entries = self.committed_entries.max(reply.committed_entries);
         self.acks.record(self.follower, &request, &reply);
         let result = decode_reply(reply)?;
         if let Some(deferred) = self.deferred.take().filter(|_| result.is_ok()) {
@@ -247,6 +256,14 @@ fn probe_for(first: &mut wire::AppendRequest) -> wire::AppendRequest {
         vote: first.vote,
         prev: first.prev,
         ..Default::default()
+    }
+}
+
+/// Removes the entries below `index`. The last of them becomes `prev`, which the follower checks.
+fn omit_entries_below(request: &mut wire::AppendRequest, index: u64) {
+    let count = request.entries.iter().take_while(|entry| entry.index < index).count();
+    if let Some(last) = request.entries.drain(..count).next_back() {
+        request.prev = Some(wire::LogId { term: last.term, index: last.index });
     }
 }
 

@@ -94,9 +94,11 @@ impl Raft for RaftService {
         let requests = requests.scan((), until_error);
         let replies = async_stream::try_stream! {
             let results = follower.scope.run(async { follower.raft.stream_append(requests) }).await;
+            let committed = follower.raft.metrics().borrow_watched().local_committed;
+            let mut committed_entries = committed.map_or(0, |last| last.index + 1);
             for await result in results {
                 let result = result.map_err(|fatal| group_stopped_status(&fatal))?;
-                yield encode_append_reply(&result, &follower);
+                yield encode_append_reply(&result, &follower, std::mem::take(&mut committed_entries));
             }
         };
         let replies = replies
@@ -386,6 +388,7 @@ fn until_error<T>(_: &mut (), request: Result<T, Status>) -> std::future::Ready<
 fn encode_append_reply(
     result: &StreamAppendResult<TypeConfig>,
     member: &Member,
+    committed_entries: u64,
 ) -> wire::AppendReply {
     use wire::append_reply::{Matched, Result as Outcome};
     let outcome = match result {
@@ -399,6 +402,7 @@ fn encode_append_reply(
         result: Some(outcome),
         lease_ms: u32::try_from(member.lease_duration.as_millis()).unwrap_or(u32::MAX),
         unix_ms: member.clock.unix_ms(),
+        committed_entries,
         has_apply_backlog: !member.election_gate.has_usable_state()
             || member.apply_backlog.exists(|index| member.applied.has_applied(index)),
     }
