@@ -289,6 +289,27 @@ mod tests {
         assert!(victims.keys.len() >= 400, "{} victims", victims.keys.len());
     }
 
+    /// Eviction empties whole parts of a slot, unlike deletions in the order of the names.
+    #[test]
+    fn every_step_finds_victims_until_a_large_slot_is_nearly_empty() {
+        let mut engine = engine_with_keys(0);
+        for name in (0..500_000).map(|n| format!("{{slot}}{n}")) {
+            let key = engine.keyspace.key(name.as_bytes());
+            let entry = Entry::new(key.bytes, Content::String(StringRef::Integer(1)), None);
+            engine.keyspace.insert(0, &key, entry);
+        }
+        let (order, mut rng) = (EvictionOrder::Lru, Rng::new(1));
+        let policy = EvictionPolicy { order, volatile_only: false, samples_per_victim: 10 };
+        while let len @ 1000.. = engine.keyspace.database(0).len() {
+            let mut work = WorkBudget::with_limit(10_000);
+            let victims = engine.find_victims(policy, usize::MAX, NOW_MS, &mut rng, &mut work);
+            assert!(victims.keys.len() >= 200, "{} of {len} keys", victims.keys.len());
+            for (_, name) in &victims.keys {
+                engine.keyspace.delete(0, &engine.keyspace.key(name));
+            }
+        }
+    }
+
     #[test]
     fn sampling_is_bounded_if_the_last_keys_with_a_ttl_share_a_slot() {
         let mut engine = engine_with_keys(200_000);

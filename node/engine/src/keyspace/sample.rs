@@ -17,6 +17,8 @@ const SPARSE_TTL_RATIO: usize = 4;
 const SLOTS_PER_WORK_UNIT: usize = 16;
 /// The search for keys with a TTL ends after this many work units, even if it has found none.
 const SAMPLE_WORK_MAX: usize = 4096;
+/// Maximum number of parts visited in one slot. Eviction leaves long runs of empty parts.
+const SAMPLE_PARTS_MAX: usize = 1024;
 
 impl Database {
     /// Calls `visit` with about `count` adjacent entries (more if a slot is large) without reading
@@ -79,7 +81,7 @@ impl Database {
             return sample;
         }
         let mut position = random_below(1 << POSITION_BITS) as u64;
-        for _ in 0..count {
+        for _ in 0..SAMPLE_PARTS_MAX {
             let (part, next_position) = table.part_at_position(position);
             for entry in part {
                 if !volatile_only || entry.has_expiry_hint() {
