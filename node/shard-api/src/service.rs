@@ -429,4 +429,7 @@ pub trait Memory {
     /// Whether an eviction is in flight or deleted values are being freed, so that a write that does
     /// not fit should wait.
     fn is_freeing_memory(&self) -> bool;
+
+    /// Whether eviction has fallen behind, so that a script that may write should wait.
+    fn has_eviction_backlog(&self) -> bool;
 }

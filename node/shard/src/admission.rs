@@ -23,6 +23,9 @@ use crate::host::{HostLink, MemoryLimit};
 /// The minimum distance between `maxmemory` and the hard limit, in bytes.
 const OVERSHOOT_BYTES_MIN: u64 = 32 << 20;
 
+/// Eviction has fallen behind when the data has used up this fraction of that distance.
+const BACKLOG_DIVISOR: u64 = 16;
+
 pub(crate) struct MemoryAdmission {
     host: Rc<HostLink>,
     headroom: Rc<Headroom>,
@@ -68,6 +71,16 @@ impl MemoryAdmission {
         } else {
             Admission::Admit
         }
+    }
+
+    /// Whether the data is well above `maxmemory` and memory is being freed. Scripts then wait
+    /// before they start, because a running script cannot wait and would fail at the hard limit.
+    pub(crate) fn has_eviction_backlog(&self) -> bool {
+        let limit = self.host.get().memory_limit().filter(|limit| limit.policy.is_some());
+        limit.is_some_and(|limit| {
+            let threshold = limit.bytes + overshoot_bytes_max(limit) / BACKLOG_DIVISOR;
+            self.eviction.used_bytes(limit.bytes) > threshold && self.eviction.evict_if_needed()
+        })
     }
 
     /// Bytes that writes may add to the applied state.

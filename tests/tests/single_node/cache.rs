@@ -139,6 +139,25 @@ fn a_large_write_is_followed_by_short_eviction_steps() {
 }
 
 #[test]
+fn scripts_wait_while_large_values_replace_small_ones() {
+    let node = start_with_small_keys("100mb", "allkeys-lru");
+    for batch in 100..360 {
+        pipeline(&node, (0..5000).map(|key| format!("SET {batch}:{key} 1")));
+    }
+    let mut conn = RespConnection::connect(node.address()).unwrap();
+    let script = "return redis.call('SET', KEYS[1], string.rep(ARGV[1], 1024))";
+    let part = "v".repeat(4 << 10);
+    for key in 0..30 {
+        let (key, in_transaction) = (key.to_string(), key % 2 == 1);
+        in_transaction.then(|| conn.call(&["MULTI"]).unwrap());
+        let reply = conn.call(&["EVAL", script, "1", &key, &part]).unwrap();
+        let reply = if in_transaction { conn.call(&["EXEC"]).unwrap() } else { reply };
+        let reply = reply.as_slice().map_or(&reply, |replies| &replies[0]);
+        assert_eq!(text(reply), "OK", "key {key}");
+    }
+}
+
+#[test]
 fn a_write_waits_for_the_memory_of_flushed_keys() {
     let node = start_with_small_keys("0", "noeviction");
     assert_eq!(query_text(node.address(), "CONFIG SET maxmemory 10mb"), "OK");

@@ -25,6 +25,15 @@ impl Runner<'_> {
         }
     }
 
+    /// Delays a script that may write until eviction has caught up.
+    #[inline(never)]
+    pub(super) fn admit_script(&self) -> RouteDecision {
+        self.admit(|is_overdue| {
+            let should_wait = !is_overdue && self.gateway.service.has_eviction_backlog();
+            if should_wait { Admission::Wait } else { Admission::Admit }
+        })
+    }
+
     /// Decides about a write while the shard is out of memory. Waiting slows the clients down to
     /// the rate at which memory is freed.
     #[cold]

@@ -94,7 +94,8 @@ impl Runner<'_> {
         }
     }
 
-    /// Rejects a `denyoom` write while the shard is out of memory.
+    /// Rejects a `denyoom` write while the shard is out of memory, and delays a script while it
+    /// evicts.
     #[inline]
     fn check_memory(
         &self,
@@ -107,6 +108,7 @@ impl Runner<'_> {
             RouteDecision::Execute if is_denyoom && self.gateway.service.is_out_of_memory() => {
                 self.wait_for_eviction_or_reject()
             }
+            RouteDecision::Execute if writes && entry.uses_interpreter => self.admit_script(),
             decision => decision,
         }
     }

@@ -237,6 +237,7 @@ impl Runner<'_> {
         };
         let decision = match decision {
             RouteDecision::Execute if !writes => self.check_transaction_expiry(transaction),
+            RouteDecision::Execute if transaction.has_scripts => self.admit_script(),
             other => other,
         };
         drop(queued);

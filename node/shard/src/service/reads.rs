@@ -98,6 +98,10 @@ impl<F: Frontend> Memory for Service<F> {
         self.eviction.is_out_of_memory()
     }
 
+    fn has_eviction_backlog(&self) -> bool {
+        self.shard.has_eviction_backlog()
+    }
+
     fn is_freeing_memory(&self) -> bool {
         self.eviction.is_freeing_memory()
     }

@@ -134,6 +134,10 @@ impl Shard {
         self.eviction.is_freeing_memory()
     }
 
+    pub fn has_eviction_backlog(&self) -> bool {
+        self.admission.has_eviction_backlog()
+    }
+
     pub fn memory_limit_changed(&self) {
         self.eviction.memory_limit_changed();
     }
