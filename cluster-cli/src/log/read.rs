@@ -44,7 +44,7 @@ pub async fn follow(args: &PrintArgs) -> CliResult {
 /// Validates every record, as a node does at startup.
 pub fn verify(args: &VerifyArgs) -> CliResult {
     let (mut count, mut first, mut last) = (0, None, None);
-    read_new_items(&mut open_log(&args.dir)?, |item| {
+    read_new_items(&mut open_log(&args.dir)?.rejecting_gaps(), |item| {
         if let LogItem::Record(record) = item {
             count += 1;
             first.get_or_insert(record.index);

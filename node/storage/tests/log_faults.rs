@@ -9,7 +9,8 @@ use std::sync::mpsc;
 use bytes::Bytes;
 use quoris_storage::disk::Fault;
 use quoris_storage::{
-    Disk, Log, LogError, LogOptions, MemoryDisk, OpenMode, Record, RecordKind, Stamp, Syncer,
+    Disk, Log, LogError, LogOptions, LogTail, MemoryDisk, OpenMode, Record, RecordKind, Stamp,
+    Syncer,
 };
 use quoris_types::{LogIndex, Term};
 
@@ -429,4 +430,20 @@ fn purge_of_a_closed_log_does_not_affect_the_reopened_log() {
     assert_eq!(reopened.purged(), None);
     drop(reopened);
     assert_eq!(indexes_from_10(&open(&disk)), (10..20).collect::<Vec<_>>());
+}
+
+#[test]
+fn verification_reports_a_gap_in_a_log_without_fsync() {
+    let disk = MemoryDisk::new();
+    let mut log = open(&disk);
+    log.set_fsync_disabled(true);
+    log.append(&[record(0)]).unwrap();
+    let verify = || LogTail::new(disk.mount(), Path::new(DIR)).rejecting_gaps().read(drop);
+    // The write of this record is deferred.
+    log.append(&[Record { payload: Bytes::from(vec![1; 1 << 20]), ..record(1) }]).unwrap();
+    verify().unwrap();
+    log.append(&[record(2)]).unwrap();
+    assert!(matches!(verify(), Err(LogError::Corrupt { .. })));
+    log.sync_ticket().write_deferred().unwrap();
+    verify().unwrap();
 }

@@ -14,7 +14,7 @@ use super::record::{self, Record, StoredKind};
 use super::recover::is_proven_synced;
 use super::segment::{HEADER_BYTES, Header, LogFileName, OTHER_VERSION_ERROR, Segment, parse_name};
 use crate::disk::{Disk, OpenMode};
-use crate::frame::{ReadStep, Reader};
+use crate::frame::{ReadStep, Reader, has_valid_frame};
 
 /// A record in a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,6 +36,7 @@ pub struct LogTail {
     cursor: Option<(u64, u64)>,
     /// The index of the last entry read.
     last_index: Option<LogIndex>,
+    rejects_gaps: bool,
 }
 
 impl LogTail {
@@ -46,7 +47,21 @@ impl LogTail {
 
     /// Starts at the segment that holds index `from`.
     pub fn starting_at(disk: Arc<dyn Disk>, dir: &Path, from: LogIndex) -> LogTail {
-        LogTail { disk, dir: dir.to_owned(), from, cursor: None, last_index: None }
+        LogTail {
+            disk,
+            dir: dir.to_owned(),
+            from,
+            cursor: None,
+            last_index: None,
+            rejects_gaps: false,
+        }
+    }
+
+    /// Makes it an error if records follow a gap in a segment that was written with fsync disabled.
+    /// A node discards them at startup, because a power failure can leave such a gap.
+    #[must_use]
+    pub fn rejecting_gaps(self) -> LogTail {
+        LogTail { rejects_gaps: true, ..self }
     }
 
     /// Visits all items added since the previous call. Segments that were purged in the meantime
@@ -106,7 +121,12 @@ impl LogTail {
                 StopReason::EndOfFile => "it is cut short",
                 StopReason::Invalid(detail) => detail,
             };
-            if !header.fsync_disabled && !is_valid_end(&segment, end, next.and_then(Result::ok))? {
+            let next = next.and_then(Result::ok);
+            if !header.fsync_disabled && !is_valid_end(&segment, end, next)? {
+                return Err(LogError::corrupt(segment.path(), end, detail));
+            }
+            if header.fsync_disabled && self.rejects_gaps && is_gap(&segment, end, next)? {
+                let detail = "it is incomplete, and a restart would discard the records after it";
                 return Err(LogError::corrupt(segment.path(), end, detail));
             }
         }
@@ -210,4 +230,14 @@ fn is_valid_end(segment: &Segment, end: u64, next: Option<Header>) -> Result<boo
         Some(_) => Ok(true),
         None => Ok(!is_proven_synced(segment, end, LogIndex::MAX)?),
     }
+}
+
+/// Whether the log continues after `end`, where the valid records of a segment end.
+fn is_gap(segment: &Segment, end: u64, next: Option<Header>) -> Result<bool, LogError> {
+    if next.is_some() {
+        return Ok(!is_valid_end(segment, end, next)?);
+    }
+    let is_record = |_, body: &[u8]| record::decode(body).is_ok();
+    has_valid_frame(&*segment.file.file, segment.sequence, end, segment.len, is_record)
+        .map_err(LogError::io("read the segment", segment.path()))
 }
