@@ -207,7 +207,7 @@ impl Log {
         let mut append_offset = 0;
         for segment in recovered.segments.iter().filter(|segment| segment.fsync_disabled) {
             append_offset += segment.len;
-            sync.mark_dirty(&segment.file);
+            sync.mark_dirty(&segment.file, append_offset);
         }
         Ok(Log {
             disk,

@@ -26,8 +26,8 @@ pub(crate) struct SyncState {
     /// The append offset up to which the log is durable.
     synced_offset: AtomicU64,
     failure: OnceLock<(io::ErrorKind, String)>,
-    /// Older segments with unsynced data, in log order.
-    dirty: Mutex<Vec<Arc<SegmentFile>>>,
+    /// Older segments with unsynced data, in log order, each with the append offset at its end.
+    dirty: Mutex<VecDeque<(Arc<SegmentFile>, u64)>>,
     /// Records that have not been written to their files yet, in log order.
     deferred: Mutex<VecDeque<Arc<DeferredWrite>>>,
     /// Held while deferred records are written or dirty segments are synced.
@@ -45,15 +45,15 @@ impl SyncState {
         self.synced_offset.fetch_max(offset, Ordering::AcqRel);
     }
 
-    /// Makes the next ticket sync this file before the newest one.
-    pub fn mark_dirty(&self, file: &Arc<SegmentFile>) {
-        self.dirty().push(file.clone());
+    /// Makes the first ticket that covers `end_offset` sync this file before the newest one.
+    pub fn mark_dirty(&self, file: &Arc<SegmentFile>, end_offset: u64) {
+        self.dirty().push_back((file.clone(), end_offset));
     }
 
     /// Drops the pending syncs and writes of an obsolete file. Returns false if a deferred write to
     /// it may still be running.
     pub fn forget_file(&self, file: &Arc<SegmentFile>) -> bool {
-        self.dirty().retain(|dirty| !Arc::ptr_eq(dirty, file));
+        self.dirty().retain(|(dirty, _)| !Arc::ptr_eq(dirty, file));
         let mut deferred = self.deferred();
         let previous_len = deferred.len();
         deferred.retain(|deferred| !Arc::ptr_eq(&deferred.file, file));
@@ -103,21 +103,21 @@ impl SyncState {
         Ok(())
     }
 
-    fn dirty(&self) -> MutexGuard<'_, Vec<Arc<SegmentFile>>> {
+    fn dirty(&self) -> MutexGuard<'_, VecDeque<(Arc<SegmentFile>, u64)>> {
         self.dirty.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Syncs the dirty segments. A segment is unlisted only after its sync, so an empty list means
-    /// that all are synced.
-    fn sync_dirty(&self) -> io::Result<()> {
-        if self.dirty().is_empty() {
+    /// Syncs the dirty segments that end at or before `end_offset`. A segment is unlisted only after
+    /// its sync. Later segments stay listed, because their deferred records may not be written yet.
+    fn sync_dirty(&self, end_offset: u64) -> io::Result<()> {
+        let first = || self.dirty().front().filter(|(_, end)| *end <= end_offset).cloned();
+        if first().is_none() {
             return Ok(());
         }
         let _guard = self.io_lock.lock().unwrap_or_else(PoisonError::into_inner);
-        let files = self.dirty().clone();
-        for file in files {
+        while let Some((file, _)) = first() {
             file.sync()?;
-            self.forget_file(&file);
+            self.dirty().pop_front_if(|(dirty, _)| Arc::ptr_eq(dirty, &file));
         }
         Ok(())
     }
@@ -177,7 +177,7 @@ impl SyncTicket {
         }
         let Some(file) = self.file.as_ref().filter(|_| !self.is_done()) else { return Ok(()) };
         self.write_deferred()?;
-        match self.state.sync_dirty().and_then(|()| file.sync()) {
+        match self.state.sync_dirty(self.end_offset).and_then(|()| file.sync()) {
             Ok(()) => {
                 debug_assert!(self.is_written(), "a record is written before it counts as synced");
                 if let Some(watermark) = self.state.watermark.get()

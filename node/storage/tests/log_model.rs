@@ -9,7 +9,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use quoris_storage::{Disk, Log, LogError, LogOptions, MemoryDisk, Record, RecordKind, Stamp};
+use quoris_storage::{
+    Disk, Log, LogError, LogOptions, MemoryDisk, Record, RecordKind, Stamp, SyncTicket,
+};
 use quoris_types::{LogIndex, Term};
 
 const DIR: &str = "/data/aof";
@@ -32,6 +34,9 @@ enum Op {
         parts: u8,
     },
     Sync,
+    /// Takes a ticket, which runs at the next [`Op::EndSync`], as on a busy sync thread.
+    BeginSync,
+    EndSync,
     SetFsyncDisabled {
         is_disabled: bool,
     },
@@ -63,6 +68,8 @@ fn ops() -> impl Strategy<Value = Vec<Op>> {
         2 => any::<u8>().prop_map(|kept| Op::Truncate { kept }),
         2 => (0..140u8).prop_map(|parts| Op::Purge { parts }),
         2 => Just(Op::Sync),
+        2 => Just(Op::BeginSync),
+        2 => Just(Op::EndSync),
         1 => any::<bool>().prop_map(|is_disabled| Op::SetFsyncDisabled { is_disabled }),
         1 => any::<bool>().prop_map(|is_slow| Op::SetSlow { is_slow }),
         1 => Just(Op::Reopen),
@@ -114,6 +121,7 @@ impl Content {
 struct Harness {
     disk: MemoryDisk,
     log: Log,
+    held_ticket: Option<SyncTicket>,
     current: Content,
     /// The states that recovery may yield, including the current one.
     possible: Vec<Content>,
@@ -134,6 +142,7 @@ impl Harness {
         Harness {
             disk,
             log,
+            held_ticket: None,
             possible: vec![current.clone()],
             current,
             crash_seed: None,
@@ -153,6 +162,11 @@ impl Harness {
             Op::Sync => {
                 let outcome = self.log.sync_ticket().run();
                 self.check_outcome(outcome.map_err(LogErrorOrIo::Io), true);
+            }
+            Op::BeginSync => self.held_ticket = Some(self.log.sync_ticket()),
+            Op::EndSync => {
+                let outcome = self.held_ticket.take().map_or(Ok(()), |ticket| ticket.run());
+                self.check_outcome(outcome.map_err(LogErrorOrIo::Io), false);
             }
             Op::SetFsyncDisabled { is_disabled: relaxed } => {
                 self.log.set_fsync_disabled(relaxed);
@@ -247,6 +261,7 @@ impl Harness {
     }
 
     fn reopen(&mut self) {
+        self.held_ticket = None;
         // A deferred record exists only in memory until a ticket writes it.
         self.log.sync_ticket().write_deferred().unwrap();
         self.log = Log::open(self.disk.mount(), Path::new(DIR), OPTIONS).unwrap();
@@ -258,7 +273,7 @@ impl Harness {
 
     /// Crashes, starts again, perhaps crashes while starting, and starts.
     fn crash(&mut self, seed: u64) {
-        self.crash_seed = None;
+        (self.crash_seed, self.held_ticket) = (None, None);
         self.disk.crash(seed);
         if seed.is_multiple_of(3) {
             self.disk.cut_power_after(seed / 3 % 8);
@@ -329,6 +344,21 @@ fn record(index: u64, term: u64, payload_len: u8) -> Record {
     let stamp = Stamp { now_ms: index * 10, seed: term, engine_version: 1 };
     let payload = Bytes::from(vec![payload_len; usize::from(payload_len)]);
     Record { index: LogIndex(index), term: Term(term), kind, stamp, payload }
+}
+
+/// The segment of the deferred record is unsynced from before a restart, or has been closed since.
+#[test]
+fn sync_keeps_the_deferred_records_that_were_appended_after_its_ticket() {
+    let append = |count, payload_len| Op::Append { count, payload_len, starts_new_term: false };
+    let disable_fsync = Op::SetFsyncDisabled { is_disabled: true };
+    let restarted = [Op::Reopen, disable_fsync.clone(), Op::BeginSync, append(1, 100)];
+    let rolled = [Op::BeginSync, append(1, 100), append(5, 80), append(1, 10)];
+    for (ops, seed) in [restarted, rolled].iter().flat_map(|ops| (0..20).map(move |it| (ops, it))) {
+        let mut harness = Harness::new();
+        let (before, after) = ([disable_fsync.clone(), append(1, 10)], [Op::EndSync, Op::Sync]);
+        before.iter().chain(ops).chain(&after).for_each(|op| harness.run(op));
+        harness.crash(seed);
+    }
 }
 
 proptest! {

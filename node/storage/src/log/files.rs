@@ -68,7 +68,7 @@ impl Log {
     fn roll(&mut self, first: LogIndex) -> Result<(), LogError> {
         match self.segments.last() {
             Some(newest) if newest.fsync_disabled && self.fsync_disabled => {
-                self.sync.mark_dirty(&newest.file)
+                self.sync.mark_dirty(&newest.file, self.append_offset)
             }
             _ => self.sync_ticket().run().map_err(LogError::io("sync the segment", &self.dir))?,
         }
