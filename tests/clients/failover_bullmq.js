@@ -10,7 +10,7 @@ import assert from "node:assert/strict";
 import { Queue, Worker } from "bullmq";
 
 import { connect as connectTo, Progress, rounds } from "./rounds.js";
-import { until, retry } from "./helpers.js";
+import { finish, until, retry } from "./helpers.js";
 
 const JOBS_PER_ROUND = 200;
 const NAME = "work";
@@ -18,13 +18,8 @@ const prefix = "{failover:bullmq}";
 // Large enough that no event is trimmed before it is counted.
 const streams = { events: { maxLen: 1_000_000 } };
 
-const connections = [];
-function connect() {
-  // BullMQ requires unlimited retries for the blocking connections of its workers.
-  const connection = connectTo({ maxRetriesPerRequest: null });
-  connections.push(connection);
-  return connection;
-}
+// BullMQ requires unlimited retries for the blocking connections of its workers.
+const connect = () => connectTo({ maxRetriesPerRequest: null });
 
 const client = connect();
 const queue = new Queue(NAME, { connection: connect(), prefix, streams });
@@ -42,7 +37,7 @@ async function run(job) {
   return job.data.number;
 }
 
-const workers = [0, 1].map(() => {
+for (let count = 0; count < 2; count += 1) {
   const worker = new Worker(NAME, run, {
     connection: connect(),
     prefix,
@@ -53,8 +48,7 @@ const workers = [0, 1].map(() => {
     maxStalledCount: 1_000,
   });
   worker.on("error", (error) => console.error(`${error}`));
-  return worker;
-});
+}
 
 let jobs = 0;
 function add() {
@@ -94,6 +88,4 @@ for (const job of await queue.getCompleted(0, -1)) {
   assert.equal(job.returnvalue, job.data.number);
 }
 
-await Promise.all([queue, ...workers].map((part) => part.close()));
-connections.forEach((connection) => connection.disconnect());
-console.log(`${jobs} jobs completed, each once; ${done.count} runs`);
+finish(`${jobs} jobs completed, each once; ${done.count} runs`);

@@ -10,7 +10,7 @@ import { setTimeout as pause } from "node:timers/promises";
 import { Redis } from "ioredis";
 
 import { connect, Progress, rounds } from "./rounds.js";
-import { until, retry } from "./helpers.js";
+import { finish, until, retry } from "./helpers.js";
 
 const ROOM = "failover:room";
 const WARMUP_MESSAGE = "warmup 0";
@@ -117,4 +117,4 @@ for (const byPublisher of [...received, ...receivedOnKilled]) {
   }
 }
 const total = counts.reduce((sum, count) => sum + count, 0);
-console.log(`${total} messages, all received in order by ${received.length} subscribers; ${bestEffortCount} more in order via killed nodes`);
+finish(`${total} messages, all received in order by ${received.length} subscribers; ${bestEffortCount} more in order via killed nodes`);

@@ -9,7 +9,7 @@ import { randomUUID } from "node:crypto";
 import { setTimeout as pause } from "node:timers/promises";
 
 import { connect, Progress, rounds } from "./rounds.js";
-import { retry } from "./helpers.js";
+import { finish, retry } from "./helpers.js";
 
 const CALLERS = 20;
 const LIMIT = 10;
@@ -60,4 +60,4 @@ for (let index = LIMIT; index < admissions.length; index += 1) {
   assert(spanMs >= WINDOW_MS, `${LIMIT + 1} requests in ${spanMs} ms`);
 }
 assert(rejected > 0, "the limit was never reached");
-console.log(`${admissions.length} requests admitted, ${rejected} rejected, limit never exceeded`);
+finish(`${admissions.length} requests admitted, ${rejected} rejected, limit never exceeded`);

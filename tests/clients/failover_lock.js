@@ -10,7 +10,7 @@ import { randomUUID } from "node:crypto";
 import { setTimeout as pause } from "node:timers/promises";
 
 import { connect, Progress, rounds } from "./rounds.js";
-import { retry } from "./helpers.js";
+import { finish, retry } from "./helpers.js";
 
 const WORKERS = 8;
 const LOCK_TTL_MS = 3_600_000;
@@ -70,5 +70,4 @@ stopping = true;
 await work;
 assert.equal(Number(await retry(() => client.get(COUNTER))), acquisitions.count);
 assert.equal(await retry(() => client.exists(LOCK)), 0);
-client.disconnect();
-console.log(`${acquisitions.count} acquisitions, no overlapping holders`);
+finish(`${acquisitions.count} acquisitions, no overlapping holders`);

@@ -8,7 +8,7 @@
 import assert from "node:assert/strict";
 
 import { connect, Progress, rounds } from "./rounds.js";
-import { until, retry } from "./helpers.js";
+import { finish, until, retry } from "./helpers.js";
 
 const PRODUCERS = 4;
 const CONSUMERS = 4;
@@ -114,5 +114,4 @@ const numbers = await retry(() => client.smembers(DONE));
 const expected = Array.from({ length: sent }, (_, number) => `${number}`);
 assert.deepEqual(numbers.toSorted(), expected.toSorted());
 assert.equal(Number(await retry(() => client.hget(QUEUE, "totalsent"))), sent);
-client.disconnect();
-console.log(`${sent} messages, none lost; received ${received} times, never while hidden`);
+finish(`${sent} messages, none lost; received ${received} times, never while hidden`);

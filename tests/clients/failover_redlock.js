@@ -9,7 +9,7 @@ import assert from "node:assert/strict";
 import Redlock from "redlock";
 
 import { connect, Progress, rounds } from "./rounds.js";
-import { retry } from "./helpers.js";
+import { finish, retry } from "./helpers.js";
 
 const WORKERS = 6;
 const LOCK_TTL_MS = 1_500;
@@ -58,5 +58,4 @@ const work = Promise.all(Array.from({ length: WORKERS }, worker));
 await Promise.race([work, rounds(() => acquisitions.waitForMore(20))]);
 stopping = true;
 await work;
-client.disconnect();
-console.log(`${acquisitions.count} locks, ${extended} of them extended, no overlapping holders`);
+finish(`${acquisitions.count} locks, ${extended} of them extended, no overlapping holders`);

@@ -30,6 +30,12 @@ export async function until(description, condition) {
   }
 }
 
+// Prints the program's last line and exits. Closing the clients does not suffice: an ioredis cluster
+// client that is closed while it reconnects can leave a connection open.
+export function finish(summary) {
+  process.stdout.write(`${summary}\n`, () => process.exit(0));
+}
+
 // Works with ioredis and node-redis. Returns the number of acknowledged writes.
 export async function writeUntilStopped(client, prefix) {
   let stopping = false;

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 
 import { Cluster } from "ioredis";
 
-import { until, writeUntilStopped } from "./helpers.js";
+import { finish, until, writeUntilStopped } from "./helpers.js";
 
 const STRINGS = 500;
 const numbers = [...Array(STRINGS).keys()];
@@ -90,5 +90,4 @@ for (const check of [strings, pipelines, collections, expiry, scan, messages]) {
   await check(client);
 }
 const acknowledged = await writeUntilStopped(client, "io");
-client.disconnect();
-console.log(`all ${acknowledged} acknowledged writes verified`);
+finish(`all ${acknowledged} acknowledged writes verified`);

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 
 import { createCluster } from "redis";
 
-import { until, writeUntilStopped } from "./helpers.js";
+import { finish, until, writeUntilStopped } from "./helpers.js";
 
 const STRINGS = 500;
 const numbers = [...Array(STRINGS).keys()];
@@ -72,5 +72,4 @@ for (const check of [strings, pipelines, collections, expiry, scan]) {
   await check(client);
 }
 const acknowledged = await writeUntilStopped(client, "nr");
-client.destroy();
-console.log(`all ${acknowledged} acknowledged writes verified`);
+finish(`all ${acknowledged} acknowledged writes verified`);

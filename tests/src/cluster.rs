@@ -8,6 +8,7 @@ use quoris_resp::Reply;
 
 use crate::client::{RespConnection, query, text};
 use crate::node::Node;
+use crate::subprocess::run_command;
 use crate::{binaries, wait};
 
 /// A cluster bootstrapped with `cluster-cli create`.
@@ -37,8 +38,7 @@ impl Cluster {
         let mut create = Command::new(binaries::cli());
         create.args(["create", "--yes", "--replicas", &(nodes_per_shard - 1).to_string()]);
         create.args(cluster.addresses().iter().map(SocketAddr::to_string));
-        let output = create.output().expect("failed to start cluster-cli");
-        assert!(output.status.success(), "create: {}", String::from_utf8_lossy(&output.stderr));
+        run_command(create, "").success();
         cluster.wait_until_healthy();
         cluster
     }

@@ -201,11 +201,14 @@ impl Node {
     /// Sends SIGTERM and waits for the process to exit.
     ///
     /// # Errors
-    /// Returns an error if sending the signal or waiting fails.
+    /// Returns an error if sending the signal fails or the process does not exit in time.
     pub fn terminate(&mut self) -> io::Result<ExitStatus> {
         let id = self.pid().expect("the node is running").to_string();
         Command::new("kill").args(["-TERM", &id]).status()?;
-        self.process.take().expect("the node is running").wait()
+        let status =
+            self.process.as_mut().and_then(wait::for_exit).ok_or(io::ErrorKind::TimedOut)?;
+        self.process = None;
+        Ok(status)
     }
 
     /// Waits until the log contains `text`.

@@ -9,6 +9,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 use crate::binaries::root;
+use crate::wait;
 
 /// The timeout for one line of output. `BullMQ` can take two minutes to recover a job whose worker
 /// lost its lock.
@@ -89,9 +90,10 @@ impl Program {
     /// Waits for the program to exit.
     ///
     /// # Panics
-    /// Panics with the program's stderr if the exit status is nonzero.
+    /// Panics with the program's stderr on timeout or if the exit status is nonzero.
     pub fn assert_success(mut self) {
-        let status = self.process.wait().expect("failed to wait for the client program");
+        let status = wait::for_exit(&mut self.process);
+        let status = status.unwrap_or_else(|| panic!("the client did not exit: {}", self.stderr()));
         assert!(status.success(), "{status}: {}", self.stderr());
     }
 

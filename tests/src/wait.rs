@@ -1,5 +1,6 @@
 //! Polls for a condition.
 
+use std::process::{Child, ExitStatus};
 use std::time::{Duration, Instant};
 
 /// Generous enough that only a real failure reaches it.
@@ -24,4 +25,9 @@ pub fn try_until<T>(mut poll: impl FnMut() -> Option<T>) -> Option<T> {
         }
         std::thread::sleep(POLL_INTERVAL);
     }
+}
+
+/// Waits for `process` to exit. Returns `None` on timeout.
+pub fn for_exit(process: &mut Child) -> Option<ExitStatus> {
+    try_until(|| process.try_wait().expect("failed to poll the process"))
 }
