@@ -44,6 +44,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The error of a node that is loading its snapshot.
 const STILL_STARTING: &str = "still starting";
 
+/// The error of a node that does not know a request.
+const UNKNOWN_REQUEST: &str = "ERR Invalid request";
+
 /// How long nodes may take to reach each other once they know their addresses.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -142,11 +145,14 @@ impl<T: Transport> Recovery<T> {
         let Some(fence) = &self.plan.fence else { return Ok(()) };
         let remaining = self.survivors.iter().filter(|node| !fence.lost.contains(&node.status.id));
         let checks = remaining.map(async |node| {
-            // An earlier build rejects the request, which must not prevent its recovery.
-            let is_full = self.call(node, Request::CheckSpace).await.unwrap_or(false);
-            is_full.then_some(node.address.as_str())
+            match self.call::<bool>(node, Request::CheckSpace).await {
+                Ok(is_full) => Ok(is_full.then_some(node.address.as_str())),
+                // An earlier build rejects the request, which must not prevent its recovery.
+                Err(error) if error.contains(UNKNOWN_REQUEST) => Ok(None),
+                Err(error) => Err(Error::Unreachable(error)),
+            }
         });
-        let full: Vec<&str> = join_all(checks).await.into_iter().flatten().collect();
+        let full: Vec<&str> = try_join_all(checks).await?.into_iter().flatten().collect();
         if full.is_empty() {
             return Ok(());
         }

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{Read as _, Write as _};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
@@ -251,7 +251,7 @@ fn incomplete_archive_is_rejected_before_writing() {
 
 /// Forwards connections to `node`. For each request that contains `trigger`, the returned receiver
 /// gets a sender, and the request is held back until that sender is dropped.
-fn start_pausing_proxy(
+pub(super) fn start_pausing_proxy(
     listener: TcpListener,
     node: SocketAddr,
     trigger: &'static [u8],
@@ -261,7 +261,10 @@ fn start_pausing_proxy(
         for mut client in listener.incoming().flatten() {
             let Ok(mut server) = TcpStream::connect(node) else { return };
             let (mut from, mut to) = (server.try_clone().unwrap(), client.try_clone().unwrap());
-            thread::spawn(move || std::io::copy(&mut from, &mut to));
+            thread::spawn(move || {
+                let _ = std::io::copy(&mut from, &mut to);
+                to.shutdown(Shutdown::Both)
+            });
             let notify = notify.clone();
             thread::spawn(move || {
                 let mut buffer = vec![0; 1 << 16];

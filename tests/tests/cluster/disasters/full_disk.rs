@@ -1,7 +1,8 @@
 //! A node with a full disk stops leading, and resumes when space is available.
 
-use std::fs;
+use std::net::TcpListener;
 use std::time::{Duration, Instant};
+use std::{fs, thread};
 
 use quoris_tests::client::{RespConnection, query, query_text, text};
 use quoris_tests::cluster::Cluster;
@@ -14,6 +15,7 @@ use super::{
     ARGUMENTS, FIRST, LAST, assert_filled, assert_refused, fill, recover, send, wait_for_finding,
     wait_until_check_passes,
 };
+use crate::cluster::recovery::start_pausing_proxy;
 
 /// Makes positioned writes fail with `ENOSPC` while the file `$DISK_FULL` exists. If that file is
 /// empty, even overwrites fail, as on a copy-on-write file system.
@@ -298,6 +300,21 @@ fn recover_changes_nothing_while_a_survivor_has_a_full_disk() {
     free_disk(&cluster.nodes[survivor]);
     wait::until("the recovery succeeds", || (recover(&cluster, &[]).code == Some(0)).then_some(()));
     assert_filled(&cluster, "before");
+}
+
+#[test]
+fn recover_changes_nothing_if_a_survivor_fails_during_the_space_check() {
+    let mut cluster = super::start(1, 3);
+    super::kill(&mut cluster, &[1, 2]);
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let proxy = listener.local_addr().unwrap().to_string();
+    let pauses = start_pausing_proxy(listener, cluster.nodes[0].address(), b"check_space");
+    let recovery = thread::spawn(move || cli(&["recover", "--yes", &proxy]));
+    let resume = wait::until("recover checks the disk space", || pauses.try_recv().ok());
+    cluster.nodes[0].kill();
+    drop(resume);
+    let output = recovery.join().unwrap();
+    assert_eq!(output.code, Some(3), "{output:#?}");
 }
 
 #[test]
