@@ -443,7 +443,7 @@ fn verification_reports_a_gap_in_a_log_without_fsync() {
     log.append(&[Record { payload: Bytes::from(vec![1; 1 << 20]), ..record(1) }]).unwrap();
     verify().unwrap();
     log.append(&[record(2)]).unwrap();
-    assert!(matches!(verify(), Err(LogError::Corrupt { .. })));
+    assert!(matches!(verify(), Err(LogError::Gap { .. })));
     log.sync_ticket().write_deferred().unwrap();
     verify().unwrap();
 }

@@ -33,6 +33,20 @@ pub enum LogError {
         offset: u64,
         detail: String,
     },
+    /// Records follow an incomplete one in a segment that was written with fsync disabled. Only
+    /// [`LogTail::rejecting_gaps`](crate::LogTail::rejecting_gaps) reports it.
+    #[error(
+        "{path}: the record at byte {offset} is incomplete, and a restart discards the records \
+         after it; with appendfsync no, a crash can leave such an end, which needs no repair, and a \
+         running node may still be writing the record",
+        path = path.display()
+    )]
+    Gap {
+        /// The segment.
+        path: PathBuf,
+        /// Where the incomplete record starts, in bytes.
+        offset: u64,
+    },
     /// A segment's header is unreadable, or of another format.
     #[error(
         "{path}: {detail}; restore the data directory from a backup, or let this node be rebuilt by \
@@ -100,6 +114,7 @@ impl LogError {
         match self {
             LogError::Io { source, .. } => source.kind(),
             LogError::Corrupt { .. }
+            | LogError::Gap { .. }
             | LogError::InvalidSegment { .. }
             | LogError::UnknownFile { .. } => io::ErrorKind::InvalidData,
             LogError::OutOfOrder { .. } | LogError::TooLarge { .. } => io::ErrorKind::InvalidInput,

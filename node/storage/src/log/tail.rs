@@ -69,7 +69,7 @@ impl LogTail {
     ///
     /// # Errors
     /// [`LogError::Corrupt`] or [`LogError::InvalidSegment`] for corruption that would keep a node
-    /// from starting, [`LogError::UnknownFile`], or [`LogError::Io`].
+    /// from starting, [`LogError::Gap`], [`LogError::UnknownFile`], or [`LogError::Io`].
     pub fn read(&mut self, mut visit: impl FnMut(LogItem)) -> Result<(), LogError> {
         self.read_while(|item| {
             visit(item);
@@ -126,8 +126,7 @@ impl LogTail {
                 return Err(LogError::corrupt(segment.path(), end, detail));
             }
             if header.fsync_disabled && self.rejects_gaps && is_gap(&segment, end, next)? {
-                let detail = "it is incomplete, and a restart would discard the records after it";
-                return Err(LogError::corrupt(segment.path(), end, detail));
+                return Err(LogError::Gap { path: segment.path().to_owned(), offset: end });
             }
         }
         Ok(())
