@@ -2,11 +2,16 @@
 
 use std::cell::Cell;
 use std::rc::{Rc, Weak};
+use std::sync::Arc;
+use std::time::Duration;
 
 use quoris_commands::Server;
+use quoris_env::{Env, Exit};
 use quoris_gateway::process::{MemoryUse, Process};
+use quoris_resp::encode_command;
+use tokio::time::{sleep, timeout};
 
-use crate::support::{Client, with_node};
+use crate::support::{Client, SyncControl, run_local, start_node, test_env, with_node};
 
 const OOM_REPLY: &str = "-OOM command not allowed when used memory > 'maxmemory'.\r\n";
 
@@ -148,5 +153,47 @@ fn volatile_ttl_spares_persistent_keys() {
             client.read_line().await;
         }
         retry_until(&mut client, "SET one:more value", OOM_REPLY.trim_end()).await;
+    });
+}
+
+#[test]
+fn large_transaction_with_a_script_gets_oom_if_eviction_never_catches_up() {
+    run_local(async {
+        let syncs = SyncControl::default();
+        let syncer = syncs.syncer();
+        let env = Env { syncers: Arc::new(move |_| Ok(syncer.clone())), ..test_env() };
+        let flags = ["--maxmemory", "100mb", "--maxmemory-policy", "allkeys-lru"];
+        let (node, used_bytes) = (start_node(&env, &flags).await, Rc::new(Cell::new(0)));
+        node.server.gateway.instruments.set_process(Rc::new(FixedUsage(Rc::clone(&used_bytes))));
+        let mut client = Client::connect(&node.server).await;
+        client.assert_reply("SET victim 1", "+OK\r\n").await;
+        client.assert_reply("MULTI", "+OK\r\n").await;
+        client.assert_reply("EVAL \"redis.call('SET', 'small', 1)\" 0", "+QUEUED\r\n").await;
+        let (value, mut request) = (vec![b'x'; 1 << 20], Vec::new());
+        encode_command(&mut request, [&b"SET"[..], b"large", &value].into_iter());
+        client.send(&request).await;
+        client.expect("+QUEUED\r\n").await;
+
+        // The eviction of the victim stays in flight.
+        syncs.hold();
+        used_bytes.set(200 << 20);
+        node.server.shard.memory_limit_changed();
+        client.send(b"EXEC\r\n").await;
+        // Applying an entry retries the waiting writes in the same way.
+        let retry = async {
+            loop {
+                sleep(Duration::from_millis(10)).await;
+                node.server.gateway.parked.resume_in_flight();
+            }
+        };
+        let reply = tokio::select! {
+            reply = timeout(Duration::from_mins(1), client.read_line()) => reply,
+            reply = retry => reply,
+        };
+        assert!(reply.as_ref().is_ok_and(|reply| reply.contains("OOM")), "{reply:?}");
+
+        syncs.release();
+        node.server.stop(Exit::Shutdown);
+        node.task.await.expect("the node stops without a panic");
     });
 }

@@ -3,7 +3,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use quoris_bus::{BusTls, Peers};
@@ -24,16 +24,15 @@ use quoris_shard::{
     Shard, ShardMachine, ShardOptions, ShardParts, empty_engine,
 };
 use quoris_shard_api::{
-    BatchTimes, BatchTrace, Call, Client, ClientEvent, ClientId, CommandInfo, ForwardedRequest,
-    Frontend, ItemKind, KeyCheck, Outcome, Rejection, ReplySink, Request, ServiceOptions,
-    ShardEvent, ShardService, Transaction, UnblockReason, Writers, parse_spans,
+    Admission, BatchTimes, BatchTrace, Call, Client, ClientEvent, ClientId, CommandInfo,
+    ForwardedRequest, Frontend, ItemKind, KeyCheck, Outcome, Rejection, ReplySink, Request,
+    ServiceOptions, ShardEvent, ShardService, Transaction, UnblockReason, Writers, parse_spans,
 };
-use quoris_storage::{PendingSync, Syncer};
 use quoris_types::Term;
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::Instant;
 
-use crate::support::{run_local, test_env};
+use crate::support::{SyncControl, run_local, test_env};
 
 /// Collects what the shard sends to one client.
 #[derive(Default)]
@@ -239,33 +238,6 @@ impl ReplySink<TestClient> for TestSink {
     fn begin_transaction(&mut self, _: &TestClient) {}
     fn end_transaction(&mut self, _: &Call<'_, TestClient>) {}
     fn end_reply(&mut self, _: &TestClient, _: &mut Vec<u8>, _: usize) {}
-}
-
-/// Runs the syncs of the log immediately, or holds them back so that no entry can commit.
-#[derive(Clone, Default)]
-struct SyncControl(Arc<Mutex<Option<Vec<PendingSync>>>>);
-
-impl SyncControl {
-    fn syncer(&self) -> Syncer {
-        let held = Arc::clone(&self.0);
-        Syncer::external(move |sync| match &mut *held.lock().unwrap() {
-            Some(held) => held.push(sync),
-            None => PendingSync::run(vec![sync]),
-        })
-    }
-
-    fn hold(&self) {
-        *self.0.lock().unwrap() = Some(Vec::new());
-    }
-
-    fn has_held_sync(&self) -> bool {
-        self.0.lock().unwrap().as_ref().is_some_and(|held| !held.is_empty())
-    }
-
-    fn release(&self) {
-        let held = self.0.lock().unwrap().take();
-        PendingSync::run(held.unwrap_or_default());
-    }
 }
 
 /// A shard of one replica that leads it.
@@ -547,6 +519,30 @@ fn volatile_policy_spares_a_key_whose_ttl_a_write_in_flight_removes() {
 
         shard.run_until(|| shard.read(&["EXISTS", "evicted"]) == ":0\r\n").await;
         assert_eq!(shard.read(&["GET", "kept"]), "$3\r\nnew\r\n");
+    });
+}
+
+#[test]
+fn overdue_write_that_exceeds_the_hard_limit_is_rejected() {
+    with_shard(async |shard| {
+        shard.submit(&TestClient::new(1), &["SET", "victim", "value"]);
+        shard.settle().await;
+
+        // The eviction stays in flight.
+        shard.syncs.hold();
+        let policy = EvictionPolicy {
+            order: EvictionOrder::Lru,
+            volatile_only: false,
+            samples_per_victim: 5,
+        };
+        shard.node.memory_limit.set(Some(MemoryLimit { bytes: 128 << 20, policy: Some(policy) }));
+        shard.shard.memory_limit_changed();
+        let value = "x".repeat(1 << 20);
+        shard.with_request(&["SET", "key", &value], |request| {
+            assert_eq!(shard.service.admit(request, value.len(), false), Admission::Wait);
+            assert_eq!(shard.service.admit(request, value.len(), true), Admission::Reject);
+        });
+        shard.syncs.release();
     });
 }
 

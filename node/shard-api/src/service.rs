@@ -191,7 +191,7 @@ pub trait Writes<C> {
     fn make_room(&self, has_joined: bool) -> Result<(), NoRoom>;
 
     /// Decides about a write for which [`CommandInfo::needs_admission`] holds, and reserves its
-    /// memory. With `is_overdue`, it is admitted instead of waiting.
+    /// memory. With `is_overdue`, it is admitted or rejected instead of waiting.
     fn admit(&self, request: &Request<'_>, request_bytes: usize, is_overdue: bool) -> Admission;
 
     /// Like [`Writes::admit`], for a whole transaction.

@@ -47,7 +47,15 @@ impl MemoryAdmission {
 
     /// Decides whether to propose a write, given an estimate of the bytes it allocates.
     /// `in_flight_bytes_max` is the sum of [`Estimate::max`] over the writes in flight.
-    pub(crate) fn admit(&self, estimate: Estimate, in_flight_bytes_max: u64) -> Admission {
+    ///
+    /// A write that `is_overdue` waits no longer. It is rejected if it does not fit, and admitted if
+    /// only the reservations of other writes are in its way.
+    pub(crate) fn admit(
+        &self,
+        estimate: Estimate,
+        in_flight_bytes_max: u64,
+        is_overdue: bool,
+    ) -> Admission {
         let (writable, limit) = (self.writable_bytes(), self.host.get().memory_limit());
         if estimate.transient > 0 && estimate.transient + estimate.min > self.headroom.bytes() {
             return Admission::Reject;
@@ -55,7 +63,7 @@ impl MemoryAdmission {
         if estimate.min > writable {
             let fits_after_eviction =
                 limit.is_some_and(|memory_limit| estimate.min <= overshoot_bytes_max(memory_limit));
-            let should_wait = fits_after_eviction && self.eviction.evict_if_needed();
+            let should_wait = !is_overdue && fits_after_eviction && self.eviction.evict_if_needed();
             return if should_wait { Admission::Wait } else { Admission::Reject };
         }
         // In-flight estimates are upper bounds. They delay a write until the real usage is known.
@@ -63,7 +71,8 @@ impl MemoryAdmission {
             limit.policy.is_none()
                 && self.eviction.used_bytes(limit.bytes) + in_flight_bytes_max > limit.bytes
         });
-        if in_flight_bytes_max > 0
+        if !is_overdue
+            && in_flight_bytes_max > 0
             && estimate.max > 0
             && (may_be_full || in_flight_bytes_max + estimate.min > writable)
         {

@@ -8,14 +8,20 @@ use crate::session::ConnectionState;
 
 impl Runner<'_> {
     /// Decides whether a write may join the batch. `admit` asks the shard; its argument tells
-    /// whether the write has waited too long.
+    /// whether the write has waited too long. A write can pass through this check more than once,
+    /// and its timeout covers all of them.
     #[inline(never)]
     pub(super) fn admit(&self, admit: impl Fn(bool) -> Admission) -> RouteDecision {
+        let is_overdue = &self.session.waits.is_admission_overdue;
         let admission = match admit(false) {
             Admission::Wait if self.has_joined_batch => {
                 return RouteDecision::Wait(ConnectionState::Batch);
             }
-            Admission::Wait if self.wait_timed_out() => admit(true),
+            Admission::Wait if is_overdue.get() || self.wait_timed_out() => {
+                let admission = admit(true);
+                is_overdue.set(admission == Admission::Admit);
+                admission
+            }
             admission => admission,
         };
         match admission {

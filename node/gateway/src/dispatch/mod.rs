@@ -76,6 +76,9 @@ pub(crate) fn process_input(
     } else {
         park_reason
     };
+    if progress.consumed > 0 {
+        session.waits.is_admission_overdue.set(false);
+    }
     if park_reason != ConnectionState::Speculation {
         session.waits.time_committed.set(false);
     }

@@ -157,6 +157,8 @@ pub struct Activity {
 pub(crate) struct Waits {
     /// When its next command started waiting for a leader.
     pub(crate) leaderless_since: Cell<Option<Instant>>,
+    /// Its next command has passed a memory admission check only because its wait timed out.
+    pub(crate) is_admission_overdue: Cell<bool>,
     /// A `ReadIndex` round confirmed leadership after this input arrived, so its reads are
     /// linearizable without a lease.
     pub(crate) read_index_confirmed: Cell<bool>,

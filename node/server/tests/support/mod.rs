@@ -2,7 +2,7 @@
 //! that inspect the node.
 
 use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use quoris_client::{Connection, NO_LIMIT};
 use quoris_cluster::Route;
@@ -15,7 +15,7 @@ use quoris_gateway::Routes;
 use quoris_gateway::session::{ConnectionState, Session};
 use quoris_resp::Reply;
 use quoris_server::{Node, SystemClock};
-use quoris_storage::{DataDir, Disk, DiskMeta, MemoryDisk};
+use quoris_storage::{DataDir, Disk, DiskMeta, MemoryDisk, PendingSync, Syncer};
 use quoris_tests::ports::free_port;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -63,6 +63,33 @@ pub fn test_env_on(memory: &MemoryDisk) -> Env<Tcp> {
         engine_version: quoris_shard::ENGINE_VERSION,
         watchdog_spawner: None,
         limits: quoris_env::SizeLimits::default(),
+    }
+}
+
+/// Runs the syncs of the log immediately, or holds them back so that no entry can commit.
+#[derive(Clone, Default)]
+pub struct SyncControl(Arc<Mutex<Option<Vec<PendingSync>>>>);
+
+impl SyncControl {
+    pub fn syncer(&self) -> Syncer {
+        let held = Arc::clone(&self.0);
+        Syncer::external(move |sync| match &mut *held.lock().unwrap() {
+            Some(held) => held.push(sync),
+            None => PendingSync::run(vec![sync]),
+        })
+    }
+
+    pub fn hold(&self) {
+        *self.0.lock().unwrap() = Some(Vec::new());
+    }
+
+    pub fn has_held_sync(&self) -> bool {
+        self.0.lock().unwrap().as_ref().is_some_and(|held| !held.is_empty())
+    }
+
+    pub fn release(&self) {
+        let held = self.0.lock().unwrap().take();
+        PendingSync::run(held.unwrap_or_default());
     }
 }
 

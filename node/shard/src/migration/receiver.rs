@@ -186,7 +186,7 @@ impl SlotReceiver {
         // The records are copied into the entry and into the log.
         let estimate = Estimate { min: stored, max: stored, transient: 2 * bytes };
         loop {
-            match self.admission.admit(estimate, 0) {
+            match self.admission.admit(estimate, 0, /* is_overdue */ false) {
                 Admission::Admit => return Ok(()),
                 Admission::Wait => sleep(PAUSE).await,
                 Admission::Reject if stored + estimate.transient <= self.headroom.bytes() / 2 => {

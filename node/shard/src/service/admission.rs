@@ -137,10 +137,8 @@ impl<F: Frontend> Service<F> {
         let reserved_in_flight: u64 =
             self.pending_batches.borrow().batches().map(|batch| batch.reserved_bytes).sum();
         let reserved = reserved_in_flight + self.open_batch.borrow().reserved_bytes;
-        match self.shard.admit(estimate, reserved) {
+        match self.shard.admit(estimate, reserved, is_overdue) {
             Admission::Admit => {}
-            // Other clients keep the memory reserved. The budget still bounds this write.
-            Admission::Wait if is_overdue => {}
             refusal => return refusal,
         }
         if needs_budget {

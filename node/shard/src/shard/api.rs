@@ -142,8 +142,13 @@ impl Shard {
         self.eviction.memory_limit_changed();
     }
 
-    pub fn admit(&self, estimate: Estimate, in_flight_bytes_max: u64) -> Admission {
-        self.admission.admit(estimate, in_flight_bytes_max)
+    pub fn admit(
+        &self,
+        estimate: Estimate,
+        in_flight_bytes_max: u64,
+        is_overdue: bool,
+    ) -> Admission {
+        self.admission.admit(estimate, in_flight_bytes_max, is_overdue)
     }
 
     pub(crate) fn writable_bytes(&self) -> u64 {
