@@ -179,21 +179,32 @@ async fn take_snapshots(node: Weak<Server>, trigger: Rc<Notify>) {
     }
 }
 
-/// Creates syncers that fsync after a simulated delay, like a background thread, so that a crash
-/// can hit unsynced data.
+/// Creates syncers that write and fsync after a simulated delay, like background threads, so that
+/// appends and crashes can happen in between.
 fn delayed_syncers(sync_latency_ms: &Arc<AtomicU64>, seed: u64) -> SyncerFactory {
     let (sync_latency_ms, seed) = (Arc::clone(sync_latency_ms), Arc::new(AtomicU64::new(seed)));
     Arc::new(move |durability: Durability| -> io::Result<Syncer> {
-        if durability != Durability::Always {
-            return Ok(Syncer::inline_on_demand());
-        }
-        let (jobs, mut receiver) = mpsc::unbounded_channel();
-        let mut rng = Random::new(seed.fetch_add(1, Ordering::Relaxed));
-        let sync_latency_ms = Arc::clone(&sync_latency_ms);
-        spawn_local(async move {
-            while let Some(job) = receiver.recv().await {
-                let mut batch = vec![job];
-                let latency_ms = match sync_latency_ms.load(Ordering::Relaxed) {
+        let executor = || {
+            let rng = Random::new(seed.fetch_add(1, Ordering::Relaxed));
+            delayed_executor(Arc::clone(&sync_latency_ms), rng)
+        };
+        Ok(if durability == Durability::Always {
+            Syncer::external(executor())
+        } else {
+            Syncer::external_on_demand(executor(), executor())
+        })
+    })
+}
+
+/// Starts a task that runs jobs in order, and returns the function that submits one. An I/O takes
+/// `latency_ms`, or a random time while that is 0.
+fn delayed_executor(latency_ms: Arc<AtomicU64>, mut rng: Random) -> impl Fn(PendingSync) {
+    let (jobs, mut receiver) = mpsc::unbounded_channel::<PendingSync>();
+    spawn_local(async move {
+        while let Some(job) = receiver.recv().await {
+            let mut batch = vec![job];
+            if batch[0].needs_io() {
+                let latency_ms = match latency_ms.load(Ordering::Relaxed) {
                     0 => rng.below(SYNC_LATENCY_MAX_MS + 1),
                     injected_ms => injected_ms,
                 };
@@ -201,12 +212,12 @@ fn delayed_syncers(sync_latency_ms: &Arc<AtomicU64>, seed: u64) -> SyncerFactory
                 while let Ok(job) = receiver.try_recv() {
                     batch.push(job);
                 }
-                PendingSync::run(batch);
             }
-        });
-        // Sending fails only after the node has stopped.
-        Ok(Syncer::external(move |job| drop(jobs.send(job))))
-    })
+            PendingSync::run(batch);
+        }
+    });
+    // Sending fails only after the node has stopped.
+    move |job| drop(jobs.send(job))
 }
 
 /// A machine's clocks, which deviate from simulated time by an injected offset and drift.

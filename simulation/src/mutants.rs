@@ -280,6 +280,17 @@ const MUTANTS: &[Mutant] = &[
         match",
     },
     Mutant {
+        description: "a sync drops the deferred records that were appended after it began",
+        arguments: "--profile no-fsync-kills",
+        file: "node/storage/src/sync.rs",
+        original: "match self.state.sync_dirty(self.end_offset)",
+        replacement: "if ENABLED {
+            let dirty = self.state.dirty().clone();
+            dirty.iter().for_each(|(file, _)| drop(self.state.forget_file(file)));
+        }
+        ORIGINAL",
+    },
+    Mutant {
         description: "a vote is not persisted",
         arguments: "--profile elections",
         file: "node/consensus/src/log/vote.rs",

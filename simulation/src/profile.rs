@@ -59,6 +59,9 @@ pub enum FaultProfile {
     NoPersistence,
     /// `persistence none`, with restarts and full disks that lose data during slot migrations.
     DataLoss,
+    /// Process kills and forced syncs with `appendfsync no`.
+    #[value(name = "no-fsync-kills")]
+    UnsyncedKills,
 }
 
 /// The layout of the simulated cluster, and the settings that its nodes must agree on.
@@ -146,7 +149,7 @@ const OUTAGES: FaultMix = &[
 
 impl FaultProfile {
     /// Every profile with its weight in the random choice.
-    const ALL: [(u64, FaultProfile); 18] = [
+    const ALL: [(u64, FaultProfile); 19] = [
         (4, FaultProfile::Outages),
         (3, FaultProfile::Storage),
         (4, FaultProfile::Moves),
@@ -165,6 +168,7 @@ impl FaultProfile {
         (2, FaultProfile::Colocation),
         (2, FaultProfile::NoPersistence),
         (2, FaultProfile::DataLoss),
+        (1, FaultProfile::UnsyncedKills),
     ];
 
     /// Picks a profile at random, by weight.
@@ -185,7 +189,9 @@ impl FaultProfile {
                 ClusterSpec { nodes_per_shard: *rng.choose(&[2, 3, 3, 3, 3, 3, 5]), ..spec }
             }
             FaultProfile::Clocks => ClusterSpec { node_timeouts_ms: &[1600], ..spec },
-            FaultProfile::Unsynced => ClusterSpec { appendfsync: "no", ..spec },
+            FaultProfile::Unsynced | FaultProfile::UnsyncedKills => {
+                ClusterSpec { appendfsync: "no", ..spec }
+            }
             FaultProfile::Moves | FaultProfile::Colocation => {
                 let (shards, nodes_per_shard) = *rng.choose(&[(2, 3), (2, 3), (2, 3), (3, 1)]);
                 ClusterSpec { shards, nodes_per_shard, ..spec }
@@ -229,6 +235,12 @@ impl FaultProfile {
             | FaultProfile::RedisReplica => OUTAGES,
             // Without fsync, acknowledged writes survive only while the leader stays up.
             FaultProfile::Unsynced => &[(1, crashes::crash_follower)],
+            FaultProfile::UnsyncedKills => &[
+                (3, crashes::kill_all),
+                (2, crashes::kill),
+                (3, disks::slow_sync),
+                (1, network::partition),
+            ],
             FaultProfile::Losses => {
                 &[(4, file_loss::lose_files), (1, crashes::crash_all), (1, crashes::kill)]
             }
@@ -365,6 +377,12 @@ impl FaultProfile {
             FaultProfile::Unsynced | FaultProfile::Losses => {
                 &[(3, snapshots::take), (1, backups::take)]
             }
+            FaultProfile::UnsyncedKills => &[
+                (6, disks::force_syncs),
+                (1, snapshots::take),
+                (1, leadership::transfer),
+                (1, backups::take),
+            ],
             FaultProfile::Upgrades => &[
                 (4, upgrades::upgrade),
                 (2, migrations::start),

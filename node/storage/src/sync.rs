@@ -241,15 +241,22 @@ impl std::fmt::Debug for Syncer {
     }
 }
 
-/// A sync job for an external executor; see [`Syncer::external`].
+/// A sync or a write for an external executor; see [`Syncer::external`].
 pub struct PendingSync(Job);
 
 impl PendingSync {
-    /// Runs the syncs and calls their callbacks in submission order.
+    /// Whether the job would sync or write. Otherwise it only calls its callback.
+    pub fn needs_io(&self) -> bool {
+        self.0.needs_sync || !self.0.ticket.is_written()
+    }
+
+    /// Runs the jobs and calls their callbacks in submission order.
     pub fn run(batch: Vec<PendingSync>) {
         run_batch(batch.into_iter().map(|pending| pending.0).collect());
     }
 }
+
+type Executor = Arc<dyn Fn(PendingSync) + Send + Sync>;
 
 #[derive(Clone)]
 enum Mode {
@@ -258,7 +265,9 @@ enum Mode {
     /// Completes once written, on the calling thread, and syncs only when forced.
     InlineOnDemand,
     /// Completes when an external executor has run the sync.
-    External(Arc<dyn Fn(PendingSync) + Send + Sync>),
+    External(Executor),
+    /// Like [`Mode::OnDemand`], with external executors instead of threads.
+    ExternalOnDemand { syncs: Executor, writes: Executor },
     /// Completes after the sync.
     Always(Arc<Worker>),
     /// Completes once written, syncs each second.
@@ -322,7 +331,16 @@ impl Syncer {
         Syncer(Mode::External(Arc::new(submit)))
     }
 
-    /// Like [`Syncer::on_demand`], but without threads: for the simulation.
+    /// Like [`Syncer::on_demand`], but passes forced syncs to `syncs` and all other tickets to
+    /// `writes`. Each must [run](PendingSync::run) its jobs in order.
+    pub fn external_on_demand(
+        syncs: impl Fn(PendingSync) + Send + Sync + 'static,
+        writes: impl Fn(PendingSync) + Send + Sync + 'static,
+    ) -> Syncer {
+        Syncer(Mode::ExternalOnDemand { syncs: Arc::new(syncs), writes: Arc::new(writes) })
+    }
+
+    /// Like [`Syncer::on_demand`], but writes and syncs on the calling thread.
     pub fn inline_on_demand() -> Syncer {
         Syncer(Mode::InlineOnDemand)
     }
@@ -331,7 +349,7 @@ impl Syncer {
     ///
     /// [`Log::set_fsync_disabled`]: crate::Log::set_fsync_disabled
     pub fn is_fsync_disabled(&self) -> bool {
-        matches!(self.0, Mode::InlineOnDemand | Mode::OnDemand(_))
+        matches!(self.0, Mode::InlineOnDemand | Mode::ExternalOnDemand { .. } | Mode::OnDemand(_))
     }
 
     /// Submits a ticket. `callback` is called exactly once with the result, possibly on another
@@ -346,6 +364,9 @@ impl Syncer {
             Mode::InlineOnDemand => callback(ticket.write_deferred()),
             Mode::External(submit) => {
                 submit(PendingSync(Job::sync(ticket, Some(Box::new(callback)))))
+            }
+            Mode::ExternalOnDemand { writes, .. } => {
+                writes(PendingSync(Job::write(ticket, Box::new(callback))));
             }
             Mode::Always(worker) => worker.submit(Job::sync(ticket, Some(Box::new(callback)))),
             Mode::EverySecond(workers) => {
@@ -365,7 +386,7 @@ impl Syncer {
     ) {
         match &self.0 {
             Mode::Inline | Mode::InlineOnDemand => callback(ticket.run()),
-            Mode::External(submit) => {
+            Mode::External(submit) | Mode::ExternalOnDemand { syncs: submit, .. } => {
                 submit(PendingSync(Job::sync(ticket, Some(Box::new(callback)))))
             }
             Mode::Always(worker) => worker.submit(Job::sync(ticket, Some(Box::new(callback)))),
@@ -407,6 +428,10 @@ struct Job {
 impl Job {
     fn sync(ticket: SyncTicket, callback: Option<Callback>) -> Job {
         Job { ticket, needs_sync: true, callback }
+    }
+
+    fn write(ticket: SyncTicket, callback: Callback) -> Job {
+        Job { ticket, needs_sync: false, callback: Some(callback) }
     }
 
     fn run(&self) -> io::Result<()> {
@@ -464,7 +489,7 @@ impl Worker {
         if self.shared.in_flight.load(Ordering::Acquire) == 0 && ticket.is_written() {
             return callback(Ok(()));
         }
-        self.submit(Job { ticket, needs_sync: false, callback: Some(Box::new(callback)) });
+        self.submit(Job::write(ticket, Box::new(callback)));
     }
 }
 

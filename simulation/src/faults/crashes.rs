@@ -28,9 +28,9 @@ struct CrashDuringWrite {
 #[derive(Debug)]
 struct CrashFollower(usize);
 
-/// A node's process is killed. Its unsynced writes survive.
+/// The processes of these nodes are killed. Their unsynced writes survive.
 #[derive(Debug)]
-struct Kill(usize);
+struct Kill(Vec<usize>);
 
 pub fn crash_one(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
     Rc::new(Crash(vec![pick_index(rng, spec.node_count())]))
@@ -57,7 +57,11 @@ pub fn crash_follower(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
 }
 
 pub fn kill(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(Kill(pick_index(rng, spec.node_count())))
+    Rc::new(Kill(vec![pick_index(rng, spec.node_count())]))
+}
+
+pub fn kill_all(_: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    Rc::new(Kill((0..spec.node_count()).collect()))
 }
 
 /// Cuts the power of every node that considers itself a shard leader.
@@ -118,7 +122,7 @@ impl Fault for CrashFollower {
 
 impl Fault for Kill {
     fn begin(&self, harness: &mut Harness) {
-        harness.nodes.kill(&mut harness.sim, self.0);
+        self.0.iter().for_each(|node| harness.nodes.kill(&mut harness.sim, *node));
     }
 
     fn end(&self, harness: &mut Harness) {

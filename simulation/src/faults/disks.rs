@@ -42,6 +42,13 @@ struct SlowSync {
     sync_latency: Duration,
 }
 
+/// Clients send `WAITAOF` to each of this many nodes repeatedly, which syncs a log whatever its
+/// `appendfsync`.
+#[derive(Debug)]
+struct ForcedSyncs(usize);
+
+const FORCED_SYNC_COUNT: usize = 100;
+
 /// Crashes a node, flips a bit in one of its closed files and restarts it. The corruption is
 /// undone when the fault ends.
 #[derive(Debug)]
@@ -73,6 +80,10 @@ pub fn slow_sync(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
         node: pick_index(rng, spec.node_count()),
         sync_latency: rng.millis(20, 1500),
     })
+}
+
+pub fn force_syncs(_: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    Rc::new(ForcedSyncs(spec.node_count()))
 }
 
 pub fn bit_flip(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
@@ -115,6 +126,20 @@ impl Fault for SlowSync {
     fn end(&self, harness: &mut Harness) {
         harness.nodes.set_sync_latency(self.node, None);
         harness.nodes.disk(self.node).set_slow(false);
+    }
+}
+
+impl Fault for ForcedSyncs {
+    fn begin(&self, harness: &mut Harness) {
+        for node in 0..self.0 {
+            harness.spawn_admin_task(async move |admin| {
+                for _ in 0..FORCED_SYNC_COUNT {
+                    if admin.send_to(node, &["WAITAOF", "1", "0", "0"]).await.is_none() {
+                        break;
+                    }
+                }
+            });
+        }
     }
 }
 
