@@ -2,6 +2,7 @@
 
 use quoris_engine::{Args, PreparedKey};
 use quoris_resp::{Span, encode_command};
+use quoris_types::size_class;
 
 use crate::{ItemKind, Request, parse_spans};
 
@@ -102,6 +103,13 @@ impl Transaction {
         self.bytes.len()
             + self.spans.len() * size_of::<Span>()
             + self.queued.len() * size_of::<QueuedCommand>()
+    }
+
+    /// Like [`Transaction::bytes`], including unused capacity.
+    pub fn allocated_bytes(&self) -> usize {
+        size_class(self.bytes.capacity())
+            + self.spans.capacity() * size_of::<Span>()
+            + self.queued.capacity() * size_of::<QueuedCommand>()
     }
 
     /// The commands in the order in which they were queued.

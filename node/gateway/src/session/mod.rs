@@ -24,7 +24,7 @@ use futures::future::LocalBoxFuture;
 use quoris_engine::{CommandError, Result};
 use quoris_resp::{RequestParser, Span, Writer};
 use quoris_shard_api::Transaction;
-use quoris_types::LogIndex;
+use quoris_types::{LogIndex, size_class};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -310,15 +310,16 @@ impl Session {
         self.transaction.borrow().is_some()
     }
 
-    /// Returns the memory used by the session, its buffers and its queued transaction.
+    /// Returns the memory used by the session, its buffers and its queued transaction. Whatever
+    /// this omits counts as data toward `maxmemory`.
     pub(crate) fn memory_usage(&self) -> usize {
-        let queued = self.transaction.borrow().as_ref().map_or(0, |queued| queued.bytes());
+        let queued = self.transaction.borrow().as_ref().map_or(0, |it| it.allocated_bytes());
         let blocked = match self.state() {
             ConnectionState::Blocked { memory_bytes } => memory_bytes as usize,
             _ => 0,
         };
         let stream = self.replica_link.borrow().as_ref().map_or(0, |link| link.buffer_capacity());
-        let buffers = self.input_capacity() + self.transport.output_capacity() + stream;
+        let buffers = size_class(self.input_capacity()) + self.transport.output_capacity() + stream;
         let standalone = self.standalone().and_then(|state| state.try_borrow().ok());
         let forwarded = standalone.map_or(0, |state| state.memory_usage());
         size_of::<Self>() + buffers + queued + self.labels.capacity() + blocked + forwarded
