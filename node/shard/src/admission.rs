@@ -26,6 +26,13 @@ const OVERSHOOT_BYTES_MIN: u64 = 32 << 20;
 /// Eviction has fallen behind when the data has used up this fraction of that distance.
 const BACKLOG_DIVISOR: u64 = 16;
 
+/// The requests in flight may take this fraction of that distance. Eviction follows the applied
+/// state, so the data can exceed `maxmemory` by about twice their size.
+const IN_FLIGHT_OVERSHOOT_DIVISOR: u64 = 4;
+/// They may take this fraction of the headroom, because a request is copied several times between
+/// its proposal and its application.
+const IN_FLIGHT_HEADROOM_DIVISOR: u64 = 16;
+
 pub(crate) struct MemoryAdmission {
     host: Rc<HostLink>,
     headroom: Rc<Headroom>,
@@ -90,6 +97,13 @@ impl MemoryAdmission {
             let threshold = limit.bytes + overshoot_bytes_max(limit) / BACKLOG_DIVISOR;
             self.eviction.used_bytes(limit.bytes) > threshold && self.eviction.evict_if_needed()
         })
+    }
+
+    /// The bytes of requests in flight above which further writes wait.
+    pub(crate) fn in_flight_request_bytes_max(&self) -> u64 {
+        let overshoot = self.host.get().memory_limit().map_or(u64::MAX, overshoot_bytes_max);
+        (overshoot / IN_FLIGHT_OVERSHOOT_DIVISOR)
+            .min(self.headroom.bytes() / IN_FLIGHT_HEADROOM_DIVISOR)
     }
 
     /// Bytes that writes may add to the applied state.

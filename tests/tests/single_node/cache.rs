@@ -118,10 +118,14 @@ fn overwriting_a_large_hash_during_snapshots_neither_evicts_nor_fails() {
 }
 
 /// The long node timeout lets a write wait for memory on a slow machine.
-fn start_with_small_keys(maxmemory: &str, policy: &str) -> Node {
+fn start_cache(maxmemory: &str, policy: &str) -> Node {
     let limit = ["--maxmemory", maxmemory, "--maxmemory-policy", policy];
     let options = ["--persistence", "none", "--cluster-node-timeout", "30000"];
-    let node = Node::start(&[limit, options].concat());
+    Node::start(&[limit, options].concat())
+}
+
+fn start_with_small_keys(maxmemory: &str, policy: &str) -> Node {
+    let node = start_cache(maxmemory, policy);
     for batch in 0..100 {
         pipeline(&node, (0..5000).map(|key| format!("SET {batch}:{key} 1")));
     }
@@ -155,6 +159,43 @@ fn scripts_wait_while_large_values_replace_small_ones() {
         let reply = reply.as_slice().map_or(&reply, |replies| &replies[0]);
         assert_eq!(text(reply), "OK", "key {key}");
     }
+}
+
+/// Fills a cache of 64 MiB with values of 1 MB, and then stores 150 more with `write`, from
+/// transactions that are executed together. Asserts that all succeed, and that the number of values
+/// stays between a quarter of `maxmemory` and the hard limit.
+fn assert_concurrent_writes_replace_keys(write: &[&str]) {
+    let (node, value) = (start_cache("64mb", "allkeys-lru"), "v".repeat(1_000_000));
+    pipeline(&node, (0..60).map(|key| format!("SETRANGE old:{key} 999999 v")));
+    let queue = |key: usize| {
+        let mut conn = RespConnection::connect(node.address()).unwrap();
+        for command in [&["MULTI"], &[write, &[&key.to_string(), &value]].concat()[..], &["DBSIZE"]]
+        {
+            assert_eq!(conn.call(command).unwrap().as_error(), None);
+        }
+        conn
+    };
+    let mut conns: Vec<_> = (0..150).map(queue).collect();
+    node.signal("-STOP");
+    conns.iter_mut().for_each(|conn| conn.send(b"EXEC\r\n").unwrap());
+    node.signal("-CONT");
+    for conn in &mut conns {
+        let reply = conn.reply().unwrap();
+        let Some([stored, keys]) = reply.as_slice() else { panic!("{}", text(&reply)) };
+        assert_eq!(text(stored), "OK");
+        assert!(matches!(keys.as_integer(), Some(16..=100)), "{keys:?} keys");
+    }
+}
+
+#[test]
+fn concurrent_writes_stay_below_the_hard_limit() {
+    assert_concurrent_writes_replace_keys(&["SET"]);
+}
+
+#[test]
+fn concurrent_scripts_neither_empty_the_cache_nor_fail() {
+    let script = "return redis.call('SET', KEYS[1], ARGV[1])";
+    assert_concurrent_writes_replace_keys(&["EVAL", script, "1"]);
 }
 
 #[test]

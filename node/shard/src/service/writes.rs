@@ -9,7 +9,7 @@ use quoris_shard_api::{
 use tokio::time::Instant;
 
 use super::Service;
-use super::batch::LARGE_BATCH_BYTES;
+use super::batch::{LARGE_BATCH_BYTES, SCRIPT_BYTES_MAX};
 use super::group_commit::{BatchLoad, Decision};
 
 /// Writes never wait while at most this many bytes of requests are in flight.
@@ -24,9 +24,11 @@ impl<F: Frontend> Writes<F::Client> for Service<F> {
         if is_full {
             self.propose_at(self.clock.now_ms());
         }
-        // A request is copied several times between its proposal and its application.
-        let bytes = self.pending_batches.borrow().request_bytes() as u64;
-        let has_backlog = bytes > BACKLOG_BYTES_MIN && bytes > self.headroom.bytes() / 16;
+        let pending = self.pending_batches.borrow();
+        let bytes = pending.request_bytes() as u64;
+        let has_backlog = bytes > BACKLOG_BYTES_MIN
+            && (bytes > self.shard.in_flight_request_bytes_max()
+                || pending.script_bytes() > SCRIPT_BYTES_MAX);
         if has_backlog { Err(NoRoom::Backlog) } else { Ok(()) }
     }
 
@@ -91,10 +93,11 @@ impl<F: Frontend> Writes<F::Client> for Service<F> {
         self.group_commit.on_proposed(open_batch.client_ranges.len());
         let (bytes, commands, has_scripts) =
             (open_batch.payload_bytes(), open_batch.items.len(), open_batch.has_scripts);
+        // This frees the unused capacity of the payload, which would count as data.
+        let payload = open_batch.close();
         if !has_scripts {
             self.eviction.evict_for_batch(bytes, commands);
         }
-        let payload = open_batch.close();
         open_batch.received_at.get_or_insert_with(Instant::now);
         open_batch.times = self.frontend().on_batch_proposed();
         let empty_batch = pending.empty_batch();

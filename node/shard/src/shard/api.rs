@@ -151,6 +151,10 @@ impl Shard {
         self.admission.admit(estimate, in_flight_bytes_max, is_overdue)
     }
 
+    pub(crate) fn in_flight_request_bytes_max(&self) -> u64 {
+        self.admission.in_flight_request_bytes_max()
+    }
+
     pub(crate) fn writable_bytes(&self) -> u64 {
         self.admission.writable_bytes()
     }

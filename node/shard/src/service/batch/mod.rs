@@ -49,6 +49,9 @@ pub(crate) const LARGE_BATCH_BYTES: usize = 1 << 20;
 
 /// A batch above this size accepts no more commands. A single command may be larger.
 const BATCH_BYTES_MAX: usize = 16 << 20;
+/// The same limit for a batch with scripts, and for all such batches in flight together. Their
+/// requests are not in the log, so they count toward `maxmemory`. Evictions queue behind them.
+pub(crate) const SCRIPT_BYTES_MAX: usize = 2 << 20;
 /// A batch is also full at this many commands. Even a short write can allocate several KiB, by
 /// converting a compact collection, and memory is measured only between batches.
 pub(crate) const BATCH_COMMANDS_MAX: usize = 4096;
@@ -209,7 +212,8 @@ impl<C: Client, S> Batch<C, S> {
 
     #[inline]
     pub(crate) fn is_full(&self) -> bool {
-        self.payload.len() + self.pipelined_reads.len() > BATCH_BYTES_MAX
+        let bytes = self.payload.len() + self.pipelined_reads.len();
+        bytes > SCRIPT_BYTES_MAX && (self.has_scripts || bytes > BATCH_BYTES_MAX)
             || self.items.len() >= BATCH_COMMANDS_MAX
     }
 

@@ -85,6 +85,11 @@ impl<C: Client, S> PendingBatches<C, S> {
         self.request_bytes
     }
 
+    /// Returns the total size of the writes in the batches in flight that have scripts.
+    pub(crate) fn script_bytes(&self) -> usize {
+        self.batches().filter(|batch| batch.has_scripts).map(|batch| batch.proposed.len()).sum()
+    }
+
     /// Returns the batches in flight, in proposal order.
     pub(crate) fn batches(&self) -> impl Iterator<Item = &Batch<C, S>> {
         self.batches.iter().map(|(_, batch)| batch)
