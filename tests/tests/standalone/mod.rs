@@ -4,6 +4,7 @@ mod colocation;
 mod commands;
 mod exactly_once;
 mod frameworks;
+mod memory;
 mod outages;
 mod sentinel;
 mod shards;

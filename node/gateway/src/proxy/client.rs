@@ -17,6 +17,7 @@ use quoris_proto::forwarding::leader_message::Body;
 use quoris_proto::forwarding::tracking::Mode as WireMode;
 use quoris_resp::Protocol;
 use quoris_shard_api::{ForwardedRequest, UnblockReason};
+use quoris_types::size_class;
 use tokio::time::Instant;
 
 use crate::clients::LARGE_OUTPUT_BYTES;
@@ -76,7 +77,15 @@ pub(super) fn start_request(gateway: &Rc<Gateway>, session: &Rc<Session>, reques
         RequestMarker { session: proxy.stream.session, id, protocol, may_block: request.may_block };
     let elapsed = Duration::from_millis(request.elapsed_ms);
     proxy.request.set(Some(ForwardedRequest { marker, term: proxy.stream.term, elapsed }));
-    proxy.commands.set(request.commands);
+    let is_local = proxy.stream.node == gateway.cluster.view.raft_id();
+    proxy.request_bytes.set(if is_local { 0 } else { size_class(request.commands.len()) });
+    let mut commands = request.commands;
+    if proxy.request_bytes.get() > LARGE_OUTPUT_BYTES {
+        // The copy frees the buffer of the frame, which can be twice as large.
+        commands = Bytes::copy_from_slice(&commands);
+        gateway.clients.update_client_memory(session);
+    }
+    proxy.commands.set(commands);
     proxy.assumption.replace(match request.ownership {
         Some(ownership) => Assumption::Ownership(ownership),
         None if request.is_routed => Assumption::None,
@@ -159,6 +168,7 @@ fn advance(gateway: &Rc<Gateway>, session: &Rc<Session>, proxy: &Proxy) {
             ConnectionState::Blocked { .. } if !proxy.is_reported_blocked.replace(true) => {
                 let command = gateway.service.rewritten_command(session.id).unwrap_or_default();
                 let bytes = command.len();
+                gateway.clients.update_client_memory(session);
                 return proxy.send(Body::Blocked(wire::Blocked { command: command.into() }), bytes);
             }
             _ => return,
@@ -170,6 +180,13 @@ fn advance(gateway: &Rc<Gateway>, session: &Rc<Session>, proxy: &Proxy) {
         let progress = process_input(gateway, session, &commands, Instant::now());
         if session.state().retries_command() {
             proxy.commands.set(commands.slice(progress.consumed..));
+            gateway.clients.update_client_memory(session);
+        } else {
+            drop(commands);
+            proxy.request_bytes.set(0);
+            if session.accounting.memory_bytes.get() > 0 {
+                gateway.clients.update_client_memory(session);
+            }
         }
     }
 }
@@ -186,6 +203,7 @@ fn is_routed_correctly(gateway: &Gateway, proxy: &Proxy) -> bool {
 
 fn respond(gateway: &Gateway, session: &Session, proxy: &Proxy) {
     proxy.request.set(None);
+    proxy.request_bytes.set(0);
     proxy.is_reported_blocked.set(false);
     // The request may have ended inside a transaction.
     session.transaction.take();

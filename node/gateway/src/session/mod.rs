@@ -321,7 +321,8 @@ impl Session {
         let stream = self.replica_link.borrow().as_ref().map_or(0, |link| link.buffer_capacity());
         let buffers = size_class(self.input_capacity()) + self.transport.output_capacity() + stream;
         let standalone = self.standalone().and_then(|state| state.try_borrow().ok());
-        let forwarded = standalone.map_or(0, |state| state.memory_usage());
+        let forwarded = standalone.map_or(0, |state| state.memory_usage())
+            + self.proxy().map_or(0, |proxy| proxy.request_bytes.get());
         size_of::<Self>() + buffers + queued + self.labels.capacity() + blocked + forwarded
     }
 

@@ -46,6 +46,9 @@ pub struct Proxy {
     pub(crate) request: Cell<Option<ForwardedRequest>>,
     /// Its commands that have yet to be dispatched. Empty once no more of them may run.
     pub(crate) commands: Cell<Bytes>,
+    /// The memory that `commands` keeps allocated. It is 0 if the gateway is this node, because its
+    /// client shares that memory.
+    pub(crate) request_bytes: Cell<usize>,
     /// The shard state that the gateway relied on to route the request.
     pub(crate) assumption: RefCell<Assumption>,
     /// The gateway has been told that it blocks.
@@ -63,6 +66,7 @@ impl Proxy {
             client,
             request: Cell::default(),
             commands: Cell::default(),
+            request_bytes: Cell::default(),
             assumption: RefCell::default(),
             is_reported_blocked: Cell::default(),
             rejected_count: Cell::default(),

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use quoris_engine::{CommandError, Slot};
 use quoris_shard_api::{Transaction, UnblockReason};
 use quoris_topology::{Epoch, ShardId};
+use quoris_types::size_class;
 use tokio::time::Instant;
 
 use crate::split::Split;
@@ -191,7 +192,7 @@ impl Standalone {
         let split = self.units.front().and_then(|unit| unit.split.as_ref());
         split.map_or(0, |split| split.bytes())
             + self.buffer.capacity()
-            + self.commands.len()
+            + size_class(self.commands.len())
             + self.units.capacity() * size_of::<Unit>()
     }
 }

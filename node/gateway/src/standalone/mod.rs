@@ -57,6 +57,7 @@ use quoris_shard_api::{UnblockReason, parse_spans};
 use tokio::time::{Instant, sleep};
 
 pub(crate) use self::stream::maintain_streams;
+use crate::clients::LARGE_OUTPUT_BYTES;
 use crate::gateway::Gateway;
 use crate::node_error;
 use crate::session::{ConnectionState, Session, Standalone, Status, Unit, UnitKind};
@@ -68,6 +69,10 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 pub(crate) fn start(gateway: &Rc<Gateway>, session: &Rc<Session>, now: Instant) {
     let Some(client) = session.standalone() else { return };
     let mut state = client.borrow_mut();
+    if state.buffer.capacity() > LARGE_OUTPUT_BYTES {
+        // Only the length of `commands` is counted as client memory.
+        state.buffer.shrink_to_fit();
+    }
     (state.commands, state.started_at) = (std::mem::take(&mut state.buffer).into(), Some(now));
     state.acl_version = gateway.acl.version();
     if gateway.routing.is_single_shard() {
