@@ -42,7 +42,13 @@ impl<S: Read + Write> BlockingConnection<S> {
     /// Reads from the stream once, adding at least one byte to [`Self::buffer`].
     pub fn fill(&mut self) -> io::Result<()> {
         let (bytes, mut chunk) = (self.buffer.prepare_read()?, [0; 16 << 10]);
-        let len = self.stream.read(&mut chunk)?;
+        let len = loop {
+            match self.stream.read(&mut chunk) {
+                // The kernel does not restart a read from a socket that has a timeout.
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                result => break result?,
+            }
+        };
         bytes.extend_from_slice(&chunk[..len]);
         fail_on_eof(len)
     }
