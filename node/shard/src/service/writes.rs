@@ -17,7 +17,8 @@ const BACKLOG_BYTES_MIN: u64 = 2 << 20;
 
 impl<F: Frontend> Writes<F::Client> for Service<F> {
     fn make_room(&self, has_joined: bool) -> Result<(), NoRoom> {
-        let is_full = self.open_batch.borrow().is_full();
+        let bytes_max = || self.shard.in_flight_request_bytes_max();
+        let is_full = self.open_batch.borrow().is_full(bytes_max);
         if has_joined {
             return if is_full { Err(NoRoom::BatchFull) } else { Ok(()) };
         }
@@ -27,8 +28,7 @@ impl<F: Frontend> Writes<F::Client> for Service<F> {
         let pending = self.pending_batches.borrow();
         let bytes = pending.request_bytes() as u64;
         let has_backlog = bytes > BACKLOG_BYTES_MIN
-            && (bytes > self.shard.in_flight_request_bytes_max()
-                || pending.script_bytes() > SCRIPT_BYTES_MAX);
+            && (bytes > bytes_max() || pending.script_bytes() > SCRIPT_BYTES_MAX);
         if has_backlog { Err(NoRoom::Backlog) } else { Ok(()) }
     }
 

@@ -210,10 +210,13 @@ impl<C: Client, S> Batch<C, S> {
         self.items.is_empty()
     }
 
+    /// `bytes_max` returns the limit that follows from the available memory. It is called only for a
+    /// large batch.
     #[inline]
-    pub(crate) fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self, bytes_max: impl FnOnce() -> u64) -> bool {
         let bytes = self.payload.len() + self.pipelined_reads.len();
-        bytes > SCRIPT_BYTES_MAX && (self.has_scripts || bytes > BATCH_BYTES_MAX)
+        bytes > SCRIPT_BYTES_MAX
+            && (self.has_scripts || bytes > BATCH_BYTES_MAX || bytes as u64 > bytes_max())
             || self.items.len() >= BATCH_COMMANDS_MAX
     }
 
