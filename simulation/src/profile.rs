@@ -147,6 +147,10 @@ const OUTAGES: FaultMix = &[
     (1, backups::archive_outage),
 ];
 
+/// Faults that lose no acknowledged write without fsync, because the page cache survives them.
+const PROCESS_KILLS: FaultMix =
+    &[(3, crashes::kill_all), (2, crashes::kill), (3, disks::slow_sync), (1, network::partition)];
+
 impl FaultProfile {
     /// Every profile with its weight in the random choice.
     const ALL: [(u64, FaultProfile); 19] = [
@@ -233,14 +237,9 @@ impl FaultProfile {
             | FaultProfile::Upgrades
             | FaultProfile::Divergence
             | FaultProfile::RedisReplica => OUTAGES,
-            // Without fsync, acknowledged writes survive only while the leader stays up.
+            // Without fsync, acknowledged writes survive a power loss only while the leader stays up.
             FaultProfile::Unsynced => &[(1, crashes::crash_follower)],
-            FaultProfile::UnsyncedKills => &[
-                (3, crashes::kill_all),
-                (2, crashes::kill),
-                (3, disks::slow_sync),
-                (1, network::partition),
-            ],
+            FaultProfile::UnsyncedKills => PROCESS_KILLS,
             FaultProfile::Losses => {
                 &[(4, file_loss::lose_files), (1, crashes::crash_all), (1, crashes::kill)]
             }
