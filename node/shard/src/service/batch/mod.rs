@@ -49,8 +49,8 @@ pub(crate) const LARGE_BATCH_BYTES: usize = 1 << 20;
 
 /// A batch above this size accepts no more commands. A single command may be larger.
 const BATCH_BYTES_MAX: usize = 16 << 20;
-/// The same limit for a batch with scripts, and for all such batches in flight together. Their
-/// requests are not in the log, so they count toward `maxmemory`. Evictions queue behind them.
+/// The size limit of a batch with scripts, and of all such batches in flight together. Script
+/// requests are not in the log, so they count toward `maxmemory`, and they delay evictions.
 pub(crate) const SCRIPT_BYTES_MAX: usize = 2 << 20;
 /// A batch is also full at this many commands. Even a short write can allocate several KiB, by
 /// converting a compact collection, and memory is measured only between batches.
