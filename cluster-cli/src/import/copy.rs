@@ -55,12 +55,15 @@ const OUTAGE_TIMEOUT: Duration = Duration::from_mins(1);
 /// How long any other condition may prevent finishing.
 const STALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// The time for one attempt to catch up while clients keep writing.
-pub const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the final check may take after Ctrl-C. Exceeds [`STALL_TIMEOUT`], so that the error
+/// names a condition that persists.
+pub const FINAL_CHECK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// When copying stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StopCondition {
-    /// At Ctrl-C.
+    /// When the target has caught up after Ctrl-C.
     Interrupt,
     /// When the target has caught up.
     CaughtUp,
@@ -183,7 +186,7 @@ impl<'a> Copier<'a> {
     ) -> CliResult<Option<CutoverResult>> {
         let (mut polled_at, mut attempted_at) = (Instant::now(), None::<Instant>);
         let (mut full_copy_at, mut stall) = (Instant::now(), StallDetector::default());
-        let mut ownership = BTreeMap::new();
+        let (mut ownership, mut had_full_copy) = (BTreeMap::new(), false);
         loop {
             if polled_at.elapsed() >= POLL_INTERVAL {
                 self.source.poll().await?;
@@ -192,19 +195,20 @@ impl<'a> Copier<'a> {
             }
             let made_progress = self.step(false).await?;
             let has_full_copy = self.is_full_copy_done();
-            self.show_progress(has_full_copy);
+            had_full_copy |= has_full_copy;
             if !has_full_copy {
                 full_copy_at = Instant::now();
             }
-            if interrupt.is_interrupted.get() {
-                let caught_up = match stop_at {
-                    StopCondition::Interrupt if has_full_copy => {
-                        self.catch_up(CATCH_UP_TIMEOUT).await?
-                    }
-                    _ => Err("interrupted".to_owned()),
-                };
-                return caught_up.map(|()| None).map_err(CliError::unfinished);
-            }
+            let stop_at = if !interrupt.is_interrupted.get() {
+                self.show_progress(has_full_copy);
+                stop_at
+            } else if stop_at == StopCondition::Interrupt && had_full_copy {
+                // Slots that a topology change has invalidated since then are copied again.
+                self.progress.step("final check; press Ctrl-C again to abort");
+                StopCondition::CaughtUp
+            } else {
+                return Err(CliError::unfinished("interrupted"));
+            };
             let doublings =
                 (full_copy_at.elapsed().as_millis() / LIMIT_DOUBLING_INTERVAL.as_millis()).min(16);
             let is_due =

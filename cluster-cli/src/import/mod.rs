@@ -41,7 +41,7 @@ use serde_json::json;
 use tokio::{signal::ctrl_c, task::LocalSet, time::sleep};
 
 use self::{
-    copy::{CATCH_UP_TIMEOUT, Copier, InterruptState, StopCondition},
+    copy::{Copier, FINAL_CHECK_TIMEOUT, InterruptState, StopCondition},
     cutover::CutoverResult,
     info::fetch_info,
     layout::LayoutWatcher,
@@ -158,7 +158,7 @@ async fn copy(
         let interrupt = InterruptState::default();
         let result = tokio::select! {
             result = copier.run(stop_at, &interrupt) => result,
-            () = wait_for_interrupt(stop_at, &interrupt) => Err(CliError::unfinished("interrupted")),
+            reason = wait_for_interrupt(stop_at, &interrupt) => Err(CliError::unfinished(reason)),
         };
         match result {
             Ok(cutover) => Ok((copier.copied_keys, copier.copied_changes, cutover)),
@@ -200,21 +200,22 @@ async fn copy(
     Ok(())
 }
 
-/// Waits for Ctrl-C, and returns when the copier is to be canceled. A copier that replicates until
-/// Ctrl-C first gets time to catch up, unless Ctrl-C is pressed again. A cutover in progress is
-/// never canceled.
-async fn wait_for_interrupt(stop_at: StopCondition, interrupt: &InterruptState) {
+/// Waits for Ctrl-C, and returns the reason when the copier is to be canceled. A copier that
+/// replicates until Ctrl-C first gets time to catch up, unless Ctrl-C is pressed again. A cutover in
+/// progress is never canceled.
+async fn wait_for_interrupt(stop_at: StopCondition, interrupt: &InterruptState) -> &'static str {
     let _ = ctrl_c().await;
     interrupt.is_interrupted.set(true);
     if stop_at == StopCondition::Interrupt {
         tokio::select! {
             _ = ctrl_c() => {}
-            () = sleep(2 * CATCH_UP_TIMEOUT) => {}
+            () = sleep(FINAL_CHECK_TIMEOUT) => return "the final check has timed out",
         }
     }
     while interrupt.is_cutting_over.get() {
         sleep(Duration::from_millis(10)).await;
     }
+    "interrupted"
 }
 
 /// Prints what would be copied, for `--dry-run`.

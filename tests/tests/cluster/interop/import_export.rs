@@ -145,6 +145,27 @@ fn cut_over_includes_a_master_that_had_no_slots() {
 }
 
 #[test]
+fn final_check_waits_for_the_copy_of_a_slot_that_has_just_moved() {
+    let (foreign, quoris) =
+        (ForeignCluster::start(Product::Redis8, 2), Cluster::start(1, 1, &STABLE_FLAGS));
+    query_ok(foreign.address(0), "SET k 1");
+    let mut import =
+        BackgroundCli::start("import", foreign.address(0), quoris.nodes[0].address(), &[]);
+    import.wait_until_replicating();
+    // The import cannot read from the new owner until its full sync has ended.
+    query_ok(foreign.address(1), "CONFIG SET repl-diskless-sync-delay 1000");
+    foreign.begin_migration(&foreign.slot_of("k"), 0, 1);
+    foreign.end_migration(&foreign.slot_of("k"), 0, 1);
+    query_ok(foreign.address(1), "SET k 2");
+    wait_for_info(foreign.address(1), "connected_slaves:1");
+    import.send_interrupt();
+    import.wait_for_output("final check");
+    query_ok(foreign.address(1), "CONFIG SET repl-diskless-sync-delay 0");
+    assert_success(import.wait_for_exit());
+    assert_same(&foreign.addresses(), &quoris.addresses());
+}
+
+#[test]
 fn import_does_not_succeed_while_a_slot_is_open() {
     let (foreign, quoris) =
         (ForeignCluster::start(Product::Redis7, 2), Cluster::start(1, 1, &STABLE_FLAGS));

@@ -203,15 +203,24 @@ impl BackgroundCli {
 
     /// Waits until the first copy is complete.
     pub fn wait_until_replicating(&mut self) {
-        wait::until("cluster-cli is replicating", || {
+        self.wait_for_output("replicating");
+    }
+
+    /// Fails if the process exits first.
+    pub fn wait_for_output(&mut self, text: &str) {
+        wait::until(&format!("cluster-cli prints '{text}'"), || {
             assert!(self.process.try_wait().unwrap().is_none(), "{}", self.output());
-            self.output().contains("replicating").then_some(())
+            self.output().contains(text).then_some(())
         });
+    }
+
+    pub fn send_interrupt(&self) {
+        run("kill", &["-INT", &self.process.id().to_string()], "");
     }
 
     /// Sends SIGINT and waits for the exit code and the output.
     pub fn interrupt(self) -> (Option<i32>, String) {
-        run("kill", &["-INT", &self.process.id().to_string()], "");
+        self.send_interrupt();
         self.wait_for_exit()
     }
 
