@@ -88,6 +88,13 @@ const MUTANTS: &[Mutant] = &[
         replacement: "ORIGINAL && !ENABLED",
     },
     Mutant {
+        description: "without persistence, the successor of a resuming leader does not resume",
+        arguments: "--profile data-loss",
+        file: "node/consensus/src/resume/mod.rs",
+        original: "term >= self.term()",
+        replacement: "ORIGINAL && !ENABLED",
+    },
+    Mutant {
         description: "a broken pubsub connection is never probed",
         arguments: "--profile outages --workload pub-sub",
         file: "node/bus/src/client/peers.rs",

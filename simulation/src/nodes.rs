@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quoris_commands::Server;
+use quoris_consensus::Role;
 use quoris_shard::{ENGINE_VERSION, testing};
 use quoris_storage::{Disk as _, MemoryDisk};
 use quoris_topology::migration::Phase;
@@ -316,9 +317,12 @@ impl Nodes {
         self.members().all(|(_, node)| node.shard.cluster().view.topology().migrations().is_empty())
     }
 
-    /// Returns whether a node is resuming its shard after a quorum has restarted.
-    pub fn is_any_resuming(&self) -> bool {
-        self.members().any(|(_, node)| node.shard.try_group().is_some_and(|it| it.is_resuming()))
+    /// The members whose shard is resuming after a quorum has restarted, with their roles.
+    pub fn resuming(&self) -> impl Iterator<Item = (usize, Role)> + '_ {
+        self.members().filter_map(|(index, node)| {
+            let group = node.shard.try_group().filter(|group| group.is_resuming())?;
+            Some((index, group.watch().borrow().role))
+        })
     }
 
     /// A member whose shard has stopped because a vote could not be stored.

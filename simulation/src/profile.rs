@@ -284,6 +284,7 @@ impl FaultProfile {
             FaultProfile::DataLoss => &[
                 (3, crashes::crash_majority),
                 (2, crashes::crash_all),
+                (2, restarts::interrupt_resume),
                 (2, crashes::crash_leader),
                 (1, crashes::kill),
                 (2, disks::full),

@@ -5,6 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 use std::time::Duration;
 
+use quoris_consensus::Role;
 use quoris_engine::version::SESSIONS;
 
 use crate::faults::{self, Fault, ScheduledFault, migrations};
@@ -294,6 +295,9 @@ impl Run<'_> {
             run.harness.nodes.migrations_finished()
         })?;
         if self.spec.is_in_memory {
+            self.step_until("no node is resuming", |run| {
+                run.harness.nodes.resuming().next().is_none()
+            })?;
             self.step_until("the slots match the topology", |run| {
                 run.harness.nodes.slots_match_topology()
             })?;
@@ -441,7 +445,10 @@ impl Run<'_> {
         }
         self.active_faults.iter().for_each(|fault| fault.after_step(&mut self.harness));
         faults::disasters::recover_from_safe_mode(&mut self.harness);
-        if self.profile == FaultProfile::DataLoss && self.harness.nodes.is_any_resuming() {
+        let leads_or_campaigns = |(_, role)| matches!(role, Role::Leader | Role::Candidate);
+        if self.profile == FaultProfile::DataLoss
+            && self.harness.nodes.resuming().any(leads_or_campaigns)
+        {
             self.operations_before_loss = self.history.operation_count();
         }
         if self.spec.is_in_memory

@@ -1,11 +1,13 @@
-//! Restarts of nodes with `persistence none` and their full disks, which must not lose an
-//! acknowledged write. Each is skipped unless the shard has caught up after the previous one.
+//! Restarts of nodes with `persistence none` and their full disks. Except for [`InterruptResume`],
+//! they must not lose an acknowledged write, and each is skipped unless the shard has caught up
+//! after the previous one.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_commands::Server;
+use quoris_consensus::Role;
 use tokio::time::sleep;
 
 use super::disasters::majority_of;
@@ -46,6 +48,20 @@ struct FailoverWithFullFollowers {
     /// Whether the disk of `member` keeps its free space.
     spares_member: bool,
     full_nodes: RefCell<Vec<usize>>,
+}
+
+/// Crashes all nodes, and restarts only one shard, which may leave the topology group without a
+/// quorum. Its resuming leader crashes as soon as the followers can elect a successor.
+#[derive(Debug)]
+struct InterruptResume {
+    /// A member of the shard.
+    member: usize,
+    members: RefCell<Vec<usize>>,
+}
+
+pub fn interrupt_resume(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    let member = pick_index(rng, spec.shards * spec.nodes_per_shard);
+    Rc::new(InterruptResume { member, members: RefCell::default() })
 }
 
 pub fn fail_over_with_full_followers(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
@@ -126,6 +142,31 @@ impl Fault for Restart {
     }
 }
 
+impl Fault for InterruptResume {
+    fn begin(&self, harness: &mut Harness) {
+        let members = replicas(harness, self.member).into_iter().map(|(index, _)| index);
+        self.members.replace(members.collect());
+        (0..harness.nodes.names().len()).for_each(|it| harness.nodes.crash(&mut harness.sim, it));
+        self.members.borrow().iter().for_each(|it| harness.nodes.restart(&mut harness.sim, *it));
+    }
+
+    fn after_step(&self, harness: &mut Harness) {
+        let members = self.members.borrow().clone();
+        let is_leader = |(index, role): &_| *role == Role::Leader && members.contains(index);
+        let Some((leader, _)) = harness.nodes.resuming().find(is_leader) else { return };
+        let replicas = replicas(harness, leader);
+        if replicas.iter().all(|(_, it)| it.shard.try_group().is_some_and(|it| it.is_voter())) {
+            harness.log(&format!("crashing the resuming leader node{leader}"));
+            harness.nodes.crash(&mut harness.sim, leader);
+            self.members.take();
+        }
+    }
+
+    fn end(&self, harness: &mut Harness) {
+        harness.nodes.restart_stopped(&mut harness.sim);
+    }
+}
+
 impl Fault for FillDisks {
     fn begin(&self, harness: &mut Harness) {
         if !is_redundant(harness) {
@@ -153,7 +194,8 @@ impl Fault for FailoverWithFullFollowers {
             return;
         }
         let is_spared = |index| self.spares_member && index == self.member;
-        let followers = self.replicas(harness).into_iter().filter(|(_, it)| !it.shard.is_leader());
+        let followers =
+            replicas(harness, self.member).into_iter().filter(|(_, it)| !it.shard.is_leader());
         let nodes: Vec<_> =
             followers.map(|(index, _)| index).filter(|it| !is_spared(*it)).collect();
         harness.log(&format!("filling the disks of nodes {nodes:?}"));
@@ -199,26 +241,26 @@ impl Fault for FailoverWithFullFollowers {
 }
 
 impl FailoverWithFullFollowers {
-    /// The running members of the shard.
-    fn replicas(&self, harness: &Harness) -> Vec<(usize, Rc<Server>)> {
-        let member = harness.nodes.members().find(|(index, _)| *index == self.member);
-        let shard = member.map(|(_, it)| shard_of(&it));
-        harness.nodes.members().filter(|(_, it)| Some(shard_of(it)) == shard).collect()
-    }
-
     /// The leader, if all followers with the longest log avoid leadership.
     fn leader_to_crash(&self, harness: &Harness) -> Option<usize> {
         if self.full_nodes.borrow().is_empty() {
             return None;
         }
         let (leaders, followers): (Vec<_>, Vec<_>) =
-            self.replicas(harness).into_iter().partition(|(_, it)| it.shard.is_leader());
+            replicas(harness, self.member).into_iter().partition(|(_, it)| it.shard.is_leader());
         let last_index = |node: &Server| node.shard.status().last_index;
         let longest = followers.iter().map(|(_, it)| last_index(it)).max()?;
         let mut candidates = followers.iter().filter(|(_, it)| last_index(it) == longest);
         let is_due = candidates.all(|(_, it)| avoids_leadership(it)) && has_all_replicas(harness);
         leaders.first().map(|(index, _)| *index).filter(|_| is_due)
     }
+}
+
+/// The running members of the shard of the node with index `member`.
+fn replicas(harness: &Harness, member: usize) -> Vec<(usize, Rc<Server>)> {
+    let member = harness.nodes.members().find(|(index, _)| *index == member);
+    let shard = member.map(|(_, it)| shard_of(&it));
+    harness.nodes.members().filter(|(_, it)| Some(shard_of(it)) == shard).collect()
 }
 
 /// Whether the node has noticed its full disk, and still has its data.

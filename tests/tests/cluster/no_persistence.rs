@@ -180,6 +180,32 @@ fn full_restart_keeps_the_slots_and_the_configured_policy() {
     assert!(memory.contains("maxmemory_policy:allkeys-lru"), "{memory}");
 }
 
+/// Without a quorum of the topology group, the first leader cannot check its slots.
+#[test]
+fn successor_of_a_resuming_leader_does_not_serve_before_it_has_checked_its_slots() {
+    let mut cluster = Cluster::start(3, 3, &ARGUMENTS);
+    let members = cluster.members_of("key");
+    cluster.nodes.iter_mut().for_each(Node::kill);
+    members.iter().for_each(|node| cluster.nodes[*node].restart());
+    let wait_for_leader = |cluster: &Cluster, followers: usize| {
+        let with_role = |role: &'static str| {
+            members.iter().copied().filter(move |node| {
+                info(cluster.nodes[*node].address(), "quoris_role") == Some(role.to_owned())
+            })
+        };
+        wait::until("the shard has a leader whose followers vote", || {
+            with_role("leader").next().filter(|_| with_role("follower").count() == followers)
+        })
+    };
+    let first = wait_for_leader(&cluster, 2);
+    cluster.nodes[first].kill();
+    let successor = wait_for_leader(&cluster, 1);
+    let reply = query(cluster.nodes[successor].address(), "SET key 1").expect("the server replies");
+    assert!(reply.as_error().is_some(), "{reply:?}");
+    cluster.nodes.iter_mut().filter(|node| node.pid().is_none()).for_each(Node::restart);
+    assert_eq!(call_leader(&cluster, "key", "SET key 2 NX"), "OK");
+}
+
 #[test]
 fn recovery_keeps_the_slots_that_a_shard_received_before_it_resumed_empty() {
     let mut cluster = Cluster::start(2, 3, &ARGUMENTS);

@@ -19,7 +19,7 @@ mod transfer;
 
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 
 use openraft::async_runtime::watch::WatchReceiver as _;
@@ -153,12 +153,12 @@ impl GroupHandle {
         self.0.integrity.fault.needs_resync()
     }
 
-    /// Whether a quorum of a group in memory has restarted, and the group continues from this
-    /// node's log. That log may lack committed entries. Becomes true before the node is elected, and
-    /// stays so until it follows another leader or calls [`GroupHandle::finish_resume`].
+    /// Whether a quorum of a group in memory has restarted, so that its log may lack committed
+    /// entries. True on every leader from then on, until one calls [`GroupHandle::finish_resume`].
+    /// Followers learn of that call with a delay, so the next leader may have to repeat it.
     #[inline]
     pub fn is_resuming(&self) -> bool {
-        self.0.resumer.as_ref().is_some_and(|resumer| resumer.is_resuming.load(Ordering::Relaxed))
+        self.0.resumer.as_ref().is_some_and(|resumer| resumer.state.is_resuming())
     }
 
     /// While the disk is full, this node cannot record a membership, and on some file systems not
@@ -195,9 +195,11 @@ impl GroupHandle {
         *self.0.resumer.as_ref()?.resumed_at.lock().expect("the mutex is not poisoned")
     }
 
-    pub fn finish_resume(&self) {
+    /// Ends [`GroupHandle::is_resuming`]. The caller leads `term`, and has committed the entries
+    /// that make up for the lost ones.
+    pub fn finish_resume(&self, term: Term) {
         if let Some(resumer) = &self.0.resumer {
-            resumer.is_resuming.store(false, Ordering::Relaxed);
+            resumer.state.finish(term);
         }
     }
 

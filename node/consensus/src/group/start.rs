@@ -48,7 +48,7 @@ use crate::network::{AckRecorder, NetworkFactory, ReplicationCutoff};
 use crate::options::{GroupOptions, LogKind};
 use crate::outcome::{CommittedTags, OutcomeCallback};
 use crate::raft_state::RaftState;
-use crate::resume::Resumer;
+use crate::resume::{ResumeState, Resumer};
 use crate::service::{Member, SnapshotReceiver};
 use crate::snapshot_store::SnapshotStore;
 use crate::snapshot_stream::{SnapshotRequest, SnapshotSource};
@@ -159,7 +159,9 @@ impl GroupHandle {
             follower_clocks: follower_clocks.clone(),
             followers: followers.clone(),
         };
-        let start_future = start_raft(&options, env, (acks, &cutoff), &store, adapter);
+        let resume_state = ResumeState::default();
+        let views = LeaderViewSource::new(store.clone(), resume_state.clone());
+        let start_future = start_raft(&options, env, (acks, &cutoff, views), &store, adapter);
         let (raft, voters) = env.scope.run(start_future).await?;
 
         let voters = memory
@@ -190,7 +192,7 @@ impl GroupHandle {
                 peers: env.peers.clone(),
                 integrity: Arc::clone(&integrity),
                 leader_contact: leader_contact.clone(),
-                is_resuming: AtomicBool::new(false),
+                state: resume_state,
                 resumed_at: Mutex::default(),
             })
         });
@@ -383,11 +385,10 @@ const APPLY_QUEUE_MAX: u64 = 1 << 18;
 async fn start_raft(
     options: &GroupOptions,
     env: &GroupEnv,
-    (acks, cutoff): (AckRecorder, &ReplicationCutoff),
+    (acks, cutoff, views): (AckRecorder, &ReplicationCutoff, LeaderViewSource),
     store: &LogStore,
     adapter: MachineAdapter,
 ) -> Result<(Raft, BTreeSet<RaftId>), GroupError> {
-    let views = LeaderViewSource::new(store.clone());
     let network = NetworkFactory {
         views: views.clone(),
         route: options.route(),

@@ -43,6 +43,7 @@ use crate::fault::GroupFault;
 use crate::log::LogStore;
 use crate::machine_adapter::Raft;
 use crate::raft_state::{RaftState, Role};
+use crate::resume::ResumeState;
 use crate::snapshot_store::SnapshotStore;
 use crate::types::{LogId, TypeConfig, Vote, to_position};
 
@@ -340,12 +341,13 @@ impl Integrity {
 #[derive(Clone)]
 pub(crate) struct LeaderViewSource {
     store: LogStore,
+    pub(crate) resume_state: ResumeState,
     metrics: Arc<OnceLock<crate::watch::Receiver<RaftMetrics<TypeConfig>>>>,
 }
 
 impl LeaderViewSource {
-    pub(crate) fn new(store: LogStore) -> Self {
-        Self { store, metrics: Arc::default() }
+    pub(crate) fn new(store: LogStore, resume_state: ResumeState) -> Self {
+        Self { store, resume_state, metrics: Arc::default() }
     }
 
     /// Supplies the Raft instance, which is created after the network that holds this source.
@@ -353,7 +355,7 @@ impl LeaderViewSource {
         self.metrics.get_or_init(|| raft.metrics());
     }
 
-    /// The view for `follower`. This node must be the leader of `term`.
+    /// The view for `follower`. This node must be the leader of `term`, unless its log is in memory.
     pub(crate) fn view(&self, term: Term, follower: RaftId) -> wire::LeaderView {
         let acknowledged = self.metrics.get().and_then(|metrics| {
             let metrics = metrics.borrow_watched();
@@ -375,6 +377,7 @@ impl LeaderViewSource {
         wire::LeaderView {
             acknowledged: acknowledged.map(codec::log_id_to_wire),
             term_starts: starts.into_iter().map(to_wire).collect(),
+            is_resuming: self.resume_state.is_resuming(),
         }
     }
 }

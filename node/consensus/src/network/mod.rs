@@ -65,10 +65,11 @@ pub(crate) struct NetworkFactory {
 impl NetworkFactory {
     /// The summary of this leader's log with which it opens a stream, so that `follower` can detect
     /// lost entries. `None` once this node has been deposed, because its log may have changed
-    /// since.
+    /// since. A resuming node always sends one, because its entries may still be accepted.
     fn leader_view(&self, vote: &Vote, follower: RaftId) -> Option<wire::LeaderView> {
-        let term = self.lease.leader_term().filter(|term| *term == Term(vote.leader_id.term))?;
-        Some(self.views.view(term, follower))
+        let term = Term(vote.leader_id.term);
+        (self.lease.leader_term() == Some(term) || self.views.resume_state.is_resuming())
+            .then(|| self.views.view(term, follower))
     }
 }
 

@@ -19,6 +19,8 @@ pub(crate) struct ReplicaReport {
     /// It leads, or has recently heard from a leader.
     pub(crate) has_leader: bool,
     /// It has decided that the group resumes from its log.
+    pub(crate) is_survivor: bool,
+    /// See [`ResumeState`](super::ResumeState).
     pub(crate) is_resuming: bool,
 }
 

@@ -15,9 +15,9 @@
 //! If the leader is among the survivors, it keeps its term and nothing is lost.
 
 mod decision;
+mod state;
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use futures::future::join_all;
@@ -32,6 +32,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use self::decision::{Decision, ReplicaReport, Reports, decide, is_quorum, newest_membership};
+pub(crate) use self::state::ResumeState;
 use crate::codec;
 use crate::integrity::{Integrity, IntegrityEvent};
 use crate::leader_contact::LeaderContact;
@@ -47,8 +48,7 @@ pub(crate) struct Resumer {
     pub(crate) peers: Peers,
     pub(crate) integrity: Arc<Integrity>,
     pub(crate) leader_contact: LeaderContact,
-    /// See [`GroupHandle::is_resuming`](crate::GroupHandle::is_resuming).
-    pub(crate) is_resuming: AtomicBool,
+    pub(crate) state: ResumeState,
     pub(crate) resumed_at: Mutex<Option<Instant>>,
 }
 
@@ -78,8 +78,13 @@ impl Resumer {
                 Role::Leader => None,
                 _ if self.has_leader() => {
                     attempt = Attempt::default();
-                    self.choose(None);
-                    Some(self.timing.election_max)
+                    self.integrity.election_gate.set_survivor(None);
+                    if self.state.is_resuming() {
+                        self.finish_with_leader(&state).await;
+                        Some(self.timing.heartbeat)
+                    } else {
+                        Some(self.timing.election_max)
+                    }
                 }
                 _ => {
                     self.advance(&mut attempt).await;
@@ -103,6 +108,7 @@ impl Resumer {
             membership: Some(codec::membership_to_wire(report.membership.membership())),
             is_recovering: report.is_recovering,
             has_leader: report.has_leader,
+            is_survivor: report.is_survivor,
             is_resuming: report.is_resuming,
         }
     }
@@ -116,7 +122,8 @@ impl Resumer {
             membership: self.log.membership_store().newest(),
             is_recovering: self.integrity.election_gate.is_recovering(),
             has_leader: metrics.state.is_leader() || self.has_leader(),
-            is_resuming: self.is_resuming.load(Ordering::Relaxed),
+            is_survivor: self.integrity.election_gate.is_survivor(self.route.from),
+            is_resuming: self.state.is_resuming(),
         }
     }
 
@@ -130,10 +137,26 @@ impl Resumer {
         self.leader_contact.last().is_some_and(|contact_at| contact_at.elapsed() < time_limit)
     }
 
-    /// Sets the survivor from which the group resumes.
-    fn choose(&self, survivor: Option<RaftId>) {
-        self.is_resuming.store(survivor == Some(self.route.from), Ordering::Relaxed);
-        self.integrity.election_gate.set_survivor(survivor);
+    fn term(&self) -> Term {
+        Term(self.integrity.raft.metrics().borrow_watched().current_term)
+    }
+
+    /// Records that the leader of `term` is resuming the group. Ignores a deposed leader.
+    pub(crate) fn on_resuming_leader(&self, term: Term) {
+        if term >= self.term() {
+            self.state.begin(term);
+        }
+    }
+
+    /// Ends the resume on this follower if its leader has finished.
+    async fn finish_with_leader(&self, state: &RaftState) {
+        let Some(leader) = state.leader.filter(|leader| *leader != self.route.from) else { return };
+        let Some(report) = self.ask(leader).await else { return };
+        // A leader that has restarted keeps its term, but not its `ResumeState`.
+        let has_finished = !report.is_resuming && !report.is_recovering;
+        if has_finished && report.term == state.term && self.term() == state.term {
+            self.state.finish(state.term);
+        }
     }
 
     async fn on_elected(&self, attempt: Attempt) {
@@ -157,7 +180,7 @@ impl Resumer {
 
     /// Collects the reports and acts on them.
     async fn advance(&self, attempt: &mut Attempt) {
-        let me = self.route.from;
+        let (me, gate) = (self.route.from, &self.integrity.election_gate);
         attempt.known_voters.extend(self.log.membership_store().newest().voter_ids());
         let mut reports = self.ask_all(attempt.known_voters.clone()).await;
         reports.insert(me, self.report());
@@ -171,7 +194,8 @@ impl Resumer {
             .then(|| attempt.quorum_lost_at.unwrap_or_else(Instant::now));
         match decision {
             Decision::ResumeFrom(survivor) if survivor == me => {
-                self.choose(Some(me));
+                self.state.begin(self.term());
+                gate.set_survivor(Some(me));
                 // The entry at index 0 holds no data.
                 let last = reports[&me].last.filter(|last| last.index > 0);
                 let last_index = last.map(|last| LogIndex(last.index));
@@ -181,15 +205,13 @@ impl Resumer {
             // The survivor must know that it resumes the group before it is elected.
             Decision::ResumeFrom(survivor) => {
                 attempt.event = None;
-                self.choose(reports[&survivor].is_resuming.then_some(survivor));
+                gate.set_survivor(reports[&survivor].is_survivor.then_some(survivor));
             }
             Decision::Discard => {
                 self.integrity.fault.raise_resync("this node's log lacks the newest membership");
             }
             // Votes that were granted earlier may still elect this node.
-            Decision::Wait | Decision::WaitForSurvivors => {
-                self.integrity.election_gate.set_survivor(None);
-            }
+            Decision::Wait | Decision::WaitForSurvivors => gate.set_survivor(None),
         }
     }
 
@@ -213,6 +235,7 @@ impl Resumer {
             membership: membership.transpose().ok()?.unwrap_or_default(),
             is_recovering: reply.is_recovering,
             has_leader: reply.has_leader,
+            is_survivor: reply.is_survivor,
             is_resuming: reply.is_resuming,
         })
     }

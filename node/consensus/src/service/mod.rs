@@ -20,7 +20,7 @@ use openraft::{RaftMetrics, ReadPolicy};
 use quoris_bus::{RaftHandler, wait_until_true};
 use quoris_proto::raft as wire;
 use quoris_proto::raft::raft_server::Raft;
-use quoris_types::LogIndex;
+use quoris_types::{LogIndex, Term};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
@@ -254,6 +254,11 @@ async fn check_against_leader(
     leader: Vote,
     view: Option<wire::LeaderView>,
 ) -> Result<(), Status> {
+    if let Some(resumer) = &member.resumer
+        && view.as_ref().is_some_and(|view| view.is_resuming)
+    {
+        resumer.on_resuming_leader(Term(leader.leader_id.term));
+    }
     member.integrity.check_against_leader(leader, view).await.map_err(unavailable)
 }
 

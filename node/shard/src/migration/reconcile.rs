@@ -3,8 +3,8 @@
 //! A shard that resumes after a quorum has restarted may have forgotten migrations: it can serve a
 //! slot that has left, or refuse one that has arrived. The topology is durable, so it decides. Before
 //! the resuming leader serves clients, it cancels the shard's undecided jobs, whose transfers may be
-//! incomplete, and corrects the slots that are in no job. Every later leader corrects the rest once
-//! their jobs have settled.
+//! incomplete, and corrects the slots that are in no job. If it loses its leadership first, its
+//! successor does so. Every later leader corrects the rest once their jobs have settled.
 
 use quoris_engine::{Engine, Slot, SlotSet, SlotState};
 use quoris_topology::migration::{Phase, Step};
@@ -40,6 +40,7 @@ impl Migrations {
     async fn reconcile_once(&self, is_resuming: bool) -> Option<()> {
         let (access, cluster) = (&self.access, &self.access.cluster);
         let (group, shard) = (access.group.get(), cluster.view.shard_id());
+        let term = group.leader_term()?;
         let plan = || {
             let engine = access
                 .engine
@@ -50,7 +51,6 @@ impl Migrations {
         };
         // A disaster recovery changes the slots itself, and needs a shard that serves.
         if !cluster.membership.is_recovery_pending() && (is_resuming || !plan()?.is_empty()) {
-            let term = group.leader_term()?;
             let deadline = Instant::now() + cluster.peers.timing().quorum_timeout();
             cluster.proposer.catch_up(deadline).await.then_some(())?;
             let topology = cluster.view.topology();
@@ -71,7 +71,7 @@ impl Migrations {
             }
         }
         if is_resuming {
-            group.finish_resume();
+            group.finish_resume(term);
             self.holds.retry_parked();
         }
         Some(())
