@@ -143,12 +143,18 @@ pub fn recover_from_safe_mode(harness: &mut Harness) {
     }
 }
 
-/// Returns the topology unless a recovery is running, or a member is down so that its log cannot be
-/// inspected.
+/// Returns the topology unless a recovery is running, a member is down so that its log cannot be
+/// inspected, or a member has not received the topology group's log, for which `cluster-cli create`
+/// would still wait.
 fn undisturbed_topology(harness: &Harness) -> Option<Rc<Topology>> {
     let topology = harness.nodes.topology().filter(|_| !harness.is_recovering.get())?;
-    let are_all_running = harness.nodes.members().count() >= topology.nodes().len();
-    are_all_running.then_some(topology)
+    let has_topology_log = |(_, node): &(usize, Rc<Server>)| {
+        let group = node.shard.cluster().groups.topology_group();
+        group.is_some_and(|group| group.status().last_index.is_some())
+    };
+    let are_all_ready =
+        harness.nodes.members().filter(has_topology_log).count() >= topology.nodes().len();
+    are_all_ready.then_some(topology)
 }
 
 fn lose(harness: &mut Harness, victims: &[usize]) {
