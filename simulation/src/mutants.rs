@@ -91,7 +91,7 @@ const MUTANTS: &[Mutant] = &[
         description: "without persistence, the successor of a resuming leader does not resume",
         arguments: "--profile data-loss",
         file: "node/consensus/src/resume/mod.rs",
-        original: "term >= self.term()",
+        original: "if term >= self.term()",
         replacement: "ORIGINAL && !ENABLED",
     },
     Mutant {

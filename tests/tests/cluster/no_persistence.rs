@@ -207,6 +207,20 @@ fn successor_of_a_resuming_leader_does_not_serve_before_it_has_checked_its_slots
 }
 
 #[test]
+fn failover_just_after_a_resume_does_not_need_the_topology_group() {
+    let mut cluster = Cluster::start(3, 3, &ARGUMENTS);
+    let members = cluster.members_of("key");
+    members.iter().for_each(|node| cluster.nodes[*node].kill());
+    members.iter().for_each(|node| cluster.nodes[*node].restart());
+    members.iter().for_each(|node| wait_until_voting(&cluster.nodes[*node], 0));
+    assert_eq!(call_leader(&cluster, "key", "SET key 1"), "OK");
+    let leader = cluster.leader_of("key");
+    let others = (0..cluster.nodes.len()).filter(|node| !members.contains(node));
+    [leader].into_iter().chain(others).for_each(|node| cluster.nodes[node].kill());
+    assert_eq!(call_leader(&cluster, "key", "GET key"), "1");
+}
+
+#[test]
 fn recovery_keeps_the_slots_that_a_shard_received_before_it_resumed_empty() {
     let mut cluster = Cluster::start(2, 3, &ARGUMENTS);
     // The key is in slot 12539.

@@ -155,7 +155,7 @@ impl GroupHandle {
 
     /// Whether a quorum of a group in memory has restarted, so that its log may lack committed
     /// entries. True on every leader from then on, until one calls [`GroupHandle::finish_resume`].
-    /// Followers learn of that call with a delay, so the next leader may have to repeat it.
+    /// If that leader fails before its next entry commits, its successor may have to call it again.
     #[inline]
     pub fn is_resuming(&self) -> bool {
         self.0.resumer.as_ref().is_some_and(|resumer| resumer.state.is_resuming())

@@ -355,6 +355,12 @@ impl LeaderViewSource {
         self.metrics.get_or_init(|| raft.metrics());
     }
 
+    /// See [`wire::AppendRequest::is_resume_finished`].
+    #[inline]
+    pub(crate) fn is_resume_finished(&self) -> bool {
+        matches!(self.store, LogStore::Memory(_)) && !self.resume_state.is_resuming()
+    }
+
     /// The view for `follower`. This node must be the leader of `term`, unless its log is in memory.
     pub(crate) fn view(&self, term: Term, follower: RaftId) -> wire::LeaderView {
         let acknowledged = self.metrics.get().and_then(|metrics| {

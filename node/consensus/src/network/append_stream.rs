@@ -160,12 +160,14 @@ impl AppendStream {
     pub(super) fn send(
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
+        is_resume_finished: bool,
         route: &wire::Route,
         view: impl FnOnce() -> Option<wire::LeaderView>,
     ) -> Result<(), Status> {
         let route = self.is_first_request().then(|| route.clone());
         let (term, sent_at) = (request.vote.leader_id.term, self.acks.clock.boot_time());
         let mut request = encode_request(request, route);
+        request.is_resume_finished = is_resume_finished;
         if self.is_first_request() {
             request.view = view();
         }

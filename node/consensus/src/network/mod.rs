@@ -244,7 +244,8 @@ where
                     self.next_index.get_or_insert(LogIndex(next));
                     let vote = request.vote;
                     let view = || factory.leader_view(&vote, route.to);
-                    if let Err(status) = append_stream.send(request, route, view) {
+                    let is_finished = factory.views.is_resume_finished();
+                    if let Err(status) = append_stream.send(request, is_finished, route, view) {
                         return Some(Err(status));
                     }
                     if append_stream.is_catching_up() {

@@ -20,8 +20,6 @@ pub(crate) struct ReplicaReport {
     pub(crate) has_leader: bool,
     /// It has decided that the group resumes from its log.
     pub(crate) is_survivor: bool,
-    /// See [`ResumeState`](super::ResumeState).
-    pub(crate) is_resuming: bool,
 }
 
 pub(super) type Reports = BTreeMap<RaftId, ReplicaReport>;

@@ -79,12 +79,7 @@ impl Resumer {
                 _ if self.has_leader() => {
                     attempt = Attempt::default();
                     self.integrity.election_gate.set_survivor(None);
-                    if self.state.is_resuming() {
-                        self.finish_with_leader(&state).await;
-                        Some(self.timing.heartbeat)
-                    } else {
-                        Some(self.timing.election_max)
-                    }
+                    Some(self.timing.election_max)
                 }
                 _ => {
                     self.advance(&mut attempt).await;
@@ -109,7 +104,6 @@ impl Resumer {
             is_recovering: report.is_recovering,
             has_leader: report.has_leader,
             is_survivor: report.is_survivor,
-            is_resuming: report.is_resuming,
         }
     }
 
@@ -123,7 +117,6 @@ impl Resumer {
             is_recovering: self.integrity.election_gate.is_recovering(),
             has_leader: metrics.state.is_leader() || self.has_leader(),
             is_survivor: self.integrity.election_gate.is_survivor(self.route.from),
-            is_resuming: self.state.is_resuming(),
         }
     }
 
@@ -148,14 +141,15 @@ impl Resumer {
         }
     }
 
-    /// Ends the resume on this follower if its leader has finished.
-    async fn finish_with_leader(&self, state: &RaftState) {
-        let Some(leader) = state.leader.filter(|leader| *leader != self.route.from) else { return };
-        let Some(report) = self.ask(leader).await else { return };
-        // A leader that has restarted keeps its term, but not its `ResumeState`.
-        let has_finished = !report.is_resuming && !report.is_recovering;
-        if has_finished && report.term == state.term && self.term() == state.term {
-            self.state.finish(state.term);
+    /// Records that the leader of `term` is not resuming the group. A survivor ignores it, because
+    /// its campaign may still depose that leader.
+    #[inline]
+    pub(crate) fn on_finished_leader(&self, term: Term) {
+        if self.state.is_resuming()
+            && term >= self.term()
+            && !self.integrity.election_gate.is_survivor(self.route.from)
+        {
+            self.state.finish(term);
         }
     }
 
@@ -236,7 +230,6 @@ impl Resumer {
             is_recovering: reply.is_recovering,
             has_leader: reply.has_leader,
             is_survivor: reply.is_survivor,
-            is_resuming: reply.is_resuming,
         })
     }
 

@@ -12,8 +12,8 @@ const NONE: u64 = 0;
 ///
 /// The survivor sets it before it campaigns. A resuming leader announces it ahead of its first entry
 /// or snapshot, and only a node with one of these can succeed that leader in an ordinary election.
-/// The successor therefore resumes too. A follower clears it when its leader reports that it has
-/// finished.
+/// The successor therefore resumes too. Once the leader has finished, each of its append requests
+/// clears the state, so a successor that has an acknowledged write does not resume again.
 ///
 /// Holds the newest term in which the group was seen resuming, plus one. Cheap to clone.
 #[derive(Clone, Debug, Default)]

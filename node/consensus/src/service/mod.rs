@@ -73,7 +73,12 @@ impl Raft for RaftService {
         let (follower, unregistered) = (member.clone(), member.unregistered.clone());
         let requests = chunking::reassemble(messages).map(move |request| {
             let now = Instant::now();
-            let request = decode_append_request(request?)?;
+            let request = request?;
+            let is_resume_finished = request.is_resume_finished;
+            let request = decode_append_request(request)?;
+            if let Some(resumer) = member.resumer.as_ref().filter(|_| is_resume_finished) {
+                resumer.on_finished_leader(Term(request.vote.leader_id.term));
+            }
             // A deposed leader must not keep the election timer from running.
             if request.vote.leader_id.term >= member.raft.metrics().borrow_watched().current_term {
                 member.leader_contact.record(now);
