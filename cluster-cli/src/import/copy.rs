@@ -186,7 +186,7 @@ impl<'a> Copier<'a> {
     ) -> CliResult<Option<CutoverResult>> {
         let (mut polled_at, mut attempted_at) = (Instant::now(), None::<Instant>);
         let (mut full_copy_at, mut stall) = (Instant::now(), StallDetector::default());
-        let (mut ownership, mut had_full_copy) = (BTreeMap::new(), false);
+        let (mut ownership, mut is_first_copy_done) = (BTreeMap::new(), false);
         loop {
             if polled_at.elapsed() >= POLL_INTERVAL {
                 self.source.poll().await?;
@@ -195,14 +195,14 @@ impl<'a> Copier<'a> {
             }
             let made_progress = self.step(false).await?;
             let has_full_copy = self.is_full_copy_done();
-            had_full_copy |= has_full_copy;
+            is_first_copy_done |= has_full_copy;
             if !has_full_copy {
                 full_copy_at = Instant::now();
             }
             let stop_at = if !interrupt.is_interrupted.get() {
                 self.show_progress(has_full_copy);
                 stop_at
-            } else if stop_at == StopCondition::Interrupt && had_full_copy {
+            } else if stop_at == StopCondition::Interrupt && is_first_copy_done {
                 // Slots that a topology change has invalidated since then are copied again.
                 self.progress.step("final check; press Ctrl-C again to abort");
                 StopCondition::CaughtUp
