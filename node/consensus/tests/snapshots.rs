@@ -1,4 +1,4 @@
-//! Snapshots that cannot be written, and snapshots that cannot be read.
+//! Snapshots that cannot be written, cannot be read, or are not needed.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -7,11 +7,17 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use quoris_consensus::{GroupError, GroupHandle};
+use quoris_proto::raft as wire;
+use quoris_proto::raft::raft_client::RaftClient;
 use quoris_storage::disk::Fault;
 use quoris_storage::{OpenMode, read_file};
+use tonic::Request;
+use tonic::transport::Endpoint;
 
 use crate::common::cluster::Cluster;
-use crate::common::{ClusterSetup, Node, NodeConfig, RecordingMachine, TestAddressBook, run};
+use crate::common::{
+    CLUSTER, ClusterSetup, Node, NodeConfig, RecordingMachine, SECRET, TestAddressBook, run,
+};
 
 /// Starts a single-node group and waits until the node leads.
 async fn start_single_node(retained_bytes: u64) -> (NodeConfig, Node) {
@@ -148,5 +154,41 @@ fn full_disk_fails_only_the_snapshot() {
         assert!(!node.group.snapshot_status().is_failing);
         node.power_fail(&config).await;
         config.start().await.wait_for_applied(2).await;
+    });
+}
+
+/// The stream has no data, so an attempt to install the snapshot would fail.
+#[test]
+fn follower_skips_a_snapshot_whose_entries_it_has() {
+    run(async {
+        let cluster = Cluster::start(3, ClusterSetup::default()).await;
+        let last = cluster.write("one").await;
+        cluster.wait_for_agreement(1).await;
+        let leader = cluster.leader().await.id;
+        let follower = cluster.nodes.values().find(|node| node.id != leader).unwrap();
+        let term = follower.group.status().raft_state.term.0;
+        let header = wire::SnapshotHeader {
+            route: Some(wire::Route {
+                cluster_id: CLUSTER.to_owned(),
+                group_id: "shard".to_owned(),
+                from: leader,
+                to: follower.id,
+                is_in_memory: false,
+            }),
+            // A later term is accepted even if there has been an election meanwhile.
+            vote: Some(wire::Vote { term: term + 100, node: leader, committed: true }),
+            last: Some(wire::LogId { term: last.term.0, index: last.index.0 }),
+            membership: Some(wire::Membership::default()),
+            total_bytes: 100,
+            ..Default::default()
+        };
+        let (vote, part) = (header.vote, Some(wire::snapshot_chunk::Part::Header(header)));
+        let mut request = Request::new(futures::stream::iter([wire::SnapshotChunk { part }]));
+        request.metadata_mut().insert("quoris-secret", SECRET.parse().unwrap());
+        let address = cluster.address_book.0.lock().unwrap()[&follower.id];
+        let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();
+        let mut client = RaftClient::new(endpoint.connect().await.unwrap());
+        assert_eq!(client.install_snapshot(request).await.unwrap().into_inner().vote, vote);
+        assert_eq!(follower.machine.borrow().restore_count, 0);
     });
 }

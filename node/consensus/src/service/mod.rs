@@ -170,6 +170,10 @@ impl Raft for RaftService {
             )?,
         };
         check_applied_not_superseded(&member, vote, meta.last_log_id.into_iter())?;
+        if has_entry(&member, vote, meta.last_log_id).await? {
+            let vote = Some(codec::vote_to_wire(&vote));
+            return Ok(Response::new(wire::SnapshotReply { vote }));
+        }
         let snapshot = if let Some(resumer) = &member.resumer {
             resumer.log.membership_store().record(&meta.last_membership).await?;
             member.integrity.expect_snapshot(vote, meta.last_log_id.map(to_position));
@@ -265,6 +269,22 @@ async fn check_against_leader(
         resumer.on_resuming_leader(Term(leader.leader_id.term));
     }
     member.integrity.check_against_leader(leader, view).await.map_err(unavailable)
+}
+
+/// Whether this node accepts `leader` and has stored the log through `last`.
+///
+/// A late rejection of a heartbeat can make the leader send a snapshot that the follower does not
+/// need. openraft would install it unless it is committed here, and would then count the entries
+/// after it as not written.
+async fn has_entry(member: &Member, leader: Vote, last: Option<LogId>) -> Result<bool, Status> {
+    let request = AppendEntriesRequest {
+        vote: leader,
+        prev_log_id: last,
+        leader_commit: None,
+        entries: Vec::new(),
+    };
+    let reply = member.scope.run(member.raft.append_entries(request)).await;
+    Ok(reply.map_err(unavailable)?.is_success())
 }
 
 fn refuse_if_recovering(member: &Member) -> Result<(), Status> {
