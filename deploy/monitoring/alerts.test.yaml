@@ -88,19 +88,19 @@ tests:
   - name: the memory alert fires only for Quoris nodes that cannot evict
     interval: 1m
     input_series:
-      - series: redis_memory_used_bytes{job="quoris", instance="a:9121", port="6379"}
+      - series: redis_memory_used_dataset_bytes{job="quoris", instance="a:9121", port="6379"}
         values: 95x20
       - series: redis_memory_max_bytes{job="quoris", instance="a:9121", port="6379"}
         values: 100x20
       - series: redis_instance_info{job="quoris", instance="a:9121", port="6379", shard="5e", maxmemory_policy="noeviction"}
         values: 1x20
-      - series: redis_memory_used_bytes{job="quoris", instance="b:9121", port="6379"}
+      - series: redis_memory_used_dataset_bytes{job="quoris", instance="b:9121", port="6379"}
         values: 95x20
       - series: redis_memory_max_bytes{job="quoris", instance="b:9121", port="6379"}
         values: 100x20
       - series: redis_instance_info{job="quoris", instance="b:9121", port="6379", shard="5e", maxmemory_policy="allkeys-lru"}
         values: 1x20
-      - series: redis_memory_used_bytes{job="redis", instance="c:9121"}
+      - series: redis_memory_used_dataset_bytes{job="redis", instance="c:9121"}
         values: 95x20
       - series: redis_memory_max_bytes{job="redis", instance="c:9121"}
         values: 100x20

@@ -63,7 +63,7 @@ groups:
           summary: 'The shard led by {{ $labels.instance }}, port {{ $labels.port }}, has changed leaders {{ $value }} times in an hour'
           description: 'Nodes are crashing or missing heartbeats. cluster-cli log events shows when and why.'
       - alert: QuorisMemoryAlmostFull
-        expr: 'redis_memory_used_bytes / (redis_memory_max_bytes > 0) > 0.9 and on (job, instance, port) redis_instance_info{maxmemory_policy="noeviction", shard!=""}'
+        expr: 'redis_memory_used_dataset_bytes / (redis_memory_max_bytes > 0) > 0.9 and on (job, instance, port) redis_instance_info{maxmemory_policy="noeviction", shard!=""}'
         for: 5m
         labels:
           severity: warning

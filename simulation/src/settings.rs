@@ -133,7 +133,7 @@ impl NodeSettings {
 }
 
 fn random_limits(rng: &mut Random) -> SizeLimits {
-    let SizeLimits { log, replication, migration, scripts } = SizeLimits::default();
+    let SizeLimits { log, replication, migration, scripts, buffers } = SizeLimits::default();
     SizeLimits {
         log: LogOptions {
             spare_bytes: *rng.choose(&[0, 32 << 10, log.spare_bytes]),
@@ -145,6 +145,7 @@ fn random_limits(rng: &mut Random) -> SizeLimits {
             entries_per_append: *rng.choose(&[2, 8, replication.entries_per_append]),
             message_bytes: *rng.choose(&[512, 4 << 10, replication.message_bytes]),
             snapshot_chunk_bytes: *rng.choose(&[64, 4 << 10, replication.snapshot_chunk_bytes]),
+            ..replication
         },
         migration: MigrationLimits {
             chunk_work: *rng.choose(&[8, 100, migration.chunk_work]),
@@ -154,5 +155,6 @@ fn random_limits(rng: &mut Random) -> SizeLimits {
             tail_doubling_interval: migration.tail_doubling_interval / 5,
         },
         scripts: ScriptLimits { entry_bytes: *rng.choose(&[1, 700, scripts.entry_bytes]) },
+        buffers,
     }
 }

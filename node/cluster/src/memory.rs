@@ -15,7 +15,7 @@ use crate::view::ClusterView;
 /// The number of a peer's reports that are compared, which spans about three seconds.
 const REPORTS: usize = 6;
 
-/// A node's share of the memory of its process. Nodes exchange it in pings.
+/// A node's share of the memory of its process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProcessMemory {
     /// The value of `used_bytes` at which the process nears a limit of the operating system;
@@ -23,8 +23,16 @@ pub struct ProcessMemory {
     pub capacity_bytes: u64,
     /// Bytes in the pages that the allocator has in use.
     pub used_bytes: u64,
-    /// An upper bound for the temporary part of `used_bytes`: client buffers and pre-images.
-    pub buffer_bytes: u64,
+    /// `used_bytes` without fragmentation.
+    pub allocated_bytes: u64,
+}
+
+/// What nodes tell each other about their memory, in pings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemoryReport {
+    pub process: ProcessMemory,
+    /// The part of [`ProcessMemory::used_bytes`] that is not buffers.
+    pub lasting_bytes: u64,
 }
 
 impl ProcessMemory {
@@ -58,7 +66,7 @@ pub struct MemoryReports {
     groups: Rc<Groups>,
     addresses: Addresses,
     /// `None` until it has been measured.
-    local: Cell<Option<ProcessMemory>>,
+    local: Cell<Option<MemoryReport>>,
     by_peer: RefCell<BTreeMap<RaftId, PeerMemory>>,
 }
 
@@ -67,12 +75,12 @@ impl MemoryReports {
         Self { view, groups, addresses, local: Cell::default(), by_peer: RefCell::default() }
     }
 
-    pub(crate) fn local_memory(&self) -> Option<ProcessMemory> {
+    pub(crate) fn local_memory(&self) -> Option<MemoryReport> {
         self.local.get()
     }
 
     /// Records a measurement of this node's memory.
-    pub fn set_memory(&self, memory: ProcessMemory) {
+    pub fn set_memory(&self, memory: MemoryReport) {
         self.local.set(Some(memory));
     }
 
@@ -83,9 +91,9 @@ impl MemoryReports {
         peers.map(|peer| peer.memory.free_bytes()).min().unwrap_or(u64::MAX)
     }
 
-    pub(super) fn set_peer_memory(&self, node: RaftId, memory: ProcessMemory) {
-        let local = self.local.get().unwrap_or(memory);
-        let extra = memory.used_bytes.saturating_sub(memory.buffer_bytes + local.used_bytes);
+    pub(super) fn set_peer_memory(&self, node: RaftId, report: MemoryReport) {
+        let (local, memory) = (self.local.get().unwrap_or(report), report.process);
+        let extra = report.lasting_bytes.saturating_sub(local.lasting_bytes);
         let mut by_peer = self.by_peer.borrow_mut();
         let peer =
             by_peer.entry(node).or_insert(PeerMemory { memory, extra_bytes: [extra; REPORTS] });

@@ -78,6 +78,7 @@ impl Server {
                 tls,
                 clock: Rc::clone(&env.clock),
                 read_seed: env.entropy.next_u64(),
+                limits: env.limits,
             };
             let gateway = Gateway::new(
                 parts,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use quoris_config::{Config, MaxMemoryPolicy};
 use quoris_engine::{EvictionOrder, EvictionPolicy, Settings};
 use quoris_gateway::Pause;
-use quoris_shard::{Host, MemoryLimit, ShardOptions};
+use quoris_shard::{BufferUsage, Host, MemoryLimit, ShardOptions};
 
 use crate::server::Server;
 
@@ -28,20 +28,16 @@ impl Host for Server {
         memory_limit(&self.gateway.config.borrow())
     }
 
-    fn allocated_bytes(&self) -> u64 {
-        self.gateway.instruments.process().allocated_bytes()
-    }
-
-    fn data_bytes(&self) -> u64 {
-        self.allocated_bytes().saturating_sub(self.transient_bytes() as u64)
+    fn buffers(&self) -> BufferUsage {
+        BufferUsage {
+            client_bytes: self.gateway.buffer_bytes(),
+            replication_bytes: self.shard.log_memory_bytes() + self.psync.memory_bytes(),
+            background_bytes: 0,
+        }
     }
 
     fn process_memory(&self) -> quoris_shard::ProcessMemory {
-        let buffer_bytes = self.buffer_bytes() as u64;
-        quoris_shard::ProcessMemory {
-            buffer_bytes,
-            ..self.gateway.instruments.process().memory_share()
-        }
+        self.gateway.instruments.process().memory_share()
     }
 
     fn release_freed_memory(&self) {
@@ -77,19 +73,6 @@ impl Host for Server {
 
     fn record_latency(&self, event: &'static str, duration: Duration) {
         self.gateway.instruments.record_latency(event, duration);
-    }
-}
-
-impl Server {
-    /// Returns the transient memory that eviction cannot free: cached log entries, client buffers
-    /// and snapshot copy-on-write data.
-    pub(crate) fn transient_bytes(&self) -> usize {
-        self.shard.log_memory_bytes() + self.buffer_bytes()
-    }
-
-    /// Bytes of client buffers and of copy-on-write data for snapshots.
-    fn buffer_bytes(&self) -> usize {
-        self.gateway.clients.memory_bytes() + self.shard.pre_image_bytes()
     }
 }
 

@@ -18,7 +18,6 @@ use siphasher::sip128::{Hasher128 as _, SipHasher13};
 use quoris_types::Slot;
 
 use crate::engine::Engine;
-use crate::inspect::memory_bytes;
 use crate::keyspace::Entry;
 use crate::rdb::{Dialect, IncrementalWriter, SaveOptions, StepLimit, is_large, save_value};
 use crate::snapshot::save_entry_header;
@@ -118,7 +117,7 @@ pub(crate) fn hash_value(
             let options = SaveOptions { limit: Some(&limit), ..SaveOptions::default() };
             encoder.write_with(entry, options, buffer)
         } else {
-            if limit.admits(memory_bytes(entry)) {
+            if limit.admits(entry.memory_bytes()) {
                 save_value(entry, buffer);
             }
             true

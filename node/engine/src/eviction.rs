@@ -5,23 +5,34 @@
 //! the reads. The leader therefore selects the victims and proposes a `quoris.evict` entry, which
 //! every replica applies identically.
 //!
+//! A sample consists of short runs of adjacent keys, evenly spaced over all databases (systematic
+//! sampling). A single run could lie within one database or hash tag, all of whose keys are hot.
+//!
 //! Reading a sampled entry costs a cache miss, so LRU and LFU first shortlist the sample by
 //! [`EvictionRank`], a coarse recency or frequency class that is stored in the hash table itself.
 //! Keys marked with `BLESS` ("blessed" keys) are never evicted.
 
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
+use core::ptr;
 
 use crate::engine::Engine;
-use crate::inspect::memory_bytes;
 use crate::keyspace::usage::{frequency, idle_seconds};
-use crate::keyspace::{Database, Entry, EvictionRank, age_and_retain_candidates};
+use crate::keyspace::{
+    Database, Entry, EvictionRank, KeyRun, TABLE_BYTES_PER_KEY, age_and_retain_candidates,
+};
 use crate::rng::Rng;
 use crate::work::WorkBudget;
 
-/// Number of keys sampled per round. Large enough to yield several victims.
-const SAMPLE_SIZE: usize = 64;
-/// Number of shortlisted candidates compared per victim.
+/// Number of runs per sample.
+const RUNS: usize = 16;
+/// Consecutive runs are this many sixteenths of the keys apart, so that the first few are spread
+/// out too. Coprime with [`RUNS`].
+const RUN_STRIDE: usize = 7;
+/// Number of keys per run.
+const RUN_LEN: usize = 32;
+/// Number of shortlisted candidates that LFU compares per victim.
 const CANDIDATES_PER_VICTIM: usize = 2;
 /// With more shortlisted candidates per victim than this, all are sorted and their ranks updated.
 const RERANK_THRESHOLD: usize = 4;
@@ -49,13 +60,14 @@ pub struct EvictionPolicy {
 }
 
 impl EvictionPolicy {
-    /// Selects the victims from a sample.
-    fn select_victims<'a>(
+    /// Selects the victims from a sample, best first, except for those that are already `selected`.
+    fn select_victims<'s, 'a>(
         self,
-        sample: &mut Vec<(u16, &'a Entry)>,
+        sample: &'s mut Vec<(u16, &'a Entry)>,
+        selected: &BTreeSet<*const Entry>,
         now_ms: u64,
         rng: &mut Rng,
-    ) -> impl Iterator<Item = (u16, &'a Entry)> {
+    ) -> impl Iterator<Item = (u16, &'a Entry)> + use<'s, 'a> {
         let victim_count = (sample.len() / self.samples_per_victim.max(1)).max(1);
         let needs_rerank =
             self.is_access_based() && self.shortlist(sample, victim_count, now_ms, rng);
@@ -72,7 +84,13 @@ impl EvictionPolicy {
                 _ => {}
             }
         }
-        sample.drain(..).take(victim_count)
+        let mut remaining = victim_count;
+        sample.retain(|(_, entry)| {
+            let is_victim = remaining > 0 && !selected.contains(&ptr::from_ref(*entry));
+            remaining -= usize::from(is_victim);
+            is_victim
+        });
+        sample.drain(..)
     }
 
     fn is_access_based(self) -> bool {
@@ -88,20 +106,19 @@ impl EvictionPolicy {
         now_ms: u64,
         rng: &mut Rng,
     ) -> bool {
-        if self.order == EvictionOrder::Lfu {
-            // Refresh one random rank. Otherwise a key that was hot long ago would never decay.
-            rank_by_frequency(sample[rng.below(sample.len())].1, now_ms);
-            let has_last_rank = |(_, entry): &(u16, &Entry)| entry.rank() == EvictionRank::MAX;
-            if sample.iter().filter(|candidate| has_last_rank(candidate)).count() < victim_count {
-                return true;
-            }
-            sample.retain(has_last_rank);
-        } else {
+        if self.order == EvictionOrder::Lru {
             age_and_retain_candidates(sample, victim_count);
-            if sample.len() > victim_count * RERANK_THRESHOLD {
-                return true;
-            }
+            return sample.len() > victim_count * RERANK_THRESHOLD;
         }
+        // Refresh some ranks. Otherwise a key that was hot long ago would never decay.
+        for _ in 0..sample.len().div_ceil(2 * RUN_LEN) {
+            rank_by_frequency(sample[rng.below(sample.len())].1, now_ms);
+        }
+        let has_last_rank = |(_, entry): &(u16, &Entry)| entry.rank() == EvictionRank::MAX;
+        if sample.iter().filter(|candidate| has_last_rank(candidate)).count() < victim_count {
+            return true;
+        }
+        sample.retain(has_last_rank);
         let offset = rng.below(sample.len());
         sample.rotate_left(offset);
         sample.truncate(victim_count * CANDIDATES_PER_VICTIM);
@@ -136,7 +153,7 @@ pub struct Victims {
 
 impl Engine {
     /// Selects keys that use at least `bytes` in total, for the leader to propose in
-    /// `quoris.evict`. Returns fewer if `work` runs out. The result may contain duplicates.
+    /// `quoris.evict`. Returns fewer if `work` runs out.
     pub fn find_victims(
         &self,
         policy: EvictionPolicy,
@@ -147,14 +164,15 @@ impl Engine {
     ) -> Victims {
         let mut victims =
             Victims { is_exhausted: self.evictable_count(policy) == 0, ..Victims::default() };
-        let mut sample = Vec::new();
+        let (mut sample, mut selected) = (Vec::new(), BTreeSet::new());
         let has_blessed = self.databases().any(|(_, database)| database.blessed_len() > 0);
         // Beyond half of the keys, most samples would be duplicates.
         let max_keys = self.evictable_count(policy).div_ceil(2);
         while victims.bytes < bytes && victims.keys.len() < max_keys && !work.is_exhausted() {
             sample.clear();
             self.sample_keys(policy, rng, work, &mut sample);
-            if sample.is_empty() {
+            // An incomplete sample is less accurate.
+            if sample.is_empty() || work.is_exhausted() && !victims.keys.is_empty() {
                 break;
             }
             if has_blessed {
@@ -163,11 +181,14 @@ impl Engine {
                     continue;
                 }
             }
-            for (db, entry) in policy.select_victims(&mut sample, now_ms, rng) {
+            for (db, entry) in policy.select_victims(&mut sample, &selected, now_ms, rng) {
                 if victims.bytes >= bytes {
                     break;
                 }
-                victims.bytes += memory_bytes(entry);
+                if !selected.insert(ptr::from_ref(entry)) {
+                    continue;
+                }
+                victims.bytes += entry.memory_bytes() + TABLE_BYTES_PER_KEY;
                 victims.keys.push((db, entry.key().to_vec()));
                 // Reset the rank so that the key is not selected again before it is deleted.
                 entry.set_rank(EvictionRank::default());
@@ -187,7 +208,7 @@ impl Engine {
         (0..self.keyspace().database_count()).map(|db| (db, self.keyspace().database(db)))
     }
 
-    /// Samples keys from one database, chosen in proportion to its evictable keys.
+    /// Samples the evictable keys of all databases. Ends early if `work` runs out.
     fn sample_keys<'a>(
         &'a self,
         policy: EvictionPolicy,
@@ -199,17 +220,26 @@ impl Engine {
         if total == 0 {
             return;
         }
-        let mut key_index = rng.below(total);
-        let chosen = self.databases().find(|(_, database)| {
-            let len = count_evictable(database, policy);
-            let contains_index = key_index < len;
-            key_index = key_index.saturating_sub(len);
-            contains_index
-        });
-        if let Some((db, database)) = chosen {
-            let random_below = &mut |end| rng.below(end);
-            let collect = &mut |entry| sample.push((db, entry));
-            work.charge(database.sample(SAMPLE_SIZE, policy.volatile_only, random_below, collect));
+        let (first, run_len) = (rng.below(total), total.div_ceil(RUNS).min(RUN_LEN));
+        for run in 0..RUNS {
+            let mut index = (first + run * RUN_STRIDE * total / RUNS) % total;
+            for (db, database) in self.databases() {
+                let len = count_evictable(database, policy);
+                if index < len {
+                    let start = (index as u128 * database.len() as u128 / len as u128) as usize;
+                    let run = KeyRun {
+                        start,
+                        len: run_len.min(len),
+                        volatile_only: policy.volatile_only,
+                    };
+                    work.charge(database.sample(run, rng, &mut |entry| sample.push((db, entry))));
+                    break;
+                }
+                index -= len;
+            }
+            if work.is_exhausted() {
+                break;
+            }
         }
     }
 }
@@ -354,6 +384,29 @@ mod tests {
                 }
             }
             assert!(engine.keyspace.database(0).len() < 2500, "many keys were evicted");
+        }
+    }
+
+    #[test]
+    fn hot_keys_survive_in_a_database_or_a_slot_of_their_own() {
+        for (db, prefix) in [(1, ""), (0, "{tag}")] {
+            let (mut engine, mut rng) = (engine_with_keys(4000), Rng::new(3));
+            for name in (0..800).map(|n| format!("{prefix}hot:{n}")) {
+                let key = engine.keyspace.key(name.as_bytes());
+                let entry = Entry::new(key.bytes, Content::String(StringRef::Integer(1)), None);
+                entry.init_access(AccessClock { now_ms: NOW_MS, track_frequency: false });
+                engine.keyspace.insert(db, &key, entry);
+            }
+            let order = EvictionOrder::Lru;
+            let policy = EvictionPolicy { order, volatile_only: false, samples_per_victim: 10 };
+            for _ in 0..100 {
+                let mut work = WorkBudget::with_limit(10_000);
+                for (db, name) in engine.find_victims(policy, 800, NOW_MS, &mut rng, &mut work).keys
+                {
+                    assert!(name.starts_with(b"key:"), "a hot key was evicted from database {db}");
+                    engine.keyspace.delete(db, &engine.keyspace.key(&name));
+                }
+            }
         }
     }
 

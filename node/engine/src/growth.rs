@@ -95,6 +95,11 @@ impl Engine {
         self.charged_bytes
     }
 
+    /// The memory used by `key` and its value; 0 if it is missing.
+    pub fn key_bytes(&self, db: u16, key: &[u8]) -> usize {
+        find_entry(&self.keyspace, db, key).map_or(0, Entry::memory_bytes)
+    }
+
     /// Approximate bytes that the value of `key` gains if a write converts it from a compact
     /// encoding.
     pub fn conversion_bytes(&self, db: u16, key: &[u8]) -> u64 {
@@ -147,7 +152,7 @@ impl Engine {
                         match source.value() {
                             ValueRef::String(string) => string.len(),
                             _ if command.spec.group == Group::Bitmap => 0,
-                            _ => crate::inspect::memory_bytes(source),
+                            _ => source.memory_bytes(),
                         }
                     });
                 exact(sizes.max().unwrap_or(0))
@@ -155,11 +160,7 @@ impl Engine {
             MemoryGrowth::SubsetOfSources => {
                 // The estimate only paces writes, so it must stay cheaper than the command.
                 let sampled = source_key_indexes(command, args).take(64).filter_map(entry_at_arg);
-                let sizes = sampled.map(|source| match source.value() {
-                    // Measuring a sorted set visits its whole tree.
-                    ValueRef::SortedSet(set) if set.len() > 4096 => set.len() * 128,
-                    _ => crate::inspect::memory_bytes(source),
-                });
+                let sizes = sampled.map(Entry::memory_bytes);
                 Estimate { max: sizes.sum::<usize>() as u64, ..Estimate::default() }
             }
         }

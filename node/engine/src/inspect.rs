@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 
 use crate::digest::{hash_value, limited_entry_digest};
 use crate::engine::Engine;
-use crate::keyspace::{Entry, ValueRef, usage};
+use crate::keyspace::usage;
 
 /// Debugging information about one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,6 +21,16 @@ pub struct KeyInfo {
 }
 
 impl Engine {
+    /// Returns the memory of the keys, values, scripts and functions, to which `maxmemory` applies.
+    /// It excludes stored replies, pre-images for snapshots and garbage, and can differ slightly
+    /// between replicas.
+    pub fn data_bytes(&self) -> usize {
+        let scripting = &self.scripting;
+        self.keyspace.used_bytes()
+            + scripting.cache.memory_bytes()
+            + scripting.functions.memory_bytes()
+    }
+
     /// Describes a key without updating its LRU/LFU metadata. Database `db` must exist.
     pub fn inspect(&self, db: u16, key: &[u8], now_ms: u64) -> Option<KeyInfo> {
         let now_ms = now_ms.max(self.last_stamp.now_ms);
@@ -31,7 +41,7 @@ impl Engine {
         Some(KeyInfo {
             encoding: entry.encoding(),
             serialized: hash_value(entry, self.step_bytes_max, &mut Vec::new()),
-            memory_bytes: memory_bytes(entry),
+            memory_bytes: entry.memory_bytes(),
             idle_seconds: usage::idle_seconds(entry.access(), now_ms),
         })
     }
@@ -48,17 +58,4 @@ impl Engine {
         }
         Some(sum)
     }
-}
-
-/// Returns the memory used by an entry, including all elements of its value.
-pub fn memory_bytes(entry: &Entry) -> usize {
-    let value_bytes = match entry.value() {
-        ValueRef::String(_) => 0,
-        ValueRef::List(list) => list.memory_bytes(),
-        ValueRef::Set(set) => set.memory_bytes(),
-        ValueRef::SortedSet(set) => set.memory_bytes(),
-        ValueRef::Hash(hash) => hash.memory_bytes(),
-        ValueRef::Boxed(boxed) => boxed.0.memory_bytes(),
-    };
-    entry.allocated_bytes() + value_bytes
 }

@@ -87,6 +87,7 @@ pub struct SpeculativeEntry {
     atomic_depth: u32,
     /// Whether `payload` has a `MULTI` without its `EXEC`.
     is_in_multi: bool,
+    pub(crate) request: RequestWrites,
     write_count: u64,
     written: WrittenKeys,
     /// Whether the entry's time may expire something that is live at the time of `base`.
@@ -107,6 +108,14 @@ pub struct SpeculativeEntry {
     session_changes: Vec<SessionChange>,
 }
 
+/// The writes of the current transaction, or of the script outside of one.
+#[derive(Default)]
+pub(crate) struct RequestWrites {
+    pub(crate) has_written: bool,
+    /// Their size since the node last checked its free memory.
+    pub(crate) unchecked_bytes: usize,
+}
+
 struct RecordedRequest {
     executed: Executed,
     /// Executing its commands again could have another effect than executing them once.
@@ -114,8 +123,7 @@ struct RecordedRequest {
 }
 
 impl Engine {
-    /// The memory of the writes that a speculative entry has recorded, until it commits. It belongs
-    /// to the log, not to the data.
+    /// The memory of the writes that a speculative entry has recorded, until it commits.
     pub fn recorded_bytes(&self) -> usize {
         self.recorded_bytes
     }
@@ -153,6 +161,7 @@ impl SpeculativeEntry {
             db: 0,
             atomic_depth: 0,
             is_in_multi: false,
+            request: RequestWrites::default(),
             write_count: 0,
             written: WrittenKeys {
                 bits: alloc::vec![0; FILTER_BITS / 64].into(),
@@ -185,6 +194,7 @@ impl SpeculativeEntry {
     ) -> Result {
         self.has_script_written = false;
         let Run::Script(handler) = command.run else {
+            self.request.has_written = self.atomic_depth > 0;
             return self.write(&mut engine.borrow_mut(), db, command, args, reply);
         };
         let mark = reply.mark();
@@ -251,7 +261,11 @@ impl SpeculativeEntry {
     )]
     pub fn end_atomic(&mut self, engine: &mut Engine) {
         self.atomic_depth -= 1;
-        if self.atomic_depth == 0 && core::mem::take(&mut self.is_in_multi) {
+        if self.atomic_depth > 0 {
+            return;
+        }
+        self.request = RequestWrites::default();
+        if core::mem::take(&mut self.is_in_multi) {
             self.payload.extend_from_slice(b"*1\r\n$4\r\nEXEC\r\n");
             self.with_applier(engine, |applier| applier.end_atomic());
         }

@@ -520,7 +520,7 @@ fn dropped_slots_are_purged_in_bounded_steps() {
         "{steps} steps, the largest with {max_work} units of work"
     );
     let database = session.engine.keyspace().database(0);
-    assert_eq!((database.len(), database.expiring_len(), database.entry_bytes()), (0, 0, 0));
+    assert_eq!((database.len(), database.expiring_len(), database.used_bytes()), (0, 0, 0));
 }
 
 #[test]

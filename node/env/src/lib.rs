@@ -100,6 +100,47 @@ pub struct SizeLimits {
     pub replication: ReplicationLimits,
     pub migration: MigrationLimits,
     pub scripts: ScriptLimits,
+    pub buffers: BufferBudgets,
+}
+
+impl SizeLimits {
+    /// The limits of a node that may allocate `capacity_bytes`. Every buffer that can stay full
+    /// gets its budget here, so that together they leave most of a small container to the data.
+    pub fn for_capacity(capacity_bytes: u64) -> Self {
+        let mut limits = Self::default();
+        for budget in [
+            &mut limits.log.cache_bytes,
+            &mut limits.replication.backlog_bytes,
+            &mut limits.buffers.client_bytes_min,
+            &mut limits.buffers.stored_reply_bytes,
+            &mut limits.buffers.pubsub_queue_bytes,
+        ] {
+            *budget = (*budget).min((capacity_bytes / 32).max(1 << 20) as usize);
+        }
+        limits.replication.memory_log_bytes = (capacity_bytes / 8).max(4 << 20);
+        limits
+    }
+}
+
+/// The budgets of the buffers that a node keeps for clients, in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BufferBudgets {
+    /// What all clients together may use even when the process has no free memory.
+    pub client_bytes_min: usize,
+    /// The replies to forwarded writes that a replica stores for a failover.
+    pub stored_reply_bytes: usize,
+    /// The messages that wait to be sent to one node. Beyond this, the oldest are dropped.
+    pub pubsub_queue_bytes: usize,
+}
+
+impl Default for BufferBudgets {
+    fn default() -> Self {
+        Self {
+            client_bytes_min: 16 << 20,
+            stored_reply_bytes: 64 << 20,
+            pubsub_queue_bytes: 32 << 20,
+        }
+    }
 }
 
 /// The sizes of the log entries that record the writes of scripts.
@@ -123,15 +164,26 @@ pub struct ReplicationLimits {
     pub entries_per_append: u64,
     /// Size of the messages that carry a snapshot, or an entry of more than twice this size. Many
     /// should fit into the window of a stream. Also the window of an append stream until the
-    /// follower has replied.
+    /// follower has replied, and the size of the chunks of forwarded requests and replies.
     pub message_bytes: usize,
     /// Approximate size of the chunks that are passed to the snapshot writer.
     pub snapshot_chunk_bytes: usize,
+    /// The most that is kept in memory for followers, or for Redis replicas, that are disconnected.
+    pub backlog_bytes: usize,
+    /// The most that a log in memory keeps for followers that are catching up, whatever
+    /// `repl-backlog-size` says.
+    pub memory_log_bytes: u64,
 }
 
 impl Default for ReplicationLimits {
     fn default() -> Self {
-        Self { entries_per_append: 64, message_bytes: 256 << 10, snapshot_chunk_bytes: 256 << 10 }
+        Self {
+            entries_per_append: 64,
+            message_bytes: 256 << 10,
+            snapshot_chunk_bytes: 256 << 10,
+            backlog_bytes: 16 << 20,
+            memory_log_bytes: u64::MAX,
+        }
     }
 }
 

@@ -218,6 +218,9 @@ impl Forwarder {
         self.unhold(session.id);
         send_settings(&stream, session, client);
         let may_block = matches!(client.units[0].kind, UnitKind::Blocking { .. });
+        let wrap =
+            |chunk| wire::GatewayMessage { client: session.id, body: Some(Body::Chunk(chunk)) };
+        let commands = stream.outbox.push_chunks(commands, wrap);
         let bytes = commands.len();
         client.number += 1;
         client.status = Status::Sent;

@@ -122,6 +122,7 @@ pub struct GatewayParts {
     pub clock: Rc<dyn Clock>,
     /// The first random seed for reads.
     pub read_seed: u64,
+    pub limits: quoris_env::SizeLimits,
 }
 
 /// The components of the gateway that serving Redis replicas requires.
@@ -134,6 +135,22 @@ pub struct ReplicaParts {
 }
 
 impl Gateway {
+    /// The size of the chunks on a forwarding stream with `peer`. One within this node needs none.
+    pub(crate) fn chunk_bytes_for(&self, peer: quoris_types::RaftId) -> usize {
+        if peer == self.cluster.view.raft_id() {
+            usize::MAX
+        } else {
+            self.clients.limits.replication.message_bytes
+        }
+    }
+
+    /// The memory of the clients, and of the replies and messages on their way to other nodes.
+    pub fn buffer_bytes(&self) -> usize {
+        let forwarded: usize =
+            self.inbound_streams.borrow().values().map(|it| it.outbox.bytes()).sum();
+        self.clients.memory_bytes() + forwarded + self.pubsub.queued_bytes()
+    }
+
     /// Creates the gateway. `new_service` creates the shard's service with this gateway as its
     /// frontend, and `new_replicas` the component that serves Redis replicas.
     pub fn new(
@@ -145,7 +162,7 @@ impl Gateway {
         ) -> Rc<dyn ShardService<Session>>,
         new_replicas: impl FnOnce(ReplicaParts) -> Rc<dyn RedisReplicas>,
     ) -> Rc<Self> {
-        let GatewayParts { config, cluster, node_commands, ports, tls, clock, read_seed } =
+        let GatewayParts { config, cluster, node_commands, ports, tls, clock, read_seed, limits } =
             arguments;
         let GatewayConfig { config, registry, users } = config;
         let stats = Rc::new(Stats::new(registry.entries().len()));
@@ -155,7 +172,8 @@ impl Gateway {
         let gateway = Rc::new_cyclic(|gateway| {
             let script_hooks = Rc::new(NodeScriptHooks::new(gateway.clone()));
             let service = new_service(gateway.clone(), &registry, script_hooks.clone());
-            let clients = Rc::new(Clients::new(config.clone(), stats.clone(), service.clone()));
+            let clients =
+                Rc::new(Clients::new(config.clone(), stats.clone(), service.clone(), limits));
             let forwarder = Rc::new(Forwarder::new(cluster.view.shard_id()));
             let hub = Rc::new(Hub::new(clients.clone()));
             let instruments = Rc::new(Instruments::new(
@@ -190,7 +208,12 @@ impl Gateway {
                     instruments: instruments.clone(),
                     clock: clock.clone(),
                 }),
-                pubsub: Rc::new(PubSub::new(hub, cluster.clone(), redis_replicas.clone())),
+                pubsub: Rc::new(PubSub::new(
+                    hub,
+                    cluster.clone(),
+                    redis_replicas.clone(),
+                    limits.buffers.pubsub_queue_bytes,
+                )),
                 tracking: Tracking::new(config.clone(), clients.clone(), service.clone()),
                 forwarder,
                 inbound_streams: RefCell::default(),

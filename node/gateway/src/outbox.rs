@@ -1,11 +1,16 @@
 //! The messages that wait to be sent on one direction of a forwarding stream.
+//!
+//! A large request or response travels in chunks, because the codec at each end of a stream keeps a
+//! buffer as large as the largest frame so far.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
+use bytes::Bytes;
 use futures::{Stream, stream};
+use quoris_proto::forwarding::Chunk;
 use tokio::sync::Notify;
 
 /// A frame takes no more messages once it has this many bytes.
@@ -23,6 +28,7 @@ pub(crate) struct Outbox<M> {
     /// Each message with its charged size.
     messages: RefCell<VecDeque<(M, usize)>>,
     bytes: Cell<usize>,
+    chunk_bytes: usize,
     is_closed: Cell<bool>,
     consumer: Cell<Option<Waker>>,
     /// Signals that a frame was taken or that the outbox was closed.
@@ -30,8 +36,9 @@ pub(crate) struct Outbox<M> {
 }
 
 impl<M> Outbox<M> {
-    pub(crate) fn new() -> Rc<Self> {
+    pub(crate) fn new(chunk_bytes: usize) -> Rc<Self> {
         Rc::new(Outbox {
+            chunk_bytes,
             messages: RefCell::default(),
             bytes: Cell::new(0),
             is_closed: Cell::new(false),
@@ -45,6 +52,17 @@ impl<M> Outbox<M> {
         self.bytes.update(|total| total + bytes);
         self.messages.borrow_mut().push_back((message, bytes));
         self.wake_consumer();
+    }
+
+    /// Queues all but the last part of `payload` as chunks, and returns that part.
+    #[inline]
+    pub(crate) fn push_chunks(&self, mut payload: Bytes, wrap: impl Fn(Chunk) -> M) -> Bytes {
+        let total_bytes = payload.len() as u64;
+        while payload.len() > self.chunk_bytes {
+            let data = payload.split_to(self.chunk_bytes);
+            self.push(wrap(Chunk { data, total_bytes }), self.chunk_bytes);
+        }
+        payload
     }
 
     /// The approximate size of the queued messages.
@@ -86,6 +104,45 @@ impl<M> Outbox<M> {
     fn wake_consumer(&self) {
         if let Some(waker) = self.consumer.take() {
             waker.wake();
+        }
+    }
+}
+
+/// Joins the chunks that arrive on a stream.
+#[derive(Default)]
+pub(crate) enum Reassembly {
+    #[default]
+    Idle,
+    Receiving(Vec<u8>),
+    /// The payload does not fit into memory, or its client has gone.
+    Discarding,
+}
+
+impl Reassembly {
+    /// Adds a chunk. For the first of a payload, `allocate` provides a buffer of the given size.
+    pub(crate) fn add(&mut self, chunk: &Chunk, allocate: impl FnOnce(usize) -> Option<Vec<u8>>) {
+        if matches!(self, Self::Idle) {
+            *self = allocate(chunk.total_bytes as usize).map_or(Self::Discarding, Self::Receiving);
+        }
+        match self {
+            Self::Receiving(buffer) if chunk.data.len() <= buffer.capacity() - buffer.len() => {
+                buffer.extend_from_slice(&chunk.data)
+            }
+            _ => *self = Self::Discarding,
+        }
+    }
+
+    /// Replaces the last part of a payload with all of it. Returns false if it was discarded.
+    #[inline]
+    pub(crate) fn finish(&mut self, payload: &mut Bytes) -> bool {
+        match std::mem::take(self) {
+            Self::Idle => true,
+            Self::Receiving(mut buffer) => {
+                buffer.extend_from_slice(payload);
+                *payload = buffer.into();
+                true
+            }
+            Self::Discarding => false,
         }
     }
 }

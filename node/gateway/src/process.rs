@@ -63,7 +63,7 @@ pub trait Process {
 
     /// Returns this node's share of the memory of the process.
     fn memory_share(&self) -> ProcessMemory {
-        ProcessMemory { capacity_bytes: u64::MAX, used_bytes: 0, buffer_bytes: 0 }
+        ProcessMemory { capacity_bytes: u64::MAX, used_bytes: 0, allocated_bytes: 0 }
     }
 
     fn cpu(&self) -> CpuUse {

@@ -165,7 +165,7 @@ fn run_node<P: Future<Output = ()> + 'static, S: Future<Output = ()> + 'static>(
         .on_thread_start(process.thread_start_hook())
         .build_local(tokio::runtime::LocalOptions::default())
         .context("start the runtime")?;
-    let env = open_env(config)?;
+    let env = open_env(config, process.memory_share().capacity_bytes)?;
     permissions::restrict_existing(config);
     let mut state = ProcessState::new(multiplexer);
     state.unauthenticated_max = process.descriptors.unauthenticated_on_bus();
@@ -227,7 +227,7 @@ async fn wait_for_space(env: &Env<Tcp>) {
     }
 }
 
-fn open_env(config: &Config) -> Result<Env<Tcp>, StartError> {
+fn open_env(config: &Config, capacity_bytes: u64) -> Result<Env<Tcp>, StartError> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let data = DataDir::open(&disk, config.dir(), SystemEntropy.next_id())?;
     data.replace_id_if_emptied(&*disk, SystemEntropy.next_id())?;
@@ -246,7 +246,7 @@ fn open_env(config: &Config) -> Result<Env<Tcp>, StartError> {
         offload: Offload::Threads,
         engine_version: ENGINE_VERSION,
         watchdog_spawner: Some(Arc::new(spawn_thread)),
-        limits: quoris_env::SizeLimits::default(),
+        limits: quoris_env::SizeLimits::for_capacity(capacity_bytes),
     })
 }
 

@@ -23,7 +23,7 @@ pub(crate) const PAGE_BYTES: u64 = 4096;
 pub struct SystemProcess {
     logging: Logging,
     /// The node's own arena. It keeps allocations of the process and of other nodes from counting
-    /// toward this node's `maxmemory`.
+    /// toward this node's `used_memory`.
     arena: Option<Arena>,
     /// The number of nodes in the process.
     nodes: usize,
@@ -72,7 +72,7 @@ impl SystemProcess {
     }
 
     /// Returns a thread start hook that binds the thread to the node's arena, so that data loaded
-    /// by a background thread (such as a snapshot) counts toward `maxmemory`.
+    /// by a background thread (such as a snapshot) counts toward `used_memory`.
     pub fn thread_start_hook(&self) -> impl Fn() + Send + Sync + use<> {
         let arena = self.arena;
         move || arena.into_iter().for_each(Arena::bind_thread)
@@ -142,7 +142,7 @@ impl Process for SystemProcess {
         quoris_shard::ProcessMemory {
             capacity_bytes: capacity.map_or(u64::MAX, |capacity| capacity / self.nodes as u64),
             used_bytes: active / self.nodes as u64,
-            buffer_bytes: 0,
+            allocated_bytes: bytes(stats::allocated::read()) / self.nodes as u64,
         }
     }
 

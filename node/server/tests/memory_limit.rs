@@ -1,42 +1,15 @@
-//! Behavior at `maxmemory`. Fake [`Process`] implementations make the memory usage deterministic.
+//! Behavior at `maxmemory`.
 
-use std::cell::Cell;
-use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quoris_commands::Server;
 use quoris_env::{Env, Exit};
-use quoris_gateway::process::{MemoryUse, Process};
 use quoris_resp::encode_command;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use crate::support::{Client, SyncControl, run_local, start_node, test_env, with_node};
 
 const OOM_REPLY: &str = "-OOM command not allowed when used memory > 'maxmemory'.\r\n";
-
-/// Reports the memory usage that the test sets.
-struct FixedUsage(Rc<Cell<u64>>);
-
-impl Process for FixedUsage {
-    fn memory(&self) -> MemoryUse {
-        MemoryUse { allocated: self.0.get(), ..MemoryUse::default() }
-    }
-}
-
-/// Reports 50 bytes of memory per key.
-struct PerKeyUsage(Weak<Server>);
-
-impl Process for PerKeyUsage {
-    fn memory(&self) -> MemoryUse {
-        let Some(server) = self.0.upgrade() else { return MemoryUse::default() };
-        // The node subtracts log and client memory before comparing with the limit, so add them
-        // here.
-        let not_counted = server.shard.log_memory_bytes() + server.gateway.clients.memory_bytes();
-        let allocated = server.shard.key_count() * 50 + not_counted;
-        MemoryUse { allocated: allocated as u64, ..MemoryUse::default() }
-    }
-}
 
 /// Sends a `SET` for each argument string, in pipelines of 50.
 async fn set_all(client: &mut Client, keys: impl Iterator<Item = String>) {
@@ -60,17 +33,15 @@ async fn retry_until(client: &mut Client, request: &str, expected: &str) {
 
 #[test]
 fn noeviction_rejects_writes_with_oom() {
-    with_node(&["--maxmemory", "100mb"], async |server| {
-        let used_bytes = Rc::new(Cell::new(0));
-        server.gateway.instruments.set_process(Rc::new(FixedUsage(Rc::clone(&used_bytes))));
+    with_node(&["--maxmemory", "1mb"], async |server| {
         let mut client = Client::connect(&server).await;
         client.assert_reply("SET a 1", "+OK\r\n").await;
         client.assert_reply("MULTI", "+OK\r\n").await;
         client.assert_reply("SET b 1", "+QUEUED\r\n").await;
         // Below the hard limit, which would reject the script's writes without the OOM state.
-        used_bytes.set(120 << 20);
-        let oom_line = OOM_REPLY.trim_end();
         let mut other = Client::connect(&server).await;
+        other.assert_reply("SETRANGE large 1999999 x", ":2000000\r\n").await;
+        let oom_line = OOM_REPLY.trim_end();
         retry_until(&mut other, "SET other 2", oom_line).await;
         client
             .assert_reply(
@@ -105,7 +76,7 @@ fn noeviction_rejects_writes_with_oom() {
             )
             .await;
         client.assert_reply("DEL a", ":1\r\n").await;
-        used_bytes.set(0);
+        client.assert_reply("DEL large", ":1\r\n").await;
         retry_until(&mut client, "SET a 4", "+OK").await;
         client.assert_reply("INFO nothing", "$0\r\n\r\n").await;
     });
@@ -113,9 +84,8 @@ fn noeviction_rejects_writes_with_oom() {
 
 #[test]
 fn allkeys_lru_evicts_keys() {
-    let flags = ["--maxmemory", "5000", "--maxmemory-policy", "allkeys-lru"];
+    let flags = ["--maxmemory", "4000", "--maxmemory-policy", "allkeys-lru"];
     with_node(&[&flags[..], &["--notify-keyspace-events", "Ee"]].concat(), async |server| {
-        server.gateway.instruments.set_process(Rc::new(PerKeyUsage(Rc::downgrade(&server))));
         let mut subscriber = Client::connect(&server).await;
         subscriber
             .assert_reply(
@@ -136,9 +106,8 @@ fn allkeys_lru_evicts_keys() {
 
 #[test]
 fn volatile_ttl_spares_persistent_keys() {
-    let flags = ["--maxmemory", "2500", "--maxmemory-policy", "volatile-ttl"];
+    let flags = ["--maxmemory", "2000", "--maxmemory-policy", "volatile-ttl"];
     with_node(&flags, async |server| {
-        server.gateway.instruments.set_process(Rc::new(PerKeyUsage(Rc::downgrade(&server))));
         let mut client = Client::connect(&server).await;
         set_all(&mut client, (0..40).map(|n| format!("kept:{n} value"))).await;
         set_all(&mut client, (0..200).map(|n| format!("lent:{n} value EX {}", 1000 + n))).await;
@@ -163,10 +132,11 @@ fn large_transaction_with_a_script_gets_oom_if_eviction_never_catches_up() {
         let syncer = syncs.syncer();
         let env = Env { syncers: Arc::new(move |_| Ok(syncer.clone())), ..test_env() };
         let flags = ["--maxmemory", "100mb", "--maxmemory-policy", "allkeys-lru"];
-        let (node, used_bytes) = (start_node(&env, &flags).await, Rc::new(Cell::new(0)));
-        node.server.gateway.instruments.set_process(Rc::new(FixedUsage(Rc::clone(&used_bytes))));
+        let node = start_node(&env, &flags).await;
         let mut client = Client::connect(&node.server).await;
         client.assert_reply("SET victim 1", "+OK\r\n").await;
+        client.assert_reply("SETRANGE kept 39999999 x", ":40000000\r\n").await;
+        client.assert_reply("BLESS SET kept NO-EVICT", ":1\r\n").await;
         client.assert_reply("MULTI", "+OK\r\n").await;
         client.assert_reply("EVAL \"redis.call('SET', 'small', 1)\" 0", "+QUEUED\r\n").await;
         let (value, mut request) = (vec![b'x'; 1 << 20], Vec::new());
@@ -176,20 +146,12 @@ fn large_transaction_with_a_script_gets_oom_if_eviction_never_catches_up() {
 
         // The eviction of the victim stays in flight.
         syncs.hold();
-        used_bytes.set(200 << 20);
-        node.server.shard.memory_limit_changed();
+        Client::connect(&node.server)
+            .await
+            .assert_reply("CONFIG SET maxmemory 1mb", "+OK\r\n")
+            .await;
         client.send(b"EXEC\r\n").await;
-        // Applying an entry retries the waiting writes in the same way.
-        let retry = async {
-            loop {
-                sleep(Duration::from_millis(10)).await;
-                node.server.gateway.parked.resume_in_flight();
-            }
-        };
-        let reply = tokio::select! {
-            reply = timeout(Duration::from_mins(1), client.read_line()) => reply,
-            reply = retry => reply,
-        };
+        let reply = timeout(Duration::from_mins(1), client.read_line()).await;
         assert!(reply.as_ref().is_ok_and(|reply| reply.contains("OOM")), "{reply:?}");
 
         syncs.release();

@@ -20,8 +20,8 @@ use quoris_gateway::Ports;
 use quoris_gateway::registry::Registry;
 use quoris_resp::{Protocol, Writer, encode_command};
 use quoris_shard::{
-    ApplyMonitor, CommandSet, Host, LazyFree, MemoryLimit, PendingSettings, ProcessMemory, Service,
-    Shard, ShardMachine, ShardOptions, ShardParts, empty_engine,
+    ApplyMonitor, BufferUsage, CommandSet, Host, LazyFree, MemoryLimit, PendingSettings,
+    ProcessMemory, Service, Shard, ShardMachine, ShardOptions, ShardParts, empty_engine,
 };
 use quoris_shard_api::{
     Admission, BatchTimes, BatchTrace, Call, Client, ClientEvent, ClientId, CommandInfo,
@@ -169,16 +169,12 @@ impl Host for TestNode {
         self.memory_limit.get()
     }
 
-    fn allocated_bytes(&self) -> u64 {
-        0
-    }
-
-    fn data_bytes(&self) -> u64 {
-        self.memory_limit.get().map_or(0, |limit| limit.bytes * 2)
+    fn buffers(&self) -> BufferUsage {
+        BufferUsage::default()
     }
 
     fn process_memory(&self) -> ProcessMemory {
-        ProcessMemory { capacity_bytes: 1 << 30, used_bytes: 0, buffer_bytes: 0 }
+        ProcessMemory { capacity_bytes: 1 << 30, used_bytes: 0, allocated_bytes: 0 }
     }
 
     fn allows_background_writes(&self) -> bool {
@@ -513,7 +509,7 @@ fn volatile_policy_spares_a_key_whose_ttl_a_write_in_flight_removes() {
             volatile_only: true,
             samples_per_victim: 5,
         };
-        shard.node.memory_limit.set(Some(MemoryLimit { bytes: 1 << 20, policy: Some(policy) }));
+        shard.node.memory_limit.set(Some(MemoryLimit { bytes: 1, policy: Some(policy) }));
         shard.shard.memory_limit_changed();
         shard.syncs.release();
 
@@ -525,17 +521,18 @@ fn volatile_policy_spares_a_key_whose_ttl_a_write_in_flight_removes() {
 #[test]
 fn overdue_write_that_exceeds_the_hard_limit_is_rejected() {
     with_shard(async |shard| {
-        shard.submit(&TestClient::new(1), &["SET", "victim", "value"]);
+        shard.submit(&TestClient::new(1), &["SET", "victim", "value", "EX", "10000"]);
+        shard.submit(&TestClient::new(2), &["SETRANGE", "persistent", "40000000", "x"]);
         shard.settle().await;
 
         // The eviction stays in flight.
         shard.syncs.hold();
         let policy = EvictionPolicy {
             order: EvictionOrder::Lru,
-            volatile_only: false,
+            volatile_only: true,
             samples_per_victim: 5,
         };
-        shard.node.memory_limit.set(Some(MemoryLimit { bytes: 128 << 20, policy: Some(policy) }));
+        shard.node.memory_limit.set(Some(MemoryLimit { bytes: 1 << 20, policy: Some(policy) }));
         shard.shard.memory_limit_changed();
         let value = "x".repeat(1 << 20);
         shard.with_request(&["SET", "key", &value], |request| {

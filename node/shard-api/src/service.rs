@@ -124,6 +124,9 @@ pub trait Leadership {
 
 /// Reads outside a batch. The caller checks leadership first.
 pub trait Reads {
+    /// Estimates the reply to a read that returns whole values, in bytes; 0 for other reads.
+    fn estimate_reply_bytes(&self, command: &CommandInfo, args: &Args<'_>, db: u16) -> usize;
+
     /// Returns the hasher with which the keys of requests are prepared.
     fn key_hasher(&self) -> KeyHasher;
 
@@ -403,8 +406,11 @@ pub trait Scripts<C> {
     /// The bytes that a script may allocate.
     fn script_memory_limit(&self) -> usize;
 
-    /// Accounts for `bytes` that a script has written, and returns whether it may write more.
-    fn admits_script_writes(&self, bytes: usize, allows_oom: bool) -> bool;
+    /// See [`ScriptHooks::admits_writes`](quoris_engine::scripting::ScriptHooks::admits_writes).
+    fn admits_script_writes(&self, bytes: usize, ignores_maxmemory: bool) -> bool;
+
+    /// See [`ScriptHooks::roll_back`](quoris_engine::scripting::ScriptHooks::roll_back).
+    fn roll_back_script(&self);
 }
 
 /// The memory that is available to clients.
@@ -412,7 +418,7 @@ pub trait Memory {
     /// The bytes that the process can still allocate.
     fn headroom(&self) -> u64;
 
-    /// Accounts for an allocation of the frontend.
+    /// Notes that the frontend has allocated or freed about `bytes`.
     fn note_allocation(&self, bytes: usize);
 
     /// The limit of one client's output buffer.

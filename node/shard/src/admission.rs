@@ -3,9 +3,10 @@
 //! Two limits apply:
 //!
 //! * `maxmemory`. As in Redis, a write is accepted while the data is within the limit, and may push
-//!   usage above it. Unlike in Redis, usage may not exceed the *hard limit*: `maxmemory` plus half
-//!   of it, or plus 32 MiB if that is more.
-//! * The [headroom](crate::headroom) of the process. A write or a reply may use half of it, which
+//!   usage above it. Unlike in Redis, no request is admitted beyond the *hard limit*: `maxmemory`
+//!   plus half of it, or plus 32 MiB if that is more. A script or transaction that has begun may
+//!   exceed it.
+//! * The [headroom](crate::accountant) of the process. A write or a reply may use half of it, which
 //!   leaves room for temporary copies.
 //!
 //! The leader enforces both. Followers learn only the resulting *budget* (the bytes that an entry
@@ -16,8 +17,8 @@ use std::rc::Rc;
 use quoris_engine::growth::Estimate;
 use quoris_shard_api::Admission;
 
+use crate::accountant::Accountant;
 use crate::eviction::Eviction;
-use crate::headroom::Headroom;
 use crate::host::{HostLink, MemoryLimit};
 
 /// The minimum distance between `maxmemory` and the hard limit, in bytes.
@@ -35,19 +36,19 @@ const IN_FLIGHT_HEADROOM_DIVISOR: u64 = 16;
 
 pub(crate) struct MemoryAdmission {
     host: Rc<HostLink>,
-    headroom: Rc<Headroom>,
+    accountant: Rc<Accountant>,
     eviction: Rc<Eviction>,
 }
 
 impl MemoryAdmission {
     pub(crate) fn new(
         host: &Rc<HostLink>,
-        headroom: &Rc<Headroom>,
+        accountant: &Rc<Accountant>,
         eviction: &Rc<Eviction>,
     ) -> Self {
         MemoryAdmission {
             host: Rc::clone(host),
-            headroom: Rc::clone(headroom),
+            accountant: Rc::clone(accountant),
             eviction: Rc::clone(eviction),
         }
     }
@@ -64,7 +65,8 @@ impl MemoryAdmission {
         is_overdue: bool,
     ) -> Admission {
         let (writable, limit) = (self.writable_bytes(), self.host.get().memory_limit());
-        if estimate.transient > 0 && estimate.transient + estimate.min > self.headroom.bytes() {
+        if estimate.transient > 0 && estimate.transient + estimate.min > self.accountant.headroom()
+        {
             return Admission::Reject;
         }
         if estimate.min > writable {
@@ -75,8 +77,7 @@ impl MemoryAdmission {
         }
         // In-flight estimates are upper bounds. They delay a write until the real usage is known.
         let may_be_full = limit.is_some_and(|limit| {
-            limit.policy.is_none()
-                && self.eviction.used_bytes(limit.bytes) + in_flight_bytes_max > limit.bytes
+            limit.policy.is_none() && self.eviction.used_bytes() + in_flight_bytes_max > limit.bytes
         });
         if !is_overdue
             && in_flight_bytes_max > 0
@@ -90,12 +91,12 @@ impl MemoryAdmission {
     }
 
     /// Whether the data is well above `maxmemory` and memory is being freed. Scripts then wait
-    /// before they start, because a running script cannot wait and would fail at the hard limit.
+    /// before they start, because their first write cannot wait and would fail at the hard limit.
     pub(crate) fn has_eviction_backlog(&self) -> bool {
         let limit = self.host.get().memory_limit().filter(|limit| limit.policy.is_some());
         limit.is_some_and(|limit| {
             let threshold = limit.bytes + overshoot_bytes_max(limit) / BACKLOG_DIVISOR;
-            self.eviction.used_bytes(limit.bytes) > threshold && self.eviction.evict_if_needed()
+            self.eviction.used_bytes() > threshold && self.eviction.evict_if_needed()
         })
     }
 
@@ -103,23 +104,26 @@ impl MemoryAdmission {
     pub(crate) fn in_flight_request_bytes_max(&self) -> u64 {
         let overshoot = self.host.get().memory_limit().map_or(u64::MAX, overshoot_bytes_max);
         (overshoot / IN_FLIGHT_OVERSHOOT_DIVISOR)
-            .min(self.headroom.bytes() / IN_FLIGHT_HEADROOM_DIVISOR)
+            .min(self.accountant.headroom() / IN_FLIGHT_HEADROOM_DIVISOR)
     }
 
     /// Bytes that writes may add to the applied state.
     pub(crate) fn writable_bytes(&self) -> u64 {
         let below_hard_limit = self.host.get().memory_limit().map_or(u64::MAX, |limit| {
-            (limit.bytes + overshoot_bytes_max(limit))
-                .saturating_sub(self.eviction.used_bytes(limit.bytes))
+            (limit.bytes + overshoot_bytes_max(limit)).saturating_sub(self.eviction.used_bytes())
         });
-        below_hard_limit.min(self.headroom.bytes() / 2)
+        below_hard_limit.min(self.accountant.write_bytes_max())
     }
 
     /// Notes that a running script has written about `bytes`, and returns whether it may write
-    /// more. With `allows_oom`, only the memory of the process limits it.
-    pub(crate) fn admits_script_writes(&self, bytes: usize, allows_oom: bool) -> bool {
+    /// more. With `ignores_maxmemory`, only the memory of the process limits it.
+    pub(crate) fn admits_script_writes(&self, bytes: usize, ignores_maxmemory: bool) -> bool {
         self.eviction.record_growth(bytes as u64);
-        let available = if allows_oom { self.headroom.bytes() / 2 } else { self.writable_bytes() };
+        let available = if ignores_maxmemory {
+            self.accountant.write_bytes_max()
+        } else {
+            self.writable_bytes()
+        };
         available > 0
     }
 }

@@ -4,13 +4,14 @@
 //! the memory, or after each entry of a batch with scripts, so all replicas evict the same keys. Followers
 //! never evict on their own.
 //!
-//! When the [usage](crate::memory_usage) exceeds the limit and no key can be evicted, writes that
+//! When the [data](crate::accountant) exceeds the limit and no key can be evicted, writes that
 //! need memory are rejected. That state is also a replicated setting, from which scripts read it.
 //!
 //! Fragmentation can fill the process before the data reaches `maxmemory`. Keys are therefore also
-//! evicted above [`Headroom::process_eviction_limit`].
+//! evicted above [`Accountant::data_bytes_max`].
 
 use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -20,20 +21,18 @@ use quoris_env::next_tick;
 use quoris_resp::encode_command;
 use tokio::time::sleep;
 
+use crate::accountant::Accountant;
 use crate::background_writes::{BackgroundWrites, removal_payload};
 use crate::budget::{BackgroundTask, StepRunner};
 use crate::engine_cell::EngineCell;
 use crate::group::GroupCell;
-use crate::headroom::Headroom;
 use crate::host::{HostLink, MemoryLimit};
-use crate::memory_usage::MemoryUsage;
+use crate::lazy_free::LazyFree;
 use crate::tags::EVICTION;
 use crate::time::ShardClock;
 
 /// Interval of the background check.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// The memory available to the process is measured again after this many checks.
-const CHECKS_PER_MEASUREMENT: u64 = 10;
 /// Pause between consecutive steps, in which clients are served.
 const STEP_PAUSE: Duration = Duration::from_millis(2);
 
@@ -94,46 +93,52 @@ pub(crate) struct Eviction {
     /// Whether writes that need memory must be rejected. `None` until that has been determined for
     /// the current limit, leader and data.
     is_full: Cell<Option<bool>>,
-    /// Whether a write may be waiting for the lazy-free thread, which cannot wake it.
+    /// Whether a write may be waiting for the lazy-free thread.
     is_lazy_free_awaited: Cell<bool>,
-    usage: MemoryUsage,
+    /// The bytes that each entry in flight will free, oldest first.
+    in_flight: RefCell<VecDeque<u64>>,
+    lazy_free: Rc<LazyFree>,
     selector: VictimSelector,
     engine: Rc<EngineCell>,
     group: Rc<GroupCell>,
     host: Rc<HostLink>,
-    headroom: Rc<Headroom>,
+    accountant: Rc<Accountant>,
     writes: Rc<BackgroundWrites>,
 }
 
 impl Eviction {
     pub(crate) fn new(
-        usage: MemoryUsage,
+        lazy_free: &Rc<LazyFree>,
         selector: VictimSelector,
         engine: &Rc<EngineCell>,
         group: &Rc<GroupCell>,
         host: &Rc<HostLink>,
-        headroom: &Rc<Headroom>,
+        accountant: &Rc<Accountant>,
         writes: &Rc<BackgroundWrites>,
     ) -> Self {
         Eviction {
             is_full: Cell::default(),
             is_lazy_free_awaited: Cell::default(),
-            usage,
+            in_flight: RefCell::default(),
+            lazy_free: Rc::clone(lazy_free),
             selector,
             engine: Rc::clone(engine),
             group: Rc::clone(group),
             host: Rc::clone(host),
-            headroom: Rc::clone(headroom),
+            accountant: Rc::clone(accountant),
             writes: Rc::clone(writes),
         }
     }
 
-    /// Called when a proposal of this node has been applied or has failed. `tag` identifies its
-    /// kind.
+    /// Called for each entry that is applied, and each proposal that has failed. `tag` identifies
+    /// the kind of this node's proposals.
     #[inline]
     pub(crate) fn on_proposal_done(&self, tag: Option<u64>) {
         if tag == Some(EVICTION) {
-            self.headroom.note_change(self.usage.end_eviction());
+            let bytes = self.in_flight.borrow_mut().pop_front().unwrap_or(0);
+            self.accountant.note_allocation(bytes as usize);
+        } else if self.host.get().memory_limit().is_some_and(|limit| limit.policy.is_none()) {
+            self.is_full.set(None);
         }
     }
 
@@ -141,9 +146,8 @@ impl Eviction {
     /// proposed.
     #[inline]
     pub(crate) fn evict_for_batch(&self, bytes: usize, commands: usize) {
-        self.headroom.note_allocation(bytes + commands * COMMAND_BYTES);
+        self.accountant.note_allocation(bytes + commands * COMMAND_BYTES);
         if let Some(limit) = self.host.get().memory_limit() {
-            self.usage.add(bytes as u64);
             let keys_for_bytes = bytes.min(BATCH_BYTES_COUNTED_MAX) / BYTES_PER_KEY;
             self.evict_step(limit, STEP_KEYS + commands * KEYS_PER_COMMAND + keys_for_bytes);
         } else {
@@ -155,7 +159,6 @@ impl Eviction {
     /// memory is full. Returns whether more must be evicted.
     pub(crate) fn evict_for_scripts(&self) -> bool {
         let Some(limit) = self.host.get().memory_limit() else { return false };
-        self.usage.invalidate();
         let has_more = self.evict_step(limit, STEP_KEYS);
         self.replicate_oom_state(false);
         has_more
@@ -168,17 +171,18 @@ impl Eviction {
     }
 
     fn is_evicting(&self) -> bool {
-        self.usage.in_flight_bytes() > 0
+        self.in_flight.borrow().iter().any(|bytes| *bytes > 0)
     }
 
-    /// Whether an eviction is in flight or deleted values are being freed. If so, the waiting writes
-    /// will be retried.
+    /// Whether an eviction is in flight or deleted values are being freed, so that a write that does
+    /// not fit should be retried.
     pub(crate) fn is_freeing_memory(&self) -> bool {
-        if self.usage.has_unfreed_values() {
-            self.is_lazy_free_awaited.set(true);
-            return true;
+        let is_pending = self.lazy_free.pending() > 0;
+        let was_pending = self.is_lazy_free_awaited.replace(is_pending);
+        if was_pending {
+            self.accountant.measure();
         }
-        self.is_evicting()
+        is_pending || was_pending || self.is_evicting()
     }
 
     /// Starts an eviction if one is due, and returns [`Eviction::is_freeing_memory`]. The headroom
@@ -204,36 +208,34 @@ impl Eviction {
     /// Records whether memory is full. `at_maxmemory` means that the data exceeds the limit and no
     /// key can be evicted. Memory is also full if the process cannot allocate any more.
     fn set_full(&self, at_maxmemory: bool) {
-        self.is_full.set(Some(at_maxmemory || self.headroom.bytes() == 0));
+        self.is_full.set(Some(at_maxmemory || self.accountant.headroom() == 0));
     }
 
     /// Puts a changed `maxmemory` or eviction policy into effect for the next write or script.
     pub(crate) fn memory_limit_changed(&self) {
-        self.usage.invalidate();
         self.is_full.set(None);
         self.recheck_full();
         // An earlier proposal of this setting may be in flight, and would override the applied
         // value.
-        self.replicate_oom_state(self.usage.has_in_flight());
+        let has_in_flight = !self.in_flight.borrow().is_empty();
+        self.replicate_oom_state(has_in_flight);
     }
 
     /// Accounts for an applied entry that allocated `bytes` beyond the size of its requests.
     pub(crate) fn record_growth(&self, bytes: u64) {
-        self.headroom.note_allocation(bytes as usize);
-        self.usage.add_growth(bytes);
+        self.accountant.note_allocation(bytes as usize);
         self.is_full.set(None);
     }
 
     /// Runs one eviction step. Returns whether more must be evicted.
     fn evict_step(&self, limit: MemoryLimit, quota: usize) -> bool {
-        let used_bytes = self.used_bytes(limit.bytes);
+        let used_bytes = self.used_bytes();
         let at_maxmemory = used_bytes > limit.bytes;
         let Some(policy) = limit.policy else {
             self.set_full(at_maxmemory);
             return false;
         };
-        let excess =
-            used_bytes.saturating_sub(limit.bytes.min(self.headroom.process_eviction_limit()));
+        let excess = used_bytes.saturating_sub(limit.bytes.min(self.accountant.data_bytes_max()));
         if excess == 0 {
             self.set_full(false);
             return false;
@@ -251,7 +253,7 @@ impl Eviction {
         if keys.is_empty() {
             return false;
         }
-        self.usage.begin_eviction(bytes as u64);
+        self.in_flight.borrow_mut().push_back(bytes as u64);
         let rechecks_ttl =
             policy.volatile_only && self.writes.engine_version() >= VOLATILE_EVICTION;
         let command = if rechecks_ttl { "quoris.evict-volatile" } else { "quoris.evict" };
@@ -259,9 +261,9 @@ impl Eviction {
         (bytes as u64) < excess
     }
 
-    /// See [`MemoryUsage::used_bytes`].
-    pub(crate) fn used_bytes(&self, limit: u64) -> u64 {
-        self.usage.used_bytes(limit)
+    /// The size of the data once the proposed evictions have been applied.
+    pub(crate) fn used_bytes(&self) -> u64 {
+        self.accountant.data_bytes().saturating_sub(self.in_flight.borrow().iter().sum())
     }
 
     /// Proposes the out-of-memory setting if it differs from the replicated one or `force` is set.
@@ -273,7 +275,7 @@ impl Eviction {
             let args = [b"quoris.setting", Settings::OUT_OF_MEMORY.as_bytes(), value];
             let mut out = Vec::new();
             encode_command(&mut out, args.into_iter());
-            self.usage.begin_eviction(0);
+            self.in_flight.borrow_mut().push_back(0);
             self.writes.propose(EVICTION, out.into());
         }
     }
@@ -281,21 +283,16 @@ impl Eviction {
     /// Enforces the limit in the absence of writes, for example after it was lowered. Runs until
     /// dropped.
     pub(crate) async fn run(&self) {
-        for check in 0_u64.. {
-            if check.is_multiple_of(CHECKS_PER_MEASUREMENT) {
-                // Followers measure too, because they report their capacity to the leader.
-                self.headroom.measure();
-                self.headroom.check_maxmemory();
-            }
+        loop {
             self.check().await;
             next_tick(CHECK_INTERVAL).await;
         }
     }
 
     async fn check(&self) {
-        self.usage.free_released_pre_images();
-        if self.is_lazy_free_awaited.take() {
-            self.host.get().retry_parked();
+        // Released pre-images would otherwise be freed with the next entry, which they may prevent.
+        if let Ok(mut engine) = self.engine.try_borrow_for_maintenance() {
+            self.lazy_free.free(engine.take_garbage());
         }
         if !self.group.is_leader() {
             return self.is_full.set(None);

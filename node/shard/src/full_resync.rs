@@ -13,10 +13,10 @@ use quoris_storage::SnapshotFile;
 use tokio::task::yield_now;
 use tokio::time::sleep;
 
+use crate::accountant::Accountant;
 use crate::budget::{BackgroundTask, StepRunner};
 use crate::engine_cell::EngineCell;
 use crate::group::GroupCell;
-use crate::headroom::Headroom;
 use crate::host::HostLink;
 use crate::verify::ReplicaVerifier;
 
@@ -54,7 +54,7 @@ pub(crate) struct ResyncWriter {
     group: Rc<GroupCell>,
     host: Rc<HostLink>,
     steps: Rc<StepRunner>,
-    headroom: Rc<Headroom>,
+    accountant: Rc<Accountant>,
 }
 
 impl ResyncWriter {
@@ -63,7 +63,7 @@ impl ResyncWriter {
         group: &Rc<GroupCell>,
         host: &Rc<HostLink>,
         steps: &Rc<StepRunner>,
-        headroom: &Rc<Headroom>,
+        accountant: &Rc<Accountant>,
     ) -> Self {
         ResyncWriter {
             is_writing: Cell::new(false),
@@ -71,7 +71,7 @@ impl ResyncWriter {
             group: Rc::clone(group),
             host: Rc::clone(host),
             steps: Rc::clone(steps),
-            headroom: Rc::clone(headroom),
+            accountant: Rc::clone(accountant),
         }
     }
 
@@ -96,7 +96,7 @@ impl ResyncWriter {
         }
         engine.begin_full_resync(
             self.host.get().options().compresses_snapshots,
-            self.headroom.request_bytes_max(),
+            self.accountant.request_bytes_max(),
         );
         self.is_writing.set(true);
         true
@@ -140,7 +140,7 @@ impl ResyncWriter {
     }
 
     fn step(&self, chunk: &mut Vec<u8>, trailing_commands: &mut Vec<u8>) -> StepResult {
-        self.headroom.limit_step_bytes();
+        self.accountant.limit_step_bytes();
         let Ok(mut engine) = self.engine.try_borrow_for_maintenance() else {
             return StepResult::Busy;
         };

@@ -17,11 +17,8 @@ pub trait Host {
     /// `maxmemory`, if there is one. Called for every write that needs admission.
     fn memory_limit(&self) -> Option<MemoryLimit>;
 
-    /// Bytes that the node has allocated, including buffers.
-    fn allocated_bytes(&self) -> u64;
-
-    /// Bytes of memory used by the data. Takes a few microseconds.
-    fn data_bytes(&self) -> u64;
+    /// The buffers outside the engine.
+    fn buffers(&self) -> BufferUsage;
 
     /// Measures the node's share of the memory of the process. Reads a few files in `/proc` and
     /// `/sys`.
@@ -47,6 +44,21 @@ pub trait Host {
 
     /// Records a sample for the latency monitor.
     fn record_latency(&self, event: &'static str, elapsed: Duration);
+}
+
+/// The memory of the [classes](crate::accountant) other than the data.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct BufferUsage {
+    pub client_bytes: usize,
+    pub replication_bytes: usize,
+    /// An upper bound, because pre-images share storage with the data.
+    pub background_bytes: usize,
+}
+
+impl BufferUsage {
+    pub fn total_bytes(self) -> usize {
+        self.client_bytes + self.replication_bytes + self.background_bytes
+    }
 }
 
 /// The configuration directives that affect a replica.

@@ -9,8 +9,8 @@
 //! 1. **Resources**: [`engine_cell`] (the engine and the validity of its state), [`group`] (the
 //!    Raft group), [`lazy_free`] and [`stats`]. Components call the node and the service through
 //!    the traits in [`host`] and [`clients`], each behind a weak [`link`].
-//! 2. **Mechanisms**: [`budget`] (bounded steps), [`time`] (shard time), [`headroom`] and
-//!    [`memory_usage`] (measurements), and the path of a proposal: [`sequencer`], [`proposals`] and
+//! 2. **Mechanisms**: [`budget`] (bounded steps), [`time`] (shard time), [`accountant`]
+//!    (memory), and the path of a proposal: [`sequencer`], [`proposals`] and
 //!    [`background_writes`].
 //! 3. **Features**, most of which have a background task:
 //!    - [`expiry`] and [`eviction`] remove keys, and [`admission`] delays or rejects writes;
@@ -42,6 +42,7 @@
 //! which implements [`quoris_shard_api`]. The replica gets its configuration and the memory usage
 //! of the process from its [`Host`].
 
+mod accountant;
 mod admission;
 mod background_writes;
 mod budget;
@@ -53,14 +54,12 @@ mod expiry;
 mod full_resync;
 pub mod functions;
 mod group;
-mod headroom;
 mod host;
 mod import;
 mod lazy_free;
 mod libraries;
 mod link;
 mod loading;
-mod memory_usage;
 mod migration;
 mod poison;
 mod proposals;
@@ -82,7 +81,7 @@ pub use quoris_engine::VERSION as ENGINE_VERSION;
 pub use self::budget::{BackgroundStats, BackgroundTask, StepStats};
 pub use self::engine_cell::KeyCount;
 pub use self::full_resync::ResyncSnapshot;
-pub use self::host::{Host, MemoryLimit, ShardOptions};
+pub use self::host::{BufferUsage, Host, MemoryLimit, ShardOptions};
 pub use self::import::{
     ImportError, RedisFiles, ReplicationImporter, bytes_on_disk, import_redis_data,
 };

@@ -34,10 +34,10 @@ use tokio::sync::Notify;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::accountant::Accountant;
 use crate::clients::ClientsLink;
 use crate::engine_cell::EngineCell;
 use crate::group::GroupCell;
-use crate::headroom::Headroom;
 use crate::host::HostLink;
 use crate::sequencer::{Reservation, Sequencer, to_engine_stamp};
 
@@ -65,7 +65,7 @@ pub(crate) struct Speculator {
     clients: Rc<ClientsLink>,
     cluster: Rc<Cluster>,
     sequencer: Rc<Sequencer>,
-    headroom: Rc<Headroom>,
+    accountant: Rc<Accountant>,
 }
 
 /// A proposed entry that the engine has completed before its commit; see
@@ -163,7 +163,7 @@ impl Speculation {
     fn close(&self, mut entry: SpeculativeEntry) -> Bytes {
         let speculator = &self.speculator;
         let payload = entry.close(&mut speculator.engine.unchecked().borrow_mut());
-        speculator.headroom.note_allocation(payload.len());
+        speculator.accountant.note_allocation(payload.len());
         speculator.engine.set_proposed(self.tag, entry);
         payload.into()
     }
@@ -186,7 +186,7 @@ impl Speculator {
         clients: &Rc<ClientsLink>,
         cluster: &Rc<Cluster>,
         sequencer: &Rc<Sequencer>,
-        headroom: &Rc<Headroom>,
+        accountant: &Rc<Accountant>,
     ) -> Self {
         Speculator {
             limits: ScriptLimits::default(),
@@ -199,7 +199,7 @@ impl Speculator {
             clients: Rc::clone(clients),
             cluster: Rc::clone(cluster),
             sequencer: Rc::clone(sequencer),
-            headroom: Rc::clone(headroom),
+            accountant: Rc::clone(accountant),
         }
     }
 
@@ -226,10 +226,10 @@ impl Speculator {
     ) -> Speculation {
         let (reservation, term) = self.next_reservation().await;
         let Reservation { tag, stamp, request_bytes, .. } = reservation;
-        self.headroom.limit_pre_images();
+        self.accountant.limit_pre_images();
         self.host.get().release_freed_memory();
         let room = ENTRY_BYTES_MAX.saturating_sub(request_bytes + METADATA_BYTES);
-        let script_bytes_max = (request_bytes + self.headroom.script_memory_limit()).min(room);
+        let script_bytes_max = (request_bytes + self.accountant.script_write_bytes_max()).min(room);
         self.engine.begin_speculation();
         let entry = SpeculativeEntry::begin(
             &mut self.engine.unchecked().borrow_mut(),

@@ -34,10 +34,10 @@ use tokio::sync::Notify;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep};
 
+use crate::accountant::Accountant;
 use crate::budget::{BackgroundTask, StepRunner};
 use crate::engine_cell::EngineCell;
 use crate::group::GroupCell;
-use crate::headroom::Headroom;
 use crate::host::HostLink;
 use crate::sequencer::Sequencer;
 use crate::tags::VERIFY;
@@ -130,13 +130,13 @@ impl ReplicaVerifier {
     }
 
     /// Computes the requested digests. Runs until dropped.
-    pub(crate) async fn compute_digests(&self, steps: &StepRunner, headroom: &Headroom) {
+    pub(crate) async fn compute_digests(&self, steps: &StepRunner, accountant: &Accountant) {
         let mut buffer = Vec::new();
         loop {
             self.digest_started.notified().await;
             self.is_expedited.set(false);
             while let Some(index) = self.digest_index.get() {
-                self.step_digest(steps, headroom, index, &mut buffer);
+                self.step_digest(steps, accountant, index, &mut buffer);
                 if self.is_expedited.get() {
                     yield_now().await;
                 } else {
@@ -150,11 +150,11 @@ impl ReplicaVerifier {
     fn step_digest(
         &self,
         steps: &StepRunner,
-        headroom: &Headroom,
+        accountant: &Accountant,
         index: LogIndex,
         buffer: &mut Vec<u8>,
     ) {
-        headroom.limit_step_bytes();
+        accountant.limit_step_bytes();
         // A paused script borrows the engine.
         let Ok(mut engine) = self.engine.try_borrow_for_maintenance() else { return };
         if !engine.is_digesting() {

@@ -39,7 +39,7 @@ use crate::groups::{Groups, QuorumLoss};
 use crate::health::Timestamp;
 use crate::leaders::Leaders;
 use crate::membership::{Membership, RemovalNotice};
-use crate::memory::{MemoryReports, ProcessMemory};
+use crate::memory::{MemoryReport, MemoryReports};
 use crate::migrations::{MigrationProgress, Migrations};
 use crate::monitor::PeerMonitor;
 use crate::own_address::OwnAddress;
@@ -91,7 +91,7 @@ struct PingPayload {
     moves: Vec<(JobId, MigrationProgress)>,
     quorum_loss: QuorumLoss,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    memory: Option<ProcessMemory>,
+    memory: Option<MemoryReport>,
     /// The sender's fence, if the recipient was declared lost.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     fence: Option<Fence>,
@@ -120,8 +120,8 @@ impl From<PingPayload> for BroadcastStatus {
         let PingPayload {
             address, applied, leader_term, voters, quorum_loss, moves, memory, ..
         } = payload;
-        let free_memory_bits =
-            memory.and_then(|memory| memory.free_bytes().min(AMPLE_MEMORY_BYTES).checked_ilog2());
+        let free_memory_bits = memory
+            .and_then(|memory| memory.process.free_bytes().min(AMPLE_MEMORY_BYTES).checked_ilog2());
         Self {
             address,
             has_data: applied > 0,

@@ -22,6 +22,8 @@ pub(crate) async fn run(server: Rc<Server>) {
         }
         let now = Instant::now();
         server.gateway.instruments.sample(&server.gateway.stats, now);
+        // No event signals that memory has been freed.
+        server.gateway.parked.resume_in_flight();
         let latest_snapshot = server.shard.group().status().snapshot;
         let changes = server.shard.stats().changes.get();
         if server.shard.saves().detect_automatic_snapshot(

@@ -1,6 +1,5 @@
 //! `MEMORY`: memory usage of the node and of individual keys.
 
-use quoris_engine::inspect::memory_bytes;
 use quoris_engine::spec::{Flags, Group, KeyAccess, Spec, integer, key};
 use quoris_engine::{Args, ReadCx, Result, error};
 use quoris_gateway::Outcome;
@@ -103,7 +102,7 @@ fn usage(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     }
     // `ReadCx::key` checks against the engine's command table, which does not contain `MEMORY`.
     match cx.peek(&cx.keyspace().key(args.get(2))) {
-        Some(entry) => reply.count(memory_bytes(entry)),
+        Some(entry) => reply.count(entry.memory_bytes()),
         None => reply.null(),
     }
     Ok(())
@@ -157,7 +156,7 @@ fn stats(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Out
     let memory = instruments.measure_memory(cx.gateway.clock.unix_ms());
     let (baseline, peak) = (instruments.memory_baseline.get(), instruments.memory_peak.get());
     let (shard, keys) = (&cx.server.shard, cx.server.shard.key_count());
-    let dataset = memory.allocated.saturating_sub(baseline);
+    let dataset = shard.data_bytes();
     let scripting = shard.scripting_stats();
     let difference = |of: u64, base: u64| StatValue::Bytes(of as i64 - base as i64);
     let ratio = |numerator, denominator| StatValue::Ratio(ratio_or_zero(numerator, denominator));
@@ -177,7 +176,7 @@ fn stats(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Out
         ("script.VMs", bytes(scripting.interpreter_bytes as u64)),
         ("overhead.db.hashtable.lut", bytes(0)),
         ("overhead.db.hashtable.rehashing", bytes(0)),
-        ("overhead.total", bytes(baseline.min(memory.allocated))),
+        ("overhead.total", bytes(memory.allocated.saturating_sub(dataset))),
         ("db.dict.rehashing.count", bytes(0)),
         ("keys.count", bytes(keys as u64)),
         ("keys.bytes-per-key", bytes(if keys == 0 { 0 } else { dataset / keys as u64 })),
@@ -196,7 +195,6 @@ fn stats(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Out
         ("rss-overhead.bytes", difference(memory.rss, memory.resident)),
         ("fragmentation", ratio(memory.rss, memory.allocated)),
         ("fragmentation.bytes", difference(memory.rss, memory.allocated)),
-        ("quoris.entry.bytes", bytes(shard.engine_stats().entry_bytes as u64)),
     ];
     reply.map(fields.len());
     for (name, value) in fields {

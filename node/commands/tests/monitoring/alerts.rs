@@ -105,7 +105,7 @@ const ALERTS: &[Alert] = &[
     Alert {
         name: "QuorisMemoryAlmostFull",
         severity: Warning,
-        expr: "redis_memory_used_bytes / (redis_memory_max_bytes > 0) > 0.9 and on (job, instance, port) redis_instance_info{maxmemory_policy=\"noeviction\", shard!=\"\"}",
+        expr: "redis_memory_used_dataset_bytes / (redis_memory_max_bytes > 0) > 0.9 and on (job, instance, port) redis_instance_info{maxmemory_policy=\"noeviction\", shard!=\"\"}",
         for_duration: "5m",
         summary: "{{ $labels.instance }}, port {{ $labels.port }}, uses {{ $value | humanizePercentage }} of its maxmemory",
         description: "At the limit, writes are rejected with -OOM. Raise maxmemory, add a shard, or set a maxmemory-policy that evicts keys.",

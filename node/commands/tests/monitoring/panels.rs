@@ -99,7 +99,7 @@ pub const ROWS: &[Row] = &[
                 "Highest memory usage",
                 Number(0.8, 0.9),
                 "percentunit",
-                &[("max(redis_memory_used_bytes / (redis_memory_max_bytes > 0))", "")],
+                &[("max(redis_memory_used_dataset_bytes / (redis_memory_max_bytes > 0))", "")],
             )
             .help("Relative to maxmemory. Empty if no limit is set."),
             stat_panel(

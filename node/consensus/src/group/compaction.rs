@@ -32,9 +32,7 @@ const PURGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A log in memory is purged whenever it has grown by this much.
 const MEMORY_PURGE_STEP_BYTES: u64 = 1 << 20;
-/// The most that such a log retains for followers that are disconnected.
-const MEMORY_BACKLOG_BYTES_MAX: u64 = 16 << 20;
-/// The least that it retains for followers that are catching up.
+/// The least that such a log retains for followers that are catching up, memory permitting.
 const MEMORY_CATCH_UP_BYTES_MIN: u64 = 256 << 20;
 /// A follower that has not responded for this long counts as disconnected.
 const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -57,18 +55,20 @@ impl CompactionLimits {
 pub(super) struct MemoryRetention {
     pub(super) log: MemoryLog,
     pub(super) snapshots: SnapshotSource,
+    pub(super) budgets: quoris_env::ReplicationLimits,
     pub(super) limits: watch::Receiver<CompactionLimits>,
 }
 
 impl MemoryRetention {
     fn is_over_limit(&self) -> bool {
-        self.log.bytes_after(None) > self.limits.borrow().retained.max(MEMORY_CATCH_UP_BYTES_MIN)
+        let bytes = self.limits.borrow().retained.max(MEMORY_CATCH_UP_BYTES_MIN);
+        self.log.bytes_after(None) > bytes.min(self.budgets.memory_log_bytes)
     }
 
     /// Limits a purge through `upto` so that the backlog remains.
     fn backlog_limit(&self, upto: LogIndex, metrics: &Metrics) -> Option<LogIndex> {
         let has_followers = metrics.membership_config.nodes().nth(1).is_some();
-        let bytes = self.limits.borrow().retained.min(MEMORY_BACKLOG_BYTES_MAX);
+        let bytes = self.limits.borrow().retained.min(self.budgets.backlog_bytes as u64);
         self.log.purge_index_for(if has_followers { bytes } else { 0 }).min(Some(upto))
     }
 

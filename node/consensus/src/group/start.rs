@@ -143,7 +143,12 @@ impl GroupHandle {
         adapter.recover(store.purged(), |index| store.bytes_after(index)).await?;
         let memory = memory.map(|(log, snapshots, requests)| {
             tokio::spawn(adapter.stream_snapshots(log.clone(), requests));
-            MemoryRetention { log, snapshots, limits: compaction_limits.subscribe() }
+            MemoryRetention {
+                log,
+                snapshots,
+                budgets: env.limits,
+                limits: compaction_limits.subscribe(),
+            }
         });
         let startup_check =
             check_at_startup(&options, (&store, adapter.applied()), (&*env.meta, &vote_store));

@@ -31,7 +31,7 @@ pub(crate) trait BoxedType: Any + Debug + Send {
     /// Whether a part that cannot be split into chunks is longer than `bytes`.
     fn has_longer_element(&self, bytes: usize) -> bool;
 
-    /// The bytes allocated outside of `Self`. Local.
+    /// A constant-time estimate of the bytes allocated outside of `Self`. Local.
     fn memory_bytes(&self) -> usize;
 
     /// Decides whether the value is freed, saved and migrated incrementally. Local.

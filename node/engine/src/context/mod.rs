@@ -26,5 +26,5 @@ pub use read::{LookupStats, ReadCx};
 pub use write::WriteCx;
 
 pub use self::script::ScriptCx;
-pub(crate) use self::script::recorded_bytes;
+pub(crate) use self::script::{ENTRY_TOO_LARGE, recorded_bytes};
 pub use crate::keyspace::Expiry;

@@ -18,7 +18,7 @@ const ARGUMENT_OVERHEAD_BYTES: usize = 16;
 /// An upper bound of the bytes of `MULTI`, `EXEC` and `SELECT` around a recorded command.
 const COMMAND_OVERHEAD_BYTES: usize = 96;
 
-const ENTRY_TOO_LARGE: CommandError =
+pub(crate) const ENTRY_TOO_LARGE: CommandError =
     CommandError::fixed("OOM The writes of the script exceed its memory limit");
 
 /// The view of the engine available to a [`Run::Script`](crate::Run::Script) handler.

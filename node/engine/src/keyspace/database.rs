@@ -24,7 +24,7 @@ use super::key::{Key, KeyHasher};
 use super::layout::Entry;
 use super::min_tree::MinTree;
 use super::prefetch;
-use super::table::SlotTable;
+use super::table::{EntryLocation, SlotTable};
 use super::usage::AccessClock;
 use super::value::Content;
 use super::write_hooks::WriteHooks;
@@ -32,6 +32,9 @@ use crate::slots::UnservedSlots;
 
 /// Number of slots per group. Per-group key counts make finding the nth key fast.
 const GROUP_LEN: usize = 128;
+
+/// Average bytes that a key takes in its hash table.
+pub(crate) const TABLE_BYTES_PER_KEY: usize = 16;
 
 /// One numbered database.
 #[derive(Debug, Default)]
@@ -48,8 +51,11 @@ pub struct Database {
     key_count: usize,
     expiring_count: usize,
     blessed_count: usize,
-    /// Memory used by entries, excluding the elements of collections.
-    entry_bytes: usize,
+    /// The sum of [`Entry::memory_bytes`] over all entries except `last_borrowed`.
+    pub(super) entry_bytes: usize,
+    /// The slot index and location of the entry that was last returned for modification. Its size
+    /// may have changed, so it is counted again before the next change to another entry.
+    last_borrowed: Option<(usize, EntryLocation)>,
     /// Flipped when a snapshot starts. An entry whose own snapshot mark differs has not been saved
     /// yet; see [`super::saving`].
     pub(super) snapshot_mark: bool,
@@ -137,16 +143,33 @@ impl Database {
         self.unserved.as_ref().is_some_and(|unserved| unserved.staged.contains(slot))
     }
 
-    /// Returns the bytes used by entries, including staged ones, without tables and the elements of
-    /// collections.
-    pub fn entry_bytes(&self) -> usize {
-        self.entry_bytes
+    /// Returns the memory used by keys and values, including staged ones, in constant time.
+    #[inline]
+    pub fn used_bytes(&self) -> usize {
+        self.entry_bytes + self.last_borrowed_bytes() + self.key_count * TABLE_BYTES_PER_KEY
     }
 
-    /// Returns the memory used by the tables. Visits all slots.
-    pub fn table_bytes(&self) -> usize {
-        let tables: usize = self.slots.iter().map(SlotTable::heap_bytes).sum();
-        tables + self.expiry_bounds.heap_bytes() + self.slots.capacity() * size_of::<SlotTable>()
+    #[inline]
+    fn last_borrowed_bytes(&self) -> usize {
+        self.last_borrowed
+            .map_or(0, |(slot, location)| self.slots[slot].at(location).memory_bytes())
+    }
+
+    /// Adds `last_borrowed` to `entry_bytes`. Must precede any change that moves entries.
+    #[inline]
+    pub(super) fn count_last_borrowed(&mut self) {
+        if self.last_borrowed.is_some() {
+            self.entry_bytes += self.last_borrowed_bytes();
+            self.last_borrowed = None;
+        }
+    }
+
+    /// Compares the memory counter of a small database with the sizes of its entries.
+    pub(super) fn is_memory_count_consistent(&self) -> bool {
+        let entries = self.entries_with_staged().chain(self.detached_tables.entries());
+        self.key_count > 10_000
+            || entries.map(Entry::memory_bytes).sum::<usize>()
+                == self.entry_bytes + self.last_borrowed_bytes()
     }
 
     /// Fetches the header of a slot's table into the cache.
@@ -172,15 +195,31 @@ impl Database {
         self.slots.get(key.slot.index())?.find(key.hash, key.bytes)
     }
 
-    /// Returns an entry for modification. The caller must not change its expiration time or
-    /// allocation size.
+    /// Returns an entry for modification. The caller must not change its expiration time.
     #[inline]
     pub fn get_mut(&mut self, key: &Key<'_>) -> Option<&mut Entry> {
-        let entry = self.slots.get_mut(key.slot.index())?.find_mut(key.hash, key.bytes)?;
+        let location = self.locate(key)?;
+        Some(self.borrow_entry(key, location))
+    }
+
+    #[inline]
+    fn locate(&self, key: &Key<'_>) -> Option<EntryLocation> {
+        self.slots.get(key.slot.index())?.locate(key.hash, key.bytes)
+    }
+
+    #[inline]
+    fn borrow_entry(&mut self, key: &Key<'_>, location: EntryLocation) -> &mut Entry {
+        let slot = key.slot.index();
+        if self.last_borrowed != Some((slot, location)) {
+            self.count_last_borrowed();
+            self.last_borrowed = Some((slot, location));
+            self.entry_bytes -= self.last_borrowed_bytes();
+        }
+        let entry = self.slots[slot].at_mut(location);
         if let Some(hooks) = &mut self.hooks {
             hooks.before_modify(key, entry, self.snapshot_mark);
         }
-        Some(entry)
+        entry
     }
 
     /// Like [`Database::get_mut`], but inserts `make()` if the key is missing.
@@ -191,17 +230,11 @@ impl Database {
         hasher: &KeyHasher,
         make: impl FnOnce() -> Entry,
     ) -> &mut Entry {
-        let slot = key.slot.index();
-        match self.slots.get(slot).and_then(|table| table.locate(key.hash, key.bytes)) {
-            Some(location) => {
-                let entry = self.slots[slot].at_mut(location);
-                if let Some(hooks) = &mut self.hooks {
-                    hooks.before_modify(key, entry, self.snapshot_mark);
-                }
-                entry
-            }
-            None => self.insert(key, make(), hasher),
-        }
+        let location = self.locate(key).unwrap_or_else(|| {
+            self.insert(key, make(), hasher);
+            self.locate(key).expect("the key was just inserted")
+        });
+        self.borrow_entry(key, location)
     }
 
     /// Inserts or overwrites a key. An entry that has expired at `now_ms` is treated as missing, so
@@ -216,6 +249,7 @@ impl Database {
         clock: AccessClock,
         hasher: &KeyHasher,
     ) -> (PriorState, Option<Entry>) {
+        self.count_last_borrowed();
         let found = match self.slots.get_mut(key.slot.index()) {
             Some(table) => table.find_mut(key.hash, key.bytes),
             None => None,
@@ -232,7 +266,7 @@ impl Database {
             entry.record_access(clock);
             return (PriorState::Live, None);
         }
-        let old_bytes = entry.allocated_bytes();
+        let old_bytes = entry.memory_bytes();
         let expired = old_expiry.is_some_and(|expire_at_ms| expire_at_ms <= now_ms);
         let replaced = match &mut self.hooks {
             None => entry.overwrite(content),
@@ -252,14 +286,15 @@ impl Database {
             self.blessed_count -= 1;
         }
         let earliest_expiry_ms = entry.earliest_expiry_ms();
-        self.entry_bytes = self.entry_bytes + entry.allocated_bytes() - old_bytes;
+        self.entry_bytes = self.entry_bytes + entry.memory_bytes() - old_bytes;
         self.update_expiring_count(old_expiry, new_expiry);
         self.lower_expiry_bound(key, earliest_expiry_ms);
         (if expired { PriorState::Expired } else { PriorState::Live }, replaced)
     }
 
     /// Inserts an entry. The key must not exist.
-    pub fn insert(&mut self, key: &Key<'_>, mut entry: Entry, hasher: &KeyHasher) -> &mut Entry {
+    pub fn insert(&mut self, key: &Key<'_>, mut entry: Entry, hasher: &KeyHasher) {
+        self.count_last_borrowed();
         if self.slots.is_empty() {
             self.slots.resize_with(SLOT_COUNT, SlotTable::default);
             self.group_lens.resize(SLOT_COUNT / GROUP_LEN, 0);
@@ -274,8 +309,8 @@ impl Database {
         self.lower_expiry_bound(key, earliest_expiry_ms);
         self.key_count += 1;
         self.group_lens[key.slot.index() / GROUP_LEN] += 1;
-        self.entry_bytes += entry.allocated_bytes();
-        self.slots[key.slot.index()].insert(key.hash, entry, hasher)
+        self.entry_bytes += entry.memory_bytes();
+        self.slots[key.slot.index()].insert(key.hash, entry, hasher);
     }
 
     /// Removes an entry and returns it, so a snapshot that still needs the entry must copy it.
@@ -300,6 +335,7 @@ impl Database {
 
     /// Removes an entry and updates the counters. The caller must run the write hooks.
     fn remove_without_hooks(&mut self, key: &Key<'_>, hasher: &KeyHasher) -> Option<Entry> {
+        self.count_last_borrowed();
         let table = self.slots.get_mut(key.slot.index())?;
         let entry = table.remove(key.hash, key.bytes, hasher)?;
         self.subtract_keys(key.slot, 1);
@@ -319,16 +355,15 @@ impl Database {
     pub(super) fn subtract_entry(&mut self, entry: &Entry) {
         self.update_expiring_count(entry.expire_at_ms(), None);
         self.blessed_count -= usize::from(entry.is_blessed());
-        self.entry_bytes -= entry.allocated_bytes();
+        self.entry_bytes -= entry.memory_bytes();
     }
 
     /// Sets or clears the expiry of a key; false if there is no such key.
     pub fn set_expiry(&mut self, key: &Key<'_>, at_ms: Option<u64>) -> bool {
         let Some(entry) = self.get_mut(key) else { return false };
-        let (old_bytes, old_expiry) = (entry.allocated_bytes(), entry.expire_at_ms());
+        let old_expiry = entry.expire_at_ms();
         entry.set_expiry(at_ms);
-        let (new_bytes, earliest_expiry_ms) = (entry.allocated_bytes(), entry.earliest_expiry_ms());
-        self.entry_bytes = self.entry_bytes + new_bytes - old_bytes;
+        let earliest_expiry_ms = entry.earliest_expiry_ms();
         self.update_expiring_count(old_expiry, at_ms);
         self.lower_expiry_bound(key, earliest_expiry_ms);
         true
@@ -336,15 +371,7 @@ impl Database {
 
     /// Returns an existing string for modification, zero-padded to at least `len` bytes.
     pub fn grow_string(&mut self, key: &Key<'_>, len: usize) -> Option<&mut [u8]> {
-        let table = self.slots.get_mut(key.slot.index())?;
-        let entry = table.find_mut(key.hash, key.bytes)?;
-        if let Some(hooks) = &mut self.hooks {
-            hooks.before_modify(key, entry, self.snapshot_mark);
-        }
-        let old_bytes = entry.allocated_bytes();
-        let len = entry.grow_string(len).len();
-        self.entry_bytes = self.entry_bytes + entry.allocated_bytes() - old_bytes;
-        Some(entry.grow_string(len))
+        Some(self.get_mut(key)?.grow_string(len))
     }
 
     /// Returns whether the slot tables were never allocated.

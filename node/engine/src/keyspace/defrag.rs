@@ -7,7 +7,6 @@
 use super::Keyspace;
 use super::layout::Entry;
 use super::value::ValueRef;
-use crate::inspect::memory_bytes;
 use crate::work::WorkBudget;
 
 /// Collections with more allocations or bytes are not moved, since they fill whole pages anyway.
@@ -41,6 +40,7 @@ impl Keyspace {
             let Some(database) = self.databases.get_mut(cursor.db) else {
                 return (moved > 0).then_some(moved);
             };
+            database.count_last_borrowed();
             match database.slots.get_mut(cursor.slot).map(|slot| slot.part_by_index(cursor.part)) {
                 None => *cursor = DefragCursor { db: cursor.db + 1, ..DefragCursor::default() },
                 Some(None) => (cursor.slot, cursor.part, cursor.bucket) = (cursor.slot + 1, 0, 0),
@@ -50,7 +50,9 @@ impl Keyspace {
                 Some(Some(table)) => {
                     let entry = table.get_bucket_mut(cursor.bucket);
                     if let Some(entry) = entry.filter(|entry| entry.key().len() <= BYTES_MAX) {
+                        database.entry_bytes -= entry.memory_bytes();
                         reallocate(entry, work);
+                        database.entry_bytes += entry.memory_bytes();
                         moved += 1;
                     }
                     cursor.bucket += 1;
@@ -70,7 +72,7 @@ fn reallocate(entry: &mut Entry, work: &mut WorkBudget) {
         ValueRef::String(_) => 0,
         ValueRef::Boxed(boxed) => boxed.0.allocation_count(),
     };
-    let bytes = (allocations <= ALLOCATIONS_MAX).then(|| memory_bytes(entry));
+    let bytes = (allocations <= ALLOCATIONS_MAX).then(|| entry.memory_bytes());
     let bytes = bytes.filter(|bytes| *bytes <= BYTES_MAX);
     entry.reallocate(bytes.is_some());
     work.charge(WORK_UNITS_PER_MOVE * (1 + bytes.map_or(0, |_| 2 * allocations)));

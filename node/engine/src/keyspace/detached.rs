@@ -31,6 +31,10 @@ pub(super) struct Detached {
 }
 
 impl Detached {
+    pub(super) fn entries(&self) -> impl Iterator<Item = &Entry> {
+        self.to_free.iter().chain(&self.unsaved).flatten()
+    }
+
     /// Marks all tables detached so far as not needed by a snapshot.
     pub(super) fn release_unsaved(&mut self) {
         self.to_free.append(&mut self.unsaved);
@@ -40,6 +44,7 @@ impl Detached {
 impl Database {
     /// Empties a table.
     pub(super) fn detach(&mut self, slot: Slot) {
+        self.count_last_borrowed();
         let Some(table) = self.slots.get_mut(slot.index()).filter(|table| table.len() > 0) else {
             return;
         };

@@ -39,6 +39,8 @@ use core::marker::PhantomData;
 use core::ptr::{self, NonNull};
 use core::{fmt, slice};
 
+use quoris_types::size_class;
+
 use super::expiry_hint::ExpiryHint;
 use super::header::{Header, INLINE_MAX, Kind, WORD_BYTES};
 use super::rank::EvictionRank;
@@ -371,27 +373,29 @@ impl Entry {
         }
     }
 
-    /// Returns the memory used by the entry, excluding the elements of a collection.
+    /// Returns the memory used by the entry and its value, in constant time. That of a large
+    /// collection is an estimate. It can differ between replicas.
     #[inline]
-    pub fn allocated_bytes(&self) -> usize {
+    pub fn memory_bytes(&self) -> usize {
         let header = self.header();
         let is_inline = matches!(header.kind(), Kind::Inline | Kind::Integer);
-        header.size(self.key_len()) + if is_inline { 0 } else { self.heap_bytes() }
+        size_class(header.size(self.key_len())) + if is_inline { 0 } else { self.heap_bytes() }
     }
 
-    /// The part of [`Entry::allocated_bytes`] that the value word points to.
+    /// The part of [`Entry::memory_bytes`] that the value word points to.
     fn heap_bytes(&self) -> usize {
         match self.value() {
             ValueRef::String(_) if self.header().kind() == Kind::HeapString => {
                 // SAFETY: the value word of a `HeapString` owns a vector.
-                size_of::<Vec<u8>>() + unsafe { (**self.value_word::<*mut Vec<u8>>()).capacity() }
+                let capacity = unsafe { (**self.value_word::<*mut Vec<u8>>()).capacity() };
+                size_of::<Vec<u8>>() + size_class(capacity)
             }
             ValueRef::String(_) => 0,
-            ValueRef::List(_) => size_of::<List>(),
-            ValueRef::Set(_) => size_of::<Set>(),
-            ValueRef::SortedSet(_) => size_of::<SortedSet>(),
-            ValueRef::Hash(_) => size_of::<Hash>(),
-            ValueRef::Boxed(boxed) => boxed.struct_bytes(),
+            ValueRef::List(list) => list.memory_bytes(),
+            ValueRef::Set(set) => set.memory_bytes(),
+            ValueRef::SortedSet(set) => set.memory_bytes(),
+            ValueRef::Hash(hash) => hash.memory_bytes(),
+            ValueRef::Boxed(boxed) => boxed.struct_bytes() + boxed.0.memory_bytes(),
         }
     }
 

@@ -122,9 +122,9 @@ fn entry_owns_and_returns_collections() {
 fn small_entry_is_one_allocation() {
     let value = vec![b'v'; 32];
     let entry = Entry::new(&[b'k'; 16], Content::String(StringRef::Bytes(&value)), None);
-    assert_eq!(entry.allocated_bytes(), 8 + 16 + 32);
+    assert_eq!(entry.memory_bytes(), 8 + 16 + 32);
     let entry = Entry::new(&[b'k'; 16], Content::String(StringRef::Integer(1)), Some(9));
-    assert_eq!(entry.allocated_bytes(), 8 + 8 + 8 + 16);
+    assert_eq!(entry.memory_bytes(), 8 + 8 + 8 + 16);
 }
 
 #[test]
@@ -137,7 +137,7 @@ fn similar_sized_value_is_overwritten_in_place() {
     }
     let mut entry = Entry::new(b"key", Content::String(StringRef::Bytes(&[1; 1000])), None);
     entry.overwrite(Content::String(StringRef::Bytes(&[2; 10])));
-    assert!(entry.allocated_bytes() < 100, "excess capacity is released");
+    assert!(entry.memory_bytes() < 100, "excess capacity is released");
 }
 
 #[test]

@@ -105,11 +105,6 @@ impl MinTree {
         }
     }
 
-    /// Returns the heap memory used, in bytes.
-    pub(super) fn heap_bytes(&self) -> usize {
-        self.levels.iter().map(|level| level.capacity() * size_of::<u64>()).sum()
-    }
-
     /// Adds levels until the top has at most [`FANOUT`] nodes.
     fn add_levels(&mut self) {
         while let Some(top) = self.levels.last()

@@ -44,6 +44,7 @@ mod write_hooks;
 
 pub(crate) use active_expire::{ExpiryScan, ExpiryScanCursor};
 pub use colocation::{Placement, SearchCursor};
+pub(crate) use database::TABLE_BYTES_PER_KEY;
 pub use database::{Database, PriorState};
 pub use defrag::DefragCursor;
 pub use garbage::Garbage;
@@ -52,6 +53,7 @@ pub use layout::Entry;
 pub(crate) use layout::string_capacity;
 pub(crate) use prefetch::{prefetch, prefetch_whole};
 pub(crate) use rank::{EvictionRank, age_and_retain_candidates};
+pub(crate) use sample::KeyRun;
 pub use value::{
     Collection, Content, StringRef, StringValue, Value, ValueKind, ValueMut, ValueRef,
 };
@@ -182,7 +184,7 @@ impl Keyspace {
     }
 
     /// Returns the entry for `key`, inserting `make()` if it is missing. The caller must not change
-    /// the entry's expiration time or allocation size.
+    /// the entry's expiration time.
     #[inline]
     pub fn get_or_insert(
         &mut self,
@@ -194,7 +196,7 @@ impl Keyspace {
     }
 
     /// Inserts an entry. The key must not exist.
-    pub fn insert(&mut self, db: u16, key: &Key<'_>, entry: Entry) -> &mut Entry {
+    pub fn insert(&mut self, db: u16, key: &Key<'_>, entry: Entry) {
         self.databases[db as usize].insert(key, entry, &self.hasher)
     }
 
@@ -270,8 +272,8 @@ impl Keyspace {
         self.garbage.extend(saved.map(|database| Garbage::from_databases(alloc::vec![database])));
     }
 
-    /// Returns the memory used by entries and tables, excluding the elements of collections.
+    /// The sum of [`Database::used_bytes`].
     pub fn used_bytes(&self) -> usize {
-        self.databases.iter().map(|database| database.entry_bytes() + database.table_bytes()).sum()
+        self.databases.iter().map(Database::used_bytes).sum()
     }
 }

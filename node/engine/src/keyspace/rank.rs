@@ -53,9 +53,12 @@ pub(crate) fn age_and_retain_candidates(sample: &mut Vec<(u16, &Entry)>, min_cou
         age_increment += 1;
         candidates += counts[usize::from(EvictionRank::MAX.0 - age_increment)];
     }
-    sample.retain(|(_, entry)| {
-        let rank = EvictionRank((entry.rank().0 + age_increment).min(EvictionRank::MAX.0));
-        entry.set_rank(rank);
-        rank == EvictionRank::MAX
-    });
+    if age_increment > 0 {
+        // All ranks are read first, so that an entry that was sampled twice ages once.
+        let ranks: Vec<_> = sample.iter().map(|(_, entry)| entry.rank().0).collect();
+        for ((_, entry), rank) in sample.iter().zip(ranks) {
+            entry.set_rank(EvictionRank((rank + age_increment).min(EvictionRank::MAX.0)));
+        }
+    }
+    sample.retain(|(_, entry)| entry.rank() == EvictionRank::MAX);
 }

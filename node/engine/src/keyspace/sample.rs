@@ -10,35 +10,45 @@ use quoris_types::Slot;
 use super::database::Database;
 use super::layout::Entry;
 use super::table::POSITION_BITS;
+use crate::rng::Rng;
 
 /// If fewer than one key in this many has a TTL, sampling skips slots without TTLs.
 const SPARSE_TTL_RATIO: usize = 4;
-/// Number of slots skipped per work unit.
-const SLOTS_PER_WORK_UNIT: usize = 16;
+/// Number of slots or entries skipped per work unit.
+const SKIPS_PER_WORK_UNIT: usize = 16;
 /// The search for keys with a TTL ends after this many work units, even if it has found none.
 const SAMPLE_WORK_MAX: usize = 4096;
 /// Maximum number of parts visited in one slot. Eviction leaves long runs of empty parts.
 const SAMPLE_PARTS_MAX: usize = 1024;
 
+/// Adjacent keys of a database.
+#[derive(Clone, Copy)]
+pub(crate) struct KeyRun {
+    /// The run begins in the slot of the key with this index, counting slot by slot.
+    pub start: usize,
+    pub len: usize,
+    /// Restricts it to keys that have a TTL, or an element with one.
+    pub volatile_only: bool,
+}
+
 impl Database {
-    /// Calls `visit` with about `count` adjacent entries (more if a slot is large) without reading
-    /// them, and returns the work units used. With `volatile_only`, the sample may include keys of
-    /// which only an element has a TTL. `random_below(n)` must return a random number in `0..n`.
+    /// Calls `visit` with up to `run.len` entries without reading them, and returns the work units
+    /// used.
     pub(crate) fn sample<'a>(
         &'a self,
-        count: usize,
-        volatile_only: bool,
-        random_below: &mut dyn FnMut(usize) -> usize,
+        run: KeyRun,
+        rng: &mut Rng,
         visit: &mut dyn FnMut(&'a Entry),
     ) -> usize {
+        let KeyRun { start, len: count, volatile_only } = run;
         let is_sparse = volatile_only && self.expiring_len() < self.len() / SPARSE_TTL_RATIO;
-        let Some(first_slot) = self.slot_of_nth_key(random_below(self.len().max(1))) else {
+        let Some(first_slot) = self.slot_of_nth_key(start) else {
             return 0;
         };
         let (mut found, mut visited) = (0, 0);
-        // Visit consecutive slots from a random one, wrapping around at most once. `next` is not
+        // Visit consecutive slots, wrapping around at most once. `next` is not
         // reduced modulo the slot count, so that it can be compared with `end`.
-        let mut next = if is_sparse { random_below(self.slots.len()) } else { first_slot };
+        let mut next = if is_sparse { rng.below(self.slots.len()) } else { first_slot };
         let end = next + self.slots.len();
         while found < count && next < end && visited < SAMPLE_WORK_MAX {
             let index = next % self.slots.len();
@@ -53,7 +63,7 @@ impl Database {
                 continue;
             }
             if self.slots[index].len() > 0 {
-                let slot = self.sample_slot(index, count, volatile_only, random_below, visit);
+                let slot = self.sample_slot(index, count - found, volatile_only, rng, visit);
                 (found, visited) = (found + slot.found, visited + slot.work);
             }
         }
@@ -61,9 +71,9 @@ impl Database {
             // Slots whose keys with a TTL were deleted cannot be skipped. The remaining ones may
             // all be in one slot.
             let index = self.last_expiring_slot;
-            visited += self.sample_slot(index, count, volatile_only, random_below, visit).work;
+            visited += self.sample_slot(index, count - found, volatile_only, rng, visit).work;
         }
-        visited + (next + self.slots.len() - end) / SLOTS_PER_WORK_UNIT + 1
+        visited + (next + self.slots.len() - end) / SKIPS_PER_WORK_UNIT + 1
     }
 
     /// A large slot is split into parts. This starts at a random one, and continues if deletions
@@ -73,23 +83,28 @@ impl Database {
         index: usize,
         count: usize,
         volatile_only: bool,
-        random_below: &mut dyn FnMut(usize) -> usize,
+        rng: &mut Rng,
         visit: &mut dyn FnMut(&'a Entry),
     ) -> SlotSample {
         let (table, mut sample, mut taken) = (&self.slots[index], SlotSample::default(), 0);
         if Slot::new(index as u16).is_none_or(|slot| self.is_staged(slot)) {
             return sample;
         }
-        let mut position = random_below(1 << POSITION_BITS) as u64;
+        let mut position = rng.below(1 << POSITION_BITS) as u64;
         for _ in 0..SAMPLE_PARTS_MAX {
             let (part, next_position) = table.part_at_position(position);
-            for entry in part {
+            let skipped = if part.len() > count - sample.found { rng.below(part.len()) } else { 0 };
+            sample.work += skipped / SKIPS_PER_WORK_UNIT;
+            for entry in part.iter().skip(skipped).chain(part.iter().take(skipped)) {
+                if sample.found == count {
+                    break;
+                }
+                taken += 1;
                 if !volatile_only || entry.has_expiry_hint() {
                     sample.found += 1;
                     visit(entry);
                 }
             }
-            taken += part.len();
             if taken >= count.min(table.len()) {
                 break;
             }

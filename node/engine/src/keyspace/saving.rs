@@ -28,7 +28,6 @@ use super::key::{Key, KeyHasher};
 use super::layout::Entry;
 use super::prefetch;
 use super::value::{Content, ValueRef};
-use crate::inspect::memory_bytes;
 use crate::rdb::is_large;
 
 /// How many entries ahead of the walk to prefetch.
@@ -97,14 +96,14 @@ pub(super) struct PreImages {
 
 impl PreImages {
     pub(super) fn push(&mut self, entry: Entry) {
-        self.bytes += memory_bytes(&entry);
+        self.bytes += entry.memory_bytes();
         self.unshared_bytes += entry.unshared_bytes();
         self.entries.push(entry);
     }
 
     fn remove(&mut self, index: usize) -> Entry {
         let entry = self.entries.swap_remove(index);
-        self.bytes -= memory_bytes(&entry);
+        self.bytes -= entry.memory_bytes();
         self.unshared_bytes = self.unshared_bytes.saturating_sub(entry.unshared_bytes());
         entry
     }
@@ -115,8 +114,8 @@ impl Entry {
     /// elements with the live value, so they do not count.
     fn unshared_bytes(&self) -> usize {
         match self.value() {
-            ValueRef::String(_) => memory_bytes(self),
-            value if !is_large(value) => memory_bytes(self),
+            ValueRef::String(_) => self.memory_bytes(),
+            value if !is_large(value) => self.memory_bytes(),
             ValueRef::Boxed(boxed) => boxed.0.copy_bytes(),
             // The expiration times of elements are copied.
             ValueRef::Hash(hash) if hash.is_timed() => 24 * hash.len(),
@@ -172,10 +171,9 @@ impl Keyspace {
         }
     }
 
-    /// See [`Engine::pre_image_bytes`](crate::Engine::pre_image_bytes). Of a flushed database, the
-    /// elements of collections are missing.
+    /// See [`Engine::pre_image_bytes`](crate::Engine::pre_image_bytes).
     pub(crate) fn pre_image_bytes(&self) -> usize {
-        let flushed_bytes: usize = self.flushed.iter().map(Database::entry_bytes).sum();
+        let flushed_bytes: usize = self.flushed.iter().map(Database::used_bytes).sum();
         let databases = self.databases.iter().chain(&self.flushed);
         flushed_bytes + databases.map(Database::pre_image_bytes).sum::<usize>()
     }
@@ -309,6 +307,7 @@ impl Database {
 
     /// Ends the snapshot after all entries were saved.
     pub(crate) fn end_saving(&mut self) {
+        debug_assert!(self.is_memory_count_consistent());
         if let Some(hooks) = &mut self.hooks {
             hooks.saving = None;
         }

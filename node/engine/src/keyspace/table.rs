@@ -71,7 +71,7 @@ struct Part {
 }
 
 /// The location of an entry, valid until the next insertion or removal.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct EntryLocation {
     part: usize,
     bucket: usize,
@@ -88,14 +88,6 @@ impl SlotTable {
         match self {
             SlotTable::One(table) => table.len(),
             SlotTable::Many(parts) => parts.len,
-        }
-    }
-
-    /// The bytes that the table itself occupies.
-    pub(super) fn heap_bytes(&self) -> usize {
-        match self {
-            SlotTable::One(table) => table.allocation_size(),
-            SlotTable::Many(parts) => parts.heap_bytes(),
         }
     }
 
@@ -128,6 +120,17 @@ impl SlotTable {
     }
 
     /// Returns the entry at a location from [`SlotTable::locate`].
+    #[inline]
+    pub(super) fn at(&self, location: EntryLocation) -> &Entry {
+        let table = match self {
+            SlotTable::One(table) => table,
+            SlotTable::Many(parts) => &parts.list[location.part].table,
+        };
+        table
+            .get_bucket(location.bucket)
+            .expect("the table has not changed since the entry was located")
+    }
+
     #[inline]
     pub(super) fn at_mut(&mut self, location: EntryLocation) -> &mut Entry {
         let table = match self {
@@ -360,14 +363,6 @@ impl Parts {
         }
         merged
     }
-
-    fn heap_bytes(&self) -> usize {
-        let tables: usize = self.list.iter().map(|part| part.table.allocation_size()).sum();
-        tables
-            + self.expiry_bounds.heap_bytes()
-            + self.list.capacity() * size_of::<Part>()
-            + self.directory.capacity() * size_of::<u32>()
-    }
 }
 
 #[cfg(test)]
@@ -426,7 +421,10 @@ mod tests {
             .filter(|(_, key)| key[4..].parse::<usize>().expect("keys end in a number") < 100)
             .collect();
         assert_eq!(keys_in_order(&table), rest, "the order is independent of capacity");
-        assert!(table.heap_bytes() < 8192, "memory is released");
+        assert!(
+            matches!(&table, SlotTable::One(it) if it.allocation_size() < 8192),
+            "memory is released"
+        );
     }
 
     #[test]

@@ -58,6 +58,8 @@ pub(crate) struct ScriptCache {
     use_counter: Cell<u64>,
     /// Whether a `no-writes` script was ever added.
     may_have_no_writes_script: bool,
+    /// The total length of the sources.
+    source_bytes: usize,
 }
 
 impl ScriptCache {
@@ -121,15 +123,15 @@ impl ScriptCache {
         victims: impl IntoIterator<Item = Sha>,
     ) {
         for sha in victims {
-            self.scripts.shift_remove(&sha);
+            let removed = self.scripts.shift_remove(&sha);
+            self.source_bytes -= removed.map_or(0, |cached| cached.script.source.len());
         }
         self.insert(script, false);
     }
 
     /// `SCRIPT LOAD` into a node's local cache. Beyond the size limit, the script can be evicted.
     pub(crate) fn insert_pinned_local(&mut self, script: Rc<Script>) {
-        let bytes: usize = self.iter().map(|cached| cached.script.source.len()).sum();
-        if bytes > EVAL_BYTES_MAX {
+        if self.source_bytes > EVAL_BYTES_MAX {
             self.insert_evaluated_local(script)
         } else {
             self.insert_pinned(script)
@@ -146,7 +148,14 @@ impl ScriptCache {
     fn insert(&mut self, script: Rc<Script>, is_pinned: bool) {
         self.may_have_no_writes_script |= script.flags.has(ScriptFlags::NO_WRITES);
         let last_use = Cell::new(self.next_use());
-        self.scripts.insert(script.sha, CachedScript { script, is_pinned, last_use });
+        self.source_bytes += script.source.len();
+        let replaced =
+            self.scripts.insert(script.sha, CachedScript { script, is_pinned, last_use });
+        self.source_bytes -= replaced.map_or(0, |cached| cached.script.source.len());
+    }
+
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.source_bytes + self.scripts.len() * (size_of::<CachedScript>() + size_of::<Script>())
     }
 
     /// All scripts, in order.

@@ -13,7 +13,7 @@ use super::rules::{self, NO_WRITES, READ_ONLY_REPLICA, SlotRestriction};
 use super::{Caller, ReadOnlyReason, ScriptContext, ScriptFlags, ScriptHooks, ScriptParams};
 use crate::command::{Args, Command, Run};
 use crate::commands::scripts::effects::PUBLISH;
-use crate::context::{ReadCx, ScriptCx, recorded_bytes};
+use crate::context::{ENTRY_TOO_LARGE, ReadCx, ScriptCx, recorded_bytes};
 use crate::engine::ReadParams;
 use crate::error::{CommandError, OUT_OF_MEMORY, Result};
 use crate::rng::Rng;
@@ -21,9 +21,10 @@ use crate::spec::Flags;
 
 /// The node admits the writes of scripts again after this many bytes.
 const ADMISSION_PERIOD_BYTES: usize = 256 << 10;
-/// A script is also admitted again after at most this many writes, each of which may convert a
-/// compact collection.
-const ADMISSION_PERIOD_WRITES: usize = 1024;
+/// A request that has written is checked against the process limit after this many bytes …
+const REQUEST_PERIOD_BYTES: usize = 1 << 20;
+/// … or this many writes, each of which may convert a compact collection.
+const REQUEST_PERIOD_WRITES: usize = 1024;
 /// The unchecked bytes at which even a first write that does not allocate needs admission. Above
 /// [`ADMISSION_PERIOD_BYTES`], so that scripts can normally delete keys on a full node.
 const DEFERRED_ADMISSION_BYTES: usize = 4 * ADMISSION_PERIOD_BYTES;
@@ -92,8 +93,20 @@ pub(crate) struct WriteBackend<'c, 'e> {
     cx: &'c mut ScriptCx<'e>,
     flags: ScriptFlags,
     has_changed_data: bool,
-    /// The size of the script's commands since the node last admitted its writes.
-    unchecked_bytes: usize,
+}
+
+impl WriteBackend<'_, '_> {
+    /// Called when a write does not fit into memory. The request must not keep its earlier writes.
+    #[cold]
+    fn roll_back_request(&mut self) {
+        if self.cx.entry.request.has_written
+            && let Some(hooks) = self.cx.hooks()
+        {
+            self.cx.entry.has_script_written = true;
+            self.cx.engine.borrow_mut().has_script_written = true;
+            hooks.roll_back();
+        }
+    }
 }
 
 impl<'c, 'e> WriteDispatcher<'c, 'e> {
@@ -103,7 +116,7 @@ impl<'c, 'e> WriteDispatcher<'c, 'e> {
         flags: ScriptFlags,
     ) -> Self {
         let (db, caller) = (cx.db, cx.caller.clone());
-        let backend = WriteBackend { cx, flags, has_changed_data: false, unchecked_bytes: 0 };
+        let backend = WriteBackend { cx, flags, has_changed_data: false };
         Dispatcher::with_backend(backend, db, caller, parameters)
     }
 }
@@ -298,9 +311,8 @@ impl Backend for WriteBackend<'_, '_> {
         self.flags.has(ScriptFlags::NO_WRITES).then_some(NO_WRITES)
     }
 
-    /// As in Redis, a full shard does not interrupt a script that has already written. One that
-    /// keeps writing is checked periodically. The writes of earlier scripts can only reject a
-    /// script's first write, so a short script has either all of its effects or none.
+    /// As in Redis, `maxmemory` can reject only the first write of a script or transaction. One that
+    /// keeps writing is checked periodically against the process limit, and rolled back there.
     fn admits(&mut self, command: &Command, args: &Args<'_>) -> bool {
         let allocates = command.spec.flags.has(Flags::DENYOOM);
         let allows_oom = self.flags.has(ScriptFlags::ALLOW_OOM);
@@ -308,24 +320,36 @@ impl Backend for WriteBackend<'_, '_> {
         if allocates && engine.settings.out_of_memory && !allows_oom && !self.has_changed_data {
             return false;
         }
-        let (mut own_bytes, mut total_bytes) =
-            (self.unchecked_bytes, engine.scripting.unchecked_bytes.get());
+        let is_admitted = |bytes, ignores_maxmemory| {
+            engine
+                .scripting
+                .hooks
+                .as_ref()
+                .is_none_or(|hooks| hooks.admits_writes(bytes, ignores_maxmemory))
+        };
+        let (entry, mut total_bytes) =
+            (&mut *self.cx.entry, engine.scripting.unchecked_bytes.get());
         if allocates {
             let bytes = recorded_bytes(args);
-            own_bytes += bytes + ADMISSION_PERIOD_BYTES / ADMISSION_PERIOD_WRITES;
+            entry.request.unchecked_bytes += bytes + REQUEST_PERIOD_BYTES / REQUEST_PERIOD_WRITES;
             total_bytes += bytes + UNCHARGED_GROWTH_BYTES;
         }
-        let is_due = match (self.has_changed_data, allocates) {
-            (true, _) => allocates && own_bytes >= ADMISSION_PERIOD_BYTES,
-            (false, true) => total_bytes >= ADMISSION_PERIOD_BYTES,
-            (false, false) => total_bytes >= DEFERRED_ADMISSION_BYTES,
-        };
-        let hooks = engine.scripting.hooks.as_ref();
-        if is_due && hooks.is_some_and(|hooks| !hooks.admits_writes(total_bytes, allows_oom)) {
-            return false;
+        if !entry.request.has_written {
+            let period = if allocates { ADMISSION_PERIOD_BYTES } else { DEFERRED_ADMISSION_BYTES };
+            if total_bytes >= period && !is_admitted(core::mem::take(&mut total_bytes), allows_oom)
+            {
+                return false;
+            }
+            entry.request.unchecked_bytes = 0;
+        } else if allocates && entry.request.unchecked_bytes >= REQUEST_PERIOD_BYTES {
+            // The writes are in the keyspace and in the entry, whose buffer grows by doubling.
+            if !is_admitted(4 * entry.request.unchecked_bytes, /* ignores_maxmemory */ true) {
+                drop(engine);
+                self.roll_back_request();
+                return false;
+            }
+            entry.request.unchecked_bytes = 0;
         }
-        let (own_bytes, total_bytes) = if is_due { (0, 0) } else { (own_bytes, total_bytes) };
-        self.unchecked_bytes = own_bytes;
         engine.scripting.unchecked_bytes.set(total_bytes);
         true
     }
@@ -350,6 +374,12 @@ impl Backend for WriteBackend<'_, '_> {
         let result = self.cx.write(db, command, args, reply);
         let charged = self.cx.entry.charged_bytes() - charged_before;
         self.cx.engine().scripting.unchecked_bytes.update(|bytes| bytes + charged);
+        match &result {
+            Err(error) if [OUT_OF_MEMORY, ENTRY_TOO_LARGE].contains(error) => {
+                self.roll_back_request()
+            }
+            _ => self.cx.entry.request.has_written = true,
+        }
         result
     }
 
@@ -357,7 +387,9 @@ impl Backend for WriteBackend<'_, '_> {
         self.cx.entry.has_script_written = true;
         let mut discarded = Vec::new();
         let reply = &mut Writer::new(&mut discarded, Protocol::Resp2);
-        self.cx.write_internal(&PUBLISH, args.from(0), reply)
+        self.cx
+            .write_internal(&PUBLISH, args.from(0), reply)
+            .inspect_err(|_| self.roll_back_request())
     }
 }
 

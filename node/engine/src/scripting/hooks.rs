@@ -12,8 +12,12 @@ pub trait ScriptHooks {
     fn script_memory_limit(&self) -> usize;
 
     /// Notes that scripts have written about `bytes` more, and returns whether the running one may
-    /// write. With the `allow-oom` flag it may exceed `maxmemory`, but not the memory of the process.
-    fn admits_writes(&self, bytes: usize, allows_oom: bool) -> bool;
+    /// write. With `ignores_maxmemory`, only the memory of the process limits it.
+    fn admits_writes(&self, bytes: usize, ignores_maxmemory: bool) -> bool;
+
+    /// Stops the running script, which has run out of memory after a write, and discards the writes
+    /// of its entry if that is possible. It yields, so the engine must not be borrowed.
+    fn roll_back(&self);
 
     /// Returns whether the script that has just ended was stopped by the node.
     fn was_stopped(&self) -> bool;

@@ -20,14 +20,9 @@ pub struct ScriptingStats {
 impl Engine {
     pub fn scripting_stats(&self) -> ScriptingStats {
         let scripting = &self.scripting;
-        let script_bytes = |cached: &super::cache::CachedScript| {
-            size_of::<super::cache::CachedScript>()
-                + size_of::<super::Script>()
-                + cached.script.source.len()
-        };
         ScriptingStats {
             scripts: scripting.cache.iter().len(),
-            script_bytes: scripting.cache.iter().map(script_bytes).sum(),
+            script_bytes: scripting.cache.memory_bytes(),
             libraries: scripting.functions.libraries().len(),
             functions: scripting.functions.function_count(),
             function_bytes: scripting.functions.memory_bytes(),

@@ -103,6 +103,8 @@ pub struct SessionTable {
     sessions: BTreeMap<u64, Session>,
     /// The sum of [`Executed::charged_bytes`].
     charged_bytes: usize,
+    /// See [`Engine::limit_stored_replies`].
+    local_bytes_max: Option<usize>,
 }
 
 impl SessionTable {
@@ -188,7 +190,8 @@ impl SessionTable {
             *executed = Executed { id, command_count: 0, replies: Some(buffer) };
         }
         executed.command_count += command_count;
-        let room = STORED_BYTES_MAX.saturating_sub(self.charged_bytes);
+        let room =
+            self.local_bytes_max.unwrap_or(STORED_BYTES_MAX).saturating_sub(self.charged_bytes);
         append_within(
             &mut executed.replies,
             replies,
@@ -213,6 +216,11 @@ impl Engine {
     /// Returns the session table. It never holds uncommitted changes.
     pub fn sessions(&self) -> &SessionTable {
         &self.sessions
+    }
+
+    /// Lowers [`STORED_BYTES_MAX`] for further replies on this replica.
+    pub fn limit_stored_replies(&mut self, bytes: usize) {
+        self.sessions.local_bytes_max = Some(bytes.min(STORED_BYTES_MAX));
     }
 
     /// Removes all sessions. Required on every replica after an entry of which commands were

@@ -18,7 +18,6 @@
 
 use alloc::vec::Vec;
 
-use crate::inspect::memory_bytes;
 use crate::keyspace::Entry;
 use crate::keyspace::usage::{self, AccessClock};
 use crate::rdb::{
@@ -71,7 +70,7 @@ impl<'p> ChunkBuilder<'p> {
 
     /// Appends a key with its value and returns the size in bytes.
     pub(super) fn push_entry(&mut self, db: u16, entry: &Entry) -> usize {
-        if !self.limit.admits(memory_bytes(entry)) {
+        if !self.limit.admits(entry.memory_bytes()) {
             return 0;
         }
         self.select(db);

@@ -19,7 +19,6 @@ use super::{
 use crate::command::{Args, Command};
 use crate::digest::DigestAccumulator;
 use crate::engine::{Engine, Stamp};
-use crate::inspect::memory_bytes;
 use crate::keyspace::{Entry, Keyspace, ValueRef};
 use crate::propagation::ReplicationBuffer;
 use crate::rdb::{
@@ -419,7 +418,7 @@ impl SnapshotWriter {
             if !self.sink.includes(db, &entry) {
                 keyspace.discard(entry);
             } else if is_large(entry.value()) {
-                self.large_pre_image_bytes += memory_bytes(&entry);
+                self.large_pre_image_bytes += entry.memory_bytes();
                 self.waiting.push_back((db, entry));
             } else {
                 self.key_progress.0 += 1;
@@ -485,7 +484,7 @@ impl SnapshotWriter {
             } else {
                 let entry = database.take_pre_image(&current.key, hasher);
                 let entry = entry.expect("a modified unsaved entry must have a pre-image");
-                self.large_pre_image_bytes += memory_bytes(&entry);
+                self.large_pre_image_bytes += entry.memory_bytes();
                 current.pre_image = Some(entry);
             }
         }
@@ -499,7 +498,7 @@ impl SnapshotWriter {
         }
         self.sink.end_record(out);
         if let Some(LargeEntry { pre_image: Some(entry), .. }) = self.current_large_entry.take() {
-            self.large_pre_image_bytes -= memory_bytes(&entry);
+            self.large_pre_image_bytes -= entry.memory_bytes();
             keyspace.discard(entry);
         }
     }
@@ -508,7 +507,7 @@ impl SnapshotWriter {
 impl RecordSink {
     /// Writes a whole record.
     fn write(&mut self, db: u16, entry: &Entry, limit: &StepLimit, out: &mut Vec<u8>) {
-        if !limit.admits(out.len() + memory_bytes(entry)) {
+        if !limit.admits(out.len() + entry.memory_bytes()) {
             return;
         }
         self.begin_record(db, out);

@@ -11,6 +11,7 @@ mod records;
 mod removed;
 mod segments;
 mod set;
+mod size;
 mod sorted_set;
 pub mod stream;
 mod table;

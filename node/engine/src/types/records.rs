@@ -15,10 +15,12 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::ops::Range;
 
+use quoris_types::size_class;
 use triomphe::Arc;
 
 use super::packed::{Encoded, buffer};
 use super::segments::Segments;
+use super::size::with_allocation_slack;
 use crate::keyspace::prefetch;
 
 /// Records per chunk.
@@ -37,6 +39,8 @@ pub(in crate::types) struct Records {
     /// Separately allocated records. Usually absent.
     external: Option<Box<ExternalRecords>>,
     len: usize,
+    /// The total length of the records that are stored in chunks.
+    inline_bytes: usize,
 }
 
 impl Records {
@@ -77,6 +81,7 @@ impl Records {
             let chunk = self.chunks.get_mut(number);
             buffer::reserve(&mut chunk.bytes, size);
             write(&mut chunk.bytes);
+            self.inline_bytes += size;
             chunk.set_end(index_in_chunk, chunk.bytes.len() as u16);
         } else {
             let mut record = Vec::with_capacity(size);
@@ -117,8 +122,9 @@ impl Records {
         let chunk = self.chunks.get_mut(index / CHUNK_RECORDS);
         let size = prefix_len + tail.len();
         if size <= INLINE_BYTES_MAX
-            && matches!(chunk.get(index_in_chunk), RecordLocation::Inline(_))
+            && let RecordLocation::Inline(old) = chunk.get(index_in_chunk)
         {
+            self.inline_bytes = self.inline_bytes + size - old.len();
             tail.write(&mut chunk.resize(index_in_chunk, size)[prefix_len..]);
         } else {
             let mut record = Vec::with_capacity(size);
@@ -184,9 +190,9 @@ impl Records {
         (0..self.len).map(|index| self.get(index))
     }
 
-    /// Returns the heap memory used, in bytes.
+    /// Estimates the heap memory used, in bytes.
     pub fn heap_bytes(&self) -> usize {
-        let chunks = self.chunks.iter().map(|chunk| chunk.bytes.capacity()).sum::<usize>();
+        let chunks = with_allocation_slack(self.chunks.len() * HEADER_BYTES + self.inline_bytes);
         let external = self
             .external
             .as_ref()
@@ -206,6 +212,7 @@ impl Records {
         match chunk.get(index_in_chunk) {
             RecordLocation::Inline(range) => {
                 let record = chunk.bytes[range].to_vec();
+                self.inline_bytes -= record.len();
                 chunk.resize(index_in_chunk, 0);
                 OwnedRecord::Inline(record)
             }
@@ -226,6 +233,7 @@ impl Records {
         let (number, index_in_chunk) = (index / CHUNK_RECORDS, index % CHUNK_RECORDS);
         match record {
             OwnedRecord::Inline(record) => {
+                self.inline_bytes += record.len();
                 let chunk = self.chunks.get_mut(number);
                 chunk.resize(index_in_chunk, record.len()).copy_from_slice(&record);
             }
@@ -336,6 +344,8 @@ impl Chunk {
 struct ExternalRecords {
     records: Segments<Option<Arc<[u8]>>>,
     free: Segments<u32>,
+    /// The sum of [`external_bytes`] over the records.
+    record_bytes: usize,
 }
 
 impl ExternalRecords {
@@ -353,6 +363,7 @@ impl ExternalRecords {
     }
 
     fn add(&mut self, record: Arc<[u8]>) -> u32 {
+        self.record_bytes += external_bytes(&record);
         if let Some(number) = self.free.pop() {
             *self.records.get_mut(number as usize) = Some(record);
             return number;
@@ -364,7 +375,9 @@ impl ExternalRecords {
     fn take(&mut self, number: u32) -> Arc<[u8]> {
         self.free.push(number);
         let record = self.records.get_mut(number as usize).take();
-        record.expect("a number in use has a record")
+        let record = record.expect("a number in use has a record");
+        self.record_bytes -= external_bytes(&record);
+        record
     }
 
     fn is_empty(&self) -> bool {
@@ -378,9 +391,11 @@ impl ExternalRecords {
     }
 
     fn heap_bytes(&self) -> usize {
-        let records = self.records.iter().flatten();
-        self.records.heap_bytes()
-            + self.free.heap_bytes()
-            + records.map(|record| size_of::<usize>() + record.len()).sum::<usize>()
+        self.records.heap_bytes() + self.free.heap_bytes() + self.record_bytes
     }
+}
+
+/// The allocation of an external record, including its reference count.
+fn external_bytes(record: &[u8]) -> usize {
+    size_class(size_of::<usize>() + record.len())
 }

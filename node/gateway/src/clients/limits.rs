@@ -2,7 +2,8 @@
 //!
 //! A client's memory usage is updated after its task runs and whenever it leaves output unread. The
 //! total is therefore always current without scanning idle clients. The limits per client do not
-//! bound that total, so the largest clients are also evicted when the process runs out of memory.
+//! bound that total, so the largest clients are also evicted before they fill the process, and when
+//! another client has waited too long for their memory.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -18,8 +19,11 @@ use crate::session::{CloseState, Session};
 /// Lower bound for `maxmemory-clients`; a smaller limit would evict every client.
 const CLIENT_MEMORY_LIMIT_MIN: u64 = 128 << 10;
 
-/// The limit on all clients together, in bytes, while the process has no free memory (headroom).
-const LOW_MEMORY_CLIENT_BYTES_MAX: usize = 16 << 20;
+/// Clients may use this many times the headroom that they leave, so they never cause `-OOM` alone.
+const CLIENT_BYTES_PER_HEADROOM: usize = 3;
+
+/// A request that does not fit waits if other clients use more than this fraction of the headroom.
+const CONTENTION_DIVISOR: usize = 4;
 
 /// A smaller output buffer is counted only when its connection's task runs.
 pub(crate) const LARGE_OUTPUT_BYTES: usize = 16 << 10;
@@ -36,7 +40,6 @@ impl Clients {
         } else {
             session.memory_usage()
         };
-        self.memory.note_allocation(bytes.saturating_sub(session.accounting.memory_bytes.get()));
         self.set_memory_usage(session, bytes);
         self.evict_clients();
     }
@@ -44,18 +47,64 @@ impl Clients {
     /// Closes the biggest clients, unauthenticated ones first, until their total is within
     /// `maxmemory-clients` and the memory of the process.
     pub fn evict_clients(&self) {
-        let is_low_on_memory =
-            self.memory_bytes() > LOW_MEMORY_CLIENT_BYTES_MAX && self.memory.headroom() == 0;
-        let limits = self
-            .client_memory_limit()
-            .into_iter()
-            .chain(is_low_on_memory.then_some(LOW_MEMORY_CLIENT_BYTES_MAX));
-        let Some(limit) = limits.min() else { return };
-        if self.memory_bytes() <= limit || !self.has_evictable_memory() {
-            return;
+        let configured = self.client_memory_limit().unwrap_or(usize::MAX);
+        let limit = configured.min(self.budget_bytes());
+        if self.memory_bytes() > limit && self.evictable_bytes() > 0 {
+            self.evict_largest(limit, None);
         }
+    }
+
+    /// The memory that all clients together may use: most of what the other classes leave free.
+    fn budget_bytes(&self) -> usize {
+        let (used, bytes_min) = (self.memory_bytes(), self.limits.buffers.client_bytes_min);
+        if used <= bytes_min {
+            return bytes_min;
+        }
+        let available = used.saturating_add(self.memory.headroom() as usize);
+        (available / (CLIENT_BYTES_PER_HEADROOM + 1) * CLIENT_BYTES_PER_HEADROOM).max(bytes_min)
+    }
+
+    /// Whether clients other than `session` hold so much memory that a request that does not fit now
+    /// may fit once they have released it.
+    pub(crate) fn is_contended(&self, session: &Session) -> bool {
+        self.contended_bytes(session) > 0
+    }
+
+    /// Closes the largest other clients until memory is no longer contended.
+    pub(crate) fn end_contention(&self, session: &Session) {
+        self.evict_largest(self.memory_bytes() - self.contended_bytes(session), Some(session));
+    }
+
+    fn contended_bytes(&self, session: &Session) -> usize {
+        let own = session.accounting.memory_bytes.get() - session.accounting.no_evict_bytes.get();
+        let others = self.evictable_bytes() - own;
+        let available = others.saturating_add(self.memory.headroom() as usize);
+        others.saturating_sub(
+            (available / (CONTENTION_DIVISOR + 1)).max(self.limits.buffers.client_bytes_min),
+        )
+    }
+
+    /// Allocates a buffer for a request or replies of `session` that another node is sending, and that
+    /// therefore cannot wait. Closes that client instead if they do not fit.
+    pub(crate) fn allocate(&self, session: &Session, bytes: usize) -> Option<Vec<u8>> {
+        if bytes > self.memory.output_bytes_max() {
+            self.end_contention(session);
+        }
+        let mut buffer = Vec::new();
+        if bytes > self.memory.output_bytes_max() || buffer.try_reserve_exact(bytes).is_err() {
+            self.evict_for_oversized_reply(session, bytes);
+            return None;
+        }
+        self.memory.note_allocation(bytes);
+        Some(buffer)
+    }
+
+    #[cold]
+    fn evict_largest(&self, limit: usize, spared: Option<&Session>) {
         let mut clients = self.list_all();
-        clients.retain(|client| !client.options.no_evict.get());
+        clients.retain(|client| {
+            !client.options.no_evict.get() && spared.is_none_or(|it| it.id != client.id)
+        });
         clients.sort_unstable_by_key(|client| {
             (client.auth.is_authenticated(), Reverse(client.accounting.memory_bytes.get()))
         });
@@ -126,12 +175,11 @@ impl Clients {
         if session.transport.close_state() == CloseState::Now {
             return session.discard_output();
         }
-        self.memory.note_allocation(capacity - session.accounting.memory_bytes.get());
         self.set_memory_usage(session, capacity);
         if capacity / 2 > self.memory.output_bytes_max() {
             // One command can append to a client many times, and the buffer could not double again.
             self.evict_client(session, capacity);
-        } else if self.memory.headroom() == 0 {
+        } else if self.memory_bytes() > self.budget_bytes() {
             self.evict_clients();
         }
     }

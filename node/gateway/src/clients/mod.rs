@@ -9,7 +9,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_config::Config;
-use quoris_env::next_tick;
+use quoris_env::{SizeLimits, next_tick};
 use quoris_shard_api::Memory;
 
 pub(crate) use self::limits::LARGE_OUTPUT_BYTES;
@@ -28,6 +28,7 @@ pub struct Clients {
     config: Rc<RefCell<Config>>,
     stats: Rc<Stats>,
     memory: Rc<dyn Memory>,
+    pub limits: SizeLimits,
     pub(crate) unauthenticated: Unauthenticated,
     pub(crate) flusher: Flusher,
     buffer_pool: RefCell<Vec<Vec<u8>>>,
@@ -47,12 +48,14 @@ impl Clients {
         config: Rc<RefCell<Config>>,
         stats: Rc<Stats>,
         memory: Rc<dyn Memory>,
+        limits: SizeLimits,
     ) -> Self {
         Clients {
             config,
             unauthenticated: Unauthenticated::new(Rc::clone(&stats)),
             stats,
             memory,
+            limits,
             flusher: Flusher::default(),
             buffer_pool: RefCell::default(),
             by_id: RefCell::default(),
@@ -121,8 +124,9 @@ impl Clients {
 
     /// Records that `session` now uses `bytes` of memory.
     pub(crate) fn set_memory_usage(&self, session: &Session, bytes: usize) {
-        self.memory_bytes
-            .set(self.memory_bytes.get() - session.accounting.memory_bytes.replace(bytes) + bytes);
+        let previous = session.accounting.memory_bytes.replace(bytes);
+        self.memory_bytes.set(self.memory_bytes.get() - previous + bytes);
+        self.memory.note_allocation(bytes.abs_diff(previous));
         let exempt_bytes = if session.options.no_evict.get() { bytes } else { 0 };
         self.no_evict_bytes.set(
             self.no_evict_bytes.get() - session.accounting.no_evict_bytes.replace(exempt_bytes)
@@ -135,9 +139,9 @@ impl Clients {
         self.memory_bytes.get()
     }
 
-    /// Whether evicting clients could free any memory.
-    fn has_evictable_memory(&self) -> bool {
-        self.memory_bytes.get() > self.no_evict_bytes.get()
+    /// The memory that evicting clients could free.
+    fn evictable_bytes(&self) -> usize {
+        self.memory_bytes.get() - self.no_evict_bytes.get()
     }
 
     pub fn len(&self) -> usize {

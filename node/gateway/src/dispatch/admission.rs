@@ -1,10 +1,17 @@
-//! Waits for memory, or rejects a write that does not fit.
+//! Waits for memory, or rejects a request that does not fit.
 
-use quoris_engine::error;
+use std::time::Duration;
+
+use quoris_engine::{Args, CommandError, error};
 use quoris_shard_api::Admission;
 
 use super::run::{RouteDecision, Runner};
+use crate::clients::OUTPUT_PAUSE_BYTES;
+use crate::registry::CommandEntry;
 use crate::session::ConnectionState;
+
+/// The pause between two attempts of a read whose reply did not fit. Each builds most of the reply.
+const READ_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Runner<'_> {
     /// Decides whether a write may join the batch. `admit` asks the shard; its argument tells
@@ -27,6 +34,9 @@ impl Runner<'_> {
         match admission {
             Admission::Admit => RouteDecision::Execute,
             Admission::Wait => RouteDecision::Wait(ConnectionState::InFlight),
+            Admission::Reject if self.waits_for_other_clients() => {
+                RouteDecision::Wait(ConnectionState::InFlight)
+            }
             Admission::Reject => RouteDecision::Reject(error::OUT_OF_MEMORY),
         }
     }
@@ -44,10 +54,53 @@ impl Runner<'_> {
     /// the rate at which memory is freed.
     #[cold]
     pub(super) fn wait_for_eviction_or_reject(&self) -> RouteDecision {
-        if self.gateway.service.is_freeing_memory() && !self.wait_timed_out() {
+        if self.waits_for_other_clients()
+            || self.gateway.service.is_freeing_memory() && !self.wait_timed_out()
+        {
             RouteDecision::Wait(ConnectionState::InFlight)
         } else {
             RouteDecision::Reject(error::OUT_OF_MEMORY)
         }
+    }
+
+    /// Whether a request that does not fit should be retried because other clients hold the memory.
+    /// Once it has waited too long, the largest of them are closed.
+    fn waits_for_other_clients(&self) -> bool {
+        let is_contended = self.gateway.clients.is_contended(self.session);
+        if is_contended && self.wait_timed_out() {
+            self.gateway.clients.end_contention(self.session);
+        }
+        is_contended
+    }
+
+    /// Schedules another attempt of a read that has failed with `error`, if that may succeed.
+    #[cold]
+    pub(super) fn postpone_read(&self, error: &CommandError) -> bool {
+        let waits = *error == error::REPLY_TOO_LARGE && self.waits_for_other_clients();
+        self.session.waits.read_retry_at.set(waits.then(|| self.now + READ_RETRY_INTERVAL));
+        waits
+    }
+
+    /// Returns why a read must wait for the memory of its reply, if it must.
+    pub(super) fn admit_read(
+        &mut self,
+        entry: &CommandEntry,
+        args: &Args<'_>,
+    ) -> Option<ConnectionState> {
+        if self.has_joined_batch {
+            return (!self.admit_batched_read(entry, args)).then_some(ConnectionState::Batch);
+        }
+        let retry_at = &self.session.waits.read_retry_at;
+        retry_at.update(|retry_at| retry_at.filter(|at| *at > self.now));
+        retry_at.get().map(|_| ConnectionState::InFlight)
+    }
+
+    /// Whether a read may follow the client's writes into their batch. A batch produces all its
+    /// replies at once, so large ones are left until after it, where the client's reading paces them.
+    #[inline(never)]
+    pub(super) fn admit_batched_read(&mut self, entry: &CommandEntry, args: &Args<'_>) -> bool {
+        let db = self.session.options.db.get();
+        self.batched_reply_bytes += self.gateway.service.estimate_reply_bytes(entry, args, db);
+        self.batched_reply_bytes <= OUTPUT_PAUSE_BYTES
     }
 }

@@ -7,7 +7,7 @@
 use quoris_engine::spec::Flags;
 use quoris_shard_api::Keys;
 
-use super::run::{RouteDecision, Runner};
+use super::run::{RouteDecision, Runner, StepResult};
 use crate::chunk::ParsedCommand;
 use crate::registry::DirectAccess;
 
@@ -33,6 +33,7 @@ impl Runner<'_> {
                 || entry.has(Flags::DENYOOM) && gateway.service.is_out_of_memory())
         } else {
             !self.leader_state().has_pending_expiry
+                && (!self.has_joined_batch || self.admit_batched_read(entry, &parsed.args(input)))
         };
         let is_owned = gateway.routing.is_single_shard()
             || matches!(entry.keys, Keys::One(_))
@@ -53,10 +54,10 @@ impl Runner<'_> {
                 &parsed.request(input, command_index, self.session.options.db.get()),
                 writes,
             );
+            true
         } else {
-            self.execute_read(entry, parsed.args(input), output);
+            matches!(self.execute_read(entry, parsed.args(input), output), StepResult::Next)
         }
-        true
     }
 
     /// Updates and returns `is_unconstrained`.
@@ -67,6 +68,7 @@ impl Runner<'_> {
             && session.standalone().is_none()
             && !(session.is_subscriber() || session.is_in_multi())
             && !(state.is_loading || state.is_running_script || state.is_speculative)
+            && session.waits.read_retry_at.get().is_none()
             && !gateway.routing.has_master()
             && !gateway.parked.is_paused(/* writes */ true, /* pauses_as_write */ true)
             && self.leader_state().has_lease;

@@ -58,6 +58,8 @@ pub(super) struct Runner<'a> {
     pub(super) is_unconstrained: bool,
     /// A write of this pipeline is in the open batch.
     pub(super) has_joined_batch: bool,
+    /// The estimated size of the replies to its reads in that batch.
+    pub(super) batched_reply_bytes: usize,
     pub(super) timer: CommandTimer<'a>,
     pub(super) command_count: u64,
     /// The registry index of the last command.
@@ -74,6 +76,7 @@ impl<'a> Runner<'a> {
             leader_state: None,
             is_unconstrained: false,
             has_joined_batch: false,
+            batched_reply_bytes: 0,
             timer: CommandTimer::new(&gateway.stats, &gateway.instruments, now),
             command_count: 0,
             last_command: None,
@@ -169,6 +172,9 @@ impl<'a> Runner<'a> {
         if self.has_joined_batch && variant.is_some() {
             // The script needs no entry, so it runs after the batch.
             return StepResult::ParkAndRetry(ConnectionState::Batch);
+        }
+        if !writes && let Some(reason) = self.admit_read(entry, &args) {
+            return StepResult::ParkAndRetry(reason);
         }
         if (writes || self.has_joined_batch)
             && let Some(reason) = self.prepare_to_join_batch(output)
@@ -285,7 +291,14 @@ impl<'a> Runner<'a> {
         output: &mut Vec<u8>,
     ) -> StepResult {
         let (reply_start, db) = (output.len(), self.session.options.db.get());
-        let duration = self.timed_read(db, entry, args, output);
+        let (duration, result) = self.timed_read(db, entry, args, output);
+        if let Err(error) = result {
+            if self.postpone_read(&error) {
+                output.truncate(reply_start);
+                return StepResult::ParkAndRetry(ConnectionState::InFlight);
+            }
+            self.count_failure(entry, &error);
+        }
         if entry.has(Flags::BLOCKING)
             && is_null_reply(&output[reply_start..])
             && entry.may_block(&args)
@@ -322,7 +335,10 @@ impl<'a> Runner<'a> {
         args: Args<'_>,
         output: &mut Vec<u8>,
     ) {
-        let duration = self.timed_read(db, entry, args, output);
+        let (duration, result) = self.timed_read(db, entry, args, output);
+        if let Err(error) = result {
+            self.count_failure(entry, &error);
+        }
         self.gateway.after_command(&ExecutedCommand {
             session: self.session,
             entry,
@@ -341,21 +357,22 @@ impl<'a> Runner<'a> {
         entry: &CommandEntry,
         args: Args<'_>,
         output: &mut Vec<u8>,
-    ) -> Option<Duration> {
+    ) -> (Option<Duration>, quoris_engine::Result) {
         if let Some(command) = entry.read_variant {
-            return self.timed_read_script(db, entry, command, args, output);
+            // The errors of a script are counted as it runs.
+            return (self.timed_read_script(db, entry, command, args, output), Ok(()));
         }
         let limit = self.gateway.service.output_bytes_max();
         let mut reply = Writer::new(output, self.session.options.protocol.get()).with_limit(limit);
         let params = self.gateway.read_params(self.session, entry, db, self.state.now_ms);
         self.timer.before_command(entry);
         let result = self.gateway.service.read(entry, &args, &params, &mut reply);
-        let duration = self.timer.after_command(entry);
-        if let Err(error) = result {
-            self.gateway.stats.record_failed(entry.command_index);
-            self.gateway.stats.count_error(&error);
-        }
-        duration
+        (self.timer.after_command(entry), result)
+    }
+
+    fn count_failure(&self, entry: &CommandEntry, error: &CommandError) {
+        self.gateway.stats.record_failed(entry.command_index);
+        self.gateway.stats.count_error(error);
     }
 
     /// Runs a read-only script. Must be called on a fiber.
@@ -481,8 +498,7 @@ impl<'a> Runner<'a> {
             Err(error) => {
                 output.truncate(reply_start);
                 Writer::new(output, self.session.options.protocol.get()).error(error.as_str());
-                self.gateway.stats.record_failed(entry.command_index);
-                self.gateway.stats.count_error(&error);
+                self.count_failure(entry, &error);
                 apply_reply_mode(self.session, output, reply_start);
                 StepResult::Next
             }

@@ -82,7 +82,9 @@ pub(super) fn start_request(gateway: &Rc<Gateway>, session: &Rc<Session>, reques
     let mut commands = request.commands;
     if proxy.request_bytes.get() > LARGE_OUTPUT_BYTES {
         // The copy frees the buffer of the frame, which can be twice as large.
-        commands = Bytes::copy_from_slice(&commands);
+        if commands.len() <= gateway.chunk_bytes_for(proxy.stream.node) {
+            commands = Bytes::copy_from_slice(&commands);
+        }
         gateway.clients.update_client_memory(session);
     }
     proxy.commands.set(commands);
@@ -220,7 +222,11 @@ fn respond(gateway: &Gateway, session: &Session, proxy: &Proxy) {
         copy
     };
     gateway.clients.set_memory_usage(session, 0);
+    gateway.service.note_allocation(bytes);
     let log_index = session.last_write_index.take().map_or(0, |index| index.0);
+    let wrap = |chunk| wire::LeaderMessage { client: proxy.client, body: Some(Body::Chunk(chunk)) };
+    let replies = proxy.stream.outbox.push_chunks(replies, wrap);
+    let bytes = replies.len();
     proxy.send(Body::Response(wire::Response { replies, log_index }), bytes);
     proxy.deferred_invalidations.take().into_iter().for_each(|it| proxy.send_invalidation(it));
 }

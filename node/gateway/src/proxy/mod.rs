@@ -24,7 +24,7 @@ use quoris_shard_api::UnblockReason;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::gateway::Gateway;
-use crate::outbox::Outbox;
+use crate::outbox::{Outbox, Reassembly};
 use crate::session::{InboundStream, Session};
 
 /// No further requests are read from a gateway while this many bytes wait to be sent to it.
@@ -49,9 +49,10 @@ impl Gateway {
 
 impl ForwardingHandler for Handler {
     fn accept(&self, open: wire::Open, frames: GatewayFrames) -> LeaderFrames {
-        let outbox = Outbox::new();
+        let Some(gateway) = self.0.upgrade() else { return futures::stream::empty().boxed_local() };
+        let outbox = Outbox::new(gateway.chunk_bytes_for(open.from));
         let replies = outbox.frames().map(|messages| wire::LeaderFrame { messages });
-        match self.0.upgrade().and_then(|it| StreamTask::new(it, &open, Rc::clone(&outbox))) {
+        match StreamTask::new(gateway, &open, Rc::clone(&outbox)) {
             Some(task) => Rc::clone(&task.gateway.tasks).spawn_later(task.run(open, frames)),
             None => outbox.close(),
         }
@@ -67,6 +68,7 @@ struct StreamTask {
     proxies: BTreeMap<u64, Rc<Session>>,
     /// The releases that have yet to be proposed.
     releases: Vec<RequestId>,
+    reassembly: Reassembly,
 }
 
 impl StreamTask {
@@ -103,7 +105,13 @@ impl StreamTask {
             previous.outbox.close();
         }
         drop(streams);
-        Some(StreamTask { gateway, stream, proxies: BTreeMap::new(), releases: Vec::new() })
+        Some(StreamTask {
+            gateway,
+            stream,
+            proxies: BTreeMap::new(),
+            releases: Vec::new(),
+            reassembly: Reassembly::Idle,
+        })
     }
 
     async fn run(mut self, open: wire::Open, frames: GatewayFrames) {
@@ -191,7 +199,16 @@ impl StreamTask {
             (Body::Settings(settings), None) => {
                 self.proxies.insert(id, client::create(gateway, &self.stream, id, &settings));
             }
-            (Body::Request(request), Some(proxy)) => client::start_request(gateway, proxy, request),
+            (Body::Chunk(chunk), proxy) => {
+                self.reassembly.add(&chunk, |bytes| gateway.clients.allocate(proxy?, bytes))
+            }
+            (Body::Request(mut request), Some(proxy)) => {
+                if self.reassembly.finish(&mut request.commands) {
+                    client::start_request(gateway, proxy, request);
+                } else {
+                    proxy.transport.kill();
+                }
+            }
             (Body::Unblock(wire::Unblock { reason }), Some(proxy)) => {
                 let reason = match reason {
                     Some(Reason::Timeout(_)) => UnblockReason::Timeout,

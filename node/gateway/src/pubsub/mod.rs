@@ -64,6 +64,8 @@ pub struct PubSub {
     pub hub: Rc<Hub>,
     pub(crate) backlog: RefCell<Backlog>,
     relay: Relay,
+    /// The limit of each peer's queue.
+    queue_bytes_max: usize,
     cluster: Rc<Cluster>,
     redis_replicas: Rc<dyn RedisReplicas>,
 }
@@ -73,14 +75,21 @@ impl PubSub {
         hub: Rc<Hub>,
         cluster: Rc<Cluster>,
         redis_replicas: Rc<dyn RedisReplicas>,
+        queue_bytes_max: usize,
     ) -> Self {
         PubSub {
             hub,
             backlog: RefCell::default(),
             relay: Relay::default(),
+            queue_bytes_max,
             cluster,
             redis_replicas,
         }
+    }
+
+    /// The memory of the messages that wait for other nodes. Their queues share it.
+    pub(crate) fn queued_bytes(&self) -> usize {
+        self.relay.peers.borrow().values().map(|peer| peer.queued_bytes()).max().unwrap_or(0)
     }
 
     /// Publishes a message cluster-wide. Returns the number of deliveries to this node's clients.

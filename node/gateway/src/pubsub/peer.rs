@@ -14,10 +14,8 @@ use tokio::time::Instant;
 
 use super::{Kind, pattern_matches};
 
-/// Limit on the bytes queued for one node. Beyond it, the oldest messages are dropped.
-const QUEUE_BYTES_MAX: usize = 32 << 20;
-/// Publishers wait while more than this is queued for a node that is not stalled.
-const CONGESTED_BYTES: usize = 4 << 20;
+/// Publishers wait while the queue of a node that is not stalled exceeds this fraction of its limit.
+const CONGESTED_DIVISOR: usize = 8;
 /// A node is stalled if its stream has taken no message for this long.
 const STALL_TIMEOUT: Duration = Duration::from_millis(250);
 /// A batch is sent once it reaches this size.
@@ -29,6 +27,8 @@ pub(super) struct Peer {
     pub(super) id: RaftId,
     /// It is in this node's shard.
     pub(super) is_same_shard: Cell<bool>,
+    /// Beyond this, the oldest messages are dropped.
+    queue_bytes_max: usize,
     interest: RefCell<PeerInterest>,
     queue: RefCell<Queue>,
 }
@@ -77,9 +77,13 @@ fn charged_bytes(publication: &wire::Publication) -> usize {
 }
 
 impl Peer {
-    pub(super) fn new(id: RaftId) -> Self {
+    pub(super) fn new(id: RaftId, queue_bytes_max: usize) -> Self {
         let (interest, queue) = (RefCell::default(), RefCell::default());
-        Peer { id, is_same_shard: Cell::new(false), interest, queue }
+        Peer { id, is_same_shard: Cell::new(false), queue_bytes_max, interest, queue }
+    }
+
+    pub(super) fn queued_bytes(&self) -> usize {
+        self.queue.borrow().bytes
     }
 
     /// Whether to forward a message to this node. While its interest is unknown, that is so except
@@ -121,7 +125,7 @@ impl Peer {
     /// publishers would prevent their loss.
     pub(super) fn is_congested(&self) -> bool {
         let queue = self.queue.borrow();
-        queue.bytes > CONGESTED_BYTES
+        queue.bytes > self.queue_bytes_max / CONGESTED_DIVISOR
             && queue.progress_at.is_some_and(|at| at.elapsed() < STALL_TIMEOUT)
     }
 
@@ -133,7 +137,7 @@ impl Peer {
         }
         queue.bytes += charged_bytes(&publication);
         queue.messages.push_back(publication);
-        while queue.bytes > QUEUE_BYTES_MAX && queue.messages.len() > 1 {
+        while queue.bytes > self.queue_bytes_max && queue.messages.len() > 1 {
             queue.take_first();
             if queue.dropped == 0 {
                 let peer = self.id;
@@ -226,6 +230,8 @@ impl Peer {
 mod tests {
     use super::*;
 
+    const QUEUE_BYTES_MAX: usize = 32 << 20;
+
     fn publication(channel: &str, payload: &str) -> wire::Publication {
         let (channel, payload) = (channel.to_owned().into(), payload.to_owned().into());
         wire::Publication { channel, payload, ..wire::Publication::default() }
@@ -249,7 +255,7 @@ mod tests {
 
     #[test]
     fn peer_receives_everything_until_its_interest_is_known() {
-        let peer = Peer::new(7);
+        let peer = Peer::new(7, QUEUE_BYTES_MAX);
         let is_interested = |kind, channel: &str| peer.is_interested(kind, channel.as_bytes());
         assert!(is_interested(Kind::Channel, "news"));
         assert!(!is_interested(Kind::Shard, "news"), "it is in another shard");
@@ -272,7 +278,7 @@ mod tests {
 
     #[test]
     fn only_the_newest_stream_gets_messages_and_acks() {
-        let peer = Peer::new(7);
+        let peer = Peer::new(7, QUEUE_BYTES_MAX);
         let old = peer.begin_stream();
         peer.apply_interest(wire::Interest { number: 5, complete: true, changes: Vec::new() });
         assert_eq!(next_batch(&peer, old).map(|batch| batch.acked_interest), Some(5));
@@ -286,9 +292,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn long_queue_is_congested_only_while_it_advances() {
-        let peer = Peer::new(7);
+        let peer = Peer::new(7, QUEUE_BYTES_MAX);
         let generation = peer.begin_stream();
-        let large = "x".repeat(CONGESTED_BYTES / 2);
+        let large = "x".repeat(QUEUE_BYTES_MAX / CONGESTED_DIVISOR / 2);
         peer.push(publication("a", &large));
         assert!(!peer.is_congested());
         (0..2).for_each(|_| peer.push(publication("a", &large)));
@@ -303,7 +309,7 @@ mod tests {
 
     #[test]
     fn full_queue_drops_the_oldest_messages() {
-        let peer = Peer::new(7);
+        let peer = Peer::new(7, QUEUE_BYTES_MAX);
         let generation = peer.begin_stream();
         let large = "x".repeat(QUEUE_BYTES_MAX / 2);
         for channel in ["a", "b", "c"] {

@@ -98,7 +98,8 @@ fn reconcile_peers(
         is_member
     });
     for (id, is_same_shard) in members {
-        let peer = peers.entry(id).or_insert_with(|| Rc::new(Peer::new(id)));
+        let peer =
+            peers.entry(id).or_insert_with(|| Rc::new(Peer::new(id, pubsub.queue_bytes_max)));
         peer.is_same_shard.set(is_same_shard);
         outgoing.entry(id).or_insert_with(|| {
             streams.spawn_local(maintain_stream(Rc::clone(pubsub), Rc::clone(peer)))

@@ -132,10 +132,14 @@ impl ScriptHooks for NodeScriptHooks {
             .map_or(MEMORY_LIMIT_MAX, |gateway| gateway.service.script_memory_limit())
     }
 
-    fn admits_writes(&self, bytes: usize, allows_oom: bool) -> bool {
+    fn admits_writes(&self, bytes: usize, ignores_maxmemory: bool) -> bool {
         self.gateway
             .upgrade()
-            .is_none_or(|gateway| gateway.service.admits_script_writes(bytes, allows_oom))
+            .is_none_or(|gateway| gateway.service.admits_script_writes(bytes, ignores_maxmemory))
+    }
+
+    fn roll_back(&self) {
+        self.gateway.upgrade().inspect(|gateway| gateway.service.roll_back_script());
     }
 
     fn was_stopped(&self) -> bool {

@@ -159,6 +159,8 @@ pub(crate) struct Waits {
     pub(crate) leaderless_since: Cell<Option<Instant>>,
     /// Its next command has passed a memory admission check only because its wait timed out.
     pub(crate) is_admission_overdue: Cell<bool>,
+    /// When its next command, a read whose reply did not fit into memory, runs again.
+    pub(crate) read_retry_at: Cell<Option<Instant>>,
     /// A `ReadIndex` round confirmed leadership after this input arrived, so its reads are
     /// linearizable without a lease.
     pub(crate) read_index_confirmed: Cell<bool>,
@@ -310,8 +312,7 @@ impl Session {
         self.transaction.borrow().is_some()
     }
 
-    /// Returns the memory used by the session, its buffers and its queued transaction. Whatever
-    /// this omits counts as data toward `maxmemory`.
+    /// Returns the memory used by the session, its buffers and its queued transaction.
     pub(crate) fn memory_usage(&self) -> usize {
         let queued = self.transaction.borrow().as_ref().map_or(0, |it| it.allocated_bytes());
         let blocked = match self.state() {

@@ -20,7 +20,7 @@ use super::{RETRY_INTERVAL, advance, fail_unit, time_out};
 use crate::forwarder::OutboundStream;
 use crate::gateway::Gateway;
 use crate::node_error;
-use crate::outbox::Outbox;
+use crate::outbox::{Outbox, Reassembly};
 use crate::session::{ConnectionState, Kind, Session, Status, Unit, UnitKind};
 
 /// This gateway's session in the session table of one shard.
@@ -110,7 +110,8 @@ async fn run_stream(
     leader: RaftId,
 ) -> io::Result<std::convert::Infallible> {
     session.epoch = gateway.forwarder.next_epoch();
-    let (shard, outbox) = (session.shard, Outbox::new());
+    let (shard, outbox) = (session.shard, Outbox::new(gateway.chunk_bytes_for(leader)));
+    let mut reassembly = Reassembly::Idle;
     let mut frames = connect(gateway, session, leader, &outbox).await?;
     while let Some(frame) = frames.next().await {
         for wire::LeaderMessage { client, body } in frame.messages {
@@ -138,7 +139,16 @@ async fn run_stream(
                 Some(Body::FeedIndex(log_index)) => {
                     session.feed_position = Some(wire::Position { log_index, ordinal: u64::MAX });
                 }
-                Some(body) => {
+                Some(Body::Chunk(chunk)) => {
+                    let clients = &gateway.clients;
+                    reassembly.add(&chunk, |bytes| clients.allocate(&*clients.get(client)?, bytes));
+                }
+                Some(mut body) => {
+                    if let Body::Response(response) = &mut body
+                        && !reassembly.finish(&mut response.replies)
+                    {
+                        body = Body::Closed(wire::Closed {});
+                    }
                     gateway.clients.get(client).inspect(|client| on_message(gateway, client, body));
                 }
                 None => return Err(io::Error::other("unknown message")),
@@ -221,7 +231,7 @@ fn on_message(gateway: &Rc<Gateway>, session: &Rc<Session>, body: Body) {
         }
         Body::Invalidation(invalidation) => gateway.tracking.relay(session, &invalidation.keys),
         Body::Closed(_) => session.transport.kill(),
-        Body::Opened(_) | Body::Publication(_) | Body::FeedIndex(_) => {}
+        Body::Opened(_) | Body::Chunk(_) | Body::Publication(_) | Body::FeedIndex(_) => {}
     }
 }
 

@@ -17,6 +17,10 @@ impl Backlog {
         Backlog { bytes: VecDeque::new(), capacity, end }
     }
 
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.bytes.capacity()
+    }
+
     pub(super) fn end(&self) -> u64 {
         self.end
     }

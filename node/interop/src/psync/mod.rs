@@ -44,9 +44,6 @@ use self::leader::StreamLeader;
 use self::sync::PendingSync;
 pub use self::sync::{full_resync, resync};
 
-/// Cap on the in-memory backlog. `repl-backlog-size` also sizes the log on disk and may be larger.
-const BACKLOG_BYTES_MAX: u64 = 16 << 20;
-
 /// Number of per-second offset checkpoints that are kept.
 const CHECKPOINTS_MAX: usize = 60;
 
@@ -118,8 +115,15 @@ impl Psync {
         self.backlog.borrow_mut().resize(self.backlog_bytes());
     }
 
+    /// The capacity of the backlog. `repl-backlog-size` also sizes the log on disk and may be larger.
     fn backlog_bytes(&self) -> usize {
-        self.config.borrow().repl_backlog_size().min(BACKLOG_BYTES_MAX) as usize
+        (self.config.borrow().repl_backlog_size() as usize)
+            .min(self.clients.limits.replication.backlog_bytes)
+    }
+
+    /// The memory that the backlog uses.
+    pub fn memory_bytes(&self) -> usize {
+        self.backlog.borrow().memory_bytes()
     }
 
     /// Converts a replica's acknowledged offset to the log index that it has fully received.

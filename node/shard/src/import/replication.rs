@@ -10,9 +10,9 @@ use std::rc::Rc;
 use quoris_engine::snapshot::RdbToCommands;
 
 use super::aof::CommandSplitter;
+use crate::accountant::Accountant;
 use crate::clients::ClientsLink;
 use crate::engine_cell::EngineCell;
-use crate::headroom::Headroom;
 use crate::proposals::{InternalProposals, ProposalOutcome};
 use crate::settings::{clear_requests, set_incomplete};
 use crate::shard::Shard;
@@ -26,7 +26,7 @@ const WRITE_BYTES_MAX: usize = 1 << 30;
 pub struct ReplicationImporter {
     engine: Rc<EngineCell>,
     clients: Rc<ClientsLink>,
-    headroom: Rc<Headroom>,
+    accountant: Rc<Accountant>,
     proposals: Rc<InternalProposals>,
     /// `Some` until the RDB file has ended.
     rdb_converter: Option<RdbToCommands>,
@@ -40,7 +40,7 @@ impl ReplicationImporter {
         ReplicationImporter {
             engine: Rc::clone(shard.engine()),
             clients: Rc::clone(shard.clients()),
-            headroom: Rc::clone(shard.memory_headroom()),
+            accountant: Rc::clone(shard.accountant()),
             proposals: Rc::clone(shard.proposals()),
             rdb_converter: Some(RdbToCommands::default()),
             splitter: CommandSplitter::default(),
@@ -57,7 +57,7 @@ impl ReplicationImporter {
         let Some(converter) = &mut self.rdb_converter else {
             return self.apply_requests(bytes).await;
         };
-        converter.limit_memory(self.headroom.conversion_bytes_max(bytes.len()));
+        converter.limit_memory(self.accountant.conversion_bytes_max(bytes.len()));
         let mut requests = Vec::new();
         converter
             .push(bytes, &mut requests)
@@ -101,7 +101,7 @@ impl ReplicationImporter {
         if self.buffered_bytes() + requests.len() > WRITE_BYTES_MAX {
             return Err(format!("a write of more than {WRITE_BYTES_MAX} bytes"));
         }
-        if !self.headroom.admits_replicated_writes(self.buffered_bytes() + requests.len()) {
+        if !self.accountant.admits_replicated_writes(self.buffered_bytes() + requests.len()) {
             return Err("the master's data does not fit into the memory of this process".to_owned());
         }
         // Function libraries are loaded in the interpreter, which a paused script holds.

@@ -23,9 +23,9 @@ use std::rc::Rc;
 use quoris_cluster::Cluster;
 use tokio::sync::watch;
 
+use crate::accountant::Accountant;
 use crate::engine_cell::EngineCell;
 use crate::group::GroupCell;
-use crate::headroom::Headroom;
 use crate::sequencer::Sequencer;
 
 /// Keeps the function libraries of this shard and of the cluster consistent.
@@ -36,7 +36,7 @@ pub(crate) struct FunctionLibraries {
     group: Rc<GroupCell>,
     cluster: Rc<Cluster>,
     sequencer: Rc<Sequencer>,
-    headroom: Rc<Headroom>,
+    accountant: Rc<Accountant>,
 }
 
 impl FunctionLibraries {
@@ -45,7 +45,7 @@ impl FunctionLibraries {
         group: &Rc<GroupCell>,
         cluster: &Rc<Cluster>,
         sequencer: &Rc<Sequencer>,
-        headroom: &Rc<Headroom>,
+        accountant: &Rc<Accountant>,
     ) -> Self {
         FunctionLibraries {
             installed: watch::channel(()).0,
@@ -53,7 +53,7 @@ impl FunctionLibraries {
             group: Rc::clone(group),
             cluster: Rc::clone(cluster),
             sequencer: Rc::clone(sequencer),
-            headroom: Rc::clone(headroom),
+            accountant: Rc::clone(accountant),
         }
     }
 

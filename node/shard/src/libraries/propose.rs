@@ -87,7 +87,7 @@ impl FunctionLibraries {
             )));
         }
         if !removes_only {
-            self.headroom.admit_topology_change(bytes, 0)?;
+            self.accountant.admit_topology_change(bytes, 0)?;
         }
         let (mut is_in_doubt, mut backoff) = (false, cluster.peers.retry_backoff());
         loop {

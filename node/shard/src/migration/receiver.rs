@@ -25,10 +25,10 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::entries::{SlotTransition, import_entry};
 use super::{JobAccess, LeaderJobContext, PAUSE};
+use crate::accountant::Accountant;
 use crate::admission::MemoryAdmission;
 use crate::engine_cell::EngineCell;
 use crate::eviction::Eviction;
-use crate::headroom::Headroom;
 use crate::proposals::ProposalOutcome;
 use crate::time::ShardClock;
 
@@ -90,7 +90,7 @@ impl ImportProgress {
 pub(crate) struct SlotReceiver {
     imports: RefCell<BTreeMap<JobId, Rc<ImportProgress>>>,
     clock: Rc<ShardClock>,
-    headroom: Rc<Headroom>,
+    accountant: Rc<Accountant>,
     eviction: Rc<Eviction>,
     admission: Rc<MemoryAdmission>,
 }
@@ -98,14 +98,14 @@ pub(crate) struct SlotReceiver {
 impl SlotReceiver {
     pub(crate) fn new(
         clock: &Rc<ShardClock>,
-        headroom: &Rc<Headroom>,
+        accountant: &Rc<Accountant>,
         eviction: &Rc<Eviction>,
         admission: &Rc<MemoryAdmission>,
     ) -> Self {
         SlotReceiver {
             imports: RefCell::default(),
             clock: Rc::clone(clock),
-            headroom: Rc::clone(headroom),
+            accountant: Rc::clone(accountant),
             eviction: Rc::clone(eviction),
             admission: Rc::clone(admission),
         }
@@ -115,9 +115,9 @@ impl SlotReceiver {
         self.eviction.is_out_of_memory()
     }
 
-    /// See [`Headroom::out_of_memory_reason`].
+    /// See [`Accountant::out_of_memory_reason`].
     pub(super) fn out_of_memory_reason(&self) -> &'static str {
-        self.headroom.out_of_memory_reason()
+        self.accountant.out_of_memory_reason()
     }
 
     /// Serves a stream until it ends.
@@ -138,7 +138,7 @@ impl SlotReceiver {
         };
         let mut signal = ctx.access.subscribe();
         let mut last_sent = None;
-        let chunk_bytes_max = self.headroom.request_bytes_max() as u64;
+        let chunk_bytes_max = self.accountant.request_bytes_max() as u64;
         loop {
             signal.mark_seen();
             let Some(job) = ctx.job() else { return };
@@ -189,7 +189,9 @@ impl SlotReceiver {
             match self.admission.admit(estimate, 0, /* is_overdue */ false) {
                 Admission::Admit => return Ok(()),
                 Admission::Wait => sleep(PAUSE).await,
-                Admission::Reject if stored + estimate.transient <= self.headroom.bytes() / 2 => {
+                Admission::Reject
+                    if stored + estimate.transient <= self.accountant.headroom() / 2 =>
+                {
                     return Err(format!(
                         "the target has reached maxmemory and cannot store {stored} more bytes"
                     ));
@@ -216,7 +218,8 @@ impl SlotReceiver {
         progress.proposed.set(chunk.number);
         let (progress, bytes, number) = (Rc::clone(progress), chunk.records.len(), chunk.number);
         progress.in_flight_bytes.set(progress.in_flight_bytes.get() + bytes);
-        let (reserved_bytes, weak_headroom) = (chunk.reserved_bytes, Rc::downgrade(&self.headroom));
+        let (reserved_bytes, weak_accountant) =
+            (chunk.reserved_bytes, Rc::downgrade(&self.accountant));
         self.eviction.evict_for_batch(bytes + reserved_bytes as usize, 1);
         let payload = match bytes {
             0 => bytes::Bytes::new(),
@@ -224,8 +227,8 @@ impl SlotReceiver {
         };
         ctx.access.proposals.propose_with_callback(payload, move |outcome| {
             progress.in_flight_bytes.set(progress.in_flight_bytes.get() - bytes);
-            if let Some(headroom) = weak_headroom.upgrade() {
-                headroom.note_allocation(bytes + reserved_bytes as usize);
+            if let Some(accountant) = weak_accountant.upgrade() {
+                accountant.note_allocation(bytes + reserved_bytes as usize);
             }
             if outcome == ProposalOutcome::Applied && number == progress.applied.get() + 1 {
                 progress.applied.set(number);

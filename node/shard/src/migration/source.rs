@@ -32,8 +32,8 @@ use super::entries::SlotTransition;
 use super::outbox::Outbox;
 use super::receiver::no_memory_reason;
 use super::{ChangeSignal, JobAccess, LeaderJobContext, PAUSE, SlotHolds};
+use crate::accountant::Accountant;
 use crate::budget::{BackgroundTask, StepRunner};
-use crate::headroom::Headroom;
 use crate::host::HostLink;
 use crate::proposals::ProposalOutcome;
 use crate::time::ShardClock;
@@ -98,7 +98,7 @@ pub(crate) struct SlotSender {
     host: Rc<HostLink>,
     clock: Rc<ShardClock>,
     steps: Rc<StepRunner>,
-    headroom: Rc<Headroom>,
+    accountant: Rc<Accountant>,
     rng: Rc<RefCell<Rng>>,
     holds: Rc<SlotHolds>,
 }
@@ -109,7 +109,7 @@ impl SlotSender {
         host: &Rc<HostLink>,
         clock: &Rc<ShardClock>,
         steps: &Rc<StepRunner>,
-        headroom: &Rc<Headroom>,
+        accountant: &Rc<Accountant>,
         rng: &Rc<RefCell<Rng>>,
         holds: &Rc<SlotHolds>,
     ) -> Self {
@@ -118,7 +118,7 @@ impl SlotSender {
             host: Rc::clone(host),
             clock: Rc::clone(clock),
             steps: Rc::clone(steps),
-            headroom: Rc::clone(headroom),
+            accountant: Rc::clone(accountant),
             rng: Rc::clone(rng),
             holds: Rc::clone(holds),
         }
@@ -327,7 +327,7 @@ impl SlotSender {
         let (access, mut chunk) = (&ctx.access, Vec::new());
         let task = BackgroundTask::new("slot-export", self.limits.chunk_work);
         access.engine.committed().await;
-        self.headroom.limit_step_bytes();
+        self.accountant.limit_step_bytes();
         let exported = self.steps.run(&task, |work| {
             let Ok(mut engine) = access.engine.try_borrow_mut() else { return Some(None) };
             engine.export(*ctx.id.as_bytes(), &mut chunk, work).map(Some)

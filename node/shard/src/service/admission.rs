@@ -26,8 +26,17 @@ const ARGUMENT_OVERHEAD_BYTES: usize = 32;
 const CONVERSION_BYTES: u64 = 4 << 10;
 
 pub(super) const BUDGET_COMMAND: &[u8] = b"quoris.budget";
-/// A batch gets another budget only if the available memory has grown by more bytes than this.
+/// A batch gets another budget only if it differs from the previous one by more bytes than this.
 const BUDGET_STEP_BYTES: u64 = 1 << 20;
+
+/// What a budget is for, which determines the limit that it enforces.
+#[derive(Clone, Copy)]
+pub(super) enum BudgetScope {
+    /// A single command, which fails without an effect at the hard limit.
+    Command,
+    /// A transaction or a script. Once it has begun, only the process limit can stop it.
+    Atomic,
+}
 
 impl<F: Frontend> Service<F> {
     /// Decides whether a write may join the batch, and reserves its memory if so.
@@ -50,12 +59,12 @@ impl<F: Frontend> Service<F> {
         if !needs_budget && estimate == Estimate::default() {
             return Admission::Admit;
         }
-        self.reserve(estimate, needs_budget, is_overdue)
+        self.reserve(estimate, needs_budget.then_some(BudgetScope::Command), is_overdue)
     }
 
     /// Whether a write may store a key name or an element that a snapshot could not hold.
     fn has_oversized_element(&self, entry: &CommandInfo, args: &Args<'_>) -> bool {
-        let (spec, bytes_max) = (&entry.command.spec, self.headroom.element_bytes_max());
+        let (spec, bytes_max) = (&entry.command.spec, self.accountant.element_bytes_max());
         let is_oversized = |index| args.get(index).len() > bytes_max;
         // The other arguments of these commands are strings, payloads or scripts.
         if matches!(spec.group, Group::String | Group::Generic | Group::Scripting) {
@@ -88,7 +97,8 @@ impl<F: Frontend> Service<F> {
             || transaction.len() > BATCH_COMMANDS_MAX
             || transaction.is_denyoom && is_large
         {
-            self.reserve(self.estimate(transaction), transaction.needs_budget, is_overdue)
+            let budget = transaction.needs_budget.then_some(BudgetScope::Atomic);
+            self.reserve(self.estimate(transaction), budget, is_overdue)
         } else {
             Admission::Admit
         }
@@ -115,7 +125,7 @@ impl<F: Frontend> Service<F> {
         total.min = by_key.values().sum();
         if transaction.is_denyoom && transaction.len() > BATCH_COMMANDS_MAX {
             // Each command may convert a compact collection, which multiplies its size.
-            let converted_bytes = 4 * self.shard.host().get().allocated_bytes();
+            let converted_bytes = 4 * self.accountant.data_bytes();
             let typical = converted_bytes.min(transaction.len() as u64 * CONVERSION_BYTES);
             let keys = transaction.requests().filter_map(
                 |(_, Request { args, db, command_index, .. })| {
@@ -133,7 +143,12 @@ impl<F: Frontend> Service<F> {
         total
     }
 
-    fn reserve(&self, estimate: Estimate, needs_budget: bool, is_overdue: bool) -> Admission {
+    fn reserve(
+        &self,
+        estimate: Estimate,
+        budget: Option<BudgetScope>,
+        is_overdue: bool,
+    ) -> Admission {
         let reserved_in_flight: u64 =
             self.pending_batches.borrow().batches().map(|batch| batch.reserved_bytes).sum();
         let reserved = reserved_in_flight + self.open_batch.borrow().reserved_bytes;
@@ -141,8 +156,8 @@ impl<F: Frontend> Service<F> {
             Admission::Admit => {}
             refusal => return refusal,
         }
-        if needs_budget {
-            self.add_budget();
+        if let Some(scope) = budget {
+            self.add_budget(scope);
         }
         self.open_batch.borrow_mut().reserved_bytes +=
             estimate.max.min(self.shard.writable_bytes());
@@ -150,13 +165,16 @@ impl<F: Frontend> Service<F> {
     }
 
     /// Adds a memory budget that limits the writes that join the batch from here on.
-    pub(super) fn add_budget(&self) {
+    pub(super) fn add_budget(&self, scope: BudgetScope) {
         if self.shard.engine_version() < version::RESOURCE_LIMITS {
             return;
         }
-        let total = self.current_budget();
+        let total = self.current_budget(scope);
         let mut open_batch = self.open_batch.borrow_mut();
-        if open_batch.memory_budget.is_some_and(|budget| total <= budget + BUDGET_STEP_BYTES) {
+        if open_batch
+            .memory_budget
+            .is_some_and(|budget| total.abs_diff(budget) <= BUDGET_STEP_BYTES)
+        {
             return;
         }
         open_batch.memory_budget = Some(total);
@@ -164,8 +182,11 @@ impl<F: Frontend> Service<F> {
     }
 
     /// The total of charged bytes up to which memory is available now.
-    pub(super) fn current_budget(&self) -> u64 {
-        self.charged_total_after(self.shard.writable_bytes())
+    pub(super) fn current_budget(&self, scope: BudgetScope) -> u64 {
+        self.charged_total_after(match scope {
+            BudgetScope::Command => self.shard.writable_bytes(),
+            BudgetScope::Atomic => self.accountant.write_bytes_max(),
+        })
     }
 
     fn charged_total_after(&self, bytes: u64) -> u64 {
@@ -174,8 +195,8 @@ impl<F: Frontend> Service<F> {
 
     /// Appends the command that sets the budget to `total`.
     pub(super) fn encode_budget(&self, total: u64, out: &mut Vec<u8>) {
-        let script_limit = self.headroom.script_memory_limit() as u64;
-        let numbers = [total, script_limit, self.charged_total_after(self.headroom.bytes())];
+        let script_limit = self.accountant.script_memory_limit() as u64;
+        let numbers = [total, script_limit, self.charged_total_after(self.accountant.headroom())];
         let [total, script_limit, process_total] = numbers.map(|number| number.to_string());
         let args =
             [BUDGET_COMMAND, total.as_bytes(), script_limit.as_bytes(), process_total.as_bytes()];

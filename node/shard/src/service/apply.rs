@@ -67,7 +67,7 @@ impl<F: Frontend> Service<F> {
                 let reply_start = output.len();
                 // The replies of a client that was evicted have been discarded.
                 let reply = stored.get(stored_start..executed.reply_end).unwrap_or_default();
-                let limit = self.headroom.output_bytes_max();
+                let limit = self.accountant.output_bytes_max();
                 let mut writer = Writer::new(&mut output, client.protocol()).with_limit(limit);
                 if reply.len() <= writer.remaining() {
                     writer.raw(reply);
@@ -146,7 +146,7 @@ impl<'a, F: Frontend> BatchSource<'a, F> {
     #[inline]
     fn new(replies: Replies<'a, F>) -> Self {
         BatchSource {
-            output_bytes_max: replies.service.headroom.output_bytes_max(),
+            output_bytes_max: replies.service.accountant.output_bytes_max(),
             replies,
             next_item: 0,
             next_range: 0,
@@ -269,7 +269,7 @@ impl<F: Frontend> EntrySource for BatchSource<'_, F> {
                     let params = frontend.read_params(client, call.command, db, now_ms);
                     self.running = Some(Running::Item(call));
                     let reply = Writer::new(&mut self.output, client.protocol())
-                        .with_limit(service.headroom.output_bytes_max());
+                        .with_limit(service.accountant.output_bytes_max());
                     return Some(Step::Read { params, command, args, reply });
                 }
                 ItemKind::Node => {

@@ -42,10 +42,10 @@ use self::blocking::BlockedClients;
 use self::group_commit::GroupCommit;
 use self::scripts::ScriptState;
 use self::watch::WatchTable;
+use crate::accountant::Accountant;
 use crate::engine_cell::EngineCell;
 use crate::eviction::Eviction;
 use crate::group::GroupCell;
-use crate::headroom::Headroom;
 use crate::migration::SlotHolds;
 use crate::shard::Shard;
 use crate::time::ShardClock;
@@ -59,7 +59,7 @@ pub struct Service<F: Frontend> {
     engine: Rc<EngineCell>,
     group: Rc<GroupCell>,
     clock: Rc<ShardClock>,
-    headroom: Rc<Headroom>,
+    accountant: Rc<Accountant>,
     eviction: Rc<Eviction>,
     holds: Rc<SlotHolds>,
 
@@ -105,7 +105,7 @@ impl<F: Frontend> Service<F> {
             engine: Rc::clone(shard.engine()),
             group: Rc::clone(shard.group_cell()),
             clock: Rc::clone(shard.clock()),
-            headroom: Rc::clone(shard.memory_headroom()),
+            accountant: Rc::clone(shard.accountant()),
             eviction: Rc::clone(shard.eviction()),
             holds: Rc::clone(shard.migrations().holds()),
             shard,

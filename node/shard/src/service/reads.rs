@@ -9,6 +9,16 @@ use quoris_shard_api::{CommandInfo, Frontend, Keys, Memory, Reads};
 use super::Service;
 
 impl<F: Frontend> Reads for Service<F> {
+    fn estimate_reply_bytes(&self, command: &CommandInfo, args: &Args<'_>, db: u16) -> usize {
+        let key_count = match command.command.spec.name {
+            "get" | "mget" | "dump" | "hgetall" | "hkeys" | "hvals" | "smembers" => args.len() - 1,
+            "lrange" | "zrange" | "getrange" if [&args[2], &args[3]] == [&b"0"[..], b"-1"] => 1,
+            _ => return 0,
+        };
+        let engine = self.engine.borrow_uncommitted();
+        args.from(1).take(key_count).map(|key| engine.key_bytes(db, key)).sum()
+    }
+
     fn key_hasher(&self) -> KeyHasher {
         self.engine.borrow_uncommitted().keyspace().hasher().clone()
     }
@@ -75,23 +85,23 @@ impl<F: Frontend> Reads for Service<F> {
 
 impl<F: Frontend> Memory for Service<F> {
     fn headroom(&self) -> u64 {
-        self.headroom.bytes()
+        self.accountant.headroom()
     }
 
     fn note_allocation(&self, bytes: usize) {
-        self.headroom.note_allocation(bytes);
+        self.accountant.note_allocation(bytes);
     }
 
     fn output_bytes_max(&self) -> usize {
-        self.headroom.output_bytes_max()
+        self.accountant.output_bytes_max()
     }
 
     fn request_bytes_max(&self) -> usize {
-        self.headroom.request_bytes_max()
+        self.accountant.request_bytes_max()
     }
 
     fn request_arguments_max(&self) -> u32 {
-        self.headroom.request_arguments_max()
+        self.accountant.request_arguments_max()
     }
 
     fn is_out_of_memory(&self) -> bool {

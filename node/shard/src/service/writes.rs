@@ -93,7 +93,6 @@ impl<F: Frontend> Writes<F::Client> for Service<F> {
         self.group_commit.on_proposed(open_batch.client_ranges.len());
         let (bytes, commands, has_scripts) =
             (open_batch.payload_bytes(), open_batch.items.len(), open_batch.has_scripts);
-        // This frees the unused capacity of the payload, which would count as data.
         let payload = open_batch.close();
         if !has_scripts {
             self.eviction.evict_for_batch(bytes, commands);

@@ -72,54 +72,41 @@ impl Shard {
     }
 }
 
-/// Limits that follow from the free memory of the process; see [`crate::headroom::Headroom`].
+/// Limits that follow from the free memory of the process; see [`crate::accountant::Accountant`].
 impl Shard {
-    #[inline]
-    pub fn headroom(&self) -> u64 {
-        self.headroom.bytes()
+    /// The memory to which `maxmemory` applies.
+    pub fn data_bytes(&self) -> u64 {
+        self.accountant.data_bytes()
     }
 
-    #[inline]
-    pub fn note_allocation(&self, bytes: usize) {
-        self.headroom.note_allocation(bytes);
+    /// The most data that a cache can hold under the process limit.
+    pub fn data_bytes_max(&self) -> u64 {
+        self.accountant.data_bytes_max()
+    }
+
+    pub fn buffers(&self) -> crate::BufferUsage {
+        self.accountant.buffers()
     }
 
     #[inline]
     pub fn output_bytes_max(&self) -> usize {
-        self.headroom.output_bytes_max()
-    }
-
-    pub fn request_bytes_max(&self) -> usize {
-        self.headroom.request_bytes_max()
-    }
-
-    #[inline]
-    pub fn request_arguments_max(&self) -> u32 {
-        self.headroom.request_arguments_max()
+        self.accountant.output_bytes_max()
     }
 
     pub fn conversion_bytes_max(&self, received_bytes: usize) -> usize {
-        self.headroom.conversion_bytes_max(received_bytes)
-    }
-
-    pub fn element_bytes_max(&self) -> usize {
-        self.headroom.element_bytes_max()
+        self.accountant.conversion_bytes_max(received_bytes)
     }
 
     pub fn limit_step_bytes(&self) {
-        self.headroom.limit_step_bytes();
-    }
-
-    pub fn script_memory_limit(&self) -> usize {
-        self.headroom.script_memory_limit()
+        self.accountant.limit_step_bytes();
     }
 
     pub fn out_of_memory_reason(&self) -> &'static str {
-        self.headroom.out_of_memory_reason()
+        self.accountant.out_of_memory_reason()
     }
 
     pub fn admit_topology_change(&self, bytes: usize, decoded_bytes: u64) -> quoris_engine::Result {
-        self.headroom.admit_topology_change(bytes, decoded_bytes)
+        self.accountant.admit_topology_change(bytes, decoded_bytes)
     }
 }
 
@@ -128,10 +115,6 @@ impl Shard {
     #[inline]
     pub fn is_out_of_memory(&self) -> bool {
         self.eviction.is_out_of_memory()
-    }
-
-    pub fn is_freeing_memory(&self) -> bool {
-        self.eviction.is_freeing_memory()
     }
 
     pub fn has_eviction_backlog(&self) -> bool {
@@ -159,8 +142,8 @@ impl Shard {
         self.admission.writable_bytes()
     }
 
-    pub fn admits_script_writes(&self, bytes: usize, allows_oom: bool) -> bool {
-        self.admission.admits_script_writes(bytes, allows_oom)
+    pub fn admits_script_writes(&self, bytes: usize, ignores_maxmemory: bool) -> bool {
+        self.admission.admits_script_writes(bytes, ignores_maxmemory)
     }
 }
 

@@ -3,8 +3,8 @@
 //! A query that is described as needing the committed state may be called only while
 //! [`Shard::is_committed`] holds, or from inside the running speculation.
 
-use quoris_engine::inspect::{KeyInfo, memory_bytes};
-use quoris_engine::keyspace::{Database, DefragCursor};
+use quoris_engine::inspect::KeyInfo;
+use quoris_engine::keyspace::{Database, DefragCursor, Entry};
 use quoris_engine::scripting::ScriptingStats;
 use quoris_engine::{Engine, MigratingKey, ReplicationStream, Slot};
 
@@ -23,8 +23,6 @@ pub struct EngineStats {
     /// Key lookups of reads that found their key, and that did not.
     pub hits: u64,
     pub misses: u64,
-    /// Bytes of the keyspace's entries.
-    pub entry_bytes: usize,
     /// Keys that are exempt from eviction.
     pub blessed_keys: usize,
     /// The keys written so far and the total keys of the snapshot in progress.
@@ -71,7 +69,6 @@ impl Shard {
         EngineStats {
             hits: engine.lookups().hits.get(),
             misses: engine.lookups().misses.get(),
-            entry_bytes: engine.keyspace().used_bytes(),
             blessed_keys: databases(&engine).map(Database::blessed_len).sum(),
             snapshot_progress: engine.snapshot_progress(),
         }
@@ -79,11 +76,6 @@ impl Shard {
 
     pub fn scripting_stats(&self) -> ScriptingStats {
         self.engine.borrow_uncommitted().scripting_stats()
-    }
-
-    /// Bytes of copy-on-write data for snapshots; 0 while an entry is applied.
-    pub fn pre_image_bytes(&self) -> usize {
-        self.engine.try_borrow_uncommitted().map_or(0, |engine| engine.pre_image_bytes())
     }
 
     /// `CONFIG RESETSTAT`.
@@ -154,7 +146,8 @@ impl Shard {
     pub fn estimate_slot_bytes(&self, slot: Slot, sample_size: usize) -> u64 {
         let database_bytes = |database: &Database| {
             let sampled = database.slot_len(slot).min(sample_size);
-            let bytes: usize = database.slot_entries(slot).take(sampled).map(memory_bytes).sum();
+            let bytes: usize =
+                database.slot_entries(slot).take(sampled).map(Entry::memory_bytes).sum();
             bytes as u64 * database.slot_len(slot) as u64 / sampled.max(1) as u64
         };
         databases(&self.engine.borrow()).map(database_bytes).sum()

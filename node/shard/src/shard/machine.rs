@@ -116,7 +116,7 @@ impl StateMachine for ShardMachine {
             return;
         }
         shard.engine.borrow_mut().set_term(entry.position.term);
-        shard.headroom.limit_pre_images();
+        shard.accountant.limit_pre_images();
         shard.host.get().release_freed_memory();
         if entry.tag.is_some_and(|tag| shard.clients.get().apply_batch(tag, stamp, entry.position))
         {
@@ -274,7 +274,7 @@ impl StateMachine for ShardMachine {
 
     fn verifier(&self) -> Option<Box<dyn SnapshotVerifier>> {
         Some(Box::new(EngineVerifier(SnapshotChecker::new(
-            self.running_shard()?.headroom.snapshot_verify_bytes_max(),
+            self.running_shard()?.accountant.snapshot_verify_bytes_max(),
         ))))
     }
 

@@ -20,6 +20,7 @@ use tokio::task::JoinSet;
 pub use self::api::ShardMigrationHandler;
 pub use self::inspect::{DefragStep, EngineStats, ReloadError};
 pub use self::machine::{ShardMachine, empty_engine};
+use crate::accountant::Accountant;
 use crate::admission::MemoryAdmission;
 use crate::background_writes::BackgroundWrites;
 use crate::budget::{BackgroundStats, StepRunner};
@@ -30,12 +31,10 @@ use crate::eviction::{Eviction, VictimSelector};
 use crate::expiry::Expiry;
 use crate::full_resync::ResyncWriter;
 use crate::group::GroupCell;
-use crate::headroom::Headroom;
 use crate::host::{Host, HostLink};
 use crate::lazy_free::LazyFree;
 use crate::libraries::FunctionLibraries;
 use crate::loading::Loading;
-use crate::memory_usage::MemoryUsage;
 use crate::migration::{JobAccess, Migrations, SlotHolds, SlotReceiver, SlotSender};
 use crate::poison::ApplyMonitor;
 use crate::proposals::{InternalProposals, ProposalOutcome};
@@ -64,7 +63,7 @@ pub struct Shard {
     proposals: Rc<InternalProposals>,
     /// The last entry that the state machine has applied.
     applied: Cell<Option<LogPosition>>,
-    headroom: Rc<Headroom>,
+    accountant: Rc<Accountant>,
     eviction: Rc<Eviction>,
     admission: Rc<MemoryAdmission>,
     speculator: Rc<Speculator>,
@@ -124,25 +123,31 @@ impl Shard {
 
         let steps = Rc::new(StepRunner::new(&host));
         let clock = Rc::new(ShardClock::new(clock, started_ms, &group));
-        let headroom = Rc::new(Headroom::new(&engine, &host, &cluster));
+        let accountant = Rc::new(Accountant::new(limits, &engine, &host, &cluster));
         let sequencer = Rc::new(Sequencer::new(&engine, &group, &clock, &cluster, &rng, &stats));
         let proposals = Rc::new(InternalProposals::new(&sequencer));
         let writes = Rc::new(BackgroundWrites::new(&group, &host, &clients, &sequencer));
 
-        let usage = MemoryUsage::new(&engine, &host, &lazy_free);
         let selector = VictimSelector::new(&engine, &clock, &steps, &rng);
-        let eviction =
-            Rc::new(Eviction::new(usage, selector, &engine, &group, &host, &headroom, &writes));
-        let admission = Rc::new(MemoryAdmission::new(&host, &headroom, &eviction));
+        let eviction = Rc::new(Eviction::new(
+            &lazy_free,
+            selector,
+            &engine,
+            &group,
+            &host,
+            &accountant,
+            &writes,
+        ));
+        let admission = Rc::new(MemoryAdmission::new(&host, &accountant, &eviction));
         let speculator =
-            Speculator::new(&engine, &group, &host, &clients, &cluster, &sequencer, &headroom)
+            Speculator::new(&engine, &group, &host, &clients, &cluster, &sequencer, &accountant)
                 .with_limits(limits.scripts);
         let holds = Rc::new(SlotHolds::new(&host, &clients, &cluster));
         let migrations = Migrations::new(
             JobAccess::new(&engine, &group, &cluster, &proposals),
             Rc::clone(&holds),
-            SlotSender::new(limits.migration, &host, &clock, &steps, &headroom, &rng, &holds),
-            SlotReceiver::new(&clock, &headroom, &eviction, &admission),
+            SlotSender::new(limits.migration, &host, &clock, &steps, &accountant, &rng, &holds),
+            SlotReceiver::new(&clock, &accountant, &eviction, &admission),
         );
         Rc::new(Shard {
             speculator: Rc::new(speculator),
@@ -152,8 +157,8 @@ impl Shard {
             loading: Loading::new(),
             verifier: ReplicaVerifier::new(&engine, &cluster, &sequencer),
             settings: SettingsSync::new(pending_settings, started_ms, &engine, &host),
-            libraries: FunctionLibraries::new(&engine, &group, &cluster, &sequencer, &headroom),
-            resync: ResyncWriter::new(&engine, &group, &host, &steps, &headroom),
+            libraries: FunctionLibraries::new(&engine, &group, &cluster, &sequencer, &accountant),
+            resync: ResyncWriter::new(&engine, &group, &host, &steps, &accountant),
             engine,
             group,
             host,
@@ -166,7 +171,7 @@ impl Shard {
             sequencer,
             proposals,
             applied: Cell::new(None),
-            headroom,
+            accountant,
             eviction,
             admission,
             apply_monitor,
@@ -198,6 +203,7 @@ impl Shard {
     pub fn spawn_tasks(self: &Rc<Self>, tasks: &mut JoinSet<()>) {
         self.spawn(tasks, async |shard| shard.expiry.run(&shard.host, &shard.clock).await);
         self.spawn(tasks, async |shard| shard.clock.monitor_skew(&shard.cluster).await);
+        self.spawn(tasks, async |shard| shard.accountant.run().await);
         self.spawn(tasks, async |shard| shard.eviction.run().await);
         self.spawn(tasks, async |shard| {
             shard.settings.run(&shard.group, &shard.cluster, &shard.sequencer).await
@@ -222,7 +228,7 @@ impl Shard {
             shard.saves.run(&shard.group, &shard.clock, &shard.stats, &*shard.event_log).await
         });
         self.spawn(tasks, async |shard| {
-            shard.verifier.compute_digests(&shard.steps, &shard.headroom).await
+            shard.verifier.compute_digests(&shard.steps, &shard.accountant).await
         });
         self.spawn(tasks, async |shard| {
             shard.verifier.run(&shard.group, &shard.host, &shard.stop).await
@@ -388,10 +394,6 @@ impl Shard {
         &self.group
     }
 
-    pub(crate) fn host(&self) -> &HostLink {
-        &self.host
-    }
-
     pub(crate) fn clients(&self) -> &Rc<ClientsLink> {
         &self.clients
     }
@@ -408,8 +410,8 @@ impl Shard {
         &self.proposals
     }
 
-    pub(crate) fn memory_headroom(&self) -> &Rc<Headroom> {
-        &self.headroom
+    pub(crate) fn accountant(&self) -> &Rc<Accountant> {
+        &self.accountant
     }
 
     pub(crate) fn eviction(&self) -> &Rc<Eviction> {

@@ -1,7 +1,7 @@
 //! The `memory` section of `INFO`.
 //!
 //! Redis counts its own allocations. Quoris queries the allocator, so `used_memory` is everything
-//! that the node has allocated. The overhead is the memory that was in use at startup.
+//! that the node has allocated. `used_memory_dataset` is the part that counts toward `maxmemory`.
 
 use quoris_engine::scripting::ScriptingStats;
 
@@ -35,13 +35,10 @@ fields! { FIELDS:
     "used_memory_peak_human" => |cx| human_bytes(cx.gateway.instruments.memory_peak.get()),
     "used_memory_peak_perc" => |cx| percent(cx.memory.allocated, cx.gateway.instruments.memory_peak.get()),
     "used_memory_peak_time" => |cx| cx.gateway.instruments.memory_peak_ms.get() / 1000,
-    "used_memory_overhead" => |cx| cx.memory.allocated.min(cx.gateway.instruments.memory_baseline.get()),
+    "used_memory_overhead" => |cx| non_data_bytes(cx.server, cx.memory.allocated),
     "used_memory_startup" => |cx| cx.gateway.instruments.memory_baseline.get(),
-    "used_memory_dataset" => |cx| dataset_bytes(cx.memory.allocated, cx.gateway.instruments.memory_baseline.get()),
-    "used_memory_dataset_perc" => |cx| {
-        let baseline = cx.gateway.instruments.memory_baseline.get();
-        percent(dataset_bytes(cx.memory.allocated, baseline), cx.memory.allocated)
-    },
+    "used_memory_dataset" => |cx| cx.server.shard.data_bytes(),
+    "used_memory_dataset_perc" => |cx| percent(cx.server.shard.data_bytes(), cx.memory.allocated),
     "allocator_allocated" => |cx| cx.memory.allocated,
     "allocator_active" => |cx| cx.memory.active,
     "allocator_resident" => |cx| cx.memory.resident,
@@ -71,7 +68,7 @@ fields! { FIELDS:
     "rss_overhead_bytes" => |cx| difference(cx.memory.rss, cx.memory.resident),
     "mem_fragmentation_ratio" => |cx| ratio(cx.memory.rss, cx.memory.allocated),
     "mem_fragmentation_bytes" => |cx| difference(cx.memory.rss, cx.memory.allocated),
-    "mem_not_counted_for_evict" => |cx| cx.server.transient_bytes(),
+    "mem_not_counted_for_evict" => |cx| non_data_bytes(cx.server, cx.memory.allocated),
     "mem_replication_backlog" => |cx| cx.server.shard.log_memory_bytes(),
     "mem_clients_normal" => |cx| cx.gateway.clients.memory_bytes(),
     "mem_allocator" => |cx| cx.process.allocator(),
@@ -79,12 +76,18 @@ fields! { FIELDS:
     "lazyfree_pending_objects" => |cx| cx.server.shard.lazy_free().pending(),
     "lazyfreed_objects" => |cx| cx.server.shard.lazy_free().freed(),
     "quoris_available_memory" => |cx| cx.gateway.service.headroom().min(i64::MAX as u64),
-    "quoris_entry_bytes" => |cx| cx.server.shard.engine_stats().entry_bytes,
+    "quoris_data_capacity" => |cx| cx.server.shard.data_bytes_max().min(i64::MAX as u64),
+    "quoris_mem_clients" => |cx| cx.server.shard.buffers().client_bytes,
+    "quoris_mem_replication" => |cx| cx.server.shard.buffers().replication_bytes,
+    "quoris_mem_background" => |cx| cx.server.shard.buffers().background_bytes,
+    "quoris_mem_overhead" => |cx| {
+        let buffer_bytes = cx.server.shard.buffers().total_bytes() as u64;
+        non_data_bytes(cx.server, cx.memory.allocated).saturating_sub(buffer_bytes)
+    },
 }
 
-/// Returns the memory allocated since startup.
-fn dataset_bytes(allocated: u64, baseline: u64) -> u64 {
-    allocated.saturating_sub(baseline)
+fn non_data_bytes(server: &Server, allocated: u64) -> u64 {
+    allocated.saturating_sub(server.shard.data_bytes())
 }
 
 fn scripting(server: &Server) -> ScriptingStats {

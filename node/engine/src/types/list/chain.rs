@@ -4,6 +4,7 @@
 use super::chunk::{Chunk, stored_len};
 use super::directory::Directory;
 use crate::types::packed::Encoded;
+use crate::types::size::with_allocation_slack;
 use crate::types::{BYTES_PER_ALLOCATION, LazyFreeable};
 
 /// Maximum encoded size of a chunk. A longer element gets its own chunk.
@@ -62,9 +63,11 @@ impl Chain {
         self.chunks.iter()
     }
 
-    /// Returns the heap memory used, in bytes.
+    /// Estimates the heap memory used, in bytes.
     pub fn heap_bytes(&self) -> usize {
-        self.chunks.heap_bytes()
+        // Each chunk has a reference count and a pointer in the directory.
+        let overhead = size_of::<Chunk>() + 2 * size_of::<usize>();
+        with_allocation_slack(self.byte_len) + self.chunks.len() * overhead
     }
 
     /// Appends an element.

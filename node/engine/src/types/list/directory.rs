@@ -108,15 +108,6 @@ impl Directory {
         shared.map(|chunk| chunk.heap_bytes()).sum()
     }
 
-    /// Returns the heap memory used, in bytes.
-    pub fn heap_bytes(&self) -> usize {
-        let blocks = self.blocks.capacity() * size_of::<VecDeque<Arc<Chunk>>>();
-        let entries: usize = self.blocks.iter().map(VecDeque::capacity).sum();
-        let overhead = size_of::<usize>() + size_of::<Chunk>();
-        let chunks: usize = self.iter().map(|chunk| overhead + chunk.heap_bytes()).sum();
-        blocks + entries * size_of::<Arc<Chunk>>() + chunks
-    }
-
     fn split_off(&mut self, index: usize) -> Directory {
         if index == self.len {
             return Directory::default();

@@ -107,6 +107,8 @@ impl LargeSortedSet {
 
     /// Approximate size in bytes.
     pub fn memory_bytes(&self) -> usize {
-        size_of::<LargeSortedSet>() + self.members.memory_bytes() + self.tree.memory_bytes()
+        size_of::<LargeSortedSet>()
+            + self.members.memory_bytes()
+            + Tree::estimate_bytes(self.members.len())
     }
 }

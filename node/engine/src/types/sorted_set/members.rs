@@ -19,6 +19,7 @@ use super::CURSOR_OMITTED_BITS;
 use crate::keyspace::KeyHasher;
 use crate::types::records::Records;
 use crate::types::segments::Segments;
+use crate::types::size::INDEX_BYTES_PER_ELEMENT;
 
 /// Bytes of a record before the member.
 const SCORE_BYTES: usize = size_of::<f64>();
@@ -65,6 +66,10 @@ impl Members {
             #[cfg(test)]
             moved: 0,
         }
+    }
+
+    pub fn len(&self) -> usize {
+        self.records.len() - self.free.len()
     }
 
     /// Returns a copy for a snapshot that shares the records and has no index, so it supports only
@@ -174,7 +179,10 @@ impl Members {
 
     /// Approximate size in bytes.
     pub fn memory_bytes(&self) -> usize {
-        let index: usize = self.tables.iter().map(|table| table.ids.allocation_size()).sum();
+        let index = match &self.tables[..] {
+            [only] => only.ids.allocation_size(),
+            _ => self.records.len() * INDEX_BYTES_PER_ELEMENT,
+        };
         self.records.heap_bytes() + index + self.directory.capacity() * 4
     }
 

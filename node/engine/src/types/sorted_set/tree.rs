@@ -379,23 +379,9 @@ impl Tree {
         iter
     }
 
-    /// Approximate size in bytes.
-    pub fn memory_bytes(&self) -> usize {
-        fn subtree_bytes(node: &Node) -> usize {
-            match node {
-                Node::Leaf(_) => size_of::<Leaf>(),
-                Node::Inner(inner) => {
-                    size_of::<Inner>()
-                        + inner.children.capacity() * size_of::<Child>()
-                        + inner
-                            .children
-                            .iter()
-                            .map(|child| subtree_bytes(&child.node))
-                            .sum::<usize>()
-                }
-            }
-        }
-        subtree_bytes(&self.root)
+    /// Estimates the bytes of a tree of `len` members. Leaves are typically two thirds full.
+    pub fn estimate_bytes(len: usize) -> usize {
+        len.div_ceil(LEAF_MAX * 2 / 3) * (size_of::<Leaf>() + 2 * size_of::<Child>())
     }
 }
 

@@ -89,6 +89,8 @@ pub struct Group {
     consumers: Vec<Option<Consumer>>,
     free_slots: Vec<u32>,
     by_name: BTreeMap<Box<[u8]>, u32>,
+    /// The total length of the consumers' names.
+    name_bytes: usize,
 }
 
 /// The pending entries without an owner, in release order.
@@ -127,6 +129,7 @@ impl Group {
             consumers: Vec::new(),
             free_slots: Vec::new(),
             by_name: BTreeMap::new(),
+            name_bytes: 0,
         }
     }
 
@@ -184,12 +187,14 @@ impl Group {
         });
         self.consumers[slot as usize] = Some(consumer);
         self.by_name.insert(name.into(), slot);
+        self.name_bytes += name.len();
         true
     }
 
     /// Removes a consumer with its pending entries, and returns it.
     pub fn remove_consumer(&mut self, name: &[u8]) -> Option<Consumer> {
         let slot = self.by_name.remove(name)?;
+        self.name_bytes -= name.len();
         let consumer = self.consumers[slot as usize].take().expect("a named slot is in use");
         self.free_slots.push(slot);
         for id in &consumer.pending {
@@ -307,7 +312,7 @@ impl Group {
     /// Estimates the heap memory used, in bytes.
     pub(super) fn memory_bytes(&self) -> usize {
         let pending = size_of::<(StreamId, Pending)>() + size_of::<StreamId>();
-        let names = self.consumers().map(|consumer| 2 * consumer.name.len()).sum::<usize>();
+        let names = 2 * self.name_bytes;
         let slots = self.consumers.capacity() * size_of::<Option<Consumer>>();
         let by_name = self.by_name.len() * size_of::<(Box<[u8]>, u32)>();
         let released = 2 * self.released.order.len() * size_of::<(StreamId, u64)>();

@@ -5,6 +5,7 @@ use alloc::collections::BTreeMap;
 
 use super::claim_order::ClaimOrder;
 use super::{Group, Stream, StreamId};
+use crate::types::size::extrapolated_sum;
 
 /// How deleting stream entries treats references in consumer groups' pending entries lists.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -26,9 +27,8 @@ pub(super) struct Groups(Option<Box<BTreeMap<Box<[u8]>, Group>>>);
 impl Groups {
     pub fn memory_bytes(&self) -> usize {
         let Some(groups) = &self.0 else { return 0 };
-        let names: usize = groups.keys().map(|name| name.len()).sum();
-        let group_bytes: usize = groups.values().map(Group::memory_bytes).sum();
-        names + group_bytes + 2 * groups.len() * size_of::<(Box<[u8]>, Group)>()
+        extrapolated_sum(groups.iter().map(|(name, group)| name.len() + group.memory_bytes()))
+            + 2 * groups.len() * size_of::<(Box<[u8]>, Group)>()
     }
 }
 

@@ -9,6 +9,7 @@ use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
 use super::StreamId;
+use crate::types::size::extrapolated_sum;
 
 /// Default retention of an IID, in seconds.
 const DEFAULT_DURATION_S: u64 = 100;
@@ -169,10 +170,11 @@ impl Producers {
     pub(super) fn memory_bytes(&self) -> usize {
         const ENTRY_BYTES: usize = 2 * size_of::<(Box<[u8]>, StreamId)>() + size_of::<Box<[u8]>>();
         let sizes = self.by_name.iter().map(|(name, producer)| {
-            let iids: usize = producer.order.iter().map(|iid| 2 * iid.len() + ENTRY_BYTES).sum();
+            let iid_len = producer.order.front().map_or(0, |iid| iid.len());
+            let iids = producer.order.len() * (2 * iid_len + ENTRY_BYTES);
             2 * name.len() + iids + 2 * size_of::<Producer>() + ENTRY_BYTES
         });
-        size_of::<Producers>() + sizes.sum::<usize>()
+        size_of::<Producers>() + extrapolated_sum(sizes)
     }
 
     /// Estimates the number of allocations.

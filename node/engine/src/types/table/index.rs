@@ -16,6 +16,7 @@ use alloc::vec::Vec;
 use hashbrown::HashTable;
 
 use crate::keyspace::prefetch;
+use crate::types::size::INDEX_BYTES_PER_ELEMENT;
 
 /// How many entries a part holds on average before one is split. A little less than 7/8 of a
 /// power of two, so that a part that was just split fits the smaller table.
@@ -99,10 +100,13 @@ impl Index {
         }
     }
 
-    /// Returns the heap memory used, in bytes.
+    /// Estimates the heap memory used, in bytes.
     pub fn heap_bytes(&self) -> usize {
-        self.parts.capacity() * size_of::<HashTable<u32>>()
-            + self.parts.iter().map(HashTable::allocation_size).sum::<usize>()
+        let tables = match &self.parts[..] {
+            [only] => only.allocation_size(),
+            _ => self.len * INDEX_BYTES_PER_ELEMENT,
+        };
+        self.parts.capacity() * size_of::<HashTable<u32>>() + tables
     }
 
     /// Prefetches the header of the part that holds `hash`.

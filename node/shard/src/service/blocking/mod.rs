@@ -121,9 +121,9 @@ impl<F: Frontend> Service<F> {
         // One batch can block hundreds of clients, before any of them could be evicted.
         let memory_bytes = command.memory_usage();
         self.blocked.add(call.client, command);
-        self.headroom.note_allocation(memory_bytes);
+        self.accountant.note_allocation(memory_bytes);
         let fits =
-            memory_bytes <= SMALL_WAITER_BYTES || memory_bytes as u64 <= self.headroom.bytes();
+            memory_bytes <= SMALL_WAITER_BYTES || memory_bytes as u64 <= self.accountant.headroom();
         frontend.on_client_event(call.client, ClientEvent::Blocked { memory_bytes });
         if let Some(reason) =
             early_unblock.or((!fits).then_some(UnblockReason::Error(OUT_OF_MEMORY)))

@@ -9,6 +9,7 @@ use quoris_shard_api::{CommandInfo, Frontend, ItemKind, ShardEvent};
 
 use super::queues::{Attempt, Waiter};
 use crate::service::Service;
+use crate::service::admission::BudgetScope;
 
 impl<F: Frontend> Service<F> {
     /// Adds attempts for the waiters that the open batch's items from index `first_item` onward may
@@ -52,7 +53,7 @@ impl<F: Frontend> Service<F> {
         }
         waiter.attempt.replace(Attempt::InFlight { pending_unblock: None });
         if self.command(command.command_index).needs_budget {
-            self.add_budget();
+            self.add_budget(BudgetScope::Command);
         }
         let kind =
             if command.is_read_command { ItemKind::BlockedRead } else { ItemKind::BlockedWrite };

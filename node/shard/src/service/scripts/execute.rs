@@ -22,6 +22,7 @@ use tokio::time::Instant;
 
 use super::fiber::ScriptFiber;
 use crate::clients::Clients as _;
+use crate::service::admission::BudgetScope;
 use crate::service::batch::{ExecutedItem, Execution, Item, ItemResult};
 use crate::service::{Batch, Service};
 use crate::speculation::{Speculation, SpeculationEnd};
@@ -192,7 +193,7 @@ impl<'a, F: Frontend> Executor<'a, F> {
                 self.execution.items.push(executed);
                 self.sink.limit_output(client, &mut output);
             }
-            service.headroom.note_allocation(output.len());
+            service.accountant.note_allocation(output.len());
             reply_bytes += output.len();
             self.execution.replies.push(output);
             if stop == Stop::EntryFull {
@@ -222,7 +223,7 @@ impl<'a, F: Frontend> Executor<'a, F> {
     /// Starts the entry with a budget for the memory that is available now.
     fn renew_budget(&mut self) {
         let (service, mut request) = (self.service, Vec::new());
-        service.encode_budget(service.current_budget(), &mut request);
+        service.encode_budget(service.current_budget(BudgetScope::Atomic), &mut request);
         let spans = parse_spans(&request);
         let command = service.command(service.budget_command).command;
         self.speculation.configure(command, Args::new(&request, &spans));
@@ -309,7 +310,7 @@ impl<'a, F: Frontend> Executor<'a, F> {
     fn run_command(&mut self, call: &Call<'_, F::Client>, output: &mut Vec<u8>) -> Result {
         let (service, command, reply_start) = (self.service, call.command.command, output.len());
         let mut reply =
-            Writer::new(output, self.protocol).with_limit(service.headroom.output_bytes_max());
+            Writer::new(output, self.protocol).with_limit(service.accountant.output_bytes_max());
         if !call.kind.is_logged() {
             let params =
                 self.frontend.read_params(call.client, call.command, call.db, self.read_time_ms());
@@ -331,7 +332,7 @@ impl<'a, F: Frontend> Executor<'a, F> {
     ) -> Option<(F::ScriptCalls, Vec<Vec<u8>>)> {
         let service = self.service;
         let reply =
-            Writer::new(output, self.protocol).with_limit(service.headroom.output_bytes_max());
+            Writer::new(output, self.protocol).with_limit(service.accountant.output_bytes_max());
         if let (ItemKind::Read, Some(command)) = (call.kind, call.command.read_variant) {
             let variant = ReadOnlyVariant { command, reason: ReadOnlyReason::Declared };
             let (keys, calls) =

@@ -55,6 +55,8 @@ pub(crate) struct ScriptState {
     current: Cell<Option<RunningScript>>,
     /// Why the current script must end.
     stop_reason: Cell<Option<StopReason>>,
+    /// Whether the current script has yielded in order to be rolled back.
+    is_out_of_memory: Cell<bool>,
     /// The encoded request of the current script, if it is a function.
     function_request: RefCell<Vec<u8>>,
     /// Waker of the task that is waiting to apply entries.
@@ -68,6 +70,8 @@ enum StopReason {
     Killed,
     /// `script-time-limit`.
     TimeLimit,
+    /// A write did not fit into the process after earlier ones did.
+    OutOfMemory,
 }
 
 impl ScriptState {
@@ -84,6 +88,7 @@ impl ScriptState {
             is_aborted: Cell::new(false),
             current: Cell::new(None),
             stop_reason: Cell::new(None),
+            is_out_of_memory: Cell::new(false),
             function_request: RefCell::default(),
             apply_waker: RefCell::default(),
         }

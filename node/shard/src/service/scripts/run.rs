@@ -54,6 +54,7 @@ impl<F: Frontend> Service<F> {
         let replacement = match stop_reason {
             _ if is_aborted => Some(error::SCRIPT_ABORTED),
             Some(StopReason::TimeLimit) => Some(error::SCRIPT_TIME_LIMIT),
+            Some(StopReason::OutOfMemory) => Some(error::SCRIPT_OUT_OF_MEMORY),
             Some(StopReason::Killed) | None => None,
         };
         if let Some(error) = replacement {
@@ -124,7 +125,7 @@ impl<F: Frontend> Scripts<F::Client> for Service<F> {
         output: &mut Vec<u8>,
     ) -> Vec<Vec<u8>> {
         let reply = Writer::new(output, call.client.protocol())
-            .with_limit(self.headroom.output_bytes_max());
+            .with_limit(self.accountant.output_bytes_max());
         self.run_read_script(call, variant, (now_ms, false), reply).0
     }
 
@@ -159,11 +160,17 @@ impl<F: Frontend> Scripts<F::Client> for Service<F> {
         self.engine.borrow_uncommitted().write_function_engines(reply);
     }
 
-    fn script_memory_limit(&self) -> usize {
-        self.headroom.script_memory_limit()
+    fn roll_back_script(&self) {
+        self.scripts.is_out_of_memory.set(true);
+        self.scripts.fiber_control.suspend();
+        self.scripts.is_out_of_memory.set(false);
     }
 
-    fn admits_script_writes(&self, bytes: usize, allows_oom: bool) -> bool {
-        self.shard.admits_script_writes(bytes, allows_oom)
+    fn script_memory_limit(&self) -> usize {
+        self.accountant.script_memory_limit()
+    }
+
+    fn admits_script_writes(&self, bytes: usize, ignores_maxmemory: bool) -> bool {
+        self.shard.admits_script_writes(bytes, ignores_maxmemory)
     }
 }

@@ -1,19 +1,35 @@
-//! The *headroom* of the process, and the size limits that are derived from it.
+//! The memory accountant: attributes the node's memory to classes, and derives all limits that
+//! depend on the free memory.
 //!
-//! The headroom is what the operating system lets the process allocate, less a reserve. Every
+//! | Class | Counted by | Under pressure |
+//! |---|---|---|
+//! | data | The engine, on every write | [Eviction](crate::eviction), or `-OOM` |
+//! | clients | The gateway and the session table | Requests wait, then the largest clients are closed |
+//! | replication | The log and the backlog for Redis replicas | Writers wait; a follower gets a snapshot |
+//! | background | The snapshot or digest in progress | It starts again without copy-on-write |
+//!
+//! `maxmemory` applies to the data alone. Memory that no class claims is *overhead*. Only
+//! fragmentation and overhead that has lasted reduce the room for data, so a buffer that this module
+//! does not know cannot evict a key either.
+//!
+//! The *headroom* is what the operating system lets the process allocate now, less a reserve. Every
 //! replica must be able to apply what the leader [admits](crate::admission), so it is reduced to
-//! that of the voter with the least of it.
+//! that of the voter with the least of it. Buffers that can stay full have fixed budgets; see
+//! [`SizeLimits::for_capacity`].
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
 
-use quoris_cluster::Cluster;
+use quoris_cluster::{Cluster, MemoryReport, ProcessMemory};
 use quoris_engine::error::OUT_OF_MEMORY;
+use quoris_engine::scripting::MEMORY_LIMIT_MAX;
+use quoris_env::{SizeLimits, next_tick};
 use tokio::time::Instant;
 
 use crate::engine_cell::EngineCell;
-use crate::host::{HostLink, MemoryLimit};
+use crate::host::{BufferUsage, HostLink};
 
 /// The limit on buffers in bytes when no headroom is left, so that clients can still read and
 /// delete.
@@ -29,10 +45,12 @@ const TOPOLOGY_AMPLIFICATION: u64 = 24;
 /// passwords can still be changed on a full node.
 const SMALL_TOPOLOGY_BYTES: u64 = 256 << 10;
 
-/// The memory of a node beyond its data and their fragmentation, mostly the log cache.
-const OVERHEAD_BYTES: u64 = 48 << 20;
+/// The interval at which the overhead is sampled.
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+/// The lasting overhead is the median of this many samples.
+const OVERHEAD_SAMPLES: usize = 20;
 
-/// With an eviction policy, the data may be this many times as large as the headroom.
+/// With an eviction policy, the data may be this many times as large as the room for buffers.
 const DATA_PER_HEADROOM: u64 = 8;
 
 /// An upper bound for the bytes that a step produces before its last element.
@@ -41,14 +59,19 @@ const STEP_BYTES_TYPICAL: usize = 1 << 20;
 /// While a snapshot is being written, its memory limit is renewed at this interval.
 const PRE_IMAGE_LIMIT_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The memory that the process can still allocate, from the last call of
-/// [`crate::Host::process_memory`].
-pub(crate) struct Headroom {
-    bytes: Cell<Option<u64>>,
+/// The latest measurements of the node's memory.
+pub(crate) struct Accountant {
+    /// `None` if it must be measured again.
+    headroom: Cell<Option<u64>>,
     /// Bytes that may be allocated before the measurement is repeated.
     bytes_until_remeasure: Cell<u64>,
-    /// [`crate::ProcessMemory::buffer_bytes`] at the last measurement between two entries.
-    buffer_bytes: Cell<u64>,
+    /// The last count of the data, for use while an entry is applied.
+    data_bytes: Cell<u64>,
+    data_bytes_max: Cell<u64>,
+    /// Recent samples of the overhead, without fragmentation. The nodes of a process have equal
+    /// shares of its memory, so it is negative for a node with more data than the others.
+    overhead_samples: RefCell<VecDeque<i64>>,
+    lasting_overhead: Cell<i64>,
     /// The lowest capacity among this node and the other voters.
     capacity_bytes: Cell<u64>,
     /// The highest `capacity_bytes` since the node started.
@@ -59,17 +82,27 @@ pub(crate) struct Headroom {
     reported_maxmemory: Cell<u64>,
     /// When the memory limit for pre-images was last set.
     pre_images_limited_at: Cell<Option<Instant>>,
+    limits: SizeLimits,
     engine: Rc<EngineCell>,
     host: Rc<HostLink>,
     cluster: Rc<Cluster>,
 }
 
-impl Headroom {
-    pub(crate) fn new(engine: &Rc<EngineCell>, host: &Rc<HostLink>, cluster: &Rc<Cluster>) -> Self {
-        Headroom {
-            bytes: Cell::default(),
+impl Accountant {
+    pub(crate) fn new(
+        limits: SizeLimits,
+        engine: &Rc<EngineCell>,
+        host: &Rc<HostLink>,
+        cluster: &Rc<Cluster>,
+    ) -> Self {
+        Accountant {
+            headroom: Cell::default(),
+            limits,
             bytes_until_remeasure: Cell::default(),
-            buffer_bytes: Cell::default(),
+            data_bytes: Cell::default(),
+            data_bytes_max: Cell::new(u64::MAX),
+            overhead_samples: RefCell::default(),
+            lasting_overhead: Cell::default(),
             capacity_bytes: Cell::default(),
             peak_capacity_bytes: Cell::default(),
             is_limited_by_voter: Cell::default(),
@@ -82,13 +115,14 @@ impl Headroom {
     }
 
     fn invalidate(&self) {
-        self.bytes.set(None);
+        self.headroom.set(None);
     }
 
-    /// Notes that about `bytes` were allocated or freed.
+    /// Notes that about `bytes` were allocated or freed, so that the headroom is measured again in
+    /// time.
     #[inline]
-    pub(crate) fn note_change(&self, bytes: u64) {
-        match self.bytes_until_remeasure.get().checked_sub(bytes) {
+    pub(crate) fn note_allocation(&self, bytes: usize) {
+        match self.bytes_until_remeasure.get().checked_sub(bytes as u64) {
             Some(remaining) => self.bytes_until_remeasure.set(remaining),
             None => self.invalidate(),
         }
@@ -107,7 +141,7 @@ impl Headroom {
         let total = self.cluster.view.topology().snapshot().len() + bytes;
         let needed = total as u64 * TOPOLOGY_AMPLIFICATION + decoded_bytes;
         self.invalidate();
-        let free = self.bytes().min(self.cluster.memory.peer_free_memory_min());
+        let free = self.headroom().min(self.cluster.memory.peer_free_memory_min());
         if needed <= free.max(SMALL_TOPOLOGY_BYTES * TOPOLOGY_AMPLIFICATION) {
             Ok(())
         } else {
@@ -115,47 +149,57 @@ impl Headroom {
         }
     }
 
+    /// The maximum bytes that writes may add to the data. The rest is for temporary copies.
+    pub(crate) fn write_bytes_max(&self) -> u64 {
+        self.headroom() / 2
+    }
+
+    /// The maximum size in bytes of the writes that the scripts of one entry may record.
+    pub(crate) fn script_write_bytes_max(&self) -> usize {
+        self.request_bytes_max().clamp(self.script_memory_limit(), MEMORY_LIMIT_MAX)
+    }
+
     /// The maximum bytes of replies that one client may have buffered.
     #[inline]
     pub(crate) fn output_bytes_max(&self) -> usize {
-        (self.bytes() / 2).max(BUFFER_BYTES_MIN) as usize
+        (self.headroom() / 2).max(BUFFER_BYTES_MIN) as usize
     }
 
     /// The maximum size in bytes of one request or transaction. It is copied into the entry, the
     /// log record and the keyspace.
     pub(crate) fn request_bytes_max(&self) -> usize {
-        (self.bytes() / 4).max(BUFFER_BYTES_MIN) as usize
+        (self.headroom() / 4).max(BUFFER_BYTES_MIN) as usize
     }
 
     /// The maximum number of arguments of one request. Their size does not bound its memory: a
     /// command can build a table entry for each short argument, as `BLPOP` does for its keys.
     #[inline]
     pub(crate) fn request_arguments_max(&self) -> u32 {
-        (self.bytes() / ARGUMENT_BYTES).clamp(ARGUMENTS_MIN, i32::MAX as u64) as u32
+        (self.headroom() / ARGUMENT_BYTES).clamp(ARGUMENTS_MIN, i32::MAX as u64) as u32
     }
 
     /// Notes that `received_bytes` of an RDB file have been buffered, and returns the memory that
     /// their conversion into commands may use.
     pub(crate) fn conversion_bytes_max(&self, received_bytes: usize) -> usize {
         self.note_allocation(received_bytes);
-        self.bytes().max(4 * BUFFER_BYTES_MIN) as usize
+        self.headroom().max(4 * BUFFER_BYTES_MIN) as usize
     }
 
     /// The maximum size in bytes of a key name or of an element of a collection. A snapshot holds
     /// up to three copies of it, which must fit into the reserve of a full process.
     pub(crate) fn element_bytes_max(&self) -> usize {
         // The capacity is measured together with the headroom.
-        self.bytes();
+        self.headroom();
         element_bytes_max(self.capacity_bytes.get())
     }
 
     /// Limits the next step of a snapshot, digest or export to a third of the free memory and the
     /// reserve. Scripts, `SORT`, `RESTORE` and `REPLICAOF` can store more than
-    /// [`Headroom::element_bytes_max`] in one piece, and the process limit can be lowered later.
+    /// [`Accountant::element_bytes_max`] in one piece, and the process limit can be lowered later.
     ///
     /// A snapshot that completes within this limit leaves enough memory to load it again.
     pub(crate) fn limit_step_bytes(&self) {
-        let free_bytes = self.bytes();
+        let free_bytes = self.headroom();
         // Under `ulimit -v` the capacity drops while freed memory is still mapped. Elements that
         // were admitted before must still fit.
         let capacity = self.capacity_bytes.get();
@@ -168,14 +212,14 @@ impl Headroom {
 
     /// The memory limit for a script that starts now, in bytes.
     pub(crate) fn script_memory_limit(&self) -> usize {
-        quoris_engine::scripting::memory_limit(self.bytes())
+        quoris_engine::scripting::memory_limit(self.headroom())
     }
 
     /// The maximum bytes that the verification of a snapshot may buffer for one value. The decoded
-    /// value can be ten times as large, and counts towards `maxmemory` while it exists.
+    /// value can be ten times as large.
     pub(crate) fn snapshot_verify_bytes_max(&self) -> usize {
         let limit = self.host.get().memory_limit().map_or(u64::MAX, |limit| limit.bytes);
-        (limit / 128).min(self.bytes() / 32).max(1 << 20) as usize
+        (limit / 128).min(self.headroom() / 32).max(1 << 20) as usize
     }
 
     /// Limits the memory that a snapshot in progress may use for the old values of the keys that
@@ -198,13 +242,13 @@ impl Headroom {
     /// `maxmemory` does not apply to them.
     pub(crate) fn admits_replicated_writes(&self, bytes: usize) -> bool {
         self.note_allocation(bytes);
-        bytes as u64 <= self.bytes() / 2
+        bytes as u64 <= self.write_bytes_max()
     }
 
     /// Says which limit rejects writes while memory is full, as the rest of a sentence about this
     /// node.
     pub(crate) fn out_of_memory_reason(&self) -> &'static str {
-        match (self.bytes(), self.is_limited_by_voter.get()) {
+        match (self.headroom(), self.is_limited_by_voter.get()) {
             (0, true) => {
                 "has reached the memory limit of the voter in its shard with the least memory"
             }
@@ -213,58 +257,105 @@ impl Headroom {
         }
     }
 
-    /// Notes that about `bytes` were allocated, so that the headroom is measured again in time.
-    #[inline]
-    pub(crate) fn note_allocation(&self, bytes: usize) {
-        self.note_change(bytes as u64);
-    }
-
     /// Returns how many more bytes this node may allocate, as last measured.
     #[inline]
-    pub(crate) fn bytes(&self) -> u64 {
-        self.bytes.get().unwrap_or_else(|| self.measure())
+    pub(crate) fn headroom(&self) -> u64 {
+        self.headroom.get().unwrap_or_else(|| self.measure())
     }
 
-    /// The bytes of data above which keys are evicted to keep the process below its limit.
+    /// The size of the applied data, including speculative writes.
+    pub(crate) fn data_bytes(&self) -> u64 {
+        if let Ok(engine) = self.engine.try_borrow_uncommitted() {
+            self.data_bytes.set(engine.data_bytes() as u64);
+        }
+        self.data_bytes.get()
+    }
+
+    /// The bytes of data above which keys are evicted to keep every voter below its process limit.
     ///
-    /// The limit is proportional to the headroom, because an evicted key rarely frees a page. A
-    /// fixed target for the headroom would empty a fragmented cache, even an idle one. Buffers
-    /// count as free: they are released without eviction.
-    pub(crate) fn process_eviction_limit(&self) -> u64 {
-        let free_bytes = self.bytes().saturating_add(self.buffer_bytes.get());
-        free_bytes.saturating_mul(DATA_PER_HEADROOM)
+    /// The room that it leaves for buffers is proportional to the data, because an evicted key
+    /// rarely frees a page. A fixed target would empty a fragmented cache, even an idle one.
+    pub(crate) fn data_bytes_max(&self) -> u64 {
+        // It is measured together with the headroom.
+        self.headroom();
+        self.data_bytes_max.get()
     }
 
-    /// Warns once per value if the process limit may be reached before `maxmemory`.
-    pub(crate) fn check_maxmemory(&self) {
-        let Some(MemoryLimit { bytes, policy: Some(_) }) = self.host.get().memory_limit() else {
-            return;
-        };
-        let advised = (self.capacity_bytes.get() / 5 * 4).saturating_sub(OVERHEAD_BYTES);
-        if bytes > advised && self.reported_maxmemory.replace(bytes) != bytes {
+    /// The usage of the classes other than the data.
+    pub(crate) fn buffers(&self) -> BufferUsage {
+        let mut usage = self.host.get().buffers();
+        if let Ok(engine) = self.engine.try_borrow_uncommitted() {
+            usage.client_bytes += engine.sessions().stored_bytes();
+            usage.background_bytes += engine.pre_image_bytes();
+        }
+        usage
+    }
+
+    /// Samples the overhead. Followers do so too, because they report their memory to the leader.
+    /// Runs until dropped.
+    pub(crate) async fn run(&self) {
+        loop {
+            if let Ok(mut engine) = self.engine.try_borrow_for_maintenance() {
+                engine.limit_stored_replies(self.limits.buffers.stored_reply_bytes);
+            }
+            let memory = self.host.get().process_memory();
+            let claimed = self.data_bytes() + self.buffers().total_bytes() as u64;
+            self.add_overhead_sample(memory.allocated_bytes as i64 - claimed as i64);
+            self.update(memory);
+            self.check_maxmemory();
+            next_tick(SAMPLE_INTERVAL).await;
+        }
+    }
+
+    fn add_overhead_sample(&self, bytes: i64) {
+        let mut samples = self.overhead_samples.borrow_mut();
+        samples.push_front(bytes);
+        // The first sample stands in for the missing ones.
+        samples.resize(OVERHEAD_SAMPLES, bytes);
+        let mut sorted = Vec::from(samples.clone());
+        self.lasting_overhead.set(*sorted.select_nth_unstable(OVERHEAD_SAMPLES / 2).1);
+    }
+
+    /// Warns once per value if the process limit is reached before `maxmemory`.
+    fn check_maxmemory(&self) {
+        let Some(limit) = self.host.get().memory_limit() else { return };
+        let (maxmemory, reachable) = (limit.bytes, self.data_bytes_max());
+        if maxmemory > reachable && self.reported_maxmemory.replace(maxmemory) != maxmemory {
             tracing::warn!(
-                maxmemory = bytes,
-                advised,
-                "maxmemory is close to the process limit; keys may be evicted before it is reached"
+                maxmemory,
+                reachable,
+                "maxmemory is close to the process limit; the data may not reach it"
             );
         }
     }
 
     #[cold]
     pub(crate) fn measure(&self) -> u64 {
-        let memory = self.host.get().process_memory();
-        self.cluster.memory.set_memory(memory);
+        self.update(self.host.get().process_memory())
+    }
+
+    /// Derives the limits from a measurement, and returns the headroom.
+    fn update(&self, memory: ProcessMemory) -> u64 {
+        let data_bytes = self.data_bytes();
+        let lasting_allocated = data_bytes.saturating_add_signed(self.lasting_overhead.get());
+        let transient_bytes = memory.allocated_bytes.saturating_sub(lasting_allocated);
+        let lasting_bytes = memory.used_bytes.saturating_sub(transient_bytes);
+        self.cluster.memory.set_memory(MemoryReport { process: memory, lasting_bytes });
+        let room = memory
+            .capacity_bytes
+            .saturating_sub(lasting_bytes)
+            .min(self.cluster.memory.voter_memory(lasting_bytes).free_bytes)
+            .saturating_sub(self.limits.log.cache_bytes as u64);
+        let shared_bytes = data_bytes.saturating_add(room);
+        self.data_bytes_max.set(shared_bytes / (DATA_PER_HEADROOM + 1) * DATA_PER_HEADROOM);
+
         let voters = self.cluster.memory.voter_memory(memory.used_bytes);
         let bytes = memory.free_bytes().min(voters.free_bytes);
         self.is_limited_by_voter.set(memory.free_bytes() - bytes > memory.capacity_bytes / 8);
         let capacity = memory.capacity_bytes.min(voters.capacity_bytes);
         self.capacity_bytes.set(capacity);
         self.peak_capacity_bytes.update(|peak| peak.max(capacity));
-        self.bytes.set(Some(bytes));
-        // The copy-on-write data cannot be counted while an entry is being applied.
-        if self.engine.try_borrow_uncommitted().is_ok() {
-            self.buffer_bytes.set(memory.buffer_bytes);
-        }
+        self.headroom.set(Some(bytes));
         // Small keys occupy several times the bytes of their requests.
         self.bytes_until_remeasure.set((bytes / 32).max(256 << 10));
         bytes
