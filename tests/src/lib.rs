@@ -13,6 +13,7 @@
 
 pub mod binaries;
 pub mod certificates;
+pub mod cgroup;
 pub mod client;
 pub mod clock;
 pub mod cluster;

@@ -50,6 +50,11 @@ fn installed_path(path: &str) -> PathBuf {
 /// provide. In CI this fails the test. Elsewhere, `make test` lists it after its summary.
 pub fn skip(reason: &str) {
     assert!(std::env::var_os("CI").is_none(), "{reason}");
+    skip_unsupported(reason);
+}
+
+/// Like [`skip`], for a kernel feature that CI cannot install either. It does not fail in CI.
+pub fn skip_unsupported(reason: &str) {
     let line = format!("{}: {reason}\n", std::thread::current().name().unwrap_or_default());
     eprint!("skipped {line}");
     let report = OpenOptions::new().create(true).append(true).open(root().join("target/skipped"));

@@ -1,6 +1,7 @@
 //! End-to-end tests of a single node process: protocol, persistence, security, and compatibility
 //! with Redis and its tools.
 
+mod accounting;
 mod acl_keys;
 mod admin;
 mod advisories;
@@ -11,6 +12,7 @@ mod command_table;
 mod differences;
 mod directives;
 mod functions;
+mod hit_rate;
 mod hostile;
 mod memory;
 mod memory_growth;

@@ -1,11 +1,14 @@
-//! Forwarded requests do not count toward `maxmemory` while they wait.
+//! While the data fits into `maxmemory`, no request, slow client or stalled node evicts a key or
+//! causes `-OOM`.
 
 use quoris_resp::encode_command;
 use quoris_tests::client::{RespConnection, info, query_text, text};
 use quoris_tests::cluster::Cluster;
-use quoris_tests::wait;
+use quoris_tests::node::Node;
+use quoris_tests::{seeds, wait};
 
 use super::ARGUMENTS;
+use crate::single_node::memory_limits::{MB, oom_count, pipeline, used_memory};
 
 const CLIENTS: usize = 200;
 const VALUE_BYTES: usize = 1 << 20;
@@ -41,4 +44,109 @@ fn writes_that_wait_on_the_leader_as_their_gateway_do_not_cause_oom() {
 #[test]
 fn writes_that_a_follower_has_forwarded_do_not_cause_oom() {
     assert_waiting_writes_succeed(1);
+}
+
+const KEYS: usize = 600;
+
+/// Starts a shard with 60 MB of values, and returns it with its members, the leader first.
+fn start_with_data(maxmemory: &str, policy: &str) -> (Cluster, Vec<usize>) {
+    let limit =
+        ["--maxmemory", maxmemory, "--maxmemory-policy", policy, "--cluster-node-timeout", "10000"];
+    let cluster = Cluster::start_gateways(3, &[&ARGUMENTS[..], &limit].concat());
+    let members = cluster.members_of("key");
+    let writes = (0..KEYS).map(|key| format!("SETRANGE {{k}}{key} 99999 v"));
+    assert_eq!(oom_count(&pipeline(&cluster.nodes[members[0]], writes)), 0);
+    (cluster, members)
+}
+
+fn mget(count: usize) -> String {
+    (0..count).fold("MGET".to_owned(), |line, key| format!("{line} {{k}}{key}")) + "\r\n"
+}
+
+#[track_caller]
+fn assert_data_is_intact(leader: &Node) {
+    for _ in 0..3 {
+        assert_eq!(query_text(leader.address(), "SET {k}counter 1"), "OK");
+    }
+    assert_eq!(info(leader.address(), "evicted_keys"), Some(0));
+}
+
+#[test]
+fn a_forwarded_reply_releases_its_memory() {
+    for policy in ["noeviction", "allkeys-lru"] {
+        let (cluster, members) = start_with_data("100mb", policy);
+        let mut conn =
+            RespConnection::connect(cluster.nodes[members[1]].standalone_address()).unwrap();
+        conn.send(mget(KEYS).as_bytes()).unwrap();
+        assert_eq!(conn.reply().unwrap().as_slice().map(<[_]>::len), Some(KEYS));
+        assert_data_is_intact(&cluster.nodes[members[0]]);
+        for node in &cluster.nodes {
+            wait::until("the buffers are freed", || (used_memory(node) < 100 * MB).then_some(()));
+        }
+    }
+}
+
+/// Each step is a kind of pressure on a random port, from a client that reads its replies or never
+/// does, while the third node runs or is paused.
+#[test]
+fn no_mix_of_clients_and_stalled_nodes_evicts_data_that_fits() {
+    let command = |head: &[&str], bytes: usize| {
+        let (mut request, value) = (Vec::new(), "v".repeat(bytes));
+        encode_command(&mut request, [head, &[&value]].concat().into_iter().map(str::as_bytes));
+        String::from_utf8(request).unwrap()
+    };
+    let requests = [
+        (mget(100), 1),
+        (format!("INCR {{k}}counter\r\n{}", mget(1).repeat(100)), 101),
+        (format!("MULTI\r\nINCR {{k}}counter\r\n{}EXEC\r\n", mget(70)), 4),
+        ("EVAL \"return ('x'):rep(1e7)\" 0\r\n".to_owned(), 1),
+        (command(&["SET", "{k}0"], 100_000).repeat(100), 100),
+        (command(&["EXISTS"], 10_000_000), 1),
+        (command(&["WATCH"], 5_000_000), 1),
+        (command(&["PUBLISH", "channel"], 5_000_000), 1),
+        ("SUBSCRIBE channel\r\n".to_owned(), 1),
+    ];
+    for seed in seeds::range(1, 2) {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let (cluster, members) =
+            start_with_data("76mb", ["noeviction", "allkeys-lru"][seed as usize % 2]);
+        let [leader, gateway, third] = [0, 1, 2].map(|member| &cluster.nodes[members[member]]);
+        let ports = [leader.address(), leader.standalone_address(), gateway.standalone_address()];
+        let mut conns = Vec::new();
+        for step in 0..30 {
+            let (request, reply_count) = &requests[rng.usize(..requests.len())];
+            println!("seed {seed}, step {step}: {:?}", &request[..16]);
+            third.signal(if rng.bool() { "-STOP" } else { "-CONT" });
+            let mut conn = RespConnection::connect(ports[rng.usize(..ports.len())]).unwrap();
+            conn.send(request.as_bytes()).unwrap();
+            if rng.bool() {
+                (0..*reply_count).for_each(|_| assert_eq!(conn.reply().unwrap().as_error(), None));
+            }
+            conns.push(conn);
+            assert_data_is_intact(leader);
+        }
+    }
+}
+
+#[test]
+fn large_reads_behind_a_write_stay_within_the_address_space() {
+    let start = |_| {
+        let limit = format!("--as={}", 700 * MB);
+        let arguments = [&ARGUMENTS[..], &["--cluster-node-timeout", "10000"]].concat();
+        let mut node = Node::prepare(&["prlimit", &limit], &arguments);
+        node.enable_standalone_port();
+        node.restart();
+        node
+    };
+    let mut cluster = Cluster::bootstrap(1, (0..3).map(start).collect());
+    let gateway = cluster.nodes[cluster.members_of("key")[1]].standalone_address();
+    assert_eq!(query_text(gateway, "SETRANGE large 7999999 v"), "8000000");
+    let mut conns: Vec<_> = (0..4).map(|_| RespConnection::connect(gateway).unwrap()).collect();
+    let requests = format!("INCR counter\r\n{}", "GET large\r\n".repeat(14));
+    conns.iter_mut().for_each(|conn| conn.send(requests.as_bytes()).unwrap());
+    for conn in &mut conns {
+        (0..15).for_each(|_| assert_eq!(conn.reply().unwrap().as_error(), None));
+    }
+    assert_eq!(query_text(gateway, "GET counter"), "4");
+    assert!(cluster.nodes.iter_mut().all(|node| !node.has_exited()));
 }

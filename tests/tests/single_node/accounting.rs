@@ -1,0 +1,141 @@
+//! What counts toward `maxmemory`, and how much of a small process limit is left for it.
+
+use quoris_tests::cgroup::MemoryCgroup;
+use quoris_tests::client::{RespConnection, info, query_text, text};
+use quoris_tests::node::Node;
+use quoris_tests::prerequisite::skip_unsupported;
+use quoris_tests::wait;
+
+use super::memory_limits::{
+    MB, assert_peak_is_within_limit, in_multi, oom_count, pipeline, start_on_small_machine,
+    used_memory,
+};
+
+fn data_bytes(node: &Node) -> u64 {
+    info(node.address(), "used_memory_dataset").unwrap()
+}
+
+/// The allocator is the oracle. `<n>` is a counter, `<k>` a twentieth of it, and `<v>` a value.
+#[test]
+fn counted_data_agrees_with_the_allocator_for_every_type() {
+    for (template, value_bytes) in [
+        ("SET <n> <v> EX 1000", 100),
+        ("RPUSH <k> <v>", 60),
+        ("RPUSH list <v>", 100),
+        ("HSET <k> <n> <v>", 60),
+        ("HSET hash <n> <v>", 60),
+        ("HSET hash <n> <v>", 300),
+        ("HSETEX hash EX 1000 FIELDS 1 <n> <v>", 30),
+        ("SADD set <n><v>", 60),
+        ("ZADD <k> <n> <n><v>", 50),
+        ("ZADD zset <n> <n><v>", 40),
+        ("XADD stream * field <v>", 100),
+    ] {
+        let node = Node::start(&["--appendfsync", "no"]);
+        let template = template.replace("<v>", &"v".repeat(value_bytes));
+        let request = |n: usize| {
+            template.replace("<n>", &n.to_string()).replace("<k>", &(n / 20).to_string())
+        };
+        let fill = |batches: std::ops::Range<usize>| {
+            batches.for_each(|batch| {
+                drop(pipeline(&node, (batch * 500..(batch + 1) * 500).map(request)))
+            });
+            (data_bytes(&node) as f64, used_memory(&node) as f64)
+        };
+        let (before, after) = (fill(0..40), fill(40..200));
+        let ratio = (after.0 - before.0) / (after.1 - before.1);
+        assert!((0.75..1.25).contains(&ratio), "{template}: {ratio}");
+        query_text(node.address(), "FLUSHALL");
+        assert_eq!(data_bytes(&node), 0, "{template}");
+    }
+}
+
+#[test]
+fn a_container_of_128_mib_holds_60_mb_of_cache() {
+    let Some(cgroup) = MemoryCgroup::create(128 * MB) else {
+        return skip_unsupported("this process cannot create a memory cgroup");
+    };
+    let arguments = ["--maxmemory", "96mb", "--maxmemory-policy", "allkeys-lru"];
+    let mut node = Node::start_with_launcher(&["sh", "-c", &cgroup.launcher_script()], &arguments);
+    node.wait_for_log("maxmemory is close to the process limit");
+    let value = "v".repeat(1000);
+    for batch in 0..1000 {
+        assert_eq!(
+            oom_count(&pipeline(&node, (0..200).map(|key| format!("SET {batch}:{key} {value}")))),
+            0
+        );
+    }
+    node.kill();
+    node.restart();
+    let keys: u64 =
+        wait::until("the data is loaded", || query_text(node.address(), "DBSIZE").parse().ok());
+    assert!(keys >= 60_000, "{keys} values of 1,000 bytes");
+}
+
+#[test]
+fn scripts_and_transactions_complete_in_a_full_cache() {
+    let eval = |count, write| {
+        format!("EVAL \"for n = 1, {count} do local key = ARGV[1] .. n redis.call({write}) end\" 0")
+    };
+    let (set, pad) = ("'SET', key, ('x'):rep(1e6)", "'SETRANGE', key, 1e6, 'x'");
+    let copies = (0..60).map(|n| format!("COPY source copy:{n}"));
+    for requests in [
+        vec![eval(60, set) + " key"],
+        vec![eval(60, pad) + " key"],
+        in_multi((0..60).map(|n| format!("{} key{n}", eval(1, set)))).collect(),
+        in_multi(["SETRANGE source 1000000 x".to_owned()].into_iter().chain(copies)).collect(),
+    ] {
+        let node = Node::start(&[
+            "--maxmemory",
+            "64mb",
+            "--maxmemory-policy",
+            "allkeys-lru",
+            "--persistence",
+            "none",
+        ]);
+        pipeline(&node, (0..70).map(|key| format!("SETRANGE old:{key} 1000000 x")));
+        let replies = pipeline(&node, requests.clone());
+        assert_eq!(oom_count(&replies), 0, "{:?}", requests.get(1).or(requests.first()));
+        assert_eq!(info::<String>(node.address(), "errorstat_OOM"), None);
+        wait::until("keys are evicted", || (data_bytes(&node) <= 64 * MB).then_some(()));
+    }
+}
+
+#[test]
+fn a_script_that_reaches_the_process_limit_leaves_no_writes() {
+    for write in ["call('SET', n, ('x'):rep(1e6))", "pcall('SETRANGE', n, 1e6, 'x')"] {
+        let script = format!("EVAL \"for n = 1, 300 do redis.{write} end\" 0");
+        let transaction = in_multi(["SET first 1".to_owned(), script.clone()]).collect();
+        for requests in [vec![script], transaction] {
+            let node = start_on_small_machine(&[]);
+            assert_eq!(query_text(node.address(), "SET kept 1"), "OK");
+            let reply = text(&pipeline(&node, requests).pop().unwrap());
+            assert!(reply.contains("rolled back"), "{write}: {reply}");
+            wait::until("the node has reloaded", || {
+                (query_text(node.address(), "GET kept") == "1").then_some(())
+            });
+            assert_eq!(query_text(node.address(), "DBSIZE"), "1");
+            assert_peak_is_within_limit(&node);
+        }
+    }
+}
+
+#[test]
+fn a_reply_waits_for_the_memory_of_clients_that_do_not_read() {
+    let node =
+        start_on_small_machine(&["--maxmemory", "90mb", "--maxmemory-policy", "allkeys-lru"]);
+    pipeline(&node, (0..4).map(|key| format!("SETRANGE {key} 19999999 x")));
+    let get = |_| {
+        let mut conn = RespConnection::connect(node.address()).unwrap();
+        conn.send(b"GET 0\r\n").unwrap();
+        conn
+    };
+    let _idle: Vec<_> = (0..3).map(get).collect();
+    wait::until("the replies are buffered", || {
+        info::<u64>(node.address(), "mem_clients_normal").filter(|bytes| *bytes > 50 * MB)
+    });
+    assert_eq!(query_text(node.address(), "SET small 1"), "OK");
+    assert_eq!(query_text(node.address(), "GET 1").len(), 20_000_000);
+    assert_eq!(info(node.address(), "evicted_keys"), Some(0));
+    assert_peak_is_within_limit(&node);
+}
