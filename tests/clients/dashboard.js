@@ -86,9 +86,32 @@ for (const screen of SCREENS) {
 const [page, phone] = pages;
 await phone.close();
 await page.goto(`${url}#/console`);
-await page.getByRole("combobox", { name: "Command" }).fill("SET greeting 'good morning'");
-await page.keyboard.press("Enter");
-await page.getByText("OK", { exact: true }).waitFor();
+const replies = page.getByRole("log").locator("pre");
+for (const [line, expected, confirmation] of [
+  ["SET greeting 'good morning'", /^OK$/],
+  ["SELECT 1", /^OK$/],
+  ["SELECT 99", /out of range/],
+  ["GET greeting", /nil/],
+  ["MULTI", /^OK$/],
+  ["INCR counter", /^QUEUED$/],
+  ["DISCARD", /^OK$/],
+  ["MULTI", /^OK$/],
+  ["INCR counter", /^QUEUED$/],
+  ["EXEC", /\(integer\) 1$/],
+  ["WATCH counter", /needs a persistent connection/],
+  ["FLUSHDB", null, "No"],
+  ["DBSIZE", /1$/],
+  ["FLUSHDB", /^OK$/, "Yes, run"],
+  ["DBSIZE", /0$/],
+  ["SELECT 0", /^OK$/],
+  ["GET greeting", /good morning/],
+]) {
+  const reply = replies.nth(await replies.count());
+  await page.getByRole("combobox", { name: "Command" }).fill(line);
+  await page.keyboard.press("Enter");
+  if (confirmation) await page.getByRole("dialog").getByRole("button", { name: confirmation }).click();
+  if (expected) assert.match(await reply.textContent(), expected, line);
+}
 
 await page.goto(`${url}#/overview`);
 const lines = createInterface({ input: process.stdin })[Symbol.asyncIterator]();

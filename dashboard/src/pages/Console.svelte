@@ -1,15 +1,14 @@
 <!-- Interactive console in the style of redis-cli, with completion and syntax hints. -->
 <script lang="ts">
   import { tick } from 'svelte'
-  import { run, runOne } from '../lib/api'
+  import Dialog from '../components/Dialog.svelte'
+  import { runOne } from '../lib/api'
   import { cluster } from '../lib/cluster.svelte'
-  import { fields, isError, items, formatReply, text, type Reply } from '../lib/reply'
+  import { fields, items, formatReply, text, type Reply } from '../lib/reply'
   import { consoleHistory } from '../lib/console-history.svelte'
+  import { consoleSession } from '../lib/console-session.svelte'
 
   const HISTORY_MAX = 200
-  const TIMEOUT_MS = 30_000
-  /** Unsupported here, because the console expects exactly one reply per command. */
-  const STREAMING_COMMANDS = ['MONITOR', 'SUBSCRIBE', 'PSUBSCRIBE', 'SSUBSCRIBE', 'SYNC', 'PSYNC']
 
   type Docs = { name: string; summary: string; syntax: string }
 
@@ -20,6 +19,7 @@
   let completionIndex = $state(0)
   let isBusy = $state(false)
   let isCompletionOpen = $state(true)
+  let unconfirmed = $state.raw<string[][]>([])
   let formElement: HTMLElement
   let inputElement: HTMLInputElement
 
@@ -69,18 +69,22 @@
     inputElement.focus()
   }
 
-  async function submit(event: SubmitEvent) {
+  function submit(event: SubmitEvent) {
     event.preventDefault()
     const args = splitArgs(input)
     if (!args.length || isBusy) return
+    unconfirmed = consoleSession.destructiveCommands(args)
+    if (!unconfirmed.length) execute()
+  }
+
+  async function execute() {
     const line = input.trim()
-    isBusy = true
+    ;[isBusy, unconfirmed] = [true, []]
     let output: string
     let targetNode = node
     try {
-      output = STREAMING_COMMANDS.includes(args[0]!.toUpperCase())
-        ? `(error) ${args[0]} streams replies and is not supported here: use redis-cli`
-        : formatReply(await execute(args, (owner) => (targetNode = owner)))
+      const result = await consoleSession.execute(splitArgs(line), node)
+      ;[output, targetNode] = [formatReply(result.reply), result.node]
     } catch (error) {
       output = `(error) ${cluster.handleError(error)}`
     }
@@ -89,21 +93,6 @@
     await tick()
     formElement?.scrollIntoView({ block: 'nearest' })
     inputElement?.focus()
-  }
-
-  /** Runs a command and follows one `MOVED` redirect, unless the user selected a node. */
-  async function execute(args: string[], onRedirect: (node: string) => void): Promise<Reply> {
-    const send = async (node: string) => {
-      const [result] = await run([args], node ? [node] : [], TIMEOUT_MS)
-      if (!result || result.error) throw new Error(result?.error ?? 'the node is not a member of this cluster')
-      return result.replies[0]!
-    }
-    const reply = await send(node)
-    const [, address] = (isError(reply) && /^MOVED \d+ (\S+)/.exec(reply.error)) || []
-    const owner = cluster.nodes.find((member) => member.address === address)
-    if (node || !owner) return reply
-    onRedirect(owner.id)
-    return send(owner.id)
   }
 
   function onKeyDown(event: KeyboardEvent) {
@@ -146,6 +135,7 @@
       {/each}
     </ol>
     <form onsubmit={submit} bind:this={formElement}>
+      <span class="mono muted state">db{consoleSession.db}{consoleSession.queued ? ' (TX)' : ''}</span>
       <input
         class="mono"
         bind:this={inputElement}
@@ -179,7 +169,19 @@
   </section>
 </div>
 
+{#if unconfirmed.length}
+  <Dialog title="Run a destructive command?" close={() => (unconfirmed = [])}>
+    <pre>{unconfirmed.map((command) => command.join(' ')).join('\n')}</pre>
+    <p>Database {consoleSession.db} is selected{node ? ` at ${cluster.address(node)}` : ''}. The command may be impossible to undo.</p>
+    <div class="row">
+      <button class="primary" onclick={execute}>Yes, run</button>
+      <button onclick={() => (unconfirmed = [])}>No</button>
+    </div>
+  </Dialog>
+{/if}
+
 <style>
+  .state { align-self: center; white-space: nowrap; }
   .card { display: grid; gap: 10px; grid-template-columns: minmax(0, 1fr); }
   .prompt { margin-right: 0.6em; }
   ol { display: grid; gap: 10px; }

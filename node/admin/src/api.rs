@@ -39,10 +39,10 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
-use crate::csrf;
 use crate::json::Json;
 use crate::node_registry::NodeRegistry;
 use crate::resp_client::{ClientError, Command, Credentials, Route, run_commands};
+use crate::{connection_state, csrf};
 
 const SESSION_IDLE_TIMEOUT: Duration = Duration::from_hours(1);
 /// A login beyond this limit evicts the least recently used session.
@@ -208,6 +208,12 @@ impl Api {
         };
         if commands.is_empty() || commands.iter().any(Vec::is_empty) {
             return malformed_request();
+        }
+        if let Some(name) = connection_state::find_discarded(&commands) {
+            let text = format!(
+                "{name} needs a persistent connection, so nothing was executed: use redis-cli"
+            );
+            return error_response(StatusCode::BAD_REQUEST, &text);
         }
         let time_limit = timeout_ms.unwrap_or(DEFAULT_TIMEOUT_MS).min(TIMEOUT_MS_MAX);
         if nodes.is_empty() {

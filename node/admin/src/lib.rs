@@ -18,6 +18,7 @@
 
 mod api;
 mod assets;
+mod connection_state;
 mod connections;
 mod csrf;
 mod exposition;

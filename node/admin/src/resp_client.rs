@@ -11,6 +11,8 @@ use quoris_resp::{Reply, encode_command};
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream};
 use tokio::time::timeout;
 
+use crate::connection_state;
+
 /// A command name and its arguments.
 pub(crate) type Command = Vec<String>;
 
@@ -46,7 +48,8 @@ pub(crate) enum Route<'a> {
     Remote(&'a Endpoint),
 }
 
-/// Connects, logs in, sends `commands`, and returns the reply to each.
+/// Connects, logs in, sends `commands`, and returns the reply to each. The replies end early if a
+/// command such as `SELECT` or `MULTI` fails, because the later ones depend on it.
 ///
 /// # Errors
 /// If the node refuses the user, is not the expected one, or the connection fails.
@@ -89,9 +92,16 @@ async fn exchange(
             Identity::new(&parse_info(&ids[0]), ids[1].as_str().unwrap_or_default().to_owned());
         expected.verify(&found).map_err(|mismatch| ClientError::Rejected(mismatch.to_string()))?;
     }
-    let mut requests = Vec::new();
-    for command in commands {
-        encode_command(&mut requests, command.iter().map(String::as_bytes));
+    let mut replies = Vec::new();
+    for part in commands.split_inclusive(|command| connection_state::is_changed_by(command)) {
+        let mut requests = Vec::new();
+        for command in part {
+            encode_command(&mut requests, command.iter().map(String::as_bytes));
+        }
+        replies.extend(connection.pipeline(&requests, part.len()).await?);
+        if matches!(replies.last(), Some(Reply::Error(_))) {
+            break;
+        }
     }
-    Ok(connection.pipeline(&requests, commands.len()).await?)
+    Ok(replies)
 }

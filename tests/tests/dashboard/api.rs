@@ -123,3 +123,28 @@ fn api_connects_only_to_cluster_members() {
     addresses.sort_unstable();
     assert_eq!(reported, addresses);
 }
+
+#[test]
+fn connection_state_is_used_or_refused() {
+    let (node, admin_port) = start_node();
+    let session = login(admin_port, &json!({}));
+    let run = |lines: &str| {
+        let commands: Vec<Vec<_>> = lines.split("; ").map(|it| it.split(' ').collect()).collect();
+        http::post_api(admin_port, "run", &session, &json!({"commands": commands})).0
+    };
+    assert_eq!(run("SET key value"), 200);
+    for lines in [
+        "SELECT 1",
+        "multi",
+        "MULTI; DEL key",
+        "MULTI; SELECT 1; EXEC",
+        "WATCH key",
+        "CLIENT TRACKING on",
+    ] {
+        assert_eq!(run(lines), 400, "{lines}");
+    }
+    for lines in ["SELECT 1; FLUSHDB", "SELECT 99; FLUSHDB", "MULTI now; DEL key; DISCARD"] {
+        assert_eq!(run(lines), 200, "{lines}");
+    }
+    assert_eq!(quoris_tests::client::query_text(node.address(), "GET key"), "value");
+}
