@@ -34,6 +34,11 @@ impl ServerInfo {
         self.0.contains_key("quoris_version")
     }
 
+    /// Whether the reply came from the standalone port of a Quoris node.
+    pub fn is_standalone_port(&self) -> bool {
+        self.is_quoris() && self.text("tcp_port") == self.text("quoris_standalone_port")
+    }
+
     /// Whether the server runs in cluster mode.
     pub fn is_cluster(&self) -> bool {
         self.number("cluster_enabled") != 0

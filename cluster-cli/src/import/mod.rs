@@ -67,8 +67,7 @@ use crate::{
 
 /// Runs `import`.
 pub async fn import(args: &Import) -> CliResult {
-    let source =
-        LayoutWatcher::open_served(&args.source.address, &args.source.credentials()).await?;
+    let source = open_source(&args.source.address, &args.source.credentials()).await?;
     let password = args.auth.password.as_deref();
     let status = diagnostics::collect(&args.node, password).await?;
     if args.confirmation.dry_run {
@@ -91,7 +90,7 @@ pub async fn export(args: &Export) -> CliResult {
     let target_credentials =
         Credentials::for_external(args.target_user.as_deref(), args.target_password.as_deref());
     let cluster_credentials = Credentials::for_cluster(args.auth.password.as_deref());
-    let source = LayoutWatcher::open_served(&args.node, &cluster_credentials).await?;
+    let source = open_source(&args.node, &cluster_credentials).await?;
     let view = fetch_view(&args.target, &target_credentials).await?;
     if args.confirmation.dry_run {
         print_dry_run(&source, &args.selection, &args.target);
@@ -114,6 +113,17 @@ pub async fn export(args: &Export) -> CliResult {
     let stop_at = if args.once { StopCondition::CaughtUp } else { StopCondition::Interrupt };
     let sides = (source, target);
     copy(sides, writer, &args.selection, (stop_at, !args.replace), args.output.json).await
+}
+
+/// Refuses the standalone port, whose key counts and replication stream are those of one replica.
+async fn open_source(address: &Endpoint, credentials: &Credentials) -> CliResult<LayoutWatcher> {
+    let source = LayoutWatcher::open_served(address, credentials).await?;
+    if source.layout.masters().any(|master| master.info.is_standalone_port()) {
+        return Err(CliError::aborted(format!(
+            "{address} is a standalone port; specify the node's `port` instead"
+        )));
+    }
+    Ok(source)
 }
 
 /// Returns the target's slot ownership. A server without cluster mode owns all slots.

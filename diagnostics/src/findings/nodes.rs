@@ -56,7 +56,7 @@ fn check_last_snapshot(member: &Member, report: &NodeReport) -> Option<Finding> 
             format!("{address} could not write its last snapshot"),
             "Its log keeps growing until a snapshot succeeds; the node retries automatically. \
              The usual causes are a full disk and too little free memory. See the node's log for \
-             the error.",
+             the error. A failed SAVE or BGSAVE must be repeated.",
         ));
     }
     None

@@ -17,6 +17,7 @@ mod background;
 pub mod declare;
 pub mod handlers;
 mod lifecycle;
+mod saves;
 mod server;
 pub mod settings;
 mod shard_host;

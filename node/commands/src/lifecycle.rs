@@ -20,7 +20,8 @@ use quoris_types::{LogIndex, RaftId};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::background::{archive, cron, defrag, fencing, samples, storage_faults};
+use crate::background::{archive, cron, defrag, fencing, samples, saves, storage_faults};
+use crate::saves::Saves;
 use crate::server::{Defrag, Server, Storage};
 use crate::table;
 
@@ -106,6 +107,7 @@ impl Server {
                     env.entropy.clone(),
                 )),
                 psync: psync.expect("the gateway has been created"),
+                saves: Saves::new(shard.started_ms()),
                 gateway,
                 shard,
                 identity,
@@ -140,6 +142,7 @@ impl Server {
         tasks.spawn_local(defrag::run(Rc::clone(self)));
         tasks.spawn_local(upstream::run(Rc::clone(&self.upstream)));
         tasks.spawn_local(samples::run(Rc::clone(self)));
+        tasks.spawn_local(saves::run(Rc::clone(self)));
         tasks.spawn_local(archive::run(Rc::clone(self)));
         self.init_tracing();
     }

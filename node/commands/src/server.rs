@@ -19,6 +19,7 @@ use quoris_storage::{Disk, Meta};
 use tokio::sync::watch;
 
 use crate::declare::{Handler, NodeCx};
+use crate::saves::Saves;
 
 /// The parts of a node that `INFO`, `CONFIG`, `CLUSTER` and the other server commands inspect and
 /// control. Requests for data do not pass through it.
@@ -34,6 +35,7 @@ pub struct Server {
     pub(crate) listeners: Listeners,
     /// Opens outbound client connections, for example for `MIGRATE`.
     pub(crate) dial: Dial,
+    pub(crate) saves: Saves,
     pub(crate) psync: Rc<Psync>,
     pub(crate) upstream: Rc<Upstream>,
     pub(crate) defrag: Defrag,

@@ -8,6 +8,7 @@ use quoris_config::{self as config, AppendFsync, BusEncryption, Config};
 use quoris_consensus::{ArchiveOptions, CompactionLimits};
 use quoris_env::Durability;
 use quoris_gateway::Ports;
+use quoris_shard::RedisFiles;
 use quoris_topology::EndpointType;
 
 /// `appendfsync`.
@@ -39,6 +40,18 @@ pub fn archive_options(config: &Config) -> Option<ArchiveOptions> {
         base_delay: config.archive_timeout(),
         backlog_bytes_max: config.archive_backlog_size(),
     })
+}
+
+/// The Redis RDB and AOF files in the data directory.
+pub fn redis_files(config: &Config) -> RedisFiles {
+    RedisFiles {
+        dir: config.dir().to_owned(),
+        rdb_name: config.dbfilename().to_owned(),
+        aof_dir_name: config.appenddirname().to_owned(),
+        aof_name: config.appendfilename().to_owned(),
+        appendonly: config.explicit_value("appendonly").map(|_| config.appendonly()),
+        load_truncated: config.aof_load_truncated(),
+    }
 }
 
 /// Returns the cluster options for a node whose client listeners are bound to `ports`.

@@ -116,7 +116,7 @@ getters! {
 
     /// An absolute path after [`Config::load`].
     dir -> &Path = text("dir") => Path::new;
-    /// The RDB file in `dir` that a new node imports.
+    /// The RDB file in `dir` that a new node imports and a save replaces.
     dbfilename -> &str = text("dbfilename");
     persistence -> Persistence = number("persistence") => Persistence::from_index;
     appendonly -> bool = flag("appendonly");

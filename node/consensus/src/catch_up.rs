@@ -18,6 +18,7 @@ use tokio::time::timeout;
 use crate::machine_adapter::Raft;
 use crate::raft_state::RaftState;
 
+#[derive(Clone)]
 pub(crate) struct CatchUp {
     /// A route from this node.
     pub(crate) route: wire::Route,
@@ -53,7 +54,7 @@ impl CatchUp {
     }
 
     /// Never completes unless `leader` is another node that has a quorum.
-    async fn apply_read_index_of(&self, leader: Option<RaftId>) {
+    pub(crate) async fn apply_read_index_of(&self, leader: Option<RaftId>) {
         let Some(leader) = leader.filter(|leader| *leader != self.route.from) else {
             return pending().await;
         };

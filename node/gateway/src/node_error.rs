@@ -66,6 +66,12 @@ errors! {
     SAVE_FAILED = "ERR failed to write the snapshot, see the server log";
     /// `SAVE`, `BGSAVE` and `BGREWRITEAOF` with `persistence none`.
     NO_PERSISTENCE = "ERR this node stores no data because persistence is none; use cluster-cli backup";
+    /// A request for a copy of all data on the standalone port of a cluster with several shards.
+    PARTIAL_COPY = "ERR this node holds only one of several shards; use cluster-cli backup or cluster-cli export";
+    /// A request for a copy of the data on a node that cannot catch up. A Redis replica retries.
+    STALE_COPY = "NOMASTERLINK This node may lack acknowledged writes, because it cannot catch up with a leader";
+    /// `SHUTDOWN SAVE` when the save fails.
+    SHUTDOWN_FAILED = "ERR Errors trying to SHUTDOWN. Check logs.";
     /// `WAITAOF` with `persistence none`.
     WAITAOF_WITHOUT_AOF = "ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.";
     /// `MODULE LOAD` and related subcommands, which are always disabled.

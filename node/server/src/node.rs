@@ -17,7 +17,7 @@ use quoris_cluster::{
 };
 use quoris_commands::settings::{
     archive_options, bind_addresses, bus_encryption, cluster_bus_port, cluster_options,
-    compaction_limits, durability, raft_timing,
+    compaction_limits, durability, raft_timing, redis_files,
 };
 use quoris_commands::{Server, ServerParts};
 use quoris_config::Config;
@@ -290,7 +290,6 @@ fn new_shard<T: Transport>(
         pending_settings: pending_settings(config, cluster),
         clock: Rc::clone(&env.clock),
         entropy: Rc::clone(&env.entropy),
-        event_log: Rc::clone(&env.event_log),
         stop,
         limits: env.limits,
         apply_monitor: apply_monitor.map_err(failed_to("open apply.marker"))?,
@@ -375,7 +374,7 @@ fn configured_secret(config: &Config, disk: &dyn Disk) -> Result<Option<Secret>,
 
 /// Returns the data directory and the Redis RDB and AOF files that a new node imports from it.
 fn data_paths(server: &Server) -> (PathBuf, RedisFiles) {
-    let files = persistence::redis_files(&server.gateway.config.borrow());
+    let files = redis_files(&server.gateway.config.borrow());
     (files.dir.clone(), files)
 }
 
@@ -391,9 +390,16 @@ async fn start_shard(
     let state_machine = Rc::new(RefCell::new(ShardMachine::new(&server.shard)));
     let options = group_options(server, log_options);
     let seeds = Seeds { hash: server.identity.hash_seed };
+    let is_first_start = persistence::is_first_start(&*env.meta);
     let start = async {
-        let imported =
-            import_redis_data(&server.shard, (&redis_files, seeds), &options, &env.disk).await;
+        let imported = import_redis_data(
+            &server.shard,
+            (&redis_files, seeds),
+            is_first_start,
+            &options,
+            &env.disk,
+        )
+        .await;
         imported.map_err(|ImportError { path, reason }| StartError::Import { path, reason })?;
         Ok::<_, StartError>(
             GroupHandle::start(options, state_machine, on_proposal_failure, env).await,

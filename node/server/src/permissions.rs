@@ -40,6 +40,7 @@ pub(crate) fn restrict_existing(config: &Config) {
         let is_node_dir =
             name.strip_prefix("node-").is_some_and(|number| number.parse::<u16>().is_ok());
         DATA_DIR_ENTRIES.contains(&name)
+            || name == config.dbfilename()
             || is_node_dir
             || archive.is_some_and(|archive| is_same_path(archive, path))
     });

@@ -1,8 +1,9 @@
 //! Refuses a data directory that was used with another value of `persistence`.
 
+use quoris_commands::settings::redis_files;
 use quoris_config::{Config, Persistence};
 use quoris_consensus::{has_log_or_snapshot, was_in_memory};
-use quoris_shard::{ImportError, RedisFiles};
+use quoris_shard::ImportError;
 use quoris_storage::{Disk, Meta};
 
 use crate::error::StartError;
@@ -54,14 +55,7 @@ pub(crate) fn record(config: &Config, meta: &dyn Meta) {
     }
 }
 
-/// The Redis RDB and AOF files that a new node imports from its data directory.
-pub(crate) fn redis_files(config: &Config) -> RedisFiles {
-    RedisFiles {
-        dir: config.dir().to_owned(),
-        rdb_name: config.dbfilename().to_owned(),
-        aof_dir_name: config.appenddirname().to_owned(),
-        aof_name: config.appendfilename().to_owned(),
-        appendonly: config.explicit_value("appendonly").map(|_| config.appendonly()),
-        load_truncated: config.aof_load_truncated(),
-    }
+/// Whether [`record`] has never succeeded in this data directory.
+pub(crate) fn is_first_start(meta: &dyn Meta) -> bool {
+    !matches!(meta.get(HAS_LOG_KEY), Ok(Some(_)))
 }

@@ -279,7 +279,6 @@ impl TestShard {
             pending_settings: PendingSettings::new(|_| None, true),
             clock: Rc::clone(&env.clock),
             entropy: Rc::clone(&env.entropy),
-            event_log: Rc::clone(&env.event_log),
             stop,
             limits: env.limits,
             apply_monitor: ApplyMonitor::open(&*env.disk, env.data.path()).expect("it is new"),

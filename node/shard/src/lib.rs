@@ -89,7 +89,6 @@ pub use self::lazy_free::LazyFree;
 pub use self::loading::{Loading, LoadingStatus};
 pub use self::migration::SlotRecoveryError;
 pub use self::poison::ApplyMonitor;
-pub use self::saves::{SaveJob, SaveKind, SaveState, SaveStats};
 pub use self::service::{CommandSet, REQUEST_BYTES_MAX, Service};
 pub use self::settings::PendingSettings;
 pub use self::shard::{

@@ -330,7 +330,8 @@ impl SnapshotFile {
         const COPY_CHUNK_BYTES: usize = 1 << 20;
         let file = disk.open(path, OpenMode::Truncate)?;
         for offset in (0..self.file_bytes()).step_by(COPY_CHUNK_BYTES) {
-            file.write_all_at(&self.read_chunk(offset, COPY_CHUNK_BYTES)?, offset)?;
+            let chunk = self.read_chunk(offset, COPY_CHUNK_BYTES)?;
+            writer::append_with_periodic_sync(&*file, &chunk, offset)?;
         }
         file.sync_data()?;
         disk.sync_dir(crate::disk::parent(path))

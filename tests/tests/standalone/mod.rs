@@ -2,6 +2,7 @@
 
 mod colocation;
 mod commands;
+mod copies;
 mod exactly_once;
 mod frameworks;
 mod memory;

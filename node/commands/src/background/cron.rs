@@ -3,7 +3,6 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use quoris_env::event_log::Event;
 use quoris_env::next_tick;
 use quoris_gateway::session::ConnectionState;
 use tokio::time::Instant;
@@ -24,17 +23,6 @@ pub(crate) async fn run(server: Rc<Server>) {
         server.gateway.instruments.sample(&server.gateway.stats, now);
         // No event signals that memory has been freed.
         server.gateway.parked.resume_in_flight();
-        let latest_snapshot = server.shard.group().status().snapshot;
-        let changes = server.shard.stats().changes.get();
-        if server.shard.saves().detect_automatic_snapshot(
-            latest_snapshot,
-            server.gateway.service.unix_ms(now),
-            changes,
-        ) && let Some(position) = latest_snapshot
-        {
-            let event = Event::SnapshotTaken { index: position.index, duration_ms: None };
-            server.event_log.record(event);
-        }
         if now - last_slow_tasks_at >= Duration::from_secs(1) {
             last_slow_tasks_at = now;
             // Update the peak memory usage. Querying the allocator and kernel is too slow to do

@@ -5,4 +5,5 @@ pub(crate) mod cron;
 pub(crate) mod defrag;
 pub(crate) mod fencing;
 pub(crate) mod samples;
+pub(crate) mod saves;
 pub(crate) mod storage_faults;

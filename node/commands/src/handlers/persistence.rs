@@ -1,14 +1,15 @@
-//! `SAVE`, `BGSAVE`, `LASTSAVE` and `BGREWRITEAOF`, which all map to Raft snapshots of the shard.
+//! `SAVE`, `BGSAVE`, `LASTSAVE` and `BGREWRITEAOF`; see [`crate::saves`].
 
 use std::rc::Rc;
 
 use quoris_engine::spec::{Categories, Flags, Group, Spec, token};
 use quoris_engine::{Args, Result, error};
 use quoris_gateway::{Outcome, node_error};
+use quoris_interop::CopyScope;
 use quoris_resp::Writer;
-use quoris_shard::{SaveKind, SaveState};
 
 use crate::declare::{NodeCommand, NodeCx};
+use crate::saves::SaveKind;
 
 pub(super) const COMMANDS: &[NodeCommand] = &[SAVE, BGSAVE, LASTSAVE, BGREWRITEAOF];
 
@@ -17,18 +18,21 @@ const KEYSPACE_COMPLEXITY: &str = "O(N) where N is the total number of keys";
 
 /// SAVE
 const SAVE: NodeCommand = NodeCommand::new(
-    Spec::new("save", Group::Server, "1.0.0", "Takes a snapshot and replies when it is complete.")
-        .complexity(KEYSPACE_COMPLEXITY)
-        .redis_difference(
-            "Other clients are served meanwhile; the log before the snapshot is deleted.",
-        )
-        .flags(FLAGS.or(Flags::NO_MULTI)),
+    Spec::new(
+        "save",
+        Group::Server,
+        "1.0.0",
+        "Writes the RDB file and replies when it is complete.",
+    )
+    .complexity(KEYSPACE_COMPLEXITY)
+    .redis_difference("Other clients are served meanwhile; the log before the snapshot is deleted.")
+    .flags(FLAGS.or(Flags::NO_MULTI)),
     save,
 );
 
 /// `BGSAVE [SCHEDULE]`
 const BGSAVE: NodeCommand = NodeCommand::new(
-    Spec::new("bgsave", Group::Server, "1.0.0", "Takes a snapshot in the background.")
+    Spec::new("bgsave", Group::Server, "1.0.0", "Writes the RDB file in the background.")
         .args(&[token("schedule", "SCHEDULE").optional()])
         .redis_difference("The process does not fork; the log before the snapshot is deleted.")
         .flags(FLAGS),
@@ -37,7 +41,7 @@ const BGSAVE: NodeCommand = NodeCommand::new(
 
 /// LASTSAVE
 const LASTSAVE: NodeCommand = NodeCommand::new(
-    Spec::new("lastsave", Group::Server, "1.0.0", "Returns the Unix time of the last snapshot.")
+    Spec::new("lastsave", Group::Server, "1.0.0", "Returns the Unix time of the last save.")
         .tips(&["nondeterministic_output"])
         .categories(Categories::ADMIN.or(Categories::DANGEROUS))
         .flags(Flags::FAST.or(Flags::LOADING).or(Flags::STALE)),
@@ -52,27 +56,25 @@ const BGREWRITEAOF: NodeCommand = NodeCommand::new(
     bgrewriteaof,
 );
 
-fn saves<'a>(cx: &NodeCx<'a>) -> Result<&'a SaveState> {
-    if cx.gateway.config.borrow().is_in_memory() {
-        return Err(node_error::NO_PERSISTENCE);
-    }
-    Ok(cx.server.shard.saves())
+fn check_persistence(cx: &NodeCx<'_>) -> Result {
+    if cx.gateway.config.borrow().is_in_memory() { Err(node_error::NO_PERSISTENCE) } else { Ok(()) }
+}
+
+/// Returns the scope of a save for this client, if the node can write one.
+pub(super) fn save_scope(cx: &NodeCx<'_>) -> Result<CopyScope> {
+    check_persistence(cx)?;
+    let scope = CopyScope::of(cx.session);
+    scope.check(&cx.server.shard).map(|()| scope)
 }
 
 fn save(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
-    let saves = saves(cx)?;
-    if saves.job().is_some() {
+    let scope = save_scope(cx)?;
+    if cx.server.saves.job().is_some() {
         return Err(node_error::SAVE_IN_PROGRESS);
     }
-    let mut finished = saves.subscribe_finished();
-    saves.begin(SaveKind::Save);
     let (server, session) = (Rc::clone(cx.server), Rc::clone(cx.session));
     Ok(Outcome::Async(Box::pin(async move {
-        // Cannot fail: the sender lives as long as the node.
-        let _ = finished.changed().await;
-        if server.shard.saves().stats(SaveKind::Save).failed {
-            return Err(node_error::SAVE_FAILED);
-        }
+        server.saves.save(scope).await?;
         server.gateway.clients.reply(&session, |reply| reply.simple("OK"));
         Ok(())
     })))
@@ -84,39 +86,33 @@ fn bgsave(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
         2 if args[1].eq_ignore_ascii_case(b"schedule") => true,
         _ => return Err(error::SYNTAX),
     };
-    let saves = saves(cx)?;
-    match saves.job().map(|job| job.kind) {
-        None => {
-            saves.begin(SaveKind::Save);
-            reply.simple("Background saving started");
-        }
-        Some(SaveKind::Rewrite) if may_schedule => {
-            saves.schedule(SaveKind::Save);
-            reply.simple("Background saving scheduled");
-        }
+    let scope = save_scope(cx)?;
+    reply.simple(match cx.server.saves.job().map(|job| job.kind) {
+        None => "Background saving started",
+        Some(SaveKind::Rewrite) if may_schedule => "Background saving scheduled",
         Some(SaveKind::Rewrite) => return Err(node_error::SAVE_DURING_REWRITE),
         Some(SaveKind::Save) => return Err(node_error::SAVE_IN_PROGRESS),
-    }
+    });
+    cx.server.saves.request(SaveKind::Save, scope);
     Ok(Outcome::Done)
 }
 
 fn lastsave(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    reply.integer((cx.server.shard.saves().last_save_ms() / 1000) as i64);
+    reply.integer((cx.server.saves.stats(SaveKind::Save).last_success_ms / 1000) as i64);
     Ok(Outcome::Done)
 }
 
 fn bgrewriteaof(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    let saves = saves(cx)?;
-    match saves.job().map(|job| job.kind) {
-        None => {
-            saves.begin(SaveKind::Rewrite);
-            reply.simple("Background append only file rewriting started");
-        }
-        Some(SaveKind::Save) => {
-            saves.schedule(SaveKind::Rewrite);
-            reply.simple("Background append only file rewriting scheduled");
-        }
-        Some(SaveKind::Rewrite) => return Err(node_error::REWRITE_IN_PROGRESS),
+    check_persistence(cx)?;
+    let scope = CopyScope::of(cx.session);
+    if scope == CopyScope::Cluster {
+        scope.check(&cx.server.shard)?;
     }
+    reply.simple(match cx.server.saves.job().map(|job| job.kind) {
+        None => "Background append only file rewriting started",
+        Some(SaveKind::Save) => "Background append only file rewriting scheduled",
+        Some(SaveKind::Rewrite) => return Err(node_error::REWRITE_IN_PROGRESS),
+    });
+    cx.server.saves.request(SaveKind::Rewrite, scope);
     Ok(Outcome::Done)
 }

@@ -5,6 +5,7 @@ use std::rc::Rc;
 use quoris_engine::spec::{Flags, Group, Spec, integer, string};
 use quoris_engine::{Args, Result, error};
 use quoris_gateway::Outcome;
+use quoris_interop::CopyScope;
 use quoris_interop::psync::{full_resync, resync};
 use quoris_resp::{Writer, parse_i64};
 
@@ -50,7 +51,7 @@ const REPLCONF: NodeCommand = NodeCommand::new(
 );
 
 fn psync(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
-    cx.gateway.check_membership()?;
+    CopyScope::of(cx.session).check(&cx.server.shard)?;
     let offset = parse_i64(&args[2]).ok_or(error::NOT_INTEGER)?;
     // The argument is the offset of the first missing byte, counted from 1.
     let received = u64::try_from(offset).map_or(0, |next| next.saturating_sub(1));
@@ -59,7 +60,7 @@ fn psync(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outc
 }
 
 fn sync(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
-    cx.gateway.check_membership()?;
+    CopyScope::of(cx.session).check(&cx.server.shard)?;
     cx.session.replica_link.borrow_mut().get_or_insert_default();
     Ok(Outcome::Async(Box::pin(full_resync(Rc::clone(&cx.server.psync), Rc::clone(cx.session)))))
 }

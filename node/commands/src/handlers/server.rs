@@ -1,15 +1,25 @@
 //! TIME and SHUTDOWN.
 
+use std::future::pending;
+use std::rc::Rc;
+use std::time::Duration;
+
 use quoris_engine::spec::{Flags, Group, Spec, one_of, token};
 use quoris_engine::{Args, Result, error};
 use quoris_env::Exit;
 use quoris_gateway::{Outcome, node_error};
+use quoris_interop::CopyScope;
 use quoris_resp::Writer;
-use tokio::time::Instant;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep};
 
+use super::persistence::save_scope;
 use crate::declare::{NodeCommand, NodeCx};
+use crate::server::Server;
 
 pub(super) const COMMANDS: &[NodeCommand] = &[TIME, SHUTDOWN];
+
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// TIME
 const TIME: NodeCommand = NodeCommand::new(
@@ -23,9 +33,8 @@ const TIME: NodeCommand = NodeCommand::new(
 const SHUTDOWN: NodeCommand = NodeCommand::new(
     Spec::new("shutdown", Group::Server, "1.0.0", "Transfers leadership and stops the node.")
         .redis_difference(
-            "`SAVE`, `NOSAVE` and `FORCE` have no effect: every acknowledged write is already \
-             in the log, and with `persistence none` nothing is saved. `ABORT` always fails, \
-             because a shutdown cannot be canceled.",
+            "Only `SAVE` writes the RDB file: every acknowledged write is already in the log. \
+             `ABORT` always fails, because a shutdown cannot be canceled.",
         )
         .args(&[
             one_of("save", &[token("nosave", "NOSAVE"), token("save", "SAVE")]).optional(),
@@ -52,7 +61,6 @@ fn time(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outc
     Ok(Outcome::Done)
 }
 
-/// Every acknowledged write is already in the log, so there is nothing to save.
 fn shutdown(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     let (mut save_options, mut modifiers, mut abort_options) = (0, 0, 0);
     for arg in args.from(1) {
@@ -69,11 +77,50 @@ fn shutdown(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<O
     if abort_options > 0 {
         return Err(node_error::NO_SHUTDOWN);
     }
-    let wants_save = !args.from(1).any(|arg| arg.eq_ignore_ascii_case(b"nosave"));
-    if let Some(error) = cx.gateway.busy_error(Instant::now()).filter(|_| wants_save) {
+    let has_option = |name: &[u8]| args.from(1).any(|arg| arg.eq_ignore_ascii_case(name));
+    if let Some(error) = cx.gateway.busy_error(Instant::now()).filter(|_| !has_option(b"nosave")) {
         return Err(error);
     }
-    cx.server.stop(Exit::Shutdown);
+    let loading = cx.server.shard.loading();
+    // As in Redis, a node that is loading stops without a save.
+    let saves = has_option(b"save") && !loading.is_reading() && !loading.rejects_commands();
+    let is_forced = has_option(b"force");
+    let (on_failure, failure) = oneshot::channel();
+    match saves.then(|| save_scope(cx)) {
+        // A task, so that the node stops even if the client disconnects.
+        Some(Ok(scope)) => {
+            cx.gateway.tasks.spawn(save_and_stop(
+                Rc::clone(cx.server),
+                scope,
+                is_forced,
+                on_failure,
+            ));
+        }
+        Some(Err(error)) if !is_forced => return Err(error),
+        _ => cx.server.stop(Exit::Shutdown),
+    }
     // On success there is no reply; the connection just closes.
-    Ok(Outcome::Async(Box::pin(std::future::pending())))
+    Ok(Outcome::Async(Box::pin(async move {
+        if failure.await.is_ok() { Err(node_error::SHUTDOWN_FAILED) } else { pending().await }
+    })))
+}
+
+async fn save_and_stop(
+    server: Rc<Server>,
+    scope: CopyScope,
+    is_forced: bool,
+    on_failure: oneshot::Sender<()>,
+) {
+    // If the shard stops with this node, the file must have the last acknowledged write.
+    let pause = (!server.shard.has_followers()).then(|| server.gateway.parked.pause_writes());
+    while pause.is_some() && !server.gateway.service.is_idle() {
+        sleep(POLL_INTERVAL).await;
+    }
+    if server.saves.save(scope).await.is_ok() || is_forced {
+        server.stop(Exit::Shutdown);
+        // Keeps the pause until the node drops its tasks.
+        pending::<()>().await;
+    }
+    // The client may have disconnected.
+    let _ = on_failure.send(());
 }

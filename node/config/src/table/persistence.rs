@@ -33,7 +33,8 @@ const DIRECTIVES: &[Directive] = &[
     text(
         "dbfilename",
         "dump.rdb",
-        "Redis or Valkey RDB file in `dir` that a new node imports. Never written.",
+        "RDB file in `dir` that a new node imports, and that `SAVE`, `BGSAVE` and `SHUTDOWN SAVE` \
+         replace.",
     )
     .validated_by(validators::file_name)
     .protected(),

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quoris_env::next_tick;
 use quoris_storage::{Disk, SnapshotError, SnapshotFile, Snapshots};
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
@@ -69,6 +70,23 @@ impl ExportWriter {
 }
 
 impl GroupHandle {
+    /// Waits until this node has applied every entry that was committed before the call. Does not
+    /// complete without a leader that has a quorum.
+    pub async fn apply_committed(&self) {
+        let mut states = self.watch();
+        while self.renew_lease().await.is_err() {
+            let leader = self.leader();
+            if leader.is_some_and(|leader| leader != self.0.me) {
+                tokio::select! {
+                    biased;
+                    () = self.0.scope.run(self.0.catch_up.apply_read_index_of(leader)) => return,
+                    _ = states.wait_for(|state| state.leader != leader) => {}
+                }
+            }
+            next_tick(self.0.timing.heartbeat).await;
+        }
+    }
+
     /// Starts a temporary snapshot file for a shard. Waits until no other is being written.
     ///
     /// # Errors

@@ -75,7 +75,8 @@ impl GroupHandle {
     /// joined. It can be a voter meanwhile, because voting only needs the log. Always false for the
     /// topology group.
     pub fn is_catching_up(&self) -> bool {
-        self.0.is_catching_up.load(Ordering::Relaxed) && !self.0.raft_state.borrow().is_ready_leader
+        self.0.catch_up.is_pending.load(Ordering::Relaxed)
+            && !self.0.raft_state.borrow().is_ready_leader
     }
 
     /// The number of entries that are known to be committed and have not been applied on this node.

@@ -19,7 +19,6 @@ mod transfer;
 
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 
 use openraft::async_runtime::watch::WatchReceiver as _;
@@ -38,6 +37,7 @@ pub use self::export::ExportWriter;
 pub use self::membership::{DesiredMembership, MembershipStep};
 pub use self::status::GroupStatus;
 use crate::archiver::{ArchiveHandle, ArchiveStatus};
+use crate::catch_up::CatchUp;
 use crate::clock::{ClockSkew, FollowerClocks, NodeClock};
 use crate::election_gate::ElectionGate;
 use crate::error::{GroupError, NotLeader};
@@ -78,7 +78,7 @@ struct Inner {
     proposals: mpsc::UnboundedSender<proposer::QueuedProposal>,
     raft_state: watch::Receiver<RaftState>,
     leader_contact: LeaderContact,
-    is_catching_up: Arc<AtomicBool>,
+    catch_up: CatchUp,
     transfer: transfer::LeaderTransfer,
     snapshot_tracker: SnapshotTracker,
     compaction_limits: watch::Sender<crate::CompactionLimits>,

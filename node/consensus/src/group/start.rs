@@ -259,16 +259,15 @@ impl GroupHandle {
         );
         tokio::spawn(env.scope.run(publish_task));
         tokio::spawn(env.scope.run(Arc::clone(&integrity).run(raft_state.clone())));
-        let is_catching_up = Arc::new(AtomicBool::new(is_shard));
+        let catch_up = CatchUp {
+            route: options.route(),
+            timing: options.timing,
+            raft: raft.clone(),
+            peers: env.peers.clone(),
+            is_pending: Arc::new(AtomicBool::new(is_shard)),
+        };
         if is_shard {
-            let catch_up = CatchUp {
-                route: options.route(),
-                timing: options.timing,
-                raft: raft.clone(),
-                peers: env.peers.clone(),
-                is_pending: Arc::clone(&is_catching_up),
-            };
-            tokio::spawn(env.scope.run(catch_up.run(raft_state.clone())));
+            tokio::spawn(env.scope.run(catch_up.clone().run(raft_state.clone())));
         }
         if let Some(resumer) = &resumer {
             tokio::spawn(env.scope.run(Arc::clone(resumer).run(raft_state.clone())));
@@ -299,7 +298,7 @@ impl GroupHandle {
         Ok(Self(Arc::new(Inner {
             export_dir,
             resumer,
-            is_catching_up,
+            catch_up,
             group: options.group,
             me: options.raft_id,
             timing: options.timing,

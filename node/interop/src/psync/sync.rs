@@ -1,9 +1,11 @@
 //! Full and partial resynchronization of Redis replicas.
 
+use std::pin::pin;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use quoris_engine::{CommandError, ReplicationStream, Result, ResyncStatus};
+use quoris_gateway::node_error;
 use quoris_gateway::session::{ReplicaState, Session};
 use quoris_resp::encode_command;
 use quoris_shard::ResyncSnapshot;
@@ -12,6 +14,7 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Psync;
+use crate::CopyScope;
 
 /// Size of one chunk of the RDB file.
 const CHUNK_BYTES: usize = 1 << 18;
@@ -38,19 +41,11 @@ pub(super) struct PendingSync {
     snapshot_tx: oneshot::Sender<SyncSnapshot>,
 }
 
-impl PendingSync {
-    fn is_rdb_only(&self) -> bool {
-        let session = self.session.upgrade();
-        session
-            .is_some_and(|it| it.replica_link.borrow().as_ref().is_some_and(|link| link.rdb_only))
-    }
-}
-
 /// A finished snapshot and the stream position at which it started.
 #[derive(Clone)]
 struct SyncSnapshot {
     rdb: Rc<ResyncSnapshot>,
-    /// `None` if there is no stream, which an `rdb-only` client does not need.
+    /// `None` for an `rdb-only` client.
     stream: Option<ReplicationStream>,
 }
 
@@ -121,20 +116,17 @@ pub async fn resync(
 /// Fails if the replica cannot be served now. It then retries.
 pub async fn full_resync(psync: Rc<Psync>, session: Rc<Session>) -> Result {
     let rdb_only = session.replica_link.borrow().as_ref().is_some_and(|link| link.rdb_only);
-    let (sender, mut receiver) = oneshot::channel();
-    psync
-        .waiting
-        .borrow_mut()
-        .push(PendingSync { session: Rc::downgrade(&session), snapshot_tx: sender });
-    if !psync.is_snapshotting.replace(true) {
-        psync.tasks.spawn(take_snapshots(Rc::clone(&psync)));
-    }
+    let mut request = pin!(request_snapshot(&psync, &session, rdb_only));
     let snapshot = loop {
-        match timeout(KEEPALIVE_INTERVAL, &mut receiver).await {
-            Ok(snapshot) => break snapshot.map_err(|_| SNAPSHOT_FAILED)?,
+        match timeout(KEEPALIVE_INTERVAL, &mut request).await {
+            Ok(snapshot) => break snapshot?,
             Err(_) => psync.clients.push(&session, |reply| reply.raw(b"\n")),
         }
     };
+    if let Err(error) = CopyScope::of(&session).check(&psync.shard) {
+        session.transport.close_after_reply();
+        return Err(error);
+    }
     let SyncSnapshot { rdb, stream: replication_stream } = snapshot;
     let uses_psync = session.replica_link.borrow().as_ref().ok_or(SNAPSHOT_FAILED)?.uses_psync;
     if uses_psync {
@@ -174,6 +166,35 @@ pub async fn full_resync(psync: Rc<Psync>, session: Rc<Session>) -> Result {
     Ok(())
 }
 
+/// Returns a snapshot with every write that was acknowledged before the call.
+async fn request_snapshot(
+    psync: &Rc<Psync>,
+    session: &Rc<Session>,
+    rdb_only: bool,
+) -> Result<SyncSnapshot> {
+    while !psync.shard.is_loaded() || psync.shard.is_recovering() {
+        sleep(POLL_INTERVAL).await;
+    }
+    if !psync.shard.catch_up().await {
+        return Err(node_error::STALE_COPY);
+    }
+    if rdb_only {
+        // The file for a replica is complete only with its trailing commands.
+        let file = psync.shard.snapshot_file().await.map_err(|error| {
+            tracing::error!(%error, "failed to create the snapshot for a download");
+            SNAPSHOT_FAILED
+        })?;
+        let rdb = Rc::new(ResyncSnapshot { file, trailing_commands: Vec::new() });
+        return Ok(SyncSnapshot { rdb, stream: None });
+    }
+    let (snapshot_tx, receiver) = oneshot::channel();
+    psync.waiting.borrow_mut().push(PendingSync { session: Rc::downgrade(session), snapshot_tx });
+    if !psync.is_snapshotting.replace(true) {
+        psync.tasks.spawn(take_snapshots(Rc::clone(psync)));
+    }
+    receiver.await.map_err(|_| SNAPSHOT_FAILED)
+}
+
 /// Sends the RDB file, at the pace at which the replica reads it.
 async fn send_rdb(psync: &Psync, session: &Rc<Session>, rdb: &ResyncSnapshot) -> Result {
     let (group, len) = (psync.shard.group(), rdb.file.file_bytes());
@@ -205,28 +226,20 @@ async fn take_snapshots(psync: Rc<Psync>) {
         if psync.waiting.borrow().is_empty() {
             break;
         }
-        // A replica needs the stream to be active; an `rdb-only` client does not.
-        if psync.replication_stream().is_none()
-            && !psync.waiting.borrow().iter().any(PendingSync::is_rdb_only)
-        {
+        psync.shard.committed().await;
+        let stream = psync.replication_stream();
+        if stream.is_none() {
             psync.shard.cluster().gossip.set_has_redis_replicas(true);
             psync.maintain_stream();
             sleep(POLL_INTERVAL).await;
             continue;
         }
-        psync.shard.committed().await;
         if !psync.shard.begin_full_resync() {
             sleep(POLL_INTERVAL).await;
             continue;
         }
-        let stream = psync.replication_stream();
-        let mut waiting = psync.waiting.take();
-        if stream.is_none() {
-            let (rdb_only, others) = waiting.into_iter().partition(PendingSync::is_rdb_only);
-            waiting = rdb_only;
-            psync.waiting.borrow_mut().extend::<Vec<_>>(others);
-        }
-        for pending in waiting.iter().filter(|pending| !pending.is_rdb_only()) {
+        let waiting = psync.waiting.take();
+        for pending in &waiting {
             if let Some(session) = pending.session.upgrade() {
                 psync.register_replica(&session, ReplicaState::default());
             }

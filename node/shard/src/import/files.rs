@@ -7,11 +7,14 @@
 //! | not set | AOF | RDB | AOF |
 //!
 //! Where Redis would ignore the only file and start empty, the node refuses to start.
+//!
+//! A save later replaces the RDB file. Files that the shard has not written are renamed, never
+//! overwritten.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
-use quoris_storage::{Disk, OpenMode};
+use quoris_storage::{Disk, OpenMode, SnapshotFile};
 
 use super::{ImportError, import_error};
 
@@ -64,6 +67,56 @@ impl RedisFiles {
     pub fn first_existing(&self, disk: &dyn Disk) -> Result<Option<PathBuf>, ImportError> {
         let DataSets { aof, rdb } = self.find(disk)?;
         Ok(aof.or(rdb).map(|data_set| data_set.path().clone()))
+    }
+
+    /// Atomically and durably replaces the RDB file with a copy of `snapshot`.
+    ///
+    /// # Errors
+    /// Fails after an I/O error, if the snapshot is corrupt, or if `dbfilename` names another kind
+    /// of file.
+    pub fn replace_rdb(&self, disk: &dyn Disk, snapshot: &SnapshotFile) -> io::Result<()> {
+        let (path, temporary) = (self.dir.join(&self.rdb_name), self.dir.join("save.tmp"));
+        let is_own = |old: SnapshotFile| old.meta().group == snapshot.meta().group;
+        let is_foreign = disk.exists(&path)? && !SnapshotFile::open(disk, &path).is_ok_and(is_own);
+        if is_foreign && !has_rdb_signature(disk, &path) {
+            return Err(io::Error::other(format!("{} is not an RDB file", path.display())));
+        }
+        snapshot.read_state(|_| Ok(()))?;
+        let replaced = snapshot.copy_to(disk, &temporary).and_then(|()| {
+            if is_foreign {
+                self.rename_imported(disk, &self.rdb_name)?;
+            }
+            disk.rename(&temporary, &path)?;
+            disk.sync_dir(&self.dir)
+        });
+        // The disk may be full, and the log needs the space.
+        replaced.inspect_err(|_| drop(disk.remove_file(&temporary)))
+    }
+
+    /// Renames Redis's AOF, which is never updated. A backup job would take it for current, and a
+    /// server that starts on a copy of the directory would prefer it to the RDB file.
+    ///
+    /// # Errors
+    /// Returns the I/O error.
+    pub fn rename_imported_aof(&self, disk: &dyn Disk) -> io::Result<()> {
+        let manifest = format!("{}/{}.manifest", self.aof_dir_name, self.aof_name);
+        for (file, name) in [(&manifest, &self.aof_dir_name), (&self.aof_name, &self.aof_name)] {
+            if disk.exists(&self.dir.join(file))? {
+                self.rename_imported(disk, name)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn rename_imported(&self, disk: &dyn Disk, name: &str) -> io::Result<()> {
+        let (mut path, mut number) = (self.dir.join(format!("{name}.imported")), 1);
+        while disk.exists(&path)? {
+            number += 1;
+            path.set_extension(format!("imported-{number}"));
+        }
+        disk.rename(&self.dir.join(name), &path)?;
+        tracing::info!(path = %path.display(), "renamed outdated Redis data");
+        Ok(())
     }
 
     pub(super) fn find(&self, disk: &dyn Disk) -> Result<DataSets, ImportError> {
@@ -120,6 +173,12 @@ impl RedisFiles {
             Ok(None) | Err(_) => 0,
         }
     }
+}
+
+fn has_rdb_signature(disk: &dyn Disk, path: &Path) -> bool {
+    let mut start = [0; 6];
+    let read = disk.open(path, OpenMode::Read).and_then(|file| file.read_exact_at(&mut start, 0));
+    read.is_ok() && (start.starts_with(b"REDIS") || start == *b"VALKEY")
 }
 
 /// Returns the bytes to load: the newest snapshot and the log, or the Redis files that a new node

@@ -48,7 +48,7 @@ pub struct ImportError {
 }
 
 /// Imports the Redis RDB file or AOF in the data directory, if the node is new. Keys are hashed
-/// with `seeds`.
+/// with `seeds`. `is_first_start` is false after `CLUSTER RESET`, which must not restore a save.
 ///
 /// # Errors
 /// Returns an [`ImportError`] if a file is unreadable or invalid. The node then has no state, and
@@ -56,6 +56,7 @@ pub struct ImportError {
 pub async fn import_redis_data(
     shard: &Shard,
     (files, seeds): (&RedisFiles, Seeds),
+    is_first_start: bool,
     options: &GroupOptions,
     disk: &Arc<dyn Disk>,
 ) -> Result<(), ImportError> {
@@ -63,10 +64,11 @@ pub async fn import_redis_data(
     let Some(data_set) = found.aof.as_ref().or(found.rdb.as_ref()) else { return Ok(()) };
     let path = data_set.path();
     let to_import_error = |error: std::io::Error| import_error(path, error.to_string());
-    if !shard.cluster().view.bootstrap_config().is_standalone()
+    if !is_first_start
+        || !shard.cluster().view.bootstrap_config().is_standalone()
         || options.has_stored_state(&**disk).map_err(to_import_error)?
     {
-        tracing::info!(path = %path.display(), "ignoring Redis data: only a new standalone node imports it");
+        tracing::warn!(path = %path.display(), "ignoring Redis data: only a new standalone node imports it");
         return Ok(());
     }
     let Some(chosen) = files.choose(&found)? else { return Ok(()) };

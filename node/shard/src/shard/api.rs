@@ -208,6 +208,13 @@ impl Shard {
             && !self.try_group().is_some_and(|group| group.is_catching_up())
     }
 
+    /// Waits until this replica has every write that was acknowledged before the call. Returns false
+    /// if no leader confirms that within a few seconds.
+    pub async fn catch_up(&self) -> bool {
+        const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
+        tokio::time::timeout(TIMEOUT, self.group().apply_committed()).await.is_ok()
+    }
+
     /// See [`crate::full_resync::ResyncWriter::begin`].
     pub fn begin_full_resync(&self) -> bool {
         self.is_loaded() && self.resync.begin(&self.verifier)

@@ -11,7 +11,6 @@ use std::rc::{Rc, Weak};
 use quoris_cluster::Cluster;
 use quoris_consensus::{GroupHandle, GroupStatus};
 use quoris_engine::{Engine, Rng};
-use quoris_env::event_log::EventLog;
 use quoris_env::{Clock, Entropy, SizeLimits, StopHandle};
 use quoris_resp::encode_command;
 use quoris_types::LogPosition;
@@ -38,7 +37,6 @@ use crate::loading::Loading;
 use crate::migration::{JobAccess, Migrations, SlotHolds, SlotReceiver, SlotSender};
 use crate::poison::ApplyMonitor;
 use crate::proposals::{InternalProposals, ProposalOutcome};
-use crate::saves::SaveState;
 use crate::sequencer::Sequencer;
 use crate::settings::{PendingSettings, SettingsSync};
 use crate::speculation::Speculator;
@@ -69,7 +67,6 @@ pub struct Shard {
     speculator: Rc<Speculator>,
     migrations: Rc<Migrations>,
     expiry: Expiry,
-    saves: SaveState,
     loading: Loading,
     verifier: ReplicaVerifier,
     settings: SettingsSync,
@@ -77,7 +74,6 @@ pub struct Shard {
     resync: ResyncWriter,
     apply_monitor: ApplyMonitor,
     started_ms: u64,
-    event_log: Rc<dyn EventLog>,
     stop: StopHandle,
 }
 
@@ -93,7 +89,6 @@ pub struct ShardParts {
     pub pending_settings: PendingSettings,
     pub clock: Rc<dyn Clock>,
     pub entropy: Rc<dyn Entropy>,
-    pub event_log: Rc<dyn EventLog>,
     /// Stops the node.
     pub stop: StopHandle,
     pub limits: SizeLimits,
@@ -110,7 +105,6 @@ impl Shard {
             pending_settings,
             clock,
             entropy,
-            event_log,
             stop,
             limits,
             apply_monitor,
@@ -153,7 +147,6 @@ impl Shard {
             speculator: Rc::new(speculator),
             migrations: Rc::new(migrations),
             expiry: Expiry::new(&engine, &steps, &writes),
-            saves: SaveState::new(started_ms),
             loading: Loading::new(),
             verifier: ReplicaVerifier::new(&engine, &cluster, &sequencer),
             settings: SettingsSync::new(pending_settings, started_ms, &engine, &host),
@@ -176,7 +169,6 @@ impl Shard {
             admission,
             apply_monitor,
             started_ms,
-            event_log,
             stop,
         })
     }
@@ -225,9 +217,6 @@ impl Shard {
         });
         self.spawn(tasks, async |shard| shard.speculator.reload_on_request(&shard.stop).await);
         self.spawn(tasks, async |shard| {
-            shard.saves.run(&shard.group, &shard.clock, &shard.stats, &*shard.event_log).await
-        });
-        self.spawn(tasks, async |shard| {
             shard.verifier.compute_digests(&shard.steps, &shard.accountant).await
         });
         self.spawn(tasks, async |shard| {
@@ -252,11 +241,6 @@ impl Shard {
     /// Frees large values in the background.
     pub fn lazy_free(&self) -> &LazyFree {
         &self.lazy_free
-    }
-
-    /// State of `SAVE`, `BGSAVE` and `BGREWRITEAOF`.
-    pub fn saves(&self) -> &SaveState {
-        &self.saves
     }
 
     /// Progress of loading the data at startup.

@@ -5,12 +5,12 @@
 use std::time::Duration;
 
 use quoris_gateway::process::DiskUse;
-use quoris_shard::SaveKind;
 use quoris_types::LogIndex;
 
 use super::context::InfoContext;
 use super::value::FieldValue;
 use super::{Section, fields, no_lines};
+use crate::saves::SaveKind;
 
 pub(super) const SECTION: Section = Section {
     name: "persistence",
@@ -40,21 +40,21 @@ fields! { FIELDS:
     "current_save_keys_total" => |cx| snapshot_key_progress(cx).1,
     "quoris_current_save_bytes" => |cx| cx.snapshot.started_at.map_or(0, |_| cx.snapshot.bytes),
     "rdb_changes_since_last_save" => |cx| {
-        cx.server.shard.stats().changes.get().saturating_sub(cx.server.shard.saves().changes_at_save())
+        cx.server.shard.stats().changes.get().saturating_sub(cx.server.saves.stats(SaveKind::Save).changes)
     },
     "rdb_bgsave_in_progress" => |cx| in_progress_for(cx, SaveKind::Save).is_some(),
-    "rdb_last_save_time" => |cx| cx.server.shard.saves().last_save_ms() / 1000,
+    "rdb_last_save_time" => |cx| cx.server.saves.stats(SaveKind::Save).last_success_ms / 1000,
     "rdb_last_bgsave_status" => |cx| last_save_status(cx, SaveKind::Save),
     "rdb_last_bgsave_time_sec" => |cx| last_duration_s(cx, SaveKind::Save),
     "rdb_current_bgsave_time_sec" => |cx| current_duration_s(cx, SaveKind::Save),
-    "rdb_saves" => |cx| cx.server.shard.saves().stats(SaveKind::Save).count,
+    "rdb_saves" => |cx| cx.server.saves.stats(SaveKind::Save).count,
     "aof_enabled" => |cx| !cx.config.is_in_memory(),
     "aof_rewrite_in_progress" => |cx| in_progress_for(cx, SaveKind::Rewrite).is_some(),
-    "aof_rewrite_scheduled" => |cx| cx.server.shard.saves().scheduled() == Some(SaveKind::Rewrite),
+    "aof_rewrite_scheduled" => |cx| cx.server.saves.scheduled() == Some(SaveKind::Rewrite),
     "aof_last_rewrite_time_sec" => |cx| last_duration_s(cx, SaveKind::Rewrite),
     "aof_current_rewrite_time_sec" => |cx| current_duration_s(cx, SaveKind::Rewrite),
     "aof_last_bgrewrite_status" => |cx| last_save_status(cx, SaveKind::Rewrite),
-    "aof_rewrites" => |cx| cx.server.shard.saves().stats(SaveKind::Rewrite).count,
+    "aof_rewrites" => |cx| cx.server.saves.stats(SaveKind::Rewrite).count,
     "aof_last_write_status" => |cx| FieldValue::Status { is_ok: cx.status.raft_state.fault.is_none() },
     "quoris_disk_total_bytes" => |cx| disk(cx).map(|disk| disk.total),
     "quoris_disk_free_bytes" => |cx| disk(cx).map(|disk| disk.free),
@@ -86,7 +86,7 @@ fn disk(cx: &InfoContext<'_>) -> Option<DiskUse> {
 
 /// Returns how long a snapshot of this kind has been running. Automatic snapshots count as saves.
 fn in_progress_for(cx: &InfoContext<'_>, kind: SaveKind) -> Option<Duration> {
-    let started_at = match cx.server.shard.saves().job() {
+    let started_at = match cx.server.saves.job() {
         Some(job) => (job.kind == kind).then_some(job.started_at),
         None => cx.snapshot.started_at.filter(|_| kind == SaveKind::Save),
     };
@@ -95,7 +95,7 @@ fn in_progress_for(cx: &InfoContext<'_>, kind: SaveKind) -> Option<Duration> {
 
 fn last_save_status(cx: &InfoContext<'_>, kind: SaveKind) -> FieldValue {
     let is_failing = kind == SaveKind::Save && cx.snapshot.is_failing;
-    FieldValue::Status { is_ok: !is_failing && !cx.server.shard.saves().stats(kind).failed }
+    FieldValue::Status { is_ok: !is_failing && !cx.server.saves.stats(kind).failed }
 }
 
 /// Returns the keys written so far and the total keys of the snapshot in progress.
@@ -106,7 +106,7 @@ fn snapshot_key_progress(cx: &InfoContext<'_>) -> (u64, u64) {
 
 /// Returns the duration of the last snapshot in seconds, or -1.
 fn last_duration_s(cx: &InfoContext<'_>, kind: SaveKind) -> i64 {
-    seconds_or_minus_one(cx.server.shard.saves().stats(kind).last_duration)
+    seconds_or_minus_one(cx.server.saves.stats(kind).last_duration)
 }
 
 /// Returns the duration of the running snapshot in seconds, or -1.

@@ -123,7 +123,7 @@ pub(super) const FIELDS: Fields = &[
     ),
     (
         "rdb_last_save_time",
-        gauge("redis_rdb_last_save_timestamp_seconds", "Unix time of the last snapshot"),
+        gauge("redis_rdb_last_save_timestamp_seconds", "Unix time of the last SAVE or BGSAVE"),
     ),
     (
         "rdb_last_bgsave_status",
