@@ -68,7 +68,7 @@ pub enum StopCondition {
     /// When the target has caught up.
     CaughtUp,
     /// After a cutover, which is performed as soon as possible.
-    Cutover,
+    Cutover { allows_omissions: bool },
 }
 
 /// Shared between the copier and the handler of Ctrl-C.
@@ -233,13 +233,13 @@ impl<'a> Copier<'a> {
                     attempted_at = Some(Instant::now());
                     Some(self.catch_up(CATCH_UP_TIMEOUT).await?.map(|()| None))
                 }
-                StopCondition::Cutover
+                StopCondition::Cutover { allows_omissions }
                     if is_due
                         && self.backlog() <= BACKLOG_KEYS_MAX << doublings
                         && self.lag_bytes() <= LAG_BYTES_MAX << doublings =>
                 {
                     interrupt.is_cutting_over.set(true);
-                    let cutover = self.cut_over().await;
+                    let cutover = self.cut_over(allows_omissions).await;
                     interrupt.is_cutting_over.set(false);
                     attempted_at = Some(Instant::now());
                     Some(cutover?.map(Some))

@@ -32,6 +32,7 @@ mod functions;
 mod info;
 mod layout;
 mod listener;
+mod omissions;
 mod source;
 mod values;
 
@@ -45,6 +46,7 @@ use self::{
     cutover::CutoverResult,
     info::fetch_info,
     layout::LayoutWatcher,
+    omissions::Omissions,
 };
 use crate::{
     address::Address,
@@ -70,17 +72,28 @@ pub async fn import(args: &Import) -> CliResult {
     let source = open_source(&args.source.address, &args.source.credentials()).await?;
     let password = args.auth.password.as_deref();
     let status = diagnostics::collect(&args.node, password).await?;
+    let mut target = LayoutWatcher::open(&args.node, &Credentials::for_cluster(password)).await?;
+    let omissions = Omissions::find(&source, &target).await?;
+    omissions.print();
     if args.confirmation.dry_run {
         print_dry_run(&source, &args.selection, &args.node);
         return Ok(());
+    }
+    let allows_omissions = args.allow_omissions;
+    if !allows_omissions {
+        omissions.require_none()?;
     }
     restore::check_target_cluster(&status, args.replace, args.confirmation.yes)?;
     let (scopes, mut progress) = (args.rules.scopes(), Progress::new(args.output.json));
     colocate::add_all(&args.node, password, &scopes, &mut progress).await?;
     progress.finish();
-    let target = LayoutWatcher::open(&args.node, &Credentials::for_cluster(password)).await?;
+    target.refresh_all().await?;
     let writer = Writer::new(&args.node, Credentials::for_cluster(password), status.view);
-    let stop_at = if args.cutover { StopCondition::Cutover } else { StopCondition::Interrupt };
+    let stop_at = if args.cutover {
+        StopCondition::Cutover { allows_omissions }
+    } else {
+        StopCondition::Interrupt
+    };
     let sides = (source, target);
     copy(sides, writer, &args.selection, (stop_at, !args.replace), args.output.json).await
 }
@@ -92,11 +105,12 @@ pub async fn export(args: &Export) -> CliResult {
     let cluster_credentials = Credentials::for_cluster(args.auth.password.as_deref());
     let source = open_source(&args.node, &cluster_credentials).await?;
     let view = fetch_view(&args.target, &target_credentials).await?;
+    let target = LayoutWatcher::open_served(&args.target, &target_credentials).await?;
+    Omissions::find(&source, &target).await?.print();
     if args.confirmation.dry_run {
         print_dry_run(&source, &args.selection, &args.target);
         return Ok(());
     }
-    let target = LayoutWatcher::open_served(&args.target, &target_credentials).await?;
     let writer = Writer::new(&args.target, target_credentials, view);
     let keys: u64 = target.layout.masters().map(|master| master.info.key_count()).sum();
     if keys > 0 && !args.replace {

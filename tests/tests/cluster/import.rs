@@ -10,7 +10,7 @@ use std::sync::mpsc::{Receiver, channel};
 use std::thread::{JoinHandle, spawn};
 
 use quoris_resp::Reply;
-use quoris_tests::client::{RespConnection, query, text};
+use quoris_tests::client::{RespConnection, query, query_text, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::oracle::{Redis, RedisCluster};
@@ -350,4 +350,26 @@ fn import_rejects_replica_or_unauthenticated_source() {
         text(&query(cluster.nodes[0].address(), "DBSIZE").expect("the server replies")),
         "0"
     );
+}
+
+#[test]
+fn import_lists_what_it_does_not_copy() {
+    // `ROLE` stands in for the search module: its reply is a list that starts with "master".
+    let redis =
+        Redis::start(&["--rename-command", "ROLE", "FT._LIST", "--repl-diskless-sync-delay", "0"]);
+    let node = Node::start(&[]);
+    for command in ["SET k v", "ACL SETUSER ann", "CONFIG SET maxmemory-policy allkeys-lru"] {
+        assert_eq!(query_text(redis.address(), command), "OK");
+    }
+    let [source, target] = [redis.address(), node.address()].map(|it| it.to_string());
+    for (flag, code, keys) in
+        [("--yes", 4, "0"), ("--dry-run", 0, "0"), ("--allow-omissions", 0, "1")]
+    {
+        let output = cli(&["import", &source, &target, "--cutover", flag]);
+        assert_eq!(output.code, Some(code), "{output:?}");
+        for item in ["search index master", "ACL user ann", "maxmemory-policy"] {
+            assert!(output.stderr.contains(item), "{output:?}");
+        }
+        assert_eq!(query_text(node.address(), "DBSIZE"), keys);
+    }
 }

@@ -1,0 +1,122 @@
+//! Finds what the source has besides keys and functions, which are all that is copied.
+
+use std::collections::BTreeSet;
+
+use quoris_resp::Reply;
+
+use super::{layout::LayoutWatcher, source::COMMAND_TIMEOUT};
+use crate::{
+    connection::{Connection, ReplyExt as _},
+    error::{CliError, CliResult},
+    output::eprint_line,
+};
+
+/// Modules that are loaded by default and store only keys, which make the copy fail, or indexes.
+const KNOWN_MODULES: [&str; 8] =
+    ["bf", "json", "lua", "rejson", "search", "searchlight", "timeseries", "vectorset"];
+
+/// Directives on which the correctness of an application can depend.
+const DIRECTIVES: [&str; 2] = ["maxmemory-policy", "notify-keyspace-events"];
+
+#[derive(Debug, Default)]
+pub struct Omissions {
+    /// Indexes, modules and users, for which `import` needs `--allow-omissions`.
+    items: BTreeSet<String>,
+    /// Differences that are often intended, and checks that a server did not allow.
+    notes: BTreeSet<String>,
+}
+
+impl Omissions {
+    /// Queries every master of the source.
+    pub async fn find(source: &LayoutWatcher, target: &LayoutWatcher) -> CliResult<Omissions> {
+        let master = target.layout.masters().next();
+        let master =
+            master.ok_or_else(|| CliError::unreachable("the target has no reachable master"))?;
+        let target = Connection::open_as(&master.endpoint, &target.credentials).await?;
+        let (mut target, mut omissions) =
+            (target.with_timeout(COMMAND_TIMEOUT), Omissions::default());
+        for master in source.layout.masters() {
+            let server = Connection::open_as(&master.endpoint, &source.credentials).await?;
+            let mut server = server.with_timeout(COMMAND_TIMEOUT);
+            omissions.add_module_data(&mut server).await?;
+            omissions.add_users(&mut server, &mut target).await?;
+            omissions.add_directives(&mut server, &mut target).await?;
+            if master.info.number("number_of_cached_scripts") > 0 {
+                omissions
+                    .notes
+                    .insert("cached scripts, which clients load again after NOSCRIPT".into());
+            }
+        }
+        Ok(omissions)
+    }
+
+    async fn add_module_data(&mut self, source: &mut Connection) -> CliResult {
+        // Unlike `MODULE LIST`, this needs no administrative permission.
+        let info = source.call_raw(&["INFO", "modules"]).await?.text().unwrap_or_default();
+        let modules =
+            info.lines().filter_map(|line| line.strip_prefix("module:name=")?.split(',').next());
+        let unknown = modules.filter(|name| !KNOWN_MODULES.contains(&&*name.to_ascii_lowercase()));
+        self.items.extend(unknown.map(|name| format!("any data of module {name}")));
+        let indexes = source.call_raw(&["FT._LIST"]).await?;
+        self.items.extend(names(&indexes).map(|name| format!("search index {name}")));
+        // Only a command that exists can be denied.
+        if let Some(error) = indexes.as_error()
+            && (error.starts_with("NOPERM") || info.contains("module:name=search"))
+        {
+            self.items.insert(format!("any search indexes (FT._LIST: {error})"));
+        }
+        Ok(())
+    }
+
+    async fn add_users(&mut self, source: &mut Connection, target: &mut Connection) -> CliResult {
+        let users = source.call_raw(&["ACL", "USERS"]).await?;
+        let existing = target.call_raw(&["ACL", "USERS"]).await?;
+        if let Some(error) = users.as_error().or(existing.as_error()) {
+            self.notes.insert(format!("any ACL users (ACL USERS: {error})"));
+            return Ok(());
+        }
+        let existing: BTreeSet<_> = names(&existing).collect();
+        let missing = names(&users).filter(|name| !existing.contains(name));
+        self.items.extend(missing.map(|name| format!("ACL user {name}")));
+        Ok(())
+    }
+
+    async fn add_directives(
+        &mut self,
+        source: &mut Connection,
+        target: &mut Connection,
+    ) -> CliResult {
+        for name in DIRECTIVES {
+            let (command, value) =
+                (["CONFIG", "GET", name], |reply: Reply| reply.field(name)?.text());
+            if let Some(expected) = value(source.call_raw(&command).await?)
+                && let Some(actual) = value(target.call_raw(&command).await?)
+                && expected != actual
+            {
+                self.notes.insert(format!("{name} {expected:?}; the target has {actual:?}"));
+            }
+        }
+        Ok(())
+    }
+
+    pub fn print(&self) {
+        for item in self.items.iter().chain(&self.notes) {
+            eprint_line(format_args!("warning: not copied: {item}"));
+        }
+    }
+
+    pub fn require_none(&self) -> CliResult {
+        if self.items.is_empty() {
+            return Ok(());
+        }
+        let items: Vec<_> = self.items.iter().map(String::as_str).collect();
+        Err(CliError::aborted(format!(
+            "the cluster would lack {}; add --allow-omissions to import only keys and functions",
+            items.join(", ")
+        )))
+    }
+}
+
+fn names(list: &Reply) -> impl Iterator<Item = String> {
+    list.items().iter().filter_map(Reply::text)
+}
