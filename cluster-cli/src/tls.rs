@@ -20,6 +20,7 @@ use tokio_rustls::{
         client::{
             WebPkiServerVerifier,
             danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+            verify_server_name,
         },
         crypto::{
             CryptoProvider, WebPkiSupportedAlgorithms, ring, verify_tls12_signature,
@@ -112,6 +113,7 @@ pub async fn connect(stream: TcpStream, host: &str, side: Side) -> io::Result<Bo
 struct CertVerifier {
     /// `None` with `--insecure`.
     inner: Option<Arc<WebPkiServerVerifier>>,
+    trusted: Vec<CertificateDer<'static>>,
     /// Whether the certificate must match the server name.
     verifies_name: bool,
     algorithms: WebPkiSupportedAlgorithms,
@@ -122,7 +124,7 @@ fn build_verifier(args: &TlsOptions, provider: &Arc<CryptoProvider>) -> CliResul
     let verifies_name = args.sni.is_some() || args.cacert.is_none() && args.cacertdir.is_none();
     let algorithms = provider.signature_verification_algorithms;
     if args.insecure {
-        return Ok(CertVerifier { inner: None, verifies_name, algorithms });
+        return Ok(CertVerifier { inner: None, trusted: Vec::new(), verifies_name, algorithms });
     }
     let mut files: Vec<PathBuf> = args.cacert.iter().cloned().collect();
     if let Some(dir) = &args.cacertdir {
@@ -134,13 +136,13 @@ fn build_verifier(args: &TlsOptions, provider: &Arc<CryptoProvider>) -> CliResul
         files.push(SYSTEM_CA_BUNDLE.into());
     }
     let mut roots = RootCertStore::empty();
-    for file in &files {
-        roots.add_parsable_certificates(read_certificates(file)?);
-    }
+    let trusted = files.iter().map(|file| read_certificates(file));
+    let trusted = trusted.collect::<CliResult<Vec<_>>>()?.concat();
+    roots.add_parsable_certificates(trusted.iter().cloned());
     let inner =
         WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider)).build();
     let inner = inner.map_err(|error| file_error(&files[0], &error.to_string()))?;
-    Ok(CertVerifier { inner: Some(inner), verifies_name, algorithms })
+    Ok(CertVerifier { inner: Some(inner), trusted, verifies_name, algorithms })
 }
 
 impl ServerCertVerifier for CertVerifier {
@@ -159,6 +161,17 @@ impl ServerCertVerifier for CertVerifier {
             Err(Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
             )) if !self.verifies_name => Ok(ServerCertVerified::assertion()),
+            // `openssl req -x509` marks a self-signed certificate as a CA. webpki has already checked
+            // the validity period.
+            Err(Error::InvalidCertificate(CertificateError::Other(error)))
+                if error.0.downcast_ref() == Some(&webpki::Error::CaUsedAsEndEntity)
+                    && self.trusted.contains(end_entity) =>
+            {
+                if self.verifies_name {
+                    verify_server_name(&end_entity.try_into()?, name)?;
+                }
+                Ok(ServerCertVerified::assertion())
+            }
             result => result,
         }
     }

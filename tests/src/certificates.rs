@@ -17,6 +17,18 @@ pub struct Identity {
     pub key: String,
 }
 
+impl Identity {
+    /// Like the result of `openssl req -x509`, which is marked as a CA.
+    pub fn self_signed(name: &str, expiry_year: i32) -> Identity {
+        let mut params = params_for(name);
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.not_after = date_time_ymd(expiry_year, 1, 1);
+        let key = KeyPair::generate().expect("failed to generate a key");
+        let certificate = params.self_signed(&key).expect("failed to sign the certificate");
+        Identity { certificate: certificate.pem(), key: key.serialize_pem() }
+    }
+}
+
 impl Authority {
     /// Creates a CA with the given common name.
     ///

@@ -8,8 +8,8 @@
 //! lines accumulate, and a `client-output-buffer-limit` line changes only the classes that it
 //! names.
 
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use quoris_resp::split_words;
 
@@ -17,6 +17,9 @@ use super::directive::{Effect, Kind};
 use super::error::{ConfigError, Origin};
 use super::table::{self, DIRECTIVES};
 use super::{Config, Value, get, secrets, suggest};
+
+/// The file name that stands for standard input.
+const STDIN: &str = "-";
 
 /// Maximum nesting depth of `include`.
 const INCLUDE_DEPTH_MAX: usize = 16;
@@ -50,7 +53,9 @@ impl Config {
         loader.seen_in_source.fill(false);
         for flag in flags {
             let args: Vec<&str> = flag.args.iter().map(String::as_str).collect();
-            if !loader.config.try_add_non_directive(&flag.name, &args, &flag.origin)? {
+            if flag.name.eq_ignore_ascii_case("include") {
+                loader.include(&args, &flag.origin, 0)?;
+            } else if !loader.config.try_add_non_directive(&flag.name, &args, &flag.origin)? {
                 loader.set_directive(&flag.name, &args, &flag.origin)?;
             }
         }
@@ -68,18 +73,24 @@ impl Config {
 
 /// Groups command-line arguments into flags.
 ///
-/// An argument that starts with `--` begins a new flag unless the previous flag has no value yet,
-/// so a password may start with `--`.
+/// The rules are those of redis-server. An argument that starts with `--` begins a new flag unless
+/// the previous flag has no value yet, so a password may start with `--`. Only `--save` needs no
+/// value. A flag may contain its values, like a line of the file: `"--maxmemory 1gb"`.
 ///
 /// # Errors
-/// Fails if the first argument is not a flag.
+/// Fails if the first argument is not a flag, or if a flag has unbalanced quotes.
 pub fn parse_flags<'a>(arguments: impl Iterator<Item = &'a str>) -> Result<Vec<Flag>, ConfigError> {
     let mut flags: Vec<Flag> = Vec::new();
+    let is_complete = |flag: &Flag| !flag.args.is_empty() || flag.name.eq_ignore_ascii_case("save");
     for argument in arguments {
-        let has_value = |flag: &Flag| !flag.args.is_empty();
         match argument.strip_prefix("--") {
-            Some(name) if !name.is_empty() && flags.last().is_none_or(has_value) => {
-                flags.push(Flag { name: name.into(), args: Vec::new(), origin: Origin::Flags });
+            Some(line) if !line.is_empty() && flags.last().is_none_or(is_complete) => {
+                let Some(words) = split_args(line) else {
+                    return fail(Origin::Flags, "unbalanced quotes");
+                };
+                let mut words = words.into_iter();
+                let name = words.next().unwrap_or_default();
+                flags.push(Flag { name, args: words.collect(), origin: Origin::Flags });
             }
             _ => match flags.last_mut() {
                 Some(flag) => flag.args.push(argument.into()),
@@ -140,7 +151,7 @@ impl Loader {
         if depth > INCLUDE_DEPTH_MAX {
             return fail(origin_at(0), "includes are nested too deeply");
         }
-        let text = fs::read_to_string(path).or_else(|error| {
+        let text = read_text(path).or_else(|error| {
             fail(origin_at(0), format!("cannot read the configuration: {error}"))
         })?;
         for (index, line) in text.lines().enumerate() {
@@ -190,6 +201,8 @@ impl Loader {
         let directive = &DIRECTIVES[index];
         let current = &self.config.values[index];
         let accumulates = matches!(directive.kind, Kind::List { accumulates: true, .. });
+        // An empty list may also be omitted, or quoted where no shell removes the quotes.
+        let args = if accumulates && matches!(args, [] | ["\"\"" | "''"]) { &[""] } else { args };
         let value = match (current, accumulates && self.seen_in_source[index] && args != [""]) {
             (Value::List(existing), true) => {
                 let args: Vec<&str> =
@@ -252,9 +265,23 @@ impl Loader {
             }
         }
         self.config.notices.extend(self.config.durability_warning());
+        self.config.notices.extend(self.config.tls_protocols_warning());
+        // Unlike here, `appendonly` is off by default in Redis.
+        let is_explicit = |name| self.config.explicit_value(name).is_some();
+        if is_explicit("save") && !(is_explicit("appendonly") && self.config.appendonly()) {
+            self.config.notices.extend(self.config.persistence_warning());
+        }
         let directory = self.config.dir().to_path_buf();
         self.config.set_directory(&absolute(&directory)?);
         Ok(self.config)
+    }
+}
+
+fn read_text(path: &Path) -> io::Result<String> {
+    if path == Path::new(STDIN) {
+        io::read_to_string(io::stdin())
+    } else {
+        fs::read_to_string(path)
     }
 }
 

@@ -44,13 +44,18 @@ pub fn find_secret_arguments(arguments: &[String]) -> Vec<&str> {
     let (mut secrets, mut flag) = (Vec::new(), "");
     let mut is_secret_next = false;
     for argument in arguments {
+        let mut value = argument.as_str();
+        if !is_secret_next && let Some(line) = argument.strip_prefix("--") {
+            (flag, value) = line.split_once([' ', '\t']).unwrap_or((line, ""));
+            is_secret_next = table::lookup(flag).is_some_and(|directive| directive.sensitive);
+            if value.trim().is_empty() {
+                continue;
+            }
+        }
         let is_password_rule = flag.eq_ignore_ascii_case("user")
-            && argument.split(' ').any(|rule| rule.starts_with(['>', '<', '#', '!']));
+            && value.split([' ', '"', '\'']).any(|rule| rule.starts_with(['>', '<', '#', '!']));
         if std::mem::take(&mut is_secret_next) || is_password_rule {
-            secrets.push(argument.as_str());
-        } else if let Some(name) = argument.strip_prefix("--") {
-            flag = name;
-            is_secret_next = table::lookup(name).is_some_and(|directive| directive.sensitive);
+            secrets.push(value);
         }
     }
     secrets
@@ -73,7 +78,7 @@ fn overwrite_arguments(secrets: &[&str]) -> Option<()> {
         for secret in secrets {
             let start = argument.strip_suffix(secret.as_bytes()).map(<[u8]>::len);
             let is_value = |start: &usize| match &argument[..*start] {
-                [] | [b'-', b'-', .., b'='] => true,
+                [] | [b'-', b'-', .., b'=' | b' ' | b'\t'] => true,
                 [b'-', letter] | [b'-', letter, b'='] => letter.is_ascii_alphabetic(),
                 _ => false,
             };

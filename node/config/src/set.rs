@@ -56,6 +56,12 @@ impl Config {
         if change.includes("appendfsync") {
             change.notices.extend(self.durability_warning());
         }
+        if change.includes("tls-protocols") {
+            change.notices.extend(self.tls_protocols_warning());
+        }
+        if (change.includes("save") || change.includes("appendonly")) && !self.appendonly() {
+            change.notices.extend(self.persistence_warning());
+        }
         Ok(change)
     }
 
@@ -77,6 +83,27 @@ impl Config {
                 "appendfsync is '{}': acknowledged writes can be lost if a quorum of the shard loses \
                  power. Set 'appendfsync always' (the default) to prevent this",
                 self.appendfsync().as_str()
+            )
+        })
+    }
+
+    /// A warning if `save` is empty. Without an AOF, Redis then stores nothing.
+    pub(crate) fn persistence_warning(&self) -> Option<String> {
+        (!self.is_in_memory() && self.format_value("save")?.is_empty()).then(|| {
+            "save \"\" and appendonly no do not turn off persistence: every write is still stored \
+             in dir. To store nothing, start with 'persistence none' and an empty directory"
+                .to_owned()
+        })
+    }
+
+    pub(crate) fn tls_protocols_warning(&self) -> Option<String> {
+        let protocols = self.tls_protocols().split_ascii_whitespace();
+        let obsolete: Vec<_> =
+            protocols.filter(|it| crate::validators::is_obsolete_tls(it)).collect();
+        (!obsolete.is_empty()).then(|| {
+            format!(
+                "tls-protocols: ignoring {}: clients need TLS 1.2 or later",
+                obsolete.join(" and ")
             )
         })
     }

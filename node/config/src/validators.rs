@@ -40,9 +40,16 @@ pub(super) fn seeds(text: &str) -> Result<(), String> {
     invalid.map_or(Ok(()), |seed| Err(format!("{seed:?} is not of the form host:port")))
 }
 
-/// Validates `tls-protocols`: a space-separated list of TLS versions.
+pub(super) fn is_obsolete_tls(protocol: &str) -> bool {
+    ["tlsv1", "tlsv1.1"].contains(&&*protocol.to_ascii_lowercase())
+}
+
+/// Validates `tls-protocols`: a space-separated list of TLS versions. Obsolete ones are ignored,
+/// unless there is no other.
 pub(super) fn tls_protocols(text: &str) -> Result<(), String> {
-    let mut protocols = text.split_ascii_whitespace();
+    let has_other = !text.split_ascii_whitespace().all(is_obsolete_tls);
+    let mut protocols =
+        text.split_ascii_whitespace().filter(|it| !(has_other && is_obsolete_tls(it)));
     match protocols
         .find(|protocol| !["tlsv1.2", "tlsv1.3"].contains(&&*protocol.to_ascii_lowercase()))
     {

@@ -19,7 +19,7 @@ pub enum Invocation {
 }
 
 /// Parses the arguments (without the program name) and the environment variables. Flags override
-/// `QUORIS_CONF_*` variables.
+/// `QUORIS_CONF_*` variables. With `-` before or after the flags, standard input follows the file.
 ///
 /// # Errors
 /// Returns a [`ConfigError`] if the configuration file is unreadable or a directive is invalid. Its
@@ -41,12 +41,23 @@ pub fn parse(
     {
         return Ok(Invocation::Replay(replay));
     }
+    // A Compose file for the Redis image often repeats the program name.
+    let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
+    let (["redis-server" | "valkey-server", arguments @ ..] | arguments) = &arguments[..];
     let (file, rest) = match arguments.split_first() {
         Some((first, rest)) if !first.starts_with('-') => (Some(Path::new(first)), rest),
         _ => (None, arguments),
     };
-    let flags =
-        [flags_from_env(variables)?, parse_flags(rest.iter().map(String::as_str))?].concat();
+    let (stdin, rest) = match rest {
+        ["-", rest @ ..] | [rest @ .., "-"] => (Some("--include -"), rest),
+        _ => (None, rest),
+    };
+    let flags = [
+        parse_flags(stdin.into_iter())?,
+        flags_from_env(variables)?,
+        parse_flags(rest.iter().copied())?,
+    ]
+    .concat();
     Config::load(file, &flags).map(|config| Invocation::Run(Box::new(config)))
 }
 

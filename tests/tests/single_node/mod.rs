@@ -8,6 +8,7 @@ mod advisories;
 mod blocking;
 mod blocking_introspection;
 mod cache;
+mod command_lines;
 mod command_table;
 mod differences;
 mod directives;

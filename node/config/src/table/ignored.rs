@@ -49,7 +49,7 @@ const DIRECTIVES: &[Directive] = &[
         Kind::List { default: &[], check: validators::save, accumulates: true },
         "Snapshot schedule, as pairs of seconds and changes.",
     )
-    .ignored(SNAPSHOTS),
+    .ignored("every write is logged, and only SAVE and BGSAVE update dbfilename"),
     flag("stop-writes-on-bgsave-error", true, "Reject writes after a failed background save.")
         .ignored(SNAPSHOTS),
     flag("rdbchecksum", true, "Add a checksum to RDB files.").immutable().ignored(CHECKSUM),

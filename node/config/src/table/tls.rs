@@ -68,7 +68,8 @@ const DIRECTIVES: &[Directive] = &[
     text(
         "tls-protocols",
         "",
-        "Enabled TLS versions: `TLSv1.2`, `TLSv1.3` or both. Empty enables both.",
+        "Enabled TLS versions: `TLSv1.2`, `TLSv1.3` or both. Empty enables both. Older versions \
+         are ignored with a warning.",
     )
     .validated_by(validators::tls_protocols),
     text(

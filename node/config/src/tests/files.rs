@@ -73,7 +73,7 @@ fn ignored_directives_warn_on_non_default_values() {
     assert_eq!(
         notices,
         [
-            "quoris.conf:1: save has no effect: snapshots are triggered by log size, see snapshot-log-bytes",
+            "quoris.conf:1: save has no effect: every write is logged, and only SAVE and BGSAVE update dbfilename",
             "quoris.conf:3: rdbchecksum has no effect: snapshots are always written with a checksum",
         ]
     );
@@ -112,7 +112,7 @@ fn errors_report_location_and_cause() {
         ),
         ("save 900", "quoris.conf:1: save: Invalid save parameters"),
         (
-            "tls-protocols \"TLSv1.1 TLSv1.2\"",
+            "tls-protocols \"TLSv1.1 TLSv1\"",
             "quoris.conf:1: tls-protocols: unsupported protocol \"TLSv1.1\": use TLSv1.2, TLSv1.3 or both",
         ),
         (

@@ -10,16 +10,14 @@ use quoris_env::{Disk, read_file};
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::{
-    ClientCertVerifierBuilder, NoServerSessionStorage, ServerSessionMemoryCache,
-    WebPkiClientVerifier,
-};
+use rustls::server::{NoServerSessionStorage, ServerSessionMemoryCache, WebPkiClientVerifier};
 use rustls::{
     Error, InconsistentKeys, RootCertStore, ServerConfig, SupportedProtocolVersion, version,
 };
 use sha2::{Digest as _, Sha256};
 
 use super::certificate::validity;
+use super::verifier::ClientVerifier;
 
 const CERT_FILE: &str = "tls-cert-file";
 const KEY_FILE: &str = "tls-key-file";
@@ -160,16 +158,8 @@ impl Credentials {
         let builder = match config.tls_auth_clients() {
             TlsClientAuth::None => builder.with_no_client_auth(),
             client_auth => {
-                let verifier = self.verifier(provider)?;
-                let verifier = match client_auth {
-                    TlsClientAuth::Optional => verifier.allow_unauthenticated(),
-                    _ => verifier,
-                };
-                let verifier = verifier.build();
-                let to_tls_error = |error: rustls::server::VerifierBuilderError| {
-                    self.ca_files[0].invalid(error.to_string())
-                };
-                builder.with_client_cert_verifier(verifier.map_err(to_tls_error)?)
+                let verifier = self.verifier(provider, client_auth != TlsClientAuth::Optional)?;
+                builder.with_client_cert_verifier(Arc::new(verifier))
             }
         };
         let certificates = self.certificate.certificates()?;
@@ -199,14 +189,18 @@ impl Credentials {
     fn verifier(
         &self,
         provider: Arc<CryptoProvider>,
-    ) -> Result<ClientCertVerifierBuilder, TlsError> {
-        let mut roots = RootCertStore::empty();
+        is_mandatory: bool,
+    ) -> Result<ClientVerifier, TlsError> {
+        let (mut roots, mut trusted) = (RootCertStore::empty(), Vec::new());
         for file in &self.ca_files {
             for certificate in file.certificates()? {
+                trusted.push(certificate.clone());
                 roots.add(certificate).map_err(|error| file.invalid(error.to_string()))?;
             }
         }
-        Ok(WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider))
+        let inner = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build();
+        let inner = inner.map_err(|error| self.ca_files[0].invalid(error.to_string()))?;
+        Ok(ClientVerifier { inner, trusted, is_mandatory })
     }
 
     /// Attributes a rustls error to the certificate file or the key file.

@@ -11,6 +11,7 @@ mod certificate;
 mod credentials;
 mod handshake;
 mod stream;
+mod verifier;
 
 use std::cell::{Cell, RefCell};
 use std::io;
