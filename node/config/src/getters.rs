@@ -62,6 +62,11 @@ getters! {
     timeout -> Option<Duration> = number("timeout") => seconds;
     /// `None` for no limit.
     authentication_timeout -> Option<Duration> = number("authentication-timeout") => seconds;
+    unixsocket -> Option<&Path> = text("unixsocket") => path;
+    unixsocketperm -> Option<u32> = number("unixsocketperm") => |n| (n > 0).then_some(n as u32);
+    pidfile -> Option<&Path> = text("pidfile") => path;
+    /// Whether it is not `no`.
+    supervised -> bool = number("supervised") => |n| n != 3;
     protected_mode -> bool = flag("protected-mode");
     requirepass -> Option<&str> = text("requirepass") => non_empty;
     aclfile -> Option<&Path> = text("aclfile") => path;

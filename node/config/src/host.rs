@@ -33,6 +33,7 @@ const SEQUENTIAL_PORTS: [usize; 10] = [
 ];
 const CLIENT_PORTS: [usize; 2] = [index_of("port"), index_of("tls-port")];
 const DIR: usize = index_of("dir");
+const UNIX_SOCKET: usize = index_of("unixsocket");
 
 impl Config {
     /// Returns one configuration for each node of the process.
@@ -100,7 +101,8 @@ impl Config {
         }
         let dir: PathBuf = self.dir().join(format!("node-{}", node_index + 1));
         config.set_directory(&dir);
-        let per_node_indexes = SEQUENTIAL_PORTS.into_iter().chain([DIR]);
+        config.values[UNIX_SOCKET] = Value::Text(String::new());
+        let per_node_indexes = SEQUENTIAL_PORTS.into_iter().chain([DIR, UNIX_SOCKET]);
         config.file_values =
             per_node_indexes.map(|index| (index, self.values[index].clone())).collect();
         config

@@ -111,6 +111,7 @@ fn flags(session: &Session, context: &LineContext<'_>) -> String {
         ('d', context.watches.watch_status(session.id).is_some_and(|status| status.is_changed)),
         ('c', session.transport.close_state() == CloseState::AfterReply),
         ('A', session.transport.close_state() == CloseState::Now),
+        ('U', session.endpoint.peer.port() == 0),
         ('r', session.options.readonly.get()),
         ('e', session.options.no_evict.get()),
         ('T', session.options.no_touch.get()),

@@ -88,7 +88,7 @@ mod unauthenticated;
 pub mod users;
 
 pub use self::clients::Clients;
-pub use self::connection::{ListenError, Listener, Listeners};
+pub use self::connection::{ListenError, Listener, Listeners, UnixSocket};
 pub use self::cross_slot::CrossSlotStats;
 pub use self::forwarder::{Forwarder, ForwardingStats};
 pub use self::gateway::{Gateway, GatewayConfig, GatewayParts, ReplicaParts};

@@ -27,6 +27,8 @@ pub enum StartError {
     /// A client listener could not be bound.
     #[error(transparent)]
     Listen(#[from] ListenError),
+    #[error("unixsocket {path}: cannot listen: {source}", path = path.display())]
+    UnixSocket { path: PathBuf, source: io::Error },
     /// The configured ACL users are invalid.
     #[error(transparent)]
     Users(#[from] AclConfigError),

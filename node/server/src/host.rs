@@ -13,6 +13,7 @@
 //! with all its nodes.
 
 mod nodes;
+mod service_manager;
 
 use std::io;
 use std::rc::Rc;
@@ -29,10 +30,11 @@ use quoris_env::event_log::EventLogWriter;
 use quoris_env::{Clock, Entropy as _, Env, Exit, Offload, Tcp, spawn_thread, sync_on_threads};
 use quoris_gateway::Ports;
 use quoris_gateway::process::Process;
-use quoris_shard::ENGINE_VERSION;
+use quoris_shard::{ENGINE_VERSION, Shard};
 use quoris_storage::{Compaction, DataDir, Disk, DiskMeta, Meta, RealDisk, disk, open_meta};
 
 use self::nodes::Supervisor;
+use self::service_manager::ServiceManager;
 use crate::descriptors::DescriptorBudget;
 use crate::logging::Logging;
 use crate::process::{Arena, SystemProcess};
@@ -46,6 +48,7 @@ use crate::{Node, ProcessState, StartError, SystemClock, SystemEntropy, permissi
 pub fn run(mut config: Config, logging: &Logging) -> anyhow::Result<Exit> {
     let descriptors = DescriptorBudget::reserve(&config)?;
     descriptors.limit_maxclients(&mut config);
+    let manager = Rc::new(ServiceManager::new(&config));
     let configs = config.into_node_configs()?;
     if configs.len() > 1 {
         check_persistence(&configs)?;
@@ -60,15 +63,16 @@ pub fn run(mut config: Config, logging: &Logging) -> anyhow::Result<Exit> {
     let result = if let [config] = &configs[..] {
         let process = SystemProcess::for_node(logging.clone(), Arena::create(), 1, descriptors);
         // One future for all starts, so that a signal between two of them is not lost.
-        let signal = shutdown_signal().shared();
+        let signal = shutdown_signal(Rc::clone(&manager)).shared();
         run_node(
             config,
             (process, &registry, None),
             (std::future::pending, || signal.clone()),
-            || {},
+            || manager.write_pidfile(),
+            || manager.notify_ready(),
         )
     } else {
-        Supervisor::run(configs, logging, &registry, descriptors)
+        Supervisor::run(configs, logging, &registry, descriptors, manager)
     };
     // Flush the last log records, which give the reason for the exit.
     exporter.into_iter().for_each(telemetry::ExporterHandle::shutdown);
@@ -150,13 +154,14 @@ fn start_admin_server(
 
 /// Runs a node on the calling thread, restarting it whenever it exits with `Exit::Restart`.
 ///
-/// Calls `on_ready` after each start. The node prepares to stop when the future returned by
-/// `stop_planned` completes, and shuts down when that of `stop` does.
+/// Calls `on_ready` after each start, and then `on_loaded`. The node prepares to stop when the future
+/// returned by `stop_planned` completes, and shuts down when that of `stop` does.
 fn run_node<P: Future<Output = ()> + 'static, S: Future<Output = ()> + 'static>(
     config: &Config,
     (process, registry, multiplexer): (SystemProcess, &NodeRegistry, Option<Multiplexer>),
     (stop_planned, stop): (impl Fn() -> P, impl Fn() -> S),
     on_ready: impl Fn(),
+    on_loaded: impl Fn(),
 ) -> anyhow::Result<Exit> {
     // The nodes of a process get here together, so their heartbeats can share packets.
     quoris_env::set_tick_origin(tokio::time::Instant::now());
@@ -209,7 +214,14 @@ fn run_node<P: Future<Output = ()> + 'static, S: Future<Output = ()> + 'static>(
                 }
                 node_server.stop(Exit::Shutdown);
             });
-            let exit = node.run().await;
+            let mut running = std::pin::pin!(node.run());
+            let exit = tokio::select! {
+                exit = &mut running => exit,
+                () = wait_until_loaded(&server.shard) => {
+                    on_loaded();
+                    running.await
+                }
+            };
             stop_task.abort();
             admin_task.abort();
             if exit != Exit::Restart {
@@ -219,6 +231,17 @@ fn run_node<P: Future<Output = ()> + 'static, S: Future<Output = ()> + 'static>(
             config.clone_from(&server.gateway.config.borrow());
         }
     })
+}
+
+/// Does not wait for a log replay that needs a quorum, because hosts may be started one at a time.
+async fn wait_until_loaded(shard: &Shard) {
+    loop {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+        let is_out_of_service = shard.cluster().membership.membership_error().is_some();
+        if shard.has_followers() || is_out_of_service || !shard.loading().rejects_commands() {
+            return;
+        }
+    }
 }
 
 async fn wait_for_space(env: &Env<Tcp>) {
@@ -251,7 +274,7 @@ fn open_env(config: &Config, capacity_bytes: u64) -> Result<Env<Tcp>, StartError
 }
 
 /// Completes on SIGTERM or SIGINT.
-async fn shutdown_signal() {
+async fn shutdown_signal(manager: Rc<ServiceManager>) {
     use tokio::signal::unix::{SignalKind, signal};
     let install_handlers = || -> io::Result<_> {
         Ok((signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?))
@@ -263,4 +286,5 @@ async fn shutdown_signal() {
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
     }
+    manager.notify_stopping();
 }

@@ -7,9 +7,9 @@
 //!
 //! The `tracing` subscriber is process-wide, so only the binary installs it.
 
+mod file;
 mod forward;
 
-use std::fs::OpenOptions;
 use std::io;
 use std::path::PathBuf;
 
@@ -22,6 +22,7 @@ use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::{Layer as _, Registry, fmt, reload};
 
+use self::file::LogFile;
 use self::forward::ForwardLayer;
 
 /// The `tracing` target prefix of the Quoris crates.
@@ -123,11 +124,8 @@ fn open_writer(config: &Config) -> Result<(NonBlocking, WorkerGuard), LoggingErr
     let Some(path) = config.logfile() else {
         return Ok(tracing_appender::non_blocking(io::stdout()));
     };
-    let file = OpenOptions::new()
-        .create(true)
-        .append(true)
-        .open(path)
-        .map_err(|source| LoggingError::Open { path: path.into(), source })?;
+    let file =
+        LogFile::open(path).map_err(|source| LoggingError::Open { path: path.into(), source })?;
     Ok(tracing_appender::non_blocking(file))
 }
 

@@ -22,6 +22,7 @@ static ALLOCATOR: allocator::Allocator = allocator::Allocator;
 fn main() -> ExitCode {
     allocator::release_address_space_if_limited();
     allocator::limit_libc_arenas();
+    ignore_hangup();
     abort_on_panic();
     install_panic_isolation_hook();
     // Everything the process creates holds data or secrets.
@@ -35,6 +36,13 @@ fn main() -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+/// Like Redis, the server survives the SIGHUP of a closed terminal or a log rotation script.
+#[expect(unsafe_code, reason = "the standard library cannot ignore a signal")]
+fn ignore_hangup() {
+    // SAFETY: no handler is installed, so no code runs in signal context.
+    unsafe { libc::signal(libc::SIGHUP, libc::SIG_IGN) };
 }
 
 /// Makes debug builds behave like release builds, in which a panic ends the process.

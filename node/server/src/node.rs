@@ -27,7 +27,7 @@ use quoris_engine::Seeds;
 use quoris_env::event_log::Event;
 use quoris_env::{Env, Exit, StopHandle, ThreadSpawner, Transport};
 use quoris_gateway::users::{AclTable, load_configured};
-use quoris_gateway::{Listeners, Ports, Tls};
+use quoris_gateway::{Listener, Listeners, Ports, Tls, UnixSocket};
 use quoris_shard::{
     ApplyMonitor, ImportError, LazyFree, Loading, PendingSettings, RedisFiles, Shard, ShardMachine,
     ShardMigrationHandler, bytes_on_disk, empty_engine, import_redis_data,
@@ -73,9 +73,10 @@ impl Node {
         let bind_addrs = bind_addresses(&config).map_err(StartError::Bind)?;
         let tls = or_previous(Tls::start(&config, env).map(Rc::new), &mut process.files.tls)?;
         let listeners = Listeners::new(&env.transport);
-        let (mut bound_listeners, ports) =
+        let (bound_listeners, ports) =
             listeners.bind(&bind_addrs, Ports::from_config(&config)).await?;
         let addresses: Vec<_> = bound_listeners.iter().map(|listener| listener.address).collect();
+        let mut unopened = Some((bound_listeners, bind_unix_socket(&config).await?));
 
         let options = cluster_options(&config, ports);
         let stop = StopHandle::default();
@@ -143,16 +144,10 @@ impl Node {
         let accept_while_loading =
             server.shard.loading().begin(bytes_on_disk(&*env.disk, &dir, &redis_files));
         if accept_while_loading {
-            server.accept(std::mem::take(&mut bound_listeners));
+            accept_clients(&server, unopened.take(), &mut tasks);
         }
-        let group = match start_shard(
-            &server,
-            service.outcome_callback(),
-            &group_env,
-            env.limits.log,
-        )
-        .await
-        {
+        let on_outcome = service.outcome_callback();
+        let group = match start_shard(&server, on_outcome, &group_env, env.limits.log).await {
             Ok(group) => group,
             Err(error) => {
                 tasks.shutdown().await;
@@ -172,7 +167,7 @@ impl Node {
         shard.spawn_tasks(&mut tasks);
         service.spawn_tasks(&mut tasks);
         server.start_background_tasks(&mut tasks);
-        server.accept(bound_listeners);
+        accept_clients(&server, unopened, &mut tasks);
         server.event_log.open();
         warn_of_lost_writes(env);
         server.event_log.record(Event::Started { version: env!("CARGO_PKG_VERSION").to_owned() });
@@ -269,6 +264,27 @@ fn or_previous<T: Clone, E: Display>(
             Ok(value)
         }
         (Err(error), None) => Err(error),
+    }
+}
+
+async fn bind_unix_socket(config: &Config) -> Result<Option<UnixSocket>, StartError> {
+    let Some(path) = config.unixsocket().map(|path| config.dir().join(path)) else {
+        return Ok(None);
+    };
+    let socket = UnixSocket::bind(&path, config.unixsocketperm()).await;
+    socket.map(Some).map_err(|source| StartError::UnixSocket { path, source })
+}
+
+/// Starts accepting clients. `unopened` is `None` if that has happened before.
+fn accept_clients(
+    server: &Server,
+    unopened: Option<(Vec<Listener>, Option<UnixSocket>)>,
+    tasks: &mut JoinSet<()>,
+) {
+    let Some((listeners, socket)) = unopened else { return };
+    server.accept(listeners);
+    if let Some(socket) = socket {
+        tasks.spawn_local(socket.run(Rc::clone(&server.gateway)));
     }
 }
 

@@ -33,7 +33,7 @@ const DATA_DIR_ENTRIES: [&str; 13] = [
     "topology.watermark",
 ];
 
-/// Removes group and world access from the node's data, archive and log file. Failures are logged.
+/// Removes group and world access from the node's data and archive. Failures are logged.
 pub(crate) fn restrict_existing(config: &Config) {
     let archive = config.archive_dir();
     restrict_directory(config.dir(), |path, name| {
@@ -46,12 +46,6 @@ pub(crate) fn restrict_existing(config: &Config) {
     });
     if let Some(archive) = archive {
         restrict_directory(archive, |_, name| Timeline::parse(name).is_some());
-    }
-    if let Some(path) = config.logfile()
-        && let Ok(metadata) = fs::symlink_metadata(path)
-        && metadata.is_file()
-    {
-        restrict_entry(path, &metadata);
     }
 }
 

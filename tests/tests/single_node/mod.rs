@@ -30,6 +30,7 @@ mod replicas;
 mod script_introspection;
 mod script_safety;
 mod secrets;
+mod service;
 mod settings;
 mod stream_snapshots;
 mod tools;

@@ -46,7 +46,7 @@ fn new_and_existing_files_are_private() {
     assert_eq!(all_exposed(), [] as [PathBuf; 0]);
 
     node.kill();
-    run("chmod", &["-R", "go+rX", data.to_str().unwrap(), archive_dir, logfile], "").success();
+    run("chmod", &["-R", "go+rX", data.to_str().unwrap(), archive_dir], "").success();
     node.restart();
     assert_eq!(all_exposed(), [] as [PathBuf; 0]);
 }

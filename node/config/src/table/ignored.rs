@@ -259,10 +259,6 @@ const DIRECTIVES: &[Directive] = &[
         .immutable()
         .ignored(ONE_THREAD),
     flag("daemonize", false, "Run as a daemon.").immutable().ignored(SUPERVISOR),
-    choice("supervised", &["upstart", "systemd", "auto", "no"], "no", "Service manager to notify.")
-        .immutable()
-        .ignored(SUPERVISOR),
-    text("pidfile", "", "Path of the PID file.").immutable().ignored(SUPERVISOR),
     text("server_cpulist", "", "CPU affinity of the server threads.").immutable().ignored(PROCESS),
     text("bio_cpulist", "", "CPU affinity of background I/O threads.").immutable().ignored(PROCESS),
     text("aof_rewrite_cpulist", "", "CPU affinity of AOF rewrites.").immutable().ignored(PROCESS),
@@ -488,7 +484,9 @@ const DIRECTIVES: &[Directive] = &[
     text("rdma-bind", "", "Addresses to listen on for RDMA.").ignored(TCP),
     integer("rdma-completion-vector", (-1, 1024), -1, "RDMA completion vector.").ignored(TCP),
     integer("rdma-rx-size", I32, 1 << 20, "RDMA receive buffer size.").ignored(TCP),
-    text("unixsocketgroup", "", "Group of the Unix socket file.").immutable().ignored(TCP),
+    text("unixsocketgroup", "", "Group of the Unix socket file.")
+        .immutable()
+        .ignored("set the group and the setgid bit of its directory instead"),
     integer("tls-auto-reload-interval", I32, 0, "Seconds between checks for changed certificates.")
         .ignored("certificate files are checked every second"),
     // Removed from Redis, but still found in configuration files.

@@ -119,12 +119,21 @@ const DIRECTIVES: &[Directive] = &[
          local connections.",
     )
     .immutable(),
-    text("unixsocket", "", "Path of a Unix domain socket.")
-        .immutable()
-        .rejected("Unix domain sockets are not supported, use port"),
-    special("unixsocketperm", Kind::Octal { max: 0o777, default: 0 }, "File mode of the Unix domain socket.")
-        .immutable()
-        .ignored("Unix domain sockets are not supported"),
+    text(
+        "unixsocket",
+        "",
+        "Unix domain socket of the process's first node, relative to `dir`. It behaves like \
+         `standalone-port` if that is set, and otherwise like `port`.",
+    )
+    .immutable()
+    .node_local(),
+    special(
+        "unixsocketperm",
+        Kind::Octal { max: 0o777, default: 0 },
+        "File mode of the Unix domain socket; 0 admits only the node's user.",
+    )
+    .immutable()
+    .node_local(),
     text(
         "aclfile",
         "",

@@ -17,6 +17,18 @@ const I64: (i64, i64) = (0, i64::MAX);
 const DIRECTIVES: &[Directive] = &[
     choice("loglevel", LogLevel::KEYWORDS, "notice", "Log verbosity."),
     text("logfile", "", "File to append log messages to; empty for standard output.").immutable(),
+    text("pidfile", "", "File that holds the process ID while the server runs, relative to `dir`.")
+        .immutable()
+        .node_local(),
+    choice(
+        "supervised",
+        &["upstart", "systemd", "auto", "no"],
+        "no",
+        "With any value but `no`, the process reports readiness to systemd if `NOTIFY_SOCKET` is \
+         set. Upstart is not supported.",
+    )
+    .immutable()
+    .node_local(),
     choice(
         "log-format",
         LogFormat::KEYWORDS,

@@ -20,7 +20,7 @@ use crate::socket::{ListenerKind, Socket, descriptor, keep_alive, local_address,
 use crate::unauthenticated::{CloseHandle, UnauthenticatedGuard};
 
 /// Delay after a failed `accept`, for example when file descriptors are exhausted.
-const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(20);
+pub(super) const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// The accept loop of one bound address.
 pub(crate) struct Acceptor<T: Transport> {
@@ -139,19 +139,29 @@ impl Gateway {
     /// Serves an in-memory connection that another part of the process relays for a client at
     /// `peer`.
     pub fn serve_in_memory(self: &Rc<Self>, stream: DuplexStream, peer: SocketAddr) {
-        if count_connection(self) {
-            return reject(self, stream, node_error::MAX_CLIENTS);
-        }
-        let local = SocketAddr::new(peer.ip(), self.ports.get().main());
-        let endpoint = Endpoint { peer, local, descriptor: -1, is_encrypted: false };
-        let kind = ListenerKind::Cluster;
-        start_session(
-            self,
-            stream,
-            ConnectionInfo { endpoint, kind, common_name: None, guard: None },
-        );
-        evict_unauthenticated(self);
+        serve_local(self, stream, peer, -1, ListenerKind::Cluster);
     }
+}
+
+/// Serves a connection that does not use TCP.
+pub(super) fn serve_local(
+    gateway: &Rc<Gateway>,
+    stream: impl Socket + 'static,
+    peer: SocketAddr,
+    descriptor: i32,
+    kind: ListenerKind,
+) {
+    if count_connection(gateway) {
+        return reject(gateway, stream, node_error::MAX_CLIENTS);
+    }
+    let local = SocketAddr::new(peer.ip(), gateway.ports.get().main());
+    let endpoint = Endpoint { peer, local, descriptor, is_encrypted: false };
+    start_session(
+        gateway,
+        stream,
+        ConnectionInfo { endpoint, kind, common_name: None, guard: None },
+    );
+    evict_unauthenticated(gateway);
 }
 
 /// Evicts unauthenticated connections that exceed the free slots. Returns whether there were any.

@@ -28,6 +28,7 @@ pub struct ListenError {
 pub struct Listener {
     /// The address with the port that was actually bound.
     pub address: SocketAddr,
+    directive: &'static str,
     accept: Box<dyn FnOnce(Rc<Gateway>) -> LocalBoxFuture<'static, ()>>,
 }
 
@@ -67,7 +68,10 @@ impl Listeners {
     /// Starts accepting connections on `listeners`.
     pub fn accept(&self, gateway: &Rc<Gateway>, listeners: Vec<Listener>) {
         let mut accept_tasks = self.accept_tasks.borrow_mut();
-        for listener in listeners {
+        let config = gateway.config.borrow();
+        // As in Redis, this combination means no TCP. The free port then only identifies the node.
+        let has_port = config.port() != 0 || config.unixsocket().is_none();
+        for listener in listeners.into_iter().filter(|it| has_port || it.directive != "port") {
             accept_tasks.spawn_local((listener.accept)(Rc::clone(gateway)));
         }
     }
@@ -119,6 +123,7 @@ async fn bind_port<T: Transport>(
         match listen(transport, address, port, (kind, is_encrypted)).await {
             Ok(listener) => listeners.push(Listener {
                 address: listener.address,
+                directive,
                 accept: Box::new(|gateway| Box::pin(listener.run(gateway))),
             }),
             Err(_) if is_optional => {}

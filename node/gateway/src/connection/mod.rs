@@ -11,6 +11,7 @@
 
 mod accept;
 mod listeners;
+mod unix_socket;
 
 use std::future::poll_fn;
 use std::io;
@@ -22,6 +23,7 @@ use tokio::io::ReadBuf;
 use tokio::time::Instant;
 
 pub use self::listeners::{ListenError, Listener, Listeners};
+pub use self::unix_socket::UnixSocket;
 use crate::dispatch::{Progress, process_input};
 use crate::gateway::Gateway;
 use crate::session::{CloseState, ConnectionState, READ_BUFFER_BYTES, Session, Status};

@@ -1,5 +1,6 @@
 //! The supervisor of a multi-node host: runs each node on its own thread and restarts failed nodes.
 
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::service_manager::ServiceManager;
 use super::{run_node, shutdown_signal};
 use crate::descriptors::DescriptorBudget;
 use crate::logging::Logging;
@@ -35,6 +37,7 @@ pub(super) struct Supervisor {
     registry: NodeRegistry,
     descriptors: DescriptorBudget,
     multiplexer: Multiplexer,
+    manager: Rc<ServiceManager>,
     /// Events are paired with the index of their node in `nodes`.
     event_sender: UnboundedSender<(usize, NodeEvent)>,
     events: UnboundedReceiver<(usize, NodeEvent)>,
@@ -60,7 +63,9 @@ enum StopRequest {
 
 enum NodeState {
     Starting,
-    Running,
+    Running {
+        is_loaded: bool,
+    },
     /// The node shut down on request.
     Stopped,
     /// The node failed and will be restarted, unless the process exits first.
@@ -70,6 +75,7 @@ enum NodeState {
 /// A lifecycle event of a node, sent to the supervisor.
 enum NodeEvent {
     Ready,
+    Loaded,
     Exited(anyhow::Result<Exit>),
     /// The restart backoff has elapsed.
     RestartDue,
@@ -82,6 +88,7 @@ impl Supervisor {
         logging: &Logging,
         registry: &NodeRegistry,
         descriptors: DescriptorBudget,
+        manager: Rc<ServiceManager>,
     ) -> anyhow::Result<Exit> {
         let (event_sender, events) = unbounded_channel();
         let nodes = configs.into_iter().map(|config| SupervisedNode {
@@ -98,17 +105,35 @@ impl Supervisor {
         let (nodes, logging, registry) = (nodes.collect(), logging.clone(), registry.clone());
         let spawner: ThreadSpawner = Arc::new(spawn_thread);
         let multiplexer = Multiplexer::start(&spawner).context("start the bus threads")?;
-        let supervisor =
-            Supervisor { nodes, logging, registry, descriptors, multiplexer, event_sender, events };
+        let supervisor = Supervisor {
+            nodes,
+            logging,
+            registry,
+            descriptors,
+            multiplexer,
+            manager,
+            event_sender,
+            events,
+        };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         runtime.context("start the runtime")?.block_on(supervisor.supervise())
     }
 
     async fn supervise(mut self) -> anyhow::Result<Exit> {
         (0..self.nodes.len()).for_each(|index| self.start_node(index));
-        let signal = shutdown_signal();
+        let signal = shutdown_signal(Rc::clone(&self.manager));
         tokio::pin!(signal);
-        while self.any_node(|state| matches!(state, NodeState::Starting | NodeState::Running)) {
+        let mut has_notified = false;
+        while self
+            .any_node(|state| matches!(state, NodeState::Starting | NodeState::Running { .. }))
+        {
+            let is_starting = |state: &_| {
+                matches!(state, NodeState::Starting | NodeState::Running { is_loaded: false })
+            };
+            if !has_notified && !self.any_node(is_starting) {
+                has_notified = true;
+                self.manager.notify_ready();
+            }
             tokio::select! {
                 () = &mut signal => {
                     self.stop_all().await;
@@ -137,13 +162,13 @@ impl Supervisor {
         for index in 0..self.nodes.len() {
             self.nodes[index].stop.send_replace(StopRequest::Now);
             let deadline = Instant::now() + STOP_STAGGER;
-            while matches!(self.nodes[index].state, NodeState::Running)
+            while matches!(self.nodes[index].state, NodeState::Running { .. })
                 && let Ok((index, event)) = timeout_at(deadline, next_event(&mut self.events)).await
             {
                 self.handle_event(index, event);
             }
         }
-        while self.any_node(|state| matches!(state, NodeState::Running)) {
+        while self.any_node(|state| matches!(state, NodeState::Running { .. })) {
             let (index, event) = next_event(&mut self.events).await;
             self.handle_event(index, event);
         }
@@ -172,9 +197,13 @@ impl Supervisor {
             // The receiver is gone while the process exits.
             let send_event = |event| drop(event_sender.send((index, event)));
             let stop = (|| wait_for(StopRequest::Planned), || wait_for(StopRequest::Now));
-            let result = run_node(&config, (process, &registry, multiplexer), stop, || {
-                send_event(NodeEvent::Ready)
-            });
+            let result = run_node(
+                &config,
+                (process, &registry, multiplexer),
+                stop,
+                || send_event(NodeEvent::Ready),
+                || send_event(NodeEvent::Loaded),
+            );
             send_event(NodeEvent::Exited(result));
         };
         if let Err(error) = thread.stack_size(STACK_BYTES).spawn(run) {
@@ -189,8 +218,10 @@ impl Supervisor {
         self.nodes[index].state = match event {
             NodeEvent::Ready => {
                 self.nodes[index].restart_backoff.reset();
-                NodeState::Running
+                self.manager.write_pidfile();
+                NodeState::Running { is_loaded: false }
             }
+            NodeEvent::Loaded => NodeState::Running { is_loaded: true },
             NodeEvent::Exited(Ok(Exit::Shutdown | Exit::Restart)) => {
                 tracing::info!(port, "node stopped");
                 NodeState::Stopped

@@ -54,7 +54,7 @@ fields! { SERVER:
     "atomicvar_api" => |_| "c11-builtin",
     "gcc_version" => |_| "0.0.0",
     "process_id" => |cx| cx.process.id(),
-    "process_supervised" => |_| "no",
+    "process_supervised" => |cx| if cx.config.supervised() { "systemd" } else { "no" },
     "run_id" => |cx| cx.server.identity.node_id.clone(),
     "tcp_port" => |cx| {
         let ports = cx.gateway.ports.get();
