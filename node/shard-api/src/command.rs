@@ -1,7 +1,7 @@
 //! The properties of commands that both the frontend and the shard need.
 
-use quoris_engine::commands::read_only_variant;
 use quoris_engine::commands::streams::blocking_reads;
+use quoris_engine::commands::{FAMILIES, read_only_variant};
 use quoris_engine::growth::MemoryGrowth;
 use quoris_engine::scripting::ReadOnlyReason;
 use quoris_engine::spec::{BeginSearch, FindKeys, Flags, Group, KeyAccess, Spec};
@@ -49,6 +49,10 @@ pub struct CommandInfo {
     pub read_variant: Option<&'static Command>,
     /// It may run Lua, so a batch that contains it is executed before it is proposed.
     pub uses_interpreter: bool,
+    /// It is a read that must not be logged, not even as part of a forwarded request: either the
+    /// engine's command table lacks it, so that no replica could apply it, or its cost is not
+    /// bounded by the keys that it names.
+    pub is_leader_only_read: bool,
     /// It is a node command whose reply or effect depends on the stored data.
     pub observes_data: bool,
     /// It can allocate much more than the size of its request, so its log entry needs a memory
@@ -77,6 +81,7 @@ impl CommandInfo {
             keys: key_positions(spec),
             read_variant,
             uses_interpreter: read_variant.is_some() || matches!(command.run, Run::Script(_)),
+            is_leader_only_read: is_leader_only_read(command, container),
             observes_data: observes_data(container, spec.name),
             needs_budget: !matches!(spec.growth, MemoryGrowth::Proportional),
             is_cheap: spec.flags.has(Flags::FAST) || is_data_command && spec.complexity == "O(1)",
@@ -131,6 +136,14 @@ impl CommandInfo {
     pub fn has(&self, flag: Flags) -> bool {
         self.command.spec.flags.has(flag)
     }
+}
+
+fn is_leader_only_read(command: &Command, container: Option<&str>) -> bool {
+    let (spec, top_level) = (&command.spec, container.unwrap_or(command.spec.name));
+    let is_in_engine = || FAMILIES.iter().copied().flatten().any(|it| it.spec.name == top_level);
+    let names_keys = spec.key_specs.iter().flatten().any(|keys| keys.access != KeyAccess::NOT_KEY);
+    let is_bounded = names_keys || spec.flags.has(Flags::FAST);
+    matches!(command.run, Run::Read(_)) && !(is_bounded && is_in_engine())
 }
 
 /// See [`CommandInfo::observes_data`]. `INFO` must answer without a quorum, so it reports the

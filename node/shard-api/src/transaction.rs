@@ -26,6 +26,8 @@ pub struct Transaction {
     pub needs_budget: bool,
     /// A queued command uses the Lua interpreter.
     pub has_scripts: bool,
+    /// See [`CommandInfo::is_leader_only_read`](crate::CommandInfo::is_leader_only_read).
+    pub has_leader_only_read: bool,
     is_aborted: bool,
     writes: bool,
     reads: bool,

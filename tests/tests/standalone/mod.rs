@@ -1,7 +1,9 @@
 //! End-to-end tests of the standalone port.
 
 mod colocation;
+mod command_matrix;
 mod commands;
+mod containment;
 mod copies;
 mod exactly_once;
 mod frameworks;

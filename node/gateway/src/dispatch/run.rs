@@ -169,8 +169,10 @@ impl<'a> Runner<'a> {
         if self.gateway.parked.is_paused(writes, entry.pauses_as_write && variant.is_none()) {
             return StepResult::ParkAndRetry(ConnectionState::Paused);
         }
-        if self.has_joined_batch && variant.is_some() {
-            // The script needs no entry, so it runs after the batch.
+        if self.has_joined_batch
+            && (variant.is_some() || entry.is_leader_only_read && self.session.proxy().is_some())
+        {
+            // The command needs no entry, so it runs after the batch. This ends a forwarded request.
             return StepResult::ParkAndRetry(ConnectionState::Batch);
         }
         if !writes && let Some(reason) = self.admit_read(entry, &args) {

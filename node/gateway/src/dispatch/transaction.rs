@@ -122,6 +122,7 @@ impl Runner<'_> {
             transaction.push(&request, kind);
         }
         transaction.has_scripts |= entry.uses_interpreter;
+        transaction.has_leader_only_read |= entry.is_leader_only_read;
         transaction.pauses_as_write |= pauses_as_write;
         transaction.is_denyoom |= kind == ItemKind::Write && entry.has(Flags::DENYOOM);
         transaction.needs_budget |= kind == ItemKind::Write && entry.needs_budget;
@@ -236,6 +237,13 @@ impl Runner<'_> {
             other => other,
         };
         let decision = match decision {
+            RouteDecision::Execute
+                if self.has_joined_batch
+                    && transaction.has_leader_only_read
+                    && self.session.proxy().is_some() =>
+            {
+                RouteDecision::Wait(ConnectionState::Batch)
+            }
             RouteDecision::Execute if !writes => self.check_transaction_expiry(transaction),
             RouteDecision::Execute if transaction.has_scripts => self.admit_script(),
             other => other,

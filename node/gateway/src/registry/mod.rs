@@ -47,8 +47,8 @@ impl MultiRole {
     }
 }
 
-/// The access type of a command that is eligible for the fast path: it is not a script, never
-/// blocks, and exists in every engine version.
+/// The access type of a command that is eligible for the fast path: it is not a script, may be
+/// logged, never blocks, and exists in every engine version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DirectAccess {
     Read,
@@ -58,6 +58,7 @@ pub(crate) enum DirectAccess {
 impl DirectAccess {
     fn for_command(info: &CommandInfo) -> Option<DirectAccess> {
         let is_special = info.read_variant.is_some()
+            || info.is_leader_only_read
             || info.has(Flags::BLOCKING)
             || info.command.spec.min_engine_version > 0;
         match info.command.run {

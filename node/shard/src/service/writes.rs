@@ -43,7 +43,8 @@ impl<F: Frontend> Writes<F::Client> for Service<F> {
     fn submit(&self, client: &Rc<F::Client>, request: &Request<'_>, is_write: bool) {
         let command = self.command(request.command_index);
         let mut open_batch = self.open_batch.borrow_mut();
-        open_batch.has_scripts |= command.uses_interpreter;
+        open_batch.has_scripts |= command.uses_interpreter
+            || !is_write && command.is_leader_only_read && client.forwarded_request().is_some();
         let first_item = open_batch.items.len();
         open_batch.push(client, request, if is_write { ItemKind::Write } else { ItemKind::Read });
         drop(open_batch);
@@ -63,7 +64,8 @@ impl<F: Frontend> Writes<F::Client> for Service<F> {
         rejection_for: &dyn Fn(&Request<'_>) -> Option<CommandError>,
     ) {
         let mut open_batch = self.open_batch.borrow_mut();
-        open_batch.has_scripts |= transaction.has_scripts;
+        open_batch.has_scripts |= transaction.has_scripts
+            || transaction.has_leader_only_read && client.forwarded_request().is_some();
         let first_item = open_batch.items.len();
         open_batch.push_transaction(client, transaction, exec, rejection_for);
         drop(open_batch);

@@ -15,7 +15,9 @@
 //!
 //! The commands of a [forwarded request](quoris_engine::sessions) follow its marker. Every replica
 //! must be able to answer them, so its reads are logged too, unless they follow its last write or
-//! transaction and can simply be repeated.
+//! transaction and can simply be repeated. A forwarded read that
+//! [must not be logged](quoris_shard_api::CommandInfo::is_leader_only_read) is treated as a script,
+//! so the entry holds its reply instead.
 //!
 //! A batch with scripts is [executed](super::scripts) first, and its entry holds the writes
 //! that were recorded then instead of the payload. If they are large, the batch is committed and
@@ -118,7 +120,7 @@ pub(crate) struct Batch<C, S> {
     pub(crate) memory_budget: Option<u64>,
     /// Internal commands of the payload, each with the index of the item that it precedes.
     pub(crate) internal_commands: Vec<(u32, Item)>,
-    /// Whether an item uses the Lua interpreter.
+    /// Whether an item uses the Lua interpreter, or is a forwarded read that must not be logged.
     pub(crate) has_scripts: bool,
     /// The results of a batch with scripts, once it has been executed.
     pub(crate) execution: Option<Execution<S>>,
