@@ -240,6 +240,10 @@ impl Plan {
         let mut unskippable = None;
         for Survivor { address, status } in survivors {
             let Some(command) = &status.poison else { continue };
+            if command.needs_other_release() {
+                unskippable = Some(format!("{address} is in safe mode: {command}"));
+                continue;
+            }
             let mut replicas = survivors.iter().filter(|other| other.status.shard == status.shard);
             let is_skipped =
                 |it: &Survivor| it.status.topology.skipped_commands().contains(command);

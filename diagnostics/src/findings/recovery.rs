@@ -19,6 +19,13 @@ pub fn check(status: &ClusterStatus) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (member, health) in nodes() {
         let Some(poison) = &health.poison else { continue };
+        if poison.needs_other_release() {
+            findings.push(Finding::degraded(
+                format!("{} is in safe mode: {poison}", member.address),
+                "It serves no data until it runs a release that can apply the entry.",
+            ));
+            continue;
+        }
         let finding = Finding::degraded(
             format!("{} is in safe mode: {poison} crashes it", member.address),
             "It serves no data. Restart the other replicas of its shard until they stay up, then \

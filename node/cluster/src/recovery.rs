@@ -165,6 +165,9 @@ impl Cluster {
         if self.view.topology().skipped_commands().contains(&command) {
             return Ok(());
         }
+        if command.needs_other_release() {
+            return Err(RecoveryError::Rejected(command.to_string()));
+        }
         if self.membership.poison().as_ref() != Some(&command) {
             return Err(RecoveryError::Rejected(format!("this node has not stopped at {command}")));
         }

@@ -50,10 +50,10 @@ pub trait StateMachine: 'static {
     /// Applies one batch. Entries without commands are passed to [`StateMachine::skip`] instead.
     fn apply(&mut self, entry: Committed<'_>);
 
-    /// Returns the reason why the machine cannot continue, if any. Checked after every entry;
-    /// `Some` stops the group before the effects of the entry become visible.
-    fn fatal_error(&self) -> Option<String> {
-        None
+    /// Whether the machine could not apply the last batch. The group then applies nothing more and
+    /// does not count that batch as applied, but still votes and stores entries.
+    fn is_halted(&self) -> bool {
+        false
     }
 
     /// Advances [`StateMachine::applied`] past an entry without commands: a no-op or a membership

@@ -285,6 +285,9 @@ impl MachineAdapter {
                 let payload = &batch.payload;
                 let committed = Committed { position, stamp: batch.stamp, tag, payload };
                 state.machine.borrow_mut().apply(committed);
+                if state.machine.borrow().is_halted() {
+                    return;
+                }
                 state
                     .log_size
                     .borrow_mut()
@@ -338,12 +341,12 @@ impl RaftStateMachine<TypeConfig> for MachineAdapter {
                 resumed.await;
             }
             // A panic ends the process of a node. In the simulation it must end only this group.
-            let reason = match catch_unwind(AssertUnwindSafe(|| self.apply_entry(entry))) {
-                Ok(()) => self.state.machine.borrow().fatal_error(),
-                Err(_) => Some("the state machine has panicked".to_owned()),
-            };
-            if let Some(reason) = reason {
-                return Err(self.fault.raise("apply the log", io::Error::other(reason)));
+            if catch_unwind(AssertUnwindSafe(|| self.apply_entry(entry))).is_err() {
+                let error = io::Error::other("the state machine has panicked");
+                return Err(self.fault.raise("apply the log", error));
+            }
+            if self.state.machine.borrow().is_halted() {
+                return std::future::pending().await;
             }
             if let Some(responder) = responder {
                 responder.send(());

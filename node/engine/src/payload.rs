@@ -42,16 +42,14 @@ impl EntryApplier<'_> {
     ///
     /// # Errors
     /// Fails at a command that this release cannot apply. Earlier commands may have run, so the
-    /// node must stop before it diverges.
-    ///
-    /// # Panics
-    /// Panics if the payload is not a sequence of complete RESP commands.
+    /// state must be discarded.
     pub fn run_payload(&mut self, payload: &[u8]) -> Result<usize, PayloadError> {
         self.run_payload_filtered(payload, |_, _| true)
     }
 
     /// Like [`EntryApplier::run_payload`], but first calls `should_run` with each command's byte
-    /// offset in the payload and its arguments.
+    /// offset in the payload and its arguments. Skipping a command that cannot be applied avoids
+    /// the error. Malformed RESP counts as one command without arguments that ends the payload.
     ///
     /// # Errors
     /// As [`EntryApplier::run_payload`].
@@ -105,13 +103,19 @@ impl<F: FnMut(usize, Args<'_>) -> bool> EntrySource for PayloadSource<'_, F> {
                     break self.next_command - 1;
                 }
             } else if let Some(marker) = self.reader.marker.take() {
-                return Some(match marker {
-                    Marker::Step(step) => step,
-                    Marker::Session(change) => Step::Session(self.session_change.insert(change)),
-                });
+                match marker {
+                    Marker::Step(step) => return Some(step),
+                    _ if !(self.should_run)(self.reader.last_start, self.reader.last_args()) => {}
+                    Marker::Session(change) => {
+                        return Some(Step::Session(self.session_change.insert(change)));
+                    }
+                    Marker::Invalid(error) => {
+                        self.error = Some(error);
+                        return None;
+                    }
+                }
             } else {
-                let has_more = self.reader.read_batch(entry.engine());
-                if !has_more.map_err(|error| self.error = Some(error)).ok()? {
+                if !self.reader.read_batch(entry.engine()) {
                     return None;
                 }
                 self.reader.prefetch(entry.engine());
@@ -144,8 +148,8 @@ impl<F: FnMut(usize, Args<'_>) -> bool> EntrySource for PayloadSource<'_, F> {
 /// Why a log entry cannot be applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PayloadError {
-    /// It has a command with this name, which a newer release has written.
-    UnknownCommand(String),
+    /// The command at this byte offset is unknown, malformed or not allowed in the log.
+    InvalidCommand { offset: usize, name: String },
     /// It has a script instead of the script's writes, as older builds wrote it.
     VerbatimScript,
 }
@@ -162,14 +166,19 @@ struct PayloadReader<'p> {
     /// Argument spans of the commands in `batch`.
     spans: Vec<Span>,
     batch: Vec<ParsedCommand>,
-    /// The transaction boundary, payload kind or session change that follows `batch`.
+    /// The transaction boundary, payload kind, session change or invalid command that follows
+    /// `batch`.
     marker: Option<Marker>,
+    /// The offset and the argument spans of the command that was parsed last.
+    last_start: usize,
+    last_spans: Vec<Span>,
 }
 
 enum Marker {
     /// The start or end of a transaction, or the kind of the payload.
     Step(Step<'static>),
     Session(SessionChange),
+    Invalid(PayloadError),
 }
 
 struct ParsedCommand {
@@ -193,6 +202,8 @@ impl<'p> PayloadReader<'p> {
             spans: Vec::new(),
             batch: Vec::new(),
             marker: None,
+            last_start: 0,
+            last_spans: Vec::new(),
         }
     }
 
@@ -202,11 +213,15 @@ impl<'p> PayloadReader<'p> {
             .with_prepared_key(parsed_command.prepared)
     }
 
+    fn last_args(&self) -> Args<'_> {
+        Args::new(&self.payload[self.last_start..], &self.last_spans)
+    }
+
     /// Parses the next batch of commands. Returns false at the end of the payload.
-    fn read_batch(&mut self, engine: &Engine) -> Result<bool, PayloadError> {
+    fn read_batch(&mut self, engine: &Engine) -> bool {
         let mut parser = RequestParser::default();
         let limits = Limits { bulk_bytes_max: u32::MAX, ..Limits::default() };
-        let (mut spans, mut unquoted) = (Vec::new(), Vec::new());
+        let (mut spans, mut unquoted) = (core::mem::take(&mut self.last_spans), Vec::new());
         self.spans.clear();
         self.batch.clear();
         self.marker = None;
@@ -215,17 +230,22 @@ impl<'p> PayloadReader<'p> {
             && self.marker.is_none()
         {
             let start = self.offset;
+            self.last_start = start;
             let rest = &self.payload[start..];
             let parsed = parser.next(rest, &limits, &mut spans, &mut unquoted);
             let Ok(Parsed::Command { consumed }) = parsed else {
-                panic!("a log entry must contain complete commands, got {parsed:?}");
+                spans.clear();
+                (self.offset, self.marker) =
+                    (self.payload.len(), Some(invalid(start, None, b"malformed RESP")));
+                break;
             };
             self.offset += consumed;
             let args = Args::new(rest, &spans);
-            if args[0].eq_ignore_ascii_case(b"select") {
-                let number = quoris_resp::parse_i64(&args[1])
-                    .expect("the leader encodes SELECT with an integer");
-                self.db = number as u16;
+            if args[0].eq_ignore_ascii_case(b"select")
+                && let Some(Ok(db)) =
+                    args.try_get(1).and_then(quoris_resp::parse_i64).map(u16::try_from)
+            {
+                self.db = db;
             } else if let Some(marker) = parse_marker(&args) {
                 let is_needed = engine.replication_stream().is_some()
                     || !matches!(marker, Step::BeginTransaction | Step::EndTransaction);
@@ -235,14 +255,17 @@ impl<'p> PayloadReader<'p> {
             } else if &args[0] == sessions::SESSION {
                 let change = SessionChange::parse(&args);
                 self.marker =
-                    Some(Marker::Session(change.ok_or_else(|| unsupported(None, &args[0]))?));
+                    Some(change.map_or_else(|| invalid(start, None, &args[0]), Marker::Session));
             } else {
                 let command = match engine.resolve(&args) {
                     Some(command @ Command { run: Run::Write(_), .. }) => command,
                     Some(command @ Command { run: Run::Read(_), .. }) if self.request.is_some() => {
                         command
                     }
-                    other => return Err(unsupported(other, &args[0])),
+                    other => {
+                        self.marker = Some(invalid(start, other, &args[0]));
+                        break;
+                    }
                 };
                 let key =
                     first_key_index(&command.spec).and_then(|at| Some((at, args.try_get(at)?)));
@@ -258,7 +281,8 @@ impl<'p> PayloadReader<'p> {
                 });
             }
         }
-        Ok(!self.batch.is_empty() || self.marker.is_some())
+        self.last_spans = spans;
+        !self.batch.is_empty() || self.marker.is_some()
     }
 
     fn prefetch(&self, engine: &Engine) {
@@ -287,11 +311,12 @@ fn first_key_index(spec: &Spec) -> Option<usize> {
 }
 
 #[cold]
-fn unsupported(command: Option<&Command>, name: &[u8]) -> PayloadError {
+fn invalid(offset: usize, command: Option<&Command>, name: &[u8]) -> Marker {
     if command.is_some_and(Command::is_write) || OBSOLETE_SCRIPT_COMMANDS.contains(&name) {
-        return PayloadError::VerbatimScript;
+        return Marker::Invalid(PayloadError::VerbatimScript);
     }
-    PayloadError::UnknownCommand(String::from_utf8_lossy(name).into_owned())
+    let name = name.escape_ascii().take(64).map(char::from).collect();
+    Marker::Invalid(PayloadError::InvalidCommand { offset, name })
 }
 
 fn parse_marker(args: &Args<'_>) -> Option<Step<'static>> {

@@ -294,10 +294,8 @@ impl ReplayState {
         let result = applier.run_payload_filtered(&record.payload, |offset, _| !is_skipped(offset));
         match result {
             Ok(_) => {}
-            Err(PayloadError::UnknownCommand(name)) => {
-                bail!(
-                    "entry {index} has a command {name:?} of a newer release: use its quoris-node"
-                )
+            Err(PayloadError::InvalidCommand { name, .. }) => {
+                bail!("entry {index} has a command {name:?} that this release cannot apply")
             }
             Err(PayloadError::VerbatimScript) => {
                 bail!("entry {index} has a script that an older build logged: use its quoris-node")

@@ -10,6 +10,7 @@ use quoris_engine::version::{SCRIPT_EFFECTS, STAMPED_VERSION_MIN};
 use quoris_env::{Clock, Exit};
 use quoris_server::SystemClock;
 use quoris_shard::testing;
+use quoris_topology::recovery::PoisonCommand;
 
 use crate::support::{Client, run_local, start_node, test_env, with_node};
 
@@ -68,23 +69,70 @@ fn keys_expire_after_clock_jumps_back() {
     });
 }
 
-/// Proposes an entry as another release would, and asserts that the node stops and gives `advice`.
-fn assert_entry_stops_node(engine_version: u32, payload: &'static [u8], advice: &str) {
-    run_local(async {
-        let env = test_env();
-        let running = start_node(&env, &[]).await;
-        let server = Rc::clone(&running.server);
-        Client::connect(&server).await.assert_reply("SET a 1", "+OK\r\n").await;
-        // The stamp is the entry's metadata: timestamp, random seed and engine version.
-        let stamp = Stamp { now_ms: SystemClock.unix_ms(), seed: 1, engine_version };
-        let proposal = Proposal { tag: u64::MAX, stamp, payload: payload.into() };
-        let group = server.shard.group();
-        group.propose(proposal);
-        assert_eq!(running.task.await.expect("the task does not panic"), Exit::Failed);
-        let fault =
-            group.watch().borrow().fault.clone().expect("the failed group reports its fault");
-        assert!(fault.contains(advice), "{fault}");
+/// Proposes an entry as another node would, and waits for safe mode.
+async fn propose_unappliable(
+    server: &Server,
+    engine_version: u32,
+    payload: Vec<u8>,
+) -> PoisonCommand {
+    Client::connect(server).await.assert_reply("SET a 1", "+OK\r\n").await;
+    // The stamp is the entry's metadata: timestamp, random seed and engine version.
+    let stamp = Stamp { now_ms: SystemClock.unix_ms(), seed: 1, engine_version };
+    server.shard.group().propose(Proposal { tag: u64::MAX, stamp, payload: payload.into() });
+    wait_for_safe_mode(server).await
+}
+
+async fn wait_for_safe_mode(server: &Server) -> PoisonCommand {
+    let membership = &server.shard.cluster().membership;
+    while !membership.is_in_safe_mode() {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    let mut client = Client::connect(server).await;
+    client.send(b"GET a\r\n").await;
+    let reply = client.read_line().await;
+    assert!(reply.contains("safe mode"), "{reply}");
+    membership.poison().expect("the node is in safe mode")
+}
+
+/// Asserts that the node stops applying its log at an entry of another release, and gives `advice`.
+fn assert_entry_stops_node(engine_version: u32, payload: &'static [u8], advice: &'static str) {
+    with_node(&[], async move |server| {
+        let poison = propose_unappliable(&server, engine_version, payload.to_vec()).await;
+        assert!(poison.text.contains(advice), "{poison}");
+        assert!(server.shard.cluster().recovery.skip_command(poison).await.is_err());
     });
+}
+
+#[test]
+fn invalid_command_causes_safe_mode_until_it_is_skipped() {
+    const INCR: &str = "*2\r\n$4\r\nINCR\r\n$1\r\na\r\n";
+    for (invalid, next_value) in [
+        ("*2\r\n$9\r\nQUORISATE\r\n$1\r\na\r\n", ":4\r\n"),
+        ("*1\r\n$6\r\nSELECT\r\n", ":4\r\n"),
+        ("*1\r\n$14\r\nquoris.session\r\n", ":4\r\n"),
+        ("*x\r\n", ":3\r\n"),
+    ] {
+        run_local(async {
+            let (env, payload) = (test_env(), [INCR, invalid, INCR].concat());
+            let running = start_node(&env, &[]).await;
+            let poison = propose_unappliable(&running.server, 1, payload.into()).await;
+            running.server.stop(Exit::Shutdown);
+            running.task.await.expect("the node stops without a panic");
+            drop(running.server);
+
+            let running = start_node(&env, &[]).await;
+            assert_eq!(wait_for_safe_mode(&running.server).await, poison);
+            let skipped = running.server.shard.cluster().recovery.skip_command(poison).await;
+            skipped.expect("the topology group has a leader");
+            assert_eq!(running.task.await.expect("the task does not panic"), Exit::Restart);
+            drop(running.server);
+
+            let running = start_node(&env, &[]).await;
+            Client::connect(&running.server).await.assert_reply("INCR a", next_value).await;
+            running.server.stop(Exit::Shutdown);
+            running.task.await.expect("the node stops without a panic");
+        });
+    }
 }
 
 const SET_REQUEST: &[u8] = b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$1\r\n2\r\n";
@@ -93,7 +141,6 @@ const SET_REQUEST: &[u8] = b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$1\r\n2\r\n";
 fn node_stops_at_entry_from_newer_release() {
     let advice = "this release does not know: start a newer release";
     assert_entry_stops_node(u32::MAX, SET_REQUEST, advice);
-    assert_entry_stops_node(1, b"*2\r\n$9\r\nQUORISATE\r\n$1\r\na\r\n", advice);
 }
 
 #[test]

@@ -11,6 +11,10 @@
 //! | an entry | The marker names each command of that entry. |
 //! | a command | *Safe mode*: the node applies the log up to that entry and serves no data. |
 //!
+//! An entry that is rejected without a crash needs no marker. The node *halts*: it enters safe mode
+//! at once, and again at each start. Part of the entry may have been applied, so it reloads its data
+//! when it resumes.
+//!
 //! A node in safe mode still votes and stores entries. It resumes when the topology says that all
 //! replicas must skip the command, which `cluster-cli recover` arranges.
 
@@ -22,9 +26,12 @@ use std::task::{Context, Poll, Waker};
 use quoris_cluster::Cluster;
 use quoris_consensus::GroupStatus;
 use quoris_engine::Args;
+use quoris_env::{Exit, StopHandle};
 use quoris_storage::{Disk, DiskFile, OpenMode, read_file};
 use quoris_topology::recovery::PoisonCommand;
 use quoris_types::{LogIndex, LogPosition};
+use tokio::sync::Notify;
+use tokio::time::timeout;
 
 const FILE_NAME: &str = "apply.marker";
 
@@ -67,6 +74,7 @@ pub struct ApplyMonitor {
     is_dirty: Cell<bool>,
     /// Resumes the apply loop when safe mode ends.
     waker: Cell<Option<Waker>>,
+    halted: Notify,
 }
 
 impl ApplyMonitor {
@@ -85,6 +93,7 @@ impl ApplyMonitor {
             is_marked: Cell::new(false),
             is_dirty: Cell::new(false),
             waker: Cell::default(),
+            halted: Notify::new(),
         })
     }
 
@@ -200,16 +209,45 @@ impl ApplyMonitor {
         (!is_skipped).then_some(PoisonCommand { shard, index, term, offset, text })
     }
 
+    /// Enters safe mode at a command that the engine has rejected.
+    pub(crate) fn halt(&self, cluster: &Cluster, command: PoisonCommand) {
+        self.clear_durably();
+        cluster.membership.set_poison(Some(command));
+        self.halted.notify_one();
+    }
+
     /// Ends safe mode once the topology skips the command.
-    pub(crate) async fn end_safe_mode_when_skipped(&self, cluster: &Cluster) {
-        let mut changes = cluster.view.changes();
-        let is_skipped = |(): &()| self.unskipped_poison(cluster).is_none();
-        if cluster.membership.is_in_safe_mode() && changes.wait_for(is_skipped).await.is_ok() {
-            tracing::warn!("leaving safe mode; the command is skipped");
-            cluster.membership.set_poison(None);
-            self.waker.take().into_iter().for_each(Waker::wake);
+    pub(crate) async fn end_safe_mode_when_skipped(&self, cluster: &Cluster, stop: &StopHandle) {
+        let after_crash = async {
+            if self.suspect.borrow().is_some() && wait_until_skipped(cluster).await {
+                cluster.membership.set_poison(None);
+                self.waker.take().into_iter().for_each(Waker::wake);
+            }
+            std::future::pending::<()>().await;
+        };
+        tokio::select! {
+            biased;
+            () = self.halted.notified() => {}
+            () = after_crash => {}
+        }
+        // The transfer fails if the other replicas have halted too.
+        let transfer = cluster.drain.transfer_all_leadership();
+        let _ = timeout(cluster.peers.timing().handover_timeout(), transfer).await;
+        if wait_until_skipped(cluster).await {
+            stop.request(Exit::Restart);
         }
     }
+}
+
+/// Waits until the topology skips the command of safe mode. Returns false if there is none.
+async fn wait_until_skipped(cluster: &Cluster) -> bool {
+    let Some(PoisonCommand { term, index, offset, .. }) = cluster.membership.poison() else {
+        return false;
+    };
+    let is_skipped =
+        |(): &()| skipped_offsets(cluster, LogPosition { term, index }).contains(&offset);
+    let result = cluster.view.changes().wait_for(is_skipped).await.map(drop);
+    result.inspect(|()| tracing::warn!("leaving safe mode; the command is skipped")).is_ok()
 }
 
 /// The payload offsets of the commands that must be skipped in the entry at `position`.

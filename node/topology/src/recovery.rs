@@ -81,7 +81,7 @@ pub struct Completion {
     pub owners: Vec<(ShardId, Vec<SlotRange>)>,
 }
 
-/// A command in a shard's log that crashes the replicas that apply it.
+/// A command in a shard's log that crashes a replica, or that a replica cannot apply.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PoisonCommand {
@@ -96,8 +96,21 @@ pub struct PoisonCommand {
     pub text: String,
 }
 
+impl PoisonCommand {
+    /// The `offset` of a valid entry that needs another release. It must not be skipped, and `text`
+    /// holds the advice for the operator.
+    pub const OTHER_RELEASE: usize = u32::MAX as usize;
+
+    pub fn needs_other_release(&self) -> bool {
+        self.offset == Self::OTHER_RELEASE
+    }
+}
+
 impl fmt::Display for PoisonCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.needs_other_release() {
+            return write!(f, "log entry {} {}", self.index, self.text);
+        }
         write!(f, "`{}` in log entry {}", self.text, self.index)
     }
 }

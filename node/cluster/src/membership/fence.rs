@@ -104,7 +104,7 @@ impl Membership {
             tracing::error!(
                 index = index.0,
                 command = text,
-                "starting in safe mode because a command crashes this node; run `cluster-cli doctor`"
+                "entering safe mode because a log entry cannot be applied; run `cluster-cli doctor`"
             );
             self.event_log.record(Event::SafeMode { index: *index, command: text.clone() });
         }

@@ -23,8 +23,7 @@ use crate::view::RoutingChange;
 
 const NOT_JOINED: &str = "CLUSTERDOWN This node has not joined its cluster yet";
 const FENCED: &str = "CLUSTERDOWN This node was removed from its cluster by a disaster recovery";
-const SAFE_MODE: &str =
-    "CLUSTERDOWN This node is in safe mode because a log entry crashes it, see cluster-cli doctor";
+const SAFE_MODE: &str = "CLUSTERDOWN This node is in safe mode because it cannot apply a log entry, see cluster-cli doctor";
 const REMOVED: &str = "CLUSTERDOWN This node was removed from its cluster";
 
 /// Whether a node belongs to a cluster.

@@ -24,7 +24,8 @@ impl<F: Frontend> Leadership for Service<F> {
     fn state(&self, now: Instant) -> ServiceState {
         ServiceState {
             now_ms: self.clock.time_ms_at(now),
-            is_loading: self.shard.loading().rejects_commands(),
+            is_loading: self.shard.loading().rejects_commands()
+                && !self.shard.cluster().membership.is_in_safe_mode(),
             is_running_script: self.scripts.is_running(),
             is_speculative: !self.engine.is_committed(),
         }

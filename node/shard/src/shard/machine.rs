@@ -16,6 +16,7 @@ use quoris_engine::effects::Effects;
 use quoris_engine::snapshot::{Loader, SnapshotChecker};
 use quoris_engine::version::{SCRIPT_EFFECTS, is_obsolete};
 use quoris_engine::{Engine, PayloadError, Seeds, Settings};
+use quoris_topology::recovery::PoisonCommand;
 use quoris_types::{LogPosition, Term};
 
 use super::Shard;
@@ -26,18 +27,24 @@ use crate::sequencer::to_engine_stamp;
 /// One step of writing a snapshot.
 const SNAPSHOT: BackgroundTask = BackgroundTask::new("snapshot", 10_000);
 
+const NEWER_RELEASE: &str = "asks for a behavior that this release does not know: start a newer \
+    release on this data directory; nothing is lost";
+const OBSOLETE_BUILD: &str = "was written by a build that is no longer supported: start the build \
+    of commit ae33105 on this data directory and run SAVE, then upgrade";
+const VERBATIM_SCRIPT: &str = "has a script that an older build logged: start that build on this \
+    data directory and run SAVE, then upgrade; nothing is lost";
+
 /// The engine as the shard's state machine.
 pub struct ShardMachine {
     /// Weak, because the group, which the shard owns, owns the machine.
     shard: Weak<Shard>,
     applied: Option<LogPosition>,
-    /// The error that has stopped this machine from applying entries.
-    fatal_error: Option<String>,
+    is_halted: bool,
 }
 
 impl ShardMachine {
     pub fn new(shard: &Rc<Shard>) -> Self {
-        ShardMachine { shard: Rc::downgrade(shard), applied: None, fatal_error: None }
+        ShardMachine { shard: Rc::downgrade(shard), applied: None, is_halted: false }
     }
 
     fn shard(&self) -> Rc<Shard> {
@@ -61,6 +68,22 @@ impl ShardMachine {
         self.shard().applied.set(position);
     }
 
+    /// Enters safe mode at a command of the entry at `position`, which may be partly applied.
+    #[cold]
+    fn halt(&mut self, position: LogPosition, offset: usize, text: &str) {
+        let (shard, LogPosition { term, index }) = (self.shard(), position);
+        self.is_halted = true;
+        shard.engine.invalidate();
+        let command = PoisonCommand {
+            shard: shard.cluster.view.shard_id(),
+            index,
+            term,
+            offset,
+            text: text.to_owned(),
+        };
+        shard.apply_monitor.halt(&shard.cluster, command);
+    }
+
     /// Returns the shard unless the node has stopped, which the snapshot builder may notice late.
     fn running_shard(&self) -> Option<Rc<Shard>> {
         self.shard.upgrade().filter(|shard| shard.host.is_alive())
@@ -82,26 +105,19 @@ impl StateMachine for ShardMachine {
         shard.clients.get().poll_ready(cx)
     }
 
-    fn fatal_error(&self) -> Option<String> {
-        self.fatal_error.clone()
+    fn is_halted(&self) -> bool {
+        self.is_halted
     }
 
     fn apply(&mut self, entry: Committed<'_>) {
         let shard = self.shard();
-        let max_supported_version = shard.cluster().versions.newest_version();
-        if self.fatal_error.is_none() && entry.stamp.engine_version > max_supported_version {
-            self.fatal_error = Some(upgrade_required(entry.position, "behavior"));
+        if entry.stamp.engine_version > shard.cluster().versions.newest_version() {
+            return self.halt(entry.position, PoisonCommand::OTHER_RELEASE, NEWER_RELEASE);
         }
-        if self.fatal_error.is_none() && is_obsolete(entry.stamp.engine_version) {
-            self.fatal_error = Some(format!(
-                "entry {} was written by a build that is no longer supported: start the build of \
-                 commit ae33105 on this data directory and run SAVE, then upgrade",
-                entry.position
-            ));
+        if is_obsolete(entry.stamp.engine_version) {
+            return self.halt(entry.position, PoisonCommand::OTHER_RELEASE, OBSOLETE_BUILD);
         }
-        if self.fatal_error.is_some() {
-            return;
-        }
+        let previous = self.applied;
         self.advance_to(entry.position);
         shard.expiry.on_proposal_done(entry.tag);
         shard.eviction.on_proposal_done(entry.tag);
@@ -145,23 +161,15 @@ impl StateMachine for ShardMachine {
             }
             effects
         });
-        if is_suspect {
-            shard.apply_monitor.end_suspect_entry();
-        }
         let failed_commands = match result {
             Ok(failed_commands) => failed_commands,
-            Err(PayloadError::VerbatimScript) => {
-                self.fatal_error = Some(format!(
-                    "entry {} has a script that an older build logged: start that build on this \
-                     data directory and run SAVE, then upgrade; nothing is lost",
-                    entry.position
-                ));
-                return;
-            }
-            Err(PayloadError::UnknownCommand(name)) => {
-                self.fatal_error =
-                    Some(upgrade_required(entry.position, &format!("command {name:?}")));
-                return;
+            Err(error) => {
+                let (offset, text) = match &error {
+                    PayloadError::VerbatimScript => (PoisonCommand::OTHER_RELEASE, VERBATIM_SCRIPT),
+                    PayloadError::InvalidCommand { offset, name } => (*offset, name.as_str()),
+                };
+                self.set_applied(previous);
+                return self.halt(entry.position, offset, text);
             }
         };
         if effects.is_skipped {
@@ -184,6 +192,9 @@ impl StateMachine for ShardMachine {
             shard.migrations.notify();
         }
         shard.verifier.on_entry_applied(entry.position);
+        if is_suspect {
+            shard.apply_monitor.end_suspect_entry();
+        }
     }
 
     fn skip(&mut self, position: LogPosition) {
@@ -351,14 +362,6 @@ impl SnapshotVerifier for EngineVerifier {
 
 pub fn empty_engine(hash_seed: [u8; 16]) -> Engine {
     Engine::new(Settings::default(), Seeds { hash: hash_seed })
-}
-
-/// The error for an entry that only a newer release can apply.
-fn upgrade_required(position: LogPosition, feature: &str) -> String {
-    format!(
-        "entry {position} asks for a {feature} that this release does not know: start a newer release \
-         on this data directory; nothing is lost"
-    )
 }
 
 impl Shard {

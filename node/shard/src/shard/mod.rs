@@ -213,7 +213,7 @@ impl Shard {
         self.spawn(tasks, async |shard| shard.migrations.reconcile_slots().await);
         self.spawn(tasks, async |shard| shard.migrations.purge_dropped_slots(&shard.steps).await);
         self.spawn(tasks, async |shard| {
-            shard.apply_monitor.end_safe_mode_when_skipped(&shard.cluster).await
+            shard.apply_monitor.end_safe_mode_when_skipped(&shard.cluster, &shard.stop).await
         });
         self.spawn(tasks, async |shard| shard.speculator.reload_on_request(&shard.stop).await);
         self.spawn(tasks, async |shard| {
