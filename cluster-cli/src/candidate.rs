@@ -57,6 +57,8 @@ pub struct NewNode {
     pub memory_capacity: Option<u64>,
     /// The value of `persistence`.
     pub persistence: String,
+    /// The value of `databases`.
+    pub databases: String,
     /// The topology as this node sees it.
     view: View,
     join_state: JoinState,
@@ -332,11 +334,12 @@ pub async fn inspect_node(address: &Endpoint, password: Option<&str>) -> CliResu
         .iter()
         .map(|name| quoris_diagnostics::status::info_number::<u64>(&server_info, name))
         .sum();
-    let settings = address_settings(&mut node).await?;
+    let settings = read_settings(&mut node).await?;
     Ok(NewNode {
         address: address.address().clone(),
         candidate: Candidate { id, address: announced_address(address, &settings)? },
         zone: settings.get("cluster-zone").cloned().unwrap_or_default(),
+        databases: settings.get("databases").cloned().unwrap_or_default(),
         key_count: key_count(&server_info),
         memory_capacity,
         persistence: quoris_diagnostics::status::persistence_of(&server_info).to_owned(),
@@ -376,8 +379,8 @@ fn announced_address(
     })
 }
 
-/// Reads the directives that determine a node's announced address.
-async fn address_settings(node: &mut Connection) -> CliResult<BTreeMap<String, String>> {
+/// Reads `databases` and the directives that determine a node's announced address.
+async fn read_settings(node: &mut Connection) -> CliResult<BTreeMap<String, String>> {
     let names = [
         "cluster-announce-ip",
         "cluster-announce-hostname",
@@ -388,6 +391,7 @@ async fn address_settings(node: &mut Connection) -> CliResult<BTreeMap<String, S
         "cluster-announce-bus-port",
         "cluster-port",
         "cluster-zone",
+        "databases",
     ];
     let mut settings = BTreeMap::new();
     for name in names {
@@ -418,6 +422,7 @@ mod tests {
             address,
             candidate,
             zone,
+            databases: "16".to_owned(),
             key_count: 0,
             memory_capacity: None,
             persistence: "aof".to_owned(),

@@ -14,6 +14,7 @@ use crate::{
     candidate::{NewNode, inspect_joining, require_same_persistence},
     client::Client,
     colocate,
+    connection::ReplyExt,
     diagnostics::ClusterStatus,
     error::{CliError, CliResult, ErrorCode},
     findings::cross_slot_requests,
@@ -45,6 +46,7 @@ pub async fn add_shard(args: &AddShard) -> CliResult {
     }
     let nodes = inspect_joining(&args.nodes, client.password(), &view).await?;
     require_same_persistence(nodes.iter().map(NewNode::address_and_persistence))?;
+    require_same_databases(&mut client, &nodes).await?;
     // If an interrupted run has already added some of the nodes, continue with their shard.
     let existing = nodes.iter().find_map(|node| view.shard_index_of(&node.id()));
     if let Some(index) = existing {
@@ -112,6 +114,20 @@ pub async fn add_shard(args: &AddShard) -> CliResult {
         rebalance(owners, &vec![1.0; view.shards.len()], &Costs::Even, TOLERANCE)
     };
     move_slots(client, &joined_view.shards[index].id, plan_rebalance, options).await.map(drop)
+}
+
+/// A gateway accepts `SELECT` on behalf of all shards, and slots move with all their databases.
+async fn require_same_databases(client: &mut Client, nodes: &[NewNode]) -> CliResult {
+    let reply = client.call(&["CONFIG", "GET", "databases"]).await?;
+    let expected = reply.field("databases").and_then(ReplyExt::text).unwrap_or_default();
+    // A member shows the value of its shard, which an interrupted run may not have set yet.
+    match nodes.iter().find(|node| !node.has_joined() && node.databases != expected) {
+        None => Ok(()),
+        Some(NewNode { address, databases, .. }) => Err(CliError::aborted(format!(
+            "the cluster has databases {expected}, but {address} has databases {databases}; all \
+             shards need the same value"
+        ))),
+    }
 }
 
 /// Reports the requests that only work on one shard, and returns the databases to colocate.

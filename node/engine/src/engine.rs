@@ -331,7 +331,7 @@ impl Engine {
         if !matches!(self.key_state(db, key, 0), KeyState::Live { .. }) {
             return None;
         }
-        let entry = self.keyspace.database(db).get(&self.keyspace.key(key))?;
+        let entry = self.keyspace.find(db, key)?;
         match entry.value() {
             ValueRef::List(list) => Some((Group::List, list.len())),
             ValueRef::SortedSet(set) => Some((Group::SortedSet, set.len())),
@@ -344,7 +344,7 @@ impl Engine {
     /// # Errors
     /// Returns `WRONGTYPE` if the key holds another type.
     pub fn holds_string(&self, db: u16, key: &[u8], text: &[u8]) -> Result<bool> {
-        match self.keyspace.database(db).get(&self.keyspace.key(key)).map(Entry::value) {
+        match self.keyspace.find(db, key).map(Entry::value) {
             None => Ok(false),
             Some(ValueRef::String(string)) => Ok(string.with_bytes(|bytes| bytes == text)),
             Some(_) => Err(WRONG_TYPE),
@@ -354,7 +354,7 @@ impl Engine {
     /// Returns the state of a key at `now_ms`, or at the last applied stamp if that is later.
     pub fn key_state(&self, db: u16, key: &[u8], now_ms: u64) -> KeyState {
         let now_ms = now_ms.max(self.last_stamp.now_ms);
-        match self.keyspace.database(db).get(&self.keyspace.key(key)) {
+        match self.keyspace.find(db, key) {
             None => KeyState::Missing,
             Some(entry) => match entry.expire_at_ms() {
                 Some(at_ms) if at_ms <= now_ms => KeyState::Expired,

@@ -34,7 +34,7 @@ impl Engine {
     /// Describes a key without updating its LRU/LFU metadata. Database `db` must exist.
     pub fn inspect(&self, db: u16, key: &[u8], now_ms: u64) -> Option<KeyInfo> {
         let now_ms = now_ms.max(self.last_stamp.now_ms);
-        let entry = self.keyspace.database(db).get(&self.keyspace.key(key))?;
+        let entry = self.keyspace.find(db, key)?;
         if entry.expire_at_ms().is_some_and(|expire_at_ms| expire_at_ms <= now_ms) {
             return None;
         }

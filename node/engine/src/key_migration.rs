@@ -48,10 +48,7 @@ impl Engine {
     fn live_entry(&self, db: u16, key: &[u8], now_ms: u64) -> Option<&Entry> {
         let now_ms = now_ms.max(self.last_stamp.now_ms);
         // The database may have been selected before `databases` was lowered.
-        if db >= self.keyspace.database_count() {
-            return None;
-        }
-        let entry = self.keyspace.database(db).get(&self.keyspace.key(key))?;
+        let entry = self.keyspace.find(db, key)?;
         entry.expire_at_ms().is_none_or(|expire_at_ms| expire_at_ms > now_ms).then_some(entry)
     }
 }

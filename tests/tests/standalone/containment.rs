@@ -1,8 +1,11 @@
 //! No request ends a shard.
 
+use quoris_tests::cluster::Cluster;
+use quoris_tests::node::Node;
 use quoris_tests::proxy::MUTE;
+use quoris_tests::subprocess::cli;
 
-use super::Shard;
+use super::{ARGUMENTS, Client, Shard, shards};
 
 #[test]
 fn reads_that_followers_cannot_or_should_not_run_are_not_logged() {
@@ -40,4 +43,40 @@ fn reply_to_an_unlogged_read_in_a_transaction_survives_a_failover() {
     shard.kill_leader();
     assert_eq!(client.read(5), "OK; QUEUED; QUEUED; QUEUED; [1 [n] nil]");
     shard.assert_one_request_recovered();
+}
+
+#[test]
+fn shard_rejects_a_database_that_only_the_gateway_has() {
+    let start = |count| Node::start_gateway(&[&ARGUMENTS[..], &["--databases", count]].concat());
+    let cluster = Cluster::bootstrap(2, vec![start("32"), start("16")]);
+    let keys = ["a", "b"].map(|key| (cluster.leader_of(key), key));
+    let (_, key) = keys.into_iter().max().expect("there are keys");
+    let mut client = shards::connect(&cluster, 0);
+    for request in [
+        "WATCH #",
+        "SET # v",
+        "GET #",
+        "BLPOP # 0",
+        "XREAD BLOCK 0 STREAMS # $",
+        "MULTI; SET # v; EXEC",
+        "MULTI; EXEC NX #",
+        "MGET a b",
+    ] {
+        let reply = client.call(&format!("SELECT 20; {}", request.replace('#', key)));
+        assert!(
+            reply.starts_with("OK") && reply.ends_with("ERR DB index is out of range"),
+            "{request}: {reply}"
+        );
+    }
+    let reply = client.call(&format!("SELECT 0; MULTI; SELECT 20; SET {key} v; EXEC"));
+    assert!(reply.contains("EXECABORT"), "{reply}");
+    assert_eq!(Client::connect(cluster.nodes[1].address()).call("DBSIZE"), "0");
+}
+
+#[test]
+fn add_shard_refuses_another_number_of_databases() {
+    let (cluster, node) = (Cluster::start(2, 1, &[]), Node::start(&["--databases", "32"]));
+    let [member, new] = [&cluster.nodes[0], &node].map(|node| node.address().to_string());
+    let output = cli(&["add-shard", &new, "--node", &member, "--empty", "--yes"]);
+    assert!(output.code != Some(0) && output.stderr.contains("has databases 32"), "{output:#?}");
 }

@@ -144,6 +144,17 @@ impl Keyspace {
         }
     }
 
+    /// For a number that a client has selected, possibly before `databases` was lowered.
+    #[inline]
+    pub fn try_database(&self, number: u16) -> Option<&Database> {
+        self.databases.get(number as usize)
+    }
+
+    /// Looks up a key, which may have expired, in a database that may not exist.
+    pub(crate) fn find(&self, db: u16, key: &[u8]) -> Option<&Entry> {
+        self.try_database(db)?.get(&self.key(key))
+    }
+
     /// Panics if the database does not exist.
     #[inline]
     pub fn database(&self, number: u16) -> &Database {

@@ -129,8 +129,12 @@ impl Runner<'_> {
         if entry.multi_role == MultiRole::Select {
             let db_count = config.databases() as u16;
             let number = parse_i64(&args[1]).and_then(|number| u16::try_from(number).ok());
-            transaction.selected_db =
-                number.filter(|number| *number < db_count).or(transaction.selected_db);
+            match number.filter(|number| *number < db_count) {
+                Some(number) => transaction.selected_db = Some(number),
+                // Its gateway has more databases, and would report this `SELECT` as successful.
+                None if self.session.proxy().is_some() => transaction.mark_aborted(),
+                None => {}
+            }
         }
         self.gateway.service.note_allocation(parsed.end - parsed.start);
         transaction.bytes() > self.gateway.clients.query_bytes_max()

@@ -11,6 +11,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use quoris_engine::error::DB_OUT_OF_RANGE;
 use quoris_engine::sessions::{RequestId, RequestMarker};
 use quoris_proto::forwarding as wire;
 use quoris_proto::forwarding::leader_message::Body;
@@ -71,6 +72,13 @@ pub(super) fn configure(gateway: &Gateway, session: &Session, settings: &wire::S
 
 pub(super) fn start_request(gateway: &Rc<Gateway>, session: &Rc<Session>, request: wire::Request) {
     let Some(proxy) = session.proxy() else { return };
+    let (Ok(db), None) = (u16::try_from(request.db), proxy.request.get()) else {
+        tracing::warn!(
+            client = proxy.client,
+            "closing a forwarding stream after an invalid request"
+        );
+        return proxy.stream.outbox.close();
+    };
     let protocol = if request.resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
     let id = RequestId { client: proxy.client, number: request.number };
     let marker =
@@ -94,7 +102,7 @@ pub(super) fn start_request(gateway: &Rc<Gateway>, session: &Rc<Session>, reques
         None => Assumption::SingleShard,
     });
     session.options.protocol.set(protocol);
-    session.options.db.set(request.db as u16);
+    session.options.db.set(db);
     // Leadership was confirmed only for earlier requests.
     session.waits.read_index_confirmed.set(false);
     if !request.keeps_watches {
@@ -179,6 +187,10 @@ fn advance(gateway: &Rc<Gateway>, session: &Rc<Session>, proxy: &Proxy) {
         if commands.is_empty() || !is_routed_correctly(gateway, proxy) {
             return respond(gateway, session, proxy);
         }
+        let db = session.options.db.get();
+        if db > 0 && u32::from(db) >= gateway.config.borrow().databases() {
+            return reject_database(gateway, session, proxy);
+        }
         let progress = process_input(gateway, session, &commands, Instant::now());
         if session.state().retries_command() {
             proxy.commands.set(commands.slice(progress.consumed..));
@@ -191,6 +203,17 @@ fn advance(gateway: &Rc<Gateway>, session: &Rc<Session>, proxy: &Proxy) {
             }
         }
     }
+}
+
+/// Fails the first command of a request for a database that the gateway has, but this shard lacks.
+#[cold]
+fn reject_database(gateway: &Gateway, session: &Session, proxy: &Proxy) {
+    // A new leader may have yet to replicate its `databases`. The gateway then tries again.
+    if gateway.service.leader_state(Instant::now(), 0, 0).is_leader {
+        gateway.stats.count_error(&DB_OUT_OF_RANGE);
+        gateway.clients.reply(session, |reply| reply.error(DB_OUT_OF_RANGE.as_str()));
+    }
+    respond(gateway, session, proxy);
 }
 
 fn is_routed_correctly(gateway: &Gateway, proxy: &Proxy) -> bool {

@@ -123,7 +123,7 @@ impl Shard {
     pub fn slot_key_count(&self, db: Option<u16>, slot: Slot) -> usize {
         let engine = self.engine.borrow();
         match db {
-            Some(db) => engine.keyspace().database(db).slot_len(slot),
+            Some(db) => engine.keyspace().try_database(db).map_or(0, |it| it.slot_len(slot)),
             None => databases(&engine).map(|database| database.slot_len(slot)).sum(),
         }
     }
@@ -137,8 +137,8 @@ impl Shard {
         mut visit: impl FnMut(&[u8]),
     ) {
         let engine = self.engine.borrow();
-        let entries = engine.keyspace().database(db).slot_entries(slot);
-        entries.take(limit).for_each(|entry| visit(entry.key()));
+        let Some(database) = engine.keyspace().try_database(db) else { return };
+        database.slot_entries(slot).take(limit).for_each(|entry| visit(entry.key()));
     }
 
     /// Estimates the bytes of a slot from `sample_size` keys per database. Needs the committed

@@ -93,7 +93,7 @@ pub fn servable_consumer_count(
 fn live_stream<'e>(engine: &'e Engine, db: u16, now_ms: u64, key: &[u8]) -> Option<&'e Stream> {
     let keyspace = engine.keyspace();
     let now_ms = now_ms.max(engine.last_stamp().now_ms);
-    let entry = keyspace.database(db).get(&keyspace.key(key));
+    let entry = keyspace.find(db, key);
     let live = entry.filter(|entry| entry.expire_at_ms().is_none_or(|at_ms| at_ms > now_ms));
     Stream::in_ref(live?.value())
 }
