@@ -115,7 +115,7 @@ const MUTANTS: &[Mutant] = &[
         original: "let change = SessionChange::Open {",
         replacement: "if ENABLED && service.sessions().epochs().any(|(id, _)| id == *session) {
                 let executed = service.sessions().executed(*session).map(to_wire).collect();
-                let body = Some(leader_message::Body::Opened(wire::Opened { is_expired: false, executed, has_feed_gap: false }));
+                let body = Some(leader_message::Body::Opened(wire::Opened { executed, ..Default::default() }));
                 self.stream.outbox.push(wire::LeaderMessage { client: 0, body }, 0);
                 let (session, epoch, outstanding) = (*session, *epoch, outstanding.collect());
                 drop(service.change_sessions(&SessionChange::Open { session, epoch, previous_epoch: 0, outstanding }));

@@ -16,6 +16,7 @@
 //! This crate stores no addresses: it queries the [`AddressBook`] for every connection.
 
 mod client;
+mod fatal_requests;
 mod multiplexer;
 mod secret;
 mod server;
@@ -24,6 +25,7 @@ mod tls;
 
 pub use client::link::Channel;
 pub use client::peers::{AddressBook, MESSAGE_BYTES_MAX, Peers, TrafficClass};
+pub use fatal_requests::{FatalRequests, ForwardedId};
 pub use multiplexer::Multiplexer;
 pub use secret::Secret;
 pub use server::{

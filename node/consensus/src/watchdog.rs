@@ -9,7 +9,9 @@
 //! term. The watchdog gives up once a stall exceeds `stall_max`, so a hung node loses its
 //! leadership.
 //!
-//! The thread starts when this node first leads other voters, and sleeps while it does not.
+//! The thread also [reports the forwarded request](quoris_bus::FatalRequests) that causes a stall.
+//! It starts when this node first leads other voters or serves a gateway, and sleeps while it does
+//! neither.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -70,13 +72,19 @@ impl StallWatchdog {
 
     /// Starts the watchdog thread when it is first needed. Dropping the future stops the thread.
     pub async fn run(self, peers: Peers, spawner: ThreadSpawner) {
-        self.0.is_needed.notified().await;
+        tokio::select! {
+            biased;
+            () = self.0.is_needed.notified() => {}
+            () = peers.fatal_requests().needs_watching() => {}
+        }
         let (_stop_guard, stopped) = oneshot::channel::<()>();
         let task = async move {
+            let peers = peers.with_new_connections();
             tokio::select! {
                 biased;
                 _ = stopped => {}
-                () = self.0.watch(peers.with_new_connections()) => {}
+                () = self.0.watch(peers.clone()) => {}
+                () = peers.fatal_requests().watch(&peers, || self.0.stall_max()) => {}
             }
         };
         match spawner("quoris-pulse", Box::pin(task)) {
@@ -120,6 +128,10 @@ impl Shared {
         self.groups.lock().expect("the mutex is not poisoned")
     }
 
+    fn stall_max(&self) -> Duration {
+        Duration::from_millis(self.stall_max_ms.load(Ordering::Relaxed))
+    }
+
     /// Runs on the watchdog thread.
     async fn watch(&self, peers: Peers) {
         let mut in_flight = BTreeMap::<RaftId, Arc<Semaphore>>::new();
@@ -141,7 +153,7 @@ impl Shared {
     }
 
     fn overdue_heartbeats(&self) -> Vec<Heartbeat> {
-        let stall_max = Duration::from_millis(self.stall_max_ms.load(Ordering::Relaxed));
+        let stall_max = self.stall_max();
         let (now, mut overdue) = (Instant::now(), Vec::new());
         for watched in self.groups().values_mut() {
             let Some(interval) = watched.interval else { continue };

@@ -44,6 +44,11 @@ errors! {
     /// A forwarded command was executed just before a failover, and its reply was too large to be
     /// stored on the other replicas.
     REPLY_LOST = "ERR the command was executed, but its reply was lost in a failover because it was too large";
+    /// A leader has reported the forwarded pipeline that this command is part of. The command had no
+    /// effect, and repeating the pipeline would probably stop the next leader too.
+    FATAL_REQUEST = "ERR the command was not executed: it, or a command pipelined with it, stalled or crashed the leader";
+    /// Two leaders in a row failed with this forwarded command in flight. Nothing was executed.
+    LEADERS_FAILED = "TRYAGAIN The request was not executed: two leaders failed while it was in flight";
     /// A command or transaction on the standalone port exceeds the message size of the cluster bus.
     TOO_LARGE_TO_FORWARD = "ERR the request is too large for the standalone port";
     /// A key with a colocation rule on the cluster port, whose clients would compute the wrong slot.

@@ -50,6 +50,7 @@ fn abort_on_panic() {
     let print_message = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
         print_message(info);
+        quoris_bus::FatalRequests::report_panic();
         std::process::abort();
     }));
 }

@@ -30,6 +30,8 @@ impl Stream {
         let frames = server.gateway.forwarding_handler().accept(open, frames.boxed_local());
         let messages = frames.flat_map(|frame| stream::iter(frame.messages));
         let messages = messages.map(|message| message.body.expect("a message has a body"));
+        let messages = messages
+            .take_while(|body| std::future::ready(!matches!(body, leader_message::Body::Ended(_))));
         Stream { requests, messages: messages.boxed_local() }
     }
 
@@ -75,7 +77,7 @@ async fn first_stream(server: &Server) -> Stream {
         tokio::task::yield_now().await;
     }
     let mut stream = Stream::open(server, (0, 1), &[]);
-    assert_eq!(stream.opened().await, wire::Opened::default());
+    assert_eq!(wire::Opened { term: 0, ..stream.opened().await }, wire::Opened::default());
     stream
 }
 

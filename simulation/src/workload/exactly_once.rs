@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use quoris_client::Connection;
+use quoris_gateway::node_error::LEADERS_FAILED;
 use quoris_resp::Reply;
 use tokio::time::{sleep, timeout};
 use turmoil::net::TcpStream;
@@ -78,6 +79,8 @@ async fn connect(context: &Context, node: usize) -> Option<Connection<TcpStream>
 async fn write(mut context: Context, node: usize, timeout_ms: u64, sent: &SentMessages) {
     let (machine, mut generation) = (Rc::clone(&context.machines[node]), 0);
     let server = || machine.running_server().map(|server| Rc::downgrade(&server));
+    let stream_count =
+        || machine.running_server().map_or(0, |it| it.gateway.forwarder.stats.streams_opened.get());
     while !context.stop.get() {
         let started_as = server();
         let Some(mut connection) = connect(&context, node).await else { continue };
@@ -92,6 +95,7 @@ async fn write(mut context: Context, node: usize, timeout_ms: u64, sent: &SentMe
             let script_count = commands.iter().filter(|command| command[0] == "EVAL").count();
             *sent.borrow_mut().entry(model.messages.clone()).or_default() += script_count as u64;
             let (sent_ms, was_serving) = (now_ms(), is_serving(&machine));
+            let streams_before = stream_count();
             let result = tokio::select! {
                 biased;
                 result = send_pipeline(&mut connection, &requests) => result,
@@ -109,7 +113,12 @@ async fn write(mut context: Context, node: usize, timeout_ms: u64, sent: &SentMe
                 break;
             };
             if let Some(error) = replies.iter().find_map(first_error) {
-                check_error(error, waited_ms >= timeout_ms, was_serving && is_serving(&machine));
+                check_error(
+                    error,
+                    waited_ms >= timeout_ms,
+                    was_serving && is_serving(&machine),
+                    stream_count().saturating_sub(streams_before),
+                );
                 break;
             }
             assert_eq!(replies, expected, "node{node} answered {commands:?} wrongly");
@@ -139,10 +148,12 @@ fn is_serving(machine: &Machine) -> bool {
     })
 }
 
-fn check_error(error: &str, has_timed_out: bool, is_serving: bool) {
+fn check_error(error: &str, has_timed_out: bool, is_serving: bool, streams_opened: u64) {
     let is_explained = match error.split(' ').next() {
         _ if error.starts_with("ERR outcome unknown") => has_timed_out,
-        Some("TRYAGAIN") => has_timed_out,
+        Some("TRYAGAIN") => {
+            has_timed_out || error == LEADERS_FAILED.as_str() && streams_opened >= 2
+        }
         Some("LOADING" | "CLUSTERDOWN") => !is_serving,
         // Memory is full, or a stall has hit a script.
         _ => error.contains("OOM") || error.ends_with("script-time-limit"),

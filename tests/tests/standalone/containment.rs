@@ -1,9 +1,11 @@
 //! No request ends a shard.
 
+use quoris_tests::client::{query, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::proxy::MUTE;
-use quoris_tests::subprocess::cli;
+use quoris_tests::subprocess::{Process, cli};
+use quoris_tests::wait;
 
 use super::{ARGUMENTS, Client, Shard, shards};
 
@@ -79,4 +81,63 @@ fn add_shard_refuses_another_number_of_databases() {
     let [member, new] = [&cluster.nodes[0], &node].map(|node| node.address().to_string());
     let output = cli(&["add-shard", &new, "--node", &member, "--empty", "--yes"]);
     assert!(output.code != Some(0) && output.stderr.contains("has databases 32"), "{output:#?}");
+}
+
+/// Stores a key, and returns a pattern that takes minutes to match against it.
+fn slow_pattern(client: &mut Client) -> String {
+    client.0.call(&["SET", &"a".repeat(4 << 20), "v"]).expect("the server replies");
+    format!("*{}b", "?".repeat(50_000))
+}
+
+#[test]
+fn request_that_stalls_a_leader_is_not_sent_to_the_next() {
+    for (request, count) in [("INCR n; KEYS #", 2), ("INCR n; MULTI; INCR n; KEYS #; EXEC", 5)] {
+        let shard = Shard::start(&["--engine-stall-timeout", "100"]);
+        let (mut client, mut bystander) = (shard.connect(), shard.connect());
+        let pattern = slow_pattern(&mut client);
+        client.send(&request.replace('#', &pattern));
+        shard.cluster.nodes[shard.gateway].wait_for_log("has stalled or crashed its leader");
+        assert_eq!(bystander.call("INCR other"), "1");
+        let reply = client.read(count);
+        assert!(
+            reply.starts_with("1; ") && reply.ends_with("stalled or crashed the leader"),
+            "{reply}"
+        );
+        assert_eq!(client.call("GET n"), "1");
+    }
+}
+
+#[test]
+fn leader_that_panics_reports_the_running_request() {
+    let shard = Shard::start(&["--enable-debug-command", "yes"]);
+    let mut client = shard.connect();
+    client.send("DEBUG ABORT-ON-APPLY");
+    shard.cluster.nodes[shard.gateway].wait_for_log("has stalled or crashed its leader");
+}
+
+#[test]
+fn request_is_not_sent_again_after_two_leader_crashes() {
+    let mut cluster =
+        shards::start(2, 1, &["--busy-reply-threshold", "10", "--script-time-limit", "0"]);
+    let target = cluster.leader_of("k");
+    let [mut client, mut blocked] = [(); 2].map(|()| shards::connect(&cluster, 1 - target));
+    blocked.send("BLPOP k 0");
+    wait::until("the client is blocked", || {
+        client.call("CLIENT LIST").contains("flags=b").then_some(())
+    });
+    client.send("EVAL_RO \"while true do end\" 1 k");
+    let leader = &mut cluster.nodes[target];
+    let address = leader.address();
+    let is_busy = || query(address, "GET k").is_ok_and(|it| text(&it).starts_with("BUSY"));
+    wait::until("the script runs", || is_busy().then_some(()));
+    leader.kill();
+    // `Node::restart` would wait for a reply other than `BUSY`.
+    let second_leader = Process::spawn(leader.command(), "");
+    wait::until("the script runs again", || is_busy().then_some(()));
+    drop(second_leader);
+    let _third_leader = Process::spawn(leader.command(), "");
+    let reply = client.read(1);
+    assert!(reply.starts_with("TRYAGAIN") && reply.contains("two leaders failed"), "{reply}");
+    assert_eq!(client.call("RPUSH k job"), "1");
+    assert_eq!(blocked.read(1), "[k job]");
 }

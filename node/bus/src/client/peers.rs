@@ -21,6 +21,7 @@ use tonic::codegen::http::Uri;
 
 use super::dial::{Dial, Dialer};
 use super::link::{Channel, Link};
+use crate::fatal_requests::FatalRequests;
 use crate::multiplexer::Multiplexer;
 use crate::server::InboundConnections;
 use crate::timing::Timing;
@@ -67,6 +68,7 @@ pub struct Peers(Arc<Inner>);
 struct Inner {
     me: RaftId,
     inbound: InboundConnections,
+    fatal_requests: Arc<FatalRequests>,
     tls: BusTls,
     address_book: Arc<dyn AddressBook>,
     /// See [`Peers::at_address`].
@@ -93,6 +95,7 @@ impl Peers {
         Self(Arc::new(Inner {
             me,
             inbound: InboundConnections::default(),
+            fatal_requests: Arc::default(),
             dialer: Arc::new(Dialer::new(transport, tls.clone(), timing)),
             multiplexer: None,
             tls,
@@ -130,6 +133,7 @@ impl Peers {
         Inner {
             me: self.0.me,
             inbound: self.0.inbound.clone(),
+            fatal_requests: Arc::clone(&self.0.fatal_requests),
             tls: self.0.tls.clone(),
             address_book: Arc::clone(&self.0.address_book),
             is_candidate_address: false,
@@ -144,6 +148,12 @@ impl Peers {
     /// Whether the address is only a candidate, at which an unrelated node may be running.
     pub(super) fn is_candidate_address(&self) -> bool {
         self.0.is_candidate_address
+    }
+
+    /// Shared by all clients that are derived from this one.
+    #[inline]
+    pub fn fatal_requests(&self) -> &Arc<FatalRequests> {
+        &self.0.fatal_requests
     }
 
     pub(crate) fn local_id(&self) -> RaftId {
@@ -270,8 +280,9 @@ impl Peers {
     pub(super) fn forwarding_client(
         &self,
         target: RaftId,
+        class: TrafficClass,
     ) -> io::Result<ForwardingClient<Channel>> {
-        let channel = self.channel(target, TrafficClass::Forwarding)?;
+        let channel = self.channel(target, class)?;
         Ok(ForwardingClient::with_origin(channel, origin())
             .max_decoding_message_size(MESSAGE_BYTES_MAX))
     }

@@ -2,6 +2,7 @@
 
 use std::pin::Pin;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use futures::stream::{LocalBoxStream, Stream, StreamExt as _};
 use quoris_proto::forwarding as wire;
@@ -11,6 +12,7 @@ use tokio::sync::watch;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{Admin, wait_until_true};
+use crate::fatal_requests::{FatalRequests, ForwardedId};
 
 /// The frames that a gateway sends after the first. Ends when the connection closes.
 pub type GatewayFrames = LocalBoxStream<'static, wire::GatewayFrame>;
@@ -26,6 +28,7 @@ pub trait ForwardingHandler: 'static {
 pub(super) struct ForwardingService {
     pub(super) handler: SendWrapper<Rc<dyn ForwardingHandler>>,
     pub(super) admin: SendWrapper<Rc<dyn Admin>>,
+    pub(super) fatal_requests: Arc<FatalRequests>,
     /// Becomes true when the bus shuts down.
     pub(super) closed: watch::Receiver<bool>,
 }
@@ -33,6 +36,16 @@ pub(super) struct ForwardingService {
 #[tonic::async_trait]
 impl Forwarding for ForwardingService {
     type ForwardStream = Pin<Box<dyn Stream<Item = Result<wire::LeaderFrame, Status>> + Send>>;
+
+    async fn report_fatal(
+        &self,
+        request: Request<wire::FatalRequest>,
+    ) -> Result<Response<wire::ReportFatalReply>, Status> {
+        let wire::FatalRequest { session, id } = request.into_inner();
+        let wire::RequestId { client, number } = id.unwrap_or_default();
+        self.fatal_requests.on_report(ForwardedId { session, client, number });
+        Ok(Response::new(wire::ReportFatalReply {}))
+    }
 
     async fn forward(
         &self,

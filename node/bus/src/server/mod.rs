@@ -108,6 +108,7 @@ impl<G: RaftHandler> Bus<G> {
         });
         let forwarding = self.forwarding.map(|handler| {
             let service = forwarding::ForwardingService {
+                fatal_requests: self.peers.fatal_requests().clone(),
                 handler: SendWrapper::new(handler),
                 admin: SendWrapper::new(Rc::clone(&self.admin)),
                 closed: closed.clone(),

@@ -11,6 +11,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use quoris_bus::ForwardedId;
 use quoris_engine::error::DB_OUT_OF_RANGE;
 use quoris_engine::sessions::{RequestId, RequestMarker};
 use quoris_proto::forwarding as wire;
@@ -166,7 +167,9 @@ fn poll_async_command(gateway: &Gateway, session: &Rc<Session>, cx: &mut Context
 
 /// Dispatches the current request as far as it can run, and responds once it has ended.
 fn advance(gateway: &Rc<Gateway>, session: &Rc<Session>, proxy: &Proxy) {
-    while proxy.request.get().is_some() && session.transport.close_state() != CloseState::Now {
+    while let Some(ForwardedRequest { marker, .. }) = proxy.request.get()
+        && session.transport.close_state() != CloseState::Now
+    {
         if gateway.service.leader_term() != Some(proxy.stream.term) {
             proxy.stream.outbox.close();
         }
@@ -191,7 +194,11 @@ fn advance(gateway: &Rc<Gateway>, session: &Rc<Session>, proxy: &Proxy) {
         if db > 0 && u32::from(db) >= gateway.config.borrow().databases() {
             return reject_database(gateway, session, proxy);
         }
+        let (requests, RequestId { client, number }) =
+            (gateway.cluster.peers.fatal_requests(), marker.id);
+        requests.set_running(Some(ForwardedId { session: marker.session, client, number }));
         let progress = process_input(gateway, session, &commands, Instant::now());
+        requests.set_running(None);
         if session.state().retries_command() {
             proxy.commands.set(commands.slice(progress.consumed..));
             gateway.clients.update_client_memory(session);
@@ -207,7 +214,7 @@ fn advance(gateway: &Rc<Gateway>, session: &Rc<Session>, proxy: &Proxy) {
 
 /// Fails the first command of a request for a database that the gateway has, but this shard lacks.
 #[cold]
-fn reject_database(gateway: &Gateway, session: &Session, proxy: &Proxy) {
+fn reject_database(gateway: &Gateway, session: &Rc<Session>, proxy: &Proxy) {
     // A new leader may have yet to replicate its `databases`. The gateway then tries again.
     if gateway.service.leader_state(Instant::now(), 0, 0).is_leader {
         gateway.stats.count_error(&DB_OUT_OF_RANGE);

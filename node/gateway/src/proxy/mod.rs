@@ -56,7 +56,9 @@ impl ForwardingHandler for Handler {
             Some(task) => Rc::clone(&task.gateway.tasks).spawn_later(task.run(open, frames)),
             None => outbox.close(),
         }
-        replies.boxed_local()
+        let body = Some(leader_message::Body::Ended(wire::Closed {}));
+        let last = wire::LeaderFrame { messages: vec![wire::LeaderMessage { client: 0, body }] };
+        replies.chain(futures::stream::iter([last])).boxed_local()
     }
 }
 
@@ -105,6 +107,9 @@ impl StreamTask {
             previous.outbox.close();
         }
         drop(streams);
+        if !gateway.cluster.view.is_single_node() {
+            gateway.cluster.peers.fatal_requests().add_session(session, open.from);
+        }
         Some(StreamTask {
             gateway,
             stream,
@@ -156,7 +161,12 @@ impl StreamTask {
         let executed = table.executed(*session).filter(|_| !is_expired).map(to_wire);
         let missed = open.feed.map(|feed| feed::missed_messages(&self.gateway, &feed));
         let has_feed_gap = missed.as_ref().is_some_and(Option::is_none);
-        let opened = wire::Opened { is_expired, executed: executed.collect(), has_feed_gap };
+        let opened = wire::Opened {
+            is_expired,
+            executed: executed.collect(),
+            has_feed_gap,
+            term: self.stream.term.0,
+        };
         let body = Some(leader_message::Body::Opened(opened));
         self.stream.outbox.push(wire::LeaderMessage { client: 0, body }, table.stored_bytes());
         if let Some(missed) = missed.filter(|_| !is_expired) {
@@ -270,6 +280,7 @@ impl Drop for StreamTask {
         let mut streams = self.gateway.inbound_streams.borrow_mut();
         if streams.get(&self.stream.session).is_some_and(|it| Rc::ptr_eq(it, &self.stream)) {
             streams.remove(&self.stream.session);
+            self.gateway.cluster.peers.fatal_requests().remove_session(self.stream.session);
         }
         drop(streams);
         feed::update_notifications(&self.gateway);

@@ -146,6 +146,8 @@ pub struct Standalone {
     pub(crate) acl_version: u64,
     /// Since when they have been unable to reach a leader that serves them.
     pub(crate) held_since: Option<Instant>,
+    /// How many leaders have failed with a request in flight since the last reply.
+    pub(crate) leader_failures: u8,
     /// The number of the latest request.
     pub(crate) number: u64,
     /// The shard of the latest request, or of the one that is held.

@@ -32,6 +32,9 @@
 //! The gateway checks permissions. The leader ends a stream when the ACL users change, and accepts
 //! the next one only from a gateway that has applied the change.
 //!
+//! A request is not sent again if its leader has [reported](quoris_bus::FatalRequests) it as the cause
+//! of a stall or panic, or if two leaders in a row have failed with it in flight.
+//!
 //! # Several shards
 //!
 //! The gateway has one stream and one session per shard. A client still has at most one request
@@ -122,6 +125,7 @@ fn finish(gateway: &Gateway, session: &Rc<Session>, client: &mut Standalone) {
     gateway.forwarder.unhold(session.id);
     (client.commands, client.held_since) = (bytes::Bytes::new(), None);
     client.units.shrink_to(16);
+    client.leader_failures = 0;
     if client.unblock.take() == Some(UnblockReason::Disconnected) {
         session.transport.close_after_reply();
     }

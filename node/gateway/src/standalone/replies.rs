@@ -107,6 +107,7 @@ fn deliver(gateway: &Rc<Gateway>, session: &Rc<Session>, mut replies: &[u8]) {
     let Some(state) = session.standalone() else { return };
     let mut output = gateway.clients.take_output(session);
     let mut client = state.borrow_mut();
+    client.leader_failures = 0;
     let is_next = |unit: &mut Unit| {
         unit.split.is_none() && (unit.is_sent || matches!(unit.kind, UnitKind::Reply(_)))
     };

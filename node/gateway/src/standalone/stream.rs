@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::io;
 use std::rc::Rc;
 
-use futures::StreamExt as _;
-use quoris_bus::LeaderFrames;
+use futures::{FutureExt as _, StreamExt as _};
+use quoris_bus::{ForwardedId, LeaderFrames};
 use quoris_engine::CommandError;
 use quoris_proto::forwarding as wire;
 use quoris_proto::forwarding::leader_message::Body;
@@ -23,6 +23,9 @@ use crate::node_error;
 use crate::outbox::{Outbox, Reassembly};
 use crate::session::{ConnectionState, Kind, Session, Status, Unit, UnitKind};
 
+/// A request is not sent again after this many leaders have failed with it in flight.
+const LEADER_FAILURES_MAX: u8 = 2;
+
 /// This gateway's session in the session table of one shard.
 struct GatewaySession {
     shard: ShardId,
@@ -33,6 +36,24 @@ struct GatewaySession {
     confirmed_epoch: u64,
     /// How far it has the [feed](crate::proxy::feed) of another shard.
     feed_position: Option<wire::Position>,
+    /// The latest confirmed stream, until its leader has ended it.
+    unended: Option<ConfirmedStream>,
+}
+
+struct ConfirmedStream {
+    term: u64,
+    frames: LeaderFrames,
+}
+
+impl ConfirmedStream {
+    /// Whether its leader has crashed or hung, given the first message of the next stream. After a
+    /// transfer the leader ends the stream, and after a broken connection the term is the same.
+    fn has_leader_failed(mut self, next: &wire::Opened) -> bool {
+        let next_frame = || tokio::task::unconstrained(self.frames.next()).now_or_never()?;
+        let mut unread = std::iter::from_fn(next_frame).flat_map(|frame| frame.messages);
+        (next.term != self.term || next.is_expired)
+            && !unread.any(|message| matches!(message.body, Some(Body::Ended(_))))
+    }
 }
 
 /// Follows the shards in the topology. Runs until dropped.
@@ -61,7 +82,8 @@ pub(crate) async fn maintain_streams(gateway: Rc<Gateway>) {
 async fn maintain_stream(gateway: Rc<Gateway>, shard: ShardId) {
     let peers = &gateway.cluster.peers;
     let (id, feed_position) = (peers.next_seed(), None);
-    let mut session = GatewaySession { shard, id, epoch: 0, confirmed_epoch: 0, feed_position };
+    let mut session =
+        GatewaySession { shard, id, epoch: 0, confirmed_epoch: 0, feed_position, unended: None };
     let mut backoff = peers.retry_backoff();
     loop {
         let known_leader = leader(&gateway, shard);
@@ -113,23 +135,32 @@ async fn run_stream(
     let (shard, outbox) = (session.shard, Outbox::new(gateway.chunk_bytes_for(leader)));
     let mut reassembly = Reassembly::Idle;
     let mut frames = connect(gateway, session, leader, &outbox).await?;
-    while let Some(frame) = frames.next().await {
+    let mut first_messages = frames.next().await.unwrap_or_default().messages.into_iter();
+    let Some(Body::Opened(opened)) = first_messages.next().and_then(|message| message.body) else {
+        return Err(io::Error::other("refused by the leader"));
+    };
+    let has_leader_failed = session.unended.take().is_some_and(|it| it.has_leader_failed(&opened));
+    if opened.is_expired {
+        on_session_expired(gateway, session, has_leader_failed);
+        (session.id, session.confirmed_epoch) = (gateway.cluster.peers.next_seed(), 0);
+        return Err(io::Error::other("the session has expired"));
+    }
+    session.confirmed_epoch = session.epoch;
+    let (epoch, is_local) = (session.epoch, leader == gateway.cluster.view.raft_id());
+    gateway.forwarder.add_stream(OutboundStream { shard, epoch, is_local, outbox });
+    if shard != gateway.forwarder.own_shard {
+        on_feed_opened(gateway, session, opened.has_feed_gap);
+    }
+    on_stream_opened(gateway, session, opened.executed, has_leader_failed);
+    let rest = wire::LeaderFrame { messages: first_messages.collect() };
+    let frames = futures::stream::iter([rest]).chain(frames).fuse().boxed_local();
+    let stream = session.unended.insert(ConfirmedStream { term: opened.term, frames });
+    while let Some(frame) = stream.frames.next().await {
         for wire::LeaderMessage { client, body } in frame.messages {
             match body {
-                Some(Body::Opened(opened)) if opened.is_expired => {
-                    on_session_expired(gateway, shard);
-                    (session.id, session.confirmed_epoch) = (gateway.cluster.peers.next_seed(), 0);
-                    return Err(io::Error::other("the session has expired"));
-                }
-                Some(Body::Opened(opened)) => {
-                    session.confirmed_epoch = session.epoch;
-                    let is_local = leader == gateway.cluster.view.raft_id();
-                    let (epoch, outbox) = (session.epoch, outbox.clone());
-                    gateway.forwarder.add_stream(OutboundStream { shard, epoch, is_local, outbox });
-                    if shard != gateway.forwarder.own_shard {
-                        on_feed_opened(gateway, session, opened.has_feed_gap);
-                    }
-                    on_stream_opened(gateway, shard, opened.executed);
+                Some(Body::Ended(_)) => {
+                    session.unended = None;
+                    return Err(io::Error::other("closed by the leader"));
                 }
                 Some(Body::Publication(message)) => {
                     session.feed_position = message.position.or(session.feed_position);
@@ -155,7 +186,7 @@ async fn run_stream(
             }
         }
     }
-    Err(io::Error::other("closed by the leader"))
+    Err(io::Error::other("the connection has failed"))
 }
 
 /// Disconnects the subscribers that may have missed a message or notification of another shard.
@@ -231,7 +262,11 @@ fn on_message(gateway: &Rc<Gateway>, session: &Rc<Session>, body: Body) {
         }
         Body::Invalidation(invalidation) => gateway.tracking.relay(session, &invalidation.keys),
         Body::Closed(_) => session.transport.kill(),
-        Body::Opened(_) | Body::Chunk(_) | Body::Publication(_) | Body::FeedIndex(_) => {}
+        Body::Opened(_)
+        | Body::Chunk(_)
+        | Body::Ended(_)
+        | Body::Publication(_)
+        | Body::FeedIndex(_) => {}
     }
 }
 
@@ -249,8 +284,13 @@ fn on_stream_lost(gateway: &Rc<Gateway>, shard: ShardId) {
 }
 
 /// Settles the requests in doubt, and sends the commands that are held for the shard.
-fn on_stream_opened(gateway: &Rc<Gateway>, shard: ShardId, executed: Vec<wire::Executed>) {
-    let forwarder = &gateway.forwarder;
+fn on_stream_opened(
+    gateway: &Rc<Gateway>,
+    own: &GatewaySession,
+    executed: Vec<wire::Executed>,
+    has_leader_failed: bool,
+) {
+    let (forwarder, shard) = (&gateway.forwarder, own.shard);
     forwarder.stats.streams_opened.update(|count| count + 1);
     let mut records = BTreeMap::new();
     for record in executed {
@@ -267,6 +307,7 @@ fn on_stream_opened(gateway: &Rc<Gateway>, shard: ShardId, executed: Vec<wire::E
                 Some(record) => on_executed(gateway, &session, record),
                 None => fail_unrepeatable(gateway, &session),
             }
+            fail_if_fatal(gateway, &session, own.id, has_leader_failed);
         }
         advance(gateway, &session);
     }
@@ -312,16 +353,44 @@ fn fail_unrepeatable(gateway: &Gateway, session: &Session) {
     }
 }
 
+/// Fails the unexecuted units of a request that was in doubt, if they could stop the next leader.
+fn fail_if_fatal(gateway: &Gateway, session: &Session, session_id: u64, has_leader_failed: bool) {
+    let Some(mut client) = session.standalone().map(RefCell::borrow_mut) else { return };
+    // A command that has blocked has run without harm, and can outlive any number of leaders.
+    let is_blocked = matches!(session.state(), ConnectionState::Blocked { .. });
+    client.leader_failures += u8::from(has_leader_failed && !is_blocked);
+    let id = ForwardedId { session: session_id, client: session.id, number: client.number };
+    let error = if gateway.cluster.peers.fatal_requests().is_reported(id) {
+        node_error::FATAL_REQUEST
+    } else if client.leader_failures >= LEADER_FAILURES_MAX {
+        node_error::LEADERS_FAILED
+    } else {
+        return;
+    };
+    client.leader_failures = 0;
+    for unit in client.units.iter_mut().filter(|unit| unit.is_sent) {
+        let is_partial =
+            unit.kind.writes() && unit.split.as_ref().is_some_and(|it| it.has_started());
+        fail_unit(
+            gateway,
+            unit,
+            &if is_partial { node_error::OUTCOME_UNKNOWN } else { error.clone() },
+        );
+    }
+}
+
 /// Closes the clients whose writes in doubt can no longer be settled.
-fn on_session_expired(gateway: &Gateway, shard: ShardId) {
+fn on_session_expired(gateway: &Gateway, own: &GatewaySession, has_leader_failed: bool) {
     tracing::warn!("the forwarding session has expired; closing clients with writes in flight");
-    for session in held_for(gateway, shard) {
-        let Some(state) = session.standalone() else { continue };
-        let client = &mut *state.borrow_mut();
+    for session in held_for(gateway, own.shard) {
+        let Some(mut client) = session.standalone().map(RefCell::borrow_mut) else { continue };
         let was_in_doubt = std::mem::take(&mut client.status) == Status::InDoubt;
         if was_in_doubt && client.units.iter().any(|unit| unit.kind.writes()) {
             client.units.clear();
             session.transport.kill();
+        } else if was_in_doubt {
+            drop(client);
+            fail_if_fatal(gateway, &session, own.id, has_leader_failed);
         }
     }
 }

@@ -170,7 +170,11 @@ impl<'a, F: Frontend> BatchSource<'a, F> {
                 let output = std::mem::take(&mut self.output);
                 self.replies.sink.return_output(client, output, entry.effect_count());
             }
-            let range = self.replies.batch.client_ranges.get(self.next_range)?;
+            let range = self.replies.batch.client_ranges.get(self.next_range);
+            if self.replies.batch.request_term.is_some() {
+                self.replies.service.set_running(range.and_then(|range| range.request));
+            }
+            let range = range?;
             self.next_range += 1;
             (self.client, self.client_end) = (Some(&range.client), range.end as usize);
             self.output = self.replies.sink.take_output(&range.client);

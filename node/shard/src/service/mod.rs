@@ -29,9 +29,11 @@ use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
+use quoris_bus::{FatalRequests, ForwardedId};
 use quoris_consensus::OutcomeCallback;
 use quoris_engine::acl::CommandCatalog;
 use quoris_engine::scripting::ScriptHooks;
+use quoris_engine::sessions::RequestMarker;
 use quoris_shard_api::{Call, CommandInfo, Frontend, ShardService, Writes as _};
 use send_wrapper::SendWrapper;
 use tokio::task::JoinSet;
@@ -155,6 +157,20 @@ impl<F: Frontend> Service<F> {
     #[inline]
     fn command(&self, command_index: u16) -> &CommandInfo {
         &self.commands[command_index as usize]
+    }
+
+    fn fatal_requests(&self) -> &FatalRequests {
+        self.shard.cluster().peers.fatal_requests()
+    }
+
+    /// See [`FatalRequests::set_running`].
+    fn set_running(&self, request: Option<RequestMarker>) {
+        let id = |RequestMarker { session, id, .. }| ForwardedId {
+            session,
+            client: id.client,
+            number: id.number,
+        };
+        self.fatal_requests().set_running(request.map(id));
     }
 
     /// Describes an item of `batch` that belongs to `client`.

@@ -175,6 +175,7 @@ impl<'a, F: Frontend> Executor<'a, F> {
         'batch: for ((client, indexes), range) in batch.clients().zip(&batch.client_ranges) {
             let mut output = self.sink.take_buffer();
             self.protocol = client.protocol();
+            service.set_running(range.request);
             for index in indexes {
                 if self.should_end_entry(&batch.items[index], reply_bytes + output.len()) {
                     stop = Stop::EntryFull;

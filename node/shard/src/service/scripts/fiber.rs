@@ -3,6 +3,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use quoris_bus::ForwardedId;
 use quoris_script::Fiber;
 use quoris_shard_api::{Frontend, ShardEvent};
 use tokio::task::yield_now;
@@ -17,6 +18,8 @@ pub(super) struct ScriptFiber<F: Frontend, T: 'static> {
     service: Rc<Service<F>>,
     /// `None` once the closure has returned.
     fiber: Option<Fiber<T>>,
+    /// The forwarded request that the next slice continues.
+    request: Option<ForwardedId>,
 }
 
 impl<F: Frontend, T> ScriptFiber<F, T> {
@@ -27,7 +30,8 @@ impl<F: Frontend, T> ScriptFiber<F, T> {
         body: impl FnOnce() -> T + 'static,
     ) -> std::io::Result<Self> {
         let fiber = Fiber::start(&service.scripts.fiber_control, body)?;
-        Ok(ScriptFiber { service, fiber: Some(fiber) })
+        let request = service.fatal_requests().running();
+        Ok(ScriptFiber { service, fiber: Some(fiber), request })
     }
 
     /// Runs one time slice, and returns the result if the closure has returned.
@@ -35,8 +39,13 @@ impl<F: Frontend, T> ScriptFiber<F, T> {
         let (scripts, engine) = (&self.service.scripts, &self.service.engine);
         let fiber = self.fiber.as_mut().expect("the closure has not returned");
         scripts.slice_started_at.set(Instant::now());
+        let requests = self.service.fatal_requests();
+        let outer_request = requests.running();
+        requests.set_running(self.request);
         let result =
             if engine.is_committed() { fiber.resume() } else { engine.execute(|| fiber.resume()) };
+        self.request = requests.running();
+        requests.set_running(outer_request);
         if result.is_none() {
             scripts.has_yielded.set(true);
             return None;
