@@ -106,6 +106,7 @@ impl Machine {
     }
 
     async fn run_node(&self, rng: Random) -> Result<Exit, Box<dyn Error>> {
+        self.clock.shared_error_ms.set(0);
         let env = self.open_env(rng)?;
         let has_multiplexer = self.settings.borrow().has_multiplexer;
         let multiplexer = has_multiplexer.then(|| Multiplexer::start(&task_spawner()));
@@ -225,6 +226,8 @@ fn delayed_executor(latency_ms: Arc<AtomicU64>, mut rng: Random) -> impl Fn(Pend
 pub struct SimulatedClock {
     /// The offset of the wall clock; negative if it is behind.
     pub offset_ms: Cell<i64>,
+    /// An additional error that all machines have. It is corrected before the process starts.
+    pub shared_error_ms: Cell<i64>,
     /// The drift of the boot clock in parts per thousand; negative if it runs slow.
     drift: Cell<i32>,
     /// Simulated time and boot time when the drift last changed.
@@ -249,7 +252,8 @@ impl SimulatedClock {
 impl Clock for SimulatedClock {
     fn unix_ms(&self) -> u64 {
         let elapsed_ms = turmoil::sim_elapsed().unwrap_or_default().as_millis() as u64;
-        (START_TIME_MS + elapsed_ms).saturating_add_signed(self.offset_ms.get())
+        (START_TIME_MS + elapsed_ms)
+            .saturating_add_signed(self.offset_ms.get() + self.shared_error_ms.get())
     }
 
     fn boot_time(&self) -> Duration {

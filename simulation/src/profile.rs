@@ -294,6 +294,7 @@ impl FaultProfile {
             ],
             FaultProfile::Clocks => &[
                 (3, clocks::jump),
+                (2, clocks::shared_jump),
                 (2, clocks::skew),
                 (2, clocks::change_timeouts),
                 (4, clocks::isolate_leader),

@@ -462,6 +462,9 @@ impl Run<'_> {
         {
             return Err(format!("node{node} has diverged from its shard"));
         }
+        if self.profile == FaultProfile::Clocks {
+            invariants::shard_time::check(&self.harness.nodes, self.harness.sim.elapsed())?;
+        }
         // These profiles can lose applied entries.
         if !matches!(self.profile, FaultProfile::DataLoss | FaultProfile::Disasters) {
             self.catch_up.observe(&self.harness.nodes)?;

@@ -32,6 +32,7 @@ mod persistence;
 pub mod process;
 mod purge;
 pub mod replay;
+mod steady_clock;
 mod system;
 
 pub use self::error::StartError;

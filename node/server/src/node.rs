@@ -25,7 +25,7 @@ use quoris_consensus as consensus;
 use quoris_consensus::{GroupError, GroupHandle, GroupOptions, LogKind, RngScope, StallWatchdog};
 use quoris_engine::Seeds;
 use quoris_env::event_log::Event;
-use quoris_env::{Env, Exit, StopHandle, ThreadSpawner, Transport};
+use quoris_env::{Clock, Env, Exit, StopHandle, ThreadSpawner, Transport};
 use quoris_gateway::users::{AclTable, load_configured};
 use quoris_gateway::{Listener, Listeners, Ports, Tls, UnixSocket};
 use quoris_shard::{
@@ -37,6 +37,7 @@ use tokio::task::JoinSet;
 
 use crate::error::StartError;
 use crate::persistence;
+use crate::steady_clock::SteadyClock;
 
 /// A running node.
 pub struct Node {
@@ -90,7 +91,7 @@ impl Node {
         let (bus_port, timing) = (cluster_bus_port(&config, ports), raft_timing(&config));
 
         // Create the shard, still empty, and the gateway that serves its clients.
-        let shard = new_shard(&config, &cluster, &identity, stop.clone(), env)?;
+        let shard = new_shard(&config, &cluster, &identity, stop.clone(), process.clock(env), env)?;
         let users = load_configured(&config, quoris_commands::registry().catalog());
         let users = or_previous(users, &mut process.files.users)?;
         let server_parts = ServerParts {
@@ -120,7 +121,7 @@ impl Node {
             offload: env.offload,
             peers,
             registry: cluster.membership.registry(),
-            clock: consensus::NodeClock::new(Rc::clone(&env.clock)),
+            clock: consensus::NodeClock::new(process.clock(env)),
             scope: RngScope::new(env.entropy.next_u64()),
             watchdog,
             limits: env.limits.replication,
@@ -232,13 +233,19 @@ pub struct ProcessState {
     /// The limit on unauthenticated connections to the cluster bus.
     pub(crate) unauthenticated_max: usize,
     files: StartupFiles,
+    clock: Option<Rc<SteadyClock>>,
 }
 
 impl ProcessState {
     /// With a `multiplexer`, the node shares bus connections with the other nodes that use it.
     pub fn new(multiplexer: Option<Multiplexer>) -> Self {
         let unauthenticated_max = quoris_bus::UNAUTHENTICATED_MAX;
-        Self { multiplexer, unauthenticated_max, files: StartupFiles::default() }
+        Self { multiplexer, unauthenticated_max, files: StartupFiles::default(), clock: None }
+    }
+
+    /// Returns the clock from which shard time is derived.
+    fn clock<T: Transport>(&mut self, env: &Env<T>) -> Rc<dyn Clock> {
+        self.clock.get_or_insert_with(|| Rc::new(SteadyClock::new(Rc::clone(&env.clock)))).clone()
     }
 }
 
@@ -294,6 +301,7 @@ fn new_shard<T: Transport>(
     cluster: &Rc<Cluster>,
     identity: &Identity,
     stop: StopHandle,
+    clock: Rc<dyn Clock>,
     env: &Env<T>,
 ) -> Result<Rc<Shard>, StartError> {
     let failed_to = |operation| move |source| StartError::System { operation, source };
@@ -304,7 +312,7 @@ fn new_shard<T: Transport>(
         cluster: Rc::clone(cluster),
         lazy_free: lazy_free.map_err(failed_to("start the thread that frees memory"))?,
         pending_settings: pending_settings(config, cluster),
-        clock: Rc::clone(&env.clock),
+        clock,
         entropy: Rc::clone(&env.entropy),
         stop,
         limits: env.limits,

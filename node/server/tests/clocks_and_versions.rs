@@ -16,8 +16,8 @@ use crate::support::{Client, run_local, start_node, test_env, with_node};
 
 const HOUR_MS: i64 = 3_600_000;
 
-/// The system clock plus an adjustable offset in milliseconds.
-struct OffsetClock(Cell<i64>);
+/// The system clock plus an adjustable offset in milliseconds, and the largest offset so far.
+struct OffsetClock(Cell<i64>, Cell<i64>);
 
 impl Clock for OffsetClock {
     fn unix_ms(&self) -> u64 {
@@ -25,7 +25,9 @@ impl Clock for OffsetClock {
     }
 
     fn boot_time(&self) -> Duration {
-        SystemClock.boot_time()
+        // The jump forward looks like a suspension of the machine, so the node follows it at once.
+        self.1.set(self.1.get().max(self.0.get()));
+        SystemClock.boot_time() + Duration::from_millis(self.1.get().unsigned_abs())
     }
 }
 
@@ -41,7 +43,7 @@ async fn wait_for_clock_sync(server: &Server, clock: &OffsetClock) {
 #[test]
 fn keys_expire_after_clock_jumps_back() {
     run_local(async {
-        let clock = Rc::new(OffsetClock(Cell::new(0)));
+        let clock = Rc::new(OffsetClock(Cell::new(0), Cell::new(0)));
         let env = quoris_env::Env { clock: clock.clone(), ..test_env() };
         let running = start_node(&env, &[]).await;
         let server = Rc::clone(&running.server);
@@ -99,7 +101,7 @@ fn assert_entry_stops_node(engine_version: u32, payload: &'static [u8], advice: 
     with_node(&[], async move |server| {
         let poison = propose_unappliable(&server, engine_version, payload.to_vec()).await;
         assert!(poison.text.contains(advice), "{poison}");
-        assert!(server.shard.cluster().recovery.skip_command(poison).await.is_err());
+        assert!(server.shard.cluster().skip_command(poison).await.is_err());
     });
 }
 
@@ -122,7 +124,7 @@ fn invalid_command_causes_safe_mode_until_it_is_skipped() {
 
             let running = start_node(&env, &[]).await;
             assert_eq!(wait_for_safe_mode(&running.server).await, poison);
-            let skipped = running.server.shard.cluster().recovery.skip_command(poison).await;
+            let skipped = running.server.shard.cluster().skip_command(poison).await;
             skipped.expect("the topology group has a leader");
             assert_eq!(running.task.await.expect("the task does not panic"), Exit::Restart);
             drop(running.server);

@@ -1,7 +1,8 @@
 //! Shard time: the timestamp of log entries, by which keys expire.
 //!
-//! It follows the leader's wall clock, with three exceptions:
+//! It follows the leader's wall clock, with four exceptions:
 //!
+//! - The clock that the node passes to the shard delays a large forward step by a minute.
 //! - A leader whose clock disagrees with its quorum's never uses it. It timestamps entries with the
 //!   [quorum clock](quoris_consensus::ClockSkew) and transfers leadership.
 //! - Shard time does not decrease. If it is ahead of the clock, because a majority of the clocks

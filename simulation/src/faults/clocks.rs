@@ -14,7 +14,9 @@ use crate::random::Random;
 /// The maximum offset of a skewed clock in either direction, in milliseconds.
 const SKEW_MAX_MS: u64 = 3_000;
 /// The maximum clock jump in either direction, in milliseconds.
-const JUMP_MAX_MS: u64 = 60_000;
+pub(crate) const JUMP_MAX_MS: u64 = 60_000;
+/// The maximum jump that all clocks make together in either direction, in milliseconds.
+const SHARED_JUMP_MAX_MS: u64 = 7_200_000;
 /// The maximum boot clock drift in parts per thousand, just within what the leader lease tolerates.
 const DRIFT_MAX_PER_MILLE: u64 = 95;
 const TIMEOUT_DIRECTIVE: &str = "cluster-node-timeout";
@@ -91,6 +93,14 @@ struct ClockJump {
 #[derive(Debug)]
 struct ClockSkew(Vec<i64>);
 
+/// All wall clocks jump by this many milliseconds, and are corrected when the fault ends.
+#[derive(Debug)]
+struct SharedJump(i64);
+
+pub fn shared_jump(rng: &mut Random, _: ClusterSpec) -> Rc<dyn Fault> {
+    Rc::new(SharedJump(random_offset(rng, SHARED_JUMP_MAX_MS)))
+}
+
 pub fn jump(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
     Rc::new(ClockJump {
         node: pick_index(rng, spec.node_count()),
@@ -114,6 +124,16 @@ impl Fault for ClockJump {
 
     fn end(&self, harness: &mut Harness) {
         harness.nodes.set_clock_offset(self.node, 0);
+    }
+}
+
+impl Fault for SharedJump {
+    fn begin(&self, harness: &mut Harness) {
+        harness.nodes.machines().iter().for_each(|it| it.clock.shared_error_ms.set(self.0));
+    }
+
+    fn end(&self, harness: &mut Harness) {
+        SharedJump(0).begin(harness);
     }
 }
 

@@ -145,7 +145,10 @@ mod tests {
                 ],
             ),
             (FaultProfile::Members, &["AddNode", "RemoveNode", "CrashLeader"]),
-            (FaultProfile::Clocks, &["ClockJump", "ClockSkew", "ChangeTimeouts", "IsolateLeader"]),
+            (
+                FaultProfile::Clocks,
+                &["ClockJump", "SharedJump", "ClockSkew", "ChangeTimeouts", "IsolateLeader"],
+            ),
             (FaultProfile::Upgrades, &["Upgrade", "StartMigration", "CrashLeader"]),
         ];
         for (profile, kinds) in expected {

@@ -14,6 +14,7 @@ pub(crate) mod redis_replication;
 pub mod replica_equality;
 pub(crate) mod restore;
 pub mod serializability;
+pub(crate) mod shard_time;
 pub mod slot_ownership;
 
 use crate::history::Operation;

@@ -36,6 +36,16 @@ fn set_clock(node: &Node, clock: &FakeClock, offset_ms: i64) {
     assert_eq!(query_text(node.address(), "PING"), "PONG");
 }
 
+/// Sets the wall clock ahead, and lets that last for a minute of the node's boot time. Can be used
+/// once per node.
+fn set_clock_lastingly(node: &Node, clock: &FakeClock, offset_ms: i64) {
+    clock.set_wall_offset(offset_ms);
+    node.wait_for_log("the wall clock has jumped");
+    clock.set_suspended(60_000);
+    node.wait_for_log("adopting a clock jump");
+    set_clock(node, clock, offset_ms);
+}
+
 /// Transfers leadership of the only shard to node `index`.
 fn promote(cluster: &Cluster, index: usize) -> SocketAddr {
     let address = cluster.nodes[index].address();
@@ -200,16 +210,13 @@ fn an_expired_key_stays_expired_under_a_leader_with_a_slower_clock() {
     }
     let leader = promote(&cluster, 0);
     assert_eq!(query_text(leader, "SET k v EX 600"), "OK");
-    let set_all = |offset_ms| {
-        let nodes = cluster.nodes.iter().zip(&clocks).rev();
-        nodes.for_each(|(node, clock)| set_clock(node, clock, offset_ms));
-    };
-    set_all(HOUR_MS);
+    let nodes = || cluster.nodes.iter().zip(&clocks).rev();
+    nodes().for_each(|(node, clock)| set_clock_lastingly(node, clock, HOUR_MS));
     wait::until("the key has expired", || {
         let leader = cluster.nodes[cluster.leader_of("k")].address();
         (query_text(leader, "EXISTS k") == "0").then_some(())
     });
-    set_all(0);
+    nodes().for_each(|(node, clock)| set_clock(node, clock, 0));
     let other = (cluster.leader_of("k") + 1) % 3;
     assert_eq!(query_text(promote(&cluster, other), "EXISTS k"), "0");
 }
@@ -222,7 +229,7 @@ fn a_follower_does_not_expire_keys_by_its_own_clock() {
     let mut call = |args: &[&str]| text(&reader.call(args).expect("the server replies"));
     assert_eq!(call(&["READONLY"]), "OK");
     wait::until("the follower has the key", || (call(&["GET", "k"]) == "v").then_some(()));
-    set_clock(&cluster.nodes[1], &clocks[1], HOUR_MS);
+    set_clock_lastingly(&cluster.nodes[1], &clocks[1], HOUR_MS);
     assert_eq!(call(&["GET", "k"]), "v");
     assert_eq!(call(&["PTTL", "k"]), "1");
 }
@@ -231,7 +238,7 @@ fn a_follower_does_not_expire_keys_by_its_own_clock() {
 fn a_leader_with_a_wrong_clock_does_not_move_shard_time_and_steps_down() {
     let (cluster, clocks) = cluster_with_fake_clocks(1, 3, "2000");
     assert_eq!(query_text(promote(&cluster, 0), "SET session v EX 3600"), "OK");
-    set_clock(&cluster.nodes[0], &clocks[0], YEAR_MS);
+    set_clock_lastingly(&cluster.nodes[0], &clocks[0], YEAR_MS);
     write_to_any(&cluster.nodes, "SET other v");
     let leader = write_to_any(&cluster.nodes, &set_expiring_tomorrow());
     assert_ne!(
@@ -248,6 +255,39 @@ fn a_leader_with_a_wrong_clock_does_not_move_shard_time_and_steps_down() {
 }
 
 #[test]
+fn a_brief_jump_of_all_clocks_does_not_move_shard_time() {
+    let (mut cluster, clocks) = cluster_with_fake_clocks(1, 3, "1000");
+    let set_all = |cluster: &Cluster, offset_ms| {
+        cluster
+            .nodes
+            .iter()
+            .zip(&clocks)
+            .for_each(|(node, clock)| set_clock(node, clock, offset_ms));
+    };
+    write_to_any(&cluster.nodes, "SET session v EX 3600");
+    set_all(&cluster, 48 * HOUR_MS);
+    write_to_any(&cluster.nodes, "SET other v");
+    // The next leader has never seen the correct time.
+    let next = cluster.followers_of("k")[0];
+    cluster.nodes[next].kill();
+    cluster.nodes[next].restart();
+    cluster.wait_until_healthy();
+    query_text(cluster.nodes[next].address(), "CLUSTER FAILOVER");
+    write_to_any(&cluster.nodes, "SET other v");
+    set_all(&cluster, 0);
+    let lock = format!("{} NX", set_expiring_tomorrow());
+    write_to_any(&cluster.nodes, &lock);
+    let on_leader = |line| {
+        wait::until("a leader replies", || {
+            let leader = cluster.nodes[cluster.leader_of("k")].address();
+            query(leader, line).ok().filter(|reply| reply.as_error().is_none())
+        })
+    };
+    assert_eq!(on_leader(&lock), Reply::Null);
+    assert_eq!(on_leader("EXISTS session"), Reply::Integer(1));
+}
+
+#[test]
 fn an_operator_resets_shard_time_without_reviving_expired_keys() {
     let (mut node, clock) = FakeClock::start_node(&["--enable-debug-command", "yes"]);
     let address = node.address();
@@ -256,7 +296,7 @@ fn an_operator_resets_shard_time_without_reviving_expired_keys() {
     assert_eq!(query_text(address, "DEBUG SET-ACTIVE-EXPIRE 0"), "OK");
     assert_eq!(query_text(address, "SET expired v EX 3600"), "OK");
     assert_eq!(query_text(address, "HSETEX h EX 3600 FIELDS 1 field v"), "1");
-    set_clock(&node, &clock, YEAR_MS);
+    set_clock_lastingly(&node, &clock, YEAR_MS);
     assert_eq!(query_text(address, "SET other v"), "OK");
     set_clock(&node, &clock, 0);
     let ahead_ms = || info::<i64>(address, "quoris_time_ahead_ms").expect("INFO has the field");
@@ -317,7 +357,7 @@ fn slots_do_not_move_to_a_shard_whose_time_would_expire_their_keys() {
     let (target, source_address) = (1 - source, cluster.nodes[source].address());
     let slot = query_text(source_address, "CLUSTER KEYSLOT k");
     assert_eq!(query_text(source_address, "SET k v EX 3600"), "OK");
-    set_clock(&cluster.nodes[target], &clocks[target], YEAR_MS);
+    set_clock_lastingly(&cluster.nodes[target], &clocks[target], YEAR_MS);
     migration::start_migration(&cluster, &format!("{slot} {slot}"), target);
     let job = wait::until("the migration has ended", || {
         let job = format!("{:?}", migration::jobs(source_address).first()?);
