@@ -55,8 +55,8 @@ pub struct HotKeysTracker {
     pub selected: ResourceUsage,
     /// Total cost of the sampled commands.
     pub sampled: ResourceUsage,
-    /// Number of commands in the selected slots so far, for sampling.
-    command_count: u64,
+    /// The state of the generator in [`HotKeysTracker::is_sampled`].
+    random_state: u64,
     keys: BTreeMap<Box<[u8]>, ResourceUsage>,
 }
 
@@ -69,7 +69,7 @@ impl HotKeysTracker {
     ) -> HotKeysTracker {
         let zero = ResourceUsage::default();
         let (all, selected, sampled) = (zero, zero, zero);
-        let (end_state, command_count, keys) = (None, 0, BTreeMap::new());
+        let (end_state, keys) = (None, BTreeMap::new());
         HotKeysTracker {
             options,
             started_at,
@@ -79,7 +79,7 @@ impl HotKeysTracker {
             all,
             selected,
             sampled,
-            command_count,
+            random_state: started_ms,
             keys,
         }
     }
@@ -101,8 +101,7 @@ impl HotKeysTracker {
             return;
         }
         self.selected += usage;
-        self.command_count += 1;
-        if !self.command_count.is_multiple_of(self.options.sample_ratio) {
+        if !self.is_sampled() {
             return;
         }
         self.sampled += usage;
@@ -116,6 +115,17 @@ impl HotKeysTracker {
         if self.keys.len() > 2 * KEYS_RETAINED {
             self.prune();
         }
+    }
+
+    /// Selects a measurement at random. The time, request and reply of a command are measured
+    /// separately, and workloads repeat, so a fixed stride would always skip the same ones.
+    fn is_sampled(&mut self) -> bool {
+        // Knuth's linear congruential generator for MMIX, whose low bits have short periods.
+        self.random_state = self
+            .random_state
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1_442_695_040_888_963_407);
+        self.random_state <= u64::MAX / self.options.sample_ratio
     }
 
     /// Keeps the keys that are most expensive by CPU time or by traffic.
@@ -203,10 +213,7 @@ mod tests {
         let usage =
             |bytes_in| ResourceUsage { time: Duration::from_micros(1), bytes_in, bytes_out: 0 };
         let cpu = CpuUse::default();
-        let mut tracker = HotKeysTracker {
-            command_count: 0,
-            ..HotKeysTracker::new(options, Instant::now(), 0, cpu)
-        };
+        let mut tracker = HotKeysTracker::new(options, Instant::now(), 0, cpu);
         for number in 0..50_000_u32 {
             tracker.add(&[&number.to_be_bytes()], usage(1));
             tracker.add(&[b"dear", b"too"], usage(10));
