@@ -3,7 +3,7 @@
 
 use quoris_engine::spec::{Flags, Group, KeyAccess, Spec, key};
 use quoris_engine::{Args, Result};
-use quoris_gateway::transactions::CONDITIONS;
+use quoris_gateway::transactions::{CONDITIONS, condition_keys};
 use quoris_gateway::{Outcome, node_error};
 use quoris_resp::Writer;
 
@@ -26,6 +26,7 @@ const DISCARD: NodeCommand = NodeCommand::new(
 const EXEC: NodeCommand = NodeCommand::new(
     Spec::new("exec", Group::Transactions, "1.2.0", "Runs the queued commands, all or none.")
         .args(&[CONDITIONS])
+        .unlisted_keys(|args| condition_keys(args).collect())
         .complexity("Depends on commands in the transaction")
         .flags(BASE_FLAGS.or(Flags::SKIP_SLOWLOG)),
     exec,

@@ -10,7 +10,7 @@ use super::catalog::CommandCatalog;
 use super::patterns::{Access, KeyPattern, Pattern, RuleFormat};
 use super::{AclParseError, Denial, has_whitespace};
 use crate::command::{Args, Command};
-use crate::spec::{Categories, Channels, Flags};
+use crate::spec::{Categories, Channels, Flags, KeyAccess};
 
 const WORD_BITS: usize = u64::BITS as usize;
 
@@ -213,6 +213,11 @@ impl Selector {
         if !self.all_keys {
             let denied = command.find_key(args, |index, access| {
                 !self.allows_key(&args[index], Access::required_by(access))
+            });
+            let denied = denied.or_else(|| {
+                let read = Access::required_by(KeyAccess::READ);
+                let unlisted = command.spec.unlisted_keys?(args);
+                unlisted.into_iter().find(|index| !self.allows_key(&args[*index], read))
             });
             denied.map_or(Ok(()), |index| Err(Denial::Key(index)))?;
         }

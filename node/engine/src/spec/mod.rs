@@ -16,6 +16,7 @@ pub use channels::Channels;
 pub use flags::{Categories, Flags, Group};
 pub use keys::{BeginSearch, FindKeys, KeyAccess, KeySpec, KeysError, KeywordOption};
 
+use crate::command::Args;
 use crate::growth::MemoryGrowth;
 
 /// The declaration of a command or subcommand.
@@ -37,6 +38,9 @@ pub struct Spec {
     pub categories: Categories,
     /// Where its keys are; derived from `args` unless given by [`Spec::keys`].
     pub key_specs: KeySpecs,
+    /// Finds the keys that the command reads but that `key_specs` cannot describe. They need read
+    /// permission, and do not route the command.
+    pub unlisted_keys: Option<KeyFinder>,
     /// Which arguments are Pub/Sub channels.
     pub channels: Channels,
     /// Number of arguments including the name; negative if that is a minimum.
@@ -53,6 +57,9 @@ pub struct Spec {
     /// How much memory a write can allocate.
     pub growth: MemoryGrowth,
 }
+
+/// Returns the argument indexes of keys in a request, which may be malformed.
+pub type KeyFinder = fn(&Args<'_>) -> alloc::vec::Vec<usize>;
 
 /// The key specifications of one command: at most three.
 pub type KeySpecs = [Option<KeySpec>; 3];
@@ -85,6 +92,7 @@ impl Spec {
             flags: Flags::NONE,
             categories: Categories::NONE,
             key_specs: [None; 3],
+            unlisted_keys: None,
             channels: Channels::None,
             arity: 1,
             tips: &[],
@@ -116,6 +124,13 @@ impl Spec {
     #[must_use]
     pub const fn arity(mut self, arity: i32) -> Spec {
         self.arity = arity;
+        self
+    }
+
+    /// Declares keys that only ACL checks need.
+    #[must_use]
+    pub const fn unlisted_keys(mut self, find: KeyFinder) -> Spec {
+        self.unlisted_keys = Some(find);
         self
     }
 

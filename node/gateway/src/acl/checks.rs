@@ -20,7 +20,7 @@ const DENIED_AT_EXEC_PREFIX: &str = "NOPERM ACLs rules changed between the momen
 
 /// An ACL denial and its error reply.
 pub(crate) struct AclError {
-    denial: Denial,
+    pub(crate) denial: Denial,
     pub(crate) error: CommandError,
 }
 

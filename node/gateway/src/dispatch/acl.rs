@@ -1,6 +1,7 @@
 //! Authentication and ACL checks for clients that are unauthenticated or restricted.
 
 use quoris_engine::Args;
+use quoris_engine::acl::Denial;
 use quoris_engine::spec::Flags;
 
 use super::run::{Runner, StepResult};
@@ -43,6 +44,9 @@ impl Runner<'_> {
         }
         let context = if is_in_multi { Context::Multi } else { Context::TopLevel };
         self.gateway.acl.log_denied_command(session, entry, args, &denial, context);
+        if entry.multi_role == MultiRole::Exec && matches!(denial.denial, Denial::Key(_)) {
+            return Some(self.abort_with_error(Some(entry), &denial.error, output));
+        }
         Some(self.reject(entry, &denial.error, output))
     }
 }

@@ -186,7 +186,7 @@ impl Runner<'_> {
     }
 
     /// Discards the transaction and replies to `EXEC` with an error.
-    fn abort_with_error(
+    pub(super) fn abort_with_error(
         &mut self,
         entry: Option<&CommandEntry>,
         error: &CommandError,

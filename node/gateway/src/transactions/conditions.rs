@@ -19,8 +19,9 @@ pub const CONDITIONS: Arg = one_of(
 .optional()
 .multiple();
 
-/// Returns the argument indexes of the keys of an `EXEC` whose conditions are valid.
-pub(crate) fn condition_keys(args: &Args<'_>) -> impl Iterator<Item = usize> {
+/// Returns the argument indexes of the keys of an `EXEC`. They are meaningless, but in range, if
+/// its conditions are invalid.
+pub fn condition_keys(args: &Args<'_>) -> impl Iterator<Item = usize> {
     let has_value = |index: usize| args[index - 1].len() == b"ifeq".len();
     let next = move |index: &usize| {
         (*index < args.len()).then(|| index + 2 + usize::from(has_value(*index)))

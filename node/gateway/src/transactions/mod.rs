@@ -21,8 +21,8 @@ mod conditions;
 mod node_command;
 mod settings;
 
-pub use self::conditions::CONDITIONS;
-pub(crate) use self::conditions::{condition_keys, parse_conditions};
+pub(crate) use self::conditions::parse_conditions;
+pub use self::conditions::{CONDITIONS, condition_keys};
 pub(crate) use self::node_command::run_queued_node_command;
 pub use self::settings::SETTING_COMMAND;
 pub(crate) use self::settings::as_replicated_write;

@@ -22,6 +22,7 @@ const DEBUG: NodeCommand = NodeCommand::new(
         .redis_difference("Supports the subcommands that `DEBUG HELP` lists.")
         .args(&[string("subcommand"), string("arg").optional().multiple()])
         .arity(-2)
+        .unlisted_keys(inspected_keys)
         .complexity("Depends on subcommand.")
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE)),
     debug,
@@ -140,6 +141,13 @@ fn debug(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
         _ => return Err(CommandError::subcommand_syntax("DEBUG", &args[1])),
     }
     Ok(Outcome::Done)
+}
+
+fn inspected_keys(args: &Args<'_>) -> Vec<usize> {
+    match args.try_get(1).map(<[u8]>::to_ascii_lowercase).as_deref() {
+        Some(b"object" | b"digest-value") => (2..args.len()).collect(),
+        _ => Vec::new(),
+    }
 }
 
 /// Any nonzero integer means on; anything else means off.
