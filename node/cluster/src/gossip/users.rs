@@ -4,6 +4,7 @@
 use std::rc::Rc;
 
 use futures::future::join_all;
+use futures::stream::{FuturesUnordered, StreamExt as _};
 use quoris_topology::NodeId;
 use quoris_topology::format::Liveness;
 use tokio::time::{Instant, sleep};
@@ -28,6 +29,34 @@ impl Gossip {
                 sleep(backoff.next_delay()).await;
             }
         }
+    }
+
+    /// Waits, without a time limit, until this node has the newest ACL version among a majority of
+    /// the topology group's voters. That includes the changes acknowledged before the call, which
+    /// wait for [`Gossip::wait_for_user_version`]. It needs no leader and writes no log entry.
+    pub async fn catch_up_on_users(self: &Rc<Self>) {
+        let voters = self.view.topology().voters().to_vec();
+        let versions: FuturesUnordered<_> =
+            voters.iter().map(|voter| self.fetch_user_version(*voter)).collect();
+        let versions: Vec<u64> = versions.take(voters.len() / 2 + 1).collect().await;
+        let is_current =
+            |(): &()| versions.iter().all(|it| self.view.topology().user_version() >= *it);
+        // The sender lives as long as this node.
+        let _ = self.view.changes().wait_for(is_current).await;
+    }
+
+    /// Pings a node until it answers.
+    async fn fetch_user_version(self: &Rc<Self>, node: NodeId) -> u64 {
+        let mut backoff = self.peers.retry_backoff();
+        while node != self.view.local_id() {
+            if self.groups.topology_group().is_some()
+                && let Ok(Some(payload)) = self.exchange_ping(node.raft_id()).await
+            {
+                return payload.users;
+            }
+            sleep(backoff.next_delay()).await;
+        }
+        self.view.topology().user_version()
     }
 
     /// Returns the live peers that have not reported this ACL version yet.

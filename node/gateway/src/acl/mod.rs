@@ -14,6 +14,7 @@
 
 mod checks;
 mod claim;
+mod confirmation;
 mod log;
 
 use std::cell::{Ref, RefCell};
@@ -27,6 +28,8 @@ use quoris_shard_api::ShardService;
 use quoris_topology::Topology;
 
 pub use self::claim::proof_context;
+use self::confirmation::Confirmation;
+pub(crate) use self::confirmation::is_needed_without_quorum;
 pub use self::log::{Context, Log, Reason};
 use crate::clients::Clients;
 use crate::forwarder::Forwarder;
@@ -55,6 +58,7 @@ pub struct Acl {
     replicated: RefCell<AclTable>,
     /// The topology's user record that was applied last.
     record: RefCell<Arc<quoris_topology::Users>>,
+    pub(crate) confirmation: Rc<Confirmation>,
     pub log: Log,
 }
 
@@ -98,6 +102,7 @@ impl Acl {
             local,
             replicated: RefCell::default(),
             record: RefCell::default(),
+            confirmation: Rc::default(),
             log: Log::default(),
         };
         acl.rebuild_effective();

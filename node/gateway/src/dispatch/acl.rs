@@ -1,16 +1,65 @@
-//! Authentication and ACL checks for clients that are unauthenticated or restricted.
+//! Authentication and ACL checks.
+
+use std::rc::Rc;
 
 use quoris_engine::Args;
 use quoris_engine::acl::Denial;
 use quoris_engine::spec::Flags;
 
-use super::run::{Runner, StepResult};
-use crate::acl::Context;
+use super::run::{RouteDecision, Runner, StepResult};
+use crate::acl::{Context, is_needed_without_quorum};
 use crate::node_error;
 use crate::registry::{CommandEntry, MultiRole};
 use crate::session::ConnectionState;
+use crate::users::DEFAULT_USER;
 
 impl Runner<'_> {
+    #[inline]
+    pub(super) fn hold_if_administrative(
+        &mut self,
+        entry: &CommandEntry,
+        output: &mut Vec<u8>,
+    ) -> Option<StepResult> {
+        if entry.has(Flags::ADMIN) { self.confirm_users(entry, output) } else { None }
+    }
+
+    /// Holds an administrative command, or the `EXEC` of one, until this node knows that its users
+    /// are current. Returns `None` if it may run.
+    #[cold]
+    pub(super) fn confirm_users(
+        &mut self,
+        entry: &CommandEntry,
+        output: &mut Vec<u8>,
+    ) -> Option<StepResult> {
+        let Runner { gateway, session, now, .. } = *self;
+        let (confirmation, default) = (&gateway.acl.confirmation, gateway.acl.default_user());
+        let is_default = session.auth.user_name() == DEFAULT_USER;
+        if gateway.cluster.view.is_single_node()
+            || is_default && default.is_passwordless() && default.is_unlimited()
+            || session.proxy().is_some()
+            // A Redis replica cannot handle a reply to its acknowledgments.
+            || entry.command.spec.name == "replconf"
+            || confirmation.covers(session.waits.leaderless_since.get().unwrap_or(now))
+        {
+            return None;
+        }
+        if let Some(attempt) = confirmation.begin(&gateway.cluster) {
+            let parked = Rc::clone(&gateway.parked);
+            gateway.tasks.spawn(async move {
+                attempt.await;
+                parked.resume_leaderless();
+            });
+        }
+        // The default user cannot have been deleted.
+        if (is_default || is_needed_without_quorum(entry)) && confirmation.has_failed_recently() {
+            return None;
+        }
+        Some(match self.wait(ConnectionState::Leader) {
+            RouteDecision::Wait(reason) => StepResult::ParkAndRetry(reason),
+            _ => self.reject(entry, &node_error::USERS_UNCONFIRMED, output),
+        })
+    }
+
     /// Rejects the command if the client may not run it. Returns `None` if it may.
     #[inline(never)]
     pub(super) fn check_acl(

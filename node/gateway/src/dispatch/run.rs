@@ -143,9 +143,14 @@ impl<'a> Runner<'a> {
                 MultiRole::Queued | MultiRole::Select | MultiRole::ConfigSet => {
                     return self.queue_command(parsed, entry, input, output);
                 }
-                MultiRole::Exec => return self.exec(entry, &args, output),
+                MultiRole::Exec => return self.confirm_and_exec(entry, &args, output),
                 MultiRole::SessionOnly | MultiRole::NotQueued | MultiRole::Watch => {}
             }
+        }
+        if entry.has(Flags::ADMIN)
+            && let Some(step) = self.confirm_users(entry, output)
+        {
+            return step;
         }
         if let Some(client) = self.session.standalone()
             && let Some(step) = self.forward_command(client, (parsed, entry), input, output)

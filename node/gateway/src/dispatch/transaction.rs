@@ -205,12 +205,30 @@ impl Runner<'_> {
     }
 
     /// EXEC after MULTI.
-    pub(super) fn exec(
+    pub(super) fn confirm_and_exec(
         &mut self,
         entry: &CommandEntry,
         args: &Args<'_>,
         output: &mut Vec<u8>,
     ) -> StepResult {
+        // `CONFIG SET` may have been queued as an internal command.
+        let is_administrative =
+            self.has_queued(|_, it| it.has(Flags::ADMIN) || it.has(Flags::INTERNAL));
+        if is_administrative && let Some(step) = self.confirm_users(entry, output) {
+            return step;
+        }
+        self.exec(entry, args, output)
+    }
+
+    /// Whether any command of the transaction matches.
+    pub(super) fn has_queued(&self, matches: impl Fn(ItemKind, &CommandEntry) -> bool) -> bool {
+        let registry = &self.gateway.registry;
+        self.session.transaction.borrow().as_ref().is_some_and(|transaction| {
+            transaction.requests().any(|(kind, it)| matches(kind, registry.entry(it.command_index)))
+        })
+    }
+
+    fn exec(&mut self, entry: &CommandEntry, args: &Args<'_>, output: &mut Vec<u8>) -> StepResult {
         let queued = self.session.transaction.borrow();
         let transaction = queued.as_ref().expect("EXEC was preceded by MULTI");
         if transaction.is_aborted() {
