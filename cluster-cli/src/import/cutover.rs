@@ -162,10 +162,10 @@ impl Copier<'_> {
             return Ok(Err(reason));
         }
         let compared_keys = self.compare_samples().await?;
-        // Quoris accepts the directives and ignores them.
-        let mut rejects_writes =
-            self.source.layout.masters().all(|master| !master.info.is_quoris());
-        for node in nodes.iter_mut() {
+        // A Quoris source may be a standalone port, which does not reveal the leaders to configure.
+        let is_redis = self.source.layout.masters().all(|master| !master.info.is_quoris());
+        let mut rejects_writes = is_redis;
+        for node in nodes.iter_mut().filter(|_| is_redis) {
             rejects_writes &= node.reject_writes().await;
         }
         // The pause may have ended early, or a slot may have moved to a master that was not paused.

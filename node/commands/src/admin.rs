@@ -130,6 +130,8 @@ impl Server {
             Some("is read-only until REPLICAOF NO ONE")
         } else if self.gateway.parked.is_client_paused(/* pauses_as_write */ true) {
             Some("is paused by CLIENT PAUSE")
+        } else if !self.gateway.min_replicas.is_met() {
+            Some("has fewer followers than min-replicas-to-write")
         } else if shard.is_out_of_memory() {
             Some(shard.out_of_memory_reason())
         } else {

@@ -107,6 +107,7 @@ fn announced_bus_port(config: &Config, ports: Ports) -> u16 {
 pub fn bus_encryption(config: &Config, encrypts: bool) -> Encryption {
     match config.tls_cluster() {
         BusEncryption::Inherited if encrypts => Encryption::On,
+        BusEncryption::Inherited | BusEncryption::Off if config.tls_replication() => Encryption::On,
         BusEncryption::Inherited | BusEncryption::Off => Encryption::Off,
         BusEncryption::On => Encryption::On,
         BusEncryption::Required => Encryption::Required,

@@ -13,6 +13,8 @@ pub struct Directive {
     pub mutability: Mutability,
     /// Whether Quoris applies, ignores or rejects the directive.
     pub effect: Effect,
+    /// Why the value 0 of an ignored directive is rejected.
+    pub zero_rejection: Option<&'static str>,
     /// Whether the value is a secret that must not be logged.
     pub sensitive: bool,
     /// Whether the value is specific to one node, such as its address, zone or data directory.
@@ -99,6 +101,7 @@ impl Directive {
             kind,
             mutability: Mutability::Runtime,
             effect: Effect::Applies,
+            zero_rejection: None,
             sensitive: false,
             is_node_local: false,
             summary,
@@ -140,6 +143,11 @@ impl Directive {
         self
     }
 
+    pub(super) const fn rejecting_zero(mut self, reason: &'static str) -> Directive {
+        self.zero_rejection = Some(reason);
+        self
+    }
+
     pub(super) const fn validated_by(mut self, check: fn(&str) -> Result<(), String>) -> Directive {
         if let Kind::Text { default, .. } = self.kind {
             self.kind = Kind::Text { default, check };
@@ -150,11 +158,12 @@ impl Directive {
     /// Whether backups include the directive: it can be set at run time and is not tied to the
     /// hosts, network or credentials of one deployment.
     pub fn is_backed_up(&self) -> bool {
-        const DEPLOYMENT_PREFIXES: [&str; 5] = [
+        const DEPLOYMENT_PREFIXES: [&str; 6] = [
             "tls-",
             "cluster-announce-",
             "cluster-node-timeout",
             "cluster-require-join",
+            "min-replicas-",
             "protected-mode",
         ];
         self.mutability == Mutability::Runtime

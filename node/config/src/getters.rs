@@ -91,6 +91,7 @@ getters! {
     /// Colon-separated cipher suite names.
     tls_ciphersuites -> Option<&str> = text("tls-ciphersuites") => non_empty;
     tls_cluster -> BusEncryption = number("tls-cluster") => BusEncryption::from_index;
+    tls_replication -> bool = flag("tls-replication");
     tls_prefer_server_ciphers -> bool = flag("tls-prefer-server-ciphers");
     tls_session_caching -> bool = flag("tls-session-caching");
     tls_session_cache_size -> usize = number("tls-session-cache-size") => |n| match n {
@@ -101,6 +102,10 @@ getters! {
     nodes -> u16 = number("nodes") => |n| n as u16;
     cluster_enabled -> bool = flag("cluster-enabled");
     cluster_require_join -> bool = flag("cluster-require-join");
+    min_replicas_to_write -> usize = number("min-replicas-to-write") => |n| n as usize;
+    /// `None` disables `min-replicas-to-write`.
+    min_replicas_max_lag -> Option<Duration> = number("min-replicas-max-lag") => seconds;
+    replica_serve_stale_data -> bool = flag("replica-serve-stale-data");
     cluster_secret_file -> Option<&Path> = text("cluster-secret-file") => path;
     /// Bus addresses, separated by spaces.
     cluster_seeds -> &str = text("cluster-seeds");

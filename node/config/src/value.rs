@@ -58,6 +58,9 @@ impl Directive {
             let [arg] = args else { return Err("wrong number of arguments".into()) };
             parse_single_arg(&self.kind, arg)?
         };
+        if let (Some(reason), Value::Number(0)) = (self.zero_rejection, &value) {
+            return Err(reason.into());
+        }
         match self.effect {
             Effect::Rejected(reason) if value != self.default_value() => Err(reason.into()),
             _ => Ok(value),

@@ -24,6 +24,7 @@ use crate::client_info::LineContext;
 use crate::clients::Clients;
 use crate::forwarder::Forwarder;
 use crate::hooks::{NodeCommands, Outcome, RedisReplicas};
+use crate::min_replicas::MinReplicas;
 use crate::node_error;
 use crate::notifications::Notifications;
 use crate::observe::{ExecutedCommand, Instruments, Source};
@@ -51,6 +52,7 @@ pub struct Gateway {
     pub service: Rc<dyn ShardService<Session>>,
     pub cluster: Rc<Cluster>,
     pub routing: Rc<Routing>,
+    pub min_replicas: MinReplicas,
     pub clients: Rc<Clients>,
     /// Clients that wait for a leader, a lease or the end of a pause.
     pub parked: Rc<ParkedClients>,
@@ -192,6 +194,7 @@ impl Gateway {
             });
             Gateway {
                 routing: Rc::new(Routing::new(cluster.clone())),
+                min_replicas: MinReplicas::new(cluster.clone()),
                 parked: Rc::new(ParkedClients::new(
                     service.clone(),
                     cluster.clone(),
@@ -245,11 +248,13 @@ impl Gateway {
         gateway
     }
 
-    /// Applies `proto-max-bulk-len` and `maxmemory-policy`.
+    /// Applies the directives that dispatch caches.
     pub fn configure_requests(&self, config: &Config) {
         self.limits
             .set(Limits { bulk_bytes_max: config.proto_max_bulk_len(), ..self.limits.get() });
         self.reads_touch_keys.set(reads_touch_keys(config));
+        self.min_replicas.configure(config);
+        self.routing.serves_stale_data.set(config.replica_serve_stale_data());
     }
 
     /// Runs a command for which [`CommandEntry::has_handler`] is set.

@@ -80,6 +80,8 @@ pub struct Routing {
     /// Caches [`Placement::is_plain`].
     is_plain: Cell<bool>,
     master_link: Cell<Option<MasterLink>>,
+    /// `replica-serve-stale-data`.
+    pub(crate) serves_stale_data: Cell<bool>,
 }
 
 impl Routing {
@@ -92,6 +94,7 @@ impl Routing {
             placement: RefCell::default(),
             is_plain: Cell::new(true),
             master_link: Cell::new(None),
+            serves_stale_data: Cell::new(true),
         }
     }
 
@@ -174,6 +177,9 @@ impl Routing {
     pub(crate) fn replica_rejection(&self, writes: bool) -> Option<CommandError> {
         match self.master_link.get()? {
             MasterLink::Syncing => Some(node_error::LOADING),
+            MasterLink::Down if !writes && !self.serves_stale_data.get() => {
+                Some(node_error::MASTER_DOWN)
+            }
             MasterLink::Down | MasterLink::Up => writes.then_some(node_error::READ_ONLY),
         }
     }

@@ -38,6 +38,29 @@ const DIRECTIVES: &[Directive] = &[
          Otherwise a node that restarts without its data directory accepts writes as a \
          standalone server until a former peer contacts it.",
     ),
+    integer(
+        "min-replicas-to-write",
+        (0, i32::MAX as i64),
+        0,
+        "Reject writes with `NOREPLICAS` unless the leader has heard from this many voting \
+         followers within `min-replicas-max-lag`. A write needs a quorum in any case.",
+    )
+    .alias("min-slaves-to-write"),
+    integer(
+        "min-replicas-max-lag",
+        (0, i32::MAX as i64),
+        10,
+        "Seconds for which a silent follower counts for `min-replicas-to-write`; 0 disables \
+         that check.",
+    )
+    .alias("min-slaves-max-lag"),
+    flag(
+        "replica-serve-stale-data",
+        true,
+        "Serve `READONLY` reads without contact to a leader, and reads after `REPLICAOF` while \
+         the link is down. With `no` they get `MASTERDOWN`.",
+    )
+    .alias("slave-serve-stale-data"),
     integer("cluster-port", PORT, 0, "TCP port of the cluster bus; 0 means `port` + 10000.")
         .immutable()
         .node_local(),

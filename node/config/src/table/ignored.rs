@@ -21,6 +21,7 @@ const SNAPSHOT_SYNC: &str = "how snapshots are synced to disk is not configurabl
 const AOF: &str = "the log is never rewritten, see persistence and appendfsync";
 const RAFT: &str = "shards replicate with Raft";
 const FAILOVER: &str = "shards elect their leaders with Raft";
+const ANY_REPLICA_LEADS: &str = "any replica can be elected, see cluster-cli drain";
 const LAZY: &str = "large values are always freed in the background";
 const DEFRAG: &str = "defragmentation runs in short steps at a fixed rate";
 const ONE_THREAD: &str = "each node is single-threaded, run more nodes to use more cores";
@@ -51,7 +52,7 @@ const DIRECTIVES: &[Directive] = &[
     )
     .ignored("every write is logged, and only SAVE and BGSAVE update dbfilename"),
     flag("stop-writes-on-bgsave-error", true, "Reject writes after a failed background save.")
-        .ignored(SNAPSHOTS),
+        .ignored("the log keeps all writes until a snapshot succeeds"),
     flag("rdbchecksum", true, "Add a checksum to RDB files.").immutable().ignored(CHECKSUM),
     flag("rdb-save-incremental-fsync", true, "Sync RDB files incrementally.")
         .ignored(SNAPSHOT_SYNC),
@@ -142,19 +143,18 @@ const DIRECTIVES: &[Directive] = &[
     .ignored(RAFT),
     flag("repl-disable-tcp-nodelay", false, "Disable `TCP_NODELAY` on replication links.")
         .ignored(RAFT),
-    integer("replica-priority", I32, 100, "Priority of a replica for promotion.")
-        .alias("slave-priority")
-        .ignored(FAILOVER),
+    integer(
+        "replica-priority",
+        I32,
+        100,
+        "Priority of a replica for promotion; 0 (never) is rejected.",
+    )
+    .alias("slave-priority")
+    .rejecting_zero(ANY_REPLICA_LEADS)
+    .ignored(FAILOVER),
     flag("replica-read-only", true, "Reject writes on replicas.")
         .alias("slave-read-only")
         .ignored("only leaders accept writes"),
-    flag(
-        "replica-serve-stale-data",
-        true,
-        "Serve reads on a replica that is disconnected from its master.",
-    )
-    .alias("slave-serve-stale-data")
-    .ignored("followers serve reads on connections that have sent READONLY"),
     flag("replica-ignore-maxmemory", true, "Do not evict on replicas.")
         .alias("slave-ignore-maxmemory")
         .ignored("only leaders evict"),
@@ -174,22 +174,6 @@ const DIRECTIVES: &[Directive] = &[
     integer("replica-announce-port", PORT, 0, "Advertised port of a replica.")
         .alias("slave-announce-port")
         .ignored("see cluster-announce-port"),
-    integer(
-        "min-replicas-to-write",
-        I32,
-        0,
-        "Minimum number of connected replicas required for writes.",
-    )
-    .alias("min-slaves-to-write")
-    .ignored("every write is committed on a quorum before it is acknowledged"),
-    integer(
-        "min-replicas-max-lag",
-        I32,
-        10,
-        "Maximum replication lag in seconds for `min-replicas-to-write`.",
-    )
-    .alias("min-slaves-max-lag")
-    .ignored(RAFT),
     choice(
         "propagation-error-behavior",
         &["ignore", "panic", "panic-on-replicas"],
@@ -206,7 +190,7 @@ const DIRECTIVES: &[Directive] = &[
         .ignored(FAILOVER),
     flag("cluster-replica-no-failover", false, "Never promote this replica.")
         .alias("cluster-slave-no-failover")
-        .ignored(FAILOVER),
+        .rejected(ANY_REPLICA_LEADS),
     integer("cluster-migration-barrier", I32, 1, "Minimum number of replicas that a master keeps.")
         .ignored("nodes never move between shards automatically"),
     flag("cluster-allow-replica-migration", true, "Let replicas migrate to other masters.")

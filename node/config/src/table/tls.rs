@@ -105,8 +105,12 @@ const DIRECTIVES: &[Directive] = &[
          outgoing connections and accept both kinds, which allows a rolling change. \
          `required` also rejects plaintext connections.",
     ),
-    flag("tls-replication", false, "Encrypt replication.")
-        .ignored("replication uses the cluster bus, see tls-cluster"),
+    flag(
+        "tls-replication",
+        false,
+        "Never replicate in plaintext: use TLS on the cluster bus even with `tls-cluster no`, and \
+         reject `REPLICAOF`, which does not support TLS.",
+    ),
     text("tls-client-cert-file", "", "Certificate for connections to other nodes.")
         .ignored(CLIENT_CERT_UNUSED),
     text("tls-client-key-file", "", "Private key for connections to other nodes.")

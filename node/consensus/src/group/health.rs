@@ -52,6 +52,15 @@ impl GroupHandle {
         self.is_leader() && (is_recent || !self.has_other_voters())
     }
 
+    /// The number of other voters that have acknowledged this leader within `age_max`, or within two
+    /// heartbeats if that is longer.
+    pub fn responsive_followers(&self, age_max: Duration) -> usize {
+        let age_max = age_max.max(self.0.timing.heartbeat * 2);
+        let voters = self.0.raft_state.borrow().voters.clone();
+        let followers = voters.into_iter().filter(|voter| *voter != self.0.me);
+        followers.filter(|follower| self.has_acknowledged_within(*follower, age_max)).count()
+    }
+
     /// This node if it leads, otherwise the leader that it has heard from recently.
     pub fn live_leader(&self) -> Option<RaftId> {
         if self.is_leader() {

@@ -406,6 +406,7 @@ impl Backend for &ReadCx<'_> {
         Some(match self.scripting.reads.read_only_reason() {
             ReadOnlyReason::Declared => NO_WRITES,
             ReadOnlyReason::NotLeader => READ_ONLY_REPLICA,
+            ReadOnlyReason::NoReplicas => rules::NO_REPLICAS,
         })
     }
 

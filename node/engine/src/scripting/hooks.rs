@@ -61,4 +61,6 @@ pub enum ReadOnlyReason {
     Declared,
     /// The node is not the leader.
     NotLeader,
+    /// The leader has fewer followers than `min-replicas-to-write`.
+    NoReplicas,
 }

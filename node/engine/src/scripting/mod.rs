@@ -38,7 +38,7 @@ pub use caller::{ACL_DENIED_PREFIX, Caller};
 pub(crate) use calls::{ReadDispatcher, ReadScriptState, WriteDispatcher};
 pub use hooks::{ReadOnlyReason, ScriptHooks};
 pub(crate) use rules::READ_ONLY_REPLICA;
-pub use rules::rejections;
+pub use rules::{NO_REPLICAS, rejections};
 pub use sha::Sha;
 pub use shebang::ScriptFlags;
 pub use stats::ScriptingStats;

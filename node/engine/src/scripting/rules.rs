@@ -36,6 +36,9 @@ const OTHER_SHARDS: CommandError = CommandError::fixed(
 /// A script tried to write on a node that is not the leader.
 pub(crate) const READ_ONLY_REPLICA: CommandError =
     CommandError::fixed("READONLY You can't write against a read only replica.");
+/// The error of a write that `min-replicas-to-write` forbids.
+pub const NO_REPLICAS: CommandError =
+    CommandError::fixed("NOREPLICAS Not enough good replicas to write.");
 
 /// Node commands that scripts may call.
 const ALLOWED_NODE_COMMANDS: &[&str] =

@@ -43,10 +43,13 @@ impl Runner<'_> {
         {
             return false;
         }
-        debug_assert!(matches!(
-            self.route_to_run(entry, &parsed.args(input), slot, writes),
-            RouteDecision::Execute
-        ));
+        // A follower can time out in the middle of a pipeline.
+        debug_assert!(
+            matches!(
+                self.route_to_run(entry, &parsed.args(input), slot, writes),
+                RouteDecision::Execute
+            ) || !gateway.min_replicas.is_met()
+        );
         self.command_count += 1;
         self.last_command = Some(command_index);
         if joins_batch {
@@ -70,6 +73,7 @@ impl Runner<'_> {
             && !(state.is_loading || state.is_running_script || state.is_speculative)
             && session.waits.read_retry_at.get().is_none()
             && !gateway.routing.has_master()
+            && gateway.min_replicas.is_met()
             && !gateway.parked.is_paused(/* writes */ true, /* pauses_as_write */ true)
             && self.leader_state().has_lease;
         self.is_unconstrained

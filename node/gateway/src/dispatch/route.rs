@@ -2,11 +2,13 @@
 
 use quoris_cluster::Route;
 use quoris_engine::error::RULE_CHANGING;
+use quoris_engine::scripting::NO_REPLICAS;
 use quoris_engine::spec::Flags;
 use quoris_engine::{Args, CommandError, Slot, version};
 use quoris_shard_api::{Condition, ItemKind, Keys, LeaderState, ReplicaState, Transaction};
 
 use super::run::{RouteDecision, Runner};
+use crate::min_replicas::Followers;
 use crate::node_error;
 use crate::registry::CommandEntry;
 use crate::routing::{KeySlots, first_hash_slot};
@@ -26,6 +28,7 @@ impl Runner<'_> {
         let leader_state = self.leader_state();
         let decision = self.route_with_state(leader_state, entry, args, first_slot, writes);
         let decision = self.check_engine_version(decision, entry);
+        let decision = self.check_min_replicas(decision, |_| writes && entry.changes_data());
         self.check_memory(decision, entry, writes)
     }
 
@@ -70,12 +73,46 @@ impl Runner<'_> {
         let leader_state = LeaderState { has_lease: true, ..self.leader_state() };
         let decision = self.route_with_state(leader_state, entry, args, first_slot, writes);
         let decision = self.check_engine_version(decision, entry);
+        let decision = self.check_min_replicas(decision, |_| writes && entry.changes_data());
         // Queuing any command takes memory.
         match decision {
             RouteDecision::Execute if self.gateway.service.is_out_of_memory() => {
                 self.wait_for_eviction_or_reject()
             }
             decision => decision,
+        }
+    }
+
+    /// Applies `min-replicas-to-write` to a request that would otherwise run.
+    #[inline]
+    pub(super) fn check_min_replicas(
+        &mut self,
+        decision: RouteDecision,
+        changes_data: impl FnOnce(&Self) -> bool,
+    ) -> RouteDecision {
+        let min_replicas = &self.gateway.min_replicas;
+        if min_replicas.is_met()
+            || !matches!(decision, RouteDecision::Execute)
+            || !changes_data(self)
+        {
+            return decision;
+        }
+        match min_replicas.followers() {
+            Followers::Enough => decision,
+            Followers::Awaited => self.wait(ConnectionState::Leader),
+            Followers::TooFew => RouteDecision::Reject(NO_REPLICAS),
+        }
+    }
+
+    /// Applies `replica-serve-stale-data` to a read on a node that does not lead.
+    fn read_on_follower(&self) -> RouteDecision {
+        let group = || self.gateway.cluster.groups.shard_group();
+        if self.gateway.routing.serves_stale_data.get()
+            || group().is_some_and(|it| it.has_leader_contact() || it.has_quorum())
+        {
+            RouteDecision::Execute
+        } else {
+            RouteDecision::Reject(node_error::MASTER_DOWN)
         }
     }
 
@@ -230,7 +267,7 @@ impl Runner<'_> {
             return self.wait(ConnectionState::Leader);
         }
         match route {
-            Route::Local if !leader_state.is_leader => RouteDecision::Execute,
+            Route::Local if !leader_state.is_leader => self.read_on_follower(),
             Route::Local if !needs_lease || leader_state.has_lease => RouteDecision::Execute,
             Route::Local
                 if self.has_joined_batch() || self.session.waits.read_index_confirmed.get() =>
@@ -271,14 +308,14 @@ impl Runner<'_> {
             (true, false) if !(replica.is_voter && replica.is_loaded) => {
                 RouteDecision::Reject(node_error::LOADING)
             }
-            (true, false) => RouteDecision::Execute,
+            (true, false) => self.read_on_follower(),
             (true, true) => RouteDecision::Reject(node_error::READ_ONLY),
             (false, false)
                 if self.session.options.readonly.get()
                     && replica.is_loaded
                     && !replica.is_recovering =>
             {
-                RouteDecision::Execute
+                self.read_on_follower()
             }
             (false, _) => self.wait(ConnectionState::Leader),
         }

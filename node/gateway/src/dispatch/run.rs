@@ -21,6 +21,7 @@ use crate::chunk::ParsedCommand;
 use crate::command_timer::CommandTimer;
 use crate::gateway::Gateway;
 use crate::hooks::Outcome;
+use crate::min_replicas::Followers;
 use crate::node_error;
 use crate::observe::ExecutedCommand;
 use crate::registry::{CommandEntry, MultiRole};
@@ -147,9 +148,7 @@ impl<'a> Runner<'a> {
                 MultiRole::SessionOnly | MultiRole::NotQueued | MultiRole::Watch => {}
             }
         }
-        if entry.has(Flags::ADMIN)
-            && let Some(step) = self.confirm_users(entry, output)
-        {
+        if let Some(step) = self.hold_if_administrative(entry, output) {
             return step;
         }
         if let Some(client) = self.session.standalone()
@@ -232,7 +231,7 @@ impl<'a> Runner<'a> {
 
     /// Returns the read-only variant to run instead of a scripting command. That applies if the
     /// script is declared or called read-only, or if this node is a follower or a replica of an
-    /// upstream master.
+    /// upstream master, or has too few followers.
     #[inline]
     pub(super) fn read_only_variant(
         &self,
@@ -244,6 +243,10 @@ impl<'a> Runner<'a> {
             !entry.command.is_write() || self.gateway.service.is_read_only_script(entry, args);
         if is_declared {
             return Some(ReadOnlyVariant { command, reason: ReadOnlyReason::Declared });
+        }
+        let min_replicas = &self.gateway.min_replicas;
+        if !min_replicas.is_met() && min_replicas.followers() == Followers::TooFew {
+            return Some(ReadOnlyVariant { command, reason: ReadOnlyReason::NoReplicas });
         }
         (self.may_run_on_follower(entry, args) || self.gateway.routing.has_master())
             .then_some(ReadOnlyVariant { command, reason: ReadOnlyReason::NotLeader })

@@ -27,7 +27,11 @@ use crate::transactions::{
 /// Whether a command that is read-only when queued is still read-only at `EXEC`. A function may be
 /// replaced by one that writes in the meantime.
 fn stays_read_only(entry: &CommandEntry, variant: ReadOnlyVariant) -> bool {
-    variant.reason == ReadOnlyReason::NotLeader || entry.command.spec.name != "fcall"
+    match variant.reason {
+        ReadOnlyReason::Declared => entry.command.spec.name != "fcall",
+        ReadOnlyReason::NotLeader => true,
+        ReadOnlyReason::NoReplicas => false,
+    }
 }
 
 impl Runner<'_> {
@@ -221,7 +225,7 @@ impl Runner<'_> {
     }
 
     /// Whether any command of the transaction matches.
-    pub(super) fn has_queued(&self, matches: impl Fn(ItemKind, &CommandEntry) -> bool) -> bool {
+    fn has_queued(&self, matches: impl Fn(ItemKind, &CommandEntry) -> bool) -> bool {
         let registry = &self.gateway.registry;
         self.session.transaction.borrow().as_ref().is_some_and(|transaction| {
             transaction.requests().any(|(kind, it)| matches(kind, registry.entry(it.command_index)))
@@ -258,6 +262,9 @@ impl Runner<'_> {
             RouteDecision::Execute => self.check_transaction_speculation(transaction, has_checks),
             other => other,
         };
+        let decision = self.check_min_replicas(decision, |runner| {
+            runner.has_queued(|kind, it| kind == ItemKind::Write && it.changes_data())
+        });
         let decision = match decision {
             RouteDecision::Execute
                 if self.has_joined_batch
@@ -279,7 +286,7 @@ impl Runner<'_> {
                 };
             }
             RouteDecision::Execute => {}
-            RouteDecision::Reject(error) if error.code() == "READONLY" => {
+            RouteDecision::Reject(error) if matches!(error.code(), "READONLY" | "NOREPLICAS") => {
                 return self.abort_with_cause(entry, &error, output);
             }
             RouteDecision::Reject(error) => {

@@ -84,6 +84,11 @@ pub struct CommandEntry {
 }
 
 impl CommandEntry {
+    /// Whether a logged command is also a write in Redis, unlike `SCRIPT LOAD` and `CONFIG SET`.
+    pub(crate) fn changes_data(&self) -> bool {
+        self.pauses_as_write && !self.has(Flags::INTERNAL)
+    }
+
     /// Whether it may change a setting that the leader needs for a standalone client.
     pub(crate) fn changes_client_settings(&self) -> bool {
         matches!(

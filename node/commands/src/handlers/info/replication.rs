@@ -39,6 +39,7 @@ fields! { FIELDS:
         let listed = known_followers(cx).count() + cx.server.psync.replicas().len();
         if cx.is_standalone { quorum_followers(cx.server) } else { listed }
     },
+    "min_slaves_good_slaves" => |cx| cx.gateway.min_replicas.good_followers(),
     "master_failover_state" => |_| "no-failover",
     "master_replid" => |cx| cx.server.identity.shard_id.clone(),
     "master_replid2" => |_| "0".repeat(40),

@@ -15,8 +15,8 @@ use crate::context::{ReadCx, ScriptCx};
 use crate::error::{CommandError, Result};
 use crate::growth::MemoryGrowth;
 use crate::scripting::{
-    READ_ONLY_REPLICA, ReadDispatcher, ReadOnlyReason, Script, ScriptFlags, ScriptHost,
-    ScriptParams, Sha, WriteDispatcher,
+    NO_REPLICAS, READ_ONLY_REPLICA, ReadDispatcher, ReadOnlyReason, Script, ScriptFlags,
+    ScriptHost, ScriptParams, Sha, WriteDispatcher,
 };
 use crate::settings::Settings;
 use crate::spec::{Arg, Flags, Group, Spec, integer, key, string};
@@ -187,6 +187,7 @@ pub(in crate::commands) fn run_as_read(
         match cx.scripting.reads.read_only_reason() {
             ReadOnlyReason::Declared => return Err(WRITE_SCRIPT_IN_RO_COMMAND),
             ReadOnlyReason::NotLeader => return Err(READ_ONLY_REPLICA),
+            ReadOnlyReason::NoReplicas => return Err(NO_REPLICAS),
         }
     }
     let mut dispatcher = ReadDispatcher::new(cx, &parameters);
