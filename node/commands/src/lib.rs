@@ -14,6 +14,7 @@
 
 pub mod admin;
 mod background;
+mod configured_users;
 pub mod declare;
 pub mod handlers;
 mod lifecycle;

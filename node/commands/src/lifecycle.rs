@@ -20,7 +20,10 @@ use quoris_types::{LogIndex, RaftId};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::background::{archive, cron, defrag, fencing, samples, saves, storage_faults};
+use crate::background::{
+    archive, cron, defrag, fencing, samples, saves, storage_faults, user_edits,
+};
+use crate::configured_users::ConfiguredUsers;
 use crate::saves::Saves;
 use crate::server::{Defrag, Server, Storage};
 use crate::table;
@@ -52,6 +55,8 @@ pub struct ServerParts {
     pub tls: Rc<Tls>,
     /// The users and roles from the configuration.
     pub users: AclTable,
+    /// Whether the node has already run in this process.
+    pub is_restart: bool,
     /// Stops the node.
     pub stop: StopHandle,
 }
@@ -66,7 +71,10 @@ impl Server {
         parts: ServerParts,
         env: &Env<T>,
     ) -> Result<(Rc<Self>, Rc<Service<Gateway>>), AclConfigError> {
-        let ServerParts { config, identity, shard, listeners, ports, tls, users, stop } = parts;
+        let ServerParts { config, identity, shard, listeners, ports, tls, users, is_restart, stop } =
+            parts;
+        let configured_users =
+            ConfiguredUsers::load(&users, is_restart, shard.cluster().clone(), env.meta.clone());
         let (registry, handlers) = table::build();
         let config = GatewayConfig::new(config, registry, users)?;
         let (mut service, mut psync) = (None, None);
@@ -118,6 +126,7 @@ impl Server {
                     meta: Arc::clone(&env.meta),
                     offload: env.offload,
                 },
+                configured_users,
                 listeners,
                 dial,
                 defrag: Defrag::default(),
@@ -125,6 +134,7 @@ impl Server {
                 stop,
             }
         });
+        server.configured_users.enforce(&server.gateway.acl);
         Ok((server, service.expect("the gateway has been created")))
     }
 
@@ -139,6 +149,7 @@ impl Server {
         tasks.spawn_local(cron::run(Rc::clone(self)));
         tasks.spawn_local(fencing::claim_loop(Rc::clone(self)));
         tasks.spawn_local(storage_faults::run(Rc::clone(self)));
+        tasks.spawn_local(user_edits::run(Rc::clone(self)));
         tasks.spawn_local(defrag::run(Rc::clone(self)));
         tasks.spawn_local(upstream::run(Rc::clone(&self.upstream)));
         tasks.spawn_local(samples::run(Rc::clone(self)));

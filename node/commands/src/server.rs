@@ -18,6 +18,7 @@ use quoris_shard::Shard;
 use quoris_storage::{Disk, Meta};
 use tokio::sync::watch;
 
+use crate::configured_users::ConfiguredUsers;
 use crate::declare::{Handler, NodeCx};
 use crate::saves::Saves;
 
@@ -32,6 +33,7 @@ pub struct Server {
     pub event_log: Rc<dyn EventLog>,
     pub(crate) entropy: Rc<dyn Entropy>,
     pub(crate) storage: Storage,
+    pub(crate) configured_users: ConfiguredUsers,
     pub(crate) listeners: Listeners,
     /// Opens outbound client connections, for example for `MIGRATE`.
     pub(crate) dial: Dial,

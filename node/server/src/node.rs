@@ -92,8 +92,7 @@ impl Node {
 
         // Create the shard, still empty, and the gateway that serves its clients.
         let shard = new_shard(&config, &cluster, &identity, stop.clone(), process.clock(env), env)?;
-        let users = load_configured(&config, quoris_commands::registry().catalog());
-        let users = or_previous(users, &mut process.files.users)?;
+        let (users, is_restart) = load_users(&config, &mut process.files)?;
         let server_parts = ServerParts {
             config,
             identity,
@@ -102,6 +101,7 @@ impl Node {
             ports,
             tls,
             users,
+            is_restart,
             stop,
         };
         let (server, service) = Server::new(server_parts, env)?;
@@ -293,6 +293,13 @@ fn accept_clients(
     if let Some(socket) = socket {
         tasks.spawn_local(socket.run(Rc::clone(&server.gateway)));
     }
+}
+
+/// Returns the configured users, and whether this process has loaded them before.
+fn load_users(config: &Config, files: &mut StartupFiles) -> Result<(AclTable, bool), StartError> {
+    let is_restart = files.users.is_some();
+    let users = load_configured(config, quoris_commands::registry().catalog());
+    Ok((or_previous(users, &mut files.users)?, is_restart))
 }
 
 /// Creates an empty shard.

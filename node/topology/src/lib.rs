@@ -104,4 +104,4 @@ pub use quoris_types::{InvalidSlot, SLOT_COUNT, Slot, SlotRange, SlotSet};
 pub use routing::{Down, Moved, Route, Routing};
 pub use text::ByteString;
 pub use topology::{FINISHED_JOBS_MAX, Shard, Topology};
-pub use users::{REMOVED_USERS_MAX, USERS_BYTES_MAX, UserChange, Users};
+pub use users::{REMOVED_USERS_MAX, USERS_BYTES_MAX, UserChange, UserEntry, Users, credentials};

@@ -7,3 +7,4 @@ pub(crate) mod fencing;
 pub(crate) mod samples;
 pub(crate) mod saves;
 pub(crate) mod storage_faults;
+pub(crate) mod user_edits;

@@ -145,6 +145,9 @@ fn rewrite(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<O
         tracing::warn!(%error, "CONFIG REWRITE failed");
         return Err(CommandError::text(error.to_string()));
     }
+    if !cx.gateway.config.borrow().users().is_empty() {
+        cx.server.configured_users.on_saved(&cx.gateway.acl.acl_table());
+    }
     reply.ok();
     Ok(Outcome::Done)
 }

@@ -4,7 +4,7 @@
 //! Each file holds one group of related commands. As in the engine, declarations precede their
 //! handlers.
 
-mod acl;
+pub(crate) mod acl;
 mod authentication;
 mod client;
 mod cluster;

@@ -25,7 +25,7 @@ use std::sync::Arc;
 use quoris_config::Config;
 use quoris_env::Clock;
 use quoris_shard_api::ShardService;
-use quoris_topology::Topology;
+use quoris_topology::{ByteString, Topology, UserEntry};
 
 pub use self::claim::proof_context;
 use self::confirmation::Confirmation;
@@ -40,6 +40,15 @@ use crate::session::{ConnectionState, Session};
 use crate::stats::Stats;
 use crate::users::{AclTable, DEFAULT_USER, RuleContext, User, parse_record_key};
 
+/// An edit of this node's configuration that the user record does not have yet.
+pub struct ProvisionalEntry {
+    pub key: ByteString,
+    /// The edit applies only while the user record has this entry.
+    pub replaces: UserEntry,
+    /// `None` deletes the entry.
+    pub rules: Option<ByteString>,
+}
+
 /// The users, roles and `ACL LOG` of this node.
 pub struct Acl {
     config: Rc<RefCell<Config>>,
@@ -50,12 +59,13 @@ pub struct Acl {
     stats: Rc<Stats>,
     instruments: Rc<Instruments>,
     clock: Rc<dyn Clock>,
-    /// `local`, overridden by `replicated`.
+    /// `local`, overridden by `replicated` and then by `provisional`.
     effective: RefCell<AclTable>,
     /// From this node's configuration.
     local: AclTable,
     /// Parsed from `record`.
     replicated: RefCell<AclTable>,
+    provisional: RefCell<Vec<ProvisionalEntry>>,
     /// The topology's user record that was applied last.
     record: RefCell<Arc<quoris_topology::Users>>,
     pub(crate) confirmation: Rc<Confirmation>,
@@ -101,6 +111,7 @@ impl Acl {
             effective: RefCell::default(),
             local,
             replicated: RefCell::default(),
+            provisional: RefCell::default(),
             record: RefCell::default(),
             confirmation: Rc::default(),
             log: Log::default(),
@@ -135,24 +146,20 @@ impl Acl {
 
     /// Parses the entries that changed in the topology's user record.
     fn parse_changed_rules(&self, record: &Arc<quoris_topology::Users>, context: RuleContext<'_>) {
-        let context = RuleContext { ignores_unknown_commands: true, ..context };
         let (previous, mut replicated) =
             (self.record.replace(Arc::clone(record)), self.replicated.borrow_mut());
         let removed = previous.rules.keys().filter(|name| !record.rules.contains_key(name));
         removed.for_each(|name| replicated.remove(parse_record_key(name)));
         let changed =
             record.rules.iter().filter(|(name, rules)| previous.rules.get(name) != Some(rules));
-        for (name, rules) in changed {
-            let (kind, name) = parse_record_key(name);
-            if let Err(error) =
-                replicated.add((kind, name), rules.0.split(|byte| *byte == b' '), context)
-            {
-                let (display_name, error) = (name.escape_ascii(), error.explain(kind));
-                tracing::error!(name = %display_name, error = %error, "invalid ACL rules; denying all access");
-                // This fails too if the name itself is invalid, and then it stays undefined.
-                let _ = replicated.add((kind, name), [], context);
-            }
-        }
+        changed.for_each(|(name, rules)| replicated.set_from_record(name, rules, context));
+    }
+
+    /// Replaces the edits that this node enforces before the cluster has committed them.
+    pub fn set_provisional(&self, entries: Vec<ProvisionalEntry>) {
+        self.provisional.replace(entries);
+        self.rebuild_effective();
+        self.update_sessions();
     }
 
     /// Recomputes the effective table: the replicated entries override the local ones.
@@ -166,6 +173,13 @@ impl Acl {
         }
         table.roles.extend(replicated.roles);
         table.users.extend(replicated.users);
+        for ProvisionalEntry { key, replaces, rules } in &*self.provisional.borrow() {
+            match rules {
+                _ if self.record.borrow().entry(key) != *replaces => {}
+                Some(rules) => table.set_from_record(key, rules, self.rule_context()),
+                None => table.remove(parse_record_key(key)),
+            }
+        }
         for user in table.users.values_mut() {
             *user = Rc::new(user.resolve(&table.roles, &self.registry));
         }

@@ -51,7 +51,13 @@ pub fn load_configured(
     let password = config.requirepass().map(|password| [b">", password.as_bytes()].concat());
     let default = User::initial_default(context).with_rules(password.as_deref(), context);
     let default = default.expect("every password is valid");
-    table.users.entry(DEFAULT_USER.to_vec()).or_insert(Rc::new(default));
+    let default = table.users.entry(DEFAULT_USER.to_vec()).or_insert(Rc::new(default));
+    if config
+        .requirepass()
+        .is_some_and(|it| default.nopass || !default.accepts_password(it.as_bytes()))
+    {
+        tracing::warn!("requirepass has no effect, because a `user default` line overrides it");
+    }
     Ok(table)
 }
 

@@ -14,6 +14,5 @@ mod user;
 
 pub use self::local::{AclConfigError, load_configured, read_file};
 pub use self::role::Role;
-pub(crate) use self::table::parse_record_key;
-pub use self::table::{AclTable, record_key};
+pub use self::table::{AclTable, parse_record_key, record_key};
 pub use self::user::{DEFAULT_USER, ROLES_PREFIX, RuleContext, RuleError, User};

@@ -58,6 +58,23 @@ impl AclTable {
         Ok(())
     }
 
+    /// Sets the entry with this key of the user record. Invalid rules deny all access.
+    pub fn set_from_record(
+        &mut self,
+        key: &ByteString,
+        rules: &ByteString,
+        context: RuleContext<'_>,
+    ) {
+        let context = RuleContext { ignores_unknown_commands: true, ..context };
+        let (kind, name) = parse_record_key(key);
+        if let Err(error) = self.add((kind, name), rules.0.split(|byte| *byte == b' '), context) {
+            let (display_name, error) = (name.escape_ascii(), error.explain(kind));
+            tracing::error!(name = %display_name, error = %error, "invalid ACL rules; denying all access");
+            // This fails too if the name itself is invalid, and then it stays undefined.
+            let _ = self.add((kind, name), [], context);
+        }
+    }
+
     pub(crate) fn remove(&mut self, (kind, name): PrincipalName<'_>) {
         match kind {
             PrincipalKind::User => drop(self.users.remove(name)),
@@ -111,7 +128,7 @@ pub fn record_key((kind, name): PrincipalName<'_>) -> ByteString {
 }
 
 /// The inverse of [`record_key`].
-pub(crate) fn parse_record_key(text: &ByteString) -> PrincipalName<'_> {
+pub fn parse_record_key(text: &ByteString) -> PrincipalName<'_> {
     text.0
         .strip_prefix(ROLE_KEY_PREFIX)
         .map_or((PrincipalKind::User, &text.0), |name| (PrincipalKind::Role, name))

@@ -127,6 +127,7 @@ fn load(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outco
     let path = path.ok_or(node_error::NO_ACL_FILE)?;
     let parsed = read_file(&path, cx.gateway.acl.rule_context());
     let file = parsed.map_err(|errors| CommandError::text(format!("ERR {errors}")))?;
+    let (server, contents) = (Rc::clone(cx.server), file.clone());
     let edit = move |gateway: &Gateway| {
         let mut loaded = file.clone();
         if !loaded.users.contains_key(DEFAULT_USER) {
@@ -145,7 +146,10 @@ fn load(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outco
             set: loaded,
         })
     };
-    Ok(commit_edit(cx, &args, edit, |_, reply| reply.ok()))
+    Ok(commit_edit(cx, &args, edit, move |_, reply| {
+        server.configured_users.on_loaded(&contents);
+        reply.ok();
+    }))
 }
 
 fn save(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
@@ -159,6 +163,7 @@ fn save(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outc
         tracing::warn!(%error, "ACL SAVE failed");
         NOT_SAVED
     })?;
+    cx.server.configured_users.on_saved(&cx.gateway.acl.acl_table());
     reply.ok();
     Ok(Outcome::Done)
 }

@@ -53,13 +53,26 @@ pub(crate) async fn commit_change(
     (session, command): (&Session, &[u8]),
     edit: impl Fn(&Gateway) -> Result<Edit>,
 ) -> Result<Edit> {
+    // The change commits only on top of the version from which it was computed, so a stale permission
+    // cannot authorize it.
+    commit_own_change(gateway, shard, |gateway| {
+        gateway.acl.check_again(session, command)?;
+        edit(gateway)
+    })
+    .await
+}
+
+/// Like [`commit_change`], for a change that no client has requested.
+pub(crate) async fn commit_own_change(
+    gateway: &Gateway,
+    shard: &Shard,
+    edit: impl Fn(&Gateway) -> Result<Edit>,
+) -> Result<Edit> {
     let cluster = &gateway.cluster;
     let timing = cluster.peers.timing();
     let deadline = Instant::now() + timing.quorum_timeout();
     let mut has_caught_up = false;
     loop {
-        // The change commits only on top of this version, so a stale permission cannot authorize it.
-        gateway.acl.check_again(session, command)?;
         let (version, edit) = (cluster.view.topology().user_version() + 1, edit(gateway)?);
         let Some(proposal) = diff_record(cluster, version, &edit) else {
             if has_caught_up {

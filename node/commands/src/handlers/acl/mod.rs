@@ -2,7 +2,7 @@
 //! [`quoris_gateway::acl`].
 
 mod change;
-pub(super) mod commit;
+pub(crate) mod commit;
 mod log;
 mod memory;
 mod roles;

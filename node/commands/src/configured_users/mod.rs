@@ -1,0 +1,237 @@
+//! Detects edits of the users and roles in this node's configuration (ADR 65).
+//!
+//! The cluster's user record overrides the configuration, so an edit of a name in that record must
+//! be replicated to take effect. The node stores the definitions that it last read or wrote, and
+//! compares them with those at the start of the process. Without stored definitions, it cannot tell
+//! an edit from a stale file, and overrides nothing.
+
+mod edit;
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use quoris_cluster::Cluster;
+use quoris_config::PrincipalKind;
+use quoris_engine::acl::RuleFormat;
+use quoris_gateway::acl::{Acl, ProvisionalEntry};
+use quoris_gateway::users::{AclTable, DEFAULT_USER, parse_record_key, record_key};
+use quoris_storage::Meta;
+use quoris_topology::{ByteString, Users, credentials};
+use serde::{Deserialize, Serialize};
+
+use self::edit::{Conflict, FileEdit, Verdict, grants};
+
+/// Outside the prefixes that a node erases when it joins a cluster or is reset.
+const META_KEY: &[u8] = b"acl/configured";
+const OVERWRITTEN_MAX: usize = 1024;
+
+/// Canonical rules by key of the user record.
+type Definitions = BTreeMap<ByteString, ByteString>;
+
+/// The value of [`META_KEY`], as JSON.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct State {
+    cluster_id: String,
+    definitions: Definitions,
+    /// The version of the user record when `definitions` changed.
+    version: u64,
+    /// The edits that are pending or in conflict.
+    edits: BTreeMap<ByteString, FileEdit>,
+    /// The keys and revoked credentials that the node has itself removed from its file. They return
+    /// if a deployment tool regenerates that file.
+    overwritten: Vec<(ByteString, ByteString)>,
+}
+
+impl State {
+    fn detect_edits(&mut self, definitions: Definitions, record: &Users, has_peers: bool) {
+        let previous = std::mem::replace(&mut self.definitions, definitions);
+        let (keys, version): (BTreeSet<_>, _) =
+            (previous.keys().chain(self.definitions.keys()).collect(), self.version);
+        for key in keys.into_iter().filter(|key| previous.get(key) != self.definitions.get(key)) {
+            self.version = record.version;
+            let unapplied =
+                self.edits.remove(key).filter(|it| it.verdict(key, record) != Verdict::InEffect);
+            let (old, old_version) = unapplied
+                .map_or((previous.get(key).cloned(), version), |it| (it.old, it.old_version));
+            let new = self.definitions.get(key).cloned();
+            let adds = |it: &[u8]| {
+                grants(new.as_ref(), it)
+                    && !grants(old.as_ref(), it)
+                    && !grants(record.rules.get(key), it)
+            };
+            let conflict = if self.overwritten.iter().any(|(name, it)| name == key && adds(&it.0)) {
+                Some(Conflict::Outdated)
+            } else {
+                (has_peers && key.0 == DEFAULT_USER && adds(b"nopass"))
+                    .then_some(Conflict::OpensCluster)
+            };
+            if old != new {
+                let edit = FileEdit { old, new, old_version, seen: record.entry(key), conflict };
+                self.edits.insert(key.clone(), edit);
+            }
+        }
+    }
+}
+
+/// The last known definitions in this node's configuration, and their unapplied edits.
+pub(crate) struct ConfiguredUsers {
+    state: RefCell<State>,
+    cluster: Rc<Cluster>,
+    meta: Arc<dyn Meta>,
+}
+
+impl ConfiguredUsers {
+    /// Compares `table` with the stored definitions. After a restart within the process
+    /// (`is_restart`) it does not, because the configuration then includes runtime changes.
+    pub(crate) fn load(
+        table: &AclTable,
+        is_restart: bool,
+        cluster: Rc<Cluster>,
+        meta: Arc<dyn Meta>,
+    ) -> Self {
+        let stored = meta.get(META_KEY).ok().flatten();
+        let stored: Option<State> = stored.and_then(|bytes| serde_json::from_slice(&bytes).ok());
+        let users = Self { state: RefCell::new(stored.unwrap_or_default()), cluster, meta };
+        let (view, definitions) = (&users.cluster.view, definitions(table));
+        users.update(|state, record| {
+            // The default user is always defined.
+            if state.definitions.is_empty() {
+                state.definitions.clone_from(&definitions);
+            }
+            if !is_restart {
+                state.detect_edits(definitions, record, !view.is_single_node());
+            }
+            if state.cluster_id != *view.cluster_id() {
+                (state.cluster_id, state.version) = (view.cluster_id().to_string(), 0);
+                state.edits.clear();
+            }
+            // A disaster recovery can lower the version.
+            state.version = state.version.min(record.version);
+        });
+        users
+    }
+
+    /// Whether an edit has been neither applied nor rejected.
+    pub(crate) fn has_pending_edits(&self) -> bool {
+        self.state.borrow().edits.values().any(|edit| edit.conflict.is_none())
+    }
+
+    /// Returns the edits that may replace their entries in the local copy of the user record.
+    pub(crate) fn proposals(&self) -> Vec<ProvisionalEntry> {
+        let (state, record) = (self.state.borrow(), self.record());
+        let proposal = |(key, edit): (&ByteString, &FileEdit)| match edit.verdict(key, &record) {
+            Verdict::Propose(rules) => {
+                Some(ProvisionalEntry { key: key.clone(), replaces: edit.seen.clone(), rules })
+            }
+            Verdict::InEffect | Verdict::Reject(_) => None,
+        };
+        state.edits.iter().filter_map(proposal).collect()
+    }
+
+    /// Enforces the [proposals](Self::proposals) on this node, except those that would leave a user
+    /// without one of its roles.
+    pub(crate) fn enforce(&self, acl: &Acl) {
+        loop {
+            acl.set_provisional(self.proposals());
+            let table = acl.acl_table();
+            let breaks_role = |entry: &ProvisionalEntry| match parse_record_key(&entry.key) {
+                (PrincipalKind::Role, name) => {
+                    entry.rules.is_none() && !table.users_with(name).is_empty()
+                }
+                (PrincipalKind::User, name) => {
+                    table.users.get(name).is_some_and(|it| it.lookup_roles(&table.roles).is_err())
+                }
+            };
+            let Some(entry) = self.proposals().into_iter().find(breaks_role) else { return };
+            self.update(|state, _| {
+                state
+                    .edits
+                    .entry(entry.key)
+                    .and_modify(|it| it.conflict = Some(Conflict::MissingRole));
+            });
+        }
+    }
+
+    /// Forgets the edits that are in effect, and makes conflicts permanent. The local copy of the
+    /// user record must have caught up since the start.
+    pub(crate) fn settle(&self) {
+        self.update(|state, record| {
+            state.edits.retain(|key, edit| {
+                let verdict = edit.verdict(key, record);
+                if let Verdict::Reject(conflict) = verdict {
+                    edit.conflict = Some(conflict);
+                }
+                verdict != Verdict::InEffect
+            });
+        });
+    }
+
+    /// Describes each edit that is not in effect in the cluster.
+    pub(crate) fn unapplied_edits(&self) -> Vec<String> {
+        let (state, record) = (self.state.borrow(), self.record());
+        let describe = |(key, edit): (&ByteString, &FileEdit)| {
+            let reason = match edit.verdict(key, &record) {
+                Verdict::InEffect => return None,
+                Verdict::Propose(_) => "it has not been replicated yet",
+                Verdict::Reject(conflict) => conflict.reason(),
+            };
+            let (kind, name) = parse_record_key(key);
+            Some(format!("{} {}: {reason}", kind.keyword(), name.escape_ascii()))
+        };
+        state.edits.iter().filter_map(describe).collect()
+    }
+
+    /// Records that `ACL LOAD` has replicated the file with these contents.
+    pub(crate) fn on_loaded(&self, file: &AclTable) {
+        self.update(|state, record| {
+            let loaded = definitions(file);
+            // Unless the file defines the default user, `requirepass` does.
+            let is_kept = |key: &ByteString| key.0 == DEFAULT_USER && !loaded.contains_key(key);
+            state.edits.retain(|key, _| is_kept(key));
+            state.overwritten.retain(|(key, it)| !grants(loaded.get(key), &it.0));
+            state.definitions.retain(|key, _| is_kept(key));
+            state.definitions.extend(loaded);
+            state.version = record.version;
+        });
+    }
+
+    /// Records that `ACL SAVE` or `CONFIG REWRITE` has written these users to the file.
+    pub(crate) fn on_saved(&self, table: &AclTable) {
+        self.update(|state, record| {
+            for (key, rules) in std::mem::replace(&mut state.definitions, definitions(table)) {
+                let revoked =
+                    credentials(&rules.0).filter(|it| !grants(state.definitions.get(&key), it));
+                state.overwritten.extend(revoked.map(|it| (key.clone(), ByteString(it.to_vec()))));
+            }
+            state.overwritten.drain(..state.overwritten.len().saturating_sub(OVERWRITTEN_MAX));
+            state.edits.retain(|_, edit| edit.conflict.is_none());
+            state.version = record.version;
+        });
+    }
+
+    fn record(&self) -> Arc<Users> {
+        self.cluster.view.topology().users().cloned().unwrap_or_default()
+    }
+
+    /// Changes and stores the state. If the write is lost, the next start detects the same edits,
+    /// and the history in the user record keeps them from being applied twice.
+    fn update(&self, change: impl FnOnce(&mut State, &Users)) {
+        let mut state = self.state.borrow_mut();
+        let previous = state.clone();
+        change(&mut state, &self.record());
+        if *state == previous {
+            return;
+        }
+        let bytes = serde_json::to_vec(&*state).expect("the state serializes to JSON");
+        if let Err(error) = self.meta.put(META_KEY, &bytes) {
+            tracing::warn!(%error, "failed to store the configured users for the next start");
+        }
+    }
+}
+
+fn definitions(table: &AclTable) -> Definitions {
+    let entries = table.describe(RuleFormat::Exact);
+    entries.map(|(name, rules)| (record_key(name), ByteString(rules))).collect()
+}
