@@ -8,7 +8,8 @@ use crate::{
     diagnostics::{self, ClusterStatus},
     error::{CliError, CliResult, ErrorCode},
     findings::{
-        Finding, Severity, accepts_changes, diagnose, diagnose_migrations, sort, worst_severity,
+        Finding, Severity, accepts_changes, diagnose, diagnose_migrations, diagnose_service, sort,
+        worst_severity,
     },
     jobs::job::list_jobs_or_empty,
     output::{print_line, print_text},
@@ -95,10 +96,10 @@ fn exit_status(findings: &[Finding]) -> CliResult {
     }
 }
 
-/// Succeeds if the cluster is healthy. Otherwise fails with the exit code of `check` and all
-/// findings.
+/// Succeeds if the cluster serves and replicates normally. Otherwise fails with the exit code of
+/// `check` and the findings.
 pub fn require_healthy(status: &ClusterStatus) -> CliResult {
-    let findings = diagnose(status);
+    let findings = diagnose_service(status);
     let problems = findings.iter().filter(|finding| finding.severity > Severity::Advice);
     let problems: Vec<&str> = problems.map(|finding| finding.text.as_str()).collect();
     exit_status(&findings).map_err(|error| CliError::new(error.code, problems.join("; ")))

@@ -29,6 +29,7 @@ use crate::{
     diagnostics,
     endpoint::Endpoint,
     error::{CliError, CliResult, ErrorCode},
+    findings::audit,
     membership::join::{JoinTarget, deliver_invitation},
     output::{eprint_line, print_line, print_text},
     plan::{self, random_bytes},
@@ -247,7 +248,7 @@ pub async fn send_sealed_plan(node: &mut Connection, sealed: &str) -> CliResult 
     node.call_with_timeout(&["CLUSTER", "FORM", sealed], FORM_TIMEOUT).await.map(drop)
 }
 
-/// Waits until `check` would succeed.
+/// Waits until the cluster serves and replicates normally, and warns about its configuration.
 async fn wait_until_healthy(
     nodes: &[Endpoint],
     password: Option<&str>,
@@ -261,7 +262,12 @@ async fn wait_until_healthy(
                 format!("{} of {} nodes have joined", status.nodes.len(), nodes.len())
             }
             Ok(status) => match require_healthy(&status) {
-                Ok(()) => return Ok(()),
+                Ok(()) => {
+                    for finding in audit(&status) {
+                        progress.warn(&format!("{}. {}", finding.text, finding.explanation));
+                    }
+                    return Ok(());
+                }
                 Err(unhealthy) => unhealthy.to_string(),
             },
             // Nodes restart in place after accepting the plan, and are briefly unreachable.

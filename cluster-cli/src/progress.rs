@@ -52,6 +52,12 @@ impl Progress {
         }
     }
 
+    /// Prints a warning that later updates do not overwrite.
+    pub fn warn(&self, text: &str) {
+        let print = || eprint_line(format_args!("warning: {text}"));
+        if let Self::Spinner(bar) = self { bar.suspend(print) } else { print() }
+    }
+
     /// Shows the fraction done (0 to 1): as a bar on a terminal, and otherwise as a line every 10%.
     pub fn set_fraction(&mut self, fraction: f64, text: impl Into<String>) {
         match self {

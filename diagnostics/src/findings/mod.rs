@@ -1,6 +1,7 @@
 //! Health checks: pure functions that turn a [`ClusterStatus`] into findings with suggested fixes.
 //! `cluster-cli check` lists the findings and `cluster-cli doctor` explains them.
 
+mod audit;
 mod colocation;
 mod consistency;
 mod jobs;
@@ -14,6 +15,7 @@ use std::cmp::Reverse;
 
 use serde::Serialize;
 
+pub use self::audit::audit;
 pub use self::colocation::cross_slot_requests;
 pub use self::jobs::diagnose_migrations;
 pub use self::nodes::check_shard_time_ahead;
@@ -24,7 +26,8 @@ use crate::{health::GroupStatus, status::ClusterStatus};
 pub enum Severity {
     /// The cluster is healthy, but could be improved.
     Advice,
-    /// Every slot is served, but with less redundancy than configured.
+    /// Every slot is served, but with less redundancy than configured, with conflicting
+    /// configurations, or after a loss of writes.
     Degraded,
     /// A shard or the topology group cannot commit, or some slots may have no owner.
     Broken,
@@ -84,6 +87,14 @@ pub fn worst_severity(findings: &[Finding]) -> Option<Severity> {
 
 /// Runs all checks except [`diagnose_migrations`] and returns the findings, most severe first.
 pub fn diagnose(status: &ClusterStatus) -> Vec<Finding> {
+    let mut findings = diagnose_service(status);
+    findings.extend(audit(status));
+    sort(&mut findings);
+    findings
+}
+
+/// Like [`diagnose`], without the findings of [`audit()`], which waiting does not resolve.
+pub fn diagnose_service(status: &ClusterStatus) -> Vec<Finding> {
     let mut findings = Vec::new();
     findings.extend(raft::check(status));
     findings.extend(recovery::check(status));

@@ -125,6 +125,7 @@ impl Server {
                     disk: Arc::clone(&env.disk),
                     meta: Arc::clone(&env.meta),
                     offload: env.offload,
+                    listing: Arc::default(),
                 },
                 configured_users,
                 listeners,

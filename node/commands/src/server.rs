@@ -51,6 +51,8 @@ pub(crate) struct Storage {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) meta: Arc<dyn Meta>,
     pub(crate) offload: Offload,
+    /// Held while a health check lists files, so that a hung disk blocks only one thread.
+    pub(crate) listing: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// Defragmentation status for `INFO`.

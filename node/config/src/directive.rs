@@ -174,6 +174,13 @@ impl Directive {
             && !DEPLOYMENT_PREFIXES.iter().any(|prefix| self.name.starts_with(prefix))
     }
 
+    /// Whether health checks compare the directive between nodes. Its value is not a secret.
+    pub fn is_compared(&self) -> bool {
+        self.is_backed_up()
+            || self.name.starts_with("min-replicas-")
+            || matches!(self.name, "databases" | "cluster-require-join")
+    }
+
     /// Returns whether `name` matches the directive's name or alias, ignoring case.
     pub fn has_name(&self, name: &str) -> bool {
         self.names().any(|known| known.eq_ignore_ascii_case(name))

@@ -4,6 +4,7 @@
 //! the dashboard. Node IDs are 40 hex digits; a Raft member that the topology no longer lists has
 //! only its first 16.
 
+use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -50,6 +51,14 @@ pub struct NodeHealth {
     /// The requests of its standalone clients whose keys had different slots, unless a rule now
     /// covers them. With several shards they have failed.
     pub cross_slot: Vec<CrossSlotCount>,
+    /// The values of the directives that the nodes of a cluster normally share.
+    pub settings: BTreeMap<String, String>,
+    /// The edits of users in the node's configuration that the cluster lacks, with the reasons.
+    pub unapplied_user_edits: Vec<String>,
+    /// The directories with acknowledged writes that the node has discarded.
+    pub lost_writes: Vec<String>,
+    /// The directories with discarded writes that are not known to have been acknowledged.
+    pub unconfirmed_writes: Vec<String>,
 }
 
 impl NodeHealth {

@@ -103,8 +103,8 @@ impl ConfiguredUsers {
             if !is_restart {
                 state.detect_edits(definitions, record, !view.is_single_node());
             }
-            if state.cluster_id != *view.cluster_id() {
-                (state.cluster_id, state.version) = (view.cluster_id().to_string(), 0);
+            if state.cluster_id != view.cluster_id() {
+                (state.cluster_id, state.version) = (view.cluster_id(), 0);
                 state.edits.clear();
             }
             // A disaster recovery can lower the version.

@@ -49,6 +49,8 @@ use crate::types::{LogId, TypeConfig, Vote, to_position};
 
 /// How often a changed watermark is synced. Bounds the watermark's lag after a power failure.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
+/// The limit of [`Integrity::record_first_commits`].
+const PROMPT_RECORDS_MAX: usize = 16;
 /// How often a recovering node checks whether it has caught up.
 const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -231,6 +233,7 @@ impl Integrity {
                 _ = raft_state.wait_for(|state| state.role == Role::Stopped) => return,
                 () = self.state.recovery_started.notified() => {}
                 () = next_tick(delay) => {}
+                () = self.record_first_commits(), if !self.election_gate.is_recovering() => {}
             }
             let result = if !self.election_gate.is_recovering() {
                 self.record_applied();
@@ -245,6 +248,22 @@ impl Integrity {
                 return;
             }
         }
+    }
+
+    /// Records the first few applied positions after a sync without delay, so that a quiet shard
+    /// knows after a crash that its last writes were acknowledged. Never completes.
+    async fn record_first_commits(&self) {
+        let (mut metrics, mut recorded, mut count) = (self.raft.metrics(), None, 0);
+        while count < PROMPT_RECORDS_MAX && matches!(self.store, LogStore::Segments(_)) {
+            if self.applied() != recorded {
+                (recorded, count) = (self.applied(), count + 1);
+                self.record_applied();
+            }
+            if metrics.changed().await.is_err() {
+                break;
+            }
+        }
+        std::future::pending().await
     }
 
     /// Records the final applied position. The watermark is not written afterwards.
