@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use quoris_tests::client::{RespConnection, query, query_text, text};
+use quoris_tests::client::{RespConnection, info, query, query_text, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::subprocess::cli;
@@ -227,4 +227,35 @@ fn writes_that_the_majority_has_lost_are_preserved_across_a_restart() {
         let events = cli(&["log", "events", &node.address().to_string()]).stdout;
         events.contains("acknowledged writes were lost").then_some(())
     });
+}
+
+#[test]
+fn check_reports_a_write_that_a_rolled_back_volume_has_lost() {
+    let (mut cluster, [ahead, rolled_back, behind]) = start_shard(&[]);
+    set_key(&cluster, "kept");
+    cluster.nodes.iter().for_each(|node| wait_for_value(node, "kept"));
+    cluster.nodes[behind].kill();
+    save_copy(&cluster.nodes[rolled_back]);
+    set_key(&cluster, "lost");
+    wait_for_value(&cluster.nodes[ahead], "lost");
+    wait::until("the watermark records the write as committed", || {
+        let marks = fs::read(cluster.nodes[ahead].data_dir().join("shard.watermark")).ok()?;
+        let applied: u64 = info(cluster.nodes[ahead].address(), "quoris_applied_index")?;
+        (marks[64..72] == applied.to_le_bytes()).then_some(())
+    });
+    cluster.nodes[rolled_back].kill();
+    cluster.nodes[ahead].kill();
+    roll_back(&cluster.nodes[rolled_back], "");
+    [rolled_back, behind].into_iter().for_each(|node| cluster.nodes[node].restart());
+    set_key(&cluster, "new");
+
+    let node = &mut cluster.nodes[ahead];
+    node.restart();
+    wait_for_value(node, "new");
+    let check = || cli(&["check", &node.address().to_string()]);
+    let report = check();
+    assert!(report.stdout.contains("has discarded acknowledged writes"), "{report:?}");
+    assert_ne!(report.code, Some(0));
+    fs::remove_dir_all(node.data_dir().join("lost-writes")).expect("the directory exists");
+    wait::until("the cluster is healthy", || (check().code == Some(0)).then_some(()));
 }

@@ -122,3 +122,26 @@ fn cli_config_set_is_all_or_nothing() {
     assert!(has_row(&[DIRECTIVE, "7", "all"]), "{output}");
     assert!(has_row(&["slowlog-max-len", "8", &cluster.addresses()[1].to_string()]), "{output}");
 }
+
+#[test]
+fn create_and_check_report_unsafe_and_differing_settings() {
+    let start = |limit| Node::start(&["--cluster-node-timeout", "2000", "--maxmemory", limit]);
+    let nodes = ["1gb", "1gb", "1gb", "2gb"].map(start);
+    let addresses = nodes.each_ref().map(|node| node.address().to_string());
+    let addresses = addresses.each_ref().map(String::as_str);
+    let created = cli(&[&["create", "--yes", "--replicas", "1"][..], &addresses].concat());
+    assert!(created.stderr.contains("cluster-require-join is not set on 4 nodes"), "{created:?}");
+    created.success();
+    let wait_for_finding = |code, finding: &str| {
+        wait::until(finding, || {
+            let report = cli(&["check", addresses[0]]);
+            (report.code == Some(code) && report.stdout.contains(finding)).then_some(())
+        });
+    };
+    wait_for_finding(6, "degraded: replicas differ in maxmemory: '1073741824' on 3 nodes");
+    query(nodes[3].address(), "CONFIG SET maxmemory 1gb").expect("the server replies");
+    wait_for_finding(0, "advice: cluster-require-join is not set");
+    let set = |node: &Node| query(node.address(), "CONFIG SET proto-max-bulk-len 2mb");
+    assert!(nodes.iter().any(|node| set(node).is_ok_and(|reply| text(&reply) == "OK")));
+    wait_for_finding(6, "degraded: shards differ in proto-max-bulk-len");
+}

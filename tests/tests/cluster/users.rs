@@ -6,6 +6,7 @@ use quoris_tests::client::{RespConnection, query, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::program::{self, Program};
+use quoris_tests::subprocess::cli;
 use quoris_tests::wait;
 
 /// Starts three single-node shards, so that every node is in a different shard.
@@ -130,4 +131,91 @@ fn setting_the_password_that_only_this_node_has_applies_it_to_all() {
         let reply = query(cluster.nodes[1].address(), "DBSIZE").ok()?;
         text(&reply).starts_with("NOAUTH").then_some(())
     });
+}
+
+/// Runs steps that are separated by `;`. A step may start with the index of its node.
+///
+/// - `file LINES` writes the node's ACL file, with `,` between lines.
+/// - `stop` kills the node, and `start FLAGS` restarts it with that file.
+/// - `accepts USER PASSWORD` and `rejects USER PASSWORD` check a login immediately.
+/// - `await USER PASSWORD` waits until the login succeeds.
+/// - Any other step is a command of the user `admin`, which is repeated until it succeeds.
+fn run_steps(nodes: &mut [Node], steps: &str) {
+    for step in steps.split("; ") {
+        let index = step[..1].parse().unwrap_or(0);
+        let (node, line) = (&mut nodes[index], step.trim_start_matches(char::is_numeric).trim());
+        let (file, address) = (node.dir().join("users.acl"), node.address());
+        let is_accepted = |user, password| login(address, user, password).1 == "OK";
+        match line.split(' ').collect::<Vec<_>>()[..] {
+            ["file", ref lines @ ..] => {
+                let lines = lines.join(" ").replace(',', "\n");
+                std::fs::write(file, format!("user admin on nopass +@all\n{lines}")).unwrap();
+            }
+            ["stop"] => node.kill(),
+            ["start", ref flags @ ..] => {
+                node.kill();
+                node.set_arguments(&[&["--aclfile", file.to_str().unwrap()], flags].concat());
+                node.restart();
+            }
+            [check @ ("accepts" | "rejects"), user, password] => {
+                assert_eq!(is_accepted(user, password), check == "accepts", "{step} in {steps}");
+            }
+            ["await", user, password] => {
+                wait::until(step, || is_accepted(user, password).then_some(()))
+            }
+            _ => wait::until(step, || {
+                let reply = call(&mut login(address, "admin", "").0, line);
+                matches!(&*reply, "OK" | "0" | "1").then_some(())
+            }),
+        }
+    }
+}
+
+#[test]
+fn edits_of_configured_users_take_effect_and_stale_files_do_not() {
+    for steps in [
+        // Edits, and their rollback.
+        "ACL LOAD; file user u on >b; start; rejects u a; start; accepts u b; ACL SETUSER other; \
+         file user u on >a; start; accepts u a; file; start; rejects u a; start; rejects u a",
+        "CONFIG SET requirepass b; start; rejects default a; start --requirepass c; \
+         rejects default b; accepts default c",
+        "file user v on >b; ACL LOAD; file user u on >a; start; rejects v b; accepts u a",
+        "ACL SETUSER v on >b; ACL SAVE; file user u on >a; start; rejects v b",
+        // Only the edited part of a user applies.
+        "ACL SETUSER u resetpass >b; start; rejects u a; file user u on >a +ping; start; \
+         rejects u a; accepts u b; ACL DRYRUN u PING",
+        "ACL SETUSER u off; file user u on >b; start; rejects u b",
+        // Files with revoked passwords.
+        "ACL DELUSER u; file user u on >a +ping; start; rejects u a",
+        "ACL SETUSER u resetpass >b; file user u on >b +ping; ACL SETUSER u resetpass >c; start; \
+         rejects u b; file user u on >a; start; rejects u a; accepts u c",
+        "ACL SETUSER u resetpass >b; ACL SAVE; file user u on >a; start; rejects u a",
+        // A role is not removed from under a user.
+        "file role r +ping; ACL LOAD; ACL SETUSER v role=r; file; start; ACL DRYRUN v PING",
+    ] {
+        run_steps(&mut [Node::prepare(&[], &[])], &format!("file user u on >a; start; {steps}"));
+    }
+}
+
+#[test]
+fn edit_of_a_configured_user_is_replicated_unless_it_conflicts() {
+    let mut nodes: Vec<_> = (0..3).map(|_| Node::prepare(&[], &[])).collect();
+    nodes.chunks_mut(1).for_each(|node| run_steps(node, "file user u on >a; start"));
+    let mut cluster = Cluster::bootstrap(1, nodes);
+    run_steps(
+        &mut cluster.nodes,
+        "ACL LOAD; file user u on >b; start; rejects u a; 1 await u b; 2 await u b; \
+         2 stop; ACL SETUSER u resetpass >c; 1 await u c; \
+         1 file user u on >b; 1 start; 2 file user u on >d; 2 start",
+    );
+    cluster.nodes[1].wait_for_log("that the cluster has revoked");
+    cluster.nodes[2].wait_for_log("while the node was down");
+    run_steps(&mut cluster.nodes, "2 start; 2 rejects u d; 1 rejects u b; accepts u c");
+    let seed = cluster.nodes[0].address().to_string();
+    wait::until("both conflicts are reported", || {
+        let report = cli(&["check", &seed]);
+        (report.code == Some(6) && report.stdout.matches("for user u").count() == 2).then_some(())
+    });
+    run_steps(&mut cluster.nodes, "2 ACL LOAD; 1 await u d; 1 ACL SAVE");
+    wait::until("they are resolved", || (cli(&["check", &seed]).code == Some(0)).then_some(()));
 }

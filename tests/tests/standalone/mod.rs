@@ -1,12 +1,15 @@
 //! End-to-end tests of the standalone port.
 
+mod acl;
 mod colocation;
 mod command_matrix;
 mod commands;
 mod containment;
 mod copies;
+mod directives;
 mod exactly_once;
 mod frameworks;
+mod hotkeys;
 mod memory;
 mod outages;
 mod sentinel;

@@ -1,0 +1,148 @@
+//! ACL checks on both ports: every argument that names a key, and revoked users on a lagging node.
+
+use std::collections::BTreeSet;
+
+use quoris_resp::Reply;
+use quoris_tests::client::{query, text};
+use quoris_tests::node::Node;
+use quoris_tests::wait;
+
+use super::{Client, Shard};
+
+const ALLOWED_KEY: &str = "app:key";
+
+/// Iterates over a map in its RESP2 form.
+fn entries(map: &Reply) -> impl Iterator<Item = (String, &Reply)> {
+    map.as_slice().unwrap_or_default().chunks(2).map(|pair| (text(&pair[0]), &pair[1]))
+}
+
+fn field<'a>(map: &'a Reply, name: &str) -> &'a Reply {
+    entries(map).find(|(key, _)| key == name).map_or(&Reply::Null, |(_, value)| value)
+}
+
+fn list<'a>(map: &'a Reply, name: &str) -> &'a [Reply] {
+    field(map, name).as_slice().unwrap_or_default()
+}
+
+/// Returns instances of a sequence of arguments from `COMMAND DOCS`, in which each argument takes
+/// each of its forms once. The first instance has no optional arguments.
+fn sequences(arguments: &[Reply]) -> Vec<String> {
+    let forms: Vec<_> = arguments.iter().map(forms).collect();
+    let shortest: Vec<&str> = forms.iter().map(|forms| forms[0].as_str()).collect();
+    let mut all = vec![shortest.concat()];
+    for (index, forms) in forms.iter().enumerate() {
+        let (before, after) = (shortest[..index].concat(), shortest[index + 1..].concat());
+        all.extend(forms[1..].iter().map(|form| format!("{before}{form}{after}")));
+    }
+    all
+}
+
+/// The forms of one argument, with a space before each word. A repeatable argument occurs twice,
+/// and all values are 2, so that counts are correct.
+fn forms(argument: &Reply) -> Vec<String> {
+    let has_flag = |name| list(argument, "flags").iter().any(|flag| text(flag) == name);
+    let token = field(argument, "token").as_str().map(|it| format!(" {it:?}")).unwrap_or_default();
+    let values = match text(field(argument, "type")).as_str() {
+        "key" => vec![format!(" {ALLOWED_KEY}")],
+        "pure-token" => vec![String::new()],
+        "block" => sequences(list(argument, "arguments")),
+        "oneof" => list(argument, "arguments").iter().flat_map(forms).collect(),
+        _ => vec![" 2".to_owned()],
+    };
+    let present =
+        values.iter().map(|value| match (has_flag("multiple"), has_flag("multiple_token")) {
+            (_, true) => format!("{token}{value}").repeat(2),
+            (true, false) => format!("{token}{value}{value}"),
+            (false, false) => format!("{token}{value}"),
+        });
+    has_flag("optional").then(String::new).into_iter().chain(present).collect()
+}
+
+fn requests(docs: &Reply) -> BTreeSet<String> {
+    let mut all = BTreeSet::new();
+    for (name, command) in entries(docs) {
+        let (name, arguments) = (name.replace('|', " "), sequences(list(command, "arguments")));
+        all.extend(arguments.iter().map(|arguments| format!("{name}{arguments}")));
+        all.extend(requests(field(command, "subcommands")));
+    }
+    all
+}
+
+#[test]
+fn every_key_argument_in_the_command_table_needs_permission() {
+    let node = Node::start_gateway(&["--enable-debug-command", "yes"]);
+    let mut admin = Client::connect(node.address());
+    admin.wait_for("ACL SETUSER app on nopass +@all ~app:* &*", "OK");
+    let mut requests = requests(&query(node.address(), "COMMAND DOCS").unwrap());
+    requests.retain(|request| request.contains(ALLOWED_KEY));
+    assert!(requests.len() > 400, "only {} requests were derived", requests.len());
+    // `DEBUG` does not document its subcommands.
+    requests.extend(["OBJECT", "DIGEST-VALUE"].map(|name| format!("DEBUG {name} {ALLOWED_KEY}")));
+    let mut failures = Vec::new();
+    for address in [node.address(), node.standalone_address()] {
+        let mut client = Client::connect(address);
+        assert_eq!(client.call("AUTH app any"), "OK");
+        for allowed in &requests {
+            assert_eq!(admin.call(&format!("ACL DRYRUN app {allowed}")), "OK", "{allowed}");
+            for (offset, _) in allowed.match_indices(ALLOWED_KEY) {
+                let denied = format!("{}other-{}", &allowed[..offset], &allowed[offset..]);
+                let script = format!("EVAL 'return redis.call(unpack(ARGV))' 0 {denied}");
+                for commands in [format!("MULTI; PING; {denied}; DISCARD"), script, denied] {
+                    let reply = client.call(&commands);
+                    let errors = ["No permissions to access a key", "not allowed from script"];
+                    if !errors.iter().any(|error| reply.contains(error)) {
+                        failures.push(format!("{commands}: {reply}"));
+                    }
+                }
+            }
+        }
+    }
+    assert!(failures.is_empty(), "{failures:#?}");
+}
+
+#[test]
+fn exec_conditions_need_read_permission() {
+    let node = Node::start_gateway(&["--user", "app", "on", "nopass", "+@all", "~app", "%W~inbox"]);
+    for address in [node.address(), node.standalone_address()] {
+        assert_eq!(
+            Client::connect(address).call(
+                "AUTH app any; MULTI; SET app 1; EXEC IFNE inbox guess; MULTI; PING; EXEC NX app"
+            ),
+            "OK; OK; QUEUED; NOPERM No permissions to access a key; OK; QUEUED; [PONG]"
+        );
+    }
+}
+
+#[test]
+fn deleted_user_cannot_administer_a_lagging_node() {
+    let shard = Shard::start(&[]);
+    let (mut admin, node) = (shard.connect_to_leader(), &shard.cluster.nodes[shard.gateway]);
+    admin.wait_for("ACL SETUSER app on >secret ~* +@all", "OK");
+    let mut attackers = Vec::new();
+    for address in [node.address(), node.standalone_address()] {
+        for (setup, attack) in [
+            ("PING", "CONFIG SET maxclients 77"),
+            ("MULTI; CONFIG SET maxclients 77", "EXEC"),
+            ("PING", "MONITOR"),
+        ] {
+            let mut client = Client::connect(address);
+            client.wait_for("AUTH app secret", "OK");
+            client.wait_for("CONFIG SET maxclients 99", "OK");
+            client.call(setup);
+            attackers.push((client, attack));
+        }
+    }
+    admin.wait_for("CONFIG SET requirepass master", "OK");
+    let mut operator = shard.connect();
+    operator.wait_for("AUTH master", "OK");
+    node.signal("-STOP");
+    shard.proxies[shard.gateway].set_blocked(true);
+    wait::until("the user is deleted", || admin.call("ACL DELUSER app").parse::<u8>().ok());
+    attackers.iter_mut().for_each(|(client, attack)| client.send(attack));
+    node.signal("-CONT");
+    for (client, attack) in &mut attackers {
+        let reply = client.0.reply();
+        assert!(!reply.as_ref().is_ok_and(|it| it.as_error().is_none()), "{attack}: {reply:?}");
+    }
+    assert_eq!(operator.call("CONFIG SET timeout 0; CONFIG GET maxclients"), "OK; [maxclients 99]");
+}
