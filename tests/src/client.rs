@@ -7,7 +7,7 @@ use std::time::Duration;
 use quoris_client::{BlockingConnection, NO_LIMIT};
 use quoris_resp::Reply;
 
-/// The timeout for connecting and for each read.
+/// The timeout for connecting and for each read and write.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
@@ -21,6 +21,7 @@ impl RespConnection {
     pub fn connect(address: SocketAddr) -> io::Result<RespConnection> {
         let stream = TcpStream::connect_timeout(&address, TIMEOUT)?;
         stream.set_read_timeout(Some(TIMEOUT))?;
+        stream.set_write_timeout(Some(TIMEOUT))?;
         stream.set_nodelay(true)?;
         Ok(RespConnection(BlockingConnection::new(stream, NO_LIMIT)))
     }

@@ -16,6 +16,7 @@
 mod grammar;
 
 mod harness;
+mod pipelines;
 mod scenario;
 mod tolerances;
 mod users;

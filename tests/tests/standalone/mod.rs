@@ -12,6 +12,7 @@ mod frameworks;
 mod hotkeys;
 mod memory;
 mod outages;
+mod pipelines;
 mod sentinel;
 mod shards;
 

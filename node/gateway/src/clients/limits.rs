@@ -241,6 +241,13 @@ impl Clients {
         self.memory.output_bytes_max()
     }
 
+    /// Whether all clients together are so far below their limits that commands may run for a client
+    /// that has yet to read its earlier replies.
+    pub(crate) fn has_spare_memory(&self) -> bool {
+        let limit = self.client_memory_limit().unwrap_or(usize::MAX).min(self.output_bytes_max());
+        self.memory_bytes() < limit / 4
+    }
+
     /// Returns the size limit for an incomplete request or a queued transaction.
     pub(crate) fn query_bytes_max(&self) -> usize {
         self.config.borrow().client_query_buffer_limit().min(self.memory.request_bytes_max())

@@ -136,13 +136,12 @@ impl Clients {
             }
             if session.transport.is_write_blocked() || session.transport.is_output_held() {
                 // Pub/sub messages keep accumulating even if the client does not read.
-                self.enforce_output_limit(&session, session.transport.output_bytes());
-                self.update_client_memory(&session);
+                self.on_output_unsent(&session);
                 continue;
             }
             self.stats.socket_writes.set(self.stats.socket_writes.get() + 1);
             match session.transport.send(&self.stats.bytes_out) {
-                Poll::Ready(Ok(buffer)) => {
+                Poll::Ready(buffer) => {
                     if buffer.capacity() > LARGE_OUTPUT_BYTES {
                         self.update_client_memory(&session);
                     }
@@ -152,13 +151,16 @@ impl Clients {
                         session.transport.kill();
                     }
                 }
-                Poll::Ready(Err(_)) => session.transport.kill(),
-                Poll::Pending => {
-                    self.enforce_output_limit(&session, session.transport.output_bytes());
-                    self.update_client_memory(&session);
-                }
+                Poll::Pending => self.on_output_unsent(&session),
             }
         }
         *flusher.spare.borrow_mut() = dirty;
+    }
+
+    fn on_output_unsent(&self, session: &Session) {
+        self.enforce_output_limit(session, session.transport.output_bytes());
+        self.update_client_memory(session);
+        // The client may not read until the node has accepted the rest of its pipeline.
+        session.transport.wake_if_stalled();
     }
 }

@@ -5,22 +5,30 @@
 //! A session is *dirty* while it has output queued for the flusher, and *parked* while it may not
 //! run commands, for example until its writes are committed.
 //!
-//! For speed it makes one `recv` and one `send` per readiness event, uses a read buffer shared by
-//! all connections, and reads nothing while output is pending. A connection owns an input buffer
-//! only while a command is incomplete or waiting.
+//! For speed it makes one `recv` and one `send` per readiness event, and uses a read buffer shared by
+//! all connections. A connection owns an input buffer only while a command is incomplete or waiting.
+//!
+//! The two directions of a connection are independent, as in Redis:
+//!
+//! - **Unread replies.** Many clients write a whole pipeline before they read, and some never read.
+//!   Their commands keep running while memory is plentiful. After that they pause, and the input is
+//!   buffered up to the query buffer limit, beyond which the client is disconnected.
+//! - **End of input.** All commands that were received run, even if their replies cannot be sent.
+//!   The connection closes after the last one, or at the first one that blocks.
 
 mod accept;
 mod listeners;
 mod unix_socket;
 
 use std::future::poll_fn;
-use std::io;
+use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use quoris_shard_api::UnblockReason;
 use tokio::io::ReadBuf;
-use tokio::time::Instant;
+use tokio::time::{Instant, Sleep, sleep};
 
 pub use self::listeners::{ListenError, Listener, Listeners};
 pub use self::unix_socket::UnixSocket;
@@ -31,23 +39,25 @@ use crate::{sentinel, standalone};
 
 /// Limit on input buffered while a command waits to run or runs asynchronously.
 const READ_AHEAD_BYTES: usize = 1 << 20;
-/// Limit on buffered input while a command waits for pending batches to commit.
-const THROTTLED_BYTES: usize = 4 << 10;
+/// Limit on buffered input while forwarded commands wait for a leader.
+const HELD_READ_AHEAD_BYTES: usize = 4 << 10;
+/// A pipeline pauses at this many bytes of unread replies, unless its client has sent even more.
+const UNREAD_BYTES_MAX: u64 = 64 << 20;
+/// A client that accepts no output for this long may be blocked in a write of its own. Until then a
+/// paused pipeline is left to TCP flow control, which costs no memory.
+const WRITE_STALL_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Serves a connection until it ends.
 pub(crate) async fn serve(gateway: Rc<Gateway>, session: Rc<Session>) {
     // The node must exist for as long as a client can send commands.
     let _node_commands = gateway.node_commands.upgrade();
-    let connection = Connection { gateway: &gateway, session: &session };
+    let mut connection = Connection { gateway: &gateway, session: &session, write_stall: None };
     let task = poll_fn(|cx| {
         let poll = connection.poll(cx);
         gateway.clients.update_client_memory(&session);
         poll
     });
-    let result = task.await;
-    if let Err(error) = result {
-        tracing::debug!(client = session.id, %error, "closing the connection after an I/O error");
-    }
+    task.await;
     session.transport.kill();
     if session.endpoint.is_encrypted {
         session.transport.shutdown();
@@ -58,91 +68,36 @@ pub(crate) async fn serve(gateway: Rc<Gateway>, session: Rc<Session>) {
 struct Connection<'a> {
     gateway: &'a Rc<Gateway>,
     session: &'a Rc<Session>,
-}
-
-/// The result of one socket read.
-enum Received {
-    /// The peer closed the connection.
-    Eof,
-    Bytes(usize),
+    /// Runs while the pipeline is paused for unread replies, and restarts when some are sent.
+    write_stall: Option<Pin<Box<Sleep>>>,
 }
 
 impl Connection<'_> {
-    /// Loops over: finish a blocked write, handle closing, wait while parked or dirty, run buffered
-    /// commands, and read more input.
-    fn poll(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    /// Loops over: continue a blocked write, handle closing, wait while parked or dirty, run buffered
+    /// commands, and read more input. Ready when the connection must close.
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let session = self.session;
         session.transport.register_waker(cx);
         loop {
             if session.transport.close_state() == CloseState::Now {
-                return Poll::Ready(Ok(()));
+                return Poll::Ready(());
             }
             if session.transport.is_write_blocked() {
-                let buffer =
-                    ready!(session.transport.poll_send(cx, &self.gateway.stats.bytes_out))?;
-                self.gateway.clients.recycle_buffer(buffer);
-                session.accounting.soft_limit_since.set(None);
+                self.continue_write(cx);
             }
             if session.transport.close_state() == CloseState::AfterReply {
-                if session.transport.output_bytes() == 0 {
-                    return Poll::Ready(Ok(()));
-                }
-                session.transport.mark_stalled();
-                return Poll::Pending;
+                return self.poll_last_reply(cx);
             }
-            match session.state() {
-                ConnectionState::Ready => {}
-                ConnectionState::AsyncCommand { completes_after_eof } => {
-                    ready!(self.poll_async_command(cx, completes_after_eof))?;
-                    continue;
-                }
-                ConnectionState::Blocked { .. } => {
-                    // The wait has no time limit, so a disconnect must be seen behind any backlog.
-                    let input_bytes_max = self.gateway.clients.query_bytes_max();
-                    if self.poll_eof(cx, input_bytes_max)?.is_pending() {
-                        if session.input_bytes() <= input_bytes_max {
-                            return Poll::Pending;
-                        }
-                        self.gateway.clients.close_on_query_buffer_limit(session);
-                        return Poll::Ready(Ok(()));
-                    }
-                    self.gateway.unblock(session, UnblockReason::Disconnected);
-                    if matches!(session.state(), ConnectionState::Blocked { .. }) {
-                        // The command is in a batch, and may still get a reply.
-                        return Poll::Pending;
-                    }
-                    continue;
-                }
-                ConnectionState::FirstAttempt => {
-                    // If the attempt finds nothing, the next entry could serve the client before
-                    // this task runs again.
-                    ready!(self.poll_eof(cx, READ_AHEAD_BYTES))?;
-                    self.gateway.unblock(session, UnblockReason::Disconnected);
-                    return Poll::Pending;
-                }
-                ConnectionState::Forwarding => {
-                    ready!(self.poll_forwarding(cx))?;
-                    continue;
-                }
-                reason @ (ConnectionState::Leader
-                | ConnectionState::Paused
-                | ConnectionState::Script
-                | ConnectionState::InFlight) => {
-                    // A write backlog must keep throttling the clients that caused it.
-                    let is_throttled = reason == ConnectionState::InFlight;
-                    let bytes_max = if is_throttled { THROTTLED_BYTES } else { READ_AHEAD_BYTES };
-                    ready!(self.poll_eof(cx, bytes_max))?;
-                    session.has_input_ended.set(true);
-                    return Poll::Pending;
-                }
-                _ => {
-                    session.transport.mark_stalled();
-                    return Poll::Pending;
-                }
+            if session.state() != ConnectionState::Ready {
+                ready!(self.poll_parked(cx));
+                continue;
             }
             if session.dirty.get() {
                 session.transport.mark_stalled();
                 return Poll::Pending;
+            }
+            if session.transport.is_write_blocked() {
+                ready!(self.poll_output_room(cx));
             }
             if session.has_pending_commands.get() {
                 self.run_input();
@@ -155,13 +110,13 @@ impl Connection<'_> {
                 }
                 continue;
             }
-            let filled_buffer = ready!(self.poll_receive(cx))?;
+            let has_more = ready!(self.poll_receive(cx));
             if session.transport.close_state() != CloseState::Open || self.is_reading_while_parked()
             {
                 continue;
             }
             let is_waiting = session.state() != ConnectionState::Ready || session.dirty.get();
-            if filled_buffer || session.has_pending_commands.get() {
+            if has_more || session.has_pending_commands.get() {
                 if is_waiting {
                     session.transport.mark_stalled();
                 } else {
@@ -170,7 +125,10 @@ impl Connection<'_> {
                 return Poll::Pending;
             }
             if is_waiting {
-                return self.poll_while_waiting(cx);
+                // This registers for read readiness, so that the flusher need not wake the task.
+                ready!(self.poll_read_ahead(cx));
+                session.transport.mark_stalled();
+                return Poll::Pending;
             }
         }
     }
@@ -188,20 +146,111 @@ impl Connection<'_> {
         progress
     }
 
-    /// Waits while a standalone client's commands cannot be sent. Drops them if it disconnects
-    /// while there is no leader.
-    fn poll_forwarding(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let session = self.session;
-        if session.standalone().is_none_or(|client| client.borrow().status != Status::Throttled) {
-            ready!(self.poll_eof(cx, THROTTLED_BYTES))?;
-            session.transport.kill();
-        } else if session.dirty.get() {
-            session.transport.mark_stalled();
-            return Poll::Pending;
-        } else {
-            standalone::advance(self.gateway, session);
+    /// Sends output that the socket did not accept earlier.
+    #[cold]
+    fn continue_write(&mut self, cx: &mut Context<'_>) {
+        let (session, transport) = (self.session, &self.session.transport);
+        let unsent_bytes = transport.output_bytes();
+        if transport.is_output_held() {
+            return;
         }
-        Poll::Ready(Ok(()))
+        if let Poll::Ready(buffer) = transport.poll_send(cx, &self.gateway.stats.bytes_out) {
+            self.gateway.clients.recycle_buffer(buffer);
+            session.accounting.soft_limit_since.set(None);
+        }
+        if transport.output_bytes() < unsent_bytes {
+            self.write_stall = None;
+            // A Redis replica must prove that it is alive by sending acknowledgments.
+            if !self.is_replica() {
+                self.record_activity();
+            }
+        }
+    }
+
+    /// Ready if more commands may run although the socket accepts no output.
+    #[cold]
+    fn poll_output_room(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let session = self.session;
+        if session.is_sentinel() || !session.auth.is_authenticated() {
+            // Anyone can open such a connection, so it gets no large buffers.
+            return Poll::Pending;
+        }
+        let unread_bytes_max = UNREAD_BYTES_MAX.max(session.activity.bytes_in.get());
+        if (session.transport.output_bytes() as u64) < unread_bytes_max
+            && self.gateway.clients.has_spare_memory()
+        {
+            session.transport.seal_output();
+            return Poll::Ready(());
+        }
+        let stall = self.write_stall.get_or_insert_with(|| Box::pin(sleep(WRITE_STALL_TIMEOUT)));
+        ready!(stall.as_mut().poll(cx));
+        ready!(self.poll_eof_or_disconnect(cx));
+        Poll::Pending
+    }
+
+    /// Ready once a closing connection has sent its output. Discards input in the meantime, because
+    /// the client may not read before it has written everything.
+    #[cold]
+    fn poll_last_reply(&self, cx: &mut Context<'_>) -> Poll<()> {
+        let transport = &self.session.transport;
+        if transport.output_bytes() == 0 && !transport.is_write_blocked() {
+            return Poll::Ready(());
+        }
+        transport.mark_stalled();
+        self.session.discard_input();
+        let mut buffer = self.gateway.read_buffer.borrow_mut();
+        while ready!(self.poll_read(cx, &mut buffer)) > 0 {}
+        Poll::Pending
+    }
+
+    /// Watches a parked session for the end of its input. Ready if its state may have changed.
+    fn poll_parked(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let (gateway, session) = (self.gateway, self.session);
+        let is_throttled =
+            || session.standalone().is_some_and(|it| it.borrow().status == Status::Throttled);
+        session.transport.mark_stalled();
+        match session.state() {
+            ConnectionState::AsyncCommand { completes_after_eof } => {
+                return self.poll_async_command(cx, completes_after_eof);
+            }
+            ConnectionState::Blocked { .. } => {
+                // The wait has no time limit, so a disconnect must be seen behind any backlog.
+                ready!(self.poll_eof_or_disconnect(cx));
+                gateway.unblock(session, UnblockReason::Disconnected);
+                // It stays blocked if its command is in a batch, and may still get a reply.
+                if session.state() == ConnectionState::Ready {
+                    return Poll::Ready(());
+                }
+            }
+            ConnectionState::FirstAttempt => {
+                // If the attempt finds nothing, the next entry could serve the client before this
+                // task runs again.
+                ready!(self.poll_eof(cx, READ_AHEAD_BYTES));
+                gateway.unblock(session, UnblockReason::Disconnected);
+            }
+            ConnectionState::Forwarding if !is_throttled() => {
+                ready!(self.poll_eof(cx, HELD_READ_AHEAD_BYTES));
+                session.may_have_left.set(true);
+                gateway.unblock(session, UnblockReason::Disconnected);
+            }
+            ConnectionState::Forwarding if !session.dirty.get() => {
+                if session.transport.is_write_blocked() {
+                    ready!(self.poll_output_room(cx));
+                }
+                standalone::advance(gateway, session);
+                return Poll::Ready(());
+            }
+            ConnectionState::Leader | ConnectionState::Paused | ConnectionState::Script => {
+                ready!(self.poll_eof(cx, READ_AHEAD_BYTES));
+                session.may_have_left.set(true);
+            }
+            _ => {}
+        }
+        Poll::Pending
+    }
+
+    fn is_replica(&self) -> bool {
+        self.session.replica_link.borrow().is_some()
     }
 
     /// Whether the session is parked for a time that depends on other nodes or clients, during which
@@ -212,27 +261,25 @@ impl Connection<'_> {
             self.session.state(),
             ConnectionState::Ready
                 | ConnectionState::Batch
+                | ConnectionState::InFlight
                 | ConnectionState::Lease
                 | ConnectionState::Expiry
                 | ConnectionState::Speculation
         )
     }
 
-    /// Reads once and executes the input. Returns `true` if the read filled the buffer, so more may
-    /// be available.
-    fn poll_receive(&self, cx: &mut Context<'_>) -> Poll<io::Result<bool>> {
+    /// Reads once and executes the input. Returns `true` if more may be available.
+    fn poll_receive(&self, cx: &mut Context<'_>) -> Poll<bool> {
         if self.session.input_bytes() > 0 {
             return self.poll_receive_more(cx);
         }
-        let mut shared_buffer = self.gateway.read_buffer.borrow_mut();
-        let mut buffer = ReadBuf::new(&mut shared_buffer);
-        ready!(self.session.transport.poll_read(cx, &mut buffer))?;
-        let received = buffer.filled();
-        if received.is_empty() {
-            self.session.transport.kill();
-            return Poll::Ready(Ok(false));
+        let mut buffer = self.gateway.read_buffer.borrow_mut();
+        let count = ready!(self.poll_read(cx, &mut buffer));
+        if count == 0 {
+            self.session.transport.close_after_reply();
+            return Poll::Ready(false);
         }
-        let now = self.record_input(received.len());
+        let (received, now) = (&buffer[..count], self.begin_input());
         let progress = self.dispatch(received, now);
         let rest = &received[progress.consumed..];
         if !rest.is_empty() {
@@ -241,25 +288,35 @@ impl Connection<'_> {
             self.session.input.borrow_mut().bytes = input;
             self.session.has_pending_commands.set(!progress.needs_input);
         }
-        Poll::Ready(Ok(received.len() == READ_BUFFER_BYTES))
+        Poll::Ready(count == READ_BUFFER_BYTES)
     }
 
-    /// Like `poll_receive`, when the session already holds part of a command.
-    fn poll_receive_more(&self, cx: &mut Context<'_>) -> Poll<io::Result<bool>> {
-        let received = ready!(self.poll_append(cx))?;
-        let Received::Bytes(count) = received else {
-            self.session.transport.kill();
-            return Poll::Ready(Ok(false));
+    /// Like `poll_receive`, when the session already holds input.
+    fn poll_receive_more(&self, cx: &mut Context<'_>) -> Poll<bool> {
+        let session = self.session;
+        let append = |bytes: &[u8]| {
+            session.input.borrow_mut().bytes.extend_from_slice(bytes);
+            bytes.len()
         };
-        self.record_input(count);
+        let count = if let Some(chunk) = session.read_ahead.pop() {
+            append(&chunk)
+        } else {
+            let mut buffer = self.gateway.read_buffer.borrow_mut();
+            let count = ready!(self.poll_read(cx, &mut buffer));
+            append(&buffer[..count])
+        };
+        if count == 0 {
+            session.transport.close_after_reply();
+            return Poll::Ready(false);
+        }
+        self.begin_input();
         self.gateway.service.note_allocation(count);
-        let limit = self.gateway.clients.query_bytes_max();
-        if self.session.input_bytes() > limit {
-            self.gateway.clients.close_on_query_buffer_limit(self.session);
-            return Poll::Ready(Ok(false));
+        if session.input.borrow().bytes.len() > self.gateway.clients.query_bytes_max() {
+            self.gateway.clients.close_on_query_buffer_limit(session);
+            return Poll::Ready(false);
         }
         self.run_input();
-        Poll::Ready(Ok(count >= READ_BUFFER_BYTES))
+        Poll::Ready(count == READ_BUFFER_BYTES || session.read_ahead.bytes() > 0)
     }
 
     /// Executes the commands in the session's own input buffer.
@@ -277,39 +334,46 @@ impl Connection<'_> {
         session.has_pending_commands.set(!progress.needs_input);
     }
 
-    /// Registers for read readiness while output or a batch is pending. Input that is already
-    /// available is buffered for later.
-    fn poll_while_waiting(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // A client that half-closed its socket still gets its replies. The EOF is seen again after
-        // they are sent.
-        if let Received::Bytes(count) = ready!(self.poll_append(cx))? {
-            self.record_input(count);
-            self.session.has_pending_commands.set(true);
+    /// Reads from the socket. Returns 0 at the end of the input, which includes a read error.
+    #[inline]
+    fn poll_read(&self, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<usize> {
+        let (session, stats) = (self.session, &self.gateway.stats);
+        let mut buffer = ReadBuf::new(buffer);
+        if !session.read_ahead.has_ended()
+            && let Err(error) = ready!(session.transport.poll_read(cx, &mut buffer))
+        {
+            log_read_error(session, &error);
         }
-        self.session.transport.mark_stalled();
-        Poll::Pending
+        let count = buffer.filled().len();
+        if count == 0 {
+            session.read_ahead.end();
+        } else {
+            session.activity.bytes_in.update(|bytes| bytes + count as u64);
+            stats.bytes_in.update(|bytes| bytes + count as u64);
+            stats.socket_reads.update(|reads| reads + 1);
+        }
+        Poll::Ready(count)
     }
 
-    /// Appends what has arrived to the connection's own buffer.
-    fn poll_append(&self, cx: &mut Context<'_>) -> Poll<io::Result<Received>> {
-        let mut shared_buffer = self.gateway.read_buffer.borrow_mut();
-        let mut buffer = ReadBuf::new(&mut shared_buffer);
-        ready!(self.session.transport.poll_read(cx, &mut buffer))?;
-        let received = buffer.filled();
-        if received.is_empty() {
-            return Poll::Ready(Ok(Received::Eof));
+    /// Reads once and buffers the input for later.
+    fn poll_read_ahead(&self, cx: &mut Context<'_>) -> Poll<()> {
+        let mut buffer = self.gateway.read_buffer.borrow_mut();
+        let count = ready!(self.poll_read(cx, &mut buffer));
+        if count > 0 {
+            self.session.read_ahead.push(&buffer[..count]);
+            self.record_activity();
+            self.gateway.clients.update_client_memory(self.session);
         }
-        self.session.input.borrow_mut().bytes.extend_from_slice(received);
-        Poll::Ready(Ok(Received::Bytes(received.len())))
+        Poll::Ready(())
     }
 
     /// Polls the asynchronous command, and detects a disconnect in the meantime.
-    fn poll_async_command(
-        &self,
-        cx: &mut Context<'_>,
-        completes_after_eof: bool,
-    ) -> Poll<io::Result<()>> {
+    fn poll_async_command(&self, cx: &mut Context<'_>, completes_after_eof: bool) -> Poll<()> {
         let session = self.session;
+        if session.transport.is_write_blocked() && self.is_replica() {
+            // A full resync appends a chunk of the snapshot each time that it is polled.
+            return Poll::Pending;
+        }
         let mut async_command = session.async_command.borrow_mut();
         let future = async_command
             .as_mut()
@@ -326,47 +390,59 @@ impl Connection<'_> {
             if session.auth.is_revoked.get() {
                 session.transport.close_after_reply();
             }
-            return Poll::Ready(Ok(()));
+            return Poll::Ready(());
         }
-        while session.input_bytes() < READ_AHEAD_BYTES {
-            let Received::Bytes(count) = ready!(self.poll_append(cx))? else {
-                if completes_after_eof && session.replica_link.borrow().is_none() {
-                    session.has_input_ended.set(true);
-                    return Poll::Pending;
-                }
-                session.transport.kill();
-                return Poll::Ready(Ok(()));
-            };
-            self.record_input(count);
+        if completes_after_eof && !self.is_replica() {
+            ready!(self.poll_eof(cx, READ_AHEAD_BYTES));
+            return Poll::Pending;
         }
-        Poll::Pending
+        ready!(self.poll_eof_or_disconnect(cx));
+        session.transport.close_after_reply();
+        Poll::Ready(())
     }
 
-    /// Buffers the input of a parked session until it exceeds `bytes_max`. Ready once the client has
-    /// closed its side.
-    fn poll_eof(&self, cx: &mut Context<'_>, bytes_max: usize) -> Poll<io::Result<()>> {
+    /// Buffers input until it exceeds `bytes_max`. Ready once the client has closed its side.
+    fn poll_eof(&self, cx: &mut Context<'_>, bytes_max: usize) -> Poll<()> {
         let session = self.session;
-        session.transport.mark_stalled();
-        while session.input_bytes() <= bytes_max {
-            let Received::Bytes(count) = ready!(self.poll_append(cx))? else {
-                return Poll::Ready(Ok(()));
-            };
-            self.record_input(count);
-            self.gateway.service.note_allocation(count);
+        while !session.read_ahead.has_ended() {
+            if session.input_bytes() > bytes_max
+                || session.transport.close_state() == CloseState::Now
+            {
+                return Poll::Pending;
+            }
+            ready!(self.poll_read_ahead(cx));
         }
-        Poll::Pending
+        Poll::Ready(())
     }
 
-    /// Accounts for received bytes and returns the time just after their arrival.
-    fn record_input(&self, bytes: usize) -> Instant {
-        let (session, stats) = (self.session, &self.gateway.stats);
-        session.activity.bytes_in.set(session.activity.bytes_in.get() + bytes as u64);
-        stats.bytes_in.set(stats.bytes_in.get() + bytes as u64);
-        stats.socket_reads.set(stats.socket_reads.get() + 1);
-        // Leadership was confirmed only for the input that had arrived before.
-        session.waits.read_index_confirmed.set(false);
+    /// Like `poll_eof`, but disconnects the client at the query buffer limit. Leaving its input
+    /// unread could make it wait forever.
+    fn poll_eof_or_disconnect(&self, cx: &mut Context<'_>) -> Poll<()> {
+        let bytes_max = self.gateway.clients.query_bytes_max();
+        let poll = self.poll_eof(cx, bytes_max);
+        if poll.is_pending() && self.session.input_bytes() > bytes_max {
+            self.gateway.clients.close_on_query_buffer_limit(self.session);
+            self.session.discard_input();
+        }
+        poll
+    }
+
+    /// Prepares the dispatch of new input, and returns a time after its arrival.
+    fn begin_input(&self) -> Instant {
+        // Leadership was confirmed only for the input that had been dispatched before.
+        self.session.waits.read_index_confirmed.set(false);
+        self.record_activity()
+    }
+
+    /// Restarts the idle timeout, and returns the current time.
+    fn record_activity(&self) -> Instant {
         let now = Instant::now();
-        session.activity.last_active_ms.set(self.gateway.service.unix_ms(now));
+        self.session.activity.last_active_ms.set(self.gateway.service.unix_ms(now));
         now
     }
+}
+
+#[cold]
+fn log_read_error(session: &Session, error: &std::io::Error) {
+    tracing::debug!(client = session.id, %error, "failed to read from a client");
 }

@@ -40,7 +40,11 @@ impl Runner<'_> {
         let (args, mut setting) = (parsed.args(input), None);
         let kind = match entry.command.run {
             _ if entry.may_block(&args) && !entry.has_handler => {
-                UnitKind::Blocking { writes: entry.command.is_write() }
+                let writes = entry.command.is_write();
+                if writes && let Some(step) = self.drop_abandoned_pop(entry, &args) {
+                    return Some(step);
+                }
+                UnitKind::Blocking { writes }
             }
             Run::Read(_) if !entry.has_handler && self.reads_locally(parsed, entry, &args) => {
                 return None;

@@ -187,13 +187,8 @@ impl<'a> Runner<'a> {
         {
             return StepResult::ParkAndRetry(reason);
         }
-        if entry.has(Flags::BLOCKING) && writes && self.session.has_input_ended.get() {
-            // It could remove an element that was pushed after its client had left.
-            return if self.has_joined_batch {
-                StepResult::ParkAndRetry(ConnectionState::Batch)
-            } else {
-                StepResult::Close
-            };
+        if writes && let Some(step) = self.drop_abandoned_pop(entry, &args) {
+            return step;
         }
         let db = self.session.options.db.get();
         let request = || parsed.request(input, command_index, db);
@@ -220,6 +215,23 @@ impl<'a> Runner<'a> {
             return StepResult::ParkAfter(ConnectionState::FirstAttempt);
         }
         StepResult::Next
+    }
+
+    /// Ends the connection at a blocking write that could remove an element that was pushed after
+    /// its client had left.
+    #[inline]
+    pub(super) fn drop_abandoned_pop(
+        &self,
+        entry: &CommandEntry,
+        args: &Args<'_>,
+    ) -> Option<StepResult> {
+        if !(self.session.may_have_left.get() && entry.may_block(args)) {
+            None
+        } else if self.has_joined_batch {
+            Some(StepResult::ParkAndRetry(ConnectionState::Batch))
+        } else {
+            Some(StepResult::Close)
+        }
     }
 
     /// Adds a command to the open batch.
@@ -490,10 +502,11 @@ impl<'a> Runner<'a> {
             Ok(Outcome::Async(future)) => {
                 *self.session.async_command.borrow_mut() = Some(future);
                 // The others can wait without a time limit, as `WAIT` does.
-                let completes_after_eof = matches!(
-                    entry.command.spec.group,
-                    Group::Server | Group::Scripting | Group::PubSub
-                );
+                let completes_after_eof = deletes_keys
+                    || matches!(
+                        entry.command.spec.group,
+                        Group::Server | Group::Scripting | Group::PubSub
+                    );
                 StepResult::ParkAfter(ConnectionState::AsyncCommand { completes_after_eof })
             }
             Ok(Outcome::Write(command)) => {

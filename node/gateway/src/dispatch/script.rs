@@ -1,17 +1,31 @@
 //! Dispatch of reads that run scripts, and of other commands while a script runs.
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use quoris_engine::{Args, CommandError, Run};
 use quoris_resp::{Writer, encode_command};
 use quoris_shard_api::{FiberResult, parse_spans};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::run::{RouteDecision, Runner, StepResult};
 use crate::chunk::ParsedCommand;
 use crate::command_timer::CommandTimer;
 use crate::registry::CommandEntry;
-use crate::session::ConnectionState;
+use crate::session::{ConnectionState, Session};
+
+/// A read-only script may run for this long although its client has closed its side, because that
+/// client may still wait for the reply. It equals the default of `busy-reply-threshold`.
+const HALF_CLOSED_TIMEOUT: Duration = Duration::from_secs(5);
+const DISCONNECT_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Completes when a script that has just started should be stopped for lack of a client.
+async fn abandonment(session: &Session) {
+    sleep(HALF_CLOSED_TIMEOUT).await;
+    while !session.read_ahead.has_ended() {
+        sleep(DISCONNECT_POLL_INTERVAL).await;
+    }
+}
 
 impl Runner<'_> {
     /// Runs a read-only script.
@@ -64,13 +78,20 @@ impl Runner<'_> {
         let (gateway, session) = (Rc::clone(self.gateway), Rc::clone(self.session));
         *self.session.async_command.borrow_mut() = Some(Box::pin(async move {
             // `read` has applied `CLIENT REPLY`.
-            let reply = rest.await;
+            let reply = tokio::select! {
+                biased;
+                reply = rest => reply,
+                () = abandonment(&session) => {
+                    session.transport.close_after_reply();
+                    return Ok(());
+                }
+            };
             if !reply.is_empty() {
                 gateway.clients.push(&session, |output| output.raw(&reply));
             }
             Ok(())
         }));
-        StepResult::ParkAfter(ConnectionState::AsyncCommand { completes_after_eof: false })
+        StepResult::ParkAfter(ConnectionState::AsyncCommand { completes_after_eof: true })
     }
 
     /// Handles a command while a script is running. Routing errors are returned immediately;

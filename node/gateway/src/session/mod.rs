@@ -9,6 +9,7 @@
 mod auth;
 mod options;
 mod proxy;
+mod read_ahead;
 mod replica_link;
 mod standalone;
 mod subscriptions;
@@ -32,6 +33,7 @@ pub use self::auth::Auth;
 pub use self::options::{ClientLabels, ClientOptions, ReplyMode};
 pub use self::proxy::Proxy;
 pub(crate) use self::proxy::{Assumption, InboundStream};
+use self::read_ahead::ReadAhead;
 pub use self::replica_link::{ReplicaLink, ReplicaState};
 pub use self::standalone::Standalone;
 pub(crate) use self::standalone::{
@@ -217,8 +219,11 @@ pub struct Session {
     pub(crate) input: RefCell<Input>,
     /// The input buffer may contain complete commands.
     pub(crate) has_pending_commands: Cell<bool>,
-    /// Whether the client closed its side of the connection while a command was waiting.
-    pub(crate) has_input_ended: Cell<bool>,
+    /// The input that follows `input`.
+    pub(crate) read_ahead: ReadAhead,
+    /// Its commands have waited for a leader, a pause or a script after the end of its input. The
+    /// client may be long gone, so no further blocking pop runs.
+    pub(crate) may_have_left: Cell<bool>,
     /// It is in the flusher's list.
     pub(crate) dirty: Cell<bool>,
 }
@@ -256,7 +261,8 @@ impl Session {
             replica_link: RefCell::default(),
             input: RefCell::default(),
             has_pending_commands: Cell::new(false),
-            has_input_ended: Cell::new(false),
+            read_ahead: ReadAhead::default(),
+            may_have_left: Cell::new(false),
             dirty: Cell::new(false),
         }
     }
@@ -320,7 +326,7 @@ impl Session {
             _ => 0,
         };
         let stream = self.replica_link.borrow().as_ref().map_or(0, |link| link.buffer_capacity());
-        let buffers = size_class(self.input_capacity()) + self.transport.output_capacity() + stream;
+        let buffers = self.input_capacity() + self.transport.output_capacity() + stream;
         let standalone = self.standalone().and_then(|state| state.try_borrow().ok());
         let forwarded = standalone.map_or(0, |state| state.memory_usage())
             + self.proxy().map_or(0, |proxy| proxy.request_bytes.get());
@@ -329,20 +335,22 @@ impl Session {
 
     /// Frees the buffered input of a killed connection.
     pub(crate) fn discard_input(&self) {
+        self.read_ahead.clear();
         if let Ok(mut input) = self.input.try_borrow_mut() {
             input.bytes = Vec::new();
         }
     }
 
-    /// Bytes allocated for the input buffer.
+    /// Bytes allocated for buffered input.
     pub(crate) fn input_capacity(&self) -> usize {
-        self.input.try_borrow().map_or(0, |input| input.bytes.capacity())
+        self.input.try_borrow().map_or(0, |input| size_class(input.bytes.capacity()))
+            + self.read_ahead.allocated_bytes()
     }
 
     /// Returns the number of bytes received but not executed.
     pub fn input_bytes(&self) -> usize {
         // The buffer is borrowed while its commands run.
-        self.input.try_borrow().map_or(0, |input| input.bytes.len())
+        self.input.try_borrow().map_or(0, |input| input.bytes.len()) + self.read_ahead.bytes()
     }
 
     /// Lets the connection run commands again.

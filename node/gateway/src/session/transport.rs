@@ -1,7 +1,10 @@
 //! The socket of a connection, its unsent output, and the waker of its task.
 
 use std::cell::{Cell, RefCell};
-use std::task::{Context, Poll, Waker};
+use std::collections::VecDeque;
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll, Waker, ready};
 
 use quoris_resp::{Protocol, Writer};
 
@@ -9,6 +12,9 @@ use crate::socket::Socket;
 
 /// Sent bytes may stay at the front of the output buffer up to this size before it is compacted.
 const SENT_PREFIX_BYTES_MAX: usize = 64 * 1024;
+
+/// A smaller output buffer is not sealed.
+const SEALED_BYTES_MIN: usize = 64 * 1024;
 
 /// Whether and when a connection closes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -24,9 +30,51 @@ pub enum CloseState {
 /// Replies that have not been sent completely.
 #[derive(Debug, Default)]
 struct Output {
+    /// The buffer to which replies are appended.
     bytes: Vec<u8>,
-    /// Number of leading bytes already written to the socket.
+    /// The buffers that precede it; see [`Transport::seal_output`].
+    sealed: VecDeque<Box<[u8]>>,
+    sealed_bytes: usize,
+    /// Number of leading bytes of the first buffer already written to the socket.
     sent: usize,
+}
+
+impl Output {
+    /// Writes all buffers, and adds the number of accepted bytes to `written`.
+    #[inline]
+    fn poll_write(
+        &mut self,
+        cx: &mut Context<'_>,
+        socket: &mut dyn Socket,
+        written: &mut u64,
+    ) -> Poll<io::Result<()>> {
+        loop {
+            let first = self.sealed.front().map_or(&self.bytes[..], |buffer| buffer);
+            while self.sent < first.len() {
+                let count = ready!(Pin::new(&mut *socket).poll_write(cx, &first[self.sent..]))?;
+                if count == 0 {
+                    return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
+                }
+                self.sent += count;
+                *written += count as u64;
+            }
+            let Some(buffer) = self.sealed.pop_front() else {
+                // A TLS stream may still hold buffered data.
+                return Pin::new(socket).poll_flush(cx);
+            };
+            self.sealed_bytes -= buffer.len();
+            self.sent = 0;
+        }
+    }
+
+    /// Removes sent bytes, or the buffer would grow forever for a client that never fully catches
+    /// up.
+    fn compact(&mut self) {
+        if self.sealed.is_empty() && self.sent > SENT_PREFIX_BYTES_MAX.max(self.bytes.len() / 2) {
+            self.bytes.drain(..self.sent);
+            self.sent = 0;
+        }
+    }
 }
 
 /// Sends a client's output and closes its connection.
@@ -36,6 +84,8 @@ pub struct Transport {
     close_state: Cell<CloseState>,
     /// The socket did not accept all output; the connection task sends the rest.
     write_blocked: Cell<bool>,
+    /// A write has failed, so all further output is discarded.
+    has_write_failed: Cell<bool>,
     /// The flusher must not send the output yet.
     is_output_held: Cell<bool>,
     /// The connection task is waiting for [`Transport::wake_if_stalled`].
@@ -51,6 +101,7 @@ impl Transport {
             output: RefCell::default(),
             close_state: Cell::default(),
             write_blocked: Cell::new(false),
+            has_write_failed: Cell::new(false),
             is_output_held: Cell::new(false),
             stalled: Cell::new(false),
             waker: RefCell::default(),
@@ -83,12 +134,28 @@ impl Transport {
     /// Returns the number of output bytes not yet written to the socket.
     pub fn output_bytes(&self) -> usize {
         let output = self.output.borrow();
-        output.bytes.len() - output.sent
+        output.sealed_bytes + output.bytes.len() - output.sent
     }
 
-    /// Returns the capacity of the output buffer. Idle sessions usually have none.
+    /// Starts a new output buffer behind the unsent output. A pipeline pauses according to the size
+    /// of that buffer, so this lets it continue for one more step.
+    pub(crate) fn seal_output(&self) {
+        let output = &mut *self.output.borrow_mut();
+        if output.bytes.len() >= SEALED_BYTES_MIN {
+            output.sealed_bytes += output.bytes.len();
+            output.sealed.push_back(std::mem::take(&mut output.bytes).into());
+        }
+    }
+
+    /// Returns the size of the buffer to which replies are appended.
+    pub(crate) fn unsealed_bytes(&self) -> usize {
+        self.output.borrow().bytes.len()
+    }
+
+    /// Returns the capacity of the output buffers. Idle sessions usually have none.
     pub fn output_capacity(&self) -> usize {
-        self.output.borrow().bytes.capacity()
+        let output = self.output.borrow();
+        output.sealed_bytes + output.bytes.capacity()
     }
 
     /// Wakes the task if it waits for something other than its socket.
@@ -138,61 +205,49 @@ impl Transport {
 
     /// Writes as much output as the socket accepts. Once all of it is sent, returns the emptied
     /// buffer for reuse. `total_bytes_out` counts the bytes sent by all sessions.
+    ///
+    /// A write error discards the output but leaves the connection open, because commands that the
+    /// client sent before it closed its socket may still have to run.
     pub(crate) fn poll_send(
         &self,
         cx: &mut Context<'_>,
         total_bytes_out: &Cell<u64>,
-    ) -> Poll<std::io::Result<Vec<u8>>> {
+    ) -> Poll<Vec<u8>> {
         let output = &mut *self.output.borrow_mut();
-        let mut socket = self.socket.borrow_mut();
-        loop {
-            let rest = &output.bytes[output.sent..];
-            let socket = std::pin::Pin::new(&mut **socket);
-            if rest.is_empty() {
-                // A TLS stream may still hold buffered data.
-                if socket.poll_flush(cx)?.is_pending() {
-                    self.write_blocked.set(true);
-                    return Poll::Pending;
+        if !self.has_write_failed.get() {
+            let mut written = 0;
+            let poll = output.poll_write(cx, &mut **self.socket.borrow_mut(), &mut written);
+            self.bytes_out.update(|bytes| bytes + written);
+            total_bytes_out.update(|bytes| bytes + written);
+            self.write_blocked.set(poll.is_pending());
+            match poll {
+                Poll::Ready(Ok(())) => {}
+                Poll::Ready(Err(error)) => {
+                    tracing::debug!(%error, "failed to write to a client");
+                    self.has_write_failed.set(true);
+                    *output = Output::default();
+                    self.wake();
                 }
-                break;
-            }
-            match socket.poll_write(cx, rest) {
-                Poll::Ready(Ok(0)) => {
-                    return Poll::Ready(Err(std::io::ErrorKind::WriteZero.into()));
-                }
-                Poll::Ready(Ok(count)) => output.sent += count,
-                Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
                 Poll::Pending => {
-                    self.write_blocked.set(true);
-                    // Compact the buffer, or it would grow forever for a client that never fully
-                    // catches up.
-                    if output.sent > SENT_PREFIX_BYTES_MAX && output.sent > output.bytes.len() / 2 {
-                        output.bytes.drain(..output.sent);
-                        self.bytes_out.set(self.bytes_out.get() + output.sent as u64);
-                        total_bytes_out.set(total_bytes_out.get() + output.sent as u64);
-                        output.sent = 0;
-                    }
+                    output.compact();
                     return Poll::Pending;
                 }
             }
         }
-        self.write_blocked.set(false);
-        self.bytes_out.set(self.bytes_out.get() + output.sent as u64);
-        total_bytes_out.set(total_bytes_out.get() + output.sent as u64);
         output.sent = 0;
         output.bytes.clear();
-        Poll::Ready(Ok(std::mem::take(&mut output.bytes)))
+        Poll::Ready(std::mem::take(&mut output.bytes))
     }
 
     /// Shuts down the socket without waiting for it. With TLS, this sends the `close_notify` alert.
     pub(crate) fn shutdown(&self) {
         let mut socket = self.socket.borrow_mut();
         let mut cx = Context::from_waker(Waker::noop());
-        let _ = std::pin::Pin::new(&mut **socket).poll_shutdown(&mut cx);
+        let _ = Pin::new(&mut **socket).poll_shutdown(&mut cx);
     }
 
     /// Calls [`Transport::poll_send`] from another task, with the connection task's waker.
-    pub(crate) fn send(&self, total_bytes_out: &Cell<u64>) -> Poll<std::io::Result<Vec<u8>>> {
+    pub(crate) fn send(&self, total_bytes_out: &Cell<u64>) -> Poll<Vec<u8>> {
         let waker = self.waker.borrow();
         let waker = waker.as_ref().unwrap_or(Waker::noop());
         self.poll_send(&mut Context::from_waker(waker), total_bytes_out)
@@ -202,8 +257,8 @@ impl Transport {
         &self,
         cx: &mut Context<'_>,
         buffer: &mut tokio::io::ReadBuf<'_>,
-    ) -> Poll<std::io::Result<()>> {
-        std::pin::Pin::new(&mut **self.socket.borrow_mut()).poll_read(cx, buffer)
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut **self.socket.borrow_mut()).poll_read(cx, buffer)
     }
 
     #[inline]

@@ -99,14 +99,16 @@ pub(crate) fn advance(gateway: &Rc<Gateway>, session: &Rc<Session>) {
         }
         if let Some(reply) = local_reply(session, client) {
             client.units.pop_front();
-            if !reply.is_empty() {
+            if reply.is_empty() && client.unblock.is_some() {
+                session.transport.close_after_reply();
+            } else if !reply.is_empty() {
                 gateway.clients.reply(session, |writer| writer.raw(&reply));
             }
-        } else if session.transport.output_bytes() > crate::clients::OUTPUT_PAUSE_BYTES {
+        } else if session.transport.unsealed_bytes() > crate::clients::OUTPUT_PAUSE_BYTES {
             client.status = Status::Throttled;
             gateway.forwarder.unhold(session.id);
             session.state.set(ConnectionState::Forwarding);
-            // The connection's task continues once the flusher has sent the output.
+            // The connection's task continues after the flusher has run.
             session.transport.mark_stalled();
             return gateway.clients.flusher.mark_dirty(session);
         } else if let Some(request) = plan::next_request(gateway, session, client) {
@@ -125,10 +127,7 @@ fn finish(gateway: &Gateway, session: &Rc<Session>, client: &mut Standalone) {
     gateway.forwarder.unhold(session.id);
     (client.commands, client.held_since) = (bytes::Bytes::new(), None);
     client.units.shrink_to(16);
-    client.leader_failures = 0;
-    if client.unblock.take() == Some(UnblockReason::Disconnected) {
-        session.transport.close_after_reply();
-    }
+    (client.unblock, client.leader_failures) = (None, 0);
     session.state.set(ConnectionState::Ready);
     session.has_pending_commands.set(session.input_bytes() > 0);
     gateway.clients.flusher.mark_dirty(session);
@@ -198,11 +197,18 @@ pub(crate) async fn retry_held_commands(gateway: Rc<Gateway>) {
             () = sleep(RETRY_INTERVAL) => {}
         }
         let (now, timeout) = (Instant::now(), gateway.config.borrow().standalone_timeout());
+        let election_timeout = gateway.cluster.peers.timing().quorum_timeout();
         for session in gateway.forwarder.held() {
             let Some(state) = session.standalone() else { continue };
             let mut client = state.borrow_mut();
+            // The writes of a client that may have given up must not run long after its retries.
+            let may_have_left = session.read_ahead.has_ended();
+            let timeout = if may_have_left { timeout.min(election_timeout) } else { timeout };
             if client.held_since.is_some_and(|since| now - since >= timeout) {
                 time_out(&gateway, &mut client);
+                if may_have_left {
+                    session.transport.close_after_reply();
+                }
             } else if client.status == Status::InDoubt || !may_proceed(&gateway, &client) {
                 continue;
             }

@@ -98,7 +98,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for TlsStream<S> {
             let decrypted = this.decrypt(space, RECORD_BYTES, end);
             if this.tls.wants_write() {
                 // Send a key update response or an alert. Any remainder precedes the next reply.
-                let _ = poll_send(&mut this.stream, &mut this.tls, cx)?;
+                // The input remains valid if the client no longer accepts output.
+                let _ = poll_send(&mut this.stream, &mut this.tls, cx);
             }
             count = decrypted?;
         }

@@ -1,0 +1,85 @@
+//! Clients that read late or never, at the buffer limits and during an election.
+
+use std::io::ErrorKind;
+
+use quoris_tests::client::{info, query_text};
+use quoris_tests::node::Node;
+use quoris_tests::wait;
+
+use super::{Client, Shard};
+
+#[test]
+fn client_that_writes_everything_before_it_reads_gets_all_replies() {
+    let node = Node::start_gateway(&["--appendfsync", "no"]);
+    let (key, small, large) = ("k".repeat(200), "v".repeat(500), "v".repeat(10_000));
+    // With the limit, the pipeline pauses and its input is buffered.
+    for limit in ["0", "24mb"] {
+        for mut client in [node.address(), node.standalone_address()].map(Client::connect) {
+            let setup = format!("CONFIG SET maxmemory-clients {limit}; SET {key} {small}");
+            assert_eq!(client.call(&setup), "OK; OK");
+            let get = format!("*2\r\n$3\r\nGET\r\n$200\r\n{key}\r\n");
+            client.0.send(get.repeat(60_000).as_bytes()).expect("the node accepts the input");
+            assert!((0..60_000).all(|_| client.read(1) == small));
+            let pair = format!("*3\r\n$3\r\nSET\r\n$1\r\na\r\n$10000\r\n{large}\r\nGET a\r\n");
+            client.0.send(pair.repeat(1500).as_bytes()).expect("the node accepts the input");
+            assert!((0..1500).all(|_| client.read(1) == "OK" && client.read(1) == large));
+        }
+    }
+}
+
+#[test]
+fn client_that_never_reads_is_disconnected_at_each_buffer_limit() {
+    for (limit, counter) in [
+        (["--client-query-buffer-limit", "1mb"], "client_query_buffer_limit_disconnections"),
+        (
+            ["--client-output-buffer-limit", "normal 8mb 0 0"],
+            "client_output_buffer_limit_disconnections",
+        ),
+        (["--maxmemory-clients", "8mb"], "evicted_clients"),
+    ] {
+        let cache = ["--maxmemory", "32mb", "--maxmemory-policy", "allkeys-lru"];
+        let node = Node::start_gateway(&[&cache[..], &limit].concat());
+        query_text(node.address(), "SETRANGE key 100000 x");
+        let requests = "GET key\r\n".repeat(100_000);
+        for mut client in [node.address(), node.standalone_address()].map(Client::connect) {
+            let error = (0..200).find_map(|_| client.0.send(requests.as_bytes()).err());
+            assert_ne!(error.expect("the limit is enforced").kind(), ErrorKind::WouldBlock);
+        }
+        assert_eq!(info(node.address(), counter), Some(2), "{counter}");
+        assert_eq!(Client::connect(node.address()).call("SET a 1; EXISTS key"), "OK; 1");
+    }
+}
+
+#[test]
+fn commands_of_a_client_that_has_closed_its_side_run_also_during_an_election() {
+    let shard = &mut Shard::start(&[]);
+    let mut observer = shard.connect();
+    let clients = [shard.connect(), shard.connect_to(shard.leader), shard.connect_to_leader()];
+    for mut client in clients {
+        client.send(&["INCR n; PUBLISH channel message"; 10].join("; "));
+    }
+    observer.wait_for("GET n", "30");
+
+    shard.kill_leader();
+    let mut client = shard.connect();
+    client.send("INCR n; PING; INCR n");
+    client.0.shutdown_write().expect("the connection is open");
+    assert_eq!(client.read(3), "31; PONG; 32");
+    client.assert_closed();
+}
+
+#[test]
+fn paused_pop_is_dropped_when_its_client_disconnects() {
+    let node = Node::start_gateway(&[]);
+    let mut operator = Client::connect(node.address());
+    assert_eq!(operator.call("RPUSH queue job; CLIENT PAUSE 1000000 WRITE"), "1; OK");
+    let mut client = Client::connect(node.standalone_address());
+    client.send("INCR n; BLPOP queue 0");
+    client.0.shutdown_write().expect("the connection is open");
+    wait::until("the client is paused", || {
+        (info(node.address(), "blocked_clients") == Some(1)).then_some(())
+    });
+    assert_eq!(operator.call("CLIENT UNPAUSE"), "OK");
+    assert_eq!(client.0.read_to_end().expect("the node closes the connection"), b":1\r\n");
+    assert_eq!(operator.call("LLEN queue"), "1");
+}
