@@ -7,7 +7,7 @@ use std::time::Duration;
 use quoris_cluster::Identity;
 use quoris_config::Config;
 use quoris_consensus::Stage;
-use quoris_env::{Env, StopHandle, Transport};
+use quoris_env::{Env, Exit, StopHandle, Transport};
 use quoris_gateway::observe::traces::EntryStage;
 use quoris_gateway::users::{AclConfigError, AclTable};
 use quoris_gateway::{
@@ -28,8 +28,12 @@ use crate::saves::Saves;
 use crate::server::{Defrag, Server, Storage};
 use crate::table;
 
-/// How long a stopping node waits for commands in flight.
+/// How long a stopping node keeps serving active clients.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long a node that shuts down waits for replies that would otherwise be lost. It covers a
+/// failover or a slow leader, and fits into the stop timeouts of service managers.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// A stopping node exits once it has received no input for this long.
 const QUIET_PERIOD: Duration = Duration::from_millis(25);
@@ -188,13 +192,16 @@ impl Server {
     /// Waits until the commands in flight have been answered. If there is a new leader, active
     /// clients get time to be redirected to it and to refresh their slot maps from this node.
     /// Otherwise new commands are paused.
-    pub async fn drain(&self) {
+    pub async fn drain(&self, exit: Exit) {
         let started_at = Instant::now();
         let deadline = started_at + DRAIN_TIMEOUT;
+        // A shard may be unavailable until this node has restarted.
+        let reply_deadline =
+            if exit == Exit::Shutdown { started_at + REPLY_TIMEOUT } else { deadline };
         self.gateway.drain_standalone_port();
         let grace = if self.expects_requests() { REDIRECT_GRACE_PERIOD } else { Duration::ZERO };
         if self.other_leader().is_none() {
-            self.gateway.parked.pause(Pause::All(deadline));
+            self.gateway.parked.pause(Pause::All(reply_deadline));
         }
         // The count of socket reads, and when it last changed or work was last in progress.
         let mut last_activity = (self.gateway.stats.socket_reads.get(), Instant::now());
@@ -205,7 +212,14 @@ impl Server {
             }
             let is_quiet = now - last_activity.1 >= QUIET_PERIOD && !self.expects_requests();
             if now >= deadline || is_quiet && now >= started_at + grace {
-                return;
+                break;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        self.gateway.parked.pause(Pause::All(reply_deadline));
+        while self.gateway.owes_replies() {
+            if Instant::now() >= reply_deadline {
+                return tracing::warn!("closing clients whose commands may have been executed");
             }
             sleep(POLL_INTERVAL).await;
         }

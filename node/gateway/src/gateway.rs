@@ -33,7 +33,7 @@ use crate::pubsub::{Hub, PubSub};
 use crate::registry::{CommandEntry, Registry, RenamedCommands};
 use crate::routing::{KeySlots, Routes, Routing};
 use crate::scripts::NodeScriptHooks;
-use crate::session::{ConnectionState, InboundStream, READ_BUFFER_BYTES, Session};
+use crate::session::{InboundStream, READ_BUFFER_BYTES, Session};
 use crate::socket::Ports;
 use crate::stats::Stats;
 use crate::tasks::Tasks;
@@ -509,17 +509,6 @@ impl Gateway {
             };
             Some(UnblockReason::Error(error))
         });
-    }
-
-    /// Whether no write is in flight and no output is waiting for the flusher.
-    pub fn is_drained(&self) -> bool {
-        let awaits_reply = |session: &Rc<Session>| {
-            let is_blocked = matches!(session.state(), ConnectionState::Blocked { .. });
-            !is_blocked && session.standalone().is_some_and(|it| !it.borrow().units.is_empty())
-        };
-        self.service.is_idle()
-            && self.clients.flusher.is_idle()
-            && !self.clients.list().iter().any(awaits_reply)
     }
 }
 

@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use quoris_bus::PubSubHandler;
 use quoris_cluster::RoutingChange;
+use quoris_shard_api::UnblockReason;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use crate::gateway::Gateway;
 use crate::pubsub::{self, InboundStreams};
+use crate::session::{Session, Status};
 use crate::{flush, proxy, sentinel, standalone};
 
 /// How long [`Gateway::close`] waits for the connection tasks.
@@ -48,10 +50,32 @@ impl Gateway {
         self.tasks.close();
     }
 
-    /// Takes the standalone port out of service. Commands in flight are still answered.
+    /// Takes the standalone port out of service. Commands in flight are still answered. A blocked
+    /// client is closed once its leader has confirmed that it was not served.
     pub fn drain_standalone_port(&self) {
         self.forwarder.drain();
         sentinel::update(self);
+        for session in self.clients.list() {
+            self.forwarder.unblock(&session, UnblockReason::Disconnected);
+        }
+    }
+
+    /// Whether every accepted command has been answered.
+    pub fn is_drained(&self) -> bool {
+        self.forwarder.held_count() == 0 && self.clients.flusher.is_idle() && !self.owes_replies()
+    }
+
+    /// Whether closing all connections could lose the reply to a command that is executed, such as
+    /// a popped element.
+    pub fn owes_replies(&self) -> bool {
+        let is_owed_reply = |session: &Rc<Session>| {
+            let status = session.standalone().map(|client| client.borrow().status);
+            let has_output =
+                session.transport.output_bytes() > 0 || session.transport.is_write_blocked();
+            let is_feed = session.is_subscriber() || session.replica_link.borrow().is_some();
+            matches!(status, Some(Status::Sent | Status::InDoubt)) || has_output && !is_feed
+        };
+        !self.service.is_idle() || self.clients.list().iter().any(is_owed_reply)
     }
 
     /// Returns the handler for pub/sub messages from other nodes.

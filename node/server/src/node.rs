@@ -206,7 +206,7 @@ impl Node {
             cluster.leaders.announce_successor().await;
         }
         if exit != Exit::Failed {
-            self.server.drain().await;
+            self.server.drain(exit).await;
         }
         self.tasks.shutdown().await;
         self.server.close().await;

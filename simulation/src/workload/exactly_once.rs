@@ -31,8 +31,9 @@ use crate::machine::Machine;
 use crate::nodes::PORT;
 
 const RECONNECT_DELAY: Duration = Duration::from_millis(100);
-/// A node that has closed its connections is gone after this time.
-const STOP_TIMEOUT: Duration = Duration::from_secs(3);
+/// A node that has closed its blocked clients is gone after this time.
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
 /// The leader expires a session that has had no stream for this multiple of `standalone-timeout`.
 const SESSION_TIMEOUT_FACTOR: u64 = 6;
 
@@ -73,7 +74,7 @@ async fn connect(context: &Context, node: usize) -> Option<Connection<TcpStream>
     sleep(RECONNECT_DELAY).await;
     let address = format!("{}:{PORT}", context.machines[node].ip);
     context.nodes.contains(&address).then_some(())?;
-    timeout(STOP_TIMEOUT, connect_to_gateway(&address)).await.ok()?.ok()
+    timeout(REPLY_TIMEOUT, connect_to_gateway(&address)).await.ok()?.ok()
 }
 
 async fn write(mut context: Context, node: usize, timeout_ms: u64, sent: &SentMessages) {
@@ -239,7 +240,7 @@ async fn subscribe(context: &Context, node: usize, sent: &SentMessages) {
         let Some(mut connection) = connect(context, node).await else { continue };
         let started_as = start_count();
         let subscribed =
-            timeout(STOP_TIMEOUT, connection.query(&["SUBSCRIBE", &channel(context)])).await;
+            timeout(REPLY_TIMEOUT, connection.query(&["SUBSCRIBE", &channel(context)])).await;
         if !matches!(subscribed, Ok(Ok(_))) {
             continue;
         }
@@ -249,7 +250,7 @@ async fn subscribe(context: &Context, node: usize, sent: &SentMessages) {
         // For each key, the first and the highest number, and those between that have yet to arrive.
         let mut numbers = BTreeMap::<String, (u64, u64, BTreeSet<u64>)>::new();
         let is_open = loop {
-            let push = match timeout(STOP_TIMEOUT, connection.receive()).await {
+            let push = match timeout(REPLY_TIMEOUT, connection.receive()).await {
                 Ok(Ok(push)) => push,
                 // A crashed host sends no reset.
                 result => break result.is_err() && start_count() == started_as,

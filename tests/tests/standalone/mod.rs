@@ -10,6 +10,7 @@ mod directives;
 mod exactly_once;
 mod frameworks;
 mod hotkeys;
+mod jobs;
 mod memory;
 mod outages;
 mod pipelines;

@@ -124,6 +124,9 @@ pub(super) fn unblock(gateway: &Gateway, session: &Session, reason: UnblockReaso
     if !gateway.service.unblock(session.id, reason) {
         // If it has not run yet, its gateway answers it after an empty response.
         proxy.commands.take();
+        if matches!(session.state(), ConnectionState::Paused | ConnectionState::Script) {
+            session.unpark();
+        }
     }
 }
 
