@@ -38,6 +38,10 @@ impl Client for Session {
             && self.proxy().is_none_or(Proxy::is_attached)
     }
 
+    fn is_reachable(&self) -> bool {
+        self.proxy().is_none_or(|proxy| !proxy.stream.pop_lease.has_expired(Instant::now()))
+    }
+
     #[inline]
     fn is_closed(&self) -> bool {
         self.transport.close_state() == CloseState::Now

@@ -313,6 +313,9 @@ pub trait Blocking<C> {
         reason_for: &dyn Fn(&BlockedRequest<'_, C>) -> Option<UnblockReason>,
     );
 
+    /// Serves the blocked clients whose keys were written while they could not be served.
+    fn retry_blocked(&self);
+
     /// Forgets the blocking command of a client that has disconnected.
     fn cancel_blocking(&self, client: ClientId);
 

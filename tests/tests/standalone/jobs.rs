@@ -141,3 +141,47 @@ fn stopping_node_finishes_sending_a_large_job() {
     sleep(Duration::from_millis(500));
     assert_eq!(received(&mut workers), 1);
 }
+
+/// Freezes `gateway` while it has blocked clients, and pushes jobs a second later.
+fn assert_pops_are_suspended(gateway: &Node, other: &Node) {
+    let mut producer = Producer::start(other.standalone_address());
+    let mut workers = start_workers(gateway.standalone_address(), POPS.len());
+    let mut later_workers = start_workers(other.standalone_address(), POPS.len());
+    gateway.signal("-STOP");
+    sleep(Duration::from_secs(1));
+    producer.push_round();
+    producer.push_round();
+    assert_eq!(received(&mut later_workers), POPS.len());
+    assert_eq!(producer.consumed(), POPS.len());
+    gateway.signal("-CONT");
+    assert_eq!(received(&mut workers), POPS.len());
+}
+
+#[test]
+fn nothing_is_popped_for_a_silent_follower_until_it_returns() {
+    let cluster = Cluster::start_gateways(3, &[]);
+    let followers = cluster.followers_of("a");
+    assert_pops_are_suspended(&cluster.nodes[followers[0]], &cluster.nodes[followers[1]]);
+}
+
+#[test]
+fn nothing_is_popped_for_a_silent_gateway_of_another_shard() {
+    let cluster = Cluster::bootstrap(2, [(); 2].map(|()| Node::start_gateway(&[])).into());
+    let leader = cluster.leader_of("a");
+    let (leader, gateway) = (&cluster.nodes[leader], &cluster.nodes[1 - leader]);
+    assert_pops_are_suspended(gateway, leader);
+
+    // This pop has had no first attempt when its gateway goes silent.
+    let mut operator = Client::connect(leader.address());
+    assert_eq!(operator.call("RPUSH {a}list job; CLIENT PAUSE 1000000 WRITE"), "1; OK");
+    let [mut worker, mut reader] = [gateway.standalone_address(); 2].map(Client::connect);
+    assert_eq!(worker.call("PING"), "PONG");
+    worker.send(POPS[0]);
+    assert_eq!(reader.call("LLEN {a}list; PING; LLEN {a}list"), "1; PONG; 1");
+    gateway.signal("-STOP");
+    sleep(Duration::from_secs(1));
+    assert_eq!(operator.call("CLIENT UNPAUSE"), "OK");
+    assert_eq!(operator.call("RPUSH {a}list other"), "2");
+    gateway.signal("-CONT");
+    assert_eq!(worker.read(1), "[{a}list job]");
+}

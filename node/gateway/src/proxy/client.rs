@@ -18,7 +18,7 @@ use quoris_proto::forwarding as wire;
 use quoris_proto::forwarding::leader_message::Body;
 use quoris_proto::forwarding::tracking::Mode as WireMode;
 use quoris_resp::Protocol;
-use quoris_shard_api::{ForwardedRequest, UnblockReason};
+use quoris_shard_api::{Client as _, ForwardedRequest, UnblockReason};
 use quoris_types::size_class;
 use tokio::time::Instant;
 
@@ -87,6 +87,9 @@ pub(super) fn start_request(gateway: &Rc<Gateway>, session: &Rc<Session>, reques
     let elapsed = Duration::from_millis(request.elapsed_ms);
     proxy.request.set(Some(ForwardedRequest { marker, term: proxy.stream.term, elapsed }));
     let is_local = proxy.stream.node == gateway.cluster.view.raft_id();
+    if request.may_block && !is_local {
+        proxy.stream.pop_lease.start(Instant::now());
+    }
     proxy.request_bytes.set(if is_local { 0 } else { size_class(request.commands.len()) });
     let mut commands = request.commands;
     if proxy.request_bytes.get() > LARGE_OUTPUT_BYTES {
@@ -137,6 +140,10 @@ async fn serve(gateway: Rc<Gateway>, session: Rc<Session>) {
     poll_fn(|cx| {
         session.transport.register_waker(cx);
         loop {
+            if proxy.has_blocking_request() && !session.is_reachable() {
+                // It has not run if it was parked. A gateway that is alive then sends it again.
+                proxy.commands.take();
+            }
             advance(&gateway, &session, proxy);
             if session.transport.close_state() == CloseState::Now {
                 return Poll::Ready(());

@@ -25,7 +25,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::gateway::Gateway;
 use crate::outbox::{Outbox, Reassembly};
-use crate::session::{InboundStream, Session};
+use crate::session::{InboundStream, PROBE_INTERVAL, PopLease, Proxy, Session};
 
 /// No further requests are read from a gateway while this many bytes wait to be sent to it.
 const BACKLOG_BYTES_MAX: usize = 4 << 20;
@@ -97,6 +97,7 @@ impl StreamTask {
             node: open.from,
             feed_index: Cell::default(),
             keyspace_events: Cell::default(),
+            pop_lease: PopLease::default(),
             outbox,
         });
         let mut streams = gateway.inbound_streams.borrow_mut();
@@ -177,6 +178,7 @@ impl StreamTask {
 
     async fn serve(&mut self, mut frames: GatewayFrames) {
         let mut release_timer = std::pin::pin!(sleep_until(Instant::now()));
+        let mut probe_timer = std::pin::pin!(sleep_until(Instant::now()));
         loop {
             let frame = tokio::select! {
                 biased;
@@ -184,6 +186,11 @@ impl StreamTask {
                     let (session, requests) = (self.stream.session, std::mem::take(&mut self.releases));
                     // If this entry is lost, the next epoch releases them.
                     drop(self.gateway.service.change_sessions(&SessionChange::Release { session, requests }));
+                    continue;
+                }
+                () = &mut probe_timer, if self.stream.pop_lease.may_probe() => {
+                    self.probe();
+                    probe_timer.set(next_tick(PROBE_INTERVAL));
                     continue;
                 }
                 frame = frames.next() => frame,
@@ -199,6 +206,16 @@ impl StreamTask {
                 release_timer.as_mut().reset(Instant::now() + RELEASE_DELAY);
             }
         }
+    }
+
+    /// Asks the gateway to renew its [`PopLease`], if it still needs one.
+    fn probe(&self) {
+        if !self.proxies.values().filter_map(|it| it.proxy()).any(Proxy::has_blocking_request) {
+            return self.stream.pop_lease.stop();
+        }
+        self.stream.pop_lease.on_probe_sent(Instant::now());
+        let body = Some(leader_message::Body::Probe(wire::Probe {}));
+        self.stream.outbox.push(wire::LeaderMessage { client: 0, body }, 0);
     }
 
     fn on_message(&mut self, id: u64, body: gateway_message::Body) {
@@ -229,6 +246,11 @@ impl StreamTask {
             }
             (Body::Request(_) | Body::Unblock(_), None) => self.stream.outbox.close(),
             (Body::Release(number), _) => self.releases.push(RequestId { client: id, number }),
+            (Body::Probe(_), _) => {
+                if self.stream.pop_lease.on_reply(Instant::now()) {
+                    gateway.service.retry_blocked();
+                }
+            }
             (Body::KeyspaceEvents(letters), _) => {
                 self.stream.keyspace_events.set(letters.parse().unwrap_or_default());
                 feed::update_notifications(gateway);

@@ -8,6 +8,7 @@
 
 mod auth;
 mod options;
+mod pop_lease;
 mod proxy;
 mod read_ahead;
 mod replica_link;
@@ -31,6 +32,7 @@ use tokio::time::Instant;
 
 pub use self::auth::Auth;
 pub use self::options::{ClientLabels, ClientOptions, ReplyMode};
+pub(crate) use self::pop_lease::{PROBE_INTERVAL, PopLease};
 pub use self::proxy::Proxy;
 pub(crate) use self::proxy::{Assumption, InboundStream};
 use self::read_ahead::ReadAhead;

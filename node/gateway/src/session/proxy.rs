@@ -10,6 +10,7 @@ use quoris_proto::forwarding::leader_message::Body;
 use quoris_shard_api::ForwardedRequest;
 use quoris_types::{RaftId, Term};
 
+use super::PopLease;
 use crate::outbox::Outbox;
 
 /// A gateway's stream as the leader sees it. It is valid for one epoch and one term, and until the
@@ -25,6 +26,7 @@ pub(crate) struct InboundStream {
     pub(crate) feed_index: Cell<Option<u64>>,
     /// The notifications that the gateway has requested.
     pub(crate) keyspace_events: Cell<KeyspaceEvents>,
+    pub(crate) pop_lease: PopLease,
     /// Closing it ends the stream. No proxy of a closed stream may run or be served.
     pub(crate) outbox: Rc<Outbox<wire::LeaderMessage>>,
 }
@@ -72,6 +74,10 @@ impl Proxy {
             rejected_count: Cell::default(),
             deferred_invalidations: RefCell::default(),
         }
+    }
+
+    pub(crate) fn has_blocking_request(&self) -> bool {
+        self.request.get().is_some_and(|request| request.marker.may_block)
     }
 
     /// Whether its stream is open.

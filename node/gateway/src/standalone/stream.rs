@@ -170,6 +170,10 @@ async fn run_stream(
                 Some(Body::FeedIndex(log_index)) => {
                     session.feed_position = Some(wire::Position { log_index, ordinal: u64::MAX });
                 }
+                Some(Body::Probe(probe)) => {
+                    let body = Some(wire::gateway_message::Body::Probe(probe));
+                    outbox.push(wire::GatewayMessage { client: 0, body }, 0);
+                }
                 Some(Body::Chunk(chunk)) => {
                     let clients = &gateway.clients;
                     reassembly.add(&chunk, |bytes| clients.allocate(&*clients.get(client)?, bytes));
@@ -265,6 +269,7 @@ fn on_message(gateway: &Rc<Gateway>, session: &Rc<Session>, body: Body) {
         Body::Opened(_)
         | Body::Chunk(_)
         | Body::Ended(_)
+        | Body::Probe(_)
         | Body::Publication(_)
         | Body::FeedIndex(_) => {}
     }

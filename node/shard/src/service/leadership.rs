@@ -151,8 +151,7 @@ impl<F: Frontend> Service<F> {
         while self.blocked.any_needs_leader() {
             if group.is_leader() {
                 // Leader again: retry for any keys that were written in the meantime.
-                self.blocked.signal_all_keys_ready();
-                return self.serve_ready_keys();
+                return self.retry_blocked();
             }
             if Instant::now() >= deadline {
                 return self.unblock_matching(&|request| {

@@ -86,6 +86,11 @@ impl<F: Frontend> Blocking<F::Client> for Service<F> {
         }
     }
 
+    fn retry_blocked(&self) {
+        self.blocked.signal_all_keys_ready();
+        self.serve_ready_keys();
+    }
+
     fn cancel_blocking(&self, client: ClientId) {
         self.blocked.end_first_attempt(client);
         self.blocked.remove(client);

@@ -33,7 +33,9 @@ pub(super) enum Attempt {
 
 impl<C: Client> Waiter<C> {
     fn may_be_served(&self) -> bool {
-        matches!(*self.attempt.borrow(), Attempt::None) && self.client.is_open()
+        matches!(*self.attempt.borrow(), Attempt::None)
+            && self.client.is_open()
+            && (self.command.is_read_command || self.client.is_reachable())
     }
 }
 
