@@ -102,6 +102,13 @@ const MUTANTS: &[Mutant] = &[
         replacement: "if !ENABLED { ORIGINAL }",
     },
     Mutant {
+        description: "a leader pops for a silent gateway",
+        arguments: "--profile maintenance --workload exactly-once",
+        file: "node/gateway/src/session/pop_lease.rs",
+        original: "now >= at",
+        replacement: "ORIGINAL && !ENABLED",
+    },
+    Mutant {
         description: "a gateway sends executed commands again",
         arguments: "--profile outages --workload exactly-once",
         file: "node/gateway/src/standalone/stream.rs",

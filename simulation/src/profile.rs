@@ -10,7 +10,7 @@ use quoris_shard::ENGINE_VERSION;
 use crate::faults::{
     Fault, backups, clocks, colocation, crashes, disasters, disks, divergence, elections,
     file_loss, leadership, maintenance, membership, memory, migrations, network, redis_replica,
-    restarts, scripts, secrets, snapshots, stalls, upgrades,
+    restarts, scripts, secrets, snapshots, stalls, upgrades, vanishing,
 };
 use crate::random::Random;
 use crate::workload::Workload;
@@ -48,7 +48,7 @@ pub enum FaultProfile {
     Memory,
     /// Replicas whose state changes outside the log.
     Divergence,
-    /// Graceful restarts, draining, configuration changes and secret rotation.
+    /// Graceful restarts, draining, vanishing hosts, configuration changes and secret rotation.
     Maintenance,
     /// A standalone node that imports Redis files and replicates the shard with `REPLICAOF`.
     RedisReplica,
@@ -325,6 +325,7 @@ impl FaultProfile {
             FaultProfile::Maintenance => &[
                 (3, maintenance::shut_down),
                 (3, maintenance::drain),
+                (2, vanishing::vanish),
                 (1, crashes::crash_leader),
                 (1, crashes::kill),
                 (1, network::partition),

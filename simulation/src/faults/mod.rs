@@ -26,6 +26,7 @@ pub mod secrets;
 pub mod snapshots;
 pub mod stalls;
 pub mod upgrades;
+pub mod vanishing;
 
 use std::fmt::Debug;
 use std::rc::Rc;
