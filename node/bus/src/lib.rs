@@ -13,7 +13,8 @@
 //!
 //! Processes that run several nodes share their control and pub/sub connections ([`Multiplexer`]).
 //!
-//! This crate stores no addresses: it queries the [`AddressBook`] for every connection.
+//! The bus queries the [`AddressBook`] for every connection, and stores only the last answers of
+//! the resolver ([`NameCache`]).
 
 mod client;
 mod fatal_requests;
@@ -24,6 +25,7 @@ mod timing;
 mod tls;
 
 pub use client::link::Channel;
+pub use client::names::NameCache;
 pub use client::peers::{AddressBook, MESSAGE_BYTES_MAX, Peers, TrafficClass};
 pub use fatal_requests::{FatalRequests, ForwardedId};
 pub use multiplexer::Multiplexer;

@@ -170,6 +170,17 @@ impl Timing {
         self.at_least(1000, 1)
     }
 
+    /// A disk is stalled while one of its operations has been running for this long.
+    pub fn disk_stall_timeout(&self) -> Duration {
+        self.at_least(2000, 2)
+    }
+
+    /// How long a disk still counts as hung after its last stall, so that one which completes an
+    /// operation now and then does not alternate between the two states.
+    pub fn disk_recovery_time(&self) -> Duration {
+        self.disk_stall_timeout() * 2
+    }
+
     /// Long enough for a failover. A group without a leader for longer is considered unavailable.
     pub fn leaderless_timeout(&self) -> Duration {
         self.at_least(3000, 2)

@@ -3,13 +3,13 @@
 
 use std::future::Future;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsRawFd as _;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpStream, lookup_host};
 
 /// Opens and accepts connections.
 pub trait Transport: Clone + Send + Sync + 'static {
@@ -18,6 +18,11 @@ pub trait Transport: Clone + Send + Sync + 'static {
 
     /// Opens a connection to `address`, which is `"host:port"`.
     fn connect(&self, address: &str) -> impl Future<Output = io::Result<Self::Stream>> + Send;
+
+    /// Looks up the addresses of a DNS name.
+    fn resolve(&self, host: &str) -> impl Future<Output = io::Result<Vec<IpAddr>>> + Send {
+        async move { Ok(lookup_host((host, 0)).await?.map(|address| address.ip()).collect()) }
+    }
 
     /// Listens at `address`.
     fn bind(&self, address: SocketAddr) -> impl Future<Output = io::Result<Self::Listener>> + Send;

@@ -5,5 +5,6 @@ pub(crate) mod dial;
 mod forwarding;
 pub(crate) mod link;
 mod migration;
+pub(crate) mod names;
 pub(crate) mod peers;
 mod pubsub;

@@ -35,7 +35,7 @@ use tokio::sync::mpsc;
 pub(crate) use self::client::SharedConnection;
 pub(crate) use self::preface::Preface;
 pub(crate) use self::relay::relay;
-use crate::TrafficClass;
+use crate::{NameCache, TrafficClass};
 
 /// Names the node for which a call on a shared connection is meant, in decimal.
 pub(crate) const TARGET_HEADER: &str = "quoris-target";
@@ -54,6 +54,7 @@ pub struct Multiplexer {
     threads: Arc<BTreeMap<TrafficClass, IoThread>>,
     outgoing: Arc<client::Pools>,
     endpoints: Arc<server::Endpoints>,
+    names: NameCache,
 }
 
 impl Multiplexer {
@@ -66,7 +67,18 @@ impl Multiplexer {
             .iter()
             .map(|(class, name)| Ok((*class, IoThread::start(spawner, name)?)))
             .collect::<io::Result<_>>()?;
-        Ok(Self { threads: Arc::new(threads), outgoing: Arc::default(), endpoints: Arc::default() })
+        Ok(Self {
+            threads: Arc::new(threads),
+            outgoing: Arc::default(),
+            endpoints: Arc::default(),
+            names: NameCache::default(),
+        })
+    }
+
+    /// The cache for all nodes of the process. A node whose connections were opened by another has
+    /// not resolved the names of its peers itself.
+    pub fn names(&self) -> NameCache {
+        self.names.clone()
     }
 
     pub(crate) fn is_shared(&self, class: TrafficClass) -> bool {
