@@ -146,6 +146,7 @@ impl Machine {
         Ok(Env {
             transport: self.transport.clone(),
             disk,
+            disk_monitor: quoris_env::DiskMonitor::default(),
             meta: Arc::new(meta),
             data: Rc::new(data),
             clock: self.clock.clone(),

@@ -55,8 +55,8 @@ const MUTANTS: &[Mutant] = &[
     Mutant {
         description: "without persistence, a node with a full disk never campaigns",
         arguments: "--profile no-persistence",
-        file: "node/commands/src/background/storage_faults.rs",
-        original: "is_leaderless && can_store_vote(shard).await",
+        file: "node/cluster/src/fitness.rs",
+        original: "!group.has_fault()",
         replacement: "!ENABLED && ORIGINAL",
     },
     Mutant {

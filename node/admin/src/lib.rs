@@ -5,7 +5,7 @@
 //! | `/` | operators | the dashboard; its source is in `dashboard/` |
 //! | `/api/…` | the dashboard | command execution and cluster status; see the `api` module |
 //! | `/metrics` | Prometheus | metrics of all nodes of the process, in text format |
-//! | `/healthz` | liveness probes | success while the process responds |
+//! | `/healthz` | liveness probes | success while the process responds and no disk is hung |
 //! | `/readyz` | readiness probes | whether every node can serve, with the reason if not |
 //! | `/readyz/standalone` | load balancers | whether every node's standalone port should get new clients |
 //!

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use quoris_commands::Server;
-use quoris_commands::admin::{Member, Sample};
+use quoris_commands::admin::{DiskHealth, Member, Sample, Unfit};
 use quoris_diagnostics::health::{Exclusions, readiness};
 use tokio::io::{DuplexStream, duplex};
 use tokio::sync::{mpsc, oneshot};
@@ -106,6 +106,7 @@ struct RunningNode {
     /// 40 hex digits.
     id: String,
     queries: mpsc::Sender<NodeQuery>,
+    disk: DiskHealth,
 }
 
 /// A node's entry in the [`NodeRegistry`]. Dropping it marks the node as not running.
@@ -127,11 +128,23 @@ impl NodeRegistry {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Marks the node on `port` as running under the node ID `id`.
-    pub fn register(&self, port: u16, id: String) -> Registration {
+    /// Marks the node on `port` as running.
+    pub fn register(&self, port: u16, server: &Server) -> Registration {
+        let id = server.identity.node_id.clone();
+        let disk = server.gateway.cluster.fitness.disk().clone();
         let (sender, queries) = mpsc::channel(QUERIES_MAX);
-        self.nodes().insert(port, Some(RunningNode { id, queries: sender }));
+        self.nodes().insert(port, Some(RunningNode { id, queries: sender, disk }));
         Registration { registry: self.clone(), port, queries }
+    }
+
+    /// Returns a failed probe for each node whose disk is hung, without waiting for a node thread,
+    /// which the disk may be blocking.
+    pub(crate) fn hung_disks(&self) -> Vec<(u16, NodeStatus<Result<(), String>>)> {
+        let nodes = self.nodes();
+        let hung =
+            nodes.iter().filter(|(_, node)| node.as_ref().is_some_and(|it| it.disk.is_hung()));
+        hung.map(|(port, _)| (*port, NodeStatus::Responded(Err(Unfit::DiskHung.to_string()))))
+            .collect()
     }
 
     pub(crate) fn running_ids(&self) -> Vec<String> {
@@ -246,7 +259,8 @@ impl Registration {
                     let _ = response_tx.send(readiness(id, &server.health(), exclude));
                 }
                 NodeQuery::StandaloneReadiness { response_tx } => {
-                    let _ = response_tx.send(server.standalone_readiness().map_err(str::to_owned));
+                    let verdict = server.gateway.standalone_readiness();
+                    let _ = response_tx.send(verdict.map_err(|reason| reason.to_string()));
                 }
                 NodeQuery::Members { response_tx } => {
                     let _ = response_tx.send(server.members());

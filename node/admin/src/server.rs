@@ -140,6 +140,7 @@ async fn route_request(
     state: &AppState,
 ) -> HttpResponse {
     let is_get = matches!(*request.method(), Method::GET | Method::HEAD);
+    let hung_disks = state.registry.hung_disks();
     match request.uri().path() {
         path if path.starts_with("/api/") && request.method() == Method::POST => {
             let (status, json) = handle_api_request(request, peer, connection, &state.api).await;
@@ -157,6 +158,9 @@ async fn route_request(
             let credentials = basic_auth_credentials(&request);
             let host = csrf::dns_name(request.headers()).map(str::to_owned);
             handle_metrics(&state.registry, &Requester { peer: peer.ip(), host, credentials }).await
+        }
+        "/healthz" | "/readyz" | "/readyz/standalone" if !hung_disks.is_empty() => {
+            readiness_response(hung_disks)
         }
         "/healthz" => build_response(StatusCode::OK, TEXT_PLAIN, "ok\n"),
         "/readyz/standalone" => readiness_response(state.registry.standalone_readiness().await),

@@ -13,6 +13,7 @@ use crate::addresses::Addresses;
 use crate::copies::CopyDetector;
 use crate::digests::Digests;
 use crate::drain::Drain;
+use crate::fitness::Fitness;
 use crate::gateways::Gateways;
 use crate::gossip::Gossip;
 use crate::groups::Groups;
@@ -42,6 +43,7 @@ pub struct Cluster {
     pub(crate) copies: Rc<CopyDetector>,
     pub digests: Rc<Digests>,
     pub drain: Rc<Drain>,
+    pub fitness: Rc<Fitness>,
     pub memory: Rc<MemoryReports>,
     pub migrations: Rc<Migrations>,
     pub gateways: Rc<Gateways>,

@@ -65,10 +65,12 @@ impl Groups {
     }
 
     /// Returns the offset reported to peers and clients. It is 0 until this replica has caught up
-    /// and votes.
+    /// and votes, and while its disk is hung.
     pub(crate) fn advertised_offset(&self) -> u64 {
-        let serves_reads = |group: GroupHandle| group.is_voter() && !group.is_catching_up();
-        if self.shard_group().is_some_and(serves_reads) { self.offset() } else { 0 }
+        let serves_reads = |Running { shard, env, .. }: &Running| {
+            shard.is_voter() && !shard.is_catching_up() && !env.disk_health.is_hung()
+        };
+        if self.0.borrow().as_ref().is_some_and(serves_reads) { self.offset() } else { 0 }
     }
 
     /// Returns the shard's applied index plus one, or 0 if nothing is applied, as in

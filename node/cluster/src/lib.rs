@@ -49,6 +49,7 @@ mod copies;
 mod digests;
 mod drain;
 mod events;
+mod fitness;
 #[cfg(test)]
 pub mod fixture;
 mod gateways;
@@ -88,6 +89,7 @@ pub use self::bus::BusListeners;
 pub use self::cluster::Cluster;
 pub use self::digests::{DigestComparison, Digests};
 pub use self::drain::Drain;
+pub use self::fitness::{Fitness, GatewayConditions, ReplicaConditions, Unfit, Verdict};
 pub use self::gateways::{GatewayStatus, Gateways, PortPair};
 pub use self::gossip::Gossip;
 pub use self::groups::Groups;

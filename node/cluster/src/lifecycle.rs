@@ -6,7 +6,7 @@ use std::rc::Rc;
 use futures::future::join4;
 use quoris_bus::{Peers, Timing};
 use quoris_consensus::{
-    CompactionLimits, GroupEnv, GroupError, GroupHandle, GroupOptions, LogKind, Role,
+    CompactionLimits, DiskHealth, GroupEnv, GroupError, GroupHandle, GroupOptions, LogKind, Role,
 };
 use quoris_env::event_log::Event;
 use quoris_env::{Durability, Env, StopHandle, Transport};
@@ -19,7 +19,8 @@ use crate::bootstrap_config::{self, BootstrapConfig, RotationError, RotationStep
 use crate::cluster::Cluster;
 use crate::copies::CopyDetector;
 use crate::digests::Digests;
-use crate::drain::{self, Drain};
+use crate::drain::Drain;
+use crate::fitness::{self, Fitness};
 use crate::gossip::{self, Gossip, GossipState};
 use crate::groups::{Groups, Running};
 use crate::leaders::{self, Leaders};
@@ -45,6 +46,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Returns an error if the metadata cannot be read or written.
+    #[expect(clippy::too_many_lines, reason = "it only connects the components")]
     pub fn new<T: Transport>(
         bootstrap_config: BootstrapConfig,
         options: ClusterOptions,
@@ -103,7 +105,7 @@ impl Cluster {
                 env.entropy.next_u64(),
             )),
             digests: Rc::new(Digests::new(view.clone(), groups.clone(), event_log.clone())),
-            drain: Rc::new(Drain::new(groups.clone(), membership.clone(), timing)),
+            drain: Rc::new(Drain::new(groups.clone())),
             memory: Rc::new(MemoryReports::new(view.clone(), groups.clone(), addresses.clone())),
             migrations: Rc::new(Migrations::new(
                 view.clone(),
@@ -134,6 +136,10 @@ impl Cluster {
             copies: gossip.copies.clone(),
             digests: gossip.digests.clone(),
             drain: gossip.drain.clone(),
+            fitness: Rc::new(Fitness::new(
+                &gossip,
+                DiskHealth::new(env.disk_monitor.clone(), timing),
+            )),
             memory: gossip.memory.clone(),
             migrations: gossip.migrations.clone(),
             gateways: gossip.gateways.clone(),
@@ -179,7 +185,7 @@ impl Cluster {
             .spawn(async move { group.transfer_while_applying(|node| drain.may_lead(node)).await });
         self.tasks.spawn(balance::balance_leaders(Rc::clone(self), shard.clone()));
         self.tasks.spawn(events::record_integrity_events(self.event_log.clone(), shard.clone()));
-        self.tasks.spawn(drain::enforce_drain(self.drain.clone(), shard));
+        self.tasks.spawn(fitness::avoid_leadership(self.fitness.clone(), shard));
         self.tasks.spawn(own_address::sync_recorded_address(self.own_address.clone()));
         self.tasks.spawn(gossip::contact_seeds(self.gossip.clone()));
         self.tasks.spawn(recovery::contact_lost_nodes(Rc::clone(self)));
@@ -234,7 +240,7 @@ impl Cluster {
             members::maintain_topology(Rc::clone(self)),
             members::reconcile_topology_members(Rc::clone(self)),
             events::record_integrity_events(self.event_log.clone(), group.clone()),
-            drain::enforce_drain(self.drain.clone(), group),
+            fitness::avoid_leadership(self.fitness.clone(), group),
         );
         let cluster = Rc::clone(self);
         self.tasks.spawn(async move {

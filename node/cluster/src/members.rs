@@ -71,9 +71,8 @@ async fn reconcile(
 ) {
     let mut raft_state = group.watch();
     let mut topology_changes = cluster.view.changes();
-    let started_at = Instant::now();
     // The term in which this node last became leader, and when.
-    let (mut leader_term, mut leader_since) = (Term(0), started_at);
+    let (mut leader_term, mut leader_since) = (Term(0), Instant::now());
     loop {
         topology_changes.borrow_and_update();
         let state = raft_state.borrow_and_update().clone();
@@ -81,15 +80,6 @@ async fn reconcile(
             (leader_term, leader_since) = (state.term, Instant::now());
         }
         let desired = if cluster.membership.is_removed() {
-            let since_contact = group
-                .last_leader_contact()
-                .map_or(started_at.elapsed(), |contact_at| contact_at.elapsed());
-            // A removed node may be the only one with the complete log. It then leads until another
-            // member has caught up.
-            group.set_campaign_disabled(
-                state.is_ready_leader
-                    || since_contact < cluster.peers.timing().leaderless_timeout(),
-            );
             // Nodes that were removed earlier are not valid successors either.
             let me = cluster.view.local_id().raft_id();
             let topology = cluster.view.topology();
@@ -119,7 +109,7 @@ async fn reconcile(
         tokio::select! {
             changed = raft_state.changed() => if changed.is_err() { return },
             changed = topology_changes.changed() => if changed.is_err() { return },
-            () = next_tick(RECONCILE_INTERVAL), if state.is_ready_leader || cluster.membership.is_removed() => {}
+            () = next_tick(RECONCILE_INTERVAL), if state.is_ready_leader => {}
         }
     }
 }

@@ -96,6 +96,15 @@ impl PeerMonitor {
         self.health.borrow().was_ever_seen(node)
     }
 
+    /// Whether this node and the peers that answered its last ping are a quorum of its shard.
+    pub(crate) fn reaches_shard_quorum(&self) -> bool {
+        let Some(group) = self.groups.shard_group() else { return false };
+        let (voters, detector) = (group.watch().borrow().voters.clone(), self.detector());
+        let nodes = voters.iter().filter_map(|voter| self.view.node_id(*voter));
+        let reached = nodes.filter(|it| *it == self.view.local_id() || detector.is_reachable(*it));
+        reached.count() > voters.len() / 2
+    }
+
     /// Returns the peers that this node has never seen, such as nodes that were added to the
     /// topology but have not started. Replicating to them would only fail many times per second.
     pub(crate) fn never_seen_peers(&self) -> BTreeSet<RaftId> {

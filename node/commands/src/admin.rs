@@ -2,6 +2,9 @@
 
 use std::net::IpAddr;
 
+use quoris_cluster::ReplicaConditions;
+pub use quoris_cluster::Unfit;
+pub use quoris_consensus::DiskHealth;
 use quoris_engine::Args;
 use quoris_gateway::host_and_port;
 use quoris_gateway::users::User;
@@ -88,44 +91,22 @@ impl Server {
         if is_ready_before_join { health } else { self.with_service_state(health) }
     }
 
-    /// Whether new clients should use this node's standalone port.
-    ///
-    /// # Errors
-    /// Returns the reason, as a predicate of the node.
-    pub fn standalone_readiness(&self) -> Result<(), &'static str> {
-        self.gateway.standalone_readiness()
-    }
-
     /// Adds the application-level conditions that keep this node from serving.
     pub(crate) fn with_service_state(&self, health: NodeHealth) -> NodeHealth {
         let shard = &self.shard;
-        let unavailable_reason = if self.gateway.cluster.membership.is_fenced() {
-            Some("was declared lost by a disaster recovery")
-        } else if self.gateway.cluster.membership.is_removed() {
-            Some("was removed from its cluster")
-        } else if self.gateway.cluster.membership.is_in_safe_mode() {
-            Some("is in safe mode")
-        } else if shard.loading().status(shard).is_some() {
-            Some("is loading its data, or needs a leader to commit its log")
-        } else if shard.is_installing_snapshot() {
-            Some("is loading a snapshot from the leader")
-        } else if self.gateway.cluster.groups.is_recovering() {
-            Some("has lost state and is catching up")
-        } else if self.gateway.cluster.groups.shard_group().is_some_and(|it| it.is_catching_up()) {
-            Some("has not caught up with a leader since it started")
-        } else if self.gateway.cluster.membership.awaits_join() {
-            Some("has not joined its cluster")
-        } else if shard.has_diverged() {
-            Some("has diverged from the other replicas")
-        } else if self.gateway.busy_error(tokio::time::Instant::now()).is_some() {
-            Some("is busy running a script")
-        } else {
-            None
-        };
+        let fitness = &self.gateway.cluster.fitness;
+        let verdict = fitness.as_replica(ReplicaConditions {
+            is_loading: shard.loading().status(shard).is_some(),
+            is_installing_snapshot: shard.is_installing_snapshot(),
+            has_diverged: shard.has_diverged(),
+            is_busy: self.gateway.busy_error(tokio::time::Instant::now()).is_some(),
+        });
         let write_rejection_reason = if !shard.is_leader() {
             None
         } else if !shard.can_serve() {
             Some("is not ready to serve yet")
+        } else if fitness.disk().is_stalled() {
+            Some("is waiting for its disk")
         } else if self.gateway.routing.has_master() {
             Some("is read-only until REPLICAOF NO ONE")
         } else if self.gateway.parked.is_client_paused(/* pauses_as_write */ true) {
@@ -138,7 +119,7 @@ impl Server {
             None
         };
         NodeHealth {
-            unavailable: unavailable_reason.map(str::to_owned),
+            unavailable: verdict.err().map(|reason| reason.to_string()),
             rejects_writes: write_rejection_reason.map(str::to_owned),
             sealed_slots: shard.sealed_slot_count(),
             cross_slot: self

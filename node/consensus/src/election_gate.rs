@@ -29,7 +29,6 @@ struct Inner {
     is_recovering: AtomicBool,
     is_stopping: AtomicBool,
     is_disk_full: AtomicBool,
-    may_campaign_on_full_disk: AtomicBool,
     /// The member from which the group resumes, or [`NO_LEADER`].
     survivor: AtomicU64,
 }
@@ -44,7 +43,6 @@ impl ElectionGate {
             is_recovering: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),
             is_disk_full: AtomicBool::new(false),
-            may_campaign_on_full_disk: AtomicBool::new(false),
             survivor: AtomicU64::new(NO_LEADER),
         }))
     }
@@ -90,11 +88,6 @@ impl ElectionGate {
 
     pub(crate) fn set_disk_full(&self, is_full: bool) {
         self.0.is_disk_full.store(is_full, Ordering::Relaxed);
-        self.set_campaign_on_full_disk(false);
-    }
-
-    pub(crate) fn set_campaign_on_full_disk(&self, is_allowed: bool) {
-        self.0.may_campaign_on_full_disk.store(is_allowed, Ordering::Relaxed);
     }
 
     /// Whether the node has a state that it could serve as the leader, will keep it, and can record
@@ -121,7 +114,6 @@ impl ElectionGate {
     pub(crate) fn may_campaign(&self) -> bool {
         !self.is_recovering()
             && !self.is_stopping()
-            && (!self.is_disk_full() || self.0.may_campaign_on_full_disk.load(Ordering::Relaxed))
             && self.may_resume()
             && !self.0.campaign_disabled.load(Ordering::Relaxed)
     }

@@ -30,7 +30,7 @@ use openraft::RaftMetrics;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use quoris_bus::Timing;
 use quoris_types::{RaftId, Term};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use crate::clock::NodeClock;
@@ -71,6 +71,8 @@ struct Inner {
     promises: Mutex<BTreeMap<RaftId, Promise>>,
     /// Signaled when a follower reports a different timeout than before.
     timeout_changed: Notify,
+    /// The term of the latest vote that has ended a term of this node as the leader.
+    deposed_in: watch::Sender<Option<Term>>,
 }
 
 /// A follower's promise not to vote, as the leader tracks it.
@@ -106,6 +108,7 @@ impl Lease {
             poisoned: AtomicBool::new(false),
             promises: Mutex::default(),
             timeout_changed: Notify::new(),
+            deposed_in: watch::Sender::default(),
         }))
     }
 
@@ -209,10 +212,18 @@ impl Lease {
             && vote.leader_id.voted_for == self.0.me
             && !self.0.poisoned.load(Ordering::Relaxed);
         let term_plus_one = if is_leader { vote.leader_id.term + 1 } else { NONE };
+        if !is_leader && self.leader_term().is_some() {
+            self.0.deposed_in.send_replace(Some(Term(vote.leader_id.term)));
+        }
         if self.0.leader_term.swap(term_plus_one, Ordering::Relaxed) != term_plus_one {
             self.0.deadline.store(NONE, Ordering::Relaxed);
             self.promises().clear();
         }
+    }
+
+    /// Subscribes to the term of the vote that last deposed this node. It may not be stored yet.
+    pub(crate) fn deposed_in(&self) -> watch::Receiver<Option<Term>> {
+        self.0.deposed_in.subscribe()
     }
 
     /// Gives up the lease for the rest of the term.

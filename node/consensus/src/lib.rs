@@ -112,6 +112,7 @@ mod cache_retention;
 mod catch_up;
 mod clock;
 mod codec;
+mod disk_health;
 mod election_gate;
 mod error;
 mod fault;
@@ -142,9 +143,10 @@ mod watchdog;
 
 pub use archiver::{ArchiveOptions, ArchiveStatus};
 pub use clock::{CLOCK_SKEW_MAX_MS, ClockSkew, NodeClock};
+pub use disk_health::DiskHealth;
 pub use error::{GroupError, NotLeader};
 pub use group::{
-    DesiredMembership, ExportWriter, GroupEnv, GroupHandle, GroupStatus, MembershipStep,
+    Activity, DesiredMembership, ExportWriter, GroupEnv, GroupHandle, GroupStatus, MembershipStep,
     has_log_or_snapshot, was_in_memory,
 };
 pub use integrity::IntegrityEvent;

@@ -7,11 +7,10 @@
 //! no commit index. This is always safe: a heartbeat only postpones elections, it does not extend
 //! the leader's lease because the replies are ignored, and followers reject one from an earlier
 //! term. The watchdog gives up once a stall exceeds `stall_max`, so a hung node loses its
-//! leadership.
+//! leadership. It gives up earlier if the [disk is hung](crate::disk_health), which it checks too.
 //!
 //! The thread also [reports the forwarded request](quoris_bus::FatalRequests) that causes a stall.
-//! It starts when this node first leads other voters or serves a gateway, and sleeps while it does
-//! neither.
+//! It starts when this node first leads other voters, could be replaced by them, or serves a gateway.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -25,6 +24,8 @@ use quoris_types::{GroupId, RaftId};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::Instant;
 
+use crate::disk_health::DiskHealth;
+
 /// Unanswered heartbeats per follower. More would only add to the backlog of an overloaded
 /// follower.
 const IN_FLIGHT_MAX: usize = 8;
@@ -35,6 +36,7 @@ pub struct StallWatchdog(Arc<Shared>);
 
 struct Shared {
     stall_max_ms: AtomicU64,
+    disk_health: DiskHealth,
     groups: Mutex<BTreeMap<GroupId, WatchedGroup>>,
     /// Signaled when the node thread sends heartbeats at a new interval, or after a time without.
     is_needed: Notify,
@@ -58,9 +60,10 @@ pub(crate) struct Heartbeat {
 
 impl StallWatchdog {
     /// Creates a watchdog, which does nothing until [`StallWatchdog::run`] is polled.
-    pub fn new(stall_max: Duration) -> Self {
+    pub fn new(stall_max: Duration, disk_health: DiskHealth) -> Self {
         Self(Arc::new(Shared {
             stall_max_ms: AtomicU64::new(stall_max.as_millis() as u64),
+            disk_health,
             groups: Mutex::default(),
             is_needed: Notify::new(),
         }))
@@ -76,6 +79,7 @@ impl StallWatchdog {
             biased;
             () = self.0.is_needed.notified() => {}
             () = peers.fatal_requests().needs_watching() => {}
+            () = self.0.disk_health.wait_until_replaceable() => {}
         }
         let (_stop_guard, stopped) = oneshot::channel::<()>();
         let task = async move {
@@ -85,6 +89,7 @@ impl StallWatchdog {
                 _ = stopped => {}
                 () = self.0.watch(peers.clone()) => {}
                 () = peers.fatal_requests().watch(&peers, || self.0.stall_max()) => {}
+                () = self.0.disk_health.watch(&peers) => {}
             }
         };
         match spawner("quoris-pulse", Box::pin(task)) {
@@ -158,7 +163,7 @@ impl Shared {
         for watched in self.groups().values_mut() {
             let Some(interval) = watched.interval else { continue };
             let stall = now - *watched.progress_seen_at.get_or_insert(now);
-            if (interval / 2..=stall_max).contains(&stall) {
+            if (interval / 2..=stall_max).contains(&stall) && !self.disk_health.must_resign() {
                 overdue.extend_from_slice(&watched.heartbeats);
             }
         }

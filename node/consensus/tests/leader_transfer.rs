@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use quoris_consensus::{GroupError, Role};
+use quoris_consensus::{Activity, GroupError, Role};
 use quoris_types::RaftId;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
@@ -21,7 +21,7 @@ fn transfer_waits_for_in_flight_writes() {
         let target = 1 + old_leader.id % 3;
         let is_idle = Arc::new(AtomicBool::new(false));
         let flag = Arc::clone(&is_idle);
-        old_leader.group.set_idle_check(move || flag.load(Ordering::Relaxed));
+        old_leader.group.set_activity_check(move || activity(flag.load(Ordering::Relaxed)));
 
         let mut transfer = Box::pin(old_leader.group.transfer_leader(target));
         while !old_leader.group.is_transferring_leadership() {
@@ -53,7 +53,7 @@ fn writes_held_during_transfers_never_fail() {
         let in_flight = Arc::new(AtomicUsize::new(0));
         for node in cluster.nodes.values() {
             let in_flight = Arc::clone(&in_flight);
-            node.group.set_idle_check(move || in_flight.load(Ordering::Relaxed) == 0);
+            node.group.set_activity_check(move || activity(in_flight.load(Ordering::Relaxed) == 0));
         }
         let is_done = AtomicBool::new(false);
         let write = async {
@@ -191,4 +191,8 @@ fn time_until_the_first_commit_does_not_count_as_applying() {
         };
         assert!(attempted_at >= uncommitted_at + APPLY_DELAY_MAX);
     });
+}
+
+fn activity(is_idle: bool) -> Activity {
+    if is_idle { Activity::Idle } else { Activity::Writing }
 }

@@ -5,6 +5,7 @@
 //!
 //! All wall-clock reads and random numbers must go through [`Clock`] and [`Entropy`].
 
+mod disk_monitor;
 pub mod event_log;
 mod seeds;
 mod threads;
@@ -19,6 +20,7 @@ use quoris_storage::{DataDir, LogOptions, Meta};
 pub use quoris_storage::{Disk, read_file};
 use tokio::sync::watch;
 
+pub use self::disk_monitor::{DiskMonitor, DiskOperation};
 use self::event_log::EventLog;
 pub use self::seeds::SeedSequence;
 pub use self::threads::{
@@ -71,6 +73,8 @@ pub struct Env<T: Transport> {
     pub transport: T,
     /// Stores segments and snapshot files.
     pub disk: Arc<dyn Disk>,
+    /// Measures the operations of `disk` and `meta`.
+    pub disk_monitor: DiskMonitor,
     /// Stores votes, the topology and the node's cluster state.
     pub meta: Arc<dyn Meta>,
     /// The locked data directory and the node id.
@@ -86,7 +90,7 @@ pub struct Env<T: Transport> {
     /// releases.
     pub engine_version: u32,
     /// Starts the thread that sends heartbeats while the node thread is stalled. With `None`, a
-    /// stalled leader sends none.
+    /// stalled leader sends none, and a hung disk is not detected.
     pub watchdog_spawner: Option<ThreadSpawner>,
     pub limits: SizeLimits,
 }

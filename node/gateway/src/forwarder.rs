@@ -64,6 +64,8 @@ pub struct ForwardingStats {
     /// Commands and transactions that got an error because no leader served them in time, or
     /// because their reply was lost.
     pub failed_commands: Cell<u64>,
+    /// How often the node has closed its standalone clients because it was unfit as a gateway.
+    pub client_releases: Cell<u64>,
 }
 
 /// This node's end of its streams to the leaders.
@@ -77,8 +79,8 @@ pub struct Forwarder {
     held_bytes: Cell<usize>,
     /// When the last stream ended.
     disconnected_at: Cell<Option<Instant>>,
-    /// The node is stopping, so no further commands are dispatched.
-    is_draining: Cell<bool>,
+    /// The number of drains in progress, during which no further commands are dispatched.
+    drains: Cell<u8>,
     /// Signals that a client has been added to `held`.
     pub(crate) client_held: Notify,
     /// Signals that a shard may have another leader.
@@ -98,7 +100,7 @@ impl Forwarder {
             held: RefCell::default(),
             held_bytes: Cell::default(),
             disconnected_at: Cell::default(),
-            is_draining: Cell::default(),
+            drains: Cell::default(),
             client_held: Notify::new(),
             leader_changed: Notify::new(),
             topology_changed: Notify::new(),
@@ -117,10 +119,12 @@ impl Forwarder {
         Ref::filter_map(self.streams.borrow(), |it| it.iter().find(|it| it.shard == shard)).ok()
     }
 
-    /// Whether it has some stream, or had one within `duration`.
-    pub(crate) fn was_connected_within(&self, duration: Duration) -> bool {
-        self.stream_count() > 0
-            || self.disconnected_at.get().is_some_and(|at| Instant::now() - at < duration)
+    /// The time since it last had any stream; `None` if it has never had one.
+    pub(crate) fn disconnected_for(&self) -> Option<Duration> {
+        if self.stream_count() > 0 {
+            return Some(Duration::ZERO);
+        }
+        self.disconnected_at.get().map(|at| at.elapsed())
     }
 
     /// The number of clients whose commands wait for a leader.
@@ -130,12 +134,17 @@ impl Forwarder {
 
     /// Stops dispatching the commands of standalone clients. Those in flight are still answered.
     pub(crate) fn drain(&self) {
-        self.is_draining.set(true);
+        self.drains.update(|count| count + 1);
+    }
+
+    /// Undoes one call of [`Forwarder::drain`].
+    pub(crate) fn end_drain(&self) {
+        self.drains.update(|count| count - 1);
     }
 
     #[inline]
-    pub(crate) fn is_draining(&self) -> bool {
-        self.is_draining.get()
+    pub fn is_draining(&self) -> bool {
+        self.drains.get() > 0
     }
 
     /// The epoch of the current stream to `shard`.

@@ -8,7 +8,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 
-use quoris_cluster::{Cluster, Route};
+use quoris_cluster::{Cluster, GatewayConditions, Route, Verdict};
 use quoris_config::{Config, MaxMemoryPolicy};
 use quoris_engine::scripting::ScriptHooks;
 use quoris_engine::{Args, CommandError, ReadParams, Result};
@@ -410,25 +410,16 @@ impl Gateway {
         self.clients.remove(session);
     }
 
-    /// Whether new clients should use this node's standalone port. It stays ready during an
-    /// election, when all nodes would otherwise fail this check together.
+    /// Whether clients should use this node's standalone port.
     ///
     /// # Errors
-    /// Returns the reason, as a predicate of the node.
-    pub fn standalone_readiness(&self) -> Result<(), &'static str> {
-        let election = self.cluster.peers.timing().leaderless_timeout();
-        Err(if self.ports.get().main_standalone() == 0 {
-            "has no standalone port"
-        } else if self.forwarder.is_draining() || self.cluster.drain.is_drained() {
-            "is draining"
-        } else if self.service.state(Instant::now()).is_loading {
-            "is loading its data"
-        } else if self.check_membership().is_err() {
-            "is not an active member of a cluster"
-        } else if !self.forwarder.was_connected_within(election) {
-            "cannot reach a leader"
-        } else {
-            return Ok(());
+    /// Returns the reason why not.
+    pub fn standalone_readiness(&self) -> Verdict {
+        self.cluster.fitness.as_gateway(GatewayConditions {
+            has_standalone_port: self.ports.get().main_standalone() != 0,
+            is_loading: self.service.state(Instant::now()).is_loading,
+            is_draining: self.forwarder.is_draining(),
+            disconnected_for: self.forwarder.disconnected_for(),
         })
     }
 

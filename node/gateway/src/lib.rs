@@ -71,6 +71,7 @@ pub mod process;
 mod proxy;
 pub mod pubsub;
 pub mod registry;
+mod release;
 mod replies;
 mod routing;
 mod scripts;

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 use crate::gateway::Gateway;
 use crate::pubsub::{self, InboundStreams};
 use crate::session::{Session, Status};
-use crate::{flush, proxy, sentinel, standalone};
+use crate::{flush, proxy, release, sentinel, standalone};
 
 /// How long [`Gateway::close`] waits for the connection tasks.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -27,6 +27,7 @@ impl Gateway {
         tasks.spawn_local(Rc::clone(&self.clients).enforce_authentication_timeout());
         tasks.spawn_local(Rc::clone(&self.tasks).spawn_queued());
         tasks.spawn_local(proxy::expire_sessions(Rc::clone(self)));
+        tasks.spawn_local(release::release_clients(Rc::clone(self)));
         let ports = self.ports.get();
         if ports.main_standalone() != 0 || ports.has_sentinel() {
             tasks.spawn_local(sentinel::monitor(Rc::clone(self)));

@@ -186,6 +186,10 @@ impl ParkedClients {
     /// `CLIENT UNPAUSE`.
     pub fn unpause(&self) {
         self.pause.set(Pause::Off);
+        self.retry_paused();
+    }
+
+    pub(crate) fn retry_paused(&self) {
         unpark_all(self.paused.take(), ConnectionState::Paused);
     }
 

@@ -27,7 +27,9 @@ use quoris_bus::Multiplexer;
 use quoris_commands::settings::bind_addresses;
 use quoris_config::Config;
 use quoris_env::event_log::EventLogWriter;
-use quoris_env::{Clock, Entropy as _, Env, Exit, Offload, Tcp, spawn_thread, sync_on_threads};
+use quoris_env::{
+    Clock, DiskMonitor, Entropy as _, Env, Exit, Offload, Tcp, spawn_thread, sync_on_threads,
+};
 use quoris_gateway::Ports;
 use quoris_gateway::process::Process;
 use quoris_shard::{ENGINE_VERSION, Shard};
@@ -198,7 +200,7 @@ fn run_node<P: Future<Output = ()> + 'static, S: Future<Output = ()> + 'static>(
             server.init_tracing();
             tracing::info!(id = server.identity.node_id, addresses = ?node.addresses(), "ready");
             let port = server.gateway.ports.get().main();
-            let registration = registry.register(port, server.identity.node_id.clone());
+            let registration = registry.register(port, &server);
             let admin_task =
                 tokio::task::spawn_local(registration.serve_queries(Rc::clone(&server)));
             on_ready();
@@ -254,12 +256,15 @@ fn open_env(config: &Config, capacity_bytes: u64) -> Result<Env<Tcp>, StartError
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let data = DataDir::open(&disk, config.dir(), SystemEntropy.next_id())?;
     data.replace_id_if_emptied(&*disk, SystemEntropy.next_id())?;
+    let disk_monitor = DiskMonitor::default();
+    let disk = disk_monitor.attach(disk, &data);
     let meta = open_meta(&disk, &data, Compaction::Thread)?;
     let clock: Rc<dyn Clock> = Rc::new(SystemClock);
     let event_log = EventLogWriter::new(data.path().join("journal"), Rc::clone(&clock));
     Ok(Env {
         transport: Tcp,
         disk,
+        disk_monitor,
         meta: Arc::new(meta),
         data: Rc::new(data),
         clock,

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use quoris_bus::{Admission, Bus, BusTls, Multiplexer, Peers, Secret};
+use quoris_bus::{Admission, Bus, BusTls, Multiplexer, NameCache, Peers, Secret};
 use quoris_cluster::{
     Addresses, BootstrapConfig, BusListeners, Cluster, ClusterAdmin, ClusterOptions, Identity,
 };
@@ -112,8 +112,7 @@ impl Node {
 
         // Open the cluster bus, over which the Raft groups reach their peers.
         let mut tasks = JoinSet::new();
-        let spawner = env.watchdog_spawner.clone();
-        let watchdog = spawner.map(|spawner| start_watchdog(&server, &peers, spawner, &mut tasks));
+        let watchdog = start_watchdog(&server, &peers, env.watchdog_spawner.clone(), &mut tasks);
         let group_env = consensus::GroupEnv {
             disk: Arc::clone(&env.disk),
             meta: Arc::clone(&env.meta),
@@ -124,6 +123,7 @@ impl Node {
             clock: consensus::NodeClock::new(process.clock(env)),
             scope: RngScope::new(env.entropy.next_u64()),
             watchdog,
+            disk_health: cluster.fitness.disk().clone(),
             limits: env.limits.replication,
         };
         let admission = Admission::with_limit(timing, process.unauthenticated_max);
@@ -230,6 +230,7 @@ impl Node {
 /// The state of a node that is kept across its restarts within one process.
 pub struct ProcessState {
     multiplexer: Option<Multiplexer>,
+    names: NameCache,
     /// The limit on unauthenticated connections to the cluster bus.
     pub(crate) unauthenticated_max: usize,
     files: StartupFiles,
@@ -240,7 +241,14 @@ impl ProcessState {
     /// With a `multiplexer`, the node shares bus connections with the other nodes that use it.
     pub fn new(multiplexer: Option<Multiplexer>) -> Self {
         let unauthenticated_max = quoris_bus::UNAUTHENTICATED_MAX;
-        Self { multiplexer, unauthenticated_max, files: StartupFiles::default(), clock: None }
+        let names = multiplexer.as_ref().map(Multiplexer::names).unwrap_or_default();
+        Self {
+            multiplexer,
+            names,
+            unauthenticated_max,
+            files: StartupFiles::default(),
+            clock: None,
+        }
     }
 
     /// Returns the clock from which shard time is derived.
@@ -364,7 +372,8 @@ fn load_cluster<T: Transport>(
     let address_book = Arc::new(addresses.clone());
     let encryption = bus_encryption(config, bootstrap_config.is_bus_encrypted());
     let tls = BusTls::new(&bootstrap_config.secrets(), encryption, env.offload);
-    let (transport, seed) = (env.transport.clone(), env.entropy.next_u64());
+    let transport = process.names.attach(env.transport.clone(), raft_timing(config));
+    let seed = env.entropy.next_u64();
     let mut peers = Peers::new(
         bootstrap_config.node_id().raft_id(),
         transport,
@@ -384,13 +393,14 @@ fn load_cluster<T: Transport>(
 fn start_watchdog(
     server: &Server,
     peers: &Peers,
-    spawner: ThreadSpawner,
+    spawner: Option<ThreadSpawner>,
     tasks: &mut JoinSet<()>,
-) -> StallWatchdog {
+) -> Option<StallWatchdog> {
     let config = server.gateway.config.borrow();
-    let watchdog = StallWatchdog::new(config.engine_stall_timeout());
-    tasks.spawn_local(watchdog.clone().run(peers.clone(), spawner));
-    watchdog
+    let disk_health = server.gateway.cluster.fitness.disk().clone();
+    let watchdog = StallWatchdog::new(config.engine_stall_timeout(), disk_health);
+    tasks.spawn_local(watchdog.clone().run(peers.clone(), spawner?));
+    Some(watchdog)
 }
 
 /// Reads `cluster-secret-file`, if configured, and trims surrounding whitespace.

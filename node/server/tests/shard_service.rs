@@ -295,6 +295,7 @@ impl TestShard {
         let syncs = SyncControl::default();
         let syncer = syncs.syncer();
         let group_env = GroupEnv {
+            disk_health: quoris_consensus::DiskHealth::default(),
             disk: Arc::clone(&env.disk),
             meta: Arc::clone(&env.meta),
             syncers: Arc::new(move |_| Ok(syncer.clone())),

@@ -290,6 +290,10 @@ impl Log {
         }
     }
 
+    pub fn is_fsync_disabled(&self) -> bool {
+        self.fsync_disabled
+    }
+
     /// Index and term of the last record, or of the last purged one if nothing comes after it.
     pub fn last(&self) -> Option<(LogIndex, Term)> {
         self.last
@@ -523,6 +527,11 @@ impl Log {
     /// Bytes appended that no completed sync covers.
     pub fn unsynced_bytes(&self) -> u64 {
         self.append_offset - self.sync.synced_offset()
+    }
+
+    /// Bytes from the first record that is not in its file yet. They cannot leave the cache.
+    pub fn unwritten_bytes(&self) -> u64 {
+        self.sync.first_deferred_offset().map_or(0, |offset| self.append_offset - offset)
     }
 
     fn newest(&self) -> &Segment {

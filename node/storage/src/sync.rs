@@ -65,6 +65,11 @@ impl SyncState {
         self.deferred().push_back(Arc::new(deferred));
     }
 
+    /// The append offset at which the first deferred record starts, to within its header.
+    pub fn first_deferred_offset(&self) -> Option<u64> {
+        self.deferred().front().map(|first| first.end_offset - first.payload.len() as u64)
+    }
+
     /// All records below this index have been written to their files.
     pub fn written_below(&self) -> LogIndex {
         self.deferred().iter().map(|deferred| deferred.index).min().unwrap_or(LogIndex::MAX)

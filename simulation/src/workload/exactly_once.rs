@@ -84,6 +84,7 @@ async fn write(mut context: Context, node: usize, timeout_ms: u64, sent: &SentMe
         || machine.running_server().map_or(0, |it| it.gateway.forwarder.stats.streams_opened.get());
     while !context.stop.get() {
         let started_as = server();
+        let earlier_releases = client_releases(&machine);
         let Some(mut connection) = connect(&context, node).await else { continue };
         // After an error the values are unknown, so each connection has new keys.
         generation += 1;
@@ -105,10 +106,14 @@ async fn write(mut context: Context, node: usize, timeout_ms: u64, sent: &SentMe
             };
             let waited_ms = now_ms() - sent_ms;
             let Ok(replies) = result else {
+                let is_released =
+                    || client_releases(&machine) > earlier_releases || is_unfit(&machine);
                 let has_stopped = until(|| !is_same(server().as_ref(), started_as.as_ref()));
                 let may_have_expired = waited_ms >= SESSION_TIMEOUT_FACTOR * timeout_ms;
                 assert!(
-                    may_have_expired || timeout(STOP_TIMEOUT, has_stopped).await.is_ok(),
+                    may_have_expired
+                        || is_released()
+                        || timeout(STOP_TIMEOUT, has_stopped).await.is_ok(),
                     "node{node} closed a connection and kept running: {commands:?}"
                 );
                 break;
@@ -126,6 +131,18 @@ async fn write(mut context: Context, node: usize, timeout_ms: u64, sent: &SentMe
             context.think().await;
         }
     }
+}
+
+/// How often the node has closed its clients because it was unfit as a gateway.
+fn client_releases(machine: &Machine) -> u64 {
+    machine.running_server().map_or(0, |it| it.gateway.forwarder.stats.client_releases.get())
+}
+
+/// Whether the node refuses new clients, or is closing the current ones.
+fn is_unfit(machine: &Machine) -> bool {
+    machine.running_server().is_some_and(|it| {
+        it.gateway.cluster.fitness.as_member().is_err() || it.gateway.forwarder.is_draining()
+    })
 }
 
 fn is_same<T>(a: Option<&std::rc::Weak<T>>, b: Option<&std::rc::Weak<T>>) -> bool {

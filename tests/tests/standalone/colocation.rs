@@ -318,9 +318,12 @@ fn scripts_follow_the_number_of_shards_without_a_restart() {
     assert!(client.call(script).starts_with("CROSSSLOT"));
     cli(&["remove-shard", &new, "--yes", "--node", &old]).success();
     client.wait_for(script, "OK");
-    let removed = &mut Client::connect(node.standalone_address());
     wait::until("PUBLISH fails", || {
-        removed.call("PUBLISH a b").starts_with("CLUSTERDOWN").then_some(())
+        quoris_tests::client::query(node.standalone_address(), "PUBLISH a b")
+            .ok()?
+            .as_error()?
+            .starts_with("CLUSTERDOWN")
+            .then_some(())
     });
 }
 

@@ -126,8 +126,6 @@ impl Membership {
             tracing::error!(%error, "failed to store the node's removal");
         }
         self.groups.stop_campaigning();
-        // Wakes the membership tasks, which let this node campaign again if its groups have no
-        // leader.
         self.view.notify_change();
         self.view.notify_routing_change(RoutingChange::Topology);
     }

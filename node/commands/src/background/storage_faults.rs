@@ -8,7 +8,6 @@
 //! Without persistence, a reload would discard the shard's data. A full disk usually stops only the
 //! topology group then, so the node keeps serving, and restarts only that group.
 
-use std::convert::Infallible;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -80,11 +79,7 @@ async fn wait_for_full_disk(server: &Server, shard: &GroupHandle) -> Result<(), 
 async fn resume_without_reload(server: &Server, shard: &GroupHandle) -> bool {
     shard.set_disk_full(true);
     loop {
-        tokio::select! {
-            biased;
-            () = wait_for_space(server) => {}
-            never = avoid_leadership(server, shard) => match never {},
-        }
+        wait_for_space(server).await;
         if shard.has_fault() {
             return false;
         }
@@ -99,37 +94,6 @@ async fn resume_without_reload(server: &Server, shard: &GroupHandle) -> bool {
             return false;
         }
     }
-}
-
-/// Transfers leadership whenever the other voters form a quorum, because this node cannot change
-/// the membership. The first attempt is delayed, so that followers can report their own full disks.
-///
-/// The node campaigns only after a period without a leader. It may then have the only complete log,
-/// and would reject every other candidate.
-async fn avoid_leadership(server: &Server, shard: &GroupHandle) -> Infallible {
-    let leaderless_timeout = server.gateway.cluster.peers.timing().leaderless_timeout();
-    let (mut leader_seen_at, mut was_leaderless) = (Instant::now(), None);
-    loop {
-        sleep(SPACE_POLL_INTERVAL).await;
-        let contact =
-            if shard.is_leader() { Some(Instant::now()) } else { shard.last_leader_contact() };
-        leader_seen_at = contact.map_or(leader_seen_at, |at| at.max(leader_seen_at));
-        let is_leaderless = leader_seen_at.elapsed() >= leaderless_timeout;
-        if was_leaderless.replace(is_leaderless) != Some(is_leaderless) {
-            shard.set_campaign_on_full_disk(is_leaderless && can_store_vote(shard).await);
-        }
-        if shard.is_leader() && shard.can_restart_safely() {
-            transfer_leadership(server).await;
-        }
-    }
-}
-
-/// A campaign whose vote cannot be stored would stop the group, which would lose its log.
-async fn can_store_vote(shard: &GroupHandle) -> bool {
-    let result = shard.check_vote_storage().await;
-    result
-        .inspect_err(|error| tracing::warn!(%error, "cannot campaign until space is freed"))
-        .is_ok()
 }
 
 /// Has a timeout, because a transfer without a quorum must not delay the reload.

@@ -7,6 +7,7 @@ use quoris_env::{Offload, ReplicationLimits, SyncerFactory};
 use quoris_storage::{Disk, Meta};
 
 use crate::clock::NodeClock;
+use crate::disk_health::DiskHealth;
 use crate::runtime::RngScope;
 use crate::service::Registry;
 use crate::watchdog::StallWatchdog;
@@ -32,5 +33,6 @@ pub struct GroupEnv {
     pub scope: RngScope,
     /// Sends heartbeats while the node thread is stalled.
     pub watchdog: Option<StallWatchdog>,
+    pub disk_health: DiskHealth,
     pub limits: ReplicationLimits,
 }

@@ -36,9 +36,11 @@ pub use self::env::GroupEnv;
 pub use self::export::ExportWriter;
 pub use self::membership::{DesiredMembership, MembershipStep};
 pub use self::status::GroupStatus;
+pub use self::transfer::Activity;
 use crate::archiver::{ArchiveHandle, ArchiveStatus};
 use crate::catch_up::CatchUp;
 use crate::clock::{ClockSkew, FollowerClocks, NodeClock};
+use crate::disk_health::DiskHealth;
 use crate::election_gate::ElectionGate;
 use crate::error::{GroupError, NotLeader};
 use crate::followers::Followers;
@@ -79,7 +81,8 @@ struct Inner {
     raft_state: watch::Receiver<RaftState>,
     leader_contact: LeaderContact,
     catch_up: CatchUp,
-    transfer: transfer::LeaderTransfer,
+    transfer: Arc<transfer::LeaderTransfer>,
+    disk_health: DiskHealth,
     snapshot_tracker: SnapshotTracker,
     compaction_limits: watch::Sender<crate::CompactionLimits>,
     archive: Option<ArchiveHandle>,
@@ -162,18 +165,13 @@ impl GroupHandle {
     }
 
     /// While the disk is full, this node cannot record a membership, and on some file systems not
-    /// even a vote. It tells other members not to rely on it, and campaigns only after
-    /// [`GroupHandle::set_campaign_on_full_disk`].
+    /// even a vote. It tells other members not to rely on it, and stops campaigning. Call
+    /// [`GroupHandle::check_vote_storage`] before enabling that again.
     pub fn set_disk_full(&self, is_full: bool) {
         self.0.election_gate.set_disk_full(is_full);
-        self.0.raft.runtime_config().elect(self.0.election_gate.may_campaign());
-    }
-
-    /// Sets whether this node campaigns despite its full disk, until the next
-    /// [`GroupHandle::set_disk_full`]. Call [`GroupHandle::check_vote_storage`] first.
-    pub fn set_campaign_on_full_disk(&self, is_allowed: bool) {
-        self.0.election_gate.set_campaign_on_full_disk(is_allowed);
-        self.0.raft.runtime_config().elect(self.0.election_gate.may_campaign());
+        if is_full {
+            self.set_campaign_disabled(true);
+        }
     }
 
     /// Checks that a group in memory can store a vote, by overwriting its watermark.
@@ -181,8 +179,7 @@ impl GroupHandle {
     /// # Errors
     /// Returns the I/O error, as on a full copy-on-write file system. The group keeps running.
     pub async fn check_vote_storage(&self) -> io::Result<()> {
-        let watermark = self.0.integrity.watermark.clone();
-        self.0.integrity.offload.run(move || watermark.rewrite()).await?
+        self.0.integrity.rewrite_watermark().await
     }
 
     /// Whether a full disk has stopped the group, or [`GroupHandle::set_disk_full`] has reported one.

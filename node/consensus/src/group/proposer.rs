@@ -3,6 +3,7 @@
 //! A proposal carries a *tag*, the ID under which its outcome is reported, and a *stamp*, the
 //! timestamp, random seed and engine version with which every replica executes it.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
@@ -11,10 +12,13 @@ use openraft::{Instant as _, LinearizerOption};
 use quoris_bus::Timing;
 use quoris_types::{RaftId, Term};
 use tokio::sync::mpsc;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
+use super::transfer::LeaderTransfer;
+use crate::disk_health::DiskHealth;
+use crate::lease::Lease;
+use crate::log::LogStore;
 use crate::machine_adapter::Raft;
-use crate::options::GroupOptions;
 use crate::outcome::{CommittedTags, Outcome, OutcomeCallback, ProposalResponder};
 use crate::types::{Batch, CommittedLeaderId, Proposal, TypeConfig};
 
@@ -30,6 +34,8 @@ const FOLLOWER_BYTES_PER_SECOND: f64 = 100e6;
 /// reach each other have elected a new leader by then.
 const QUORUM_WAIT_ELECTION_TIMEOUTS: u32 = 5;
 
+const BACKLOG_POLL_INTERVAL: Duration = Duration::from_millis(1);
+
 /// A proposal, its creation time, and the term that this node led at that time.
 pub(super) struct QueuedProposal {
     pub(super) term: Option<Term>,
@@ -38,35 +44,28 @@ pub(super) struct QueuedProposal {
 }
 
 pub(super) struct Proposer {
-    me: RaftId,
-    timing: Timing,
-    raft: Raft,
+    pub(super) me: RaftId,
+    pub(super) timing: Timing,
+    pub(super) raft: Raft,
+    pub(super) lease: Lease,
+    pub(super) store: LogStore,
+    pub(super) disk_health: DiskHealth,
+    pub(super) transfer: Arc<LeaderTransfer>,
     /// Hands the tags of committed proposals to the state machine.
-    tags: CommittedTags,
-    on_outcome: OutcomeCallback,
+    pub(super) tags: CommittedTags,
+    pub(super) on_outcome: OutcomeCallback,
 }
 
 impl Proposer {
-    pub(super) fn new(
-        options: &GroupOptions,
-        raft: &Raft,
-        tags: CommittedTags,
-        on_outcome: OutcomeCallback,
-    ) -> Proposer {
-        Proposer {
-            me: options.raft_id,
-            timing: options.timing,
-            raft: raft.clone(),
-            tags,
-            on_outcome,
-        }
-    }
-
     /// Runs until all handles of the group are dropped.
     pub(super) async fn run(self, mut proposals: mpsc::UnboundedReceiver<QueuedProposal>) {
         let mut previous_bytes = 0;
         while let Some(QueuedProposal { term, queued_at, proposal }) = proposals.recv().await {
-            let Some(term) = term else {
+            while self.must_wait_for_disk(term) {
+                sleep(BACKLOG_POLL_INTERVAL).await;
+            }
+            // openraft would reject the proposal too, but not while it waits to store a vote.
+            let Some(term) = term.filter(|_| term == self.lease.leader_term()) else {
                 let leader = self.known_leader();
                 (self.on_outcome)(proposal.tag, Outcome::NotAppended { leader });
                 continue;
@@ -90,6 +89,13 @@ impl Proposer {
             // A stopped group drops the responder, which reports an unknown outcome.
             let _ = write.responder(responder).with_leader(CommittedLeaderId::new(term.0)).await;
         }
+    }
+
+    /// A resigning leader admits no new writes, so it can let its followers commit the queued ones.
+    fn must_wait_for_disk(&self, term: Option<Term>) -> bool {
+        self.store.is_backlogged(&self.disk_health)
+            && term.is_some_and(|term| self.lease.leader_term() == Some(term))
+            && !(self.disk_health.must_resign() && self.transfer.is_holding_writes(term))
     }
 
     /// Whether openraft's own lease, which it requires for writes, is valid with some margin.

@@ -220,6 +220,7 @@ impl GroupHandle {
             apply_backlog: ApplyBacklog::default(),
             applied: cache_retention,
             fault: fault.clone(),
+            disk_health: env.disk_health.clone(),
             resumer: resumer.clone(),
             unregistered,
         });
@@ -268,6 +269,7 @@ impl GroupHandle {
         };
         if is_shard {
             tokio::spawn(env.scope.run(catch_up.clone().run(raft_state.clone())));
+            tokio::spawn(env.disk_health.clone().track_voters(options.route(), raft_state.clone()));
         }
         if let Some(resumer) = &resumer {
             tokio::spawn(env.scope.run(Arc::clone(resumer).run(raft_state.clone())));
@@ -293,7 +295,18 @@ impl GroupHandle {
             ));
         }
         let (proposals, proposal_queue) = mpsc::unbounded_channel();
-        let proposer = Proposer::new(&options, &raft, tags, on_outcome);
+        let transfer = Arc::new(LeaderTransfer::default());
+        let proposer = Proposer {
+            me: options.raft_id,
+            timing: options.timing,
+            raft: raft.clone(),
+            lease: lease.clone(),
+            store: store.clone(),
+            disk_health: env.disk_health.clone(),
+            transfer: Arc::clone(&transfer),
+            tags,
+            on_outcome,
+        };
         tokio::spawn(env.scope.run(proposer.run(proposal_queue)));
         Ok(Self(Arc::new(Inner {
             export_dir,
@@ -317,7 +330,8 @@ impl GroupHandle {
             proposals,
             raft_state,
             leader_contact,
-            transfer: LeaderTransfer::default(),
+            transfer,
+            disk_health: env.disk_health.clone(),
             snapshot_tracker,
             compaction_limits,
             archive: archive_handle,

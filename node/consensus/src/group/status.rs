@@ -60,8 +60,12 @@ impl RaftState {
         let metrics = metrics.borrow_watched();
         let stopped = metrics.running_state.as_ref().err();
         let leader_term = lease.leader_term();
+        // openraft reports a new term only once it has stored the vote, which a hung disk prevents.
+        let unstored_term =
+            lease.deposed_in().borrow().filter(|term| term.0 > metrics.current_term);
         let role = match metrics.state {
             _ if stopped.is_some() || fault.is_some() => Role::Stopped,
+            _ if unstored_term.is_some() => Role::Follower,
             ServerState::Learner => Role::Learner,
             ServerState::Follower => Role::Follower,
             ServerState::Candidate => Role::Candidate,
@@ -72,8 +76,10 @@ impl RaftState {
         let membership = metrics.membership_config.membership();
         Self {
             role,
-            leader: metrics.current_leader.filter(|_| role != Role::Stopped),
-            term: Term(metrics.current_term),
+            leader: metrics
+                .current_leader
+                .filter(|_| role != Role::Stopped && unstored_term.is_none()),
+            term: unstored_term.unwrap_or(Term(metrics.current_term)),
             is_ready_leader: role == Role::Leader
                 && leader_term.is_some()
                 && leader_term == applied_term.map(Term),
@@ -99,6 +105,7 @@ pub(super) async fn publish_state(
     let mut server_metrics = raft.server_metrics();
     let mut data_metrics = raft.data_metrics();
     let mut faults = fault.watch();
+    let mut deposed_in = lease.deposed_in();
     loop {
         let state = RaftState::from_raft(&raft, &lease, faults.borrow_and_update().clone());
         let (is_stopped, waits_for_apply) =
@@ -121,6 +128,7 @@ pub(super) async fn publish_state(
             changed = server_metrics.changed() => if changed.is_err() { break },
             changed = data_metrics.changed(), if waits_for_apply => if changed.is_err() { break },
             _ = faults.changed() => {}
+            _ = deposed_in.changed() => {}
         }
     }
     lease.poison();

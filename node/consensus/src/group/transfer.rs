@@ -11,9 +11,13 @@
 //! the term. As much as possible is therefore done beforehand, which leaves only the election and
 //! the new leader's first entry. If the target is not ready in time, the transfer is canceled
 //! without effect and writes resume on this node.
+//!
+//! A running script extends step 2, because it blocks the clients anyway. A leader whose
+//! [disk is hung](crate::disk_health) skips step 1 and never cancels. It sends no heartbeats from
+//! step 3 on, so a regular election follows if the target does not take over.
 
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
@@ -24,6 +28,7 @@ use tokio::time::{Instant, sleep};
 use super::{GroupHandle, stopped_error};
 use crate::apply_backlog::APPLY_DELAY_MAX;
 use crate::error::GroupError;
+use crate::log::LogStore;
 use crate::raft_state::{RaftState, Role};
 use crate::types::{LogId, Vote};
 
@@ -32,6 +37,9 @@ const CATCH_UP_ELECTION_TIMEOUTS: u32 = 12;
 
 /// Time for which new writes are held while in-flight writes drain, in election timeouts.
 const HOLD_ELECTION_TIMEOUTS: u32 = 1;
+
+/// Limit for each step, including the time for which scripts and slow commands extend it.
+const EXTENDED_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// Time for the target to be elected, in election timeouts.
 const TAKEOVER_ELECTION_TIMEOUTS: u32 = 5;
@@ -44,8 +52,29 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Terms are stored plus one, so that zero can mean "none".
 const NONE: u64 = 0;
 
-/// Returns true if no client is waiting for an in-flight write.
-type IdleCheck = Box<dyn Fn() -> bool + Send + Sync>;
+/// What a leader is doing for its clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Activity {
+    Idle,
+    /// A client is waiting for an in-flight write.
+    Writing,
+    RunningScript,
+}
+
+type ActivityCheck = Box<dyn Fn() -> Activity + Send + Sync>;
+
+/// What a transfer waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+enum Obstacle {
+    #[error("{0:016x} is lagging or unreachable")]
+    Lagging(RaftId),
+    #[error("all eligible voters are lagging or unreachable")]
+    AllLagging,
+    #[error("in-flight writes have not completed")]
+    Writes,
+    #[error("a script is running")]
+    Script,
+}
 
 /// State of an outgoing leadership transfer.
 #[derive(Default)]
@@ -53,7 +82,9 @@ pub(super) struct LeaderTransfer {
     in_progress: AtomicBool,
     /// The term in which new writes are held, plus one.
     held_term: AtomicU64,
-    is_idle: OnceLock<IdleCheck>,
+    activity: OnceLock<ActivityCheck>,
+    /// The latest obstacle, and the term in which it occurred.
+    obstacle: Mutex<Option<(Term, Obstacle)>>,
 }
 
 /// Guard that resumes writes when dropped, unless the transfer has become irrevocable.
@@ -69,13 +100,17 @@ impl LeaderTransfer {
         is_acquired.then(|| TransferGuard { transfer: self, is_irrevocable: false })
     }
 
-    fn is_holding_writes(&self, leader_term: Option<Term>) -> bool {
+    pub(super) fn is_holding_writes(&self, leader_term: Option<Term>) -> bool {
         let held_term = self.held_term.load(Ordering::Relaxed);
         held_term != NONE && leader_term == Some(Term(held_term - 1))
     }
 
-    fn is_idle(&self) -> bool {
-        self.is_idle.get().is_none_or(|is_idle| is_idle())
+    fn activity(&self) -> Activity {
+        self.activity.get().map_or(Activity::Idle, |activity| activity())
+    }
+
+    fn obstacle(&self) -> MutexGuard<'_, Option<(Term, Obstacle)>> {
+        self.obstacle.lock().expect("the mutex is not poisoned")
     }
 }
 
@@ -96,11 +131,16 @@ impl GroupHandle {
         self.0.transfer.is_holding_writes(self.0.lease.leader_term())
     }
 
-    /// Sets the check that a transfer waits for: `is_idle` returns true if no client is waiting for
-    /// an in-flight write. May be called only once.
-    pub fn set_idle_check(&self, is_idle: impl Fn() -> bool + Send + Sync + 'static) {
-        let result = self.0.transfer.is_idle.set(Box::new(is_idle));
-        assert!(result.is_ok(), "the idle check is set only once");
+    /// Sets the check by which a transfer waits for clients. May be called only once.
+    pub fn set_activity_check(&self, activity: impl Fn() -> Activity + Send + Sync + 'static) {
+        let result = self.0.transfer.activity.set(Box::new(activity));
+        assert!(result.is_ok(), "the activity check is set only once");
+    }
+
+    /// Describes what has last delayed or canceled a transfer in the term that this node leads.
+    pub fn transfer_obstacle(&self) -> Option<String> {
+        let (term, obstacle) = (*self.0.transfer.obstacle())?;
+        (self.leader_term() == Some(term)).then(|| obstacle.to_string())
     }
 
     /// Transfers leadership to `to` and returns once another node is the leader. The caller must
@@ -123,23 +163,25 @@ impl GroupHandle {
             return refuse("a leadership transfer is already in progress".to_owned());
         };
         let timeout = self.0.timing.election_max;
-        let error = || format!("{to:016x} is lagging or unreachable");
-        self.wait_as_leader(
-            timeout * CATCH_UP_ELECTION_TIMEOUTS,
-            term,
-            || self.is_nearly_caught_up(to),
-            error,
-        )
-        .await?;
+        let lag = || {
+            (!self.is_nearly_caught_up(to) && !self.must_resign()).then_some(Obstacle::Lagging(to))
+        };
+        self.wait_as_leader(timeout * CATCH_UP_ELECTION_TIMEOUTS, term, lag).await?;
         if self.0.election_gate.is_disk_full() && !self.confirm_safe_restart().await {
             return refuse(
                 "the disk is full, and the other voters do not form a quorum".to_owned(),
             );
         }
         self.0.transfer.held_term.store(term.0 + 1, Ordering::Relaxed);
-        let is_ready = || self.0.transfer.is_idle() && self.has_whole_log(to);
-        let error = || "timed out waiting for in-flight writes".to_owned();
-        self.wait_as_leader(timeout * HOLD_ELECTION_TIMEOUTS, term, is_ready, error).await?;
+        let in_flight = || match self.0.transfer.activity() {
+            Activity::Idle => (!self.has_whole_log(to)).then_some(Obstacle::Lagging(to)),
+            Activity::Writing => Some(Obstacle::Writes),
+            Activity::RunningScript => Some(Obstacle::Script),
+        };
+        match self.wait_as_leader(timeout * HOLD_ELECTION_TIMEOUTS, term, in_flight).await {
+            Err(GroupError::Refused(_)) if self.must_resign() => {}
+            result => result?,
+        }
         guard.is_irrevocable = true;
         // The lease must end before the followers are released from their promises.
         self.0.lease.revoke();
@@ -149,7 +191,9 @@ impl GroupHandle {
             self.step_down_after(timeout * TAKEOVER_ELECTION_TIMEOUTS, term, to);
         }
         let new_leader = state.wait_for(|current| {
-            current.term > initial.term && current.leader.is_some_and(|leader| leader != self.0.me)
+            // With a hung disk, this node cannot record the new leader.
+            current.term > initial.term
+                && (current.leader.is_some_and(|leader| leader != self.0.me) || self.must_resign())
         });
         match tokio::time::timeout(timeout * TAKEOVER_ELECTION_TIMEOUTS, new_leader).await {
             Ok(Ok(_)) => Ok(()),
@@ -177,11 +221,11 @@ impl GroupHandle {
         }
         let limit = self.0.timing.election_max * CATCH_UP_ELECTION_TIMEOUTS;
         let is_any_ready = || candidates().any(|node| self.is_nearly_caught_up(node));
-        let error = || "all eligible voters are lagging or unreachable".to_owned();
-        self.wait_as_leader(limit, term, is_any_ready, error).await?;
-        let ready = candidates().filter(|node| self.is_nearly_caught_up(*node));
-        let target = ready.max_by_key(|node| self.match_index(*node));
-        let target = target.or_else(|| candidates().next()).expect("a candidate was found above");
+        let lag = || (!is_any_ready() && !self.must_resign()).then_some(Obstacle::AllLagging);
+        self.wait_as_leader(limit, term, lag).await?;
+        let target = candidates()
+            .max_by_key(|node| (self.is_nearly_caught_up(*node), self.match_index(*node)));
+        let Some(target) = target else { return refuse(Obstacle::AllLagging.to_string()) };
         self.transfer_leader(target).await
     }
 
@@ -268,25 +312,35 @@ impl GroupHandle {
         }));
     }
 
-    /// Polls until `condition` holds. Fails after `limit`, or if this node stops leading `term`.
+    /// Only the voters of the shard have confirmed that they can elect another leader.
+    fn must_resign(&self) -> bool {
+        !matches!(self.0.store, LogStore::Meta(_)) && self.0.disk_health.must_resign()
+    }
+
+    /// Polls until there is no `obstacle`. Fails if this node stops leading `term`, or after `limit`,
+    /// not counting the time in which a script or a slow command runs.
     async fn wait_as_leader(
         &self,
         limit: Duration,
         term: Term,
-        condition: impl Fn() -> bool,
-        error: impl Fn() -> String,
+        obstacle: impl Fn() -> Option<Obstacle>,
     ) -> Result<(), GroupError> {
-        let deadline = Instant::now() + limit;
-        while !condition() {
+        let (started_at, mut waited) = (Instant::now(), Duration::ZERO);
+        loop {
             if self.0.lease.leader_term() != Some(term) {
                 return Err(self.not_leader(self.leader()).into());
             }
-            if Instant::now() >= deadline {
-                return refuse(error());
+            let Some(obstacle) = obstacle() else { return Ok(()) };
+            *self.0.transfer.obstacle() = Some((term, obstacle));
+            if waited >= limit || started_at.elapsed() >= limit.max(EXTENDED_WAIT_MAX) {
+                return refuse(obstacle.to_string());
             }
+            let polled_at = Instant::now();
             sleep(POLL_INTERVAL).await;
+            if obstacle != Obstacle::Script || self.must_resign() {
+                waited += polled_at.elapsed().min(self.0.timing.heartbeat);
+            }
         }
-        Ok(())
     }
 
     /// Whether `node` acknowledges heartbeats, lags by at most [`LAG_BYTES_MAX`] and has applied

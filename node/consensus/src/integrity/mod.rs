@@ -266,6 +266,12 @@ impl Integrity {
         std::future::pending().await
     }
 
+    /// Writes and syncs the watermark, to test the disk.
+    pub(crate) async fn rewrite_watermark(&self) -> io::Result<()> {
+        let watermark = self.watermark.clone();
+        self.offload.run(move || watermark.rewrite()).await?
+    }
+
     /// Records the final applied position. The watermark is not written afterwards.
     pub(crate) fn close(&self) {
         self.record_applied();

@@ -24,11 +24,15 @@ pub(crate) use self::memory::MemoryLog;
 pub(crate) use self::meta::MetaLogStore;
 pub(crate) use self::segments::SegmentStore;
 pub(crate) use self::vote::{VoteStore, newer_vote};
+use crate::disk_health::DiskHealth;
 use crate::timeline::EntryTimeline;
 
 /// Bytes read at a time for a follower or for the state machine. At least one entry is read, however
 /// large.
 const READ_BATCH_BYTES: usize = 1 << 20;
+
+/// See [`LogStore::is_backlogged`].
+const BACKLOG_BYTES_MAX: u64 = 8 << 20;
 
 /// A group's log store.
 #[derive(Clone)]
@@ -62,6 +66,19 @@ impl LogStore {
             Self::Meta(_) => EntryTimeline::default(),
             Self::Memory(log) => log.timeline(),
         }
+    }
+
+    /// Whether no further entry should be appended, because too many are not written yet, or are not
+    /// synced while the disk is stalled. A quorum can commit without this node's disk, so nothing
+    /// else limits them.
+    pub(crate) fn is_backlogged(&self, disk: &DiskHealth) -> bool {
+        let Self::Segments(store) = self else { return false };
+        store.with_log(|log| {
+            log.unsynced_bytes() > BACKLOG_BYTES_MAX
+                && (log.unwritten_bytes() > BACKLOG_BYTES_MAX
+                    || disk.must_resign()
+                    || !log.is_fsync_disabled() && disk.is_stalled())
+        })
     }
 
     /// Approximate size of the log after `index`. Always 0 for the metadata store.

@@ -83,6 +83,11 @@ impl Raft for RaftService {
             if request.vote.leader_id.term >= member.raft.metrics().borrow_watched().current_term {
                 member.leader_contact.record(now);
             }
+            if !request.entries.is_empty()
+                && member.integrity.store.is_backlogged(&member.disk_health)
+            {
+                return Err(Status::resource_exhausted("earlier entries are waiting for the disk"));
+            }
             if let Some(commit) = request.leader_commit {
                 let has_applied = |index| member.applied.has_applied(index);
                 member.apply_backlog.observe_commit(LogIndex(commit.index), now, has_applied);
@@ -238,6 +243,19 @@ impl Raft for RaftService {
         let resumer = self.groups.find(Some(request.into_inner()))?.resumer;
         let resumer = resumer.ok_or_else(|| Status::failed_precondition("the log is on disk"))?;
         Ok(Response::new(resumer.report_to_wire()))
+    }
+
+    async fn probe_disk(
+        &self,
+        request: Request<wire::Route>,
+    ) -> Result<Response<wire::ProbeDiskReply>, Status> {
+        let member = self.groups.find(Some(request.into_inner()))?;
+        if !member.election_gate.has_usable_state() || member.fault.watch().borrow().is_some() {
+            return Err(unavailable("this node cannot take part in an election"));
+        }
+        let latency = member.disk_health.answer_probe(&member.integrity).await;
+        let latency = latency.ok_or_else(|| unavailable("the disk is slow"))?;
+        Ok(Response::new(wire::ProbeDiskReply { latency_ms: latency.as_millis() as u64 }))
     }
 
     async fn read_index(
@@ -434,6 +452,7 @@ fn encode_append_reply(
         unix_ms: member.clock.unix_ms(),
         committed_entries,
         has_apply_backlog: !member.election_gate.has_usable_state()
+            || member.disk_health.is_hung()
             || member.apply_backlog.exists(|index| member.applied.has_applied(index)),
     }
 }

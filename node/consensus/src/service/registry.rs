@@ -14,6 +14,7 @@ use super::snapshot_receiver::SnapshotReceiver;
 use crate::apply_backlog::ApplyBacklog;
 use crate::cache_retention::LogCacheRetention;
 use crate::clock::NodeClock;
+use crate::disk_health::DiskHealth;
 use crate::election_gate::ElectionGate;
 use crate::fault::GroupFault;
 use crate::integrity::Integrity;
@@ -57,6 +58,7 @@ pub(crate) struct Member {
     /// Provides the applied index.
     pub(crate) applied: LogCacheRetention,
     pub(crate) fault: GroupFault,
+    pub(crate) disk_health: DiskHealth,
     /// `Some` if the group's log is in memory.
     pub(crate) resumer: Option<Arc<Resumer>>,
     /// Becomes true when the group is unregistered.

@@ -21,9 +21,9 @@ use quoris_bus::{
     Secret, Timing,
 };
 use quoris_consensus::{
-    ArchiveOptions, BufferLoader, Committed, CompactionLimits, GroupEnv, GroupHandle, GroupOptions,
-    LogKind, NodeClock, Outcome, Proposal, RaftState, Registry, RngScope, SnapshotLoader,
-    SnapshotProgress, StallWatchdog, Stamp, StateMachine,
+    ArchiveOptions, BufferLoader, Committed, CompactionLimits, DiskHealth, GroupEnv, GroupHandle,
+    GroupOptions, LogKind, NodeClock, Outcome, Proposal, RaftState, Registry, RngScope,
+    SnapshotLoader, SnapshotProgress, StallWatchdog, Stamp, StateMachine,
 };
 use quoris_env::{
     Clock, Durability, Offload, ReplicationLimits, Tcp, Transport, spawn_thread, sync_inline,
@@ -372,7 +372,7 @@ impl NodeConfig {
         let peers =
             Peers::new(self.id, transport.clone(), address_book, tls, self.setup.timing, self.id);
         let watchdog = self.setup.has_watchdog.then(|| {
-            let watchdog = StallWatchdog::new(Duration::from_secs(5));
+            let watchdog = StallWatchdog::new(Duration::from_secs(5), DiskHealth::default());
             tokio::spawn(watchdog.clone().run(peers.clone(), Arc::new(spawn_thread)));
             watchdog
         });
@@ -389,6 +389,7 @@ impl NodeConfig {
         };
         let uses_real_disk = self.setup.uses_real_disk;
         GroupEnv {
+            disk_health: DiskHealth::default(),
             meta,
             disk,
             syncers: if uses_real_disk { Arc::new(sync_on_threads) } else { Arc::new(sync_inline) },

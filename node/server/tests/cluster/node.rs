@@ -169,6 +169,7 @@ async fn run_node(
         syncers: Arc::new(sync_inline),
         offload: Offload::Inline,
         engine_version: quoris_shard::ENGINE_VERSION,
+        disk_monitor: quoris_env::DiskMonitor::default(),
         watchdog_spawner: None,
         limits: quoris_env::SizeLimits::default(),
     };

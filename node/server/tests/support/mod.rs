@@ -61,6 +61,7 @@ pub fn test_env_on(memory: &MemoryDisk) -> Env<Tcp> {
         syncers: Arc::new(sync_inline),
         offload: Offload::Inline,
         engine_version: quoris_shard::ENGINE_VERSION,
+        disk_monitor: quoris_env::DiskMonitor::default(),
         watchdog_spawner: None,
         limits: quoris_env::SizeLimits::default(),
     }

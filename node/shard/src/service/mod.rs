@@ -30,7 +30,7 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
 use quoris_bus::{FatalRequests, ForwardedId};
-use quoris_consensus::OutcomeCallback;
+use quoris_consensus::{Activity, OutcomeCallback};
 use quoris_engine::acl::CommandCatalog;
 use quoris_engine::scripting::ScriptHooks;
 use quoris_engine::sessions::RequestMarker;
@@ -145,8 +145,11 @@ impl<F: Frontend> Service<F> {
         tasks.spawn_local(Rc::clone(self).time_out_proposals());
         tasks.spawn_local(Rc::clone(self).watch_leadership());
         let service = SendWrapper::new(Rc::downgrade(self));
-        let is_idle = move || service.upgrade().is_none_or(|service| service.is_idle());
-        self.group.get().set_idle_check(is_idle);
+        self.group.get().set_activity_check(move || match service.upgrade() {
+            Some(service) if service.scripts.is_running() => Activity::RunningScript,
+            Some(service) if !service.is_idle() => Activity::Writing,
+            _ => Activity::Idle,
+        });
     }
 
     #[inline]

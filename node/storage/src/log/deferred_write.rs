@@ -34,7 +34,7 @@ pub(crate) struct DeferredWrite {
     pub position: FramePosition,
     /// The bytes before the payload, without the checksum.
     header: [u8; record::OVERHEAD_BYTES],
-    payload: Bytes,
+    pub payload: Bytes,
 }
 
 impl DeferredWrite {

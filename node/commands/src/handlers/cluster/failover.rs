@@ -12,7 +12,7 @@
 use std::io::ErrorKind;
 use std::rc::Rc;
 
-use quoris_cluster::Cluster;
+use quoris_cluster::{Cluster, Unfit};
 use quoris_engine::spec::{one_of, token};
 use quoris_engine::{Args, CommandError, Result, error};
 use quoris_gateway::Outcome;
@@ -57,14 +57,14 @@ fn failover(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<O
     if cluster.groups.is_leader() {
         return Err(NOT_A_REPLICA);
     }
-    if cluster.drain.is_drained() {
-        return Err(DRAINED);
-    }
-    if cx.server.shard.is_recovering() {
-        return Err(RECOVERING);
-    }
-    if cx.server.shard.try_group().is_some_and(|group| group.is_disk_full()) {
-        return Err(DISK_FULL);
+    match cluster.groups.shard_group().map(|group| cluster.fitness.as_leader(&group)) {
+        None | Some(Ok(())) => {}
+        Some(Err(Unfit::Drained)) => return Err(DRAINED),
+        Some(Err(Unfit::LostState)) => return Err(RECOVERING),
+        Some(Err(Unfit::DiskFull)) => return Err(DISK_FULL),
+        Some(Err(reason)) => {
+            return Err(CommandError::text(format!("ERR This node {reason} and cannot lead")));
+        }
     }
     let leader = cluster.leaders.leader();
     if leader.is_none() && !is_forced {

@@ -49,7 +49,7 @@ fn publish_message(
     args: Args<'_>,
     reply: &mut Writer<'_>,
 ) -> Result<Outcome> {
-    if cx.session.is_standalone() {
+    if cx.session.is_standalone() || cx.gateway.cluster.membership.is_removed() {
         // The messages of a node outside the cluster reach none of its subscribers.
         cx.gateway.check_membership()?;
     }

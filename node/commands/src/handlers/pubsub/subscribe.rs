@@ -77,7 +77,7 @@ fn subscribe(
     if kind == Kind::Shard && cx.session.in_exec.get() {
         return Err(node_error::SSUBSCRIBE_DENIED);
     }
-    if cx.session.is_standalone() {
+    if cx.session.is_standalone() || cx.gateway.cluster.membership.is_removed() {
         // A node outside the cluster receives none of its messages.
         cx.gateway.check_membership()?;
     }
