@@ -16,10 +16,13 @@ use crate::{
     error::{CliError, CliResult},
     output::print_line,
     progress::Progress,
-    view::{Shard, format_slots},
+    view::{Member, Shard, format_slots},
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The leader cancels a transfer that would hold writes for too long, so the request is repeated.
+const REQUEST_INTERVAL: Duration = Duration::from_secs(2);
 
 pub async fn run(args: &Failover) -> CliResult {
     let password = args.auth.password.as_deref();
@@ -62,9 +65,7 @@ pub async fn run(args: &Failover) -> CliResult {
     )?;
     let mut progress = Progress::new(args.output.json);
     progress.step(format!("transferring leadership of slots {slots} to {}", args.node));
-    let mut node = Connection::open(&target, password).await?;
-    node.call_with_timeout(&["CLUSTER", "FAILOVER"], args.timeout).await?;
-    wait_until_leader(&target, args).await?;
+    promote(&target, shard.leader().map(Member::endpoint), args).await?;
     progress.finish();
     if args.output.json {
         print_line(
@@ -76,23 +77,61 @@ pub async fn run(args: &Failover) -> CliResult {
     Ok(())
 }
 
-/// Waits until the node's health probe commits an entry, which only a leader can do.
-async fn wait_until_leader(target: &Endpoint, args: &Failover) -> CliResult {
-    let deadline = Instant::now() + args.timeout;
+/// Requests the transfer until the node's health probe commits an entry, which only a leader can do.
+async fn promote(target: &Endpoint, leader: Option<Endpoint>, args: &Failover) -> CliResult {
+    let (password, started_at) = (args.auth.password.as_deref(), Instant::now());
+    let mut request = match request_transfer(target, args).await {
+        Err(error) if !may_be_busy(&error) => return Err(error),
+        result => result,
+    };
+    let mut requested_at = started_at;
     loop {
-        let report = fetch_report(target, args.auth.password.as_deref()).await?;
-        if report.health.is_ok_and(|health| health.shard.probe.is_some()) {
-            return Ok(());
+        match fetch_report(target, password).await.map(|report| report.health) {
+            Ok(Ok(health)) if health.shard.probe.is_some() => return Ok(()),
+            Ok(_) => {}
+            Err(error) => request = Err(error),
         }
-        if Instant::now() >= deadline {
-            return Err(CliError::unfinished(format!(
-                "{} is not the leader of its shard after {} s; see `cluster-cli status {}`",
-                args.node,
-                args.timeout.as_secs(),
-                args.node
-            )));
+        if started_at.elapsed() >= args.timeout {
+            break;
+        }
+        if requested_at.elapsed() >= REQUEST_INTERVAL {
+            (request, requested_at) = (request_transfer(target, args).await, Instant::now());
         }
         sleep(POLL_INTERVAL).await;
+    }
+    let reason = match (request, leader) {
+        (Err(error), _) => Some(error.to_string()),
+        (Ok(()), Some(leader)) => transfer_obstacle(&leader, password).await,
+        (Ok(()), None) => None,
+    };
+    Err(CliError::unfinished(format!(
+        "{} is not the leader of its shard after {} s: {}; the transfer may still complete, see \
+         `cluster-cli status {}`",
+        args.node,
+        args.timeout.as_secs(),
+        reason.as_deref().unwrap_or("it has not won an election"),
+        args.node
+    )))
+}
+
+async fn request_transfer(target: &Endpoint, args: &Failover) -> CliResult {
+    let mut node = Connection::open(target, args.auth.password.as_deref()).await?;
+    node.call_with_timeout(&["CLUSTER", "FAILOVER"], args.timeout).await.map(drop)
+}
+
+/// A follower cannot tell a leader that runs a slow command from one that is down.
+fn may_be_busy(error: &CliError) -> bool {
+    error.is_from_busy_node() || error.to_string().contains("Master is down or failed")
+}
+
+/// Asks the leader why it has not transferred its leadership.
+async fn transfer_obstacle(leader: &Endpoint, password: Option<&str>) -> Option<String> {
+    match fetch_report(leader, password).await.map(|report| report.health) {
+        Ok(Ok(health)) => {
+            Some(format!("{leader} reports that {}", health.shard.transfer_obstacle?))
+        }
+        Ok(Err(error)) => Some(error),
+        Err(error) => Some(error.to_string()),
     }
 }
 
