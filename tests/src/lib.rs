@@ -18,6 +18,7 @@ pub mod client;
 pub mod clock;
 pub mod cluster;
 pub mod collector;
+pub mod gray_faults;
 pub mod http;
 pub mod migration;
 pub mod node;

@@ -149,3 +149,26 @@ fn failover_accepts_a_follower_that_is_still_recorded_as_the_leader() {
     let output = cli(&["failover", "--dry-run", &former_leader.to_string()]).success();
     assert!(output.contains("would transfer leadership"), "{output}");
 }
+
+#[test]
+fn failover_waits_for_a_script_and_names_it_after_a_timeout() {
+    let arguments = ["--busy-reply-threshold", "100", "--script-time-limit", "0"];
+    let cluster = Cluster::start(1, 3, &arguments);
+    let leader = cluster.nodes[cluster.leader_of("key")].address();
+    let target = cluster.nodes[cluster.followers_of("key")[0]].address().to_string();
+    let script = thread::spawn(move || {
+        let mut client = RespConnection::connect(leader).expect("failed to connect");
+        text(&client.call(&["EVAL", "while true do end", "1", "key"]).expect("the server replies"))
+    });
+    wait::until("the script runs", || {
+        query_text(leader, "GET key").starts_with("BUSY").then_some(())
+    });
+    thread::scope(|scope| {
+        let patient = scope.spawn(|| cli(&["failover", "--yes", "--timeout", "30", &target]));
+        let impatient = cli(&["failover", "--yes", "--timeout", "2", &target]);
+        assert_eq!(query_text(leader, "SCRIPT KILL"), "OK");
+        patient.join().expect("the thread does not panic").success();
+        assert!(impatient.stderr.contains("script"), "{impatient:#?}");
+    });
+    assert!(script.join().expect("the thread does not panic").contains("SCRIPT KILL"));
+}

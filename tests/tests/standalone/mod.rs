@@ -9,6 +9,7 @@ mod copies;
 mod directives;
 mod exactly_once;
 mod frameworks;
+mod gray_failures;
 mod hotkeys;
 mod jobs;
 mod memory;
