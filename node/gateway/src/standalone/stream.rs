@@ -147,7 +147,7 @@ async fn run_stream(
     }
     session.confirmed_epoch = session.epoch;
     let (epoch, is_local) = (session.epoch, leader == gateway.cluster.view.raft_id());
-    gateway.forwarder.add_stream(OutboundStream { shard, epoch, is_local, outbox });
+    gateway.forwarder.add_stream(OutboundStream { shard, epoch, is_local, outbox: outbox.clone() });
     if shard != gateway.forwarder.own_shard {
         on_feed_opened(gateway, session, opened.has_feed_gap);
     }
