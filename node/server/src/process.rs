@@ -18,6 +18,10 @@ use crate::purge;
 /// The page size in which jemalloc reports active memory.
 pub(crate) const PAGE_BYTES: u64 = 4096;
 
+/// sled allocates about this much that it never touches: once per process, and once per node.
+const UNTOUCHED_PROCESS_BYTES: u64 = 22 << 20;
+const UNTOUCHED_NODE_BYTES: u64 = 8 << 20;
+
 /// A node's view of a Linux process that uses jemalloc.
 #[derive(Clone, Debug)]
 pub struct SystemProcess {
@@ -118,10 +122,14 @@ impl Process for SystemProcess {
         use tikv_jemalloc_ctl::{epoch, stats};
         let _ = epoch::advance();
         let bytes = |read: Result<usize, _>| read.map_or(0, |bytes: usize| bytes as u64);
-        let active = bytes(stats::active::read());
+        // Untouched pages take no physical memory. Only those of sled are sure to stay untouched.
+        let untouched = bytes(stats::resident::read())
+            .saturating_sub(read_kilobytes("/proc/self/status", "RssAnon:") * 1024)
+            .min(UNTOUCHED_PROCESS_BYTES + UNTOUCHED_NODE_BYTES * self.nodes as u64);
+        let active = bytes(stats::active::read()).saturating_sub(untouched);
         // Freed memory stays mapped for a while. It is fragmented, so only half counts.
-        let reusable =
-            (bytes(stats::mapped::read()) + bytes(stats::retained::read())).saturating_sub(active);
+        let reusable = (bytes(stats::mapped::read()) + bytes(stats::retained::read()))
+            .saturating_sub(active + untouched);
         let capacity_under = |resource, field| {
             let limit = getrlimit(resource).current?;
             let mapped = read_kilobytes("/proc/self/status", field) * 1024;
@@ -142,7 +150,8 @@ impl Process for SystemProcess {
         quoris_shard::ProcessMemory {
             capacity_bytes: capacity.map_or(u64::MAX, |capacity| capacity / self.nodes as u64),
             used_bytes: active / self.nodes as u64,
-            allocated_bytes: bytes(stats::allocated::read()) / self.nodes as u64,
+            allocated_bytes: bytes(stats::allocated::read()).saturating_sub(untouched)
+                / self.nodes as u64,
         }
     }
 

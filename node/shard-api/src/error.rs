@@ -11,5 +11,6 @@ pub const SCRIPT_ABORTED: CommandError =
     CommandError::fixed("TRYAGAIN The script was aborted because the leader is changing");
 
 /// A script ran out of memory after a write. It has left no writes, nor has its transaction.
-pub const SCRIPT_OUT_OF_MEMORY: CommandError =
-    CommandError::fixed("OOM The writes of the script do not fit into memory and were rolled back");
+pub const SCRIPT_OUT_OF_MEMORY: CommandError = CommandError::fixed(
+    "OOM command not allowed when used memory > 'maxmemory'. The script was rolled back",
+);

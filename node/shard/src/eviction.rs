@@ -43,6 +43,9 @@ const SLACK_DIVISOR: u64 = 1024;
 /// converts a compact collection allocates a few times as much.
 const COMMAND_BYTES: usize = 1 << 10;
 
+/// An empty shard counts as this many bytes, so that `maxmemory 1` rejects writes as in Redis.
+const USED_BYTES_MIN: u64 = 2;
+
 /// Keys examined by one background step.
 const STEP_KEYS: usize = 10_000;
 /// Additional keys examined for each command of the batch that triggers the eviction.
@@ -263,7 +266,10 @@ impl Eviction {
 
     /// The size of the data once the proposed evictions have been applied.
     pub(crate) fn used_bytes(&self) -> u64 {
-        self.accountant.data_bytes().saturating_sub(self.in_flight.borrow().iter().sum())
+        self.accountant
+            .data_bytes()
+            .saturating_sub(self.in_flight.borrow().iter().sum())
+            .max(USED_BYTES_MIN)
     }
 
     /// Proposes the out-of-memory setting if it differs from the replicated one or `force` is set.

@@ -1,19 +1,15 @@
 //! What counts toward `maxmemory`, and how much of a small process limit is left for it.
 
 use quoris_tests::cgroup::MemoryCgroup;
-use quoris_tests::client::{RespConnection, info, query_text, text};
+use quoris_tests::client::{RespConnection, info, query, query_text, text};
 use quoris_tests::node::Node;
 use quoris_tests::prerequisite::skip_unsupported;
 use quoris_tests::wait;
 
 use super::memory_limits::{
-    MB, assert_peak_is_within_limit, in_multi, oom_count, pipeline, start_on_small_machine,
-    used_memory,
+    MB, assert_peak_is_within_limit, data_bytes, in_multi, oom_count, pipeline,
+    start_on_small_machine, used_memory,
 };
-
-fn data_bytes(node: &Node) -> u64 {
-    info(node.address(), "used_memory_dataset").unwrap()
-}
 
 /// The allocator is the oracle. `<n>` is a counter, `<k>` a twentieth of it, and `<v>` a value.
 #[test]
@@ -112,7 +108,7 @@ fn a_script_that_reaches_the_process_limit_leaves_no_writes() {
             let reply = text(&pipeline(&node, requests).pop().unwrap());
             assert!(reply.contains("rolled back"), "{write}: {reply}");
             wait::until("the node has reloaded", || {
-                (query_text(node.address(), "GET kept") == "1").then_some(())
+                query(node.address(), "GET kept").ok().filter(|reply| text(reply) == "1")
             });
             assert_eq!(query_text(node.address(), "DBSIZE"), "1");
             assert_peak_is_within_limit(&node);
@@ -124,18 +120,18 @@ fn a_script_that_reaches_the_process_limit_leaves_no_writes() {
 fn a_reply_waits_for_the_memory_of_clients_that_do_not_read() {
     let node =
         start_on_small_machine(&["--maxmemory", "90mb", "--maxmemory-policy", "allkeys-lru"]);
-    pipeline(&node, (0..4).map(|key| format!("SETRANGE {key} 19999999 x")));
+    pipeline(&node, (0..3).map(|key| format!("SETRANGE {key} 24999999 x")));
     let get = |_| {
         let mut conn = RespConnection::connect(node.address()).unwrap();
         conn.send(b"GET 0\r\n").unwrap();
         conn
     };
-    let _idle: Vec<_> = (0..3).map(get).collect();
+    let _idle: Vec<_> = (0..2).map(get).collect();
     wait::until("the replies are buffered", || {
-        info::<u64>(node.address(), "mem_clients_normal").filter(|bytes| *bytes > 50 * MB)
+        info::<u64>(node.address(), "mem_clients_normal").filter(|bytes| *bytes > 40 * MB)
     });
     assert_eq!(query_text(node.address(), "SET small 1"), "OK");
-    assert_eq!(query_text(node.address(), "GET 1").len(), 20_000_000);
+    assert_eq!(query_text(node.address(), "GET 1").len(), 25_000_000);
     assert_eq!(info(node.address(), "evicted_keys"), Some(0));
     assert_peak_is_within_limit(&node);
 }

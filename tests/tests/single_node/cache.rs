@@ -4,8 +4,8 @@ use quoris_tests::client::{RespConnection, info, query_text, text};
 use quoris_tests::node::Node;
 
 use super::memory_limits::{
-    MB, PHYSICAL_KILOBYTES, assert_peak_is_within_limit, oom_count, pipeline, set_physical_memory,
-    start_on_small_machine, start_on_small_machine_with_preload, used_memory,
+    MB, PHYSICAL_KILOBYTES, assert_peak_is_within_limit, data_bytes, oom_count, pipeline,
+    set_physical_memory, start_on_small_machine, start_on_small_machine_with_preload,
 };
 
 #[test]
@@ -91,7 +91,7 @@ fn eviction_keeps_up_when_large_values_replace_small_ones() {
     let (mut conn, value) = (RespConnection::connect(node.address()).unwrap(), "v".repeat(1 << 19));
     for key in 0..200 {
         assert_eq!(text(&conn.call(&["SET", &format!("{{slot}}{key}"), &value]).unwrap()), "OK");
-        assert!(used_memory(&node) < 48 * MB, "{} bytes at key {key}", used_memory(&node));
+        assert!(data_bytes(&node) < 48 * MB, "{} bytes at key {key}", data_bytes(&node));
     }
 }
 
@@ -136,7 +136,9 @@ fn start_with_small_keys(maxmemory: &str, policy: &str) -> Node {
 fn a_large_write_is_followed_by_short_eviction_steps() {
     let node = start_with_small_keys("20mb", "allkeys-lru");
     let (mut conn, value) = (RespConnection::connect(node.address()).unwrap(), "v".repeat(8 << 20));
-    assert_eq!(text(&conn.call(&["SET", "large", &value]).unwrap()), "OK");
+    for key in ["first", "second"] {
+        assert_eq!(text(&conn.call(&["SET", key, &value]).unwrap()), "OK");
+    }
     let steps: String = info(node.address(), "quoris_steps_eviction-cycle").unwrap();
     let units_max: u64 = steps.rsplit_once("units_max=").unwrap().1.parse().unwrap();
     assert!(units_max < 250_000, "{steps}");

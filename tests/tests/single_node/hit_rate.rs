@@ -15,6 +15,16 @@ const COLD_KEYS: usize = 8000;
 const VALUE_BYTES: usize = 1900;
 const CACHE_BYTES: u64 = 8 << 20;
 
+/// Writes to the hot keys that exist. Unlike a read, that counts as a use under every policy.
+fn use_hot_keys(conn: &mut RespConnection) {
+    for (db, prefix) in HOT_GROUPS {
+        let writes: String =
+            (0..HOT_KEYS).map(|n| format!("SET {prefix}{n} v XX KEEPTTL\r\n")).collect();
+        conn.send(format!("SELECT {db}\r\n{writes}").as_bytes()).unwrap();
+        (0..=HOT_KEYS).for_each(|_| assert_eq!(conn.reply().unwrap().as_error(), None));
+    }
+}
+
 /// Returns the fraction of the hot keys that survive. `RESTORE` sets the idle times, frequencies and
 /// TTLs, so the result does not depend on the speed of the server.
 fn hit_rate(address: SocketAddr, policy: &str, baseline_bytes: u64) -> f64 {
@@ -23,7 +33,7 @@ fn hit_rate(address: SocketAddr, policy: &str, baseline_bytes: u64) -> f64 {
     let dump = conn.call(&["DUMP", "template"]).unwrap();
     let limit = format!("CONFIG SET maxmemory {}", baseline_bytes + CACHE_BYTES);
     assert_eq!(query_text(address, &limit), "OK");
-    let mut store = |db: u16, prefix: &str, count: usize, is_hot: bool| {
+    let store = |conn: &mut RespConnection, db: u16, prefix: &str, count: usize, is_hot: bool| {
         let (ttl, idle, frequency) =
             if is_hot { ("90000000", "0", "100") } else { ("9000000", "9000", "5") };
         let access = if policy.ends_with("lfu") { ["FREQ", frequency] } else { ["IDLETIME", idle] };
@@ -37,9 +47,13 @@ fn hit_rate(address: SocketAddr, policy: &str, baseline_bytes: u64) -> f64 {
         conn.send(&requests).unwrap();
         (0..=count).for_each(|_| assert_eq!(conn.reply().unwrap().as_error(), None));
     };
-    HOT_GROUPS.iter().for_each(|(db, prefix)| store(*db, prefix, HOT_KEYS, true));
-    (0..COLD_KEYS / 50)
-        .for_each(|batch| store(1 + batch as u16 % 2, &format!("cold:{batch}:"), 50, false));
+    HOT_GROUPS.iter().for_each(|(db, prefix)| store(&mut conn, *db, prefix, HOT_KEYS, true));
+    for batch in 0..COLD_KEYS / 50 {
+        if batch % 20 == 0 {
+            use_hot_keys(&mut conn);
+        }
+        store(&mut conn, 1 + batch as u16 % 2, &format!("cold:{batch}:"), 50, false);
+    }
     assert!(info::<usize>(address, "evicted_keys").unwrap() > COLD_KEYS / 3);
     let hits = HOT_GROUPS.map(|(db, prefix)| {
         conn.call(&["SELECT", &db.to_string()]).unwrap();

@@ -38,6 +38,10 @@ pub fn oom_count(replies: &[Reply]) -> usize {
     replies.iter().filter(|reply| text(reply).contains(OOM)).count()
 }
 
+pub fn data_bytes(node: &Node) -> u64 {
+    info(node.address(), "used_memory_dataset").unwrap()
+}
+
 pub fn used_memory(node: &Node) -> u64 {
     info(node.address(), "used_memory").unwrap()
 }
@@ -166,7 +170,7 @@ fn replicas_with_different_maxmemory_stay_consistent() {
     let lines = ["SETRANGE {k} 10000000 x".to_owned()].into_iter().chain(copies);
     pipeline(&cluster.nodes[leader], in_multi(lines));
     let keys = query_text(cluster.nodes[leader].address(), "DBSIZE");
-    assert!((2..9).contains(&keys.parse::<u32>().unwrap()), "{keys}");
+    assert_eq!(keys, "31", "an admitted transaction completes");
     cluster.nodes[followers[1]].kill();
     cluster.nodes[followers[1]].restart();
     for follower in followers {
