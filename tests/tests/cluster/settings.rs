@@ -126,11 +126,11 @@ fn cli_config_set_is_all_or_nothing() {
 #[test]
 fn create_and_check_report_unsafe_and_differing_settings() {
     let start = |limit| Node::start(&["--cluster-node-timeout", "2000", "--maxmemory", limit]);
-    let nodes = ["1gb", "1gb", "1gb", "2gb"].map(start);
+    let nodes = ["1gb", "1gb", "1gb", "2gb", "1gb", "1gb"].map(start);
     let addresses = nodes.each_ref().map(|node| node.address().to_string());
     let addresses = addresses.each_ref().map(String::as_str);
-    let created = cli(&[&["create", "--yes", "--replicas", "1"][..], &addresses].concat());
-    assert!(created.stderr.contains("cluster-require-join is not set on 4 nodes"), "{created:?}");
+    let created = cli(&[&["create", "--yes", "--replicas", "2"][..], &addresses].concat());
+    assert!(created.stderr.contains("cluster-require-join is not set on 6 nodes"), "{created:?}");
     created.success();
     let wait_for_finding = |code, finding: &str| {
         wait::until(finding, || {
@@ -138,7 +138,7 @@ fn create_and_check_report_unsafe_and_differing_settings() {
             (report.code == Some(code) && report.stdout.contains(finding)).then_some(())
         });
     };
-    wait_for_finding(6, "degraded: replicas differ in maxmemory: '1073741824' on 3 nodes");
+    wait_for_finding(6, "degraded: replicas differ in maxmemory: '1073741824' on 5 nodes");
     query(nodes[3].address(), "CONFIG SET maxmemory 1gb").expect("the server replies");
     wait_for_finding(0, "advice: cluster-require-join is not set");
     let set = |node: &Node| query(node.address(), "CONFIG SET proto-max-bulk-len 2mb");

@@ -9,9 +9,6 @@ use quoris_cluster::Cluster;
 use quoris_shard_api::CommandInfo;
 use tokio::time::{Instant, timeout};
 
-/// How long a confirmation covers later requests. An ACL change waits at least twice as long for a
-/// live node before it is acknowledged.
-const VALIDITY: Duration = Duration::from_millis(500);
 /// Below the time that `cluster-cli` waits for a reply.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 /// For this long after a failed attempt, requests that may run unconfirmed do not wait for another.
@@ -30,7 +27,7 @@ pub(crate) struct Confirmation {
 impl Confirmation {
     /// Whether the users are current for a request that had arrived by `received_at`.
     pub(crate) fn covers(&self, received_at: Instant) -> bool {
-        self.confirmed_at.get().is_some_and(|at| received_at <= at + VALIDITY)
+        self.confirmed_at.get().is_some_and(|at| received_at <= at)
     }
 
     pub(crate) fn has_failed_recently(&self) -> bool {
