@@ -84,11 +84,19 @@ fn redis_cli_rdb_download_loads_in_redis() {
     let dir = tempfile::TempDir::new().expect("failed to create a temp directory");
     let file = dir.path().join("dump.rdb");
     let path = file.to_str().expect("the path is UTF-8");
-    run("redis-cli", &["-p", &port, "--rdb", path], "").success();
-    assert!(fs::metadata(&file).expect("the RDB file exists").len() > 100);
     let dir = dir.path().to_str().expect("the path is UTF-8");
-    let redis = Redis::start(&["--dir", dir]);
-    assert_eq!(dump_keyspace(redis.address()), dump_keyspace(node.address()));
+    let assert_loads = |start: fn(&[&str]) -> Redis| {
+        run("redis-cli", &["-p", &port, "--rdb", path], "").success();
+        assert!(fs::metadata(&file).expect("the RDB file exists").len() > 100);
+        let redis = start(&["--dir", dir]);
+        assert_eq!(dump_keyspace(redis.address()), dump_keyspace(node.address()));
+    };
+    assert_loads(Redis::start_newest);
+    // Redis 7.0 has no field TTLs.
+    for command in ["DEL hash", "HSET hash field value"] {
+        query(node.address(), command).expect("the server replies");
+    }
+    assert_loads(Redis::start);
 }
 
 #[test]
