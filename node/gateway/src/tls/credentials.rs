@@ -210,6 +210,11 @@ impl Credentials {
                 let certificate = self.certificate.path.display();
                 self.key.invalid(format!("the key does not match the certificate in {certificate}"))
             }
+            Error::InvalidCertificate(rustls::CertificateError::Other(error))
+                if error.0.downcast_ref() == Some(&webpki::Error::UnsupportedCertVersion) =>
+            {
+                self.certificate.invalid("X.509 version 1 is not supported: reissue the certificate with an extension such as subjectAltName")
+            }
             Error::InvalidCertificate(_) => self.certificate.invalid(error.to_string()),
             _ => self.key.invalid(error.to_string()),
         }
