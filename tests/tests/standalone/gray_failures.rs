@@ -10,10 +10,12 @@ use quoris_tests::cluster::Cluster;
 use quoris_tests::gray_faults::GrayFault;
 use quoris_tests::node::Node;
 use quoris_tests::ports::free_port;
+use quoris_tests::subprocess::cli;
 use quoris_tests::{http, wait};
 
 use super::Client;
 use super::outages::{StopGuard, repeat};
+use super::sentinel::{master_of, start_sentinels};
 
 /// One shard of three gateways.
 struct Gateways {
@@ -154,6 +156,36 @@ fn gateway_that_cannot_reach_a_leader_closes_its_clients() {
     let mut client = Client::connect(cluster.nodes[0].standalone_address());
     cluster.nodes[1..].iter_mut().for_each(Node::kill);
     client.assert_closed();
+}
+
+#[test]
+fn removed_sentinel_master_answers_what_it_has_executed_and_closes_its_clients() {
+    let (cluster, sentinels) = start_sentinels(&[]);
+    let master = master_of(&cluster, sentinels[0]);
+    let (node, other) = (&cluster.nodes[master], &cluster.nodes[(master + 1) % 3]);
+    let [mut writer, idle, mut blocked] = [node.standalone_address(); 3].map(Client::connect);
+    let mut subscribers = [node.address(), sentinels[master]].map(Client::connect);
+    subscribers.iter_mut().for_each(|subscriber| drop(subscriber.call("SUBSCRIBE news")));
+    blocked.send("BLPOP queue 0");
+    let mut acknowledged = writer.call("INCR counter");
+    let writer = thread::spawn(move || {
+        while let Some(count) =
+            writer.0.call(&["INCR", "counter"]).ok().and_then(|it| it.as_integer())
+        {
+            acknowledged = count.to_string();
+        }
+        acknowledged
+    });
+    let (name, seed) = (node.address().to_string(), other.address().to_string());
+    cli(&["drain", "--yes", &name]).success();
+    cli(&["remove-node", &name, "--yes", "--node", &seed]).success();
+    [idle, blocked].iter_mut().chain(&mut subscribers).for_each(Client::assert_closed);
+    for address in [node.address(), node.standalone_address(), sentinels[master]] {
+        assert!(query_text(address, "SUBSCRIBE news").starts_with("CLUSTERDOWN"));
+    }
+    let expected = format!("{}; 1; 1", writer.join().expect("the writer does not panic"));
+    let mut client = Client::connect(other.standalone_address());
+    assert_eq!(client.call("GET counter; LPUSH queue job; LLEN queue"), expected);
 }
 
 #[test]

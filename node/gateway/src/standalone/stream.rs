@@ -115,7 +115,11 @@ async fn maintain_stream(gateway: Rc<Gateway>, shard: ShardId) {
 fn leader(gateway: &Gateway, shard: ShardId) -> Option<RaftId> {
     let leaders = &gateway.cluster.leaders;
     let is_own = shard == gateway.forwarder.own_shard;
-    if is_own { leaders.leader() } else { leaders.leader_of(shard) }.map(|it| it.raft_id())
+    // A removed node has no shard, but must still settle the requests of its clients.
+    let is_settling = gateway.cluster.membership.is_removed()
+        && gateway.clients.list().iter().any(|session| session.is_standalone());
+    if is_own && !is_settling { leaders.leader() } else { leaders.leader_of(shard) }
+        .map(|it| it.raft_id())
 }
 
 /// Completes when the shard's leader is no longer `known`.
