@@ -39,6 +39,8 @@ pub struct Harness {
     pub is_recovering: Rc<Cell<bool>>,
     /// The IDs of the shards that have lost all nodes since the last step.
     pub lost_shards: Vec<String>,
+    /// The simulated time until which nodes may remember that a disk was slow.
+    pub disks_suspected_until: Duration,
     /// Sends tasks to the host on which all clients run.
     client_tasks: mpsc::UnboundedSender<ClientTask>,
     /// The number of admin tasks still running.
@@ -71,6 +73,7 @@ impl Harness {
             has_corrupted_state: false,
             is_recovering: Rc::default(),
             lost_shards: Vec::new(),
+            disks_suspected_until: Duration::ZERO,
             client_tasks,
             tasks_running: Rc::default(),
         }

@@ -13,7 +13,9 @@ use std::time::Duration;
 use quoris_bus::Multiplexer;
 use quoris_commands::Server;
 use quoris_env::event_log::NoopEventLog;
-use quoris_env::{Clock, Durability, Entropy, Env, Exit, Offload, SyncerFactory, ThreadSpawner};
+use quoris_env::{
+    Clock, DiskMonitor, Durability, Entropy, Env, Exit, Offload, SyncerFactory, ThreadSpawner,
+};
 use quoris_server::{Node, ProcessState};
 use quoris_storage::{Compaction, DataDir, Disk, MemoryDisk, PendingSync, Syncer, open_meta};
 use tokio::sync::{Notify, mpsc};
@@ -32,6 +34,8 @@ use crate::transport::SimulatedTcp;
 pub const START_TIME_MS: u64 = 1_700_000_000_000;
 /// The exit reason of a node that a poison command has crashed.
 pub const ABORTED: &str = "aborted";
+/// The injected latency of a disk that completes nothing until the latency changes.
+pub const HUNG: Duration = Duration::from_millis(u64::MAX);
 /// The maximum fsync latency of a healthy disk.
 const SYNC_LATENCY_MAX_MS: u64 = 3;
 
@@ -41,6 +45,8 @@ pub struct Machine {
     /// The turmoil host name.
     pub name: String,
     pub ip: String,
+    /// Whether the node announces `name` instead of `ip`.
+    pub announces_name: bool,
     pub transport: SimulatedTcp,
     pub disk: MemoryDisk,
     /// The network volume of all machines.
@@ -112,7 +118,8 @@ impl Machine {
         let multiplexer = has_multiplexer.then(|| Multiplexer::start(&task_spawner()));
         let mut process = ProcessState::new(multiplexer.transpose()?);
         loop {
-            let config = self.settings.borrow().to_config(&self.ip);
+            let host = if self.announces_name { &self.name } else { &self.ip };
+            let config = self.settings.borrow().to_config(host);
             self.start_count.update(|count| count + 1);
             // A crash can leave the previous server in a reference cycle.
             self.memory.server.take();
@@ -138,15 +145,17 @@ impl Machine {
     fn open_env(&self, mut rng: Random) -> Result<Env<SimulatedTcp>, Box<dyn Error>> {
         let disk: Arc<dyn Disk> =
             Arc::new(Mounts { local: self.disk.mount(), shared: self.shared_disk.clone() });
-        let syncers = delayed_syncers(&self.sync_latency_ms, rng.next_u64());
+        let disk_monitor = DiskMonitor::default();
+        let syncers = delayed_syncers(&self.sync_latency_ms, disk_monitor.clone(), rng.next_u64());
         let entropy = SeededEntropy(RefCell::new(rng));
         let data = DataDir::open(&disk, Path::new(DATA_DIR), entropy.next_id())?;
         data.replace_id_if_emptied(&*disk, entropy.next_id())?;
+        let disk = disk_monitor.attach(disk, &data);
         let meta = open_meta(&disk, &data, Compaction::Inline)?;
         Ok(Env {
             transport: self.transport.clone(),
             disk,
-            disk_monitor: quoris_env::DiskMonitor::default(),
+            disk_monitor,
             meta: Arc::new(meta),
             data: Rc::new(data),
             clock: self.clock.clone(),
@@ -183,12 +192,16 @@ async fn take_snapshots(node: Weak<Server>, trigger: Rc<Notify>) {
 
 /// Creates syncers that write and fsync after a simulated delay, like background threads, so that
 /// appends and crashes can happen in between.
-fn delayed_syncers(sync_latency_ms: &Arc<AtomicU64>, seed: u64) -> SyncerFactory {
+fn delayed_syncers(
+    sync_latency_ms: &Arc<AtomicU64>,
+    monitor: DiskMonitor,
+    seed: u64,
+) -> SyncerFactory {
     let (sync_latency_ms, seed) = (Arc::clone(sync_latency_ms), Arc::new(AtomicU64::new(seed)));
     Arc::new(move |durability: Durability| -> io::Result<Syncer> {
         let executor = || {
             let rng = Random::new(seed.fetch_add(1, Ordering::Relaxed));
-            delayed_executor(Arc::clone(&sync_latency_ms), rng)
+            delayed_executor(Arc::clone(&sync_latency_ms), monitor.clone(), rng)
         };
         Ok(if durability == Durability::Always {
             Syncer::external(executor())
@@ -200,12 +213,20 @@ fn delayed_syncers(sync_latency_ms: &Arc<AtomicU64>, seed: u64) -> SyncerFactory
 
 /// Starts a task that runs jobs in order, and returns the function that submits one. An I/O takes
 /// `latency_ms`, or a random time while that is 0.
-fn delayed_executor(latency_ms: Arc<AtomicU64>, mut rng: Random) -> impl Fn(PendingSync) {
+fn delayed_executor(
+    latency_ms: Arc<AtomicU64>,
+    monitor: DiskMonitor,
+    mut rng: Random,
+) -> impl Fn(PendingSync) {
     let (jobs, mut receiver) = mpsc::unbounded_channel::<PendingSync>();
     spawn_local(async move {
         while let Some(job) = receiver.recv().await {
             let mut batch = vec![job];
             if batch[0].needs_io() {
+                let _operation = monitor.begin();
+                while Duration::from_millis(latency_ms.load(Ordering::Relaxed)) == HUNG {
+                    sleep(Duration::from_millis(SYNC_LATENCY_MAX_MS)).await;
+                }
                 let latency_ms = match latency_ms.load(Ordering::Relaxed) {
                     0 => rng.below(SYNC_LATENCY_MAX_MS + 1),
                     injected_ms => injected_ms,

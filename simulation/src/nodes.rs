@@ -85,6 +85,7 @@ impl Nodes {
                 ip,
                 engine_version,
                 is_up,
+                announces_name: spec.has_names,
                 shared_disk: shared_disk.clone(),
                 settings: RefCell::new(NodeSettings::random(&mut rng, spec)),
                 ..Machine::default()

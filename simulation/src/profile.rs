@@ -9,8 +9,8 @@ use quoris_shard::ENGINE_VERSION;
 
 use crate::faults::{
     Fault, backups, clocks, colocation, crashes, disasters, disks, divergence, elections,
-    file_loss, leadership, maintenance, membership, memory, migrations, network, redis_replica,
-    restarts, scripts, secrets, snapshots, stalls, upgrades, vanishing,
+    file_loss, gray, leadership, maintenance, membership, memory, migrations, network,
+    redis_replica, restarts, scripts, secrets, snapshots, stalls, upgrades, vanishing,
 };
 use crate::random::Random;
 use crate::workload::Workload;
@@ -62,6 +62,8 @@ pub enum FaultProfile {
     /// Process kills and forced syncs with `appendfsync no`.
     #[value(name = "no-fsync-kills")]
     UnsyncedKills,
+    /// A hung disk, slow disks on all nodes, and failures of the resolver.
+    GrayFailures,
 }
 
 /// The layout of the simulated cluster, and the settings that its nodes must agree on.
@@ -86,6 +88,8 @@ pub(crate) struct ClusterSpec {
     pub node_timeouts_ms: &'static [u64],
     /// Whether most nodes encrypt their connections to the cluster bus.
     pub has_tls: bool,
+    /// Whether the nodes announce DNS names.
+    pub has_names: bool,
     /// Whether the logs are archived.
     pub has_archive: bool,
     pub eviction: Eviction,
@@ -113,6 +117,7 @@ impl ClusterSpec {
         is_in_memory: false,
         node_timeouts_ms: &[300, 400, 400, 600],
         has_tls: false,
+        has_names: false,
         has_archive: false,
         eviction: Eviction::Off,
     };
@@ -151,9 +156,12 @@ const OUTAGES: FaultMix = &[
 const PROCESS_KILLS: FaultMix =
     &[(3, crashes::kill_all), (2, crashes::kill), (3, disks::slow_sync), (1, network::partition)];
 
+const GRAY_FAILURES: FaultMix =
+    &[(2, gray::hung_disk), (1, gray::slow_disks), (2, gray::resolver_outage)];
+
 impl FaultProfile {
     /// Every profile with its weight in the random choice.
-    const ALL: [(u64, FaultProfile); 19] = [
+    const ALL: [(u64, FaultProfile); 20] = [
         (4, FaultProfile::Outages),
         (3, FaultProfile::Storage),
         (4, FaultProfile::Moves),
@@ -173,6 +181,7 @@ impl FaultProfile {
         (2, FaultProfile::NoPersistence),
         (2, FaultProfile::DataLoss),
         (1, FaultProfile::UnsyncedKills),
+        (1, FaultProfile::GrayFailures),
     ];
 
     /// Picks a profile at random, by weight.
@@ -200,6 +209,7 @@ impl FaultProfile {
                 let (shards, nodes_per_shard) = *rng.choose(&[(2, 3), (2, 3), (2, 3), (3, 1)]);
                 ClusterSpec { shards, nodes_per_shard, ..spec }
             }
+            FaultProfile::GrayFailures => ClusterSpec { has_names: true, ..spec },
             FaultProfile::Members => ClusterSpec { spares: 2, ..spec },
             FaultProfile::Upgrades => {
                 ClusterSpec { shards: 2, engine_version: STAMPED_VERSION_MIN, ..spec }
@@ -240,6 +250,7 @@ impl FaultProfile {
             // Without fsync, acknowledged writes survive a power loss only while the leader stays up.
             FaultProfile::Unsynced => &[(1, crashes::crash_follower)],
             FaultProfile::UnsyncedKills => PROCESS_KILLS,
+            FaultProfile::GrayFailures => GRAY_FAILURES,
             FaultProfile::Losses => {
                 &[(4, file_loss::lose_files), (1, crashes::crash_all), (1, crashes::kill)]
             }
@@ -376,7 +387,7 @@ impl FaultProfile {
                 (1, backups::take),
                 (1, scripts::run_away),
             ],
-            FaultProfile::Unsynced | FaultProfile::Losses => {
+            FaultProfile::Unsynced | FaultProfile::Losses | FaultProfile::GrayFailures => {
                 &[(3, snapshots::take), (1, backups::take)]
             }
             FaultProfile::UnsyncedKills => &[
@@ -433,7 +444,13 @@ impl FaultProfile {
     /// Whether two lasting faults may be in effect at the same time. Some faults rely on the other
     /// nodes being healthy.
     pub(crate) fn allows_overlap(self) -> bool {
-        !matches!(self, FaultProfile::Unsynced | FaultProfile::Losses | FaultProfile::Storage)
+        !matches!(
+            self,
+            FaultProfile::Unsynced
+                | FaultProfile::Losses
+                | FaultProfile::Storage
+                | FaultProfile::GrayFailures
+        )
     }
 
     /// Generates a random lasting fault.

@@ -444,6 +444,7 @@ impl Run<'_> {
             self.harness.nodes.restart_stopped(&mut self.harness.sim);
         }
         self.active_faults.iter().for_each(|fault| fault.after_step(&mut self.harness));
+        self.active_faults.iter().try_for_each(|fault| fault.check(&self.harness))?;
         faults::disasters::recover_from_safe_mode(&mut self.harness);
         let leads_or_campaigns = |(_, role)| matches!(role, Role::Leader | Role::Candidate);
         if self.profile == FaultProfile::DataLoss

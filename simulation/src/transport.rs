@@ -26,7 +26,11 @@ const CONNECT_FAILURE_DELAY: Duration = Duration::from_millis(20);
 
 /// One machine's TCP over turmoil.
 #[derive(Clone, Debug, Default)]
-pub struct SimulatedTcp(Arc<Mutex<Vec<Outage>>>);
+pub struct SimulatedTcp {
+    outages: Arc<Mutex<Vec<Outage>>>,
+    /// If the resolver is down, the time after which a lookup fails.
+    resolver_failure: Arc<Mutex<Option<Duration>>>,
+}
 
 /// A period of simulated time in which the segments to `peer` are lost.
 #[derive(Debug)]
@@ -48,8 +52,13 @@ impl SimulatedTcp {
         }
     }
 
+    /// Makes every lookup fail after `delay`; `None` restores the resolver.
+    pub fn set_resolver_failure(&self, delay: Option<Duration>) {
+        *self.resolver_failure.lock().expect("the mutex is not poisoned") = delay;
+    }
+
     fn outages(&self) -> MutexGuard<'_, Vec<Outage>> {
-        self.0.lock().expect("the mutex is not poisoned")
+        self.outages.lock().expect("the mutex is not poisoned")
     }
 
     fn wrap(&self, stream: TcpStream) -> io::Result<SimulatedStream> {
@@ -71,6 +80,13 @@ impl Transport for SimulatedTcp {
             }
             self.wrap(stream?)
         }
+    }
+
+    async fn resolve(&self, host: &str) -> io::Result<Vec<IpAddr>> {
+        let failure = *self.resolver_failure.lock().expect("the mutex is not poisoned");
+        let Some(delay) = failure else { return Ok(vec![turmoil::lookup(host)]) };
+        tokio::time::sleep(delay).await;
+        Err(io::Error::other("the resolver is down"))
     }
 
     async fn bind(&self, address: SocketAddr) -> io::Result<Self::Listener> {

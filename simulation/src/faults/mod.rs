@@ -13,6 +13,7 @@ pub mod disks;
 pub mod divergence;
 pub mod elections;
 pub mod file_loss;
+pub mod gray;
 pub mod leadership;
 pub mod maintenance;
 pub mod membership;
@@ -44,6 +45,16 @@ pub trait Fault: Debug {
     /// Called after every simulation step while the fault lasts.
     fn after_step(&self, _harness: &mut Harness) {}
 
+    /// Checks how the cluster has reacted so far. Called after every step while the fault lasts.
+    fn check(&self, _harness: &Harness) -> Result<(), String> {
+        Ok(())
+    }
+
+    /// Added to the random duration of a lasting fault.
+    fn extra_duration(&self) -> Duration {
+        Duration::ZERO
+    }
+
     /// Ends the fault. Instantaneous events keep the default, which does nothing.
     fn end(&self, _harness: &mut Harness) {}
 }
@@ -70,8 +81,9 @@ pub fn random_schedule(
         let mut end = Duration::ZERO;
         for _ in 0..count {
             let start = end + rng.millis(200, 1400);
-            end = start + rng.millis(100, 2400);
-            schedule.push(ScheduledFault { start, end, fault: profile.random_fault(rng, spec) });
+            let (duration, fault) = (rng.millis(100, 2400), profile.random_fault(rng, spec));
+            end = start + duration + fault.extra_duration();
+            schedule.push(ScheduledFault { start, end, fault });
         }
     }
     let length = schedule.iter().map(|fault| fault.end).max().unwrap_or_default();

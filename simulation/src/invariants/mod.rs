@@ -4,6 +4,7 @@ pub mod atomicity;
 pub mod bank;
 pub mod consumer_groups;
 pub(crate) mod follower_catch_up;
+pub(crate) mod gray_failures;
 pub(crate) mod job_retention;
 pub mod linearizability;
 pub mod list_append;
