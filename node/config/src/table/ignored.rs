@@ -366,7 +366,7 @@ const DIRECTIVES: &[Directive] = &[
     )
     .ignored(MIGRATION),
     flag("hide-user-data-from-log", false, "Omit user data from crash reports.")
-        .ignored("Quoris writes no crash reports"),
+        .rejected("the log names the key of a command that puts a node in safe mode"),
     flag("key-memory-histograms", false, "Collect histograms of key sizes.")
         .ignored("see CLUSTER SLOT-STATS and redis-cli --memkeys"),
     integer("slowlog-entry-max-argc", I32, 32, "Maximum number of arguments per slow log entry.")
