@@ -11,6 +11,7 @@
 //! only with the next log entry.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -23,7 +24,6 @@ use quoris_types::RaftId;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::integrity::Integrity;
 use crate::raft_state::RaftState;
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(400);
@@ -133,14 +133,18 @@ impl DiskHealth {
         voters.is_quorum(latencies.len()) && latencies.iter().any(|latency| *latency < stall / 2)
     }
 
-    /// Answers a peer's probe with the recent latency, or `None` if a vote would be too late.
-    pub(crate) async fn answer_probe(&self, integrity: &Integrity) -> Option<Duration> {
+    /// Answers a peer's probe with the recent latency, or `None` if `sync` shows that a vote would
+    /// be too late.
+    pub(crate) async fn answer_probe(
+        &self,
+        sync: impl Future<Output = io::Result<()>>,
+    ) -> Option<Duration> {
         let (monitor, vote_timeout) = (&self.0.monitor, self.0.timing.election_min);
         // On a hung disk, each probe would block another thread.
         if monitor.stall() >= vote_timeout {
             return None;
         }
-        timeout(vote_timeout, integrity.rewrite_watermark()).await.ok()?.ok()?;
+        timeout(vote_timeout, sync).await.ok()?.ok()?;
         Some(monitor.recent_latency())
     }
 }

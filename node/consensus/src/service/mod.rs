@@ -253,7 +253,7 @@ impl Raft for RaftService {
         if !member.election_gate.has_usable_state() || member.fault.watch().borrow().is_some() {
             return Err(unavailable("this node cannot take part in an election"));
         }
-        let latency = member.disk_health.answer_probe(&member.integrity).await;
+        let latency = member.disk_health.answer_probe(member.integrity.rewrite_watermark()).await;
         let latency = latency.ok_or_else(|| unavailable("the disk is slow"))?;
         Ok(Response::new(wire::ProbeDiskReply { latency_ms: latency.as_millis() as u64 }))
     }
