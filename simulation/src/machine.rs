@@ -59,6 +59,8 @@ pub struct Machine {
     pub has_lost_files: Cell<bool>,
     /// The injected latency of each log fsync, in milliseconds; 0 for a healthy disk.
     pub sync_latency_ms: Arc<AtomicU64>,
+    /// Signals that all syncs have that latency, not only those of the log.
+    pub disk_slowed: Rc<Notify>,
     /// The wall clock and the boot clock.
     pub clock: Rc<SimulatedClock>,
     /// The configuration for the next start.
@@ -147,6 +149,11 @@ impl Machine {
             Arc::new(Mounts { local: self.disk.mount(), shared: self.shared_disk.clone() });
         let disk_monitor = DiskMonitor::default();
         let syncers = delayed_syncers(&self.sync_latency_ms, disk_monitor.clone(), rng.next_u64());
+        spawn_local(sync_other_files(
+            self.disk_slowed.clone(),
+            self.sync_latency_ms.clone(),
+            disk_monitor.clone(),
+        ));
         let entropy = SeededEntropy(RefCell::new(rng));
         let data = DataDir::open(&disk, Path::new(DATA_DIR), entropy.next_id())?;
         data.replace_id_if_emptied(&*disk, entropy.next_id())?;
@@ -289,5 +296,22 @@ struct SeededEntropy(RefCell<Random>);
 impl Entropy for SeededEntropy {
     fn next_u64(&self) -> u64 {
         self.0.borrow_mut().next_u64()
+    }
+}
+
+/// Stands in for the syncs of other files on a slow disk. The real ones, such as that of a disk
+/// probe, complete at once, because a simulated call cannot block.
+async fn sync_other_files(
+    disk_slowed: Rc<Notify>,
+    latency_ms: Arc<AtomicU64>,
+    monitor: DiskMonitor,
+) {
+    loop {
+        disk_slowed.notified().await;
+        let latency = latency_ms.load(Ordering::Relaxed);
+        while latency > 0 && latency_ms.load(Ordering::Relaxed) == latency {
+            let _operation = monitor.begin();
+            sleep(Duration::from_millis(latency)).await;
+        }
     }
 }

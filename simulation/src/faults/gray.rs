@@ -88,6 +88,7 @@ impl Fault for SlowDisks {
         }
         for (node, latency) in self.latencies.iter().enumerate() {
             harness.nodes.set_sync_latency(node, Some(*latency));
+            harness.nodes.machine(node).disk_slowed.notify_waiters();
         }
     }
 
