@@ -195,6 +195,8 @@ pub(crate) fn escape(bytes: &[u8]) -> String {
 struct MemoryLimitHooks;
 
 impl ScriptHooks for MemoryLimitHooks {
+    fn roll_back(&self) {}
+
     fn script_memory_limit(&self) -> usize {
         SCRIPT_BYTES_MAX
     }
