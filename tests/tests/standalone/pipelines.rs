@@ -51,6 +51,20 @@ fn client_that_never_reads_is_disconnected_at_each_buffer_limit() {
 }
 
 #[test]
+fn idle_timeout_runs_the_commands_behind_unread_replies() {
+    let node = Node::start_gateway(&["--timeout", "2", "--appendfsync", "no"]);
+    query_text(node.address(), "SETRANGE key 1000000 x");
+    let mut clients = [node.address(), node.standalone_address()].map(Client::connect);
+    for client in &mut clients {
+        client.0.send("GET key\r\nINCR n\r\n".repeat(150).as_bytes()).unwrap();
+    }
+    Client::connect(node.address()).wait_for("GET n", "300");
+    wait::until("both clients are disconnected", || {
+        (info(node.address(), "connected_clients") == Some(1)).then_some(())
+    });
+}
+
+#[test]
 fn commands_of_a_client_that_has_closed_its_side_run_also_during_an_election() {
     let shard = &mut Shard::start(&[]);
     let mut observer = shard.connect();

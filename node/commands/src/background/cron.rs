@@ -4,7 +4,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_env::next_tick;
-use quoris_gateway::session::ConnectionState;
 use tokio::time::Instant;
 
 use crate::server::Server;
@@ -44,9 +43,8 @@ fn close_idle_clients(server: &Server) {
         let receives_pushes = session.is_subscriber()
             || session.is_sentinel()
             || session.replica_link.borrow().is_some();
-        let is_exempt = receives_pushes || session.state() != ConnectionState::Ready;
-        if !is_exempt && u128::from(idle_ms) > timeout.as_millis() {
-            session.transport.kill();
+        if !receives_pushes && u128::from(idle_ms) > timeout.as_millis() {
+            session.close_idle();
         }
     }
 }

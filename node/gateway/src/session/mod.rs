@@ -284,6 +284,17 @@ impl Session {
         matches!(self.origin, Origin::Standalone(_) | Origin::Proxy(_))
     }
 
+    /// Applies the idle timeout, unless the client is waiting for the server. Commands that are
+    /// paused behind unread replies still run, because Redis would have run them on arrival.
+    pub fn close_idle(&self) {
+        let is_throttled = self.transport.is_write_blocked()
+            && self.standalone().is_some_and(|it| it.borrow().status == Status::Throttled);
+        if self.state() == ConnectionState::Ready || is_throttled {
+            self.read_ahead.end();
+            self.transport.abandon_output();
+        }
+    }
+
     pub fn is_sentinel(&self) -> bool {
         matches!(self.origin, Origin::Sentinel(_))
     }

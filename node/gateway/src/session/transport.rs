@@ -120,6 +120,14 @@ impl Transport {
         self.wake();
     }
 
+    /// Discards all present and future output, as after a write error.
+    pub(super) fn abandon_output(&self) {
+        self.has_write_failed.set(true);
+        self.write_blocked.set(false);
+        self.discard_output();
+        self.wake();
+    }
+
     /// Closes the connection once its pending output is sent.
     pub fn close_after_reply(&self) {
         if self.close_state.get() == CloseState::Open {
