@@ -362,6 +362,9 @@ async fn load_filtered(
         if let Some(text) = reply.as_error() {
             return Err(CliError::aborted(format!("{name}: {text}")));
         }
+        if let Some(skipped) = reply.items().last().and_then(Reply::as_str) {
+            progress.warn(&format!("{name}: not copied: {skipped}"));
+        }
         pending =
             route_unpacked_commands(&reply, &mut db, filter, &mut bless_requests, writer).await?;
         key_count += pending.len() as u64;
@@ -395,8 +398,8 @@ async fn route_unpacked_commands(
     let map_key = |db, key: &[u8], writer: &Writer| {
         filter.map_key(db, key).filter(|(db, key)| writer.is_target_of(*db, key))
     };
-    for request in unpacked.items() {
-        let args: Vec<&[u8]> = request.items().iter().filter_map(Reply::as_bytes).collect();
+    for request in unpacked.items().iter().filter_map(Reply::as_slice) {
+        let args: Vec<&[u8]> = request.iter().filter_map(Reply::as_bytes).collect();
         match args[..] {
             [b"SELECT", number] => {
                 let number = std::str::from_utf8(number).ok().and_then(|text| text.parse().ok());

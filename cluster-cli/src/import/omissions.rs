@@ -20,9 +20,9 @@ const DIRECTIVES: [&str; 2] = ["maxmemory-policy", "notify-keyspace-events"];
 
 #[derive(Debug, Default)]
 pub struct Omissions {
-    /// Indexes, modules and users, for which `import` needs `--allow-omissions`.
+    /// Indexes, modules and users, and failed checks for them. `import` then needs `--allow-omissions`.
     items: BTreeSet<String>,
-    /// Differences that are often intended, and checks that a server did not allow.
+    /// Differences that are often intended.
     notes: BTreeSet<String>,
 }
 
@@ -52,7 +52,9 @@ impl Omissions {
 
     async fn add_module_data(&mut self, source: &mut Connection) -> CliResult {
         // Unlike `MODULE LIST`, this needs no administrative permission.
-        let info = source.call_raw(&["INFO", "modules"]).await?.text().unwrap_or_default();
+        let info = source.call_raw(&["INFO", "modules"]).await?;
+        self.items.extend(info.as_error().map(|error| format!("any module data (INFO: {error})")));
+        let info = info.text().unwrap_or_default();
         let modules =
             info.lines().filter_map(|line| line.strip_prefix("module:name=")?.split(',').next());
         let unknown = modules.filter(|name| !KNOWN_MODULES.contains(&&*name.to_ascii_lowercase()));
@@ -71,11 +73,16 @@ impl Omissions {
     async fn add_users(&mut self, source: &mut Connection, target: &mut Connection) -> CliResult {
         let users = source.call_raw(&["ACL", "USERS"]).await?;
         let existing = target.call_raw(&["ACL", "USERS"]).await?;
-        if let Some(error) = users.as_error().or(existing.as_error()) {
-            self.notes.insert(format!("any ACL users (ACL USERS: {error})"));
+        if let Some(error) = users.as_error() {
+            // Redis before 6.0 has no users. In later versions, the command may have been renamed.
+            let info = source.call_raw(&["INFO", "server"]).await?.text().unwrap_or_default();
+            if !(2..6).any(|major| info.contains(&format!("redis_version:{major}."))) {
+                self.items.insert(format!("any ACL users (ACL USERS: {error})"));
+            }
             return Ok(());
         }
-        let existing: BTreeSet<_> = names(&existing).collect();
+        // If the target denies the command, only its default user is known to exist.
+        let existing: BTreeSet<_> = names(&existing).chain(["default".into()]).collect();
         let missing = names(&users).filter(|name| !existing.contains(name));
         self.items.extend(missing.map(|name| format!("ACL user {name}")));
         Ok(())

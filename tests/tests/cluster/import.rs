@@ -373,3 +373,12 @@ fn import_lists_what_it_does_not_copy() {
         assert_eq!(query_text(node.address(), "DBSIZE"), keys);
     }
 }
+
+#[test]
+fn import_refuses_a_source_that_hides_its_users() {
+    let (redis, node) = (Redis::start(&["--repl-diskless-sync-delay", "0"]), Node::start(&[]));
+    assert_eq!(query_text(redis.address(), "ACL SETUSER default -acl"), "OK");
+    let [source, target] = [redis.address(), node.address()].map(|it| it.to_string());
+    let output = cli(&["import", &source, &target, "--cutover", "--yes"]);
+    assert!(output.code == Some(4) && output.stderr.contains("any ACL users"), "{output:?}");
+}

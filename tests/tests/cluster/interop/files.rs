@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use quoris_resp::encode_command;
 use quoris_tests::client::query_text;
 use quoris_tests::node::Node;
+use quoris_tests::subprocess::cli;
 
 use super::servers::{dir_of, items, query_ok, wait_for_info};
 use super::writes::UNSUPPORTED;
@@ -159,6 +160,16 @@ fn data_that_would_be_lost_prevents_the_start() {
     assert_startup_fails(&[("dump.rdb", file)], &[], "set databases to 21");
     let misnamed = [rdb_with_skipped_parts(), encode_aof(&["SET a 1"])].concat();
     assert_startup_fails(&[("dump.rdb", &misnamed)], &[], "commands follow");
+}
+
+#[test]
+fn restore_reports_the_skipped_parts_of_an_rdb_file() {
+    let node = Node::start(&[]);
+    let path = node.dir().join("modules.rdb");
+    fs::write(&path, rdb_with_skipped_parts()).unwrap();
+    let output = cli(&["restore", path.to_str().unwrap(), &node.address().to_string()]);
+    assert!(output.code == Some(0) && output.stderr.contains("module ReJSON-RL"), "{output:?}");
+    assert_eq!(query_text(node.address(), "GET k"), "v");
 }
 
 #[test]

@@ -185,7 +185,8 @@ fn backup_data(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Resul
     })))
 }
 
-/// An empty chunk marks the end of the file.
+/// An empty chunk marks the end of the file. If parts of the file were skipped, its reply ends with
+/// a string that lists them.
 fn unpack(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     require_cluster(cx)?;
     let mut converter =
@@ -203,17 +204,16 @@ fn unpack(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
     let count = result.map_err(|error| {
         CommandError::text(format!("ERR byte {}: {error}", converter.position()))
     })?;
-    if chunk.is_empty()
-        && let Some(skipped) = converter.skipped().summary()
-    {
-        tracing::warn!(skipped, "skipped parts of an RDB file");
-    }
+    let skipped = converter.skipped().summary().filter(|_| chunk.is_empty());
     if !chunk.is_empty() {
         *cx.session.backup_transfer.borrow_mut() =
             Some(Box::new(BackupTransfer::Upload(converter)));
     }
     // An encoded command is also a valid reply: an array of bulk strings.
-    reply.array(count);
+    reply.array(count + usize::from(skipped.is_some()));
     reply.raw(&requests);
+    if let Some(skipped) = skipped {
+        reply.bulk(skipped.as_bytes());
+    }
     Ok(Outcome::Done)
 }
