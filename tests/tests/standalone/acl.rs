@@ -144,5 +144,9 @@ fn deleted_user_cannot_administer_a_lagging_node() {
         let reply = client.0.reply();
         assert!(!reply.as_ref().is_ok_and(|it| it.as_error().is_none()), "{attack}: {reply:?}");
     }
+    let (client, _) = &mut attackers[0];
+    assert_eq!(client.call("CONFIG GET RequirePass masterauth maxclients"), "[maxclients 99]");
+    assert!(client.call("CLUSTER RECOVER {}").starts_with("CLUSTERDOWN"));
+    assert!(client.call("CLIENT LIST").contains("user=app"));
     assert_eq!(operator.call("CONFIG SET timeout 0; CONFIG GET maxclients"), "OK; [maxclients 99]");
 }

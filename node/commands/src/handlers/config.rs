@@ -114,7 +114,11 @@ fn get(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
         cx.server.shard.sync_committed_settings();
     }
     let patterns: Vec<_> = args.from(2).map(String::from_utf8_lossy).collect();
-    let directives = cx.gateway.config.borrow().get(patterns.iter().map(AsRef::as_ref));
+    let mut directives = cx.gateway.config.borrow().get(patterns.iter().map(AsRef::as_ref));
+    if cx.gateway.acl.is_unconfirmed(cx.session) && !cx.gateway.cluster.view.is_single_node() {
+        directives
+            .retain(|(name, _)| quoris_config::table::lookup(name).is_some_and(|it| !it.sensitive));
+    }
     reply.map(directives.len());
     for (name, value) in directives {
         reply.bulk(name.as_bytes());

@@ -30,6 +30,10 @@ impl Confirmation {
         self.confirmed_at.get().is_some_and(|at| received_at <= at)
     }
 
+    pub(crate) fn has_failed(&self) -> bool {
+        self.failed_at.get().is_some()
+    }
+
     pub(crate) fn has_failed_recently(&self) -> bool {
         self.failed_at.get().is_some_and(|at| at.elapsed() < OUTAGE_PERIOD)
     }
@@ -52,28 +56,26 @@ impl Confirmation {
     }
 }
 
-/// Whether operators need an administrative command to inspect, back up or repair a cluster that
-/// has no quorum.
-pub(crate) fn is_needed_without_quorum(command: &CommandInfo) -> bool {
+/// Whether a command changes the membership of a cluster that has no quorum.
+pub(crate) fn is_repair(command: &CommandInfo) -> bool {
+    command.container == Some("cluster")
+        && matches!(command.command.spec.name, "meet" | "recover" | "reset" | "secret")
+}
+
+/// Whether operators need an administrative command to inspect or back up a cluster that has no
+/// quorum.
+pub(crate) fn is_inspection(command: &CommandInfo) -> bool {
     let name = command.command.spec.name;
     match command.container {
         Some("cluster") => {
             name.starts_with("backup")
-                || matches!(
-                    name,
-                    "events"
-                        | "samples"
-                        | "getslotmigrations"
-                        | "meet"
-                        | "plankey"
-                        | "recover"
-                        | "reset"
-                        | "secret"
-                )
+                || matches!(name, "events" | "samples" | "getslotmigrations" | "plankey")
         }
         Some("config" | "slowlog" | "commandlog" | "latency") => {
             matches!(name, "get" | "len" | "latest" | "histogram")
         }
+        Some("client") => name == "list",
+        None => matches!(name, "save" | "bgsave" | "lastsave"),
         _ => false,
     }
 }

@@ -29,7 +29,7 @@ use quoris_topology::{ByteString, Topology, UserEntry};
 
 pub use self::claim::proof_context;
 use self::confirmation::Confirmation;
-pub(crate) use self::confirmation::is_needed_without_quorum;
+pub(crate) use self::confirmation::{is_inspection, is_repair};
 pub use self::log::{Context, Log, Reason};
 use crate::clients::Clients;
 use crate::forwarder::Forwarder;
@@ -153,6 +153,12 @@ impl Acl {
         let changed =
             record.rules.iter().filter(|(name, rules)| previous.rules.get(name) != Some(rules));
         changed.for_each(|(name, rules)| replicated.set_from_record(name, rules, context));
+    }
+
+    /// Whether the client's user may have been deleted without this node's knowledge. Only valid
+    /// during an administrative command.
+    pub fn is_unconfirmed(&self, session: &Session) -> bool {
+        self.confirmation.has_failed() && session.auth.user_name() != DEFAULT_USER
     }
 
     /// Replaces the edits that this node enforces before the cluster has committed them.

@@ -7,7 +7,7 @@ use quoris_engine::acl::Denial;
 use quoris_engine::spec::Flags;
 
 use super::run::{RouteDecision, Runner, StepResult};
-use crate::acl::{Context, is_needed_without_quorum};
+use crate::acl::{Context, is_inspection, is_repair};
 use crate::node_error;
 use crate::registry::{CommandEntry, MultiRole};
 use crate::session::ConnectionState;
@@ -50,8 +50,12 @@ impl Runner<'_> {
                 parked.resume_leaderless();
             });
         }
-        // The default user cannot have been deleted.
-        if (is_default || is_needed_without_quorum(entry)) && confirmation.has_failed_recently() {
+        // The default user cannot have been deleted, so repairs are left to it if it is a protected
+        // administrator.
+        let is_default_admin =
+            default.is_enabled && default.is_unlimited() && !default.passwords().is_empty();
+        let is_exempt = is_default || is_inspection(entry) || is_repair(entry) && !is_default_admin;
+        if is_exempt && confirmation.has_failed_recently() {
             return None;
         }
         Some(match self.wait(ConnectionState::Leader) {
