@@ -77,9 +77,14 @@ impl Server {
     ) -> Result<(Rc<Self>, Rc<Service<Gateway>>), AclConfigError> {
         let ServerParts { config, identity, shard, listeners, ports, tls, users, is_restart, stop } =
             parts;
-        let configured_users =
-            ConfiguredUsers::load(&users, is_restart, shard.cluster().clone(), env.meta.clone());
         let (registry, handlers) = table::build();
+        let configured_users = ConfiguredUsers::load(
+            &users,
+            is_restart,
+            Rc::clone(registry.catalog()),
+            shard.cluster().clone(),
+            env.meta.clone(),
+        );
         let config = GatewayConfig::new(config, registry, users)?;
         let (mut service, mut psync) = (None, None);
         let server = Rc::new_cyclic(|server: &Weak<Self>| {

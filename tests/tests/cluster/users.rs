@@ -139,6 +139,7 @@ fn setting_the_password_that_only_this_node_has_applies_it_to_all() {
 /// - `stop` kills the node, and `start FLAGS` restarts it with that file.
 /// - `accepts USER PASSWORD` and `rejects USER PASSWORD` check a login immediately.
 /// - `await USER PASSWORD` waits until the login succeeds.
+/// - `denies COMMAND` checks that the user `u` lacks a permission.
 /// - Any other step is a command of the user `admin`, which is repeated until it succeeds.
 fn run_steps(nodes: &mut [Node], steps: &str) {
     for step in steps.split("; ") {
@@ -160,6 +161,11 @@ fn run_steps(nodes: &mut [Node], steps: &str) {
             [check @ ("accepts" | "rejects"), user, password] => {
                 assert_eq!(is_accepted(user, password), check == "accepts", "{step} in {steps}");
             }
+            ["denies", ref command @ ..] => {
+                let request = format!("ACL DRYRUN u {}", command.join(" "));
+                let reply = call(&mut login(address, "admin", "").0, &request);
+                assert!(reply.contains("no permissions"), "{step} in {steps}: {reply}");
+            }
             ["await", user, password] => {
                 wait::until(step, || is_accepted(user, password).then_some(()))
             }
@@ -174,12 +180,12 @@ fn run_steps(nodes: &mut [Node], steps: &str) {
 #[test]
 fn edits_of_configured_users_take_effect_and_stale_files_do_not() {
     for steps in [
-        // Edits, and their rollback.
+        // Edits.
         "ACL LOAD; file user u on >b; start; rejects u a; start; accepts u b; ACL SETUSER other; \
-         file user u on >a; start; accepts u a; file; start; rejects u a; start; rejects u a",
+         file user u on >c; start; accepts u c; file; start; rejects u c; start; rejects u c",
         "CONFIG SET requirepass b; start; rejects default a; start --requirepass c; \
          rejects default b; accepts default c",
-        "file user v on >b; ACL LOAD; file user u on >a; start; rejects v b; accepts u a",
+        "file user v on >b; ACL LOAD; file user u on >c; start; rejects v b; accepts u c",
         "ACL SETUSER v on >b; ACL SAVE; file user u on >a; start; rejects v b",
         // Only the edited part of a user applies.
         "ACL SETUSER u resetpass >b; start; rejects u a; file user u on >a +ping; start; \
@@ -194,6 +200,65 @@ fn edits_of_configured_users_take_effect_and_stale_files_do_not() {
         "file role r +ping; ACL LOAD; ACL SETUSER v role=r; file; start; ACL DRYRUN v PING",
     ] {
         run_steps(&mut [Node::prepare(&[], &[])], &format!("file user u on >a; start; {steps}"));
+    }
+}
+
+#[test]
+fn configured_users_never_regain_a_revoked_password() {
+    for revocation in [
+        "ACL LOAD; file user u on >b; start; ACL SETUSER other",
+        "ACL SETUSER u <a >b; file user u on >b; start",
+        "file user u on >b; ACL LOAD",
+        "file; ACL LOAD",
+    ] {
+        let stale = "file user u on >a; start";
+        run_steps(
+            &mut [Node::prepare(&[], &[])],
+            &format!("{stale}; {revocation}; {stale}; rejects u a"),
+        );
+    }
+}
+
+#[test]
+fn configured_users_never_regain_a_revoked_permission() {
+    // The first file, a change at runtime, later files, denied commands, and an allowed command.
+    for (first, change, files, denied, allowed) in [
+        ("~* +@all", "-flushall", "~* &x +@all", "FLUSHALL", "PUBLISH x 1"),
+        ("~* +@all", "resetkeys ~a*", "~* +@all -keys", "GET b,KEYS a", "GET a"),
+        ("~* &* +@all", "-get", "~* &* +@read +ping", "GET a,SET a 1", "STRLEN a"),
+        ("~* +@all", "resetkeys ~a* ~b*", "%R~a1* ~c +@all", "GET b,GET c,DEL a1", "GET a1"),
+        ("+@all", "on", "+@all -flushall,+@all &x", "FLUSHALL", "PING"),
+        (
+            "+select +config",
+            "-config|set",
+            "+select|1 +config",
+            "SELECT 0,CONFIG SET a b",
+            "SELECT 1",
+        ),
+        ("+ping (~a +get)", "clearselectors", "+ping (~a +get +set)", "GET a", "PING"),
+        ("(~a +get +del)", "+ping", "(~a +get)", "DEL a", "GET a"),
+    ] {
+        let mut steps = vec![format!("file user u {first}; start; ACL SETUSER u {change}")];
+        steps.extend(
+            files.split(',').map(|it| format!("file user u {it}; start; ACL DELUSER other")),
+        );
+        steps.extend(denied.split(',').map(|it| format!("denies {it}")));
+        steps.push(format!("ACL DRYRUN u {allowed}"));
+        run_steps(&mut [Node::prepare(&[], &[])], &steps.join("; "));
+    }
+}
+
+#[test]
+fn revocations_in_configured_users_always_take_effect() {
+    for steps in [
+        "ACL SETUSER u <a; file user u on >a >c; start; rejects u a",
+        "ACL SETUSER u <b; ACL SETUSER u >b; file user u on >a >c; start",
+        // The file is already in conflict.
+        "file user u on >b >c; ACL LOAD; file user u on >a >b >c; start; \
+         file user u on >a >c; start; rejects u a",
+    ] {
+        let steps = format!("file user u on >a >b >c; start; {steps}; rejects u b; accepts u c");
+        run_steps(&mut [Node::prepare(&[], &[])], &steps);
     }
 }
 
@@ -218,4 +283,8 @@ fn edit_of_a_configured_user_is_replicated_unless_it_conflicts() {
     });
     run_steps(&mut cluster.nodes, "2 ACL LOAD; 1 await u d; 1 ACL SAVE");
     wait::until("they are resolved", || (cli(&["check", &seed]).code == Some(0)).then_some(()));
+    run_steps(
+        &mut cluster.nodes,
+        "2 stop; ACL SETUSER u >e; 2 file user u on; 2 start; 2 await u e; 2 rejects u d",
+    );
 }

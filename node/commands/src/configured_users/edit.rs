@@ -1,7 +1,10 @@
 //! Decides whether an edit of one user or role in the configuration changes the cluster's entry.
 
+use quoris_engine::acl::CommandCatalog;
 use quoris_topology::{ByteString, UserEntry, Users, credentials};
 use serde::{Deserialize, Serialize};
+
+use super::grants::Grants;
 
 /// A difference between the configuration and the node's previous one. Rules are in canonical
 /// form, and `None` means that the name is not defined.
@@ -9,8 +12,9 @@ use serde::{Deserialize, Serialize};
 pub(super) struct FileEdit {
     pub(super) old: Option<ByteString>,
     pub(super) new: Option<ByteString>,
-    /// The version of the user record when the node read `old`.
-    pub(super) old_version: u64,
+    /// The definition before `new`, if its edit was not applied. A revocation since then takes
+    /// effect even if the edit as a whole is in conflict.
+    pub(super) intermediate: Option<ByteString>,
     /// The cluster's entry as the node knew it when it read `new`.
     pub(super) seen: UserEntry,
     /// Once this is set, the edit is never proposed.
@@ -46,30 +50,96 @@ pub(super) enum Verdict {
     Reject(Conflict),
 }
 
+/// What an edit is compared with.
+pub(super) struct Context<'a> {
+    pub(super) key: &'a ByteString,
+    pub(super) record: &'a Users,
+    /// Earlier definitions in this node's configuration.
+    pub(super) former: &'a [ByteString],
+    pub(super) catalog: &'a CommandCatalog,
+}
+
 impl FileEdit {
-    pub(super) fn verdict(&self, key: &ByteString, record: &Users) -> Verdict {
-        let (entry, current) = (record.entry(key), record.rules.get(key));
-        let merged = match (&self.old, &self.new, current) {
-            (Some(old), Some(new), Some(current)) => Some(merge(old, new, current)),
-            _ => self.new.clone(),
-        };
-        if entry == UserEntry::Absent || merged.as_ref().map(parts) == current.map(parts) {
-            return Verdict::InEffect;
+    pub(super) fn reject(&mut self, conflict: Conflict) {
+        (self.conflict, self.intermediate) = (Some(conflict), None);
+    }
+
+    pub(super) fn verdict(&self, cx: &Context<'_>) -> Verdict {
+        let verdict = self.overall_verdict(cx);
+        if let (Verdict::Reject(_), Some(previous), Some(new), Some(current)) =
+            (&verdict, &self.intermediate, &self.new, cx.record.rules.get(cx.key))
+        {
+            let [previous, new, current] = [previous, new, current].map(|it| cx.parse(it));
+            let merged = current.merge(&previous, &new, cx.catalog);
+            if previous.includes(&new) && !merged.includes(&current) {
+                return Verdict::Propose(Some(merged.to_rules()));
+            }
         }
-        let was_set = |value| record.was_set_after(self.old_version, key, value);
-        let is_revoked =
-            |it| !grants(current, it) && (grants(self.old.as_ref(), it) || was_set(it));
+        verdict
+    }
+
+    fn overall_verdict(&self, cx: &Context<'_>) -> Verdict {
+        let entry = cx.record.entry(cx.key);
+        let [old, new, current] =
+            [self.old.as_ref(), self.new.as_ref(), cx.record.rules.get(cx.key)]
+                .map(|rules| rules.map(|it| cx.parse(it)));
+        let (rules, only_revokes) = match (&old, &new, &current) {
+            _ if entry == UserEntry::Absent => return Verdict::InEffect,
+            (_, None, None) => return Verdict::InEffect,
+            (Some(old), Some(new), None) if old.includes(new) => return Verdict::InEffect,
+            (_, None, Some(_)) => (None, true),
+            (_, Some(_), None) => (self.new.clone(), false),
+            (_, Some(new), Some(current)) => {
+                let merged = current.merge(old.as_ref().unwrap_or(current), new, cx.catalog);
+                if merged.includes(current) && current.includes(&merged) {
+                    return Verdict::InEffect;
+                }
+                let is_as_written = merged.includes(new) && new.includes(&merged);
+                let rules = if is_as_written { self.new.clone() } else { Some(merged.to_rules()) };
+                (rules, old.is_some() && current.includes(&merged))
+            }
+        };
         if let Some(conflict) = self.conflict {
             Verdict::Reject(conflict)
+        } else if only_revokes {
+            Verdict::Propose(rules)
         } else if entry != self.seen {
             Verdict::Reject(Conflict::ConcurrentChange)
-        } else if was_set(text(self.new.as_ref()))
-            || credentials(text(merged.as_ref())).any(is_revoked)
-        {
+        } else if cx.was_set(text(self.new.as_ref())) || rules.iter().any(|it| cx.is_revoked(it)) {
             Verdict::Reject(Conflict::Outdated)
         } else {
-            Verdict::Propose(merged)
+            Verdict::Propose(rules)
         }
+    }
+}
+
+impl Context<'_> {
+    fn parse(&self, rules: &ByteString) -> Grants {
+        Grants::parse(&rules.0, self.catalog)
+    }
+
+    fn was_set(&self, value: &[u8]) -> bool {
+        self.record.was_set_after(0, self.key, value)
+    }
+
+    /// Whether `rules` have a password or permission that the entry once had and now lacks.
+    fn is_revoked(&self, rules: &ByteString) -> bool {
+        let current = self.record.rules.get(self.key);
+        let was_valid =
+            |it| self.was_set(it) || self.former.iter().any(|old| grants(Some(old), it));
+        if credentials(&rules.0).any(|it| !grants(current, it) && was_valid(it)) {
+            return true;
+        }
+        // The name of a deleted user may be reused with another password.
+        let Some(current) = current else { return false };
+        let (current, proposed) = (self.parse(current), self.parse(rules));
+        let added: Vec<_> = proposed.beyond(&current).filter(|it| it.is_permission()).collect();
+        !added.is_empty()
+            && self.former.iter().any(|old| {
+                self.parse(old)
+                    .beyond(&current)
+                    .any(|lost| added.iter().any(|it| it.overlaps(lost)))
+            })
     }
 }
 
@@ -79,25 +149,4 @@ fn text(rules: Option<&ByteString>) -> &[u8] {
 
 pub(super) fn grants(rules: Option<&ByteString>, credential: &[u8]) -> bool {
     credentials(text(rules)).any(|it| it == credential)
-}
-
-/// Splits rules into `on` or `off`, the passwords, and the permissions.
-fn parts(rules: &ByteString) -> [Vec<&[u8]>; 3] {
-    let [mut state, mut passwords, mut permissions] = [const { Vec::new() }; 3];
-    for rule in rules.0.split(|byte| *byte == b' ') {
-        match rule {
-            b"on" | b"off" => state.push(rule),
-            b"nopass" | [b'#', ..] => passwords.push(rule),
-            _ => permissions.push(rule),
-        }
-    }
-    passwords.sort_unstable();
-    [state, passwords, permissions]
-}
-
-/// A three-way merge: takes the edited [`parts`] from `new`, and the others from `current`.
-fn merge(old: &ByteString, new: &ByteString, current: &ByteString) -> ByteString {
-    let all = parts(old).into_iter().zip(parts(new)).zip(parts(current));
-    let rules = all.flat_map(|((old, new), current)| if old == new { current } else { new });
-    ByteString(rules.collect::<Vec<_>>().join(&b' '))
 }

@@ -6,6 +6,7 @@
 //! an edit from a stale file, and overrides nothing.
 
 mod edit;
+mod grants;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,18 +15,19 @@ use std::sync::Arc;
 
 use quoris_cluster::Cluster;
 use quoris_config::PrincipalKind;
-use quoris_engine::acl::RuleFormat;
+use quoris_engine::acl::{CommandCatalog, RuleFormat};
 use quoris_gateway::acl::{Acl, ProvisionalEntry};
 use quoris_gateway::users::{AclTable, DEFAULT_USER, parse_record_key, record_key};
 use quoris_storage::Meta;
-use quoris_topology::{ByteString, Users, credentials};
+use quoris_topology::{ByteString, Users};
 use serde::{Deserialize, Serialize};
 
-use self::edit::{Conflict, FileEdit, Verdict, grants};
+use self::edit::{Conflict, Context, FileEdit, Verdict, grants};
 
 /// Outside the prefixes that a node erases when it joins a cluster or is reset.
 const META_KEY: &[u8] = b"acl/configured";
-const OVERWRITTEN_MAX: usize = 1024;
+/// The number of earlier definitions that are kept per name.
+const FORMER_MAX: usize = 64;
 
 /// Canonical rules by key of the user record.
 type Definitions = BTreeMap<ByteString, ByteString>;
@@ -35,40 +37,64 @@ type Definitions = BTreeMap<ByteString, ByteString>;
 struct State {
     cluster_id: String,
     definitions: Definitions,
-    /// The version of the user record when `definitions` changed.
-    version: u64,
     /// The edits that are pending or in conflict.
     edits: BTreeMap<ByteString, FileEdit>,
-    /// The keys and revoked credentials that the node has itself removed from its file. They return
-    /// if a deployment tool regenerates that file.
-    overwritten: Vec<(ByteString, ByteString)>,
+    /// Earlier definitions, oldest first. They return if a deployment tool restores an old file.
+    former: BTreeMap<ByteString, Vec<ByteString>>,
 }
 
 impl State {
-    fn detect_edits(&mut self, definitions: Definitions, record: &Users, has_peers: bool) {
+    fn verdict(&self, key: &ByteString, record: &Users, catalog: &CommandCatalog) -> Verdict {
+        let former = self.former.get(key).map_or(&[][..], Vec::as_slice);
+        let context = Context { key, record, former, catalog };
+        self.edits.get(key).map_or(Verdict::InEffect, |edit| edit.verdict(&context))
+    }
+
+    /// Returns the previous definitions, and adds them to `former` unless they never applied.
+    fn replace_definitions(&mut self, definitions: Definitions) -> Definitions {
         let previous = std::mem::replace(&mut self.definitions, definitions);
-        let (keys, version): (BTreeSet<_>, _) =
-            (previous.keys().chain(self.definitions.keys()).collect(), self.version);
+        for (key, rules) in &previous {
+            if self.definitions.get(key) != Some(rules) && !self.edits.contains_key(key) {
+                let former = self.former.entry(key.clone()).or_default();
+                former.retain(|it| it != rules);
+                former.push(rules.clone());
+                former.drain(..former.len().saturating_sub(FORMER_MAX));
+            }
+        }
+        previous
+    }
+
+    fn detect_edits(
+        &mut self,
+        definitions: Definitions,
+        record: &Users,
+        catalog: &CommandCatalog,
+        has_peers: bool,
+    ) {
+        for (key, edit) in self.edits.clone() {
+            if edit.new.as_ref() != definitions.get(&key)
+                && self.verdict(&key, record, catalog) == Verdict::InEffect
+            {
+                self.edits.remove(&key);
+            }
+        }
+        let previous = self.replace_definitions(definitions);
+        let keys: BTreeSet<_> = previous.keys().chain(self.definitions.keys()).collect();
         for key in keys.into_iter().filter(|key| previous.get(key) != self.definitions.get(key)) {
-            self.version = record.version;
-            let unapplied =
-                self.edits.remove(key).filter(|it| it.verdict(key, record) != Verdict::InEffect);
-            let (old, old_version) = unapplied
-                .map_or((previous.get(key).cloned(), version), |it| (it.old, it.old_version));
+            let (old, intermediate) = match self.edits.remove(key) {
+                Some(unapplied) => (unapplied.old, previous.get(key).cloned()),
+                None => (previous.get(key).cloned(), None),
+            };
             let new = self.definitions.get(key).cloned();
             let adds = |it: &[u8]| {
                 grants(new.as_ref(), it)
                     && !grants(old.as_ref(), it)
                     && !grants(record.rules.get(key), it)
             };
-            let conflict = if self.overwritten.iter().any(|(name, it)| name == key && adds(&it.0)) {
-                Some(Conflict::Outdated)
-            } else {
-                (has_peers && key.0 == DEFAULT_USER && adds(b"nopass"))
-                    .then_some(Conflict::OpensCluster)
-            };
+            let conflict = (has_peers && key.0 == DEFAULT_USER && adds(b"nopass"))
+                .then_some(Conflict::OpensCluster);
             if old != new {
-                let edit = FileEdit { old, new, old_version, seen: record.entry(key), conflict };
+                let edit = FileEdit { old, new, intermediate, seen: record.entry(key), conflict };
                 self.edits.insert(key.clone(), edit);
             }
         }
@@ -78,6 +104,7 @@ impl State {
 /// The last known definitions in this node's configuration, and their unapplied edits.
 pub(crate) struct ConfiguredUsers {
     state: RefCell<State>,
+    catalog: Rc<CommandCatalog>,
     cluster: Rc<Cluster>,
     meta: Arc<dyn Meta>,
 }
@@ -88,12 +115,14 @@ impl ConfiguredUsers {
     pub(crate) fn load(
         table: &AclTable,
         is_restart: bool,
+        catalog: Rc<CommandCatalog>,
         cluster: Rc<Cluster>,
         meta: Arc<dyn Meta>,
     ) -> Self {
         let stored = meta.get(META_KEY).ok().flatten();
         let stored: Option<State> = stored.and_then(|bytes| serde_json::from_slice(&bytes).ok());
-        let users = Self { state: RefCell::new(stored.unwrap_or_default()), cluster, meta };
+        let users =
+            Self { state: RefCell::new(stored.unwrap_or_default()), catalog, cluster, meta };
         let (view, definitions) = (&users.cluster.view, definitions(table));
         users.update(|state, record| {
             // The default user is always defined.
@@ -101,33 +130,35 @@ impl ConfiguredUsers {
                 state.definitions.clone_from(&definitions);
             }
             if !is_restart {
-                state.detect_edits(definitions, record, !view.is_single_node());
+                state.detect_edits(definitions, record, &users.catalog, !view.is_single_node());
             }
             if state.cluster_id != view.cluster_id() {
-                (state.cluster_id, state.version) = (view.cluster_id(), 0);
+                state.cluster_id = view.cluster_id();
                 state.edits.clear();
             }
-            // A disaster recovery can lower the version.
-            state.version = state.version.min(record.version);
         });
         users
     }
 
     /// Whether an edit has been neither applied nor rejected.
     pub(crate) fn has_pending_edits(&self) -> bool {
-        self.state.borrow().edits.values().any(|edit| edit.conflict.is_none())
+        self.state
+            .borrow()
+            .edits
+            .values()
+            .any(|edit| edit.conflict.is_none() || edit.intermediate.is_some())
     }
 
     /// Returns the edits that may replace their entries in the local copy of the user record.
     pub(crate) fn proposals(&self) -> Vec<ProvisionalEntry> {
         let (state, record) = (self.state.borrow(), self.record());
-        let proposal = |(key, edit): (&ByteString, &FileEdit)| match edit.verdict(key, &record) {
+        let proposal = |key: &ByteString| match state.verdict(key, &record, &self.catalog) {
             Verdict::Propose(rules) => {
-                Some(ProvisionalEntry { key: key.clone(), replaces: edit.seen.clone(), rules })
+                Some(ProvisionalEntry { key: key.clone(), replaces: record.entry(key), rules })
             }
             Verdict::InEffect | Verdict::Reject(_) => None,
         };
-        state.edits.iter().filter_map(proposal).collect()
+        state.edits.keys().filter_map(proposal).collect()
     }
 
     /// Enforces the [proposals](Self::proposals) on this node, except those that would leave a user
@@ -146,10 +177,7 @@ impl ConfiguredUsers {
             };
             let Some(entry) = self.proposals().into_iter().find(breaks_role) else { return };
             self.update(|state, _| {
-                state
-                    .edits
-                    .entry(entry.key)
-                    .and_modify(|it| it.conflict = Some(Conflict::MissingRole));
+                state.edits.entry(entry.key).and_modify(|it| it.reject(Conflict::MissingRole));
             });
         }
     }
@@ -158,21 +186,23 @@ impl ConfiguredUsers {
     /// user record must have caught up since the start.
     pub(crate) fn settle(&self) {
         self.update(|state, record| {
-            state.edits.retain(|key, edit| {
-                let verdict = edit.verdict(key, record);
-                if let Verdict::Reject(conflict) = verdict {
-                    edit.conflict = Some(conflict);
+            for key in state.edits.keys().cloned().collect::<Vec<_>>() {
+                match state.verdict(&key, record, &self.catalog) {
+                    Verdict::InEffect => drop(state.edits.remove(&key)),
+                    Verdict::Reject(conflict) => {
+                        state.edits.entry(key).and_modify(|it| it.reject(conflict));
+                    }
+                    Verdict::Propose(_) => {}
                 }
-                verdict != Verdict::InEffect
-            });
+            }
         });
     }
 
     /// Describes each edit that is not in effect in the cluster.
     pub(crate) fn unapplied_edits(&self) -> Vec<String> {
         let (state, record) = (self.state.borrow(), self.record());
-        let describe = |(key, edit): (&ByteString, &FileEdit)| {
-            let reason = match edit.verdict(key, &record) {
+        let describe = |key: &ByteString| {
+            let reason = match state.verdict(key, &record, &self.catalog) {
                 Verdict::InEffect => return None,
                 Verdict::Propose(_) => "it has not been replicated yet",
                 Verdict::Reject(conflict) => conflict.reason(),
@@ -180,34 +210,28 @@ impl ConfiguredUsers {
             let (kind, name) = parse_record_key(key);
             Some(format!("{} {}: {reason}", kind.keyword(), name.escape_ascii()))
         };
-        state.edits.iter().filter_map(describe).collect()
+        state.edits.keys().filter_map(describe).collect()
     }
 
     /// Records that `ACL LOAD` has replicated the file with these contents.
     pub(crate) fn on_loaded(&self, file: &AclTable) {
-        self.update(|state, record| {
+        self.update(|state, _| {
             let loaded = definitions(file);
             // Unless the file defines the default user, `requirepass` does.
             let is_kept = |key: &ByteString| key.0 == DEFAULT_USER && !loaded.contains_key(key);
+            let mut all = state.definitions.clone();
+            all.retain(|key, _| is_kept(key));
+            all.extend(loaded.clone());
+            state.replace_definitions(all);
             state.edits.retain(|key, _| is_kept(key));
-            state.overwritten.retain(|(key, it)| !grants(loaded.get(key), &it.0));
-            state.definitions.retain(|key, _| is_kept(key));
-            state.definitions.extend(loaded);
-            state.version = record.version;
         });
     }
 
     /// Records that `ACL SAVE` or `CONFIG REWRITE` has written these users to the file.
     pub(crate) fn on_saved(&self, table: &AclTable) {
-        self.update(|state, record| {
-            for (key, rules) in std::mem::replace(&mut state.definitions, definitions(table)) {
-                let revoked =
-                    credentials(&rules.0).filter(|it| !grants(state.definitions.get(&key), it));
-                state.overwritten.extend(revoked.map(|it| (key.clone(), ByteString(it.to_vec()))));
-            }
-            state.overwritten.drain(..state.overwritten.len().saturating_sub(OVERWRITTEN_MAX));
+        self.update(|state, _| {
+            state.replace_definitions(definitions(table));
             state.edits.retain(|_, edit| edit.conflict.is_none());
-            state.version = record.version;
         });
     }
 
@@ -216,7 +240,7 @@ impl ConfiguredUsers {
     }
 
     /// Changes and stores the state. If the write is lost, the next start detects the same edits,
-    /// and the history in the user record keeps them from being applied twice.
+    /// and the history in the user record keeps them from granting anything twice.
     fn update(&self, change: impl FnOnce(&mut State, &Users)) {
         let mut state = self.state.borrow_mut();
         let previous = state.clone();

@@ -15,4 +15,4 @@ mod user;
 pub use self::local::{AclConfigError, load_configured, read_file};
 pub use self::role::Role;
 pub use self::table::{AclTable, parse_record_key, record_key};
-pub use self::user::{DEFAULT_USER, ROLES_PREFIX, RuleContext, RuleError, User};
+pub use self::user::{DEFAULT_USER, ROLES_PREFIX, RuleContext, RuleError, User, join_selectors};

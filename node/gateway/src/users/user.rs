@@ -284,7 +284,10 @@ impl User {
 }
 
 /// Joins the arguments of each parenthesized selector into one rule.
-pub(crate) fn join_selectors<'a>(
+///
+/// # Errors
+/// Fails if a parenthesis is not closed.
+pub fn join_selectors<'a>(
     rules: impl IntoIterator<Item = &'a [u8]>,
 ) -> Result<Vec<Vec<u8>>, RuleError> {
     let mut joined = Vec::new();
