@@ -50,7 +50,7 @@ pub(super) enum Verdict {
     Reject(Conflict),
 }
 
-/// What an edit is compared with.
+/// The current state and the history of the edited name.
 pub(super) struct Context<'a> {
     pub(super) key: &'a ByteString,
     pub(super) record: &'a Users,
