@@ -77,10 +77,16 @@ impl EvictionPolicy {
         }
         sample.sort_by_cached_key(|(_, entry)| Reverse(self.score(entry, now_ms, rng)));
         let count = sample.len();
+        let idle = |entry: &Entry| idle_seconds(entry.access(), now_ms);
+        let victim_idle = sample.get(victim_count / 2).map_or(0, |(_, entry)| idle(entry));
         for (position, (_, entry)) in sample.iter().enumerate().skip(victim_count) {
             match self.order {
                 EvictionOrder::Lfu => rank_by_frequency(entry, now_ms),
                 _ if needs_rerank => entry.set_rank(EvictionRank::from_position(position, count)),
+                // Such keys would accumulate among the candidates, and keep the others from aging.
+                EvictionOrder::Lru if idle(entry) < victim_idle / 2 => {
+                    entry.set_rank(EvictionRank::default())
+                }
                 _ => {}
             }
         }
@@ -378,7 +384,7 @@ mod tests {
                         .record_access(clock(now_ms));
                 }
                 let mut work = WorkBudget::with_limit(20_000);
-                let victims = engine.find_victims(policy, 1000, now_ms, &mut rng, &mut work);
+                let victims = engine.find_victims(policy, 1600, now_ms, &mut rng, &mut work);
                 for (db, name) in &victims.keys {
                     engine.keyspace.delete(*db, &engine.keyspace.key(name));
                 }
@@ -399,7 +405,12 @@ mod tests {
             }
             let order = EvictionOrder::Lru;
             let policy = EvictionPolicy { order, volatile_only: false, samples_per_victim: 10 };
-            for _ in 0..100 {
+            for round in 0..100 {
+                let entries = engine.keyspace.database(db).entries_with_staged();
+                for entry in entries.filter(|it| round % 20 == 0 && !it.key().starts_with(b"key:"))
+                {
+                    entry.record_access(AccessClock { now_ms: NOW_MS, track_frequency: false });
+                }
                 let mut work = WorkBudget::with_limit(10_000);
                 for (db, name) in engine.find_victims(policy, 800, NOW_MS, &mut rng, &mut work).keys
                 {

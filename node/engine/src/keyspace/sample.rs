@@ -18,7 +18,7 @@ const SPARSE_TTL_RATIO: usize = 4;
 const SKIPS_PER_WORK_UNIT: usize = 16;
 /// The search for keys with a TTL ends after this many work units, even if it has found none.
 const SAMPLE_WORK_MAX: usize = 4096;
-/// Maximum number of parts visited in one slot. Eviction leaves long runs of empty parts.
+/// Maximum number of parts visited in one slot. Eviction can leave most of them empty.
 const SAMPLE_PARTS_MAX: usize = 1024;
 
 /// Adjacent keys of a database.
@@ -108,7 +108,10 @@ impl Database {
             if taken >= count.min(table.len()) {
                 break;
             }
-            position = next_position.unwrap_or(0);
+            // Walking on would favor the keys behind empty parts, whose eviction widens the gap.
+            position = next_position
+                .filter(|_| !part.is_empty())
+                .unwrap_or_else(|| rng.below(1 << POSITION_BITS) as u64);
             sample.work += 1;
         }
         sample.work += taken;
