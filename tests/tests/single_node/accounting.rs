@@ -135,3 +135,16 @@ fn a_reply_waits_for_the_memory_of_clients_that_do_not_read() {
     assert_eq!(info(node.address(), "evicted_keys"), Some(0));
     assert_peak_is_within_limit(&node);
 }
+
+#[test]
+fn pending_entries_count_once_in_whichever_group_they_are() {
+    let node = Node::start(&["--appendfsync", "no"]);
+    pipeline(&node, (100..300).map(|group| format!("XGROUP CREATE stream {group} 0 MKSTREAM")));
+    pipeline(&node, (0..2000).map(|_| "XADD stream * field value".to_owned()));
+    for group in [100, 299] {
+        let before = data_bytes(&node);
+        pipeline(&node, [format!("XREADGROUP GROUP {group} consumer STREAMS stream >")]);
+        let bytes = (data_bytes(&node) - before) / 2000;
+        assert!((50..200).contains(&bytes), "group {group}: {bytes} bytes per entry");
+    }
+}

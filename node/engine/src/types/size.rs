@@ -6,17 +6,7 @@
 /// Average bytes per element in a large hash index of 32-bit numbers.
 pub(super) const INDEX_BYTES_PER_ELEMENT: usize = 10;
 
-/// The number of sizes from which [`extrapolated_sum`] computes its result.
-const SAMPLE_LEN: usize = 32;
-
 /// Adds what the allocator's size classes waste on average to the length of many buffers.
 pub(super) fn with_allocation_slack(bytes: usize) -> usize {
     bytes + bytes / 16
-}
-
-/// Sums `sizes` exactly if they are few, and otherwise assumes that the first ones are typical.
-pub(super) fn extrapolated_sum(sizes: impl ExactSizeIterator<Item = usize>) -> usize {
-    let count = sizes.len();
-    let sum = sizes.take(SAMPLE_LEN).sum();
-    if count <= SAMPLE_LEN { sum } else { sum / SAMPLE_LEN * count }
 }

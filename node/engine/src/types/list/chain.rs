@@ -67,7 +67,10 @@ impl Chain {
     pub fn heap_bytes(&self) -> usize {
         // Each chunk has a reference count and a pointer in the directory.
         let overhead = size_of::<Chunk>() + 2 * size_of::<usize>();
-        with_allocation_slack(self.byte_len) + self.chunks.len() * overhead
+        // Short elements fill their chunks up to a size class.
+        let has_slack = self.byte_len > self.len * (CHUNK_BYTES / 16);
+        let bytes = if has_slack { with_allocation_slack(self.byte_len) } else { self.byte_len };
+        bytes + self.chunks.len() * overhead
     }
 
     /// Appends an element.

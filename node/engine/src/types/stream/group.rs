@@ -313,7 +313,7 @@ impl Group {
     pub(super) fn memory_bytes(&self) -> usize {
         let pending = size_of::<(StreamId, Pending)>() + size_of::<StreamId>();
         let names = 2 * self.name_bytes;
-        let slots = self.consumers.capacity() * size_of::<Option<Consumer>>();
+        let slots = self.consumers.len() * size_of::<Option<Consumer>>();
         let by_name = self.by_name.len() * size_of::<(Box<[u8]>, u32)>();
         let released = 2 * self.released.order.len() * size_of::<(StreamId, u64)>();
         let order = self.claim_order.len() * size_of::<(ClaimKey, StreamId)>();

@@ -2,10 +2,10 @@
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
 
 use super::claim_order::ClaimOrder;
 use super::{Group, Stream, StreamId};
-use crate::types::size::extrapolated_sum;
 
 /// How deleting stream entries treats references in consumer groups' pending entries lists.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -21,14 +21,50 @@ pub enum ReferencePolicy {
 
 /// Groups by name. Takes a single word for the common stream without groups.
 #[derive(Clone, Debug, Default)]
-#[allow(clippy::box_collection, reason = "an absent map takes one word instead of three")]
-pub(super) struct Groups(Option<Box<BTreeMap<Box<[u8]>, Group>>>);
+pub(super) struct Groups(Option<Box<GroupMap>>);
+
+#[derive(Clone, Debug, Default)]
+struct GroupMap {
+    by_name: BTreeMap<Box<[u8]>, Group>,
+    /// The sum of [`group_bytes`] over all groups except `last_borrowed`.
+    counted_bytes: usize,
+    /// The name of the only group that may change, or be added or removed.
+    last_borrowed: Vec<u8>,
+}
+
+impl GroupMap {
+    fn last_borrowed_bytes(&self) -> usize {
+        let name = &self.last_borrowed[..];
+        self.by_name.get(name).map_or(0, |group| group_bytes(name, group))
+    }
+
+    /// Returns the map for a change to the group called `name`.
+    fn for_change(&mut self, name: &[u8]) -> &mut BTreeMap<Box<[u8]>, Group> {
+        if self.last_borrowed != name {
+            self.counted_bytes += self.last_borrowed_bytes();
+            self.last_borrowed = name.to_vec();
+            self.counted_bytes -= self.last_borrowed_bytes();
+        }
+        &mut self.by_name
+    }
+}
+
+fn group_bytes(name: &[u8], group: &Group) -> usize {
+    name.len() + group.memory_bytes() + 2 * size_of::<(Box<[u8]>, Group)>()
+}
 
 impl Groups {
     pub fn memory_bytes(&self) -> usize {
-        let Some(groups) = &self.0 else { return 0 };
-        extrapolated_sum(groups.iter().map(|(name, group)| name.len() + group.memory_bytes()))
-            + 2 * groups.len() * size_of::<(Box<[u8]>, Group)>()
+        self.0.as_ref().map_or(0, |map| map.counted_bytes + map.last_borrowed_bytes())
+    }
+
+    fn change_all(&mut self, mut change: impl FnMut(&mut Group)) {
+        let Some(map) = &mut self.0 else { return };
+        let sizes = map.by_name.iter_mut().map(|(name, group)| {
+            change(group);
+            group_bytes(name, group)
+        });
+        map.counted_bytes = sizes.sum::<usize>() - map.last_borrowed_bytes();
     }
 }
 
@@ -38,32 +74,32 @@ impl Stream {
     }
 
     pub fn group_count(&self) -> usize {
-        self.groups.0.as_ref().map_or(0, |groups| groups.len())
+        self.groups.0.as_ref().map_or(0, |groups| groups.by_name.len())
     }
 
     /// The groups, in the order of their names.
     pub fn groups(&self) -> impl Iterator<Item = (&[u8], &Group)> {
-        let groups = self.groups.0.iter().flat_map(|groups| groups.iter());
+        let groups = self.groups.0.iter().flat_map(|groups| groups.by_name.iter());
         groups.map(|(name, group)| (&**name, group))
     }
 
     pub fn group(&self, name: &[u8]) -> Option<&Group> {
-        self.groups.0.as_ref()?.get(name)
+        self.groups.0.as_ref()?.by_name.get(name)
     }
 
     pub fn group_mut(&mut self, name: &[u8]) -> Option<&mut Group> {
-        self.groups.0.as_mut()?.get_mut(name)
+        self.group(name)?;
+        self.groups.0.as_mut()?.for_change(name).get_mut(name)
     }
 
     /// Discards every group's claim order, so that it is rebuilt on demand.
     pub(super) fn reset_claim_orders(&mut self) {
-        let groups = self.groups.0.iter_mut().flat_map(|groups| groups.values_mut());
-        groups.for_each(|group| group.set_claim_order(ClaimOrder::default()));
+        self.groups.change_all(|group| group.set_claim_order(ClaimOrder::default()));
     }
 
     /// Adds a group. Returns false without changes if the name is taken.
     pub fn add_group(&mut self, name: &[u8], group: Group) -> bool {
-        let groups = self.groups.0.get_or_insert_default();
+        let groups = self.groups.0.get_or_insert_default().for_change(name);
         if groups.contains_key(name) {
             return false;
         }
@@ -73,7 +109,8 @@ impl Stream {
 
     /// Removes the group with this name, and returns it.
     pub fn remove_group(&mut self, name: &[u8]) -> Option<Group> {
-        let groups = self.groups.0.as_mut()?;
+        self.group(name)?;
+        let groups = self.groups.0.as_mut()?.for_change(name);
         let found = groups.remove(name);
         if groups.is_empty() {
             self.groups.0 = None;
@@ -88,7 +125,8 @@ impl Stream {
 
     /// Removes an entry from every group's PEL. Returns whether it was pending in any.
     pub fn acknowledge_in_all_groups(&mut self, id: StreamId) -> bool {
-        let groups = self.groups.0.iter_mut().flat_map(|groups| groups.values_mut());
-        groups.map(|group| group.acknowledge(id)).filter(|&was_pending| was_pending).count() > 0
+        let mut was_pending = false;
+        self.groups.change_all(|group| was_pending |= group.acknowledge(id));
+        was_pending
     }
 }

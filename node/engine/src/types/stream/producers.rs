@@ -9,7 +9,6 @@ use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
 use super::StreamId;
-use crate::types::size::extrapolated_sum;
 
 /// Default retention of an IID, in seconds.
 const DEFAULT_DURATION_S: u64 = 100;
@@ -26,6 +25,8 @@ pub struct Producers {
     by_name: BTreeMap<Box<[u8]>, Producer>,
     /// Each producer's newest entry, for finding idle producers.
     newest: BTreeSet<(StreamId, Box<[u8]>)>,
+    /// The sum of [`name_bytes`] over the producers and their IIDs.
+    name_bytes: usize,
     /// Total number of IIDs ever recorded.
     pub added: u64,
     /// Total number of duplicates rejected.
@@ -41,6 +42,17 @@ struct Producer {
     newest: StreamId,
 }
 
+impl Producer {
+    fn iid_bytes(&self) -> usize {
+        self.order.iter().map(|iid| name_bytes(iid)).sum()
+    }
+}
+
+/// The memory of a producer's name or of an IID, each of which is in two collections.
+fn name_bytes(name: &[u8]) -> usize {
+    2 * (name.len() + size_of::<(Box<[u8]>, StreamId)>()) + size_of::<Box<[u8]>>()
+}
+
 impl Default for Producers {
     fn default() -> Self {
         Producers {
@@ -48,6 +60,7 @@ impl Default for Producers {
             iids_max: DEFAULT_IIDS_MAX,
             by_name: BTreeMap::new(),
             newest: BTreeSet::new(),
+            name_bytes: 0,
             added: 0,
             duplicates: 0,
         }
@@ -70,6 +83,7 @@ impl Producers {
         if (duration_s, iids_max) != (self.duration_s, self.iids_max) {
             self.by_name.clear();
             self.newest.clear();
+            self.name_bytes = 0;
             (self.duration_s, self.iids_max) = (duration_s, iids_max);
         }
     }
@@ -90,22 +104,28 @@ impl Producers {
         while let Some(oldest) = history.order.front()
             && (history.order.len() > self.iids_max || history.entries[oldest].ms <= oldest_ms)
         {
+            self.name_bytes -= name_bytes(oldest);
             history.entries.remove(oldest);
             history.order.pop_front();
         }
         if history.order.is_empty() {
             let newest = history.newest;
-            self.by_name.remove(producer);
+            self.remove(producer);
             self.newest.remove(&(newest, producer.into()));
         }
     }
 
     /// Appends an IID to its producer's history.
     fn insert(&mut self, producer: &[u8], iid: &[u8], id: StreamId) {
-        let history = self.by_name.entry(producer.into()).or_default();
+        let history = self.by_name.entry(producer.into()).or_insert_with(|| {
+            self.name_bytes += name_bytes(producer);
+            Producer::default()
+        });
         if history.entries.insert(iid.into(), id).is_some() {
             // The IID had expired but was not removed yet.
             history.order.retain(|other| **other != *iid);
+        } else {
+            self.name_bytes += name_bytes(iid);
         }
         history.order.push_back(iid.into());
         let previous = history.newest;
@@ -126,6 +146,7 @@ impl Producers {
         if producer.entries.len() != producer.order.len() || self.by_name.contains_key(name) {
             return false;
         }
+        self.name_bytes += name_bytes(name) + producer.iid_bytes();
         self.by_name.insert(name.into(), producer);
         self.newest.insert((newest, name.into()))
     }
@@ -138,7 +159,13 @@ impl Producers {
                 _ => return,
             }
             let (_, producer) = self.newest.pop_first().expect("the set is not empty");
-            self.by_name.remove(&producer);
+            self.remove(&producer);
+        }
+    }
+
+    fn remove(&mut self, name: &[u8]) {
+        if let Some(producer) = self.by_name.remove(name) {
+            self.name_bytes -= name_bytes(name) + producer.iid_bytes();
         }
     }
 
@@ -168,13 +195,7 @@ impl Producers {
 
     /// Estimates the memory used, in bytes.
     pub(super) fn memory_bytes(&self) -> usize {
-        const ENTRY_BYTES: usize = 2 * size_of::<(Box<[u8]>, StreamId)>() + size_of::<Box<[u8]>>();
-        let sizes = self.by_name.iter().map(|(name, producer)| {
-            let iid_len = producer.order.front().map_or(0, |iid| iid.len());
-            let iids = producer.order.len() * (2 * iid_len + ENTRY_BYTES);
-            2 * name.len() + iids + 2 * size_of::<Producer>() + ENTRY_BYTES
-        });
-        size_of::<Producers>() + extrapolated_sum(sizes)
+        size_of::<Producers>() + 2 * self.by_name.len() * size_of::<Producer>() + self.name_bytes
     }
 
     /// Estimates the number of allocations.
