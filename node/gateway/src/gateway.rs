@@ -150,7 +150,10 @@ impl Gateway {
     pub fn buffer_bytes(&self) -> usize {
         let forwarded: usize =
             self.inbound_streams.borrow().values().map(|it| it.outbox.bytes()).sum();
-        self.clients.memory_bytes() + forwarded + self.pubsub.queued_bytes()
+        self.clients.memory_bytes()
+            + forwarded
+            + self.pubsub.queued_bytes()
+            + self.tracking.memory_bytes()
     }
 
     /// Creates the gateway. `new_service` creates the shard's service with this gateway as its
@@ -380,9 +383,23 @@ impl Gateway {
         self.unwatch(session);
     }
 
+    /// Watches a key of the client's database on this node.
+    pub fn watch(&self, session: &Session, key: &[u8]) {
+        let key_count = || self.service.watch_status(session.id).map_or(0, |it| it.key_count);
+        let previous_count = key_count();
+        self.service.watch(session.id, session.options.db.get(), key);
+        if key_count() > previous_count {
+            session
+                .accounting
+                .watch_bytes
+                .update(|bytes| bytes + crate::session::retained_name_bytes(key));
+        }
+    }
+
     /// Forgets a client's watched keys. For a standalone client, the leader does so at its next
     /// request.
     pub fn unwatch(&self, session: &Session) {
+        session.accounting.watch_bytes.set(0);
         match session.standalone() {
             Some(client) => client.borrow_mut().watch = None,
             None => self.service.unwatch(session.id),

@@ -148,3 +148,36 @@ fn pending_entries_count_once_in_whichever_group_they_are() {
         assert!((50..200).contains(&bytes), "group {group}: {bytes} bytes per entry");
     }
 }
+
+#[test]
+fn names_that_are_kept_for_a_client_are_bounded_client_memory() {
+    for command in ["WATCH", "SUBSCRIBE", "GET"] {
+        let node = start_on_small_machine(&[]);
+        let mut conn = RespConnection::connect(node.address()).unwrap();
+        conn.call(&["CLIENT", "TRACKING", "ON"]).unwrap();
+        let suffix = "x".repeat(100_000);
+        (0..1000).for_each(|n| drop(conn.call(&[command, &format!("{n}{suffix}")]).unwrap()));
+        let overhead: u64 = info(node.address(), "quoris_mem_overhead").unwrap();
+        assert!(overhead < 30 * MB && used_memory(&node) < 80 * MB, "{command}: {overhead}");
+    }
+}
+
+#[test]
+fn many_large_writes_are_slowed_down_instead_of_disconnected() {
+    let node =
+        start_on_small_machine(&["--persistence", "none", "--cluster-node-timeout", "30000"]);
+    pipeline(&node, (0..100).map(|key| format!("SETRANGE {key} 1000000 x")));
+    let (address, value) = (node.address(), "v".repeat(1 << 20));
+    let barrier = std::sync::Barrier::new(60);
+    std::thread::scope(|scope| {
+        for _ in 0..60 {
+            scope.spawn(|| {
+                let mut conn = RespConnection::connect(address).unwrap();
+                barrier.wait();
+                (0..3).for_each(|_| {
+                    assert_eq!(text(&conn.call(&["SET", "key", &value]).unwrap()), "OK")
+                });
+            });
+        }
+    });
+}

@@ -85,9 +85,8 @@ fn watch(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
     if cx.session.is_in_multi() {
         return Err(node_error::WATCH_INSIDE_MULTI);
     }
-    cx.gateway.clients.admit_client_state(&args)?;
-    args.from(1)
-        .for_each(|key| cx.gateway.service.watch(cx.session.id, cx.session.options.db.get(), key));
+    cx.gateway.clients.admit_client_state(cx.session, &args)?;
+    args.from(1).for_each(|key| cx.gateway.watch(cx.session, key));
     reply.ok();
     Ok(Outcome::Done)
 }

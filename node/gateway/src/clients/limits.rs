@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use tracing::warn;
 
 use super::Clients;
-use crate::session::{CloseState, Session};
+use crate::session::{CloseState, READ_BUFFER_BYTES, Session, retained_name_bytes};
 
 /// Lower bound for `maxmemory-clients`; a smaller limit would evict every client.
 const CLIENT_MEMORY_LIMIT_MIN: u64 = 128 << 10;
@@ -24,6 +24,10 @@ const CLIENT_BYTES_PER_HEADROOM: usize = 3;
 
 /// A request that does not fit waits if other clients use more than this fraction of the headroom.
 const CONTENTION_DIVISOR: usize = 4;
+
+/// While memory is short, a client has this long to complete a large request before the next may
+/// continue.
+const INPUT_PERMIT_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// A smaller output buffer is counted only when its connection's task runs.
 pub(crate) const LARGE_OUTPUT_BYTES: usize = 16 << 10;
@@ -62,6 +66,25 @@ impl Clients {
         }
         let available = used.saturating_add(self.memory.headroom() as usize);
         (available / (CLIENT_BYTES_PER_HEADROOM + 1) * CLIENT_BYTES_PER_HEADROOM).max(bytes_min)
+    }
+
+    /// Whether more of a large, incomplete request may be read. Once clients use a third of their
+    /// budget, one at a time may continue, so that TCP slows the others down.
+    pub(crate) fn admits_input(&self, session: &Session) -> bool {
+        let bytes = self.memory_bytes();
+        if bytes <= self.limits.buffers.client_bytes_min || bytes <= self.budget_bytes() / 3 {
+            return true;
+        }
+        let is_in_use = |(holder, since): &(u64, Instant)| {
+            since.elapsed() < INPUT_PERMIT_TIMEOUT
+                && self
+                    .get(*holder)
+                    .is_some_and(|it| it.accounting.memory_bytes.get() >= READ_BUFFER_BYTES)
+        };
+        let permit =
+            self.input_permit.get().filter(is_in_use).unwrap_or((session.id, Instant::now()));
+        self.input_permit.set(Some(permit));
+        permit.0 == session.id
     }
 
     /// Whether clients other than `session` hold so much memory that a request that does not fit now
@@ -189,11 +212,11 @@ impl Clients {
     ///
     /// # Errors
     /// `-OOM` if the process has too little memory left.
-    pub fn admit_client_state(&self, args: &Args<'_>) -> Result {
-        // Each name is copied into several tables, and may be sent to other nodes.
-        let bytes: usize = args.from(1).map(|name| 4 * name.len() + 256).sum();
+    pub fn admit_client_state(&self, session: &Session, args: &Args<'_>) -> Result {
+        let bytes: usize = args.from(1).map(retained_name_bytes).sum();
         self.memory.note_allocation(bytes);
-        if bytes as u64 > self.memory.headroom() { Err(error::OUT_OF_MEMORY) } else { Ok(()) }
+        let fits = (session.retained_bytes() + bytes) as u64 <= self.memory.headroom() / 2;
+        if fits { Ok(()) } else { Err(error::OUT_OF_MEMORY) }
     }
 
     /// Closes the client if `bytes` of unsent output exceed its `client-output-buffer-limit`.

@@ -41,6 +41,8 @@ pub struct Clients {
     memory_bytes: Cell<usize>,
     /// Memory used by `CLIENT NO-EVICT` clients.
     no_evict_bytes: Cell<usize>,
+    /// The client that [`Clients::admits_input`] lets continue, and since when.
+    input_permit: Cell<Option<(u64, tokio::time::Instant)>>,
 }
 
 impl Clients {
@@ -64,6 +66,7 @@ impl Clients {
             last_id: Cell::default(),
             memory_bytes: Cell::default(),
             no_evict_bytes: Cell::default(),
+            input_permit: Cell::default(),
         }
     }
 

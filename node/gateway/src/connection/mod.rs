@@ -46,12 +46,15 @@ const UNREAD_BYTES_MAX: u64 = 64 << 20;
 /// A client that accepts no output for this long may be blocked in a write of its own. Until then a
 /// paused pipeline is left to TCP flow control, which costs no memory.
 const WRITE_STALL_TIMEOUT: Duration = Duration::from_millis(250);
+/// How often a large request that waits for memory is checked again.
+const INPUT_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Serves a connection until it ends.
 pub(crate) async fn serve(gateway: Rc<Gateway>, session: Rc<Session>) {
     // The node must exist for as long as a client can send commands.
     let _node_commands = gateway.node_commands.upgrade();
-    let mut connection = Connection { gateway: &gateway, session: &session, write_stall: None };
+    let mut connection =
+        Connection { gateway: &gateway, session: &session, write_stall: None, input_delay: None };
     let task = poll_fn(|cx| {
         let poll = connection.poll(cx);
         gateway.clients.update_client_memory(&session);
@@ -70,6 +73,8 @@ struct Connection<'a> {
     session: &'a Rc<Session>,
     /// Runs while the pipeline is paused for unread replies, and restarts when some are sent.
     write_stall: Option<Pin<Box<Sleep>>>,
+    /// Runs while a large request waits for memory.
+    input_delay: Option<Pin<Box<Sleep>>>,
 }
 
 impl Connection<'_> {
@@ -269,7 +274,7 @@ impl Connection<'_> {
     }
 
     /// Reads once and executes the input. Returns `true` if more may be available.
-    fn poll_receive(&self, cx: &mut Context<'_>) -> Poll<bool> {
+    fn poll_receive(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
         if self.session.input_bytes() > 0 {
             return self.poll_receive_more(cx);
         }
@@ -292,8 +297,17 @@ impl Connection<'_> {
     }
 
     /// Like `poll_receive`, when the session already holds input.
-    fn poll_receive_more(&self, cx: &mut Context<'_>) -> Poll<bool> {
+    fn poll_receive_more(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
         let session = self.session;
+        while session.input_bytes() >= READ_BUFFER_BYTES
+            && session.read_ahead.bytes() == 0
+            && !self.gateway.clients.admits_input(session)
+        {
+            let delay =
+                self.input_delay.get_or_insert_with(|| Box::pin(sleep(INPUT_RETRY_INTERVAL)));
+            ready!(delay.as_mut().poll(cx));
+            self.input_delay = None;
+        }
         let append = |bytes: &[u8]| {
             session.input.borrow_mut().bytes.extend_from_slice(bytes);
             bytes.len()

@@ -319,7 +319,7 @@ impl Runner<'_> {
             RouteDecision::Wait(reason) => return StepResult::ParkAndRetry(reason),
         }
         let transaction = self.session.transaction.take().expect("the transaction is still queued");
-        service.unwatch(self.session.id);
+        self.gateway.unwatch(self.session);
         self.count_call(entry);
         if !writes && !self.has_joined_batch {
             return self.start_read_only(transaction, entry, args, output);

@@ -110,7 +110,7 @@ pub(super) fn start_request(gateway: &Rc<Gateway>, session: &Rc<Session>, reques
     // Leadership was confirmed only for earlier requests.
     session.waits.read_index_confirmed.set(false);
     if !request.keeps_watches {
-        gateway.service.unwatch(session.id);
+        gateway.unwatch(session);
     }
     if let Some(tracking) = &mut *session.tracking.borrow_mut() {
         tracking.has_caching_override = request.has_caching_override;
@@ -261,7 +261,7 @@ fn respond(gateway: &Gateway, session: &Session, proxy: &Proxy) {
         gateway.clients.recycle_buffer(output);
         copy
     };
-    gateway.clients.set_memory_usage(session, 0);
+    gateway.clients.set_memory_usage(session, session.retained_bytes());
     gateway.service.note_allocation(bytes);
     let log_index = session.last_write_index.take().map_or(0, |index| index.0);
     let wrap = |chunk| wire::LeaderMessage { client: proxy.client, body: Some(Body::Chunk(chunk)) };

@@ -41,7 +41,7 @@ pub use self::standalone::Standalone;
 pub(crate) use self::standalone::{
     ForwardedTransaction, Part, RemoteProxy, Status, Unit, UnitKind, Watch, WatchedSlot,
 };
-pub(crate) use self::subscriptions::Confirmation;
+pub(crate) use self::subscriptions::{Confirmation, retained_name_bytes};
 pub use self::subscriptions::{Kind, Subscriptions};
 pub use self::tracking::{ClientTracking, Mode, Options};
 pub use self::transport::{CloseState, Transport};
@@ -180,6 +180,8 @@ pub(crate) struct Accounting {
     pub(crate) memory_bytes: Cell<usize>,
     /// Equal to `memory_bytes` if `CLIENT NO-EVICT` was on at that update, otherwise 0.
     pub(crate) no_evict_bytes: Cell<usize>,
+    /// The memory of the keys that it watches on this node.
+    pub(crate) watch_bytes: Cell<usize>,
     /// Since when its output has exceeded the soft `client-output-buffer-limit`.
     pub(crate) soft_limit_since: Cell<Option<Instant>>,
 }
@@ -343,7 +345,22 @@ impl Session {
         let standalone = self.standalone().and_then(|state| state.try_borrow().ok());
         let forwarded = standalone.map_or(0, |state| state.memory_usage())
             + self.proxy().map_or(0, |proxy| proxy.request_bytes.get());
-        size_of::<Self>() + buffers + queued + self.labels.capacity() + blocked + forwarded
+        size_of::<Self>()
+            + buffers
+            + queued
+            + self.labels.capacity()
+            + blocked
+            + forwarded
+            + self.retained_bytes()
+    }
+
+    /// The memory of its subscriptions and watched keys.
+    pub(crate) fn retained_bytes(&self) -> usize {
+        let subscribed = self
+            .subscriptions
+            .try_borrow()
+            .map_or(0, |it| it.as_ref().map_or(0, |it| it.memory_bytes()));
+        subscribed + self.accounting.watch_bytes.get()
     }
 
     /// Frees the buffered input of a killed connection.

@@ -24,17 +24,33 @@ impl Kind {
 #[derive(Debug, Default)]
 pub struct Subscriptions {
     names: [BTreeSet<Rc<[u8]>>; 3],
+    /// The sum of [`retained_name_bytes`].
+    bytes: usize,
+}
+
+/// The memory that is charged for a channel or key name that the node keeps for a client. It is
+/// copied into several tables, and may be sent to other nodes.
+pub(crate) fn retained_name_bytes(name: &[u8]) -> usize {
+    4 * name.len() + 256
 }
 
 impl Subscriptions {
     /// Returns `false` if the client was already subscribed.
     pub(crate) fn add(&mut self, kind: Kind, name: &Rc<[u8]>) -> bool {
-        self.names[kind as usize].insert(Rc::clone(name))
+        let is_new = self.names[kind as usize].insert(Rc::clone(name));
+        self.bytes += usize::from(is_new) * retained_name_bytes(name);
+        is_new
     }
 
     /// Returns `false` if the client was not subscribed.
     pub(crate) fn remove(&mut self, kind: Kind, name: &[u8]) -> bool {
-        self.names[kind as usize].remove(name)
+        let existed = self.names[kind as usize].remove(name);
+        self.bytes -= usize::from(existed) * retained_name_bytes(name);
+        existed
+    }
+
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.bytes
     }
 
     pub(crate) fn len(&self, kind: Kind) -> usize {

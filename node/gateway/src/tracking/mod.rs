@@ -192,17 +192,18 @@ impl Tracking {
         self.trim_table();
     }
 
-    /// Evicts and invalidates keys until the table fits `tracking-table-max-keys`.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.table.borrow().memory_bytes()
+    }
+
+    /// Evicts and invalidates keys until the table fits `tracking-table-max-keys` and the free memory.
     pub fn trim_table(&self) {
-        let mut keys_max = match self.config.borrow().tracking_table_max_keys() {
+        let keys_max = match self.config.borrow().tracking_table_max_keys() {
             0 => usize::MAX,
             keys => keys,
         };
-        if self.service.headroom() == 0 {
-            // Without free memory, the table shrinks instead of growing.
-            keys_max = keys_max.min(self.key_count().saturating_sub(2));
-        }
-        while self.key_count() > keys_max {
+        let bytes_max = self.service.request_bytes_max();
+        while self.key_count() > keys_max || self.memory_bytes() > bytes_max {
             let evicted = self.table.borrow_mut().evict_one();
             let Some((key, clients)) = evicted else { return };
             self.invalidate_key(&key, &clients, None);

@@ -8,6 +8,8 @@ use std::ops::Bound;
 pub(super) struct Table {
     readers: BTreeMap<Box<[u8]>, Vec<u64>>,
     items: usize,
+    /// The total length of the keys.
+    key_bytes: usize,
     /// The last evicted key. Eviction continues after it, round-robin.
     eviction_cursor: Vec<u8>,
 }
@@ -22,6 +24,13 @@ impl Table {
         self.items
     }
 
+    /// Estimates the memory used. The nodes of the map are at least half full.
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.key_bytes
+            + self.len() * 2 * size_of::<(Box<[u8]>, Vec<u64>)>()
+            + self.items * size_of::<u64>()
+    }
+
     pub(super) fn add_reader(&mut self, key: &[u8], client: u64) {
         if let Some(readers) = self.readers.get_mut(key) {
             if let Err(index) = readers.binary_search(&client) {
@@ -31,6 +40,7 @@ impl Table {
             return;
         }
         self.readers.insert(key.into(), vec![client]);
+        self.key_bytes += key.len();
         self.items += 1;
     }
 
@@ -38,6 +48,7 @@ impl Table {
     pub(super) fn take(&mut self, key: &[u8]) -> Option<Vec<u64>> {
         let readers = self.readers.remove(key)?;
         self.items -= readers.len();
+        self.key_bytes -= key.len();
         Some(readers)
     }
 

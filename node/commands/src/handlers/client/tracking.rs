@@ -195,7 +195,7 @@ fn tracking(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
     let raw = RawOptions::parse(args.from(3), |id| sessions.get(id).is_some())?;
     match args[2].to_ascii_lowercase().as_slice() {
         b"on" => {
-            cx.gateway.clients.admit_client_state(&args)?;
+            cx.gateway.clients.admit_client_state(cx.session, &args)?;
             let options = raw.validate(cx.session.tracking.borrow().as_deref())?;
             cx.gateway.tracking.start(cx.session, options);
         }

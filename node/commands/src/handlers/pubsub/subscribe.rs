@@ -81,7 +81,7 @@ fn subscribe(
         // A node outside the cluster receives none of its messages.
         cx.gateway.check_membership()?;
     }
-    cx.gateway.clients.admit_client_state(&args)?;
+    cx.gateway.clients.admit_client_state(cx.session, &args)?;
     let names: Vec<Rc<[u8]>> = args.from(1).map(Rc::from).collect();
     let hub = &cx.gateway.pubsub.hub;
     // Inside `EXEC` the command cannot wait for other nodes to acknowledge the subscription.
