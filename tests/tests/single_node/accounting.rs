@@ -181,3 +181,13 @@ fn many_large_writes_are_slowed_down_instead_of_disconnected() {
         }
     });
 }
+
+#[test]
+fn a_transaction_whose_copies_exceed_the_process_limit_is_refused_whole() {
+    let node = start_on_small_machine(&[]);
+    let copies = (0..200).map(|n| format!("COPY {n} {}", n + 1));
+    let replies =
+        pipeline(&node, in_multi(["SETRANGE 0 1000000 x".to_owned()].into_iter().chain(copies)));
+    assert!(text(replies.last().unwrap()).starts_with("EXECABORT"));
+    assert_eq!(query_text(node.address(), "DBSIZE"), "0");
+}

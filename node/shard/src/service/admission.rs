@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quoris_engine::growth::Estimate;
+use quoris_engine::growth::{Estimate, MemoryGrowth};
 use quoris_engine::spec::{Flags, Group};
 use quoris_engine::{Args, version};
 use quoris_resp::encode_command;
@@ -123,6 +123,8 @@ impl<F: Frontend> Service<F> {
             }
         }
         total.min = by_key.values().sum();
+        // The budget of a transaction is half of the free memory.
+        total.transient = total.transient.max(self.copied_bytes(transaction).saturating_mul(2));
         if transaction.is_denyoom && transaction.len() > BATCH_COMMANDS_MAX {
             // Each command may convert a compact collection, which multiplies its size.
             let converted_bytes = 4 * self.accountant.data_bytes();
@@ -139,6 +141,49 @@ impl<F: Frontend> Service<F> {
         }
         if transaction.is_denyoom {
             include_request(&mut total, transaction.bytes());
+        }
+        total
+    }
+
+    /// Estimates the bytes that a transaction copies, including from values that it writes itself.
+    fn copied_bytes(&self, transaction: &Transaction) -> u64 {
+        let writes = || transaction.requests().filter(|(kind, _)| *kind == ItemKind::Write);
+        let copies = |command_index| {
+            let spec = &self.command(command_index).command.spec;
+            matches!(spec.growth, MemoryGrowth::CopiesSource) || spec.name.ends_with("unionstore")
+        };
+        if !writes().any(|(_, request)| copies(request.command_index)) {
+            return 0;
+        }
+        let engine = self.engine.borrow_uncommitted();
+        // The expected size of each key that has been written.
+        let (mut sizes, mut total) = (BTreeMap::<_, u64>::new(), 0);
+        for (_, Request { args, db, command_index, .. }) in writes() {
+            let command = self.command(command_index).command;
+            let Some(target) = command.find_key(&args, |_, access| access.writes()) else {
+                continue;
+            };
+            let key_bytes = |index| {
+                let key = args.get(index);
+                sizes.get(&(db, key)).copied().unwrap_or_else(|| engine.key_bytes(db, key) as u64)
+            };
+            let mut bytes = 0;
+            if copies(command_index) {
+                command.find_key(&args, |index, access| {
+                    if !access.writes() {
+                        bytes = bytes.max(key_bytes(index));
+                    }
+                    false
+                });
+                total += bytes;
+            } else {
+                let request_bytes = args.from(1).map(|arg| arg.len() as u64).sum::<u64>();
+                bytes = engine
+                    .estimate_growth(db, command, &args)
+                    .min
+                    .max(key_bytes(target) + request_bytes);
+            }
+            sizes.insert((db, args.get(target)), bytes);
         }
         total
     }
