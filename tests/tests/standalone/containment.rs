@@ -13,7 +13,13 @@ use super::{ARGUMENTS, Client, Shard, shards};
 fn reads_that_followers_cannot_or_should_not_run_are_not_logged() {
     let mut shard = Shard::start(&[]);
     let mut client = shard.connect();
-    for read in ["KEYS unlogged*", "SCAN 0 MATCH unlogged*", "MEMORY USAGE unlogged"] {
+    for read in [
+        "KEYS unlogged*",
+        "SCAN 0 MATCH unlogged*",
+        "MEMORY USAGE unlogged",
+        "SSCAN set 0 MATCH unlogged*",
+        "LCS unlogged unlogged LEN",
+    ] {
         assert_eq!(client.call("SET k v"), "OK");
         let reply = client.call(read);
         assert_eq!(client.call(&format!("SET k v; {read}; SET k v")), format!("OK; {reply}; OK"));
