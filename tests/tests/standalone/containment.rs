@@ -147,3 +147,11 @@ fn request_is_not_sent_again_after_two_leader_crashes() {
     assert_eq!(client.call("RPUSH k job"), "1");
     assert_eq!(blocked.read(1), "[k job]");
 }
+
+#[test]
+fn client_of_the_only_node_learns_that_its_script_was_rolled_back() {
+    let node = Node::start_gateway(&["--script-time-limit", "50"]);
+    let mut client = super::Client::connect(node.standalone_address());
+    let reply = client.call("EVAL \"redis.call('SET', 'k', 1) while true do end\" 0");
+    assert!(reply.contains("script-time-limit"), "{reply}");
+}

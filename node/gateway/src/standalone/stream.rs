@@ -262,10 +262,15 @@ fn on_message(gateway: &Rc<Gateway>, session: &Rc<Session>, body: Body) {
             gateway.clients.flusher.mark_dirty(session);
         }
         Body::Stopped(wire::Stopped { position, error }) => {
-            let client = &mut *state.borrow_mut();
+            let mut client = state.borrow_mut();
             let mut sent = client.units.iter_mut().filter(|unit| unit.is_sent);
             if let Some(unit) = sent.nth(position as usize) {
                 fail_unit(gateway, unit, &CommandError::text(error));
+            }
+            // Nothing is left in doubt, and a leader that reloads closes its own clients.
+            if client.units.iter().all(|unit| matches!(unit.kind, UnitKind::Reply(_))) {
+                drop(client);
+                advance(gateway, session);
             }
         }
         Body::Invalidation(invalidation) => gateway.tracking.relay(session, &invalidation.keys),
