@@ -31,12 +31,14 @@ async fn take_snapshot(group: &GroupHandle) -> bool {
     let target_index = index(group.status().applied);
     let failures = group.snapshot_status().failures;
     loop {
-        let status = group.status();
+        let (status, snapshot_status) = (group.status(), group.snapshot_status());
+        if snapshot_status.failures > failures {
+            return false;
+        }
         if index(status.snapshot) >= target_index {
             return true;
         }
-        let snapshot_status = group.snapshot_status();
-        if status.raft_state.fault.is_some() || snapshot_status.failures > failures {
+        if status.raft_state.fault.is_some() {
             return false;
         }
         // A snapshot in progress may have started too early, in which case another is triggered
