@@ -146,8 +146,14 @@ impl<F: Frontend> Service<F> {
         tasks.spawn_local(Rc::clone(self).watch_leadership());
         let service = SendWrapper::new(Rc::downgrade(self));
         self.group.get().set_activity_check(move || match service.upgrade() {
-            Some(service) if service.scripts.is_running() => Activity::RunningScript,
-            Some(service) if !service.is_idle() => Activity::Writing,
+            // A read-only script is aborted instead.
+            Some(service) if !service.is_idle() => {
+                if service.scripts.is_running() {
+                    Activity::RunningScript
+                } else {
+                    Activity::Writing
+                }
+            }
             _ => Activity::Idle,
         });
     }
