@@ -103,9 +103,12 @@ fn oversized_pipeline_output_closes_connection() {
         with_node(&limit, async |server| {
             let mut client = Client::connect(&server).await;
             client.assert_reply(&format!("SET a {}", "x".repeat(60_000)), "+OK\r\n").await;
-            // Reads pipelined after a write are answered in the same batch.
+            // Reads pipelined after a write are answered in the same batch, unless their replies are
+            // known to be large.
             let mut large_client = Client::connect(&server).await;
-            large_client.send(format!("SET b 1\r\n{}", "GET a\r\n".repeat(5_000)).as_bytes()).await;
+            large_client
+                .send(format!("SET b 1\r\n{}", "SUBSTR a 1 -1\r\n".repeat(4_000)).as_bytes())
+                .await;
             assert_eq!(large_client.read_to_end().await, "");
             client.assert_reply("GET b", "$1\r\n1\r\n").await;
             let stats = &server.gateway.stats;
