@@ -152,7 +152,7 @@ impl Gateway {
             self.inbound_streams.borrow().values().map(|it| it.outbox.bytes()).sum();
         self.clients.memory_bytes()
             + forwarded
-            + self.pubsub.queued_bytes()
+            + self.pubsub.relay_bytes()
             + self.tracking.memory_bytes()
     }
 

@@ -87,9 +87,11 @@ impl PubSub {
         }
     }
 
-    /// The memory of the messages that wait for other nodes. Their queues share it.
-    pub(crate) fn queued_bytes(&self) -> usize {
-        self.relay.peers.borrow().values().map(|peer| peer.queued_bytes()).max().unwrap_or(0)
+    /// The memory of the subscriptions of other nodes, and of the messages that their queues share.
+    pub(crate) fn relay_bytes(&self) -> usize {
+        let peers = self.relay.peers.borrow();
+        let queued = peers.values().map(|peer| peer.queued_bytes()).max().unwrap_or(0);
+        queued + peers.values().map(|peer| peer.interest_bytes()).sum::<usize>()
     }
 
     /// Publishes a message cluster-wide. Returns the number of deliveries to this node's clients.

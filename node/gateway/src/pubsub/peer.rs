@@ -20,7 +20,7 @@ const CONGESTED_DIVISOR: usize = 8;
 const STALL_TIMEOUT: Duration = Duration::from_millis(250);
 /// A batch is sent once it reaches this size.
 const BATCH_BYTES: usize = 64 << 10;
-/// Bytes charged per message in addition to its channel and payload.
+/// Bytes charged per message or name in addition to its text.
 const MESSAGE_OVERHEAD_BYTES: usize = 128;
 
 pub(super) struct Peer {
@@ -41,6 +41,8 @@ struct PeerInterest {
     /// The number of subscribers by name. The names are copied out of the received messages, so
     /// that those can be freed.
     names: [BTreeMap<Rc<[u8]>, usize>; 3],
+    /// The approximate memory of `names`.
+    bytes: usize,
 }
 
 #[derive(Default)]
@@ -80,6 +82,10 @@ impl Peer {
     pub(super) fn new(id: RaftId, queue_bytes_max: usize) -> Self {
         let (interest, queue) = (RefCell::default(), RefCell::default());
         Peer { id, is_same_shard: Cell::new(false), queue_bytes_max, interest, queue }
+    }
+
+    pub(super) fn interest_bytes(&self) -> usize {
+        self.interest.borrow().bytes
     }
 
     pub(super) fn queued_bytes(&self) -> usize {
@@ -160,10 +166,14 @@ impl Peer {
                 Err(_) => continue,
             };
             let names = &mut known_interest.names[kind as usize];
-            if change.subscribed {
-                names.insert(change.name[..].into(), change.subscriber_count as u32 as usize);
-            } else {
-                names.remove(&change.name[..]);
+            let bytes = change.name.len() + MESSAGE_OVERHEAD_BYTES;
+            if !change.subscribed {
+                known_interest.bytes -= names.remove(&change.name[..]).map_or(0, |_| bytes);
+            } else if names
+                .insert(change.name[..].into(), change.subscriber_count as u32 as usize)
+                .is_none()
+            {
+                known_interest.bytes += bytes;
             }
         }
         known_interest.is_complete |= interest.complete;
