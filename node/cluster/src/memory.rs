@@ -31,8 +31,10 @@ pub struct ProcessMemory {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemoryReport {
     pub process: ProcessMemory,
-    /// The part of [`ProcessMemory::used_bytes`] that is not buffers.
-    pub lasting_bytes: u64,
+    /// The part of [`ProcessMemory::used_bytes`] that is neither data nor buffers, and thus
+    /// independent of replication lag. Negative if the node has more than its share of the data of
+    /// its process.
+    pub overhead_bytes: i64,
 }
 
 impl ProcessMemory {
@@ -54,7 +56,7 @@ pub struct VoterMemory {
 #[derive(Clone, Copy, Debug)]
 struct PeerMemory {
     memory: ProcessMemory,
-    /// How many more bytes than this node the peer used in its last reports, newest first. A restart
+    /// How much more overhead than this node the peer had in its last reports, newest first. A restart
     /// removes the fragmentation of one replica only. Only the minimum counts, because the two
     /// nodes measure at different times.
     extra_bytes: [u64; REPORTS],
@@ -93,7 +95,7 @@ impl MemoryReports {
 
     pub(super) fn set_peer_memory(&self, node: RaftId, report: MemoryReport) {
         let (local, memory) = (self.local.get().unwrap_or(report), report.process);
-        let extra = report.lasting_bytes.saturating_sub(local.lasting_bytes);
+        let extra = report.overhead_bytes.saturating_sub(local.overhead_bytes).max(0) as u64;
         let mut by_peer = self.by_peer.borrow_mut();
         let peer =
             by_peer.entry(node).or_insert(PeerMemory { memory, extra_bytes: [extra; REPORTS] });

@@ -340,7 +340,8 @@ impl Accountant {
         let lasting_allocated = data_bytes.saturating_add_signed(self.lasting_overhead.get());
         let transient_bytes = memory.allocated_bytes.saturating_sub(lasting_allocated);
         let lasting_bytes = memory.used_bytes.saturating_sub(transient_bytes);
-        self.cluster.memory.set_memory(MemoryReport { process: memory, lasting_bytes });
+        let overhead_bytes = lasting_bytes as i64 - data_bytes as i64;
+        self.cluster.memory.set_memory(MemoryReport { process: memory, overhead_bytes });
         let room = memory
             .capacity_bytes
             .saturating_sub(lasting_bytes)
