@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{JoinHandle, spawn};
 
-use quoris_tests::client::{query, query_text, text};
+use quoris_tests::client::{RespConnection, query, query_text, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::migration::{any_running_node, jobs, start_migration, wait_until_moved};
 use quoris_tests::node::Node;
@@ -162,11 +162,14 @@ fn values_with_many_short_elements_are_migrated() {
 
 #[test]
 fn migration_aborts_when_target_lacks_a_database() {
-    let nodes = ["32", "4"].map(|count| Node::start(&["--databases", count]));
+    let cluster =
+        Cluster::bootstrap(2, ["32", "4"].map(|count| Node::start(&["--databases", count])).into());
+    let nodes = &cluster.nodes;
     let [from, to] = [&nodes[0], &nodes[1]].map(|node| node.address().to_string());
-    cli(&["add-shard", "--yes", "--empty", "--node", &from, &to]).success();
-    query_text(nodes[0].address(), "SET b 1");
-    assert_eq!(query_text(nodes[0].address(), "MOVE b 20"), "1");
+    let mut conn = RespConnection::connect(nodes[0].address()).unwrap();
+    for request in [&["SELECT", "20"][..], &["SET", "b", "1"]] {
+        assert_eq!(text(&conn.call(request).unwrap()), "OK");
+    }
     let result = cli(&["reshard", "--yes", "--node", &from, "--to", &to, "--slots", "3300"]);
     assert!(result.stderr.contains("the target has 'databases 4'"), "{result:?}");
 }
