@@ -60,6 +60,18 @@ pub(super) struct Context<'a> {
 }
 
 impl FileEdit {
+    /// Whether `later` has a grant that this edit revokes.
+    pub(super) fn is_undone_by(
+        &self,
+        later: Option<&ByteString>,
+        catalog: &CommandCatalog,
+    ) -> bool {
+        let [old, new, later] = [self.old.as_ref(), self.new.as_ref(), later]
+            .map(|it| Grants::parse(text(it), catalog));
+        let revoked: Vec<_> = old.beyond(&new).collect();
+        later.beyond(&new).any(|added| revoked.iter().any(|it| it.overlaps(added)))
+    }
+
     pub(super) fn reject(&mut self, conflict: Conflict) {
         (self.conflict, self.intermediate) = (Some(conflict), None);
     }

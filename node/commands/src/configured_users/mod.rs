@@ -66,16 +66,23 @@ impl State {
 
     fn detect_edits(
         &mut self,
-        definitions: Definitions,
+        mut definitions: Definitions,
         record: &Users,
         catalog: &CommandCatalog,
         has_peers: bool,
     ) {
         for (key, edit) in self.edits.clone() {
-            if edit.new.as_ref() != definitions.get(&key)
-                && self.verdict(&key, record, catalog) == Verdict::InEffect
-            {
-                self.edits.remove(&key);
+            let next = definitions.get(&key);
+            match self.verdict(&key, record, catalog) {
+                _ if edit.new.as_ref() == next => {}
+                Verdict::InEffect => drop(self.edits.remove(&key)),
+                // The node has already enforced the pending edit, so it must still be replicated.
+                Verdict::Propose(_) if edit.is_undone_by(next, catalog) => {
+                    tracing::warn!(name = %key.0.escape_ascii(), "ignoring an edit that undoes a pending revocation");
+                    definitions.remove(&key);
+                    definitions.extend(edit.new.map(|rules| (key, rules)));
+                }
+                Verdict::Propose(_) | Verdict::Reject(_) => {}
             }
         }
         let previous = self.replace_definitions(definitions);
