@@ -27,7 +27,7 @@ pub struct ProcessMemory {
     pub allocated_bytes: u64,
 }
 
-/// What nodes tell each other about their memory, in pings.
+/// The memory measurement that a node sends in its pings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemoryReport {
     pub process: ProcessMemory,

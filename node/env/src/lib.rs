@@ -129,7 +129,7 @@ impl SizeLimits {
 /// The budgets of the buffers that a node keeps for clients, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BufferBudgets {
-    /// What all clients together may use even when the process has no free memory.
+    /// The memory that all clients together may use even when the process has no free memory.
     pub client_bytes_min: usize,
     /// The replies to forwarded writes that a replica stores for a failover.
     pub stored_reply_bytes: usize,

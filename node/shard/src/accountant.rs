@@ -50,8 +50,11 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// The lasting overhead is the median of this many samples.
 const OVERHEAD_SAMPLES: usize = 20;
 
-/// With an eviction policy, the data may be this many times as large as the room for buffers.
-const DATA_PER_HEADROOM: u64 = 8;
+/// A cache leaves this fraction of its memory for buffers and fragmentation.
+const CACHE_RESERVE_DIVISOR: u64 = 7;
+/// Fragmentation evicts keys only once less than this fraction is free. Until then new values fill
+/// the gaps, such as those that the pre-images of a snapshot leave.
+const FRAGMENTED_RESERVE_DIVISOR: u64 = 32;
 
 /// An upper bound for the bytes that a step produces before its last element.
 const STEP_BYTES_TYPICAL: usize = 1 << 20;
@@ -347,8 +350,13 @@ impl Accountant {
             .saturating_sub(lasting_bytes)
             .min(self.cluster.memory.voter_memory(lasting_bytes).free_bytes)
             .saturating_sub(self.limits.log.cache_bytes as u64);
-        let shared_bytes = data_bytes.saturating_add(room);
-        self.data_bytes_max.set(shared_bytes / (DATA_PER_HEADROOM + 1) * DATA_PER_HEADROOM);
+        let usable = data_bytes.saturating_add(room);
+        let compacted =
+            usable.saturating_add(memory.used_bytes.saturating_sub(memory.allocated_bytes));
+        self.data_bytes_max.set(
+            (compacted - compacted / CACHE_RESERVE_DIVISOR)
+                .min(usable - usable / FRAGMENTED_RESERVE_DIVISOR),
+        );
 
         let voters = self.cluster.memory.voter_memory(memory.used_bytes);
         let bytes = memory.free_bytes().min(voters.free_bytes);

@@ -38,7 +38,7 @@ fn counted_data_agrees_with_the_allocator_for_every_type() {
             });
             (data_bytes(&node) as f64, used_memory(&node) as f64)
         };
-        let (before, after) = (fill(0..40), fill(40..200));
+        let (before, after) = (fill(0..40), fill(40..360));
         let ratio = (after.0 - before.0) / (after.1 - before.1);
         println!("{template:.24}: {ratio:.2}");
         assert!((0.75..1.25).contains(&ratio), "{template}: {ratio}");

@@ -29,7 +29,7 @@ pub(super) const BUDGET_COMMAND: &[u8] = b"quoris.budget";
 /// A batch gets another budget only if it differs from the previous one by more bytes than this.
 const BUDGET_STEP_BYTES: u64 = 1 << 20;
 
-/// What a budget is for, which determines the limit that it enforces.
+/// The kind of request that a budget covers, which determines the limit that it enforces.
 #[derive(Clone, Copy)]
 pub(super) enum BudgetScope {
     /// A single command, which fails without an effect at the hard limit.

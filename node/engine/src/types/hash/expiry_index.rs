@@ -66,7 +66,7 @@ impl ExpiryIndex {
         self.by_entry.len() / 4
     }
 
-    /// Estimates the heap memory used, assuming that tree nodes are three quarters full.
+    /// Estimates the heap memory used, assuming that tree nodes are a little over half full.
     pub fn heap_bytes(&self) -> usize {
         const ENTRY_BYTES: usize = size_of::<(u32, u64)>() + size_of::<(u64, u32)>();
         self.by_entry.len() * ENTRY_BYTES * 7 / 4
