@@ -49,6 +49,8 @@ const SMALL_TOPOLOGY_BYTES: u64 = 256 << 10;
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// The lasting overhead is the median of this many samples.
 const OVERHEAD_SAMPLES: usize = 20;
+/// The overhead that a node gains after its first sample, mostly from its event log.
+const WARM_UP_BYTES: i64 = 16 << 20;
 
 /// A cache leaves this fraction of its memory for buffers and fragmentation.
 const CACHE_RESERVE_DIVISOR: u64 = 7;
@@ -314,7 +316,7 @@ impl Accountant {
         let mut samples = self.overhead_samples.borrow_mut();
         samples.push_front(bytes);
         // The first sample stands in for the missing ones.
-        samples.resize(OVERHEAD_SAMPLES, bytes);
+        samples.resize(OVERHEAD_SAMPLES, bytes + WARM_UP_BYTES);
         let mut sorted = Vec::from(samples.clone());
         self.lasting_overhead.set(*sorted.select_nth_unstable(OVERHEAD_SAMPLES / 2).1);
     }
