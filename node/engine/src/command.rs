@@ -382,13 +382,15 @@ fn unknown_command(args: &Args<'_>) -> CommandError {
 /// Packs the first 16 bytes of a name, in lowercase, into an integer.
 #[inline]
 fn pack_name(name: &[u8]) -> u128 {
+    const ONES: u128 = u128::from_le_bytes([1; 16]);
     let mut bytes = [0u8; 16];
     let len = name.len().min(16);
     bytes[..len].copy_from_slice(&name[..len]);
-    for byte in &mut bytes {
-        *byte = byte.to_ascii_lowercase();
-    }
-    u128::from_le_bytes(bytes)
+    let packed = u128::from_le_bytes(bytes);
+    // Sets the top bit of each byte whose other seven bits are at least `bound`.
+    let at_least = |bound: u8| (packed & (ONES * 0x7f)) + ONES * u128::from(0x80 - bound);
+    let is_uppercase = at_least(b'A') & !at_least(b'Z' + 1) & !packed & (ONES * 0x80);
+    packed | is_uppercase >> 2
 }
 
 /// Looks up a subcommand by name, ignoring case.
