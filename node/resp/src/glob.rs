@@ -5,8 +5,8 @@
 //! with the pattern, a reversed range is swapped, and a trailing backslash is literal.
 //!
 //! Matching backtracks only to the last `*`, because a later one can absorb anything that an
-//! earlier one could. The work is therefore at most `pattern.len() * text.len()`, and patterns such
-//! as `a*a*a*a*b` cannot stall a node.
+//! earlier one could. The work is therefore at most `pattern.len() * text.len()`, even for a pattern
+//! such as `a*a*a*a*b`.
 
 /// Whether matching distinguishes ASCII case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,30 +17,36 @@ pub enum Case {
 
 /// Returns whether all of `text` matches `pattern`.
 pub fn matches(pattern: &[u8], text: &[u8], case: Case) -> bool {
+    let mut unlimited = u64::MAX;
+    matches_within(pattern, text, case, &mut unlimited) == Some(true)
+}
+
+/// Like [`matches()`], but subtracts one from `steps` for each byte of the pattern that it examines.
+/// Returns `None` if they run out.
+pub fn matches_within(pattern: &[u8], text: &[u8], case: Case, steps: &mut u64) -> Option<bool> {
     let mut rest = pattern;
     let mut index = 0;
     // Backtracking state: the pattern after the last star, and where in the text to retry.
     let mut retry: Option<(&[u8], usize)> = None;
     loop {
         if let [b'*', tail @ ..] = rest {
+            *steps = steps.checked_sub(1)?;
             retry = Some((tail, index));
             rest = tail;
             if rest.is_empty() {
-                return true;
+                return Some(true);
             }
             continue;
         }
-        let next_pattern = match text.get(index) {
-            Some(&byte) => match_item(rest, byte, case),
-            None if rest.is_empty() => return true,
-            // The text is exhausted, and any retry would have even less of it.
-            None => return false,
-        };
-        if let Some(tail) = next_pattern {
+        // At the end of the text, any retry would have even less of it.
+        let Some(&byte) = text.get(index) else { return Some(rest.is_empty()) };
+        let (is_match, tail) = match_item(rest, byte, case);
+        *steps = steps.checked_sub((rest.len() - tail.len()) as u64)?;
+        if is_match {
             rest = tail;
             index += 1;
         } else {
-            let Some((tail, from)) = retry else { return false };
+            let Some((tail, from)) = retry else { return Some(false) };
             retry = Some((tail, from + 1));
             rest = tail;
             index = from + 1;
@@ -48,18 +54,17 @@ pub fn matches(pattern: &[u8], text: &[u8], case: Case) -> bool {
     }
 }
 
-/// Matches `byte` against the first item of the pattern, which is not a star. Returns the rest of
-/// the pattern on success.
-fn match_item(pattern: &[u8], byte: u8, case: Case) -> Option<&[u8]> {
-    let (is_match, tail) = match pattern {
-        [] => return None,
+/// Matches `byte` against the first item of the pattern, which is not a star. Also returns the rest
+/// of the pattern.
+fn match_item(pattern: &[u8], byte: u8, case: Case) -> (bool, &[u8]) {
+    match pattern {
+        [] => (false, pattern),
         [b'?', tail @ ..] => (true, tail),
         [b'[', class @ ..] => in_class(class, byte, case),
         [b'\\', literal, tail @ ..] | [literal, tail @ ..] => {
             (bytes_equal(*literal, byte, case), tail)
         }
-    };
-    is_match.then_some(tail)
+    }
 }
 
 /// Returns whether `byte` is in the class at the start of `class` (after the opening bracket), and

@@ -155,3 +155,20 @@ fn client_of_the_only_node_learns_that_its_script_was_rolled_back() {
     let reply = client.call("EVAL \"redis.call('SET', 'k', 1) while true do end\" 0");
     assert!(reply.contains("script-time-limit"), "{reply}");
 }
+
+#[test]
+fn a_slow_pattern_costs_only_its_subscribers() {
+    let shard = Shard::start(&["--notify-keyspace-events", "KA"]);
+    let subscribe = |node: &Node, pattern: &str| {
+        let mut client = Client::connect(node.standalone_address());
+        client.0.call(&["PSUBSCRIBE", pattern]).unwrap();
+        client
+    };
+    let (nodes, pattern) = (&shard.cluster.nodes, format!("*{}b", "a".repeat(500_000)));
+    let mut slow: Vec<_> = nodes.iter().map(|node| subscribe(node, &pattern)).collect();
+    let mut other = subscribe(&nodes[0], "__key*:*a");
+    let reply = shard.connect().0.call(&["SET", &"a".repeat(2_000_000), "1"]).unwrap();
+    assert_eq!(text(&reply), "OK");
+    assert!(other.read(1).ends_with("a set]"));
+    slow.iter_mut().for_each(Client::assert_closed);
+}

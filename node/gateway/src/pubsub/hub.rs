@@ -16,6 +16,7 @@ use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use super::interest::Interest;
+use super::patterns::ChannelMatcher;
 use super::{Message, Publisher, pattern_matches};
 use crate::clients::Clients;
 use crate::routing::Routes;
@@ -49,6 +50,16 @@ pub(super) struct Subscribers {
 impl Subscribers {
     fn is_empty(&self) -> bool {
         self.clients.is_empty() && self.pending_count == 0
+    }
+
+    #[cold]
+    fn close_for_slow_pattern(&self) {
+        for client in
+            self.clients.values().filter(|it| it.transport.close_state() != CloseState::Now)
+        {
+            tracing::warn!(client = client.id, "closing a subscriber whose pattern is too slow");
+            client.transport.kill();
+        }
     }
 }
 
@@ -329,9 +340,12 @@ impl Hub {
             send_to(subscribers, &[message_type, channel, payload]);
         }
         if kind == Kind::Channel {
+            let mut matcher = ChannelMatcher::new(channel);
             for (pattern, subscribers) in &*self.tables[Kind::Pattern as usize].borrow() {
-                if pattern_matches(pattern, channel) {
-                    send_to(subscribers, &[b"pmessage", pattern, channel, payload]);
+                match matcher.matches(pattern) {
+                    Some(true) => send_to(subscribers, &[b"pmessage", pattern, channel, payload]),
+                    Some(false) => {}
+                    None => subscribers.close_for_slow_pattern(),
                 }
             }
         }
@@ -341,9 +355,10 @@ impl Hub {
     /// Returns the number of deliveries that [`Hub::deliver`] would attempt.
     pub(crate) fn receiver_count(&self, kind: Kind, channel: &[u8]) -> usize {
         let patterns = self.tables[Kind::Pattern as usize].borrow();
+        let mut matcher = ChannelMatcher::new(channel);
         let matching = patterns
             .iter()
-            .filter(|(pattern, _)| kind == Kind::Channel && pattern_matches(pattern, channel));
+            .filter(|(pattern, _)| kind == Kind::Channel && matcher.matches(pattern) == Some(true));
         let by_pattern: usize = matching.map(|(_, subscribers)| subscribers.clients.len()).sum();
         self.subscriber_count(kind, channel) + by_pattern
     }

@@ -30,6 +30,7 @@ pub(crate) mod backlog;
 mod hub;
 mod interest;
 mod message;
+mod patterns;
 mod peer;
 mod relay;
 
@@ -188,7 +189,7 @@ impl PubSub {
     }
 }
 
-/// Whether a channel matches a `PSUBSCRIBE` pattern.
+/// Whether a channel matches a pattern, without a bound on the time.
 pub(crate) fn pattern_matches(pattern: &[u8], channel: &[u8]) -> bool {
     use quoris_resp::glob::{Case, matches};
     matches(pattern, channel, Case::Sensitive)

@@ -12,6 +12,7 @@ use quoris_proto::pubsub::change::Kind as WireKind;
 use quoris_types::RaftId;
 use tokio::time::Instant;
 
+use super::patterns::ChannelMatcher;
 use super::{Kind, pattern_matches};
 
 /// Publishers wait while the queue of a node that is not stalled exceeds this fraction of its limit.
@@ -102,7 +103,8 @@ impl Peer {
             return true;
         }
         let mut patterns = known_interest.names[Kind::Pattern as usize].keys();
-        kind == Kind::Channel && patterns.any(|pattern| pattern_matches(pattern, channel))
+        let mut matcher = ChannelMatcher::new(channel);
+        kind == Kind::Channel && patterns.any(|pattern| matcher.matches(pattern) != Some(false))
     }
 
     pub(super) fn subscriber_count(&self, kind: Kind, name: &[u8]) -> usize {
@@ -112,9 +114,10 @@ impl Peer {
     /// The number of its subscriptions that match a channel.
     pub(super) fn receiver_count(&self, kind: Kind, channel: &[u8]) -> usize {
         let patterns = &self.interest.borrow().names[Kind::Pattern as usize];
+        let mut matcher = ChannelMatcher::new(channel);
         let matching = patterns
             .iter()
-            .filter(|(pattern, _)| kind == Kind::Channel && pattern_matches(pattern, channel));
+            .filter(|(pattern, _)| kind == Kind::Channel && matcher.matches(pattern) == Some(true));
         self.subscriber_count(kind, channel) + matching.map(|(_, count)| count).sum::<usize>()
     }
 
