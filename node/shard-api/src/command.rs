@@ -142,9 +142,7 @@ fn is_leader_only_read(command: &Command, container: Option<&str>) -> bool {
     let (spec, top_level) = (&command.spec, container.unwrap_or(command.spec.name));
     let is_in_engine = || FAMILIES.iter().copied().flatten().any(|it| it.spec.name == top_level);
     let names_keys = spec.key_specs.iter().flatten().any(|keys| keys.access != KeyAccess::NOT_KEY);
-    // Pattern matching and `LCS` take quadratic time, and `SORT_RO` can read other keys.
-    let is_superlinear = matches!(spec.name, "hscan" | "sscan" | "zscan" | "lcs" | "sort_ro");
-    let is_bounded = names_keys && !is_superlinear || spec.flags.has(Flags::FAST);
+    let is_bounded = names_keys && !spec.is_superlinear || spec.flags.has(Flags::FAST);
     matches!(command.run, Run::Read(_)) && !(is_bounded && is_in_engine())
 }
 

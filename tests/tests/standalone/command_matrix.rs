@@ -38,7 +38,8 @@ const END: &str = "end of the case";
 struct Command {
     /// `get`, or `config|get`.
     name: String,
-    words: Vec<String>,
+    /// The first has only the required arguments.
+    forms: Vec<Vec<String>>,
     /// Recreates its key.
     setup: String,
 }
@@ -51,22 +52,35 @@ fn list<'a>(map: &'a Reply, name: &str) -> &'a [Reply] {
     field(map, name).and_then(Reply::as_slice).unwrap_or_default()
 }
 
-/// Appends a value for each required argument of a `COMMAND DOCS` entry.
-fn push_arguments(arguments: &[Reply], key: &str, words: &mut Vec<String>) {
+/// Returns the forms of the arguments of a `COMMAND DOCS` entry. Each differs from the first in one
+/// option or alternative.
+fn sequence_forms(arguments: &[Reply], key: &str) -> Vec<Vec<String>> {
+    let mut forms = vec![Vec::new()];
     for argument in arguments {
-        if list(argument, "flags").iter().any(|flag| text(flag) == "optional") {
-            continue;
-        }
-        words.extend(field(argument, "token").map(text));
-        match field(argument, "type").and_then(Reply::as_str).expect("an argument has a type") {
-            "pure-token" => {}
-            "oneof" => push_arguments(&list(argument, "arguments")[..1], key, words),
-            "block" => push_arguments(list(argument, "arguments"), key, words),
-            "key" => words.push(key.to_owned()),
-            "pattern" => words.push("*".to_owned()),
-            _ => words.push("1".to_owned()),
-        }
+        let (prefix, choices) = (forms[0].clone(), argument_forms(argument, key));
+        forms.iter_mut().for_each(|form| form.extend_from_slice(&choices[0]));
+        forms.extend(choices[1..].iter().map(|choice| [&prefix[..], choice].concat()));
     }
+    forms
+}
+
+fn argument_forms(argument: &Reply, key: &str) -> Vec<Vec<String>> {
+    let (nested, word) = (list(argument, "arguments"), |word: &str| vec![vec![word.to_owned()]]);
+    let mut forms = match field(argument, "type").and_then(Reply::as_str).expect("it has a type") {
+        "pure-token" => vec![Vec::new()],
+        "oneof" => nested.iter().flat_map(|choice| argument_forms(choice, key)).collect(),
+        "block" => sequence_forms(nested, key),
+        "key" => word(key),
+        "pattern" => word("*"),
+        _ => word("1"),
+    };
+    if let Some(token) = field(argument, "token") {
+        forms.iter_mut().for_each(|form| form.insert(0, text(token)));
+    }
+    if list(argument, "flags").iter().any(|flag| text(flag) == "optional") {
+        forms.insert(0, Vec::new());
+    }
+    forms
 }
 
 /// Converts the names and entries of `COMMAND DOCS`, including subcommands.
@@ -76,12 +90,18 @@ fn generate(docs: &[Reply]) -> Vec<Command> {
         let (name, group) = (text(&pair[0]), field(&pair[1], "group").and_then(Reply::as_str));
         let (group, create) = KEYS.into_iter().find(|it| Some(it.0) == group).unwrap_or(KEYS[0]);
         let key = format!("{{k}}{group}");
-        let mut words: Vec<_> = name.split('|').map(str::to_owned).collect();
-        push_arguments(list(&pair[1], "arguments"), &key, &mut words);
-        if DISRUPTIVE.contains(&name.as_str()) {
-            words.push("invalid".to_owned());
+        let mut forms = sequence_forms(list(&pair[1], "arguments"), &key);
+        for form in &mut forms {
+            form.splice(..0, name.split('|').map(str::to_owned));
         }
-        commands.push(Command { name, words, setup: format!("DEL {key}; {create}") });
+        // The options of commands without keys would close clients or reconfigure the node.
+        if !forms[0].contains(&key) || name == "migrate" {
+            forms.truncate(1);
+        }
+        if DISRUPTIVE.contains(&name.as_str()) {
+            forms[0].push("invalid".to_owned());
+        }
+        commands.push(Command { name, forms, setup: format!("DEL {key}; {create}") });
         commands.extend(generate(list(&pair[1], "subcommands")));
     }
     commands
@@ -112,7 +132,11 @@ fn common_digest(cluster: &Cluster, members: &[usize]) -> String {
 
 /// Runs all cases through the addresses that `routes` chooses. It receives the members of the shard
 /// under test, leader first.
-fn run_matrix(shards: usize, routes: impl Fn(&Cluster, &[usize]) -> Vec<SocketAddr>) {
+fn run_matrix(
+    shards: usize,
+    forms_max: usize,
+    routes: impl Fn(&Cluster, &[usize]) -> Vec<SocketAddr>,
+) {
     let arguments = [&ARGUMENTS[..], &["--enable-debug-command", "yes"]].concat();
     let nodes = (0..shards * 3).map(|_| Node::start_gateway(&arguments));
     let mut cluster = Cluster::bootstrap(shards, nodes.collect());
@@ -126,8 +150,10 @@ fn run_matrix(shards: usize, routes: impl Fn(&Cluster, &[usize]) -> Vec<SocketAd
     });
     let (routes, gateway) =
         (routes(&cluster, &members), cluster.nodes[members[0]].standalone_address());
-    for command in &commands {
-        let words: &[&str] = &command.words.iter().map(String::as_str).collect::<Vec<_>>();
+    let cases =
+        commands.iter().flat_map(|it| it.forms.iter().take(forms_max).map(move |form| (it, form)));
+    for (command, form) in cases {
+        let words: &[&str] = &form.iter().map(String::as_str).collect::<Vec<_>>();
         let script = [&["EVAL", SCRIPT, "1", WRITE[1]], words].concat();
         let pipelines: [&[&[&str]]; 4] =
             [&[words], &[WRITE, words, WRITE], &[&["MULTI"], WRITE, words, &["EXEC"]], &[&script]];
@@ -163,15 +189,15 @@ fn run_matrix(shards: usize, routes: impl Fn(&Cluster, &[usize]) -> Vec<SocketAd
 
 #[test]
 fn no_command_ends_the_only_shard() {
-    run_matrix(1, |cluster, members| {
+    run_matrix(1, /* forms_max */ 1, |cluster, members| {
         let [leader, follower] = [0, 1].map(|index| &cluster.nodes[members[index]]);
         vec![leader.address(), leader.standalone_address(), follower.standalone_address()]
     });
 }
 
 #[test]
-fn no_command_ends_another_shard() {
-    run_matrix(2, |cluster, members| {
+fn no_command_or_option_ends_another_shard() {
+    run_matrix(2, usize::MAX, |cluster, members| {
         let other = (0..cluster.nodes.len()).find(|node| !members.contains(node));
         vec![cluster.nodes[other.expect("there are two shards")].standalone_address()]
     });

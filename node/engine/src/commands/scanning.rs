@@ -15,6 +15,7 @@ pub const COUNT: Arg = integer("count").after("COUNT").optional();
 pub const fn spec(name: &'static str, group: Group, summary: &'static str) -> Spec {
     Spec::new(name, group, "2.8.0", summary)
         .tips(&["nondeterministic_output"])
+        .superlinear()
         .complexity("O(1) for every call. O(N) for a complete iteration")
 }
 

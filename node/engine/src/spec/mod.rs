@@ -56,6 +56,8 @@ pub struct Spec {
     pub redis_difference: &'static str,
     /// How much memory a write can allocate.
     pub growth: MemoryGrowth,
+    /// Its time is not proportional to the size of its keys, so replicas must not repeat it as a read.
+    pub is_superlinear: bool,
 }
 
 /// Returns the argument indexes of keys in a request, which may be malformed.
@@ -99,6 +101,7 @@ impl Spec {
             min_engine_version: 0,
             redis_difference: "",
             growth: MemoryGrowth::Proportional,
+            is_superlinear: false,
         }
     }
 
@@ -185,6 +188,13 @@ impl Spec {
     #[must_use]
     pub const fn min_engine_version(mut self, version: u32) -> Spec {
         self.min_engine_version = version;
+        self
+    }
+
+    /// Declares a read that matches patterns, takes quadratic time or reads undeclared keys.
+    #[must_use]
+    pub const fn superlinear(mut self) -> Spec {
+        self.is_superlinear = true;
         self
     }
 

@@ -25,6 +25,7 @@ pub(super) const LCS: Command = Command {
             token("withmatchlen", "WITHMATCHLEN").optional(),
         ])
         .keys([Some(BOTH_KEYS), None, None])
+        .superlinear()
         .complexity("O(N*M) where N and M are the lengths of s1 and s2, respectively"),
     run: Run::Read(lcs),
 };

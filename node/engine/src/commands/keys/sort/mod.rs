@@ -70,6 +70,7 @@ pub(super) const SORT_RO: Command = Command {
     .args(&[key("key").access(KeyAccess::READ), BY, LIMIT, GET, ORDER, ALPHA])
     .keys([Some(SOURCE_KEY), Some(PATTERN_KEYS), None])
     .arity(-2)
+    .superlinear()
     .complexity(COMPLEXITY)
     .categories(CATEGORIES)
     .flags(Flags::MOVABLE_KEYS),
