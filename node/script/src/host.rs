@@ -120,6 +120,9 @@ impl ScriptHost for LuaHost {
         let run =
             |interpreter: &mut Interpreter| interpreter.run(script, parameters, context, reply);
         self.execute(script, self.limits.steps, run).map_err(|(error, meter)| {
+            if matches!(error, ScriptError::Aborted(AbortReason::Memory)) {
+                context.on_out_of_memory();
+            }
             let is_from_command = match error {
                 ScriptError::Raised { is_from_command, .. } => Some(is_from_command),
                 _ => None,

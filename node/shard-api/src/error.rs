@@ -14,3 +14,8 @@ pub const SCRIPT_ABORTED: CommandError =
 pub const SCRIPT_OUT_OF_MEMORY: CommandError = CommandError::fixed(
     "OOM command not allowed when used memory > 'maxmemory'. The script was rolled back",
 );
+
+/// A transaction ran out of memory after a write. It has left no writes.
+pub const TRANSACTION_OUT_OF_MEMORY: CommandError = CommandError::fixed(
+    "EXECABORT Transaction discarded because of: OOM command not allowed when used memory > 'maxmemory'.",
+);

@@ -86,6 +86,9 @@ pub(crate) trait Backend {
     /// # Errors
     /// `-OOM` if the entry cannot hold the message.
     fn publish(&mut self, args: &Args<'_>) -> Result;
+
+    /// Called when the script has run out of memory. The request must not keep its earlier writes.
+    fn roll_back_request(&mut self) {}
 }
 
 /// The backend of a script that may write.
@@ -93,20 +96,6 @@ pub(crate) struct WriteBackend<'c, 'e> {
     cx: &'c mut ScriptCx<'e>,
     flags: ScriptFlags,
     has_changed_data: bool,
-}
-
-impl WriteBackend<'_, '_> {
-    /// Called when a write does not fit into memory. The request must not keep its earlier writes.
-    #[cold]
-    fn roll_back_request(&mut self) {
-        if self.cx.entry.request.has_written
-            && let Some(hooks) = self.cx.hooks()
-        {
-            self.cx.entry.has_script_written = true;
-            self.cx.engine.borrow_mut().has_script_written = true;
-            hooks.roll_back();
-        }
-    }
 }
 
 impl<'c, 'e> WriteDispatcher<'c, 'e> {
@@ -268,6 +257,9 @@ impl<W: Backend> ScriptContext for Dispatcher<W> {
         let result = self.run(args, &mut writer);
         // The writer only truncates when it has to grow.
         let fits = !writer.is_truncated() && writer.mark() - mark <= limit;
+        if !fits {
+            self.on_out_of_memory();
+        }
         if let Err(error) = if fits { result } else { Err(REPLY_TOO_LARGE) } {
             reply.truncate(mark);
             Writer::new(reply, protocol).error(error.as_str());
@@ -280,6 +272,10 @@ impl<W: Backend> ScriptContext for Dispatcher<W> {
             Some(caller) => caller.permits(&catalog, args),
             None => catalog.find(args).map(|_| true),
         }
+    }
+
+    fn on_out_of_memory(&mut self) {
+        self.backend.roll_back_request();
     }
 
     fn seed(&self) -> u64 {
@@ -390,6 +386,17 @@ impl Backend for WriteBackend<'_, '_> {
         self.cx
             .write_internal(&PUBLISH, args.from(0), reply)
             .inspect_err(|_| self.roll_back_request())
+    }
+
+    #[cold]
+    fn roll_back_request(&mut self) {
+        if self.cx.entry.request.has_written
+            && let Some(hooks) = self.cx.hooks()
+        {
+            self.cx.entry.has_script_written = true;
+            self.cx.engine.borrow_mut().has_script_written = true;
+            hooks.roll_back();
+        }
     }
 }
 

@@ -183,8 +183,8 @@ pub trait ScriptHost {
     /// Runs a script or a function and writes what it returns.
     ///
     /// # Errors
-    /// Returns the error reply for the client. Writes that the script already made are not rolled
-    /// back.
+    /// Returns the error reply for the client. Writes that the script already made remain, except
+    /// after [`ScriptContext::on_out_of_memory`].
     fn run(
         &mut self,
         script: &Rc<Script>,
@@ -228,6 +228,9 @@ pub trait ScriptContext {
     /// Reports an error in the script's reply, for statistics. `from_command` means that a command
     /// produced it.
     fn on_error_reply(&self, error: &str, from_command: bool);
+
+    /// Reports that the script has exceeded its memory limit, so that its writes are rolled back.
+    fn on_out_of_memory(&mut self);
 }
 
 /// The engine's scripting state.

@@ -25,6 +25,9 @@ const ARGUMENT_OVERHEAD_BYTES: usize = 32;
 /// Approximate bytes that a compact collection gains when it is converted.
 const CONVERSION_BYTES: u64 = 4 << 10;
 
+/// A result can be this many times larger than its sources, as a sorted set made from a set is.
+const EXPANSION_MAX: u64 = 8;
+
 pub(super) const BUDGET_COMMAND: &[u8] = b"quoris.budget";
 /// A batch gets another budget only if it differs from the previous one by more bytes than this.
 const BUDGET_STEP_BYTES: u64 = 1 << 20;
@@ -102,6 +105,31 @@ impl<F: Frontend> Service<F> {
         } else {
             Admission::Admit
         }
+    }
+
+    /// Whether one of several writes might exhaust the budget of an admitted transaction. It must
+    /// then be executed before it is proposed, like a script, so that it can be rolled back.
+    pub(super) fn may_fail_in_part(&self, transaction: &Transaction) -> bool {
+        let engine = self.engine.borrow_uncommitted();
+        let (mut write_count, mut unpredictable_count) = (0, 0);
+        let mut source_bytes = transaction.bytes() as u64;
+        for (_, request) in transaction.requests().filter(|(kind, _)| *kind == ItemKind::Write) {
+            let (command, args) = (self.command(request.command_index).command, request.args);
+            write_count += 1;
+            let growth = command.spec.growth;
+            let is_exact =
+                matches!(growth, MemoryGrowth::ExtendsString(_) | MemoryGrowth::AppendsToString);
+            if !is_exact && growth.needs_budget(&args) {
+                unpredictable_count += 1;
+                command.find_key(&args, |index, _| {
+                    source_bytes += engine.key_bytes(request.db, args.get(index)) as u64;
+                    false
+                });
+            }
+        }
+        // The result of each write can be the source of the next.
+        let bytes_max = source_bytes.saturating_mul(unpredictable_count * EXPANSION_MAX);
+        write_count > 1 && bytes_max > self.accountant.write_bytes_max()
     }
 
     fn estimate(&self, transaction: &Transaction) -> Estimate {

@@ -11,12 +11,14 @@
 use std::rc::Rc;
 
 use quoris_consensus::Outcome;
+use quoris_engine::error::OUT_OF_MEMORY;
 use quoris_engine::scripting::ReadOnlyReason;
 use quoris_engine::sessions::RequestMarker;
 use quoris_engine::{Args, PREFETCH_BATCH, PrefetchTarget, PreparedKey, Result};
 use quoris_resp::{Protocol, Writer, parse_i64, split_reply};
 use quoris_shard_api::{
-    Call, Client as _, Frontend, ItemKind, ReadOnlyVariant, ReplySink as _, parse_spans,
+    Call, Client as _, Frontend, ItemKind, ReadOnlyVariant, ReplySink as _, Scripts as _, error,
+    parse_spans,
 };
 use tokio::time::Instant;
 
@@ -137,6 +139,10 @@ struct Executor<'a, F: Frontend> {
     now_ms: u64,
     /// The number of commands of the current transaction that have not run yet.
     queued_left: u32,
+    /// The entry's number of writes before the current transaction.
+    writes_before_transaction: u64,
+    /// A write of the current transaction did not fit into memory, so the remaining ones fail too.
+    is_out_of_memory: bool,
     /// The protocol of the current client's next reply.
     protocol: Protocol,
     /// Whether a script that may write has run.
@@ -156,6 +162,8 @@ impl<'a, F: Frontend> Executor<'a, F> {
             speculation,
             now_ms,
             queued_left: 0,
+            writes_before_transaction: 0,
+            is_out_of_memory: false,
             protocol: Protocol::Resp2,
             has_run_script: false,
             execution,
@@ -288,10 +296,19 @@ impl<'a, F: Frontend> Executor<'a, F> {
             let mut result = Ok(());
             if call.kind == ItemKind::Node {
                 self.sink.run_node_command_early(call, output);
+            } else if self.is_out_of_memory && call.kind == ItemKind::Write {
+                Writer::new(output, self.protocol).error(OUT_OF_MEMORY.as_str());
+                result = Err(OUT_OF_MEMORY);
             } else if call.command.uses_interpreter {
                 script = self.run_script(index, call, output);
             } else {
                 result = self.run_command(call, output);
+                if self.queued_left > 0
+                    && call.kind == ItemKind::Write
+                    && result == Err(OUT_OF_MEMORY)
+                {
+                    self.fail_transaction(index, write_count > self.writes_before_transaction);
+                }
             }
             let duration = self.sink.stop_timer(call);
             ItemResult { result, would_block: self.speculation.entry().would_block(), duration }
@@ -305,6 +322,18 @@ impl<'a, F: Frontend> Executor<'a, F> {
         self.track_transaction(call.kind);
         let effect_count = self.speculation.entry().effect_count();
         ExecutedItem { result, reply_end: output.len(), effect_count, script }
+    }
+
+    /// Keeps a transaction whose write at `index` did not fit into memory from having any effect.
+    #[cold]
+    fn fail_transaction(&mut self, index: usize, has_written: bool) {
+        self.is_out_of_memory = true;
+        if has_written {
+            self.service.roll_back_script();
+            if self.service.scripts.stop_reason.take().is_some() {
+                self.execution.stopped_script = Some((index, error::TRANSACTION_OUT_OF_MEMORY));
+            }
+        }
     }
 
     /// Runs a write or a read of the engine.
@@ -366,12 +395,14 @@ impl<'a, F: Frontend> Executor<'a, F> {
         match (kind, self.queued_left) {
             (ItemKind::Exec(count @ 1..), _) => {
                 self.queued_left = count;
+                self.writes_before_transaction = self.speculation.entry().write_count();
                 self.speculation.entry().begin_atomic();
             }
             (_, 0) => {}
             (_, left) => {
                 self.queued_left = left - 1;
                 if left == 1 {
+                    self.is_out_of_memory = false;
                     self.speculation.end_atomic();
                 }
             }

@@ -71,14 +71,17 @@ impl<F: Frontend, T> ScriptFiber<F, T> {
             }
             let (now, limit) =
                 (Instant::now(), self.service.frontend().options().script_time_limit);
-            if let Some(script) = scripts.current.get() {
-                if scripts.is_out_of_memory.get() {
-                    // After a failure, the script gets `-OOM` for that write.
-                    let _ = self.service.stop_script(script, StopReason::OutOfMemory).await;
-                } else if !limit.is_zero() && now - script.started_at >= limit {
-                    // After a failure, the script continues and the next slice tries again.
-                    let _ = self.service.stop_script(script, StopReason::TimeLimit).await;
+            if scripts.is_out_of_memory.get() {
+                // Without another copy of the data, only the command that did not fit fails.
+                if self.service.group.get().confirm_safe_restart().await {
+                    scripts.stop(StopReason::OutOfMemory);
                 }
+            } else if let Some(script) = scripts.current.get()
+                && !limit.is_zero()
+                && now - script.started_at >= limit
+            {
+                // After a failure, the script continues and the next slice tries again.
+                let _ = self.service.stop_script(script, StopReason::TimeLimit).await;
             }
             self.service.frontend().on_event(ShardEvent::ScriptYielded);
             if let Some(result) = self.run_slice() {

@@ -55,7 +55,7 @@ pub(crate) struct ScriptState {
     current: Cell<Option<RunningScript>>,
     /// Why the current script must end.
     stop_reason: Cell<Option<StopReason>>,
-    /// Whether the current script has yielded in order to be rolled back.
+    /// Whether the current script or transaction has yielded in order to be rolled back.
     is_out_of_memory: Cell<bool>,
     /// The encoded request of the current script, if it is a function.
     function_request: RefCell<Vec<u8>>,
