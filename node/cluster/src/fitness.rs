@@ -74,7 +74,7 @@ pub enum Unfit {
 
 pub type Verdict = Result<(), Unfit>;
 
-/// What the shard contributes to [`Fitness::as_replica`].
+/// The shard's inputs to [`Fitness::as_replica`].
 #[derive(Clone, Copy, Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "the conditions are independent")]
 pub struct ReplicaConditions {
@@ -85,7 +85,7 @@ pub struct ReplicaConditions {
     pub is_busy: bool,
 }
 
-/// What the gateway contributes to [`Fitness::as_gateway`].
+/// The gateway's inputs to [`Fitness::as_gateway`].
 #[derive(Clone, Copy, Debug)]
 pub struct GatewayConditions {
     pub has_standalone_port: bool,

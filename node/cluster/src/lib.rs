@@ -97,7 +97,7 @@ pub use self::identity::{Identity, raft_id};
 pub use self::invitations::{ForgetError, ShardChoice};
 pub use self::leaders::Leaders;
 pub use self::membership::{AcceptPlanError, JoinState, Membership, PlanCheckResult};
-pub use self::memory::{MemoryReport, MemoryReports, ProcessMemory, VoterMemory};
+pub use self::memory::{AttributedMemory, MemoryReport, MemoryReports, ProcessMemory, VoterMemory};
 pub use self::migrations::{MigrationProgress, Migrations};
 pub use self::monitor::PeerMonitor;
 pub use self::options::{ClusterOptions, LocalAddress};

@@ -27,6 +27,13 @@ pub struct ProcessMemory {
     pub allocated_bytes: u64,
 }
 
+/// The memory that a node can attribute to one of its classes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct AttributedMemory {
+    pub data_bytes: u64,
+    pub buffer_bytes: u64,
+}
+
 /// The memory measurement that a node sends in its pings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemoryReport {

@@ -40,6 +40,13 @@ impl Host for Server {
         self.gateway.instruments.process().memory_share()
     }
 
+    fn average_usage(
+        &self,
+        local: quoris_shard::AttributedMemory,
+    ) -> quoris_shard::AttributedMemory {
+        self.gateway.instruments.process().average_usage(local)
+    }
+
     fn release_freed_memory(&self) {
         self.gateway.instruments.process().purge_if_needed();
     }

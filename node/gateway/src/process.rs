@@ -6,7 +6,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use quoris_cluster::ProcessMemory;
+use quoris_cluster::{AttributedMemory, ProcessMemory};
 use quoris_config::LogLevel;
 
 use crate::trace::Trace;
@@ -64,6 +64,11 @@ pub trait Process {
     /// Returns this node's share of the memory of the process.
     fn memory_share(&self) -> ProcessMemory {
         ProcessMemory { capacity_bytes: u64::MAX, used_bytes: 0, allocated_bytes: 0 }
+    }
+
+    /// Publishes this node's usage, and returns the average of the nodes of the process.
+    fn average_usage(&self, local: AttributedMemory) -> AttributedMemory {
+        local
     }
 
     fn cpu(&self) -> CpuUse {

@@ -15,7 +15,6 @@
 mod nodes;
 mod service_manager;
 
-use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,8 +38,12 @@ use self::nodes::Supervisor;
 use self::service_manager::ServiceManager;
 use crate::descriptors::DescriptorBudget;
 use crate::logging::Logging;
-use crate::process::{Arena, SystemProcess};
+use crate::process::{Arena, SystemProcess, UsageTable};
 use crate::{Node, ProcessState, StartError, SystemClock, SystemEntropy, permissions, persistence};
+
+/// How long the last node of a process may take to stop. Longer than the sum of the timeouts of its
+/// steps, and shorter than the 30 seconds that Kubernetes allows by default.
+const STOP_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// Runs all configured nodes until the last one has stopped.
 ///
@@ -63,9 +66,15 @@ pub fn run(mut config: Config, logging: &Logging) -> anyhow::Result<Exit> {
     }
     let exporter = start_otlp_exporter(&configs[0], logging, &registry)?;
     let result = if let [config] = &configs[..] {
-        let process = SystemProcess::for_node(logging.clone(), Arena::create(), 1, descriptors);
+        let process = SystemProcess::for_node(
+            logging.clone(),
+            Arena::create(),
+            UsageTable::new(1),
+            0,
+            descriptors,
+        );
         // One future for all starts, so that a signal between two of them is not lost.
-        let signal = shutdown_signal(Rc::clone(&manager)).shared();
+        let signal = shutdown_signal(Rc::clone(&manager), STOP_TIMEOUT).shared();
         run_node(
             config,
             (process, &registry, None),
@@ -278,18 +287,39 @@ fn open_env(config: &Config, capacity_bytes: u64) -> Result<Env<Tcp>, StartError
     })
 }
 
-/// Completes on SIGTERM or SIGINT.
-async fn shutdown_signal(manager: Rc<ServiceManager>) {
-    use tokio::signal::unix::{SignalKind, signal};
-    let install_handlers = || -> io::Result<_> {
-        Ok((signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?))
-    };
-    let Ok((mut terminate, mut interrupt)) = install_handlers() else {
-        return std::future::pending().await;
-    };
-    tokio::select! {
-        _ = terminate.recv() => {}
-        _ = interrupt.recv() => {}
+/// Completes on SIGTERM or SIGINT. The process then has `timeout` to exit by itself.
+async fn shutdown_signal(manager: Rc<ServiceManager>, timeout: Duration) {
+    let signal = next_signal();
+    // The calling thread may be blocked in a write when the signal arrives.
+    if let Err(error) = spawn_thread("stop-timeout", exit_after_signal(timeout).boxed()) {
+        tracing::warn!(%error, "failed to start the thread that limits the time of a shutdown");
     }
+    signal.await;
     manager.notify_stopping();
+}
+
+/// Ends a process whose shutdown waits for a hung disk. Like a crash, this loses no acknowledged
+/// write.
+async fn exit_after_signal(timeout: Duration) {
+    next_signal().await;
+    tokio::time::sleep(timeout).await;
+    tracing::error!(?timeout, "the shutdown has timed out; exiting");
+    // Another thread writes the log, and may be hung as well.
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    std::process::exit(1);
+}
+
+/// Installs the handlers at once, so that the future misses no signal.
+fn next_signal() -> impl Future<Output = ()> {
+    use tokio::signal::unix::{SignalKind, signal};
+    let handlers = (signal(SignalKind::terminate()), signal(SignalKind::interrupt()));
+    async {
+        let (Ok(mut terminate), Ok(mut interrupt)) = handlers else {
+            return std::future::pending().await;
+        };
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+    }
 }

@@ -4,11 +4,13 @@
 use std::fmt::Write as _;
 use std::fs;
 use std::path::Path;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use quoris_config::LogLevel;
 use quoris_gateway::process::{CpuUse, DiskUse, MemoryUse, Process};
 use quoris_gateway::trace::Trace;
+use quoris_shard::AttributedMemory;
 use rustix::process::{Resource, getrlimit};
 
 use crate::descriptors::DescriptorBudget;
@@ -31,7 +33,34 @@ pub struct SystemProcess {
     arena: Option<Arena>,
     /// The number of nodes in the process.
     nodes: usize,
+    usage: UsageTable,
+    /// The node's row in `usage`.
+    index: usize,
     pub(crate) descriptors: DescriptorBudget,
+}
+
+/// The memory that each node of the process has last attributed.
+#[derive(Clone, Debug)]
+pub struct UsageTable(Arc<[Mutex<AttributedMemory>]>);
+
+impl UsageTable {
+    pub fn new(nodes: usize) -> Self {
+        UsageTable((0..nodes).map(|_| Mutex::default()).collect())
+    }
+
+    pub fn set(&self, index: usize, usage: AttributedMemory) {
+        *self.0[index].lock().unwrap_or_else(PoisonError::into_inner) = usage;
+    }
+
+    fn average(&self) -> AttributedMemory {
+        let (mut average, nodes) = (AttributedMemory::default(), self.0.len() as u64);
+        for row in &*self.0 {
+            let usage = row.lock().unwrap_or_else(PoisonError::into_inner);
+            average.data_bytes += usage.data_bytes / nodes;
+            average.buffer_bytes += usage.buffer_bytes / nodes;
+        }
+        average
+    }
 }
 
 /// A jemalloc arena, which has its own allocation statistics.
@@ -62,15 +91,17 @@ impl Arena {
 }
 
 impl SystemProcess {
-    /// Creates the process view for one of `nodes` nodes. Must be called on the node thread, which
+    /// Creates the process view for the node at `index`. Must be called on the node thread, which
     /// it binds to `arena`.
     pub fn for_node(
         logging: Logging,
         arena: Option<Arena>,
-        nodes: usize,
+        usage: UsageTable,
+        index: usize,
         descriptors: DescriptorBudget,
     ) -> Self {
-        let process = SystemProcess { logging, arena, nodes, descriptors };
+        let process =
+            SystemProcess { logging, arena, nodes: usage.0.len(), usage, index, descriptors };
         process.thread_start_hook()();
         process
     }
@@ -153,6 +184,11 @@ impl Process for SystemProcess {
             allocated_bytes: bytes(stats::allocated::read()).saturating_sub(untouched)
                 / self.nodes as u64,
         }
+    }
+
+    fn average_usage(&self, local: AttributedMemory) -> AttributedMemory {
+        self.usage.set(self.index, local);
+        self.usage.average()
     }
 
     fn cpu(&self) -> CpuUse {

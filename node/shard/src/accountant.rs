@@ -22,7 +22,7 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
 
-use quoris_cluster::{Cluster, MemoryReport, ProcessMemory};
+use quoris_cluster::{AttributedMemory, Cluster, MemoryReport, ProcessMemory};
 use quoris_engine::error::OUT_OF_MEMORY;
 use quoris_engine::scripting::MEMORY_LIMIT_MAX;
 use quoris_env::{SizeLimits, next_tick};
@@ -73,8 +73,9 @@ pub(crate) struct Accountant {
     /// The last count of the data, for use while an entry is applied.
     data_bytes: Cell<u64>,
     data_bytes_max: Cell<u64>,
-    /// Recent samples of the overhead, without fragmentation. The nodes of a process have equal
-    /// shares of its memory, so it is negative for a node with more data than the others.
+    /// The size of the buffers at the last sample.
+    buffer_bytes: Cell<u64>,
+    /// Recent samples of this node's share of the overhead of the process, without fragmentation.
     overhead_samples: RefCell<VecDeque<i64>>,
     lasting_overhead: Cell<i64>,
     /// The lowest capacity among this node and the other voters.
@@ -106,6 +107,7 @@ impl Accountant {
             bytes_until_remeasure: Cell::default(),
             data_bytes: Cell::default(),
             data_bytes_max: Cell::new(u64::MAX),
+            buffer_bytes: Cell::default(),
             overhead_samples: RefCell::default(),
             lasting_overhead: Cell::default(),
             capacity_bytes: Cell::default(),
@@ -304,12 +306,21 @@ impl Accountant {
                 engine.limit_stored_replies(self.limits.buffers.stored_reply_bytes);
             }
             let memory = self.host.get().process_memory();
-            let claimed = self.data_bytes() + self.buffers().total_bytes() as u64;
+            self.buffer_bytes.set(self.buffers().total_bytes() as u64);
+            let average = self.average_usage();
+            let claimed = average.data_bytes + average.buffer_bytes;
             self.add_overhead_sample(memory.allocated_bytes as i64 - claimed as i64);
             self.update(memory);
             self.check_maxmemory();
             next_tick(SAMPLE_INTERVAL).await;
         }
+    }
+
+    /// The nodes of a process have equal shares of its memory, which must be compared with their
+    /// average usage. Otherwise the data and buffers of the other nodes would appear as overhead.
+    fn average_usage(&self) -> AttributedMemory {
+        let (data_bytes, buffer_bytes) = (self.data_bytes(), self.buffer_bytes.get());
+        self.host.get().average_usage(AttributedMemory { data_bytes, buffer_bytes })
     }
 
     fn add_overhead_sample(&self, bytes: i64) {
@@ -342,7 +353,8 @@ impl Accountant {
     /// Derives the limits from a measurement, and returns the headroom.
     fn update(&self, memory: ProcessMemory) -> u64 {
         let data_bytes = self.data_bytes();
-        let lasting_allocated = data_bytes.saturating_add_signed(self.lasting_overhead.get());
+        let lasting_allocated =
+            self.average_usage().data_bytes.saturating_add_signed(self.lasting_overhead.get());
         let transient_bytes = memory.allocated_bytes.saturating_sub(lasting_allocated);
         let lasting_bytes = memory.used_bytes.saturating_sub(transient_bytes);
         let overhead_bytes = lasting_bytes as i64 - data_bytes as i64;

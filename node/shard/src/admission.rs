@@ -65,7 +65,8 @@ impl MemoryAdmission {
         is_overdue: bool,
     ) -> Admission {
         let (writable, limit) = (self.writable_bytes(), self.host.get().memory_limit());
-        if estimate.transient > 0 && estimate.transient + estimate.min > self.accountant.headroom()
+        if estimate.transient > 0
+            && estimate.transient.saturating_add(estimate.min) > self.accountant.headroom()
         {
             return Admission::Reject;
         }

@@ -177,15 +177,22 @@ impl Eviction {
         self.in_flight.borrow().iter().any(|bytes| *bytes > 0)
     }
 
-    /// Whether an eviction is in flight or deleted values are being freed, so that a write that does
-    /// not fit should be retried.
+    /// Whether an eviction is in flight, deleted values are being freed or buffers fill the process,
+    /// so that a write that does not fit should be retried.
     pub(crate) fn is_freeing_memory(&self) -> bool {
         let is_pending = self.lazy_free.pending() > 0;
         let was_pending = self.is_lazy_free_awaited.replace(is_pending);
         if was_pending {
             self.accountant.measure();
         }
-        is_pending || was_pending || self.is_evicting()
+        is_pending || was_pending || self.is_evicting() || self.is_full_of_buffers()
+    }
+
+    /// Whether the process is full although the data is within its limits.
+    fn is_full_of_buffers(&self) -> bool {
+        let maxmemory = self.host.get().memory_limit().map_or(u64::MAX, |limit| limit.bytes);
+        self.accountant.headroom() == 0
+            && self.used_bytes() <= maxmemory.min(self.accountant.data_bytes_max())
     }
 
     /// Starts an eviction if one is due, and returns [`Eviction::is_freeing_memory`]. The headroom
@@ -302,6 +309,9 @@ impl Eviction {
         }
         if !self.group.is_leader() {
             return self.is_full.set(None);
+        }
+        if self.is_full_of_buffers() {
+            self.accountant.measure();
         }
         match self.host.get().memory_limit() {
             Some(limit) => {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quoris_cluster::ProcessMemory;
+use quoris_cluster::{AttributedMemory, ProcessMemory};
 use quoris_engine::{EvictionPolicy, Settings};
 
 use crate::link::Link;
@@ -23,6 +23,11 @@ pub trait Host {
     /// Measures the node's share of the memory of the process. Reads a few files in `/proc` and
     /// `/sys`.
     fn process_memory(&self) -> ProcessMemory;
+
+    /// Publishes this node's usage, and returns the average of the nodes of the process.
+    fn average_usage(&self, local: AttributedMemory) -> AttributedMemory {
+        local
+    }
 
     /// Returns freed memory to the operating system if the process could otherwise exceed its
     /// limit. Cheap enough to call for every entry.

@@ -99,7 +99,7 @@ pub struct GroupHealth {
     pub has_lost_state: bool,
     /// The error that stopped the group on this node.
     pub fault: Option<String>,
-    /// What has last delayed or canceled a transfer of the node's current leadership.
+    /// The latest cause of a delayed or canceled transfer of the node's current leadership.
     pub transfer_obstacle: Option<String>,
     /// The result of a write probe. Present if the node has just committed and applied a no-op
     /// entry as leader; lists the members that have written that entry to their logs, including

@@ -1,14 +1,15 @@
-//! What counts toward `maxmemory`, and how much of a small process limit is left for it.
+//! Memory accounting, and the share of a small process limit that is left for data.
 
 use quoris_tests::cgroup::MemoryCgroup;
 use quoris_tests::client::{RespConnection, info, query, query_text, text};
 use quoris_tests::node::Node;
+use quoris_tests::ports::free_port_range;
 use quoris_tests::prerequisite::skip_unsupported;
 use quoris_tests::wait;
 
 use super::memory_limits::{
     MB, assert_peak_is_within_limit, data_bytes, in_multi, oom_count, pipeline,
-    start_on_small_machine, used_memory,
+    start_on_small_machine, start_prepared_on_small_machine, used_memory,
 };
 
 /// The allocator is the oracle. `<n>` is a counter, `<k>` a twentieth of it, and `<v>` a value.
@@ -100,7 +101,12 @@ fn scripts_and_transactions_complete_in_a_full_cache() {
 
 #[test]
 fn a_script_that_reaches_the_process_limit_leaves_no_writes() {
-    for write in ["call('SET', n, ('x'):rep(1e6))", "pcall('SETRANGE', n, 1e6, 'x')"] {
+    for write in [
+        "call('SET', n, ('x'):rep(1e6))",
+        "pcall('SETRANGE', n, 1e6, 'x')",
+        "call('INCR', 'n') KEYS[n] = ('x'):rep(1e6) .. n",
+        "call('SETRANGE', 'n', 4e7, 'x') redis.call('GET', 'n')",
+    ] {
         let script = format!("EVAL \"for n = 1, 300 do redis.{write} end\" 0");
         let transaction = in_multi(["SET first 1".to_owned(), script.clone()]).collect();
         for requests in [vec![script], transaction] {
@@ -191,4 +197,48 @@ fn a_transaction_whose_copies_exceed_the_process_limit_is_refused_whole() {
         pipeline(&node, in_multi(["SETRANGE 0 1000000 x".to_owned()].into_iter().chain(copies)));
     assert!(text(replies.last().unwrap()).starts_with("EXECABORT"));
     assert_eq!(query_text(node.address(), "DBSIZE"), "0");
+}
+
+#[test]
+fn a_transaction_with_unpredictable_results_keeps_all_its_writes_or_none() {
+    let node = start_on_small_machine(&[]);
+    pipeline(&node, (0..100).map(|n| format!("ZADD source {n} {n}{}", "x".repeat(30_000))));
+    let exec = |last_rank: i32| {
+        let writes = (0..100).map(|n| format!("ZRANGESTORE {n} source 0 {last_rank}"));
+        text(&pipeline(&node, in_multi(writes)).pop().unwrap())
+    };
+    assert!(exec(-1).starts_with("EXECABORT"));
+    wait::until("the node has reloaded", || {
+        query(node.address(), "DBSIZE").ok().filter(|reply| text(reply) == "1")
+    });
+    exec(0);
+    assert_eq!(query_text(node.address(), "DBSIZE"), "101");
+}
+
+#[test]
+fn a_transaction_whose_first_write_does_not_fit_needs_no_reload() {
+    let node = start_on_small_machine(&[]);
+    pipeline(&node, (0..3000).map(|n| format!("SADD source {n}{}", "x".repeat(30_000))));
+    let writes = ["SINTERSTORE result source source", "INCR count"].map(str::to_owned);
+    let replies = pipeline(&node, in_multi(writes).chain(["INCR count".to_owned()]));
+    assert_eq!(text(&replies[4]), "1", "{replies:?}");
+    assert!(!node.log().contains("reloading"));
+}
+
+#[test]
+fn buffers_of_another_node_in_the_process_do_not_reduce_the_room_for_data() {
+    let host = Node::prepare_host(1, [2; 2].map(free_port_range), 2, &[]);
+    let host = start_prepared_on_small_machine(host, "");
+    let other = (host.address().ip(), host.address().port() + 1).into();
+    query_text(host.address(), "SETRANGE key 9999999 x");
+    let field = |name| wait::until("the other node answers", || info::<u64>(other, name));
+    let before = field("quoris_data_capacity");
+    let mut idle: Vec<_> =
+        (0..7).map(|_| RespConnection::connect(host.address()).unwrap()).collect();
+    idle.iter_mut().for_each(|conn| conn.send(b"GET key\r\n").unwrap());
+    // Overhead counts once it has lasted ten seconds.
+    let end = field("uptime_in_seconds") + 15;
+    wait::until("the buffers have lasted", || (field("uptime_in_seconds") >= end).then_some(()));
+    let after = field("quoris_data_capacity");
+    assert!(after + 12 * MB > before, "from {before} to {after}");
 }

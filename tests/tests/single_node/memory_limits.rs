@@ -593,7 +593,10 @@ pub fn start_on_small_machine(arguments: &[&str]) -> Node {
 
 /// Like [`start_on_small_machine`], and also loads the C code `preload` into the process.
 pub fn start_on_small_machine_with_preload(arguments: &[&str], preload: &str) -> Node {
-    let mut node = Node::prepare(&[], arguments);
+    start_prepared_on_small_machine(Node::prepare(&[], arguments), preload)
+}
+
+pub fn start_prepared_on_small_machine(mut node: Node, preload: &str) -> Node {
     let meminfo = set_physical_memory(&node, PHYSICAL_KILOBYTES);
     let variable = format!("MEMINFO={}", meminfo.display());
     let library = node.compile_preload(&[MEMINFO_PRELOAD, preload].concat());

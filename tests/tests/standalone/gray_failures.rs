@@ -106,6 +106,23 @@ fn leader_whose_node_thread_hangs_in_a_write_is_replaced() {
 }
 
 #[test]
+fn sigterm_ends_a_process_whose_disk_hangs() {
+    thread::scope(|scope| {
+        for fault in [GrayFault::Sync, GrayFault::Write] {
+            scope.spawn(move || {
+                let mut gateways = Gateways::start(&[]);
+                let leader = gateways.cluster.leader_of("key");
+                fault.hang(&gateways.cluster.nodes[leader]);
+                assert_eq!(gateways.connect((leader + 1) % 3).call("INCR counter"), "1");
+                gateways.wait_for_probe(leader, "/healthz", "has a hung disk");
+                let status = gateways.cluster.nodes[leader].terminate().expect("the process exits");
+                assert_eq!(status.code(), Some(1));
+            });
+        }
+    });
+}
+
+#[test]
 fn follower_stops_accepting_entries_that_it_cannot_sync() {
     let gateways = Gateways::start(&["--appendfsync", "everysec"]);
     let follower = gateways.cluster.followers_of("key")[0];

@@ -52,7 +52,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Terms are stored plus one, so that zero can mean "none".
 const NONE: u64 = 0;
 
-/// What a leader is doing for its clients.
+/// A leader's client work, which a leadership transfer waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Activity {
     Idle,
@@ -63,7 +63,7 @@ pub enum Activity {
 
 type ActivityCheck = Box<dyn Fn() -> Activity + Send + Sync>;
 
-/// What a transfer waits for.
+/// The reason why a leadership transfer is delayed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 enum Obstacle {
     #[error("{0:016x} is lagging or unreachable")]

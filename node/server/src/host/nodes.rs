@@ -10,15 +10,16 @@ use quoris_backoff::Backoff;
 use quoris_bus::Multiplexer;
 use quoris_config::Config;
 use quoris_env::{Entropy as _, Exit, ThreadSpawner, spawn_thread};
+use quoris_shard::AttributedMemory;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::service_manager::ServiceManager;
-use super::{run_node, shutdown_signal};
+use super::{STOP_TIMEOUT, run_node, shutdown_signal};
 use crate::descriptors::DescriptorBudget;
 use crate::logging::Logging;
-use crate::process::{Arena, SystemProcess};
+use crate::process::{Arena, SystemProcess, UsageTable};
 use crate::system::SystemEntropy;
 
 /// Bounds of the backoff between restarts of a node that keeps failing to start.
@@ -33,6 +34,7 @@ const STACK_BYTES: usize = 8 << 20;
 /// Starts, restarts and stops the nodes of a process. Runs on the main thread.
 pub(super) struct Supervisor {
     nodes: Vec<SupervisedNode>,
+    usage: UsageTable,
     logging: Logging,
     registry: NodeRegistry,
     descriptors: DescriptorBudget,
@@ -91,6 +93,7 @@ impl Supervisor {
         manager: Rc<ServiceManager>,
     ) -> anyhow::Result<Exit> {
         let (event_sender, events) = unbounded_channel();
+        let usage = UsageTable::new(configs.len());
         let nodes = configs.into_iter().map(|config| SupervisedNode {
             config,
             arena: Arena::create(),
@@ -107,6 +110,7 @@ impl Supervisor {
         let multiplexer = Multiplexer::start(&spawner).context("start the bus threads")?;
         let supervisor = Supervisor {
             nodes,
+            usage,
             logging,
             registry,
             descriptors,
@@ -121,7 +125,8 @@ impl Supervisor {
 
     async fn supervise(mut self) -> anyhow::Result<Exit> {
         (0..self.nodes.len()).for_each(|index| self.start_node(index));
-        let signal = shutdown_signal(Rc::clone(&self.manager));
+        let timeout = STOP_TIMEOUT + STOP_STAGGER * (self.nodes.len() as u32 - 1);
+        let signal = shutdown_signal(Rc::clone(&self.manager), timeout);
         tokio::pin!(signal);
         let mut has_notified = false;
         while self
@@ -176,7 +181,7 @@ impl Supervisor {
 
     #[expect(clippy::disallowed_methods, reason = "the supervisor spawns the node threads")]
     fn start_node(&mut self, index: usize) {
-        let (node_count, descriptors) = (self.nodes.len(), self.descriptors);
+        let (usage, descriptors) = (self.usage.clone(), self.descriptors);
         let node = &mut self.nodes[index];
         node.state = NodeState::Starting;
         let (config, arena) = (node.config.clone(), node.arena);
@@ -186,7 +191,8 @@ impl Supervisor {
         let thread = std::thread::Builder::new().name(format!("node-{}", config.port()));
         let run = move || {
             let _span = tracing::error_span!("node", port = config.port()).entered();
-            let process = SystemProcess::for_node(logging, arena, node_count, descriptors);
+            let process =
+                SystemProcess::for_node(logging, arena, usage.clone(), index, descriptors);
             let wait_for = |level| {
                 let mut stop = stop.clone();
                 async move {
@@ -204,6 +210,7 @@ impl Supervisor {
                 || send_event(NodeEvent::Ready),
                 || send_event(NodeEvent::Loaded),
             );
+            usage.set(index, AttributedMemory::default());
             send_event(NodeEvent::Exited(result));
         };
         if let Err(error) = thread.stack_size(STACK_BYTES).spawn(run) {

@@ -190,7 +190,8 @@ impl SlotReceiver {
                 Admission::Admit => return Ok(()),
                 Admission::Wait => sleep(PAUSE).await,
                 Admission::Reject
-                    if stored + estimate.transient <= self.accountant.headroom() / 2 =>
+                    if stored.saturating_add(estimate.transient)
+                        <= self.accountant.headroom() / 2 =>
                 {
                     return Err(format!(
                         "the target has reached maxmemory and cannot store {stored} more bytes"
