@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 
 use quoris_config::Config;
-use quoris_env::{MigrationLimits, ReplicationLimits, ScriptLimits, SizeLimits};
+use quoris_env::{BufferBudgets, MigrationLimits, ReplicationLimits, ScriptLimits, SizeLimits};
 use quoris_storage::LogOptions;
 
 use crate::disk::{ARCHIVE_DIR, DATA_DIR};
@@ -155,6 +155,7 @@ fn random_limits(rng: &mut Random) -> SizeLimits {
             tail_doubling_interval: migration.tail_doubling_interval / 5,
         },
         scripts: ScriptLimits { entry_bytes: *rng.choose(&[1, 700, scripts.entry_bytes]) },
-        buffers,
+        // The replies of the workloads are short.
+        buffers: BufferBudgets { partial_reply_bytes: 64, ..buffers },
     }
 }

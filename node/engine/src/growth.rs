@@ -15,7 +15,7 @@
 
 use alloc::collections::BTreeSet;
 
-use quoris_resp::Writer;
+use quoris_resp::{Writer, parse_i64};
 
 use crate::command::{Args, Command};
 use crate::context::{ReadCx, WriteCx};
@@ -23,7 +23,7 @@ use crate::engine::Engine;
 use crate::error::{OUT_OF_MEMORY, OUT_OF_RANGE, Result};
 use crate::keyspace::{Entry, Keyspace, Value, ValueRef, string_capacity};
 use crate::settings::Settings;
-use crate::spec::{Group, KeyAccess};
+use crate::spec::{Group, KeyAccess, ReplySize};
 use crate::types::{Element, Encoding, Stream};
 use crate::version::{STRING_GROWTH_LIMITS, WORKING_MEMORY_LIMITS};
 
@@ -98,6 +98,51 @@ impl Engine {
     /// The memory used by `key` and its value; 0 if it is missing.
     pub fn key_bytes(&self, db: u16, key: &[u8]) -> usize {
         find_entry(&self.keyspace, db, key).map_or(0, Entry::memory_bytes)
+    }
+
+    /// Estimates the size of a reply in bytes from its [`ReplySize`]; 0 if that is unknown.
+    pub fn estimate_reply_bytes(&self, db: u16, command: &Command, args: &Args<'_>) -> usize {
+        let size = command.spec.reply_size;
+        match size {
+            ReplySize::Unknown => return 0,
+            ReplySize::Values => return args.from(1).map(|key| self.key_bytes(db, key)).sum(),
+            _ => {}
+        }
+        let mut entry = args.prepared_at(1).and_then(|prepared| {
+            self.keyspace.try_database(db)?.get(&self.keyspace.prepared_key(args.get(1), prepared))
+        });
+        if entry.is_none() {
+            command.find_key(args, |index, _| {
+                entry = self.keyspace.find(db, args.get(index));
+                entry.is_some()
+            });
+        }
+        let Some(entry) = entry else { return 0 };
+        let len = || match entry.value() {
+            ValueRef::String(string) => string.len(),
+            _ => visit_cost(entry),
+        };
+        let count_at = |index| {
+            args.try_get(index).and_then(parse_i64).map_or(1, |count| len().min(count as usize))
+        };
+        let count = match size {
+            ReplySize::CountArgument => count_at(2),
+            ReplySize::CountOption => (2..args.len())
+                .find(|index| args.get(*index).eq_ignore_ascii_case(b"count"))
+                .map_or(1, |index| count_at(index + 1)),
+            ReplySize::Elements => args.len() - 2,
+            // With `BYSCORE` or `BYLEX` and `LIMIT`, the bounds are not indexes.
+            ReplySize::IndexRange if args.len() > 6 => 0,
+            ReplySize::IndexRange => {
+                let [first, last] = [2, 3].map(|position| {
+                    let (index, len) = (parse_i64(args.get(position)).unwrap_or(0), len() as i64);
+                    (if index < 0 { index + len } else { index }).clamp(0, len) as usize
+                });
+                (last + 1).saturating_sub(first)
+            }
+            _ => return entry.memory_bytes(),
+        };
+        entry.memory_bytes() / len().max(1) * count
     }
 
     /// Approximate bytes that the value of `key` gains if a write converts it from a compact

@@ -118,6 +118,7 @@ impl SizeLimits {
             &mut limits.buffers.client_bytes_min,
             &mut limits.buffers.stored_reply_bytes,
             &mut limits.buffers.pubsub_queue_bytes,
+            &mut limits.buffers.partial_reply_bytes,
         ] {
             *budget = (*budget).min((capacity_bytes / 32).max(1 << 20) as usize);
         }
@@ -135,6 +136,8 @@ pub struct BufferBudgets {
     pub stored_reply_bytes: usize,
     /// The messages that wait to be sent to one node. Beyond this, the oldest are dropped.
     pub pubsub_queue_bytes: usize,
+    /// The replies that a gateway is assembling from several shards.
+    pub partial_reply_bytes: usize,
 }
 
 impl Default for BufferBudgets {
@@ -143,6 +146,7 @@ impl Default for BufferBudgets {
             client_bytes_min: 16 << 20,
             stored_reply_bytes: 64 << 20,
             pubsub_queue_bytes: 32 << 20,
+            partial_reply_bytes: 1 << 30,
         }
     }
 }

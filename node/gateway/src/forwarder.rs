@@ -6,6 +6,7 @@
 use std::cell::{Cell, Ref, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,7 +18,7 @@ use quoris_proto::forwarding::unblock::Reason;
 use quoris_resp::Protocol;
 use quoris_shard_api::UnblockReason;
 use quoris_topology::ShardId;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 
 use crate::cross_slot::CrossSlotStats;
@@ -87,12 +88,14 @@ pub struct Forwarder {
     pub(crate) leader_changed: Notify,
     /// Signals that held commands may have another shard.
     pub(crate) topology_changed: Notify,
+    /// The unreserved bytes for the replies to [split](crate::split) commands.
+    pub(crate) partial_replies: Arc<Semaphore>,
     pub stats: ForwardingStats,
     pub cross_slot: CrossSlotStats,
 }
 
 impl Forwarder {
-    pub(crate) fn new(own_shard: ShardId) -> Self {
+    pub(crate) fn new(own_shard: ShardId, partial_reply_bytes: usize) -> Self {
         Forwarder {
             own_shard,
             streams: RefCell::default(),
@@ -104,6 +107,7 @@ impl Forwarder {
             client_held: Notify::new(),
             leader_changed: Notify::new(),
             topology_changed: Notify::new(),
+            partial_replies: Arc::new(Semaphore::new(partial_reply_bytes)),
             stats: ForwardingStats::default(),
             cross_slot: CrossSlotStats::default(),
         }

@@ -179,7 +179,10 @@ impl Gateway {
             let service = new_service(gateway.clone(), &registry, script_hooks.clone());
             let clients =
                 Rc::new(Clients::new(config.clone(), stats.clone(), service.clone(), limits));
-            let forwarder = Rc::new(Forwarder::new(cluster.view.shard_id()));
+            let forwarder = Rc::new(Forwarder::new(
+                cluster.view.shard_id(),
+                limits.buffers.partial_reply_bytes,
+            ));
             let hub = Rc::new(Hub::new(clients.clone()));
             let instruments = Rc::new(Instruments::new(
                 &config.borrow(),

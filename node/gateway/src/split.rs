@@ -2,11 +2,16 @@
 //!
 //! The parts are sent one after the other. Each is chosen with the topology at that time, so a
 //! migration between two parts neither skips nor repeats a key.
+//!
+//! The size of the reply to `MGET` or `KEYS` can be estimated only from its first parts. A large one
+//! then needs a reservation of memory. If none is available, the command discards its parts, waits
+//! for one, and starts again. Commands that wait thus hold no memory, and cannot deadlock.
 
 use quoris_engine::{Args, SLOT_COUNT, Slot, SlotSet};
 use quoris_resp::{Protocol, Writer, encode_command, parse_i64, split_reply};
 use quoris_shard_api::CommandInfo;
 use quoris_topology::{ShardId, Topology};
+use tokio::sync::OwnedSemaphorePermit;
 
 /// The next part of a command.
 pub(crate) struct Part {
@@ -57,12 +62,14 @@ enum Merge {
 pub(crate) struct Split {
     coverage: Coverage,
     merge: Merge,
-    /// The reply to the latest part.
+    /// The reply to the latest part, unless it is an array that has been merged.
     reply: Vec<u8>,
     /// That reply ends the command.
     is_final: bool,
     /// The size of the replies so far.
     bytes: usize,
+    /// One permit per byte of the estimated reply.
+    reservation: Option<OwnedSemaphorePermit>,
 }
 
 impl Split {
@@ -110,12 +117,12 @@ impl Split {
     }
 
     fn new(coverage: Coverage, merge: Merge) -> Self {
-        Split { coverage, merge, reply: Vec::new(), is_final: false, bytes: 0 }
+        Split { coverage, merge, reply: Vec::new(), is_final: false, bytes: 0, reservation: None }
     }
 
     /// Whether some part has been executed.
     pub(crate) fn has_started(&self) -> bool {
-        !self.reply.is_empty()
+        self.bytes > 0
     }
 
     /// Whether it is sent to every shard, so that a shard which is removed does not matter.
@@ -126,6 +133,43 @@ impl Split {
     /// An upper bound on the memory of the merged replies.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// The bytes to reserve before the next part; 0 if the parts so far are covered.
+    pub(crate) fn bytes_to_reserve(&self) -> usize {
+        let (total, remaining) = match (&self.merge, &self.coverage) {
+            _ if self.is_final || self.bytes <= self.reserved_bytes() => return 0,
+            (Merge::ByKey(values), Coverage::Keys { remaining, .. }) => {
+                (values.len(), remaining.len())
+            }
+            (Merge::Concatenate(..), Coverage::Slots { remaining, .. }) => {
+                (SLOT_COUNT, remaining.len())
+            }
+            _ => return 0,
+        };
+        if remaining == 0 { 0 } else { self.bytes * total / (total - remaining).max(1) }
+    }
+
+    pub(crate) fn reserved_bytes(&self) -> usize {
+        self.reservation.as_ref().map_or(0, OwnedSemaphorePermit::num_permits)
+    }
+
+    pub(crate) fn set_reservation(&mut self, reservation: Option<OwnedSemaphorePermit>) {
+        self.reservation = reservation;
+    }
+
+    /// Discards the parts of a read that has [bytes to reserve](Split::bytes_to_reserve).
+    pub(crate) fn restart(&mut self) {
+        self.bytes = 0;
+        self.merge.reset();
+        match (&mut self.merge, &mut self.coverage) {
+            (Merge::ByKey(values), Coverage::Keys { remaining, .. }) => {
+                values.fill_with(Vec::new);
+                *remaining = (1..=values.len()).collect();
+            }
+            (_, Coverage::Slots { remaining, .. }) => *remaining = SlotSet::all(),
+            _ => unreachable!("only MGET and KEYS reserve memory"),
+        }
     }
 
     /// Chooses the next part of the command `args` in database `db`.
@@ -177,13 +221,16 @@ impl Split {
 
     /// Records the reply to the latest part.
     pub(crate) fn on_reply(&mut self, reply: &[u8]) {
-        (self.reply, self.bytes) = (reply.to_vec(), self.bytes + reply.len());
+        self.bytes += reply.len();
         let is_error = matches!(reply, [b'-' | b'!', ..]);
         self.is_final = match self.merge {
             Merge::FirstSuccess => !is_error,
             Merge::FirstNotNull => !matches!(reply, b"$-1\r\n" | b"_\r\n"),
             _ => is_error || matches!(self.coverage, Coverage::Cursor { .. }),
         };
+        if self.is_final || !matches!(self.merge, Merge::ByKey(_) | Merge::Concatenate(..)) {
+            self.reply = reply.to_vec();
+        }
         if self.is_final {
             return;
         }
@@ -217,7 +264,7 @@ impl Split {
 
     /// Returns the reply after all parts have been executed.
     fn merged_reply(&mut self) -> Vec<u8> {
-        let mut output = Vec::new();
+        let mut output = Vec::with_capacity(self.bytes);
         // These encodings are the same in RESP3.
         let mut reply = Writer::new(&mut output, Protocol::Resp2);
         match &self.merge {

@@ -124,8 +124,15 @@ pub trait Leadership {
 
 /// Reads outside a batch. The caller checks leadership first.
 pub trait Reads {
-    /// Estimates the reply to a read that returns whole values, in bytes; 0 for other reads.
-    fn estimate_reply_bytes(&self, command: &CommandInfo, args: &Args<'_>, db: u16) -> usize;
+    /// Counts the estimated reply to a command toward the size of the open batch, and returns it in
+    /// bytes. Returns `None` instead if it exceeds `bytes_max`.
+    fn reserve_reply(
+        &self,
+        command: &CommandInfo,
+        args: &Args<'_>,
+        db: u16,
+        bytes_max: usize,
+    ) -> Option<usize>;
 
     /// Returns the hasher with which the keys of requests are prepared.
     fn key_hasher(&self) -> KeyHasher;

@@ -8,7 +8,10 @@ use quoris_tests::node::Node;
 use quoris_tests::{seeds, wait};
 
 use super::ARGUMENTS;
-use crate::single_node::memory_limits::{MB, oom_count, pipeline, used_memory};
+use crate::single_node::memory_limits::{
+    MB, assert_peak_is_within_limit, oom_count, pipeline, start_prepared_on_small_machine,
+    used_memory,
+};
 
 const CLIENTS: usize = 200;
 const VALUE_BYTES: usize = 1 << 20;
@@ -149,4 +152,88 @@ fn large_reads_behind_a_write_stay_within_the_address_space() {
     }
     assert_eq!(query_text(gateway, "GET counter"), "4");
     assert!(cluster.nodes.iter_mut().all(|node| !node.has_exited()));
+}
+
+/// Starts three nodes with 100 MB of values each, on machines of twice that size. With three shards,
+/// each of the hash tags `a`, `b` and `c` belongs to another.
+fn start_on_small_machines(shards: usize) -> Cluster {
+    let timeouts = ["--cluster-node-timeout", "30000", "--standalone-timeout", "100000"];
+    let start = |_| {
+        let mut node = Node::prepare(&[], &[&ARGUMENTS[..], &timeouts].concat());
+        node.enable_standalone_port();
+        start_prepared_on_small_machine(node, "")
+    };
+    let cluster = Cluster::bootstrap(shards, (0..3).map(start).collect());
+    for tag in &["a", "b", "c"][..shards] {
+        let writes = (0..900).map(|key| format!("SETRANGE {{{tag}}}{key} 99999 v"));
+        assert_eq!(oom_count(&pipeline(&cluster.nodes[cluster.leader_of(tag)], writes)), 0);
+    }
+    cluster
+}
+
+/// Has `clients` clients send `request` at once. Its replies must have at least `bytes`.
+fn assert_all_are_answered(gateway: &Node, clients: usize, request: &str, bytes: usize) {
+    let connect = |_| RespConnection::connect(gateway.standalone_address()).unwrap();
+    let mut conns: Vec<_> = (0..clients).map(connect).collect();
+    gateway.signal("-STOP");
+    conns.iter_mut().for_each(|conn| conn.send(request.as_bytes()).unwrap());
+    std::thread::scope(|scope| {
+        for conn in &mut conns {
+            scope.spawn(|| {
+                let replies: Vec<_> = request.lines().map(|_| conn.reply().unwrap()).collect();
+                let elements =
+                    replies.iter().flat_map(|it| it.as_slice().unwrap_or(std::slice::from_ref(it)));
+                assert!(elements.map(|it| text(it).len()).sum::<usize>() >= bytes, "{request}");
+            });
+        }
+        gateway.signal("-CONT");
+    });
+}
+
+#[test]
+fn replies_from_several_shards_wait_for_the_memory_of_their_gateway() {
+    let cluster = start_on_small_machines(3);
+    let keys: String = (0..4).map(|key| format!(" {{a}}{key} {{b}}{key} {{c}}{key}")).collect();
+    assert_all_are_answered(&cluster.nodes[0], 200, &format!("MGET{keys}\r\n"), 1_200_000);
+    cluster.nodes.iter().for_each(assert_peak_is_within_limit);
+}
+
+#[test]
+fn a_batch_takes_no_more_requests_than_it_can_answer() {
+    let cluster = start_on_small_machines(1);
+    let gateway = &cluster.nodes[cluster.followers_of("a")[0]];
+    query_text(gateway.standalone_address(), "SETRANGE large 499999 v");
+    for request in
+        ["GETEX large\r\n", "INCR n\r\nGET large\r\n", "MULTI\r\nINCR n\r\nGET large\r\nEXEC\r\n"]
+    {
+        assert_all_are_answered(gateway, 200, request, 500_000);
+    }
+    let mut client = super::Client::connect(gateway.standalone_address());
+    client.call("FLUSHALL");
+    for _ in 0..1000 {
+        client.0.call(&["RPUSH", "jobs", &"v".repeat(100_000)]).unwrap();
+    }
+    assert_all_are_answered(gateway, 200, "LPOP jobs 5\r\n", 500_000);
+}
+
+#[test]
+fn messages_and_invalidations_for_a_stalled_gateway_do_not_cause_oom() {
+    for (subscribe, script) in [
+        ("SUBSCRIBE news", "redis.call('PUBLISH', 'news', ('x'):rep(1e6))"),
+        ("CLIENT TRACKING ON BCAST", "redis.call('INCR', KEYS[1]:rep(3e5))"),
+    ] {
+        let cluster = start_on_small_machines(3);
+        let [leader, gateway] = ["a", "b"].map(|tag| &cluster.nodes[cluster.leader_of(tag)]);
+        let mut subscriber = super::Client::connect(gateway.standalone_address());
+        subscriber.call(&format!("GET a; {subscribe}; PING"));
+        // The leader handles the messages of a gateway in order.
+        query_text(gateway.standalone_address(), "GET a");
+        gateway.signal("-STOP");
+        let mut conn = RespConnection::connect(leader.address()).unwrap();
+        for _ in 0..100 {
+            assert_eq!(conn.call(&["EVAL", script, "1", "{a}"]).unwrap().as_error(), None);
+        }
+        let bytes: u64 = info(leader.address(), "quoris_mem_clients").unwrap();
+        assert!(bytes < 25 * MB, "{subscribe}: {bytes}");
+    }
 }

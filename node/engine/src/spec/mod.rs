@@ -58,6 +58,26 @@ pub struct Spec {
     pub growth: MemoryGrowth,
     /// Its time is not proportional to the size of its keys, so replicas must not repeat it as a read.
     pub is_superlinear: bool,
+    pub reply_size: ReplySize,
+}
+
+/// The stored data that a reply copies. Replies are paced by its size.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReplySize {
+    /// None, or an amount that is not known in advance.
+    Unknown,
+    /// The value at the first key that exists.
+    Value,
+    /// The values at all arguments.
+    Values,
+    /// The part of that value between the indexes in arguments 2 and 3.
+    IndexRange,
+    /// One element of that value for each further argument.
+    Elements,
+    /// As many elements as the optional argument 2 says, or one.
+    CountArgument,
+    /// As many elements as the option `COUNT` says. Without it, one is assumed.
+    CountOption,
 }
 
 /// Returns the argument indexes of keys in a request, which may be malformed.
@@ -102,6 +122,7 @@ impl Spec {
             redis_difference: "",
             growth: MemoryGrowth::Proportional,
             is_superlinear: false,
+            reply_size: ReplySize::Unknown,
         }
     }
 
@@ -195,6 +216,12 @@ impl Spec {
     #[must_use]
     pub const fn superlinear(mut self) -> Spec {
         self.is_superlinear = true;
+        self
+    }
+
+    #[must_use]
+    pub const fn reply_size(mut self, size: ReplySize) -> Spec {
+        self.reply_size = size;
         self
     }
 

@@ -100,7 +100,9 @@ impl Runner<'_> {
     #[inline(never)]
     pub(super) fn admit_batched_read(&mut self, entry: &CommandEntry, args: &Args<'_>) -> bool {
         let db = self.session.options.db.get();
-        self.batched_reply_bytes += self.gateway.service.estimate_reply_bytes(entry, args, db);
-        self.batched_reply_bytes <= OUTPUT_PAUSE_BYTES
+        let bytes_max = OUTPUT_PAUSE_BYTES - self.batched_reply_bytes;
+        let reserved = self.gateway.service.reserve_reply(entry, args, db, bytes_max);
+        self.batched_reply_bytes += reserved.unwrap_or(0);
+        reserved.is_some()
     }
 }

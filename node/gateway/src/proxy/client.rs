@@ -200,6 +200,11 @@ fn advance(gateway: &Rc<Gateway>, session: &Rc<Session>, proxy: &Proxy) {
         if commands.is_empty() || !is_routed_correctly(gateway, proxy) {
             return respond(gateway, session, proxy);
         }
+        if proxy.stream.outbox.bytes() > super::backlog_bytes_max(gateway) {
+            // The request has waited, and many others can have resumed together with it.
+            proxy.commands.set(commands);
+            return gateway.parked.park(session, ConnectionState::InFlight);
+        }
         let db = session.options.db.get();
         if db > 0 && u32::from(db) >= gateway.config.borrow().databases() {
             return reject_database(gateway, session, proxy);

@@ -14,9 +14,6 @@ use crate::notifications::for_each_key_message;
 use crate::pubsub::backlog::end_of;
 use crate::session::{InboundStream, Kind};
 
-/// A stream ends instead of queuing further messages beyond this size.
-const QUEUED_BYTES_MAX: usize = 64 << 20;
-
 /// Returns the messages that a gateway has missed, or `None` if they are not all known.
 pub(super) fn missed_messages(
     gateway: &Gateway,
@@ -95,13 +92,8 @@ pub(super) fn update_notifications(gateway: &Gateway) {
 
 fn send(stream: &InboundStream, message: wire::Publication) {
     let bytes = message.channel.len() + message.payload.len();
-    if stream.outbox.bytes() + bytes > QUEUED_BYTES_MAX {
-        stream.outbox.close();
-    }
+    stream.push(0, Body::Publication(message), bytes);
     if stream.outbox.is_closed() {
-        return stream.feed_index.set(None);
+        stream.feed_index.set(None);
     }
-    stream
-        .outbox
-        .push(wire::LeaderMessage { client: 0, body: Some(Body::Publication(message)) }, bytes);
 }

@@ -25,10 +25,8 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::gateway::Gateway;
 use crate::outbox::{Outbox, Reassembly};
+use crate::pubsub::backlog;
 use crate::session::{InboundStream, PROBE_INTERVAL, PopLease, Proxy, Session};
-
-/// No further requests are read from a gateway while this many bytes wait to be sent to it.
-const BACKLOG_BYTES_MAX: usize = 4 << 20;
 
 /// Releases of stored replies are collected for this long, and then logged together.
 const RELEASE_DELAY: Duration = Duration::from_millis(100);
@@ -99,6 +97,14 @@ impl StreamTask {
             keyspace_events: Cell::default(),
             pop_lease: PopLease::default(),
             outbox,
+            push_bytes: Cell::default(),
+            // A feed can begin with the whole backlog.
+            push_bytes_max: 2 * gateway
+                .clients
+                .limits
+                .buffers
+                .pubsub_queue_bytes
+                .max(backlog::BYTES_MAX),
         });
         let mut streams = gateway.inbound_streams.borrow_mut();
         if streams.get(&session).is_some_and(|previous| previous.epoch >= epoch) {
@@ -198,7 +204,7 @@ impl StreamTask {
             let Some(frame) = frame else { return };
             let had_releases = !self.releases.is_empty();
             for wire::GatewayMessage { client, body } in frame.messages {
-                self.stream.outbox.drained_to(BACKLOG_BYTES_MAX).await;
+                self.stream.outbox.drained_to(backlog_bytes_max(&self.gateway)).await;
                 let Some(body) = body else { return };
                 self.on_message(client, body);
             }
@@ -266,6 +272,11 @@ impl StreamTask {
             }
         }
     }
+}
+
+/// No further requests of a gateway run while more bytes than this wait to be sent to it.
+fn backlog_bytes_max(gateway: &Gateway) -> usize {
+    gateway.clients.limits.buffers.client_bytes_min / 4
 }
 
 /// Completes when this leader cannot reach a quorum. It does not step down, so its gateways would

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quoris_proto::forwarding as wire;
 use quoris_types::LogIndex;
 
-const BYTES_MAX: usize = 4 << 20;
+pub(crate) const BYTES_MAX: usize = 4 << 20;
 /// Bytes charged per message in addition to its channel and payload.
 const MESSAGE_OVERHEAD_BYTES: usize = 128;
 

@@ -29,6 +29,25 @@ pub(crate) struct InboundStream {
     pub(crate) pop_lease: PopLease,
     /// Closing it ends the stream. No proxy of a closed stream may run or be served.
     pub(crate) outbox: Rc<Outbox<wire::LeaderMessage>>,
+    /// An upper bound of the bytes in `outbox` that answer no request, and their limit.
+    pub(crate) push_bytes: Cell<usize>,
+    pub(crate) push_bytes_max: usize,
+}
+
+impl InboundStream {
+    /// Queues a message that answers no request. The gateway cannot slow those down, so its stream
+    /// ends if too many are waiting.
+    pub(crate) fn push(&self, client: u64, body: Body, payload_bytes: usize) {
+        let queued_bytes = self.outbox.bytes();
+        let push_bytes = self.push_bytes.get().min(queued_bytes);
+        if push_bytes + payload_bytes > self.push_bytes_max {
+            self.outbox.close();
+        }
+        if !self.outbox.is_closed() {
+            self.outbox.push(wire::LeaderMessage { client, body: Some(body) }, payload_bytes);
+            self.push_bytes.set(push_bytes + self.outbox.bytes() - queued_bytes);
+        }
+    }
 }
 
 /// A condition of a request, in addition to the ownership of its keys.
@@ -93,6 +112,6 @@ impl Proxy {
 
     pub(crate) fn send_invalidation(&self, invalidation: wire::Invalidation) {
         let bytes = invalidation.keys.iter().map(Bytes::len).sum();
-        self.send(Body::Invalidation(invalidation), bytes);
+        self.stream.push(self.client, Body::Invalidation(invalidation), bytes);
     }
 }

@@ -190,6 +190,12 @@ impl Standalone {
         self.commands.get(unit.range.clone())
     }
 
+    /// The progress of the first unit, if it concerns several shards.
+    #[inline]
+    pub(crate) fn split(&mut self) -> Option<&mut Split> {
+        self.units.front_mut()?.split.as_deref_mut()
+    }
+
     pub(super) fn memory_usage(&self) -> usize {
         let split = self.units.front().and_then(|unit| unit.split.as_ref());
         split.map_or(0, |split| split.bytes())

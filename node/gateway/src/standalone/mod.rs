@@ -51,19 +51,22 @@ mod plan;
 mod replies;
 mod stream;
 
+use std::cell::RefCell;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use quoris_engine::{Args, CommandError};
 use quoris_resp::{Writer, split_reply};
 use quoris_shard_api::{UnblockReason, parse_spans};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 pub(crate) use self::stream::maintain_streams;
 use crate::clients::LARGE_OUTPUT_BYTES;
 use crate::gateway::Gateway;
 use crate::node_error;
 use crate::session::{ConnectionState, Session, Standalone, Status, Unit, UnitKind};
+use crate::split::Split;
 
 /// How often held commands are sent again or checked for their deadline.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
@@ -111,6 +114,9 @@ pub(crate) fn advance(gateway: &Rc<Gateway>, session: &Rc<Session>) {
             // The connection's task continues after the flusher has run.
             session.transport.mark_stalled();
             return gateway.clients.flusher.mark_dirty(session);
+        } else if client.split().is_some_and(|split| !reserve_reply(gateway, session, split)) {
+            gateway.forwarder.unhold(session.id);
+            return session.state.set(ConnectionState::Forwarding);
         } else if let Some(request) = plan::next_request(gateway, session, client) {
             let forwarder = &gateway.forwarder;
             let was_accepted = client.held_since.is_some()
@@ -121,6 +127,49 @@ pub(crate) fn advance(gateway: &Rc<Gateway>, session: &Rc<Session>) {
             time_out(gateway, client);
         }
     }
+}
+
+/// Reserves memory for the reply to a split command. Returns false if the command has to wait.
+#[cold]
+fn reserve_reply(gateway: &Rc<Gateway>, session: &Rc<Session>, split: &mut Split) -> bool {
+    let bytes_max = gateway.clients.limits.buffers.partial_reply_bytes;
+    let bytes = split.bytes_to_reserve().min(bytes_max);
+    if bytes <= split.reserved_bytes() || bytes <= LARGE_OUTPUT_BYTES.min(bytes_max / 4) {
+        return true;
+    }
+    split.set_reservation(None);
+    let budget = Arc::clone(&gateway.forwarder.partial_replies);
+    if let Ok(reservation) = budget.try_acquire_many_owned(bytes as u32) {
+        split.set_reservation(Some(reservation));
+        return true;
+    }
+    split.restart();
+    gateway.tasks.spawn(resume_with_reservation(Rc::clone(gateway), Rc::clone(session), bytes));
+    false
+}
+
+async fn resume_with_reservation(gateway: Rc<Gateway>, session: Rc<Session>, bytes: usize) {
+    let limit = gateway.config.borrow().standalone_timeout();
+    let budget = Arc::clone(&gateway.forwarder.partial_replies);
+    let reservation = timeout(limit, budget.acquire_many_owned(bytes as u32)).await;
+    // Complete replies may also be waiting for their clients.
+    let deadline = Instant::now() + gateway.cluster.peers.timing().leaderless_timeout();
+    while reservation.is_ok() && gateway.clients.is_contended(&session) {
+        if Instant::now() >= deadline {
+            gateway.clients.end_contention(&session);
+            break;
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
+    let Some(mut client) = session.standalone().map(RefCell::borrow_mut) else { return };
+    match (client.split(), reservation) {
+        // The client has disconnected.
+        (None, _) => return,
+        (Some(split), Ok(reservation)) => split.set_reservation(reservation.ok()),
+        (Some(_), Err(_)) => time_out(&gateway, &mut client),
+    }
+    drop(client);
+    advance(&gateway, &session);
 }
 
 fn finish(gateway: &Gateway, session: &Rc<Session>, client: &mut Standalone) {

@@ -46,9 +46,14 @@ pub(super) fn on_response(gateway: &Rc<Gateway>, session: &Rc<Session>, response
         }
     }
     client.held_since = None;
+    let is_split = client.split().is_some();
     drop(client);
     deliver(gateway, session, &response.replies);
     advance(gateway, session);
+    if is_split {
+        // The connection's task does not run between two parts.
+        gateway.clients.update_client_memory(session);
+    }
 }
 
 /// Delivers the stored replies to the executed prefix of a request that was in doubt.

@@ -9,14 +9,19 @@ use quoris_shard_api::{CommandInfo, Frontend, Keys, Memory, Reads};
 use super::Service;
 
 impl<F: Frontend> Reads for Service<F> {
-    fn estimate_reply_bytes(&self, command: &CommandInfo, args: &Args<'_>, db: u16) -> usize {
-        let key_count = match command.command.spec.name {
-            "get" | "mget" | "dump" | "hgetall" | "hkeys" | "hvals" | "smembers" => args.len() - 1,
-            "lrange" | "zrange" | "getrange" if [&args[2], &args[3]] == [&b"0"[..], b"-1"] => 1,
-            _ => return 0,
-        };
-        let engine = self.engine.borrow_uncommitted();
-        args.from(1).take(key_count).map(|key| engine.key_bytes(db, key)).sum()
+    fn reserve_reply(
+        &self,
+        command: &CommandInfo,
+        args: &Args<'_>,
+        db: u16,
+        bytes_max: usize,
+    ) -> Option<usize> {
+        let bytes =
+            self.engine.borrow_uncommitted().estimate_reply_bytes(db, command.command, args);
+        (bytes <= bytes_max).then(|| {
+            self.open_batch.borrow_mut().reply_bytes += bytes;
+            bytes
+        })
     }
 
     fn key_hasher(&self) -> KeyHasher {

@@ -3,8 +3,9 @@
 use std::rc::Rc;
 
 use quoris_engine::CommandError;
+use quoris_engine::spec::ReplySize;
 use quoris_shard_api::{
-    Admission, Client as _, Frontend, ItemKind, NoRoom, Request, Transaction, Writes,
+    Admission, Client as _, Frontend, ItemKind, NoRoom, Reads as _, Request, Transaction, Writes,
 };
 use tokio::time::Instant;
 
@@ -42,6 +43,9 @@ impl<F: Frontend> Writes<F::Client> for Service<F> {
 
     fn submit(&self, client: &Rc<F::Client>, request: &Request<'_>, is_write: bool) {
         let command = self.command(request.command_index);
+        if is_write && command.command.spec.reply_size != ReplySize::Unknown {
+            self.reserve_reply(command, &request.args, request.db, usize::MAX);
+        }
         let mut open_batch = self.open_batch.borrow_mut();
         open_batch.has_scripts |= command.uses_interpreter
             || !is_write && command.is_leader_only_read && client.forwarded_request().is_some();
@@ -63,6 +67,9 @@ impl<F: Frontend> Writes<F::Client> for Service<F> {
         exec: &Request<'_>,
         rejection_for: &dyn Fn(&Request<'_>) -> Option<CommandError>,
     ) {
+        for (_, Request { command_index, args, db, .. }) in transaction.requests() {
+            self.reserve_reply(self.command(command_index), &args, db, usize::MAX);
+        }
         let mut open_batch = self.open_batch.borrow_mut();
         open_batch.has_scripts |= transaction.has_scripts
             || transaction.has_leader_only_read && client.forwarded_request().is_some()

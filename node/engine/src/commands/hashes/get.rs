@@ -6,14 +6,15 @@ use crate::command::{Args, Command, Run};
 use crate::commands::elements::{self, REPEAT_NOTE, RepeatGuard};
 use crate::context::ReadCx;
 use crate::error::Result;
-use crate::spec::{Flags, Group, KeyAccess, Spec, key, string};
+use crate::spec::{Flags, Group, KeyAccess, ReplySize, Spec, key, string};
 use crate::types::{Element, Fields};
 
 /// HGET key field
 pub(super) const HGET: Command = Command {
     spec: Spec::new("hget", Group::Hash, "2.0.0", "Returns the value of a field.")
         .args(&[key("key"), string("field")])
-        .flags(Flags::FAST),
+        .flags(Flags::FAST)
+        .reply_size(ReplySize::Elements),
     run: Run::Read(hget),
 };
 
@@ -23,7 +24,8 @@ pub(super) const HMGET: Command = Command {
         .args(&[key("key"), string("field").multiple()])
         .redis_difference(REPEAT_NOTE)
         .complexity("O(N) where N is the number of requested fields")
-        .flags(Flags::FAST),
+        .flags(Flags::FAST)
+        .reply_size(ReplySize::Elements),
     run: Run::Read(hmget),
 };
 

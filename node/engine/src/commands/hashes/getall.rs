@@ -6,7 +6,7 @@ use crate::command::{Args, Command, Run};
 use crate::commands::elements;
 use crate::context::ReadCx;
 use crate::error::Result;
-use crate::spec::{Group, Spec, key};
+use crate::spec::{Group, ReplySize, Spec, key};
 use crate::types::Fields;
 
 /// HGETALL key
@@ -14,7 +14,8 @@ pub(super) const HGETALL: Command = Command {
     spec: Spec::new("hgetall", Group::Hash, "2.0.0", "Returns all fields with their values.")
         .tips(&["nondeterministic_output_order"])
         .args(&[key("key")])
-        .complexity("O(N) where N is the number of fields"),
+        .complexity("O(N) where N is the number of fields")
+        .reply_size(ReplySize::Value),
     run: Run::Read(hgetall),
 };
 
@@ -23,7 +24,8 @@ pub(super) const HKEYS: Command = Command {
     spec: Spec::new("hkeys", Group::Hash, "2.0.0", "Returns all fields.")
         .tips(&["nondeterministic_output_order"])
         .args(&[key("key")])
-        .complexity("O(N) where N is the number of fields"),
+        .complexity("O(N) where N is the number of fields")
+        .reply_size(ReplySize::Value),
     run: Run::Read(hkeys),
 };
 
@@ -32,7 +34,8 @@ pub(super) const HVALS: Command = Command {
     spec: Spec::new("hvals", Group::Hash, "2.0.0", "Returns the values of all fields.")
         .tips(&["nondeterministic_output_order"])
         .args(&[key("key")])
-        .complexity("O(N) where N is the number of fields"),
+        .complexity("O(N) where N is the number of fields")
+        .reply_size(ReplySize::Value),
     run: Run::Read(hvals),
 };
 

@@ -12,7 +12,9 @@ use crate::context::{Expiry, WriteCx};
 use crate::effects::EventClass;
 use crate::error::{CommandError, Result};
 use crate::growth::{MemoryGrowth, text_len};
-use crate::spec::{Flags, Group, KeyAccess, Spec, block, integer, key, one_of, string, token};
+use crate::spec::{
+    Flags, Group, KeyAccess, ReplySize, Spec, block, integer, key, one_of, string, token,
+};
 use crate::types::Hash;
 use crate::version::REDIS_8_8_BEHAVIOR;
 
@@ -28,7 +30,8 @@ pub(super) const HGETEX: Command = Command {
     .args(&[key("key").access(KeyAccess::UPDATE), EXPIRATION_OR_PERSIST, FIELDS])
     .complexity("O(N) where N is the number of specified fields")
     .flags(Flags::FAST)
-    .growth(MemoryGrowth::Unknown),
+    .growth(MemoryGrowth::Unknown)
+    .reply_size(ReplySize::Elements),
     run: Run::Write(hgetex),
 };
 

@@ -9,7 +9,7 @@ use crate::commands::elements;
 use crate::context::WriteCx;
 use crate::effects::EventClass;
 use crate::error::Result;
-use crate::spec::{Flags, Group, KeyAccess, Spec, key, string};
+use crate::spec::{Flags, Group, KeyAccess, ReplySize, Spec, key, string};
 use crate::types::Hash;
 
 /// `HDEL key field [field …]`
@@ -31,7 +31,8 @@ pub(super) const HGETDEL: Command = Command {
     )
     .args(&[key("key").access(KeyAccess::READ_DELETE), FIELDS])
     .complexity("O(N) where N is the number of specified fields")
-    .flags(Flags::FAST),
+    .flags(Flags::FAST)
+    .reply_size(ReplySize::Elements),
     run: Run::Write(hgetdel),
 };
 

@@ -12,7 +12,9 @@ use crate::error::{CommandError, OUT_OF_MEMORY, Result, SYNTAX};
 use crate::growth::{MemoryGrowth, has_longer_element, logical_bytes};
 use crate::keyspace::{Collection as _, Key, Value, ValueBuilder, ValueRef};
 use crate::rdb::{self, RdbError};
-use crate::spec::{Categories, Flags, Group, KeyAccess, Spec, integer, key, string, token};
+use crate::spec::{
+    Categories, Flags, Group, KeyAccess, ReplySize, Spec, integer, key, string, token,
+};
 use crate::types::{Encoding, Hash, HashLimits, SetLimits, SortedSetLimits, Stream};
 use crate::version::{BACKUP_COMMANDS, RESOURCE_LIMITS, UPGRADE_PENDING};
 
@@ -22,7 +24,7 @@ pub(super) const DUMP: Command = Command {
         .tips(&["nondeterministic_output"])
         .args(&[key("key").access(KeyAccess::READ)])
         .redis_difference("Writes RDB version 11, which Redis 7.2 and later can load.")
-        .complexity("O(1) to access the key and additional O(N*M) to serialize it, where N is the number of Redis objects composing the value and M their average size."),
+        .complexity("O(1) to access the key and additional O(N*M) to serialize it, where N is the number of Redis objects composing the value and M their average size.").reply_size(ReplySize::Value),
     run: Run::Read(dump),
 };
 

@@ -12,7 +12,9 @@ use crate::commands::popping::{self, MultiPopArgs};
 use crate::context::WriteCx;
 use crate::error::Result;
 use crate::growth::MemoryGrowth;
-use crate::spec::{Arg, Flags, Group, KeyAccess, Spec, double, integer, key, one_of, token};
+use crate::spec::{
+    Arg, Flags, Group, KeyAccess, ReplySize, Spec, double, integer, key, one_of, token,
+};
 use crate::types::{End, List};
 
 const FLAGS: Flags = Flags::BLOCKING;
@@ -28,7 +30,8 @@ pub(super) const BLPOP: Command = Command {
     )
     .args(&[key("key").multiple().access(KeyAccess::READ_DELETE), double("timeout")])
     .complexity("O(N) where N is the number of provided keys.")
-    .flags(FLAGS),
+    .flags(FLAGS)
+    .reply_size(ReplySize::CountOption),
     run: Run::Write(blpop),
 };
 
@@ -42,7 +45,8 @@ pub(super) const BRPOP: Command = Command {
     )
     .args(&[key("key").multiple().access(KeyAccess::READ_DELETE), double("timeout")])
     .complexity("O(N) where N is the number of provided keys.")
-    .flags(FLAGS),
+    .flags(FLAGS)
+    .reply_size(ReplySize::CountOption),
     run: Run::Write(brpop),
 };
 
@@ -63,7 +67,8 @@ pub(super) const BLMPOP: Command = Command {
     ])
     .complexity("O(N+M) where N is the number of keys and M the number of elements removed")
     .flags(Flags::BLOCKING.or(Flags::MOVABLE_KEYS))
-    .growth(MemoryGrowth::Unknown),
+    .growth(MemoryGrowth::Unknown)
+    .reply_size(ReplySize::CountOption),
     run: Run::Write(blmpop),
 };
 
@@ -82,7 +87,8 @@ pub(super) const BLMOVE: Command = Command {
         one_of("whereto", SIDES),
         double("timeout"),
     ])
-    .flags(FLAGS.or(Flags::DENYOOM)),
+    .flags(FLAGS.or(Flags::DENYOOM))
+    .reply_size(ReplySize::CountOption),
     run: Run::Write(blmove),
 };
 
@@ -100,7 +106,8 @@ pub(super) const BRPOPLPUSH: Command = Command {
         key("destination").access(KeyAccess::INSERT),
         double("timeout"),
     ])
-    .flags(FLAGS.or(Flags::DENYOOM)),
+    .flags(FLAGS.or(Flags::DENYOOM))
+    .reply_size(ReplySize::CountOption),
     run: Run::Write(brpoplpush),
 };
 

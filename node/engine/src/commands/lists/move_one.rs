@@ -8,7 +8,7 @@ use super::{finish_removal, parse_end, pop_event, push};
 use crate::command::{Args, Command, Run};
 use crate::context::WriteCx;
 use crate::error::Result;
-use crate::spec::{Flags, Group, KeyAccess, Spec, key, one_of, token};
+use crate::spec::{Flags, Group, KeyAccess, ReplySize, Spec, key, one_of, token};
 use crate::types::{Element, End, List, RemovedChunks};
 
 /// LMOVE source destination LEFT | RIGHT LEFT | RIGHT
@@ -20,7 +20,8 @@ pub(super) const LMOVE: Command = Command {
             one_of("wherefrom", &[token("left", "LEFT"), token("right", "RIGHT")]),
             one_of("whereto", &[token("left", "LEFT"), token("right", "RIGHT")]),
         ])
-        .flags(Flags::DENYOOM),
+        .flags(Flags::DENYOOM)
+        .reply_size(ReplySize::CountOption),
     run: Run::Write(lmove),
 };
 
@@ -36,7 +37,8 @@ pub(super) const RPOPLPUSH: Command = Command {
         key("source").access(KeyAccess::READ_DELETE),
         key("destination").access(KeyAccess::INSERT),
     ])
-    .flags(Flags::DENYOOM),
+    .flags(Flags::DENYOOM)
+    .reply_size(ReplySize::CountOption),
     run: Run::Write(rpoplpush),
 };
 

@@ -10,7 +10,7 @@ use crate::context::WriteCx;
 use crate::error::{CommandError, Result};
 use crate::growth::{MemoryGrowth, text_len};
 use crate::keyspace::Key;
-use crate::spec::{Flags, Group, KeyAccess, Spec, integer, key, one_of, token};
+use crate::spec::{Flags, Group, KeyAccess, ReplySize, Spec, integer, key, one_of, token};
 use crate::types::{End, List, ListLimits};
 
 /// `LPOP key [count]`
@@ -24,7 +24,8 @@ pub(super) const LPOP: Command = Command {
     .args(&[key("key").access(KeyAccess::READ_DELETE), integer("count").optional()])
     .complexity("O(N) where N is the number of elements removed")
     .flags(Flags::FAST)
-    .growth(MemoryGrowth::PoppedElementsInReply),
+    .growth(MemoryGrowth::PoppedElementsInReply)
+    .reply_size(ReplySize::CountArgument),
     run: Run::Write(lpop),
 };
 
@@ -39,7 +40,8 @@ pub(super) const RPOP: Command = Command {
     .args(&[key("key").access(KeyAccess::READ_DELETE), integer("count").optional()])
     .complexity("O(N) where N is the number of elements removed")
     .flags(Flags::FAST)
-    .growth(MemoryGrowth::PoppedElementsInReply),
+    .growth(MemoryGrowth::PoppedElementsInReply)
+    .reply_size(ReplySize::CountArgument),
     run: Run::Write(rpop),
 };
 
@@ -54,7 +56,8 @@ pub(super) const LMPOP: Command = Command {
         ])
         .complexity("O(N+M) where N is the number of keys and M the number of elements removed")
         .flags(Flags::MOVABLE_KEYS)
-        .growth(MemoryGrowth::Unknown),
+        .growth(MemoryGrowth::Unknown)
+        .reply_size(ReplySize::CountOption),
     run: Run::Write(lmpop),
 };
 

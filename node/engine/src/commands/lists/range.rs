@@ -7,7 +7,7 @@ use crate::command::{Args, Command, Run};
 use crate::commands::{elements, options};
 use crate::context::ReadCx;
 use crate::error::Result;
-use crate::spec::{Flags, Group, KeyAccess, Spec, integer, key};
+use crate::spec::{Flags, Group, KeyAccess, ReplySize, Spec, integer, key};
 use crate::types::List;
 
 /// LLEN key
@@ -22,7 +22,8 @@ pub(super) const LLEN: Command = Command {
 pub(super) const LINDEX: Command = Command {
     spec: Spec::new("lindex", Group::List, "1.0.0", "Returns the element at an index of a list.")
         .args(&[key("key"), integer("index")])
-        .complexity("O(N) where N is the number of elements up to the index; O(1) at both ends"),
+        .complexity("O(N) where N is the number of elements up to the index; O(1) at both ends")
+        .reply_size(ReplySize::Elements),
     run: Run::Read(lindex),
 };
 
@@ -30,7 +31,8 @@ pub(super) const LINDEX: Command = Command {
 pub(super) const LRANGE: Command = Command {
     spec: Spec::new("lrange", Group::List, "1.0.0", "Returns the elements between two indexes.")
         .args(&[key("key"), integer("start"), integer("stop")])
-        .complexity("O(S+N) where S is the distance from the nearer end and N the number returned"),
+        .complexity("O(S+N) where S is the distance from the nearer end and N the number returned")
+        .reply_size(ReplySize::IndexRange),
     run: Run::Read(lrange),
 };
 

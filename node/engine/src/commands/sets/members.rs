@@ -6,7 +6,7 @@ use crate::command::{Args, Command, Run};
 use crate::commands::elements;
 use crate::context::ReadCx;
 use crate::error::Result;
-use crate::spec::{Flags, Group, KeyAccess, Spec, key, string};
+use crate::spec::{Flags, Group, KeyAccess, ReplySize, Spec, key, string};
 use crate::types::Members;
 
 /// SMEMBERS key
@@ -14,7 +14,8 @@ pub(super) const SMEMBERS: Command = Command {
     spec: Spec::new("smembers", Group::Set, "1.0.0", "Returns all members of a set.")
         .tips(&["nondeterministic_output_order"])
         .args(&[key("key")])
-        .complexity("O(N) where N is the number of members"),
+        .complexity("O(N) where N is the number of members")
+        .reply_size(ReplySize::Value),
     run: Run::Read(smembers),
 };
 

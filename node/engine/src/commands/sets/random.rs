@@ -10,7 +10,7 @@ use crate::context::{ReadCx, WriteCx};
 use crate::effects::EventClass;
 use crate::error::{MUST_BE_POSITIVE, OUT_OF_RANGE, REPLY_TOO_LARGE, Result, SYNTAX};
 use crate::growth::{MemoryGrowth, text_len};
-use crate::spec::{Flags, Group, KeyAccess, Spec, integer, key};
+use crate::spec::{Flags, Group, KeyAccess, ReplySize, Spec, integer, key};
 use crate::types::Set;
 use crate::version::REDIS_8_8_BEHAVIOR;
 
@@ -25,7 +25,8 @@ pub(super) const SPOP: Command = Command {
         .args(&[key("key").access(KeyAccess::READ_DELETE), integer("count").optional()])
         .complexity("O(N) where N is the number of members removed")
         .flags(Flags::FAST)
-        .growth(MemoryGrowth::PoppedElementsInReply),
+        .growth(MemoryGrowth::PoppedElementsInReply)
+        .reply_size(ReplySize::CountArgument),
     run: Run::Write(spop),
 };
 

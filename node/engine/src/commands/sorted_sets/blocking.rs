@@ -9,7 +9,7 @@ use crate::commands::popping::{self, MultiPopArgs};
 use crate::context::WriteCx;
 use crate::error::Result;
 use crate::growth::MemoryGrowth;
-use crate::spec::{Flags, Group, KeyAccess, Spec, double, integer, key, one_of, token};
+use crate::spec::{Flags, Group, KeyAccess, ReplySize, Spec, double, integer, key, one_of, token};
 use crate::types::SortedSet;
 
 const FLAGS: Flags = Flags::BLOCKING.or(Flags::FAST);
@@ -25,7 +25,8 @@ pub(super) const BZPOPMIN: Command = Command {
     )
     .args(&[key("key").multiple().access(KeyAccess::READ_DELETE), double("timeout")])
     .complexity("O(log(N)) with N being the number of elements in the sorted set.")
-    .flags(FLAGS),
+    .flags(FLAGS)
+    .reply_size(ReplySize::CountOption),
     run: Run::Write(bzpopmin),
 };
 
@@ -40,7 +41,8 @@ pub(super) const BZPOPMAX: Command = Command {
     )
     .args(&[key("key").multiple().access(KeyAccess::READ_DELETE), double("timeout")])
     .complexity("O(log(N)) with N being the number of elements in the sorted set.")
-    .flags(FLAGS),
+    .flags(FLAGS)
+    .reply_size(ReplySize::CountOption),
     run: Run::Write(bzpopmax),
 };
 
@@ -61,7 +63,8 @@ pub(super) const BZMPOP: Command = Command {
     ])
     .complexity("O(K) + O(M log N) for K keys and M popped members")
     .flags(Flags::BLOCKING.or(Flags::MOVABLE_KEYS))
-    .growth(MemoryGrowth::Unknown),
+    .growth(MemoryGrowth::Unknown)
+    .reply_size(ReplySize::CountOption),
     run: Run::Write(bzmpop),
 };
 

@@ -13,7 +13,7 @@ use crate::effects::EventClass;
 use crate::error::{Result, SYNTAX};
 use crate::growth::{MemoryGrowth, SORTED_SET_OVERHEAD};
 use crate::keyspace::Key;
-use crate::spec::{Flags, Group, KeyAccess, Spec, integer, key, one_of, token};
+use crate::spec::{Flags, Group, KeyAccess, ReplySize, Spec, integer, key, one_of, token};
 use crate::types::SortedSet;
 
 /// `ZPOPMIN key [count]`
@@ -27,7 +27,8 @@ pub(super) const ZPOPMIN: Command = Command {
     .args(&[key("key").access(KeyAccess::READ_DELETE), integer("count").optional()])
     .complexity("O(M log N) where M is the number of popped members")
     .flags(Flags::FAST)
-    .growth(MemoryGrowth::PoppedElementsInReply),
+    .growth(MemoryGrowth::PoppedElementsInReply)
+    .reply_size(ReplySize::CountArgument),
     run: Run::Write(zpopmin),
 };
 
@@ -42,7 +43,8 @@ pub(super) const ZPOPMAX: Command = Command {
     .args(&[key("key").access(KeyAccess::READ_DELETE), integer("count").optional()])
     .complexity("O(M log N) where M is the number of popped members")
     .flags(Flags::FAST)
-    .growth(MemoryGrowth::PoppedElementsInReply),
+    .growth(MemoryGrowth::PoppedElementsInReply)
+    .reply_size(ReplySize::CountArgument),
     run: Run::Write(zpopmax),
 };
 
@@ -62,7 +64,8 @@ pub(super) const ZMPOP: Command = Command {
     ])
     .complexity("O(K) + O(M log N) for K keys and M popped members")
     .flags(Flags::MOVABLE_KEYS)
-    .growth(MemoryGrowth::Unknown),
+    .growth(MemoryGrowth::Unknown)
+    .reply_size(ReplySize::CountOption),
     run: Run::Write(zmpop),
 };
 

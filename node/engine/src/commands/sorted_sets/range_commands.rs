@@ -6,7 +6,9 @@ use super::range::{RangeBy, RangeQuery, RangeSyntax};
 use crate::command::{Args, Command, Run};
 use crate::context::ReadCx;
 use crate::error::Result;
-use crate::spec::{Arg, Group, Spec, block, double, integer, key, one_of, string, token};
+use crate::spec::{
+    Arg, Group, ReplySize, Spec, block, double, integer, key, one_of, string, token,
+};
 use crate::types::SortedSet;
 
 const LIMIT: Arg = block("limit", &[integer("offset"), integer("count")]).after("LIMIT").optional();
@@ -30,7 +32,8 @@ pub(super) const ZRANGE: Command = Command {
         LIMIT,
         WITH_SCORES,
     ])
-    .complexity(COMPLEXITY),
+    .complexity(COMPLEXITY)
+    .reply_size(ReplySize::IndexRange),
     run: Run::Read(zrange),
 };
 
@@ -43,7 +46,8 @@ pub(super) const ZREVRANGE: Command = Command {
         "Returns the members in a range of ranks, from the highest score to the lowest.",
     )
     .args(&[key("key"), integer("start"), integer("stop"), WITH_SCORES])
-    .complexity(COMPLEXITY),
+    .complexity(COMPLEXITY)
+    .reply_size(ReplySize::IndexRange),
     run: Run::Read(zrevrange),
 };
 

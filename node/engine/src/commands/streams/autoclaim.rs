@@ -12,7 +12,9 @@ use crate::commands::options;
 use crate::context::WriteCx;
 use crate::error::{CommandError, OUT_OF_MEMORY, Result, SYNTAX};
 use crate::growth::MemoryGrowth;
-use crate::spec::{Flags, Group as CommandGroup, KeyAccess, Spec, integer, key, string, token};
+use crate::spec::{
+    Flags, Group as CommandGroup, KeyAccess, ReplySize, Spec, integer, key, string, token,
+};
 use crate::types::Stream;
 use crate::types::stream::{Group, StreamId};
 
@@ -36,7 +38,8 @@ pub(super) const XAUTOCLAIM: Command = Command {
     .tips(&["nondeterministic_output"])
     .complexity("O(1) if COUNT is small.")
     .flags(Flags::FAST)
-    .growth(MemoryGrowth::Unknown),
+    .growth(MemoryGrowth::Unknown)
+    .reply_size(ReplySize::CountOption),
     run: Run::Write(xautoclaim),
 };
 

@@ -7,7 +7,7 @@ use crate::command::{Args, Command, Run};
 use crate::commands::options;
 use crate::context::ReadCx;
 use crate::error::{Result, SYNTAX};
-use crate::spec::{Flags, Group, KeyAccess, Spec, integer, key, string};
+use crate::spec::{Flags, Group, KeyAccess, ReplySize, Spec, integer, key, string};
 use crate::types::Stream;
 
 /// XLEN key
@@ -27,7 +27,8 @@ pub(super) const XRANGE: Command = Command {
             string("end"),
             integer("count").after("COUNT").optional(),
         ])
-        .complexity("O(log(N)+M) where N is the number of entries and M the number returned"),
+        .complexity("O(log(N)+M) where N is the number of entries and M the number returned")
+        .reply_size(ReplySize::CountOption),
     run: Run::Read(xrange),
 };
 
@@ -40,7 +41,8 @@ pub(super) const XREVRANGE: Command = Command {
         "Returns the entries in a range of IDs, in reverse order.",
     )
     .args(&[key("key"), string("end"), string("start"), integer("count").after("COUNT").optional()])
-    .complexity("O(log(N)+M) where N is the number of entries and M the number returned"),
+    .complexity("O(log(N)+M) where N is the number of entries and M the number returned")
+    .reply_size(ReplySize::CountOption),
     run: Run::Read(xrevrange),
 };
 

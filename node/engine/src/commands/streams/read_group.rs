@@ -17,7 +17,7 @@ use crate::error::{CommandError, Result};
 use crate::growth::{MemoryGrowth, PENDING_BYTES, SizeMeter};
 use crate::keyspace::Key;
 use crate::spec::{
-    Flags, Group as CommandGroup, KeyAccess, Spec, block, integer, key, string, token,
+    Flags, Group as CommandGroup, KeyAccess, ReplySize, Spec, block, integer, key, string, token,
 };
 use crate::types::Stream;
 use crate::types::stream::StreamId;
@@ -46,7 +46,8 @@ pub(super) const XREADGROUP: Command = Command {
         "O(log(N)+M) for each stream, where N is the number of entries and M the number returned",
     )
     .flags(Flags::BLOCKING.or(Flags::MOVABLE_KEYS))
-    .growth(MemoryGrowth::Unknown),
+    .growth(MemoryGrowth::Unknown)
+    .reply_size(ReplySize::CountOption),
     run: Run::Write(xreadgroup),
 };
 

@@ -7,13 +7,14 @@ use crate::commands::elements::{REPEAT_NOTE, RepeatGuard};
 use crate::context::ReadCx;
 use crate::error::Result;
 use crate::keyspace::{StringRef, ValueRef};
-use crate::spec::{Flags, Group, KeyAccess, Spec, key};
+use crate::spec::{Flags, Group, KeyAccess, ReplySize, Spec, key};
 
 /// GET key
 pub(super) const GET: Command = Command {
     spec: Spec::new("get", Group::String, "1.0.0", "Returns the string value of a key.")
         .args(&[key("key")])
-        .flags(Flags::FAST),
+        .flags(Flags::FAST)
+        .reply_size(ReplySize::Value),
     run: Run::Read(get),
 };
 
@@ -32,7 +33,8 @@ pub(super) const MGET: Command = Command {
         .args(&[key("key").multiple()])
         .redis_difference(REPEAT_NOTE)
         .flags(Flags::FAST)
-        .complexity("O(N) where N is the number of keys to retrieve."),
+        .complexity("O(N) where N is the number of keys to retrieve.")
+        .reply_size(ReplySize::Values),
     run: Run::Read(mget),
 };
 

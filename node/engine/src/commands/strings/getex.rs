@@ -11,13 +11,14 @@ use crate::commands::options::is;
 use crate::context::WriteCx;
 use crate::effects::EventClass;
 use crate::error::{Result, SYNTAX};
-use crate::spec::{Flags, Group, KeyAccess, Spec, key};
+use crate::spec::{Flags, Group, KeyAccess, ReplySize, Spec, key};
 
 /// GETDEL key
 pub(super) const GETDEL: Command = Command {
     spec: Spec::new("getdel", Group::String, "6.2.0", "Returns a string and deletes its key.")
         .args(&[key("key").access(KeyAccess::READ_DELETE)])
-        .flags(Flags::FAST),
+        .flags(Flags::FAST)
+        .reply_size(ReplySize::Value),
     run: Run::Write(getdel),
 };
 
@@ -30,7 +31,8 @@ pub(super) const GETEX: Command = Command {
         "Returns the string value of a key and optionally changes its TTL.",
     )
     .args(&[key("key").access(KeyAccess::UPDATE), EXPIRATION_OR_PERSIST])
-    .flags(Flags::FAST),
+    .flags(Flags::FAST)
+    .reply_size(ReplySize::Value),
     run: Run::Write(getex),
 };
 

@@ -11,7 +11,7 @@ use crate::error::{OFFSET_OUT_OF_RANGE, Result, STRING_TOO_LONG};
 use crate::growth::MemoryGrowth;
 use crate::keyspace::StringRef;
 use crate::settings::Settings;
-use crate::spec::{Flags, Group, KeyAccess, Spec, integer, key, string};
+use crate::spec::{Flags, Group, KeyAccess, ReplySize, Spec, integer, key, string};
 
 /// APPEND key value
 pub(super) const APPEND: Command = Command {
@@ -40,7 +40,8 @@ pub(super) const SETRANGE: Command = Command {
 pub(super) const GETRANGE: Command = Command {
     spec: Spec::new("getrange", Group::String, "2.4.0", "Returns a substring of a string.")
         .args(&[key("key"), integer("start"), integer("end")])
-        .complexity("O(N) where N is the length of the returned string."),
+        .complexity("O(N) where N is the length of the returned string.")
+        .reply_size(ReplySize::IndexRange),
     run: Run::Read(getrange),
 };
 

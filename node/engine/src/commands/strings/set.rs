@@ -13,7 +13,7 @@ use crate::context::{Expiry, WriteCx};
 use crate::effects::EventClass;
 use crate::error::{Result, SYNTAX};
 use crate::keyspace::Key;
-use crate::spec::{Flags, Group, KeyAccess, Spec, integer, key, one_of, string, token};
+use crate::spec::{Flags, Group, KeyAccess, ReplySize, Spec, integer, key, one_of, string, token};
 use crate::version::{EXPIRED_SET_DELETES, REDIS_8_8_BEHAVIOR, UPGRADE_PENDING};
 
 /// `SET key value [NX | XX | IFEQ value | IFNE value | IFDEQ digest | IFDNE digest] [GET] [EX s |
@@ -90,7 +90,8 @@ pub(super) const GETSET: Command = Command {
         "Sets the string value of a key and returns the previous value.",
     )
     .args(&[key("key").access(KeyAccess::EXCHANGE), string("value")])
-    .flags(Flags::DENYOOM.or(Flags::FAST)),
+    .flags(Flags::DENYOOM.or(Flags::FAST))
+    .reply_size(ReplySize::Value),
     run: Run::Write(getset),
 };
 

@@ -115,12 +115,15 @@ pub(crate) struct Batch<C, S> {
     pub(crate) request_term: Option<Term>,
     /// The sum of the upper estimates of what its writes allocate, in bytes.
     pub(crate) reserved_bytes: u64,
+    /// The estimated size of its replies, which are all produced at once.
+    pub(crate) reply_bytes: usize,
     /// The argument of its last `quoris.budget`, the internal command that limits the memory that
     /// the rest of the entry may use.
     pub(crate) memory_budget: Option<u64>,
     /// Internal commands of the payload, each with the index of the item that it precedes.
     pub(crate) internal_commands: Vec<(u32, Item)>,
-    /// Whether an item uses the Lua interpreter, or is a forwarded read that must not be logged.
+    /// Whether an item uses the Lua interpreter, is a forwarded read that must not be logged, or is
+    /// a transaction that may have to be rolled back.
     pub(crate) has_scripts: bool,
     /// The results of a batch with scripts, once it has been executed.
     pub(crate) execution: Option<Execution<S>>,
@@ -189,6 +192,7 @@ impl<C, S> Default for Batch<C, S> {
             marker: None,
             request_term: None,
             reserved_bytes: 0,
+            reply_bytes: 0,
             memory_budget: None,
             internal_commands: Vec::new(),
             has_scripts: false,
@@ -216,15 +220,18 @@ impl<C: Client, S> Batch<C, S> {
     /// large batch.
     #[inline]
     pub(crate) fn is_full(&self, bytes_max: impl FnOnce() -> u64) -> bool {
-        let bytes = self.payload.len() + self.pipelined_reads.len();
+        let bytes = self.payload.len() + self.pipelined_reads.len() + self.reply_bytes;
         bytes > SCRIPT_BYTES_MAX
             && (self.has_scripts || bytes > BATCH_BYTES_MAX || bytes as u64 > bytes_max())
             || self.items.len() >= BATCH_COMMANDS_MAX
     }
 
-    /// The size of a proposed batch's writes and pipelined reads, with an overhead for each.
+    /// The size of a proposed batch's commands and replies, with an overhead for each command.
     fn request_bytes(&self) -> usize {
-        self.proposed.len() + self.pipelined_reads.len() + self.items.len() * COMMAND_OVERHEAD_BYTES
+        self.proposed.len()
+            + self.pipelined_reads.len()
+            + self.reply_bytes
+            + self.items.len() * COMMAND_OVERHEAD_BYTES
     }
 
     pub(crate) fn payload_bytes(&self) -> usize {
@@ -472,7 +479,7 @@ impl<C: Client, S> Batch<C, S> {
         self.client_ranges.clear();
         self.internal_commands.clear();
         (self.has_scripts, self.execution) = (false, None);
-        (self.reserved_bytes, self.memory_budget) = (0, None);
+        (self.reserved_bytes, self.reply_bytes, self.memory_budget) = (0, 0, None);
         self.proposed = Bytes::new();
         self.times = None;
         self.previous_part = None;
