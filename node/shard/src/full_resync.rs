@@ -1,5 +1,5 @@
 //! Writes the RDB file for the full resync of a Redis replica; see `quoris_engine`'s `propagation`
-//! module.
+//! module. It also writes the file of a save while slots are being imported.
 //!
 //! The file is written to disk incrementally, like a snapshot. The traversal of the keyspace
 //! therefore ends regardless of how slowly the replica reads. No snapshot can start until then.
@@ -35,6 +35,13 @@ pub struct ResyncSnapshot {
     pub file: SnapshotFile,
     /// Commands to send after the file.
     pub trailing_commands: Vec<u8>,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) enum FileKind {
+    FullResync,
+    /// Complete without trailing commands.
+    Dump,
 }
 
 /// Result of one step of writing the file.
@@ -79,9 +86,9 @@ impl ResyncWriter {
         self.is_writing.get()
     }
 
-    /// Fixes the point in time of a full resync. Returns false if one cannot start now. Otherwise
+    /// Fixes the point in time of the file. Returns false if one cannot start now. Otherwise
     /// [`ResyncWriter::write`] must be called next.
-    pub(crate) fn begin(&self, verifier: &ReplicaVerifier) -> bool {
+    pub(crate) fn begin(&self, kind: FileKind, verifier: &ReplicaVerifier) -> bool {
         // A paused script borrows the engine.
         let Ok(mut engine) = self.engine.try_borrow_mut() else { return false };
         if engine.is_digesting() {
@@ -89,15 +96,19 @@ impl ResyncWriter {
             return false;
         }
         if engine.is_writing_snapshot()
+            || self.is_writing()
             || !self.engine.has_valid_state()
             || self.group.is_recovering()
         {
             return false;
         }
-        engine.begin_full_resync(
-            self.host.get().options().compresses_snapshots,
-            self.accountant.request_bytes_max(),
-        );
+        let compress = self.host.get().options().compresses_snapshots;
+        match kind {
+            FileKind::FullResync => {
+                engine.begin_full_resync(compress, self.accountant.request_bytes_max())
+            }
+            FileKind::Dump => engine.begin_dump(compress),
+        }
         self.is_writing.set(true);
         true
     }

@@ -8,7 +8,7 @@ use quoris_storage::SnapshotFile;
 use quoris_types::LogPosition;
 use tokio::time::sleep;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(2);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Returns a file with everything applied so far. With `persistence none` it is temporary.
 ///

@@ -290,3 +290,38 @@ fn reset_node_does_not_import_its_last_save() {
         query(node.address(), "DBSIZE").ok().filter(|it| text(it) == "0")
     });
 }
+
+#[test]
+fn own_save_is_not_reported_as_redis_data() {
+    let mut node = Node::start(&[]);
+    assert_eq!(Client::connect(node.address()).call("SET k v; SAVE"), "OK; OK");
+    node.kill();
+    node.restart();
+    Client::connect(node.address()).wait_for("GET k", "v");
+    assert!(!node.log().contains("ignoring Redis data"));
+}
+
+#[test]
+fn copies_omit_keys_that_are_being_imported() {
+    let cluster = Cluster::start(2, 1, &["--migration-max-bytes-per-sec", "10kb"]);
+    let [source, target] = ["b", "a"].map(|key| &cluster.nodes[cluster.leader_of(key)]);
+    succeed(target.address(), "SET a owned").unwrap();
+    let writes: Vec<_> = (0..2000).map(|key| format!("SETRANGE {{b}}{key} 10000 x")).collect();
+    Client::connect(source.address()).call(&writes.join("; "));
+    let used_bytes = || info(target.address(), "used_memory_dataset").unwrap();
+    let initial_bytes = used_bytes();
+    let id = query_text(target.address(), "CLUSTER MYID");
+    let start = format!("CLUSTER MIGRATESLOTS SLOTSRANGE 3300 3300 NODE {id}");
+    succeed(source.address(), &start).unwrap();
+    wait::until("keys are staged", || (used_bytes() > initial_bytes + 20_000).then_some(()));
+    for (name, method) in REPLICA_METHODS {
+        assert_eq!(method(target, target.address()), Ok(1), "{name}");
+    }
+
+    succeed(target.address(), "SAVE").unwrap();
+    let mut restored = Node::prepare(&[], &[]);
+    fs::create_dir_all(restored.data_dir()).unwrap();
+    fs::copy(target.data_dir().join("dump.rdb"), restored.data_dir().join("dump.rdb")).unwrap();
+    restored.restart();
+    Client::connect(restored.address()).wait_for("KEYS *", "[a]");
+}

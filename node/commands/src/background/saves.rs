@@ -61,7 +61,8 @@ async fn execute(server: &Server, SaveJob { kind, scope, .. }: SaveJob) -> Resul
         }
         tracing::warn!("failed to catch up with a leader; the save may lack recent writes");
     }
-    let snapshot = shard.snapshot_file().await.map_err(|error| log_failure(&error))?;
+    let snapshot = if writes_rdb { shard.dump_file().await } else { shard.snapshot_file().await };
+    let snapshot = snapshot.map_err(|error| log_failure(&error))?;
     if writes_rdb {
         scope.check(shard)?;
     }

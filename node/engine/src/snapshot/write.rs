@@ -9,7 +9,6 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::ops::ControlFlow;
 
-use quoris_types::SLOT_COUNT;
 use quoris_types::colocation::Colocation;
 
 use super::{
@@ -62,17 +61,23 @@ enum RecordSink {
         compressor: Option<Compressor>,
         /// Present if this is a full resync of a Redis replica.
         full_resync: Option<FullResync>,
+        /// Present if some slots are left out.
+        filter: Option<SlotFilter>,
     },
     /// Into a digest. The bytes are discarded.
     Digest(DigestAccumulator),
 }
 
+/// Leaves out the keys of the slots that are being imported.
+#[derive(Debug)]
+struct SlotFilter {
+    staged: SlotSet,
+    colocation: Colocation,
+}
+
 /// Extra state for the full resync of a Redis replica.
 #[derive(Debug)]
 struct FullResync {
-    /// The slots to include, or `None` if all slots are served.
-    served: Option<SlotSet>,
-    colocation: Colocation,
     /// Field TTLs of the current entry, which the Redis 7.0 format cannot hold.
     field_ttls: Vec<(Vec<u8>, u64)>,
     /// Commands that set those TTLs, to be sent after the RDB file.
@@ -99,7 +104,24 @@ impl Engine {
     pub fn begin_snapshot(&mut self, compress: bool) {
         let mut metadata = Vec::new();
         self.save_auxiliary_fields(&mut metadata);
-        self.begin_saving(metadata, compress, None);
+        self.begin_saving(metadata, compress, None, None);
+    }
+
+    /// Like [`Engine::begin_snapshot`], but without staged keys, which Redis would load as ordinary
+    /// ones. No replica can be restored from the result.
+    ///
+    /// # Panics
+    /// Panics if a snapshot or digest is in progress.
+    pub fn begin_dump(&mut self, compress: bool) {
+        let mut metadata = Vec::new();
+        self.save_auxiliary_fields(&mut metadata);
+        self.begin_saving(metadata, compress, None, self.slot_filter());
+    }
+
+    fn slot_filter(&self) -> Option<SlotFilter> {
+        let staged = self.keyspace.slots().slots_in_state(SlotState::Staged);
+        (!staged.is_empty())
+            .then(|| SlotFilter { staged, colocation: self.keyspace.colocation().clone() })
     }
 
     /// Starts a snapshot for the full resync of a Redis replica, in a format that Redis 7.0 can
@@ -109,15 +131,11 @@ impl Engine {
     /// # Panics
     /// Panics if a snapshot or digest is in progress.
     pub fn begin_full_resync(&mut self, compress: bool, trailer_bytes_max: usize) {
-        let served = self.keyspace.slots().slots_in_state(SlotState::Served);
-        let served = (served.len() < SLOT_COUNT).then_some(served);
         let full_resync = FullResync {
-            served,
-            colocation: self.keyspace.colocation().clone(),
             field_ttls: Vec::new(),
             trailer: ReplicationBuffer::with_limit(trailer_bytes_max),
         };
-        self.begin_saving(Vec::new(), compress, Some(full_resync));
+        self.begin_saving(Vec::new(), compress, Some(full_resync), self.slot_filter());
     }
 
     fn begin_saving(
@@ -125,6 +143,7 @@ impl Engine {
         mut metadata: Vec<u8>,
         compress: bool,
         full_resync: Option<FullResync>,
+        filter: Option<SlotFilter>,
     ) {
         self.scripting.functions.save(&mut metadata);
         for db in 0..self.keyspace.database_count() {
@@ -137,7 +156,10 @@ impl Engine {
             }
         }
         let compressor = compress.then(Compressor::default);
-        self.begin_walk(metadata, RecordSink::Snapshot { selected: None, compressor, full_resync });
+        self.begin_walk(
+            metadata,
+            RecordSink::Snapshot { selected: None, compressor, full_resync, filter },
+        );
     }
 
     fn begin_walk(&mut self, metadata: Vec<u8>, sink: RecordSink) {
@@ -520,10 +542,9 @@ impl RecordSink {
     /// Returns whether an entry belongs in the output.
     fn includes(&self, db: u16, entry: &Entry) -> bool {
         match self {
-            Self::Snapshot {
-                full_resync: Some(FullResync { served: Some(served), colocation, .. }),
-                ..
-            } => served.contains(colocation.slot_of(db, entry.key())),
+            Self::Snapshot { filter: Some(SlotFilter { staged, colocation }), .. } => {
+                !staged.contains(colocation.slot_of(db, entry.key()))
+            }
             _ => true,
         }
     }

@@ -180,7 +180,10 @@ async fn request_snapshot(
     }
     if rdb_only {
         // The file for a replica is complete only with its trailing commands.
-        let file = psync.shard.snapshot_file().await.map_err(|error| {
+        let (shard, (file_tx, file)) = (Rc::clone(&psync.shard), oneshot::channel());
+        // A task, because the client may disconnect.
+        psync.tasks.spawn(async move { drop(file_tx.send(shard.dump_file().await)) });
+        let file = file.await.map_err(|_| SNAPSHOT_FAILED)?.map_err(|error| {
             tracing::error!(%error, "failed to create the snapshot for a download");
             SNAPSHOT_FAILED
         })?;

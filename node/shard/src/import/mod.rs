@@ -19,7 +19,7 @@ use std::time::Duration;
 use quoris_consensus::{GroupOptions, LoadProgress};
 use quoris_engine::snapshot::Loader;
 use quoris_engine::{Engine, Interests, Seeds, Settings, Stamp};
-use quoris_storage::{Disk, DiskFile, OpenMode, read_file};
+use quoris_storage::{Disk, DiskFile, OpenMode, SnapshotFile, read_file};
 use tokio::time::{Instant, sleep};
 
 use self::aof::{AofParts, CommandSplitter};
@@ -64,10 +64,12 @@ pub async fn import_redis_data(
     let Some(data_set) = found.aof.as_ref().or(found.rdb.as_ref()) else { return Ok(()) };
     let path = data_set.path();
     let to_import_error = |error: std::io::Error| import_error(path, error.to_string());
-    if !is_first_start
-        || !shard.cluster().view.bootstrap_config().is_standalone()
-        || options.has_stored_state(&**disk).map_err(to_import_error)?
-    {
+    let has_state = options.has_stored_state(&**disk).map_err(to_import_error)?;
+    let is_own_save = |file: SnapshotFile| file.meta().group == options.group.0;
+    if has_state && SnapshotFile::open(&**disk, path).is_ok_and(is_own_save) {
+        return Ok(());
+    }
+    if !is_first_start || !shard.cluster().view.bootstrap_config().is_standalone() || has_state {
         tracing::warn!(path = %path.display(), "ignoring Redis data: only a new standalone node imports it");
         return Ok(());
     }

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use super::Shard;
 use crate::budget::BackgroundTask;
-use crate::full_resync::ResyncSnapshot;
+use crate::full_resync::{FileKind, ResyncSnapshot};
 use crate::loading::{Loading, LoadingStatus};
 use crate::migration::{IncomingStream, SlotRecoveryError};
 use crate::saves;
@@ -201,6 +201,24 @@ impl Shard {
         saves::snapshot_file(&self.group()).await
     }
 
+    /// Like [`Shard::snapshot_file`], but with only the keys that this shard owns. The future must
+    /// run to completion.
+    pub async fn dump_file(&self) -> io::Result<SnapshotFile> {
+        let snapshot = self.snapshot_file().await?;
+        let states = snapshot.preamble()?.slot_states;
+        if !states.lines().any(|line| line.starts_with(SlotState::Staged.name())) {
+            return Ok(snapshot);
+        }
+        while self.is_loaded() && self.engine.has_valid_state() && !self.is_recovering() {
+            self.committed().await;
+            if self.resync.begin(FileKind::Dump, &self.verifier) {
+                return Ok(self.resync.write().await?.file);
+            }
+            tokio::time::sleep(saves::POLL_INTERVAL).await;
+        }
+        Err(io::Error::other("the state is being replaced"))
+    }
+
     /// Whether this node has applied the log that it started with, and the entries that were
     /// committed before it started or joined. Until then its data must not be served.
     pub fn is_loaded(&self) -> bool {
@@ -217,7 +235,7 @@ impl Shard {
 
     /// See [`crate::full_resync::ResyncWriter::begin`].
     pub fn begin_full_resync(&self) -> bool {
-        self.is_loaded() && self.resync.begin(&self.verifier)
+        self.is_loaded() && self.resync.begin(FileKind::FullResync, &self.verifier)
     }
 
     /// See [`crate::full_resync::ResyncWriter::write`].
