@@ -115,6 +115,12 @@ fn build_plan(nodes: &[NewNode], replicas: usize) -> CliResult<Plan> {
         let members = nodes.iter().filter(|node| shard.members.contains(&node.candidate.id));
         require_same_persistence(members.map(NewNode::address_and_persistence))?;
     }
+    if let Some([one, other]) = nodes.windows(2).find(|it| it[0].databases != it[1].databases) {
+        return Err(CliError::aborted(format!(
+            "{} has databases {}, but {} has databases {}; all nodes need the same value",
+            one.address, one.databases, other.address, other.databases
+        )));
+    }
     Ok(plan)
 }
 

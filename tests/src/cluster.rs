@@ -43,6 +43,20 @@ impl Cluster {
         cluster
     }
 
+    /// Raises `databases` in the shard whose only node is `index`, which `create` would refuse.
+    pub fn restart_with_databases(&mut self, index: usize, arguments: &[&str], count: u16) {
+        let node = &mut self.nodes[index];
+        node.kill();
+        node.set_arguments(&[arguments, &["--databases", &count.to_string()]].concat());
+        node.restart();
+        wait::until("the shard has the databases", || {
+            query(node.address(), &format!("SELECT {}", count - 1))
+                .ok()
+                .filter(|it| text(it) == "OK")
+        });
+        self.wait_until_healthy();
+    }
+
     /// Wraps nodes that already form a cluster. A single standalone node counts as one.
     pub fn from_nodes(shards: usize, nodes: Vec<Node>) -> Cluster {
         Cluster { nodes, shards }

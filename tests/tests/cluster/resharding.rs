@@ -162,8 +162,8 @@ fn values_with_many_short_elements_are_migrated() {
 
 #[test]
 fn migration_aborts_when_target_lacks_a_database() {
-    let cluster =
-        Cluster::bootstrap(2, ["32", "4"].map(|count| Node::start(&["--databases", count])).into());
+    let mut cluster = Cluster::start(2, 1, &["--databases", "4"]);
+    cluster.restart_with_databases(0, &[], 32);
     let nodes = &cluster.nodes;
     let [from, to] = [&nodes[0], &nodes[1]].map(|node| node.address().to_string());
     let mut conn = RespConnection::connect(nodes[0].address()).unwrap();

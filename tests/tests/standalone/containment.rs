@@ -55,8 +55,9 @@ fn reply_to_an_unlogged_read_in_a_transaction_survives_a_failover() {
 
 #[test]
 fn shard_rejects_a_database_that_only_the_gateway_has() {
-    let start = |count| Node::start_gateway(&[&ARGUMENTS[..], &["--databases", count]].concat());
-    let cluster = Cluster::bootstrap(2, vec![start("32"), start("16")]);
+    let mut cluster =
+        Cluster::bootstrap(2, (0..2).map(|_| Node::start_gateway(&ARGUMENTS)).collect());
+    cluster.restart_with_databases(0, &ARGUMENTS, 32);
     let keys = ["a", "b"].map(|key| (cluster.leader_of(key), key));
     let (_, key) = keys.into_iter().max().expect("there are keys");
     let mut client = shards::connect(&cluster, 0);
@@ -79,6 +80,14 @@ fn shard_rejects_a_database_that_only_the_gateway_has() {
     let reply = client.call(&format!("SELECT 0; MULTI; SELECT 20; SET {key} v; EXEC"));
     assert!(reply.contains("EXECABORT"), "{reply}");
     assert_eq!(Client::connect(cluster.nodes[1].address()).call("DBSIZE"), "0");
+}
+
+#[test]
+fn create_refuses_different_numbers_of_databases() {
+    let nodes = ["16", "32"].map(|count| Node::start(&["--databases", count]));
+    let [first, second] = nodes.each_ref().map(|node| node.address().to_string());
+    let output = cli(&["create", &first, &second, "--replicas", "0", "--yes"]);
+    assert!(output.code != Some(0) && output.stderr.contains("has databases 32"), "{output:#?}");
 }
 
 #[test]
