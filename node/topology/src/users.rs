@@ -6,7 +6,8 @@
 //! (compare-and-swap).
 //!
 //! Nodes may define additional users in their own configuration. Deleted users leave tombstones, so
-//! that a configuration file does not bring them back.
+//! that a configuration file does not bring them back. For the same purpose, the record keeps the
+//! earlier rules of each name. When it drops either for lack of space, it keeps a checksum of the name.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -16,10 +17,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::text::ByteString;
 
-/// The number of tombstones kept for deleted users.
+/// The number of deleted users whose names and history are kept.
 pub const REMOVED_USERS_MAX: usize = 1024;
-/// The length of [`Users::history`].
-const HISTORY_MAX: usize = 1024;
+/// The limit on the total size of [`Users::former`].
+const FORMER_BYTES_MAX: usize = 1 << 20;
 /// The limit on the total size of all user names and rules.
 pub const USERS_BYTES_MAX: usize = 8 << 20;
 
@@ -34,9 +35,12 @@ pub struct Users {
     /// Tombstones of recently deleted users, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub removed: Vec<ByteString>,
-    /// The versions and checksums of recent changes, oldest first; see [`Users::was_set_after`].
-    #[serde(default)]
-    history: Vec<(u64, u64)>,
+    /// The rules that were replaced or deleted, by user name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    former: BTreeMap<ByteString, BTreeSet<ByteString>>,
+    /// Checksums of the names whose tombstone or earlier rules were dropped. It never shrinks.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    compacted: BTreeSet<u64>,
 }
 
 /// The state of one name in [`Users`].
@@ -55,10 +59,6 @@ pub fn credentials(rules: &[u8]) -> impl Iterator<Item = &[u8]> {
     enabled.split(|byte| *byte == b' ').filter(|rule| rule.starts_with(b"#") || *rule == b"nopass")
 }
 
-fn checksum(name: &ByteString, value: &[u8]) -> u64 {
-    [&name.0, &b" "[..], value].into_iter().fold(0, crc64)
-}
-
 /// An atomic change to the ACL users.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -75,49 +75,72 @@ impl Users {
     pub fn entry(&self, name: &ByteString) -> UserEntry {
         match self.rules.get(name) {
             Some(rules) => UserEntry::Rules(rules.clone()),
-            None if self.removed.contains(name) => UserEntry::Removed,
+            None if self.removed.contains(name) || self.is_compacted(name) => UserEntry::Removed,
             None => UserEntry::Absent,
         }
     }
 
-    /// Whether a recent change after `version` gave `name` this value: complete rules, one of its
-    /// [`credentials`] that it lacked before, or the empty value for a deletion.
-    pub fn was_set_after(&self, version: u64, name: &ByteString, value: &[u8]) -> bool {
-        let expected = checksum(name, value);
-        self.history.iter().any(|(set_in, actual)| *set_in > version && *actual == expected)
+    /// Returns all earlier rules of `name`, or `None` if they are no longer known.
+    pub fn former_rules(&self, name: &ByteString) -> Option<Vec<&ByteString>> {
+        (!self.is_compacted(name)).then(|| self.former.get(name).into_iter().flatten().collect())
+    }
+
+    fn is_compacted(&self, name: &ByteString) -> bool {
+        self.compacted.contains(&crc64(0, &name.0))
     }
 
     /// Whether the change is already in effect.
     pub(crate) fn already_contains(&self, change: &UserChange) -> bool {
         change.set.iter().all(|(name, rules)| self.rules.get(name) == Some(rules))
-            && change.removed.iter().all(|name| self.removed.contains(name))
+            && change.removed.iter().all(|name| self.entry(name) == UserEntry::Removed)
     }
 
     /// Applies a change without checking its version.
     pub(crate) fn apply(&mut self, change: UserChange) {
         self.version = change.version;
         for name in change.removed {
-            self.history.push((self.version, checksum(&name, b"")));
-            self.rules.remove(&name);
-            self.removed.retain(|tombstone| *tombstone != name);
+            self.retire_entry(&name);
             self.removed.push(name);
         }
         for (name, rules) in change.set {
-            let old: BTreeSet<_> =
-                self.rules.get(&name).into_iter().flat_map(|old| credentials(&old.0)).collect();
-            let values = credentials(&rules.0).filter(|it| !old.contains(it)).chain([&rules.0[..]]);
-            self.history.extend(values.map(|value| (change.version, checksum(&name, value))));
-            self.removed.retain(|tombstone| *tombstone != name);
+            self.retire_entry(&name);
             self.rules.insert(name, rules);
         }
+        self.compact();
+    }
+
+    fn retire_entry(&mut self, name: &ByteString) {
+        self.removed.retain(|tombstone| tombstone != name);
+        if let Some(rules) = self.rules.remove(name).filter(|_| !self.is_compacted(name)) {
+            self.former.entry(name.clone()).or_default().insert(rules);
+        }
+    }
+
+    /// Drops the oldest tombstones and the largest histories that exceed the limits.
+    fn compact(&mut self) {
         let excess = self.removed.len().saturating_sub(REMOVED_USERS_MAX);
-        self.removed.drain(..excess);
-        self.history.drain(..self.history.len().saturating_sub(HISTORY_MAX));
+        let mut names: Vec<_> = self.removed.drain(..excess).collect();
+        let sizes = self.former.iter().map(|(name, all)| {
+            (name.0.len() + all.iter().map(|rules| rules.0.len()).sum::<usize>(), name)
+        });
+        let mut total_bytes = 0;
+        for (bytes, name) in sizes.collect::<BTreeSet<_>>() {
+            total_bytes += bytes;
+            if total_bytes > FORMER_BYTES_MAX {
+                names.push(name.clone());
+            }
+        }
+        for name in names {
+            self.former.remove(&name);
+            self.compacted.insert(crc64(0, &name.0));
+        }
     }
 
     /// Returns the total size of names, rules and tombstones.
     pub(crate) fn size_bytes(&self) -> usize {
         let rules = self.rules.iter().map(|(name, rules)| name.0.len() + rules.0.len());
-        rules.sum::<usize>() + self.removed.iter().map(|name| name.0.len()).sum::<usize>()
+        rules.sum::<usize>()
+            + self.removed.iter().map(|name| name.0.len()).sum::<usize>()
+            + self.compacted.len() * size_of::<u64>()
     }
 }

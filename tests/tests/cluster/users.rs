@@ -249,6 +249,44 @@ fn configured_users_never_regain_a_revoked_permission() {
 }
 
 #[test]
+fn revoked_permissions_do_not_return_in_another_form() {
+    // The first file, the changes at runtime, and the edited file, where `#` is a command.
+    for (first, changes, edited) in [
+        ("user u ~* +get", "SETUSER u -get", "user u ~* +get (~a* +#)"),
+        ("user u ~* (~a +get)", "SETUSER u clearselectors", "user u ~* +# (~a +get)"),
+        ("user u ~* +get", "SETUSER u -get", "user u ~* +get role=r,role r ~* +#"),
+        ("user u ~* +get role=r,role r", "SETUSER u -get", "user u ~* +get role=r,role r ~* +#"),
+        (
+            "user u role=r,role r ~* +get",
+            "SETUSER u on,SETROLE r -get",
+            "user u ~* +# role=r,role r ~* +get",
+        ),
+        ("user u ~*", "SETUSER u +get,SETUSER u -get", "user u ~* +# +ping"),
+        ("user u", "SETUSER u ~* +get,DELUSER u,SETUSER u", "user u ~* +# +ping"),
+    ] {
+        let changes = changes.replace(',', "; ACL ");
+        let [revoked, new] = ["get", "strlen"].map(|command| edited.replace('#', command));
+        let steps = format!(
+            "file {first}; start; ACL {changes}; file {revoked}; start; denies GET a; \
+             file {new}; start; ACL DRYRUN u STRLEN a; denies GET a"
+        );
+        run_steps(&mut [Node::prepare(&[], &[])], &steps);
+    }
+}
+
+#[test]
+fn deleted_users_do_not_return_from_a_file() {
+    let others: Vec<_> = (0..1100).map(|number| format!("user v{number}")).collect();
+    let steps = format!(
+        "file user u on >a +ping; start; ACL DELUSER u; file user u on >b +ping; start; \
+         rejects u b; file {}; ACL LOAD; file; ACL LOAD; rejects u b; \
+         file user u on >a +ping; start; rejects u a; ACL LOAD; accepts u a",
+        others.join(",")
+    );
+    run_steps(&mut [Node::prepare(&[], &[])], &steps);
+}
+
+#[test]
 fn revocations_in_configured_users_always_take_effect() {
     for steps in [
         "ACL SETUSER u <a; file user u on >a >c; start; rejects u a",

@@ -1,10 +1,11 @@
 //! Decides whether an edit of one user or role in the configuration changes the cluster's entry.
 
 use quoris_engine::acl::CommandCatalog;
-use quoris_topology::{ByteString, UserEntry, Users, credentials};
+use quoris_topology::{ByteString, UserEntry, credentials};
 use serde::{Deserialize, Serialize};
 
 use super::grants::Grants;
+use super::history::History;
 
 /// A difference between the configuration and the node's previous one. Rules are in canonical
 /// form, and `None` means that the name is not defined.
@@ -26,6 +27,7 @@ pub(super) struct FileEdit {
 pub(super) enum Conflict {
     ConcurrentChange,
     Outdated,
+    UnknownHistory,
     OpensCluster,
     MissingRole,
 }
@@ -35,6 +37,7 @@ impl Conflict {
         match self {
             Self::ConcurrentChange => "the cluster changed it while the node was down",
             Self::Outdated => "it restores a password or rules that the cluster has revoked",
+            Self::UnknownHistory => "the cluster no longer knows what it has revoked",
             Self::OpensCluster => "it removes the password of the whole cluster",
             Self::MissingRole => "it leaves a user with a role that does not exist",
         }
@@ -48,15 +51,6 @@ pub(super) enum Verdict {
     /// These rules, or a deletion.
     Propose(Option<ByteString>),
     Reject(Conflict),
-}
-
-/// The current state and the history of the edited name.
-pub(super) struct Context<'a> {
-    pub(super) key: &'a ByteString,
-    pub(super) record: &'a Users,
-    /// Earlier definitions in this node's configuration.
-    pub(super) former: &'a [ByteString],
-    pub(super) catalog: &'a CommandCatalog,
 }
 
 impl FileEdit {
@@ -76,13 +70,13 @@ impl FileEdit {
         (self.conflict, self.intermediate) = (Some(conflict), None);
     }
 
-    pub(super) fn verdict(&self, cx: &Context<'_>) -> Verdict {
-        let verdict = self.overall_verdict(cx);
+    pub(super) fn verdict(&self, key: &ByteString, history: &History<'_>) -> Verdict {
+        let verdict = self.overall_verdict(key, history);
         if let (Verdict::Reject(_), Some(previous), Some(new), Some(current)) =
-            (&verdict, &self.intermediate, &self.new, cx.record.rules.get(cx.key))
+            (&verdict, &self.intermediate, &self.new, history.record.rules.get(key))
         {
-            let [previous, new, current] = [previous, new, current].map(|it| cx.parse(it));
-            let merged = current.merge(&previous, &new, cx.catalog);
+            let [previous, new, current] = [previous, new, current].map(|it| history.parse(it));
+            let merged = current.merge(&previous, &new, history.catalog);
             if previous.includes(&new) && !merged.includes(&current) {
                 return Verdict::Propose(Some(merged.to_rules()));
             }
@@ -90,11 +84,11 @@ impl FileEdit {
         verdict
     }
 
-    fn overall_verdict(&self, cx: &Context<'_>) -> Verdict {
-        let entry = cx.record.entry(cx.key);
+    fn overall_verdict(&self, key: &ByteString, history: &History<'_>) -> Verdict {
+        let entry = history.record.entry(key);
         let [old, new, current] =
-            [self.old.as_ref(), self.new.as_ref(), cx.record.rules.get(cx.key)]
-                .map(|rules| rules.map(|it| cx.parse(it)));
+            [self.old.as_ref(), self.new.as_ref(), history.record.rules.get(key)]
+                .map(|rules| rules.map(|it| history.parse(it)));
         let (rules, only_revokes) = match (&old, &new, &current) {
             _ if entry == UserEntry::Absent => return Verdict::InEffect,
             (_, None, None) => return Verdict::InEffect,
@@ -102,7 +96,7 @@ impl FileEdit {
             (_, None, Some(_)) => (None, true),
             (_, Some(_), None) => (self.new.clone(), false),
             (_, Some(new), Some(current)) => {
-                let merged = current.merge(old.as_ref().unwrap_or(current), new, cx.catalog);
+                let merged = current.merge(old.as_ref().unwrap_or(current), new, history.catalog);
                 if merged.includes(current) && current.includes(&merged) {
                     return Verdict::InEffect;
                 }
@@ -117,41 +111,11 @@ impl FileEdit {
             Verdict::Propose(rules)
         } else if entry != self.seen {
             Verdict::Reject(Conflict::ConcurrentChange)
-        } else if cx.was_set(text(self.new.as_ref())) || rules.iter().any(|it| cx.is_revoked(it)) {
-            Verdict::Reject(Conflict::Outdated)
+        } else if let Some(Err(conflict)) = rules.as_ref().map(|it| history.check(key, it)) {
+            Verdict::Reject(conflict)
         } else {
             Verdict::Propose(rules)
         }
-    }
-}
-
-impl Context<'_> {
-    fn parse(&self, rules: &ByteString) -> Grants {
-        Grants::parse(&rules.0, self.catalog)
-    }
-
-    fn was_set(&self, value: &[u8]) -> bool {
-        self.record.was_set_after(0, self.key, value)
-    }
-
-    /// Whether `rules` have a password or permission that the entry once had and now lacks.
-    fn is_revoked(&self, rules: &ByteString) -> bool {
-        let current = self.record.rules.get(self.key);
-        let was_valid =
-            |it| self.was_set(it) || self.former.iter().any(|old| grants(Some(old), it));
-        if credentials(&rules.0).any(|it| !grants(current, it) && was_valid(it)) {
-            return true;
-        }
-        // The name of a deleted user may be reused with another password.
-        let Some(current) = current else { return false };
-        let (current, proposed) = (self.parse(current), self.parse(rules));
-        let added: Vec<_> = proposed.beyond(&current).filter(|it| it.is_permission()).collect();
-        !added.is_empty()
-            && self.former.iter().any(|old| {
-                self.parse(old)
-                    .beyond(&current)
-                    .any(|lost| added.iter().any(|it| it.overlaps(lost)))
-            })
     }
 }
 

@@ -60,10 +60,6 @@ impl Grant {
             _ => false,
         }
     }
-
-    pub(super) fn is_permission(&self) -> bool {
-        !matches!(self, Self::Flag(_) | Self::Password(_))
-    }
 }
 
 fn literal_prefix(pattern: &[u8]) -> &[u8] {
@@ -131,6 +127,36 @@ impl Grants {
 
     pub(super) fn includes(&self, other: &Grants) -> bool {
         other.beyond(self).next().is_none()
+    }
+
+    /// The root selector and the others. A request is allowed if one of them allows all of it.
+    pub(super) fn into_selectors(self) -> Vec<Grants> {
+        let (mut selectors, mut root) = (Vec::new(), Grants::default());
+        for grant in self.set {
+            match grant {
+                Grant::Selector(_, selector) => selectors.push(selector),
+                Grant::Pattern(..) | Grant::Command(..) => _ = root.set.insert(grant),
+                Grant::Flag(_) | Grant::Password(_) | Grant::Role(_) => {}
+            }
+        }
+        selectors.push(root);
+        selectors
+    }
+
+    /// Whether a request may exist that this selector and `former` allow, but none of `current`.
+    pub(super) fn restores(&self, former: &Grants, current: &[Grants]) -> bool {
+        let mut patterns = Vec::new();
+        for own in self.set.iter().filter(|it| matches!(it, Grant::Pattern(..))) {
+            patterns.extend(former.set.iter().filter(|it| it.overlaps(own)).map(|it| (own, it)));
+        }
+        let has_patterns =
+            |it: &&Grants| patterns.iter().all(|(own, other)| it.covers(own) || it.covers(other));
+        let current: Vec<_> = current.iter().filter(has_patterns).collect();
+        self.set.union(&former.set).filter(|it| matches!(it, Grant::Command(..))).any(|command| {
+            !current.iter().any(|it| it.covers(command))
+                && self.covers(command)
+                && former.covers(command)
+        })
     }
 
     /// A three-way merge: applies the difference between `old` and `new`. A new password replaces

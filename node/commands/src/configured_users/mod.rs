@@ -7,6 +7,7 @@
 
 mod edit;
 mod grants;
+mod history;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,7 +23,8 @@ use quoris_storage::Meta;
 use quoris_topology::{ByteString, Users};
 use serde::{Deserialize, Serialize};
 
-use self::edit::{Conflict, Context, FileEdit, Verdict, grants};
+use self::edit::{Conflict, FileEdit, Verdict, grants};
+use self::history::History;
 
 /// Outside the prefixes that a node erases when it joins a cluster or is reset.
 const META_KEY: &[u8] = b"acl/configured";
@@ -45,9 +47,8 @@ struct State {
 
 impl State {
     fn verdict(&self, key: &ByteString, record: &Users, catalog: &CommandCatalog) -> Verdict {
-        let former = self.former.get(key).map_or(&[][..], Vec::as_slice);
-        let context = Context { key, record, former, catalog };
-        self.edits.get(key).map_or(Verdict::InEffect, |edit| edit.verdict(&context))
+        let history = History { record, files: self, catalog };
+        self.edits.get(key).map_or(Verdict::InEffect, |edit| edit.verdict(key, &history))
     }
 
     /// Returns the previous definitions, and adds them to `former` unless they never applied.

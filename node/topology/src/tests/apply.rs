@@ -460,6 +460,14 @@ fn user_size_and_tombstones_are_bounded() {
     topology.apply(set_users(2, &[], &names.iter().map(String::as_str).collect::<Vec<_>>()));
     let removed = &topology.users().expect("users were set").removed;
     assert_eq!((removed.len(), &removed[0]), (REMOVED_USERS_MAX, &ByteString(b"1".into())));
+
+    topology.apply(set_users(3, &[("al", "on"), ("bo", "on")], &[]));
+    topology.apply(set_users(4, &[], &["bo"]));
+    let users = topology.users().expect("users were set");
+    let text = |text: &str| ByteString(text.into());
+    assert_eq!(users.entry(&text("0")), crate::UserEntry::Removed);
+    assert_eq!(users.former_rules(&text("al")), None);
+    assert_eq!(users.former_rules(&text("bo")).expect("its history is short"), [&text("on")]);
 }
 
 /// Generates changes over a small set of IDs, so that many of them are valid.
