@@ -32,8 +32,8 @@ errors! {
     MASTER_DOWN = "MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.";
     /// Keys of different slots in one command, in a cluster of several shards.
     CROSS_SLOT = "CROSSSLOT Keys in request don't hash to the same slot";
-    /// An administrative command on a node whose users may be out of date.
-    USERS_UNCONFIRMED = "CLUSTERDOWN This node cannot confirm your permissions with a quorum of the topology group; only the default user can run this command now";
+    /// A command on a node whose users may be out of date.
+    USERS_UNCONFIRMED = "CLUSTERDOWN This node cannot confirm your permissions with a quorum; repairs may need the default user";
     /// An ACL change closes the connection while its command waits. Nothing was executed.
     ACCESS_REVOKED = "NOPERM An ACL change has revoked the access of this connection";
     /// The slot has no owner, or no leader was elected in time. Nothing was executed; safe to

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use quoris_resp::Reply;
 use quoris_tests::client::{query, text};
+use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
+use quoris_tests::subprocess::cli;
 use quoris_tests::wait;
 
 use super::{Client, Shard};
@@ -148,5 +150,92 @@ fn deleted_user_cannot_administer_a_lagging_node() {
     assert_eq!(client.call("CONFIG GET RequirePass masterauth maxclients"), "[maxclients 99]");
     assert!(client.call("CLUSTER RECOVER {}").starts_with("CLUSTERDOWN"));
     assert!(client.call("CLIENT LIST").contains("user=app"));
-    assert_eq!(operator.call("CONFIG SET timeout 0; CONFIG GET maxclients"), "OK; [maxclients 99]");
+    // The node cannot know whether this password is still valid either.
+    assert!(operator.call("CONFIG SET timeout 0").starts_with("CLUSTERDOWN"));
+    assert_eq!(operator.call("CONFIG GET requirepass maxclients"), "[maxclients 99]");
+}
+
+const LOGINS: [&str; 2] = ["AUTH master", "AUTH app secret"];
+
+fn login(node: &Node, command: &str) -> Client {
+    let mut client = Client::connect(node.address());
+    client.wait_for(command, "OK");
+    client
+}
+
+fn start_with_users(shards: usize, nodes_per_shard: usize) -> (Cluster, usize) {
+    let cluster = Cluster::start(shards, nodes_per_shard, &[]);
+    let leader = cluster.leader_of("key");
+    let mut admin = Client::connect(cluster.nodes[leader].address());
+    for command in
+        ["SET key v", "ACL SETUSER app on >secret ~* &* +@all", "CONFIG SET requirepass master"]
+    {
+        admin.wait_for(command, "OK");
+    }
+    (cluster, leader)
+}
+
+fn assert_unconfirmed(clients: Vec<(Client, &str)>) {
+    for (mut client, request) in clients {
+        let reply = client.read(1);
+        assert!(reply.contains("cannot confirm your permissions"), "{request}: {reply}");
+    }
+}
+
+#[test]
+fn isolated_node_serves_no_data_but_can_be_recovered() {
+    let (mut cluster, leader) = start_with_users(1, 3);
+    let mut node = cluster.nodes.remove((leader + 1) % 3);
+    let mut readers = LOGINS.map(|it| login(&node, it));
+    readers.iter_mut().for_each(|it| it.wait_for("READONLY; GET key", "OK; v"));
+    let mut subscriber = login(&node, LOGINS[1]);
+    subscriber.call("SUBSCRIBE news");
+    cluster.nodes.iter_mut().for_each(Node::kill);
+    node.wait_for_log("the ACL users may be out of date");
+    subscriber.assert_closed();
+
+    let mut clients = Vec::from(readers.map(|it| (it, "GET key")));
+    for request in [
+        "KEYS *",
+        "EVAL_RO return 0",
+        "SUBSCRIBE news",
+        "CLUSTER GETKEYSINSLOT 12539 1",
+        "CLUSTER BACKUP 0",
+        "PSYNC ? -1",
+        "BGSAVE",
+        "SLOWLOG GET",
+        "CONFIG SET timeout 1",
+    ] {
+        clients.extend(LOGINS.map(|it| (login(&node, it), request)));
+    }
+    clients.iter_mut().for_each(|(client, request)| client.send(request));
+    assert_unconfirmed(clients);
+
+    let seed = node.address().to_string();
+    for tool in ["status", "doctor"] {
+        let output = cli(&[tool, "--user", "app", "-a", "secret", &seed]);
+        assert!(output.stdout.contains("quorum"), "{output:#?}");
+        assert!(!format!("{output:?}").contains("your permissions"), "{output:#?}");
+    }
+    let mut operator = login(&node, LOGINS[1]);
+    assert_eq!(operator.call("PING"), "PONG");
+    operator.send("SHUTDOWN");
+    wait::until("the node has stopped", || node.has_exited().then_some(()));
+
+    node.restart();
+    let mut client = login(&node, LOGINS[0]);
+    client.send("SUBSCRIBE news");
+    assert_unconfirmed(vec![(client, "SUBSCRIBE after a restart")]);
+    cli(&["recover", "--yes", "-a", "master", &seed]).success();
+    login(&node, LOGINS[1]).wait_for("GET key", "v");
+}
+
+#[test]
+fn healthy_shard_serves_its_users_without_the_topology_quorum() {
+    let (mut cluster, leader) = start_with_users(3, 1);
+    cluster.nodes.iter_mut().for_each(Node::kill);
+    cluster.nodes[leader].restart();
+    for command in LOGINS {
+        login(&cluster.nodes[leader], command).wait_for("SET key w; GET key; SAVE", "OK; w; OK");
+    }
 }

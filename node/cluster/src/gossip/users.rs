@@ -1,6 +1,7 @@
 //! Tracks which nodes have received a change to the ACL users. Each change increments the ACL
 //! version, which peers report in their pings.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use futures::future::join_all;
@@ -43,6 +44,30 @@ impl Gossip {
             |(): &()| versions.iter().all(|it| self.view.topology().user_version() >= *it);
         // The sender lives as long as this node.
         let _ = self.view.changes().wait_for(is_current).await;
+    }
+
+    /// Returns the newest ACL version among the reachable nodes, if they include a majority of the
+    /// topology group's voters or of some shard. It sends nothing.
+    pub fn reachable_user_version(&self) -> Option<u64> {
+        let (versions, detector) =
+            (self.state.peer_user_versions.borrow(), self.monitor.detector());
+        let topology = self.view.topology();
+        let version_of = |node: NodeId| {
+            if node == self.view.local_id() {
+                return Some(topology.user_version());
+            }
+            versions.get(&node).copied().filter(|_| detector.is_reachable(node))
+        };
+        let is_majority = |nodes: &[NodeId]| {
+            2 * nodes.iter().filter_map(|node| version_of(*node)).count() > nodes.len()
+        };
+        let mut shards = BTreeMap::<_, Vec<_>>::new();
+        topology.nodes().for_each(|node| shards.entry(node.shard).or_default().push(node.id));
+        // The topology does not tell the voters of a shard from its learners.
+        let has_majority = self.groups.shard_group().is_some_and(|group| group.has_quorum())
+            || is_majority(topology.voters())
+            || shards.values().any(|members| is_majority(members));
+        topology.nodes().filter_map(|node| version_of(node.id)).max().filter(|_| has_majority)
     }
 
     /// Pings a node until it answers.

@@ -27,6 +27,7 @@ pub(crate) async fn run(server: Rc<Server>) {
             // Update the peak memory usage. Querying the allocator and kernel is too slow to do
             // more often.
             server.gateway.instruments.measure_memory(server.gateway.service.unix_ms(now));
+            server.gateway.acl.update_lease(&server.gateway.cluster, now);
             close_idle_clients(&server);
             server.psync.cron();
             server.gateway.tls.reload_if_changed(&server.gateway.config.borrow());

@@ -60,6 +60,6 @@ pub(super) fn authenticate(
         session.transport.close_after_reply();
         return Err(node_error::MAX_CLIENTS);
     }
-    session.auth.set_user(user, true);
+    gateway.acl.set_user(session, user, true);
     Ok(())
 }

@@ -6,7 +6,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_cluster::Cluster;
-use quoris_shard_api::CommandInfo;
 use tokio::time::{Instant, timeout};
 
 /// Below the time that `cluster-cli` waits for a reply.
@@ -53,29 +52,5 @@ impl Confirmation {
             state.failed_at.set((!is_confirmed).then(Instant::now));
             state.is_running.set(false);
         })
-    }
-}
-
-/// Whether a command changes the membership of a cluster that has no quorum.
-pub(crate) fn is_repair(command: &CommandInfo) -> bool {
-    command.container == Some("cluster")
-        && matches!(command.command.spec.name, "meet" | "recover" | "reset" | "secret")
-}
-
-/// Whether operators need an administrative command to inspect or back up a cluster that has no
-/// quorum.
-pub(crate) fn is_inspection(command: &CommandInfo) -> bool {
-    let name = command.command.spec.name;
-    match command.container {
-        Some("cluster") => {
-            name.starts_with("backup")
-                || matches!(name, "events" | "samples" | "getslotmigrations" | "plankey")
-        }
-        Some("config" | "slowlog" | "commandlog" | "latency") => {
-            matches!(name, "get" | "len" | "latest" | "histogram")
-        }
-        Some("client") => name == "list",
-        None => matches!(name, "save" | "bgsave" | "lastsave"),
-        _ => false,
     }
 }

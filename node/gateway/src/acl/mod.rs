@@ -15,22 +15,25 @@
 mod checks;
 mod claim;
 mod confirmation;
+mod lease;
 mod log;
+mod requirement;
 
-use std::cell::{Ref, RefCell};
+use std::cell::{Cell, Ref, RefCell};
 use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use quoris_config::Config;
+use quoris_config::{Config, PrincipalKind};
 use quoris_env::Clock;
 use quoris_shard_api::ShardService;
 use quoris_topology::{ByteString, Topology, UserEntry};
 
 pub use self::claim::proof_context;
 use self::confirmation::Confirmation;
-pub(crate) use self::confirmation::{is_inspection, is_repair};
+use self::lease::Lease;
 pub use self::log::{Context, Log, Reason};
+pub(crate) use self::requirement::Requirement;
 use crate::clients::Clients;
 use crate::forwarder::Forwarder;
 use crate::observe::Instruments;
@@ -38,7 +41,7 @@ use crate::pubsub::Hub;
 use crate::registry::Registry;
 use crate::session::{ConnectionState, Session};
 use crate::stats::Stats;
-use crate::users::{AclTable, DEFAULT_USER, RuleContext, User, parse_record_key};
+use crate::users::{AclTable, DEFAULT_USER, RuleContext, User, parse_record_key, record_key};
 
 /// An edit of this node's configuration that the user record does not have yet.
 pub struct ProvisionalEntry {
@@ -69,6 +72,7 @@ pub struct Acl {
     /// The topology's user record that was applied last.
     record: RefCell<Arc<quoris_topology::Users>>,
     pub(crate) confirmation: Rc<Confirmation>,
+    lease: Cell<Lease>,
     pub log: Log,
 }
 
@@ -114,6 +118,7 @@ impl Acl {
             provisional: RefCell::default(),
             record: RefCell::default(),
             confirmation: Rc::default(),
+            lease: Cell::default(),
             log: Log::default(),
         };
         acl.rebuild_effective();
@@ -155,10 +160,10 @@ impl Acl {
         changed.for_each(|(name, rules)| replicated.set_from_record(name, rules, context));
     }
 
-    /// Whether the client's user may have been deleted without this node's knowledge. Only valid
+    /// Whether the client's user may have been revoked without this node's knowledge. Only valid
     /// during an administrative command.
     pub fn is_unconfirmed(&self, session: &Session) -> bool {
-        self.confirmation.has_failed() && session.auth.user_name() != DEFAULT_USER
+        self.confirmation.has_failed() && session.is_revocable()
     }
 
     /// Replaces the edits that this node enforces before the cluster has committed them.
@@ -172,11 +177,11 @@ impl Acl {
     fn rebuild_effective(&self) {
         let (mut table, replicated) = (self.local.clone(), self.replicated.borrow().clone());
         // Tombstones also hide locally configured users, except `default`.
-        for removed in
-            self.record.borrow().removed.iter().filter(|removed| removed.0 != DEFAULT_USER)
-        {
-            table.remove(parse_record_key(removed));
-        }
+        let is_kept = |name: (PrincipalKind, &[u8])| {
+            self.record.borrow().entry(&record_key(name)) != UserEntry::Removed
+        };
+        table.users.retain(|name, _| name == DEFAULT_USER || is_kept((PrincipalKind::User, name)));
+        table.roles.retain(|name, _| is_kept((PrincipalKind::Role, name)));
         table.roles.extend(replicated.roles);
         table.users.extend(replicated.users);
         for ProvisionalEntry { key, replaces, rules } in &*self.provisional.borrow() {
@@ -205,10 +210,19 @@ impl Acl {
             && !peer.to_canonical().is_loopback()
     }
 
+    /// Sets the client's user. The client is authenticated if `is_authenticated` is set or the user
+    /// needs no password.
+    pub fn set_user(&self, session: &Session, user: Rc<User>, is_authenticated: bool) {
+        session.auth.set_user(user, is_authenticated);
+        if self.lacks_lease(session) {
+            session.auth.restrict();
+        }
+    }
+
     /// Sets a new or reset connection to the default user.
     pub fn assign_default_user(&self, session: &Session) {
         let authenticated = false;
-        session.auth.set_user(self.default_user(), authenticated);
+        self.set_user(session, self.default_user(), authenticated);
     }
 
     /// Authenticates a client as the user named in its certificate. As in Redis, the client stays
@@ -216,7 +230,7 @@ impl Acl {
     pub(crate) fn authenticate_by_certificate(&self, session: &Session, name: Vec<u8>) {
         if let Some(user) = self.get(&name).filter(|user| user.is_enabled) {
             let authenticated = true;
-            return session.auth.set_user(user, authenticated);
+            return self.set_user(session, user, authenticated);
         }
         self.log_denial(session, Reason::Auth, Context::TopLevel, (b"tls-cert".to_vec(), name));
     }
@@ -251,7 +265,7 @@ impl Acl {
                     revoke_access(&session);
                 }
                 Some(user) => {
-                    session.auth.set_user(user, session.auth.is_authenticated());
+                    self.set_user(&session, user, session.auth.is_authenticated());
                     disconnect_if_subscription_denied(&session);
                 }
                 None => revoke_access(&session),

@@ -7,7 +7,7 @@ use quoris_engine::acl::Denial;
 use quoris_engine::spec::Flags;
 
 use super::run::{RouteDecision, Runner, StepResult};
-use crate::acl::{Context, is_inspection, is_repair};
+use crate::acl::{Context, Requirement};
 use crate::node_error;
 use crate::registry::{CommandEntry, MultiRole};
 use crate::session::ConnectionState;
@@ -18,25 +18,30 @@ impl Runner<'_> {
     pub(super) fn hold_if_administrative(
         &mut self,
         entry: &CommandEntry,
+        args: &Args<'_>,
         output: &mut Vec<u8>,
     ) -> Option<StepResult> {
-        if entry.has(Flags::ADMIN) { self.confirm_users(entry, output) } else { None }
+        if entry.has(Flags::ADMIN) {
+            self.confirm_users(entry, Requirement::of(entry, args), output)
+        } else {
+            None
+        }
     }
 
     /// Holds an administrative command, or the `EXEC` of one, until this node knows that its users
-    /// are current. Returns `None` if it may run.
+    /// are current, or has failed to find out and `requirement` allows that. Returns `None` if it may
+    /// run.
     #[cold]
     pub(super) fn confirm_users(
         &mut self,
         entry: &CommandEntry,
+        requirement: Requirement,
         output: &mut Vec<u8>,
     ) -> Option<StepResult> {
         let Runner { gateway, session, now, .. } = *self;
-        let (confirmation, default) = (&gateway.acl.confirmation, gateway.acl.default_user());
-        let is_default = session.auth.user_name() == DEFAULT_USER;
+        let confirmation = &gateway.acl.confirmation;
         if gateway.cluster.view.is_single_node()
-            || is_default && default.is_passwordless() && default.is_unlimited()
-            || session.proxy().is_some()
+            || !session.is_revocable()
             // A Redis replica cannot handle a reply to its acknowledgments.
             || entry.command.spec.name == "replconf"
             || confirmation.covers(session.waits.leaderless_since.get().unwrap_or(now))
@@ -50,18 +55,44 @@ impl Runner<'_> {
                 parked.resume_leaderless();
             });
         }
-        // The default user cannot have been deleted, so repairs are left to it if it is a protected
-        // administrator.
-        let is_default_admin =
-            default.is_enabled && default.is_unlimited() && !default.passwords().is_empty();
-        let is_exempt = is_default || is_inspection(entry) || is_repair(entry) && !is_default_admin;
-        if is_exempt && confirmation.has_failed_recently() {
+        let may_run_unconfirmed = match requirement {
+            // The ACL check has required the lease.
+            Requirement::None | Requirement::Lease => true,
+            // The default user cannot have been deleted, so repairs are left to it if it is a
+            // protected administrator.
+            Requirement::Repair => {
+                let default = gateway.acl.default_user();
+                session.auth.user_name() == DEFAULT_USER
+                    || !(default.is_enabled && default.is_unlimited())
+                    || default.passwords().is_empty()
+            }
+            Requirement::Quorum => false,
+        };
+        if may_run_unconfirmed && confirmation.has_failed_recently() {
             return None;
         }
-        Some(match self.wait(ConnectionState::Leader) {
-            RouteDecision::Wait(reason) => StepResult::ParkAndRetry(reason),
-            _ => self.reject(entry, &node_error::USERS_UNCONFIRMED, output),
-        })
+        Some(self.wait_for_users(entry, output))
+    }
+
+    /// Whether a command must wait, because it needs the expired lease and that cannot be renewed.
+    #[cold]
+    fn awaits_lease(&self, entry: &CommandEntry, args: &Args<'_>) -> bool {
+        let Runner { gateway, session, now, state, .. } = *self;
+        let gets_loading_error = state.is_loading && !entry.has(Flags::LOADING);
+        if gets_loading_error || Requirement::of(entry, args) != Requirement::Lease {
+            return false;
+        }
+        gateway.acl.update_lease(&gateway.cluster, now);
+        gateway.acl.lacks_lease(session)
+    }
+
+    #[cold]
+    fn wait_for_users(&mut self, entry: &CommandEntry, output: &mut Vec<u8>) -> StepResult {
+        if let RouteDecision::Wait(reason) = self.wait(ConnectionState::Leader) {
+            return StepResult::ParkAndRetry(reason);
+        }
+        let error = self.gateway.check_membership().err().unwrap_or(node_error::USERS_UNCONFIRMED);
+        self.reject(entry, &error, output)
     }
 
     /// Rejects the command if the client may not run it. Returns `None` if it may.
@@ -81,6 +112,9 @@ impl Runner<'_> {
                     self.gateway.ports.get().plain,
                 );
             return (!needs_no_auth).then(|| self.reject(entry, &node_error::NO_AUTH, output));
+        }
+        if self.gateway.acl.lacks_lease(session) && self.awaits_lease(entry, args) {
+            return Some(self.wait_for_users(entry, output));
         }
         let is_in_multi = session.is_in_multi();
         let Err(denial) = self.gateway.acl.check_permissions(session, entry, args) else {

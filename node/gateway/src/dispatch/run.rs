@@ -148,7 +148,7 @@ impl<'a> Runner<'a> {
                 MultiRole::SessionOnly | MultiRole::NotQueued | MultiRole::Watch => {}
             }
         }
-        if let Some(step) = self.hold_if_administrative(entry, output) {
+        if let Some(step) = self.hold_if_administrative(entry, &args, output) {
             return step;
         }
         if let Some(client) = self.session.standalone()

@@ -15,6 +15,7 @@ use quoris_shard_api::{
 };
 
 use super::run::{RouteDecision, Runner, StepResult};
+use crate::acl::Requirement;
 use crate::chunk::ParsedCommand;
 use crate::clients::OUTPUT_PAUSE_BYTES;
 use crate::node_error;
@@ -218,7 +219,9 @@ impl Runner<'_> {
         // `CONFIG SET` may have been queued as an internal command.
         let is_administrative =
             self.has_queued(|_, it| it.has(Flags::ADMIN) || it.has(Flags::INTERNAL));
-        if is_administrative && let Some(step) = self.confirm_users(entry, output) {
+        if is_administrative
+            && let Some(step) = self.confirm_users(entry, Requirement::Quorum, output)
+        {
             return step;
         }
         self.exec(entry, args, output)

@@ -31,9 +31,8 @@ pub struct Auth {
 }
 
 impl Auth {
-    /// Sets the client's user. The client is authenticated if `is_authenticated` is set or the user
-    /// needs no password.
-    pub fn set_user(&self, user: Rc<User>, is_authenticated: bool) {
+    /// Only for [`Acl::set_user`](crate::acl::Acl::set_user).
+    pub(crate) fn set_user(&self, user: Rc<User>, is_authenticated: bool) {
         self.access.set(if !is_authenticated && !user.is_passwordless() {
             Access::Unauthenticated
         } else if user.is_unlimited() {
@@ -75,6 +74,13 @@ impl Auth {
     #[inline]
     pub(crate) fn is_unrestricted(&self) -> bool {
         self.access.get() == Access::Unrestricted
+    }
+
+    /// Has every command checked until the user is set again.
+    pub(crate) fn restrict(&self) {
+        if self.is_unrestricted() {
+            self.access.set(Access::Restricted);
+        }
     }
 
     /// Rejects all further commands that require authentication.
