@@ -254,7 +254,7 @@ fn revoked_permissions_do_not_return_in_another_form() {
     for (first, changes, edited) in [
         ("user u ~* +get", "SETUSER u -get", "user u ~* +get (~a* +#)"),
         ("user u ~* (~a +get)", "SETUSER u clearselectors", "user u ~* +# (~a +get)"),
-        ("user u ~* +get", "SETUSER u -get", "user u ~* +get role=r,role r ~* +#"),
+        ("user u ~* +get", "SETUSER u -get", "user u ~* +get role=#,role # ~* +#"),
         ("user u ~* +get role=r,role r", "SETUSER u -get", "user u ~* +get role=r,role r ~* +#"),
         (
             "user u role=r,role r ~* +get",

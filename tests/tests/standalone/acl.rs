@@ -222,6 +222,7 @@ fn isolated_node_serves_no_data_but_can_be_recovered() {
     operator.send("SHUTDOWN");
     wait::until("the node has stopped", || node.has_exited().then_some(()));
 
+    node.kill();
     node.restart();
     let mut client = login(&node, LOGINS[0]);
     client.send("SUBSCRIBE news");

@@ -309,7 +309,7 @@ fn copies_omit_keys_that_are_being_imported() {
     let writes: Vec<_> = (0..2000).map(|key| format!("SETRANGE {{b}}{key} 10000 x")).collect();
     Client::connect(source.address()).call(&writes.join("; "));
     let used_bytes = || info(target.address(), "used_memory_dataset").unwrap();
-    let initial_bytes = used_bytes();
+    let initial_bytes: u64 = used_bytes();
     let id = query_text(target.address(), "CLUSTER MYID");
     let start = format!("CLUSTER MIGRATESLOTS SLOTSRANGE 3300 3300 NODE {id}");
     succeed(source.address(), &start).unwrap();
