@@ -12,7 +12,9 @@ pub(crate) enum Requirement {
     None,
     /// The command forms or repairs a cluster that has no quorum.
     Repair,
-    /// The [lease](super::lease): everything that a shard needs to serve and copy its data.
+    /// The lease, or else the right to repair. Operators copy the data before a recovery.
+    Backup,
+    /// The [lease](super::lease): everything that a shard needs to serve its data.
     Lease,
     /// A [confirmation](super::confirmation) after the request has arrived.
     Quorum,
@@ -32,13 +34,11 @@ impl Requirement {
             | ("slowlog" | "commandlog", "len")
             | ("script" | "function", "kill" | "stats")
             | ("", "shutdown" | "lastsave" | "replconf") => Self::None,
-            (
-                "cluster",
-                "backup" | "backupinfo" | "backupdata" | "drain" | "undrain" | "failover",
-            )
+("cluster", "backup" | "backupinfo" | "backupdata") | ("", "save" | "bgsave") => Self::Backup,
+("cluster", "drain" | "undrain" | "failover")
             | ("slowlog" | "commandlog", "get")
             | ("client", "tracking")
-            | ("", "save" | "bgsave" | "sync" | "psync" | "exec") => Self::Lease,
+            | ("", "sync" | "psync" | "exec") => Self::Lease,
             _ if entry.has(Flags::ADMIN) => Self::Quorum,
             _ if entry.keys != Keys::None || entry.observes_data => Self::Lease,
             _ => match spec.group {

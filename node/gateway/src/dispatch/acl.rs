@@ -58,9 +58,10 @@ impl Runner<'_> {
         let may_run_unconfirmed = match requirement {
             // The ACL check has required the lease.
             Requirement::None | Requirement::Lease => true,
+Requirement::Backup if !gateway.acl.lacks_lease(session) => true,
             // The default user cannot have been deleted, so repairs are left to it if it is a
             // protected administrator.
-            Requirement::Repair => {
+            Requirement::Repair | Requirement::Backup => {
                 let default = gateway.acl.default_user();
                 session.auth.user_name() == DEFAULT_USER
                     || !(default.is_enabled && default.is_unlimited())
