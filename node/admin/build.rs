@@ -22,7 +22,7 @@ const PLACEHOLDER_PAGE: &str = "<!doctype html><html lang=en><meta charset=utf-8
 fn main() {
     let dist_dir =
         Path::new(&env::var("CARGO_MANIFEST_DIR").expect("Cargo sets CARGO_MANIFEST_DIR"))
-            .join("../../dashboard/dist");
+            .join("../dashboard/dist");
     println!("cargo::rerun-if-changed={}", dist_dir.display());
     let entries = fs::read_dir(&dist_dir).into_iter().flatten().flatten().map(|entry| entry.path());
     let mut files: Vec<(PathBuf, &str)> = entries
