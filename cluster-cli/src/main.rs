@@ -8,51 +8,19 @@
 
 mod args;
 mod backup;
-mod candidate;
-mod check;
-mod client;
-mod cluster_config;
-mod colocate;
-mod config;
-mod confirm;
-mod connection;
-mod create;
-mod credentials;
+mod connect;
 mod demo;
-mod diagnostics;
-mod drain;
 mod error;
-mod failover;
 mod import;
-mod jobs;
+mod inspect;
 mod log;
-mod man_pages;
-mod manifest;
 mod membership;
-mod naming;
-mod node_binary;
 mod operate;
-mod output;
-mod ownership;
-mod ping;
-mod pitr;
-mod plan;
-mod progress;
-mod recover;
-mod repair;
-mod repository;
-mod reshard;
-mod restore;
-mod restore_plan;
-mod retry;
-mod rotate_secret;
-mod selection;
-mod siblings;
-mod signals;
-mod slot_map;
-mod status;
-mod tls;
-mod top;
+mod recovery;
+mod settings;
+mod slots;
+mod system;
+mod terminal;
 mod writer;
 
 use std::process::ExitCode;
@@ -63,8 +31,14 @@ use rustix::fs::Mode;
 
 use crate::{
     args::{Cli, Command},
+    backup::restore,
     error::CliResult,
-    output::eprint_line,
+    inspect::{check, ping, status, top},
+    membership::{create, drain, failover},
+    recovery::{recover, repair},
+    settings::{config, rotate_secret},
+    slots::{colocate, jobs, reshard},
+    terminal::{man_pages, output::eprint_line},
 };
 
 fn main() -> ExitCode {
@@ -74,12 +48,12 @@ fn main() -> ExitCode {
         // contain user data.
         rustix::process::umask(Mode::RWXG | Mode::RWXO);
     }
-    credentials::set_user(cli.user.as_deref());
+    connect::connector::set_user(cli.user.as_deref());
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .expect("failed to create the Tokio runtime");
-    let result = tls::init(&cli.tls).and_then(|()| runtime.block_on(run(&cli.command)));
+    let result = connect::tls::init(&cli.tls).and_then(|()| runtime.block_on(run(&cli.command)));
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -110,7 +84,7 @@ async fn run(command: &Command) -> CliResult {
         Command::Config { command } => config::run(command).await,
         Command::RotateSecret(args) => rotate_secret::run(args).await,
         Command::Failover(args) => failover::run(args).await,
-        Command::Backup(args) => backup::run(args).await,
+        Command::Backup(args) => backup::take::run(args).await,
         Command::Restore(args) => restore::run(args).await,
         Command::Import(args) => import::import(args).await,
         Command::Export(args) => import::export(args).await,

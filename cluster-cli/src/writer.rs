@@ -20,13 +20,16 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     args::Side,
-    colocate,
-    connection::Connection,
-    credentials::Credentials,
-    diagnostics::{self, ClusterStatus},
+    backup::manifest::crc64_hex,
+    connect::{
+        connection::Connection,
+        connector::Credentials,
+        diagnostics::{self, ClusterStatus},
+        retry,
+    },
     endpoint::Endpoint,
     error::{CliError, CliResult},
-    manifest::crc64_hex,
+    slots::colocate,
     view::{Member, Shard, View},
 };
 
@@ -353,7 +356,7 @@ impl Writer {
                 if first_failure.get_or_insert_with(Instant::now).elapsed() >= LEADERLESS_TIMEOUT {
                     return Err(CliError::unfinished(format!("{reason}; run it again")));
                 }
-                sleep(backoff.get_or_insert_with(crate::retry::backoff).next_delay()).await;
+                sleep(backoff.get_or_insert_with(retry::backoff).next_delay()).await;
                 self.refresh_view().await;
             }
         }

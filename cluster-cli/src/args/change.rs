@@ -378,7 +378,7 @@ fn percent(text: &str) -> Result<f64, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::diagnostics::fixture::slot_ranges;
+    use crate::connect::diagnostics::fixture::slot_ranges;
 
     #[test]
     fn slot_list_parses_printed_form() {

@@ -4,7 +4,7 @@ use clap::Args;
 
 use super::password::{Password, SOURCE, TARGET};
 use super::{AuthOptions, ConfirmOptions, InitialRules, Output};
-use crate::{credentials::Credentials, endpoint::Endpoint, selection::Selection};
+use crate::{args::selection::Selection, connect::connector::Credentials, endpoint::Endpoint};
 
 /// The Redis or Valkey server being migrated from.
 #[derive(Debug, Args)]

@@ -7,6 +7,8 @@ mod inspect;
 mod password;
 mod recover;
 mod repository;
+pub mod selection;
+mod time;
 
 use std::{path::PathBuf, time::Duration};
 
@@ -23,8 +25,9 @@ pub use self::copy::{Compare, Export, Import};
 pub use self::inspect::{InspectArgs, PingArgs, Top};
 use self::password::{CLUSTER, Password};
 pub use self::recover::Recover;
-pub use self::repository::{ListBackups, PullBackup, PushBackup};
-use crate::{endpoint::Endpoint, log::TimeSpec, selection::Selection};
+pub use self::repository::{ListBackups, Location, PullBackup, PushBackup};
+use self::{selection::Selection, time::TimeSpec};
+use crate::endpoint::Endpoint;
 
 const EXIT_CODES: &str = "\
 Exit codes:

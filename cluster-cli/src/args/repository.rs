@@ -1,11 +1,12 @@
 //! Arguments of the `backup` subcommands that work on a repository.
 
-use std::{num::NonZeroUsize, path::PathBuf};
+use std::{fmt, num::NonZeroUsize, path::PathBuf, str::FromStr};
 
 use clap::{Args, ValueHint};
+use object_store::path::Path as ObjectPath;
 
 use super::{AuthOptions, Output};
-use crate::{endpoint::Endpoint, repository::Location};
+use crate::endpoint::Endpoint;
 
 const REPOSITORY_HELP: &str = "An existing directory, or s3://BUCKET/PREFIX. S3 is configured with \
     AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION, AWS_ENDPOINT_URL and AWS_ALLOW_HTTP";
@@ -58,4 +59,42 @@ pub struct PullBackup {
     pub name: Option<String>,
     #[command(flatten)]
     pub output: Output,
+}
+
+/// Where a repository is.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Location {
+    Directory(PathBuf),
+    S3 { bucket: String, prefix: ObjectPath },
+}
+
+impl FromStr for Location {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let expected = || "expected a directory or s3://BUCKET/PREFIX".to_owned();
+        let Some(rest) = text.strip_prefix("s3://") else {
+            let is_directory = !text.is_empty() && !text.contains("://");
+            return is_directory.then(|| Self::Directory(text.into())).ok_or_else(expected);
+        };
+        let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+        let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
+        if bucket.is_empty() || !bucket.bytes().all(is_valid) {
+            return Err(expected());
+        }
+        let prefix = ObjectPath::parse(prefix).map_err(|error| error.to_string())?;
+        Ok(Self::S3 { bucket: bucket.to_owned(), prefix })
+    }
+}
+
+impl fmt::Display for Location {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Directory(dir) => write!(out, "{}", dir.display()),
+            Self::S3 { bucket, prefix } if prefix.as_ref().is_empty() => {
+                write!(out, "s3://{bucket}")
+            }
+            Self::S3 { bucket, prefix } => write!(out, "s3://{bucket}/{prefix}"),
+        }
+    }
 }

@@ -1,9 +1,8 @@
-//! Parses and formats times. They are UTC unless an offset is given, because nodes may be in
+//! Parses times. They are UTC unless an offset is given, because nodes may be in
 //! different time zones.
 
 use std::str::FromStr;
 
-pub use quoris_storage::utc::format;
 use quoris_storage::utc::{DAY_MS, parse};
 
 /// A point in time given on the command line, relative or absolute.
@@ -81,6 +80,8 @@ fn parse_duration_ms(text: &str) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
+    use quoris_storage::utc::format;
+
     use super::*;
 
     #[test]

@@ -20,11 +20,14 @@ use quoris_resp::Reply;
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    connection::{Connection, ReplyExt as _},
-    diagnostics::{ClusterStatus, info_number},
+    connect::{
+        connection::{Connection, ReplyExt as _},
+        diagnostics::{ClusterStatus, info_number},
+        retry,
+    },
     endpoint::Endpoint,
     error::{CliError, CliResult},
-    output::eprint_line,
+    terminal::output::eprint_line,
     view::Role,
     writer::{Request, Writer},
 };
@@ -169,7 +172,7 @@ impl ClusterConfig {
                 continue;
             }
             let deadline = Instant::now() + SETTING_TIMEOUT;
-            let (mut is_changed, mut backoff) = (false, crate::retry::backoff());
+            let (mut is_changed, mut backoff) = (false, retry::backoff());
             changed_count += loop {
                 match restore_setting(name, value, target, &mut is_changed).await {
                     Ok(()) => break usize::from(is_changed),

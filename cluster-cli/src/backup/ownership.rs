@@ -210,7 +210,7 @@ fn handover_source(histories: &[SlotHistory], slot: Slot) -> Option<SlotSource> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::diagnostics::fixture::slot_ranges;
+    use crate::connect::diagnostics::fixture::slot_ranges;
 
     /// Slot 5 goes through these states at the indexes 1, 2, ...
     fn history(owns: bool, states: &[&str], is_complete: bool) -> SlotHistory {

@@ -1,7 +1,7 @@
 //! Point-in-time recovery: replays the archived log onto a backup, up to `--until`.
 //!
 //! Only the engine can apply log entries, so `quoris-node --replay` does that for one shard at a
-//! time. Its reports are combined by [`ownership`](crate::ownership), which decides from which
+//! time. Its reports are combined by [`ownership`](crate::backup::ownership), which decides from which
 //! shard each slot is restored.
 //!
 //! A shard's archive is *complete* if it has every write up to the target time: the replay reached
@@ -32,13 +32,15 @@ use tokio::{
 
 use crate::{
     args::PointInTime,
-    cluster_config::ClusterConfig,
+    backup::{
+        cluster_config::ClusterConfig,
+        manifest::ShardFile,
+        ownership::{SlotHistory, SlotSource, resolve_sources},
+        restore_plan::{RestoreFile, RestorePlan, VerifiedBackup, fill_uncovered, slots_from},
+    },
     error::{CliError, CliResult},
-    manifest::ShardFile,
-    node_binary::node_binary,
-    ownership::{SlotHistory, SlotSource, resolve_sources},
-    progress::Progress,
-    restore_plan::{RestoreFile, RestorePlan, VerifiedBackup, fill_uncovered, slots_from},
+    system::node_binary::node_binary,
+    terminal::progress::Progress,
     view::{SlotRange, SlotSet, format_slots, slots_in, to_ranges},
 };
 

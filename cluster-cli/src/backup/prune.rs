@@ -8,12 +8,11 @@ use serde_json::json;
 
 use crate::{
     args::Prune,
+    backup::restore_plan::VerifiedBackup,
     error::{CliError, CliResult},
-    output::print_line,
-    plan::random_bytes,
-    progress::Progress,
-    restore_plan::VerifiedBackup,
+    system::random_bytes,
     table::pluralize,
+    terminal::{output::print_line, progress::Progress},
 };
 
 /// Removes the segments that hold nothing after `index`, and returns their number.

@@ -15,21 +15,28 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    args::Restore,
-    backup::OLD_FORMAT_WARNING,
-    colocate,
-    confirm::confirm,
-    connection::{Connection, ReplyExt},
-    credentials::Credentials,
-    diagnostics::{self, ClusterStatus, info_number},
+    args::{
+        Restore,
+        selection::{DbKey, Selection},
+    },
+    backup::{
+        pitr,
+        restore_plan::{RestoreFile, RestorePlan, VerifiedBackup},
+        take::OLD_FORMAT_WARNING,
+    },
+    connect::{
+        connection::{Connection, ReplyExt},
+        connector::Credentials,
+        diagnostics::{self, ClusterStatus, info_number, now_ms},
+    },
     error::{CliError, CliResult, ErrorCode},
-    log::now_ms,
-    output::{eprint_line, print_line},
-    pitr,
-    progress::Progress,
-    restore_plan::{RestoreFile, RestorePlan, VerifiedBackup},
-    selection::{DbKey, Selection},
+    slots::colocate,
     table::{format_bytes, pluralize},
+    terminal::{
+        confirm::confirm,
+        output::{eprint_line, print_line},
+        progress::Progress,
+    },
     view::{SlotRange, SlotSet, format_slots, slots_in},
     writer::{BATCH_TIMEOUT, Request, Writer},
 };

@@ -11,11 +11,13 @@ use quoris_storage::{Preamble, RealDisk, SnapshotFile};
 use tempfile::TempDir;
 
 use crate::{
-    cluster_config::ClusterConfig,
+    backup::{
+        cluster_config::ClusterConfig,
+        manifest::{CONFIG_NAME, Manifest, ShardFile, checksum_error, crc64_hex, verify_checksum},
+        ownership::{SlotHistory, SlotSource, best_effort_source, resolve_sources},
+    },
     error::{CliError, CliResult},
-    manifest::{CONFIG_NAME, Manifest, ShardFile, checksum_error, crc64_hex, verify_checksum},
-    ownership::{SlotHistory, SlotSource, best_effort_source, resolve_sources},
-    progress::Progress,
+    terminal::progress::Progress,
     view::{Slot, SlotRange, format_slots, to_ranges},
 };
 

@@ -27,19 +27,25 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     args::{Backup, BackupCommand, VerifyBackup},
-    cluster_config::ClusterConfig,
-    connection::{Connection, ReplyExt},
-    diagnostics::{self, ClusterStatus, info_number},
+    backup::{
+        cluster_config::ClusterConfig,
+        manifest::{CONFIG_NAME, Manifest, Partial, ShardFile, checksum_error, create_private},
+        ownership::{SlotSource, resolve_sources},
+        pitr, repository,
+        restore_plan::{VerifiedBackup, fill_uncovered, read_slot_history, slots_from},
+    },
+    connect::{
+        connection::{Connection, ReplyExt},
+        diagnostics::{self, ClusterStatus, info_number},
+        retry,
+    },
     endpoint::Endpoint,
     error::{CliError, CliResult},
-    manifest::{CONFIG_NAME, Manifest, Partial, ShardFile, checksum_error, create_private},
-    output::{eprint_line, print_line},
-    ownership::{SlotSource, resolve_sources},
-    pitr,
-    progress::Progress,
-    repository,
-    restore_plan::{VerifiedBackup, fill_uncovered, read_slot_history, slots_from},
     table::{format_bytes, pluralize},
+    terminal::{
+        output::{eprint_line, print_line},
+        progress::Progress,
+    },
     view::{Member, Role, SLOT_COUNT, Shard, Slot, format_slots, slots_in, to_ranges},
 };
 
@@ -111,7 +117,7 @@ pub async fn take_backup(
 ) -> CliResult<Manifest> {
     let mut tolerance =
         if allows_partial { Tolerance::UnavailableShards } else { Tolerance::Nothing };
-    let (mut attempts, mut first_failure, mut backoff) = (0, None, crate::retry::backoff());
+    let (mut attempts, mut first_failure, mut backoff) = (0, None, retry::backoff());
     let (manifest, config) = loop {
         let mut created = Vec::new();
         let attempt = try_backup(&status, dir, password, tolerance, &mut created, progress);

@@ -10,8 +10,11 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     address::Address,
-    connection::{Connection, is_transient, is_unknown_command, reply_error},
-    diagnostics::{self, ClusterStatus},
+    connect::{
+        connection::{Connection, is_transient, is_unknown_command, reply_error},
+        diagnostics::{self, ClusterStatus},
+        retry,
+    },
     endpoint::Endpoint,
     error::{CliResult, ErrorCode},
     view::View,
@@ -76,7 +79,7 @@ impl Client {
     pub async fn call(&mut self, command: &[&str]) -> CliResult<Reply> {
         let deadline = Instant::now() + RETRY_TIMEOUT;
         let mut unreachable_count = 0;
-        let mut backoff = crate::retry::backoff();
+        let mut backoff = retry::backoff();
         loop {
             let error = match self.send(command).await {
                 Ok(Reply::Error(text)) => {

@@ -16,11 +16,13 @@ pub use quoris_diagnostics::reply::ReplyExt;
 
 use crate::{
     address::Address,
-    credentials::Credentials,
-    diagnostics::{info_number, is_busy_error, parse_info},
+    connect::{
+        connector::Credentials,
+        diagnostics::{info_number, is_busy_error, parse_info},
+        tls::{self, Stream},
+    },
     endpoint::{Endpoint, Identity},
     error::{CliError, CliResult},
-    tls::{self, Stream},
     view::View,
 };
 

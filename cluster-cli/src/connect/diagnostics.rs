@@ -11,11 +11,13 @@ use tokio::time::{Duration, Instant, sleep};
 
 use crate::{
     address::Address,
-    connection::Connection,
+    connect::{
+        connection::{Connection, ReplyExt},
+        tls,
+    },
     endpoint::Endpoint,
-    error::CliResult,
+    error::{CliError, CliResult},
     findings::{diagnose, worst_severity},
-    tls,
     view::Member,
 };
 
@@ -69,4 +71,12 @@ pub async fn query_report(node: &mut Connection, address: &Address) -> CliResult
     }
     replies.push(node.call_raw(health).await?);
     Ok(NodeReport::parse(&replies, address, tls::is_enabled(), requested_at)?)
+}
+
+/// Returns a node's clock in Unix milliseconds. The local clock may differ from the cluster's.
+pub async fn now_ms(node: &mut Connection) -> CliResult<u64> {
+    let time = node.call(&["TIME"]).await?;
+    let part = |index: usize| time.items().get(index)?.text()?.parse::<u64>().ok();
+    let ms = part(0).zip(part(1)).map(|(seconds, micros)| seconds * 1000 + micros / 1000);
+    ms.ok_or_else(|| CliError::aborted("the node sent a malformed reply to TIME"))
 }

@@ -71,7 +71,7 @@ pub fn matches_id(name: &str, id: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::diagnostics::fixture::healthy_view;
+    use crate::connect::diagnostics::fixture::healthy_view;
 
     #[test]
     fn shard_resolves_by_letter_node_or_id() {

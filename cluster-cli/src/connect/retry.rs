@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quoris_backoff::Backoff;
 
-use crate::plan::random_bytes;
+use crate::system::random_bytes;
 
 const INITIAL_DELAY: Duration = Duration::from_millis(100);
 const MAX_DELAY: Duration = Duration::from_secs(1);

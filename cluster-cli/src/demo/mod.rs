@@ -21,14 +21,15 @@ use self::node::{Ports, Process};
 use crate::{
     address::Address,
     args::Demo,
-    colocate,
-    create::{Formed, form_cluster},
     endpoint::Endpoint,
     error::{CliError, CliResult},
-    node_binary::node_binary,
-    output::{eprint_line, print_line},
-    progress::Progress,
-    signals::ShutdownSignals,
+    membership::create::{Formed, form_cluster},
+    slots::colocate,
+    system::{node_binary::node_binary, signals::ShutdownSignals},
+    terminal::{
+        output::{eprint_line, print_line},
+        progress::Progress,
+    },
 };
 
 const FORM_TIMEOUT: Duration = Duration::from_mins(1);

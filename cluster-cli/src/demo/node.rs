@@ -15,9 +15,9 @@ use tokio::{
 
 use crate::{
     address::Address,
-    connection::Connection,
+    connect::connection::Connection,
     error::{CliError, CliResult},
-    output::eprint_line,
+    terminal::output::eprint_line,
 };
 
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(20);

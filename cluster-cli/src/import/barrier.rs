@@ -14,7 +14,7 @@ use super::{
     source::{Position, Source},
     values::{call_classifying_errors, catch_retryable},
 };
-use crate::{error::CliResult, table::pluralize};
+use crate::{connect::retry, error::CliResult, table::pluralize};
 
 /// The interval at which a listener's position is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -53,7 +53,7 @@ impl Copier<'_> {
             self.tracked_streams.iter().for_each(|(db, key)| changes.mark_dirty(*db, key));
             changes.functions_changed = true;
         }
-        let mut backoff = crate::retry::backoff_with_initial_delay(RETRY_INTERVAL);
+        let mut backoff = retry::backoff_with_initial_delay(RETRY_INTERVAL);
         loop {
             let made_progress = self.step(true).await?;
             if let Some(error) = &self.last_error {

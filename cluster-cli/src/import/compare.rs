@@ -4,9 +4,9 @@ use quoris_resp::{Reply, encode_command};
 
 use super::{info::fetch_info, source::COMMAND_TIMEOUT};
 use crate::{
-    connection::Connection,
+    args::selection::{DbKey, Selection},
+    connect::connection::Connection,
     error::CliResult,
-    selection::{DbKey, Selection},
     writer::{Request, Writer},
 };
 

@@ -13,14 +13,11 @@ use super::{
     source::COMMAND_TIMEOUT,
 };
 use crate::{
-    args::Compare,
-    connection::Connection,
-    credentials::Credentials,
+    args::{Compare, selection::DbKey},
+    connect::{connection::Connection, connector::Credentials},
     error::{CliError, CliResult, ErrorCode},
-    output::print_line,
-    progress::Progress,
-    selection::DbKey,
     table::{format_count, pluralize},
+    terminal::{output::print_line, progress::Progress},
     writer::Writer,
 };
 

@@ -27,12 +27,12 @@ use super::{
     values::{SourceReader, call_classifying_errors, catch_retryable},
 };
 use crate::{
-    connection::{Connection, ReplyExt as _},
+    args::selection::{DbKey, Selection},
+    backup::restore,
+    connect::connection::{Connection, ReplyExt as _},
     error::{CliError, CliResult},
-    progress::Progress,
-    restore,
-    selection::{DbKey, Selection},
     table::{format_bytes, format_count, pluralize},
+    terminal::progress::Progress,
     view::{SLOT_COUNT, format_slots, to_ranges},
     writer::Writer,
 };

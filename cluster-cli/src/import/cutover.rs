@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     address::Address,
-    connection::{Connection, ReplyExt as _},
+    connect::connection::{Connection, ReplyExt as _},
     error::{CliError, CliResult},
     table::pluralize,
 };

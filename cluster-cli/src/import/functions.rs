@@ -7,7 +7,7 @@ use quoris_resp::{Reply, encode_command};
 
 use super::{layout::LayoutWatcher, source::COMMAND_TIMEOUT};
 use crate::{
-    connection::{Connection, ReplyExt as _, is_transient, is_unknown_command},
+    connect::connection::{Connection, ReplyExt as _, is_transient, is_unknown_command},
     error::{CliError, CliResult},
 };
 

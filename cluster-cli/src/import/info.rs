@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::{
     address::Address,
-    connection::Connection,
-    diagnostics::parse_info,
+    connect::{connection::Connection, diagnostics::parse_info},
     error::{CliError, CliResult},
 };
 

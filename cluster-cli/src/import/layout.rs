@@ -12,11 +12,13 @@ use quoris_types::colocation::Colocation;
 use super::info::{ServerInfo, fetch_info};
 use crate::{
     address::Address,
-    colocate,
-    connection::{Connection, ReplyExt as _},
-    credentials::Credentials,
+    connect::{
+        connection::{Connection, ReplyExt as _},
+        connector::Credentials,
+    },
     endpoint::{Endpoint, Identity},
     error::{CliError, CliResult},
+    slots::colocate,
     view::{SLOT_COUNT, Slot, SlotRange, SlotSet, format_slots, slots_in, to_ranges},
 };
 

@@ -20,8 +20,11 @@ use super::{
     values::{call_classifying_errors, is_key_unavailable},
 };
 use crate::{
-    connection::{Connection, ReplyExt as _, RespConnection, is_transient},
-    diagnostics::parse_info,
+    connect::{
+        connection::{Connection, ReplyExt as _, RespConnection, is_transient},
+        diagnostics::parse_info,
+        retry,
+    },
     endpoint::Endpoint,
     error::{CliError, CliResult, ErrorCode},
 };
@@ -41,7 +44,7 @@ const EOF_MARK_BYTES: usize = 40;
 /// copier.
 pub async fn listen(source: Rc<Source>) {
     let (mut last_activity, mut uses_tracking, mut db) = (Instant::now(), false, 0);
-    let mut backoff = crate::retry::backoff();
+    let mut backoff = retry::backoff();
     let error = loop {
         let previous_position = source.position.borrow().clone();
         let Err(error) =

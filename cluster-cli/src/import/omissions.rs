@@ -6,9 +6,9 @@ use quoris_resp::Reply;
 
 use super::{layout::LayoutWatcher, source::COMMAND_TIMEOUT};
 use crate::{
-    connection::{Connection, ReplyExt as _},
+    connect::connection::{Connection, ReplyExt as _},
     error::{CliError, CliResult},
-    output::eprint_line,
+    terminal::output::eprint_line,
 };
 
 /// Modules that are loaded by default and store only keys, which make the copy fail, or indexes.

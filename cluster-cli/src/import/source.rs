@@ -14,11 +14,10 @@ use tokio::sync::Notify;
 use super::changes::Changes;
 use crate::{
     args::Side,
-    colocate,
-    connection::Connection,
-    credentials::Credentials,
+    connect::{connection::Connection, connector::Credentials},
     endpoint::Endpoint,
     error::{CliError, CliResult},
+    slots::colocate,
 };
 
 /// The reply timeout for a source, which may be busy or forking.

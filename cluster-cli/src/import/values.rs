@@ -14,10 +14,10 @@ use super::{
     source::{COMMAND_TIMEOUT, Source},
 };
 use crate::{
-    connection::{Connection, ReplyExt as _, is_transient, is_unknown_command},
+    args::selection::DbKey,
+    connect::connection::{Connection, ReplyExt as _, is_transient, is_unknown_command},
     error::{CliError, CliResult, ErrorCode},
-    output::eprint_line,
-    selection::DbKey,
+    terminal::output::eprint_line,
     writer::{self, Request},
 };
 

@@ -5,16 +5,16 @@ use serde_json::json;
 
 use crate::{
     args::InspectArgs,
-    diagnostics::{self, ClusterStatus},
+    connect::diagnostics::{self, ClusterStatus},
     error::{CliError, CliResult, ErrorCode},
     findings::{
         Finding, Severity, accepts_changes, diagnose, diagnose_migrations, diagnose_service, sort,
         worst_severity,
     },
-    jobs::job::list_jobs_or_empty,
-    output::{print_line, print_text},
-    status::summary_line,
+    inspect::status::summary_line,
+    slots::jobs::job::list_jobs_or_empty,
     table::{pluralize, wrap_text},
+    terminal::output::{print_line, print_text},
 };
 
 /// The default terminal width.
@@ -125,7 +125,7 @@ fn explain(findings: &[Finding]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::diagnostics::fixture::{healthy_view, status_from_view};
+    use crate::connect::diagnostics::fixture::{healthy_view, status_from_view};
 
     #[test]
     fn explanation_includes_suggested_command() {

@@ -3,9 +3,9 @@
 
 use crate::{
     address::Address,
-    connection::Connection,
+    connect::connection::Connection,
     error::{CliError, CliResult},
-    output::print_line,
+    terminal::output::print_line,
 };
 
 pub async fn run(node: &Address, password: Option<&str>) -> CliResult {

@@ -1,6 +1,6 @@
 //! Draws slot ownership as a grid of shard letters.
 
-use crate::{naming::shard_letter, view::Owners};
+use crate::{connect::naming::shard_letter, view::Owners};
 
 const CELL_SLOTS: usize = 64;
 const ROW_CELLS: usize = 64;
@@ -30,7 +30,7 @@ pub fn draw(owners: &Owners) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::diagnostics::fixture::{healthy_view, slot_ranges};
+    use crate::connect::diagnostics::fixture::{healthy_view, slot_ranges};
 
     #[test]
     fn every_letter_stands_for_sixty_four_slots() {

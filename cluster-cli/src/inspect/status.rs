@@ -4,17 +4,19 @@ use quoris_diagnostics::json::{health_label, status_json, total_keys};
 
 use crate::{
     args::InspectArgs,
-    diagnostics::{self, ClusterStatus, MemberStatus},
+    connect::{
+        diagnostics::{self, ClusterStatus, MemberStatus},
+        naming::shard_letter,
+    },
     error::CliResult,
     findings::{Finding, Severity, diagnose, worst_severity},
-    jobs::{
+    inspect::slot_map,
+    slots::jobs::{
         job::{MigrationJob, list_jobs_or_empty},
         watch::summary,
     },
-    naming::shard_letter,
-    output::{print_line, print_text},
-    slot_map,
     table::{format_bytes, format_count, format_table, pluralize},
+    terminal::output::{print_line, print_text},
     view::{Role, Shard, format_slots},
 };
 
@@ -117,7 +119,7 @@ fn format_shard_slots(shard: &Shard) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::diagnostics::fixture::{healthy_view, status_from_view};
+    use crate::connect::diagnostics::fixture::{healthy_view, status_from_view};
 
     #[test]
     fn status_table_lists_roles_and_health() {

@@ -7,10 +7,13 @@ use futures::future::join_all;
 use super::merge::{Event, EventMerger};
 use crate::{
     args::Events,
-    connection::{Connection, ReplyExt},
+    connect::{
+        connection::{Connection, ReplyExt},
+        diagnostics::now_ms,
+    },
     endpoint::Endpoint,
     error::{CliError, CliResult},
-    output::{eprint_line, try_print_line},
+    terminal::output::{eprint_line, try_print_line},
 };
 
 /// The poll interval of `--follow`.
@@ -55,14 +58,6 @@ pub async fn run(args: &Events) -> CliResult {
         reader.refresh_members().await;
         events = merger.merge(reader.fetch_events().await);
     }
-}
-
-/// Returns a node's clock in Unix milliseconds. The local clock may differ from the cluster's.
-pub async fn now_ms(node: &mut Connection) -> CliResult<u64> {
-    let time = node.call(&["TIME"]).await?;
-    let part = |index: usize| time.items().get(index)?.text()?.parse::<u64>().ok();
-    let ms = part(0).zip(part(1)).map(|(seconds, micros)| seconds * 1000 + micros / 1000);
-    ms.ok_or_else(|| CliError::aborted("the node sent a malformed reply to TIME"))
 }
 
 /// Reads the event logs of all nodes of the cluster.

@@ -3,10 +3,10 @@
 use std::collections::VecDeque;
 
 use quoris_resp::Reply;
+use quoris_storage::utc;
 use serde_json::{Value, json};
 
-use super::time;
-use crate::{address::Address, connection::ReplyExt};
+use crate::{address::Address, connect::connection::ReplyExt};
 
 /// Identical events from different nodes within this window count as one.
 const DEDUP_WINDOW_MS: u64 = 10_000;
@@ -48,12 +48,12 @@ impl Event {
     /// through directive values.
     pub fn to_line(&self) -> String {
         let text = self.text.replace(char::is_control, " ");
-        format!("{}  {}  {text}", time::format(self.at_ms), self.node)
+        format!("{}  {}  {text}", utc::format(self.at_ms), self.node)
     }
 
     pub fn to_json(&self) -> Value {
         json!({
-            "time": time::format(self.at_ms),
+            "time": utc::format(self.at_ms),
             "unix_ms": self.at_ms,
             "node": self.node,
             "text": self.text,

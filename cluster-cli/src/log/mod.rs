@@ -2,12 +2,9 @@
 
 mod events;
 mod merge;
-pub mod prune;
 mod read;
-mod time;
 
-pub use self::{events::now_ms, time::TimeSpec};
-use crate::{args::LogCommand, error::CliResult};
+use crate::{args::LogCommand, backup::prune, error::CliResult};
 
 pub async fn run(command: &LogCommand) -> CliResult {
     match command {

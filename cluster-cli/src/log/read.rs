@@ -8,18 +8,17 @@ use std::{
 };
 
 use quoris_resp::Reply;
-use quoris_storage::{DataDir, LogItem, LogTail, RealDisk, Record, RecordKind};
+use quoris_storage::{DataDir, LogItem, LogTail, RealDisk, Record, RecordKind, utc};
 use quoris_types::LogIndex;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::time;
 use crate::{
     args::{PrintArgs, VerifyArgs},
-    connection::ReplyExt,
+    connect::connection::ReplyExt,
     error::{CliError, CliResult},
-    output::print_line,
     table::pluralize,
+    terminal::output::print_line,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -115,7 +114,7 @@ fn format_lines(item: &LogItem) -> Vec<String> {
         RecordKind::Blank => vec![prefix + "no-op (new leader or health probe)"],
         RecordKind::Membership => vec![prefix + "membership change"],
         RecordKind::Batch => {
-            let prefix = prefix + &time::format(header.now_ms) + "  ";
+            let prefix = prefix + &utc::format(header.now_ms) + "  ";
             let commands = parse_commands(&record.payload);
             commands.iter().map(|args| prefix.clone() + &format_command(args)).collect()
         }
@@ -136,7 +135,7 @@ fn to_json(item: &LogItem) -> Value {
             let commands = parse_commands(&record.payload);
             let commands: Vec<Vec<String>> =
                 commands.iter().map(|args| args.iter().map(text).collect()).collect();
-            let time_text = time::format(header.now_ms);
+            let time_text = utc::format(header.now_ms);
             json!({ "index": index, "term": term, "kind": "batch", "time": time_text, "commands": commands })
         }
     }

@@ -13,13 +13,15 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     address::Address,
-    connection::{Connection, ReplyExt},
-    diagnostics::{Fields, key_count, parse_info},
+    connect::{
+        connection::{Connection, ReplyExt},
+        diagnostics::{Fields, key_count, parse_info},
+        tls,
+    },
     endpoint::Endpoint,
     error::{CliError, CliResult, ErrorCode},
-    plan::Candidate,
+    membership::plan::Candidate,
     table::pluralize,
-    tls,
     view::View,
 };
 
@@ -406,7 +408,7 @@ async fn read_settings(node: &mut Connection) -> CliResult<BTreeMap<String, Stri
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::diagnostics::fixture::healthy_view;
+    use crate::connect::diagnostics::fixture::healthy_view;
 
     fn standalone_node(number: u8) -> NewNode {
         let address = Address::new("127.0.0.1", 7000 + u16::from(number));

@@ -20,22 +20,30 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     args::Create,
-    candidate::{InitialState, NewNode, inspect_all, inspect_initial, require_same_persistence},
-    check::require_healthy,
-    client::Client,
-    colocate,
-    confirm::confirm,
-    connection::{Connection, ReplyExt},
-    diagnostics,
+    connect::{
+        client::Client,
+        connection::{Connection, ReplyExt},
+        diagnostics, retry,
+    },
     endpoint::Endpoint,
     error::{CliError, CliResult, ErrorCode},
     findings::audit,
-    membership::join::{JoinTarget, deliver_invitation},
-    output::{eprint_line, print_line, print_text},
-    plan::{self, random_bytes},
-    progress::Progress,
-    siblings,
+    inspect::check::require_healthy,
+    membership::{
+        candidate::{
+            InitialState, NewNode, inspect_all, inspect_initial, require_same_persistence,
+        },
+        join::{JoinTarget, deliver_invitation},
+        plan, siblings,
+    },
+    slots::colocate,
+    system::random_bytes,
     table::pluralize,
+    terminal::{
+        confirm::confirm,
+        output::{eprint_line, print_line, print_text},
+        progress::Progress,
+    },
 };
 
 /// The reply timeout of `CLUSTER FORM`, which first waits for the node's in-flight writes.
@@ -203,7 +211,7 @@ async fn execute_plan(
     let deadline = Instant::now() + timeout;
     progress.step(format!("sending the plan to {}", pluralize(nodes.len() as u64, "node")));
     let mut pending: Vec<&Endpoint> = nodes.iter().collect();
-    let mut backoff = crate::retry::backoff();
+    let mut backoff = retry::backoff();
     loop {
         let attempts = pending.iter().map(|node| send_plan(node, password, plan));
         let results = join_all(attempts).await;
@@ -255,7 +263,7 @@ async fn wait_until_healthy(
     deadline: Instant,
     progress: &mut Progress,
 ) -> CliResult {
-    let mut backoff = crate::retry::backoff();
+    let mut backoff = retry::backoff();
     loop {
         let reason = match diagnostics::collect(&nodes[0], password).await {
             Ok(status) if status.nodes.len() < nodes.len() => {

@@ -5,11 +5,13 @@ use quoris_resp::Reply;
 
 use crate::{
     address::Address,
-    client::Client,
-    connection::ReplyExt,
+    connect::{
+        client::Client,
+        connection::ReplyExt,
+        naming::{matches_id, matches_node},
+    },
     endpoint::Endpoint,
     error::CliResult,
-    naming::{matches_id, matches_node},
     view::{Member, View},
 };
 

@@ -7,13 +7,10 @@ use tokio::time::{Duration, Instant, sleep};
 
 use crate::{
     args::Drain,
-    confirm::confirm,
-    connection::Connection,
-    diagnostics::fetch_report,
+    connect::{connection::Connection, diagnostics::fetch_report},
     endpoint::Endpoint,
     error::{CliError, CliResult},
-    output::print_line,
-    progress::Progress,
+    terminal::{confirm::confirm, output::print_line, progress::Progress},
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -9,13 +9,13 @@ use tokio::time::{Instant, sleep};
 use crate::{
     address::Address,
     args::Failover,
-    confirm::confirm,
-    connection::Connection,
-    diagnostics::{NodeReport, fetch_report},
+    connect::{
+        connection::Connection,
+        diagnostics::{NodeReport, fetch_report},
+    },
     endpoint::Endpoint,
     error::{CliError, CliResult},
-    output::print_line,
-    progress::Progress,
+    terminal::{confirm::confirm, output::print_line, progress::Progress},
     view::{Member, Shard, format_slots},
 };
 

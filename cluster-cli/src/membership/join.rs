@@ -13,15 +13,19 @@ use quoris_diagnostics::{status::persistence_of, table::format_bytes};
 
 use super::Departures;
 use crate::{
-    candidate::{NewNode, require_same_persistence},
-    client::Client,
-    connection::{Connection, ReplyExt},
-    create::{fetch_plan_key, send_sealed_plan},
-    diagnostics::{ClusterStatus, info_number},
+    connect::{
+        client::Client,
+        connection::{Connection, ReplyExt},
+        diagnostics::{ClusterStatus, info_number},
+        retry,
+    },
     error::{CliError, CliResult, ErrorCode},
-    output::eprint_line,
-    progress::Progress,
+    membership::{
+        candidate::{NewNode, require_same_persistence},
+        create::{fetch_plan_key, send_sealed_plan},
+    },
     table::format_count,
+    terminal::{output::eprint_line, progress::Progress},
     view::View,
 };
 
@@ -113,7 +117,7 @@ pub async fn deliver_invitation(
         command.extend(["ZONE", &node.zone]);
     }
     let deadline = Instant::now() + INVITE_TIMEOUT;
-    let mut backoff = crate::retry::backoff();
+    let mut backoff = retry::backoff();
     loop {
         match try_deliver(client, node, &command).await {
             Ok(()) => return Ok(()),
@@ -258,7 +262,7 @@ fn key_progress(status: &ClusterStatus, id: &str) -> (u64, u64) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::diagnostics::fixture::{healthy_view, status_from_view};
+    use crate::connect::diagnostics::fixture::{healthy_view, status_from_view};
 
     #[test]
     fn node_has_joined_once_it_votes() {

@@ -7,12 +7,15 @@ use tokio::time::{Instant, sleep};
 use super::departures::{self, DepartingNode, Departures};
 use crate::{
     args::ChangeOptions,
-    candidate::JoinState,
-    client::Client,
-    connection::Connection,
-    diagnostics::{info_number, parse_info},
+    connect::{
+        client::Client,
+        connection::Connection,
+        diagnostics::{info_number, parse_info},
+        retry,
+    },
     error::{CliError, CliResult},
-    progress::Progress,
+    membership::candidate::JoinState,
+    terminal::progress::Progress,
     view::{Member, Shard},
 };
 
@@ -67,7 +70,7 @@ pub async fn forget_nodes(
 /// Sends `CLUSTER FORGET`, retrying while the node's shard is finishing a migration.
 async fn send_forget(client: &mut Client, node: &DepartingNode, timeout: Duration) -> CliResult {
     let deadline = Instant::now() + timeout;
-    let mut backoff = crate::retry::backoff();
+    let mut backoff = retry::backoff();
     loop {
         let Err(error) = client.call(&["CLUSTER", "FORGET", &node.id]).await else {
             return Ok(());

@@ -1,15 +1,21 @@
-//! Online membership changes: `add-node`, `remove-node`, `replace-node`, `add-shard` and
-//! `remove-shard`.
+//! Commands that change members and leaders: `create`, `add-node`, `remove-node`, `replace-node`,
+//! `add-shard`, `remove-shard`, `failover` and `drain`.
 //!
 //! Each command validates all of its arguments before it changes anything, and derives its steps
 //! from the current state of the cluster, so that it can be interrupted at any point and rerun.
 
+pub mod candidate;
+pub mod create;
 pub mod departures;
+pub mod drain;
+pub mod failover;
 pub mod join;
 mod leave;
 mod placement;
+mod plan;
 mod replace;
 mod shards;
+pub mod siblings;
 
 use std::collections::BTreeMap;
 
@@ -27,17 +33,21 @@ use self::{
 use crate::{
     address::Address,
     args::{AddNode, ChangeOptions, RemoveNode},
-    candidate::{JoinState, NewNode, inspect_joining, retry_while_restarting},
-    client::Client,
-    confirm::confirm,
-    connection::{Connection, ReplyExt},
-    diagnostics::parse_info,
+    connect::{
+        client::Client,
+        connection::{Connection, ReplyExt},
+        diagnostics::parse_info,
+        naming::{ResolveName, matches_node, shard_letter},
+    },
     endpoint::Endpoint,
     error::{CliError, CliResult},
-    naming::{ResolveName, matches_node, shard_letter},
-    output::{eprint_line, print_line},
-    progress::Progress,
+    membership::candidate::{JoinState, NewNode, inspect_joining, retry_while_restarting},
     table::pluralize,
+    terminal::{
+        confirm::confirm,
+        output::{eprint_line, print_line},
+        progress::Progress,
+    },
     view::{Member, View},
 };
 

@@ -7,11 +7,11 @@ use quoris_topology::{
     Address as TopologyAddress, ClusterId, NodeId, Plan, PlanError, PlanOptions, PlanWarning,
     Secret, ShardId,
 };
-use rand::{TryRngCore, rngs::OsRng};
 
 use crate::{
     address::Address,
     error::{CliError, CliResult},
+    system::random_bytes,
     table::format_table,
     view::format_slots,
 };
@@ -87,15 +87,6 @@ fn error_with_hint(error: &PlanError) -> String {
         PlanError::UnevenNodes { .. } => format!("{error}, or change --replicas"),
         _ => error.to_string(),
     }
-}
-
-/// Returns random bytes from the operating system's secure generator.
-pub fn random_bytes<const COUNT: usize>() -> CliResult<[u8; COUNT]> {
-    let mut bytes = [0; COUNT];
-    OsRng.try_fill_bytes(&mut bytes).map_err(|error| {
-        CliError::aborted(format!("cannot get random bytes from the operating system: {error}"))
-    })?;
-    Ok(bytes)
 }
 
 #[cfg(test)]

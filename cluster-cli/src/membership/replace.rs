@@ -13,11 +13,13 @@ use super::{
 };
 use crate::{
     args::ReplaceNode,
-    candidate::{NewNode, inspect_joining},
-    client::Client,
+    connect::{
+        client::Client,
+        naming::{matches_node, shard_letter},
+    },
     error::{CliError, CliResult},
-    naming::{matches_node, shard_letter},
-    progress::Progress,
+    membership::candidate::{NewNode, inspect_joining},
+    terminal::progress::Progress,
     view::View,
 };
 

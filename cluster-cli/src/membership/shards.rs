@@ -11,25 +11,29 @@ use super::{
 };
 use crate::{
     args::{AddShard, ChangeOptions, RemoveShard},
-    candidate::{NewNode, inspect_joining, require_same_persistence},
-    client::Client,
-    colocate,
-    connection::ReplyExt,
-    diagnostics::ClusterStatus,
+    connect::{
+        client::Client,
+        connection::ReplyExt,
+        diagnostics::ClusterStatus,
+        naming::{ResolveName, shard_letter},
+    },
     error::{CliError, CliResult, ErrorCode},
     findings::cross_slot_requests,
-    jobs::{
-        job::list_jobs,
-        watch::{require_success, watch},
-    },
-    naming::{ResolveName, shard_letter},
-    progress::Progress,
-    reshard::{
-        PlanningState,
-        balance::{Costs, Move, rebalance},
-        migrate::{describe, migrate},
+    membership::candidate::{NewNode, inspect_joining, require_same_persistence},
+    slots::{
+        colocate,
+        jobs::{
+            job::list_jobs,
+            watch::{require_success, watch},
+        },
+        reshard::{
+            PlanningState,
+            balance::{Costs, Move, rebalance},
+            migrate::{describe, migrate},
+        },
     },
     table::pluralize,
+    terminal::progress::Progress,
     view::{Member, Owners, Role, Shard, View},
 };
 

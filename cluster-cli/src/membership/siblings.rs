@@ -7,8 +7,11 @@
 use futures::future::try_join_all;
 
 use crate::{
-    address::Address, candidate::retry_while_restarting, connection::Connection,
-    diagnostics::parse_info, endpoint::Endpoint, error::CliResult,
+    address::Address,
+    connect::{connection::Connection, diagnostics::parse_info},
+    endpoint::Endpoint,
+    error::CliResult,
+    membership::candidate::retry_while_restarting,
 };
 
 /// Returns the named nodes, each followed by the other nodes of its process that were not named.

@@ -25,18 +25,18 @@ use crate::{
         AddNode, AddShard, AuthOptions, BalanceMetric, ChangeOptions, ConfirmOptions, Operate,
         Output, Rebalance, RemoveNode, RemoveShard, ReplaceNode,
     },
-    candidate::{self, NewNode},
-    check::require_healthy,
-    client::Client,
-    connection::Connection,
-    create, diagnostics,
+    connect::{client::Client, connection::Connection, diagnostics, retry},
     endpoint::Endpoint,
     error::{CliError, CliResult, ErrorCode},
-    membership,
-    output::eprint_line,
-    progress::Progress,
-    reshard,
-    signals::ShutdownSignals,
+    inspect::check::require_healthy,
+    membership::{
+        self,
+        candidate::{self, NewNode},
+        create,
+    },
+    slots::reshard,
+    system::signals::ShutdownSignals,
+    terminal::{output::eprint_line, progress::Progress},
     view::View,
 };
 
@@ -118,7 +118,7 @@ impl Controller<'_> {
 
     async fn run_once(&mut self) -> CliResult {
         let mut deadline = Instant::now() + RETRY_TIMEOUT;
-        let mut backoff = crate::retry::backoff();
+        let mut backoff = retry::backoff();
         let mut last_message = String::new();
         let mut settle_deadline = Instant::now() + SETTLE_TIMEOUT;
         loop {
@@ -303,7 +303,7 @@ async fn reset_node(node: &Endpoint, password: Option<&str>) -> CliResult {
     let mut connection = Connection::open(node, password).await?;
     connection.call_with_timeout(&["CLUSTER", "RESET"], STEP_TIMEOUT).await?;
     let deadline = Instant::now() + STEP_TIMEOUT;
-    let mut backoff = crate::retry::backoff();
+    let mut backoff = retry::backoff();
     while !matches!(
         observe_node(&Endpoint::seed(node.address().clone()), password).await,
         Ok(NodeState::Empty(_) | NodeState::Claimed(_))

@@ -2,7 +2,7 @@
 
 use crate::{
     address::Address,
-    naming::shard_letter,
+    connect::naming::shard_letter,
     table::pluralize,
     view::{Member, Shard, View},
 };
@@ -313,7 +313,7 @@ fn addresses(nodes: &[ObservedNode]) -> Vec<Address> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::diagnostics::fixture::healthy_view;
+    use crate::connect::diagnostics::fixture::healthy_view;
 
     /// Builds one node per letter, at ports from 7000: `m` for a member, `e` for empty, `s` for
     /// unreachable, `r` for removed, `c` for claimed, or `x` for standalone.

@@ -20,13 +20,11 @@ use serde_json::json;
 
 use crate::{
     args::Repair,
-    backup::take_snapshot,
-    connection::Connection,
-    diagnostics,
+    backup::take::take_snapshot,
+    connect::{connection::Connection, diagnostics},
     error::{CliError, CliResult},
-    output::print_line,
-    progress::Progress,
     table::format_bytes,
+    terminal::{output::print_line, progress::Progress},
     view::Shard,
 };
 

@@ -14,12 +14,16 @@ use tokio::time::{Instant, sleep};
 use crate::{
     address::Address,
     args::{ClusterTarget, ConfigCommand, ConfigGet, ConfigSet},
-    confirm::confirm,
-    connection::{Connection, ReplyExt, reply_error},
-    diagnostics::fetch_report,
+    connect::{
+        connection::{Connection, ReplyExt, reply_error},
+        diagnostics::fetch_report,
+    },
     error::{CliError, CliResult},
-    output::{eprint_line, print_line, print_text},
     table::{format_table, pluralize},
+    terminal::{
+        confirm::confirm,
+        output::{eprint_line, print_line, print_text},
+    },
     view::Role,
 };
 

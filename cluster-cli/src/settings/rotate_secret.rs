@@ -17,15 +17,15 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     args::{ClusterTarget, RotateSecret, RotationPhase},
-    confirm::confirm,
-    connection::{Connection, ReplyExt},
+    connect::{
+        connection::{Connection, ReplyExt},
+        retry::backoff,
+    },
     error::{CliError, CliResult, ErrorCode},
     membership::departures::{self, Departures},
-    output::print_line,
-    plan::random_bytes,
-    progress::Progress,
-    retry::backoff,
+    system::random_bytes,
     table::pluralize,
+    terminal::{confirm::confirm, output::print_line, progress::Progress},
 };
 
 /// A member of the cluster.

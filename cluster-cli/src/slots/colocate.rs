@@ -12,14 +12,14 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     args::{Colocate, ColocateAction},
-    client::Client,
-    confirm::confirm,
-    connection::{Connection, ReplyExt as _, is_unknown_command},
+    connect::{
+        client::Client,
+        connection::{Connection, ReplyExt as _, is_unknown_command},
+        naming::shard_letter,
+    },
     endpoint::Endpoint,
     error::{CliError, CliResult},
-    naming::shard_letter,
-    output::print_line,
-    progress::Progress,
+    terminal::{confirm::confirm, output::print_line, progress::Progress},
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

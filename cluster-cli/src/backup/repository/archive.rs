@@ -20,10 +20,9 @@ use super::{
     store::{Object, Store},
 };
 use crate::{
+    backup::{manifest::Manifest, prune::prune_timeline},
     error::{CliError, CliResult},
-    log::prune::prune_timeline,
-    manifest::Manifest,
-    progress::Progress,
+    terminal::progress::Progress,
 };
 
 /// The top-level directory of the archive, in a repository and in a downloaded backup.

@@ -6,8 +6,8 @@ use quoris_storage::utc;
 
 use super::store::{Object, Store};
 use crate::{
+    backup::manifest::{CONFIG_NAME, MANIFEST_NAME, Manifest},
     error::CliResult,
-    manifest::{CONFIG_NAME, MANIFEST_NAME, Manifest},
 };
 
 /// The top-level directory of the backups.

@@ -11,8 +11,8 @@ use super::{
 use crate::{
     args::ListBackups,
     error::CliResult,
-    output::print_line,
     table::{format_bytes, format_table},
+    terminal::output::print_line,
 };
 
 #[derive(Serialize)]

@@ -9,7 +9,7 @@ use std::{
 
 use tempfile::NamedTempFile;
 
-use super::store::Location;
+use crate::args::Location;
 
 /// The alert `QuorisBackupTooOld` reads this metric.
 const METRIC: &str = "quoris_backup_last_success_timestamp_seconds";

@@ -26,7 +26,7 @@ mod store;
 
 use std::{io, path::Path};
 
-pub use self::{list::list, pull::pull, push::push, store::Location};
+pub use self::{list::list, pull::pull, push::push};
 use crate::error::CliError;
 
 fn file_error(path: &Path, error: &io::Error) -> CliError {

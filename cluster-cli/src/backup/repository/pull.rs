@@ -11,13 +11,10 @@ use super::{
 };
 use crate::{
     args::PullBackup,
-    backup::create_empty_dir,
+    backup::{manifest::MANIFEST_NAME, restore_plan::VerifiedBackup, take::create_empty_dir},
     error::{CliError, CliResult},
-    manifest::MANIFEST_NAME,
-    output::print_line,
-    progress::Progress,
-    restore_plan::VerifiedBackup,
     table::{format_bytes, pluralize},
+    terminal::{output::print_line, progress::Progress},
 };
 
 pub async fn pull(args: &PullBackup) -> CliResult {

@@ -15,17 +15,20 @@ use super::{
 };
 use crate::{
     args::PushBackup,
-    backup::take_backup,
-    diagnostics::{self, ClusterStatus},
+    backup::{
+        manifest::{CONFIG_NAME, MANIFEST_NAME, Manifest, ShardFile},
+        pitr::local_time_ms,
+        restore_plan::VerifiedBackup,
+        take::take_backup,
+    },
+    connect::diagnostics::{self, ClusterStatus},
     error::{CliError, CliResult},
-    manifest::{CONFIG_NAME, MANIFEST_NAME, Manifest, ShardFile},
-    output::{eprint_line, print_line},
-    pitr::local_time_ms,
-    plan::random_bytes,
-    progress::Progress,
-    restore_plan::VerifiedBackup,
-    signals::ShutdownSignals,
+    system::{random_bytes, signals::ShutdownSignals},
     table::{format_bytes, pluralize},
+    terminal::{
+        output::{eprint_line, print_line},
+        progress::Progress,
+    },
 };
 
 /// The output of `--json`.

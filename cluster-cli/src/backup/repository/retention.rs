@@ -6,7 +6,7 @@ use quoris_storage::Timeline;
 use quoris_types::LogIndex;
 
 use super::catalog::{BackupState, StoredBackup};
-use crate::manifest::{Manifest, ShardFile};
+use crate::backup::manifest::{Manifest, ShardFile};
 
 /// An upload without progress for this long is taken to be abandoned. A more recent one may belong
 /// to a running push.

@@ -6,7 +6,6 @@ use std::{
     io::{self, Read as _, Write as _},
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
-    str::FromStr,
 };
 
 use futures::TryStreamExt as _;
@@ -21,8 +20,9 @@ use tokio_rustls::rustls::crypto::ring;
 
 use super::file_error;
 use crate::{
+    args::Location,
+    backup::manifest::create_private,
     error::{CliError, CliResult},
-    manifest::create_private,
 };
 
 /// The size of one upload request. S3 requires at least 5 MiB for all but the last part.
@@ -36,44 +36,6 @@ const TIMEOUTS: [(&str, ClientConfigKey, &str); 2] = [
     ("AWS_TIMEOUT", ClientConfigKey::Timeout, "24h"),
     ("AWS_READ_TIMEOUT", ClientConfigKey::ReadTimeout, "2m"),
 ];
-
-/// Where a repository is.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Location {
-    Directory(PathBuf),
-    S3 { bucket: String, prefix: ObjectPath },
-}
-
-impl FromStr for Location {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let expected = || "expected a directory or s3://BUCKET/PREFIX".to_owned();
-        let Some(rest) = text.strip_prefix("s3://") else {
-            let is_directory = !text.is_empty() && !text.contains("://");
-            return is_directory.then(|| Self::Directory(text.into())).ok_or_else(expected);
-        };
-        let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
-        let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
-        if bucket.is_empty() || !bucket.bytes().all(is_valid) {
-            return Err(expected());
-        }
-        let prefix = ObjectPath::parse(prefix).map_err(|error| error.to_string())?;
-        Ok(Self::S3 { bucket: bucket.to_owned(), prefix })
-    }
-}
-
-impl fmt::Display for Location {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Directory(dir) => write!(out, "{}", dir.display()),
-            Self::S3 { bucket, prefix } if prefix.as_ref().is_empty() => {
-                write!(out, "s3://{bucket}")
-            }
-            Self::S3 { bucket, prefix } => write!(out, "s3://{bucket}/{prefix}"),
-        }
-    }
-}
 
 /// An object with the key `<area>/<dir>/<name>`.
 #[derive(Clone, Debug)]

@@ -7,7 +7,7 @@ use serde::Serialize;
 use tokio::{sync::mpsc::Sender, time::sleep};
 
 use crate::{
-    connection::{Connection, DEFAULT_TIMEOUT, ReplyExt},
+    connect::connection::{Connection, DEFAULT_TIMEOUT, ReplyExt},
     endpoint::Endpoint,
     error::CliResult,
 };
@@ -50,7 +50,7 @@ pub async fn scan_loop(
     sender: Sender<ScanUpdate>,
 ) -> CliResult {
     let mut node = Connection::open(&address, password.as_deref()).await?;
-    crate::colocate::allow_colocated_keys(&mut node).await?;
+    crate::slots::colocate::allow_colocated_keys(&mut node).await?;
     node.call(&["READONLY"]).await?;
     let mut is_first_scan = true;
     loop {

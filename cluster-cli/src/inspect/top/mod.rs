@@ -33,12 +33,12 @@ use self::{
 use crate::{
     address::Address,
     args::Top,
-    diagnostics::{ClusterStatus, fetch_report},
+    connect::diagnostics::{ClusterStatus, fetch_report},
     endpoint::{Endpoint, Identity},
     error::{CliError, CliResult},
     findings::{diagnose, worst_severity},
-    output::{print_line, print_text},
-    status::summary_line,
+    inspect::status::summary_line,
+    terminal::output::{print_line, print_text},
     view::{Member, Role, Shard},
 };
 

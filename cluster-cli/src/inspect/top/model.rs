@@ -12,8 +12,10 @@ use super::{
 };
 use crate::{
     address::Address,
-    diagnostics::{ClusterStatus, NodeReport, info_number},
-    naming::shard_letter,
+    connect::{
+        diagnostics::{ClusterStatus, NodeReport, info_number},
+        naming::shard_letter,
+    },
     view::{Member, Role},
 };
 
@@ -249,7 +251,7 @@ pub mod fixture {
     use std::time::Duration;
 
     use super::*;
-    use crate::diagnostics::fixture::{healthy_view, status_from_view};
+    use crate::connect::diagnostics::fixture::{healthy_view, status_from_view};
 
     /// Returns six nodes after two samples. The last node failed before the second one.
     pub fn busy_model() -> Model {

@@ -13,11 +13,13 @@ use tokio::{
 use super::latency::Histogram;
 use crate::{
     address::Address,
-    connection::Connection,
-    diagnostics::{NodeReport, query_report},
+    connect::{
+        connection::Connection,
+        diagnostics::{NodeReport, query_report},
+    },
     endpoint::Endpoint,
     error::CliResult,
-    reshard::measure,
+    slots::reshard::measure,
 };
 
 /// Fetches the candidates for hot slots: those with the most CPU time since the node started.

@@ -2,7 +2,11 @@
 
 pub use quoris_diagnostics::job::*;
 
-use crate::{client::Client, connection::Connection, endpoint::Endpoint, error::CliResult};
+use crate::{
+    connect::{client::Client, connection::Connection},
+    endpoint::Endpoint,
+    error::CliResult,
+};
 
 /// Returns all active and recently finished jobs, newest first.
 pub async fn list_jobs(client: &mut Client) -> CliResult<Vec<MigrationJob>> {

@@ -11,11 +11,13 @@ use self::{
 };
 use crate::{
     args::{ClusterTarget, JobSelection, Jobs, JobsCommand},
-    client::Client,
+    connect::{
+        client::Client,
+        naming::{shard_letter, short_id},
+    },
     error::{CliError, CliResult},
-    naming::{shard_letter, short_id},
-    output::{print_line, print_text},
     table::{format_bytes, format_count, format_table},
+    terminal::output::{print_line, print_text},
     view::{View, slot_count},
 };
 
@@ -130,7 +132,7 @@ fn format_jobs(jobs: &[MigrationJob], view: &View) -> String {
 #[cfg(test)]
 mod tests {
     use super::{job::JobState, *};
-    use crate::diagnostics::fixture::healthy_view;
+    use crate::connect::diagnostics::fixture::healthy_view;
 
     #[test]
     fn the_table_names_shards_by_their_letters() {

@@ -8,11 +8,10 @@ use tokio::{signal::ctrl_c, time::sleep};
 
 use super::job::{JobState, MigrationJob, list_jobs, total_slots};
 use crate::{
-    client::Client,
+    connect::client::Client,
     error::{CliError, CliResult},
-    output::print_line,
-    progress::Progress,
     table::{format_bytes, format_count},
+    terminal::{output::print_line, progress::Progress},
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -111,7 +110,7 @@ pub fn format_duration(seconds: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::jobs::job::fixture::job;
+    use crate::slots::jobs::job::fixture::job;
 
     #[test]
     fn jobs_are_summed() {

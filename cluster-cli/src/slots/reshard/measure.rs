@@ -9,7 +9,7 @@ use tokio::time::sleep;
 use super::balance::Costs;
 use crate::{
     args::BalanceMetric,
-    connection::{Connection, DEFAULT_TIMEOUT, ReplyExt, is_unknown_command, reply_error},
+    connect::connection::{Connection, DEFAULT_TIMEOUT, ReplyExt, is_unknown_command, reply_error},
     endpoint::Endpoint,
     error::{CliError, CliResult},
     view::{SLOT_COUNT, Shard, Slot, View, slots_in},

@@ -7,16 +7,17 @@ use serde_json::{Value, json};
 use super::balance::Move;
 use crate::{
     args::ChangeOptions,
-    client::Client,
-    confirm::confirm,
+    connect::{client::Client, naming::shard_letter},
     error::{CliError, CliResult},
-    jobs::{
+    slots::jobs::{
         job::{JobState, MigrationJob, list_jobs},
         watch::{require_success, watch},
     },
-    naming::shard_letter,
-    output::{eprint_line, print_line},
     table::{format_count, format_table, pluralize},
+    terminal::{
+        confirm::confirm,
+        output::{eprint_line, print_line},
+    },
     view::{Member, Shard, Slot, View, format_slots, slot_count, slots_in},
 };
 
@@ -186,7 +187,7 @@ pub fn plan_json(view: &View, moves: &[Move]) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::diagnostics::fixture::{healthy_view, slot_ranges};
+    use crate::connect::diagnostics::fixture::{healthy_view, slot_ranges};
 
     fn sample_moves() -> Vec<Move> {
         vec![Move {

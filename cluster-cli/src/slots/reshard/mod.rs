@@ -8,14 +8,16 @@ pub mod migrate;
 use self::{balance::Move, migrate::confirm_and_migrate};
 use crate::{
     args::{BalanceMetric, ChangeOptions, Rebalance, Reshard},
-    client::Client,
+    connect::{
+        client::Client,
+        naming::{ResolveName, shard_letter},
+    },
     error::{CliError, CliResult},
-    jobs::{
+    slots::jobs::{
         job::{MigrationJob, list_jobs},
         watch::{require_success, watch},
     },
-    naming::{ResolveName, shard_letter},
-    output::print_line,
+    terminal::output::print_line,
     view::{Owners, View, format_slots, slots_in},
 };
 

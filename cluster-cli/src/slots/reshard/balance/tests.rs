@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::diagnostics::fixture::slot_ranges;
+use crate::connect::diagnostics::fixture::slot_ranges;
 use crate::view::{SLOT_COUNT, format_slots, slot_count};
 
 /// Builds an owner table from `(exclusive end, owner)` runs that cover all slots.

@@ -1,0 +1,9 @@
+//! Connections to one server or to a whole cluster, and the queries that most commands start with.
+
+pub mod client;
+pub mod connection;
+pub mod connector;
+pub mod diagnostics;
+pub mod naming;
+pub mod retry;
+pub mod tls;
