@@ -25,13 +25,13 @@ mod writer;
 
 use std::process::ExitCode;
 
-use clap::Parser;
 use quoris_diagnostics::{address, endpoint, findings, table, view};
 use rustix::fs::Mode;
 
 use crate::{
     args::{Cli, Command},
     backup::restore,
+    connect::Connector,
     error::CliResult,
     inspect::{check, ping, status, top},
     membership::{create, drain, failover},
@@ -42,19 +42,17 @@ use crate::{
 };
 
 fn main() -> ExitCode {
-    let cli = Cli::parse();
+    let cli = Cli::from_process();
     if !matches!(cli.command, Command::Man { .. }) {
         // Keep created files private: backups, repaired data directories and temporary dumps all
         // contain user data.
         rustix::process::umask(Mode::RWXG | Mode::RWXO);
     }
-    connect::connector::set_user(cli.user.as_deref());
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .expect("failed to create the Tokio runtime");
-    let result = connect::tls::init(&cli.tls).and_then(|()| runtime.block_on(run(&cli.command)));
-    match result {
+    match runtime.block_on(run(&cli)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprint_line(format_args!("cluster-cli: {error}"));
@@ -63,37 +61,38 @@ fn main() -> ExitCode {
     }
 }
 
-async fn run(command: &Command) -> CliResult {
-    match command {
-        Command::Create(args) => create::run(args).await,
-        Command::Status(args) => status::run(args).await,
-        Command::Check(args) => check::check(args).await,
-        Command::Doctor(args) => check::doctor(args).await,
-        Command::Top(args) => top::run(args).await,
-        Command::AddNode(args) => membership::add_node(args).await,
-        Command::RemoveNode(args) => membership::remove_node(args).await,
-        Command::ReplaceNode(args) => membership::replace_node(args).await,
-        Command::AddShard(args) => membership::add_shard(args).await,
-        Command::RemoveShard(args) => membership::remove_shard(args).await,
-        Command::Reshard(args) => reshard::reshard(args).await,
-        Command::Rebalance(args) => reshard::rebalance(args).await,
-        Command::Colocate(args) => colocate::run(args).await,
-        Command::Operate(args) => operate::run(args).await,
-        Command::Jobs(args) => jobs::run(args).await,
-        Command::Drain(args) => drain::run(args).await,
-        Command::Config { command } => config::run(command).await,
-        Command::RotateSecret(args) => rotate_secret::run(args).await,
-        Command::Failover(args) => failover::run(args).await,
-        Command::Backup(args) => backup::take::run(args).await,
-        Command::Restore(args) => restore::run(args).await,
-        Command::Import(args) => import::import(args).await,
-        Command::Export(args) => import::export(args).await,
-        Command::Compare(args) => import::compare_command::run(args).await,
-        Command::Recover(args) => recover::run(args).await,
-        Command::Repair(args) => repair::run(args).await,
-        Command::Log { command } => log::run(command).await,
-        Command::Ping(args) => ping::run(&args.node, args.auth.password.as_deref()).await,
-        Command::Demo(args) => demo::run(args).await,
+async fn run(cli: &Cli) -> CliResult {
+    let connector = &Connector::new(cli)?;
+    match &cli.command {
+        Command::Create(args) => create::run(args, connector).await,
+        Command::Status(args) => status::run(args, connector).await,
+        Command::Check(args) => check::check(args, connector).await,
+        Command::Doctor(args) => check::doctor(args, connector).await,
+        Command::Top(args) => top::run(args, connector).await,
+        Command::AddNode(args) => membership::add_node(args, connector).await,
+        Command::RemoveNode(args) => membership::remove_node(args, connector).await,
+        Command::ReplaceNode(args) => membership::replace_node(args, connector).await,
+        Command::AddShard(args) => membership::add_shard(args, connector).await,
+        Command::RemoveShard(args) => membership::remove_shard(args, connector).await,
+        Command::Reshard(args) => reshard::reshard(args, connector).await,
+        Command::Rebalance(args) => reshard::rebalance(args, connector).await,
+        Command::Colocate(args) => colocate::run(args, connector).await,
+        Command::Operate(args) => operate::run(args, connector).await,
+        Command::Jobs(args) => jobs::run(args, connector).await,
+        Command::Drain(args) => drain::run(args, connector).await,
+        Command::Config { command } => config::run(command, connector).await,
+        Command::RotateSecret(args) => rotate_secret::run(args, connector).await,
+        Command::Failover(args) => failover::run(args, connector).await,
+        Command::Backup(args) => backup::take::run(args, connector).await,
+        Command::Restore(args) => restore::run(args, connector).await,
+        Command::Import(args) => import::import(args, connector).await,
+        Command::Export(args) => import::export(args, connector).await,
+        Command::Compare(args) => import::compare_command::run(args, connector).await,
+        Command::Recover(args) => recover::run(args, connector).await,
+        Command::Repair(args) => repair::run(args, connector).await,
+        Command::Log { command } => log::run(command, connector).await,
+        Command::Ping(args) => ping::run(&args.node, connector).await,
+        Command::Demo(args) => demo::run(args, connector).await,
         Command::Completions { shell } => {
             man_pages::print_completions(*shell);
             Ok(())

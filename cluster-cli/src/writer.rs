@@ -22,8 +22,8 @@ use crate::{
     args::Side,
     backup::manifest::crc64_hex,
     connect::{
+        Connector,
         connection::Connection,
-        connector::Credentials,
         diagnostics::{self, ClusterStatus},
         retry,
     },
@@ -140,7 +140,7 @@ impl Request {
 /// A pipelining, retrying writer to a cluster.
 pub struct Writer {
     seed: Endpoint,
-    credentials: Credentials,
+    connector: Connector,
     view: View,
     /// The target's rules, once they have been read.
     colocation: Option<Colocation>,
@@ -170,11 +170,11 @@ struct LeaderConnection {
 impl LeaderConnection {
     async fn open(
         leader: &Endpoint,
-        credentials: &Credentials,
+        connector: &Connector,
         recovery_targets: &[RecoveryTarget],
     ) -> CliResult<Self> {
-        let mut node = Connection::open_as(leader, credentials).await?;
-        if credentials.side == Side::Cluster {
+        let mut node = Connection::open(leader, connector).await?;
+        if connector.side == Side::Cluster {
             colocate::allow_colocated_keys(&mut node).await?;
         }
         let id = node.identity().node.clone();
@@ -190,10 +190,10 @@ type Indexed<T> = (usize, T);
 
 impl Writer {
     /// Creates a writer for the cluster of `seed`, with `view` as the initial topology.
-    pub fn new(seed: &Endpoint, credentials: Credentials, view: View) -> Writer {
+    pub fn new(seed: &Endpoint, connector: Connector, view: View) -> Writer {
         Writer {
             seed: seed.clone(),
-            credentials,
+            connector,
             view,
             colocation: None,
             connections: BTreeMap::new(),
@@ -236,19 +236,19 @@ impl Writer {
 
     /// Opens a separate connection to one node.
     pub async fn connect_to(&self, node: &Endpoint) -> CliResult<Connection> {
-        Connection::open_as(node, &self.credentials).await
+        Connection::open(node, &self.connector).await
     }
 
     /// Whether the target is a Quoris cluster, and not Redis or Valkey.
     pub fn is_quoris(&self) -> bool {
-        matches!(self.credentials.side, Side::Cluster)
+        matches!(self.connector.side, Side::Cluster)
     }
 
     /// Collects the status of the target, which must be a Quoris cluster, through any reachable
     /// node.
     pub async fn cluster_status(&mut self) -> CliResult<ClusterStatus> {
         self.refresh_view().await;
-        diagnostics::collect(&self.connect().await?.endpoint(), self.credentials.password()).await
+        diagnostics::collect(&self.connect().await?.endpoint(), &self.connector).await
     }
 
     /// Sends the requests to their leaders, retrying transient errors, and returns the replies in
@@ -329,13 +329,7 @@ impl Writer {
             }
             let sends = by_leader.into_iter().map(|(address, batch)| {
                 let connection = self.connections.remove(&address);
-                send_to_leader(
-                    address,
-                    connection,
-                    batch,
-                    &self.credentials,
-                    &self.recovery_targets,
-                )
+                send_to_leader(address, connection, batch, &self.connector, &self.recovery_targets)
             });
             let (mut remaining, mut reason) = (Vec::new(), None);
             for send_result in join_all(sends).await {
@@ -379,7 +373,7 @@ impl Writer {
         self.seed_rotation = (self.seed_rotation + 1) % endpoints.len();
         endpoints.rotate_left(self.seed_rotation);
         for address in endpoints {
-            let node = Connection::open_as(&address, &self.credentials).await;
+            let node = Connection::open(&address, &self.connector).await;
             let Ok(mut node) = node else { continue };
             let Ok(view) = node.view().await else { continue };
             let is_needed = |shard: &Shard| match &self.recovery_targets[..] {
@@ -432,13 +426,13 @@ async fn send_to_leader(
     leader: Endpoint,
     connection: Option<LeaderConnection>,
     batch: Vec<Indexed<Request>>,
-    credentials: &Credentials,
+    connector: &Connector,
     recovery_targets: &[RecoveryTarget],
 ) -> CliResult<SendResult> {
     let connection = if let Some(connection) = connection {
         Ok(connection)
     } else {
-        LeaderConnection::open(&leader, credentials, recovery_targets).await
+        LeaderConnection::open(&leader, connector, recovery_targets).await
     };
     let retry_all = |leader, to_retry, failure: CliError| {
         let last_error = Some(failure.to_string());

@@ -4,7 +4,7 @@ use clap::Args;
 
 use super::password::{Password, SOURCE, TARGET};
 use super::{AuthOptions, ConfirmOptions, InitialRules, Output};
-use crate::{args::selection::Selection, connect::connector::Credentials, endpoint::Endpoint};
+use crate::{args::selection::Selection, endpoint::Endpoint};
 
 /// The Redis or Valkey server being migrated from.
 #[derive(Debug, Args)]
@@ -17,13 +17,6 @@ pub struct SourceServer {
     pub source_user: Option<String>,
     #[command(flatten)]
     pub source_password: Password<SOURCE>,
-}
-
-impl SourceServer {
-    /// Returns the credentials for the source server.
-    pub fn credentials(&self) -> Credentials {
-        Credentials::for_external(self.source_user.as_deref(), self.source_password.as_deref())
-    }
 }
 
 /// `import`.

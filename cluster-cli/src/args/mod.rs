@@ -12,7 +12,7 @@ mod time;
 
 use std::{path::PathBuf, time::Duration};
 
-use clap::{Args, Parser, Subcommand, ValueHint};
+use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueHint};
 use clap_complete::Shell;
 
 pub use self::change::{
@@ -21,7 +21,7 @@ pub use self::change::{
     RemoveNode, RemoveShard, ReplaceNode, Reshard, RotateSecret, RotationPhase,
 };
 pub use self::colocate::{Colocate, ColocateAction, InitialRules};
-pub use self::copy::{Compare, Export, Import};
+pub use self::copy::{Compare, Export, Import, SourceServer};
 pub use self::inspect::{InspectArgs, PingArgs, Top};
 use self::password::{CLUSTER, Password};
 pub use self::recover::Recover;
@@ -50,6 +50,25 @@ pub struct Cli {
     pub user: Option<String>,
     #[command(flatten)]
     pub tls: TlsOptions,
+    /// The password in the subcommand's [`AuthOptions`], if it has any.
+    #[arg(skip)]
+    pub password: Password<CLUSTER>,
+}
+
+impl Cli {
+    /// Parses the arguments of the process, or exits with a usage error.
+    pub fn from_process() -> Self {
+        let matches = Self::command().get_matches();
+        let mut cli = Self::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+        let mut innermost = &matches;
+        while let Some((_, subcommand)) = innermost.subcommand() {
+            innermost = subcommand;
+        }
+        if innermost.try_contains_id("password").is_ok() {
+            cli.password = Password::from_arg_matches(innermost).unwrap_or_else(|it| it.exit());
+        }
+        cli
+    }
 }
 
 /// TLS options, named as in redis-cli.
@@ -245,10 +264,10 @@ pub struct Events {
 }
 
 /// Authentication options.
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub struct AuthOptions {
     #[command(flatten)]
-    pub password: Password<CLUSTER>,
+    password: Password<CLUSTER>,
 }
 
 /// Output options.

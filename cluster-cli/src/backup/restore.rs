@@ -25,8 +25,8 @@ use crate::{
         take::OLD_FORMAT_WARNING,
     },
     connect::{
+        Connector,
         connection::{Connection, ReplyExt},
-        connector::Credentials,
         diagnostics::{self, ClusterStatus, info_number, now_ms},
     },
     error::{CliError, CliResult, ErrorCode},
@@ -50,18 +50,17 @@ const UNPACK_ATTEMPTS: u32 = 5;
 /// A node above its `maxmemory` starts to evict within this time.
 const EVICTION_DELAY: Duration = Duration::from_millis(500);
 
-pub async fn run(args: &Restore) -> CliResult {
-    let password = args.auth.password.as_deref();
+pub async fn run(args: &Restore, connector: &Connector) -> CliResult {
     let mut progress = Progress::new(args.output.json);
-    let plan = build_plan(args, &mut progress).await?;
+    let plan = build_plan(args, &mut progress, connector).await?;
     if let Some(missing) = plan.incomplete_reason.as_ref().filter(|_| !args.allow_partial) {
         return Err(CliError::aborted(format!(
             "{missing}; nothing was changed (use --allow-partial to restore the available \
              data)"
         )));
     }
-    let initial_status = diagnostics::collect(&args.node, password).await?;
-    let mut node = Connection::open(&args.node, password).await?;
+    let initial_status = diagnostics::collect(&args.node, connector).await?;
+    let mut node = Connection::open(&args.node, connector).await?;
     check_databases(&plan, &args.selection, &mut node).await?;
     let config = plan.config.as_ref().filter(|_| !args.data_only && args.selection.is_identity());
     let acl_changes = match config {
@@ -70,14 +69,14 @@ pub async fn run(args: &Restore) -> CliResult {
     };
     check_target_cluster(&initial_status, args.replace, args.yes)?;
     if !args.data_only && args.selection.is_identity() {
-        let result = colocate::add_all(&args.node, password, &rules_of(&plan), &mut progress).await;
+        let result =
+            colocate::add_all(&args.node, connector, &rules_of(&plan), &mut progress).await;
         result.map_err(|error| {
             CliError::new(error.code, format!("{error}; --data-only skips the colocation rules"))
         })?;
     }
 
-    let mut writer =
-        Writer::new(&args.node, Credentials::for_cluster(password), initial_status.view.clone());
+    let mut writer = Writer::new(&args.node, connector.clone(), initial_status.view.clone());
     let key_count =
         load_files(&plan.parts, &args.selection, true, &mut writer, &mut progress).await?;
     let eviction_check = check_evictions(&initial_status, &mut writer).await;
@@ -119,7 +118,11 @@ fn rules_of(plan: &RestorePlan) -> Vec<Scope> {
 }
 
 /// Verifies all input before anything is written.
-async fn build_plan(args: &Restore, progress: &mut Progress) -> CliResult<RestorePlan> {
+async fn build_plan(
+    args: &Restore,
+    progress: &mut Progress,
+    connector: &Connector,
+) -> CliResult<RestorePlan> {
     if args.from.is_file() {
         if args.point.until.is_some() {
             return Err(CliError::aborted(
@@ -131,8 +134,7 @@ async fn build_plan(args: &Restore, progress: &mut Progress) -> CliResult<Restor
     }
     let mut cluster_now_ms = 0;
     if args.point.until.is_some() {
-        let password = args.auth.password.as_deref();
-        cluster_now_ms = now_ms(&mut Connection::open(&args.node, password).await?).await?;
+        cluster_now_ms = now_ms(&mut Connection::open(&args.node, connector).await?).await?;
     }
     pitr::plan(&VerifiedBackup::open(&args.from, progress)?, &args.point, cluster_now_ms, progress)
         .await

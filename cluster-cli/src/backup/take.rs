@@ -35,6 +35,7 @@ use crate::{
         restore_plan::{VerifiedBackup, fill_uncovered, read_slot_history, slots_from},
     },
     connect::{
+        Connector,
         connection::{Connection, ReplyExt},
         diagnostics::{self, ClusterStatus, info_number},
         retry,
@@ -81,19 +82,18 @@ enum Tolerance {
     UnresolvedSlots,
 }
 
-pub async fn run(args: &Backup) -> CliResult {
+pub async fn run(args: &Backup, connector: &Connector) -> CliResult {
     let dir = match (&args.command, &args.dir) {
         (Some(BackupCommand::Verify(args)), _) => return verify(args).await,
-        (Some(BackupCommand::Push(args)), _) => return repository::push(args).await,
+        (Some(BackupCommand::Push(args)), _) => return repository::push(args, connector).await,
         (Some(BackupCommand::List(args)), _) => return repository::list(args).await,
         (Some(BackupCommand::Pull(args)), _) => return repository::pull(args).await,
         (None, dir) => dir.as_deref().expect("the directory is required without a subcommand"),
     };
-    let password = args.auth.password.as_deref();
-    let status = diagnostics::collect(&args.node, password).await?;
+    let status = diagnostics::collect(&args.node, connector).await?;
     create_empty_dir(dir)?;
     let mut progress = Progress::new(args.output.json);
-    let manifest = take_backup(status, dir, password, args.partial, &mut progress).await?;
+    let manifest = take_backup(status, dir, connector, args.partial, &mut progress).await?;
     progress.finish();
     if args.output.json {
         print_line(serde_json::to_string(&manifest).expect("the manifest was serialized before"));
@@ -111,7 +111,7 @@ pub async fn run(args: &Backup) -> CliResult {
 pub async fn take_backup(
     mut status: ClusterStatus,
     dir: &Path,
-    password: Option<&str>,
+    connector: &Connector,
     allows_partial: bool,
     progress: &mut Progress,
 ) -> CliResult<Manifest> {
@@ -120,7 +120,7 @@ pub async fn take_backup(
     let (mut attempts, mut first_failure, mut backoff) = (0, None, retry::backoff());
     let (manifest, config) = loop {
         let mut created = Vec::new();
-        let attempt = try_backup(&status, dir, password, tolerance, &mut created, progress);
+        let attempt = try_backup(&status, dir, connector, tolerance, &mut created, progress);
         let failure = match attempt.await {
             Ok(backup) => break backup,
             Err(failure) => failure,
@@ -143,7 +143,7 @@ pub async fn take_backup(
         sleep(backoff.next_delay()).await;
         let members: Vec<Endpoint> = status.view.members().map(Member::endpoint).collect();
         for seed in members.iter().cycle().skip(attempts as usize).take(members.len()) {
-            if let Ok(newer) = diagnostics::collect(seed, password).await {
+            if let Ok(newer) = diagnostics::collect(seed, connector).await {
                 status = newer;
                 break;
             }
@@ -164,14 +164,15 @@ pub async fn take_backup(
 async fn try_backup(
     status: &ClusterStatus,
     dir: &Path,
-    password: Option<&str>,
+    connector: &Connector,
     tolerance: Tolerance,
     created: &mut Vec<String>,
     progress: &mut Progress,
 ) -> CliResult<(Manifest, Vec<u8>)> {
     let shards = &status.view.shards;
     progress.step(format!("taking snapshots of {}", pluralize(shards.len() as u64, "shard")));
-    let results = join_all(shards.iter().map(|shard| take_snapshot(status, shard, password))).await;
+    let results =
+        join_all(shards.iter().map(|shard| take_snapshot(status, shard, connector))).await;
     let (mut snapshots, mut partial, mut unconfirmed) =
         (Vec::new(), Partial::default(), Vec::new());
     for (shard, result) in shards.iter().zip(results) {
@@ -185,7 +186,7 @@ async fn try_backup(
             Err(failure) => {
                 partial.causes.push(format!("shard {:.12}: {failure}", shard.id));
                 unconfirmed.extend(slots_in(&shard.slots));
-                if let Some(snapshot) = take_stale_snapshot(status, shard, password).await {
+                if let Some(snapshot) = take_stale_snapshot(status, shard, connector).await {
                     partial.stale_shards.push(shard.id.clone());
                     snapshots.push(snapshot);
                 }
@@ -304,7 +305,7 @@ fn write_error(path: &Path, error: &std::io::Error) -> CliError {
 pub async fn take_snapshot(
     status: &ClusterStatus,
     shard: &Shard,
-    password: Option<&str>,
+    connector: &Connector,
 ) -> CliResult<RemoteSnapshot> {
     let leader = shard.leader().ok_or_else(|| {
         let slots = format_slots(&shard.slots);
@@ -312,7 +313,7 @@ pub async fn take_snapshot(
             "the shard with slots {slots} has no leader; see `cluster-cli check`"
         ))
     })?;
-    let mut node = Connection::open(&leader.endpoint(), password).await?;
+    let mut node = Connection::open(&leader.endpoint(), connector).await?;
     let info = node.call(&["CLUSTER", "BACKUPINFO"]).await?;
     let offset = info.field("offset").and_then(Reply::as_integer);
     let config = info.field("config").and_then(Reply::as_bytes).and_then(ClusterConfig::parse);
@@ -330,7 +331,7 @@ pub async fn take_snapshot(
         .filter(|member| member.role == Role::Follower && is_reachable(&member.id));
     let mut last_error = None;
     for member in followers.chain([leader]) {
-        match take_snapshot_on(&member.endpoint(), shard, offset, password).await {
+        match take_snapshot_on(&member.endpoint(), shard, offset, connector).await {
             Ok(snapshot) => return Ok(RemoteSnapshot { config, ..snapshot }),
             Err(error) => last_error = Some(error),
         }
@@ -343,7 +344,7 @@ pub async fn take_snapshot(
 async fn take_stale_snapshot(
     status: &ClusterStatus,
     shard: &Shard,
-    password: Option<&str>,
+    connector: &Connector,
 ) -> Option<RemoteSnapshot> {
     let applied_index = |member: &Member| -> Option<LogIndex> {
         info_number(&status.report(&member.id)?.server_info, "quoris_applied_index")
@@ -352,7 +353,7 @@ async fn take_stale_snapshot(
         shard.members.iter().filter(|member| status.report(&member.id).is_some()).collect();
     members.sort_by_key(|member| Reverse(applied_index(member)));
     for member in members {
-        match take_snapshot_on(&member.endpoint(), shard, 0, password).await {
+        match take_snapshot_on(&member.endpoint(), shard, 0, connector).await {
             Ok(snapshot) if snapshot.file.shard == shard.id => return Some(snapshot),
             Ok(_) | Err(_) => {}
         }
@@ -365,9 +366,9 @@ async fn take_snapshot_on(
     address: &Endpoint,
     shard: &Shard,
     offset: i64,
-    password: Option<&str>,
+    connector: &Connector,
 ) -> CliResult<RemoteSnapshot> {
-    let mut node = Connection::open(address, password).await?;
+    let mut node = Connection::open(address, connector).await?;
     let offset = offset.to_string();
     let reply = node.call_with_timeout(&["CLUSTER", "BACKUP", &offset], SNAPSHOT_TIMEOUT).await?;
     let parse = |reply: &Reply| {

@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep};
 use crate::{
     address::Address,
     connect::{
+        Connector,
         connection::{Connection, is_transient, is_unknown_command, reply_error},
         diagnostics::{self, ClusterStatus},
         retry,
@@ -29,7 +30,7 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 /// A client of the whole cluster.
 #[derive(Debug)]
 pub struct Client {
-    password: Option<String>,
+    connector: Connector,
     /// The known nodes, starting with the one that responded last.
     nodes: Vec<Endpoint>,
     connection: Option<Connection>,
@@ -37,24 +38,25 @@ pub struct Client {
 
 impl Client {
     /// Connects to `seed`, which must be reachable, and discovers the other nodes from it.
-    pub async fn open(seed: &Endpoint, password: Option<&str>) -> CliResult<Self> {
-        let mut connection = Connection::open(seed, password).await?;
+    pub async fn open(seed: &Endpoint, connector: &Connector) -> CliResult<Self> {
+        let mut connection = Connection::open(seed, connector).await?;
         let view = connection.view().await?;
-        let password = password.map(str::to_owned);
-        let mut client = Self { password, nodes: vec![seed.clone()], connection: Some(connection) };
+        let connector = connector.clone();
+        let mut client =
+            Self { connector, nodes: vec![seed.clone()], connection: Some(connection) };
         client.learn_nodes(&view);
         Ok(client)
     }
 
-    pub fn password(&self) -> Option<&str> {
-        self.password.as_deref()
+    pub fn connector(&self) -> &Connector {
+        &self.connector
     }
 
     /// Collects the status of all nodes, starting from the first known node that responds.
     pub async fn cluster_status(&mut self) -> CliResult<ClusterStatus> {
         let mut last_error = None;
         for index in 0..self.nodes.len() {
-            match diagnostics::collect(&self.nodes[index], self.password()).await {
+            match diagnostics::collect(&self.nodes[index], self.connector()).await {
                 Ok(status) => {
                     if index > 0 {
                         self.nodes[..=index].rotate_right(1);
@@ -125,7 +127,7 @@ impl Client {
         let mut connection = if let Some(connection) = self.connection.take() {
             connection
         } else {
-            let node = Connection::open(&self.nodes[0], self.password()).await?;
+            let node = Connection::open(&self.nodes[0], self.connector()).await?;
             node.with_timeout(COMMAND_TIMEOUT)
         };
         let reply = connection.call_raw(command).await?;

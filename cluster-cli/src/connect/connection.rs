@@ -17,9 +17,9 @@ pub use quoris_diagnostics::reply::ReplyExt;
 use crate::{
     address::Address,
     connect::{
-        connector::Credentials,
+        Connector,
         diagnostics::{info_number, is_busy_error, parse_info},
-        tls::{self, Stream},
+        tls::Stream,
     },
     endpoint::{Endpoint, Identity},
     error::{CliError, CliResult},
@@ -51,15 +51,10 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Connects with the credentials for Quoris nodes. See [`Connection::open_as`].
-    pub async fn open(endpoint: &Endpoint, password: Option<&str>) -> CliResult<Self> {
-        Self::open_as(endpoint, &Credentials::for_cluster(password)).await
-    }
-
     /// Connects, authenticates and verifies the server's identity. A server other than the expected
     /// one counts as unreachable.
-    pub async fn open_as(endpoint: &Endpoint, credentials: &Credentials) -> CliResult<Self> {
-        let mut connection = Self::connect_unverified(endpoint, credentials).await?;
+    pub async fn open(endpoint: &Endpoint, connector: &Connector) -> CliResult<Self> {
+        let mut connection = Self::connect_unverified(endpoint, connector).await?;
         let info = parse_info(&connection.call(&["INFO", "cluster"]).await?);
         let node_id = if info_number(&info, "cluster_enabled") == Some(1) {
             connection.call(&["CLUSTER", "MYID"]).await?.text().unwrap_or_default()
@@ -73,18 +68,15 @@ impl Connection {
     }
 
     /// Sends `PING` to whichever server is at the address, and returns the reply.
-    pub async fn ping(address: &Address, password: Option<&str>) -> CliResult<Reply> {
-        Self::connect_unverified(address, &Credentials::for_cluster(password))
-            .await?
-            .call(&["PING"])
-            .await
+    pub async fn ping(address: &Address, connector: &Connector) -> CliResult<Reply> {
+        Self::connect_unverified(address, connector).await?.call(&["PING"]).await
     }
 
     /// Connects and authenticates. Private, because the identity is not verified yet.
-    async fn connect_unverified(address: &Address, credentials: &Credentials) -> CliResult<Self> {
+    async fn connect_unverified(address: &Address, connector: &Connector) -> CliResult<Self> {
         let dial = async {
             let stream = TcpStream::connect((address.host.as_str(), address.port)).await?;
-            tls::connect(stream, &address.host, credentials.side).await
+            connector.secure(stream, &address.host).await
         };
         let stream = match timeout(DEFAULT_TIMEOUT, dial).await {
             Ok(Ok(stream)) => stream,
@@ -98,11 +90,11 @@ impl Connection {
         let mut connection = Self {
             address: address.clone(),
             identity: Identity::default(),
-            is_tls: tls::is_enabled_for(credentials.side),
+            is_tls: connector.is_tls(),
             resp: RespConnection::new(stream, REPLY_BYTES_MAX),
             reply_timeout: DEFAULT_TIMEOUT,
         };
-        if let Some(args) = credentials.auth_command() {
+        if let Some(args) = connector.auth_command() {
             connection.call(&args).await?;
         }
         Ok(connection)
@@ -111,6 +103,10 @@ impl Connection {
     /// The IDs that the server reported.
     pub fn identity(&self) -> &Identity {
         &self.identity
+    }
+
+    pub fn is_tls(&self) -> bool {
+        self.is_tls
     }
 
     /// An endpoint for further connections to this very server.

@@ -1,48 +1,57 @@
-//! Credentials. One user name applies to all Quoris nodes for the whole run; an external Redis or
-//! Valkey server can have its own.
+//! The connection context: how to secure and authenticate a connection.
 
-use std::sync::OnceLock;
+use std::{fmt, io};
 
-use crate::args::Side;
+use tokio::net::TcpStream;
 
-static USER: OnceLock<String> = OnceLock::new();
+use super::tls::{Stream, Tls};
+use crate::{
+    args::{Cli, Side, SourceServer},
+    error::CliResult,
+};
 
-/// Sets the ACL user for all later connections to Quoris nodes.
-pub fn set_user(user: Option<&str>) {
-    if let Some(user) = user {
-        USER.set(user.to_owned()).expect("the command line is read once");
-    }
-}
-
-/// A user and its password.
-#[derive(Clone, Debug)]
-pub struct Credentials {
-    /// Whether the credentials are for the Quoris cluster or the external server.
+/// The TLS settings and credentials for the Quoris cluster, or for an external server.
+#[derive(Clone)]
+pub struct Connector {
     pub side: Side,
     user: Option<String>,
     password: Option<String>,
+    tls: Option<Tls>,
 }
 
-impl Credentials {
-    /// Returns the credentials for Quoris nodes.
-    pub fn for_cluster(password: Option<&str>) -> Credentials {
-        Credentials {
-            side: Side::Cluster,
-            ..Credentials::for_external(USER.get().map(String::as_str), password)
-        }
+impl fmt::Debug for Connector {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.debug_struct("Connector").field("user", &self.user).finish_non_exhaustive()
+    }
+}
+
+impl Connector {
+    /// Returns the connector for Quoris nodes. Fails if a TLS file is unusable.
+    pub fn new(cli: &Cli) -> CliResult<Self> {
+        let (user, password) = (cli.user.clone(), cli.password.as_deref().map(str::to_owned));
+        Ok(Self { side: Side::Cluster, user, password, tls: Tls::load(&cli.tls)? })
     }
 
-    /// Returns credentials for an external Redis or Valkey server.
-    pub fn for_external(user: Option<&str>, password: Option<&str>) -> Credentials {
-        Credentials {
-            side: Side::Redis,
-            user: user.map(str::to_owned),
-            password: password.map(str::to_owned),
-        }
+    /// Returns a connector for a Redis or Valkey server, which shares only the TLS settings.
+    pub fn for_external(&self, user: Option<&str>, password: Option<&str>) -> Self {
+        let (user, password) = (user.map(str::to_owned), password.map(str::to_owned));
+        Self { side: Side::Redis, user, password, tls: self.tls.clone() }
     }
 
-    pub fn password(&self) -> Option<&str> {
-        self.password.as_deref()
+    pub fn for_source(&self, source: &SourceServer) -> Self {
+        self.for_external(source.source_user.as_deref(), source.source_password.as_deref())
+    }
+
+    pub fn is_tls(&self) -> bool {
+        self.tls.as_ref().is_some_and(|tls| tls.applies_to(self.side))
+    }
+
+    /// Performs the TLS handshake with `host`, or returns the plain stream if TLS is off.
+    pub async fn secure(&self, stream: TcpStream, host: &str) -> io::Result<Box<dyn Stream>> {
+        match &self.tls {
+            Some(tls) if self.is_tls() => tls.handshake(stream, host).await,
+            _ => Ok(Box::new(stream)),
+        }
     }
 
     /// Returns the `AUTH` command to send after connecting, if one is needed.

@@ -12,8 +12,8 @@ use tokio::time::{Duration, Instant, sleep};
 use crate::{
     address::Address,
     connect::{
+        Connector,
         connection::{Connection, ReplyExt},
-        tls,
     },
     endpoint::Endpoint,
     error::{CliError, CliResult},
@@ -26,13 +26,13 @@ const RECHECK_DELAY: Duration = Duration::from_millis(300);
 
 /// Collects the status of the cluster that `seed` belongs to. Fails only if the seed cannot be
 /// queried.
-pub async fn collect(seed: &Endpoint, password: Option<&str>) -> CliResult<ClusterStatus> {
-    let seed_report = fetch_report(seed, password).await?;
+pub async fn collect(seed: &Endpoint, connector: &Connector) -> CliResult<ClusterStatus> {
+    let seed_report = fetch_report(seed, connector).await?;
     let mut reports: BTreeMap<String, Result<NodeReport, String>> = BTreeMap::new();
     let others: Vec<&Member> =
         seed_report.view.members().filter(|member| member.id != seed_report.id).collect();
     let requests =
-        others.iter().map(async |member| fetch_report(&member.endpoint(), password).await);
+        others.iter().map(async |member| fetch_report(&member.endpoint(), connector).await);
     for (member, result) in others.iter().zip(join_all(requests).await) {
         reports.insert(member.id.clone(), result.map_err(|error| error.to_string()));
     }
@@ -45,20 +45,20 @@ pub async fn collect(seed: &Endpoint, password: Option<&str>) -> CliResult<Clust
 /// leader transfer or a topology change in progress looks like a fault for a few milliseconds.
 pub async fn collect_with_recheck(
     seed: &Endpoint,
-    password: Option<&str>,
+    connector: &Connector,
 ) -> CliResult<ClusterStatus> {
-    let status = collect(seed, password).await?;
+    let status = collect(seed, connector).await?;
     if worst_severity(&diagnose(&status)).is_none() || status.reports().count() < status.nodes.len()
     {
         return Ok(status);
     }
     sleep(RECHECK_DELAY).await;
-    collect(seed, password).await
+    collect(seed, connector).await
 }
 
 /// Connects to one node and fetches its report.
-pub async fn fetch_report(address: &Endpoint, password: Option<&str>) -> CliResult<NodeReport> {
-    query_report(&mut Connection::open(address, password).await?, address).await
+pub async fn fetch_report(address: &Endpoint, connector: &Connector) -> CliResult<NodeReport> {
+    query_report(&mut Connection::open(address, connector).await?, address).await
 }
 
 /// Fetches a report over an existing connection to `address`.
@@ -70,7 +70,7 @@ pub async fn query_report(node: &mut Connection, address: &Address) -> CliResult
         replies.push(node.call(command).await?);
     }
     replies.push(node.call_raw(health).await?);
-    Ok(NodeReport::parse(&replies, address, tls::is_enabled(), requested_at)?)
+    Ok(NodeReport::parse(&replies, address, node.is_tls(), requested_at)?)
 }
 
 /// Returns a node's clock in Unix milliseconds. The local clock may differ from the cluster's.

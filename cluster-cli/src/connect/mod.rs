@@ -2,8 +2,10 @@
 
 pub mod client;
 pub mod connection;
-pub mod connector;
+mod connector;
 pub mod diagnostics;
 pub mod naming;
 pub mod retry;
-pub mod tls;
+mod tls;
+
+pub use self::connector::Connector;

@@ -1,11 +1,9 @@
 //! TLS for client connections, with the same options as `redis-cli`.
-//!
-//! The options apply to every connection of the process, so they are stored once in a global.
 
 use std::{
     fmt, fs, io,
     path::{Path, PathBuf},
-    sync::{Arc, OnceLock},
+    sync::Arc,
 };
 
 use tokio::{
@@ -42,70 +40,57 @@ const SYSTEM_CA_BUNDLE: &str = "/etc/ssl/certs/ca-certificates.crt";
 pub trait Stream: AsyncRead + AsyncWrite + fmt::Debug + Send + Unpin {}
 impl<S: AsyncRead + AsyncWrite + fmt::Debug + Send + Unpin> Stream for S {}
 
-static SETTINGS: OnceLock<TlsSettings> = OnceLock::new();
-
-struct TlsSettings {
+#[derive(Clone)]
+pub struct Tls {
     connector: TlsConnector,
     server_name: Option<ServerName<'static>>,
     /// With `--tls-only`: whether only the Quoris cluster or only the external server uses TLS.
     only_side: Option<Side>,
 }
 
-/// Applies the command-line options. Must be called once, before the first connection.
-pub fn init(args: &TlsOptions) -> CliResult {
-    if !args.is_on && args.only.is_none() {
-        return Ok(());
-    }
-    #[expect(deprecated, reason = "the post-quantum provider needs much more C code")]
-    let provider = Arc::new(ring::default_provider());
-    let config = ClientConfig::builder_with_provider(Arc::clone(&provider));
-    let config = config
-        .with_safe_default_protocol_versions()
-        .expect("the provider supports the default protocol versions");
-    let verifier = Arc::new(build_verifier(args, &provider)?);
-    let config = config.dangerous().with_custom_certificate_verifier(verifier);
-    let config = match (&args.cert, &args.key) {
-        (Some(cert), Some(key)) => {
-            let private_key = PrivateKeyDer::from_pem_slice(&read(key)?);
-            let private_key =
-                private_key.map_err(|_| file_error(key, "no PEM private key found"))?;
-            let config = config.with_client_auth_cert(read_certificates(cert)?, private_key);
-            config.map_err(|error| file_error(key, &error.to_string()))?
+impl Tls {
+    /// Reads the files that the options name. Returns `None` if TLS is off.
+    pub fn load(args: &TlsOptions) -> CliResult<Option<Self>> {
+        if !args.is_on && args.only.is_none() {
+            return Ok(None);
         }
-        _ => config.with_no_client_auth(),
-    };
-    let name = args.sni.clone().map(|name| {
-        let invalid_name = || CliError::aborted(format!("--sni {name}: invalid host name"));
-        ServerName::try_from(name.clone()).map_err(|_| invalid_name())
-    });
-    let settings = TlsSettings {
-        connector: TlsConnector::from(Arc::new(config)),
-        server_name: name.transpose()?,
-        only_side: args.only,
-    };
-    assert!(SETTINGS.set(settings).is_ok(), "TLS is initialized once");
-    Ok(())
-}
+        #[expect(deprecated, reason = "the post-quantum provider needs much more C code")]
+        let provider = Arc::new(ring::default_provider());
+        let config = ClientConfig::builder_with_provider(Arc::clone(&provider));
+        let config = config
+            .with_safe_default_protocol_versions()
+            .expect("the provider supports the default protocol versions");
+        let verifier = Arc::new(build_verifier(args, &provider)?);
+        let config = config.dangerous().with_custom_certificate_verifier(verifier);
+        let config = match (&args.cert, &args.key) {
+            (Some(cert), Some(key)) => {
+                let private_key = PrivateKeyDer::from_pem_slice(&read(key)?);
+                let private_key =
+                    private_key.map_err(|_| file_error(key, "no PEM private key found"))?;
+                let config = config.with_client_auth_cert(read_certificates(cert)?, private_key);
+                config.map_err(|error| file_error(key, &error.to_string()))?
+            }
+            _ => config.with_no_client_auth(),
+        };
+        let name = args.sni.clone().map(|name| {
+            let invalid_name = || CliError::aborted(format!("--sni {name}: invalid host name"));
+            ServerName::try_from(name.clone()).map_err(|_| invalid_name())
+        });
+        Ok(Some(Self {
+            connector: TlsConnector::from(Arc::new(config)),
+            server_name: name.transpose()?,
+            only_side: args.only,
+        }))
+    }
 
-/// Whether connections to Quoris nodes use TLS.
-pub fn is_enabled() -> bool {
-    is_enabled_for(Side::Cluster)
-}
+    pub fn applies_to(&self, side: Side) -> bool {
+        self.only_side.is_none_or(|only| only == side)
+    }
 
-/// Whether connections to the Quoris cluster or the external server, as `side` says, use TLS.
-pub fn is_enabled_for(side: Side) -> bool {
-    SETTINGS.get().is_some_and(|settings| settings.only_side.is_none_or(|only| only == side))
-}
-
-/// Performs the TLS handshake with `host`, or returns the plain stream if TLS is off for `side`.
-pub async fn connect(stream: TcpStream, host: &str, side: Side) -> io::Result<Box<dyn Stream>> {
-    let Some(settings) = SETTINGS.get().filter(|_| is_enabled_for(side)) else {
-        return Ok(Box::new(stream));
-    };
-    let name =
-        settings.server_name.clone().map_or_else(|| ServerName::try_from(host.to_owned()), Ok);
-    let name = name.map_err(io::Error::other)?;
-    Ok(Box::new(settings.connector.connect(name, stream).await?))
+    pub async fn handshake(&self, stream: TcpStream, host: &str) -> io::Result<Box<dyn Stream>> {
+        let name = self.server_name.clone().map_or_else(|| host.to_owned().try_into(), Ok);
+        Ok(Box::new(self.connector.connect(name.map_err(io::Error::other)?, stream).await?))
+    }
 }
 
 /// Verifies server certificates, optionally without checking the host name.

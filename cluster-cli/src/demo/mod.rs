@@ -21,6 +21,7 @@ use self::node::{Ports, Process};
 use crate::{
     address::Address,
     args::Demo,
+    connect::Connector,
     endpoint::Endpoint,
     error::{CliError, CliResult},
     membership::create::{Formed, form_cluster},
@@ -41,7 +42,7 @@ const ADMIN_PORT_OFFSET: u16 = 100;
 const COLOCATED_DB: u16 = 1;
 
 /// Runs the command until a signal ends it.
-pub async fn run(args: &Demo) -> CliResult {
+pub async fn run(args: &Demo, connector: &Connector) -> CliResult {
     let mut signals = ShutdownSignals::listen()?;
     let data_root = DataRoot::open(args.dir.as_deref())?;
     let program = node_binary(args.node_binary.as_deref())?;
@@ -59,7 +60,7 @@ pub async fn run(args: &Demo) -> CliResult {
         )?);
     }
     let result = tokio::select! {
-        result = run_cluster(&mut processes, args, &addresses) => result,
+        result = run_cluster(&mut processes, args, &addresses, connector) => result,
         () = signals.wait() => Ok(()),
     };
     eprint_line(format_args!("stopping {} nodes", addresses.len()));
@@ -68,20 +69,25 @@ pub async fn run(args: &Demo) -> CliResult {
 }
 
 /// Starts the processes, forms the cluster, and supervises the processes until all have exited.
-async fn run_cluster(processes: &mut [Process], args: &Demo, addresses: &[Address]) -> CliResult {
+async fn run_cluster(
+    processes: &mut [Process],
+    args: &Demo,
+    addresses: &[Address],
+    connector: &Connector,
+) -> CliResult {
     let mut progress = Progress::new(false);
     progress.step(format!("starting {} nodes", addresses.len()));
     for process in processes.iter_mut() {
         process.start()?;
     }
     for process in processes.iter_mut() {
-        process.wait_until_ready().await?;
+        process.wait_until_ready(connector).await?;
     }
     let replicas = usize::from(args.nodes_per_shard) - 1;
     let nodes: Vec<_> = addresses.iter().cloned().map(Endpoint::seed).collect();
-    let formed = form_cluster(&nodes, replicas, None, FORM_TIMEOUT, &mut progress).await?;
+    let formed = form_cluster(&nodes, replicas, connector, FORM_TIMEOUT, &mut progress).await?;
     let first = Endpoint::seed(addresses[0].clone());
-    colocate::add_all(&first, None, &[Scope::Database(COLOCATED_DB)], &mut progress).await?;
+    colocate::add_all(&first, connector, &[Scope::Database(COLOCATED_DB)], &mut progress).await?;
     progress.finish();
     print_instructions(args, addresses, formed);
     let mut supervisors: FuturesUnordered<_> =

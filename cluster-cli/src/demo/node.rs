@@ -15,7 +15,7 @@ use tokio::{
 
 use crate::{
     address::Address,
-    connect::connection::Connection,
+    connect::{Connector, connection::Connection},
     error::{CliError, CliResult},
     terminal::output::eprint_line,
 };
@@ -102,15 +102,20 @@ impl Process {
     }
 
     /// Waits until every node responds to `PING`.
-    pub async fn wait_until_ready(&mut self) -> CliResult {
+    pub async fn wait_until_ready(&mut self, connector: &Connector) -> CliResult {
         let deadline = Instant::now() + STARTUP_TIMEOUT;
         for address in self.addresses.clone() {
-            self.wait_for_ping(&address, deadline).await?;
+            self.wait_for_ping(&address, deadline, connector).await?;
         }
         Ok(())
     }
 
-    async fn wait_for_ping(&mut self, address: &Address, deadline: Instant) -> CliResult {
+    async fn wait_for_ping(
+        &mut self,
+        address: &Address,
+        deadline: Instant,
+        connector: &Connector,
+    ) -> CliResult {
         loop {
             if let Some(child) = &mut self.child
                 && let Ok(Some(status)) = child.try_wait()
@@ -120,7 +125,7 @@ impl Process {
                     "the node on {address} exited ({status}): {reason}"
                 )));
             }
-            let Err(error) = Connection::ping(address, None).await else { return Ok(()) };
+            let Err(error) = Connection::ping(address, connector).await else { return Ok(()) };
             if Instant::now() >= deadline {
                 return Err(error);
             }

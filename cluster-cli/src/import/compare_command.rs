@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     args::{Compare, selection::DbKey},
-    connect::{connection::Connection, connector::Credentials},
+    connect::{Connector, connection::Connection},
     error::{CliError, CliResult, ErrorCode},
     table::{format_count, pluralize},
     terminal::{output::print_line, progress::Progress},
@@ -27,16 +27,16 @@ const RECHECK_DELAY: Duration = Duration::from_millis(300);
 /// The number of differing keys that the text output lists.
 const LISTED_KEYS_MAX: usize = 20;
 
-pub async fn run(args: &Compare) -> CliResult {
+pub async fn run(args: &Compare, connector: &Connector) -> CliResult {
     let source =
-        LayoutWatcher::open_served(&args.source.address, &args.source.credentials()).await?;
-    let credentials = Credentials::for_cluster(args.auth.password.as_deref());
+        LayoutWatcher::open_served(&args.source.address, &connector.for_source(&args.source))
+            .await?;
     let mut cluster =
-        Writer::new(&args.node, credentials.clone(), fetch_view(&args.node, &credentials).await?);
+        Writer::new(&args.node, connector.clone(), fetch_view(&args.node, connector).await?);
     let mut progress = Progress::new(args.output.json);
     let (mut equal, mut differing) = (0, Vec::new());
     for master in source.layout.masters() {
-        let server = Connection::open_as(&master.endpoint, &source.credentials).await?;
+        let server = Connection::open(&master.endpoint, &source.connector).await?;
         let mut server = server.with_timeout(COMMAND_TIMEOUT);
         for _ in 0..args.rounds {
             let mut result = compare_sample(&mut server, &args.selection, &mut cluster).await?;

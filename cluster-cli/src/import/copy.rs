@@ -365,8 +365,8 @@ impl<'a> Copier<'a> {
                 let loads_file =
                     is_initial && self.written_keys.is_none() && !server.info.is_quoris();
                 let snapshot = if loads_file { Snapshot::Pending } else { Snapshot::Unused };
-                let (endpoint, credentials) = (server.endpoint.clone(), &self.source.credentials);
-                SourceReader::new(Source::new(endpoint, credentials, snapshot, &self.reports))
+                let (endpoint, connector) = (server.endpoint.clone(), &self.source.connector);
+                SourceReader::new(Source::new(endpoint, connector, snapshot, &self.reports))
             });
             reader.source.slots.borrow_mut().insert(slot);
             moved_slots.insert(slot);
@@ -454,8 +454,7 @@ impl<'a> Copier<'a> {
             };
             let name = source.endpoint().to_string();
             let Some(master) = self.target.layout.masters().next() else { return Ok(false) };
-            let rdb_decoder =
-                Connection::open_as(&master.endpoint, &self.target.credentials).await?;
+            let rdb_decoder = Connection::open(&master.endpoint, &self.target.connector).await?;
             let (writer, progress) = (&mut self.writer, &mut self.progress);
             let file = (&**path, len, name.as_str());
             // An aborted migration can leave outdated keys on a master that does not own their
@@ -549,7 +548,7 @@ impl<'a> Copier<'a> {
         let masters: Vec<_> =
             self.target.layout.masters().map(|master| master.endpoint.clone()).collect();
         for master in masters {
-            let server = Connection::open_as(&master, &self.target.credentials).await?;
+            let server = Connection::open(&master, &self.target.connector).await?;
             let mut scan = Scan::new(server.with_timeout(COMMAND_TIMEOUT)).await?;
             while let Some(keys) = scan.next().await? {
                 let source_keys =

@@ -137,8 +137,7 @@ impl Copier<'_> {
         }
         let is_master = |server: &Server| server.info.text("role") != "slave";
         for server in &self.source.layout.servers {
-            let connection =
-                Connection::open_as(&server.endpoint, &self.source.credentials).await?;
+            let connection = Connection::open(&server.endpoint, &self.source.connector).await?;
             let connection = connection.with_timeout(source::COMMAND_TIMEOUT);
             nodes.push(SourceNode {
                 server: connection,

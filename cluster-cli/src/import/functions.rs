@@ -38,7 +38,7 @@ impl Functions {
         (expected, self.conflict) = collect_libraries(source).await?;
         self.target_only.retain(|name| !expected.contains_key(name));
         for master in target.layout.masters() {
-            let mut server = Connection::open_as(&master.endpoint, &target.credentials).await?;
+            let mut server = Connection::open(&master.endpoint, &target.connector).await?;
             let actual = list_libraries(&mut server).await?;
             // Outdated libraries go first: a function may have moved from one to another.
             for (name, code) in &actual {
@@ -60,7 +60,7 @@ impl Functions {
 async fn collect_libraries(side: &LayoutWatcher) -> CliResult<(Libraries, Option<Vec<u8>>)> {
     let (mut libraries, mut conflict) = (Libraries::new(), None);
     for master in side.layout.masters() {
-        let mut server = Connection::open_as(&master.endpoint, &side.credentials).await?;
+        let mut server = Connection::open(&master.endpoint, &side.connector).await?;
         for (name, code) in list_libraries(&mut server).await? {
             if *libraries.entry(name.clone()).or_insert_with(|| code.clone()) != code {
                 conflict = Some(name);

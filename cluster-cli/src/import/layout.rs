@@ -13,8 +13,8 @@ use super::info::{ServerInfo, fetch_info};
 use crate::{
     address::Address,
     connect::{
+        Connector,
         connection::{Connection, ReplyExt as _},
-        connector::Credentials,
     },
     endpoint::{Endpoint, Identity},
     error::{CliError, CliResult},
@@ -131,8 +131,7 @@ impl Layout {
 /// Tracks the [`Layout`] of one side as nodes join and leave.
 #[derive(Debug)]
 pub struct LayoutWatcher {
-    /// The credentials for this side.
-    pub credentials: Credentials,
+    pub connector: Connector,
     /// The most recent result.
     pub layout: Layout,
     /// The nodes to query, by node ID.
@@ -144,8 +143,8 @@ pub struct LayoutWatcher {
 
 impl LayoutWatcher {
     /// Finds the server at `seed`, or all nodes of its cluster.
-    pub async fn open(seed: &Endpoint, credentials: &Credentials) -> CliResult<LayoutWatcher> {
-        let (server, _) = query_server(seed.clone(), None, credentials).await?;
+    pub async fn open(seed: &Endpoint, connector: &Connector) -> CliResult<LayoutWatcher> {
+        let (server, _) = query_server(seed.clone(), None, connector).await?;
         server.info.require_master(seed)?;
         if server.info.number("loading") != 0 {
             return Err(CliError::aborted(format!(
@@ -156,7 +155,7 @@ impl LayoutWatcher {
             return Err(CliError::aborted(format!("no slot is assigned in the cluster of {seed}")));
         }
         let mut watcher = LayoutWatcher {
-            credentials: credentials.clone(),
+            connector: connector.clone(),
             layout: Layout::default(),
             assigned_slots: slots_in(&server.assigned_slots).collect(),
             known_nodes: server.peers,
@@ -167,11 +166,8 @@ impl LayoutWatcher {
     }
 
     /// Like [`Self::open`], but fails unless every assigned slot has a reachable master.
-    pub async fn open_served(
-        seed: &Endpoint,
-        credentials: &Credentials,
-    ) -> CliResult<LayoutWatcher> {
-        let watcher = LayoutWatcher::open(seed, credentials).await?;
+    pub async fn open_served(seed: &Endpoint, connector: &Connector) -> CliResult<LayoutWatcher> {
+        let watcher = LayoutWatcher::open(seed, connector).await?;
         match &watcher.layout.instability {
             Some(Instability::Unserved(text)) => Err(CliError::unreachable(text)),
             _ => Ok(watcher),
@@ -237,7 +233,7 @@ impl LayoutWatcher {
     ) -> CliResult<(Vec<Server>, Vec<String>)> {
         let queries = nodes.into_iter().map(|(node, endpoint)| {
             let connection = self.connections.remove(&node);
-            query_server(endpoint, connection, &self.credentials)
+            query_server(endpoint, connection, &self.connector)
         });
         let (mut servers, mut errors) = (Vec::new(), Vec::new());
         for result in join_all(queries.collect::<Vec<_>>()).await {
@@ -257,11 +253,11 @@ impl LayoutWatcher {
 async fn query_server(
     endpoint: Endpoint,
     connection: Option<Connection>,
-    credentials: &Credentials,
+    connector: &Connector,
 ) -> CliResult<(Server, Connection)> {
     let mut connection = match connection {
         Some(connection) => connection,
-        None => Connection::open_as(&endpoint, credentials).await?,
+        None => Connection::open(&endpoint, connector).await?,
     };
     let (info, identity) = (fetch_info(&mut connection).await?, connection.identity().clone());
     // A node that is removed from its cluster forms a new one and keeps its connections.

@@ -52,7 +52,7 @@ use crate::{
     address::Address,
     args::{Export, Import, selection::Selection},
     backup::restore,
-    connect::{connection::Connection, connector::Credentials, diagnostics},
+    connect::{Connector, connection::Connection, diagnostics},
     endpoint::Endpoint,
     error::{CliError, CliResult, ErrorCode},
     slots::colocate,
@@ -63,11 +63,10 @@ use crate::{
 };
 
 /// Runs `import`.
-pub async fn import(args: &Import) -> CliResult {
-    let source = open_source(&args.source.address, &args.source.credentials()).await?;
-    let password = args.auth.password.as_deref();
-    let status = diagnostics::collect(&args.node, password).await?;
-    let mut target = LayoutWatcher::open(&args.node, &Credentials::for_cluster(password)).await?;
+pub async fn import(args: &Import, connector: &Connector) -> CliResult {
+    let source = open_source(&args.source.address, &connector.for_source(&args.source)).await?;
+    let status = diagnostics::collect(&args.node, connector).await?;
+    let mut target = LayoutWatcher::open(&args.node, connector).await?;
     let omissions = Omissions::find(&source, &target).await?;
     omissions.print();
     if args.confirmation.dry_run {
@@ -80,10 +79,10 @@ pub async fn import(args: &Import) -> CliResult {
     }
     restore::check_target_cluster(&status, args.replace, args.confirmation.yes)?;
     let (scopes, mut progress) = (args.rules.scopes(), Progress::new(args.output.json));
-    colocate::add_all(&args.node, password, &scopes, &mut progress).await?;
+    colocate::add_all(&args.node, connector, &scopes, &mut progress).await?;
     progress.finish();
     target.refresh_all().await?;
-    let writer = Writer::new(&args.node, Credentials::for_cluster(password), status.view);
+    let writer = Writer::new(&args.node, connector.clone(), status.view);
     let stop_at = if args.cutover {
         StopCondition::Cutover { allows_omissions }
     } else {
@@ -94,19 +93,18 @@ pub async fn import(args: &Import) -> CliResult {
 }
 
 /// Runs `export`.
-pub async fn export(args: &Export) -> CliResult {
-    let target_credentials =
-        Credentials::for_external(args.target_user.as_deref(), args.target_password.as_deref());
-    let cluster_credentials = Credentials::for_cluster(args.auth.password.as_deref());
-    let source = open_source(&args.node, &cluster_credentials).await?;
-    let view = fetch_view(&args.target, &target_credentials).await?;
-    let target = LayoutWatcher::open_served(&args.target, &target_credentials).await?;
+pub async fn export(args: &Export, connector: &Connector) -> CliResult {
+    let target_connector =
+        connector.for_external(args.target_user.as_deref(), args.target_password.as_deref());
+    let source = open_source(&args.node, connector).await?;
+    let view = fetch_view(&args.target, &target_connector).await?;
+    let target = LayoutWatcher::open_served(&args.target, &target_connector).await?;
     Omissions::find(&source, &target).await?.print();
     if args.confirmation.dry_run {
         print_dry_run(&source, &args.selection, &args.target);
         return Ok(());
     }
-    let writer = Writer::new(&args.target, target_credentials, view);
+    let writer = Writer::new(&args.target, target_connector, view);
     let keys: u64 = target.layout.masters().map(|master| master.info.key_count()).sum();
     if keys > 0 && !args.replace {
         return Err(CliError::aborted(format!(
@@ -125,8 +123,8 @@ pub async fn export(args: &Export) -> CliResult {
 }
 
 /// Refuses the standalone port, whose key counts and replication stream are those of one replica.
-async fn open_source(address: &Endpoint, credentials: &Credentials) -> CliResult<LayoutWatcher> {
-    let source = LayoutWatcher::open_served(address, credentials).await?;
+async fn open_source(address: &Endpoint, connector: &Connector) -> CliResult<LayoutWatcher> {
+    let source = LayoutWatcher::open_served(address, connector).await?;
     if source.layout.masters().any(|master| master.info.is_standalone_port()) {
         return Err(CliError::aborted(format!(
             "{address} is a standalone port; specify the node's `port` instead"
@@ -136,8 +134,8 @@ async fn open_source(address: &Endpoint, credentials: &Credentials) -> CliResult
 }
 
 /// Returns the target's slot ownership. A server without cluster mode owns all slots.
-async fn fetch_view(address: &Endpoint, credentials: &Credentials) -> CliResult<View> {
-    let mut server = Connection::open_as(address, credentials).await?;
+async fn fetch_view(address: &Endpoint, connector: &Connector) -> CliResult<View> {
+    let mut server = Connection::open(address, connector).await?;
     let info = fetch_info(&mut server).await?;
     if info.number("cluster_enabled") != 0 {
         return server.view().await;

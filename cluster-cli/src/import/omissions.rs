@@ -32,11 +32,11 @@ impl Omissions {
         let master = target.layout.masters().next();
         let master =
             master.ok_or_else(|| CliError::unreachable("the target has no reachable master"))?;
-        let target = Connection::open_as(&master.endpoint, &target.credentials).await?;
+        let target = Connection::open(&master.endpoint, &target.connector).await?;
         let (mut target, mut omissions) =
             (target.with_timeout(COMMAND_TIMEOUT), Omissions::default());
         for master in source.layout.masters() {
-            let server = Connection::open_as(&master.endpoint, &source.credentials).await?;
+            let server = Connection::open(&master.endpoint, &source.connector).await?;
             let mut server = server.with_timeout(COMMAND_TIMEOUT);
             omissions.add_module_data(&mut server).await?;
             omissions.add_users(&mut server, &mut target).await?;

@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 use super::changes::Changes;
 use crate::{
     args::Side,
-    connect::{connection::Connection, connector::Credentials},
+    connect::{Connector, connection::Connection},
     endpoint::Endpoint,
     error::{CliError, CliResult},
     slots::colocate,
@@ -79,14 +79,14 @@ pub struct Source {
     pub position: RefCell<Position>,
     /// Shared by all sources.
     pub reports: Rc<ListenerReports>,
-    credentials: Credentials,
+    connector: Connector,
 }
 
 impl Source {
     /// Creates a source that has no listener and no slots yet.
     pub fn new(
         endpoint: Endpoint,
-        credentials: &Credentials,
+        connector: &Connector,
         snapshot: Snapshot,
         reports: &Rc<ListenerReports>,
     ) -> Source {
@@ -97,7 +97,7 @@ impl Source {
             received_bytes: Cell::default(),
             position: RefCell::new(Position::None),
             reports: Rc::clone(reports),
-            credentials: credentials.clone(),
+            connector: connector.clone(),
         }
     }
 
@@ -107,8 +107,8 @@ impl Source {
 
     /// Opens a connection to the source.
     pub async fn connect(&self) -> CliResult<Connection> {
-        let mut server = Connection::open_as(&self.endpoint(), &self.credentials).await?;
-        if self.credentials.side == Side::Cluster {
+        let mut server = Connection::open(&self.endpoint(), &self.connector).await?;
+        if self.connector.side == Side::Cluster {
             colocate::allow_colocated_keys(&mut server).await?;
         }
         Ok(server.with_timeout(COMMAND_TIMEOUT))

@@ -5,7 +5,10 @@ use serde_json::json;
 
 use crate::{
     args::InspectArgs,
-    connect::diagnostics::{self, ClusterStatus},
+    connect::{
+        Connector,
+        diagnostics::{self, ClusterStatus},
+    },
     error::{CliError, CliResult, ErrorCode},
     findings::{
         Finding, Severity, accepts_changes, diagnose, diagnose_migrations, diagnose_service, sort,
@@ -21,9 +24,8 @@ use crate::{
 const WRAP_WIDTH: usize = 80;
 
 /// Runs `check`.
-pub async fn check(args: &InspectArgs) -> CliResult {
-    let status =
-        diagnostics::collect_with_recheck(&args.node, args.auth.password.as_deref()).await?;
+pub async fn check(args: &InspectArgs, connector: &Connector) -> CliResult {
+    let status = diagnostics::collect_with_recheck(&args.node, connector).await?;
     let findings = diagnose(&status);
     if args.output.json {
         print_json(&status, &findings);
@@ -39,13 +41,12 @@ pub async fn check(args: &InspectArgs) -> CliResult {
 }
 
 /// Runs `doctor`.
-pub async fn doctor(args: &InspectArgs) -> CliResult {
-    let password = args.auth.password.as_deref();
-    let status = diagnostics::collect_with_recheck(&args.node, password).await?;
+pub async fn doctor(args: &InspectArgs, connector: &Connector) -> CliResult {
+    let status = diagnostics::collect_with_recheck(&args.node, connector).await?;
     let mut findings = diagnose(&status);
     if accepts_changes(&status) {
         findings.extend(diagnose_migrations(
-            &list_jobs_or_empty(&args.node, password).await,
+            &list_jobs_or_empty(&args.node, connector).await,
             &status.suggested_seed(),
         ));
     }

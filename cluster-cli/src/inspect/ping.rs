@@ -3,13 +3,13 @@
 
 use crate::{
     address::Address,
-    connect::connection::Connection,
+    connect::{Connector, connection::Connection},
     error::{CliError, CliResult},
     terminal::output::print_line,
 };
 
-pub async fn run(node: &Address, password: Option<&str>) -> CliResult {
-    let reply = Connection::ping(node, password).await?;
+pub async fn run(node: &Address, connector: &Connector) -> CliResult {
+    let reply = Connection::ping(node, connector).await?;
     if reply.as_str() != Some("PONG") {
         return Err(CliError::unreachable(format!("{node} replied {reply:?} instead of PONG")));
     }

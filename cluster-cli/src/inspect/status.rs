@@ -5,6 +5,7 @@ use quoris_diagnostics::json::{health_label, status_json, total_keys};
 use crate::{
     args::InspectArgs,
     connect::{
+        Connector,
         diagnostics::{self, ClusterStatus, MemberStatus},
         naming::shard_letter,
     },
@@ -20,10 +21,9 @@ use crate::{
     view::{Role, Shard, format_slots},
 };
 
-pub async fn run(args: &InspectArgs) -> CliResult {
-    let password = args.auth.password.as_deref();
-    let status = diagnostics::collect_with_recheck(&args.node, password).await?;
-    let mut jobs = list_jobs_or_empty(&args.node, password).await;
+pub async fn run(args: &InspectArgs, connector: &Connector) -> CliResult {
+    let status = diagnostics::collect_with_recheck(&args.node, connector).await?;
+    let mut jobs = list_jobs_or_empty(&args.node, connector).await;
     jobs.retain(|job| !job.has_ended());
     if args.output.json {
         print_line(status_json(&status, &jobs));

@@ -8,6 +8,7 @@ use super::merge::{Event, EventMerger};
 use crate::{
     args::Events,
     connect::{
+        Connector,
         connection::{Connection, ReplyExt},
         diagnostics::now_ms,
     },
@@ -22,14 +23,13 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const DEFAULT_COUNT: usize = 100;
 
 /// Prints the events, oldest first. With `--follow`, keeps polling for new ones.
-pub async fn run(args: &Events) -> CliResult {
-    let password = args.auth.password.as_deref();
-    let mut seed = Connection::open(&args.node, password).await?;
+pub async fn run(args: &Events, connector: &Connector) -> CliResult {
+    let mut seed = Connection::open(&args.node, connector).await?;
     let since_ms = match args.since {
         Some(since) => Some(since.unix_ms(now_ms(&mut seed).await?)),
         None => None,
     };
-    let mut reader = ClusterReader { password, since_ms, by_endpoint: BTreeMap::new() };
+    let mut reader = ClusterReader { connector, since_ms, by_endpoint: BTreeMap::new() };
     reader.add_members(&mut seed).await?;
     let mut merger = EventMerger::default();
     let mut events = merger.merge(reader.fetch_events().await);
@@ -62,7 +62,7 @@ pub async fn run(args: &Events) -> CliResult {
 
 /// Reads the event logs of all nodes of the cluster.
 struct ClusterReader<'a> {
-    password: Option<&'a str>,
+    connector: &'a Connector,
     since_ms: Option<u64>,
     by_endpoint: BTreeMap<Endpoint, NodeReader>,
 }
@@ -102,9 +102,9 @@ impl ClusterReader<'_> {
 
     /// Fetches new events from all nodes. An unreachable node is reported once, on standard error.
     async fn fetch_events(&mut self) -> Vec<Event> {
-        let (password, since_ms) = (self.password, self.since_ms);
+        let (connector, since_ms) = (self.connector, self.since_ms);
         let requests = self.by_endpoint.iter_mut().map(async |(address, node)| {
-            let result = node.fetch_events(address, password, since_ms).await;
+            let result = node.fetch_events(address, connector, since_ms).await;
             if let Err(error) = &result
                 && !node.is_unreachable
             {
@@ -121,12 +121,12 @@ impl NodeReader {
     async fn fetch_events(
         &mut self,
         address: &Endpoint,
-        password: Option<&str>,
+        connector: &Connector,
         since_ms: Option<u64>,
     ) -> CliResult<Vec<Event>> {
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
-            None => Connection::open(address, password).await?,
+            None => Connection::open(address, connector).await?,
         };
         let since = self.last_event_id.map(|(ms, _)| ms).or(since_ms).map(|ms| ms.to_string());
         let command = ["CLUSTER", "EVENTS", "SINCE", since.as_deref().unwrap_or_default()];

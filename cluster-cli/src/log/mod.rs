@@ -4,11 +4,11 @@ mod events;
 mod merge;
 mod read;
 
-use crate::{args::LogCommand, backup::prune, error::CliResult};
+use crate::{args::LogCommand, backup::prune, connect::Connector, error::CliResult};
 
-pub async fn run(command: &LogCommand) -> CliResult {
+pub async fn run(command: &LogCommand, connector: &Connector) -> CliResult {
     match command {
-        LogCommand::Events(args) => events::run(args).await,
+        LogCommand::Events(args) => events::run(args, connector).await,
         LogCommand::Print(args) => read::print(args),
         LogCommand::Verify(args) => read::verify(args),
         LogCommand::Prune(args) => prune::run(args),

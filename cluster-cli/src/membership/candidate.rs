@@ -14,9 +14,9 @@ use tokio::time::{Instant, sleep};
 use crate::{
     address::Address,
     connect::{
+        Connector,
         connection::{Connection, ReplyExt},
         diagnostics::{Fields, key_count, parse_info},
-        tls,
     },
     endpoint::Endpoint,
     error::{CliError, CliResult, ErrorCode},
@@ -138,9 +138,9 @@ impl InitialState {
 /// [`NewNode::endpoint`] of each.
 pub async fn inspect_initial(
     nodes: &[Endpoint],
-    password: Option<&str>,
+    connector: &Connector,
 ) -> CliResult<(InitialState, Vec<Endpoint>)> {
-    let new_nodes = inspect_all(nodes, password).await?;
+    let new_nodes = inspect_all(nodes, connector).await?;
     Ok((classify(&new_nodes)?, new_nodes.iter().map(NewNode::endpoint).collect()))
 }
 
@@ -148,10 +148,10 @@ pub async fn inspect_initial(
 /// invited are accepted, so that the command can be rerun.
 pub async fn inspect_joining(
     nodes: &[Endpoint],
-    password: Option<&str>,
+    connector: &Connector,
     cluster: &View,
 ) -> CliResult<Vec<NewNode>> {
-    let new_nodes = inspect_all(nodes, password).await?;
+    let new_nodes = inspect_all(nodes, connector).await?;
     unique_ids(&new_nodes)?;
     for new_node in &new_nodes {
         if cluster.shard_index_of(&new_node.candidate.id.to_string()).is_some() {
@@ -171,7 +171,7 @@ pub async fn inspect_joining(
 }
 
 /// Inspects all nodes, and waits briefly for those that are restarting.
-pub async fn inspect_all(nodes: &[Endpoint], password: Option<&str>) -> CliResult<Vec<NewNode>> {
+pub async fn inspect_all(nodes: &[Endpoint], connector: &Connector) -> CliResult<Vec<NewNode>> {
     let mut seen = BTreeSet::new();
     if let Some(node) = nodes.iter().find(|node| !seen.insert(*node)) {
         return Err(CliError::aborted(format!("{node} is named twice; specify each node once")));
@@ -180,7 +180,7 @@ pub async fn inspect_all(nodes: &[Endpoint], password: Option<&str>) -> CliResul
     let inspect_one = |node: &Endpoint| {
         let address = node.address().clone();
         retry_while_restarting(async move || {
-            inspect_node(&Endpoint::seed(address.clone()), password).await
+            inspect_node(&Endpoint::seed(address.clone()), connector).await
         })
     };
     try_join_all(nodes.iter().map(inspect_one)).await
@@ -317,8 +317,8 @@ fn classify(new_nodes: &[NewNode]) -> CliResult<InitialState> {
 }
 
 /// Inspects one node without changing it.
-pub async fn inspect_node(address: &Endpoint, password: Option<&str>) -> CliResult<NewNode> {
-    let mut node = Connection::open(address, password).await?;
+pub async fn inspect_node(address: &Endpoint, connector: &Connector) -> CliResult<NewNode> {
+    let mut node = Connection::open(address, connector).await?;
     let id = node.call(&["CLUSTER", "MYID"]).await?.text().unwrap_or_default();
     let id: NodeId = id
         .parse()
@@ -339,7 +339,7 @@ pub async fn inspect_node(address: &Endpoint, password: Option<&str>) -> CliResu
     let settings = read_settings(&mut node).await?;
     Ok(NewNode {
         address: address.address().clone(),
-        candidate: Candidate { id, address: announced_address(address, &settings)? },
+        candidate: Candidate { id, address: announced_address(address, &settings, node.is_tls())? },
         zone: settings.get("cluster-zone").cloned().unwrap_or_default(),
         databases: settings.get("databases").cloned().unwrap_or_default(),
         key_count: key_count(&server_info),
@@ -355,10 +355,11 @@ pub async fn inspect_node(address: &Endpoint, password: Option<&str>) -> CliResu
 fn announced_address(
     contacted_at: &Address,
     settings: &BTreeMap<String, String>,
+    uses_tls: bool,
 ) -> CliResult<TopologyAddress> {
     let text = |name: &str| settings.get(name).filter(|value| !value.is_empty()).cloned();
     let port = |name: &str| text(name)?.parse().ok().filter(|port| *port != 0);
-    let contacted_port = |is_tls: bool| (is_tls == tls::is_enabled()).then_some(contacted_at.port);
+    let contacted_port = |is_tls: bool| (is_tls == uses_tls).then_some(contacted_at.port);
     let plain_port = contacted_port(false).or_else(|| port("port"));
     let tls_port = contacted_port(true).or_else(|| port("tls-port"));
     let main_port = plain_port.unwrap_or(contacted_at.port);
@@ -417,7 +418,7 @@ mod tests {
         view.shards.truncate(1);
         view.shards[0].members.truncate(1);
         view.shards[0].members[0].id = id.to_string();
-        let announced = announced_address(&address, &BTreeMap::new())
+        let announced = announced_address(&address, &BTreeMap::new(), false)
             .expect("the default bus port is in range");
         let (candidate, zone) = (Candidate { id, address: announced }, String::new());
         NewNode {
@@ -495,7 +496,7 @@ mod tests {
         let contacted_at = Address::new("10.0.0.1", 7000);
         let address_with = |pairs: &[(&str, &str)]| {
             let settings = pairs.iter().map(|(name, value)| ((*name).into(), (*value).into()));
-            announced_address(&contacted_at, &settings.collect())
+            announced_address(&contacted_at, &settings.collect(), false)
         };
         let plain = address_with(&[("cluster-announce-ip", ""), ("cluster-port", "0")])
             .expect("the settings are valid");
@@ -512,6 +513,6 @@ mod tests {
             ("192.0.2.1", 1, 2)
         );
         let high = Address::new("10.0.0.1", 60000);
-        assert!(announced_address(&high, &BTreeMap::new()).is_err());
+        assert!(announced_address(&high, &BTreeMap::new(), false).is_err());
     }
 }

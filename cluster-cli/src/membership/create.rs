@@ -21,6 +21,7 @@ use tokio::time::{Instant, sleep};
 use crate::{
     args::Create,
     connect::{
+        Connector,
         client::Client,
         connection::{Connection, ReplyExt},
         diagnostics, retry,
@@ -58,12 +59,11 @@ pub enum Formed {
     Already,
 }
 
-pub async fn run(args: &Create) -> CliResult {
-    let password = args.auth.password.as_deref();
+pub async fn run(args: &Create, connector: &Connector) -> CliResult {
     let mut progress = Progress::new(args.output.json);
     progress.step(format!("checking {}", pluralize(args.nodes.len() as u64, "node")));
-    let nodes = siblings::expand(&args.nodes, password).await?;
-    let (state, nodes) = inspect_initial(&nodes, password).await?;
+    let nodes = siblings::expand(&args.nodes, connector).await?;
+    let (state, nodes) = inspect_initial(&nodes, connector).await?;
     progress.finish();
     let Some(candidates) = state.candidates(args.replicas)? else {
         if let InitialState::Partial { member, .. } = &state {
@@ -75,20 +75,20 @@ pub async fn run(args: &Create) -> CliResult {
                 return Ok(());
             }
             confirm("Finish forming it?", args.confirmation.yes)?;
-            resume_interrupted(&state, password).await?;
+            resume_interrupted(&state, connector).await?;
             let mut progress = Progress::new(args.output.json);
             let deadline = Instant::now() + args.timeout;
-            wait_until_healthy(&nodes, password, deadline, &mut progress).await?;
-            add_rules(args, progress).await?;
+            wait_until_healthy(&nodes, connector, deadline, &mut progress).await?;
+            add_rules(args, progress, connector).await?;
             print_result(args, Formed::Now, None);
             return Ok(());
         }
         if !args.confirmation.dry_run {
-            announce_addresses(&nodes, password).await?;
+            announce_addresses(&nodes, connector).await?;
             let mut progress = Progress::new(args.output.json);
-            wait_until_healthy(&nodes, password, Instant::now() + args.timeout, &mut progress)
+            wait_until_healthy(&nodes, connector, Instant::now() + args.timeout, &mut progress)
                 .await?;
-            add_rules(args, progress).await?;
+            add_rules(args, progress, connector).await?;
         }
         print_result(args, Formed::Already, None);
         return Ok(());
@@ -110,8 +110,8 @@ pub async fn run(args: &Create) -> CliResult {
     }
     confirm("Create this cluster?", args.confirmation.yes)?;
     let mut progress = Progress::new(args.output.json);
-    execute_plan(&plan, &nodes, password, args.timeout, &mut progress).await?;
-    add_rules(args, progress).await?;
+    execute_plan(&plan, &nodes, connector, args.timeout, &mut progress).await?;
+    add_rules(args, progress, connector).await?;
     print_result(args, Formed::Now, Some(&plan));
     Ok(())
 }
@@ -127,11 +127,11 @@ fn build_plan(nodes: &[NewNode], replicas: usize) -> CliResult<Plan> {
 }
 
 /// Adds the colocation rules to the formed cluster, as the last step.
-async fn add_rules(args: &Create, mut progress: Progress) -> CliResult {
-    let (password, scopes) = (args.auth.password.as_deref(), args.rules.scopes());
+async fn add_rules(args: &Create, mut progress: Progress, connector: &Connector) -> CliResult {
+    let scopes = args.rules.scopes();
     // The node has another cluster ID than when it was inspected.
     let node = Endpoint::seed(args.nodes[0].address().clone());
-    let result = colocate::add_all(&node, password, &scopes, &mut progress).await;
+    let result = colocate::add_all(&node, connector, &scopes, &mut progress).await;
     progress.finish();
     result.map_err(|error| CliError::unfinished(format!("the cluster is formed, but {error}")))
 }
@@ -140,26 +140,26 @@ async fn add_rules(args: &Create, mut progress: Progress) -> CliResult {
 pub async fn form_cluster(
     nodes: &[Endpoint],
     replicas: usize,
-    password: Option<&str>,
+    connector: &Connector,
     timeout: Duration,
     progress: &mut Progress,
 ) -> CliResult<Formed> {
-    let (state, nodes) = inspect_initial(nodes, password).await?;
+    let (state, nodes) = inspect_initial(nodes, connector).await?;
     let Some(candidates) = state.candidates(replicas)? else {
-        resume_interrupted(&state, password).await?;
-        announce_addresses(&nodes, password).await?;
-        wait_until_healthy(&nodes, password, Instant::now() + timeout, progress).await?;
+        resume_interrupted(&state, connector).await?;
+        announce_addresses(&nodes, connector).await?;
+        wait_until_healthy(&nodes, connector, Instant::now() + timeout, progress).await?;
         return Ok(Formed::Already);
     };
     let plan = build_plan(candidates, replicas)?;
-    execute_plan(&plan, &nodes, password, timeout, progress).await?;
+    execute_plan(&plan, &nodes, connector, timeout, progress).await?;
     Ok(Formed::Now)
 }
 
 /// Passes the plan from a node that has it to those that do not.
-async fn resume_interrupted(state: &InitialState, password: Option<&str>) -> CliResult {
+async fn resume_interrupted(state: &InitialState, connector: &Connector) -> CliResult {
     let InitialState::Partial { view, member, missing } = state else { return Ok(()) };
-    let mut client = Client::open(member, password).await?;
+    let mut client = Client::open(member, connector).await?;
     for node in missing {
         let shard_index =
             view.shard_index_of(&node.id()).expect("the plan has exactly the named nodes");
@@ -171,9 +171,9 @@ async fn resume_interrupted(state: &InitialState, password: Option<&str>) -> Cli
 
 /// Gives the first node the current bus addresses of the others, in case they have all changed
 /// since the cluster was formed. The nodes learn the remaining addresses from each other.
-async fn announce_addresses(nodes: &[Endpoint], password: Option<&str>) -> CliResult {
-    let new_nodes = inspect_all(nodes, password).await?;
-    let mut first = Connection::open(&nodes[0], password).await?;
+async fn announce_addresses(nodes: &[Endpoint], connector: &Connector) -> CliResult {
+    let new_nodes = inspect_all(nodes, connector).await?;
+    let mut first = Connection::open(&nodes[0], connector).await?;
     for NewNode { candidate, .. } in &new_nodes[1..] {
         let (port, bus_port) = (candidate.address.port, candidate.address.bus_port);
         let (port, bus_port) = (port.to_string(), bus_port.to_string());
@@ -204,7 +204,7 @@ fn print_result(args: &Create, formed: Formed, plan: Option<&Plan>) {
 async fn execute_plan(
     plan: &Plan,
     nodes: &[Endpoint],
-    password: Option<&str>,
+    connector: &Connector,
     timeout: Duration,
     progress: &mut Progress,
 ) -> CliResult {
@@ -213,7 +213,7 @@ async fn execute_plan(
     let mut pending: Vec<&Endpoint> = nodes.iter().collect();
     let mut backoff = retry::backoff();
     loop {
-        let attempts = pending.iter().map(|node| send_plan(node, password, plan));
+        let attempts = pending.iter().map(|node| send_plan(node, connector, plan));
         let results = join_all(attempts).await;
         let failed: Vec<(&Endpoint, CliError)> = pending
             .iter()
@@ -233,12 +233,12 @@ async fn execute_plan(
         pending = failed.iter().map(|(node, _)| *node).collect();
         sleep(backoff.next_delay()).await;
     }
-    wait_until_healthy(nodes, password, deadline, progress).await
+    wait_until_healthy(nodes, connector, deadline, progress).await
 }
 
 /// Sends the plan to a node, encrypted with that node's key to protect the cluster secret.
-async fn send_plan(node: &Endpoint, password: Option<&str>, plan: &Plan) -> CliResult {
-    let mut connection = Connection::open(node, password).await?;
+async fn send_plan(node: &Endpoint, connector: &Connector, plan: &Plan) -> CliResult {
+    let mut connection = Connection::open(node, connector).await?;
     let key = fetch_plan_key(&mut connection).await?;
     let sealed = plan.seal_for(&key, random_bytes()?);
     let sealed = sealed
@@ -259,13 +259,13 @@ pub async fn send_sealed_plan(node: &mut Connection, sealed: &str) -> CliResult 
 /// Waits until the cluster serves and replicates normally, and warns about its configuration.
 async fn wait_until_healthy(
     nodes: &[Endpoint],
-    password: Option<&str>,
+    connector: &Connector,
     deadline: Instant,
     progress: &mut Progress,
 ) -> CliResult {
     let mut backoff = retry::backoff();
     loop {
-        let reason = match diagnostics::collect(&nodes[0], password).await {
+        let reason = match diagnostics::collect(&nodes[0], connector).await {
             Ok(status) if status.nodes.len() < nodes.len() => {
                 format!("{} of {} nodes have joined", status.nodes.len(), nodes.len())
             }

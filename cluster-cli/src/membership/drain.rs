@@ -7,7 +7,7 @@ use tokio::time::{Duration, Instant, sleep};
 
 use crate::{
     args::Drain,
-    connect::{connection::Connection, diagnostics::fetch_report},
+    connect::{Connector, connection::Connection, diagnostics::fetch_report},
     endpoint::Endpoint,
     error::{CliError, CliResult},
     terminal::{confirm::confirm, output::print_line, progress::Progress},
@@ -16,9 +16,9 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Drains or undrains the nodes one at a time.
-pub async fn run(args: &Drain) -> CliResult {
+pub async fn run(args: &Drain, connector: &Connector) -> CliResult {
     for node in &args.nodes {
-        drain(node, args).await?;
+        drain(node, args, connector).await?;
     }
     if !args.confirmation.dry_run {
         sleep(args.wait.unwrap_or_default()).await;
@@ -26,8 +26,7 @@ pub async fn run(args: &Drain) -> CliResult {
     Ok(())
 }
 
-async fn drain(node: &Endpoint, args: &Drain) -> CliResult {
-    let password = args.auth.password.as_deref();
+async fn drain(node: &Endpoint, args: &Drain, connector: &Connector) -> CliResult {
     let (verb, question) = if args.undo {
         ("UNDRAIN", format!("Allow {node} to become a leader again?"))
     } else {
@@ -42,10 +41,10 @@ async fn drain(node: &Endpoint, args: &Drain) -> CliResult {
         return Ok(());
     }
     confirm(&question, args.confirmation.yes)?;
-    let mut connection = Connection::open(node, password).await?;
+    let mut connection = Connection::open(node, connector).await?;
     connection.call_with_timeout(&["CLUSTER", verb], args.timeout).await?;
     if !args.undo {
-        wait_until_follower(&connection.endpoint(), args).await?;
+        wait_until_follower(&connection.endpoint(), args, connector).await?;
     }
     if args.output.json {
         print_line(json!({ "node": node, "drained": !args.undo }));
@@ -62,11 +61,11 @@ async fn drain(node: &Endpoint, args: &Drain) -> CliResult {
 
 /// Waits until the node leads neither its shard nor, if another voter can take over, the topology
 /// group.
-async fn wait_until_follower(node: &Endpoint, args: &Drain) -> CliResult {
+async fn wait_until_follower(node: &Endpoint, args: &Drain, connector: &Connector) -> CliResult {
     let deadline = Instant::now() + args.timeout;
     let mut progress = Progress::new(args.output.json);
     loop {
-        let report = fetch_report(node, args.auth.password.as_deref()).await?;
+        let report = fetch_report(node, connector).await?;
         let health = report.health.map_err(|error| {
             CliError::unfinished(format!("cannot verify that {node} has stopped leading: {error}"))
         })?;

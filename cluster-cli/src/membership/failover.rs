@@ -10,6 +10,7 @@ use crate::{
     address::Address,
     args::Failover,
     connect::{
+        Connector,
         connection::Connection,
         diagnostics::{NodeReport, fetch_report},
     },
@@ -24,9 +25,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The leader cancels a transfer that would hold writes for too long, so the request is repeated.
 const REQUEST_INTERVAL: Duration = Duration::from_secs(2);
 
-pub async fn run(args: &Failover) -> CliResult {
-    let password = args.auth.password.as_deref();
-    let report = fetch_report(&args.node, password).await?;
+pub async fn run(args: &Failover, connector: &Connector) -> CliResult {
+    let report = fetch_report(&args.node, connector).await?;
     let target = Endpoint::member(args.node.address().clone(), report.identity());
     let shard = shard_of(&report, &args.node)?;
     // The topology's record of the leader may be out of date.
@@ -65,7 +65,7 @@ pub async fn run(args: &Failover) -> CliResult {
     )?;
     let mut progress = Progress::new(args.output.json);
     progress.step(format!("transferring leadership of slots {slots} to {}", args.node));
-    promote(&target, shard.leader().map(Member::endpoint), args).await?;
+    promote(&target, shard.leader().map(Member::endpoint), args, connector).await?;
     progress.finish();
     if args.output.json {
         print_line(
@@ -78,15 +78,20 @@ pub async fn run(args: &Failover) -> CliResult {
 }
 
 /// Requests the transfer until the node's health probe commits an entry, which only a leader can do.
-async fn promote(target: &Endpoint, leader: Option<Endpoint>, args: &Failover) -> CliResult {
-    let (password, started_at) = (args.auth.password.as_deref(), Instant::now());
-    let mut request = match request_transfer(target, args).await {
+async fn promote(
+    target: &Endpoint,
+    leader: Option<Endpoint>,
+    args: &Failover,
+    connector: &Connector,
+) -> CliResult {
+    let started_at = Instant::now();
+    let mut request = match request_transfer(target, args, connector).await {
         Err(error) if !may_be_busy(&error) => return Err(error),
         result => result,
     };
     let mut requested_at = started_at;
     loop {
-        match fetch_report(target, password).await.map(|report| report.health) {
+        match fetch_report(target, connector).await.map(|report| report.health) {
             Ok(Ok(health)) if health.shard.probe.is_some() => return Ok(()),
             Ok(_) => {}
             Err(error) => request = Err(error),
@@ -95,13 +100,14 @@ async fn promote(target: &Endpoint, leader: Option<Endpoint>, args: &Failover) -
             break;
         }
         if requested_at.elapsed() >= REQUEST_INTERVAL {
-            (request, requested_at) = (request_transfer(target, args).await, Instant::now());
+            (request, requested_at) =
+                (request_transfer(target, args, connector).await, Instant::now());
         }
         sleep(POLL_INTERVAL).await;
     }
     let reason = match (request, leader) {
         (Err(error), _) => Some(error.to_string()),
-        (Ok(()), Some(leader)) => transfer_obstacle(&leader, password).await,
+        (Ok(()), Some(leader)) => transfer_obstacle(&leader, connector).await,
         (Ok(()), None) => None,
     };
     Err(CliError::unfinished(format!(
@@ -114,8 +120,8 @@ async fn promote(target: &Endpoint, leader: Option<Endpoint>, args: &Failover) -
     )))
 }
 
-async fn request_transfer(target: &Endpoint, args: &Failover) -> CliResult {
-    let mut node = Connection::open(target, args.auth.password.as_deref()).await?;
+async fn request_transfer(target: &Endpoint, args: &Failover, connector: &Connector) -> CliResult {
+    let mut node = Connection::open(target, connector).await?;
     node.call_with_timeout(&["CLUSTER", "FAILOVER"], args.timeout).await.map(drop)
 }
 
@@ -125,8 +131,8 @@ fn may_be_busy(error: &CliError) -> bool {
 }
 
 /// Asks the leader why it has not transferred its leadership.
-async fn transfer_obstacle(leader: &Endpoint, password: Option<&str>) -> Option<String> {
-    match fetch_report(leader, password).await.map(|report| report.health) {
+async fn transfer_obstacle(leader: &Endpoint, connector: &Connector) -> Option<String> {
+    match fetch_report(leader, connector).await.map(|report| report.health) {
         Ok(Ok(health)) => {
             Some(format!("{leader} reports that {}", health.shard.transfer_obstacle?))
         }

@@ -138,7 +138,7 @@ fn is_permanent(error: &CliError) -> bool {
 
 /// Gets an invitation encrypted for the node from the cluster, and sends it to the node.
 async fn try_deliver(client: &mut Client, node: &NewNode, invite_command: &[&str]) -> CliResult {
-    let mut new_node = Connection::open(&node.endpoint(), client.password()).await?;
+    let mut new_node = Connection::open(&node.endpoint(), client.connector()).await?;
     let key = fetch_plan_key(&mut new_node).await?;
     let invitation = client.call(&[invite_command, &["KEY", &key]].concat()).await?;
     send_sealed_plan(&mut new_node, &invitation.text().unwrap_or_default()).await

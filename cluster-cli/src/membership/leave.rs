@@ -140,7 +140,7 @@ async fn is_fully_removed(
     let mut result = Ok(false);
     for peer in peers {
         result = async {
-            let mut peer = Connection::open(&peer.endpoint(), client.password()).await?;
+            let mut peer = Connection::open(&peer.endpoint(), client.connector()).await?;
             let departures = Departures::parse(&peer.call(&departures::COMMAND).await?);
             let is_removed = peer.view().await?.shard_index_of(&node.id).is_none();
             Ok(is_removed
@@ -156,7 +156,7 @@ async fn is_fully_removed(
 
 /// Queries the departing node itself whether its removal is complete, so that it could be reset.
 async fn is_released(client: &Client, node: &DepartingNode) -> CliResult<bool> {
-    let mut connection = Connection::open(&node.endpoint(), client.password()).await?;
+    let mut connection = Connection::open(&node.endpoint(), client.connector()).await?;
     let info = parse_info(&connection.call(&["CLUSTER", "INFO"]).await?);
     let is_released = info_number(&info, "cluster_node_released") != Some(0);
     if !is_released && JoinState::from_info(&info) != JoinState::Joined {

@@ -34,6 +34,7 @@ use crate::{
     address::Address,
     args::{AddNode, ChangeOptions, RemoveNode},
     connect::{
+        Connector,
         client::Client,
         connection::{Connection, ReplyExt},
         diagnostics::parse_info,
@@ -52,11 +53,11 @@ use crate::{
 };
 
 /// Runs `add-node`.
-pub async fn add_node(args: &AddNode) -> CliResult {
+pub async fn add_node(args: &AddNode, connector: &Connector) -> CliResult {
     let options = &args.options;
-    let mut client = connect(options).await?;
+    let mut client = connect(options, connector).await?;
     let view = client.view().await?;
-    let nodes = inspect_joining(&args.nodes, client.password(), &view).await?;
+    let nodes = inspect_joining(&args.nodes, client.connector(), &view).await?;
     // A node that an earlier, interrupted run has added keeps its shard.
     let current_shard = |node: &NewNode| view.shard_index_of(&node.id());
     let shard_indexes = if let Some(shard) = &args.shard {
@@ -100,9 +101,9 @@ pub async fn add_node(args: &AddNode) -> CliResult {
 }
 
 /// Runs `remove-node`.
-pub async fn remove_node(args: &RemoveNode) -> CliResult {
+pub async fn remove_node(args: &RemoveNode, connector: &Connector) -> CliResult {
     let options = &args.options;
-    let mut client = connect(options).await?;
+    let mut client = connect(options, connector).await?;
     let view = client.view().await?;
     let departures = Departures::fetch(&mut client).await?;
     let mut nodes: Vec<DepartingNode> = Vec::new();
@@ -174,10 +175,9 @@ fn require_not_in_other_shard(node: &NewNode, target_index: usize, view: &View) 
 }
 
 /// Connects through `--node`, even if an earlier run of the command has removed that node.
-async fn connect(options: &ChangeOptions) -> CliResult<Client> {
-    let password = options.auth.password.as_deref();
+async fn connect(options: &ChangeOptions, connector: &Connector) -> CliResult<Client> {
     let mut seed = retry_while_restarting(async || {
-        Connection::open(&Endpoint::seed(options.node.address().clone()), password).await
+        Connection::open(&Endpoint::seed(options.node.address().clone()), connector).await
     })
     .await?;
     let info = parse_info(&seed.call(&["CLUSTER", "INFO"]).await?);
@@ -187,13 +187,13 @@ async fn connect(options: &ChangeOptions) -> CliResult<Client> {
             options.node
         )));
     }
-    let error = match Client::open(&options.node, password).await {
+    let error = match Client::open(&options.node, connector).await {
         Err(error) if error.is_from_removed_node() => error,
         result => return result,
     };
     let cluster_nodes = seed.call(&["CLUSTER", "NODES"]).await?.text().unwrap_or_default();
     for peer in cluster_nodes.lines().filter_map(parse_node_line) {
-        if let Ok(client) = Client::open(&peer, password).await {
+        if let Ok(client) = Client::open(&peer, connector).await {
             return Ok(client);
         }
     }

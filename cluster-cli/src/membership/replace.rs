@@ -14,6 +14,7 @@ use super::{
 use crate::{
     args::ReplaceNode,
     connect::{
+        Connector,
         client::Client,
         naming::{matches_node, shard_letter},
     },
@@ -25,12 +26,12 @@ use crate::{
 
 /// NEW joins before OLD is removed, so that the shard never shrinks. Only in a shard of the maximum
 /// size is OLD removed first.
-pub async fn replace_node(args: &ReplaceNode) -> CliResult {
+pub async fn replace_node(args: &ReplaceNode, connector: &Connector) -> CliResult {
     let (options, timeout) = (&args.options, args.timeout);
-    let mut client = connect(options).await?;
+    let mut client = connect(options, connector).await?;
     let view = client.view().await?;
     let departures = Departures::fetch(&mut client).await?;
-    let nodes = inspect_joining(std::slice::from_ref(&args.new), client.password(), &view).await?;
+    let nodes = inspect_joining(std::slice::from_ref(&args.new), client.connector(), &view).await?;
     let new = &nodes[0];
     let (old, shard_index) = validate_replacement(&args.old, new, &view, &departures)?;
     let shard = &view.shards[shard_index];

@@ -12,6 +12,7 @@ use super::{
 use crate::{
     args::{AddShard, ChangeOptions, RemoveShard},
     connect::{
+        Connector,
         client::Client,
         connection::ReplyExt,
         diagnostics::ClusterStatus,
@@ -41,14 +42,14 @@ use crate::{
 const TOLERANCE: f64 = 0.0;
 
 /// Runs `add-shard`.
-pub async fn add_shard(args: &AddShard) -> CliResult {
+pub async fn add_shard(args: &AddShard, connector: &Connector) -> CliResult {
     let options = &args.options;
     let PlanningState { mut client, view, owners, .. } =
-        PlanningState::fetch(connect(options).await?).await?;
+        PlanningState::fetch(connect(options, connector).await?).await?;
     if !matches!(args.nodes.len(), 1 | 3 | 5) {
         return Err(CliError::aborted("a shard must have 1, 3 or 5 nodes"));
     }
-    let nodes = inspect_joining(&args.nodes, client.password(), &view).await?;
+    let nodes = inspect_joining(&args.nodes, client.connector(), &view).await?;
     require_same_persistence(nodes.iter().map(NewNode::address_and_persistence))?;
     require_same_databases(&mut client, &nodes).await?;
     // If an interrupted run has already added some of the nodes, continue with their shard.
@@ -96,7 +97,7 @@ pub async fn add_shard(args: &AddShard) -> CliResult {
         return Ok(());
     }
     let mut progress = Progress::new(options.output.json);
-    colocate::add_all(&options.node, client.password(), &scopes, &mut progress).await?;
+    colocate::add_all(&options.node, client.connector(), &scopes, &mut progress).await?;
     let (first, others) = nodes.split_first().expect("clap requires at least one node");
     let target =
         existing.map_or(JoinTarget::NewShard, |index| JoinTarget::Shard(&view.shards[index].id));
@@ -231,10 +232,10 @@ fn planned_shard(nodes: &[NewNode]) -> Shard {
 }
 
 /// Runs `remove-shard`.
-pub async fn remove_shard(args: &RemoveShard) -> CliResult {
+pub async fn remove_shard(args: &RemoveShard, connector: &Connector) -> CliResult {
     let options = &args.options;
     let PlanningState { mut client, view, owners, .. } =
-        PlanningState::fetch(connect(options).await?).await?;
+        PlanningState::fetch(connect(options, connector).await?).await?;
     let departures = Departures::fetch(&mut client).await?;
     let id = shard_to_remove(&args.shard, &view, &departures)?;
     let mut plan = ChangePlan::default();

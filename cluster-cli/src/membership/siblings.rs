@@ -8,17 +8,17 @@ use futures::future::try_join_all;
 
 use crate::{
     address::Address,
-    connect::{connection::Connection, diagnostics::parse_info},
+    connect::{Connector, connection::Connection, diagnostics::parse_info},
     endpoint::Endpoint,
     error::CliResult,
     membership::candidate::retry_while_restarting,
 };
 
 /// Returns the named nodes, each followed by the other nodes of its process that were not named.
-pub async fn expand(named: &[Endpoint], password: Option<&str>) -> CliResult<Vec<Endpoint>> {
+pub async fn expand(named: &[Endpoint], connector: &Connector) -> CliResult<Vec<Endpoint>> {
     let siblings =
         try_join_all(named.iter().map(|node| {
-            retry_while_restarting(async move || query_siblings(node, password).await)
+            retry_while_restarting(async move || query_siblings(node, connector).await)
         }))
         .await?;
     let named: Vec<Address> = named.iter().map(|node| node.address().clone()).collect();
@@ -40,8 +40,8 @@ fn merge_siblings(named: &[Address], siblings: Vec<Vec<Address>>) -> Vec<Address
 }
 
 /// Returns the addresses of the other nodes in this node's process.
-async fn query_siblings(node: &Endpoint, password: Option<&str>) -> CliResult<Vec<Address>> {
-    let mut connection = Connection::open(node, password).await?;
+async fn query_siblings(node: &Endpoint, connector: &Connector) -> CliResult<Vec<Address>> {
+    let mut connection = Connection::open(node, connector).await?;
     let info = parse_info(&connection.call(&["INFO", "server"]).await?);
     let number = |text: &str| text.parse::<u16>().ok();
     let own_port = info.get("tcp_port").and_then(|port| number(port));

@@ -25,7 +25,7 @@ use crate::{
         AddNode, AddShard, AuthOptions, BalanceMetric, ChangeOptions, ConfirmOptions, Operate,
         Output, Rebalance, RemoveNode, RemoveShard, ReplaceNode,
     },
-    connect::{client::Client, connection::Connection, diagnostics, retry},
+    connect::{Connector, client::Client, connection::Connection, diagnostics, retry},
     endpoint::Endpoint,
     error::{CliError, CliResult, ErrorCode},
     inspect::check::require_healthy,
@@ -53,7 +53,7 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
 const CLAIM_WAIT: Duration = Duration::from_secs(5);
 
 /// Runs the command.
-pub async fn run(args: &Operate) -> CliResult {
+pub async fn run(args: &Operate, connector: &Connector) -> CliResult {
     let shard_size = args.replicas + 1;
     if !matches!(shard_size, 1 | 3 | 5) || !args.nodes.len().is_multiple_of(shard_size) {
         return Err(CliError::aborted(format!(
@@ -63,8 +63,14 @@ pub async fn run(args: &Operate) -> CliResult {
         )));
     }
     let mut signals = ShutdownSignals::listen()?;
-    let controller =
-        Controller { args, shard_size, resets_removed: true, cluster: None, unclaimed: Vec::new() };
+    let controller = Controller {
+        args,
+        connector,
+        shard_size,
+        resets_removed: true,
+        cluster: None,
+        unclaimed: Vec::new(),
+    };
     tokio::select! {
         result = controller.run() => result,
         () = signals.wait() => Ok(()),
@@ -73,6 +79,7 @@ pub async fn run(args: &Operate) -> CliResult {
 
 struct Controller<'a> {
     args: &'a Operate,
+    connector: &'a Connector,
     shard_size: usize,
     /// Whether removed nodes are reset and reused. That applies to nodes removed before the
     /// controller started or by the controller itself, but not to those that an operator removes.
@@ -152,8 +159,8 @@ impl Controller<'_> {
     async fn reconcile(&mut self) -> CliResult<Option<IdleReason>> {
         // Nodes come and go at these addresses, so an identity holds for one step only.
         let nodes: Vec<Endpoint> = self.args.nodes.iter().cloned().map(Endpoint::seed).collect();
-        let password = self.args.auth.password.as_deref();
-        let (observed, view) = observe(&nodes, password).await?;
+        let connector = self.connector;
+        let (observed, view) = observe(&nodes, connector).await?;
         if let Some(conflict) = cluster_conflict(&observed, &nodes) {
             return Ok(Some(IdleReason::Blocked(conflict)));
         }
@@ -170,7 +177,7 @@ impl Controller<'_> {
             ))));
         }
         self.cluster = self.cluster.take().or(cluster.cloned());
-        if view.is_some() && step != Step::Done && is_recovery_pending(seed, password).await? {
+        if view.is_some() && step != Step::Done && is_recovery_pending(seed, connector).await? {
             return Ok(Some(IdleReason::Blocked(
                 "waiting: a disaster recovery is in progress".into(),
             )));
@@ -190,7 +197,7 @@ impl Controller<'_> {
             }
             step => {
                 self.resets_removed |= matches!(step, Step::RemoveShard(_));
-                execute(step, seed, &nodes, self.args).await?;
+                execute(step, seed, &nodes, self.args, connector).await?;
                 return Ok(None);
             }
         };
@@ -200,7 +207,7 @@ impl Controller<'_> {
             view.is_some_and(|view| view.members().all(|member| is_desired(member, &observed)));
         let idle = match wait_reason {
             Some(reason) if !has_only_intended_members => IdleReason::Blocked(reason),
-            waiting => match require_healthy(&diagnostics::collect(seed, password).await?) {
+            waiting => match require_healthy(&diagnostics::collect(seed, connector).await?) {
                 Ok(()) => IdleReason::Done(
                     waiting.unwrap_or("the cluster is in the desired state".into()),
                 ),
@@ -216,8 +223,8 @@ impl Controller<'_> {
 }
 
 /// A recovery adds and removes nodes itself, so the topology is not final until it is complete.
-async fn is_recovery_pending(seed: &Endpoint, password: Option<&str>) -> CliResult<bool> {
-    let status = diagnostics::collect(seed, password).await?;
+async fn is_recovery_pending(seed: &Endpoint, connector: &Connector) -> CliResult<bool> {
+    let status = diagnostics::collect(seed, connector).await?;
     let mut health = status.reports().filter_map(|report| report.health.as_ref().ok());
     Ok(health.any(|health| health.is_recovery_pending))
 }
@@ -243,16 +250,16 @@ fn first_member<'a>(observed: &[ObservedNode], nodes: &'a [Endpoint]) -> &'a End
 /// Inspects every address, and fetches the view of the first member's cluster.
 async fn observe(
     nodes: &[Endpoint],
-    password: Option<&str>,
+    connector: &Connector,
 ) -> CliResult<(Vec<ObservedNode>, Option<View>)> {
-    let states = join_all(nodes.iter().map(|node| observe_node(node, password))).await;
+    let states = join_all(nodes.iter().map(|node| observe_node(node, connector))).await;
     let mut observed = Vec::new();
     for (node, state) in nodes.iter().zip(states) {
         observed.push(ObservedNode { address: node.address().clone(), state: state? });
     }
     if let ([entry], [node]) = (&mut observed[..], nodes)
         && matches!(entry.state, NodeState::Empty(_))
-        && !candidate::inspect_node(node, password).await?.awaits_join()
+        && !candidate::inspect_node(node, connector).await?.awaits_join()
     {
         // A single standalone node already serves, so there is nothing to form.
         entry.state = NodeState::Standalone;
@@ -260,16 +267,16 @@ async fn observe(
     if !observed.iter().any(|entry| matches!(entry.state, NodeState::Member(_))) {
         return Ok((observed, None));
     }
-    let view = Client::open(first_member(&observed, nodes), password).await?.view().await?;
+    let view = Client::open(first_member(&observed, nodes), connector).await?.view().await?;
     Ok((observed, Some(view)))
 }
 
-async fn observe_node(node: &Endpoint, password: Option<&str>) -> CliResult<NodeState> {
-    let error = match candidate::inspect_node(node, password).await {
+async fn observe_node(node: &Endpoint, connector: &Connector) -> CliResult<NodeState> {
+    let error = match candidate::inspect_node(node, connector).await {
         Ok(new_node) => return Ok(classify(&new_node)),
         Err(error) => error,
     };
-    if was_removed(node, password).await {
+    if was_removed(node, connector).await {
         Ok(NodeState::Removed)
     } else if error.code == ErrorCode::Aborted {
         Err(error)
@@ -292,20 +299,20 @@ fn classify(new_node: &NewNode) -> NodeState {
     }
 }
 
-async fn was_removed(node: &Endpoint, password: Option<&str>) -> bool {
-    let Ok(mut connection) = Connection::open(node, password).await else { return false };
+async fn was_removed(node: &Endpoint, connector: &Connector) -> bool {
+    let Ok(mut connection) = Connection::open(node, connector).await else { return false };
     let reply = connection.call(&["CLUSTER", "SHARDS"]).await;
     reply.is_err_and(|error| error.is_from_removed_node())
 }
 
 /// Resets a removed node and waits until it is back as an empty node.
-async fn reset_node(node: &Endpoint, password: Option<&str>) -> CliResult {
-    let mut connection = Connection::open(node, password).await?;
+async fn reset_node(node: &Endpoint, connector: &Connector) -> CliResult {
+    let mut connection = Connection::open(node, connector).await?;
     connection.call_with_timeout(&["CLUSTER", "RESET"], STEP_TIMEOUT).await?;
     let deadline = Instant::now() + STEP_TIMEOUT;
     let mut backoff = retry::backoff();
     while !matches!(
-        observe_node(&Endpoint::seed(node.address().clone()), password).await,
+        observe_node(&Endpoint::seed(node.address().clone()), connector).await,
         Ok(NodeState::Empty(_) | NodeState::Claimed(_))
     ) {
         if Instant::now() >= deadline {
@@ -319,29 +326,33 @@ async fn reset_node(node: &Endpoint, password: Option<&str>) -> CliResult {
 }
 
 /// Executes a step by running the corresponding subcommand.
-async fn execute(step: Step, seed: &Endpoint, inspected: &[Endpoint], args: &Operate) -> CliResult {
+async fn execute(
+    step: Step,
+    seed: &Endpoint,
+    inspected: &[Endpoint],
+    args: &Operate,
+    connector: &Connector,
+) -> CliResult {
     let endpoint = |address: &Address| {
         let found = inspected.iter().find(|node| node.address() == address);
         found.expect("a step names only inspected nodes").clone()
     };
     let endpoints = |addresses: &[Address]| addresses.iter().map(endpoint).collect::<Vec<_>>();
-    let auth = || AuthOptions { password: args.auth.password.clone() };
-    let confirmation = || ConfirmOptions { yes: true, dry_run: false };
-    let options = || ChangeOptions {
+    let options = ChangeOptions {
         node: seed.clone(),
-        confirmation: confirmation(),
+        confirmation: ConfirmOptions { yes: true, dry_run: false },
         detach: false,
-        auth: auth(),
+        auth: AuthOptions::default(),
         output: Output { json: false },
     };
-    let (timeout, catch_up_timeout) = (STEP_TIMEOUT, CATCH_UP_TIMEOUT);
+    let timeout = STEP_TIMEOUT;
     match step {
         Step::Form(nodes) => {
-            let (password, mut progress) = (args.auth.password.as_deref(), Progress::new(false));
+            let mut progress = Progress::new(false);
             let result = create::form_cluster(
                 &endpoints(&nodes),
                 args.replicas,
-                password,
+                connector,
                 STEP_TIMEOUT,
                 &mut progress,
             )
@@ -351,57 +362,33 @@ async fn execute(step: Step, seed: &Endpoint, inspected: &[Endpoint], args: &Ope
         }
         Step::Reset(node) => {
             eprint_line(format_args!("{node} was removed from its cluster; resetting it"));
-            reset_node(&endpoint(&node), args.auth.password.as_deref()).await
+            reset_node(&endpoint(&node), connector).await
         }
         Step::Replace(old, new) => {
-            let new = endpoint(&new);
-            membership::replace_node(&ReplaceNode {
-                old,
-                new,
-                timeout: catch_up_timeout,
-                options: options(),
-            })
-            .await
+            let args = ReplaceNode { old, new: endpoint(&new), timeout: CATCH_UP_TIMEOUT, options };
+            membership::replace_node(&args, connector).await
         }
         Step::Join(nodes) => {
-            let (nodes, options) = (endpoints(&nodes), options());
-            membership::add_node(&AddNode {
-                nodes,
-                shard: None,
-                timeout: catch_up_timeout,
-                options,
-            })
-            .await
+            let nodes = endpoints(&nodes);
+            let args = AddNode { nodes, shard: None, timeout: CATCH_UP_TIMEOUT, options };
+            membership::add_node(&args, connector).await
         }
         Step::AddShard(nodes) => {
-            let (nodes, options) = (endpoints(&nodes), options());
-            membership::add_shard(&AddShard {
-                no_colocate: false,
-                nodes,
-                empty: false,
-                timeout,
-                options,
-            })
-            .await
+            let nodes = endpoints(&nodes);
+            let args = AddShard { no_colocate: false, nodes, empty: false, timeout, options };
+            membership::add_shard(&args, connector).await
         }
         Step::RemoveShard(shard) => {
-            membership::remove_shard(&RemoveShard { shard, timeout, options: options() }).await
+            membership::remove_shard(&RemoveShard { shard, timeout, options }, connector).await
         }
         Step::Remove(node) => {
-            let options = options();
-            membership::remove_node(&RemoveNode { nodes: vec![node], timeout, options }).await
+            let args = RemoveNode { nodes: vec![node], timeout, options };
+            membership::remove_node(&args, connector).await
         }
         Step::Rebalance => {
-            let (by, weights, threshold) = (BalanceMetric::Slots, Vec::new(), 0.0);
-            let sample_duration = Duration::ZERO;
-            reshard::rebalance(&Rebalance {
-                by,
-                weights,
-                threshold,
-                sample_duration,
-                options: options(),
-            })
-            .await
+            let (by, sample_duration) = (BalanceMetric::Slots, Duration::ZERO);
+            let args = Rebalance { by, weights: vec![], threshold: 0.0, sample_duration, options };
+            reshard::rebalance(&args, connector).await
         }
         Step::Wait(_) | Step::Refuse(_) | Step::Done => Ok(()),
     }

@@ -17,7 +17,7 @@ use crate::{
         pitr, restore,
         restore_plan::{RestorePlan, VerifiedBackup},
     },
-    connect::{client::Client, connection::Connection, connector::Credentials, diagnostics, tls},
+    connect::{Connector, client::Client, connection::Connection, diagnostics},
     endpoint::Endpoint,
     error::{CliError, CliResult, ErrorCode},
     membership::{
@@ -39,6 +39,7 @@ use crate::{
 /// Sends each request on a new connection, because nodes may restart during a recovery.
 struct Connections<'a> {
     args: &'a Recover,
+    connector: &'a Connector,
     progress: &'a RefCell<Progress>,
 }
 
@@ -46,7 +47,7 @@ impl Transport for Connections<'_> {
     async fn call(&self, address: &str, request: &str) -> Result<Vec<u8>, String> {
         let endpoint: Endpoint = address.parse()?;
         let call = async {
-            let mut node = Connection::open(&endpoint, self.args.auth.password.as_deref()).await?;
+            let mut node = Connection::open(&endpoint, self.connector).await?;
             node.call_with_timeout(&["CLUSTER", "RECOVER", request], self.args.timeout).await
         };
         let reply = call.await.map_err(|error| error.to_string())?;
@@ -54,7 +55,7 @@ impl Transport for Connections<'_> {
     }
 
     fn address_of(&self, node: &Node) -> String {
-        Address::new(&node.host, node.client_port(tls::is_enabled())).to_string()
+        Address::new(&node.host, node.client_port(self.connector.is_tls())).to_string()
     }
 
     fn report(&self, step: &str) {
@@ -73,17 +74,16 @@ impl From<Error> for CliError {
     }
 }
 
-pub async fn run(args: &Recover) -> CliResult {
-    let password = args.auth.password.as_deref();
-    let mut survivors = siblings::expand(&args.nodes, password).await?;
+pub async fn run(args: &Recover, connector: &Connector) -> CliResult {
+    let mut survivors = siblings::expand(&args.nodes, connector).await?;
     // An interrupted run may have added the new nodes already.
-    let joined = inspect_all(&args.new_shard, password).await?.into_iter();
+    let joined = inspect_all(&args.new_shard, connector).await?.into_iter();
     let joined = joined.filter(NewNode::has_joined).map(|node| Endpoint::seed(node.address));
     survivors.extend(joined.filter(|node| !args.nodes.contains(node)));
     let addresses: Vec<String> = survivors.iter().map(ToString::to_string).collect();
 
     let progress = RefCell::new(Progress::Quiet);
-    let (transport, run) = (Connections { args, progress: &progress }, random_bytes()?);
+    let (transport, run) = (Connections { args, connector, progress: &progress }, random_bytes()?);
     let mut recovery =
         Recovery::diagnose(transport, &addresses, u64::from_le_bytes(run), args.timeout).await?;
     let (mut steps, mut risks) = (recovery.plan().steps.clone(), recovery.plan().risks.clone());
@@ -92,13 +92,13 @@ pub async fn run(args: &Recover) -> CliResult {
     if !lost_slots.is_empty() {
         source = Some(SlotSource::open(args, &recovery, &lost_slots).await?);
     }
-    let new_nodes = inspect_new_shard(args, !lost_slots.is_empty()).await?;
+    let new_nodes = inspect_new_shard(args, !lost_slots.is_empty(), connector).await?;
     if let Some(source) = &source {
         steps.push(source.describe(args, &lost_slots));
         risks.push(source.risk.clone());
         if source.plan.is_some() {
             let receivers = if new_nodes.is_empty() { &survivors } else { &args.new_shard };
-            risks.extend(eviction_risk(receivers, password).await?);
+            risks.extend(eviction_risk(receivers, connector).await?);
         }
     }
     if !show_plan(args, &steps, &risks)? {
@@ -106,7 +106,7 @@ pub async fn run(args: &Recover) -> CliResult {
     }
 
     progress.replace(Progress::new(args.output.json));
-    let result = execute(args, &mut recovery, source, &new_nodes).await;
+    let result = execute(args, &mut recovery, source, &new_nodes, connector).await;
     progress.replace(Progress::Quiet);
     let (restored_keys, warnings) =
         result.map_err(|error| CliError::unfinished(error.to_string()))?;
@@ -130,9 +130,9 @@ pub async fn run(args: &Recover) -> CliResult {
 }
 
 /// Warns if one of `nodes` makes room for restored keys by evicting others.
-async fn eviction_risk(nodes: &[Endpoint], password: Option<&str>) -> CliResult<Option<String>> {
+async fn eviction_risk(nodes: &[Endpoint], connector: &Connector) -> CliResult<Option<String>> {
     for node in nodes {
-        let info = Connection::open(node, password).await?.call(&["INFO", "memory"]).await?;
+        let info = Connection::open(node, connector).await?.call(&["INFO", "memory"]).await?;
         let info = diagnostics::parse_info(&info);
         let evicts = info.get("maxmemory_policy").is_some_and(|policy| policy != "noeviction");
         if evicts && diagnostics::info_number(&info, "maxmemory") > Some(0_u64) {
@@ -166,9 +166,10 @@ async fn execute(
     recovery: &mut Recovery<Connections<'_>>,
     source: Option<SlotSource>,
     new_nodes: &[NewNode],
+    connector: &Connector,
 ) -> CliResult<(Option<u64>, Vec<String>)> {
     recovery.restore_quorums().await?;
-    let new_shard = form_shard(args, recovery, new_nodes).await?;
+    let new_shard = form_shard(args, recovery, new_nodes, connector).await?;
     let mut ownership = recovery.reconcile_slots().await?;
     let (mut restored_keys, mut warnings) = (None, Vec::new());
     if let Some(ownership) = &mut ownership {
@@ -189,7 +190,8 @@ async fn execute(
                 source
             };
             let shards = new_shard.map_or_else(|| recovery.surviving_shards(), |shard| vec![shard]);
-            let counts = restore_missing(args, recovery, ownership, &shards, source).await?;
+            let counts =
+                restore_missing(args, recovery, ownership, &shards, source, connector).await?;
             restored_keys = counts.map(|(restored, _)| restored);
             if let Some((_, evicted @ 1..)) = counts {
                 let keys = pluralize(evicted, "key");
@@ -286,16 +288,19 @@ impl SlotSource {
 }
 
 /// Checks the nodes of `--new-shard` without changing them.
-async fn inspect_new_shard(args: &Recover, has_lost_slots: bool) -> CliResult<Vec<NewNode>> {
+async fn inspect_new_shard(
+    args: &Recover,
+    has_lost_slots: bool,
+    connector: &Connector,
+) -> CliResult<Vec<NewNode>> {
     match args.new_shard.len() {
         0 => return Ok(Vec::new()),
         1 | 3 | 5 if has_lost_slots => {}
         1 | 3 | 5 => return Err(CliError::aborted("--new-shard was given, but no shard is lost")),
         _ => return Err(CliError::aborted("a shard must have 1, 3 or 5 nodes")),
     }
-    let password = args.auth.password.as_deref();
-    let view = Connection::open(&args.nodes[0], password).await?.view().await?;
-    let nodes = inspect_joining(&args.new_shard, password, &view).await?;
+    let view = Connection::open(&args.nodes[0], connector).await?.view().await?;
+    let nodes = inspect_joining(&args.new_shard, connector, &view).await?;
     require_same_persistence(nodes.iter().map(NewNode::address_and_persistence))?;
     let owns_slots = |node: &&NewNode| {
         view.shard_index_of(&node.id()).is_some_and(|index| !view.shards[index].slots.is_empty())
@@ -314,9 +319,10 @@ async fn form_shard(
     args: &Recover,
     recovery: &mut Recovery<Connections<'_>>,
     nodes: &[NewNode],
+    connector: &Connector,
 ) -> CliResult<Option<ShardId>> {
     let Some((first, others)) = nodes.split_first() else { return Ok(None) };
-    let mut client = Client::open(&args.nodes[0], args.auth.password.as_deref()).await?;
+    let mut client = Client::open(&args.nodes[0], connector).await?;
     invite(&mut client, first, JoinTarget::NewShard).await?;
     let view =
         wait_until_joined(&mut client, &nodes[..1], args.timeout, &mut Progress::Quiet).await?;
@@ -338,6 +344,7 @@ async fn restore_missing(
     ownership: &mut Ownership,
     shards: &[ShardId],
     source: SlotSource,
+    connector: &Connector,
 ) -> CliResult<Option<(u64, u64)>> {
     let missing = ownership.missing.clone();
     let slots: Vec<_> = missing.iter().collect();
@@ -359,10 +366,8 @@ async fn restore_missing(
         part.slots = slots.ranges().collect();
     }
     plan.parts.retain(|part| !part.slots.is_empty());
-    let password = args.auth.password.as_deref();
-    let status = diagnostics::collect(&args.nodes[0], password).await?;
-    let mut writer =
-        Writer::new(&args.nodes[0], Credentials::for_cluster(password), status.view.clone());
+    let status = diagnostics::collect(&args.nodes[0], connector).await?;
+    let mut writer = Writer::new(&args.nodes[0], connector.clone(), status.view.clone());
     writer.set_recovery_targets(targets);
     let mut progress = Progress::new(args.output.json);
     restore::load_keys(&plan.parts, &status, &mut writer, &mut progress).await.map(Some)

@@ -21,31 +21,30 @@ use serde_json::json;
 use crate::{
     args::Repair,
     backup::take::take_snapshot,
-    connect::{connection::Connection, diagnostics},
+    connect::{Connector, connection::Connection, diagnostics},
     error::{CliError, CliResult},
     table::format_bytes,
     terminal::{output::print_line, progress::Progress},
     view::Shard,
 };
 
-pub async fn run(args: &Repair) -> CliResult {
-    let password = args.auth.password.as_deref();
+pub async fn run(args: &Repair, connector: &Connector) -> CliResult {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let data_dir = open_data_dir(&disk, &args.dir)?;
     if args.accept_loss {
         return accept_loss(&*disk, &data_dir, args);
     }
-    let status = diagnostics::collect(&args.node, password).await?;
+    let status = diagnostics::collect(&args.node, connector).await?;
     let contains_node =
         |shard: &&Shard| shard.members.iter().any(|member| member.id == data_dir.node_id());
     let shard = status.view.shards.iter().find(contains_node).ok_or_else(|| {
         let (id, dir) = (data_dir.node_id(), args.dir.display());
         CliError::aborted(format!("{dir}: node {id} is not a member of this cluster"))
     })?;
-    confirm_leader(shard, password).await?;
+    confirm_leader(shard, connector).await?;
     let mut progress = Progress::new(args.output.json);
     progress.step("taking a snapshot");
-    let mut snapshot = take_snapshot(&status, shard, password).await?;
+    let mut snapshot = take_snapshot(&status, shard, connector).await?;
     let to_error = |error: &dyn std::fmt::Display| CliError::unfinished(error.to_string());
     let snapshots =
         Snapshots::open(Arc::clone(&disk), &data_dir.snapshots_dir(), &snapshot.file.shard);
@@ -114,11 +113,11 @@ fn open_data_dir(disk: &Arc<dyn Disk>, dir: &Path) -> CliResult<DataDir> {
 }
 
 /// Confirms leadership with a linearizable read. A partitioned leader might lack committed entries.
-async fn confirm_leader(shard: &Shard, password: Option<&str>) -> CliResult {
+async fn confirm_leader(shard: &Shard, connector: &Connector) -> CliResult {
     let Some(leader) = shard.leader() else {
         return Err(CliError::aborted("the node's shard has no leader; see `cluster-cli check`"));
     };
-    let mut leader = Connection::open(&leader.endpoint(), password).await?;
+    let mut leader = Connection::open(&leader.endpoint(), connector).await?;
     leader.call(&["DBSIZE"]).await.map(|_| ())
 }
 

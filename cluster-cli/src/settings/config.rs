@@ -15,6 +15,7 @@ use crate::{
     address::Address,
     args::{ClusterTarget, ConfigCommand, ConfigGet, ConfigSet},
     connect::{
+        Connector,
         connection::{Connection, ReplyExt, reply_error},
         diagnostics::fetch_report,
     },
@@ -31,10 +32,10 @@ use crate::{
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-pub async fn run(command: &ConfigCommand) -> CliResult {
+pub async fn run(command: &ConfigCommand, connector: &Connector) -> CliResult {
     match command {
-        ConfigCommand::Get(args) => get(args).await,
-        ConfigCommand::Set(args) => set(args).await,
+        ConfigCommand::Get(args) => get(args, connector).await,
+        ConfigCommand::Set(args) => set(args, connector).await,
     }
 }
 
@@ -76,23 +77,25 @@ impl Node {
 }
 
 /// Connects to all nodes, leaders first. Each entry is a connection or its error.
-async fn connect_all(target: &ClusterTarget) -> CliResult<Vec<CliResult<Node>>> {
-    let password = target.auth.password.as_deref();
-    let view = fetch_report(&target.node, password).await?.view;
+async fn connect_all(
+    target: &ClusterTarget,
+    connector: &Connector,
+) -> CliResult<Vec<CliResult<Node>>> {
+    let view = fetch_report(&target.node, connector).await?.view;
     let mut members: Vec<_> = view.members().collect();
     members.sort_by_key(|member| member.role != Role::Leader);
     let connections = members.into_iter().map(async |member| {
         Ok(Node {
             address: member.address.clone(),
             is_leader: member.role == Role::Leader,
-            connection: Connection::open(&member.endpoint(), password).await?,
+            connection: Connection::open(&member.endpoint(), connector).await?,
         })
     });
     Ok(join_all(connections).await)
 }
 
-async fn get(args: &ConfigGet) -> CliResult {
-    let connections = connect_all(&args.target).await?.into_iter();
+async fn get(args: &ConfigGet, connector: &Connector) -> CliResult {
+    let connections = connect_all(&args.target, connector).await?.into_iter();
     let mut nodes: Vec<Node> =
         connections.filter_map(|node| node.inspect_err(|error| eprint_line(error)).ok()).collect();
     let patterns: Vec<&str> = args.names.iter().map(String::as_str).collect();
@@ -135,7 +138,7 @@ fn format_nodes(nodes: &[Address], node_count: usize) -> String {
     nodes.iter().map(Address::to_string).collect::<Vec<_>>().join(", ")
 }
 
-async fn set(args: &ConfigSet) -> CliResult {
+async fn set(args: &ConfigSet, connector: &Connector) -> CliResult {
     let pairs = parse_pairs(&args.name_value_pairs)?;
     let is_secret = |name: &str| lookup(name).is_some_and(|directive| directive.sensitive);
     let secrets = pairs.iter().filter(|(name, _)| is_secret(name)).map(|(_, value)| *value);
@@ -145,7 +148,7 @@ async fn set(args: &ConfigSet) -> CliResult {
         .map(|&(name, value)| (name, if is_secret(name) { "(redacted)" } else { value }));
     let redacted: Vec<_> = redacted.collect();
     let names: Vec<&str> = pairs.iter().map(|(name, _)| *name).collect();
-    let mut connections = connect_all(&args.target).await?;
+    let mut connections = connect_all(&args.target, connector).await?;
     // The password is replicated through the topology, so a node that is down receives it later.
     let is_replicated =
         !args.rewrite && names.iter().all(|name| name.eq_ignore_ascii_case("requirepass"));

@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep};
 use crate::{
     args::{ClusterTarget, RotateSecret, RotationPhase},
     connect::{
+        Connector,
         connection::{Connection, ReplyExt},
         retry::backoff,
     },
@@ -39,12 +40,12 @@ struct Node {
 /// which run gets a version.
 type Nodes = BTreeMap<String, Node>;
 
-pub async fn run(args: &RotateSecret) -> CliResult {
+pub async fn run(args: &RotateSecret, connector: &Connector) -> CliResult {
     let secret = match &args.secret_file {
         Some(path) => read_secret(path)?,
         None => Secret::from_random(random_bytes()?),
     };
-    let mut nodes = connect_all(&args.target).await.map_err(|error| {
+    let mut nodes = connect_all(&args.target, connector).await.map_err(|error| {
         let code =
             if error.code == ErrorCode::Unfinished { ErrorCode::Aborted } else { error.code };
         CliError::new(code, format!("{error}; a rotation needs all nodes, so nothing was changed"))
@@ -60,7 +61,7 @@ pub async fn run(args: &RotateSecret) -> CliResult {
     let is_dry_run = args.confirmation.dry_run;
     if !is_dry_run {
         confirm(&format!("Rotate {scope}?"), args.confirmation.yes)?;
-        nodes = rotate_with_retry(args, version, &secret).await.map_err(|error| {
+        nodes = rotate_with_retry(args, version, &secret, connector).await.map_err(|error| {
             CliError::unfinished(format!("{error}; run the command again to finish the rotation"))
         })?;
     }
@@ -88,13 +89,12 @@ fn read_secret(path: &Path) -> CliResult<Secret> {
 }
 
 /// Connects to every node that any member lists, because a member's topology may be stale.
-async fn connect_all(target: &ClusterTarget) -> CliResult<Nodes> {
-    let password = target.auth.password.as_deref();
-    let view = Connection::open(&target.node, password).await?.view().await?;
+async fn connect_all(target: &ClusterTarget, connector: &Connector) -> CliResult<Nodes> {
+    let view = Connection::open(&target.node, connector).await?.view().await?;
     let mut pending: Vec<_> = view.members().cloned().collect();
     let mut nodes = Nodes::new();
     while let Some(member) = pending.pop() {
-        let mut connection = Connection::open(&member.endpoint(), password).await?;
+        let mut connection = Connection::open(&member.endpoint(), connector).await?;
         let status = connection.call(&["CLUSTER", "SECRET", "STATUS"]).await?;
         let versions = status.field("accepted").map(ReplyExt::items).unwrap_or_default();
         let versions = versions.iter().filter_map(Reply::as_integer).collect();
@@ -110,10 +110,15 @@ async fn connect_all(target: &ClusterTarget) -> CliResult<Nodes> {
 }
 
 /// Repeats all phases, which are idempotent, while a node is joining or restarting.
-async fn rotate_with_retry(args: &RotateSecret, version: i64, secret: &Secret) -> CliResult<Nodes> {
+async fn rotate_with_retry(
+    args: &RotateSecret,
+    version: i64,
+    secret: &Secret,
+    connector: &Connector,
+) -> CliResult<Nodes> {
     let (deadline, mut backoff) = (Instant::now() + args.timeout, backoff());
     loop {
-        match rotate(args, version, secret).await {
+        match rotate(args, version, secret, connector).await {
             Err(error) if error.code != ErrorCode::Aborted && Instant::now() < deadline => {
                 sleep(backoff.next_delay()).await;
             }
@@ -122,9 +127,14 @@ async fn rotate_with_retry(args: &RotateSecret, version: i64, secret: &Secret) -
     }
 }
 
-async fn rotate(args: &RotateSecret, version: i64, secret: &Secret) -> CliResult<Nodes> {
+async fn rotate(
+    args: &RotateSecret,
+    version: i64,
+    secret: &Secret,
+    connector: &Connector,
+) -> CliResult<Nodes> {
     let mut progress = Progress::new(args.target.output.json);
-    let mut nodes = connect_all(&args.target).await?;
+    let mut nodes = connect_all(&args.target, connector).await?;
     let version_text = version.to_string();
     for (phase, action, description) in [
         (RotationPhase::Accept, "ACCEPT", "distributing the new secret"),
@@ -145,7 +155,7 @@ async fn rotate(args: &RotateSecret, version: i64, secret: &Secret) -> CliResult
         if args.stop_after == Some(phase) {
             return Err(CliError::aborted(format!("stopped after {description}")));
         }
-        let previous = std::mem::replace(&mut nodes, connect_all(&args.target).await?);
+        let previous = std::mem::replace(&mut nodes, connect_all(&args.target, connector).await?);
         if nodes.keys().any(|id| !previous.contains_key(id)) {
             return Err(CliError::unfinished("a node has joined the cluster"));
         }

@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep};
 use crate::{
     args::{Colocate, ColocateAction},
     connect::{
+        Connector,
         client::Client,
         connection::{Connection, ReplyExt as _, is_unknown_command},
         naming::shard_letter,
@@ -27,7 +28,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long the commands that add rules as one of their steps wait for each.
 const DEFAULT_TIMEOUT: Duration = Duration::from_mins(2);
 
-pub async fn run(args: &Colocate) -> CliResult {
+pub async fn run(args: &Colocate, connector: &Connector) -> CliResult {
     let scope = args.db.map(Scope::Database).or(args.prefix.clone().map(Scope::Prefix));
     let is_enabled = match (args.action, &scope) {
         (None | Some(ColocateAction::List), None) => None,
@@ -38,7 +39,7 @@ pub async fn run(args: &Colocate) -> CliResult {
         }
         (Some(_), None) => return Err(CliError::aborted("name the rule with --db or --prefix")),
     };
-    let mut client = Client::open(&args.target.node, args.target.auth.password.as_deref()).await?;
+    let mut client = Client::open(&args.target.node, connector).await?;
     if let Some((scope, is_enabled)) = scope.zip(is_enabled) {
         let question = if is_enabled {
             format!(
@@ -93,12 +94,12 @@ async fn print_rules(client: &mut Client, is_json: bool) -> CliResult {
 /// Adds the rules that the cluster does not have yet.
 pub async fn add_all(
     node: &Endpoint,
-    password: Option<&str>,
+    connector: &Connector,
     scopes: &[Scope],
     progress: &mut Progress,
 ) -> CliResult {
     for (index, scope) in scopes.iter().enumerate() {
-        let mut client = Client::open(node, password).await?;
+        let mut client = Client::open(node, connector).await?;
         match change(&mut client, (scope, true), DEFAULT_TIMEOUT, progress).await {
             Err(error) if index > 0 => {
                 return Err(CliError::unfinished(format!("{error}; other rules were added")));

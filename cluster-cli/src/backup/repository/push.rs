@@ -21,7 +21,10 @@ use crate::{
         restore_plan::VerifiedBackup,
         take::take_backup,
     },
-    connect::diagnostics::{self, ClusterStatus},
+    connect::{
+        Connector,
+        diagnostics::{self, ClusterStatus},
+    },
     error::{CliError, CliResult},
     system::{random_bytes, signals::ShutdownSignals},
     table::{format_bytes, pluralize},
@@ -41,7 +44,7 @@ struct Summary {
     removed_segments: u64,
 }
 
-pub async fn push(args: &PushBackup) -> CliResult {
+pub async fn push(args: &PushBackup, connector: &Connector) -> CliResult {
     let started_ms = local_time_ms();
     // Without the metric, the alert would not fire if no push ever succeeds.
     if let Some(path) = args.metrics_file.as_ref().filter(|path| !path.is_file()) {
@@ -51,7 +54,7 @@ pub async fn push(args: &PushBackup) -> CliResult {
     let mut signals = ShutdownSignals::listen()?;
     // Dropping the future deletes the temporary copy of the backup.
     let summary = tokio::select! {
-        result = Box::pin(run(args, started_ms)) => result?,
+        result = Box::pin(run(args, started_ms, connector)) => result?,
         () = signals.wait() => return Err(CliError::unfinished("the push was interrupted")),
     };
     if let Some(path) = &args.metrics_file {
@@ -81,10 +84,10 @@ pub async fn push(args: &PushBackup) -> CliResult {
     Ok(())
 }
 
-async fn run(args: &PushBackup, started_ms: u64) -> CliResult<Summary> {
-    let (store, password) = (Store::open(&args.repository)?, args.auth.password.as_deref());
+async fn run(args: &PushBackup, started_ms: u64, connector: &Connector) -> CliResult<Summary> {
+    let store = Store::open(&args.repository)?;
     let existing = read_catalog(&store).await?;
-    let status = diagnostics::collect(&args.node, password).await?;
+    let status = diagnostics::collect(&args.node, connector).await?;
     let cluster = status.view.members().next().map(|member| member.cluster.clone());
     let cluster = cluster.unwrap_or_default();
     check_cluster(&store, &existing, &cluster)?;
@@ -96,7 +99,7 @@ async fn run(args: &PushBackup, started_ms: u64) -> CliResult<Summary> {
     let scratch = TempDir::new().map_err(|error| {
         CliError::aborted(format!("cannot create a temporary directory: {error}; see TMPDIR"))
     })?;
-    take_backup(status, scratch.path(), password, false, &mut progress).await?;
+    take_backup(status, scratch.path(), connector, false, &mut progress).await?;
     let backup = VerifiedBackup::open(scratch.path(), &mut progress)?;
     backup.plan().require_complete()?;
     check_timelines(&existing, &backup.manifest)?;

@@ -7,7 +7,10 @@ use serde::Serialize;
 use tokio::{sync::mpsc::Sender, time::sleep};
 
 use crate::{
-    connect::connection::{Connection, DEFAULT_TIMEOUT, ReplyExt},
+    connect::{
+        Connector,
+        connection::{Connection, DEFAULT_TIMEOUT, ReplyExt},
+    },
     endpoint::Endpoint,
     error::CliResult,
 };
@@ -46,10 +49,10 @@ pub type ScanUpdate = (String, BigKeyScan);
 pub async fn scan_loop(
     shard: String,
     address: Endpoint,
-    password: Option<String>,
+    connector: Connector,
     sender: Sender<ScanUpdate>,
 ) -> CliResult {
-    let mut node = Connection::open(&address, password.as_deref()).await?;
+    let mut node = Connection::open(&address, &connector).await?;
     crate::slots::colocate::allow_colocated_keys(&mut node).await?;
     node.call(&["READONLY"]).await?;
     let mut is_first_scan = true;

@@ -33,7 +33,10 @@ use self::{
 use crate::{
     address::Address,
     args::Top,
-    connect::diagnostics::{ClusterStatus, fetch_report},
+    connect::{
+        Connector,
+        diagnostics::{ClusterStatus, fetch_report},
+    },
     endpoint::{Endpoint, Identity},
     error::{CliError, CliResult},
     findings::{diagnose, worst_severity},
@@ -49,10 +52,10 @@ const CHANNEL_CAPACITY: usize = 64;
 const DEFAULT_SIZE: (u16, u16) = (80, 24);
 
 /// Runs the command.
-pub async fn run(args: &Top) -> CliResult {
+pub async fn run(args: &Top, connector: &Connector) -> CliResult {
     // Fail early if the seed node is unreachable.
-    let seed = fetch_report(&args.node, args.auth.password.as_deref()).await?;
-    let mut monitor = Monitor::new(args, seed.identity());
+    let seed = fetch_report(&args.node, connector).await?;
+    let mut monitor = Monitor::new(args, seed.identity(), connector);
     if args.once || args.output.json || !std::io::stdout().is_terminal() {
         return monitor.print_once(args).await;
     }
@@ -84,7 +87,7 @@ fn build_screen(model: &Model) -> Option<Screen> {
 /// The sampling and scanning tasks, and the model that they feed.
 struct Monitor {
     interval: std::time::Duration,
-    password: Option<String>,
+    connector: Connector,
     model: Model,
     tasks: JoinSet<()>,
     /// The expected identity and the sampling task of each address.
@@ -96,10 +99,10 @@ struct Monitor {
 }
 
 impl Monitor {
-    fn new(args: &Top, seed: Identity) -> Self {
+    fn new(args: &Top, seed: Identity, connector: &Connector) -> Self {
         let mut monitor = Self {
             interval: args.interval,
-            password: args.auth.password.as_deref().map(str::to_owned),
+            connector: connector.clone(),
             model: Model::default(),
             tasks: JoinSet::new(),
             samplers: BTreeMap::new(),
@@ -117,7 +120,7 @@ impl Monitor {
             return;
         }
         let node = Endpoint::member(address.clone(), identity.clone());
-        let task = sample_loop(node, self.password.clone(), self.interval, self.samples.0.clone());
+        let task = sample_loop(node, self.connector.clone(), self.interval, self.samples.0.clone());
         let task = self.tasks.spawn(task);
         if let Some((_, previous_task)) = self.samplers.insert(address.clone(), (identity, task)) {
             previous_task.abort();
@@ -145,8 +148,8 @@ impl Monitor {
         for shard in &status.view.shards {
             let is_scanning = self.scanners.get(&shard.id).is_some_and(|task| !task.is_finished());
             if let Some(node) = scan_target(shard, status).filter(|_| !is_scanning) {
-                let (id, password) = (shard.id.clone(), self.password.clone());
-                let scan = scan_loop(id.clone(), node, password, self.scans.0.clone());
+                let (id, connector) = (shard.id.clone(), self.connector.clone());
+                let scan = scan_loop(id.clone(), node, connector, self.scans.0.clone());
                 // If the node fails, the scan is restarted on another member.
                 let task = async move { drop(scan.await) };
                 self.scanners.insert(id, self.tasks.spawn(task));

@@ -14,6 +14,7 @@ use super::latency::Histogram;
 use crate::{
     address::Address,
     connect::{
+        Connector,
         connection::Connection,
         diagnostics::{NodeReport, query_report},
     },
@@ -42,7 +43,7 @@ pub type SampleResult = (Address, Result<Sample, String>);
 /// Sends one sample per interval to `sender`.
 pub async fn sample_loop(
     address: Endpoint,
-    password: Option<String>,
+    connector: Connector,
     period: Duration,
     sender: Sender<SampleResult>,
 ) {
@@ -51,7 +52,7 @@ pub async fn sample_loop(
     let mut connection = None;
     loop {
         ticker.tick().await;
-        let sample = take_sample(&mut connection, &address, password.as_deref()).await;
+        let sample = take_sample(&mut connection, &address, &connector).await;
         let sample = sample.map_err(|error| {
             connection = None;
             error.to_string()
@@ -65,11 +66,11 @@ pub async fn sample_loop(
 async fn take_sample(
     connection: &mut Option<Connection>,
     address: &Endpoint,
-    password: Option<&str>,
+    connector: &Connector,
 ) -> CliResult<Sample> {
     let node = match connection {
         Some(node) => node,
-        None => connection.insert(Connection::open(address, password).await?),
+        None => connection.insert(Connection::open(address, connector).await?),
     };
     let report = query_report(node, address).await?;
     let latency = Histogram::parse(&node.call_raw(&["LATENCY", "HISTOGRAM"]).await?);

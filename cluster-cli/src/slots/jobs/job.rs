@@ -3,7 +3,7 @@
 pub use quoris_diagnostics::job::*;
 
 use crate::{
-    connect::{client::Client, connection::Connection},
+    connect::{Connector, client::Client, connection::Connection},
     endpoint::Endpoint,
     error::CliResult,
 };
@@ -15,8 +15,8 @@ pub async fn list_jobs(client: &mut Client) -> CliResult<Vec<MigrationJob>> {
 
 /// Returns the jobs that one node knows, or none if it is unreachable or does not support
 /// migration.
-pub async fn list_jobs_or_empty(node: &Endpoint, password: Option<&str>) -> Vec<MigrationJob> {
-    let Ok(mut connection) = Connection::open(node, password).await else { return Vec::new() };
+pub async fn list_jobs_or_empty(node: &Endpoint, connector: &Connector) -> Vec<MigrationJob> {
+    let Ok(mut connection) = Connection::open(node, connector).await else { return Vec::new() };
     let reply = connection.call(&STATUS_COMMAND).await;
     reply.ok().and_then(|reply| parse_jobs(&reply).ok()).unwrap_or_default()
 }

@@ -12,6 +12,7 @@ use self::{
 use crate::{
     args::{ClusterTarget, JobSelection, Jobs, JobsCommand},
     connect::{
+        Connector,
         client::Client,
         naming::{shard_letter, short_id},
     },
@@ -21,12 +22,12 @@ use crate::{
     view::{View, slot_count},
 };
 
-pub async fn run(args: &Jobs) -> CliResult {
+pub async fn run(args: &Jobs, connector: &Connector) -> CliResult {
     match &args.command {
-        None => print_jobs(&args.target).await,
-        Some(JobsCommand::List(target)) => print_jobs(target).await,
+        None => print_jobs(&args.target, connector).await,
+        Some(JobsCommand::List(target)) => print_jobs(target, connector).await,
         Some(JobsCommand::Watch(watch_args)) => {
-            let (mut client, jobs) = connect_and_list(&watch_args.target).await?;
+            let (mut client, jobs) = connect_and_list(&watch_args.target, connector).await?;
             let ids = match &watch_args.ids[..] {
                 [] => active_ids(&jobs),
                 ids => resolve_ids(&jobs, ids)?,
@@ -37,22 +38,29 @@ pub async fn run(args: &Jobs) -> CliResult {
             }
             require_success(&finished)
         }
-        Some(JobsCommand::Pause(selection)) => control_jobs(selection, "PAUSE", "paused").await,
-        Some(JobsCommand::Resume(selection)) => control_jobs(selection, "RESUME", "resumed").await,
+        Some(JobsCommand::Pause(selection)) => {
+            control_jobs(selection, "PAUSE", "paused", connector).await
+        }
+        Some(JobsCommand::Resume(selection)) => {
+            control_jobs(selection, "RESUME", "resumed", connector).await
+        }
         Some(JobsCommand::Cancel(selection)) => {
-            control_jobs(selection, "CANCEL", "cancelled").await
+            control_jobs(selection, "CANCEL", "cancelled", connector).await
         }
     }
 }
 
-async fn connect_and_list(target: &ClusterTarget) -> CliResult<(Client, Vec<MigrationJob>)> {
-    let mut client = Client::open(&target.node, target.auth.password.as_deref()).await?;
+async fn connect_and_list(
+    target: &ClusterTarget,
+    connector: &Connector,
+) -> CliResult<(Client, Vec<MigrationJob>)> {
+    let mut client = Client::open(&target.node, connector).await?;
     let jobs = list_jobs(&mut client).await?;
     Ok((client, jobs))
 }
 
-async fn print_jobs(target: &ClusterTarget) -> CliResult {
-    let (mut client, jobs) = connect_and_list(target).await?;
+async fn print_jobs(target: &ClusterTarget, connector: &Connector) -> CliResult {
+    let (mut client, jobs) = connect_and_list(target, connector).await?;
     if target.output.json {
         print_line(json!({ "jobs": jobs }));
     } else if jobs.is_empty() {
@@ -64,8 +72,13 @@ async fn print_jobs(target: &ClusterTarget) -> CliResult {
 }
 
 /// Sends `CLUSTER MIGRATION <verb>` for each selected job. `past_tense` is the word for the output.
-async fn control_jobs(selection: &JobSelection, verb: &str, past_tense: &str) -> CliResult {
-    let (mut client, jobs) = connect_and_list(&selection.target).await?;
+async fn control_jobs(
+    selection: &JobSelection,
+    verb: &str,
+    past_tense: &str,
+    connector: &Connector,
+) -> CliResult {
+    let (mut client, jobs) = connect_and_list(&selection.target, connector).await?;
     let ids = if selection.all { active_ids(&jobs) } else { resolve_ids(&jobs, &selection.ids)? };
     for id in &ids {
         client.call(&["CLUSTER", "MIGRATION", verb, "ID", id]).await?;

@@ -9,7 +9,10 @@ use tokio::time::sleep;
 use super::balance::Costs;
 use crate::{
     args::BalanceMetric,
-    connect::connection::{Connection, DEFAULT_TIMEOUT, ReplyExt, is_unknown_command, reply_error},
+    connect::{
+        Connector,
+        connection::{Connection, DEFAULT_TIMEOUT, ReplyExt, is_unknown_command, reply_error},
+    },
     endpoint::Endpoint,
     error::{CliError, CliResult},
     view::{SLOT_COUNT, Shard, Slot, View, slots_in},
@@ -20,7 +23,7 @@ const SLOT_STATS_COMMAND: [&str; 5] = ["CLUSTER", "SLOT-STATS", "SLOTSRANGE", "0
 /// Fetches the per-slot costs for a metric. Load is the CPU time spent within `sample_duration`.
 pub async fn measure_costs(
     view: &View,
-    password: Option<&str>,
+    connector: &Connector,
     metric: BalanceMetric,
     sample_duration: Duration,
 ) -> CliResult<Costs> {
@@ -30,24 +33,24 @@ pub async fn measure_costs(
         BalanceMetric::Bytes => "memory-bytes",
         BalanceMetric::Load => "cpu-usec",
     };
-    let before = slot_stats(view, password, field).await?;
+    let before = slot_stats(view, connector, field).await?;
     if metric != BalanceMetric::Load {
         return Ok(Costs::measured(before));
     }
     sleep(sample_duration).await;
-    let after = slot_stats(view, password, field).await?;
+    let after = slot_stats(view, connector, field).await?;
     let cpu_usec = after.iter().zip(&before).map(|(after, before)| after.saturating_sub(*before));
     Ok(Costs::measured(cpu_usec.collect()))
 }
 
 /// Returns one `CLUSTER SLOT-STATS` field for every slot, from its shard's leader.
-async fn slot_stats(view: &View, password: Option<&str>, field: &str) -> CliResult<Vec<u64>> {
+async fn slot_stats(view: &View, connector: &Connector, field: &str) -> CliResult<Vec<u64>> {
     let owners = view.shards.iter().filter(|shard| !shard.slots.is_empty());
     let queries = owners.map(async |shard| -> CliResult<_> {
         let leader = shard
             .leader()
             .ok_or_else(|| CliError::aborted("a shard has no leader; see `cluster-cli doctor`"))?;
-        Ok((shard, query_leader(&leader.endpoint(), password, shard, field).await?))
+        Ok((shard, query_leader(&leader.endpoint(), connector, shard, field).await?))
     });
     let mut values = vec![0; SLOT_COUNT];
     for (shard, stats) in try_join_all(queries).await? {
@@ -63,11 +66,11 @@ async fn slot_stats(view: &View, password: Option<&str>, field: &str) -> CliResu
 /// Returns pairs of slot and value.
 async fn query_leader(
     leader: &Endpoint,
-    password: Option<&str>,
+    connector: &Connector,
     shard: &Shard,
     field: &str,
 ) -> CliResult<Vec<(Slot, u64)>> {
-    let mut node = Connection::open(leader, password).await?;
+    let mut node = Connection::open(leader, connector).await?;
     let reply = node.call_raw(&SLOT_STATS_COMMAND).await?;
     match &reply {
         Reply::Error(text) if is_unknown_command(text) && field == "key-count" => {

@@ -9,6 +9,7 @@ use self::{balance::Move, migrate::confirm_and_migrate};
 use crate::{
     args::{BalanceMetric, ChangeOptions, Rebalance, Reshard},
     connect::{
+        Connector,
         client::Client,
         naming::{ResolveName, shard_letter},
     },
@@ -22,9 +23,9 @@ use crate::{
 };
 
 /// Runs `reshard`.
-pub async fn reshard(args: &Reshard) -> CliResult {
+pub async fn reshard(args: &Reshard, connector: &Connector) -> CliResult {
     let PlanningState { mut client, view, owners, mut active_jobs } =
-        PlanningState::open(&args.options).await?;
+        PlanningState::open(&args.options, connector).await?;
     let to = view.resolve_shard(&args.to)?;
     let mut relies_on_jobs = false;
     let moves = if let Some(slots) = &args.slots {
@@ -49,9 +50,9 @@ pub async fn reshard(args: &Reshard) -> CliResult {
 }
 
 /// Runs `rebalance`.
-pub async fn rebalance(args: &Rebalance) -> CliResult {
+pub async fn rebalance(args: &Rebalance, connector: &Connector) -> CliResult {
     let PlanningState { mut client, view, owners, active_jobs } =
-        PlanningState::open(&args.options).await?;
+        PlanningState::open(&args.options, connector).await?;
     let mut weights = vec![1.0; view.shards.len()];
     for weight in &args.weights {
         weights[view.resolve_shard(&weight.shard)?] = weight.weight;
@@ -60,7 +61,7 @@ pub async fn rebalance(args: &Rebalance) -> CliResult {
         return Err(CliError::aborted("at least one shard must have a weight above 0"));
     }
     let costs =
-        measure::measure_costs(&view, client.password(), args.by, args.sample_duration).await?;
+        measure::measure_costs(&view, client.connector(), args.by, args.sample_duration).await?;
     let moves = balance::rebalance(&owners, &weights, &costs, args.threshold / 100.0);
     let balanced_message = match args.by {
         BalanceMetric::Slots => {
@@ -115,8 +116,8 @@ pub struct PlanningState {
 
 impl PlanningState {
     /// Connects to the cluster given by `--node` and fetches its state.
-    pub async fn open(options: &ChangeOptions) -> CliResult<Self> {
-        Self::fetch(Client::open(&options.node, options.auth.password.as_deref()).await?).await
+    pub async fn open(options: &ChangeOptions, connector: &Connector) -> CliResult<Self> {
+        Self::fetch(Client::open(&options.node, connector).await?).await
     }
 
     /// Fetches the topology and the active jobs. Fails if any slot has no owner.
