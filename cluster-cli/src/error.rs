@@ -1,8 +1,7 @@
 //! The error type of `cluster-cli`: a one-line message and an exit code.
 
-use std::fmt;
-
-use quoris_diagnostics::MalformedReply;
+use quoris_diagnostics::{MalformedReply, status::ReportError};
+use quoris_types::ReplyCode;
 
 /// The exit codes listed in `cluster-cli --help`. Code 2 is clap's usage error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,16 +21,19 @@ pub enum ErrorCode {
 }
 
 /// An error that ends a command.
-#[derive(Debug)]
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{message}")]
 pub struct CliError {
     pub code: ErrorCode,
     message: String,
+    /// The error reply that has caused this error, or empty.
+    pub reply: String,
 }
 
 impl CliError {
     /// Creates an error. The message should say what to do; line breaks become spaces.
     pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
-        Self { code, message: message.into().replace(['\r', '\n'], " ") }
+        Self { code, message: message.into().replace(['\r', '\n'], " "), reply: String::new() }
     }
 
     /// Creates an error with [`ErrorCode::Aborted`].
@@ -44,14 +46,13 @@ impl CliError {
         Self::new(ErrorCode::Unreachable, message)
     }
 
-    /// Whether the node refused because its cluster has removed it.
-    pub fn is_from_removed_node(&self) -> bool {
-        self.message.contains("was removed from its cluster")
+    pub fn has_code(&self, code: ReplyCode) -> bool {
+        ReplyCode::of(&self.reply) == Some(code)
     }
 
     /// Whether the node refused because it is running a long script.
     pub fn is_from_busy_node(&self) -> bool {
-        quoris_diagnostics::status::is_busy_error(&self.message)
+        self.reply.starts_with("BUSY ")
     }
 
     /// Creates an error with [`ErrorCode::Unfinished`].
@@ -61,7 +62,7 @@ impl CliError {
 
     /// Whether the user lacks a permission, so that a retry is pointless.
     pub fn is_permission_denied(&self) -> bool {
-        self.message.contains("NOPERM")
+        self.reply.starts_with("NOPERM")
     }
 }
 
@@ -71,9 +72,13 @@ impl From<MalformedReply> for CliError {
     }
 }
 
-impl fmt::Display for CliError {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(&self.message)
+impl From<CliError> for ReportError {
+    fn from(error: CliError) -> Self {
+        if error.is_from_busy_node() {
+            Self::Busy(error.message)
+        } else {
+            Self::Failed(error.message)
+        }
     }
 }
 

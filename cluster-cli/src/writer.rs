@@ -15,7 +15,7 @@ use std::{
 use futures::future::join_all;
 use quoris_resp::{Reply, encode_command};
 use quoris_types::colocation::{Colocation, PREFIX_BYTES_MAX};
-use quoris_types::{Slot, SlotRange, SlotSet};
+use quoris_types::{ReplyCode, Slot, SlotRange, SlotSet};
 use tokio::time::{Instant, sleep};
 
 use crate::{
@@ -23,7 +23,7 @@ use crate::{
     backup::manifest::crc64_hex,
     connect::{
         Connector,
-        connection::Connection,
+        connection::{self, Connection},
         diagnostics::{self, ClusterStatus},
         retry,
     },
@@ -38,23 +38,6 @@ pub const BATCH_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// How long a shard may be without a leader.
 const LEADERLESS_TIMEOUT: Duration = Duration::from_mins(1);
-
-/// Prefixes of the errors after which a retry may succeed.
-const TRANSIENT_ERROR_PREFIXES: [&str; 12] = [
-    "MOVED",
-    "ASK",
-    "TRYAGAIN",
-    "CLUSTERDOWN",
-    "LOADING",
-    "MASTERDOWN",
-    "READONLY",
-    "BUSY ",
-    "ERR outcome unknown",
-    // Until a new leader has learned which release the other nodes run.
-    "ERR This form of the command is available once",
-    "ERR it is not known whether",
-    "ERR the outcome of the change of functions is unknown",
-];
 
 /// Larger payloads are sent in chunks of this size. The request limits of a node are at least 1
 /// MiB.
@@ -408,7 +391,10 @@ fn chunks_key(colocation: &Colocation, db: u16, key: &[u8]) -> Vec<u8> {
 }
 
 fn is_transient(error: &str) -> bool {
-    TRANSIENT_ERROR_PREFIXES.iter().any(|prefix| error.starts_with(prefix))
+    // An upgrade appears pending until a new leader has learned which release the other nodes run.
+    matches!(ReplyCode::of(error), Some(ReplyCode::OutcomeUnknown | ReplyCode::UpgradePending))
+        || connection::is_transient(error)
+        || ["MOVED", "ASK", "READONLY"].iter().any(|prefix| error.starts_with(prefix))
 }
 
 /// The result of sending one leader's part of a batch.

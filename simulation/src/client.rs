@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use quoris_client::{Connection, NO_LIMIT};
 use quoris_resp::{Reply, encode_command};
+use quoris_shard_api::error::SCRIPT_TIME_LIMIT;
+use quoris_types::ReplyCode;
 use tokio::time::timeout;
 use turmoil::net::TcpStream;
 
@@ -320,8 +322,8 @@ fn classify_error(text: &str) -> Attempt {
         // The shard had no leader when the library was loaded, and has not caught up yet.
         _ if text == "ERR Function not found" => Attempt::Rejected,
         // The node thread stalled while the script was suspended.
-        _ if text.ends_with("script-time-limit") => Attempt::Rejected,
-        _ if text.starts_with("ERR outcome unknown") => Attempt::Unknown,
+        _ if text == SCRIPT_TIME_LIMIT.as_str() => Attempt::Rejected,
+        _ if ReplyCode::of(text) == Some(ReplyCode::OutcomeUnknown) => Attempt::Unknown,
         _ => panic!("unexpected error reply: {text}"),
     }
 }

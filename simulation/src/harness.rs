@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_resp::Reply;
+use quoris_types::ReplyCode;
 use tokio::sync::mpsc;
 use tokio::task::spawn_local;
 use turmoil::Sim;
@@ -170,8 +171,10 @@ impl AdminClient {
                     // be retried until it is settled, or a disk error.
                     let is_final = error_text.starts_with("ERR")
                         && addresses().contains(&address)
-                        && !error_text.starts_with("ERR failed to store")
-                        && !error_text.ends_with("may still be applied");
+                        && !matches!(
+                            ReplyCode::of(&error_text),
+                            Some(ReplyCode::StorageFailed | ReplyCode::ChangeInDoubt)
+                        );
                     last_error = error_text;
                     if is_final {
                         break;

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use quoris_bus::Multiplexer;
 use quoris_commands::Server;
+use quoris_consensus::APPLY_PANICKED;
 use quoris_env::event_log::NoopEventLog;
 use quoris_env::{
     Clock, DiskMonitor, Durability, Entropy, Env, Exit, Offload, SyncerFactory, ThreadSpawner,
@@ -95,7 +96,7 @@ impl Machine {
         let is_expected = matches!(result, Ok(Exit::Shutdown)) || self.is_losing_power.get();
         let reason =
             result.map_or_else(|error| format!("{error:#}"), |exit| exit.as_str().to_owned());
-        if reason.contains("the state machine has panicked") {
+        if reason.contains(APPLY_PANICKED) {
             *self.exit_reason.borrow_mut() = Some(ABORTED.to_owned());
             return Ok(());
         }

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quoris_commands::Server;
-use quoris_consensus::Role;
+use quoris_consensus::{Role, WRITE_VOTE};
 use quoris_shard::{ENGINE_VERSION, testing};
 use quoris_storage::{Disk as _, MemoryDisk};
 use quoris_topology::migration::Phase;
@@ -331,7 +331,7 @@ impl Nodes {
         let has_stopped = |node: &Server| {
             let Some(group) = node.shard.try_group() else { return false };
             group.is_out_of_space()
-                && group.watch().borrow().fault.as_ref().is_some_and(|it| it.contains("the vote"))
+                && group.watch().borrow().fault.as_ref().is_some_and(|it| it.contains(WRITE_VOTE))
         };
         let mut members = self.members();
         let stopped = members.find(|(_, it)| has_stopped(it));

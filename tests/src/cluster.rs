@@ -69,7 +69,7 @@ impl Cluster {
         let inviter = inviter.expect("a node is running").address();
         let invitation = wait::until("the shard has elected its first leader", || {
             let reply = query(inviter, invite.trim_end()).expect("the server replies");
-            (!text(&reply).contains("has not elected its first leader")).then_some(reply)
+            (!text(&reply).contains("[ShardNotBootstrapped]")).then_some(reply)
         });
         assert_eq!(invitation.as_error(), None);
         let mut conn = RespConnection::connect(node.address()).expect("failed to connect");

@@ -32,6 +32,7 @@ use quoris_topology::recovery::protocol::{
 };
 use quoris_topology::recovery::{Completion, Fence};
 use quoris_topology::{Node, NodeId, ShardId, SlotSet, Topology};
+use quoris_types::ReplyCode;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep};
 
@@ -40,12 +41,6 @@ use self::plan::{Observations, best_survivor, can_elect};
 pub use self::slots::Ownership;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-
-/// The error of a node that is loading its snapshot.
-const STILL_STARTING: &str = "still starting";
-
-/// The error of a node that does not know a request.
-const UNKNOWN_REQUEST: &str = "ERR Invalid request";
 
 /// How long nodes may take to reach each other once they know their addresses.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(15);
@@ -57,8 +52,8 @@ pub trait Transport {
     /// the reply.
     ///
     /// # Errors
-    /// Returns a message that names the node if it is unreachable or replies with an error.
-    async fn call(&self, address: &str, request: &str) -> Result<Vec<u8>, String>;
+    /// Fails if the node is unreachable or replies with an error.
+    async fn call(&self, address: &str, request: &str) -> Result<Vec<u8>, CallError>;
 
     /// The client address under which the topology lists `node`, as `host:port`.
     fn address_of(&self, node: &Node) -> String;
@@ -67,12 +62,27 @@ pub trait Transport {
     fn report(&self, step: &str);
 }
 
+/// A request that has failed.
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
+pub struct CallError {
+    /// A description that names the node.
+    pub message: String,
+    pub code: Option<ReplyCode>,
+}
+
+impl From<CallError> for Error {
+    fn from(error: CallError) -> Self {
+        Self::Unfinished(error.message)
+    }
+}
+
 /// Why a recovery has not been completed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// A named node did not answer. Nothing was changed.
     #[error("{0}")]
-    Unreachable(String),
+    Unreachable(CallError),
     /// Nothing was changed, because no disaster was found.
     #[error(
         "nothing to recover: every shard and the topology group have a quorum; see `cluster-cli \
@@ -122,7 +132,8 @@ impl<T: Transport> Recovery<T> {
         let deadline = Instant::now() + timeout;
         let inspect_when_started = async |address| loop {
             match inspect(&transport, address).await {
-                Err(error) if error.contains(STILL_STARTING) && Instant::now() < deadline => {}
+                Err(CallError { code: Some(ReplyCode::Starting), .. })
+                    if Instant::now() < deadline => {}
                 result => return result,
             }
             sleep(POLL_INTERVAL).await;
@@ -145,12 +156,8 @@ impl<T: Transport> Recovery<T> {
         let Some(fence) = &self.plan.fence else { return Ok(()) };
         let remaining = self.survivors.iter().filter(|node| !fence.lost.contains(&node.status.id));
         let checks = remaining.map(async |node| {
-            match self.call::<bool>(node, Request::CheckSpace).await {
-                Ok(is_full) => Ok(is_full.then_some(node.address.as_str())),
-                // An earlier build rejects the request, which must not prevent its recovery.
-                Err(error) if error.contains(UNKNOWN_REQUEST) => Ok(None),
-                Err(error) => Err(Error::Unreachable(error)),
-            }
+            let is_full = self.call::<bool>(node, Request::CheckSpace).await;
+            is_full.map(|it| it.then_some(node.address.as_str())).map_err(Error::Unreachable)
         });
         let full: Vec<&str> = try_join_all(checks).await?.into_iter().flatten().collect();
         if full.is_empty() {
@@ -211,7 +218,7 @@ impl<T: Transport> Recovery<T> {
     /// [`Error::Unfinished`].
     pub async fn add_nodes(&mut self, addresses: &[String]) -> Result<(), Error> {
         for address in addresses {
-            let node = inspect(&self.transport, address).await.map_err(Error::Unfinished)?;
+            let node = inspect(&self.transport, address).await?;
             if self.survivors.iter().all(|survivor| survivor.status.id != node.status.id) {
                 self.survivors.push(node);
             }
@@ -302,7 +309,7 @@ impl<T: Transport> Recovery<T> {
     }
 
     /// Finds out which members answer the survivors on the bus, and this tool on their client ports.
-    async fn observe(&self) -> Result<Observations, String> {
+    async fn observe(&self) -> Result<Observations, CallError> {
         let is_named = |id: NodeId| self.survivors.iter().any(|survivor| survivor.status.id == id);
         let unnamed = self.topology.nodes().filter(|node| !is_named(node.id));
         let (probes, answering) =
@@ -311,9 +318,9 @@ impl<T: Transport> Recovery<T> {
     }
 
     /// The peers that each survivor reaches.
-    async fn probe(&self) -> Result<BTreeMap<NodeId, BTreeSet<NodeId>>, String> {
+    async fn probe(&self) -> Result<BTreeMap<NodeId, BTreeSet<NodeId>>, CallError> {
         let probes = self.survivors.iter().map(async |survivor| {
-            Ok::<_, String>((survivor.status.id, self.call(survivor, Request::Probe).await?))
+            Ok::<_, CallError>((survivor.status.id, self.call(survivor, Request::Probe).await?))
         });
         Ok(try_join_all(probes).await?.into_iter().collect())
     }
@@ -334,7 +341,7 @@ impl<T: Transport> Recovery<T> {
         self.transport.report("reconnecting the nodes");
         let deadline = Instant::now() + RECONNECT_TIMEOUT.min(self.timeout);
         loop {
-            let peers = self.probe().await.map_err(Error::Unfinished)?;
+            let peers = self.probe().await?;
             let pairs = plan::disconnected_pairs(&self.survivors, &peers);
             let Some((from, to)) = pairs.first() else { return Ok(()) };
             if Instant::now() >= deadline {
@@ -353,7 +360,7 @@ impl<T: Transport> Recovery<T> {
                 });
                 self.call::<()>(survivor, Request::Reconnect(addresses.collect()))
             });
-            try_join_all(requests).await.map_err(Error::Unfinished)?;
+            try_join_all(requests).await?;
             sleep(POLL_INTERVAL).await;
         }
     }
@@ -383,7 +390,7 @@ impl<T: Transport> Recovery<T> {
     async fn prepare(&mut self, fence: &Fence) -> Result<(), Error> {
         let request = Request::Prepare { fence: fence.clone(), run: self.run };
         let replies = self.survivors.iter().map(|survivor| self.call(survivor, request.clone()));
-        let statuses = try_join_all(replies).await.map_err(Error::Unfinished)?;
+        let statuses = try_join_all(replies).await?;
         self.survivors.iter_mut().zip(statuses).for_each(|(node, status)| node.status = status);
         Ok(())
     }
@@ -394,7 +401,7 @@ impl<T: Transport> Recovery<T> {
         let Some(best) = best else { return Ok(()) };
         let learners = members.iter().map(|member| member.status.id).collect();
         let request = self.in_generation(Step::Force { group, learners });
-        self.call(best, request).await.map_err(Error::Unfinished)
+        Ok(self.call(best, request).await?)
     }
 
     /// The recovered topology can list nodes that no survivor had applied at the diagnosis.
@@ -409,20 +416,23 @@ impl<T: Transport> Recovery<T> {
         }
     }
 
-    fn check_leaders(&self) -> Result<(), String> {
+    fn check_leaders(&self) -> Result<(), Error> {
         if !self.survivors.iter().any(|survivor| survivor.status.topology_log.is_leader) {
-            return Err("the topology group has no leader".to_owned());
+            return Err(Error::Unfinished("the topology group has no leader".to_owned()));
         }
         for shard in self.surviving_shards() {
             let members = self.members(shard);
             if !members.iter().any(|member| member.status.shard_log.is_leader) {
-                return Err(format!("the shard of {} has no leader", members[0].address));
+                return Err(Error::Unfinished(format!(
+                    "the shard of {} has no leader",
+                    members[0].address
+                )));
             }
         }
         Ok(())
     }
 
-    fn check_converged(&self) -> Result<(), String> {
+    fn check_converged(&self) -> Result<(), Error> {
         self.check_leaders()?;
         let is_member = |it: &&Survivor| self.topology.node(it.status.id).is_some();
         for Survivor { address, status } in self.survivors.iter().filter(is_member) {
@@ -430,38 +440,39 @@ impl<T: Transport> Recovery<T> {
             if status.topology.fence().generation < generation
                 || status.topology.epoch() < self.topology.epoch()
             {
-                return Err(format!("{address} does not have the current topology"));
+                return Err(Error::Unfinished(format!(
+                    "{address} does not have the current topology"
+                )));
             }
             let is_skipped = |it| self.plan.skips.iter().any(|(_, command)| command == it);
             if status.poison.as_ref().is_some_and(is_skipped) {
-                return Err(format!("{address} is in safe mode"));
+                return Err(Error::Unfinished(format!("{address} is in safe mode")));
             }
             let log = &status.shard_log;
             let is_voter =
                 matches!(&log.voters[..], [voters] if voters.contains(&status.id.raft_id()));
             if self.plan.forced_shards.contains(&status.shard) && (!is_voter || log.has_lost_state)
             {
-                return Err(format!("{address} has not caught up"));
+                return Err(Error::Unfinished(format!("{address} has not caught up")));
             }
         }
         Ok(())
     }
 
     /// Refreshes the survivors' statuses until `check` succeeds.
-    async fn wait_until(&mut self, check: fn(&Self) -> Result<(), String>) -> Result<(), Error> {
+    async fn wait_until(&mut self, check: fn(&Self) -> Result<(), Error>) -> Result<(), Error> {
         let deadline = Instant::now() + self.timeout;
         loop {
-            let result = self.refresh().await.and_then(|()| check(self));
+            let result = self.refresh().await.map_err(Error::from).and_then(|()| check(self));
             self.check_not_superseded()?;
             match result {
-                Ok(()) => return Ok(()),
-                Err(reason) if Instant::now() >= deadline => return Err(Error::Unfinished(reason)),
-                Err(_) => sleep(POLL_INTERVAL).await,
+                Err(_) if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
+                result => return result,
             }
         }
     }
 
-    async fn refresh(&mut self) -> Result<(), String> {
+    async fn refresh(&mut self) -> Result<(), CallError> {
         let replies = self.survivors.iter().map(|survivor| self.call(survivor, Request::Status));
         let statuses = try_join_all(replies).await?;
         self.survivors.iter_mut().zip(statuses).for_each(|(node, status)| node.status = status);
@@ -511,10 +522,10 @@ impl<T: Transport> Recovery<T> {
             for node in &nodes {
                 match self.call(node, request.clone()).await {
                     Ok(reply) => return Ok(reply),
-                    Err(error) if error.contains("another recovery") => {
-                        return Err(Error::Unfinished(error));
+                    Err(error) if error.code == Some(ReplyCode::Superseded) => {
+                        return Err(error.into());
                     }
-                    Err(error) => errors.push(error),
+                    Err(error) => errors.push(error.message),
                 }
             }
             if Instant::now() >= deadline {
@@ -528,7 +539,7 @@ impl<T: Transport> Recovery<T> {
         &self,
         node: &Survivor,
         request: Request,
-    ) -> Result<R, String> {
+    ) -> Result<R, CallError> {
         call(&self.transport, &node.address, &encode(Some(node.status.id), request)).await
     }
 
@@ -555,7 +566,7 @@ fn bus_addresses(node: &Survivor) -> Vec<String> {
     addresses
 }
 
-async fn inspect(transport: &impl Transport, address: &str) -> Result<Survivor, String> {
+async fn inspect(transport: &impl Transport, address: &str) -> Result<Survivor, CallError> {
     let status = call(transport, address, &encode(None, Request::Status)).await?;
     Ok(Survivor { address: address.to_owned(), status })
 }
@@ -564,10 +575,12 @@ async fn call<R: DeserializeOwned>(
     transport: &impl Transport,
     address: &str,
     request: &str,
-) -> Result<R, String> {
+) -> Result<R, CallError> {
     let reply = transport.call(address, request).await?;
-    serde_json::from_slice(&reply)
-        .map_err(|error| format!("{address} sent a malformed reply: {error}"))
+    serde_json::from_slice(&reply).map_err(|error| CallError {
+        message: format!("{address} sent a malformed reply: {error}"),
+        code: None,
+    })
 }
 
 fn encode(to: Option<NodeId>, request: Request) -> String {

@@ -4,7 +4,7 @@ use std::{path::PathBuf, str::FromStr, time::Duration};
 
 use clap::{Args, Subcommand, ValueEnum, ValueHint};
 
-use super::{AuthOptions, Output, seconds};
+use super::{ArgError, AuthOptions, Output, seconds};
 use crate::{address::Address, endpoint::Endpoint, view::SlotRange};
 
 /// Confirmation options.
@@ -336,14 +336,12 @@ pub struct ConfigSet {
 pub struct SlotList(pub Vec<SlotRange>);
 
 impl FromStr for SlotList {
-    type Err = String;
+    type Err = ArgError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, ArgError> {
         let range = |part: &str| part.trim().parse().ok();
         let ranges: Option<Vec<SlotRange>> = text.split(',').map(range).collect();
-        ranges
-            .map(Self)
-            .ok_or_else(|| "expected slots from 0 to 16383, for example 0-100,200".into())
+        ranges.map(Self).ok_or(ArgError::Expected("slots from 0 to 16383, for example 0-100,200"))
     }
 }
 
@@ -357,22 +355,22 @@ pub struct Weight {
 }
 
 impl FromStr for Weight {
-    type Err = String;
+    type Err = ArgError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, ArgError> {
         let parse = |(shard, weight): (&str, &str)| {
             let weight = weight.parse().ok().filter(|weight: &f64| (0.0..1e6).contains(weight))?;
             Some(Self { shard: shard.into(), weight })
         };
-        text.rsplit_once('=').and_then(parse).ok_or_else(|| {
-            "expected SHARD=WEIGHT with a non-negative weight, for example 127.0.0.1:7000=2".into()
-        })
+        text.rsplit_once('=').and_then(parse).ok_or(ArgError::Expected(
+            "SHARD=WEIGHT with a non-negative weight, for example 127.0.0.1:7000=2",
+        ))
     }
 }
 
-fn percent(text: &str) -> Result<f64, String> {
+fn percent(text: &str) -> Result<f64, ArgError> {
     let percent = text.parse().ok().filter(|percent| (0.0..=100.0).contains(percent));
-    percent.ok_or_else(|| "expected a percentage from 0 to 100".into())
+    percent.ok_or(ArgError::Expected("a percentage from 0 to 100"))
 }
 
 #[cfg(test)]

@@ -455,17 +455,32 @@ pub struct Demo {
     pub node_binary: Option<PathBuf>,
 }
 
-fn seconds(text: &str) -> Result<Duration, String> {
+/// An invalid value on the command line.
+#[derive(Debug, thiserror::Error)]
+pub enum ArgError {
+    #[error("expected {0}")]
+    Expected(&'static str),
+    #[error("expected a whole number of seconds from 1 to {}", u32::MAX)]
+    Seconds,
+    #[error("a shard must have 1, 3 or 5 nodes")]
+    ShardSize,
+    #[error("{0:?} is not a database number")]
+    Database(String),
+    #[error(transparent)]
+    ObjectPath(#[from] object_store::path::Error),
+}
+
+fn seconds(text: &str) -> Result<Duration, ArgError> {
     match text.parse::<u32>() {
         Ok(seconds) if seconds > 0 => Ok(Duration::from_secs(seconds.into())),
-        _ => Err(format!("expected a whole number of seconds from 1 to {}", u32::MAX)),
+        _ => Err(ArgError::Seconds),
     }
 }
 
-fn shard_size(text: &str) -> Result<u16, String> {
+fn shard_size(text: &str) -> Result<u16, ArgError> {
     match text {
         "1" | "3" | "5" => Ok(u16::from(text.as_bytes()[0] - b'0')),
-        _ => Err("a shard must have 1, 3 or 5 nodes".into()),
+        _ => Err(ArgError::ShardSize),
     }
 }
 

@@ -5,7 +5,7 @@ use std::{fmt, num::NonZeroUsize, path::PathBuf, str::FromStr};
 use clap::{Args, ValueHint};
 use object_store::path::Path as ObjectPath;
 
-use super::{AuthOptions, Output};
+use super::{ArgError, AuthOptions, Output};
 use crate::endpoint::Endpoint;
 
 const REPOSITORY_HELP: &str = "An existing directory, or s3://BUCKET/PREFIX. S3 is configured with \
@@ -69,10 +69,10 @@ pub enum Location {
 }
 
 impl FromStr for Location {
-    type Err = String;
+    type Err = ArgError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        let expected = || "expected a directory or s3://BUCKET/PREFIX".to_owned();
+    fn from_str(text: &str) -> Result<Self, ArgError> {
+        let expected = || ArgError::Expected("a directory or s3://BUCKET/PREFIX");
         let Some(rest) = text.strip_prefix("s3://") else {
             let is_directory = !text.is_empty() && !text.contains("://");
             return is_directory.then(|| Self::Directory(text.into())).ok_or_else(expected);
@@ -82,7 +82,7 @@ impl FromStr for Location {
         if bucket.is_empty() || !bucket.bytes().all(is_valid) {
             return Err(expected());
         }
-        let prefix = ObjectPath::parse(prefix).map_err(|error| error.to_string())?;
+        let prefix = ObjectPath::parse(prefix)?;
         Ok(Self::S3 { bucket: bucket.to_owned(), prefix })
     }
 }

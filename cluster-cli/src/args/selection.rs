@@ -3,6 +3,8 @@
 use clap::Args;
 use quoris_resp::glob::{Case, matches};
 
+use super::ArgError;
+
 /// A key and the number of its database.
 pub type DbKey = (u16, Vec<u8>);
 
@@ -24,15 +26,14 @@ pub struct Selection {
     databases: Vec<(u16, u16)>,
 }
 
-fn parse_mapping(text: &str) -> Result<(String, String), String> {
-    let (old, new) = text.split_once('=').ok_or("expected OLD=NEW")?;
+fn parse_mapping(text: &str) -> Result<(String, String), ArgError> {
+    let (old, new) = text.split_once('=').ok_or(ArgError::Expected("OLD=NEW"))?;
     Ok((old.to_owned(), new.to_owned()))
 }
 
-fn parse_db_mapping(text: &str) -> Result<(u16, u16), String> {
+fn parse_db_mapping(text: &str) -> Result<(u16, u16), ArgError> {
     let (old, new) = parse_mapping(text)?;
-    let number =
-        |text: &str| text.parse().map_err(|_| format!("{text:?} is not a database number"));
+    let number = |text: &str| text.parse().map_err(|_| ArgError::Database(text.into()));
     Ok((number(&old)?, number(&new)?))
 }
 

@@ -5,6 +5,8 @@ use std::str::FromStr;
 
 use quoris_storage::utc::{DAY_MS, parse};
 
+use super::ArgError;
+
 /// A point in time given on the command line, relative or absolute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TimeSpec {
@@ -25,18 +27,17 @@ impl TimeSpec {
 }
 
 impl FromStr for TimeSpec {
-    type Err = String;
+    type Err = ArgError;
 
     /// Accepts `90s`, `15m`, `2h`, `7d`, or a timestamp as printed, whose time of day may be
     /// shortened or omitted. A time of day may be followed by an RFC 3339 offset such as `+02:00`.
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, ArgError> {
         let parsed =
             parse_duration_ms(text).map(Self::Ago).or_else(|| parse_timestamp(text).map(Self::At));
-        parsed.ok_or_else(|| {
-            "expected a duration such as 90s, 15m, 2h or 7d, or a valid time such as \
-             2026-01-31T12:30 (UTC) or 2026-01-31T14:30+02:00"
-                .into()
-        })
+        parsed.ok_or(ArgError::Expected(
+            "a duration such as 90s, 15m, 2h or 7d, or a valid time such as \
+             2026-01-31T12:30 (UTC) or 2026-01-31T14:30+02:00",
+        ))
     }
 }
 

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use quoris_resp::Reply;
+use quoris_types::ReplyCode;
 use tokio::time::{Instant, sleep};
 
 use crate::{
@@ -88,7 +89,9 @@ impl Client {
                     let error = reply_error(&self.nodes[0], command, &text);
                     match parse_redirect(&text) {
                         Some(target) => self.follow_redirect(&target).await,
-                        None if error.is_from_removed_node() || error.is_from_busy_node() => {
+                        None if error.has_code(ReplyCode::NodeRemoved)
+                            || error.is_from_busy_node() =>
+                        {
                             self.rotate_node()
                         }
                         None if is_transient(&text) => {}
@@ -141,6 +144,10 @@ impl Client {
             self.nodes.retain(|known| known.address() != node);
             self.connection = None;
         }
+    }
+
+    pub fn is_connected_to(&self, id: &str) -> bool {
+        self.connection.as_ref().is_some_and(|it| it.identity().node == id)
     }
 
     /// Switches to the next known node.

@@ -10,6 +10,7 @@ use std::{io, time::Duration};
 
 use quoris_client::NO_LIMIT;
 use quoris_resp::Reply;
+use quoris_types::ReplyCode;
 use tokio::{net::TcpStream, time::timeout};
 
 pub use quoris_diagnostics::reply::ReplyExt;
@@ -18,7 +19,7 @@ use crate::{
     address::Address,
     connect::{
         Connector,
-        diagnostics::{info_number, is_busy_error, parse_info},
+        diagnostics::{info_number, parse_info},
         tls::Stream,
     },
     endpoint::{Endpoint, Identity},
@@ -196,9 +197,10 @@ pub fn is_unknown_command(error: &str) -> bool {
 }
 
 /// Converts an error reply into a [`CliError`] with an exit code and a hint for the user.
-pub fn reply_error(address: &Address, command: &[&str], text: &str) -> CliError {
+pub fn reply_error(address: &Address, command: &[&str], reply: &str) -> CliError {
     let command = command_name(command);
-    if text.starts_with("NOPERM") {
+    let (text, code) = ReplyCode::split(reply);
+    let mut error = if text.starts_with("NOPERM") {
         CliError::aborted(format!(
             "{address} denied this user permission to run {command} ({text}); choose another \
              user with --user or QUORIS_USER"
@@ -211,17 +213,17 @@ pub fn reply_error(address: &Address, command: &[&str], text: &str) -> CliError 
             "{address} is in protected mode and accepts only local connections; set \
              requirepass on it, or protected-mode no in a trusted network"
         ))
-    } else if text.starts_with("CLUSTERDOWN This node was removed") {
+    } else if code == Some(ReplyCode::NodeRemoved) {
         CliError::unreachable(format!(
             "{address} is no longer a member; name another node ({text})"
         ))
-    } else if is_busy_error(text) {
+    } else if text.starts_with("BUSY ") {
         CliError::unfinished(format!(
             "{address} is running a long script; wait, or name another node ({text})"
         ))
     } else if is_transient(text) {
         CliError::unfinished(format!("{address} cannot serve {command} yet: {text}"))
-    } else if text.ends_with("may still be applied") {
+    } else if code == Some(ReplyCode::ChangeInDoubt) {
         CliError::unfinished(format!("the outcome of {command} on {address} is unknown: {text}"))
     } else if is_unknown_command(text) {
         CliError::aborted(format!(
@@ -230,7 +232,9 @@ pub fn reply_error(address: &Address, command: &[&str], text: &str) -> CliError 
         ))
     } else {
         CliError::aborted(format!("{address} refused {command}: {text}"))
-    }
+    };
+    error.reply = reply.into();
+    error
 }
 
 /// Names a command for an error message. Omits the arguments, which may hold a password or a plan.
@@ -312,5 +316,18 @@ mod tests {
             let error = ping_with_reply(bytes).await.expect_err("a malformed reply fails the call");
             assert_eq!(error.code, crate::error::ErrorCode::Unreachable, "{error}");
         }
+    }
+
+    #[test]
+    fn errors_are_classified_by_code_and_not_by_wording() {
+        let error = |reply| reply_error(&Address::new("node", 1), &["PING"], reply);
+        let removed = error("CLUSTERDOWN reworded [NodeRemoved]");
+        assert!(removed.has_code(ReplyCode::NodeRemoved));
+        assert_eq!(removed.code, ErrorCode::Unreachable);
+        assert!(removed.to_string().ends_with("(CLUSTERDOWN reworded)"), "{removed}");
+        assert_eq!(error("ERR reworded [ChangeInDoubt]").code, ErrorCode::Unfinished);
+        assert_eq!(error("ERR it may still be applied").code, ErrorCode::Aborted);
+        assert!(error("NOPERM reworded").is_permission_denied());
+        assert!(!error("ERR cannot write /data/NOPERM").is_permission_denied());
     }
 }

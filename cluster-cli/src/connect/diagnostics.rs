@@ -28,13 +28,13 @@ const RECHECK_DELAY: Duration = Duration::from_millis(300);
 /// queried.
 pub async fn collect(seed: &Endpoint, connector: &Connector) -> CliResult<ClusterStatus> {
     let seed_report = fetch_report(seed, connector).await?;
-    let mut reports: BTreeMap<String, Result<NodeReport, String>> = BTreeMap::new();
+    let mut reports = BTreeMap::new();
     let others: Vec<&Member> =
         seed_report.view.members().filter(|member| member.id != seed_report.id).collect();
     let requests =
         others.iter().map(async |member| fetch_report(&member.endpoint(), connector).await);
     for (member, result) in others.iter().zip(join_all(requests).await) {
-        reports.insert(member.id.clone(), result.map_err(|error| error.to_string()));
+        reports.insert(member.id.clone(), result.map_err(ReportError::from));
     }
     let id = seed_report.id.clone();
     reports.insert(id.clone(), Ok(seed_report));
@@ -70,7 +70,8 @@ pub async fn query_report(node: &mut Connection, address: &Address) -> CliResult
         replies.push(node.call(command).await?);
     }
     replies.push(node.call_raw(health).await?);
-    Ok(NodeReport::parse(&replies, address, node.is_tls(), requested_at)?)
+    NodeReport::parse(&replies, address, node.is_tls(), requested_at)
+        .map_err(|error| CliError::aborted(error.to_string()))
 }
 
 /// Returns a node's clock in Unix milliseconds. The local clock may differ from the cluster's.

@@ -14,15 +14,46 @@ use super::{
     source::{Position, Source},
     values::{call_classifying_errors, catch_retryable},
 };
-use crate::{connect::retry, error::CliResult, table::pluralize};
+use crate::{
+    address::Address,
+    connect::retry,
+    error::{CliError, CliResult},
+    table::pluralize,
+};
 
 /// The interval at which a listener's position is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// The initial backoff after a step that could copy nothing.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The result of one attempt. `Err` holds the reason for a failure that may be temporary.
-pub type Attempt<T = ()> = Result<T, String>;
+/// Why a copy cannot finish yet. A later attempt may succeed.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum Obstacle {
+    #[error(transparent)]
+    Unreachable(CliError),
+    /// Slots are migrating or have no master.
+    #[error("{0}")]
+    Unstable(String),
+    /// The count distinguishes a busy source from a stalled copy.
+    #[error("the copy has not caught up after {}", pluralize(*.0, "change"))]
+    Behind(u64),
+    #[error("the masters have different code for the library {}", .0.escape_ascii())]
+    LibraryConflict(Vec<u8>),
+    #[error("the topology has changed during the final check")]
+    TopologyChanged,
+    #[error("the latest writes of {0} have not arrived")]
+    WritesPending(Address),
+    #[error("{0} became a master during the cutover")]
+    NewMaster(Address),
+    #[error(
+        "the cluster has fewer keys than the source (a master may hold keys of slots that it does \
+         not own)"
+    )]
+    KeysMissing,
+}
+
+/// The result of one attempt.
+pub type Attempt<T = ()> = Result<T, Obstacle>;
 
 impl Copier<'_> {
     /// Copies every write that the source has acknowledged before this call:
@@ -63,9 +94,7 @@ impl Copier<'_> {
                 break;
             }
             if Instant::now() >= deadline {
-                // The count distinguishes a busy source from a stalled copy.
-                let copied = pluralize(self.copied_changes, "change");
-                return Ok(Err(format!("the copy has not caught up after {copied}")));
+                return Ok(Err(Obstacle::Behind(self.copied_changes)));
             }
             if made_progress {
                 backoff.reset();
@@ -77,8 +106,7 @@ impl Copier<'_> {
             }
         }
         if let Some(name) = &self.functions.conflict {
-            let name = name.escape_ascii();
-            return Ok(Err(format!("the masters have different code for the library {name}")));
+            return Ok(Err(Obstacle::LibraryConflict(name.clone())));
         }
         if let Err(reason) = self.check_ownership_stable().await? {
             return Ok(Err(reason));
@@ -86,7 +114,7 @@ impl Copier<'_> {
         let is_intact = self.is_full_copy_done()
             && self.reports.changes.borrow().slots_to_check_for_deletions.is_empty();
         if !is_intact || self.source.layout.ownership() != ownership {
-            return Ok(Err("the topology has changed during the final check".to_owned()));
+            return Ok(Err(Obstacle::TopologyChanged));
         }
         Ok(Ok(()))
     }
@@ -105,7 +133,7 @@ impl Copier<'_> {
             .layout
             .instability_reason()
             .or(target.instability_reason().filter(|_| needs_target));
-        Ok(error.map_or(Ok(()), |error| Err(error.to_owned())))
+        Ok(error.map_or(Ok(()), |error| Err(Obstacle::Unstable(error.into()))))
     }
 }
 
@@ -140,7 +168,7 @@ async fn wait_for_stream_end(
         let is_other_stream =
             matches!(&start_position, Position::Stream { id, .. } if !id.starts_with(stream_id));
         if is_other_stream || start_position == Position::None || Instant::now() >= deadline {
-            return Ok(Err(format!("the latest writes of {} have not arrived", source.endpoint())));
+            return Ok(Err(Obstacle::WritesPending(source.endpoint().address().clone())));
         }
         sleep(POLL_INTERVAL).await;
     }

@@ -19,6 +19,7 @@ use quoris_types::{Slot, SlotSet, colocation::Colocation};
 use tokio::time::{Instant, timeout};
 
 use super::{
+    barrier::Obstacle,
     cutover::CutoverResult,
     functions::Functions,
     info::fetch_info,
@@ -129,7 +130,7 @@ pub struct Copier<'a> {
     /// `evicted_keys` of the target's servers at the start, by `run_id`.
     initial_evictions: BTreeMap<String, u64>,
     /// The last error of a load, a scan or of copying the functions, until a retry succeeds.
-    pub(super) last_error: Option<String>,
+    pub(super) last_error: Option<Obstacle>,
     /// Measures how long slots have been without a reachable master.
     outage: StallDetector,
     /// Keys copied from files and by scans.
@@ -219,14 +220,15 @@ impl<'a> Copier<'a> {
                 .layout
                 .instability_reason()
                 .filter(|_| has_full_copy)
-                .or(self.last_error.as_deref());
+                .map(|text| Obstacle::Unstable(text.into()))
+                .or_else(|| self.last_error.clone());
             let is_served = self.source.layout.is_served() && self.target.layout.is_served();
             // `Some(Ok(_))`: finished. `Some(Err(_))`: blocked for this reason. `None`: keep
             // copying.
             let attempt = match stop_at {
                 _ if !is_served => None,
                 StopCondition::Interrupt => self.last_error.clone().map(Err),
-                _ if reason.is_some() => reason.map(|text| Err(text.to_owned())),
+                _ if reason.is_some() => reason.map(Err),
                 StopCondition::CaughtUp
                     if is_due && self.backlog() <= BACKLOG_KEYS_MAX << doublings =>
                 {
@@ -254,7 +256,7 @@ impl<'a> Copier<'a> {
                     if replace(&mut ownership, current_ownership) != ownership {
                         stall = StallDetector::default();
                     }
-                    stall.check(Some(&reason), STALL_TIMEOUT)?;
+                    stall.check(Some(&reason.to_string()), STALL_TIMEOUT)?;
                 }
                 None if stop_at == StopCondition::Interrupt => stall = StallDetector::default(),
                 None => {}
@@ -435,7 +437,7 @@ impl<'a> Copier<'a> {
         if self.is_loading() {
             let result = catch_retryable(self.load_next_file().await)?;
             self.last_error = result.as_ref().err().cloned();
-            return Ok(result == Ok(true));
+            return Ok(result.unwrap_or(false));
         }
         let resynced = self.resync().await;
         self.last_error = catch_retryable(resynced)?.err();

@@ -6,7 +6,12 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::{
-    barrier::Attempt, compare, copy::Copier, layout::Server, omissions::Omissions, source,
+    barrier::{Attempt, Obstacle},
+    compare,
+    copy::Copier,
+    layout::Server,
+    omissions::Omissions,
+    source,
     values::catch_retryable,
 };
 use crate::{
@@ -152,7 +157,7 @@ impl Copier<'_> {
         let time_left = || CUTOVER_TIMEOUT.saturating_sub(started_at.elapsed());
         if let Err(reason) = self.catch_up(time_left()).await? {
             return if time_left().is_zero() {
-                Err(too_slow_error(&reason))
+                Err(too_slow_error(&reason.to_string()))
             } else {
                 Ok(Err(reason))
             };
@@ -174,7 +179,7 @@ impl Copier<'_> {
         for master in self.source.layout.servers.iter().filter(|server| is_master(server)) {
             if !nodes.iter().any(|node| node.is_master && node.server.endpoint() == master.endpoint)
             {
-                return Ok(Err(format!("{} became a master during the cutover", master.endpoint)));
+                return Ok(Err(Obstacle::NewMaster(master.endpoint.address().clone())));
             }
         }
         let pause_duration = started_at.elapsed();
@@ -186,7 +191,7 @@ impl Copier<'_> {
 
     /// Compares the key counts, which detects changes that the change listeners have missed. If the
     /// target has too few keys, everything is copied again and the reason is returned.
-    fn recopy_if_keys_are_missing(&self) -> Option<String> {
+    fn recopy_if_keys_are_missing(&self) -> Option<Obstacle> {
         let (source, target) = (&self.source.layout, &self.target.layout);
         // The counts are comparable only if all keys are copied unchanged, and if the source
         // reports how many of them can expire. Quoris omits hashes with field TTLs from that
@@ -200,8 +205,7 @@ impl Copier<'_> {
             return None;
         }
         self.readers.values().for_each(|reader| reader.source.invalidate());
-        let hint = "a master may hold keys of slots that it does not own";
-        Some(format!("the cluster has fewer keys than the source ({hint})"))
+        Some(Obstacle::KeysMissing)
     }
 
     /// Returns how many keys were compared.

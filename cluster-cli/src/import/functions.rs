@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quoris_resp::{Reply, encode_command};
 
-use super::{layout::LayoutWatcher, source::COMMAND_TIMEOUT};
+use super::{layout::LayoutWatcher, source::COMMAND_TIMEOUT, values::is_retryable};
 use crate::{
-    connect::connection::{Connection, ReplyExt as _, is_transient, is_unknown_command},
+    connect::connection::{Connection, ReplyExt as _, is_unknown_command},
     error::{CliError, CliResult},
 };
 
@@ -93,6 +93,5 @@ async fn call_function(server: &mut Connection, arguments: &[&[u8]]) -> CliResul
     }
     let subcommand = arguments[0].escape_ascii();
     let text = format!("{} refused FUNCTION {subcommand}: {error}", server.endpoint());
-    let is_retryable = is_transient(error) || super::values::is_key_unavailable(error);
-    Err(if is_retryable { CliError::unreachable(text) } else { CliError::aborted(text) })
+    Err(if is_retryable(error) { CliError::unreachable(text) } else { CliError::aborted(text) })
 }

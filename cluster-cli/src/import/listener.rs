@@ -17,11 +17,11 @@ use super::{
     changes::CommandTable,
     info::fetch_info,
     source::{COMMAND_TIMEOUT, Position, Snapshot, Source},
-    values::{call_classifying_errors, is_key_unavailable},
+    values::{call_classifying_errors, is_retryable},
 };
 use crate::{
     connect::{
-        connection::{Connection, ReplyExt as _, RespConnection, is_transient},
+        connection::{Connection, ReplyExt as _, RespConnection},
         diagnostics::parse_info,
         retry,
     },
@@ -152,8 +152,7 @@ async fn get_keys(control: &mut Connection, write: &[&[u8]]) -> CliResult<Vec<Ve
         let error = reply.as_error().unwrap_or("it has no keys");
         let (server, name) = (control.endpoint(), write[0].escape_ascii());
         let text = format!("{server} has executed {name}, which cannot be copied: {error}");
-        let is_retryable = is_transient(error) || is_key_unavailable(error);
-        return Err(if is_retryable {
+        return Err(if is_retryable(error) {
             CliError::unreachable(text)
         } else {
             CliError::unfinished(text)
@@ -249,8 +248,7 @@ impl PushConnection<'_> {
 
     fn rejection_error(&self, error: &str) -> CliError {
         let text = format!("cannot replicate from {}: {error}", self.endpoint);
-        let is_retryable =
-            is_transient(error) || is_key_unavailable(error) || error.starts_with("NOMASTERLINK");
+        let is_retryable = is_retryable(error) || error.starts_with("NOMASTERLINK");
         if is_retryable { CliError::unreachable(text) } else { CliError::aborted(text) }
     }
 

@@ -10,6 +10,7 @@ use quoris_resp::{Reply, encode_command};
 use tokio::task::JoinHandle;
 
 use super::{
+    barrier::Obstacle,
     copy::Copier,
     source::{COMMAND_TIMEOUT, Source},
 };
@@ -24,17 +25,17 @@ use crate::{
 /// The first byte of the `DUMP` payload of a stream, in each version of the format.
 const STREAM_TYPES: [u8; 5] = [15, 19, 21, 26, 27];
 
-/// Whether an error reply means that the key is temporarily unavailable on this server.
-pub fn is_key_unavailable(error: &str) -> bool {
+/// Whether the error is transient, or another server has the key.
+pub fn is_retryable(error: &str) -> bool {
     let code = error.split(' ').next().unwrap_or_default();
-    ["MOVED", "ASK", "REDIRECT", "READONLY"].contains(&code)
+    is_transient(error) || ["MOVED", "ASK", "REDIRECT", "READONLY"].contains(&code)
 }
 
 /// Turns an error that a retry may overcome into `Ok(Err(reason))`. Any other ends the copy.
-pub fn catch_retryable<T>(result: CliResult<T>) -> CliResult<Result<T, String>> {
+pub fn catch_retryable<T>(result: CliResult<T>) -> CliResult<Result<T, Obstacle>> {
     match result {
         Ok(value) => Ok(Ok(value)),
-        Err(error) if error.code == ErrorCode::Unreachable => Ok(Err(error.to_string())),
+        Err(error) if error.code == ErrorCode::Unreachable => Ok(Err(Obstacle::Unreachable(error))),
         Err(error) => Err(CliError::unfinished(error.to_string())),
     }
 }
@@ -44,8 +45,7 @@ pub async fn call_classifying_errors(server: &mut Connection, args: &[&str]) -> 
     let reply = server.call_raw(args).await?;
     let Some(error) = reply.as_error() else { return Ok(reply) };
     let text = format!("{} refused {}: {error}", server.endpoint(), args[0]);
-    let is_retryable = is_transient(error) || is_key_unavailable(error);
-    Err(if is_retryable { CliError::unreachable(text) } else { CliError::aborted(text) })
+    Err(if is_retryable(error) { CliError::unreachable(text) } else { CliError::aborted(text) })
 }
 
 /// A source master, the listener task that detects its changed keys, and a connection for reading
@@ -152,9 +152,7 @@ impl SourceReader {
             let dump = if only_exists { Some(Reply::Bulk(Vec::new())) } else { replies.next() };
             let dump = dump.unwrap_or(Reply::Null);
             values.push(match (ttl.as_error().or(dump.as_error()), ttl.as_integer()) {
-                (Some(error), _) if is_transient(error) || is_key_unavailable(error) => {
-                    ReadResult::Unavailable
-                }
+                (Some(error), _) if is_retryable(error) => ReadResult::Unavailable,
                 (Some(error), _) => {
                     let (source, key) = (self.source.endpoint(), key.escape_ascii());
                     return Err(CliError::aborted(format!(

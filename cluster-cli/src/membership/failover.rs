@@ -127,7 +127,7 @@ async fn request_transfer(target: &Endpoint, args: &Failover, connector: &Connec
 
 /// A follower cannot tell a leader that runs a slow command from one that is down.
 fn may_be_busy(error: &CliError) -> bool {
-    error.is_from_busy_node() || error.to_string().contains("Master is down or failed")
+    error.is_from_busy_node() || error.reply == quoris_types::FAILOVER_MASTER_DOWN
 }
 
 /// Asks the leader why it has not transferred its leadership.
@@ -136,7 +136,7 @@ async fn transfer_obstacle(leader: &Endpoint, connector: &Connector) -> Option<S
         Ok(Ok(health)) => {
             Some(format!("{leader} reports that {}", health.shard.transfer_obstacle?))
         }
-        Ok(Err(error)) => Some(error),
+        Ok(Err(error)) => Some(error.to_string()),
         Err(error) => Some(error.to_string()),
     }
 }

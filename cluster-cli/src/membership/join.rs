@@ -10,6 +10,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use quoris_diagnostics::{status::persistence_of, table::format_bytes};
+use quoris_types::ReplyCode;
 
 use super::Departures;
 use crate::{
@@ -132,8 +133,7 @@ pub async fn deliver_invitation(
 /// Whether a retry is pointless. A new shard rejects members for a moment, until its first leader
 /// is recorded in the topology.
 fn is_permanent(error: &CliError) -> bool {
-    error.code == ErrorCode::Aborted
-        && !error.to_string().contains("has not elected its first leader")
+    error.code == ErrorCode::Aborted && !error.has_code(ReplyCode::ShardNotBootstrapped)
 }
 
 /// Gets an invitation encrypted for the node from the cluster, and sends it to the node.
@@ -288,7 +288,8 @@ mod tests {
         let role = ("quoris_role".into(), "follower".into());
         unverified.nodes[2].report.as_mut().expect("it responded").server_info.extend([role]);
         assert!(is_fully_joined(&unverified, &id));
-        unverified.nodes[2].report.as_mut().expect("it responded").health = Err("NOPERM".into());
+        unverified.nodes[2].report.as_mut().expect("it responded").health =
+            Err(CliError::aborted("NOPERM").into());
         assert!(!is_fully_joined(&unverified, &id));
         assert_eq!(health_problem(&status, "unknown").as_deref(), Some("it does not respond"));
         let new_node = status.nodes[2].report.as_mut().expect("the node responded");

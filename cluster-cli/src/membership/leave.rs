@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quoris_types::ReplyCode;
 use tokio::time::{Instant, sleep};
 
 use super::departures::{self, DepartingNode, Departures};
@@ -75,11 +76,10 @@ async fn send_forget(client: &mut Client, node: &DepartingNode, timeout: Duratio
         let Err(error) = client.call(&["CLUSTER", "FORGET", &node.id]).await else {
             return Ok(());
         };
-        let reason = error.to_string();
-        if reason.contains("forget myself") {
+        if client.is_connected_to(&node.id) && !error.is_permission_denied() {
             // The client reached the departing node itself, under another address.
             client.rotate_node();
-        } else if !reason.contains("takes part in a migration") {
+        } else if !error.has_code(ReplyCode::LastMember) {
             // Any other error is permanent.
             return Err(error);
         }

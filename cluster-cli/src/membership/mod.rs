@@ -20,6 +20,7 @@ pub mod siblings;
 use std::collections::BTreeMap;
 
 use quoris_topology::SHARD_MEMBERS_MAX;
+use quoris_types::ReplyCode;
 use serde_json::json;
 
 pub use self::replace::replace_node;
@@ -188,7 +189,7 @@ async fn connect(options: &ChangeOptions, connector: &Connector) -> CliResult<Cl
         )));
     }
     let error = match Client::open(&options.node, connector).await {
-        Err(error) if error.is_from_removed_node() => error,
+        Err(error) if error.has_code(ReplyCode::NodeRemoved) => error,
         result => return result,
     };
     let cluster_nodes = seed.call(&["CLUSTER", "NODES"]).await?.text().unwrap_or_default();

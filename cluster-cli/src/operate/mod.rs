@@ -16,6 +16,7 @@ mod reconcile;
 use std::time::Duration;
 
 use futures::future::join_all;
+use quoris_types::ReplyCode;
 use tokio::time::{Instant, sleep};
 
 use self::reconcile::{NodeState, ObservedNode, Step, is_desired, next_step};
@@ -302,7 +303,7 @@ fn classify(new_node: &NewNode) -> NodeState {
 async fn was_removed(node: &Endpoint, connector: &Connector) -> bool {
     let Ok(mut connection) = Connection::open(node, connector).await else { return false };
     let reply = connection.call(&["CLUSTER", "SHARDS"]).await;
-    reply.is_err_and(|error| error.is_from_removed_node())
+    reply.is_err_and(|error| error.has_code(ReplyCode::NodeRemoved))
 }
 
 /// Resets a removed node and waits until it is back as an empty node.

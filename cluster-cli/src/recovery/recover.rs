@@ -6,8 +6,9 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
-use quoris_recovery::{Error, Ownership, Recovery, Transport};
+use quoris_recovery::{CallError, Error, Ownership, Recovery, Transport};
 use quoris_topology::{Node, ShardId};
+use quoris_types::ReplyCode;
 use serde_json::json;
 
 use crate::{
@@ -44,13 +45,16 @@ struct Connections<'a> {
 }
 
 impl Transport for Connections<'_> {
-    async fn call(&self, address: &str, request: &str) -> Result<Vec<u8>, String> {
-        let endpoint: Endpoint = address.parse()?;
+    async fn call(&self, address: &str, request: &str) -> Result<Vec<u8>, CallError> {
         let call = async {
+            let endpoint = address.parse().map_err(|it| CliError::aborted(format!("{it}")))?;
             let mut node = Connection::open(&endpoint, self.connector).await?;
             node.call_with_timeout(&["CLUSTER", "RECOVER", request], self.args.timeout).await
         };
-        let reply = call.await.map_err(|error| error.to_string())?;
+        let reply = call.await.map_err(|error| CallError {
+            message: error.to_string(),
+            code: ReplyCode::of(&error.reply),
+        })?;
         Ok(reply.as_bytes().unwrap_or_default().to_vec())
     }
 

@@ -31,7 +31,7 @@ use quoris_diagnostics::address::Address;
 use quoris_diagnostics::endpoint::{Endpoint, Identity};
 use quoris_diagnostics::job::{self, STATUS_COMMAND};
 use quoris_diagnostics::json::status_json;
-use quoris_diagnostics::status::{ClusterStatus, NodeReport};
+use quoris_diagnostics::status::{ClusterStatus, NodeReport, ReportError};
 use quoris_resp::Reply;
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::json;
@@ -255,7 +255,7 @@ impl Api {
                     api.run_on_member(&member, &credentials, peer, &commands, timeout_ms).await;
                 let (replies, error) = match result {
                     Ok(replies) => (replies, None),
-                    Err(error) => (Vec::new(), Some(error)),
+                    Err(error) => (Vec::new(), Some(error.to_string())),
                 };
                 NodeReplies { id: member.id, error, replies }
             });
@@ -295,16 +295,16 @@ impl Api {
             jobs = migrations.filter(|migrations| migrations.len() > jobs.len()).unwrap_or(jobs);
             let member = members.iter().find(|member| member.id == node.id);
             let report = match node.error {
-                Some(error) => Err(error),
+                Some(error) => Err(ReportError::from_reply(&error)),
                 None => parse_report(&node.replies, member, started_at),
             };
             reports.insert(node.id, report);
         }
         let responding_id = local_ids.iter().chain(reports.keys()).find(|id| {
-            reports.get(*id).is_some_and(|report: &Result<NodeReport, String>| report.is_ok())
+            reports.get(*id).is_some_and(|report: &Result<NodeReport, ReportError>| report.is_ok())
         });
         let Some(seed_id) = responding_id.cloned() else {
-            let error = reports.into_values().find_map(Result::err);
+            let error = reports.into_values().find_map(Result::err).map(|it| it.to_string());
             let text = error.unwrap_or_else(|| "No node is running in this process.".to_owned());
             return error_response(StatusCode::SERVICE_UNAVAILABLE, &text);
         };
@@ -341,7 +341,7 @@ impl Api {
             Ok(Err(ClientError::Rejected(text))) => {
                 Err(error_response(StatusCode::UNAUTHORIZED, &text))
             }
-            Ok(Err(ClientError::Io(error))) => {
+            Ok(Err(error)) => {
                 Err(error_response(StatusCode::SERVICE_UNAVAILABLE, &error.to_string()))
             }
             Err(_) => {
@@ -358,26 +358,20 @@ impl Api {
         peer: SocketAddr,
         commands: &[Command],
         timeout_ms: u64,
-    ) -> Result<Vec<Reply>, String> {
+    ) -> Result<Vec<Reply>, ClientError> {
         let time_limit = Duration::from_millis(timeout_ms);
         let result = if let Some(stream) = self.registry.connect(&member.id, peer) {
             timeout(time_limit, run_commands(Route::Local(stream), credentials, commands)).await
         } else {
             let address = member.address.as_deref();
-            let address =
-                address.ok_or("the node only accepts TLS clients; open its own dashboard")?;
+            let address = address.ok_or(ClientError::TlsOnly)?;
             let permit = timeout(time_limit, self.outbound_permits.acquire()).await;
-            let _permit = permit.map_err(|_| "too many concurrent dashboard requests")?;
+            let _permit = permit.map_err(|_| ClientError::Overloaded)?;
             let Member { id, cluster, shard, .. } = member.clone();
             let member = Endpoint::member(address.parse()?, Identity { cluster, shard, node: id });
             timeout(time_limit, run_commands(Route::Remote(&member), credentials, commands)).await
         };
-        match result {
-            Ok(Ok(replies)) => Ok(replies),
-            Ok(Err(ClientError::Rejected(text))) => Err(text),
-            Ok(Err(ClientError::Io(error))) => Err(format!("the connection failed: {error}")),
-            Err(_) => Err("the node is not responding".to_owned()),
-        }
+        result.unwrap_or(Err(ClientError::Timeout))
     }
 
     /// Returns every directive with its reference documentation.
@@ -403,11 +397,10 @@ fn parse_report(
     replies: &[Reply],
     member: Option<&Member>,
     started_at: Instant,
-) -> Result<NodeReport, String> {
+) -> Result<NodeReport, ReportError> {
     let address = member.and_then(|member| member.address.as_deref()?.parse().ok());
     let address = address.unwrap_or_else(|| Address::new("127.0.0.1", 0));
-    let report = NodeReport::parse(replies, &address, false, started_at);
-    report.map_err(|error| error.to_string())
+    NodeReport::parse(replies, &address, false, started_at)
 }
 
 fn user_name(credentials: &Credentials) -> &str {

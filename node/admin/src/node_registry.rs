@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use quoris_commands::Server;
 use quoris_commands::admin::{DiskHealth, Member, Sample, Unfit};
-use quoris_diagnostics::health::{Exclusions, readiness};
+use quoris_diagnostics::health::{Exclusions, NotReady, readiness};
 use tokio::io::{DuplexStream, duplex};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
@@ -40,7 +40,7 @@ enum NodeQuery {
     },
     Readiness {
         exclude: Exclusions,
-        response_tx: oneshot::Sender<Result<(), String>>,
+        response_tx: oneshot::Sender<Result<(), NotReady>>,
     },
     Members {
         response_tx: oneshot::Sender<Vec<Member>>,
@@ -51,7 +51,7 @@ enum NodeQuery {
         peer: SocketAddr,
     },
     StandaloneReadiness {
-        response_tx: oneshot::Sender<Result<(), String>>,
+        response_tx: oneshot::Sender<Result<(), NotReady>>,
     },
 }
 
@@ -139,12 +139,12 @@ impl NodeRegistry {
 
     /// Returns a failed probe for each node whose disk is hung, without waiting for a node thread,
     /// which the disk may be blocking.
-    pub(crate) fn hung_disks(&self) -> Vec<(u16, NodeStatus<Result<(), String>>)> {
+    pub(crate) fn hung_disks(&self) -> Vec<(u16, NodeStatus<Result<(), NotReady>>)> {
         let nodes = self.nodes();
         let hung =
             nodes.iter().filter(|(_, node)| node.as_ref().is_some_and(|it| it.disk.is_hung()));
-        hung.map(|(port, _)| (*port, NodeStatus::Responded(Err(Unfit::DiskHung.to_string()))))
-            .collect()
+        let reason = || NotReady::Reported(Unfit::DiskHung.to_string());
+        hung.map(|(port, _)| (*port, NodeStatus::Responded(Err(reason())))).collect()
     }
 
     pub(crate) fn running_ids(&self) -> Vec<String> {
@@ -200,12 +200,14 @@ impl NodeRegistry {
     pub(crate) async fn readiness(
         &self,
         exclude: Exclusions,
-    ) -> Vec<(u16, NodeStatus<Result<(), String>>)> {
+    ) -> Vec<(u16, NodeStatus<Result<(), NotReady>>)> {
         self.query_all(|response_tx| NodeQuery::Readiness { exclude, response_tx }).await
     }
 
     /// Returns for every node whether its standalone port is ready, or why not.
-    pub(crate) async fn standalone_readiness(&self) -> Vec<(u16, NodeStatus<Result<(), String>>)> {
+    pub(crate) async fn standalone_readiness(
+        &self,
+    ) -> Vec<(u16, NodeStatus<Result<(), NotReady>>)> {
         self.query_all(|response_tx| NodeQuery::StandaloneReadiness { response_tx }).await
     }
 
@@ -260,7 +262,8 @@ impl Registration {
                 }
                 NodeQuery::StandaloneReadiness { response_tx } => {
                     let verdict = server.gateway.standalone_readiness();
-                    let _ = response_tx.send(verdict.map_err(|reason| reason.to_string()));
+                    let _ =
+                        response_tx.send(verdict.map_err(|it| NotReady::Reported(it.to_string())));
                 }
                 NodeQuery::Members { response_tx } => {
                     let _ = response_tx.send(server.members());

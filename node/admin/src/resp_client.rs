@@ -4,7 +4,8 @@ use std::io;
 use std::time::Duration;
 
 use quoris_client::Connection;
-use quoris_diagnostics::endpoint::{Endpoint, Identity};
+use quoris_diagnostics::address::InvalidAddress;
+use quoris_diagnostics::endpoint::{Endpoint, Identity, WrongNode};
 use quoris_diagnostics::status::parse_info;
 use quoris_env::{Tcp, Transport as _};
 use quoris_resp::{Reply, encode_command};
@@ -27,17 +28,24 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The name under which these connections appear in `CLIENT LIST`.
 const CLIENT_NAME: &str = "dashboard";
 
-#[derive(Debug)]
+/// Why commands could not be run on a node.
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum ClientError {
-    /// The handshake failed: the node's error reply, or a description of an identity mismatch.
+    /// The node's error reply to the handshake.
+    #[error("{0}")]
     Rejected(String),
-    Io(io::Error),
-}
-
-impl From<io::Error> for ClientError {
-    fn from(error: io::Error) -> Self {
-        ClientError::Io(error)
-    }
+    #[error(transparent)]
+    WrongNode(#[from] WrongNode),
+    #[error(transparent)]
+    Address(#[from] InvalidAddress),
+    #[error("the connection failed: {0}")]
+    Io(#[from] io::Error),
+    #[error("the node only accepts TLS clients; open its own dashboard")]
+    TlsOnly,
+    #[error("too many concurrent dashboard requests")]
+    Overloaded,
+    #[error("the node is not responding")]
+    Timeout,
 }
 
 /// How a node is reached.
@@ -90,7 +98,7 @@ async fn exchange(
         }
         let found =
             Identity::new(&parse_info(&ids[0]), ids[1].as_str().unwrap_or_default().to_owned());
-        expected.verify(&found).map_err(|mismatch| ClientError::Rejected(mismatch.to_string()))?;
+        expected.verify(&found)?;
     }
     let mut replies = Vec::new();
     for part in commands.split_inclusive(|command| connection_state::is_changed_by(command)) {

@@ -19,7 +19,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use quoris_diagnostics::health::Exclusions;
+use quoris_diagnostics::health::{Exclusions, NotReady};
 use quoris_env::{Tcp, Transport as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
@@ -246,11 +246,11 @@ async fn handle_readiness(registry: &NodeRegistry, query: Option<&str>) -> HttpR
     readiness_response(registry.readiness(exclude).await)
 }
 
-fn readiness_response(nodes: Vec<(u16, NodeStatus<Result<(), String>>)>) -> HttpResponse {
+fn readiness_response(nodes: Vec<(u16, NodeStatus<Result<(), NotReady>>)>) -> HttpResponse {
     let (mut text, mut status) = (String::new(), StatusCode::OK);
     for (port, node_status) in nodes {
         let error = match node_status {
-            NodeStatus::Responded(readiness) => readiness.err(),
+            NodeStatus::Responded(readiness) => readiness.err().map(|it| it.to_string()),
             NodeStatus::NotRunning => Some("is not running".to_owned()),
             NodeStatus::Unresponsive => Some("is not responding".to_owned()),
         };

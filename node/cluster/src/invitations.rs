@@ -8,12 +8,12 @@
 
 use futures::future::join_all;
 use quoris_topology::format::Liveness;
-use quoris_topology::{
-    Address, Change, ChangeError, Node, NodeId, Plan, Secret, Shard, ShardId, Topology,
-};
+use quoris_topology::{Address, Change, Node, NodeId, Plan, Secret, Shard, ShardId, Topology};
+use quoris_types::ReplyCode;
 
 use crate::cluster::Cluster;
 use crate::gossip::ping;
+use crate::proposals::CommitError;
 
 /// The shard that a new node joins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,15 +26,33 @@ pub enum ShardChoice {
     New(ShardId),
 }
 
-/// The reason why `CLUSTER FORGET` failed.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ForgetError {
-    /// The node was never in the cluster.
+/// Why a node cannot be added or removed.
+#[derive(Debug, thiserror::Error)]
+pub enum MembershipError {
     #[error("Unknown node {0}")]
     Unknown(String),
-    /// Removal would be unsafe, or the topology group is unavailable.
-    #[error("{0}")]
-    Rejected(String),
+    #[error("this node has not joined its cluster yet; send the command to a member")]
+    NotJoined,
+    #[error("node {0} was removed in the meantime")]
+    Removed(NodeId),
+    #[error("the cluster has no shards")]
+    NoShards,
+    #[error("node {0} is already in shard {1}")]
+    InOtherShard(NodeId, ShardId),
+    #[error(
+        "shard {shard} has no quorum: {alive} of its {count} voters are reachable and have their \
+         data"
+    )]
+    NoQuorum { shard: ShardId, alive: usize, count: usize },
+    #[error("node {node} holds the only complete copy of shard {shard}, which owns slots")]
+    OnlyCopy { node: NodeId, shard: ShardId },
+    #[error(
+        "without node {node}, shard {shard} would have no quorum: {alive} of its {count} other \
+         voters are reachable and have their data"
+    )]
+    QuorumNeeded { node: NodeId, shard: ShardId, alive: usize, count: usize },
+    #[error(transparent)]
+    Commit(#[from] CommitError),
 }
 
 impl Cluster {
@@ -42,18 +60,16 @@ impl Cluster {
     /// used if it does not know its own address yet. `hash_seed` is the cluster's seed.
     ///
     /// # Errors
-    /// Returns the reason why the node cannot join, as the text of an error reply.
+    /// Returns the reason why the node cannot join.
     pub async fn invite(
         &self,
         (node, address): (NodeId, Address),
         choice: ShardChoice,
         local_host: String,
         hash_seed: [u8; 16],
-    ) -> Result<Plan, String> {
+    ) -> Result<Plan, MembershipError> {
         if self.membership.awaits_join() {
-            return Err(
-                "this node has not joined its cluster yet; send the command to a member".to_owned()
-            );
+            return Err(MembershipError::NotJoined);
         }
         if let Some(plan) = self.bootstrap_plan_for(node) {
             return Ok(plan);
@@ -74,9 +90,7 @@ impl Cluster {
             let change = change_for_new_node(&topology, (node, address.clone()), choice)?;
             match self.proposer.commit_change(&change).await {
                 // An earlier request has added it, and the local topology lags.
-                Err(reason) if reason == ChangeError::NodeExists(node).to_string() => {
-                    is_known = true
-                }
+                Err(error) if error.is_refusal(ReplyCode::NodeExists) => is_known = true,
                 result => result?,
             }
             self.proposer.wait_for_topology(is_added).await?;
@@ -91,7 +105,7 @@ impl Cluster {
             (secret, self.view.bootstrap_config().is_bus_encrypted()),
             hash_seed,
         );
-        plan.ok_or_else(|| format!("node {node} was removed in the meantime"))
+        plan.ok_or(MembershipError::Removed(node))
     }
 
     /// The plan that formed the cluster, if `node` is in it but seems not to have received it. That
@@ -108,15 +122,15 @@ impl Cluster {
     ///
     /// # Errors
     /// Returns the reason if the change is rejected or times out.
-    pub async fn set_successor(&self, node: NodeId, successor: NodeId) -> Result<(), String> {
+    pub async fn set_successor(&self, node: NodeId, successor: NodeId) -> Result<(), CommitError> {
         self.proposer.commit_change(&Change::SetSuccessor { node, successor }).await
     }
 
     /// Removes a node permanently, provided that its shard keeps a quorum or owns no slots.
     ///
     /// # Errors
-    /// See [`ForgetError`].
-    pub async fn forget(&self, node: NodeId) -> Result<(), ForgetError> {
+    /// See [`MembershipError`].
+    pub async fn forget(&self, node: NodeId) -> Result<(), MembershipError> {
         // Each repetition follows the removal of another member.
         loop {
             let topology = self.view.topology();
@@ -125,7 +139,7 @@ impl Cluster {
                 return if was_removed {
                     Ok(())
                 } else {
-                    Err(ForgetError::Unknown(node.to_string()))
+                    Err(MembershipError::Unknown(node.to_string()))
                 };
             };
             let shard = topology.shard(existing.shard).expect("a node has a shard");
@@ -134,26 +148,24 @@ impl Cluster {
                 let me = self.view.local_id();
                 let others = shard.members.iter().filter(|member| **member != me);
                 join_all(others.map(|member| ping(self.gossip.clone(), *member))).await;
-                self.check_quorum_without(shard, node).map_err(ForgetError::Rejected)?;
+                self.check_quorum_without(shard, node)?;
             }
             let remaining =
                 shard.members.iter().copied().filter(|member| *member != node).collect();
             match self.proposer.commit_change(&Change::RemoveNode { node, remaining }).await {
-                Err(reason) if reason != ChangeError::ConcurrentRemoval(shard.id).to_string() => {
-                    return Err(ForgetError::Rejected(reason));
-                }
-                _ => {}
+                Err(error) if error.is_refusal(ReplyCode::ConcurrentRemoval) => {}
+                result => result?,
             }
             let has_removal = |topology: &Topology| {
                 shard.members.iter().any(|member| topology.node(*member).is_none())
             };
-            self.proposer.wait_for_topology(has_removal).await.map_err(ForgetError::Rejected)?;
+            self.proposer.wait_for_topology(has_removal).await?;
         }
     }
 
     /// Records `local_host` as this node's host if it has none. A standalone node may not know its
     /// address, but joining nodes need it.
-    async fn ensure_host_recorded(&self, local_host: String) -> Result<(), String> {
+    async fn ensure_host_recorded(&self, local_host: String) -> Result<(), CommitError> {
         let me = self.view.local_id();
         let mut address = self.own_address.address();
         if !address.host.is_empty() {
@@ -169,7 +181,7 @@ impl Cluster {
     }
 
     /// Checks that a quorum of the shard's voters can vote, both with and without `node`.
-    fn check_quorum_without(&self, shard: &Shard, node: NodeId) -> Result<(), String> {
+    fn check_quorum_without(&self, shard: &Shard, node: NodeId) -> Result<(), MembershipError> {
         let can_vote = |member: &NodeId| {
             let health = self.monitor.health_of(*member);
             let was_seen = *member == self.view.local_id() || health.pong_received_ms > 0;
@@ -178,23 +190,17 @@ impl Cluster {
         };
         let voters = self.leaders.voters_of(shard);
         let alive = voters.iter().filter(|member| can_vote(member)).count();
-        let (id, count) = (shard.id, voters.len());
+        let (shard, count) = (shard.id, voters.len());
         if alive * 2 <= count {
-            return Err(format!(
-                "shard {id} has no quorum: {alive} of its {count} voters are reachable and \
-                 have their data"
-            ));
+            return Err(MembershipError::NoQuorum { shard, alive, count });
         }
         let others: Vec<_> = voters.into_iter().filter(|member| *member != node).collect();
         let alive = others.iter().filter(|member| can_vote(member)).count();
         match others.len() {
-            0 => Err(format!(
-                "node {node} holds the only complete copy of shard {id}, which owns slots"
-            )),
-            count if alive * 2 <= count => Err(format!(
-                "without node {node}, shard {id} would have no quorum: {alive} of its {count} \
-                 other voters are reachable and have their data"
-            )),
+            0 => Err(MembershipError::OnlyCopy { node, shard }),
+            count if alive * 2 <= count => {
+                Err(MembershipError::QuorumNeeded { node, shard, alive, count })
+            }
             _ => Ok(()),
         }
     }
@@ -204,13 +210,13 @@ fn change_for_new_node(
     topology: &Topology,
     (node, address): (NodeId, Address),
     choice: ShardChoice,
-) -> Result<Change, String> {
+) -> Result<Change, MembershipError> {
     let shard = match choice {
         ShardChoice::New(shard) => return Ok(Change::AddShard(Node::new(node, shard, address))),
         ShardChoice::Shard(shard) => shard,
         ShardChoice::Smallest => {
             let smallest = topology.shards().iter().min_by_key(|shard| shard.members.len());
-            smallest.ok_or("the cluster has no shards")?.id
+            smallest.ok_or(MembershipError::NoShards)?.id
         }
     };
     Ok(Change::AddNode(Node::new(node, shard, address)))
@@ -221,10 +227,10 @@ fn change_for_known_node(
     existing: &Node,
     address: Address,
     choice: ShardChoice,
-) -> Result<Change, String> {
+) -> Result<Change, MembershipError> {
     match choice {
         ShardChoice::Shard(shard) if shard != existing.shard => {
-            Err(format!("node {} is already in shard {}", existing.id, existing.shard))
+            Err(MembershipError::InOtherShard(existing.id, existing.shard))
         }
         _ => Ok(Change::SetAddress { node: existing.id, address }),
     }

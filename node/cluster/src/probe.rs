@@ -106,6 +106,7 @@ impl Cluster {
             lag_entries: group.lag_entries(),
             has_lost_state: group.is_recovering(),
             fault: raft_state.fault,
+            is_out_of_space: group.is_out_of_space(),
             transfer_obstacle: group.transfer_obstacle(),
             probe: None,
         }

@@ -10,7 +10,7 @@ use quoris_consensus::{Proposal, Stamp};
 use quoris_env::Clock;
 use quoris_topology::{Change, ChangeOutcome, Topology};
 use quoris_types::colocation::Scope;
-use quoris_types::{GroupId, LogIndex, RaftId};
+use quoris_types::{GroupId, LogIndex, RaftId, ReplyCode};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::groups::Groups;
@@ -22,8 +22,25 @@ const ENGINE_VERSION: u32 = 1;
 
 const APPLY_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-const TOPOLOGY_UNAVAILABLE: &str = "the topology group has no reachable leader; a quorum of its voters must be up. The change \
- may still be applied";
+/// Why a topology change was not committed.
+#[derive(Debug, thiserror::Error)]
+pub enum CommitError {
+    /// The reply of the topology group's leader.
+    #[error("{0}")]
+    Refused(String),
+    #[error(
+        "the topology group has no reachable leader; a quorum of its voters must be up. The \
+         change may still be applied {}",
+        ReplyCode::ChangeInDoubt
+    )]
+    Unavailable,
+}
+
+impl CommitError {
+    pub(crate) fn is_refusal(&self, code: ReplyCode) -> bool {
+        matches!(self, Self::Refused(reply) if ReplyCode::of(reply) == Some(code))
+    }
+}
 
 /// The versions of the users, the function libraries and the colocation rules in a topology.
 struct RecordVersions {
@@ -90,24 +107,24 @@ impl Proposer {
     ///
     /// # Errors
     /// Returns the topology's rejection, or that its group has no quorum.
-    pub async fn colocate(&self, scope: Scope, is_enabled: bool) -> Result<(), String> {
+    pub async fn colocate(&self, scope: Scope, is_enabled: bool) -> Result<(), CommitError> {
         self.commit_change(&Change::Colocate { scope, is_enabled }).await?;
         let deadline = Instant::now() + self.peers.timing().quorum_timeout();
-        self.catch_up_on_records(deadline)
-            .await
-            .then_some(())
-            .ok_or(TOPOLOGY_UNAVAILABLE.to_owned())
+        self.catch_up_on_records(deadline).await.then_some(()).ok_or(CommitError::Unavailable)
     }
 
     /// Commits an idempotent change, retrying until the quorum timeout.
-    pub(super) async fn commit_change(&self, change: &Change) -> Result<(), String> {
+    ///
+    /// # Errors
+    /// See [`CommitError`].
+    pub async fn commit_change(&self, change: &Change) -> Result<(), CommitError> {
         let commit = async {
             let mut backoff = self.peers.retry_backoff();
             loop {
                 match self.propose(change).await {
                     Ok(()) => return Ok(()),
                     Err(ProposeError::Refused(reason)) => {
-                        return Err(String::from_utf8_lossy(&reason).into_owned());
+                        return Err(CommitError::Refused(String::from_utf8_lossy(&reason).into()));
                     }
                     Err(ProposeError::NotAppended { .. } | ProposeError::Unknown) => {}
                 }
@@ -116,14 +133,14 @@ impl Proposer {
         };
         timeout(self.peers.timing().quorum_timeout(), commit)
             .await
-            .unwrap_or_else(|_| Err(TOPOLOGY_UNAVAILABLE.to_owned()))
+            .unwrap_or(Err(CommitError::Unavailable))
     }
 
     /// Waits until the local topology satisfies `condition`, up to the quorum timeout.
     pub(crate) async fn wait_for_topology(
         &self,
         condition: impl Fn(&Topology) -> bool,
-    ) -> Result<(), String> {
+    ) -> Result<(), CommitError> {
         let mut changes = self.view.changes();
         let applied = async {
             // The sender lives as long as this node.
@@ -131,7 +148,7 @@ impl Proposer {
         };
         timeout(self.peers.timing().quorum_timeout(), applied)
             .await
-            .map_err(|_| TOPOLOGY_UNAVAILABLE.to_owned())
+            .map_err(|_| CommitError::Unavailable)
     }
 
     /// Proposes an encoded change on the topology group's leader, which must be this node, and
@@ -157,7 +174,8 @@ impl Proposer {
                 Ok(self.record_versions().encode())
             }
             Ok(Ok(ChangeOutcome::Rejected(rejection))) => {
-                Err(ProposeError::Refused(rejection.to_string().into()))
+                let code = rejection.code().map(|code| format!(" {code}")).unwrap_or_default();
+                Err(ProposeError::Refused(format!("{rejection}{code}").into()))
             }
             Ok(Err(quoris_consensus::Outcome::NotAppended { leader })) => {
                 Err(ProposeError::NotAppended { leader })

@@ -16,11 +16,12 @@ use quoris_storage::{MetaError, TERMS_PER_GENERATION, replace_private_file};
 use quoris_topology::recovery::protocol::{GroupKind, LogStatus, NodeStatus};
 use quoris_topology::recovery::{Completion, Fence, PoisonCommand};
 use quoris_topology::{Change, NodeId};
-use quoris_types::Term;
+use quoris_types::{ReplyCode, Term};
 
 use crate::addresses::bus_address;
 use crate::cluster::Cluster;
 use crate::membership::LOST_PING_INTERVALS;
+use crate::proposals::CommitError;
 
 /// Keeps one mistaken request from using up the generations.
 const GENERATION_STEP_MAX: u64 = 10_000;
@@ -28,12 +29,14 @@ const GENERATION_STEP_MAX: u64 = 10_000;
 /// Why a step of a recovery failed.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoveryError {
-    #[error("this node is still starting")]
+    #[error("this node is still starting {}", ReplyCode::Starting)]
     Starting,
-    #[error("another recovery has reached generation {0} on this node")]
+    #[error("another recovery has reached generation {0} on this node {code}", code = ReplyCode::Superseded)]
     Superseded(u64),
     #[error("{0}")]
     Rejected(String),
+    #[error(transparent)]
+    Commit(#[from] CommitError),
     #[error(transparent)]
     Group(#[from] quoris_consensus::GroupError),
     #[error(transparent)]
@@ -154,7 +157,7 @@ impl Cluster {
     /// Fails if the change is rejected or times out.
     pub async fn complete_recovery(&self, completion: Completion) -> Result<(), RecoveryError> {
         let change = Change::Recover { completion, at_ms: self.clock.unix_ms() };
-        self.proposer.commit_change(&change).await.map_err(RecoveryError::Rejected)
+        Ok(self.proposer.commit_change(&change).await?)
     }
 
     /// Records in the topology that the replicas must skip the command which has stopped this node.
@@ -171,10 +174,7 @@ impl Cluster {
         if self.membership.poison().as_ref() != Some(&command) {
             return Err(RecoveryError::Rejected(format!("this node has not stopped at {command}")));
         }
-        self.proposer
-            .commit_change(&Change::SkipCommand(command))
-            .await
-            .map_err(RecoveryError::Rejected)
+        Ok(self.proposer.commit_change(&Change::SkipCommand(command)).await?)
     }
 
     /// Tests each address for its node, and uses it if the node answers there.

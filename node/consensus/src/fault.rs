@@ -13,6 +13,12 @@ use tokio::sync::watch;
 
 use crate::lease::Lease;
 
+/// Part of the fault after a panic. openraft passes errors on as text, so the simulation searches
+/// for this constant.
+pub const APPLY_PANICKED: &str = "the state machine has panicked";
+/// The start of the fault after a vote could not be stored.
+pub const WRITE_VOTE: &str = "write the vote";
+
 /// Records the first fatal error of a group. Can be raised from any thread.
 #[derive(Clone, Debug)]
 pub(crate) struct GroupFault {

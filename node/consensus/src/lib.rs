@@ -145,6 +145,7 @@ pub use archiver::{ArchiveOptions, ArchiveStatus};
 pub use clock::{CLOCK_SKEW_MAX_MS, ClockSkew, NodeClock};
 pub use disk_health::DiskHealth;
 pub use error::{GroupError, NotLeader};
+pub use fault::{APPLY_PANICKED, WRITE_VOTE};
 pub use group::{
     Activity, DesiredMembership, ExportWriter, GroupEnv, GroupHandle, GroupStatus, MembershipStep,
     has_log_or_snapshot, was_in_memory,

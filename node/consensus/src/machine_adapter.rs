@@ -19,7 +19,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 
 use crate::cache_retention::LogCacheRetention;
-use crate::fault::GroupFault;
+use crate::fault::{APPLY_PANICKED, GroupFault};
 use crate::load_progress::LoadProgress;
 use crate::log::MemoryLog;
 use crate::log_size::LogSizeTracker;
@@ -342,7 +342,7 @@ impl RaftStateMachine<TypeConfig> for MachineAdapter {
             }
             // A panic ends the process of a node. In the simulation it must end only this group.
             if catch_unwind(AssertUnwindSafe(|| self.apply_entry(entry))).is_err() {
-                let error = io::Error::other("the state machine has panicked");
+                let error = io::Error::other(APPLY_PANICKED);
                 return Err(self.fault.raise("apply the log", error));
             }
             if self.state.machine.borrow().is_halted() {

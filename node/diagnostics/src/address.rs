@@ -20,20 +20,23 @@ impl Address {
     }
 }
 
-impl FromStr for Address {
-    type Err = String;
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("expected HOST:PORT, for example 127.0.0.1:7000 or [::1]:7000")]
+pub struct InvalidAddress;
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        let usage = "expected HOST:PORT, for example 127.0.0.1:7000 or [::1]:7000";
-        let (host, port) = text.rsplit_once(':').ok_or(usage)?;
-        let port = port.parse().ok().filter(|port| *port != 0).ok_or(usage)?;
+impl FromStr for Address {
+    type Err = InvalidAddress;
+
+    fn from_str(text: &str) -> Result<Self, InvalidAddress> {
+        let (host, port) = text.rsplit_once(':').ok_or(InvalidAddress)?;
+        let port = port.parse().ok().filter(|port| *port != 0).ok_or(InvalidAddress)?;
         let bracketed = host.strip_prefix('[').and_then(|inner| inner.strip_suffix(']'));
         if bracketed.is_none() && host.contains(':') {
-            return Err(usage.into());
+            return Err(InvalidAddress);
         }
         let host = bracketed.unwrap_or(host);
         if host.is_empty() || host.contains(char::is_whitespace) {
-            return Err(usage.into());
+            return Err(InvalidAddress);
         }
         Ok(Self::new(host, port))
     }

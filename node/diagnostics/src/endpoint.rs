@@ -15,7 +15,11 @@ use std::{
 
 use serde::{Serialize, Serializer};
 
-use crate::{address::Address, naming::short_id, status::Fields};
+use crate::{
+    address::{Address, InvalidAddress},
+    naming::short_id,
+    status::Fields,
+};
 
 /// The IDs that a server reports for itself, 40 hex digits each.
 ///
@@ -59,16 +63,9 @@ enum ExpectedIdentity {
 }
 
 /// The server at an endpoint is not the expected one.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
 pub struct WrongNode(String);
-
-impl fmt::Display for WrongNode {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for WrongNode {}
 
 impl Endpoint {
     /// An address chosen by the user. The first connection decides which cluster is meant; later
@@ -146,9 +143,9 @@ impl Deref for Endpoint {
 
 /// Parses a command-line argument as a [seed](Endpoint::seed).
 impl FromStr for Endpoint {
-    type Err = String;
+    type Err = InvalidAddress;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, InvalidAddress> {
         text.parse().map(Self::seed)
     }
 }

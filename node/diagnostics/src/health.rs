@@ -99,13 +99,29 @@ pub struct Exclusions {
     pub writes: bool,
 }
 
+/// Why a node is not ready.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum NotReady {
+    /// A condition that the node has described itself.
+    #[error("{0}")]
+    Reported(String),
+    #[error("has no contact with a leader of {0}")]
+    NoLeader(&'static str),
+    #[error("has no quorum in {0}")]
+    NoQuorum(&'static str),
+    #[error("is {} entries behind", format_count(*.0))]
+    Behind(u64),
+    #[error("is not a voter of its shard yet")]
+    NotVoter,
+}
+
 /// Whether the node with this ID is ready: it has no [`local_fault`], has caught up and votes in
 /// its shard, follows or is a leader with a quorum there and in the topology group, and accepts
 /// writes if it leads its shard.
 ///
 /// # Errors
 /// The first unmet condition, worded as in [`local_fault`].
-pub fn readiness(id: &str, health: &NodeHealth, exclude: Exclusions) -> Result<(), String> {
+pub fn readiness(id: &str, health: &NodeHealth, exclude: Exclusions) -> Result<(), NotReady> {
     let without_topology;
     let health = if exclude.topology {
         without_topology = NodeHealth { topology: GroupHealth::default(), ..health.clone() };
@@ -114,25 +130,25 @@ pub fn readiness(id: &str, health: &NodeHealth, exclude: Exclusions) -> Result<(
         health
     };
     if let Some(fault) = local_fault(health) {
-        return Err(fault);
+        return Err(NotReady::Reported(fault));
     }
     if let Some(reason) = health.rejects_writes.as_ref().filter(|_| !exclude.writes) {
-        return Err(reason.clone());
+        return Err(NotReady::Reported(reason.clone()));
     }
     let topology = (!exclude.topology).then_some(("the topology group", &health.topology));
     for (name, group) in [("its shard", &health.shard)].into_iter().chain(topology) {
         if group.leader.is_none() {
-            return Err(format!("has no contact with a leader of {name}"));
+            return Err(NotReady::NoLeader(name));
         }
         if !group.has_quorum {
-            return Err(format!("has no quorum in {name}"));
+            return Err(NotReady::NoQuorum(name));
         }
     }
     if health.shard.lag_entries > LAG_ENTRIES_MAX {
-        return Err(format!("is {} entries behind", format_count(health.shard.lag_entries)));
+        return Err(NotReady::Behind(health.shard.lag_entries));
     }
     if !health.shard.voters.iter().any(|voter| voter == id) {
-        return Err("is not a voter of its shard yet".into());
+        return Err(NotReady::NotVoter);
     }
     Ok(())
 }
@@ -151,6 +167,7 @@ mod tests {
             change(&mut health);
             readiness(id, &health, Exclusions { topology: !checks_all, writes: !checks_all })
                 .err()
+                .map(|reason| reason.to_string())
                 .unwrap_or_default()
         };
         assert_eq!(unready_reason(true, |_| {}), "");

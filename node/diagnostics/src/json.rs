@@ -67,7 +67,7 @@ fn shard_json(shard: &Shard, status: &ClusterStatus) -> Value {
             "address": node_status.member.address,
             "role": node_status.member.role,
             "reachable": report.is_ok(),
-            "error": report.err(),
+            "error": report.err().map(ToString::to_string),
             "version": report.ok().map(|report| &report.version),
             "keys": report.ok().map(|report| report.key_count),
             "memory_bytes": report.ok().map(|report| report.memory_bytes),

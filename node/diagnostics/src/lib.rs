@@ -23,7 +23,7 @@
 //! let health = NodeHealth { shard, ..NodeHealth::default() };
 //!
 //! let reason = readiness(&id, &health, Exclusions::default()).unwrap_err();
-//! assert_eq!(reason, "has no contact with a leader of the topology group");
+//! assert_eq!(reason.to_string(), "has no contact with a leader of the topology group");
 //!
 //! let exclude = Exclusions { topology: true, ..Exclusions::default() };
 //! assert_eq!(readiness(&id, &health, exclude), Ok(()));
@@ -41,8 +41,6 @@ pub mod status;
 pub mod table;
 pub mod view;
 
-use std::fmt;
-
 /// The commands sent to each node. The last one can take two seconds.
 pub const COMMANDS: [&[&str]; 5] = [
     &["CLUSTER", "MYID"],
@@ -53,13 +51,6 @@ pub const COMMANDS: [&[&str]; 5] = [
 ];
 
 /// A one-line description of a reply that could not be parsed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
 pub struct MalformedReply(String);
-
-impl fmt::Display for MalformedReply {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for MalformedReply {}

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use crate::{
     MalformedReply,
     address::Address,
-    endpoint::Identity,
+    endpoint::{Identity, WrongNode},
     health::{GroupStatus, NodeHealth},
     reply::ReplyExt,
     view::{Member, Role, Shard, View},
@@ -38,7 +38,7 @@ pub struct NodeReport {
     /// `INFO`, field by field.
     pub server_info: Fields,
     /// `CLUSTER HEALTH`, or why the node did not provide it.
-    pub health: Result<NodeHealth, String>,
+    pub health: Result<NodeHealth, ReportError>,
     /// When the commands were sent, for comparing clocks.
     pub requested_at: Instant,
 }
@@ -55,17 +55,17 @@ impl NodeReport {
         address: &Address,
         tls: bool,
         requested_at: Instant,
-    ) -> Result<Self, MalformedReply> {
+    ) -> Result<Self, ReportError> {
         let [id, shards, info, server_info, health] = replies else {
-            return Err(MalformedReply(format!("{address} did not reply to every command")));
+            return Err(MalformedReply(format!("{address} did not reply to every command")).into());
         };
         if let Some(error) = [id, shards, info, server_info].into_iter().find_map(Reply::as_error) {
-            return Err(MalformedReply(error.to_owned()));
+            return Err(ReportError::from_reply(error));
         }
         let health = match health.as_error() {
-            Some(error) => Err(error.to_owned()),
+            Some(error) => Err(ReportError::from_reply(error)),
             None => serde_json::from_slice(health.as_bytes().unwrap_or_default())
-                .map_err(|error| error.to_string()),
+                .map_err(|error| MalformedReply(error.to_string()).into()),
         };
         let server_info = parse_info(server_info);
         let identity = Identity::new(&server_info, id.text().unwrap_or_default());
@@ -114,19 +114,41 @@ pub struct MemberStatus {
     /// The node's entry in [`ClusterStatus::view`].
     pub member: Member,
     /// Its report, or why there is none.
-    pub report: Result<NodeReport, String>,
+    pub report: Result<NodeReport, ReportError>,
 }
 
 impl MemberStatus {
     /// Whether the node has refused to report because it is running a long script.
     pub fn is_busy(&self) -> bool {
-        self.report.as_ref().is_err_and(|error| is_busy_error(error))
+        matches!(self.report, Err(ReportError::Busy(_)))
     }
 }
 
-/// Whether an error message contains the `BUSY` reply of a server that is running a long script.
-pub fn is_busy_error(message: &str) -> bool {
-    message.contains("BUSY Redis is busy running a script")
+/// Why a node has provided no report, or only a part of it.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum ReportError {
+    /// The node is running a long script.
+    #[error("{0}")]
+    Busy(String),
+    /// The connection failed, or the node sent another error reply.
+    #[error("{0}")]
+    Failed(String),
+    #[error(transparent)]
+    Malformed(#[from] MalformedReply),
+    #[error(transparent)]
+    WrongNode(#[from] WrongNode),
+    #[error("not queried: the node joined while the status was being collected")]
+    NotQueried,
+}
+
+impl ReportError {
+    pub fn from_reply(reply: &str) -> Self {
+        if reply.starts_with("BUSY ") {
+            Self::Busy(reply.into())
+        } else {
+            Self::Failed(reply.into())
+        }
+    }
 }
 
 /// The status of all nodes of a cluster, collected in one pass.
@@ -145,7 +167,7 @@ impl ClusterStatus {
     /// node has no report.
     pub fn from_reports(
         seed_id: &str,
-        mut reports: BTreeMap<String, Result<NodeReport, String>>,
+        mut reports: BTreeMap<String, Result<NodeReport, ReportError>>,
     ) -> Self {
         let responses = || reports.values().filter_map(|result| result.as_ref().ok());
         let seed_report =
@@ -154,16 +176,18 @@ impl ClusterStatus {
             if report.epoch() > best.epoch() { report } else { best }
         });
         let view = newest.view.clone();
-        let not_queried =
-            || Err("not queried: the node joined while the status was being collected".into());
+
         let nodes = view
             .members()
             .map(|member| MemberStatus {
                 member: member.clone(),
-                report: reports.remove(&member.id).unwrap_or_else(not_queried).and_then(|report| {
-                    let verified = member.endpoint().verify(&report.identity());
-                    verified.map(|()| report).map_err(|mismatch| mismatch.to_string())
-                }),
+                report: reports
+                    .remove(&member.id)
+                    .unwrap_or(Err(ReportError::NotQueried))
+                    .and_then(|report| {
+                        member.endpoint().verify(&report.identity())?;
+                        Ok(report)
+                    }),
             })
             .collect();
         let mut status = Self { view, nodes };
@@ -396,7 +420,7 @@ pub mod fixture {
         let node_status = |member: &Member| MemberStatus {
             member: member.clone(),
             report: if member.id.starts_with("silent") {
-                Err("no answer".into())
+                Err(super::ReportError::Failed("no answer".into()))
             } else {
                 Ok(report(member))
             },

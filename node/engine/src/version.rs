@@ -93,6 +93,7 @@ pub const SESSIONS: u32 = 13;
 pub const COLOCATION: u32 = 14;
 
 /// The error for a request that needs a newer engine version than the shard has enabled.
-pub const UPGRADE_PENDING: CommandError = CommandError::fixed(
-    "ERR This form of the command is available once all nodes of the shard run the new release",
-);
+pub const UPGRADE_PENDING: CommandError = CommandError::fixed(quoris_types::with_code!(
+    UpgradePending,
+    "ERR This form of the command is available once all nodes of the shard run the new release"
+));

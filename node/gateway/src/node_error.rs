@@ -4,9 +4,10 @@
 //! is identical. The comments on the others state what a client may conclude.
 
 use quoris_engine::CommandError;
+use quoris_types::with_code;
 
 macro_rules! errors {
-    ($($(#[$doc:meta])* $name:ident = $text:literal;)*) => {
+    ($($(#[$doc:meta])* $name:ident = $text:expr;)*) => {
         $($(#[$doc])* pub const $name: CommandError = CommandError::fixed($text);)*
     };
 }
@@ -46,7 +47,7 @@ errors! {
     TRY_AGAIN = "TRYAGAIN The request was not executed: the shard has no quorum, is electing a leader, is reloading its data or is running a long script";
     /// Leadership or the quorum was lost while the write was in flight. It may have been executed
     /// or may still be, so a client that retries must tolerate executing it twice.
-    OUTCOME_UNKNOWN = "ERR outcome unknown: leadership or quorum was lost while this write was being replicated";
+    OUTCOME_UNKNOWN = with_code!(OutcomeUnknown, "ERR outcome unknown: leadership or quorum was lost while this write was being replicated");
     /// A forwarded command was executed just before a failover, and its reply was too large to be
     /// stored on the other replicas.
     REPLY_LOST = "ERR the command was executed, but its reply was lost in a failover because it was too large";
@@ -103,7 +104,7 @@ errors! {
     /// An ACL change while the topology group has no quorum. Nothing has changed.
     ACL_NOT_COMMITTED = "CLUSTERDOWN the topology group cannot commit ACL changes at the moment";
     /// An ACL change that may have been committed or may still be.
-    ACL_OUTCOME_UNKNOWN = "ERR it is not known whether the ACL change was committed";
+    ACL_OUTCOME_UNKNOWN = with_code!(OutcomeUnknown, "ERR it is not known whether the ACL change was committed");
     /// `WAIT` and `WAITAOF` with a negative timeout.
     NEGATIVE_TIMEOUT = "ERR timeout is negative";
     /// A non-numeric timeout.

@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use core::fmt;
 
 use quoris_types::colocation::{Colocation, RULES_MAX, Scope};
-use quoris_types::{Epoch, Slot, SlotRange, Term};
+use quoris_types::{Epoch, ReplyCode, Slot, SlotRange, Term};
 use serde::{Deserialize, Serialize};
 
 use crate::colocation::ColocationReport;
@@ -170,6 +170,21 @@ pub enum ChangeError {
     RuleOverlap(Scope),
     TooManyRules,
     MigrationInProgress(JobId),
+}
+
+impl ChangeError {
+    /// The code of a rejection on which the proposer or its client acts.
+    pub fn code(&self) -> Option<ReplyCode> {
+        match self {
+            Self::NodeExists(_) => Some(ReplyCode::NodeExists),
+            Self::ShardNotBootstrapped(_) => Some(ReplyCode::ShardNotBootstrapped),
+            Self::LastMember { .. } => Some(ReplyCode::LastMember),
+            Self::ConcurrentRemoval(_) => Some(ReplyCode::ConcurrentRemoval),
+            Self::UserVersionConflict { .. } => Some(ReplyCode::UserVersionConflict),
+            Self::GenerationConflict { .. } => Some(ReplyCode::Superseded),
+            _ => None,
+        }
+    }
 }
 
 impl fmt::Display for ChangeError {

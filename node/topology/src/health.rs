@@ -81,6 +81,7 @@ pub struct CrossSlotCount {
 /// A node's state in one Raft group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
+#[expect(clippy::struct_excessive_bools, reason = "the conditions are independent")]
 pub struct GroupHealth {
     /// The node's current term.
     pub term: Term,
@@ -99,6 +100,8 @@ pub struct GroupHealth {
     pub has_lost_state: bool,
     /// The error that stopped the group on this node.
     pub fault: Option<String>,
+    /// Whether a full disk has caused the fault.
+    pub is_out_of_space: bool,
     /// What has last delayed or canceled a transfer of the node's current leadership.
     pub transfer_obstacle: Option<String>,
     /// The result of a write probe. Present if the node has just committed and applied a no-op

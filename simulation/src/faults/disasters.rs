@@ -16,11 +16,12 @@ use std::time::Duration;
 
 use quoris_commands::Server;
 use quoris_engine::{Engine, Slot, SlotState, rdb};
-use quoris_recovery::{Error, Ownership, Recovery, Transport};
+use quoris_recovery::{CallError, Error, Ownership, Recovery, Transport};
 use quoris_resp::Reply;
 use quoris_shard::testing;
 use quoris_topology::migration::Phase;
 use quoris_topology::{Node, Topology};
+use quoris_types::ReplyCode;
 use tokio::time::{sleep, timeout};
 
 use super::{Fault, pick_index};
@@ -317,10 +318,13 @@ async fn send_keys(address: &str, begin_restore: &str, keys: &[&SavedKey]) -> io
 }
 
 impl Transport for &Operator {
-    async fn call(&self, address: &str, request: &str) -> Result<Vec<u8>, String> {
+    async fn call(&self, address: &str, request: &str) -> Result<Vec<u8>, CallError> {
         match query(address, &["CLUSTER", "RECOVER", request], STEP_TIMEOUT).await {
             Ok(Reply::Bulk(reply)) => Ok(reply),
-            reply => Err(format!("{address}: {reply:?}")),
+            reply => Err(CallError {
+                message: format!("{address}: {reply:?}"),
+                code: reply.ok().and_then(|reply| ReplyCode::of(reply.as_error()?)),
+            }),
         }
     }
 

@@ -4,6 +4,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_resp::Reply;
+use quoris_shard_api::error::SCRIPT_TIME_LIMIT;
 
 use super::{Fault, restarts};
 use crate::client::query;
@@ -39,7 +40,7 @@ impl Fault for RunawayScript {
             let args = ["EVAL", RUNAWAY, "1", &list, pubsub::CHANNEL, pubsub::ROLLED_BACK];
             for address in seeds.all() {
                 match query(&address, &args, REPLY_TIMEOUT).await {
-                    Ok(Reply::Error(text)) if text.ends_with("script-time-limit") => break,
+                    Ok(Reply::Error(text)) if text == SCRIPT_TIME_LIMIT.as_str() => break,
                     Ok(Reply::Error(_)) | Err(_) => {}
                     Ok(reply) => panic!("an endless script has returned {reply:?}"),
                 }

@@ -22,6 +22,8 @@ use futures::future::join_all;
 use quoris_client::Connection;
 use quoris_gateway::node_error::LEADERS_FAILED;
 use quoris_resp::Reply;
+use quoris_shard_api::error::SCRIPT_TIME_LIMIT;
+use quoris_types::ReplyCode;
 use tokio::time::{sleep, timeout};
 use turmoil::net::TcpStream;
 
@@ -168,13 +170,13 @@ fn is_serving(machine: &Machine) -> bool {
 
 fn check_error(error: &str, has_timed_out: bool, is_serving: bool, streams_opened: u64) {
     let is_explained = match error.split(' ').next() {
-        _ if error.starts_with("ERR outcome unknown") => has_timed_out,
+        _ if ReplyCode::of(error) == Some(ReplyCode::OutcomeUnknown) => has_timed_out,
         Some("TRYAGAIN") => {
             has_timed_out || error == LEADERS_FAILED.as_str() && streams_opened >= 2
         }
         Some("LOADING" | "CLUSTERDOWN") => !is_serving,
         // Memory is full, or a stall has hit a script.
-        _ => error.contains("OOM") || error.ends_with("script-time-limit"),
+        _ => error.contains("OOM") || error == SCRIPT_TIME_LIMIT.as_str(),
     };
     assert!(is_explained, "a gateway answered with an unexpected error: {error}");
 }

@@ -249,10 +249,7 @@ fn a_shard_whose_invitation_was_repeated_and_never_used_can_be_removed() {
     }
     for connection in &mut connections {
         let reply = connection.reply().expect("the server replies");
-        assert!(
-            reply.as_error().is_none_or(|it| it.ends_with("may still be applied")),
-            "{reply:?}"
-        );
+        assert!(reply.as_error().is_none_or(|it| it.ends_with("[ChangeInDoubt]")), "{reply:?}");
     }
 
     let advice = wait::until("`doctor` suggests removing the shard", || {

@@ -13,7 +13,7 @@ use super::{
 use crate::{
     address::Address,
     connect::{
-        diagnostics::{ClusterStatus, NodeReport, info_number},
+        diagnostics::{ClusterStatus, NodeReport, ReportError, info_number},
         naming::shard_letter,
     },
     view::{Member, Role},
@@ -89,7 +89,7 @@ pub struct Model {
 #[derive(Debug)]
 struct NodeSamples {
     previous: Option<Sample>,
-    current: Result<Sample, String>,
+    current: Result<Sample, ReportError>,
 }
 
 impl Model {
@@ -130,7 +130,7 @@ impl Model {
             let report = node.current.as_ref().map(|sample| sample.report.clone());
             Some((member.id.clone(), report.map_err(Clone::clone)))
         };
-        let mut reports: BTreeMap<String, Result<NodeReport, String>> =
+        let mut reports: BTreeMap<String, Result<NodeReport, ReportError>> =
             first.view.members().filter_map(member_report).collect();
         let id = first.id.clone();
         reports.insert(id.clone(), Ok(first));

@@ -16,7 +16,7 @@ use crate::{
     connect::{
         Connector,
         connection::Connection,
-        diagnostics::{NodeReport, query_report},
+        diagnostics::{NodeReport, ReportError, query_report},
     },
     endpoint::Endpoint,
     error::CliResult,
@@ -38,7 +38,7 @@ pub struct Sample {
 }
 
 /// A node's address with its sample or the error.
-pub type SampleResult = (Address, Result<Sample, String>);
+pub type SampleResult = (Address, Result<Sample, ReportError>);
 
 /// Sends one sample per interval to `sender`.
 pub async fn sample_loop(
@@ -55,7 +55,7 @@ pub async fn sample_loop(
         let sample = take_sample(&mut connection, &address, &connector).await;
         let sample = sample.map_err(|error| {
             connection = None;
-            error.to_string()
+            error.into()
         });
         if sender.send((address.address().clone(), sample)).await.is_err() {
             return;

@@ -21,6 +21,7 @@ use std::collections::BTreeMap;
 use quoris_bus::BusTls;
 use quoris_storage::{DataDir, Meta, MetaError};
 use quoris_topology::{Plan, Secret};
+use quoris_types::ReplyCode;
 use serde::{Deserialize, Serialize};
 
 use super::{BootstrapConfig, BootstrapConfigError};
@@ -48,7 +49,7 @@ pub enum RotationError {
     #[error("this node has not completed the previous phase of the rotation")]
     OutOfOrder,
     /// The step may or may not take effect at the next start. Both outcomes are safe.
-    #[error("failed to store the cluster secrets: {0}")]
+    #[error("failed to store the cluster secrets: {0} {code}", code = ReplyCode::StorageFailed)]
     Meta(#[from] MetaError),
 }
 

@@ -6,6 +6,7 @@
 
 use quoris_env::event_log::Event;
 use quoris_topology::Plan;
+use quoris_types::ReplyCode;
 
 use super::Membership;
 use crate::bootstrap_config::{self, BootstrapConfigError};
@@ -19,7 +20,7 @@ pub enum PlanCheckResult {
 
 /// The error returned when a plan could not be stored.
 #[derive(Debug, thiserror::Error)]
-#[error("failed to store the plan: {cause}")]
+#[error("failed to store the plan: {cause} {code}", code = ReplyCode::StorageFailed)]
 pub struct AcceptPlanError {
     cause: BootstrapConfigError,
     /// The plan may or may not be on disk. The node must stop, because the next start might wipe

@@ -16,15 +16,19 @@
 use quoris_env::event_log::Event;
 use quoris_storage::MetaError;
 use quoris_topology::ClusterId;
+use quoris_types::with_code;
 
 use super::Membership;
 use crate::bootstrap_config;
 use crate::view::RoutingChange;
 
 const NOT_JOINED: &str = "CLUSTERDOWN This node has not joined its cluster yet";
-const FENCED: &str = "CLUSTERDOWN This node was removed from its cluster by a disaster recovery";
+const FENCED: &str = with_code!(
+    NodeRemoved,
+    "CLUSTERDOWN This node was removed from its cluster by a disaster recovery"
+);
 const SAFE_MODE: &str = "CLUSTERDOWN This node is in safe mode because it cannot apply a log entry, see cluster-cli doctor";
-const REMOVED: &str = "CLUSTERDOWN This node was removed from its cluster";
+const REMOVED: &str = with_code!(NodeRemoved, "CLUSTERDOWN This node was removed from its cluster");
 
 /// Whether a node belongs to a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -11,7 +11,7 @@ use quoris_types::{GroupId, Term};
 
 use super::AsyncMeta;
 use crate::codec;
-use crate::fault::GroupFault;
+use crate::fault::{GroupFault, WRITE_VOTE};
 use crate::lease::Lease;
 use crate::types::Vote;
 
@@ -118,7 +118,7 @@ impl VoteStore {
             self.store.meta.put(&self.vote_key, &bytes)?;
             self.store.flush().await
         };
-        let raise = |error| self.fault.raise("write the vote", error);
+        let raise = |error| self.fault.raise(WRITE_VOTE, error);
         let needs_fallback = match written.await {
             Ok(()) => false,
             Err(error) if self.has_watermark_fallback && is_out_of_space(&error) => true,

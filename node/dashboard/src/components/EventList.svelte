@@ -10,13 +10,13 @@
   const ELECTION_KINDS = ['leader-elected']
   /** Matches event texts that already start with a node address. */
   const STARTS_WITH_ADDRESS = /^\S+:\d+ /
-  const CLUSTER_WIDE = /^(slots|migration|the cluster|as of) /
+  const CLUSTER_WIDE_KINDS = /^(slots-moved|migration-|replicas-differ)/
   /** Matches a shard ID prefix, which is displayed as the shard's letter. */
   const SHARD_ID = /(shard |from shard \S+ to )([0-9a-f]{8})\b/g
 
-  function describeEvent({ nodes, text }: ClusterEvent): string {
+  function describeEvent({ nodes, text, kind }: ClusterEvent): string {
     const subject = nodes.length > 3 ? `${nodes.length} nodes:` : nodes.map((node) => cluster.address(node)).join(', ')
-    const withSubject = STARTS_WITH_ADDRESS.test(text) || CLUSTER_WIDE.test(text) ? text : `${subject} ${text}`
+    const withSubject = STARTS_WITH_ADDRESS.test(text) || CLUSTER_WIDE_KINDS.test(kind) ? text : `${subject} ${text}`
     const shortened = withSubject.replace(/(\d{4,}) ms/, (_, ms) => formatDuration(ms / 1000)).replace(/(job [0-9a-f]{8})[0-9a-f]{32}/, '$1')
     return shortened.replace(SHARD_ID, (_, before, id) => before + cluster.shardLetter(id)).replace(SHARD_ID, (_, before, id) => before + cluster.shardLetter(id))
   }

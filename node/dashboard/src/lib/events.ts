@@ -11,6 +11,8 @@ export type ClusterEvent = {
   text: string
   /** `leader-elected`, `node-lost` and so on. */
   kind: string
+  /** Whether the event is an election that ended a period without a leader. */
+  isFailover: boolean
 }
 
 /** Identical events within this window count as one. */
@@ -30,6 +32,7 @@ export async function fetchEvents(count: number): Promise<ClusterEvent[]> {
         nodes: [id],
         text: text(event.text),
         kind: String(details.event),
+        isFailover: 'leaderless_ms' in details,
         dedupKey: event.shared === 1 ? JSON.stringify(dedupKey) : null,
       }
     }),

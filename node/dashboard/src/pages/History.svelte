@@ -39,7 +39,7 @@
   const line = (name: string, metric: keyof Point): Line => ({ name, values: points.map((point) => point[metric]) })
   const marks = $derived(
     (recentEvents.value ?? [])
-      .filter((event) => event.kind === 'node-lost' || (event.kind === 'leader-elected' && event.text.includes('without a leader')))
+      .filter((event) => event.kind === 'node-lost' || event.isFailover)
       .map(({ at, text }) => ({ at, text })),
   )
   const percent = (value: number) => `${(value * 100).toFixed(value < 1 && value > 0.99 ? 1 : 0)} %`

@@ -331,7 +331,7 @@ fn check_member(
         return None;
     }
     if let Some(reason) = local_fault(health) {
-        let is_full = reason.contains("No space left");
+        let is_full = health.shard.is_out_of_space || health.topology.is_out_of_space;
         let advice = if is_full && persistence_of(&report.server_info) == "none" {
             "Free some space. Until then, do not restart, add or remove a node of its shard. The node \
              keeps its data, unless it has failed to store a vote or a membership change."
@@ -489,7 +489,9 @@ mod tests {
         ] {
             let mut status = status_from_view(healthy_view());
             for node in &mut status.nodes[busy] {
-                node.report = Err("BUSY Redis is busy running a script.".into());
+                node.report = Err(crate::status::ReportError::from_reply(
+                    "BUSY Redis is busy running a script.",
+                ));
             }
             let findings = check(&status);
             assert_eq!(finding_lines(&findings)[0], expected);
@@ -503,7 +505,8 @@ mod tests {
     #[test]
     fn a_script_on_the_topology_leader_only_degrades_the_topology_group() {
         let mut status = status_from_view(healthy_view());
-        status.nodes[0].report = Err("BUSY Redis is busy running a script.".into());
+        status.nodes[0].report =
+            Err(crate::status::ReportError::from_reply("BUSY Redis is busy running a script."));
         let text = "the leader of the topology group, 127.0.0.1:7000, is running a long script";
         assert!(finding_lines(&check(&status)).contains(&format!("degraded: {text}")));
         (1..6).for_each(|node| health(&mut status, node).topology.has_quorum = false);

@@ -10,6 +10,7 @@ use quoris_engine::{Args, CommandError, Result};
 use quoris_resp::encode_command;
 use quoris_topology::codec::CHANGE_BYTES_MAX;
 use quoris_topology::{ByteString, Change, Functions};
+use quoris_types::with_code;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -18,8 +19,10 @@ use crate::tags::FUNCTIONS;
 
 const TOPOLOGY_UNAVAILABLE: CommandError =
     CommandError::fixed("CLUSTERDOWN the topology group cannot commit a change of functions now");
-const OUTCOME_UNKNOWN: CommandError =
-    CommandError::fixed("ERR the outcome of the change of functions is unknown");
+const OUTCOME_UNKNOWN: CommandError = CommandError::fixed(with_code!(
+    OutcomeUnknown,
+    "ERR the outcome of the change of functions is unknown"
+));
 
 impl FunctionLibraries {
     /// See [`crate::functions::change_functions`].

@@ -19,6 +19,7 @@ use quoris_gateway::{Gateway, node_error};
 use quoris_shard::Shard;
 use quoris_topology::codec::CHANGE_BYTES_MAX;
 use quoris_topology::{ByteString, Change, UserChange};
+use quoris_types::ReplyCode;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::memory::record_memory;
@@ -144,7 +145,8 @@ async fn propose(shard: &Shard, change: &Change, deadline: Instant) -> Result<Pr
                     timeout_at(Instant::now() + CONFLICT_WAIT, wait_until(cluster, is_superseded))
                         .await;
                 let reason = String::from_utf8_lossy(&reason);
-                if applied.is_ok() || reason.starts_with("ACL version conflict") {
+                if applied.is_ok() || ReplyCode::of(&reason) == Some(ReplyCode::UserVersionConflict)
+                {
                     return Ok(ProposalResult::Conflict);
                 }
                 return Err(CommandError::text(format!("ERR {reason}")));

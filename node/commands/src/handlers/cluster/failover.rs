@@ -37,8 +37,7 @@ const NOT_A_REPLICA: CommandError =
     CommandError::fixed("ERR You should send CLUSTER FAILOVER to a replica");
 const MASTER_UNKNOWN: CommandError =
     CommandError::fixed("ERR I'm a replica but my master is unknown to me");
-const MASTER_DOWN: CommandError =
-    CommandError::fixed("ERR Master is down or failed, please use CLUSTER FAILOVER FORCE");
+const MASTER_DOWN: CommandError = CommandError::fixed(quoris_types::FAILOVER_MASTER_DOWN);
 
 /// `CLUSTER FAILOVER [FORCE | TAKEOVER]`
 pub(super) const FAILOVER: NodeCommand = NodeCommand::new(

@@ -12,7 +12,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use quoris_cluster::{ForgetError, JoinState, PlanCheckResult, ShardChoice};
+use quoris_cluster::{JoinState, MembershipError, PlanCheckResult, ShardChoice};
 use quoris_engine::spec::{integer, one_of, string, token};
 use quoris_engine::{Args, CommandError, Result, error};
 use quoris_gateway::Outcome;
@@ -359,7 +359,7 @@ async fn request_invitation(server: &Server, address: String, local_ip: String) 
 fn forget(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     let cluster = require_cluster(cx)?;
     let text = String::from_utf8_lossy(&args[2]).into_owned();
-    let id: NodeId = text.parse().map_err(|_| to_command_error(ForgetError::Unknown(text)))?;
+    let id: NodeId = text.parse().map_err(|_| to_command_error(MembershipError::Unknown(text)))?;
     if id == cluster.view.local_id() {
         return Err(CANNOT_FORGET_SELF);
     }

@@ -7,8 +7,7 @@
 
 use std::time::Duration;
 
-use quoris_bus::ProposeError;
-use quoris_cluster::Cluster;
+use quoris_cluster::{Cluster, CommitError};
 use quoris_engine::spec::{Arg, block, integer, one_of, string, token};
 use quoris_engine::{Args, CommandError, Result, error};
 use quoris_gateway::Outcome;
@@ -371,19 +370,9 @@ fn cancel_jobs(
     })))
 }
 
-/// Proposes an idempotent change to the topology group, retrying until the quorum timeout.
 async fn commit_change(cluster: &Cluster, change: &Change) -> Result {
-    let deadline = Instant::now() + cluster.peers.timing().quorum_timeout();
-    let mut backoff = cluster.peers.retry_backoff();
-    loop {
-        match cluster.proposer.propose(change).await {
-            Ok(()) => return Ok(()),
-            Err(ProposeError::Refused(reason)) => {
-                let reason = String::from_utf8_lossy(&reason);
-                return Err(CommandError::text(format!("ERR {reason}")));
-            }
-            Err(_) if Instant::now() >= deadline => return Err(TOPOLOGY_UNAVAILABLE),
-            Err(_) => sleep(backoff.next_delay()).await,
-        }
-    }
+    cluster.proposer.commit_change(change).await.map_err(|error| match error {
+        CommitError::Refused(reason) => CommandError::text(format!("ERR {reason}")),
+        CommitError::Unavailable => TOPOLOGY_UNAVAILABLE,
+    })
 }
