@@ -233,6 +233,36 @@ fn reachable<'a>(graph: &'a Graph, start: &'a String) -> BTreeSet<&'a String> {
     reached
 }
 
+/// The simulation is test code: its errors are descriptions of violations, like assertion messages.
+#[test]
+fn errors_are_not_strings() {
+    assert!(has_string_error("fn f() -> io::Result<Result<\n(u8, Vec<u8>),\nString,\n>>"));
+    assert!(!has_string_error("Result<BTreeMap<String, String>>, Result<(u8, String), Error>"));
+    let mut sources = Vec::new();
+    for dir in ["proto", "node", "cluster-cli"] {
+        collect_sources(&root().join(dir), &mut sources);
+    }
+    sources.retain(|path| {
+        let mut parts = path.iter().skip(root().iter().count());
+        !parts.any(|part| part == "tests" || part == "tests.rs") && has_string_error(&code_of(path))
+    });
+    assert!(sources.is_empty(), "declare an error type instead of String in: {sources:#?}");
+}
+
+fn has_string_error(code: &str) -> bool {
+    let code = code.replace(char::is_whitespace, "").replace("->", "").replace(",>", ">");
+    let ends_with_string = |(start, prefix): (usize, &str)| {
+        let mut depth = 1;
+        let mut parts = code[start + prefix.len()..].split(|it| {
+            depth += i32::from(it == '<') - i32::from(it == '>');
+            depth == 0
+        });
+        parts.next().is_some_and(|parameters| parameters.ends_with(",String"))
+    };
+    code.match_indices("Result<").any(ends_with_string)
+        || ["typeErr=String;", "typeError=String;"].iter().any(|it| code.contains(it))
+}
+
 #[test]
 fn every_source_file_has_module_docs() {
     let mut sources = Vec::new();

@@ -33,7 +33,8 @@ pub use secret::Secret;
 pub use server::{
     Admin, Admission, Announcement, Bus, ChunkAckStream, ForwardingHandler, GatewayFrames,
     InterestStream, LeaderFrames, MigrationChunkStream, MigrationHandler, ProposeError,
-    PubSubHandler, PublishStream, RaftHandler, TopologyCopy, UNAUTHENTICATED_MAX, wait_until_true,
+    PubSubHandler, PublishStream, RaftHandler, TopologyCopy, TransferError, UNAUTHENTICATED_MAX,
+    wait_until_true,
 };
 pub use timing::Timing;
 pub use tls::{BusTls, Encryption};

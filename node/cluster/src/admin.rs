@@ -6,7 +6,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;
-use quoris_bus::{Admin, Announcement, ProposeError, TopologyCopy};
+use quoris_bus::{Admin, Announcement, ProposeError, TopologyCopy, TransferError};
 use quoris_consensus::GroupHandle;
 use quoris_types::{GroupId, LogIndex, RaftId};
 
@@ -63,11 +63,11 @@ impl Admin for ClusterAdmin {
         &self,
         group: GroupId,
         to: RaftId,
-    ) -> LocalBoxFuture<'static, Result<(), String>> {
+    ) -> LocalBoxFuture<'static, Result<(), TransferError>> {
         let shard = self.0.groups.shard_group().filter(|shard| *shard.group() == group);
         let cluster = Rc::clone(&self.0);
         async move {
-            let shard = shard.ok_or_else(|| format!("group {group} is not on this node"))?;
+            let shard = shard.ok_or(TransferError::UnknownGroup(group))?;
             cluster.start_leader_transfer(&shard, to)
         }
         .boxed_local()
@@ -80,12 +80,12 @@ impl Admin for ClusterAdmin {
 
 impl Cluster {
     /// Validates a leadership transfer and starts it in the background.
-    fn start_leader_transfer(&self, shard: &GroupHandle, to: RaftId) -> Result<(), String> {
+    fn start_leader_transfer(&self, shard: &GroupHandle, to: RaftId) -> Result<(), TransferError> {
         if !shard.is_leader() {
-            return Err("this node is not the shard's leader".to_owned());
+            return Err(TransferError::NotLeader);
         }
         if to == self.view.raft_id() || !shard.watch().borrow().voters.contains(&to) {
-            return Err(format!("{to:016x} is not another voter of the shard"));
+            return Err(TransferError::NotVoter(to));
         }
         let shard = shard.clone();
         self.tasks.spawn(async move {

@@ -96,7 +96,9 @@ pub use self::groups::Groups;
 pub use self::identity::{Identity, raft_id};
 pub use self::invitations::{MembershipError, ShardChoice};
 pub use self::leaders::Leaders;
-pub use self::membership::{AcceptPlanError, JoinState, Membership, PlanCheckResult};
+pub use self::membership::{
+    AcceptPlanError, JoinState, Membership, PlanCheckResult, PlanRejection,
+};
 pub use self::memory::{MemoryReport, MemoryReports, ProcessMemory, VoterMemory};
 pub use self::migrations::{MigrationProgress, Migrations};
 pub use self::monitor::PeerMonitor;

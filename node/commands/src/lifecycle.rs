@@ -9,7 +9,8 @@ use quoris_config::Config;
 use quoris_consensus::Stage;
 use quoris_env::{Env, Exit, StopHandle, Transport};
 use quoris_gateway::observe::traces::EntryStage;
-use quoris_gateway::users::{AclConfigError, AclTable};
+use quoris_gateway::registry::RenameError;
+use quoris_gateway::users::AclTable;
 use quoris_gateway::{
     Gateway, GatewayConfig, GatewayParts, Listener, Listeners, Pause, Ports, Tls, host_and_port,
 };
@@ -74,7 +75,7 @@ impl Server {
     pub fn new<T: Transport>(
         parts: ServerParts,
         env: &Env<T>,
-    ) -> Result<(Rc<Self>, Rc<Service<Gateway>>), AclConfigError> {
+    ) -> Result<(Rc<Self>, Rc<Service<Gateway>>), RenameError> {
         let ServerParts { config, identity, shard, listeners, ports, tls, users, is_restart, stop } =
             parts;
         let (registry, handlers) = table::build();

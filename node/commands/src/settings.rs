@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use quoris_bus::{Encryption, Timing};
 use quoris_cluster::{ClusterOptions, LocalAddress};
-use quoris_config::{self as config, AppendFsync, BusEncryption, Config};
+use quoris_config::{self as config, AppendFsync, BusEncryption, Config, ValueError};
 use quoris_consensus::{ArchiveOptions, CompactionLimits};
 use quoris_env::Durability;
 use quoris_gateway::Ports;
@@ -118,11 +118,11 @@ pub fn bus_encryption(config: &Config, encrypts: bool) -> Encryption {
 ///
 /// # Errors
 /// Returns the first argument that is not a valid address.
-pub fn bind_addresses(config: &Config) -> Result<Vec<(IpAddr, bool)>, String> {
+pub fn bind_addresses(config: &Config) -> Result<Vec<(IpAddr, bool)>, ValueError> {
     config.bind().iter().map(|arg| parse_bind_address(arg)).collect()
 }
 
-fn parse_bind_address(arg: &str) -> Result<(IpAddr, bool), String> {
+fn parse_bind_address(arg: &str) -> Result<(IpAddr, bool), ValueError> {
     let (name, is_optional) = match arg.strip_prefix('-') {
         Some(name) => (name, true),
         None => (arg, false),
@@ -131,7 +131,7 @@ fn parse_bind_address(arg: &str) -> Result<(IpAddr, bool), String> {
         "*" => IpAddr::from(Ipv4Addr::UNSPECIFIED),
         "::*" => IpAddr::from(Ipv6Addr::UNSPECIFIED),
         "localhost" => IpAddr::from(Ipv4Addr::LOCALHOST),
-        _ => name.parse().map_err(|_| arg.to_owned())?,
+        _ => name.parse().map_err(|_| ValueError::BindAddress(arg.into()))?,
     };
     Ok((address, is_optional))
 }

@@ -4,7 +4,10 @@ use std::fmt;
 
 use quoris_resp::parse_i64;
 
-use super::value::{parse_memory, print_memory};
+use super::{
+    error::ValueError,
+    value::{parse_memory, print_memory},
+};
 
 /// A class of clients that has its own output buffer limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,7 +42,7 @@ impl BufferLimits {
     }
 
     /// Returns a copy updated from `args`, which holds groups of `<class> <hard> <soft> <seconds>`.
-    pub(super) fn with_updates(&self, args: &[&str]) -> Result<BufferLimits, String> {
+    pub(super) fn with_updates(&self, args: &[&str]) -> Result<BufferLimits, ValueError> {
         let mut limits = *self;
         let (groups, []) = args.as_chunks::<4>() else {
             return Err("Wrong number of arguments in buffer limit configuration.".into());

@@ -1,6 +1,8 @@
 //! Directive declarations. Parsing, `CONFIG GET`, `CONFIG SET`, `CONFIG REWRITE`, `--help` and the
 //! reference page are all derived from them.
 
+use super::error::ValueError;
+
 /// A directive as declared in the table.
 #[derive(Clone, Copy, Debug)]
 pub struct Directive {
@@ -47,13 +49,13 @@ pub enum Kind {
     Text {
         default: &'static str,
         /// Validates the string and returns the error message if it is invalid.
-        check: fn(&str) -> Result<(), String>,
+        check: fn(&str) -> Result<(), ValueError>,
     },
     /// A list of arguments.
     List {
         default: &'static [&'static str],
         /// Validates the arguments and returns their normalized form, or an error message.
-        check: fn(&[&str]) -> Result<Vec<String>, String>,
+        check: fn(&[&str]) -> Result<Vec<String>, ValueError>,
         /// Whether repeated lines append to the value instead of replacing it.
         accumulates: bool,
     },
@@ -148,7 +150,10 @@ impl Directive {
         self
     }
 
-    pub(super) const fn validated_by(mut self, check: fn(&str) -> Result<(), String>) -> Directive {
+    pub(super) const fn validated_by(
+        mut self,
+        check: fn(&str) -> Result<(), ValueError>,
+    ) -> Directive {
         if let Kind::Text { default, .. } = self.kind {
             self.kind = Kind::Text { default, check };
         }

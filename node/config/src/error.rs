@@ -52,6 +52,40 @@ impl fmt::Display for ConfigError {
 
 impl std::error::Error for ConfigError {}
 
+/// Why a directive's value is invalid. The texts are those of Redis where it has the same check.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ValueError {
+    /// The value breaks a rule that has no parameters.
+    #[error("{0}")]
+    Rule(&'static str),
+    #[error("argument must be between {min} and {max} inclusive")]
+    Range { min: i64, max: i64 },
+    #[error("argument must be between 0 and {max:o} inclusive")]
+    OctalRange { max: i64 },
+    #[error("argument(s) must be one of the following: {}", .0.join(", "))]
+    Keyword(&'static [&'static str]),
+    #[error("argument must be at most {0} bytes long")]
+    TooLong(usize),
+    #[error("{0:?} is not of the form host:port")]
+    Seed(String),
+    #[error("unsupported protocol {0:?}: use TLSv1.2, TLSv1.3 or both")]
+    TlsProtocol(String),
+    #[error("unknown cipher suite {:?}: expected one of {}", .0, .1.join(", "))]
+    CipherSuite(String, &'static [&'static str]),
+    #[error("{count} consecutive ports starting at {first} exceed 65535")]
+    PortRange { first: u16, count: u16 },
+    #[error("the ranges of {count} ports starting at {first} and {second} overlap")]
+    PortOverlap { count: u16, first: &'static str, second: &'static str },
+    #[error("{0:?} is not an address; use addresses of this machine, or * for all")]
+    BindAddress(String),
+}
+
+impl From<&'static str> for ValueError {
+    fn from(rule: &'static str) -> Self {
+        Self::Rule(rule)
+    }
+}
+
 /// A failed `CONFIG SET`. Displays as the Redis error reply, including its code.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SetError {
@@ -63,8 +97,8 @@ pub enum SetError {
 
 impl SetError {
     /// Returns the error for a directive whose new value was rejected or could not be applied.
-    pub fn failed(name: &str, reason: impl Into<String>) -> Self {
-        SetError::Failed { name: name.into(), reason: reason.into() }
+    pub fn failed(name: &str, reason: impl fmt::Display) -> Self {
+        SetError::Failed { name: name.into(), reason: reason.to_string() }
     }
 }
 

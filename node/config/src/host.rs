@@ -13,7 +13,7 @@
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
-use super::error::{ConfigError, Origin};
+use super::error::{ConfigError, Origin, ValueError};
 use super::getters::number;
 use super::table::index_of;
 use super::{Config, Value};
@@ -60,14 +60,14 @@ impl Config {
         (self.nodes() > 1).then(|| first..=first + (self.nodes() - 1))
     }
 
-    fn check_ports(&self, count: u16) -> Result<(), String> {
+    fn check_ports(&self, count: u16) -> Result<(), ValueError> {
         if self.main_port() == 0 {
             return Err("running several nodes requires a non-zero port".into());
         }
         let first_ports = SEQUENTIAL_PORTS.map(|index| number(&self.values[index]) as u16);
         let mut first_ports = first_ports.into_iter().chain([self.bus_port()]);
         if let Some(first) = first_ports.find(|first| first.checked_add(count - 1).is_none()) {
-            return Err(format!("{count} consecutive ports starting at {first} exceed 65535"));
+            return Err(ValueError::PortRange { first, count });
         }
         let ranges = [
             ("port", self.port()),
@@ -82,9 +82,7 @@ impl Config {
         for (position, (name, first)) in ranges.iter().enumerate() {
             let mut others = ranges[..position].iter();
             if let Some((other, _)) = others.find(|(_, other)| other.abs_diff(*first) < count) {
-                return Err(format!(
-                    "the ranges of {count} ports starting at {other} and {name} overlap"
-                ));
+                return Err(ValueError::PortOverlap { count, first: other, second: name });
             }
         }
         Ok(())

@@ -3,6 +3,8 @@
 use std::fmt;
 use std::str::FromStr;
 
+use super::error::ValueError;
+
 /// A set of event classes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyspaceEvents(u32);
@@ -88,9 +90,9 @@ impl KeyspaceEvents {
 }
 
 impl FromStr for KeyspaceEvents {
-    type Err = String;
+    type Err = ValueError;
 
-    fn from_str(letters: &str) -> Result<Self, String> {
+    fn from_str(letters: &str) -> Result<Self, ValueError> {
         letters.chars().try_fold(KeyspaceEvents(0), |events, letter| {
             let class = match LETTERS.iter().find(|(known, _)| *known == letter) {
                 Some((_, class)) => *class,

@@ -54,7 +54,7 @@ pub use choices::{
     Persistence, TlsClientAuth,
 };
 pub use directive::{Directive, Effect, Kind, Mutability};
-pub use error::{ConfigError, RewriteError, SetError};
+pub use error::{ConfigError, RewriteError, SetError, ValueError};
 pub use keyspace_events::KeyspaceEvents;
 pub use load::{Flag, flags_from_env, parse_flags};
 pub use set::{Change, ChangedDirective};

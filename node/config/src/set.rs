@@ -1,7 +1,7 @@
 //! `CONFIG SET`: changes several directives atomically.
 
 use super::directive::{Effect, Mutability};
-use super::error::SetError;
+use super::error::{SetError, ValueError};
 use super::table::{self, DIRECTIVES};
 use super::{Config, Directive, Value};
 
@@ -145,9 +145,9 @@ impl Config {
         Ok(indexes)
     }
 
-    fn parse_setting(&self, index: usize, value: &[u8]) -> Result<Value, String> {
+    fn parse_setting(&self, index: usize, value: &[u8]) -> Result<Value, ValueError> {
         if value.len() > VALUE_BYTES_MAX {
-            return Err(format!("argument must be at most {VALUE_BYTES_MAX} bytes long"));
+            return Err(ValueError::TooLong(VALUE_BYTES_MAX));
         }
         let text = str::from_utf8(value).map_err(|_| "argument must be UTF-8 text")?;
         DIRECTIVES[index].parse(&[text], &self.values[index])

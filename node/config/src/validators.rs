@@ -3,11 +3,13 @@
 
 use quoris_resp::{format_double, parse_double};
 
+use super::error::ValueError;
+
 /// Maximum number of `bind` addresses.
 const BIND_ADDRESSES_MAX: usize = 16;
 
 /// Accepts a host name of fewer than 256 letters, digits, hyphens and dots.
-pub(super) fn hostname(text: &str) -> Result<(), String> {
+pub(super) fn hostname(text: &str) -> Result<(), ValueError> {
     if text.len() >= 256 {
         return Err("Hostnames must be less than 256 characters".into());
     }
@@ -19,7 +21,7 @@ pub(super) fn hostname(text: &str) -> Result<(), String> {
 }
 
 /// Validates `cluster-zone`. The value appears in replies delimited by spaces and commas.
-pub(super) fn zone(text: &str) -> Result<(), String> {
+pub(super) fn zone(text: &str) -> Result<(), ValueError> {
     let is_allowed = |byte: u8| byte.is_ascii_graphic() && byte != b',' && byte != b'@';
     if text.len() <= 64 && text.bytes().all(is_allowed) {
         Ok(())
@@ -30,14 +32,14 @@ pub(super) fn zone(text: &str) -> Result<(), String> {
 }
 
 /// Validates `cluster-seeds`: a space-separated list of `host:port`.
-pub(super) fn seeds(text: &str) -> Result<(), String> {
+pub(super) fn seeds(text: &str) -> Result<(), ValueError> {
     let is_valid = |seed: &&str| {
         seed.rsplit_once(':').is_some_and(|(host, port)| {
             !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0)
         })
     };
     let invalid = text.split_ascii_whitespace().find(|seed| !is_valid(seed));
-    invalid.map_or(Ok(()), |seed| Err(format!("{seed:?} is not of the form host:port")))
+    invalid.map_or(Ok(()), |seed| Err(ValueError::Seed(seed.into())))
 }
 
 pub(super) fn is_obsolete_tls(protocol: &str) -> bool {
@@ -46,36 +48,32 @@ pub(super) fn is_obsolete_tls(protocol: &str) -> bool {
 
 /// Validates `tls-protocols`: a space-separated list of TLS versions. Obsolete ones are ignored,
 /// unless there is no other.
-pub(super) fn tls_protocols(text: &str) -> Result<(), String> {
+pub(super) fn tls_protocols(text: &str) -> Result<(), ValueError> {
     let has_other = !text.split_ascii_whitespace().all(is_obsolete_tls);
     let mut protocols =
         text.split_ascii_whitespace().filter(|it| !(has_other && is_obsolete_tls(it)));
     match protocols
         .find(|protocol| !["tlsv1.2", "tlsv1.3"].contains(&&*protocol.to_ascii_lowercase()))
     {
-        Some(protocol) => {
-            Err(format!("unsupported protocol {protocol:?}: use TLSv1.2, TLSv1.3 or both"))
-        }
+        Some(protocol) => Err(ValueError::TlsProtocol(protocol.into())),
         None => Ok(()),
     }
 }
 
 /// Validates `tls-ciphersuites`: a colon-separated list of TLS 1.3 cipher suites.
-pub(super) fn tls_ciphersuites(text: &str) -> Result<(), String> {
+pub(super) fn tls_ciphersuites(text: &str) -> Result<(), ValueError> {
     const KNOWN: [&str; 3] =
         ["TLS_AES_256_GCM_SHA384", "TLS_AES_128_GCM_SHA256", "TLS_CHACHA20_POLY1305_SHA256"];
     let mut names = text.split(':').filter(|_| !text.is_empty());
     match names.find(|name| !KNOWN.contains(name)) {
-        Some(name) => {
-            Err(format!("unknown cipher suite {name:?}: expected one of {}", KNOWN.join(", ")))
-        }
+        Some(name) => Err(ValueError::CipherSuite(name.into(), &KNOWN)),
         None => Ok(()),
     }
 }
 
 /// Accepts the characters of an IP address or host name. The value appears in space-delimited
 /// replies.
-pub(super) fn address(text: &str) -> Result<(), String> {
+pub(super) fn address(text: &str) -> Result<(), ValueError> {
     if text.bytes().all(|b| b.is_ascii_alphanumeric() || b".:-%".contains(&b)) {
         Ok(())
     } else {
@@ -85,7 +83,7 @@ pub(super) fn address(text: &str) -> Result<(), String> {
 
 /// Validates `otlp-endpoint`: an HTTP or HTTPS URL with a host, an optional port and no
 /// credentials, because the URL is logged.
-pub(super) fn otlp_endpoint(text: &str) -> Result<(), String> {
+pub(super) fn otlp_endpoint(text: &str) -> Result<(), ValueError> {
     let rest = text.strip_prefix("http://").or_else(|| text.strip_prefix("https://"));
     let host = rest.map(|rest| rest.split('/').next().unwrap_or_default());
     let is_valid_host = host.is_some_and(|host| {
@@ -102,12 +100,12 @@ pub(super) fn otlp_endpoint(text: &str) -> Result<(), String> {
 }
 
 /// Rejects an empty directory path.
-pub(super) fn directory(text: &str) -> Result<(), String> {
+pub(super) fn directory(text: &str) -> Result<(), ValueError> {
     if text.is_empty() { Err("argument must be the path of a directory".into()) } else { Ok(()) }
 }
 
 /// Validates `dbfilename`: a file name without a directory.
-pub(super) fn file_name(text: &str) -> Result<(), String> {
+pub(super) fn file_name(text: &str) -> Result<(), ValueError> {
     if text.is_empty() || text.contains('/') {
         Err("dbfilename can't be a path, just a filename".into())
     } else {
@@ -117,7 +115,7 @@ pub(super) fn file_name(text: &str) -> Result<(), String> {
 
 /// Validates `bind`. A `-` prefix marks an address as optional, and `*` matches all addresses of a
 /// family.
-pub(super) fn bind(args: &[&str]) -> Result<Vec<String>, String> {
+pub(super) fn bind(args: &[&str]) -> Result<Vec<String>, ValueError> {
     if args.len() > BIND_ADDRESSES_MAX {
         return Err("Too many bind addresses specified.".into());
     }
@@ -125,7 +123,7 @@ pub(super) fn bind(args: &[&str]) -> Result<Vec<String>, String> {
 }
 
 /// Validates `save`: pairs of `<seconds> <changes>`.
-pub(super) fn save(args: &[&str]) -> Result<Vec<String>, String> {
+pub(super) fn save(args: &[&str]) -> Result<Vec<String>, ValueError> {
     let numbers: Option<Vec<i64>> = args.iter().map(|arg| arg.parse().ok()).collect();
     match numbers {
         Some(numbers)
@@ -139,7 +137,7 @@ pub(super) fn save(args: &[&str]) -> Result<Vec<String>, String> {
 }
 
 /// Validates `oom-score-adj-values`: three integers from -2000 to 2000.
-pub(super) fn oom_scores(args: &[&str]) -> Result<Vec<String>, String> {
+pub(super) fn oom_scores(args: &[&str]) -> Result<Vec<String>, ValueError> {
     if args.len() != 3 {
         return Err("wrong number of arguments".into());
     }
@@ -152,11 +150,11 @@ pub(super) fn oom_scores(args: &[&str]) -> Result<Vec<String>, String> {
 }
 
 /// Validates `latency-tracking-info-percentiles`: numbers from 0 to 100.
-pub(super) fn percentiles(args: &[&str]) -> Result<Vec<String>, String> {
+pub(super) fn percentiles(args: &[&str]) -> Result<Vec<String>, ValueError> {
     args.iter().map(|arg| percentile(arg)).collect()
 }
 
-fn percentile(text: &str) -> Result<String, String> {
+fn percentile(text: &str) -> Result<String, ValueError> {
     match parse_double(text.as_bytes()) {
         None => Err("Invalid latency-tracking-info-percentiles parameters".into()),
         Some(number) if (0.0..=100.0).contains(&number) => {
@@ -171,7 +169,7 @@ fn percentile(text: &str) -> Result<String, String> {
 }
 
 /// Validates `replicaof`: either `<host> <port>`, or `no one`, which is stored as an empty list.
-pub(super) fn replica_of(args: &[&str]) -> Result<Vec<String>, String> {
+pub(super) fn replica_of(args: &[&str]) -> Result<Vec<String>, ValueError> {
     match args {
         [] => Ok(Vec::new()),
         [no, one] if no.eq_ignore_ascii_case("no") && one.eq_ignore_ascii_case("one") => {

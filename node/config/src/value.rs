@@ -4,6 +4,7 @@ use quoris_resp::parse_i64;
 
 use super::buffer_limits::BufferLimits;
 use super::directive::{Directive, Effect, Kind};
+use super::error::ValueError;
 use super::keyspace_events::KeyspaceEvents;
 
 /// The value of a directive. The variant is determined by the directive's [`Kind`].
@@ -47,7 +48,7 @@ impl Directive {
     /// # Errors
     /// Returns the error message for an invalid value, or for a non-default value of a rejected
     /// directive.
-    pub fn parse(&self, args: &[&str], current: &Value) -> Result<Value, String> {
+    pub fn parse(&self, args: &[&str], current: &Value) -> Result<Value, ValueError> {
         let value = if self.kind.is_multi_arg() {
             let mut args: Vec<&str> = args.iter().flat_map(|arg| arg.split(' ')).collect();
             if args == [""] {
@@ -89,7 +90,7 @@ impl Directive {
     }
 }
 
-fn parse_single_arg(kind: &Kind, arg: &str) -> Result<Value, String> {
+fn parse_single_arg(kind: &Kind, arg: &str) -> Result<Value, ValueError> {
     match *kind {
         Kind::Bool { .. } => parse_bool(arg).map(Value::Bool),
         Kind::Integer { min, max, .. } => {
@@ -117,13 +118,13 @@ fn parse_single_arg(kind: &Kind, arg: &str) -> Result<Value, String> {
     }
 }
 
-fn parse_multi_arg(kind: &Kind, args: &[&str], current: &Value) -> Result<Value, String> {
+fn parse_multi_arg(kind: &Kind, args: &[&str], current: &Value) -> Result<Value, ValueError> {
     match *kind {
         Kind::Choices { keywords, .. } => {
             if args.is_empty() {
                 parse_keyword(keywords, "")?;
             }
-            let indexes: Result<Vec<i64>, String> =
+            let indexes: Result<Vec<i64>, ValueError> =
                 args.iter().map(|arg| parse_keyword(keywords, arg)).collect();
             let mut indexes = indexes?;
             indexes.sort_unstable();
@@ -141,7 +142,7 @@ fn parse_multi_arg(kind: &Kind, args: &[&str], current: &Value) -> Result<Value,
     }
 }
 
-fn parse_bool(arg: &str) -> Result<bool, String> {
+fn parse_bool(arg: &str) -> Result<bool, ValueError> {
     if arg.eq_ignore_ascii_case("yes") {
         Ok(true)
     } else if arg.eq_ignore_ascii_case("no") {
@@ -151,16 +152,12 @@ fn parse_bool(arg: &str) -> Result<bool, String> {
     }
 }
 
-fn parse_integer(arg: &str) -> Result<i64, String> {
+fn parse_integer(arg: &str) -> Result<i64, ValueError> {
     parse_i64(arg.as_bytes()).ok_or_else(|| "argument couldn't be parsed into an integer".into())
 }
 
-fn in_range(number: i64, min: i64, max: i64) -> Result<i64, String> {
-    if (min..=max).contains(&number) {
-        Ok(number)
-    } else {
-        Err(format!("argument must be between {min} and {max} inclusive"))
-    }
+fn in_range(number: i64, min: i64, max: i64) -> Result<i64, ValueError> {
+    if (min..=max).contains(&number) { Ok(number) } else { Err(ValueError::Range { min, max }) }
 }
 
 /// Parses a size with an optional unit. Returns `None` if it is malformed or overflows an `i64`.
@@ -189,7 +186,7 @@ pub(super) fn print_memory(bytes: i64) -> String {
     }
 }
 
-fn parse_memory_or_percent(arg: &str) -> Result<i64, String> {
+fn parse_memory_or_percent(arg: &str) -> Result<i64, ValueError> {
     if let Some(bytes) = parse_memory(arg) {
         return Ok(bytes);
     }
@@ -200,23 +197,19 @@ fn parse_memory_or_percent(arg: &str) -> Result<i64, String> {
     }
 }
 
-fn parse_octal(arg: &str, max: i64) -> Result<i64, String> {
+fn parse_octal(arg: &str, max: i64) -> Result<i64, ValueError> {
     let number = i64::from_str_radix(arg, 8)
         .map_err(|_| "argument couldn't be parsed as an octal number")?;
-    if (0..=max).contains(&number) {
-        Ok(number)
-    } else {
-        Err(format!("argument must be between 0 and {max:o} inclusive"))
-    }
+    if (0..=max).contains(&number) { Ok(number) } else { Err(ValueError::OctalRange { max }) }
 }
 
-fn parse_keyword(keywords: &[&str], arg: &str) -> Result<i64, String> {
+fn parse_keyword(keywords: &'static [&str], arg: &str) -> Result<i64, ValueError> {
     match keywords.iter().position(|known| known.eq_ignore_ascii_case(arg)) {
         Some(index) => Ok(index as i64),
-        None => Err(format!("argument(s) must be one of the following: {}", keywords.join(", "))),
+        None => Err(ValueError::Keyword(keywords)),
     }
 }
 
-fn default_keyword_index(keywords: &[&str], arg: &str) -> i64 {
+fn default_keyword_index(keywords: &'static [&str], arg: &str) -> i64 {
     parse_keyword(keywords, arg).expect("a default must be one of the keywords")
 }

@@ -78,10 +78,8 @@ impl SnapshotData {
             Self::Bytes(bytes) => Ok(loader.feed(bytes)),
             Self::File(file) => {
                 let feed = |bytes: &[u8]| {
-                    if !progress.advance(bytes.len()) {
-                        return Err("loading was canceled".to_owned());
-                    }
-                    loader.feed(bytes).map_err(|error| format!("{error:#}"))
+                    anyhow::ensure!(progress.advance(bytes.len()), "loading was canceled");
+                    loader.feed(bytes)
                 };
                 match file.read_state(feed) {
                     Ok(()) => Ok(Ok(())),

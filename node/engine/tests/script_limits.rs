@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use quoris_engine::error::Result;
 use quoris_engine::scripting::{
-    RegisteredFunction, Script, ScriptContext, ScriptHost, ScriptParams, memory_limit,
+    LoadError, RegisteredFunction, Script, ScriptContext, ScriptHost, ScriptParams, memory_limit,
 };
 use quoris_resp::Writer;
 use quoris_script::LuaHost;
@@ -28,11 +28,11 @@ impl ScriptHost for SmallHost {
         self.0.set_memory_limit(memory_limit(0));
     }
 
-    fn compile(&mut self, script: &Rc<Script>) -> Result<(), String> {
+    fn compile(&mut self, script: &Rc<Script>) -> Result<(), LoadError> {
         self.0.compile(script)
     }
 
-    fn load(&mut self, library: &Rc<Script>) -> Result<Vec<RegisteredFunction>, String> {
+    fn load(&mut self, library: &Rc<Script>) -> Result<Vec<RegisteredFunction>, LoadError> {
         self.0.load(library)
     }
 

@@ -30,7 +30,7 @@ use crate::notifications::Notifications;
 use crate::observe::{ExecutedCommand, Instruments, Source};
 use crate::parking::ParkedClients;
 use crate::pubsub::{Hub, PubSub};
-use crate::registry::{CommandEntry, Registry, RenamedCommands};
+use crate::registry::{CommandEntry, Registry, RenameError, RenamedCommands};
 use crate::routing::{KeySlots, Routes, Routing};
 use crate::scripts::NodeScriptHooks;
 use crate::session::{InboundStream, READ_BUFFER_BYTES, Session};
@@ -39,7 +39,7 @@ use crate::stats::Stats;
 use crate::tasks::Tasks;
 use crate::tls::Tls;
 use crate::tracking::Tracking;
-use crate::users::{AclConfigError, AclTable};
+use crate::users::AclTable;
 
 /// The components that serve a node's clients. Each holds the components that it needs; only
 /// the script hooks refer back to this struct.
@@ -105,9 +105,8 @@ impl GatewayConfig {
         config: Config,
         mut registry: Registry,
         users: AclTable,
-    ) -> Result<Self, AclConfigError> {
-        registry.renamed = RenamedCommands::new(config.renamed_commands(), registry.table())
-            .map_err(AclConfigError)?;
+    ) -> Result<Self, RenameError> {
+        registry.renamed = RenamedCommands::new(config.renamed_commands(), registry.table())?;
         Ok(GatewayConfig { config, registry, users })
     }
 }

@@ -42,13 +42,13 @@ pub(crate) fn bad_argument(position: usize, function: &str, reason: &str) -> Str
     format!("bad argument #{position} to '{function}' ({reason})")
 }
 
-fn type_error(args: &MultiValue, index: usize, function: &str, kind: &str) -> String {
+fn type_error(args: &MultiValue, index: usize, function: &str, kind: &str) -> NativeError {
     let actual = args.get(index).map_or("no value", |value| match value {
         Value::LightUserData(_) => "userdata",
         Value::Integer(_) => "number",
         other => other.type_name(),
     });
-    bad_argument(index + 1, function, &format!("{kind} expected, got {actual}"))
+    bad_argument(index + 1, function, &format!("{kind} expected, got {actual}")).into()
 }
 
 /// Returns argument `index` (0-based) as a number. Numeric strings are converted.
@@ -56,7 +56,7 @@ pub(crate) fn number_arg(
     args: &MultiValue,
     index: usize,
     function: &str,
-) -> core::result::Result<f64, String> {
+) -> core::result::Result<f64, NativeError> {
     let found = match args.get(index) {
         Some(Value::Integer(number)) => Some(*number as f64),
         Some(Value::Number(number)) => Some(*number),
@@ -79,7 +79,7 @@ pub(crate) fn integer_arg(
     args: &MultiValue,
     index: usize,
     function: &str,
-) -> core::result::Result<i64, String> {
+) -> core::result::Result<i64, NativeError> {
     number_arg(args, index, function).map(|number| number as i64)
 }
 
@@ -88,7 +88,7 @@ pub(crate) fn string_arg(
     args: &MultiValue,
     index: usize,
     function: &str,
-) -> core::result::Result<Text, String> {
+) -> core::result::Result<Text, NativeError> {
     args.get(index).and_then(text_of).ok_or_else(|| type_error(args, index, function, "string"))
 }
 

@@ -1,6 +1,6 @@
 //! The errors of scripts and their texts.
 
-use quoris_engine::scripting::{Script, ScriptKind};
+use quoris_engine::scripting::{LoadError, Script, ScriptKind};
 
 use crate::invoke::Failure;
 use crate::meter::{AbortReason, Meter};
@@ -87,21 +87,23 @@ impl ScriptError {
     }
 
     /// Returns the reason why `script` failed to compile.
-    pub(crate) fn into_compile_error(self, script: &Script) -> String {
+    pub(crate) fn into_compile_error(self, script: &Script) -> LoadError {
         match self {
-            ScriptError::Aborted(AbortReason::Memory) => "not enough memory".into(),
+            ScriptError::Aborted(AbortReason::Memory) => LoadError::CompilerMemory,
             other => other.into_load_error(script),
         }
     }
 
     /// Returns the reason why a library failed to register its functions.
-    pub(crate) fn into_load_error(self, library: &Script) -> String {
+    pub(crate) fn into_load_error(self, library: &Script) -> LoadError {
         match self {
-            ScriptError::Raised { message, .. } | ScriptError::Lua(message) => message,
-            ScriptError::Aborted(AbortReason::Killed) => killed_message(library),
-            ScriptError::Aborted(AbortReason::Steps) => "ERR FUNCTION LOAD timeout".into(),
+            ScriptError::Raised { message, .. } | ScriptError::Lua(message) => {
+                LoadError::Raised(message)
+            }
+            ScriptError::Aborted(AbortReason::Killed) => LoadError::Raised(killed_message(library)),
+            ScriptError::Aborted(AbortReason::Steps) => LoadError::Timeout,
             ScriptError::Aborted(AbortReason::Memory) | ScriptError::TooDeep => {
-                "ERR the library needs more memory than a script may have".into()
+                LoadError::LibraryMemory
             }
         }
     }

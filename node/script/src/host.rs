@@ -6,7 +6,7 @@
 use std::rc::Rc;
 
 use quoris_engine::scripting::{
-    RegisteredFunction, Script, ScriptContext, ScriptHost, ScriptKind, ScriptParams,
+    LoadError, RegisteredFunction, Script, ScriptContext, ScriptHost, ScriptKind, ScriptParams,
 };
 use quoris_engine::{CommandError, error::Result};
 use quoris_resp::Writer;
@@ -96,16 +96,16 @@ impl ScriptHost for LuaHost {
         self.limits.memory_bytes = bytes;
     }
 
-    fn compile(&mut self, script: &Rc<Script>) -> Result<(), String> {
+    fn compile(&mut self, script: &Rc<Script>) -> Result<(), LoadError> {
         let source_bytes_max = self.limits.memory_bytes / 4;
         if script.source.len() > source_bytes_max {
-            return Err(format!("the source is longer than {source_bytes_max} bytes"));
+            return Err(LoadError::TooLong(source_bytes_max));
         }
         self.execute(script, u64::MAX, |interpreter| interpreter.check_syntax(script))
             .map_err(|(error, _)| error.into_compile_error(script))
     }
 
-    fn load(&mut self, library: &Rc<Script>) -> Result<Vec<RegisteredFunction>, String> {
+    fn load(&mut self, library: &Rc<Script>) -> Result<Vec<RegisteredFunction>, LoadError> {
         self.execute(library, LOAD_STEPS_MAX, |interpreter| interpreter.describe(library))
             .map_err(|(error, _)| error.into_load_error(library))
     }

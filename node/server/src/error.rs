@@ -22,8 +22,8 @@ pub enum StartError {
     #[error(transparent)]
     Meta(#[from] MetaError),
     /// A value of `bind` is not a valid address.
-    #[error("bind: {0:?} is not an address; use addresses of this machine, or * for all")]
-    Bind(String),
+    #[error("bind: {0}")]
+    Bind(quoris_config::ValueError),
     /// A client listener could not be bound.
     #[error(transparent)]
     Listen(#[from] ListenError),
@@ -32,6 +32,8 @@ pub enum StartError {
     /// The configured ACL users are invalid.
     #[error(transparent)]
     Users(#[from] AclConfigError),
+    #[error(transparent)]
+    Rename(#[from] quoris_gateway::registry::RenameError),
     /// The TLS configuration for clients is invalid.
     #[error(transparent)]
     Tls(#[from] TlsError),

@@ -251,7 +251,7 @@ struct ReplayState {
 impl ReplayState {
     fn load(file: &SnapshotFile) -> anyhow::Result<ReplayState> {
         let mut loader = Loader::headerless();
-        file.read_state(|chunk| loader.push(chunk).map_err(|error| error.to_string()))?;
+        file.read_state(|chunk| loader.push(chunk))?;
         let path = file.path().display().to_string();
         let mut engine = loader.finish().context(path)?;
         host_scripts(&mut engine);

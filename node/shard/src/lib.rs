@@ -83,7 +83,7 @@ pub use self::engine_cell::KeyCount;
 pub use self::full_resync::ResyncSnapshot;
 pub use self::host::{BufferUsage, Host, MemoryLimit, ShardOptions};
 pub use self::import::{
-    ImportError, RedisFiles, ReplicationImporter, bytes_on_disk, import_redis_data,
+    DataError, ImportError, RedisFiles, ReplicationImporter, bytes_on_disk, import_redis_data,
 };
 pub use self::lazy_free::LazyFree;
 pub use self::loading::{Loading, LoadingStatus};

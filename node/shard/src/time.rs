@@ -65,6 +65,15 @@ impl Drop for ResetGuard<'_> {
     }
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the times of the two shards differ by {difference_ms} ms: correct the clocks, then run \
+     CLUSTER RESETTIME on the shard that is ahead"
+)]
+pub(crate) struct TimeMismatch {
+    difference_ms: u64,
+}
+
 /// The source of wall-clock time and of shard time.
 pub(crate) struct ShardClock {
     time: ShardTime,
@@ -160,17 +169,13 @@ impl ShardClock {
     /// # Errors
     /// A message for the operator if the two times are too far apart. Accepting the keys would
     /// expire those of one shard early.
-    pub(crate) fn adopt_time(&self, source_ms: u64) -> Result<(), String> {
+    pub(crate) fn adopt_time(&self, source_ms: u64) -> Result<(), TimeMismatch> {
         let local_ms = self.now_ms();
         let is_within_tolerance = source_ms <= local_ms + CLOCK_SKEW_MAX_MS
             && local_ms <= source_ms + IMPORT_LAG_MAX_MS
             && !self.time.is_resetting.get();
         if !is_within_tolerance {
-            return Err(format!(
-                "the times of the two shards differ by {} ms: correct the clocks, then run CLUSTER \
-                 RESETTIME on the shard that is ahead",
-                source_ms.abs_diff(local_ms)
-            ));
+            return Err(TimeMismatch { difference_ms: source_ms.abs_diff(local_ms) });
         }
         self.time.observe_timestamp(source_ms);
         Ok(())

@@ -394,9 +394,9 @@ impl SnapshotFile {
     /// # Errors
     /// [`SnapshotError::Io`], or [`SnapshotError::Corrupt`], in which case the caller must discard
     /// everything it has received.
-    pub fn read_state(
+    pub fn read_state<E: std::fmt::Display>(
         &self,
-        mut consume: impl FnMut(&[u8]) -> Result<(), String>,
+        mut consume: impl FnMut(&[u8]) -> Result<(), E>,
     ) -> Result<(), SnapshotError> {
         let (mut digest, mut offset) = (CRC64.digest(), 0);
         let end = self.len - format::CHECKSUM_BYTES;
@@ -408,7 +408,7 @@ impl SnapshotFile {
             self.read(&mut buffer[..len], offset)?;
             digest.update(&buffer[..len]);
             if offset >= self.state_offset {
-                consume(&buffer[..len]).map_err(|detail| corrupt(&self.path, &detail))?;
+                consume(&buffer[..len]).map_err(|it| corrupt(&self.path, &format!("{it:#}")))?;
             }
             offset += len as u64;
         }

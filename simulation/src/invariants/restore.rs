@@ -92,6 +92,6 @@ fn check_backup(
 /// Returns the log index and the state digest of a snapshot.
 fn load(disk: &Arc<dyn Disk>, path: &Path) -> Result<(LogIndex, u128), Box<dyn Error>> {
     let (file, mut loader) = (SnapshotFile::open(&**disk, path)?, Loader::headerless());
-    file.read_state(|chunk| loader.push(chunk).map_err(|error| error.to_string()))?;
+    file.read_state(|chunk| loader.push(chunk))?;
     Ok((file.meta().index, loader.finish()?.digest()))
 }

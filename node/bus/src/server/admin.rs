@@ -54,6 +54,17 @@ pub enum ProposeError {
     Refused(Bytes),
 }
 
+/// Why a leadership transfer has not started.
+#[derive(Debug, Error)]
+pub enum TransferError {
+    #[error("group {0} is not on this node")]
+    UnknownGroup(GroupId),
+    #[error("this node is not the shard's leader")]
+    NotLeader,
+    #[error("{0:016x} is not another voter of the shard")]
+    NotVoter(RaftId),
+}
+
 /// Handler for the admin RPCs, implemented by the server. Runs on the node thread.
 pub trait Admin: 'static {
     /// The id of the cluster that this node belongs to.
@@ -91,9 +102,9 @@ pub trait Admin: 'static {
         &self,
         group: GroupId,
         to: RaftId,
-    ) -> LocalBoxFuture<'static, Result<(), String>> {
-        let reason = format!("this node cannot transfer leadership of {group} to {to:016x}");
-        Box::pin(std::future::ready(Err(reason)))
+    ) -> LocalBoxFuture<'static, Result<(), TransferError>> {
+        let _ = to;
+        Box::pin(std::future::ready(Err(TransferError::UnknownGroup(group))))
     }
 
     /// Returns this node's topology to a peer that has the changes up to `index`.
@@ -162,7 +173,7 @@ impl Service for AdminService {
         let future = self.0.request_transfer(GroupId(group_id), to);
         let result = SendWrapper::new(future).await;
         let accepted = result.is_ok();
-        let reason = result.err().unwrap_or_default();
+        let reason = result.err().map(|error| error.to_string()).unwrap_or_default();
         Ok(Response::new(wire::RequestTransferReply { accepted, reason }))
     }
 

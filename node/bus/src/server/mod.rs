@@ -33,7 +33,7 @@ use tonic::transport::Server;
 use tower::util::MapResponseLayer;
 
 pub(crate) use self::admin::decode_propose_result;
-pub use self::admin::{Admin, Announcement, ProposeError, TopologyCopy};
+pub use self::admin::{Admin, Announcement, ProposeError, TopologyCopy, TransferError};
 pub(crate) use self::admission::Caller;
 pub use self::admission::{Admission, UNAUTHENTICATED_MAX};
 pub use self::forwarding::{ForwardingHandler, GatewayFrames, LeaderFrames};

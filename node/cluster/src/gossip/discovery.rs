@@ -15,7 +15,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::{join_all, select_ok};
+use futures::{
+    FutureExt as _,
+    future::{join_all, select_ok},
+};
 use quoris_backoff::Backoff;
 use quoris_bus::AddressBook as _;
 use quoris_env::next_tick;
@@ -87,9 +90,7 @@ impl Gossip {
             return None;
         }
         let address = self.addresses.bus_address(self.view.raft_id())?;
-        self.test_address(self.view.raft_id(), address, self.peers.timing().connect_timeout())
-            .await
-            .ok()
+        self.test_address(self.view.raft_id(), address, self.peers.timing().connect_timeout()).await
     }
 
     /// Members of this node's Raft groups that are not in its copy of the topology. A group may
@@ -220,7 +221,9 @@ impl Gossip {
     /// does.
     pub(crate) async fn try_address(&self, node: RaftId, address: String) -> bool {
         let time_limit = self.peers.timing().handshake_timeout();
-        let Ok(address) = self.test_address(node, address, time_limit).await else { return false };
+        let Some(address) = self.test_address(node, address, time_limit).await else {
+            return false;
+        };
         self.addresses.switch_to(node, address);
         self.peers.retry_now(node);
         true
@@ -257,7 +260,11 @@ impl Gossip {
 
     async fn test_candidates(&self, node: RaftId, candidates: Vec<String>) {
         let timing = self.peers.timing();
-        let test = |address| Box::pin(self.test_address(node, address, timing.handshake_timeout()));
+        let test = |address| {
+            Box::pin(
+                self.test_address(node, address, timing.handshake_timeout()).map(|it| it.ok_or(())),
+            )
+        };
         let Ok((mut working_address, _)) = select_ok(candidates.into_iter().map(test)).await else {
             return;
         };
@@ -267,9 +274,9 @@ impl Gossip {
             .preferred(node)
             .filter(|preferred_address| *preferred_address != working_address)
         {
-            match self.test_address(node, preferred, timing.rpc_timeout()).await {
-                Ok(preferred) => working_address = preferred,
-                Err(preferred) => tracing::warn!(
+            match self.test_address(node, preferred.clone(), timing.rpc_timeout()).await {
+                Some(preferred) => working_address = preferred,
+                None => tracing::warn!(
                     node = format_args!("{node:016x}"),
                     announced = preferred,
                     fallback = working_address,
@@ -281,15 +288,14 @@ impl Gossip {
         self.peers.retry_now(node);
     }
 
-    /// Returns `address`, as `Ok` if `node` answers there.
+    /// Returns `address` if `node` answers there.
     pub(crate) async fn test_address(
         &self,
         node: RaftId,
         address: String,
         time_limit: Duration,
-    ) -> Result<String, String> {
-        let reply = self.ping_at(node, address.clone(), time_limit).await;
-        if reply.is_some() { Ok(address) } else { Err(address) }
+    ) -> Option<String> {
+        self.ping_at(node, address.clone(), time_limit).await.map(|_| address)
     }
 
     /// Returns the encoded reply if `node` answers a ping at the bus address `address`.

@@ -5,7 +5,7 @@
 //! caller is responsible for both; see `CLUSTER FORM`.
 
 use quoris_env::event_log::Event;
-use quoris_topology::Plan;
+use quoris_topology::{ClusterId, NodeId, Plan};
 use quoris_types::ReplyCode;
 
 use super::Membership;
@@ -16,6 +16,29 @@ use crate::bootstrap_config::{self, BootstrapConfigError};
 pub enum PlanCheckResult {
     New,
     AlreadyAccepted,
+}
+
+/// Why a node does not accept a plan.
+#[derive(Debug, thiserror::Error)]
+pub enum PlanRejection {
+    #[error("this node ({0}) is not part of the plan")]
+    NotInPlan(NodeId),
+    #[error("the plan needs a secret of visible ASCII characters")]
+    NoSecret,
+    #[error("the invitation is not for this node ({0})")]
+    OtherInvitee(NodeId),
+    #[error("this node was removed from cluster {0}; run CLUSTER RESET to empty it")]
+    Removed(ClusterId),
+    #[error(
+        "users or passwords have been changed on this node and would be lost in the new cluster; \
+         add them to its configuration file and restart it with an empty data directory"
+    )]
+    UsersChanged,
+    #[error(
+        "this node already belongs to cluster {0}; only a node without a cluster can accept a \
+         plan"
+    )]
+    OtherCluster(ClusterId),
 }
 
 /// The error returned when a plan could not be stored.
@@ -32,37 +55,29 @@ impl Membership {
     /// Checks whether this node can accept the plan or has already done so.
     ///
     /// # Errors
-    /// Returns the reason for rejecting the plan, as the text of an error reply.
-    pub fn check_plan(&self, plan: &Plan) -> Result<PlanCheckResult, String> {
+    /// Returns the reason for rejecting the plan.
+    pub fn check_plan(&self, plan: &Plan) -> Result<PlanCheckResult, PlanRejection> {
         let me = self.view.local_id();
         if plan.node(me).is_none() {
-            return Err(format!("this node ({me}) is not part of the plan"));
+            return Err(PlanRejection::NotInPlan(me));
         }
         let secret = plan.secret.as_ref();
         let has_secret = secret.is_some_and(|secret| quoris_bus::Secret::new(&*secret.0).is_some());
         if !has_secret {
-            return Err("the plan needs a secret of visible ASCII characters".to_owned());
+            return Err(PlanRejection::NoSecret);
         }
         if plan.invitee.as_ref().is_some_and(|invitee| invitee.node != me) {
-            return Err(format!("the invitation is not for this node ({me})"));
+            return Err(PlanRejection::OtherInvitee(me));
         }
         if self.is_removed() {
-            return Err(format!(
-                "this node was removed from cluster {}; run CLUSTER RESET to empty it",
-                self.view.cluster_id()
-            ));
+            return Err(PlanRejection::Removed(self.view.bootstrap_config().plan().cluster_id));
         }
         // A joining node receives the cluster's ACL users, but a new cluster would start with no
         // ACL users or passwords. `user_version` is nonzero once this node's users have changed.
         let is_new =
             self.view.bootstrap_config().is_standalone() && self.accepted_plan.borrow().is_none();
         if is_new && plan.invitee.is_none() && self.view.topology().user_version() > 0 {
-            return Err(
-                "users or passwords have been changed on this node and would be lost in the new \
-             cluster; add them to its configuration file and restart it with an empty data \
-             directory"
-                    .to_owned(),
-            );
+            return Err(PlanRejection::UsersChanged);
         }
         let accepted = self.accepted_plan.borrow();
         let current = match &*accepted {
@@ -77,11 +92,7 @@ impl Membership {
         if current == plan || both_are_invitations && current.cluster_id == plan.cluster_id {
             return Ok(PlanCheckResult::AlreadyAccepted);
         }
-        let cluster = current.cluster_id;
-        Err(format!(
-            "this node already belongs to cluster {cluster}; only a node without a cluster \
-             can accept a plan"
-        ))
+        Err(PlanRejection::OtherCluster(current.cluster_id))
     }
 
     /// Stores the plan durably. It takes effect at the next start.

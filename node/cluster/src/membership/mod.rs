@@ -25,7 +25,7 @@ mod fence;
 mod joining;
 mod removal;
 
-pub use self::accept_plan::{AcceptPlanError, PlanCheckResult};
+pub use self::accept_plan::{AcceptPlanError, PlanCheckResult, PlanRejection};
 pub(crate) use self::fence::LOST_PING_INTERVALS;
 pub use self::joining::JoinState;
 pub(crate) use self::removal::RemovalNotice;

@@ -163,6 +163,30 @@ pub fn memory_limit(headroom: u64) -> usize {
     (headroom / 10).clamp(8 << 20, MEMORY_LIMIT_MAX as u64) as usize
 }
 
+/// Why a script did not compile, or a library did not register its functions.
+#[derive(Debug)]
+pub enum LoadError {
+    /// The message of the compiler, or the error that has ended the library.
+    Raised(String),
+    /// The source exceeds this number of bytes.
+    TooLong(usize),
+    CompilerMemory,
+    LibraryMemory,
+    Timeout,
+}
+
+impl core::fmt::Display for LoadError {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        f.write_str(match self {
+            Self::Raised(message) => message,
+            Self::TooLong(bytes) => return write!(f, "the source is longer than {bytes} bytes"),
+            Self::CompilerMemory => "not enough memory",
+            Self::LibraryMemory => "ERR the library needs more memory than a script may have",
+            Self::Timeout => "ERR FUNCTION LOAD timeout",
+        })
+    }
+}
+
 /// Runs scripts: one per engine.
 pub trait ScriptHost {
     /// Sets the [`memory_limit`] for the calls that follow.
@@ -172,13 +196,13 @@ pub trait ScriptHost {
     ///
     /// # Errors
     /// Returns the compiler's message, starting with the location (`user_script:1: …`).
-    fn compile(&mut self, script: &Rc<Script>) -> Result<(), String>;
+    fn compile(&mut self, script: &Rc<Script>) -> Result<(), LoadError>;
 
     /// Runs a compiled library and returns the functions it registers.
     ///
     /// # Errors
     /// Returns the error that the library raised.
-    fn load(&mut self, library: &Rc<Script>) -> Result<Vec<RegisteredFunction>, String>;
+    fn load(&mut self, library: &Rc<Script>) -> Result<Vec<RegisteredFunction>, LoadError>;
 
     /// Runs a script or a function and writes what it returns.
     ///

@@ -12,6 +12,7 @@ use quoris_engine::spec::{Flags, KeyAccess};
 use quoris_engine::{Args, Command, CommandTable, Run};
 use quoris_shard_api::CommandInfo;
 
+pub use self::renamed::RenameError;
 pub(crate) use self::renamed::{RenamedCommands, ResolvedName};
 
 /// How a command behaves with respect to `MULTI`.

@@ -6,6 +6,15 @@
 
 use quoris_engine::CommandTable;
 
+/// An invalid `rename-command` directive.
+#[derive(Debug, thiserror::Error)]
+pub enum RenameError {
+    #[error("No such command in rename-command: {0}")]
+    Unknown(String),
+    #[error("Target command name already exists: {0}")]
+    Exists(String),
+}
+
 /// Pairs of original name and client-facing name. An empty name disables the command.
 #[derive(Default)]
 pub(crate) struct RenamedCommands(Vec<(&'static str, String)>);
@@ -25,7 +34,7 @@ impl RenamedCommands {
     ///
     /// # Errors
     /// Fails if a directive names an unknown command or a new name that is already taken.
-    pub(crate) fn new(lines: &[[String; 2]], table: &CommandTable) -> Result<Self, String> {
+    pub(crate) fn new(lines: &[[String; 2]], table: &CommandTable) -> Result<Self, RenameError> {
         let mut renamed = RenamedCommands::default();
         for [old, new] in lines {
             let find = |name: &str| match renamed.resolve(name.as_bytes()) {
@@ -35,9 +44,9 @@ impl RenamedCommands {
                 ResolvedName::Command(original) => Some(original),
                 ResolvedName::Removed => None,
             };
-            let original = find(old).ok_or(format!("No such command in rename-command: {old}"))?;
+            let original = find(old).ok_or(RenameError::Unknown(old.clone()))?;
             if find(new).is_some_and(|other| other != original) {
-                return Err(format!("Target command name already exists: {new}"));
+                return Err(RenameError::Exists(new.clone()));
             }
             renamed.0.retain(|(known, _)| *known != original);
             renamed.0.push((original, new.clone()));

@@ -1,7 +1,7 @@
 //! Loads users from this node's configuration: `user` and `role` directives or `aclfile`, and
 //! `requirepass`.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use quoris_config::{Config, ConfiguredUser, PrincipalKind};
@@ -10,10 +10,33 @@ use quoris_engine::acl::{CommandCatalog, has_whitespace};
 use super::table::AclTable;
 use super::user::{DEFAULT_USER, RuleContext, RuleError, User};
 
-/// Invalid users, roles or `rename-command` directives, which prevent the node from starting.
+/// Invalid users or roles in the configuration or in `aclfile`.
 #[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct AclConfigError(pub(crate) String);
+pub enum AclConfigError {
+    #[error("users are defined both in the configuration and in aclfile: use only one of them")]
+    TwoSources,
+    #[error("{} {}: {}", .0.keyword(), .1, .2.explain(*.0))]
+    Rules(PrincipalKind, String, RuleError),
+    #[error("Error loading ACLs, opening file '{0}': {1}")]
+    Open(PathBuf, std::io::Error),
+    #[error("{}{NO_CHANGE_WARNING}", .0.iter().map(ToString::to_string).collect::<String>())]
+    File(Vec<LineError>),
+}
+
+/// One error in an ACL file, worded and punctuated as in Redis.
+#[derive(Debug, thiserror::Error)]
+pub enum LineError {
+    #[error("{location} should start with user keyword followed by the username. ")]
+    Keyword { location: String },
+    #[error("'{location}: username '{name}' contains invalid characters. ")]
+    Name { location: String, name: String },
+    #[error("WARNING: Duplicate {kind} '{name}' found on line {line_number}. ")]
+    Duplicate { kind: &'static str, name: String, line_number: usize },
+    #[error("{location}: Unmatched parenthesis in selector definition.")]
+    Unmatched { location: String },
+    #[error("{location}: {cause}. ")]
+    Invalid { location: String, cause: String },
+}
 
 /// Appended to the list of errors in an ACL file.
 const NO_CHANGE_WARNING: &str =
@@ -30,24 +53,18 @@ pub fn load_configured(
     let context = RuleContext::new(catalog, config.acl_pubsub_default());
     let mut table = match config.aclfile() {
         None => AclTable::default(),
-        Some(path) if config.users().is_empty() => {
-            read_file(path, context).map_err(AclConfigError)?
-        }
+        Some(path) if config.users().is_empty() => read_file(path, context)?,
         Some(_) => {
-            return Err(AclConfigError(
-                "users are defined both in the configuration and in aclfile: use only one of \
-                 them"
-                    .to_owned(),
-            ));
+            return Err(AclConfigError::TwoSources);
         }
     };
     for ConfiguredUser { principal_kind: kind, name, rules } in config.users() {
         let rules = rules.iter().map(String::as_bytes);
-        table.add((*kind, name.as_bytes()), rules, context).map_err(|rule_error| {
-            AclConfigError(format!("{} {name}: {}", kind.keyword(), rule_error.explain(*kind)))
-        })?;
+        table
+            .add((*kind, name.as_bytes()), rules, context)
+            .map_err(|rule_error| AclConfigError::Rules(*kind, name.clone(), rule_error))?;
     }
-    table.check_roles().map_err(AclConfigError)?;
+    table.check_roles()?;
     let password = config.requirepass().map(|password| [b">", password.as_bytes()].concat());
     let default = User::initial_default(context).with_rules(password.as_deref(), context);
     let default = default.expect("every password is valid");
@@ -65,19 +82,23 @@ pub fn load_configured(
 ///
 /// # Errors
 /// Returns all errors in the file, in Redis's format.
-pub fn read_file(path: &Path, context: RuleContext<'_>) -> Result<AclTable, String> {
+pub fn read_file(path: &Path, context: RuleContext<'_>) -> Result<AclTable, AclConfigError> {
     let file = path.display();
-    let text = std::fs::read(path)
-        .map_err(|error| format!("Error loading ACLs, opening file '{file}': {error}"))?;
+    let text = std::fs::read(path).map_err(|error| AclConfigError::Open(path.into(), error))?;
     let mut table = AclTable::default();
     let lines = text.split(|byte| *byte == b'\n').zip(1..);
-    let mut errors: String = lines
+    let mut errors: Vec<_> = lines
         .filter_map(|(line, line_number)| {
             read_line(&mut table, line, (path, line_number), context).err()
         })
         .collect();
-    errors.extend(table.check_roles().err().map(|error| format!("{file}: {error}. ")));
-    if errors.is_empty() { Ok(table) } else { Err(errors + NO_CHANGE_WARNING) }
+    errors.extend(
+        table.check_roles().err().map(|error| LineError::Invalid {
+            location: file.to_string(),
+            cause: error.to_string(),
+        }),
+    );
+    if errors.is_empty() { Ok(table) } else { Err(AclConfigError::File(errors)) }
 }
 
 fn read_line(
@@ -85,33 +106,28 @@ fn read_line(
     line: &[u8],
     (path, line_number): (&Path, usize),
     context: RuleContext<'_>,
-) -> Result<(), String> {
+) -> Result<(), LineError> {
     let location = format!("{}:{line_number}", path.display());
     let mut tokens =
         line.trim_ascii().split(|byte| *byte == b' ').filter(|token| !token.is_empty());
     let Some(first) = tokens.next() else { return Ok(()) };
     let (Some(kind), Some(name)) = (PrincipalKind::from_keyword(first), tokens.next()) else {
-        return Err(format!(
-            "{location} should start with user keyword followed by the username. "
-        ));
+        return Err(LineError::Keyword { location });
     };
     let display_name = String::from_utf8_lossy(name);
     if has_whitespace(name) {
-        return Err(format!(
-            "'{location}: username '{display_name}' contains invalid characters. "
-        ));
+        return Err(LineError::Name { location, name: display_name.into() });
     }
     if table.has((kind, name)) {
-        return Err(format!(
-            "WARNING: Duplicate {} '{display_name}' found on line {line_number}. ",
-            kind.keyword()
-        ));
+        return Err(LineError::Duplicate {
+            kind: kind.keyword(),
+            name: display_name.into(),
+            line_number,
+        });
     }
     table.add((kind, name), tokens, context).map_err(|rule_error| match rule_error {
-        RuleError::Unmatched(_) => {
-            format!("{location}: Unmatched parenthesis in selector definition.")
-        }
-        RuleError::Rule(_, cause) => format!("{location}: {cause}. "),
-        RuleError::Name(error) => format!("{location}: {error}. "),
+        RuleError::Unmatched(_) => LineError::Unmatched { location },
+        RuleError::Rule(_, cause) => LineError::Invalid { location, cause: cause.to_string() },
+        RuleError::Name(error) => LineError::Invalid { location, cause: error.to_string() },
     })
 }

@@ -8,6 +8,7 @@ use quoris_config::PrincipalKind;
 use quoris_engine::acl::RuleFormat;
 use quoris_topology::ByteString;
 
+use super::AclConfigError;
 use super::role::{Role, Roles};
 use super::user::{RuleContext, RuleError, User};
 
@@ -113,10 +114,14 @@ impl AclTable {
     }
 
     /// Fails if a user has a role that is not in the table.
-    pub(crate) fn check_roles(&self) -> Result<(), String> {
+    pub(crate) fn check_roles(&self) -> Result<(), AclConfigError> {
         self.users.values().try_for_each(|user| {
             user.lookup_roles(&self.roles).map(drop).map_err(|error| {
-                format!("user {}: {}", user.name.escape_ascii(), error.explain(PrincipalKind::User))
+                AclConfigError::Rules(
+                    PrincipalKind::User,
+                    user.name.escape_ascii().to_string(),
+                    error,
+                )
             })
         })
     }

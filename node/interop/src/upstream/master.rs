@@ -14,7 +14,7 @@ use std::time::Duration;
 use quoris_backoff::Backoff;
 use quoris_client::Connection;
 use quoris_gateway::{MasterLink, Socket, host_and_port};
-use quoris_shard::ReplicationImporter;
+use quoris_shard::{DataError, ReplicationImporter};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Upstream;
@@ -34,6 +34,12 @@ enum ReplicationError {
     Transient(String),
     /// The master's data cannot be replicated; replication stops.
     Fatal(String),
+}
+
+impl From<DataError> for ReplicationError {
+    fn from(error: DataError) -> Self {
+        Self::Fatal(error.to_string())
+    }
 }
 
 impl From<io::Error> for ReplicationError {
@@ -176,14 +182,14 @@ impl<'a> Master<'a> {
         }
         self.upstream.routing.set_master_link(Some(MasterLink::Syncing));
         let mut importer = ReplicationImporter::begin_full_resync(&self.upstream.shard);
-        importer.feed(magic).await.map_err(ReplicationError::Fatal)?;
+        importer.feed(magic).await?;
         while remaining > 0 {
             let read = self.connection.receive_up_to(remaining.min(CHUNK_BYTES));
             let chunk = timeout(self.repl_timeout, read).await.map_err(io::Error::from)??;
             remaining -= chunk.len();
-            importer.feed(chunk).await.map_err(ReplicationError::Fatal)?;
+            importer.feed(chunk).await?;
         }
-        importer.end_file(offset).await.map_err(ReplicationError::Fatal)?;
+        importer.end_file(offset).await?;
         Ok(importer)
     }
 
@@ -201,7 +207,7 @@ impl<'a> Master<'a> {
             if let Ok(chunk) = timeout(ACK_INTERVAL, read).await {
                 let chunk = chunk?;
                 check_standalone(self.upstream)?;
-                importer.feed(chunk).await.map_err(ReplicationError::Fatal)?;
+                importer.feed(chunk).await?;
                 last_input = Instant::now();
             }
         }

@@ -13,6 +13,8 @@ use quoris_engine::{Args, Engine, REPLAY, Run, Slot, SlotSet};
 use quoris_resp::{Limits, Parsed, RequestParser, encode_command, parse_i64, split_words};
 use quoris_types::crc64;
 
+use super::DataError;
+
 /// Commands that a master propagates although they change no data.
 const NO_EFFECT_COMMANDS: [&[u8]; 4] = [b"ping", b"replconf", b"publish", b"spublish"];
 
@@ -26,15 +28,15 @@ pub(super) struct AofParts {
 
 impl AofParts {
     /// Parses a manifest whose files are in `dir`.
-    pub(super) fn parse(text: &[u8], dir: &Path) -> Result<AofParts, String> {
+    pub(super) fn parse(text: &[u8], dir: &Path) -> Result<AofParts, DataError> {
         let Some(lines) = text.strip_suffix(b"\n") else {
-            return Err("the manifest is truncated: its last line is incomplete".into());
+            return Err(DataError::TruncatedManifest);
         };
         let (mut files, mut last_seq) = (AofParts::default(), 0);
         for line in lines.split(|byte| *byte == b'\n').filter(|line| !line.starts_with(b"#")) {
-            let invalid = |reason: &str| format!("{reason}: {}", line.escape_ascii());
+            let invalid = |reason| DataError::ManifestLine(reason, line.to_vec());
             let (mut spans, mut bytes) = (Vec::new(), Vec::new());
-            split_words(line, &mut spans, &mut bytes).map_err(|error| error.to_string())?;
+            split_words(line, &mut spans, &mut bytes).map_err(DataError::Quoting)?;
             let fields: Vec<&[u8]> = spans.iter().map(|span| span.of(&bytes)).collect();
             // Since Redis 8.0, replication offsets may follow.
             let [b"file", name, b"seq", number, b"type", kind, ..] = fields[..] else {
@@ -58,7 +60,7 @@ impl AofParts {
             }
         }
         if files == AofParts::default() {
-            return Err("the manifest lists no files".into());
+            return Err(DataError::EmptyManifest);
         }
         Ok(files)
     }
@@ -86,7 +88,7 @@ impl CommandSplitter {
     /// Consumes the next bytes and returns the commands that they complete as an entry payload.
     /// Commands that `engine` does not know are rejected, because they would stop every replica
     /// that applies the entry.
-    pub(super) fn feed(&mut self, bytes: &[u8], engine: &Engine) -> Result<Vec<u8>, String> {
+    pub(super) fn feed(&mut self, bytes: &[u8], engine: &Engine) -> Result<Vec<u8>, DataError> {
         self.buffered.extend_from_slice(bytes);
         let limits = Limits { bulk_bytes_max: u32::MAX, ..Limits::default() };
         let mut payload = Vec::new();
@@ -99,8 +101,10 @@ impl CommandSplitter {
         let (mut spans, mut inline) = (Vec::new(), Vec::new());
         loop {
             let rest = &self.buffered[offset..];
-            let invalid =
-                |reason: &str| format!("byte {}: {reason}", self.position + offset as u64);
+            let invalid = |reason: &str| DataError::Command {
+                position: self.position + offset as u64,
+                reason: reason.into(),
+            };
             let consumed = match rest.first() {
                 None => break,
                 // A timestamp annotation.
@@ -264,7 +268,7 @@ mod tests {
             (b"file a seq 2 type i\nfile b seq 2 type i\n", "out of sequence"),
         ];
         for (text, expected) in damaged {
-            let error = AofParts::parse(text, Path::new("/d")).unwrap_err();
+            let error = AofParts::parse(text, Path::new("/d")).unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");
         }
     }
@@ -310,18 +314,25 @@ mod tests {
         let good = command(&["SET", "a", "1"]);
         splitter.feed(&good, &engine()).unwrap();
         assert_eq!(
-            splitter.feed(b"hello", &engine()).unwrap_err(),
+            splitter.feed(b"hello", &engine()).unwrap_err().to_string(),
             format!("byte {}: expected a command", good.len())
         );
         let bad = command(&["SELECT", "x"]);
-        assert!(CommandSplitter::default().feed(&bad, &engine()).unwrap_err().contains("database"));
+        assert!(
+            CommandSplitter::default()
+                .feed(&bad, &engine())
+                .unwrap_err()
+                .to_string()
+                .contains("database")
+        );
         for args in [
             &["SET", "a"][..],
             &["TRIMSLOTS", "RANGES", "1", "0", "16384"],
             &["quoris.verify"],
             &["JSON.SET", "a"],
         ] {
-            let error = CommandSplitter::default().feed(&command(args), &engine()).unwrap_err();
+            let error =
+                CommandSplitter::default().feed(&command(args), &engine()).unwrap_err().to_string();
             assert_eq!(error, format!("byte 0: an unknown command, {:?}", args[0]));
         }
     }

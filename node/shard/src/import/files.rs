@@ -81,7 +81,7 @@ impl RedisFiles {
         if is_foreign && !has_rdb_signature(disk, &path) {
             return Err(io::Error::other(format!("{} is not an RDB file", path.display())));
         }
-        snapshot.read_state(|_| Ok(()))?;
+        snapshot.read_state(|_| std::io::Result::Ok(()))?;
         let replaced = snapshot.copy_to(disk, &temporary).and_then(|()| {
             if is_foreign {
                 self.rename_imported(disk, &self.rdb_name)?;

@@ -40,6 +40,36 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Possible first bytes of a plain AOF: a command or a timestamp annotation.
 const AOF_FIRST_BYTES: [u8; 2] = *b"*#";
 
+/// Why data from Redis, in a file or a replication stream, cannot be applied.
+#[derive(Debug, thiserror::Error)]
+pub enum DataError {
+    #[error("the manifest is truncated: its last line is incomplete")]
+    TruncatedManifest,
+    #[error("the manifest lists no files")]
+    EmptyManifest,
+    #[error("{}: {}", .0, .1.escape_ascii())]
+    ManifestLine(&'static str, Vec<u8>),
+    #[error("{0}")]
+    Quoting(quoris_resp::ProtocolError),
+    #[error("byte {0}: {1}")]
+    Rdb(u64, quoris_engine::RdbError),
+    #[error("byte {position}: {reason}")]
+    Command { position: u64, reason: String },
+    /// The error reply of a replayed command.
+    #[error("{0}")]
+    Replay(String),
+    #[error("it has keys in database {}; set databases to {} or more", .0, .0 + 1)]
+    TooFewDatabases(u16),
+    #[error("there is no database {0} here, see databases")]
+    NoDatabase(u16),
+    #[error("a write of more than {0} bytes")]
+    WriteTooLarge(usize),
+    #[error("the master's data does not fit into the memory of this process")]
+    OutOfMemory,
+    #[error("this node is no longer the leader of its shard")]
+    NotLeader,
+}
+
 /// A file could not be imported.
 #[derive(Debug)]
 pub struct ImportError {
@@ -130,7 +160,7 @@ impl FileLoader<'_> {
 
     /// Applies the node's replicated settings, and checks that clients can select every database
     /// with keys.
-    fn apply_settings(&self, engine: &mut Engine) -> Result<(), String> {
+    fn apply_settings(&self, engine: &mut Engine) -> Result<(), DataError> {
         let mut failed_commands = 0;
         if let Some(payload) = self.pending_settings.payload_for(engine.settings()) {
             let mut entry_cx = engine.begin_entry(self.current_stamp(), Interests::default());
@@ -141,7 +171,7 @@ impl FileLoader<'_> {
         let keyspace = engine.keyspace();
         match (0..keyspace.database_count()).rfind(|db| !keyspace.database(*db).is_empty()) {
             Some(db) if failed_commands > 0 || db >= engine.settings().databases => {
-                Err(format!("it has keys in database {db}; set databases to {} or more", db + 1))
+                Err(DataError::TooFewDatabases(db))
             }
             _ => Ok(()),
         }
@@ -184,18 +214,18 @@ impl FileLoader<'_> {
         {
             let push_result = loader.push(&chunk);
             push_result
-                .map_err(|error| import_error(path, error_at_byte(loader.position(), error)))?;
+                .map_err(|error| import_error(path, DataError::Rdb(loader.position(), error)))?;
             tokio::task::yield_now().await;
         }
         let parse_result = loader.parse_buffered();
         let end = loader.position();
-        parse_result.map_err(|error| import_error(path, error_at_byte(end, error)))?;
+        parse_result.map_err(|error| import_error(path, DataError::Rdb(end, error)))?;
         loader.discard_trailing_bytes();
         if let Some(skipped) = loader.skipped().summary() {
             tracing::warn!(path = %path.display(), skipped, "skipped parts of an RDB file");
         }
         let engine =
-            loader.finish().map_err(|error| import_error(path, error_at_byte(end, error)))?;
+            loader.finish().map_err(|error| import_error(path, DataError::Rdb(end, error)))?;
         let functions_check = self.engine.borrow().check_libraries_load(&engine);
         functions_check
             .map_err(|error| import_error(path, format!("invalid function library: {error}")))?;
@@ -351,10 +381,6 @@ async fn write_initial_snapshot(
     Ok(())
 }
 
-fn error_at_byte(position: u64, error: quoris_engine::RdbError) -> String {
-    format!("byte {position}: {error}")
-}
-
-fn import_error(path: &Path, reason: String) -> ImportError {
-    ImportError { path: path.to_owned(), reason }
+fn import_error(path: &Path, reason: impl std::fmt::Display) -> ImportError {
+    ImportError { path: path.to_owned(), reason: reason.to_string() }
 }

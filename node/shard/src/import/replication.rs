@@ -9,7 +9,7 @@ use std::rc::Rc;
 
 use quoris_engine::snapshot::RdbToCommands;
 
-use super::aof::CommandSplitter;
+use super::{DataError, aof::CommandSplitter};
 use crate::accountant::Accountant;
 use crate::clients::ClientsLink;
 use crate::engine_cell::EngineCell;
@@ -53,7 +53,7 @@ impl ReplicationImporter {
     /// # Errors
     /// Returns a message if the stream is invalid, a write cannot be applied or this node has lost
     /// leadership.
-    pub async fn feed(&mut self, bytes: &[u8]) -> Result<(), String> {
+    pub async fn feed(&mut self, bytes: &[u8]) -> Result<(), DataError> {
         let Some(converter) = &mut self.rdb_converter else {
             return self.apply_requests(bytes).await;
         };
@@ -61,7 +61,7 @@ impl ReplicationImporter {
         let mut requests = Vec::new();
         converter
             .push(bytes, &mut requests)
-            .map_err(|error| super::error_at_byte(converter.position(), error))?;
+            .map_err(|error| DataError::Rdb(converter.position(), error))?;
         self.apply_requests(&requests).await
     }
 
@@ -69,12 +69,12 @@ impl ReplicationImporter {
     ///
     /// # Errors
     /// As for [`ReplicationImporter::feed`].
-    pub async fn end_file(&mut self, offset: u64) -> Result<(), String> {
+    pub async fn end_file(&mut self, offset: u64) -> Result<(), DataError> {
         let Some(converter) = &mut self.rdb_converter else { return Ok(()) };
         let mut requests = Vec::new();
         converter
             .finish(&mut requests)
-            .map_err(|error| super::error_at_byte(converter.position(), error))?;
+            .map_err(|error| DataError::Rdb(converter.position(), error))?;
         if let Some(skipped) = converter.skipped().summary() {
             tracing::warn!(skipped, "skipped parts of the master's RDB file");
         }
@@ -97,22 +97,19 @@ impl ReplicationImporter {
         self.splitter.buffered.len()
     }
 
-    async fn apply_requests(&mut self, requests: &[u8]) -> Result<(), String> {
+    async fn apply_requests(&mut self, requests: &[u8]) -> Result<(), DataError> {
         if self.buffered_bytes() + requests.len() > WRITE_BYTES_MAX {
-            return Err(format!("a write of more than {WRITE_BYTES_MAX} bytes"));
+            return Err(DataError::WriteTooLarge(WRITE_BYTES_MAX));
         }
         if !self.accountant.admits_replicated_writes(self.buffered_bytes() + requests.len()) {
-            return Err("the master's data does not fit into the memory of this process".to_owned());
+            return Err(DataError::OutOfMemory);
         }
         // Function libraries are loaded in the interpreter, which a paused script holds.
         poll_fn(|cx| self.clients.get().poll_ready(cx)).await;
         let start_offset = self.applied_offset();
         let payload = self.splitter.feed(requests, &self.engine.borrow_uncommitted())?;
         if self.splitter.db_max >= self.engine.borrow_uncommitted().settings().databases {
-            return Err(format!(
-                "there is no database {} here, see databases",
-                self.splitter.db_max
-            ));
+            return Err(DataError::NoDatabase(self.splitter.db_max));
         }
         if self.applied_offset() == start_offset {
             return Ok(());
@@ -120,15 +117,13 @@ impl ReplicationImporter {
         self.commit(payload).await
     }
 
-    async fn commit(&self, payload: Vec<u8>) -> Result<(), String> {
+    async fn commit(&self, payload: Vec<u8>) -> Result<(), DataError> {
         match self.proposals.propose_and_wait(payload.into()).await {
             ProposalOutcome::Applied => Ok(()),
             ProposalOutcome::Rejected => {
-                Err(self.proposals.take_replay_error().unwrap_or_default())
+                Err(DataError::Replay(self.proposals.take_replay_error().unwrap_or_default()))
             }
-            ProposalOutcome::Unknown => {
-                Err("this node is no longer the leader of its shard".to_owned())
-            }
+            ProposalOutcome::Unknown => Err(DataError::NotLeader),
         }
     }
 }

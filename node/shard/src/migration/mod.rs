@@ -34,6 +34,7 @@
 //! blocked clients, tracking clients and shard channel subscribers are notified as in Redis.
 
 mod entries;
+mod error;
 mod holds;
 mod outbox;
 mod receiver;

@@ -24,6 +24,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::entries::{SlotTransition, import_entry};
+use super::error::MigrationError;
 use super::{JobAccess, LeaderJobContext, PAUSE};
 use crate::accountant::Accountant;
 use crate::admission::MemoryAdmission;
@@ -150,18 +151,19 @@ impl SlotReceiver {
                 last_sent = Some(ack);
             }
             tokio::select! {
-                () = signal.wait() => if acks.is_closed() { return },
-                chunk = chunks.next(), if progress.in_flight_bytes.get() < IN_FLIGHT_BYTES_MAX => match chunk {
-                    Some(chunk) => {
-                        if let Err(reason) = self.admit(&access.engine, &chunk).await {
-                            return ctx.propose_step(Step::Cancel { reason }).await;
+                            () = signal.wait() => if acks.is_closed() { return },
+                            chunk = chunks.next(), if progress.in_flight_bytes.get() < IN_FLIGHT_BYTES_MAX => match chunk {
+                                Some(chunk) => {
+                                    if let Err(reason) = self.admit(&access.engine, &chunk).await {
+            let reason = reason.to_string();
+             return ctx.propose_step(Step::Cancel { reason }).await;
+                                    }
+                                    propose_scripts(&ctx, &chunk);
+                                    self.propose_chunk(&ctx, &progress, &chunk);
+                                }
+                                None => return,
+                            },
                         }
-                        propose_scripts(&ctx, &chunk);
-                        self.propose_chunk(&ctx, &progress, &chunk);
-                    }
-                    None => return,
-                },
-            }
         }
     }
 
@@ -169,17 +171,18 @@ impl SlotReceiver {
     ///
     /// # Errors
     /// Returns the reason for canceling the job.
-    async fn admit(&self, engine: &EngineCell, chunk: &MigrationChunk) -> Result<(), String> {
+    async fn admit(
+        &self,
+        engine: &EngineCell,
+        chunk: &MigrationChunk,
+    ) -> Result<(), MigrationError> {
         // A source that is shutting down sends no time.
         if chunk.now_ms > 0 {
             self.clock.adopt_time(chunk.now_ms)?;
         }
         let databases = engine.borrow_uncommitted().settings().databases;
         if chunk.databases > u32::from(databases) {
-            return Err(format!(
-                "the source has keys in database {}, but the target has 'databases {databases}'",
-                chunk.databases - 1
-            ));
+            return Err(MigrationError::Databases { db: chunk.databases - 1, databases });
         }
         let bytes = chunk.records.len() as u64;
         let stored = bytes.max(chunk.reserved_bytes);
@@ -192,11 +195,9 @@ impl SlotReceiver {
                 Admission::Reject
                     if stored + estimate.transient <= self.accountant.headroom() / 2 =>
                 {
-                    return Err(format!(
-                        "the target has reached maxmemory and cannot store {stored} more bytes"
-                    ));
+                    return Err(MigrationError::Maxmemory(stored));
                 }
-                Admission::Reject => return Err(no_memory_reason(stored)),
+                Admission::Reject => return Err(MigrationError::TargetMemory(stored)),
             }
         }
     }
@@ -318,11 +319,6 @@ fn propose_scripts(ctx: &LeaderJobContext, chunk: &MigrationChunk) {
 
 fn new_ack(status: Status, number: u64, reason: &str) -> ChunkAck {
     ChunkAck { status: status.into(), number, reason: reason.to_owned(), chunk_bytes_max: 0 }
-}
-
-/// Returns the reason for canceling a job whose next `bytes` do not fit into the target's process.
-pub(super) fn no_memory_reason(bytes: u64) -> String {
-    format!("the target has reached its memory limit and cannot store {bytes} more bytes")
 }
 
 /// Builds the acknowledgment for the current state.

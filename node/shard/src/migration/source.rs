@@ -29,8 +29,8 @@ use tokio::task::{JoinSet, yield_now};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::entries::SlotTransition;
+use super::error::MigrationError;
 use super::outbox::Outbox;
-use super::receiver::no_memory_reason;
 use super::{ChangeSignal, JobAccess, LeaderJobContext, PAUSE, SlotHolds};
 use crate::accountant::Accountant;
 use crate::budget::{BackgroundTask, StepRunner};
@@ -152,7 +152,7 @@ impl SlotSender {
                         self.advance_attempt(ctx, &job, local_state, current, &mut signal).await
                     {
                         tracing::warn!(job = %job.id, attempt = job.attempt, %error, "migration attempt failed");
-                        (active, reason) = (None, error);
+                        (active, reason) = (None, error.to_string());
                     }
                 }
                 SourceAction::Unseal => {
@@ -249,16 +249,14 @@ impl SlotSender {
         local_state: LocalSlotState,
         active: &mut ActiveAttempt,
         signal: &mut ChangeSignal,
-    ) -> Result<(), String> {
+    ) -> Result<(), MigrationError> {
         if let Some(error) = active.channel.restart_reason.take() {
-            return Err(error);
+            return Err(MigrationError::Target(error));
         }
         let is_sealed = matches!(local_state, LocalSlotState::Sealed(_));
         ctx.report_progress(is_sealed, active);
         if is_sealed && active.sealed_at.get_or_insert_with(Instant::now).elapsed() > SEAL_TIMEOUT {
-            return Err(
-                "timed out waiting for the target to acknowledge the last chunks".to_owned()
-            );
+            return Err(MigrationError::SealTimeout);
         }
         let (outbox, limits) = (&active.channel.outbox, self.limits);
         // Wait for the target to stage the slots. Empty slots produce no chunk whose ack would
@@ -323,7 +321,7 @@ impl SlotSender {
         &self,
         ctx: &LeaderJobContext,
         active: &mut ActiveAttempt,
-    ) -> Result<Option<ExportProgress>, String> {
+    ) -> Result<Option<ExportProgress>, MigrationError> {
         let (access, mut chunk) = (&ctx.access, Vec::new());
         let task = BackgroundTask::new("slot-export", self.limits.chunk_work);
         access.engine.committed().await;
@@ -332,19 +330,21 @@ impl SlotSender {
             let Ok(mut engine) = access.engine.try_borrow_mut() else { return Some(None) };
             engine.export(*ctx.id.as_bytes(), &mut chunk, work).map(Some)
         });
-        let replaced_error = || "the state of the source was replaced".to_owned();
-        let Some(exported) = exported.ok_or_else(replaced_error)? else { return Ok(None) };
+        let Some(exported) = exported.ok_or(MigrationError::StateReplaced)? else {
+            return Ok(None);
+        };
         let reserved_bytes = exported.bytes_reserved - active.exported.bytes_reserved;
         active.exported = exported;
         let limit = active.channel.chunk_bytes_max.get();
         let cancel_reason = if exported.has_oversized_element {
-            Some("the source has too little free memory to send a large element".to_owned())
+            Some(MigrationError::SourceMemory)
         } else {
-            (limit > 0 && chunk.len() as u64 > limit).then(|| no_memory_reason(chunk.len() as u64))
+            (limit > 0 && chunk.len() as u64 > limit)
+                .then_some(MigrationError::TargetMemory(chunk.len() as u64))
         };
         if let Some(reason) = cancel_reason {
             drop(chunk);
-            ctx.propose_step(Step::Cancel { reason: reason.clone() }).await;
+            ctx.propose_step(Step::Cancel { reason: reason.to_string() }).await;
             return Err(reason);
         }
         if !chunk.is_empty() {
@@ -363,15 +363,15 @@ impl SlotSender {
         ctx: &LeaderJobContext,
         job: &Migration,
         attempt: u32,
-    ) -> Result<(), String> {
+    ) -> Result<(), MigrationError> {
         let slots: SlotSet = job.slots().collect();
         self.holds.begin_sealing(&slots);
         let outcome = ctx.transition_slots(SlotTransition::Seal, attempt, &slots).await;
         self.holds.end_sealing(&slots);
         match outcome {
             ProposalOutcome::Applied => Ok(()),
-            ProposalOutcome::Rejected => Err("the source cannot seal the slots".to_owned()),
-            ProposalOutcome::Unknown => Err("the source has no quorum".to_owned()),
+            ProposalOutcome::Rejected => Err(MigrationError::SealRejected),
+            ProposalOutcome::Unknown => Err(MigrationError::NoQuorum),
         }
     }
 }
@@ -538,7 +538,7 @@ async fn maintain_stream(
                 backoff.reset();
                 "the stream to the target was closed".to_owned()
             }
-            Err(error) => error,
+            Err(error) => error.to_string(),
         };
         tracing::debug!(job = %route.0, %error, "migration stream ended");
         *channel.last_error.borrow_mut() = error;
@@ -552,9 +552,9 @@ async fn run_stream(
     clock: &Rc<ShardClock>,
     (id, attempt, target_shard): (JobId, u32, ShardId),
     channel: &Rc<TransferChannel>,
-) -> Result<(), String> {
+) -> Result<(), MigrationError> {
     let cluster = &access.cluster;
-    let leader = cluster.leaders.leader_of(target_shard).ok_or("the target has no leader")?;
+    let leader = cluster.leaders.leader_of(target_shard).ok_or(MigrationError::NoTargetLeader)?;
     let (stream_id, shared_channel) = (channel.outbox.begin_stream(), Rc::clone(channel));
     let chunks = stream::poll_fn(move |cx| shared_channel.outbox.poll_chunk(stream_id, cx));
     let (weak_engine, weak_clock) = (Rc::downgrade(&access.engine), Rc::downgrade(clock));
@@ -578,7 +578,7 @@ async fn run_stream(
         .migrations
         .open_migration_stream(leader, (id, attempt), SendWrapper::new(chunks))
         .await;
-    let mut acks = acks.map_err(|error| format!("failed to reach node {leader}: {error}"))?;
+    let mut acks = acks.map_err(|error| MigrationError::Unreachable(leader, error))?;
     while let Some(ack) = acks.next().await {
         channel.on_ack(ack)?;
         access.notify();
@@ -591,7 +591,7 @@ impl TransferChannel {
     ///
     /// # Errors
     /// Returns the target's reason if it is not ready to receive.
-    fn on_ack(&self, ack: ChunkAck) -> Result<(), String> {
+    fn on_ack(&self, ack: ChunkAck) -> Result<(), MigrationError> {
         let status = ack.status();
         let must_restart =
             status == Status::Lost || status == Status::Accepting && !self.outbox.ack(ack.number);
@@ -600,7 +600,7 @@ impl TransferChannel {
             return Ok(());
         }
         if status == Status::NotReady {
-            return Err(ack.reason);
+            return Err(MigrationError::Target(ack.reason));
         }
         self.is_staged.set(true);
         self.chunk_bytes_max.set(ack.chunk_bytes_max);

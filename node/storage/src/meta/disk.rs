@@ -269,8 +269,8 @@ fn open_state(disk: &dyn Disk, path: &Path) -> io::Result<Result<State, MetaErro
         compaction_backlog: None,
         failure: None,
     };
-    if let Err(detail) = replay(&mut state)? {
-        return Ok(Err(MetaError::Corrupt { path: path.to_owned(), detail }));
+    if let Err(error) = replay(&mut state, path)? {
+        return Ok(Err(error));
     }
     rewrite_in_place(state.file.as_ref(), 0..state.len)?;
     state.file.sync_data()?;
@@ -279,14 +279,15 @@ fn open_state(disk: &dyn Disk, path: &Path) -> io::Result<Result<State, MetaErro
 }
 
 /// Replays all frames and truncates a torn tail. The inner error describes corruption.
-fn replay(state: &mut State) -> io::Result<Result<(), String>> {
+fn replay(state: &mut State, path: &Path) -> io::Result<Result<(), MetaError>> {
+    let corrupt = |detail| Ok(Err(MetaError::Corrupt { path: path.to_owned(), detail }));
     let mut magic = [0; MAGIC.len()];
     if state.len < MAGIC.len() as u64 {
-        return Ok(Err("it is too short".to_owned()));
+        return corrupt("it is too short".to_owned());
     }
     state.file.read_exact_at(&mut magic, 0)?;
     if magic != MAGIC {
-        return Ok(Err("its header is of another format".to_owned()));
+        return corrupt("its header is of another format".to_owned());
     }
     let mut changes = Vec::new();
     let mut reader = Reader::new(state.file.as_ref(), FILE_NUMBER, MAGIC.len() as u64, state.len);
@@ -294,7 +295,7 @@ fn replay(state: &mut State) -> io::Result<Result<(), String>> {
         match reader.next()? {
             ReadStep::Frame { offset, body } => match decode(body) {
                 Some((op, key, value)) => changes.push((op, key.to_vec(), value.to_vec())),
-                None => return Ok(Err(format!("the record at byte {offset} is invalid"))),
+                None => return corrupt(format!("the record at byte {offset} is invalid")),
             },
             ReadStep::End => break,
             ReadStep::Invalid(detail) => {
@@ -308,9 +309,9 @@ fn replay(state: &mut State) -> io::Result<Result<(), String>> {
                     state.len,
                     plausible,
                 )? {
-                    return Ok(Err(format!(
+                    return corrupt(format!(
                         "the record at byte {invalid_offset} is damaged: {detail}"
-                    )));
+                    ));
                 }
                 break;
             }
