@@ -39,20 +39,23 @@ fix: ## Apply clippy's suggestions and format the code
 	$(CARGO) clippy --workspace --all-targets --fix --allow-dirty --allow-staged
 	$(CARGO) fmt --all
 
-# Runs a profile of .config/nextest.toml, then lists the tests that could not run on this machine.
 # Testing the whole workspace builds both binaries, so the tests need not build them again.
-define nextest
-	@rm -f target/skipped
-	QUORIS_BIN_DIR=target/debug $(CARGO) nextest run --workspace --locked --profile $(1) $(TESTS)
-	@[ ! -e target/skipped ] || sed 's/^/SKIPPED /' target/skipped
-endef
+NEXTEST = QUORIS_BIN_DIR=target/debug $(CARGO) nextest run --workspace --locked $(TESTS)
+CARGO_TEST = QUORIS_BIN_DIR=target/debug $(CARGO) test --workspace --locked --no-fail-fast --tests \
+    --config 'target."cfg(all())".runner = ["$(CURDIR)/.ci/test-runner"]' -- $(TESTS)
+LIST_SKIPPED = [ ! -e target/skipped ] || sort target/skipped | sed 's/^/SKIPPED /'
 
-test: tools dashboard ## Run the tests that need no root, Docker or browser; TESTS=name selects some
+test: ## Run the tests that need no root, Docker or browser; TESTS=name selects some
 	$(if $(TESTS),,$(CARGO) test --workspace --locked --doc --quiet)
-	$(call nextest,default)
+	@rm -f target/skipped
+	@if .ci/tools nextest servers rclone python node; then $(NEXTEST); \
+	    else [ $$? = 77 ] && [ -z "$(CI)" ] && $(CARGO_TEST); fi
+	@$(LIST_SKIPPED)
 
 test-clients: tools dashboard ## Test client libraries, the examples, the manual and the dashboard in a browser
-	$(call nextest,clients)
+	@rm -f target/skipped
+	$(NEXTEST) --profile clients
+	@$(LIST_SKIPPED)
 
 # The scripts exit with 77 if Docker or Kubernetes does not start. Any other failure stops the loop,
 # and so does that one with REQUIRE_CONTAINERS=1.
@@ -63,7 +66,7 @@ test-deploy: tools dashboard ## Test the container image, the Compose files and 
 	    QUORIS_BIN_DIR=target/debug $$script || { [ $$? = 77 ] && [ -z "$(REQUIRE_CONTAINERS)" ] || exit 1; echo "SKIPPED $$script"; }; \
 	done
 
-test-all: test test-clients test-deploy ## Run all tests
+test-all: dashboard test test-clients test-deploy ## Run all tests
 
 soak: tools dashboard ## Run fresh seeds and fuzzing for MINUTES=60, and the mutants, sanitizers and upgrade test
 	.ci/soak $(MINUTES)

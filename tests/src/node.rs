@@ -10,7 +10,7 @@ use tempfile::TempDir;
 
 use crate::client::{query, text};
 use crate::ports::free_port;
-use crate::subprocess::{ProcessOutput, run_command};
+use crate::subprocess::{ProcessOutput, kill, run_command};
 use crate::{binaries, wait};
 
 /// A node whose data directory and ports persist across restarts. Dropping it kills the process.
@@ -194,8 +194,7 @@ impl Node {
     /// Sends a signal, such as `-STOP`.
     pub fn signal(&self, name: &str) {
         let id = self.pid().expect("the node is running").to_string();
-        let status = Command::new("kill").args([name, &id]).status().expect("failed to run kill");
-        assert!(status.success(), "{status}");
+        assert!(kill(name, &id));
     }
 
     /// Sends SIGTERM and waits for the process to exit.
@@ -204,7 +203,7 @@ impl Node {
     /// Returns an error if sending the signal fails or the process does not exit in time.
     pub fn terminate(&mut self) -> io::Result<ExitStatus> {
         let id = self.pid().expect("the node is running").to_string();
-        Command::new("kill").args(["-TERM", &id]).status()?;
+        kill("-TERM", &id);
         let status =
             self.process.as_mut().and_then(wait::for_exit).ok_or(io::ErrorKind::TimedOut)?;
         self.process = None;

@@ -42,8 +42,14 @@ pub fn seaweedfs() -> PathBuf {
 
 fn installed_path(path: &str) -> PathBuf {
     let program = root().join("target/tools").join(path);
-    assert!(program.exists(), "{} is not installed: run make tools", program.display());
+    require(program.exists(), path, "micromamba");
     program
+}
+
+/// Ends the test unless `tool` is installed. Outside CI, `.ci/test-runner` recognizes the marker and
+/// reports the test as skipped.
+pub fn require(is_installed: bool, tool: &str, installer: &str) {
+    assert!(is_installed, "MISSING_TOOL needs {tool}; install {installer} and run make test");
 }
 
 /// Reports that the current test cannot run here, for a prerequisite that `make tools` cannot

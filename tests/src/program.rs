@@ -9,6 +9,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 use crate::binaries::root;
+use crate::prerequisite::require;
 use crate::wait;
 
 /// The timeout for one line of output. `BullMQ` can take two minutes to recover a job whose worker
@@ -21,7 +22,7 @@ const LINE_TIMEOUT: Duration = Duration::from_mins(5);
 /// If redis-py is not installed.
 pub fn python(path: &str) -> Command {
     let python = root().join("target/python/bin/python");
-    assert!(python.exists(), "redis-py is not installed: run make tools");
+    require(python.exists(), "redis-py", "Python 3 with venv");
     let mut command = Command::new(python);
     command.arg(root().join(path));
     command
@@ -33,7 +34,7 @@ pub fn python(path: &str) -> Command {
 /// If the npm packages are not installed.
 pub fn javascript(path: &str) -> Command {
     let installed = root().join("tests/clients/node_modules/ioredis").exists();
-    assert!(installed, "the libraries for Node are not installed: run make tools");
+    require(installed, "the Node.js clients", "Node.js with npm");
     let mut command = Command::new("node");
     command.arg(root().join(path));
     command

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{Read as _, Seek as _, Write as _};
 use std::process::{Child, Command};
 
-use crate::{binaries, wait};
+use crate::{binaries, prerequisite::require, wait};
 
 /// The exit status and output of a finished process.
 #[derive(Debug)]
@@ -30,6 +30,12 @@ pub fn run(program: &str, arguments: &[&str], input: &str) -> ProcessOutput {
     let mut command = Command::new(program);
     command.args(arguments);
     run_command(command, input)
+}
+
+/// Sends a signal such as `-TERM`, with the shell's builtin because minimal systems have no `kill`.
+pub fn kill(signal: &str, pid: &str) -> bool {
+    let status = Command::new("sh").args(["-c", "kill $0 $1", signal, pid]).status();
+    status.expect("failed to run sh").success()
 }
 
 /// Runs `cluster-cli`.
@@ -65,7 +71,10 @@ impl Process {
         let clone_handle = |file: &File| file.try_clone().expect("failed to clone the file handle");
         command.stdin(stdin).stdout(clone_handle(&stdout)).stderr(clone_handle(&stderr));
         let result = command.spawn();
-        let child = result.unwrap_or_else(|error| panic!("{program}: {error}: run make tools"));
+        if let Some(name @ ("redis-cli" | "redis-benchmark")) = command.get_program().to_str() {
+            require(result.is_ok(), name, "micromamba");
+        }
+        let child = result.unwrap_or_else(|error| panic!("{program}: {error}"));
         Process { program, child, stdout, stderr }
     }
 

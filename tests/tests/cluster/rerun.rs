@@ -13,7 +13,7 @@ use quoris_tests::migration::jobs;
 use quoris_tests::node::Node;
 use quoris_tests::ports::free_port;
 use quoris_tests::seeds;
-use quoris_tests::subprocess::{Process, cli};
+use quoris_tests::subprocess::{Process, cli, kill};
 use quoris_tests::{binaries, wait};
 
 use super::wiped::wipe;
@@ -123,9 +123,7 @@ fn unresponsive_leaving_node_is_not_assumed_dead() {
         (node_id(leaving), leaving.pid().expect("the node is running").to_string());
     let forget = format!("CLUSTER FORGET {leaving_id}");
     assert_eq!(query_text(cluster.nodes[leader].address(), &forget), "OK");
-    assert!(
-        Command::new("kill").args(["-STOP", &pid]).status().expect("failed to run kill").success()
-    );
+    assert!(kill("-STOP", &pid));
     let result = cli(&["remove-node", "--yes", "--timeout", "1", "--node", &seed, &leaving_id]);
     if result.code == Some(0) {
         assert_eq!(

@@ -16,12 +16,19 @@ use quoris_tests::client::{RespConnection, query_text, text};
 use quoris_tests::node::Node;
 use quoris_tests::ports::free_port;
 use quoris_tests::seeds;
+use quoris_tests::subprocess::run;
 use quoris_tests::{http, wait};
 use serde_json::json;
 
 const PASSWORD: &str = "hunter2";
-/// Runs a node with 300 file descriptors. The user namespace keeps root from raising the limit.
-const FEW_DESCRIPTORS: [&str; 4] = ["unshare", "--map-root-user", "prlimit", "--nofile=300:300"];
+
+/// Limits a node's file descriptors. The user namespace keeps root from raising the limit. Where
+/// namespaces are forbidden, as in a container, raising it is forbidden too.
+fn with_descriptors(limit: &str) -> Vec<&str> {
+    let is_allowed = run("unshare", &["--map-root-user", "true"], "").code == Some(0);
+    let namespace: &[&str] = if is_allowed { &["unshare", "--map-root-user"] } else { &[] };
+    [namespace, &["prlimit", limit]].concat()
+}
 
 /// A node with a password and every kind of listener.
 struct Target {
@@ -96,7 +103,7 @@ fn unfinished_request() -> Vec<u8> {
 
 #[test]
 fn probes_are_answered_during_keep_alive_and_slowloris_floods() {
-    let target = Target::start(&FEW_DESCRIPTORS, &[]);
+    let target = Target::start(&with_descriptors("--nofile=300:300"), &[]);
     for request in [
         "GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n",
         "GET /healthz HTTP/1.1\r\nHost: loc",
@@ -192,7 +199,7 @@ fn a_foreign_host_name_needs_a_real_password_on_every_route() {
 
 #[test]
 fn a_node_without_enough_descriptors_refuses_to_start() {
-    let launcher = ["unshare", "--map-root-user", "prlimit", "--nofile=48:48"];
+    let launcher = with_descriptors("--nofile=48:48");
     let result = Node::prepare(&launcher, &[]).run_until_exit();
     assert!(result.code == Some(1) && result.stderr.contains("raise ulimit -n"), "{result:?}");
 }
@@ -241,7 +248,8 @@ fn clients_probes_and_storage_keep_working_under_random_hostile_traffic() {
     for seed in seeds::range(1, 2) {
         println!("seed {seed}");
         let mut rng = Random(seed);
-        let target = Target::start(&FEW_DESCRIPTORS, &["--aof-segment-size", "16kb"]);
+        let target =
+            Target::start(&with_descriptors("--nofile=300:300"), &["--aof-segment-size", "16kb"]);
         let ports = [target.port(), target.tls_port, target.admin_port, target.node.bus_port()];
         let mut client = target.login();
         assert_eq!(text(&client.call(&["SET", "canary", "1"]).unwrap()), "OK");

@@ -12,7 +12,7 @@ use quoris_tests::oracle::Redis;
 use quoris_tests::ports::free_port;
 pub use quoris_tests::prerequisite::Product;
 use quoris_tests::seeds;
-use quoris_tests::subprocess::run;
+use quoris_tests::subprocess::{kill, run};
 use quoris_tests::{binaries, wait};
 use tempfile::TempDir;
 
@@ -215,7 +215,7 @@ impl BackgroundCli {
     }
 
     pub fn send_interrupt(&self) {
-        run("kill", &["-INT", &self.process.id().to_string()], "");
+        kill("-INT", &self.process.id().to_string());
     }
 
     /// Sends SIGINT and waits for the exit code and the output.
