@@ -38,7 +38,7 @@ use crate::{
     recovery::{recover, repair},
     settings::{config, rotate_secret},
     slots::{colocate, jobs, reshard},
-    terminal::{man_pages, output::eprint_line},
+    terminal::{eprint_line, man_pages},
 };
 
 fn main() -> ExitCode {

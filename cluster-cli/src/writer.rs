@@ -22,8 +22,7 @@ use crate::{
     args::Side,
     backup::manifest::crc64_hex,
     connect::{
-        Connector,
-        connection::{self, Connection},
+        Connection, Connector, connection,
         diagnostics::{self, ClusterStatus},
         retry,
     },

@@ -21,13 +21,14 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     connect::{
-        connection::{Connection, ReplyExt as _},
+        Connection,
+        connection::ReplyExt as _,
         diagnostics::{ClusterStatus, info_number},
         retry,
     },
     endpoint::Endpoint,
     error::{CliError, CliResult},
-    terminal::output::eprint_line,
+    terminal::eprint_line,
     view::Role,
     writer::{Request, Writer},
 };

@@ -39,8 +39,8 @@ use crate::{
         restore_plan::{RestoreFile, RestorePlan, VerifiedBackup, fill_uncovered, slots_from},
     },
     error::{CliError, CliResult},
-    system::node_binary::node_binary,
-    terminal::progress::Progress,
+    system::node_binary,
+    terminal::Progress,
     view::{SlotRange, SlotSet, format_slots, slots_in, to_ranges},
 };
 

@@ -12,7 +12,7 @@ use crate::{
     error::{CliError, CliResult},
     system::random_bytes,
     table::pluralize,
-    terminal::{output::print_line, progress::Progress},
+    terminal::{Progress, print_line},
 };
 
 /// Removes the segments that hold nothing after `index`, and returns their number.
@@ -30,10 +30,7 @@ pub fn run(args: &Prune) -> CliResult {
         let archive = Archive::new(Arc::new(RealDisk), &args.archive, &shard.timeline());
         removed += prune_timeline(&archive, shard.index)?;
     }
-    if args.output.json {
-        print_line(json!({ "removed": removed }));
-    } else {
-        print_line(format_args!("removed {}", pluralize(removed as u64, "file")));
-    }
+    let text = format!("removed {}", pluralize(removed as u64, "file"));
+    args.output.print(json!({ "removed": removed }), text);
     Ok(())
 }

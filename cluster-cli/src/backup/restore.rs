@@ -25,18 +25,13 @@ use crate::{
         take::OLD_FORMAT_WARNING,
     },
     connect::{
-        Connector,
-        connection::{Connection, ReplyExt},
+        Connection, Connector, ReplyExt,
         diagnostics::{self, ClusterStatus, info_number, now_ms},
     },
     error::{CliError, CliResult, ErrorCode},
     slots::colocate,
     table::{format_bytes, pluralize},
-    terminal::{
-        confirm::confirm,
-        output::{eprint_line, print_line},
-        progress::Progress,
-    },
+    terminal::{Progress, confirm, eprint_line, print_line},
     view::{SlotRange, SlotSet, format_slots, slots_in},
     writer::{BATCH_TIMEOUT, Request, Writer},
 };

@@ -17,7 +17,7 @@ use crate::{
         ownership::{SlotHistory, SlotSource, best_effort_source, resolve_sources},
     },
     error::{CliError, CliResult},
-    terminal::progress::Progress,
+    terminal::Progress,
     view::{Slot, SlotRange, format_slots, to_ranges},
 };
 

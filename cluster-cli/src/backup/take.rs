@@ -35,18 +35,14 @@ use crate::{
         restore_plan::{VerifiedBackup, fill_uncovered, read_slot_history, slots_from},
     },
     connect::{
-        Connector,
-        connection::{Connection, ReplyExt},
+        Connection, Connector, ReplyExt,
         diagnostics::{self, ClusterStatus, info_number},
         retry,
     },
     endpoint::Endpoint,
     error::{CliError, CliResult},
     table::{format_bytes, pluralize},
-    terminal::{
-        output::{eprint_line, print_line},
-        progress::Progress,
-    },
+    terminal::{Progress, eprint_line, print_line},
     view::{Member, Role, SLOT_COUNT, Shard, Slot, format_slots, slots_in, to_ranges},
 };
 

@@ -12,8 +12,8 @@ use tokio::time::{Instant, sleep};
 use crate::{
     address::Address,
     connect::{
-        Connector,
-        connection::{Connection, is_transient, is_unknown_command, reply_error},
+        Connection, Connector,
+        connection::{is_transient, is_unknown_command, reply_error},
         diagnostics::{self, ClusterStatus},
         retry,
     },

@@ -11,10 +11,7 @@ use tokio::time::{Duration, Instant, sleep};
 
 use crate::{
     address::Address,
-    connect::{
-        Connector,
-        connection::{Connection, ReplyExt},
-    },
+    connect::{Connection, Connector, ReplyExt},
     endpoint::Endpoint,
     error::{CliError, CliResult},
     findings::{diagnose, worst_severity},

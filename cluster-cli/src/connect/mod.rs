@@ -1,6 +1,6 @@
 //! Connections to one server or to a whole cluster, and the queries that most commands start with.
 
-pub mod client;
+mod client;
 pub mod connection;
 mod connector;
 pub mod diagnostics;
@@ -8,4 +8,6 @@ pub mod naming;
 pub mod retry;
 mod tls;
 
+pub use self::client::Client;
+pub use self::connection::{Connection, ReplyExt};
 pub use self::connector::Connector;

@@ -68,7 +68,7 @@ impl Tls {
                 let private_key =
                     private_key.map_err(|_| file_error(key, "no PEM private key found"))?;
                 let config = config.with_client_auth_cert(read_certificates(cert)?, private_key);
-                config.map_err(|error| file_error(key, &error.to_string()))?
+                config.map_err(|error| file_error(key, error))?
             }
             _ => config.with_no_client_auth(),
         };
@@ -113,7 +113,7 @@ fn build_verifier(args: &TlsOptions, provider: &Arc<CryptoProvider>) -> CliResul
     }
     let mut files: Vec<PathBuf> = args.cacert.iter().cloned().collect();
     if let Some(dir) = &args.cacertdir {
-        let entries = fs::read_dir(dir).map_err(|error| file_error(dir, &error.to_string()))?;
+        let entries = fs::read_dir(dir).map_err(|error| file_error(dir, error))?;
         let paths = entries.filter_map(Result::ok).map(|entry| entry.path());
         files.extend(paths.filter(|path| path.is_file()));
     }
@@ -126,7 +126,7 @@ fn build_verifier(args: &TlsOptions, provider: &Arc<CryptoProvider>) -> CliResul
     roots.add_parsable_certificates(trusted.iter().cloned());
     let inner =
         WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider)).build();
-    let inner = inner.map_err(|error| file_error(&files[0], &error.to_string()))?;
+    let inner = inner.map_err(|error| file_error(&files[0], error))?;
     Ok(CertVerifier { inner: Some(inner), trusted, verifies_name, algorithms })
 }
 
@@ -186,7 +186,7 @@ impl ServerCertVerifier for CertVerifier {
 
 fn read_certificates(path: &Path) -> CliResult<Vec<CertificateDer<'static>>> {
     let certs: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(path)?).collect();
-    let certs = certs.map_err(|error| file_error(path, &error.to_string()))?;
+    let certs = certs.map_err(|error| file_error(path, error))?;
     if certs.is_empty() {
         return Err(file_error(path, "no PEM certificate found"));
     }
@@ -194,9 +194,9 @@ fn read_certificates(path: &Path) -> CliResult<Vec<CertificateDer<'static>>> {
 }
 
 fn read(path: &Path) -> CliResult<Vec<u8>> {
-    fs::read(path).map_err(|error| file_error(path, &error.to_string()))
+    fs::read(path).map_err(|error| file_error(path, error))
 }
 
-fn file_error(path: &Path, error: &str) -> CliError {
+fn file_error(path: &Path, error: impl fmt::Display) -> CliError {
     CliError::aborted(format!("{}: {error}", path.display()))
 }

@@ -26,11 +26,8 @@ use crate::{
     error::{CliError, CliResult},
     membership::create::{Formed, form_cluster},
     slots::colocate,
-    system::{node_binary::node_binary, signals::ShutdownSignals},
-    terminal::{
-        output::{eprint_line, print_line},
-        progress::Progress,
-    },
+    system::{ShutdownSignals, node_binary},
+    terminal::{Progress, eprint_line, print_line},
 };
 
 const FORM_TIMEOUT: Duration = Duration::from_mins(1);

@@ -15,9 +15,9 @@ use tokio::{
 
 use crate::{
     address::Address,
-    connect::{Connector, connection::Connection},
+    connect::{Connection, Connector},
     error::{CliError, CliResult},
-    terminal::output::eprint_line,
+    terminal::eprint_line,
 };
 
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(20);

@@ -13,7 +13,7 @@ use quoris_resp::Reply;
 use quoris_types::{Slot, SlotSet};
 use tokio::time::Instant;
 
-use crate::{args::selection::DbKey, connect::connection::ReplyExt};
+use crate::{args::selection::DbKey, connect::ReplyExt};
 
 /// A value of at least this size is not copied again immediately, so that one large, hot key cannot
 /// starve the others.

@@ -5,7 +5,7 @@ use quoris_resp::{Reply, encode_command};
 use super::{info::fetch_info, source::COMMAND_TIMEOUT};
 use crate::{
     args::selection::{DbKey, Selection},
-    connect::connection::Connection,
+    connect::Connection,
     error::CliResult,
     writer::{Request, Writer},
 };

@@ -14,10 +14,10 @@ use super::{
 };
 use crate::{
     args::{Compare, selection::DbKey},
-    connect::{Connector, connection::Connection},
+    connect::{Connection, Connector},
     error::{CliError, CliResult, ErrorCode},
     table::{format_count, pluralize},
-    terminal::{output::print_line, progress::Progress},
+    terminal::{Progress, print_line},
     writer::Writer,
 };
 

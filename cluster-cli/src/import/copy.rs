@@ -30,10 +30,10 @@ use super::{
 use crate::{
     args::selection::{DbKey, Selection},
     backup::restore,
-    connect::connection::{Connection, ReplyExt as _},
+    connect::{Connection, connection::ReplyExt as _},
     error::{CliError, CliResult},
     table::{format_bytes, format_count, pluralize},
-    terminal::progress::Progress,
+    terminal::Progress,
     view::{SLOT_COUNT, format_slots, to_ranges},
     writer::Writer,
 };

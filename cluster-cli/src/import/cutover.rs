@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     address::Address,
-    connect::connection::{Connection, ReplyExt as _},
+    connect::{Connection, connection::ReplyExt as _},
     error::{CliError, CliResult},
     table::pluralize,
 };

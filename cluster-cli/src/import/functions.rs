@@ -7,7 +7,10 @@ use quoris_resp::{Reply, encode_command};
 
 use super::{layout::LayoutWatcher, source::COMMAND_TIMEOUT, values::is_retryable};
 use crate::{
-    connect::connection::{Connection, ReplyExt as _, is_unknown_command},
+    connect::{
+        Connection,
+        connection::{ReplyExt as _, is_unknown_command},
+    },
     error::{CliError, CliResult},
 };
 

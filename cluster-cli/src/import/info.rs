@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::{
     address::Address,
-    connect::{connection::Connection, diagnostics::parse_info},
+    connect::{Connection, diagnostics::parse_info},
     error::{CliError, CliResult},
 };
 

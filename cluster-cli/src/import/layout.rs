@@ -12,10 +12,7 @@ use quoris_types::colocation::Colocation;
 use super::info::{ServerInfo, fetch_info};
 use crate::{
     address::Address,
-    connect::{
-        Connector,
-        connection::{Connection, ReplyExt as _},
-    },
+    connect::{Connection, Connector, connection::ReplyExt as _},
     endpoint::{Endpoint, Identity},
     error::{CliError, CliResult},
     slots::colocate,

@@ -21,7 +21,8 @@ use super::{
 };
 use crate::{
     connect::{
-        connection::{Connection, ReplyExt as _, RespConnection},
+        Connection,
+        connection::{ReplyExt as _, RespConnection},
         diagnostics::parse_info,
         retry,
     },

@@ -6,9 +6,9 @@ use quoris_resp::Reply;
 
 use super::{layout::LayoutWatcher, source::COMMAND_TIMEOUT};
 use crate::{
-    connect::connection::{Connection, ReplyExt as _},
+    connect::{Connection, connection::ReplyExt as _},
     error::{CliError, CliResult},
-    terminal::output::eprint_line,
+    terminal::eprint_line,
 };
 
 /// Modules that are loaded by default and store only keys, which make the copy fail, or indexes.

@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 use super::changes::Changes;
 use crate::{
     args::Side,
-    connect::{Connector, connection::Connection},
+    connect::{Connection, Connector},
     endpoint::Endpoint,
     error::{CliError, CliResult},
     slots::colocate,

@@ -16,9 +16,12 @@ use super::{
 };
 use crate::{
     args::selection::DbKey,
-    connect::connection::{Connection, ReplyExt as _, is_transient, is_unknown_command},
+    connect::{
+        Connection,
+        connection::{ReplyExt as _, is_transient, is_unknown_command},
+    },
     error::{CliError, CliResult, ErrorCode},
-    terminal::output::eprint_line,
+    terminal::eprint_line,
     writer::{self, Request},
 };
 

@@ -17,7 +17,7 @@ use crate::{
     inspect::status::summary_line,
     slots::jobs::job::list_jobs_or_empty,
     table::{pluralize, wrap_text},
-    terminal::output::{print_line, print_text},
+    terminal::{print_line, print_text},
 };
 
 /// The default terminal width.

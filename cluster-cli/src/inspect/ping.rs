@@ -3,9 +3,9 @@
 
 use crate::{
     address::Address,
-    connect::{Connector, connection::Connection},
+    connect::{Connection, Connector},
     error::{CliError, CliResult},
-    terminal::output::print_line,
+    terminal::print_line,
 };
 
 pub async fn run(node: &Address, connector: &Connector) -> CliResult {

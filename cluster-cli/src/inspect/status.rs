@@ -17,7 +17,7 @@ use crate::{
         watch::summary,
     },
     table::{format_bytes, format_count, format_table, pluralize},
-    terminal::output::{print_line, print_text},
+    terminal::{print_line, print_text},
     view::{Role, Shard, format_slots},
 };
 

@@ -7,14 +7,10 @@ use futures::future::join_all;
 use super::merge::{Event, EventMerger};
 use crate::{
     args::Events,
-    connect::{
-        Connector,
-        connection::{Connection, ReplyExt},
-        diagnostics::now_ms,
-    },
+    connect::{Connection, Connector, ReplyExt, diagnostics::now_ms},
     endpoint::Endpoint,
     error::{CliError, CliResult},
-    terminal::output::{eprint_line, try_print_line},
+    terminal::{eprint_line, try_print_line},
 };
 
 /// The poll interval of `--follow`.

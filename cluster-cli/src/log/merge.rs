@@ -6,7 +6,7 @@ use quoris_resp::Reply;
 use quoris_storage::utc;
 use serde_json::{Value, json};
 
-use crate::{address::Address, connect::connection::ReplyExt};
+use crate::{address::Address, connect::ReplyExt};
 
 /// Identical events from different nodes within this window count as one.
 const DEDUP_WINDOW_MS: u64 = 10_000;

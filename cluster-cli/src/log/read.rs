@@ -15,10 +15,10 @@ use tokio::time::sleep;
 
 use crate::{
     args::{PrintArgs, VerifyArgs},
-    connect::connection::ReplyExt,
+    connect::ReplyExt,
     error::{CliError, CliResult},
     table::pluralize,
-    terminal::output::print_line,
+    terminal::print_line,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -14,8 +14,7 @@ use tokio::time::{Instant, sleep};
 use crate::{
     address::Address,
     connect::{
-        Connector,
-        connection::{Connection, ReplyExt},
+        Connection, Connector, ReplyExt,
         diagnostics::{Fields, key_count, parse_info},
     },
     endpoint::Endpoint,

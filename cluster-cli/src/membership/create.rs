@@ -20,12 +20,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     args::Create,
-    connect::{
-        Connector,
-        client::Client,
-        connection::{Connection, ReplyExt},
-        diagnostics, retry,
-    },
+    connect::{Client, Connection, Connector, ReplyExt, diagnostics, retry},
     endpoint::Endpoint,
     error::{CliError, CliResult, ErrorCode},
     findings::audit,
@@ -40,11 +35,7 @@ use crate::{
     slots::colocate,
     system::random_bytes,
     table::pluralize,
-    terminal::{
-        confirm::confirm,
-        output::{eprint_line, print_line, print_text},
-        progress::Progress,
-    },
+    terminal::{Progress, confirm, eprint_line, print_line, print_text},
 };
 
 /// The reply timeout of `CLUSTER FORM`, which first waits for the node's in-flight writes.

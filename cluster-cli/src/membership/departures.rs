@@ -6,8 +6,7 @@ use quoris_resp::Reply;
 use crate::{
     address::Address,
     connect::{
-        client::Client,
-        connection::ReplyExt,
+        Client, ReplyExt,
         naming::{matches_id, matches_node},
     },
     endpoint::Endpoint,

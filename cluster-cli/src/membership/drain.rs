@@ -7,10 +7,10 @@ use tokio::time::{Duration, Instant, sleep};
 
 use crate::{
     args::Drain,
-    connect::{Connector, connection::Connection, diagnostics::fetch_report},
+    connect::{Connection, Connector, diagnostics::fetch_report},
     endpoint::Endpoint,
     error::{CliError, CliResult},
-    terminal::{confirm::confirm, output::print_line, progress::Progress},
+    terminal::{Progress, confirm, print_line},
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -33,11 +33,8 @@ async fn drain(node: &Endpoint, args: &Drain, connector: &Connector) -> CliResul
         ("DRAIN", format!("Drain {node} until it is undrained or restarted?"))
     };
     if args.confirmation.dry_run {
-        if args.output.json {
-            print_line(json!({ "node": node, "would_drain": !args.undo }));
-        } else {
-            print_line(format_args!("would ask: {question}"));
-        }
+        let text = format!("would ask: {question}");
+        args.output.print(json!({ "node": node, "would_drain": !args.undo }), text);
         return Ok(());
     }
     confirm(&question, args.confirmation.yes)?;

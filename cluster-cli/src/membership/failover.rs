@@ -10,13 +10,12 @@ use crate::{
     address::Address,
     args::Failover,
     connect::{
-        Connector,
-        connection::Connection,
+        Connection, Connector,
         diagnostics::{NodeReport, fetch_report},
     },
     endpoint::Endpoint,
     error::{CliError, CliResult},
-    terminal::{confirm::confirm, output::print_line, progress::Progress},
+    terminal::{Progress, confirm, print_line},
     view::{Member, Shard, format_slots},
 };
 
@@ -67,13 +66,11 @@ pub async fn run(args: &Failover, connector: &Connector) -> CliResult {
     progress.step(format!("transferring leadership of slots {slots} to {}", args.node));
     promote(&target, shard.leader().map(Member::endpoint), args, connector).await?;
     progress.finish();
-    if args.output.json {
-        print_line(
-            json!({ "leader": args.node, "previous_leader": old_leader, "slots": shard.slots }),
-        );
-    } else {
-        print_line(format_args!("{} is now the leader for slots {slots}", args.node));
-    }
+    let text = format!("{} is now the leader for slots {slots}", args.node);
+    args.output.print(
+        json!({ "leader": args.node, "previous_leader": old_leader, "slots": shard.slots }),
+        text,
+    );
     Ok(())
 }
 

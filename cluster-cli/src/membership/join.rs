@@ -15,8 +15,7 @@ use quoris_types::ReplyCode;
 use super::Departures;
 use crate::{
     connect::{
-        client::Client,
-        connection::{Connection, ReplyExt},
+        Client, Connection, ReplyExt,
         diagnostics::{ClusterStatus, info_number},
         retry,
     },
@@ -26,7 +25,7 @@ use crate::{
         create::{fetch_plan_key, send_sealed_plan},
     },
     table::format_count,
-    terminal::{output::eprint_line, progress::Progress},
+    terminal::{Progress, eprint_line},
     view::View,
 };
 

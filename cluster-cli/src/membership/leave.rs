@@ -9,14 +9,13 @@ use super::departures::{self, DepartingNode, Departures};
 use crate::{
     args::ChangeOptions,
     connect::{
-        client::Client,
-        connection::Connection,
+        Client, Connection,
         diagnostics::{info_number, parse_info},
         retry,
     },
     error::{CliError, CliResult},
     membership::candidate::JoinState,
-    terminal::progress::Progress,
+    terminal::Progress,
     view::{Member, Shard},
 };
 

@@ -35,9 +35,7 @@ use crate::{
     address::Address,
     args::{AddNode, ChangeOptions, RemoveNode},
     connect::{
-        Connector,
-        client::Client,
-        connection::{Connection, ReplyExt},
+        Client, Connection, Connector, ReplyExt,
         diagnostics::parse_info,
         naming::{ResolveName, matches_node, shard_letter},
     },
@@ -45,11 +43,7 @@ use crate::{
     error::{CliError, CliResult},
     membership::candidate::{JoinState, NewNode, inspect_joining, retry_while_restarting},
     table::pluralize,
-    terminal::{
-        confirm::confirm,
-        output::{eprint_line, print_line},
-        progress::Progress,
-    },
+    terminal::{Progress, confirm, eprint_line, print_line},
     view::{Member, View},
 };
 
@@ -252,17 +246,11 @@ async fn wait_unless_detached(
         return Ok(());
     }
     let mut progress = Progress::new(options.output.json);
-    let result = wait_until_joined(client, nodes, timeout, &mut progress).await;
-    progress.finish();
-    result.map(drop)
+    wait_until_joined(client, nodes, timeout, &mut progress).await.map(drop)
 }
 
 fn print_done(options: &ChangeOptions, text: &str) {
-    if options.output.json {
-        print_line(json!({ "done": text }));
-    } else {
-        print_line(text);
-    }
+    options.output.print(json!({ "done": text }), text);
 }
 
 /// The steps that a command is about to take, for the confirmation prompt.

@@ -14,13 +14,12 @@ use super::{
 use crate::{
     args::ReplaceNode,
     connect::{
-        Connector,
-        client::Client,
+        Client, Connector,
         naming::{matches_node, shard_letter},
     },
     error::{CliError, CliResult},
     membership::candidate::{NewNode, inspect_joining},
-    terminal::progress::Progress,
+    terminal::Progress,
     view::View,
 };
 
@@ -77,10 +76,7 @@ pub async fn replace_node(args: &ReplaceNode, connector: &Connector) -> CliResul
     }
     if keeps_old {
         let mut progress = Progress::new(options.output.json);
-        let result =
-            wait_until_ready_to_replace(&mut client, &old.id, new, timeout, &mut progress).await;
-        progress.finish();
-        result?;
+        wait_until_ready_to_replace(&mut client, &old.id, new, timeout, &mut progress).await?;
     }
     forget_nodes(&mut client, leaving, timeout, options).await?;
     wait_unless_detached(&mut client, &nodes, timeout, options).await?;

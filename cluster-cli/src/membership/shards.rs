@@ -12,9 +12,7 @@ use super::{
 use crate::{
     args::{AddShard, ChangeOptions, RemoveShard},
     connect::{
-        Connector,
-        client::Client,
-        connection::ReplyExt,
+        Client, Connector, ReplyExt,
         diagnostics::ClusterStatus,
         naming::{ResolveName, shard_letter},
     },
@@ -34,7 +32,7 @@ use crate::{
         },
     },
     table::pluralize,
-    terminal::progress::Progress,
+    terminal::Progress,
     view::{Member, Owners, Role, Shard, View},
 };
 

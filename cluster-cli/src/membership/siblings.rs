@@ -8,7 +8,7 @@ use futures::future::try_join_all;
 
 use crate::{
     address::Address,
-    connect::{Connector, connection::Connection, diagnostics::parse_info},
+    connect::{Connection, Connector, diagnostics::parse_info},
     endpoint::Endpoint,
     error::CliResult,
     membership::candidate::retry_while_restarting,

@@ -26,7 +26,7 @@ use crate::{
         AddNode, AddShard, AuthOptions, BalanceMetric, ChangeOptions, ConfirmOptions, Operate,
         Output, Rebalance, RemoveNode, RemoveShard, ReplaceNode,
     },
-    connect::{Connector, client::Client, connection::Connection, diagnostics, retry},
+    connect::{Client, Connection, Connector, diagnostics, retry},
     endpoint::Endpoint,
     error::{CliError, CliResult, ErrorCode},
     inspect::check::require_healthy,
@@ -36,8 +36,8 @@ use crate::{
         create,
     },
     slots::reshard,
-    system::signals::ShutdownSignals,
-    terminal::{output::eprint_line, progress::Progress},
+    system::ShutdownSignals,
+    terminal::{Progress, eprint_line},
     view::View,
 };
 
@@ -350,16 +350,15 @@ async fn execute(
     match step {
         Step::Form(nodes) => {
             let mut progress = Progress::new(false);
-            let result = create::form_cluster(
+            create::form_cluster(
                 &endpoints(&nodes),
                 args.replicas,
                 connector,
                 STEP_TIMEOUT,
                 &mut progress,
             )
-            .await;
-            progress.finish();
-            result.map(drop)
+            .await
+            .map(drop)
         }
         Step::Reset(node) => {
             eprint_line(format_args!("{node} was removed from its cluster; resetting it"));

@@ -18,7 +18,7 @@ use crate::{
         pitr, restore,
         restore_plan::{RestorePlan, VerifiedBackup},
     },
-    connect::{Connector, client::Client, connection::Connection, diagnostics},
+    connect::{Client, Connection, Connector, diagnostics},
     endpoint::Endpoint,
     error::{CliError, CliResult, ErrorCode},
     membership::{
@@ -28,11 +28,7 @@ use crate::{
     },
     system::random_bytes,
     table::pluralize,
-    terminal::{
-        confirm::confirm,
-        output::{eprint_line, print_line},
-        progress::Progress,
-    },
+    terminal::{Progress, confirm, eprint_line, print_line},
     view::{SlotSet, format_slots, slots_in},
     writer::{RecoveryTarget, Writer},
 };

@@ -21,10 +21,10 @@ use serde_json::json;
 use crate::{
     args::Repair,
     backup::take::take_snapshot,
-    connect::{Connector, connection::Connection, diagnostics},
+    connect::{Connection, Connector, diagnostics},
     error::{CliError, CliResult},
     table::format_bytes,
-    terminal::{output::print_line, progress::Progress},
+    terminal::{Progress, print_line},
     view::Shard,
 };
 
@@ -92,13 +92,10 @@ fn accept_loss(disk: &dyn Disk, data_dir: &DataDir, args: &Repair) -> CliResult 
         });
         result.map_err(|error| CliError::unfinished(format!("{}: {error}", path.display())))?;
     }
-    if args.output.json {
-        print_line(json!({ "accepts_loss": true }));
-    } else {
-        print_line(
-            "at its next start the node votes with the state it has left; writes may be lost",
-        );
-    }
+    args.output.print(
+        json!({ "accepts_loss": true }),
+        "at its next start the node votes with the state it has left; writes may be lost",
+    );
     Ok(())
 }
 

@@ -15,16 +15,11 @@ use crate::{
     address::Address,
     args::{ClusterTarget, ConfigCommand, ConfigGet, ConfigSet},
     connect::{
-        Connector,
-        connection::{Connection, ReplyExt, reply_error},
-        diagnostics::fetch_report,
+        Connection, Connector, ReplyExt, connection::reply_error, diagnostics::fetch_report,
     },
     error::{CliError, CliResult},
     table::{format_table, pluralize},
-    terminal::{
-        confirm::confirm,
-        output::{eprint_line, print_line, print_text},
-    },
+    terminal::{confirm, eprint_line, print_line, print_text},
     view::Role,
 };
 

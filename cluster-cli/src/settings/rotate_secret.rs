@@ -17,16 +17,12 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     args::{ClusterTarget, RotateSecret, RotationPhase},
-    connect::{
-        Connector,
-        connection::{Connection, ReplyExt},
-        retry::backoff,
-    },
+    connect::{Connection, Connector, ReplyExt, retry::backoff},
     error::{CliError, CliResult, ErrorCode},
     membership::departures::{self, Departures},
     system::random_bytes,
     table::pluralize,
-    terminal::{confirm::confirm, output::print_line, progress::Progress},
+    terminal::{Progress, confirm, print_line},
 };
 
 /// A member of the cluster.

@@ -13,14 +13,13 @@ use tokio::time::{Instant, sleep};
 use crate::{
     args::{Colocate, ColocateAction},
     connect::{
-        Connector,
-        client::Client,
-        connection::{Connection, ReplyExt as _, is_unknown_command},
+        Client, Connection, Connector,
+        connection::{ReplyExt as _, is_unknown_command},
         naming::shard_letter,
     },
     endpoint::Endpoint,
     error::{CliError, CliResult},
-    terminal::{confirm::confirm, output::print_line, progress::Progress},
+    terminal::{Progress, confirm, print_line},
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

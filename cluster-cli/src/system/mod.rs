@@ -1,10 +1,12 @@
 //! Services of the local operating system.
 
-pub mod node_binary;
-pub mod signals;
+mod node_binary;
+mod signals;
 
 use rand::{TryRngCore, rngs::OsRng};
 
+pub use self::node_binary::node_binary;
+pub use self::signals::ShutdownSignals;
 use crate::error::{CliError, CliResult};
 
 /// Returns random bytes from the operating system's secure generator.

@@ -4,7 +4,7 @@ use std::io::{BufRead, IsTerminal};
 
 use crate::{
     error::{CliError, CliResult},
-    terminal::output::eprint_line,
+    terminal::eprint_line,
 };
 
 /// Succeeds if `yes` is set or the user types "yes". Fails on any other answer, or if standard

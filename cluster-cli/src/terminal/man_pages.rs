@@ -9,7 +9,7 @@ use clap_mangen::Man;
 use crate::{
     args::Cli,
     error::{CliError, CliResult},
-    terminal::output::{print_line, print_text},
+    terminal::{print_line, print_text},
 };
 
 const NAME: &str = "cluster-cli";

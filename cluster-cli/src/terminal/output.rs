@@ -6,6 +6,8 @@ use std::{
     io::{self, Write},
 };
 
+use crate::args::Output;
+
 /// Writes a line to standard output.
 pub fn print_line(line: impl Display) {
     let _ = writeln!(io::stdout(), "{line}");
@@ -25,4 +27,11 @@ pub fn print_text(text: impl Display) {
 /// Writes a line to standard error.
 pub fn eprint_line(line: impl Display) {
     let _ = writeln!(io::stderr(), "{line}");
+}
+
+impl Output {
+    /// Prints the result of a command in the format that the user has chosen.
+    pub fn print(&self, json: impl Display, text: impl Display) {
+        if self.json { print_line(json) } else { print_line(text) }
+    }
 }

@@ -5,7 +5,7 @@ use std::{io::IsTerminal, time::Duration};
 
 use indicatif::{ProgressBar, ProgressStyle};
 
-use crate::terminal::output::eprint_line;
+use crate::terminal::eprint_line;
 
 /// One running command's progress.
 #[derive(Debug)]

@@ -5,7 +5,8 @@ use std::io;
 use std::path::PathBuf;
 
 /// An invalid startup configuration. Displays as one line that includes the location.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{origin}: {message}")]
 pub struct ConfigError {
     pub(super) origin: Origin,
     pub(super) message: String,
@@ -44,14 +45,6 @@ impl fmt::Display for Origin {
     }
 }
 
-impl fmt::Display for ConfigError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.origin, self.message)
-    }
-}
-
-impl std::error::Error for ConfigError {}
-
 /// Why a directive's value is invalid. The texts are those of Redis where it has the same check.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ValueError {
@@ -87,11 +80,13 @@ impl From<&'static str> for ValueError {
 }
 
 /// A failed `CONFIG SET`. Displays as the Redis error reply, including its code.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SetError {
     /// No directive has this name.
+    #[error("ERR Unknown option or number of arguments for CONFIG SET - '{0}'")]
     Unknown(String),
     /// The value is invalid, or the directive cannot be changed at run time.
+    #[error("ERR CONFIG SET failed (possibly related to argument '{name}') - {reason}")]
     Failed { name: String, reason: String },
 }
 
@@ -102,44 +97,13 @@ impl SetError {
     }
 }
 
-impl fmt::Display for SetError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            SetError::Unknown(name) => {
-                write!(f, "ERR Unknown option or number of arguments for CONFIG SET - '{name}'")
-            }
-            SetError::Failed { name, reason } => write!(
-                f,
-                "ERR CONFIG SET failed (possibly related to argument '{name}') - {reason}"
-            ),
-        }
-    }
-}
-
-impl std::error::Error for SetError {}
-
 /// A failed `CONFIG REWRITE`. Displays as the Redis error reply, including its code.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum RewriteError {
     /// The node was started without a configuration file.
+    #[error("ERR The server is running without a config file")]
     NoFile,
     /// The file could not be read or replaced.
-    Io(io::Error),
-}
-
-impl fmt::Display for RewriteError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            RewriteError::NoFile => f.write_str("ERR The server is running without a config file"),
-            RewriteError::Io(error) => write!(f, "ERR Rewriting config file: {error}"),
-        }
-    }
-}
-
-impl std::error::Error for RewriteError {}
-
-impl From<io::Error> for RewriteError {
-    fn from(error: io::Error) -> Self {
-        RewriteError::Io(error)
-    }
+    #[error("ERR Rewriting config file: {0}")]
+    Io(#[from] io::Error),
 }

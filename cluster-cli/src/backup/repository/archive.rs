@@ -22,7 +22,7 @@ use super::{
 use crate::{
     backup::{manifest::Manifest, prune::prune_timeline},
     error::{CliError, CliResult},
-    terminal::progress::Progress,
+    terminal::Progress,
 };
 
 /// The top-level directory of the archive, in a repository and in a downloaded backup.

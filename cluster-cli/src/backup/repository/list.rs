@@ -12,7 +12,7 @@ use crate::{
     args::ListBackups,
     error::CliResult,
     table::{format_bytes, format_table},
-    terminal::output::print_line,
+    terminal::print_line,
 };
 
 #[derive(Serialize)]

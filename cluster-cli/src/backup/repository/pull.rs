@@ -14,7 +14,7 @@ use crate::{
     backup::{manifest::MANIFEST_NAME, restore_plan::VerifiedBackup, take::create_empty_dir},
     error::{CliError, CliResult},
     table::{format_bytes, pluralize},
-    terminal::{output::print_line, progress::Progress},
+    terminal::{Progress, print_line},
 };
 
 pub async fn pull(args: &PullBackup) -> CliResult {

@@ -26,12 +26,9 @@ use crate::{
         diagnostics::{self, ClusterStatus},
     },
     error::{CliError, CliResult},
-    system::{random_bytes, signals::ShutdownSignals},
+    system::{ShutdownSignals, random_bytes},
     table::{format_bytes, pluralize},
-    terminal::{
-        output::{eprint_line, print_line},
-        progress::Progress,
-    },
+    terminal::{Progress, eprint_line, print_line},
 };
 
 /// The output of `--json`.

@@ -7,10 +7,7 @@ use serde::Serialize;
 use tokio::{sync::mpsc::Sender, time::sleep};
 
 use crate::{
-    connect::{
-        Connector,
-        connection::{Connection, DEFAULT_TIMEOUT, ReplyExt},
-    },
+    connect::{Connection, Connector, ReplyExt, connection::DEFAULT_TIMEOUT},
     endpoint::Endpoint,
     error::CliResult,
 };

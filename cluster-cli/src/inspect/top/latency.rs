@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use quoris_resp::Reply;
 
-use crate::connect::connection::ReplyExt;
+use crate::connect::ReplyExt;
 
 /// Name prefixes of the commands that `top` itself sends, which are excluded.
 const OWN_COMMANDS: [&str; 8] =

@@ -41,7 +41,7 @@ use crate::{
     error::{CliError, CliResult},
     findings::{diagnose, worst_severity},
     inspect::status::summary_line,
-    terminal::output::{print_line, print_text},
+    terminal::{print_line, print_text},
     view::{Member, Role, Shard},
 };
 

@@ -14,8 +14,7 @@ use super::latency::Histogram;
 use crate::{
     address::Address,
     connect::{
-        Connector,
-        connection::Connection,
+        Connection, Connector,
         diagnostics::{NodeReport, ReportError, query_report},
     },
     endpoint::Endpoint,

@@ -3,7 +3,7 @@
 pub use quoris_diagnostics::job::*;
 
 use crate::{
-    connect::{Connector, client::Client, connection::Connection},
+    connect::{Client, Connection, Connector},
     endpoint::Endpoint,
     error::CliResult,
 };

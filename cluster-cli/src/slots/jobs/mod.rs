@@ -12,13 +12,12 @@ use self::{
 use crate::{
     args::{ClusterTarget, JobSelection, Jobs, JobsCommand},
     connect::{
-        Connector,
-        client::Client,
+        Client, Connector,
         naming::{shard_letter, short_id},
     },
     error::{CliError, CliResult},
     table::{format_bytes, format_count, format_table},
-    terminal::output::{print_line, print_text},
+    terminal::{print_line, print_text},
     view::{View, slot_count},
 };
 

@@ -8,10 +8,10 @@ use tokio::{signal::ctrl_c, time::sleep};
 
 use super::job::{JobState, MigrationJob, list_jobs, total_slots};
 use crate::{
-    connect::client::Client,
+    connect::Client,
     error::{CliError, CliResult},
     table::{format_bytes, format_count},
-    terminal::{output::print_line, progress::Progress},
+    terminal::{Progress, print_line},
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -10,8 +10,8 @@ use super::balance::Costs;
 use crate::{
     args::BalanceMetric,
     connect::{
-        Connector,
-        connection::{Connection, DEFAULT_TIMEOUT, ReplyExt, is_unknown_command, reply_error},
+        Connection, Connector, ReplyExt,
+        connection::{DEFAULT_TIMEOUT, is_unknown_command, reply_error},
     },
     endpoint::Endpoint,
     error::{CliError, CliResult},

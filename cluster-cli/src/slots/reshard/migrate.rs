@@ -7,17 +7,14 @@ use serde_json::{Value, json};
 use super::balance::Move;
 use crate::{
     args::ChangeOptions,
-    connect::{client::Client, naming::shard_letter},
+    connect::{Client, naming::shard_letter},
     error::{CliError, CliResult},
     slots::jobs::{
         job::{JobState, MigrationJob, list_jobs},
         watch::{require_success, watch},
     },
     table::{format_count, format_table, pluralize},
-    terminal::{
-        confirm::confirm,
-        output::{eprint_line, print_line},
-    },
+    terminal::{confirm, eprint_line, print_line},
     view::{Member, Shard, Slot, View, format_slots, slot_count, slots_in},
 };
 
@@ -32,11 +29,7 @@ pub async fn confirm_and_migrate(
     options: &ChangeOptions,
 ) -> CliResult {
     if options.confirmation.dry_run {
-        if options.output.json {
-            print_line(plan_json(view, moves));
-        } else {
-            print_line(describe(view, moves));
-        }
+        options.output.print(plan_json(view, moves), describe(view, moves));
         return Ok(());
     }
     if !options.output.json {

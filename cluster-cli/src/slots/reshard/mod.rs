@@ -9,8 +9,7 @@ use self::{balance::Move, migrate::confirm_and_migrate};
 use crate::{
     args::{BalanceMetric, ChangeOptions, Rebalance, Reshard},
     connect::{
-        Connector,
-        client::Client,
+        Client, Connector,
         naming::{ResolveName, shard_letter},
     },
     error::{CliError, CliResult},
@@ -18,7 +17,7 @@ use crate::{
         job::{MigrationJob, list_jobs},
         watch::{require_success, watch},
     },
-    terminal::output::print_line,
+    terminal::print_line,
     view::{Owners, View, format_slots, slots_in},
 };
 
@@ -95,11 +94,7 @@ async fn execute_or_report(
     nothing_to_do: &str,
 ) -> CliResult {
     if moves.is_empty() {
-        if options.output.json {
-            print_line(r#"{"moves":[]}"#);
-        } else {
-            print_line(nothing_to_do);
-        }
+        options.output.print(r#"{"moves":[]}"#, nothing_to_do);
         return Ok(());
     }
     confirm_and_migrate(client, view, moves, options).await
