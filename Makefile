@@ -48,7 +48,7 @@ LIST_SKIPPED = [ ! -e target/skipped ] || sort target/skipped | sed 's/^/SKIPPED
 test: ## Run the tests that need no root, Docker or browser; TESTS=name selects some
 	$(if $(TESTS),,$(CARGO) test --workspace --locked --doc --quiet)
 	@rm -f target/skipped
-	@if .ci/tools nextest servers rclone python node; then $(NEXTEST); \
+	@if .ci/tools nextest servers rclone redis-py; then $(NEXTEST); \
 	    else [ $$? = 77 ] && [ -z "$(CI)" ] && $(CARGO_TEST); fi
 	@$(LIST_SKIPPED)
 

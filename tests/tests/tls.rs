@@ -163,8 +163,6 @@ fn clients_follow_redirects_over_tls() {
     assert_eq!(output.lines().filter(|line| *line == "OK").count(), 100, "{output}");
 
     cluster.run_client(python("tests/clients/tls.py"));
-    cluster.run_client(javascript("tests/clients/tls_ioredis.js"));
-    cluster.run_client(javascript("tests/clients/tls_node_redis.js"));
     run_redis_rs_client(&cluster);
 
     let redis = Redis::start(&[]);
@@ -172,6 +170,18 @@ fn clients_follow_redirects_over_tls() {
     let files = &options[1..7];
     cli(&[&["export", from, &to, "--once", "--tls-only", "cluster"], files].concat()).success();
     assert_eq!(text(&query(redis.address(), "GET rs:7").expect("the server replies")), "7");
+}
+
+/// Part of `make test-clients`.
+mod node_js {
+    use super::{TlsCluster, javascript};
+
+    #[test]
+    fn clients_follow_redirects_over_tls() {
+        let cluster = TlsCluster::new();
+        cluster.run_client(javascript("tests/clients/tls_ioredis.js"));
+        cluster.run_client(javascript("tests/clients/tls_node_redis.js"));
+    }
 }
 
 fn run_redis_rs_client(cluster: &TlsCluster) {
