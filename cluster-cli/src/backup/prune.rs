@@ -12,7 +12,7 @@ use crate::{
     error::{CliError, CliResult},
     system::random_bytes,
     table::pluralize,
-    terminal::{Progress, print_line},
+    terminal::Progress,
 };
 
 /// Removes the segments that hold nothing after `index`, and returns their number.

@@ -1,11 +1,10 @@
 //! Object storage in a directory or in S3. A transfer holds one part of a file in memory at a time.
 
 use std::{
-    fmt,
     fs::{self, File},
     io::{self, Read as _, Write as _},
     os::unix::fs::MetadataExt as _,
-    path::{Path, PathBuf},
+    path::Path,
 };
 
 use futures::TryStreamExt as _;

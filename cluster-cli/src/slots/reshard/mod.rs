@@ -17,7 +17,6 @@ use crate::{
         job::{MigrationJob, list_jobs},
         watch::{require_success, watch},
     },
-    terminal::print_line,
     view::{Owners, View, format_slots, slots_in},
 };
 

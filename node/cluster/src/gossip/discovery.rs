@@ -274,14 +274,15 @@ impl Gossip {
             .preferred(node)
             .filter(|preferred_address| *preferred_address != working_address)
         {
-            match self.test_address(node, preferred.clone(), timing.rpc_timeout()).await {
-                Some(preferred) => working_address = preferred,
-                None => tracing::warn!(
+            if self.test_address(node, preferred.clone(), timing.rpc_timeout()).await.is_some() {
+                working_address = preferred;
+            } else {
+                tracing::warn!(
                     node = format_args!("{node:016x}"),
                     announced = preferred,
                     fallback = working_address,
                     "peer is unreachable at its announced bus address"
-                ),
+                );
             }
         }
         self.addresses.switch_to(node, working_address);
