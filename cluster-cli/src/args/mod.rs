@@ -456,7 +456,7 @@ pub struct Demo {
 }
 
 /// An invalid value on the command line.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, PartialEq, thiserror::Error)]
 pub enum ArgError {
     #[error("expected {0}")]
     Expected(&'static str),
@@ -466,8 +466,8 @@ pub enum ArgError {
     ShardSize,
     #[error("{0:?} is not a database number")]
     Database(String),
-    #[error(transparent)]
-    ObjectPath(#[from] object_store::path::Error),
+    #[error("{0}")]
+    Prefix(String),
 }
 
 fn seconds(text: &str) -> Result<Duration, ArgError> {

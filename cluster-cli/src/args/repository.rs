@@ -82,7 +82,7 @@ impl FromStr for Location {
         if bucket.is_empty() || !bucket.bytes().all(is_valid) {
             return Err(expected());
         }
-        let prefix = ObjectPath::parse(prefix)?;
+        let prefix = ObjectPath::parse(prefix).map_err(|it| ArgError::Prefix(it.to_string()))?;
         Ok(Self::S3 { bucket: bucket.to_owned(), prefix })
     }
 }

@@ -264,6 +264,7 @@ mod tests {
     };
 
     use super::*;
+    use crate::{args::Cli, error::ErrorCode};
 
     /// Sends `PING` to a fake node that replies with `bytes`.
     async fn ping_with_reply(bytes: &'static [u8]) -> CliResult<Reply> {
@@ -276,7 +277,9 @@ mod tests {
             assert_eq!(&request, b"*1\r\n$4\r\nPING\r\n");
             stream.write_all(bytes).await.expect("failed to write the reply");
         };
-        let client = async { Connection::ping(&Address::new("127.0.0.1", port), None).await };
+        let cli = <Cli as clap::Parser>::parse_from(["cluster-cli", "man"]);
+        let connector = Connector::new(&cli).expect("TLS is off");
+        let client = async { Connection::ping(&Address::new("127.0.0.1", port), &connector).await };
         tokio::join!(node, client).1
     }
 
@@ -314,7 +317,7 @@ mod tests {
             [&b"HTTP/1.1 400\r\n"[..], b"$5\r\nab\r\nxyz", b"$99999999999\r\n", b":x\r\n", b"+cut"]
         {
             let error = ping_with_reply(bytes).await.expect_err("a malformed reply fails the call");
-            assert_eq!(error.code, crate::error::ErrorCode::Unreachable, "{error}");
+            assert_eq!(error.code, ErrorCode::Unreachable, "{error}");
         }
     }
 

@@ -281,7 +281,11 @@ pub mod fixture {
                     slot_cpu_usec: slots,
                 };
                 let has_failed = index == 5 && second == 1;
-                let latest = if has_failed { Err("no answer".into()) } else { Ok(sample) };
+                let latest = if has_failed {
+                    Err(ReportError::Failed("no answer".into()))
+                } else {
+                    Ok(sample)
+                };
                 model.record_sample((node.member.address, latest));
             }
             model.end_interval();

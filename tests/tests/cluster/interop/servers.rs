@@ -12,7 +12,7 @@ use quoris_tests::oracle::Redis;
 use quoris_tests::ports::free_port;
 pub use quoris_tests::prerequisite::Product;
 use quoris_tests::seeds;
-use quoris_tests::subprocess::{kill, run};
+use quoris_tests::subprocess::kill;
 use quoris_tests::{binaries, wait};
 use tempfile::TempDir;
 
