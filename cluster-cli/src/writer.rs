@@ -15,18 +15,20 @@ use std::{
 use futures::future::join_all;
 use quoris_resp::{Reply, encode_command};
 use quoris_types::colocation::{Colocation, PREFIX_BYTES_MAX};
-use quoris_types::{Slot, SlotRange, SlotSet};
+use quoris_types::{ReplyCode, Slot, SlotRange, SlotSet};
 use tokio::time::{Instant, sleep};
 
 use crate::{
     args::Side,
-    colocate,
-    connection::Connection,
-    credentials::Credentials,
-    diagnostics::{self, ClusterStatus},
+    backup::manifest::crc64_hex,
+    connect::{
+        Connection, Connector, connection,
+        diagnostics::{self, ClusterStatus},
+        retry,
+    },
     endpoint::Endpoint,
     error::{CliError, CliResult},
-    manifest::crc64_hex,
+    slots::colocate,
     view::{Member, Shard, View},
 };
 
@@ -35,23 +37,6 @@ pub const BATCH_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// How long a shard may be without a leader.
 const LEADERLESS_TIMEOUT: Duration = Duration::from_mins(1);
-
-/// Prefixes of the errors after which a retry may succeed.
-const TRANSIENT_ERROR_PREFIXES: [&str; 12] = [
-    "MOVED",
-    "ASK",
-    "TRYAGAIN",
-    "CLUSTERDOWN",
-    "LOADING",
-    "MASTERDOWN",
-    "READONLY",
-    "BUSY ",
-    "ERR outcome unknown",
-    // Until a new leader has learned which release the other nodes run.
-    "ERR This form of the command is available once",
-    "ERR it is not known whether",
-    "ERR the outcome of the change of functions is unknown",
-];
 
 /// Larger payloads are sent in chunks of this size. The request limits of a node are at least 1
 /// MiB.
@@ -137,7 +122,7 @@ impl Request {
 /// A pipelining, retrying writer to a cluster.
 pub struct Writer {
     seed: Endpoint,
-    credentials: Credentials,
+    connector: Connector,
     view: View,
     /// The target's rules, once they have been read.
     colocation: Option<Colocation>,
@@ -167,11 +152,11 @@ struct LeaderConnection {
 impl LeaderConnection {
     async fn open(
         leader: &Endpoint,
-        credentials: &Credentials,
+        connector: &Connector,
         recovery_targets: &[RecoveryTarget],
     ) -> CliResult<Self> {
-        let mut node = Connection::open_as(leader, credentials).await?;
-        if credentials.side == Side::Cluster {
+        let mut node = Connection::open(leader, connector).await?;
+        if connector.side == Side::Cluster {
             colocate::allow_colocated_keys(&mut node).await?;
         }
         let id = node.identity().node.clone();
@@ -187,10 +172,10 @@ type Indexed<T> = (usize, T);
 
 impl Writer {
     /// Creates a writer for the cluster of `seed`, with `view` as the initial topology.
-    pub fn new(seed: &Endpoint, credentials: Credentials, view: View) -> Writer {
+    pub fn new(seed: &Endpoint, connector: Connector, view: View) -> Writer {
         Writer {
             seed: seed.clone(),
-            credentials,
+            connector,
             view,
             colocation: None,
             connections: BTreeMap::new(),
@@ -233,19 +218,19 @@ impl Writer {
 
     /// Opens a separate connection to one node.
     pub async fn connect_to(&self, node: &Endpoint) -> CliResult<Connection> {
-        Connection::open_as(node, &self.credentials).await
+        Connection::open(node, &self.connector).await
     }
 
     /// Whether the target is a Quoris cluster, and not Redis or Valkey.
     pub fn is_quoris(&self) -> bool {
-        matches!(self.credentials.side, Side::Cluster)
+        matches!(self.connector.side, Side::Cluster)
     }
 
     /// Collects the status of the target, which must be a Quoris cluster, through any reachable
     /// node.
     pub async fn cluster_status(&mut self) -> CliResult<ClusterStatus> {
         self.refresh_view().await;
-        diagnostics::collect(&self.connect().await?.endpoint(), self.credentials.password()).await
+        diagnostics::collect(&self.connect().await?.endpoint(), &self.connector).await
     }
 
     /// Sends the requests to their leaders, retrying transient errors, and returns the replies in
@@ -326,13 +311,7 @@ impl Writer {
             }
             let sends = by_leader.into_iter().map(|(address, batch)| {
                 let connection = self.connections.remove(&address);
-                send_to_leader(
-                    address,
-                    connection,
-                    batch,
-                    &self.credentials,
-                    &self.recovery_targets,
-                )
+                send_to_leader(address, connection, batch, &self.connector, &self.recovery_targets)
             });
             let (mut remaining, mut reason) = (Vec::new(), None);
             for send_result in join_all(sends).await {
@@ -353,7 +332,7 @@ impl Writer {
                 if first_failure.get_or_insert_with(Instant::now).elapsed() >= LEADERLESS_TIMEOUT {
                     return Err(CliError::unfinished(format!("{reason}; run it again")));
                 }
-                sleep(backoff.get_or_insert_with(crate::retry::backoff).next_delay()).await;
+                sleep(backoff.get_or_insert_with(retry::backoff).next_delay()).await;
                 self.refresh_view().await;
             }
         }
@@ -376,7 +355,7 @@ impl Writer {
         self.seed_rotation = (self.seed_rotation + 1) % endpoints.len();
         endpoints.rotate_left(self.seed_rotation);
         for address in endpoints {
-            let node = Connection::open_as(&address, &self.credentials).await;
+            let node = Connection::open(&address, &self.connector).await;
             let Ok(mut node) = node else { continue };
             let Ok(view) = node.view().await else { continue };
             let is_needed = |shard: &Shard| match &self.recovery_targets[..] {
@@ -411,7 +390,10 @@ fn chunks_key(colocation: &Colocation, db: u16, key: &[u8]) -> Vec<u8> {
 }
 
 fn is_transient(error: &str) -> bool {
-    TRANSIENT_ERROR_PREFIXES.iter().any(|prefix| error.starts_with(prefix))
+    // An upgrade appears pending until a new leader has learned which release the other nodes run.
+    matches!(ReplyCode::of(error), Some(ReplyCode::OutcomeUnknown | ReplyCode::UpgradePending))
+        || connection::is_transient(error)
+        || ["MOVED", "ASK", "READONLY"].iter().any(|prefix| error.starts_with(prefix))
 }
 
 /// The result of sending one leader's part of a batch.
@@ -429,13 +411,13 @@ async fn send_to_leader(
     leader: Endpoint,
     connection: Option<LeaderConnection>,
     batch: Vec<Indexed<Request>>,
-    credentials: &Credentials,
+    connector: &Connector,
     recovery_targets: &[RecoveryTarget],
 ) -> CliResult<SendResult> {
     let connection = if let Some(connection) = connection {
         Ok(connection)
     } else {
-        LeaderConnection::open(&leader, credentials, recovery_targets).await
+        LeaderConnection::open(&leader, connector, recovery_targets).await
     };
     let retry_all = |leader, to_retry, failure: CliError| {
         let last_error = Some(failure.to_string());

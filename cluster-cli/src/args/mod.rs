@@ -7,10 +7,12 @@ mod inspect;
 mod password;
 mod recover;
 mod repository;
+pub mod selection;
+mod time;
 
 use std::{path::PathBuf, time::Duration};
 
-use clap::{Args, Parser, Subcommand, ValueHint};
+use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueHint};
 use clap_complete::Shell;
 
 pub use self::change::{
@@ -19,12 +21,13 @@ pub use self::change::{
     RemoveNode, RemoveShard, ReplaceNode, Reshard, RotateSecret, RotationPhase,
 };
 pub use self::colocate::{Colocate, ColocateAction, InitialRules};
-pub use self::copy::{Compare, Export, Import};
+pub use self::copy::{Compare, Export, Import, SourceServer};
 pub use self::inspect::{InspectArgs, PingArgs, Top};
 use self::password::{CLUSTER, Password};
 pub use self::recover::Recover;
-pub use self::repository::{ListBackups, PullBackup, PushBackup};
-use crate::{endpoint::Endpoint, log::TimeSpec, selection::Selection};
+pub use self::repository::{ListBackups, Location, PullBackup, PushBackup};
+use self::{selection::Selection, time::TimeSpec};
+use crate::endpoint::Endpoint;
 
 const EXIT_CODES: &str = "\
 Exit codes:
@@ -47,6 +50,25 @@ pub struct Cli {
     pub user: Option<String>,
     #[command(flatten)]
     pub tls: TlsOptions,
+    /// The password in the subcommand's [`AuthOptions`], if it has any.
+    #[arg(skip)]
+    pub password: Password<CLUSTER>,
+}
+
+impl Cli {
+    /// Parses the arguments of the process, or exits with a usage error.
+    pub fn from_process() -> Self {
+        let matches = Self::command().get_matches();
+        let mut cli = Self::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+        let mut innermost = &matches;
+        while let Some((_, subcommand)) = innermost.subcommand() {
+            innermost = subcommand;
+        }
+        if innermost.try_contains_id("password").is_ok() {
+            cli.password = Password::from_arg_matches(innermost).unwrap_or_else(|it| it.exit());
+        }
+        cli
+    }
 }
 
 /// TLS options, named as in redis-cli.
@@ -242,10 +264,10 @@ pub struct Events {
 }
 
 /// Authentication options.
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub struct AuthOptions {
     #[command(flatten)]
-    pub password: Password<CLUSTER>,
+    password: Password<CLUSTER>,
 }
 
 /// Output options.
@@ -433,17 +455,32 @@ pub struct Demo {
     pub node_binary: Option<PathBuf>,
 }
 
-fn seconds(text: &str) -> Result<Duration, String> {
+/// An invalid value on the command line.
+#[derive(Debug, PartialEq, thiserror::Error)]
+pub enum ArgError {
+    #[error("expected {0}")]
+    Expected(&'static str),
+    #[error("expected a whole number of seconds from 1 to {}", u32::MAX)]
+    Seconds,
+    #[error("a shard must have 1, 3 or 5 nodes")]
+    ShardSize,
+    #[error("{0:?} is not a database number")]
+    Database(String),
+    #[error("{0}")]
+    Prefix(String),
+}
+
+fn seconds(text: &str) -> Result<Duration, ArgError> {
     match text.parse::<u32>() {
         Ok(seconds) if seconds > 0 => Ok(Duration::from_secs(seconds.into())),
-        _ => Err(format!("expected a whole number of seconds from 1 to {}", u32::MAX)),
+        _ => Err(ArgError::Seconds),
     }
 }
 
-fn shard_size(text: &str) -> Result<u16, String> {
+fn shard_size(text: &str) -> Result<u16, ArgError> {
     match text {
         "1" | "3" | "5" => Ok(u16::from(text.as_bytes()[0] - b'0')),
-        _ => Err("a shard must have 1, 3 or 5 nodes".into()),
+        _ => Err(ArgError::ShardSize),
     }
 }
 

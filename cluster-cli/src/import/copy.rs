@@ -19,6 +19,7 @@ use quoris_types::{Slot, SlotSet, colocation::Colocation};
 use tokio::time::{Instant, timeout};
 
 use super::{
+    barrier::Obstacle,
     cutover::CutoverResult,
     functions::Functions,
     info::fetch_info,
@@ -27,12 +28,12 @@ use super::{
     values::{SourceReader, call_classifying_errors, catch_retryable},
 };
 use crate::{
-    connection::{Connection, ReplyExt as _},
+    args::selection::{DbKey, Selection},
+    backup::restore,
+    connect::{Connection, connection::ReplyExt as _},
     error::{CliError, CliResult},
-    progress::Progress,
-    restore,
-    selection::{DbKey, Selection},
     table::{format_bytes, format_count, pluralize},
+    terminal::Progress,
     view::{SLOT_COUNT, format_slots, to_ranges},
     writer::Writer,
 };
@@ -129,7 +130,7 @@ pub struct Copier<'a> {
     /// `evicted_keys` of the target's servers at the start, by `run_id`.
     initial_evictions: BTreeMap<String, u64>,
     /// The last error of a load, a scan or of copying the functions, until a retry succeeds.
-    pub(super) last_error: Option<String>,
+    pub(super) last_error: Option<Obstacle>,
     /// Measures how long slots have been without a reachable master.
     outage: StallDetector,
     /// Keys copied from files and by scans.
@@ -219,14 +220,15 @@ impl<'a> Copier<'a> {
                 .layout
                 .instability_reason()
                 .filter(|_| has_full_copy)
-                .or(self.last_error.as_deref());
+                .map(|text| Obstacle::Unstable(text.into()))
+                .or_else(|| self.last_error.clone());
             let is_served = self.source.layout.is_served() && self.target.layout.is_served();
             // `Some(Ok(_))`: finished. `Some(Err(_))`: blocked for this reason. `None`: keep
             // copying.
             let attempt = match stop_at {
                 _ if !is_served => None,
                 StopCondition::Interrupt => self.last_error.clone().map(Err),
-                _ if reason.is_some() => reason.map(|text| Err(text.to_owned())),
+                _ if reason.is_some() => reason.map(Err),
                 StopCondition::CaughtUp
                     if is_due && self.backlog() <= BACKLOG_KEYS_MAX << doublings =>
                 {
@@ -254,7 +256,7 @@ impl<'a> Copier<'a> {
                     if replace(&mut ownership, current_ownership) != ownership {
                         stall = StallDetector::default();
                     }
-                    stall.check(Some(&reason), STALL_TIMEOUT)?;
+                    stall.check(Some(&reason.to_string()), STALL_TIMEOUT)?;
                 }
                 None if stop_at == StopCondition::Interrupt => stall = StallDetector::default(),
                 None => {}
@@ -365,8 +367,8 @@ impl<'a> Copier<'a> {
                 let loads_file =
                     is_initial && self.written_keys.is_none() && !server.info.is_quoris();
                 let snapshot = if loads_file { Snapshot::Pending } else { Snapshot::Unused };
-                let (endpoint, credentials) = (server.endpoint.clone(), &self.source.credentials);
-                SourceReader::new(Source::new(endpoint, credentials, snapshot, &self.reports))
+                let (endpoint, connector) = (server.endpoint.clone(), &self.source.connector);
+                SourceReader::new(Source::new(endpoint, connector, snapshot, &self.reports))
             });
             reader.source.slots.borrow_mut().insert(slot);
             moved_slots.insert(slot);
@@ -435,7 +437,7 @@ impl<'a> Copier<'a> {
         if self.is_loading() {
             let result = catch_retryable(self.load_next_file().await)?;
             self.last_error = result.as_ref().err().cloned();
-            return Ok(result == Ok(true));
+            return Ok(result.unwrap_or(false));
         }
         let resynced = self.resync().await;
         self.last_error = catch_retryable(resynced)?.err();
@@ -454,8 +456,7 @@ impl<'a> Copier<'a> {
             };
             let name = source.endpoint().to_string();
             let Some(master) = self.target.layout.masters().next() else { return Ok(false) };
-            let rdb_decoder =
-                Connection::open_as(&master.endpoint, &self.target.credentials).await?;
+            let rdb_decoder = Connection::open(&master.endpoint, &self.target.connector).await?;
             let (writer, progress) = (&mut self.writer, &mut self.progress);
             let file = (&**path, len, name.as_str());
             // An aborted migration can leave outdated keys on a master that does not own their
@@ -549,7 +550,7 @@ impl<'a> Copier<'a> {
         let masters: Vec<_> =
             self.target.layout.masters().map(|master| master.endpoint.clone()).collect();
         for master in masters {
-            let server = Connection::open_as(&master, &self.target.credentials).await?;
+            let server = Connection::open(&master, &self.target.connector).await?;
             let mut scan = Scan::new(server.with_timeout(COMMAND_TIMEOUT)).await?;
             while let Some(keys) = scan.next().await? {
                 let source_keys =

@@ -5,9 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quoris_resp::{Reply, encode_command};
 
-use super::{layout::LayoutWatcher, source::COMMAND_TIMEOUT};
+use super::{layout::LayoutWatcher, source::COMMAND_TIMEOUT, values::is_retryable};
 use crate::{
-    connection::{Connection, ReplyExt as _, is_transient, is_unknown_command},
+    connect::{
+        Connection,
+        connection::{ReplyExt as _, is_unknown_command},
+    },
     error::{CliError, CliResult},
 };
 
@@ -38,7 +41,7 @@ impl Functions {
         (expected, self.conflict) = collect_libraries(source).await?;
         self.target_only.retain(|name| !expected.contains_key(name));
         for master in target.layout.masters() {
-            let mut server = Connection::open_as(&master.endpoint, &target.credentials).await?;
+            let mut server = Connection::open(&master.endpoint, &target.connector).await?;
             let actual = list_libraries(&mut server).await?;
             // Outdated libraries go first: a function may have moved from one to another.
             for (name, code) in &actual {
@@ -60,7 +63,7 @@ impl Functions {
 async fn collect_libraries(side: &LayoutWatcher) -> CliResult<(Libraries, Option<Vec<u8>>)> {
     let (mut libraries, mut conflict) = (Libraries::new(), None);
     for master in side.layout.masters() {
-        let mut server = Connection::open_as(&master.endpoint, &side.credentials).await?;
+        let mut server = Connection::open(&master.endpoint, &side.connector).await?;
         for (name, code) in list_libraries(&mut server).await? {
             if *libraries.entry(name.clone()).or_insert_with(|| code.clone()) != code {
                 conflict = Some(name);
@@ -93,6 +96,5 @@ async fn call_function(server: &mut Connection, arguments: &[&[u8]]) -> CliResul
     }
     let subcommand = arguments[0].escape_ascii();
     let text = format!("{} refused FUNCTION {subcommand}: {error}", server.endpoint());
-    let is_retryable = is_transient(error) || super::values::is_key_unavailable(error);
-    Err(if is_retryable { CliError::unreachable(text) } else { CliError::aborted(text) })
+    Err(if is_retryable(error) { CliError::unreachable(text) } else { CliError::aborted(text) })
 }

@@ -17,11 +17,15 @@ use super::{
     changes::CommandTable,
     info::fetch_info,
     source::{COMMAND_TIMEOUT, Position, Snapshot, Source},
-    values::{call_classifying_errors, is_key_unavailable},
+    values::{call_classifying_errors, is_retryable},
 };
 use crate::{
-    connection::{Connection, ReplyExt as _, RespConnection, is_transient},
-    diagnostics::parse_info,
+    connect::{
+        Connection,
+        connection::{ReplyExt as _, RespConnection},
+        diagnostics::parse_info,
+        retry,
+    },
     endpoint::Endpoint,
     error::{CliError, CliResult, ErrorCode},
 };
@@ -41,7 +45,7 @@ const EOF_MARK_BYTES: usize = 40;
 /// copier.
 pub async fn listen(source: Rc<Source>) {
     let (mut last_activity, mut uses_tracking, mut db) = (Instant::now(), false, 0);
-    let mut backoff = crate::retry::backoff();
+    let mut backoff = retry::backoff();
     let error = loop {
         let previous_position = source.position.borrow().clone();
         let Err(error) =
@@ -149,8 +153,7 @@ async fn get_keys(control: &mut Connection, write: &[&[u8]]) -> CliResult<Vec<Ve
         let error = reply.as_error().unwrap_or("it has no keys");
         let (server, name) = (control.endpoint(), write[0].escape_ascii());
         let text = format!("{server} has executed {name}, which cannot be copied: {error}");
-        let is_retryable = is_transient(error) || is_key_unavailable(error);
-        return Err(if is_retryable {
+        return Err(if is_retryable(error) {
             CliError::unreachable(text)
         } else {
             CliError::unfinished(text)
@@ -246,8 +249,7 @@ impl PushConnection<'_> {
 
     fn rejection_error(&self, error: &str) -> CliError {
         let text = format!("cannot replicate from {}: {error}", self.endpoint);
-        let is_retryable =
-            is_transient(error) || is_key_unavailable(error) || error.starts_with("NOMASTERLINK");
+        let is_retryable = is_retryable(error) || error.starts_with("NOMASTERLINK");
         if is_retryable { CliError::unreachable(text) } else { CliError::aborted(text) }
     }
 

@@ -2,16 +2,13 @@
 
 mod events;
 mod merge;
-pub mod prune;
 mod read;
-mod time;
 
-pub use self::{events::now_ms, time::TimeSpec};
-use crate::{args::LogCommand, error::CliResult};
+use crate::{args::LogCommand, backup::prune, connect::Connector, error::CliResult};
 
-pub async fn run(command: &LogCommand) -> CliResult {
+pub async fn run(command: &LogCommand, connector: &Connector) -> CliResult {
     match command {
-        LogCommand::Events(args) => events::run(args).await,
+        LogCommand::Events(args) => events::run(args, connector).await,
         LogCommand::Print(args) => read::print(args),
         LogCommand::Verify(args) => read::verify(args),
         LogCommand::Prune(args) => prune::run(args),

@@ -10,18 +10,22 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use quoris_diagnostics::{status::persistence_of, table::format_bytes};
+use quoris_types::ReplyCode;
 
 use super::Departures;
 use crate::{
-    candidate::{NewNode, require_same_persistence},
-    client::Client,
-    connection::{Connection, ReplyExt},
-    create::{fetch_plan_key, send_sealed_plan},
-    diagnostics::{ClusterStatus, info_number},
+    connect::{
+        Client, Connection, ReplyExt,
+        diagnostics::{ClusterStatus, info_number},
+        retry,
+    },
     error::{CliError, CliResult, ErrorCode},
-    output::eprint_line,
-    progress::Progress,
+    membership::{
+        candidate::{NewNode, require_same_persistence},
+        create::{fetch_plan_key, send_sealed_plan},
+    },
     table::format_count,
+    terminal::{Progress, eprint_line},
     view::View,
 };
 
@@ -113,7 +117,7 @@ pub async fn deliver_invitation(
         command.extend(["ZONE", &node.zone]);
     }
     let deadline = Instant::now() + INVITE_TIMEOUT;
-    let mut backoff = crate::retry::backoff();
+    let mut backoff = retry::backoff();
     loop {
         match try_deliver(client, node, &command).await {
             Ok(()) => return Ok(()),
@@ -128,13 +132,12 @@ pub async fn deliver_invitation(
 /// Whether a retry is pointless. A new shard rejects members for a moment, until its first leader
 /// is recorded in the topology.
 fn is_permanent(error: &CliError) -> bool {
-    error.code == ErrorCode::Aborted
-        && !error.to_string().contains("has not elected its first leader")
+    error.code == ErrorCode::Aborted && !error.has_code(ReplyCode::ShardNotBootstrapped)
 }
 
 /// Gets an invitation encrypted for the node from the cluster, and sends it to the node.
 async fn try_deliver(client: &mut Client, node: &NewNode, invite_command: &[&str]) -> CliResult {
-    let mut new_node = Connection::open(&node.endpoint(), client.password()).await?;
+    let mut new_node = Connection::open(&node.endpoint(), client.connector()).await?;
     let key = fetch_plan_key(&mut new_node).await?;
     let invitation = client.call(&[invite_command, &["KEY", &key]].concat()).await?;
     send_sealed_plan(&mut new_node, &invitation.text().unwrap_or_default()).await
@@ -258,7 +261,7 @@ fn key_progress(status: &ClusterStatus, id: &str) -> (u64, u64) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::diagnostics::fixture::{healthy_view, status_from_view};
+    use crate::connect::diagnostics::fixture::{healthy_view, status_from_view};
 
     #[test]
     fn node_has_joined_once_it_votes() {
@@ -284,7 +287,8 @@ mod tests {
         let role = ("quoris_role".into(), "follower".into());
         unverified.nodes[2].report.as_mut().expect("it responded").server_info.extend([role]);
         assert!(is_fully_joined(&unverified, &id));
-        unverified.nodes[2].report.as_mut().expect("it responded").health = Err("NOPERM".into());
+        unverified.nodes[2].report.as_mut().expect("it responded").health =
+            Err(CliError::aborted("NOPERM").into());
         assert!(!is_fully_joined(&unverified, &id));
         assert_eq!(health_problem(&status, "unknown").as_deref(), Some("it does not respond"));
         let new_node = status.nodes[2].report.as_mut().expect("the node responded");

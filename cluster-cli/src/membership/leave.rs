@@ -2,17 +2,20 @@
 
 use std::time::Duration;
 
+use quoris_types::ReplyCode;
 use tokio::time::{Instant, sleep};
 
 use super::departures::{self, DepartingNode, Departures};
 use crate::{
     args::ChangeOptions,
-    candidate::JoinState,
-    client::Client,
-    connection::Connection,
-    diagnostics::{info_number, parse_info},
+    connect::{
+        Client, Connection,
+        diagnostics::{info_number, parse_info},
+        retry,
+    },
     error::{CliError, CliResult},
-    progress::Progress,
+    membership::candidate::JoinState,
+    terminal::Progress,
     view::{Member, Shard},
 };
 
@@ -67,16 +70,15 @@ pub async fn forget_nodes(
 /// Sends `CLUSTER FORGET`, retrying while the node's shard is finishing a migration.
 async fn send_forget(client: &mut Client, node: &DepartingNode, timeout: Duration) -> CliResult {
     let deadline = Instant::now() + timeout;
-    let mut backoff = crate::retry::backoff();
+    let mut backoff = retry::backoff();
     loop {
         let Err(error) = client.call(&["CLUSTER", "FORGET", &node.id]).await else {
             return Ok(());
         };
-        let reason = error.to_string();
-        if reason.contains("forget myself") {
+        if client.is_connected_to(&node.id) && !error.is_permission_denied() {
             // The client reached the departing node itself, under another address.
             client.rotate_node();
-        } else if !reason.contains("takes part in a migration") {
+        } else if !error.has_code(ReplyCode::LastMember) {
             // Any other error is permanent.
             return Err(error);
         }
@@ -137,7 +139,7 @@ async fn is_fully_removed(
     let mut result = Ok(false);
     for peer in peers {
         result = async {
-            let mut peer = Connection::open(&peer.endpoint(), client.password()).await?;
+            let mut peer = Connection::open(&peer.endpoint(), client.connector()).await?;
             let departures = Departures::parse(&peer.call(&departures::COMMAND).await?);
             let is_removed = peer.view().await?.shard_index_of(&node.id).is_none();
             Ok(is_removed
@@ -153,7 +155,7 @@ async fn is_fully_removed(
 
 /// Queries the departing node itself whether its removal is complete, so that it could be reset.
 async fn is_released(client: &Client, node: &DepartingNode) -> CliResult<bool> {
-    let mut connection = Connection::open(&node.endpoint(), client.password()).await?;
+    let mut connection = Connection::open(&node.endpoint(), client.connector()).await?;
     let info = parse_info(&connection.call(&["CLUSTER", "INFO"]).await?);
     let is_released = info_number(&info, "cluster_node_released") != Some(0);
     if !is_released && JoinState::from_info(&info) != JoinState::Joined {

@@ -1,19 +1,26 @@
-//! Online membership changes: `add-node`, `remove-node`, `replace-node`, `add-shard` and
-//! `remove-shard`.
+//! Commands that change members and leaders: `create`, `add-node`, `remove-node`, `replace-node`,
+//! `add-shard`, `remove-shard`, `failover` and `drain`.
 //!
 //! Each command validates all of its arguments before it changes anything, and derives its steps
 //! from the current state of the cluster, so that it can be interrupted at any point and rerun.
 
+pub mod candidate;
+pub mod create;
 pub mod departures;
+pub mod drain;
+pub mod failover;
 pub mod join;
 mod leave;
 mod placement;
+mod plan;
 mod replace;
 mod shards;
+pub mod siblings;
 
 use std::collections::BTreeMap;
 
 use quoris_topology::SHARD_MEMBERS_MAX;
+use quoris_types::ReplyCode;
 use serde_json::json;
 
 pub use self::replace::replace_node;
@@ -27,26 +34,25 @@ use self::{
 use crate::{
     address::Address,
     args::{AddNode, ChangeOptions, RemoveNode},
-    candidate::{JoinState, NewNode, inspect_joining, retry_while_restarting},
-    client::Client,
-    confirm::confirm,
-    connection::{Connection, ReplyExt},
-    diagnostics::parse_info,
+    connect::{
+        Client, Connection, Connector, ReplyExt,
+        diagnostics::parse_info,
+        naming::{ResolveName, matches_node, shard_letter},
+    },
     endpoint::Endpoint,
     error::{CliError, CliResult},
-    naming::{ResolveName, matches_node, shard_letter},
-    output::{eprint_line, print_line},
-    progress::Progress,
+    membership::candidate::{JoinState, NewNode, inspect_joining, retry_while_restarting},
     table::pluralize,
+    terminal::{Progress, confirm, eprint_line, print_line},
     view::{Member, View},
 };
 
 /// Runs `add-node`.
-pub async fn add_node(args: &AddNode) -> CliResult {
+pub async fn add_node(args: &AddNode, connector: &Connector) -> CliResult {
     let options = &args.options;
-    let mut client = connect(options).await?;
+    let mut client = connect(options, connector).await?;
     let view = client.view().await?;
-    let nodes = inspect_joining(&args.nodes, client.password(), &view).await?;
+    let nodes = inspect_joining(&args.nodes, client.connector(), &view).await?;
     // A node that an earlier, interrupted run has added keeps its shard.
     let current_shard = |node: &NewNode| view.shard_index_of(&node.id());
     let shard_indexes = if let Some(shard) = &args.shard {
@@ -90,9 +96,9 @@ pub async fn add_node(args: &AddNode) -> CliResult {
 }
 
 /// Runs `remove-node`.
-pub async fn remove_node(args: &RemoveNode) -> CliResult {
+pub async fn remove_node(args: &RemoveNode, connector: &Connector) -> CliResult {
     let options = &args.options;
-    let mut client = connect(options).await?;
+    let mut client = connect(options, connector).await?;
     let view = client.view().await?;
     let departures = Departures::fetch(&mut client).await?;
     let mut nodes: Vec<DepartingNode> = Vec::new();
@@ -164,10 +170,9 @@ fn require_not_in_other_shard(node: &NewNode, target_index: usize, view: &View) 
 }
 
 /// Connects through `--node`, even if an earlier run of the command has removed that node.
-async fn connect(options: &ChangeOptions) -> CliResult<Client> {
-    let password = options.auth.password.as_deref();
+async fn connect(options: &ChangeOptions, connector: &Connector) -> CliResult<Client> {
     let mut seed = retry_while_restarting(async || {
-        Connection::open(&Endpoint::seed(options.node.address().clone()), password).await
+        Connection::open(&Endpoint::seed(options.node.address().clone()), connector).await
     })
     .await?;
     let info = parse_info(&seed.call(&["CLUSTER", "INFO"]).await?);
@@ -177,13 +182,13 @@ async fn connect(options: &ChangeOptions) -> CliResult<Client> {
             options.node
         )));
     }
-    let error = match Client::open(&options.node, password).await {
-        Err(error) if error.is_from_removed_node() => error,
+    let error = match Client::open(&options.node, connector).await {
+        Err(error) if error.has_code(ReplyCode::NodeRemoved) => error,
         result => return result,
     };
     let cluster_nodes = seed.call(&["CLUSTER", "NODES"]).await?.text().unwrap_or_default();
     for peer in cluster_nodes.lines().filter_map(parse_node_line) {
-        if let Ok(client) = Client::open(&peer, password).await {
+        if let Ok(client) = Client::open(&peer, connector).await {
             return Ok(client);
         }
     }
@@ -241,17 +246,11 @@ async fn wait_unless_detached(
         return Ok(());
     }
     let mut progress = Progress::new(options.output.json);
-    let result = wait_until_joined(client, nodes, timeout, &mut progress).await;
-    progress.finish();
-    result.map(drop)
+    wait_until_joined(client, nodes, timeout, &mut progress).await.map(drop)
 }
 
 fn print_done(options: &ChangeOptions, text: &str) {
-    if options.output.json {
-        print_line(json!({ "done": text }));
-    } else {
-        print_line(text);
-    }
+    options.output.print(json!({ "done": text }), text);
 }
 
 /// The steps that a command is about to take, for the confirmation prompt.

@@ -13,22 +13,24 @@ use super::{
 };
 use crate::{
     args::ReplaceNode,
-    candidate::{NewNode, inspect_joining},
-    client::Client,
+    connect::{
+        Client, Connector,
+        naming::{matches_node, shard_letter},
+    },
     error::{CliError, CliResult},
-    naming::{matches_node, shard_letter},
-    progress::Progress,
+    membership::candidate::{NewNode, inspect_joining},
+    terminal::Progress,
     view::View,
 };
 
 /// NEW joins before OLD is removed, so that the shard never shrinks. Only in a shard of the maximum
 /// size is OLD removed first.
-pub async fn replace_node(args: &ReplaceNode) -> CliResult {
+pub async fn replace_node(args: &ReplaceNode, connector: &Connector) -> CliResult {
     let (options, timeout) = (&args.options, args.timeout);
-    let mut client = connect(options).await?;
+    let mut client = connect(options, connector).await?;
     let view = client.view().await?;
     let departures = Departures::fetch(&mut client).await?;
-    let nodes = inspect_joining(std::slice::from_ref(&args.new), client.password(), &view).await?;
+    let nodes = inspect_joining(std::slice::from_ref(&args.new), client.connector(), &view).await?;
     let new = &nodes[0];
     let (old, shard_index) = validate_replacement(&args.old, new, &view, &departures)?;
     let shard = &view.shards[shard_index];
@@ -74,10 +76,7 @@ pub async fn replace_node(args: &ReplaceNode) -> CliResult {
     }
     if keeps_old {
         let mut progress = Progress::new(options.output.json);
-        let result =
-            wait_until_ready_to_replace(&mut client, &old.id, new, timeout, &mut progress).await;
-        progress.finish();
-        result?;
+        wait_until_ready_to_replace(&mut client, &old.id, new, timeout, &mut progress).await?;
     }
     forget_nodes(&mut client, leaving, timeout, options).await?;
     wait_unless_detached(&mut client, &nodes, timeout, options).await?;

@@ -94,14 +94,16 @@ pub use self::gateways::{GatewayStatus, Gateways, PortPair};
 pub use self::gossip::Gossip;
 pub use self::groups::Groups;
 pub use self::identity::{Identity, raft_id};
-pub use self::invitations::{ForgetError, ShardChoice};
+pub use self::invitations::{MembershipError, ShardChoice};
 pub use self::leaders::Leaders;
-pub use self::membership::{AcceptPlanError, JoinState, Membership, PlanCheckResult};
+pub use self::membership::{
+    AcceptPlanError, JoinState, Membership, PlanCheckResult, PlanRejection,
+};
 pub use self::memory::{AttributedMemory, MemoryReport, MemoryReports, ProcessMemory, VoterMemory};
 pub use self::migrations::{MigrationProgress, Migrations};
 pub use self::monitor::PeerMonitor;
 pub use self::options::{ClusterOptions, LocalAddress};
-pub use self::proposals::Proposer;
+pub use self::proposals::{CommitError, Proposer};
 pub use self::recovery::RecoveryError;
 pub use self::redis_replicas::RedisReplicas;
 pub use self::routes::Route;

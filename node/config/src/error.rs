@@ -5,7 +5,8 @@ use std::io;
 use std::path::PathBuf;
 
 /// An invalid startup configuration. Displays as one line that includes the location.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{origin}: {message}")]
 pub struct ConfigError {
     pub(super) origin: Origin,
     pub(super) message: String,
@@ -44,68 +45,65 @@ impl fmt::Display for Origin {
     }
 }
 
-impl fmt::Display for ConfigError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.origin, self.message)
+/// Why a directive's value is invalid. The texts are those of Redis where it has the same check.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ValueError {
+    /// The value breaks a rule that has no parameters.
+    #[error("{0}")]
+    Rule(&'static str),
+    #[error("argument must be between {min} and {max} inclusive")]
+    Range { min: i64, max: i64 },
+    #[error("argument must be between 0 and {max:o} inclusive")]
+    OctalRange { max: i64 },
+    #[error("argument(s) must be one of the following: {}", .0.join(", "))]
+    Keyword(&'static [&'static str]),
+    #[error("argument must be at most {0} bytes long")]
+    TooLong(usize),
+    #[error("{0:?} is not of the form host:port")]
+    Seed(String),
+    #[error("unsupported protocol {0:?}: use TLSv1.2, TLSv1.3 or both")]
+    TlsProtocol(String),
+    #[error("unknown cipher suite {:?}: expected one of {}", .0, .1.join(", "))]
+    CipherSuite(String, &'static [&'static str]),
+    #[error("{count} consecutive ports starting at {first} exceed 65535")]
+    PortRange { first: u16, count: u16 },
+    #[error("the ranges of {count} ports starting at {first} and {second} overlap")]
+    PortOverlap { count: u16, first: &'static str, second: &'static str },
+    #[error("{0:?} is not an address; use addresses of this machine, or * for all")]
+    BindAddress(String),
+}
+
+impl From<&'static str> for ValueError {
+    fn from(rule: &'static str) -> Self {
+        Self::Rule(rule)
     }
 }
 
-impl std::error::Error for ConfigError {}
-
 /// A failed `CONFIG SET`. Displays as the Redis error reply, including its code.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SetError {
     /// No directive has this name.
+    #[error("ERR Unknown option or number of arguments for CONFIG SET - '{0}'")]
     Unknown(String),
     /// The value is invalid, or the directive cannot be changed at run time.
+    #[error("ERR CONFIG SET failed (possibly related to argument '{name}') - {reason}")]
     Failed { name: String, reason: String },
 }
 
 impl SetError {
     /// Returns the error for a directive whose new value was rejected or could not be applied.
-    pub fn failed(name: &str, reason: impl Into<String>) -> Self {
-        SetError::Failed { name: name.into(), reason: reason.into() }
+    pub fn failed(name: &str, reason: impl fmt::Display) -> Self {
+        SetError::Failed { name: name.into(), reason: reason.to_string() }
     }
 }
-
-impl fmt::Display for SetError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            SetError::Unknown(name) => {
-                write!(f, "ERR Unknown option or number of arguments for CONFIG SET - '{name}'")
-            }
-            SetError::Failed { name, reason } => write!(
-                f,
-                "ERR CONFIG SET failed (possibly related to argument '{name}') - {reason}"
-            ),
-        }
-    }
-}
-
-impl std::error::Error for SetError {}
 
 /// A failed `CONFIG REWRITE`. Displays as the Redis error reply, including its code.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum RewriteError {
     /// The node was started without a configuration file.
+    #[error("ERR The server is running without a config file")]
     NoFile,
     /// The file could not be read or replaced.
-    Io(io::Error),
-}
-
-impl fmt::Display for RewriteError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            RewriteError::NoFile => f.write_str("ERR The server is running without a config file"),
-            RewriteError::Io(error) => write!(f, "ERR Rewriting config file: {error}"),
-        }
-    }
-}
-
-impl std::error::Error for RewriteError {}
-
-impl From<io::Error> for RewriteError {
-    fn from(error: io::Error) -> Self {
-        RewriteError::Io(error)
-    }
+    #[error("ERR Rewriting config file: {0}")]
+    Io(#[from] io::Error),
 }

@@ -1,0 +1,13 @@
+//! Connections to one server or to a whole cluster, and the queries that most commands start with.
+
+mod client;
+pub mod connection;
+mod connector;
+pub mod diagnostics;
+pub mod naming;
+pub mod retry;
+mod tls;
+
+pub use self::client::Client;
+pub use self::connection::{Connection, ReplyExt};
+pub use self::connector::Connector;

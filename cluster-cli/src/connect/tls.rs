@@ -1,0 +1,202 @@
+//! TLS for client connections, with the same options as `redis-cli`.
+
+use std::{
+    fmt, fs, io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    net::TcpStream,
+};
+use tokio_rustls::{
+    TlsConnector,
+    rustls::{
+        CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore,
+        SignatureScheme,
+        client::{
+            WebPkiServerVerifier,
+            danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+            verify_server_name,
+        },
+        crypto::{
+            CryptoProvider, WebPkiSupportedAlgorithms, ring, verify_tls12_signature,
+            verify_tls13_signature,
+        },
+        pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject as _},
+    },
+};
+
+use crate::{
+    args::{Side, TlsOptions},
+    error::{CliError, CliResult},
+};
+
+/// The system trust store on Debian and most other distributions.
+const SYSTEM_CA_BUNDLE: &str = "/etc/ssl/certs/ca-certificates.crt";
+
+/// A plaintext or TLS byte stream.
+pub trait Stream: AsyncRead + AsyncWrite + fmt::Debug + Send + Unpin {}
+impl<S: AsyncRead + AsyncWrite + fmt::Debug + Send + Unpin> Stream for S {}
+
+#[derive(Clone)]
+pub struct Tls {
+    connector: TlsConnector,
+    server_name: Option<ServerName<'static>>,
+    /// With `--tls-only`: whether only the Quoris cluster or only the external server uses TLS.
+    only_side: Option<Side>,
+}
+
+impl Tls {
+    /// Reads the files that the options name. Returns `None` if TLS is off.
+    pub fn load(args: &TlsOptions) -> CliResult<Option<Self>> {
+        if !args.is_on && args.only.is_none() {
+            return Ok(None);
+        }
+        #[expect(deprecated, reason = "the post-quantum provider needs much more C code")]
+        let provider = Arc::new(ring::default_provider());
+        let config = ClientConfig::builder_with_provider(Arc::clone(&provider));
+        let config = config
+            .with_safe_default_protocol_versions()
+            .expect("the provider supports the default protocol versions");
+        let verifier = Arc::new(build_verifier(args, &provider)?);
+        let config = config.dangerous().with_custom_certificate_verifier(verifier);
+        let config = match (&args.cert, &args.key) {
+            (Some(cert), Some(key)) => {
+                let private_key = PrivateKeyDer::from_pem_slice(&read(key)?);
+                let private_key =
+                    private_key.map_err(|_| file_error(key, "no PEM private key found"))?;
+                let config = config.with_client_auth_cert(read_certificates(cert)?, private_key);
+                config.map_err(|error| file_error(key, error))?
+            }
+            _ => config.with_no_client_auth(),
+        };
+        let name = args.sni.clone().map(|name| {
+            let invalid_name = || CliError::aborted(format!("--sni {name}: invalid host name"));
+            ServerName::try_from(name.clone()).map_err(|_| invalid_name())
+        });
+        Ok(Some(Self {
+            connector: TlsConnector::from(Arc::new(config)),
+            server_name: name.transpose()?,
+            only_side: args.only,
+        }))
+    }
+
+    pub fn applies_to(&self, side: Side) -> bool {
+        self.only_side.is_none_or(|only| only == side)
+    }
+
+    pub async fn handshake(&self, stream: TcpStream, host: &str) -> io::Result<Box<dyn Stream>> {
+        let name = self.server_name.clone().map_or_else(|| host.to_owned().try_into(), Ok);
+        Ok(Box::new(self.connector.connect(name.map_err(io::Error::other)?, stream).await?))
+    }
+}
+
+/// Verifies server certificates, optionally without checking the host name.
+#[derive(Debug)]
+struct CertVerifier {
+    /// `None` with `--insecure`.
+    inner: Option<Arc<WebPkiServerVerifier>>,
+    trusted: Vec<CertificateDer<'static>>,
+    /// Whether the certificate must match the server name.
+    verifies_name: bool,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+fn build_verifier(args: &TlsOptions, provider: &Arc<CryptoProvider>) -> CliResult<CertVerifier> {
+    // Public CAs issue certificates to anyone, so the name must be checked with the system store.
+    let verifies_name = args.sni.is_some() || args.cacert.is_none() && args.cacertdir.is_none();
+    let algorithms = provider.signature_verification_algorithms;
+    if args.insecure {
+        return Ok(CertVerifier { inner: None, trusted: Vec::new(), verifies_name, algorithms });
+    }
+    let mut files: Vec<PathBuf> = args.cacert.iter().cloned().collect();
+    if let Some(dir) = &args.cacertdir {
+        let entries = fs::read_dir(dir).map_err(|error| file_error(dir, error))?;
+        let paths = entries.filter_map(Result::ok).map(|entry| entry.path());
+        files.extend(paths.filter(|path| path.is_file()));
+    }
+    if files.is_empty() {
+        files.push(SYSTEM_CA_BUNDLE.into());
+    }
+    let mut roots = RootCertStore::empty();
+    let trusted = files.iter().map(|file| read_certificates(file));
+    let trusted = trusted.collect::<CliResult<Vec<_>>>()?.concat();
+    roots.add_parsable_certificates(trusted.iter().cloned());
+    let inner =
+        WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider)).build();
+    let inner = inner.map_err(|error| file_error(&files[0], error))?;
+    Ok(CertVerifier { inner: Some(inner), trusted, verifies_name, algorithms })
+}
+
+impl ServerCertVerifier for CertVerifier {
+    fn verify_server_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let Some(inner) = &self.inner else { return Ok(ServerCertVerified::assertion()) };
+        match inner.verify_server_cert(end_entity, intermediates, name, ocsp, now) {
+            // Nodes are usually addressed by IP. The name is checked last, so the chain is valid
+            // here.
+            Err(Error::InvalidCertificate(
+                CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
+            )) if !self.verifies_name => Ok(ServerCertVerified::assertion()),
+            // `openssl req -x509` marks a self-signed certificate as a CA. webpki has already checked
+            // the validity period.
+            Err(Error::InvalidCertificate(CertificateError::Other(error)))
+                if error.0.downcast_ref() == Some(&webpki::Error::CaUsedAsEndEntity)
+                    && self.trusted.contains(end_entity) =>
+            {
+                if self.verifies_name {
+                    verify_server_name(&end_entity.try_into()?, name)?;
+                }
+                Ok(ServerCertVerified::assertion())
+            }
+            result => result,
+        }
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        end_entity: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls12_signature(message, end_entity, signature, &self.algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        end_entity: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature(message, end_entity, signature, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}
+
+fn read_certificates(path: &Path) -> CliResult<Vec<CertificateDer<'static>>> {
+    let certs: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(path)?).collect();
+    let certs = certs.map_err(|error| file_error(path, error))?;
+    if certs.is_empty() {
+        return Err(file_error(path, "no PEM certificate found"));
+    }
+    Ok(certs)
+}
+
+fn read(path: &Path) -> CliResult<Vec<u8>> {
+    fs::read(path).map_err(|error| file_error(path, error))
+}
+
+fn file_error(path: &Path, error: impl fmt::Display) -> CliError {
+    CliError::aborted(format!("{}: {error}", path.display()))
+}

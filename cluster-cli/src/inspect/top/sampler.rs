@@ -1,0 +1,81 @@
+//! Samples one node periodically over one connection, until the receiver is dropped. An
+//! unresponsive node delays only its own task.
+
+use std::time::Duration;
+
+use quoris_resp::Reply;
+use quoris_types::Slot;
+use tokio::{
+    sync::mpsc::Sender,
+    time::{MissedTickBehavior, interval},
+};
+
+use super::latency::Histogram;
+use crate::{
+    address::Address,
+    connect::{
+        Connection, Connector,
+        diagnostics::{NodeReport, ReportError, query_report},
+    },
+    endpoint::Endpoint,
+    error::CliResult,
+    slots::reshard::measure,
+};
+
+/// Fetches the candidates for hot slots: those with the most CPU time since the node started.
+const HOT_SLOTS_COMMAND: [&str; 7] =
+    ["CLUSTER", "SLOT-STATS", "ORDERBY", "CPU-USEC", "LIMIT", "100", "DESC"];
+
+/// One node's statistics at one point in time.
+#[derive(Clone, Debug)]
+pub struct Sample {
+    pub report: NodeReport,
+    /// The cumulative command latencies since the node started.
+    pub latency: Histogram,
+    /// The cumulative CPU time per slot in microseconds, if the node collects it.
+    pub slot_cpu_usec: Option<Vec<(Slot, u64)>>,
+}
+
+/// A node's address with its sample or the error.
+pub type SampleResult = (Address, Result<Sample, ReportError>);
+
+/// Sends one sample per interval to `sender`.
+pub async fn sample_loop(
+    address: Endpoint,
+    connector: Connector,
+    period: Duration,
+    sender: Sender<SampleResult>,
+) {
+    let mut ticker = interval(period);
+    ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut connection = None;
+    loop {
+        ticker.tick().await;
+        let sample = take_sample(&mut connection, &address, &connector).await;
+        let sample = sample.map_err(|error| {
+            connection = None;
+            error.into()
+        });
+        if sender.send((address.address().clone(), sample)).await.is_err() {
+            return;
+        }
+    }
+}
+
+async fn take_sample(
+    connection: &mut Option<Connection>,
+    address: &Endpoint,
+    connector: &Connector,
+) -> CliResult<Sample> {
+    let node = match connection {
+        Some(node) => node,
+        None => connection.insert(Connection::open(address, connector).await?),
+    };
+    let report = query_report(node, address).await?;
+    let latency = Histogram::parse(&node.call_raw(&["LATENCY", "HISTOGRAM"]).await?);
+    let slot_cpu_usec = match node.call_raw(&HOT_SLOTS_COMMAND).await? {
+        Reply::Error(_) => None,
+        reply => measure::parse_slot_stats(&reply, "cpu-usec"),
+    };
+    Ok(Sample { report, latency, slot_cpu_usec })
+}
