@@ -200,16 +200,16 @@ fn isolated_node_serves_no_data_but_can_be_recovered() {
         "EVAL_RO return 0",
         "SUBSCRIBE news",
         "CLUSTER GETKEYSINSLOT 12539 1",
-        "CLUSTER BACKUP 0",
         "PSYNC ? -1",
-        "BGSAVE",
         "SLOWLOG GET",
         "CONFIG SET timeout 1",
     ] {
         clients.extend(LOGINS.map(|it| (login(&node, it), request)));
     }
+    clients.extend(["CLUSTER BACKUP 0", "BGSAVE"].map(|it| (login(&node, LOGINS[1]), it)));
     clients.iter_mut().for_each(|(client, request)| client.send(request));
     assert_unconfirmed(clients);
+    assert_eq!(login(&node, LOGINS[0]).call("SAVE"), "OK");
 
     let seed = node.address().to_string();
     for tool in ["status", "doctor"] {
