@@ -4,7 +4,7 @@
 #
 #   deploy/test-upgrade.sh [OLD [NEW]]     directories with prebuilt binaries to use instead
 #
-# Exits with 77 ("skipped") if the repository has no tag.
+# Without a tag, the working tree is both releases, which tests a rolling restart.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -14,8 +14,7 @@ build() { # SOURCE_DIR TARGET_DIR
 }
 
 old=${1:-} new=${2:-}
-if [ -z "$old" ]; then
-    tag=$(git describe --tags --abbrev=0 2>/dev/null) || { echo "upgrade test: skipped, there is no tag"; exit 77; }
+if [ -z "$old" ] && tag=$(git describe --tags --abbrev=0 2>/dev/null); then
     [ -d target/upgrade/tree ] || git worktree add --detach target/upgrade/tree "$tag"
     git -C target/upgrade/tree checkout --quiet --detach "$tag"
     build target/upgrade/tree target/upgrade
@@ -24,6 +23,10 @@ fi
 if [ -z "$new" ]; then
     build . target
     new=$PWD/target/quick
+fi
+if [ -z "$old" ]; then
+    echo "upgrade test: there is no tag, so both releases are the working tree"
+    old=$new
 fi
 [ -x target/python/bin/python ] || .ci/tools
 

@@ -33,7 +33,7 @@ use crate::{
     endpoint::Endpoint,
     error::{CliError, CliResult},
     manifest::{CONFIG_NAME, Manifest, Partial, ShardFile, checksum_error, create_private},
-    output::{eprint_line, print_line},
+    output::print_line,
     ownership::{SlotSource, resolve_sources},
     pitr,
     progress::Progress,
@@ -252,15 +252,12 @@ async fn verify(args: &VerifyBackup) -> CliResult {
     plan.require_complete()?;
     progress.finish();
     let files = backup.manifest.shards.len();
-    if plan.config.is_none() {
-        eprint_line(OLD_FORMAT_WARNING);
-    }
     if args.output.json {
         let config = plan.config.as_ref();
         print_line(json!({
             "files": files,
             "slots": SLOT_COUNT,
-            "format": backup.manifest.format,
+            "format": backup.manifest.version,
             "users": config.map(|config| config.users.len()),
             "settings": config.map(|config| config.settings.len()),
         }));
@@ -272,10 +269,6 @@ async fn verify(args: &VerifyBackup) -> CliResult {
     }
     Ok(())
 }
-
-/// Printed for a backup of format 1.
-pub const OLD_FORMAT_WARNING: &str = "this backup was written by an earlier release: it has no users, roles or \
-    settings, and does not prove that it was taken from the current leaders' logs";
 
 /// The directory must be new or empty: nothing is overwritten.
 pub fn create_empty_dir(dir: &Path) -> CliResult {

@@ -323,6 +323,12 @@ pub async fn inspect_node(address: &Endpoint, password: Option<&str>) -> CliResu
         .map_err(|_| CliError::aborted(format!("{address} returned an invalid node ID: {id:?}")))?;
     let view = node.view().await?;
     let info = parse_info(&node.call(&["CLUSTER", "INFO"]).await?);
+    if !info.contains_key("cluster_plan_format") {
+        return Err(CliError::aborted(format!(
+            "{address} runs a development build or another server, which cannot share a cluster \
+             with this release; copy its data to a new cluster with `cluster-cli import`"
+        )));
+    }
     let join_state = JoinState::from_info(&info);
     let server_info = parse_info(&node.call(&["INFO", "keyspace", "memory", "persistence"]).await?);
     if join_state != JoinState::Joined && server_info.get("loading").is_some_and(|it| it == "1") {

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     address::Address,
-    connection::{Connection, is_transient, is_unknown_command, reply_error},
+    connection::{Connection, is_transient, reply_error},
     diagnostics::{self, ClusterStatus},
     endpoint::Endpoint,
     error::{CliResult, ErrorCode},
@@ -106,15 +106,6 @@ impl Client {
                 return Err(error);
             }
             sleep(backoff.next_delay()).await;
-        }
-    }
-
-    /// Like [`Client::call`], but returns `None` if the node's release does not have the command.
-    pub async fn call_if_known(&mut self, command: &[&str]) -> CliResult<Option<Reply>> {
-        match self.send(command).await {
-            Ok(Reply::Error(text)) if is_unknown_command(&text) => Ok(None),
-            Ok(Reply::Error(_)) | Err(_) => self.call(command).await.map(Some),
-            Ok(reply) => Ok(Some(reply)),
         }
     }
 

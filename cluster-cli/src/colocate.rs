@@ -165,7 +165,7 @@ fn parse(reply: &Reply) -> CliResult<(Colocation, bool)> {
     Ok((rules, is_applied))
 }
 
-/// Returns the rules of a Quoris node. There are none without cluster mode and in earlier releases.
+/// Returns the rules of a Quoris node. There are none without cluster mode or on another server.
 pub async fn fetch_rules(node: &mut Connection) -> CliResult<Colocation> {
     let reply = node.call_raw(&["CLUSTER", "COLOCATION"]).await?;
     match reply.as_error() {

@@ -22,13 +22,7 @@ pub const MANIFEST_NAME: &str = "manifest.json";
 /// The file with users, roles and settings.
 pub const CONFIG_NAME: &str = "config.txt";
 
-/// The current manifest format. Format 1 has no users or settings, and recorded slot ownership
-/// before the snapshots were taken.
-pub const FORMAT_VERSION: u32 = 2;
-
-/// Format 2 with [`Manifest::partial`]. The number differs so that builds which would ignore that
-/// field reject the backup.
-const PARTIAL_FORMAT_VERSION: u32 = 3;
+const FORMAT_VERSION: u32 = 1;
 
 /// The length of the CRC-64 at the end of an RDB file.
 const CHECKSUM_BYTES: u64 = 8;
@@ -38,14 +32,13 @@ const CHUNK_BYTES: usize = 1 << 20;
 #[derive(Debug, Deserialize, Serialize)]
 pub struct Manifest {
     /// The manifest format version.
-    pub format: u32,
+    pub version: u32,
     /// The cluster ID.
     pub cluster: String,
     /// One file for each shard.
     pub shards: Vec<ShardFile>,
-    /// The CRC-64 of [`CONFIG_NAME`], in hexadecimal digits. Absent in format 1.
-    #[serde(default)]
-    pub config_crc64: Option<String>,
+    /// The CRC-64 of [`CONFIG_NAME`], in hexadecimal digits.
+    pub config_crc64: String,
     /// Present if `backup --partial` could not save the current data of every slot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub partial: Option<Partial>,
@@ -116,8 +109,7 @@ impl Manifest {
         config: &[u8],
         partial: Option<Partial>,
     ) -> Self {
-        let format = if partial.is_some() { PARTIAL_FORMAT_VERSION } else { FORMAT_VERSION };
-        Self { format, cluster, shards, config_crc64: Some(crc64_hex(config)), partial }
+        Self { version: FORMAT_VERSION, cluster, shards, config_crc64: crc64_hex(config), partial }
     }
 
     /// Reads the manifest of a directory.
@@ -132,24 +124,32 @@ impl Manifest {
 
     /// Parses and validates a manifest. `location` names it in errors.
     pub fn parse(bytes: &[u8], location: &str) -> CliResult<Self> {
+        Self::refuse_development_build(bytes, location)?;
         let invalid = |reason: String| {
             CliError::aborted(format!("{location}: invalid backup manifest: {reason}"))
         };
         let manifest: Self =
             serde_json::from_slice(bytes).map_err(|error| invalid(error.to_string()))?;
-        if !(1..=PARTIAL_FORMAT_VERSION).contains(&manifest.format) {
-            return Err(invalid(format!("unsupported format {}", manifest.format)));
+        if manifest.version != FORMAT_VERSION {
+            return Err(invalid(format!("unsupported format {}", manifest.version)));
         }
         if let Some(shard) = manifest.shards.iter().find(|shard| shard.file.contains('/')) {
             return Err(invalid(format!("{} is not a file in the backup directory", shard.file)));
         }
-        if manifest.format > 1 && manifest.config_crc64.is_none() {
-            return Err(invalid("config_crc64 is missing".to_owned()));
-        }
-        if manifest.partial.is_some() != (manifest.format == PARTIAL_FORMAT_VERSION) {
-            return Err(invalid(format!("`partial` does not match format {}", manifest.format)));
-        }
         Ok(manifest)
+    }
+
+    /// Fails for a manifest from before the first release, which has `format` instead of `version`.
+    pub fn refuse_development_build(bytes: &[u8], location: &str) -> CliResult {
+        let fields: serde_json::Value = serde_json::from_slice(bytes).unwrap_or_default();
+        if fields.get("format").is_none() {
+            return Ok(());
+        }
+        Err(CliError::aborted(format!(
+            "{location}: written by a development build, and left unchanged; to carry the data \
+             over, load each .rdb file of the backup with `cluster-cli restore --replace FILE`, \
+             and store new backups elsewhere"
+        )))
     }
 
     /// Writes the manifest atomically and durably, which completes the backup.
@@ -235,7 +235,7 @@ mod tests {
             .write(dir.path())
             .expect("failed to write the manifest");
         assert_eq!(Manifest::read(dir.path()).expect("failed to read the manifest").cluster, "c");
-        let unsupported = r#"{ "format": 4, "cluster": "c", "shards": [] }"#;
+        let unsupported = r#"{ "version": 2, "config_crc64": "", "cluster": "c", "shards": [] }"#;
         fs::write(dir.path().join(MANIFEST_NAME), unsupported)
             .expect("failed to write the manifest");
         assert!(Manifest::read(dir.path()).is_err());

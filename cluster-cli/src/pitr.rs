@@ -214,7 +214,7 @@ impl Recovery<'_> {
             let preamble = preamble.map_err(|error| CliError::aborted(error.to_string()))?;
             parts.push(RestoreFile { path, slots: slots_from(&sources, source), preamble });
             let logged_config = report.config.as_deref().and_then(ClusterConfig::parse);
-            configs.extend(logged_config.or_else(|| self.backup.config.clone()));
+            configs.push(logged_config.unwrap_or_else(|| self.backup.config.clone()));
         }
         let config = ClusterConfig::merge(configs);
         let scratch_dir = Some(self.scratch);
@@ -301,7 +301,7 @@ impl Recovery<'_> {
                 has_reached_target && report.reset_ms.is_none() && shard.abandoned_ms.is_none();
             build_histories.push(history);
         }
-        // Archives of earlier releases have no watermarks that name the cluster.
+        // A shard whose watermarks are lost is recognized by a migration with a known member.
         while let Some(linked) = (0..shards.len()).find(|&candidate| {
             let is_linked = |other: usize| {
                 shards[other].is_member

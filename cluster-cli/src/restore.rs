@@ -16,7 +16,6 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     args::Restore,
-    backup::OLD_FORMAT_WARNING,
     colocate,
     confirm::confirm,
     connection::{Connection, ReplyExt},
@@ -24,7 +23,7 @@ use crate::{
     diagnostics::{self, ClusterStatus, info_number},
     error::{CliError, CliResult, ErrorCode},
     log::now_ms,
-    output::{eprint_line, print_line},
+    output::print_line,
     pitr,
     progress::Progress,
     restore_plan::{RestoreFile, RestorePlan, VerifiedBackup},
@@ -79,8 +78,6 @@ pub async fn run(args: &Restore) -> CliResult {
     if let Some((config, acl_changes)) = config.zip(acl_changes) {
         changed_settings = config.restore_settings(&mut writer).await;
         changed_users = acl_changes.apply(&mut writer).await?;
-    } else if plan.config.is_none() && args.from.is_dir() {
-        eprint_line(OLD_FORMAT_WARNING);
     }
     let changed_settings = eviction_check.and(changed_settings)?;
     let file_count = plan.parts.len();

@@ -34,7 +34,7 @@ pub struct RestoreFile {
 pub struct RestorePlan {
     /// No slot is in two parts.
     pub parts: Vec<RestoreFile>,
-    /// `None` for a single file and for a backup of format 1.
+    /// `None` for a single file.
     pub config: Option<ClusterConfig>,
     /// The error message if the backup does not provably have the current data of some slots.
     pub incomplete_reason: Option<String>,
@@ -71,7 +71,7 @@ pub struct VerifiedBackup {
     /// The slot ownership that each file of the manifest records, in the same order.
     pub histories: Vec<SlotHistory>,
     /// Its users and settings.
-    pub config: Option<ClusterConfig>,
+    pub config: ClusterConfig,
     preambles: Vec<Preamble>,
 }
 
@@ -94,14 +94,12 @@ impl VerifiedBackup {
             histories.push(history);
             preambles.push(preamble);
         }
-        let config = manifest.config_crc64.as_ref().map(|crc64| {
-            let path = dir.join(CONFIG_NAME);
-            let text = fs::read(&path)
-                .map_err(|error| CliError::aborted(format!("{}: {error}", path.display())))?;
-            let config = ClusterConfig::parse(&text).filter(|_| crc64_hex(&text) == *crc64);
-            config.ok_or_else(|| checksum_error(&path))
-        });
-        let config = config.transpose()?;
+        let path = dir.join(CONFIG_NAME);
+        let text = fs::read(&path)
+            .map_err(|error| CliError::aborted(format!("{}: {error}", path.display())))?;
+        let config =
+            ClusterConfig::parse(&text).filter(|_| crc64_hex(&text) == manifest.config_crc64);
+        let config = config.ok_or_else(|| checksum_error(&path))?;
         Ok(VerifiedBackup { dir: dir.to_owned(), manifest, histories, config, preambles })
     }
 
@@ -127,7 +125,7 @@ impl VerifiedBackup {
         });
         let incomplete_reason = self.partial_reason().or(incomplete_reason);
         let parts = parts.filter(|part| !part.slots.is_empty()).collect();
-        let config = self.config.clone();
+        let config = Some(self.config.clone());
         RestorePlan { parts, config, incomplete_reason, ..RestorePlan::default() }
     }
 }

@@ -79,7 +79,7 @@ impl Nodes {
             if number < spec.node_count() - spec.spares {
                 seeds.add(format!("{ip}:{PORT}"));
             }
-            let (is_up, engine_version) = (Cell::new(true), Cell::new(spec.engine_version));
+            let (is_up, engine_version) = (Cell::new(true), Cell::new(ENGINE_VERSION));
             let machine = Rc::new(Machine {
                 name,
                 ip,
@@ -423,11 +423,9 @@ impl Nodes {
         }
     }
 
-    /// Restarts a node with the latest engine version. Returns false if it already has that
-    /// version.
-    pub fn upgrade(&mut self, sim: &mut Sim<'static>, node_index: usize) -> bool {
-        let is_old =
-            self.machines[node_index].engine_version.replace(ENGINE_VERSION) != ENGINE_VERSION;
+    /// Restarts a node with support for an engine version. Returns false if it already has that.
+    pub fn upgrade(&mut self, sim: &mut Sim<'static>, node_index: usize, version: u32) -> bool {
+        let is_old = self.machines[node_index].engine_version.replace(version) != version;
         if is_old && self.machines[node_index].is_up.get() {
             self.kill(sim, node_index);
             self.restart(sim, node_index);

@@ -4,7 +4,6 @@
 use std::rc::Rc;
 
 use clap::ValueEnum;
-use quoris_engine::version::STAMPED_VERSION_MIN;
 use quoris_shard::ENGINE_VERSION;
 
 use crate::faults::{
@@ -32,7 +31,7 @@ pub enum FaultProfile {
     Members,
     /// Clock skew, jumps and drift, and mismatched node timeouts.
     Clocks,
-    /// A rolling upgrade from the oldest supported engine version.
+    /// A rolling upgrade to a next engine version, which changes no behavior.
     Upgrades,
     /// Follower power loss with `appendfsync no`.
     #[value(name = "no-fsync")]
@@ -78,8 +77,8 @@ pub(crate) struct ClusterSpec {
     pub has_standalone: bool,
     /// `standalone-timeout`, if the nodes have a standalone port.
     pub standalone_timeout_ms: Option<u64>,
-    /// The engine version that the nodes support initially.
-    pub engine_version: u32,
+    /// The engine version that the nodes are upgraded to.
+    pub final_engine_version: u32,
     /// The value of the `appendfsync` directive.
     pub appendfsync: &'static str,
     /// Whether the nodes have `persistence none`.
@@ -112,7 +111,7 @@ impl ClusterSpec {
         spares: 0,
         has_standalone: false,
         standalone_timeout_ms: None,
-        engine_version: ENGINE_VERSION,
+        final_engine_version: ENGINE_VERSION,
         appendfsync: "always",
         is_in_memory: false,
         node_timeouts_ms: &[300, 400, 400, 600],
@@ -211,9 +210,13 @@ impl FaultProfile {
             }
             FaultProfile::GrayFailures => ClusterSpec { has_names: true, ..spec },
             FaultProfile::Members => ClusterSpec { spares: 2, ..spec },
-            FaultProfile::Upgrades => {
-                ClusterSpec { shards: 2, engine_version: STAMPED_VERSION_MIN, ..spec }
-            }
+            // The replay of an archive refuses entries of the next version.
+            FaultProfile::Upgrades => ClusterSpec {
+                shards: 2,
+                final_engine_version: ENGINE_VERSION + 1,
+                has_archive: false,
+                ..spec
+            },
             FaultProfile::Memory => {
                 let eviction = if rng.percent(75) { Eviction::Volatile } else { Eviction::AllKeys };
                 ClusterSpec { eviction, ..spec }

@@ -6,7 +6,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_consensus::Role;
-use quoris_engine::version::SESSIONS;
 
 use crate::faults::{self, Fault, ScheduledFault, migrations};
 use crate::harness::Harness;
@@ -146,11 +145,9 @@ impl Scenario {
         let only_workload = self
             .workload
             .or((profile == FaultProfile::Colocation).then_some(Workload::ExactlyOnce));
-        // The standalone port needs a session table on every node.
         let (mut gateway_rng, is_required) =
             (rng.fork(5), only_workload == Some(Workload::ExactlyOnce));
-        if spec.engine_version >= SESSIONS && (is_required || gateway_rng.percent(GATEWAY_PERCENT))
-        {
+        if is_required || gateway_rng.percent(GATEWAY_PERCENT) {
             spec.standalone_timeout_ms = Some(*gateway_rng.choose(&[700, 10_000, 10_000]));
         }
         let schedule = faults::random_schedule(&mut rng.fork(3), (profile, spec), FAULTS_PER_RUN);
@@ -275,7 +272,11 @@ impl Run<'_> {
     /// Upgrades all nodes, starts the stopped ones, and checks liveness.
     fn recover(&mut self) -> Result<(), String> {
         for node in 0..self.spec.machine_count() {
-            if self.harness.nodes.upgrade(&mut self.harness.sim, node) {
+            if self.harness.nodes.upgrade(
+                &mut self.harness.sim,
+                node,
+                self.spec.final_engine_version,
+            ) {
                 self.advance_time(UPGRADE_INTERVAL)?;
             }
         }

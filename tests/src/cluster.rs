@@ -90,7 +90,7 @@ impl Cluster {
         let others = self.nodes.iter().enumerate().filter(|(other, _)| *other != index);
         let other = others.map(|(_, node)| node).find(|node| node.pid().is_some());
         let other = other.expect("another node is running").address();
-        match query(other, &format!("CLUSTER FORGET {}", id.trim())) {
+        match query(other, &format!("CLUSTER FORGET {}", &id[..40])) {
             Ok(reply) if text(&reply) == "OK" => Ok(self.nodes.remove(index)),
             Ok(reply) => Err(text(&reply)),
             Err(error) => Err(error.to_string()),

@@ -86,21 +86,6 @@ fn torn_log_tail_is_truncated() {
 }
 
 #[test]
-fn obsolete_metadata_prevents_start() {
-    let node = node_with_keys();
-    let meta = node.data_dir().join("meta");
-    fs::remove_file(meta.join("meta.log")).expect("the metadata file exists");
-    let garbage = vec![0x55; 100_000];
-    fs::write(meta.join("db"), &garbage).expect("failed to write the file");
-    assert_start_fails(&node, &[path_text(&meta.join("db")), "no longer supported"]);
-    assert_eq!(
-        fs::read(meta.join("db")).expect("the file exists"),
-        garbage,
-        "the file must be unchanged"
-    );
-}
-
-#[test]
 fn missing_metadata_prevents_start() {
     let node = node_with_keys();
     let path = node.data_dir().join("meta/meta.log");
@@ -126,13 +111,13 @@ fn corrupt_event_log_does_not_prevent_start() {
     }
     wait_for_events(&node);
     node.terminate().expect("failed to send SIGTERM");
-    let database = node.data_dir().join("journal/1/db");
+    let database = node.data_dir().join("events/1/db");
     let file = fs::File::options().write(true).open(&database).expect("the event log exists");
     file.set_len(300).expect("failed to truncate the file");
     node.restart();
     assert_eq!(text(&query(node.address(), "SET key value").expect("the server replies")), "OK");
     wait::until("a new event log exists", || {
-        node.data_dir().join("journal/2/db").exists().then_some(())
+        node.data_dir().join("events/2/db").exists().then_some(())
     });
     assert!(wait_for_events(&node) >= 1);
     node.wait_for_log("set aside");

@@ -44,9 +44,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The error of a node that is loading its snapshot.
 const STILL_STARTING: &str = "still starting";
 
-/// The error of a node that does not know a request.
-const UNKNOWN_REQUEST: &str = "ERR Invalid request";
-
 /// How long nodes may take to reach each other once they know their addresses.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -145,12 +142,10 @@ impl<T: Transport> Recovery<T> {
         let Some(fence) = &self.plan.fence else { return Ok(()) };
         let remaining = self.survivors.iter().filter(|node| !fence.lost.contains(&node.status.id));
         let checks = remaining.map(async |node| {
-            match self.call::<bool>(node, Request::CheckSpace).await {
-                Ok(is_full) => Ok(is_full.then_some(node.address.as_str())),
-                // An earlier build rejects the request, which must not prevent its recovery.
-                Err(error) if error.contains(UNKNOWN_REQUEST) => Ok(None),
-                Err(error) => Err(Error::Unreachable(error)),
-            }
+            let is_full = self.call::<bool>(node, Request::CheckSpace).await;
+            is_full
+                .map(|is_full| is_full.then_some(node.address.as_str()))
+                .map_err(Error::Unreachable)
         });
         let full: Vec<&str> = try_join_all(checks).await?.into_iter().flatten().collect();
         if full.is_empty() {

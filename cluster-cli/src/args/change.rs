@@ -144,7 +144,7 @@ pub struct Rebalance {
     #[arg(long, value_name = "PERCENT", default_value_t = 2.0, value_parser = percent)]
     pub threshold: f64,
     /// With --by load: how long to sample the load
-    #[arg(long, alias = "during", value_name = "SECONDS")]
+    #[arg(long, value_name = "SECONDS")]
     #[arg(default_value = "10", value_parser = seconds)]
     pub sample_duration: Duration,
     #[command(flatten)]
@@ -238,7 +238,7 @@ pub struct Operate {
     #[arg(long)]
     pub once: bool,
     /// Interval between reconciliation rounds
-    #[arg(long, alias = "every", value_name = "SECONDS")]
+    #[arg(long, value_name = "SECONDS")]
     #[arg(default_value = "10", value_parser = seconds)]
     pub interval: Duration,
     #[command(flatten)]

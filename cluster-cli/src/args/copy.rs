@@ -36,7 +36,7 @@ pub struct Import {
     pub node: Endpoint,
     /// Cut over as soon as the cluster has caught up; the source then rejects writes. Without this,
     /// replicate until Ctrl-C
-    #[arg(long, alias = "cut-over")]
+    #[arg(long)]
     pub cutover: bool,
     /// Allow a non-empty cluster, and overwrite existing keys with the same names
     #[arg(long)]

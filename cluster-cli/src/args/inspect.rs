@@ -26,7 +26,7 @@ pub struct Top {
     #[arg(value_name = "HOST:PORT", default_value = "127.0.0.1:7000")]
     pub node: Endpoint,
     /// Refresh interval
-    #[arg(long, alias = "every", value_name = "SECONDS")]
+    #[arg(long, value_name = "SECONDS")]
     #[arg(default_value = "1", value_parser = seconds)]
     pub interval: Duration,
     /// Print one snapshot and exit; implied when the output is not a terminal

@@ -86,7 +86,6 @@ pub enum Side {
     /// The Quoris cluster
     Cluster,
     /// The Redis or Valkey server
-    #[value(alias = "old")]
     Redis,
 }
 
@@ -444,30 +443,5 @@ fn shard_size(text: &str) -> Result<u16, String> {
     match text {
         "1" | "3" | "5" => Ok(u16::from(text.as_bytes()[0] - b'0')),
         _ => Err("a shard must have 1, 3 or 5 nodes".into()),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn former_option_names_are_aliases() {
-        let parse = |line: String| {
-            let cli = Cli::try_parse_from(line.split(' '));
-            format!("{:?}", cli.unwrap_or_else(|error| panic!("{line}: {error}")))
-        };
-        for (command, former, current) in [
-            ("import 127.0.0.1:6379", "--cut-over", "--cutover"),
-            ("import 127.0.0.1:6379", "--tls-only old", "--tls-only redis"),
-            ("top", "--every 7", "--interval 7"),
-            ("operate 127.0.0.1:7000", "--every 7", "--interval 7"),
-            ("rebalance", "--during 7", "--sample-duration 7"),
-        ] {
-            assert_eq!(
-                parse(format!("cluster-cli {command} {former}")),
-                parse(format!("cluster-cli {command} {current}"))
-            );
-        }
     }
 }

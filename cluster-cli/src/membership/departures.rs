@@ -66,13 +66,8 @@ impl Departure {
 pub struct Departures(pub Vec<Departure>);
 
 impl Departures {
-    /// Empty for a cluster of a release that keeps no record.
     pub async fn fetch(client: &mut Client) -> CliResult<Self> {
-        Ok(client
-            .call_if_known(&COMMAND)
-            .await?
-            .map(|reply| Self::parse(&reply))
-            .unwrap_or_default())
+        Ok(Self::parse(&client.call(&COMMAND).await?))
     }
 
     /// Parses a reply to [`COMMAND`].

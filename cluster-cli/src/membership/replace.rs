@@ -58,7 +58,7 @@ pub async fn replace_node(args: &ReplaceNode) -> CliResult {
     }
 
     super::join::require_fit_for_shard(&mut client, new, shard).await?;
-    client.call_if_known(&["CLUSTER", "SUCCESSOR", &old.id, &new.id()]).await?;
+    client.call(&["CLUSTER", "SUCCESSOR", &old.id, &new.id()]).await?;
     let leaving = std::slice::from_ref(&old);
     if is_full {
         forget_nodes(&mut client, leaving, timeout, options).await?;

@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use futures::future::try_join_all;
-use quoris_resp::{Reply, encode_command};
+use quoris_resp::Reply;
 use tokio::time::sleep;
 
 use super::balance::Costs;
 use crate::{
     args::BalanceMetric,
-    connection::{Connection, DEFAULT_TIMEOUT, ReplyExt, is_unknown_command, reply_error},
+    connection::{Connection, ReplyExt, reply_error},
     endpoint::Endpoint,
     error::{CliError, CliResult},
-    view::{SLOT_COUNT, Shard, Slot, View, slots_in},
+    view::{SLOT_COUNT, Slot, View},
 };
 
 const SLOT_STATS_COMMAND: [&str; 5] = ["CLUSTER", "SLOT-STATS", "SLOTSRANGE", "0", "16383"];
@@ -47,7 +47,7 @@ async fn slot_stats(view: &View, password: Option<&str>, field: &str) -> CliResu
         let leader = shard
             .leader()
             .ok_or_else(|| CliError::aborted("a shard has no leader; see `cluster-cli doctor`"))?;
-        Ok((shard, query_leader(&leader.endpoint(), password, shard, field).await?))
+        Ok((shard, query_leader(&leader.endpoint(), password, field).await?))
     });
     let mut values = vec![0; SLOT_COUNT];
     for (shard, stats) in try_join_all(queries).await? {
@@ -64,15 +64,11 @@ async fn slot_stats(view: &View, password: Option<&str>, field: &str) -> CliResu
 async fn query_leader(
     leader: &Endpoint,
     password: Option<&str>,
-    shard: &Shard,
     field: &str,
 ) -> CliResult<Vec<(Slot, u64)>> {
     let mut node = Connection::open(leader, password).await?;
     let reply = node.call_raw(&SLOT_STATS_COMMAND).await?;
     match &reply {
-        Reply::Error(text) if is_unknown_command(text) && field == "key-count" => {
-            count_keys(&mut node, shard).await
-        }
         Reply::Error(text) => Err(reply_error(leader, &SLOT_STATS_COMMAND, text)),
         _ => parse_slot_stats(&reply, field).ok_or_else(|| {
             CliError::aborted(format!(
@@ -91,20 +87,6 @@ pub fn parse_slot_stats(reply: &Reply, field: &str) -> Option<Vec<(Slot, u64)>> 
         Some((slot, values.field(field)?.text()?.parse().ok()?))
     };
     reply.items().iter().map(slot).collect()
-}
-
-/// The fallback for releases without `CLUSTER SLOT-STATS`.
-async fn count_keys(node: &mut Connection, shard: &Shard) -> CliResult<Vec<(Slot, u64)>> {
-    let slots: Vec<Slot> = slots_in(&shard.slots).collect();
-    let mut requests = Vec::new();
-    for slot in &slots {
-        let slot = slot.to_string();
-        let args = ["CLUSTER", "COUNTKEYSINSLOT", &slot];
-        encode_command(&mut requests, args.iter().map(|arg| arg.as_bytes()));
-    }
-    let replies = node.pipeline(&requests, slots.len(), DEFAULT_TIMEOUT).await?;
-    let count = |reply: &Reply| reply.as_integer().unwrap_or(0) as u64;
-    Ok(slots.into_iter().zip(replies.iter().map(count)).collect())
 }
 
 #[cfg(test)]

@@ -27,6 +27,8 @@ pub enum PlanBehavior {
     Disconnect,
     /// Replies with an error.
     Reject,
+    /// Reports no plan format.
+    DevelopmentBuild,
 }
 
 #[derive(Debug, Default)]
@@ -173,7 +175,14 @@ impl State {
         Some(match command {
             ["PING"] => "+PONG\r\n".into(),
             ["CLUSTER", "MYID"] => bulk(&id.to_string()),
-            ["CLUSTER", "INFO"] => bulk("cluster_current_epoch:1\r\n"),
+            ["CLUSTER", "INFO"]
+                if self.behaviors.get(&id) == Some(&PlanBehavior::DevelopmentBuild) =>
+            {
+                bulk("cluster_current_epoch:1\r\n")
+            }
+            ["CLUSTER", "INFO"] => bulk("cluster_current_epoch:1\r\ncluster_plan_format:1\r\n"),
+            ["CLUSTER", "DEPARTURES"] => "*0\r\n".into(),
+            ["CLUSTER", "SUCCESSOR", ..] => "+OK\r\n".into(),
             ["CLUSTER", "SHARDS"] => self.shards_reply(id),
             ["CLUSTER", "HEALTH"] => bulk(&self.health_json(id)),
             ["CLUSTER", "EVENTS", ..] => format!(

@@ -55,6 +55,15 @@ async fn disconnect_after_accepting_plan_is_retried() {
 }
 
 #[tokio::test]
+async fn development_build_is_refused_before_any_node_changes() {
+    let behaviors = [PlanBehavior::Accept, PlanBehavior::Accept, PlanBehavior::DevelopmentBuild];
+    let nodes = FakeNodes::start(&behaviors).await;
+    let output = nodes.create(&[]).await;
+    assert!(output_text(&output).contains("development build"), "{}", output_text(&output));
+    assert_eq!((output.status.code(), nodes.formed_count()), (Some(4), 0));
+}
+
+#[tokio::test]
 async fn node_that_rejects_plan_is_reported() {
     let nodes =
         FakeNodes::start(&[PlanBehavior::Accept, PlanBehavior::Reject, PlanBehavior::Accept]).await;

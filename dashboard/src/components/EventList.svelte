@@ -6,7 +6,7 @@
 
   const { events, detailed = false }: { events: ClusterEvent[]; detailed?: boolean } = $props()
 
-  const FAILURE_KINDS = ['node-lost', 'replicas-differ', 'snapshot-failed', 'events-lost']
+  const FAILURE_KINDS = ['node-lost', 'replica-divergence', 'snapshot-failed', 'events-lost']
   const ELECTION_KINDS = ['leader-elected']
   /** Matches event texts that already start with a node address. */
   const STARTS_WITH_ADDRESS = /^\S+:\d+ /

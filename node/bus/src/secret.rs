@@ -5,7 +5,7 @@ use std::fmt;
 use subtle::ConstantTimeEq as _;
 use tonic::codegen::http::{HeaderMap, HeaderValue};
 
-pub(crate) const SECRET_HEADER: &str = "quoris-secret";
+pub(crate) const SECRET_HEADER: &str = "quoris-cluster-secret";
 
 /// The secret that all nodes of a cluster share.
 #[derive(Clone, PartialEq, Eq)]

@@ -28,9 +28,8 @@ const REPORT_DURATION: Duration = Duration::from_secs(5);
 
 /// The part of a ping or its reply that reveals copies. Positions are pairs of term and index.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
 pub(super) struct CopyCheck {
-    /// The sender's instance ID; 0 for releases that have none.
+    /// The sender's instance ID.
     instance: u64,
     /// A committed position that the sender has synced to its shard's log.
     synced: Option<(Term, LogIndex)>,

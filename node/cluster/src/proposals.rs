@@ -43,7 +43,6 @@ impl RecordVersions {
             .into()
     }
 
-    /// Earlier releases send an empty reply, which counts as version 0.
     fn decode(mut bytes: &[u8]) -> Self {
         let mut next = || bytes.try_get_u64().unwrap_or(0);
         RecordVersions { users: next(), functions: next(), colocation: next(), index: next() }

@@ -150,6 +150,16 @@ mod tests {
     const NEWEST: u32 = 2;
 
     #[test]
+    fn peer_versions_survive_a_restart() {
+        let disk = quoris_storage::MemoryDisk::new();
+        let meta = quoris_storage::DiskMeta::open(disk.mount(), "/meta".as_ref()).unwrap();
+        let versions = Versions::new(NEWEST);
+        versions.set_peer(fixture::node(2), NEWEST);
+        versions.store(&meta).unwrap();
+        assert_eq!(Versions::load(NEWEST, &meta).unwrap().by_peer, versions.by_peer);
+    }
+
+    #[test]
     fn shard_uses_lowest_member_version() {
         let topology = Topology::from_plan(&fixture::plan(3));
         let (versions, me) = (Versions::new(NEWEST), fixture::node(1));

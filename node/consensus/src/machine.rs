@@ -103,12 +103,6 @@ pub trait StateMachine: 'static {
         None
     }
 
-    /// Whether the entries up to the restored snapshot can be applied by this release. Otherwise
-    /// they are purged at startup, so that a new member receives the snapshot instead.
-    fn can_apply_entries_before_snapshot(&self) -> bool {
-        true
-    }
-
     /// Creates an empty loader for a snapshot.
     fn loader(&self) -> Box<dyn SnapshotLoader>;
 

@@ -226,11 +226,6 @@ impl MachineAdapter {
             load_progress.reset(data.len() + log_bytes(snapshot_index.map(LogIndex)));
             let Err(corruption) = self.load_snapshot(&meta, &data, load_progress.clone()).await?
             else {
-                if !self.state.machine.borrow().can_apply_entries_before_snapshot()
-                    && let Some(index) = snapshot_index
-                {
-                    self.state.log_size.borrow().purge_through_snapshot(LogIndex(index));
-                }
                 return Ok(());
             };
             let previous_index = snapshots.previous_index(&data)?;

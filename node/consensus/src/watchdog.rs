@@ -92,7 +92,7 @@ impl StallWatchdog {
                 () = self.0.disk_health.watch(&peers) => {}
             }
         };
-        match spawner("quoris-pulse", Box::pin(task)) {
+        match spawner("quoris-watchdog", Box::pin(task)) {
             Ok(()) => std::future::pending().await,
             Err(error) => tracing::error!(%error, "failed to start the heartbeat watchdog thread"),
         }

@@ -52,7 +52,7 @@ impl Candidate {
             last: Some(wire::LogId { term: last.term.0, index: last.index.0 + 1000 }),
             leadership_transfer: is_transfer,
         });
-        request.metadata_mut().insert("quoris-secret", SECRET.parse().unwrap());
+        request.metadata_mut().insert("quoris-cluster-secret", SECRET.parse().unwrap());
         request
     }
 

@@ -184,7 +184,7 @@ fn follower_skips_a_snapshot_whose_entries_it_has() {
         };
         let (vote, part) = (header.vote, Some(wire::snapshot_chunk::Part::Header(header)));
         let mut request = Request::new(futures::stream::iter([wire::SnapshotChunk { part }]));
-        request.metadata_mut().insert("quoris-secret", SECRET.parse().unwrap());
+        request.metadata_mut().insert("quoris-cluster-secret", SECRET.parse().unwrap());
         let address = cluster.address_book.0.lock().unwrap()[&follower.id];
         let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();
         let mut client = RaftClient::new(endpoint.connect().await.unwrap());

@@ -53,7 +53,7 @@ impl Engine {
         }
         for (name, value) in self.settings.snapshot_fields() {
             metadata.extend_from_slice(name.as_bytes());
-            metadata.extend_from_slice(&value.to_le_bytes());
+            metadata.extend_from_slice(value.as_bytes());
         }
         self.sessions.write_digest_input(&mut metadata);
         metadata

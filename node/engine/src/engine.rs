@@ -24,11 +24,11 @@ use crate::propagation::{self, ReplicationBuffer, ReplicationStream};
 use crate::rng::Rng;
 use crate::scripting::{Caller, ReadOnlyReason, ScriptHooks, ScriptHost, Scripting};
 use crate::sessions::SessionTable;
-use crate::settings::{PACKED_BYTES_MAX, Settings};
+use crate::settings::Settings;
 use crate::slots::Export;
 use crate::snapshot::SnapshotWriter;
 use crate::spec::Group;
-use crate::version::{PACKED_SIZE_LIMIT, VERSION};
+use crate::version::VERSION;
 use crate::work::WorkBudget;
 
 /// The nondeterministic inputs of a log entry. The leader chooses them, so every replica uses the
@@ -292,13 +292,8 @@ impl Engine {
     pub(crate) fn prepare_entry(&mut self, stamp: Stamp, interests: Interests) -> SuspendedEntry {
         let previous_seed = self.last_stamp.seed;
         self.last_stamp = Stamp { now_ms: stamp.now_ms.max(self.last_stamp.now_ms), ..stamp };
-        self.settings.packed_bytes_max =
-            if stamp.engine_version >= PACKED_SIZE_LIMIT { PACKED_BYTES_MAX } else { usize::MAX };
         let effects = Effects {
-            replication: ReplicationBuffer::for_stream(
-                self.replication_stream.as_ref(),
-                stamp.engine_version,
-            ),
+            replication: ReplicationBuffer::for_stream(self.replication_stream.as_ref()),
             charged_before: self.charged_bytes,
             ..Effects::default()
         };

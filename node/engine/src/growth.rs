@@ -15,17 +15,14 @@
 
 use alloc::collections::BTreeSet;
 
-use quoris_resp::Writer;
-
 use crate::command::{Args, Command};
-use crate::context::{ReadCx, WriteCx};
+use crate::context::WriteCx;
 use crate::engine::Engine;
 use crate::error::{OUT_OF_MEMORY, OUT_OF_RANGE, Result};
 use crate::keyspace::{Entry, Keyspace, Value, ValueRef, string_capacity};
 use crate::settings::Settings;
 use crate::spec::{Group, KeyAccess};
 use crate::types::{Element, Encoding, Stream};
-use crate::version::{STRING_GROWTH_LIMITS, WORKING_MEMORY_LIMITS};
 
 /// Approximate bytes that an element occupies in addition to its text.
 pub(crate) const LIST_OVERHEAD: usize = 4;
@@ -264,27 +261,12 @@ impl SizeMeter {
     }
 }
 
-impl ReadCx<'_> {
-    /// Bytes that a read may allocate while it prepares its reply: as many as the reply may take.
-    pub(crate) fn working_memory(&self, reply: &Writer<'_>) -> usize {
-        if self.supports(WORKING_MEMORY_LIMITS) { reply.remaining() } else { usize::MAX }
-    }
-}
-
 impl WriteCx<'_> {
     /// The maximum size in bytes of an element that a payload restores. It is the script memory
     /// limit, unless that is at its maximum, which means that memory is plentiful.
     pub(crate) fn element_bytes_max(&self) -> usize {
-        let limit = self
-            .effects
-            .script_memory_limit
-            .filter(|bytes| *bytes < crate::scripting::MEMORY_LIMIT_MAX);
-        limit.filter(|_| self.supports(WORKING_MEMORY_LIMITS)).unwrap_or(usize::MAX)
-    }
-
-    /// Bytes that a write may allocate while it runs.
-    pub(crate) fn working_memory(&self) -> usize {
-        if self.supports(WORKING_MEMORY_LIMITS) { self.memory_budget() } else { usize::MAX }
+        let limit = self.effects.script_memory_limit;
+        limit.filter(|bytes| *bytes < crate::scripting::MEMORY_LIMIT_MAX).unwrap_or(usize::MAX)
     }
 
     /// Bytes left in the entry's budget; `usize::MAX` if it has none.
@@ -317,11 +299,10 @@ impl WriteCx<'_> {
         len: usize,
         is_padded: bool,
     ) -> Result {
-        let bytes = match (self.supports(STRING_GROWTH_LIMITS), is_padded) {
-            (true, true) => string_growth_bytes(old_len, len),
-            (true, false) => capacity_growth_bytes(old_len, len),
-            (false, true) => len.saturating_sub(old_len),
-            (false, false) => 0,
+        let bytes = if is_padded {
+            string_growth_bytes(old_len, len)
+        } else {
+            capacity_growth_bytes(old_len, len)
         };
         let (copy_bytes, effects) = (reallocation_bytes(old_len), &*self.effects);
         let total = effects.charged_before + effects.charged + copy_bytes + bytes as u64;

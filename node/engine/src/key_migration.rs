@@ -16,8 +16,8 @@ pub struct MigratingKey {
     pub payload: Vec<u8>,
     /// Expiration time in milliseconds since the Unix epoch.
     pub expire_at_ms: Option<u64>,
-    /// Digest of the key. After the transfer, the internal command `quoris.departed` deletes the
-    /// key only if it still has this digest.
+    /// Digest of the key. After the transfer, the internal command `quoris.delete-migrated` deletes
+    /// the key only if it still has this digest.
     pub digest: u128,
 }
 

@@ -29,9 +29,6 @@ pub const REPLAY: &[u8] = b"quoris.replay";
 /// entry's term and the seed of the preceding entry. If either is wrong, the payload is skipped.
 pub(crate) const EXECUTED: &[u8] = b"quoris.executed";
 
-/// Internal commands of the builds that ran scripts on every replica.
-const OBSOLETE_SCRIPT_COMMANDS: [&[u8]; 2] = [b"quoris.user", b"quoris.functions"];
-
 impl EntryApplier<'_> {
     /// Executes every command of a payload and returns the number of writes that failed. Replies
     /// are discarded unless they belong to a [forwarded request](crate::sessions).
@@ -145,13 +142,12 @@ impl<F: FnMut(usize, Args<'_>) -> bool> EntrySource for PayloadSource<'_, F> {
     fn on_result(&mut self, _: &EntryApplier<'_>, _: crate::Result, _: bool) {}
 }
 
-/// Why a log entry cannot be applied.
+/// A command that is unknown, malformed or not allowed in the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum PayloadError {
-    /// The command at this byte offset is unknown, malformed or not allowed in the log.
-    InvalidCommand { offset: usize, name: String },
-    /// It has a script instead of the script's writes, as older builds wrote it.
-    VerbatimScript,
+pub struct PayloadError {
+    /// The byte offset of the command in the payload.
+    pub offset: usize,
+    pub name: String,
 }
 
 /// Splits a payload into batches of up to [`PREFETCH_BATCH`] commands.
@@ -236,7 +232,7 @@ impl<'p> PayloadReader<'p> {
             let Ok(Parsed::Command { consumed }) = parsed else {
                 spans.clear();
                 (self.offset, self.marker) =
-                    (self.payload.len(), Some(invalid(start, None, b"malformed RESP")));
+                    (self.payload.len(), Some(invalid(start, b"malformed RESP")));
                 break;
             };
             self.offset += consumed;
@@ -255,15 +251,15 @@ impl<'p> PayloadReader<'p> {
             } else if &args[0] == sessions::SESSION {
                 let change = SessionChange::parse(&args);
                 self.marker =
-                    Some(change.map_or_else(|| invalid(start, None, &args[0]), Marker::Session));
+                    Some(change.map_or_else(|| invalid(start, &args[0]), Marker::Session));
             } else {
                 let command = match engine.resolve(&args) {
                     Some(command @ Command { run: Run::Write(_), .. }) => command,
                     Some(command @ Command { run: Run::Read(_), .. }) if self.request.is_some() => {
                         command
                     }
-                    other => {
-                        self.marker = Some(invalid(start, other, &args[0]));
+                    _ => {
+                        self.marker = Some(invalid(start, &args[0]));
                         break;
                     }
                 };
@@ -311,12 +307,9 @@ fn first_key_index(spec: &Spec) -> Option<usize> {
 }
 
 #[cold]
-fn invalid(offset: usize, command: Option<&Command>, name: &[u8]) -> Marker {
-    if command.is_some_and(Command::is_write) || OBSOLETE_SCRIPT_COMMANDS.contains(&name) {
-        return Marker::Invalid(PayloadError::VerbatimScript);
-    }
+fn invalid(offset: usize, name: &[u8]) -> Marker {
     let name = name.escape_ascii().take(64).map(char::from).collect();
-    Marker::Invalid(PayloadError::InvalidCommand { offset, name })
+    Marker::Invalid(PayloadError { offset, name })
 }
 
 fn parse_marker(args: &Args<'_>) -> Option<Step<'static>> {

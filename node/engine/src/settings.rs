@@ -51,12 +51,9 @@ pub struct Settings {
     pub sync_incomplete: bool,
     /// The most bytes in a listpack, or in a stream node with several entries. They are copied
     /// whole when they grow or are converted, which memory admission does not account for. Not
-    /// configurable or saved: it follows from the version of the entry that is being applied.
+    /// configurable or saved.
     pub packed_bytes_max: usize,
 }
-
-/// See [`Settings::packed_bytes_max`].
-pub(crate) const PACKED_BYTES_MAX: usize = 1 << 20;
 
 impl Default for Settings {
     fn default() -> Self {
@@ -79,62 +76,23 @@ impl Default for Settings {
             out_of_memory: false,
             allow_denied_script_commands: false,
             sync_incomplete: false,
-            packed_bytes_max: PACKED_BYTES_MAX,
+            packed_bytes_max: 1 << 20,
         }
     }
 }
 
 impl Settings {
-    /// Returns all settings as name-value pairs. The names are part of the snapshot format.
-    pub(crate) fn snapshot_fields(&self) -> [(&'static str, u64); 18] {
-        [
-            ("hash-compact-entries", self.hash_listpack_entries.into()),
-            ("hash-compact-value", self.hash_listpack_value.into()),
-            ("set-intset-entries", self.set_intset_entries.into()),
-            ("set-compact-entries", self.set_listpack_entries.into()),
-            ("set-compact-value", self.set_listpack_value.into()),
-            ("sorted-set-compact-entries", self.zset_listpack_entries.into()),
-            ("sorted-set-compact-value", self.zset_listpack_value.into()),
-            ("list-node-size", u64::from(self.list_node_size as u32)),
-            ("stream-node-bytes", self.stream_node_bytes),
-            ("stream-node-entries", self.stream_node_entries),
-            ("hyperloglog-sparse-bytes-max", self.hyperloglog_sparse_bytes_max),
-            ("string-bytes-max", self.string_bytes_max),
-            ("track-frequency", self.track_frequency.into()),
-            ("databases", self.databases.into()),
-            ("several-shards", self.multi_shard.into()),
-            ("out-of-memory", self.out_of_memory.into()),
-            ("scripts-call-all", self.allow_denied_script_commands.into()),
-            (Settings::SYNC_INCOMPLETE, self.sync_incomplete.into()),
-        ]
-    }
-
-    /// Sets one of [`Settings::snapshot_fields`]. Returns `None` if the value is out of range.
-    /// Unknown names, written by a newer version, are ignored.
-    pub(crate) fn set_snapshot_field(&mut self, name: &str, value: u64) -> Option<()> {
-        let value_u32 = u32::try_from(value).ok();
-        match name {
-            "hash-compact-entries" => self.hash_listpack_entries = value_u32?,
-            "hash-compact-value" => self.hash_listpack_value = value_u32?,
-            "set-intset-entries" => self.set_intset_entries = value_u32?,
-            "set-compact-entries" => self.set_listpack_entries = value_u32?,
-            "set-compact-value" => self.set_listpack_value = value_u32?,
-            "sorted-set-compact-entries" => self.zset_listpack_entries = value_u32?,
-            "sorted-set-compact-value" => self.zset_listpack_value = value_u32?,
-            "list-node-size" => self.list_node_size = value_u32? as i32,
-            "stream-node-bytes" => self.stream_node_bytes = value,
-            "stream-node-entries" => self.stream_node_entries = value,
-            "hyperloglog-sparse-bytes-max" => self.hyperloglog_sparse_bytes_max = value,
-            "string-bytes-max" => self.string_bytes_max = value,
-            "track-frequency" => self.track_frequency = value > 0,
-            "several-shards" => self.multi_shard = value > 0,
-            "out-of-memory" => self.out_of_memory = value > 0,
-            "scripts-call-all" => self.allow_denied_script_commands = value > 0,
-            Settings::SYNC_INCOMPLETE => self.sync_incomplete = value > 0,
-            "databases" => self.databases = u16::try_from(value).ok().filter(|&n| n > 0)?,
-            _ => {}
-        }
-        Some(())
+    /// Returns all settings as arguments of [`Settings::set`]. They are part of the snapshot format.
+    pub(crate) fn snapshot_fields(&self) -> impl Iterator<Item = (&'static str, String)> {
+        let flags = [
+            (Settings::TRACK_FREQUENCY, self.track_frequency),
+            (Settings::MULTI_SHARD, self.multi_shard),
+            (Settings::OUT_OF_MEMORY, self.out_of_memory),
+            (Settings::ALLOW_DENIED_SCRIPT_COMMANDS, self.allow_denied_script_commands),
+            (Settings::SYNC_INCOMPLETE, self.sync_incomplete),
+        ];
+        let flags = flags.map(|(name, is_set)| (name, if is_set { "yes" } else { "no" }.into()));
+        Settings::NAMES.into_iter().filter_map(|name| Some((name, self.get(name)?))).chain(flags)
     }
 
     /// The directives that can be changed at run time through the log.
@@ -156,20 +114,24 @@ impl Settings {
     ];
 
     /// Internal setting (`yes` or `no`) through which the leader sets `multi_shard`.
-    pub const MULTI_SHARD: &'static str = "several-shards";
+    pub const MULTI_SHARD: &'static str = "multi-shard";
 
     /// Internal setting (`yes` or `no`) through which the leader sets `out_of_memory`.
     pub const OUT_OF_MEMORY: &'static str = "out-of-memory";
 
     /// Internal setting (`yes` or `no`) through which `DEBUG` sets `allow_denied_script_commands`.
-    pub const ALLOW_DENIED_SCRIPT_COMMANDS: &'static str = "scripts-call-all";
+    pub const ALLOW_DENIED_SCRIPT_COMMANDS: &'static str = "allow-denied-script-commands";
 
     /// Internal setting (`yes` or `no`) that sets [`Settings::sync_incomplete`].
     pub const SYNC_INCOMPLETE: &'static str = "sync-incomplete";
 
+    /// The replicated part of `maxmemory-policy`, as a snapshot stores it.
+    const TRACK_FREQUENCY: &'static str = "track-frequency";
+
     /// Changes one of [`Settings::NAMES`] or an internal setting. Returns false and changes nothing
     /// if the name is unknown or the value is invalid.
     pub fn set(&mut self, name: &str, value: &str) -> bool {
+        let flag = Some(value == "yes");
         let target = match name {
             "hash-max-listpack-entries" => &mut self.hash_listpack_entries,
             "hash-max-listpack-value" => &mut self.hash_listpack_value,
@@ -191,24 +153,13 @@ impl Settings {
                 return assign(&mut self.hyperloglog_sparse_bytes_max, value.parse().ok());
             }
             "proto-max-bulk-len" => return assign(&mut self.string_bytes_max, value.parse().ok()),
-            // Logs of older builds contain this setting.
-            "script-steps-max" => return true,
-            Settings::OUT_OF_MEMORY => {
-                self.out_of_memory = value == "yes";
-                return true;
-            }
+            Settings::OUT_OF_MEMORY => return assign(&mut self.out_of_memory, flag),
             Settings::ALLOW_DENIED_SCRIPT_COMMANDS => {
-                self.allow_denied_script_commands = value == "yes";
-                return true;
+                return assign(&mut self.allow_denied_script_commands, flag);
             }
-            Settings::SYNC_INCOMPLETE => {
-                self.sync_incomplete = value == "yes";
-                return true;
-            }
-            Settings::MULTI_SHARD => {
-                self.multi_shard = value == "yes";
-                return true;
-            }
+            Settings::SYNC_INCOMPLETE => return assign(&mut self.sync_incomplete, flag),
+            Settings::MULTI_SHARD => return assign(&mut self.multi_shard, flag),
+            Settings::TRACK_FREQUENCY => return assign(&mut self.track_frequency, flag),
             "maxmemory-policy" => {
                 self.track_frequency = value.ends_with("-lfu");
                 return true;

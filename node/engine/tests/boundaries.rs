@@ -212,7 +212,7 @@ fn every_reachable_state_can_be_saved_and_loaded() {
         }
         if rng.below(3) == 0 {
             // Also exercise the replication stream for Redis replicas.
-            run_line(&mut session, &format!("quoris.feed {}", "ab".repeat(20)));
+            run_line(&mut session, &format!("quoris.replication-stream {}", "ab".repeat(20)));
         }
         let mut copy = Session::new(1);
         for step in 0..600 {

@@ -4,7 +4,7 @@ use crate::support::session::Session;
 
 /// Runs the internal command that deletes `key` if it still has this digest.
 fn delete_migrated(session: &mut Session, key: &str, digest: u128) -> String {
-    session.run_line(&format!("quoris.departed {key} {digest:032x}"), false)
+    session.run_line(&format!("quoris.delete-migrated {key} {digest:032x}"), false)
 }
 
 /// Returns the hash of the key that `MIGRATE` records when it sends the key.

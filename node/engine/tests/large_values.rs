@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 
 use quoris_engine::snapshot::Loader;
 use quoris_engine::spec::{Arg, ArgKind, Flags, Group};
-use quoris_engine::version::PACKED_SIZE_LIMIT;
 use quoris_engine::{Command, Engine, Rng};
 
 use crate::support::allocator::measure;
@@ -140,7 +139,7 @@ fn assert_commands_stay_within_limits(group: Group, shape: Shape) {
     };
     for mode in [Mode::Idle, Mode::Snapshot, Mode::RedisReplica] {
         if mode == Mode::RedisReplica {
-            run_line(&mut session, &format!("quoris.feed {}", "ab".repeat(20)));
+            run_line(&mut session, &format!("quoris.replication-stream {}", "ab".repeat(20)));
         }
         reset(&mut session);
         for (container, command) in commands(&session.engine) {
@@ -220,7 +219,7 @@ fn entry_that_propagates_too_much_ends_the_replication_stream() {
     let key = "k".repeat(100_000);
     let fields: String = (0..2000).map(|index| format!(" {index} v")).collect();
     let mut session = Session::new(1);
-    run_line(&mut session, &format!("quoris.feed {}", "ab".repeat(20)));
+    run_line(&mut session, &format!("quoris.replication-stream {}", "ab".repeat(20)));
     let line = format!("HSETEX {key} EX 9999 FIELDS 2000{fields}");
     let (reply, allocations) = measure(|| run_line(&mut session, &line));
     assert!(!matches!(reply, Reply::Error(_)), "{reply:?}");
@@ -351,8 +350,9 @@ fn oversized_listpack_is_converted_by_a_write_and_by_restore() {
         ("zset", "ZADD k 1 ", "skiplist"),
     ] {
         let mut session = Session::new(1);
-        session.version = PACKED_SIZE_LIMIT - 1;
         let mut settings = session.engine.settings().clone();
+        // Another server can build such a listpack, and a loaded file keeps it.
+        settings.packed_bytes_max = usize::MAX;
         for limit in ["entries", "value"] {
             assert!(settings.set(&format!("{prefix}-max-listpack-{limit}"), "100000"));
         }
@@ -362,8 +362,8 @@ fn oversized_listpack_is_converted_by_a_write_and_by_restore() {
         (0..9000).for_each(|number| drop(run_line(&mut session, &write(number))));
         let encoding =
             |session: &Session, key: &[u8]| session.engine.inspect(0, key, 0).unwrap().encoding;
-        assert_eq!(encoding(&session, b"k"), "listpack", "older entries have no limit");
-        session.version = PACKED_SIZE_LIMIT;
+        session.engine = Engine::restore(&session.engine.snapshot()).unwrap();
+        assert_eq!(encoding(&session, b"k"), "listpack");
         let Reply::Bulk(payload) = run_line(&mut session, "DUMP k") else { panic!("no payload") };
         session.call(&[b"RESTORE", b"copy", b"0", &payload]);
         run_line(&mut session, &write(9000));

@@ -27,3 +27,4 @@ mod snapshots;
 mod speculation;
 mod stream_dumps;
 mod support;
+mod versions;

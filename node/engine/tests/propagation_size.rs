@@ -1,6 +1,6 @@
 //! The replication stream that is sent to Redis replicas grows in proportion to a change, not to
-//! the size of the changed collection, so that propagation cannot stall the node. `quoris.feed`
-//! enables the stream.
+//! the size of the changed collection, so that propagation cannot stall the node.
+//! `quoris.replication-stream` enables the stream.
 
 use quoris_engine::{Engine, Rng, Run};
 
@@ -70,7 +70,7 @@ fn populated_session() -> Session {
         "XREADGROUP GROUP g x COUNT 500 STREAMS {t}e >",
         "XREADGROUP GROUP h x COUNT 500 STREAMS {t}e >",
         "HPEXPIRE g 1000 FIELDS 1 field-that-expires-0",
-        "quoris.feed f",
+        "quoris.replication-stream f",
     ] {
         run_and_measure(&mut session, line);
     }
@@ -81,7 +81,7 @@ fn populated_session() -> Session {
 #[test]
 fn lexicographic_removal_is_propagated_by_rank() {
     let mut session = Session::new(7);
-    for line in ["quoris.feed f", "ZADD z 0 z 1.5 2"] {
+    for line in ["quoris.replication-stream f", "ZADD z 0 z 1.5 2"] {
         run_and_measure(&mut session, line);
     }
     session.run_line("ZREMRANGEBYLEX z [x +", false);

@@ -4,7 +4,7 @@
 //! ways that must have no effect: one is restored from its snapshot at random points, one has a
 //! different hash seed, one has oversized hash tables, and one applies log entry payloads as a
 //! follower does. Replies, digests, later random choices and the replication stream for Redis
-//! replicas, which `quoris.feed` enables, must all agree.
+//! replicas, which `quoris.replication-stream` enables, must all agree.
 
 use proptest::prelude::*;
 use quoris_engine::keyspace::DefragCursor;
@@ -103,7 +103,7 @@ proptest! {
             run(session, &["SET".into(), "a".into(), "1".into()]);
             // The replication ID is derived from the entry's seed.
             session.seed = 1;
-            run(session, &["quoris.feed".into(), "f".into()]);
+            run(session, &["quoris.replication-stream".into(), "f".into()]);
         }
         for step in steps {
             let request = generate_request(&baseline.engine, step);
@@ -145,7 +145,7 @@ proptest! {
         let mut follower = Session::new(7);
         let mut leader_streams = Vec::new();
         for session in [&mut leader, &mut follower] {
-            run(session, &["quoris.feed".into(), "f".into()]);
+            run(session, &["quoris.replication-stream".into(), "f".into()]);
         }
         let mut follower = follower.engine;
         for (batch, steps) in batches.iter().enumerate() {

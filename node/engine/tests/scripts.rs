@@ -19,7 +19,7 @@
 //!
 //! * `> @now 1000`, `> @now +500`: set or advance the clock, in milliseconds;
 //! * `> @seed 7`, `> @db 3`, `> @resp3`, `> @resp2`;
-//! * `> @version 6`: apply entries at an older engine version;
+//! * `> @version 1`: apply entries at an older engine version;
 //! * `> @effects on`: show events and touched keys beneath each reply;
 //! * `> @quoris-only`: the script tests behavior that differs from Redis or that Redis lacks.
 //!

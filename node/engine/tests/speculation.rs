@@ -113,21 +113,13 @@ fn expiry_that_a_script_has_seen_needs_a_commit_and_stays_pending() {
 }
 
 #[test]
-fn scripts_that_an_older_build_logged_are_refused() {
-    for line in [
-        "EVAL x 0",
-        "EVALSHA x 0",
-        "FCALL f 0",
-        "SCRIPT LOAD x",
-        "FUNCTION LOAD x",
-        "quoris.user",
-        "quoris.functions 1 ours",
-    ] {
+fn scripts_in_the_log_are_refused() {
+    for line in ["EVAL x 0", "EVALSHA x 0", "FCALL f 0", "SCRIPT LOAD x", "FUNCTION LOAD x"] {
         let mut payload = Vec::new();
         with_args(line, |args| encode_command(&mut payload, args.from(0)));
         assert_eq!(
             apply(&mut engine(), TERM, stamp(99), &payload),
-            Err(PayloadError::VerbatimScript),
+            Err(PayloadError { offset: 0, name: line.split(' ').next().unwrap().into() }),
             "{line}"
         );
     }

@@ -23,17 +23,17 @@ pcall, os, redis, server = host.pcall, host.os, host.redis, host.redis
 for name, library in pairs(host.libraries) do _G[name] = library end
 for name, replacement in pairs(host.math) do math[name] = replacement end
 
-local function one_string(...)
+local function is_single_string(...)
   return select("#", ...) == 1 and type((...)) == "string"
 end
 
 function redis.status_reply(...)
-  if not one_string(...) then return {err = "ERR wrong number or type of arguments"} end
+  if not is_single_string(...) then return {err = "ERR wrong number or type of arguments"} end
   return {ok = (...)}
 end
 
 function redis.error_reply(...)
-  if not one_string(...) then return {err = "ERR wrong number or type of arguments"} end
+  if not is_single_string(...) then return {err = "ERR wrong number or type of arguments"} end
   -- Truncate at the first NUL byte, like a C string.
   local message = (...):sub(1, ((...):find("\0", 1, true) or 0) - 1)
   message = message:gsub("^%-", ""):gsub("[\r\n]+$", "")
@@ -42,7 +42,7 @@ function redis.error_reply(...)
 end
 
 -- The metatable of tables in which a missing field is an error.
-local strict = readonly {
+local strict_metatable = readonly {
   __index = function(_, name)
     if type(name) ~= "string" and type(name) ~= "number" then
       error("Second argument to luaProtectedTableError must be a string or number", 2)
@@ -51,7 +51,7 @@ local strict = readonly {
   end,
 }
 
-setmetatable(_G, strict)
+setmetatable(_G, strict_metatable)
 readonly(getmetatable(""))
 for _, value in pairs(_G) do -- This includes `_G` itself.
   if type(value) == "table" then readonly(value) end
@@ -72,17 +72,17 @@ local function reject(message)
   error {err = "ERR " .. message}
 end
 
-local function text_of(value)
+local function coerce_to_string(value)
   if type(value) == "string" or type(value) == "number" then return tostring(value) end
 end
 
-local function parse_flags(given)
-  if type(given) ~= "table" then
+local function parse_flags(flag_names)
+  if type(flag_names) ~= "table" then
     reject("flags argument to redis.register_function must be a table representing function flags")
   end
   local flags = {}
-  for index, flag in ipairs(given) do
-    flags[index] = (text_of(flag) or ""):lower()
+  for index, flag in ipairs(flag_names) do
+    flags[index] = (coerce_to_string(flag) or ""):lower()
     if not is_flag(flags[index]) then reject("unknown flag given") end
   end
   return flags
@@ -95,11 +95,11 @@ local function parse_named_arguments(arguments)
   end
   local definition = {flags = {}}
   for key, value in pairs(arguments) do
-    key = text_of(key)
+    key = coerce_to_string(key)
       or reject("named argument key given to redis.register_function is not a string")
     key = key:lower()
     if key == "function_name" or key == "description" then
-      definition[key] = text_of(value)
+      definition[key] = coerce_to_string(value)
         or reject(key .. " argument given to redis.register_function must be a string")
     elseif key == "callback" then
       if type(value) ~= "function" then
@@ -123,7 +123,8 @@ local function parse_definition(...)
   local count, name, callback = select("#", ...), ...
   if count == 1 then return parse_named_arguments(...) end
   if count ~= 2 then reject("wrong number of arguments to redis.register_function") end
-  name = text_of(name) or reject("first argument to redis.register_function must be a string")
+  name = coerce_to_string(name)
+    or reject("first argument to redis.register_function must be a string")
   if type(callback) ~= "function" then
     reject("second argument to redis.register_function must be a function")
   end
@@ -133,7 +134,7 @@ end
 -- Runs the top-level code of a library, which sees only a reduced `redis` table. Returns a table
 -- that lists the definitions of its functions and also maps each name to its callback.
 local function load_library(chunk)
-  local functions, is_taken, is_loading = {}, {}, true
+  local functions, is_registered, is_loading = {}, {}, true
   local api = {}
   for name in ([[
     log LOG_DEBUG LOG_VERBOSE LOG_NOTICE LOG_WARNING REDIS_VERSION REDIS_VERSION_NUM
@@ -151,15 +152,15 @@ local function load_library(chunk)
       reject("Library names can only contain letters, numbers, or underscores(_) and must be at "
         .. "least one character long")
     end
-    if is_taken[name:lower()] then reject("Function already exists in the library") end
-    is_taken[name:lower()] = true
+    if is_registered[name:lower()] then reject("Function already exists in the library") end
+    is_registered[name:lower()] = true
     functions[#functions + 1], functions[name] = definition, definition.callback
   end)
 
-  readonly(setmetatable(api, strict))
-  local lookup = {__index = setmetatable({redis = api, server = api}, strict)}
-  setfenv(chunk, readonly(setmetatable({}, lookup)))()
-  lookup.__index, is_loading = _G, false
+  readonly(setmetatable(api, strict_metatable))
+  local env_metatable = {__index = setmetatable({redis = api, server = api}, strict_metatable)}
+  setfenv(chunk, readonly(setmetatable({}, env_metatable)))()
+  env_metatable.__index, is_loading = _G, false
   return functions
 end
 

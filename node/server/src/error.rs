@@ -37,7 +37,7 @@ pub enum StartError {
     Tls(#[from] TlsError),
     /// The node's cluster membership record could not be loaded.
     #[error(transparent)]
-    Formation(#[from] BootstrapConfigError),
+    BootstrapConfig(#[from] BootstrapConfigError),
     /// Another process runs with this node's ID.
     #[error("{dir}: a node with this ID is running at {address}; the directory is a copy of its data directory, so start this node with an empty one", dir = dir.display())]
     Cloned {

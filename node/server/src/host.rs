@@ -260,7 +260,7 @@ fn open_env(config: &Config, capacity_bytes: u64) -> Result<Env<Tcp>, StartError
     let disk = disk_monitor.attach(disk, &data);
     let meta = open_meta(&disk, &data, Compaction::Thread)?;
     let clock: Rc<dyn Clock> = Rc::new(SystemClock);
-    let event_log = EventLogWriter::new(data.path().join("journal"), Rc::clone(&clock));
+    let event_log = EventLogWriter::new(data.path().join("events"), Rc::clone(&clock));
     Ok(Env {
         transport: Tcp,
         disk,

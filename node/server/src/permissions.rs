@@ -1,7 +1,7 @@
 //! Keeps a node's files private to its user: mode 0600 for files and 0700 for directories.
 //!
 //! New files are covered by the process's umask, whichever code or library creates them. This
-//! module covers files that exist at startup: those of an earlier build, or restored from a copy.
+//! module covers files that exist at startup, such as those restored from a copy.
 
 use std::fs::{self, Metadata, Permissions};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
@@ -20,12 +20,12 @@ const STICKY_BIT: u32 = 0o1000;
 const DATA_DIR_ENTRIES: [&str; 13] = [
     "node.id",
     "lock",
-    "formation",
+    "bootstrap.json",
     "aof",
     "meta",
     "snapshots",
     "copies",
-    "journal",
+    "events",
     "lost-writes",
     "recovery",
     "apply.marker",

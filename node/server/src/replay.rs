@@ -14,7 +14,6 @@ use anyhow::{Context as _, bail, ensure};
 use quoris_commands::host_scripts;
 use quoris_engine::effects::Effect;
 use quoris_engine::snapshot::Loader;
-use quoris_engine::version::is_obsolete;
 use quoris_engine::{Engine, Interests, PayloadError, Stamp};
 use quoris_shard::{ENGINE_VERSION, empty_engine};
 use quoris_storage::{
@@ -281,25 +280,14 @@ impl ReplayState {
         let Record { index, term, stamp, .. } = *record;
         let is_supported = stamp.engine_version <= ENGINE_VERSION;
         ensure!(is_supported, "entry {index} was written by a newer release: use its quoris-node");
-        ensure!(
-            !is_obsolete(stamp.engine_version),
-            "entry {index} was written by a build that is no longer supported: use its \
-             quoris-node"
-        );
         let quoris_storage::Stamp { now_ms, seed, engine_version } = stamp;
         let stamp = Stamp { now_ms, seed, engine_version };
         self.engine.set_term(term);
         let mut applier = self.engine.begin_entry(stamp, Interests::default());
         let is_skipped = |offset| self.skipped.contains(&SkippedCommand { index, term, offset });
         let result = applier.run_payload_filtered(&record.payload, |offset, _| !is_skipped(offset));
-        match result {
-            Ok(_) => {}
-            Err(PayloadError::InvalidCommand { name, .. }) => {
-                bail!("entry {index} has a command {name:?} that this release cannot apply")
-            }
-            Err(PayloadError::VerbatimScript) => {
-                bail!("entry {index} has a script that an older build logged: use its quoris-node")
-            }
+        if let Err(PayloadError { name, .. }) = result {
+            bail!("entry {index} has a command {name:?} that this release cannot apply");
         }
         let effects = applier.finish();
         if self.skipped.iter().any(|skipped| (skipped.index, skipped.term) == (index, term)) {

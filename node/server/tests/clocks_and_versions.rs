@@ -5,8 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_commands::Server;
-use quoris_consensus::{GroupStatus, Proposal, Stamp};
-use quoris_engine::version::{SCRIPT_EFFECTS, STAMPED_VERSION_MIN};
+use quoris_consensus::{Proposal, Stamp};
 use quoris_env::{Clock, Exit};
 use quoris_server::SystemClock;
 use quoris_shard::testing;
@@ -96,15 +95,6 @@ async fn wait_for_safe_mode(server: &Server) -> PoisonCommand {
     membership.poison().expect("the node is in safe mode")
 }
 
-/// Asserts that the node stops applying its log at an entry of another release, and gives `advice`.
-fn assert_entry_stops_node(engine_version: u32, payload: &'static [u8], advice: &'static str) {
-    with_node(&[], async move |server| {
-        let poison = propose_unappliable(&server, engine_version, payload.to_vec()).await;
-        assert!(poison.text.contains(advice), "{poison}");
-        assert!(server.shard.cluster().skip_command(poison).await.is_err());
-    });
-}
-
 #[test]
 fn invalid_command_causes_safe_mode_until_it_is_skipped() {
     const INCR: &str = "*2\r\n$4\r\nINCR\r\n$1\r\na\r\n";
@@ -141,31 +131,12 @@ const SET_REQUEST: &[u8] = b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$1\r\n2\r\n";
 
 #[test]
 fn node_stops_at_entry_from_newer_release() {
-    let advice = "this release does not know: start a newer release";
-    assert_entry_stops_node(u32::MAX, SET_REQUEST, advice);
-}
-
-#[test]
-fn node_stops_at_entry_from_unsupported_build() {
-    // Engine versions from 2 up to `STAMPED_VERSION_MIN` belong to builds that are no longer
-    // supported.
-    for version in 2..STAMPED_VERSION_MIN {
-        assert_entry_stops_node(version, SET_REQUEST, "no longer supported");
-    }
-}
-
-#[test]
-fn new_command_is_rejected_until_all_nodes_are_upgraded() {
-    run_local(async {
-        let env = quoris_env::Env { engine_version: STAMPED_VERSION_MIN, ..test_env() };
-        let running = start_node(&env, &[]).await;
-        let mut client = Client::connect(&running.server).await;
-        client.assert_reply("SET a 1", "+OK\r\n").await;
-        client.send(b"RESTORE-CHUNKS {k}a 0 {k}b\r\n").await;
-        let reply = client.read_line().await;
-        assert!(reply.starts_with("-ERR") && reply.contains("new release"), "{reply}");
-        running.server.stop(Exit::Shutdown);
-        running.task.await.expect("the node stops without a panic");
+    with_node(&[], async |server| {
+        let poison =
+            propose_unappliable(&server, quoris_shard::ENGINE_VERSION + 1, SET_REQUEST.to_vec())
+                .await;
+        assert!(poison.text.contains("start a newer release"), "{poison}");
+        assert!(server.shard.cluster().skip_command(poison).await.is_err());
     });
 }
 
@@ -180,38 +151,5 @@ fn large_value_round_trips() {
         client.assert_reply("STRLEN k", &format!(":{}\r\n", value.len())).await;
         client.send(b"GET k\r\n").await;
         assert!(client.read_bulk().await == value);
-    });
-}
-
-#[test]
-fn script_that_an_older_build_logged_stops_the_node() {
-    let payload = b"*3\r\n$4\r\nEVAL\r\n$8\r\nreturn 1\r\n$1\r\n0\r\n";
-    assert_entry_stops_node(SCRIPT_EFFECTS - 1, payload, "run SAVE");
-}
-
-/// The leader would otherwise send these entries to a new member, which could not apply them.
-#[test]
-fn log_before_the_snapshot_of_an_older_build_is_purged() {
-    run_local(async {
-        let mut env = quoris_env::Env { engine_version: SCRIPT_EFFECTS - 1, ..test_env() };
-        let running = start_node(&env, &[]).await;
-        let mut client = Client::connect(&running.server).await;
-        client.assert_reply("SET a 1", "+OK\r\n").await;
-        client.assert_reply("SAVE", "+OK\r\n").await;
-        assert_eq!(running.server.shard.status().purged, None);
-        running.server.stop(Exit::Shutdown);
-        running.task.await.expect("the node stops without a panic");
-        drop(running.server);
-
-        env.engine_version = SCRIPT_EFFECTS;
-        let running = start_node(&env, &[]).await;
-        let is_purged =
-            |status: GroupStatus| status.purged.is_some() && status.purged == status.snapshot;
-        while !is_purged(running.server.shard.status()) {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-        Client::connect(&running.server).await.assert_reply("GET a", "$1\r\n1\r\n").await;
-        running.server.stop(Exit::Shutdown);
-        running.task.await.expect("the node stops without a panic");
     });
 }

@@ -41,11 +41,6 @@ impl BackgroundWrites {
             && self.host.get().allows_background_writes()
     }
 
-    /// See [`Sequencer::engine_version`].
-    pub(crate) fn engine_version(&self) -> u32 {
-        self.sequencer.engine_version()
-    }
-
     pub(crate) fn propose(&self, tag: u64, payload: Bytes) {
         self.sequencer.propose(tag, payload);
     }

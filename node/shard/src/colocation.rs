@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quoris_cluster::Cluster;
+use quoris_engine::SLOT_COUNT;
 use quoris_engine::keyspace::SearchCursor;
-use quoris_engine::{SLOT_COUNT, version};
 use quoris_resp::encode_command;
 use quoris_topology::{Change, ColocationReport};
 use quoris_types::colocation::Scope;
@@ -20,7 +20,6 @@ use crate::engine_cell::EngineCell;
 use crate::group::GroupCell;
 use crate::host::HostLink;
 use crate::proposals::{InternalProposals, ProposalOutcome};
-use crate::sequencer::Sequencer;
 
 const SEARCH: BackgroundTask = BackgroundTask::new("colocation-search", 4000);
 
@@ -42,7 +41,6 @@ pub(crate) struct ColocationSync<'a> {
     pub(crate) host: &'a HostLink,
     pub(crate) clients: &'a ClientsLink,
     pub(crate) cluster: &'a Rc<Cluster>,
-    pub(crate) sequencer: &'a Sequencer,
     pub(crate) proposals: &'a InternalProposals,
     pub(crate) steps: &'a StepRunner,
 }
@@ -113,9 +111,6 @@ impl ColocationSync<'_> {
 
     /// Commits an entry after all commands that have been dispatched.
     async fn propose(&self, command: &[&str]) -> Option<()> {
-        if self.sequencer.engine_version() < version::COLOCATION {
-            return None;
-        }
         let mut payload = Vec::new();
         if !command.is_empty() {
             encode_command(&mut payload, command.iter().map(|arg| arg.as_bytes()));

@@ -15,7 +15,6 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
 
-use quoris_engine::version::VOLATILE_EVICTION;
 use quoris_engine::{EvictionPolicy, Rng, Settings, Victims};
 use quoris_env::next_tick;
 use quoris_resp::encode_command;
@@ -257,9 +256,7 @@ impl Eviction {
             return false;
         }
         self.in_flight.borrow_mut().push_back(bytes as u64);
-        let rechecks_ttl =
-            policy.volatile_only && self.writes.engine_version() >= VOLATILE_EVICTION;
-        let command = if rechecks_ttl { "quoris.evict-volatile" } else { "quoris.evict" };
+        let command = if policy.volatile_only { "quoris.evict-volatile" } else { "quoris.evict" };
         self.writes.propose(EVICTION, removal_payload(command, &keys));
         (bytes as u64) < excess
     }

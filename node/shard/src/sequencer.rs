@@ -70,7 +70,7 @@ impl Sequencer {
             queue: RefCell::default(),
             in_flight: Cell::new(0),
             changed: Notify::new(),
-            logged_version: Cell::new(quoris_engine::version::STAMPED_VERSION_MIN),
+            logged_version: Cell::new(quoris_engine::version::BASELINE),
             engine: Rc::clone(engine),
             group: Rc::clone(group),
             clock: Rc::clone(clock),
@@ -203,7 +203,7 @@ impl Sequencer {
     /// The engine version in the header of new entries, which gates changes of behavior. It is the
     /// higher of the version that all members report and the highest version in the log. The latter
     /// lets a leader that restarted while other members are down keep the version. It is never
-    /// below [`quoris_engine::version::STAMPED_VERSION_MIN`].
+    /// below [`quoris_engine::version::BASELINE`].
     pub(crate) fn engine_version(&self) -> u32 {
         if let Ok(engine) = self.engine.try_borrow_uncommitted() {
             let logged = engine.last_stamp().engine_version;

@@ -284,7 +284,7 @@ mod tests {
     fn multi_shard_topology_adds_a_pending_setting() {
         let payload = build_payload(&pending_for(&[], false), &Settings::default());
         let payload = payload.expect("one shard is the default");
-        assert!(String::from_utf8_lossy(&payload).contains("several-shards\r\n$3\r\nyes\r\n"));
+        assert!(String::from_utf8_lossy(&payload).contains("multi-shard\r\n$3\r\nyes\r\n"));
         assert!(
             pending_for(&[("maxclients", "77")], true).is_empty(),
             "maxclients is not a shard setting"

@@ -1,6 +1,5 @@
 //! `CLUSTER RESETTIME`: sets [shard time](crate::time) back to the leader's clock.
 
-use quoris_engine::version::TIME_RESET;
 use quoris_resp::encode_command;
 
 use crate::clients::ClientsLink;
@@ -8,14 +7,11 @@ use crate::engine_cell::EngineCell;
 use crate::expiry::Expiry;
 use crate::group::GroupCell;
 use crate::proposals::{InternalProposals, ProposalOutcome};
-use crate::sequencer::Sequencer;
 use crate::time::ShardClock;
 
 /// Why shard time was not reset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ResetTimeError {
-    /// A member of the shard may run a release that does not know the command.
-    Unsupported,
     /// Another reset is in progress.
     Busy,
     /// This node is not the leader any more. The reset may still take effect.
@@ -33,13 +29,9 @@ pub(crate) async fn reset_time(
     engine: &EngineCell,
     group: &GroupCell,
     clients: &ClientsLink,
-    sequencer: &Sequencer,
     proposals: &InternalProposals,
     expiry: &Expiry,
 ) -> Result<u64, ResetTimeError> {
-    if sequencer.engine_version() < TIME_RESET {
-        return Err(ResetTimeError::Unsupported);
-    }
     clients.get().close_batch();
     // From here on entries carry the clock's time, so applied time stands still if it is ahead.
     let _guard = clock.begin_reset().ok_or(ResetTimeError::Busy)?;

@@ -1,8 +1,9 @@
-//! The node id and the lock on the data directory.
+//! The node id, the format version and the lock of the data directory.
 //!
-//! The node id is 40 hexadecimal digits in `<dir>/node.id`. The caller generates it when the
-//! directory is new, and it changes only when the node restarts as a new node. `<dir>/lock` is
-//! locked while the directory is open, so that a second process cannot use it.
+//! `<dir>/node.id` has two lines: the node id in 40 hexadecimal digits, and `format 1`, the version
+//! of the whole directory. The caller generates the id when the directory is new, and it changes
+//! only when the node restarts as a new node. `<dir>/lock` is locked while the directory is open,
+//! so that a second process cannot use it.
 
 use std::cell::RefCell;
 use std::io;
@@ -13,12 +14,12 @@ use crate::disk::{Disk, DiskLock, read_file, replace_file};
 use crate::watermark::GroupWatermark;
 
 const ID_FILE: &str = "node.id";
+const FORMAT_LINE: &str = "format 1";
 const LOCK_FILE: &str = "lock";
 
-/// Files and directories that only a node with an id creates. `meta` must come first. `formation`
-/// is the cluster's bootstrap plan.
+/// Files and directories that only a node with an id creates. `meta` must come first.
 const DATA_ENTRIES: [&str; 6] =
-    ["meta", "aof", "snapshots", "formation", GroupWatermark::SHARD, GroupWatermark::TOPOLOGY];
+    ["meta", "aof", "snapshots", "bootstrap.json", GroupWatermark::SHARD, GroupWatermark::TOPOLOGY];
 
 /// Why a data directory was refused.
 #[derive(Debug, thiserror::Error)]
@@ -43,6 +44,17 @@ pub enum IdentityError {
         /// The identity file.
         path: PathBuf,
     },
+    /// `node.id` has no format version, so the directory is from before the first release.
+    #[error(
+        "{path}: written by a development build, and left unchanged; to carry the data over, run \
+         SAVE with that build, start this release on an empty directory, and load the newest file \
+         in each shard leader's snapshots/ with `cluster-cli restore --replace FILE`",
+        path = path.display()
+    )]
+    DevelopmentBuild { path: PathBuf },
+    /// The directory has another format version.
+    #[error("{path}: this release reads only {FORMAT_LINE}; start the release that wrote it", path = path.display())]
+    OtherFormat { path: PathBuf },
     /// The directory has data but no `node.id`.
     #[error("{path}: there is data but no {ID_FILE} beside it; restore {ID_FILE} from a backup or choose an empty directory", path = path.display())]
     MissingId {
@@ -71,6 +83,10 @@ impl DataDir {
         dir: &Path,
         new_id: [u8; 20],
     ) -> Result<DataDir, IdentityError> {
+        // A directory of another format must not even gain a lock file.
+        if Self::is_initialized(disk.as_ref(), dir) {
+            read_id(disk.as_ref(), &dir.join(ID_FILE))?;
+        }
         disk.create_dir_all(dir).map_err(io_error("create the directory", dir))?;
         let lock_path = dir.join(LOCK_FILE);
         let lock = disk.lock(&lock_path).map_err(|error| match error.kind() {
@@ -176,17 +192,22 @@ impl DataDir {
 
 fn read_id(disk: &dyn Disk, path: &Path) -> Result<String, IdentityError> {
     let bytes = read_file(disk, path).map_err(io_error("read the file", path))?;
-    let digits = bytes.strip_suffix(b"\n").unwrap_or(&bytes);
-    let is_hex_digit = |byte: &u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(byte);
-    if digits.len() == 40 && digits.iter().all(is_hex_digit) {
-        return Ok(digits.iter().map(|digit| char::from(*digit)).collect());
+    let (text, path) = (String::from_utf8_lossy(&bytes), path.to_owned());
+    let is_id =
+        |id: &str| id.len() == 40 && id.bytes().all(|it| matches!(it, b'0'..=b'9' | b'a'..=b'f'));
+    match text.lines().collect::<Vec<_>>()[..] {
+        [id, FORMAT_LINE] if is_id(id) => Ok(id.to_owned()),
+        [id] if is_id(id) => Err(IdentityError::DevelopmentBuild { path }),
+        [id, format, ..] if is_id(id) && format.starts_with("format ") => {
+            Err(IdentityError::OtherFormat { path })
+        }
+        _ => Err(IdentityError::Corrupt { path }),
     }
-    Err(IdentityError::Corrupt { path: path.to_owned() })
 }
 
 fn create_id(disk: &dyn Disk, path: &Path, new_id: [u8; 20]) -> Result<String, IdentityError> {
     let id = hex::encode(new_id);
-    replace_file(disk, path, format!("{id}\n").as_bytes())
+    replace_file(disk, path, format!("{id}\n{FORMAT_LINE}\n").as_bytes())
         .map_err(io_error("create the file", path))?;
     Ok(id)
 }

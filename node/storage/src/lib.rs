@@ -4,12 +4,12 @@
 //!
 //! ```text
 //! <dir>/lock                  held by the running process            identity
-//! <dir>/node.id               the node id, 40 hex digits             identity
+//! <dir>/node.id               the node id and format version         identity
 //! <dir>/meta/                 votes, memberships, the topology       meta
 //! <dir>/aof/                  the shard's Raft log                   log
 //! <dir>/snapshots/            state at one log index                 snapshots
-//! <dir>/journal/              event history and metric samples       event_store
-//! <dir>/formation             the cluster's bootstrap plan           (written by the server)
+//! <dir>/events/               event history and metric samples       event_store
+//! <dir>/bootstrap.json        the cluster's bootstrap plan           (written by the server)
 //! ```
 //!
 //! The log archive is stored elsewhere; see [`log::Archive`].

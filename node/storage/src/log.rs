@@ -7,8 +7,8 @@
 //! ```text
 //! header
 //! offset size
-//!  0     8   "QUORAOF\n"
-//!  8     4   format version, 2
+//!  0     8   "QUORLOG\n"
+//!  8     4   format version, 1
 //! 12     8   first index, as in the file name
 //! 20     8   sequence number, as in the file name
 //! 28     8   previous segment's sequence number; 0 if it was purged, 2^64-1 if there was none

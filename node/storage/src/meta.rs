@@ -36,13 +36,6 @@ pub enum MetaError {
         path = path.display()
     )]
     Missing { path: PathBuf },
-    /// The metadata is in the sled database of a build older than commit `ae33105`.
-    #[error(
-        "{path}: written by a build that is no longer supported; start the build of commit \
-         ae33105 on this data directory once to convert it",
-        path = path.display()
-    )]
-    Obsolete { path: PathBuf },
     /// The file is corrupt or is not a metadata store.
     #[error(
         "{path}: damaged or not a metadata store ({detail}); restore the data directory from a \
@@ -66,7 +59,7 @@ impl From<MetaError> for io::Error {
         let kind = match &error {
             MetaError::Io { source, .. } => source.kind(),
             MetaError::Missing { .. } => io::ErrorKind::NotFound,
-            MetaError::Corrupt { .. } | MetaError::Obsolete { .. } => io::ErrorKind::InvalidData,
+            MetaError::Corrupt { .. } => io::ErrorKind::InvalidData,
             MetaError::Failed { kind, .. } => *kind,
         };
         io::Error::new(kind, error)
@@ -76,27 +69,22 @@ impl From<MetaError> for io::Error {
 /// Opens the metadata in `<dir>/meta/`, or creates it if the node is new.
 ///
 /// # Errors
-/// [`MetaError::Obsolete`], [`MetaError::Missing`] if the directory has a node's data but no
-/// metadata, and the errors of [`DiskMeta::open`].
+/// [`MetaError::Missing`] if the directory has a node's data but no metadata, and the errors of
+/// [`DiskMeta::open`].
 pub fn open_meta(
     disk: &Arc<dyn Disk>,
     data: &DataDir,
     compaction: Compaction,
 ) -> Result<DiskMeta, MetaError> {
     let dir = data.meta_dir();
-    let (file, database) = (dir.join(disk::FILE_NAME), dir.join("db"));
+    let file = dir.join(disk::FILE_NAME);
     let io_error = |source| MetaError::Io {
         action: "inspect the directory",
         path: data.path().into(),
         source,
     };
-    if !disk.exists(&file).map_err(io_error)? {
-        if disk.exists(&database).map_err(io_error)? {
-            return Err(MetaError::Obsolete { path: database });
-        }
-        if data.has_state(disk.as_ref()).map_err(io_error)? {
-            return Err(MetaError::Missing { path: file });
-        }
+    if !disk.exists(&file).map_err(io_error)? && data.has_state(disk.as_ref()).map_err(io_error)? {
+        return Err(MetaError::Missing { path: file });
     }
     DiskMeta::open_with_compaction(Arc::clone(disk), &dir, compaction)
 }

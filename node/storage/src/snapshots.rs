@@ -63,13 +63,6 @@ pub enum SnapshotError {
     /// The file is corrupt or is not a Quoris snapshot.
     #[error("{path}: not a usable snapshot ({detail})", path = path.display())]
     Corrupt { path: PathBuf, detail: String },
-    /// The file has the format of a build older than commit `ae33105`.
-    #[error(
-        "{path}: written by a build that is no longer supported; start the build of commit \
-         ae33105 on this data directory once to convert it",
-        path = path.display()
-    )]
-    Obsolete { path: PathBuf },
     /// The file holds the state of another group.
     #[error("{path}: a snapshot of group {found}, not of {expected}; move it away or choose another directory", path = path.display())]
     WrongGroup {
@@ -95,9 +88,9 @@ impl From<SnapshotError> for io::Error {
     fn from(error: SnapshotError) -> io::Error {
         let kind = match &error {
             SnapshotError::Io { source, .. } => source.kind(),
-            SnapshotError::Corrupt { .. }
-            | SnapshotError::Obsolete { .. }
-            | SnapshotError::WrongGroup { .. } => io::ErrorKind::InvalidData,
+            SnapshotError::Corrupt { .. } | SnapshotError::WrongGroup { .. } => {
+                io::ErrorKind::InvalidData
+            }
             SnapshotError::Gap { .. } => io::ErrorKind::InvalidInput,
         };
         io::Error::new(kind, error)
@@ -129,15 +122,13 @@ impl Snapshots {
     /// Opens the directory, creating it if needed, and removes incomplete files left by a crash.
     ///
     /// # Errors
-    /// [`SnapshotError::Obsolete`], [`SnapshotError::Io`].
+    /// [`SnapshotError::Io`].
     pub fn open(disk: Arc<dyn Disk>, dir: &Path, group: &str) -> Result<Snapshots, SnapshotError> {
         disk.create_dir_all(dir).map_err(io_error("create the directory", dir))?;
         let snapshots = Snapshots { disk, dir: dir.to_owned(), group: group.to_owned() };
         for name in snapshots.names()? {
-            match Path::new(&name).extension().and_then(|extension| extension.to_str()) {
-                Some("tmp" | "partial") => snapshots.remove(&name)?,
-                Some("snapshot") => return Err(SnapshotError::Obsolete { path: dir.join(name) }),
-                _ => {}
+            if Path::new(&name).extension().is_some_and(|it| it == "tmp" || it == "partial") {
+                snapshots.remove(&name)?;
             }
         }
         // The log may be purged because of a snapshot found here, so its name must be durable.

@@ -48,7 +48,7 @@ fn database_path(dir: &Path, number: u64) -> std::path::PathBuf {
 /// Opens the store as the node does, quarantining an unreadable database.
 fn open(dir: &Path) -> EventStore {
     let path = dir.to_owned();
-    match run_isolated("journal", move || EventStore::open(&path)) {
+    match run_isolated("events", move || EventStore::open(&path)) {
         Ok(Ok(store)) => store,
         Ok(Err(EventStoreError::Database { .. })) | Err(_) => {
             EventStore::quarantine(dir).unwrap();

@@ -89,3 +89,16 @@ fn a_new_identity_survives_a_crash() {
     let reopened = DataDir::open(&memory.mount(), Path::new("/data"), [9; 20]).unwrap();
     assert_eq!(reopened.node_id(), id);
 }
+
+#[test]
+fn directory_of_another_format_is_refused_unchanged() {
+    for (format, advice) in [("", "development build"), ("format 2\n", "release that wrote it")] {
+        on_both_disks(|disk, dir| {
+            disk.create_dir_all(dir).unwrap();
+            write(disk, &dir.join("node.id"), format!("{}\n{format}", "ab".repeat(20)).as_bytes());
+            let error = DataDir::open(disk, dir, ID).unwrap_err().to_string();
+            assert!(error.contains(advice), "{error}");
+            assert_eq!(disk.list(dir).unwrap(), ["node.id"]);
+        });
+    }
+}

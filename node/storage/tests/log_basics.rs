@@ -260,13 +260,19 @@ fn stale_bytes_in_recycled_segment_are_not_a_torn_record() {
 }
 
 #[test]
-fn format_1_directory_is_rejected() {
+fn last_segment_of_a_newer_format_is_not_taken_for_a_torn_one() {
     on_both_disks(|disk, dir| {
-        drop(open(&disk, dir));
-        let path = dir.join("00000000000000000000.aof");
-        disk.open(&path, quoris_storage::OpenMode::CreateNew).unwrap();
-        let error = Log::open(disk.clone(), dir, SMALL).unwrap_err().to_string();
-        assert!(error.contains("00000000000000000000.aof: its format belongs"), "{error}");
+        append(&mut open(&disk, dir), &records(0..1, 1));
+        let path = dir.join(&disk.list(dir).unwrap()[0]);
+        let mut bytes = quoris_storage::read_file(&*disk, &path).unwrap();
+        bytes[8] += 1;
+        let checksum = crc32c::crc32c(&bytes[..48]);
+        bytes[48..52].copy_from_slice(&checksum.to_le_bytes());
+        quoris_storage::replace_private_file(&*disk, &path, &bytes).unwrap();
+        let read = quoris_storage::LogTail::new(disk.clone(), dir).read(drop);
+        for error in [read.unwrap_err(), Log::open(disk.clone(), dir, SMALL).unwrap_err()] {
+            assert!(error.to_string().contains("another version"), "{error}");
+        }
     });
 }
 
@@ -353,7 +359,7 @@ fn segments_contain_readable_resp() {
         let mut bytes = vec![0; file.len().unwrap() as usize];
         file.read_exact_at(&mut bytes, 0).unwrap();
         let text = String::from_utf8_lossy(&bytes);
-        assert!(text.starts_with("QUORAOF\n"));
+        assert!(text.starts_with("QUORLOG\n"));
         assert!(text.contains("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$8\r\n00000001\r\n"));
     });
 }

@@ -178,14 +178,3 @@ fn leftovers_are_removed_and_a_full_disk_is_an_error() {
     open(&disk);
     assert_eq!(disk.list(Path::new(DIR)).unwrap(), Vec::<String>::new());
 }
-
-#[test]
-fn snapshot_in_an_old_format_is_refused_and_kept() {
-    let disk = MemoryDisk::new();
-    drop(open(&disk));
-    let path = Path::new(DIR).join("00000000000000000008-00000000000000000000.snapshot");
-    disk.open(&path, OpenMode::CreateNew).unwrap();
-    let error = Snapshots::open(disk.mount(), Path::new(DIR), &meta(8).group).unwrap_err();
-    assert!(matches!(error, SnapshotError::Obsolete { .. }), "{error}");
-    assert!(disk.exists(&path).unwrap());
-}

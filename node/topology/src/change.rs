@@ -48,7 +48,6 @@ pub enum Change {
         node: NodeId,
         /// The other members of its shard that the proposer relied on. The change is rejected if
         /// one of them has been removed, so concurrent removals cannot together remove a quorum.
-        #[serde(default, skip_serializing_if = "Vec::is_empty")]
         remaining: Vec<NodeId>,
     },
     /// Records which node replaces a current or removed member. Does not change the membership.
@@ -81,7 +80,6 @@ pub enum Change {
     AdoptColocation(Colocation),
     /// Starts migrations atomically: either all of them start or none does.
     StartMigrations {
-        #[serde(rename = "orders")]
         specs: Vec<MigrationSpec>,
         /// Unix time in milliseconds.
         at_ms: u64,

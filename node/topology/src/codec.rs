@@ -1,27 +1,14 @@
 //! Binary encoding of topology changes and snapshots.
 //!
 //! ```text
-//! byte 0     format version, up to FORMAT_VERSION
+//! byte 0     format version, 1
 //! byte 1..   JSON: a Change, or a snapshot of the whole topology
 //! ```
-//!
-//! | format | adds |
-//! |---|---|
-//! | 1 | |
-//! | 2 | slot migrations |
-//! | 3 | ACL users |
-//! | 4 | departures (recently removed or replaced nodes) |
-//! | 5 | disaster recovery |
-//! | 6 | conditional removal of nodes |
-//! | 7 | colocation rules |
-//!
-//! The encoder writes the oldest format that can represent the value. A release can therefore share
-//! a cluster with its predecessor until a new feature is used.
 //!
 //! The payload is JSON because it is small and rarely written, and because an operator repairing a
 //! cluster can read it. An unknown field or variant is an error: a node that skipped part of an
 //! entry would diverge from its peers. A node that encounters a newer format must stop and be
-//! upgraded.
+//! upgraded, so a release that adds a format must use it only for values that need it.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
@@ -47,13 +34,7 @@ use crate::topology::{FINISHED_JOBS_MAX, Shard, Topology};
 use crate::users::Users;
 
 /// The newest format that this release can read.
-pub const FORMAT_VERSION: u8 = 7;
-const FORMAT_WITH_MIGRATIONS: u8 = 2;
-const FORMAT_WITH_USERS: u8 = 3;
-const FORMAT_WITH_DEPARTURES: u8 = 4;
-const FORMAT_WITH_RECOVERY: u8 = 5;
-const FORMAT_WITH_CONDITIONAL_REMOVAL: u8 = 6;
-const FORMAT_WITH_COLOCATION: u8 = 7;
+pub const FORMAT_VERSION: u8 = 1;
 
 /// The maximum size of an encoded change that the decoder accepts.
 pub const CHANGE_BYTES_MAX: usize = 4 << 20;
@@ -82,8 +63,7 @@ impl fmt::Display for DecodeError {
             Self::Empty => f.write_str("decode topology: input is empty"),
             Self::Version(version) => write!(
                 f,
-                "decode topology: unsupported format {version}; this release reads 1 to \
-                 {FORMAT_VERSION}"
+                "decode topology: unsupported format {version}; this release reads {FORMAT_VERSION}"
             ),
             Self::TooLong { bytes } => {
                 write!(f, "decode topology: input is too large ({bytes} bytes)")
@@ -96,8 +76,8 @@ impl fmt::Display for DecodeError {
 
 impl core::error::Error for DecodeError {}
 
-fn encode<T: Serialize>(version: u8, value: &T) -> Vec<u8> {
-    let mut bytes = vec![version];
+fn encode<T: Serialize>(value: &T) -> Vec<u8> {
+    let mut bytes = vec![FORMAT_VERSION];
     let json = serde_json::to_vec(value).expect("all map keys are strings");
     bytes.extend_from_slice(&json);
     bytes
@@ -109,7 +89,7 @@ fn decode<T: DeserializeOwned>(bytes: &[u8], bytes_max: usize) -> Result<T, Deco
     }
     match bytes.split_first() {
         None => Err(DecodeError::Empty),
-        Some((1..=FORMAT_VERSION, json)) => {
+        Some((&FORMAT_VERSION, json)) => {
             serde_json::from_slice(json).map_err(|error| DecodeError::Json(format!("{error}")))
         }
         Some((&version, _)) => Err(DecodeError::Version(version)),
@@ -119,26 +99,7 @@ fn decode<T: DeserializeOwned>(bytes: &[u8], bytes_max: usize) -> Result<T, Deco
 impl Change {
     /// Encodes the change as a log entry payload.
     pub fn encode(&self) -> Vec<u8> {
-        encode(self.min_format(), self)
-    }
-
-    /// The oldest format that can represent this change.
-    fn min_format(&self) -> u8 {
-        match self {
-            Self::StartMigrations { .. }
-            | Self::AdvanceMigration { .. }
-            | Self::SettleMigration { .. } => FORMAT_WITH_MIGRATIONS,
-            Self::SetUsers(_) => FORMAT_WITH_USERS,
-            Self::SetSuccessor { .. } => FORMAT_WITH_DEPARTURES,
-            Self::Recover { .. } | Self::SkipCommand(_) => FORMAT_WITH_RECOVERY,
-            Self::RemoveNode { remaining, .. } if !remaining.is_empty() => {
-                FORMAT_WITH_CONDITIONAL_REMOVAL
-            }
-            Self::Colocate { .. } | Self::FollowColocation { .. } | Self::AdoptColocation(_) => {
-                FORMAT_WITH_COLOCATION
-            }
-            _ => 1,
-        }
+        encode(self)
     }
 
     /// Decodes the output of [`encode`](Self::encode).
@@ -158,9 +119,7 @@ struct TopologySnapshot {
     epoch: Epoch,
     nodes: Vec<Node>,
     /// The IDs of permanently removed nodes.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     removed: BTreeSet<NodeId>,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     departures: Vec<Departure>,
     shards: Vec<Shard>,
     /// Each slot range with the index of its owner in `shards`.
@@ -169,19 +128,12 @@ struct TopologySnapshot {
     migrations: Vec<Migration>,
     /// Recent migrations that both shards have cleaned up after.
     finished: Vec<Migration>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     functions: Option<Functions>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     users: Option<Users>,
-    #[serde(default, skip_serializing_if = "Colocation::is_initial")]
     colocation: Colocation,
-    #[serde(default, skip_serializing_if = "Fence::is_initial")]
     fence: Fence,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     recoveries: Vec<(u64, u64)>,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     lost_addresses: Vec<(NodeId, Address)>,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     skipped: Vec<PoisonCommand>,
 }
 
@@ -201,7 +153,6 @@ impl<'de> Deserialize<'de> for Topology {
 impl Topology {
     /// Serializes the whole topology. Equal topologies produce identical bytes.
     pub fn snapshot(&self) -> Vec<u8> {
-        let has_migrations = !(self.migrations.is_empty() && self.finished.is_empty());
         let snapshot = TopologySnapshot {
             cluster: self.cluster,
             epoch: self.epoch,
@@ -221,15 +172,7 @@ impl Topology {
             lost_addresses: self.lost_addresses.clone(),
             skipped: self.skipped.clone(),
         };
-        let format = match (&snapshot.users, has_migrations) {
-            _ if !self.colocation.is_initial() => FORMAT_WITH_COLOCATION,
-            _ if !(self.fence.is_initial() && self.skipped.is_empty()) => FORMAT_WITH_RECOVERY,
-            _ if !snapshot.departures.is_empty() => FORMAT_WITH_DEPARTURES,
-            (Some(_), _) => FORMAT_WITH_USERS,
-            (None, true) => FORMAT_WITH_MIGRATIONS,
-            (None, false) => 1,
-        };
-        encode(format, &snapshot)
+        encode(&snapshot)
     }
 
     /// Decodes the output of [`snapshot`](Self::snapshot).

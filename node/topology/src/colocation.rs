@@ -33,12 +33,6 @@ pub struct ColocationReport {
     pub has_keys: bool,
 }
 
-impl ColocationReport {
-    pub(crate) fn is_initial(&self) -> bool {
-        self.version == 0
-    }
-}
-
 impl Topology {
     pub fn colocation(&self) -> &Colocation {
         &self.colocation

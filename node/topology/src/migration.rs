@@ -85,8 +85,6 @@ pub struct Migration {
     /// The current attempt number, or 0 before the first attempt.
     pub attempt: u32,
     /// A random token by which a source leader recognizes the current attempt as its own.
-    // The serialized name is kept for compatibility with stored data.
-    #[serde(rename = "carrier")]
     pub leader_token: u64,
     /// Why the previous attempt or the job ended early. May be empty.
     pub reason: String,
@@ -125,8 +123,6 @@ pub enum Step {
         /// Must be the recorded attempt number plus one.
         attempt: u32,
         /// A random token; see [`Migration::leader_token`].
-        // The serialized name is kept for compatibility with stored data.
-        #[serde(rename = "carrier")]
         leader_token: u64,
         /// Why the previous attempt ended.
         reason: String,

@@ -47,10 +47,6 @@ impl Fence {
         let mut candidates = self.lost.range(NodeId::first_with_raft_id(raft_id)..);
         candidates.next().is_some_and(|node| node.raft_id() == raft_id)
     }
-
-    pub(crate) fn is_initial(&self) -> bool {
-        self.generation == 0
-    }
 }
 
 impl JobId {

@@ -47,16 +47,9 @@ pub struct Shard {
     pub config_epoch: Epoch,
     /// The version of the [function libraries](Topology::functions) that the shard has loaded; 0
     /// for none.
-    #[serde(default, skip_serializing_if = "is_zero")]
     pub function_version: u64,
     /// The last version of the [colocation rules](Topology::colocation) that the shard has reported.
-    #[serde(default, skip_serializing_if = "ColocationReport::is_initial")]
     pub colocation: ColocationReport,
-}
-
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
-fn is_zero(number: &u64) -> bool {
-    *number == 0
 }
 
 impl Shard {

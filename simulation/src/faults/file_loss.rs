@@ -21,7 +21,7 @@ use crate::profile::ClusterSpec;
 use crate::random::Random;
 
 /// The file in which a node stores the plan with which it formed or joined its cluster.
-const BOOTSTRAP_PLAN_FILE: &str = "formation";
+const BOOTSTRAP_PLAN_FILE: &str = "bootstrap.json";
 /// The size of the shard that this fault requires.
 const NODE_COUNT: usize = 3;
 const RETRY_DELAY: Duration = Duration::from_millis(200);

@@ -1,4 +1,4 @@
-//! Rolling upgrades: nodes move to the latest engine version one at a time.
+//! Rolling upgrades: nodes move to the next engine version one at a time.
 
 use std::rc::Rc;
 
@@ -7,16 +7,22 @@ use crate::harness::Harness;
 use crate::profile::ClusterSpec;
 use crate::random::Random;
 
-/// Restarts this node with the latest engine version.
+/// Restarts this node with the next engine version.
 #[derive(Debug)]
-struct Upgrade(usize);
+struct Upgrade {
+    node: usize,
+    version: u32,
+}
 
 pub fn upgrade(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(Upgrade(pick_index(rng, spec.node_count())))
+    Rc::new(Upgrade {
+        node: pick_index(rng, spec.node_count()),
+        version: spec.final_engine_version,
+    })
 }
 
 impl Fault for Upgrade {
     fn begin(&self, harness: &mut Harness) {
-        harness.nodes.upgrade(&mut harness.sim, self.0);
+        harness.nodes.upgrade(&mut harness.sim, self.node, self.version);
     }
 }

@@ -98,7 +98,7 @@ pub(crate) fn run_line(replica: &mut Replica, line: &[u8]) -> Vec<u8> {
         b"@db" => replica.client.db = number as u16 % DATABASES,
         b"@resp3" => replica.client.protocol = Protocol::Resp3,
         b"@small" => return replica.call_line(SMALL_ENCODINGS),
-        b"@feed" => return replica.call_line("quoris.feed name"),
+        b"@feed" => return replica.call_line("quoris.replication-stream name"),
         _ if replica.engine.table().find(name).is_some_and(|(_, command)| is_fuzzed(command)) => {
             let reply = replica.call(&words);
             // Access times are local to a node.

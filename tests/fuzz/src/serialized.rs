@@ -212,7 +212,7 @@ pub fn rdb_seeds() -> Vec<Vec<u8>> {
         [header.as_bytes(), &[kind, 1, b'k'], &value, &[0xff, 0, 1, 2, 3, 4, 5, 6, 7]].concat()
     };
     let mut replica = Replica::default();
-    for line in ["quoris.feed name", "SET k v EX 100", "BLESS SET k NO-EVICT"] {
+    for line in ["quoris.replication-stream name", "SET k v EX 100", "BLESS SET k NO-EVICT"] {
         replica.call_line(line);
     }
     replica.call_line(&format!("quoris.slots stage {JOB_HEX} 1 0-9"));

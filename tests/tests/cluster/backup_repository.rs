@@ -374,16 +374,15 @@ fn partial_backup_saves_reachable_data() {
         |partial: &Value| partial["causes"].as_array().is_some_and(|causes| causes.len() == 1);
     let (output, manifest) = backup("complete", &Value::is_null);
     output.success();
-    assert_eq!(manifest["format"], 2);
+    assert_eq!(manifest["version"], 1);
     cli(&["backup", "verify", &path("complete")]).success();
 
     // The leader survives, because it has certainly applied the writes.
     let members = source.members_of(lost_key);
     assert_eq!(call(&source, &["SET", lost_key, "saved"]), "OK");
     members[1..].iter().for_each(|member| source.nodes[*member].kill());
-    let (output, manifest) = backup("stale", &has_one_cause);
+    let (output, _) = backup("stale", &has_one_cause);
     assert_fails(&output, 5, "slots 8192-16383 are possibly stale");
-    assert_eq!(manifest["format"], 3);
 
     source.nodes[members[0]].kill();
     assert_fails(&backup("missing", &has_one_cause).0, 5, "slots 8192-16383 are missing");

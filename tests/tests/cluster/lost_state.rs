@@ -167,15 +167,15 @@ fn the_leader_reveals_a_rollback_of_the_whole_directory() {
     cluster.nodes[follower].wait_for_log("which it acknowledged");
 }
 
-/// The `formation` file records which cluster the node belongs to.
+/// The `bootstrap.json` file records which cluster the node belongs to.
 #[test]
 fn a_member_without_its_formation_file_refuses_to_start() {
     let mut cluster = Cluster::start(2, 1, &ARGUMENTS);
     cluster.nodes[0].kill();
-    fs::remove_file(cluster.nodes[0].data_dir().join("formation"))
+    fs::remove_file(cluster.nodes[0].data_dir().join("bootstrap.json"))
         .expect("failed to remove the file");
     let result = cluster.nodes[0].run_until_exit();
-    assert!(result.stderr.contains("formation: missing"), "{result:#?}");
+    assert!(result.stderr.contains("bootstrap.json: missing"), "{result:#?}");
 }
 
 #[test]

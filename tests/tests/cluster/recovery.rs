@@ -338,13 +338,7 @@ fn verify_and_restore_reject_a_damaged_backup() {
     let small = Node::start(&["--databases", "4"]);
     assert_refused(&backup_dir.restore("backup", &small, None, &[]), "database 15", &small);
 
-    let mut old_manifest = manifest;
-    old_manifest["format"] = 1.into();
-    old_manifest.as_object_mut().unwrap().remove("config_crc64");
-    fs::write(&manifest_path, old_manifest.to_string()).unwrap();
-    let restored = backup_dir.restore("backup", &target, None, &[]);
-    assert!(restored.stderr.contains("no users"), "{restored:#?}");
-    restored.success();
+    backup_dir.restore("backup", &target, None, &[]).success();
     assert_eq!(read_contents(&target), model);
 }
 

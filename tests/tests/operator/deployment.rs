@@ -282,7 +282,11 @@ impl Deployment {
 
 fn id_of(node: &Node) -> String {
     // The file is missing for a moment during `CLUSTER RESET`.
-    fs::read_to_string(node.data_dir().join("node.id")).unwrap_or_default().trim().to_owned()
+    fs::read_to_string(node.data_dir().join("node.id"))
+        .unwrap_or_default()
+        .chars()
+        .take(40)
+        .collect()
 }
 
 /// The reply to `CLUSTER INFO`; empty if the node is unreachable.

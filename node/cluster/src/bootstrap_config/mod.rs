@@ -3,8 +3,8 @@
 //!
 //! A new node is standalone: a cluster with one shard and one member, described by
 //! [`Plan::single_node`] with IDs derived from the node ID. `CLUSTER FORM` gives it a multi-node
-//! plan, which is stored in `<dir>/formation`. Only the owner can read that file, because the plan
-//! contains the cluster bus secret:
+//! plan, which is stored in `<dir>/bootstrap.json`. Only the owner can read that file, because the
+//! plan contains the cluster bus secret:
 //!
 //! ```text
 //! {"format": 1, "stage": "accepted" | "formed" | "left", "plan": {…}}
@@ -56,7 +56,7 @@ use sha2::{Digest, Sha256};
 use self::keyring::Keyring;
 pub use self::keyring::{RotationError, RotationStep};
 
-const FILE_NAME: &str = "formation";
+const FILE_NAME: &str = "bootstrap.json";
 const FORMAT_VERSION: u32 = 1;
 /// Metadata key of the newest topology that this node has seen.
 const TOPOLOGY_KEY: &[u8] = b"cluster/topology";

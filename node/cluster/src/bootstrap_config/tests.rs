@@ -246,7 +246,7 @@ fn foreign_or_unsupported_bootstrap_file_is_rejected() {
         });
         node.load().unwrap_err().to_string()
     };
-    assert!(load_error(b"{}").starts_with("/node/formation: missing field"));
+    assert!(load_error(b"{}").starts_with("/node/bootstrap.json: missing field"));
     let mut foreign = BootstrapFile { format: 1, stage: Stage::Formed, plan: fixture::plan(3) };
     foreign.plan = Plan::single_node(
         ClusterId::new([9; 20]),

@@ -83,12 +83,12 @@ struct PingPayload {
     is_drained: bool,
     /// The sender has Redis replicas (PSYNC).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    is_followed: bool,
+    has_redis_replicas: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     gateway: Option<GatewayStatus>,
     /// The progress of the migrations that the sender runs as source leader.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    moves: Vec<(JobId, MigrationProgress)>,
+    migrations: Vec<(JobId, MigrationProgress)>,
     quorum_loss: QuorumLoss,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     memory: Option<MemoryReport>,
@@ -98,7 +98,6 @@ struct PingPayload {
     /// The recoveries in the sender's topology, unless the sender is fenced.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     recoveries: Option<Vec<(u64, u64)>>,
-    #[serde(default)]
     copy_check: CopyCheck,
 }
 
@@ -110,7 +109,7 @@ struct BroadcastStatus {
     leader_term: Option<Term>,
     voters: BTreeSet<RaftId>,
     quorum_loss: QuorumLoss,
-    moves: Vec<(JobId, MigrationProgress)>,
+    migrations: Vec<(JobId, MigrationProgress)>,
     /// The number of significant bits, so that only large changes count.
     free_memory_bits: Option<u32>,
 }
@@ -118,7 +117,14 @@ struct BroadcastStatus {
 impl From<PingPayload> for BroadcastStatus {
     fn from(payload: PingPayload) -> Self {
         let PingPayload {
-            address, applied, leader_term, voters, quorum_loss, moves, memory, ..
+            address,
+            applied,
+            leader_term,
+            voters,
+            quorum_loss,
+            migrations,
+            memory,
+            ..
         } = payload;
         let free_memory_bits = memory
             .and_then(|memory| memory.process.free_bytes().min(AMPLE_MEMORY_BYTES).checked_ilog2());
@@ -128,7 +134,7 @@ impl From<PingPayload> for BroadcastStatus {
             leader_term,
             voters,
             quorum_loss,
-            moves,
+            migrations,
             free_memory_bits,
         }
     }
@@ -457,7 +463,7 @@ impl Gossip {
             self.digests.own_digest(),
         );
         let engine_version = self.versions.newest_version();
-        let (is_drained, moves) = (self.drain.is_drained(), self.migrations.own_progress());
+        let (is_drained, migrations) = (self.drain.is_drained(), self.migrations.own_progress());
         let users = self.view.topology().user_version();
         PingPayload {
             address,
@@ -472,9 +478,9 @@ impl Gossip {
             verified,
             removed,
             is_drained,
-            is_followed: self.redis_replicas.has_local(),
+            has_redis_replicas: self.redis_replicas.has_local(),
             gateway: self.gateways.local(),
-            moves,
+            migrations,
             quorum_loss: self.groups.quorum_loss(),
             memory: self.memory.local_memory(),
             fence: self.membership.fence_for(to),
@@ -501,9 +507,9 @@ impl Gossip {
             verified,
             removed,
             is_drained,
-            is_followed,
+            has_redis_replicas,
             gateway,
-            moves,
+            migrations,
             quorum_loss,
             memory,
             fence,
@@ -518,7 +524,7 @@ impl Gossip {
         }
         self.monitor.detector_mut().set_quorum_loss(node, quorum_loss, self.monitor.now());
         self.set_peer_user_version(node, users);
-        self.migrations.merge_progress(moves);
+        self.migrations.merge_progress(migrations);
         self.drain.set_peer_drained(node, is_drained);
         self.gateways.set_peer(node, gateway);
         if is_reply {
@@ -536,7 +542,7 @@ impl Gossip {
         if shard == Some(self.view.shard_id()) {
             self.versions.learn_relayed_versions(shard_versions);
             self.digests.update(node.raft_id(), verified);
-            if is_followed {
+            if has_redis_replicas {
                 self.redis_replicas.mark_redis_replicas_seen();
             }
         }

@@ -119,6 +119,4 @@ const DIRECTIVES: &[Directive] = &[
         "Time in milliseconds after which a script is killed, or 0 for no limit. If the script \
          has written, its writes are rolled back, which costs a failover.",
     ),
-    integer("script-steps-max", (1_000_000, i64::MAX), 500_000_000, "Step budget of a script.")
-        .ignored("`script-time-limit` bounds scripts"),
 ];

@@ -59,12 +59,8 @@ impl StoredState {
         let term = self.vote.map_or(0, |vote| vote.leader_id.term);
         let is_vote_behind =
             self.has_entries && self.log_end.is_some_and(|log| log.term > Term(term));
-        let followed_a_leader = self.vote.is_some_and(|vote| vote.committed && term > 0);
-        // In a directory written before watermarks existed, only the vote shows that there was a
-        // log.
-        let had_log = if self.marks.sequence == 0 { followed_a_leader } else { durable.is_some() };
         // With fsync disabled, `durable` does not cover all acknowledged entries.
-        let has_exact_mark = self.marks.sequence > 0 && !self.marks.fsync_disabled;
+        let had_unsynced_log = durable.is_some() && self.marks.fsync_disabled;
         Some(if self.marks.sequence < self.sequence {
             "the watermark file is missing or older than the metadata".to_owned()
         } else if self.lost_vote().is_some() || is_vote_behind {
@@ -73,7 +69,7 @@ impl StoredState {
             let end = |last: LogPosition| format!("ends at entry {}", last.index);
             let end = self.last().map_or_else(|| "is missing".to_owned(), end);
             format!("the log {end}, but entry {} had been synced", synced.index)
-        } else if had_log && self.log_end.is_none() && !has_exact_mark {
+        } else if had_unsynced_log && self.log_end.is_none() {
             "the log is missing".to_owned()
         } else if self.marks.is_recovering {
             "it had not caught up after an earlier loss when it stopped".to_owned()
@@ -230,9 +226,7 @@ mod tests {
             ),
             ("a newer vote", StoredState { vote: Some(Vote::new(4, 2)), ..intact }, false),
             ("the snapshot covers the log", covered, false),
-            ("an old release", without_watermark(intact), false),
             ("no log", no_log, true),
-            ("no log in an old release", without_watermark(no_log), true),
             (
                 "no unsynced log",
                 StoredState {
@@ -249,7 +243,7 @@ mod tests {
             ),
             ("an older vote", StoredState { vote: Some(Vote::new(3, 1)), ..intact }, true),
             (
-                "no vote in an old release",
+                "neither a vote nor a watermark",
                 without_watermark(StoredState { vote: None, ..intact }),
                 true,
             ),

@@ -12,7 +12,6 @@ use crate::context::WriteCx;
 use crate::error::Result;
 use crate::growth::BUDGET_MIN;
 use crate::spec::{Flags, Group, Spec, integer};
-use crate::version::RESOURCE_LIMITS;
 
 pub(super) const COMMANDS: &[Command] = &[BUDGET];
 
@@ -33,7 +32,6 @@ const BUDGET: Command = Command {
         integer("script-memory-limit").optional(),
         integer("process-total").optional(),
     ])
-    .min_engine_version(RESOURCE_LIMITS)
     .flags(Flags::INTERNAL.or(Flags::NOSCRIPT)),
     run: Run::Write(budget),
 };

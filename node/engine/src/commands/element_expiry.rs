@@ -18,7 +18,6 @@ use crate::context::{HasElementTtls, ReadCx, WriteCx};
 use crate::error::{CommandError, Result};
 use crate::spec::{Arg, one_of, token};
 use crate::types::{Hash, Set};
-use crate::version::{REDIS_8_8_BEHAVIOR, UPGRADE_PENDING, WORKING_MEMORY_LIMITS};
 
 /// `NX`, `XX`, `GT` or `LT`.
 pub const CONDITION: Arg = one_of(
@@ -239,14 +238,8 @@ pub fn expire<T: ElementSyntax>(
     cx.get::<T>(&key)?;
     let at_ms = parse_expire_time(args.get(2), unit, cx.entry_time_ms(), command_name)?;
     let (condition, element_args) = parse_condition_and_elements::<T>(&args)?;
-    // Engine versions below `REDIS_8_8_BEHAVIOR` accept only `[condition] keyword count element…`,
-    // in that order.
-    let is_legacy_syntax = element_args == (5 + usize::from(condition.is_some())..args.len());
-    if !is_legacy_syntax && !cx.supports(REDIS_8_8_BEHAVIOR) {
-        return Err(UPGRADE_PENDING);
-    }
     let element_args = args.range(element_args);
-    if at_ms > cutoff_ms && cx.supports(WORKING_MEMORY_LIMITS) {
+    if at_ms > cutoff_ms {
         cx.charge_retained(element_args.len(), 0)?;
     }
     reply.array(element_args.len());

@@ -9,7 +9,6 @@ use crate::commands::expiry_options::TimeUnit;
 use crate::commands::options::is;
 use crate::context::{Expiry, WriteCx};
 use crate::error::{CommandError, Result};
-use crate::version::{REDIS_8_8_BEHAVIOR, UPGRADE_PENDING};
 
 /// The error of `HSETEX` and `SADDEX` for conflicting expiration options.
 pub const ONE_EXPIRY_OR_KEEPTTL: CommandError =
@@ -89,10 +88,6 @@ impl Options {
             }
         }
         let part_args = part_args.ok_or_else(|| CommandError::arity(syntax.command))?;
-        // Engine versions below `REDIS_8_8_BEHAVIOR` accept no options after the elements.
-        if part_args.end < args.len() && !cx.supports(REDIS_8_8_BEHAVIOR) {
-            return Err(UPGRADE_PENDING);
-        }
         Ok(Options { must_exist: exist, expiry, part_args })
     }
 }

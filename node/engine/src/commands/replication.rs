@@ -14,12 +14,12 @@ pub(super) const COMMANDS: &[Command] = &[SWITCH_STREAM, PROPAGATE];
 
 const FLAGS: Flags = Flags::INTERNAL.or(Flags::NOSCRIPT);
 
-/// `QUORIS.FEED [name]`
+/// `QUORIS.REPLICATION-STREAM [name]`
 ///
 /// Starts the replication stream with the given name, or stops it if the name is omitted.
 const SWITCH_STREAM: Command = Command {
     spec: Spec::new(
-        "quoris.feed",
+        "quoris.replication-stream",
         Group::Server,
         "0.1.0",
         "Starts or stops the replication stream.",
@@ -29,12 +29,12 @@ const SWITCH_STREAM: Command = Command {
     run: Run::Write(switch_stream),
 };
 
-/// `QUORIS.TELL arg [arg …]`
+/// `QUORIS.PROPAGATE arg [arg …]`
 ///
 /// Forwards the arguments to Redis replicas as one command, without executing it.
 const PROPAGATE: Command = Command {
     spec: Spec::new(
-        "quoris.tell",
+        "quoris.propagate",
         Group::Server,
         "0.1.0",
         "Appends a non-write command to the replication stream.",

@@ -18,7 +18,6 @@ use crate::rng::Rng;
 use crate::scripting::Scripting;
 use crate::settings::Settings;
 use crate::types::LazyFreeable;
-use crate::version::RESOURCE_LIMITS;
 
 /// The view of the engine available to a write handler.
 pub struct WriteCx<'e> {
@@ -413,7 +412,7 @@ impl WriteCx<'_> {
         args: Args<'_>,
         reply: &mut Writer<'_>,
     ) -> Result {
-        if args.len() > REPEATED_ARGS_MIN && self.supports(RESOURCE_LIMITS) {
+        if args.len() > REPEATED_ARGS_MIN {
             check_repeated_sources(self.keyspace, self.db, command, &args)?;
         }
         if self.effects.replication.is_enabled() {

@@ -4,8 +4,8 @@
 //! 0xF5 source                    one per library, in Redis's format, ordered by name
 //! quoris-functions-manifest      the functions of all libraries; see `Manifest`
 //! quoris-functions-version       version of the cluster-wide library set, in decimal
-//! quoris-functions-unasked       one name in `loads_awaiting_request`
-//! quoris-functions-departed      one name in `deletes_awaiting_request`
+//! quoris-functions-loaded        one name in `loads_awaiting_request`
+//! quoris-functions-deleted       one name in `deletes_awaiting_request`
 //! ```
 //!
 //! The last two list libraries that were loaded or deleted through another shard before this shard
@@ -21,8 +21,8 @@ use crate::scripting::{RegisteredFunction, ScriptHost};
 
 const MANIFEST: &str = "quoris-functions-manifest";
 const VERSION: &str = "quoris-functions-version";
-const LOAD_AWAITING_REQUEST: &str = "quoris-functions-unasked";
-const DELETE_AWAITING_REQUEST: &str = "quoris-functions-departed";
+const LOAD_AWAITING_REQUEST: &str = "quoris-functions-loaded";
+const DELETE_AWAITING_REQUEST: &str = "quoris-functions-deleted";
 
 impl Functions {
     /// Appends a record for each library.

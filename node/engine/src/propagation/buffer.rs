@@ -8,7 +8,6 @@ use quoris_types::Term;
 
 use super::ReplicationStream;
 use crate::command::Args;
-use crate::version::{PLAIN_REPLICATION_COMMANDS, WORKING_MEMORY_LIMITS};
 
 const MULTI: &[u8] = b"*1\r\n$5\r\nMULTI\r\n";
 const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
@@ -30,8 +29,6 @@ pub struct ReplicationBuffer {
     bytes: Vec<u8>,
     /// The database of the last `SELECT` in the stream.
     selected_db: Option<u16>,
-    /// Emits `SELECT` before `MULTI`, as engine versions before [`PLAIN_REPLICATION_COMMANDS`] do.
-    selects_before_multi: bool,
     /// Commands (database and RESP encoding) held back until after the transaction, because older
     /// servers reject them.
     deferred: Vec<(u16, Vec<u8>)>,
@@ -55,17 +52,12 @@ enum StreamSwitch {
 
 impl ReplicationBuffer {
     /// Creates an empty buffer that continues `stream`.
-    pub(crate) fn for_stream(
-        stream: Option<&ReplicationStream>,
-        version: u32,
-    ) -> ReplicationBuffer {
+    pub(crate) fn for_stream(stream: Option<&ReplicationStream>) -> ReplicationBuffer {
         let selected_db = stream.and_then(|stream| stream.db);
-        let selects_before_multi = version < PLAIN_REPLICATION_COMMANDS;
         ReplicationBuffer {
             is_enabled: stream.is_some(),
             selected_db,
-            selects_before_multi,
-            limit: (version >= WORKING_MEMORY_LIMITS).then_some(ENTRY_BYTES_MIN),
+            limit: Some(ENTRY_BYTES_MIN),
             ..ReplicationBuffer::default()
         }
     }
@@ -168,9 +160,6 @@ impl ReplicationBuffer {
     }
 
     fn begin_command(&mut self, db: u16) {
-        if self.selects_before_multi {
-            self.select(db);
-        }
         if self.depth > 0 {
             let (_, commands) = self.multi.get_or_insert_with(|| {
                 let start = (self.bytes.len(), 0);
@@ -306,18 +295,13 @@ mod tests {
     }
 
     #[test]
-    fn select_follows_multi_since_engine_version_7() {
-        for (version, expected) in [
-            (PLAIN_REPLICATION_COMMANDS - 1, "*2 SELECT 2 *1 MULTI *2 DEL a *2 DEL b *1 EXEC"),
-            (PLAIN_REPLICATION_COMMANDS, "*1 MULTI *2 SELECT 2 *2 DEL a *2 DEL b *1 EXEC"),
-        ] {
-            let mut buffer = ReplicationBuffer::for_stream(None, version);
-            buffer.begin_transaction();
-            push_line(&mut buffer, 2, "DEL a");
-            push_line(&mut buffer, 2, "DEL b");
-            buffer.end_transaction();
-            assert_eq!(render(&mut buffer), expected);
-        }
+    fn select_follows_multi() {
+        let mut buffer = ReplicationBuffer::for_stream(None);
+        buffer.begin_transaction();
+        push_line(&mut buffer, 2, "DEL a");
+        push_line(&mut buffer, 2, "DEL b");
+        buffer.end_transaction();
+        assert_eq!(render(&mut buffer), "*1 MULTI *2 SELECT 2 *2 DEL a *2 DEL b *1 EXEC");
     }
 
     #[test]

@@ -10,7 +10,6 @@ use crate::commands::options::{is, range_bound};
 use crate::commands::popping::MultiPopArgs;
 use crate::context::{HasElementTtls, WriteCx};
 use crate::types::{Hash, Set};
-use crate::version::{LEX_REMOVAL_BY_RANK, PLAIN_REPLICATION_COMMANDS};
 
 /// Maximum number of elements per propagated command, far below any server's limit.
 pub(super) const ARGS_MAX: usize = 1000;
@@ -25,13 +24,6 @@ pub(super) fn blocking_pop(cx: &mut WriteCx<'_>, args: &Args<'_>) {
 /// `LMPOP`, `ZMPOP` and their blocking forms: a plain pop of as many elements as were taken.
 pub(super) fn multi_pop(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &[u8]) {
     let timeout_args = usize::from(args.get(0)[0].eq_ignore_ascii_case(&b'b'));
-    if !cx.supports(PLAIN_REPLICATION_COMMANDS) {
-        if timeout_args == 0 {
-            return cx.effects.replication.propagate_verbatim(cx.db, args);
-        }
-        let command: Vec<&[u8]> = core::iter::once(&args.get(0)[1..]).chain(args.from(2)).collect();
-        return cx.propagate(&command);
-    }
     let Ok(pop_args) = MultiPopArgs::parse(args, 1 + timeout_args, |_| Ok(())) else { return };
     let pop: &[u8] = match args.get(pop_args.keys.end) {
         end if is(end, "left") => b"LPOP",
@@ -74,9 +66,6 @@ pub(super) fn spop(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &[u8]) {
 /// `ZREMRANGEBYLEX`: the removed ranks, because servers select different members if the scores
 /// differ.
 pub(super) fn zremrangebylex(cx: &mut WriteCx<'_>, args: &Args<'_>) {
-    if !cx.supports(LEX_REMOVAL_BY_RANK) {
-        return cx.effects.replication.propagate_verbatim(cx.db, args);
-    }
     let ranks = cx.effects.notes.removed_ranks.clone();
     let (mut first, mut last) = (itoa::Buffer::new(), itoa::Buffer::new());
     let (first, last) = (first.format(ranks.start), last.format(ranks.end - 1));

@@ -98,11 +98,8 @@ pub(super) fn load_members_into(
 }
 
 fn load_listpack(input: &mut Input<'_>, builder: &ValueBuilder) -> Result<Set, RdbError> {
-    let text = input.rdb_string()?;
-    // Earlier Quoris builds marked intsets this way.
-    let is_intset = text.form() == LengthForm::Padded64;
-    let mut set = builder.new_set(if is_intset { Encoding::Intset } else { Encoding::Listpack });
-    let bytes = text.into_bytes();
+    let mut set = builder.new_set(Encoding::Listpack);
+    let bytes = input.rdb_string()?.into_bytes();
     let members = listpack::Elements::new(&bytes)?;
     let mut filter = DuplicateFilter::new(members.len(), builder);
     members

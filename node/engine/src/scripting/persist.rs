@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! quoris-script-loaded      added by SCRIPT LOAD: the source
-//! quoris-script-evaluated   added by EVAL: 8 unused bytes, the source
+//! quoris-script-evictable   added by EVAL: the source
 //! ```
 //!
 //! Libraries of functions have records of their own: see [`crate::functions`].
@@ -13,18 +13,13 @@ use super::{Script, Scripting};
 use crate::rdb::RdbError;
 
 const LOADED: &str = "quoris-script-loaded";
-const EVALUATED: &str = "quoris-script-evaluated";
+const EVICTABLE: &str = "quoris-script-evictable";
 
 impl Scripting {
     /// Emits the auxiliary fields for scripts and functions.
     pub(crate) fn save(&self, emit: &mut dyn FnMut(&str, &[u8])) {
         for cached in self.cache.iter() {
-            let source = &cached.script.source;
-            if cached.is_pinned {
-                emit(LOADED, source);
-            } else {
-                emit(EVALUATED, &[&[0; 8], &source[..]].concat());
-            }
+            emit(if cached.is_pinned { LOADED } else { EVICTABLE }, &cached.script.source);
         }
         self.functions.save_fields(emit);
     }
@@ -38,7 +33,7 @@ impl Scripting {
         let parse = |source| Script::new(source).map(Rc::new).map_err(|_| CORRUPT);
         match name {
             LOADED => self.cache.insert_pinned(parse(value)?),
-            EVALUATED => self.cache.insert_evaluated(parse(value.get(8..).ok_or(CORRUPT)?)?, []),
+            EVICTABLE => self.cache.insert_evaluated(parse(value)?, []),
             _ => return self.functions.load_field(name, value),
         }
         Ok(true)

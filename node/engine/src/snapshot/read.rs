@@ -386,7 +386,13 @@ impl Metadata {
                 self.placement = text.and_then(Placement::from_text).ok_or(CORRUPT)?;
             }
             _ => match name.strip_prefix(SETTING_PREFIX) {
-                Some(field) => self.settings.set_snapshot_field(field, number()?).ok_or(CORRUPT)?,
+                Some(field) => {
+                    let value = core::str::from_utf8(&value).map_err(|_| CORRUPT)?;
+                    // An unknown setting, which another release has written, is ignored.
+                    if !self.settings.set(field, value) && Settings::NAMES.contains(&field) {
+                        return Err(CORRUPT);
+                    }
+                }
                 None if name.starts_with("quoris-") => {
                     self.scripts.push((name.into(), value.into_owned()));
                 }

@@ -373,7 +373,7 @@ impl Engine {
         self.sessions.save(|value| auxiliary(&[sessions::SNAPSHOT_FIELD], value));
         self.scripting.save(&mut |name, value| auxiliary(&[name], value));
         for (name, value) in self.settings.snapshot_fields() {
-            auxiliary(&[SETTING_PREFIX, name], itoa::Buffer::new().format(value).as_bytes());
+            auxiliary(&[SETTING_PREFIX, name], value.as_bytes());
         }
     }
 }

@@ -45,7 +45,7 @@ pub fn run(
     harness.reset(profile);
     harness.session.now_ms += CLOCK_OFFSET_MS;
     // Enable the replication stream.
-    harness.call_engine(&vec![b"quoris.feed".to_vec(), b"oracle".to_vec()]);
+    harness.call_engine(&vec![b"quoris.replication-stream".to_vec(), b"oracle".to_vec()]);
     for (index, request) in requests.iter().enumerate() {
         let sent = index + 1;
         let to_failure = |text| Failure { sent, text };

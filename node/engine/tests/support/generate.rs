@@ -121,7 +121,7 @@ pub fn commands(engine: &quoris_engine::Engine) -> Vec<(Option<&'static str>, &'
             Run::Node => {}
         }
     }
-    let excluded = ["flushall", "flushdb", "quoris.feed", "quoris.abort"];
+    let excluded = ["flushall", "flushdb", "quoris.replication-stream", "quoris.abort"];
     commands.retain(|(_, command)| !excluded.contains(&command.spec.name));
     commands
 }

@@ -22,7 +22,7 @@ const TEXT_CHARS_MAX: usize = 200;
 /// use quoris_env::event_log::Event;
 /// use quoris_types::LogIndex;
 ///
-/// let json = r#"{"event":"snapshot-taken","index":42,"took_ms":15}"#;
+/// let json = r#"{"event":"snapshot-taken","index":42,"duration_ms":15}"#;
 /// let event: Event = serde_json::from_str(json).unwrap();
 /// assert_eq!(event, Event::SnapshotTaken { index: LogIndex(42), duration_ms: Some(15) });
 /// assert_eq!(event.to_string(), "snapshot taken at index 42 in 15 ms");
@@ -82,7 +82,6 @@ pub enum Event {
         to: Option<ShardId>,
     },
     /// A slot migration has started.
-    #[serde(rename = "migration-begun")]
     MigrationStarted {
         job: JobId,
         /// Slot ranges, such as `0-99 200`.
@@ -114,21 +113,17 @@ pub enum Event {
         index: LogIndex,
         /// The duration, if the snapshot was requested by a command.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        #[serde(rename = "took_ms")]
         duration_ms: Option<u64>,
     },
     /// A requested snapshot has failed.
     SnapshotFailed,
     /// Verification found that replicas of this node's shard have diverged.
-    #[serde(rename = "replicas-differ")]
     ReplicaDivergence {
         /// The log index at which the states were compared.
         index: LogIndex,
         /// The replicas that differ from the majority.
-        #[serde(rename = "wrong")]
         diverged: Vec<EventNode>,
         /// The replicas that differ from each other if no majority agrees.
-        #[serde(rename = "at_odds")]
         undecided: Vec<EventNode>,
     },
     /// A cluster expects a member at the address of this standalone node, which stopped serving.
@@ -416,7 +411,7 @@ mod tests {
                 },
                 "as of entry 7, the state of 10.0.0.1:6379 differs from its shard",
                 format!(
-                    r#"{{"event":"replicas-differ","index":7,"wrong":[{node_json}],"at_odds":[]}}"#
+                    r#"{{"event":"replica-divergence","index":7,"diverged":[{node_json}],"undecided":[]}}"#
                 ),
             ),
             (

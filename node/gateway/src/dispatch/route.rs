@@ -122,8 +122,7 @@ impl Runner<'_> {
     fn check_engine_version(&self, decision: RouteDecision, entry: &CommandEntry) -> RouteDecision {
         match decision {
             RouteDecision::Execute
-                if entry.min_engine_version > 0
-                    && self.gateway.service.engine_version() < entry.min_engine_version =>
+                if entry.awaits_upgrade(|| self.gateway.service.engine_version()) =>
             {
                 RouteDecision::Reject(version::UPGRADE_PENDING)
             }

@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use quoris_bus::{ForwardingHandler, GatewayFrames, LeaderFrames};
+use quoris_engine::CommandError;
 use quoris_engine::sessions::{Executed, RequestId, SessionChange};
-use quoris_engine::{CommandError, version};
 use quoris_env::next_tick;
 use quoris_proto::forwarding as wire;
 use quoris_proto::forwarding::unblock::Reason;
@@ -75,16 +75,14 @@ struct StreamTask {
 
 impl StreamTask {
     /// Closes the previous stream of the session. Returns `None` if this node is not the leader,
-    /// some replica lacks the session table, the gateway has outdated ACL users, or the stream has
-    /// been superseded already.
+    /// the gateway has outdated ACL users, or the stream has been superseded already.
     fn new(
         gateway: Rc<Gateway>,
         open: &wire::Open,
         outbox: Rc<Outbox<wire::LeaderMessage>>,
     ) -> Option<Self> {
         let service = &gateway.service;
-        let term =
-            service.leader_term().filter(|_| service.engine_version() >= version::SESSIONS)?;
+        let term = service.leader_term()?;
         let &wire::Open { session, epoch, acl_version, .. } = open;
         if acl_version < gateway.acl.version() {
             return None;

@@ -75,7 +75,7 @@ pub struct CommandEntry {
     /// `CLIENT PAUSE WRITE` applies to it.
     pub(crate) pauses_as_write: bool,
     /// The minimum engine version of the shard; 0 for any.
-    pub(crate) min_engine_version: u32,
+    min_engine_version: u32,
     pub(crate) multi_role: MultiRole,
     pub(crate) direct_access: Option<DirectAccess>,
     /// The node runs it, through [`NodeCommands`](crate::NodeCommands). An engine write with a
@@ -84,6 +84,12 @@ pub struct CommandEntry {
 }
 
 impl CommandEntry {
+    /// Whether the command is newer than the shard's engine version.
+    #[inline]
+    pub(crate) fn awaits_upgrade(&self, engine_version: impl FnOnce() -> u32) -> bool {
+        self.min_engine_version > 0 && engine_version() < self.min_engine_version
+    }
+
     /// Whether a logged command is also a write in Redis, unlike `SCRIPT LOAD` and `CONFIG SET`.
     pub(crate) fn changes_data(&self) -> bool {
         self.pauses_as_write && !self.has(Flags::INTERNAL)
@@ -261,5 +267,24 @@ fn is_paused_as_write(command: &Command, container: Option<&str>) -> bool {
         Run::Write(_) | Run::Script(_) => container != Some("script"),
         Run::Node => matches!(command.spec.name, "publish" | "spublish") || deletes_keys(),
         _ => command.spec.name == "pfcount",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quoris_engine::spec::{Group, Spec};
+
+    use super::*;
+
+    #[test]
+    fn new_command_awaits_the_upgrade_and_avoids_the_unchecked_fast_path() {
+        static NEW: Command = Command {
+            spec: Spec::new("new", Group::Generic, "0.1.0", "Does nothing.").min_engine_version(2),
+            run: Run::Write(|_, _, _| Ok(())),
+        };
+        let registry = Registry::new([(&NEW, false)].into_iter(), |_| false);
+        let entry = registry.entry(registry.index_of(b"new").unwrap());
+        assert!(entry.awaits_upgrade(|| 1) && !entry.awaits_upgrade(|| 2));
+        assert_eq!(entry.direct_access, None);
     }
 }

@@ -30,7 +30,7 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The internal command that deletes keys whose digests are unchanged. Its name is part of the log
 /// format.
-const DELETE_IF_DIGEST_COMMAND: &[u8] = b"quoris.departed";
+const DELETE_IF_DIGEST_COMMAND: &[u8] = b"quoris.delete-migrated";
 
 /// One call of `MIGRATE`.
 pub struct MigrateTask {

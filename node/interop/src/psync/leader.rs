@@ -4,8 +4,8 @@
 //! * Heartbeats, so that replicas do not time out on an idle shard.
 //! * Pub/sub messages, so that a replica's subscribers receive everything published in the cluster.
 //!
-//! Both go through the log as internal commands: `quoris.feed` starts the stream under a name, or
-//! ends it, and `quoris.tell` appends a command to it.
+//! Both go through the log as internal commands: `quoris.replication-stream` starts the stream
+//! under a name, or ends it, and `quoris.propagate` appends a command to it.
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
@@ -75,13 +75,13 @@ impl Psync {
             if has_replicas && is_due(leader.start_proposed_at.get(), START_RETRY_INTERVAL) {
                 leader.start_proposed_at.set(Some(now));
                 let name = format!("{:012x}", self.entropy.next_u64() >> 16);
-                self.propose_stream_command(&[b"quoris.feed", name.as_bytes()]);
+                self.propose_stream_command(&[b"quoris.replication-stream", name.as_bytes()]);
             }
         } else if !ttl.is_zero() && now - last_report.unwrap_or(leader.leader_since.get()) >= ttl {
-            self.propose_stream_command(&[b"quoris.feed"]);
+            self.propose_stream_command(&[b"quoris.replication-stream"]);
         } else if has_replicas && is_due(leader.pinged_at.get(), period) {
             leader.pinged_at.set(Some(now));
-            self.propose_stream_command(&[b"quoris.tell", b"PING"]);
+            self.propose_stream_command(&[b"quoris.propagate", b"PING"]);
         }
     }
 
@@ -108,7 +108,7 @@ impl Psync {
         }
         let command: &[u8] = if kind == Kind::Shard { b"SPUBLISH" } else { b"PUBLISH" };
         let mut messages = self.leader.messages.borrow_mut();
-        encode_command(&mut messages, [b"quoris.tell", command, channel, payload].into_iter());
+        encode_command(&mut messages, [b"quoris.propagate", command, channel, payload].into_iter());
         let can_defer = messages.len() < MESSAGE_BYTES_MAX;
         drop(messages);
         if can_defer { self.clients.schedule_flush() } else { self.propose_messages() }

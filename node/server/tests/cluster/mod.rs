@@ -11,6 +11,7 @@ mod lifecycle;
 mod node;
 mod pubsub;
 mod scripts;
+mod versions;
 
 use std::time::Duration;
 

@@ -35,6 +35,8 @@ impl Entropy for CounterEntropy {
 pub struct Machine {
     pub port: u16,
     pub bus_port: u16,
+    /// The newest engine version that the node supports from its next start.
+    pub engine_version: u32,
     disk: MemoryDisk,
     /// Distinguishes the machines of a test; seeds the node's entropy and the disk's crash
     /// behavior.
@@ -43,11 +45,12 @@ pub struct Machine {
     process: Option<NodeThread>,
 }
 
+type Job = Box<dyn FnOnce(&Server) + Send>;
+
 struct NodeThread {
     /// Stops the node when a value is sent.
     kill: oneshot::Sender<()>,
-    /// Carries the encoded commands of [`Machine::corrupt_state`].
-    corruptions: mpsc::UnboundedSender<Vec<u8>>,
+    jobs: mpsc::UnboundedSender<Job>,
     thread: JoinHandle<()>,
 }
 
@@ -57,6 +60,7 @@ impl Machine {
         let mut machine = Machine {
             port: free_port(),
             bus_port: free_port(),
+            engine_version: quoris_shard::ENGINE_VERSION,
             disk: MemoryDisk::new(),
             number,
             flags: flags.iter().map(|&flag| flag.to_owned()).collect(),
@@ -71,8 +75,9 @@ impl Machine {
     pub fn power_on(&mut self) {
         let (kill, killed) = oneshot::channel();
         let (ready_sender, ready_receiver) = std::sync::mpsc::channel();
-        let (corruptions, mut injected) = mpsc::unbounded_channel();
+        let (jobs, mut injected) = mpsc::unbounded_channel();
         let (disk, number, config) = (self.disk.clone(), self.number, self.config());
+        let engine_version = self.engine_version;
         let thread = std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread()
                 .enable_all()
@@ -81,13 +86,13 @@ impl Machine {
             runtime.block_on(async {
                 tokio::select! {
                     _ = killed => {}
-                    () = run_node(&disk, number, config, &ready_sender, &mut injected) => {}
+                    () = run_node(&disk, number, engine_version, config, &ready_sender, &mut injected) => {}
                 }
             });
             // Abandon the node's pending tasks, as a crash would.
             runtime.shutdown_background();
         });
-        self.process = Some(NodeThread { kill, corruptions, thread });
+        self.process = Some(NodeThread { kill, jobs, thread });
         ready_receiver.recv().expect("the node starts");
     }
 
@@ -104,8 +109,24 @@ impl Machine {
     pub fn corrupt_state(&self, args: &[&str]) {
         let mut payload = Vec::new();
         encode_command(&mut payload, args.iter().map(|arg| arg.as_bytes()));
+        self.on_node_thread(move |server| {
+            let mut engine = testing::engine(&server.shard).borrow_mut();
+            let stamp = engine.last_stamp();
+            let mut applier = engine.begin_entry(stamp, Interests::default());
+            assert!(applier.run_payload(&payload).is_ok(), "the engine knows the command");
+            drop(applier.finish());
+        });
+    }
+
+    pub fn on_node_thread<T: Send + 'static>(
+        &self,
+        job: impl FnOnce(&Server) -> T + Send + 'static,
+    ) -> T {
+        let (sender, result) = std::sync::mpsc::channel();
         let process = self.process.as_ref().expect("the node is running");
-        process.corruptions.send(payload).expect("the node is running");
+        let job: Job = Box::new(move |server| drop(sender.send(job(server))));
+        process.jobs.send(job).expect("the node is running");
+        result.recv().expect("the node runs the job")
     }
 
     /// Assigns new ports, which take effect at the next start.
@@ -149,9 +170,10 @@ impl Drop for Machine {
 async fn run_node(
     disk: &MemoryDisk,
     number: u64,
+    engine_version: u32,
     config: Config,
     ready: &std::sync::mpsc::Sender<()>,
-    injected: &mut mpsc::UnboundedReceiver<Vec<u8>>,
+    injected: &mut mpsc::UnboundedReceiver<Job>,
 ) {
     let disk = disk.mount();
     let dir = Path::new("/node");
@@ -168,7 +190,7 @@ async fn run_node(
         event_log: Rc::new(NoopEventLog),
         syncers: Arc::new(sync_inline),
         offload: Offload::Inline,
-        engine_version: quoris_shard::ENGINE_VERSION,
+        engine_version,
         disk_monitor: quoris_env::DiskMonitor::default(),
         watchdog_spawner: None,
         limits: quoris_env::SizeLimits::default(),
@@ -180,7 +202,7 @@ async fn run_node(
         let server = Rc::clone(node.server());
         let exit = tokio::select! {
             exit = node.run() => exit,
-            () = apply_corruptions(&server, injected) => unreachable!("apply_corruptions never returns"),
+            () = run_jobs(&server, injected) => unreachable!("run_jobs never returns"),
         };
         match exit {
             Exit::Restart => {}
@@ -190,14 +212,10 @@ async fn run_node(
     }
 }
 
-/// Applies the commands from [`Machine::corrupt_state`] directly to the engine.
-async fn apply_corruptions(server: &Server, injected: &mut mpsc::UnboundedReceiver<Vec<u8>>) {
-    while let Some(payload) = injected.recv().await {
-        let mut engine = testing::engine(&server.shard).borrow_mut();
-        let stamp = engine.last_stamp();
-        let mut applier = engine.begin_entry(stamp, Interests::default());
-        assert!(applier.run_payload(&payload).is_ok(), "the engine knows the command");
-        drop(applier.finish());
+/// Runs the jobs of [`Machine::on_node_thread`].
+async fn run_jobs(server: &Server, injected: &mut mpsc::UnboundedReceiver<Job>) {
+    while let Some(job) = injected.recv().await {
+        job(server);
     }
     std::future::pending().await
 }

@@ -114,7 +114,8 @@ impl FunctionLibraries {
             return;
         }
         let mut payload = Vec::new();
-        let argv = std::iter::once(&b"quoris.asked"[..]).chain(names.iter().map(Vec::as_slice));
+        let argv =
+            std::iter::once(&b"quoris.ack-libraries"[..]).chain(names.iter().map(Vec::as_slice));
         encode_command(&mut payload, argv.collect::<Vec<_>>().into_iter());
         self.sequencer.propose(FUNCTIONS, Bytes::from(payload));
         let is_recorded = || self.engine.borrow_uncommitted().are_function_requests_recorded(names);

@@ -13,7 +13,6 @@ use std::time::Duration;
 use futures::{StreamExt as _, stream};
 use quoris_bus::{ChunkAckStream, MigrationChunkStream};
 use quoris_engine::growth::Estimate;
-use quoris_engine::version::SCRIPT_EFFECTS;
 use quoris_proto::migration::chunk_ack::Status;
 use quoris_proto::migration::{ChunkAck, MigrationChunk, MigrationHeader};
 use quoris_shard_api::Admission;
@@ -309,9 +308,8 @@ fn propose_scripts(ctx: &LeaderJobContext, chunk: &MigrationChunk) {
     for script in &chunk.scripts {
         engine.encode_received_script(&script.source, script.is_loaded, &mut payload);
     }
-    let is_supported = engine.last_stamp().engine_version >= SCRIPT_EFFECTS;
     drop(engine);
-    if is_supported && !payload.is_empty() {
+    if !payload.is_empty() {
         ctx.access.proposals.propose_with_callback(payload.into(), drop);
     }
 }

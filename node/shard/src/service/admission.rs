@@ -8,9 +8,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quoris_engine::Args;
 use quoris_engine::growth::{Estimate, MemoryGrowth};
 use quoris_engine::spec::{Flags, Group};
-use quoris_engine::{Args, version};
 use quoris_resp::encode_command;
 use quoris_shard_api::{Admission, CommandInfo, Frontend, ItemKind, Request, Transaction};
 
@@ -211,9 +211,6 @@ impl<F: Frontend> Service<F> {
 
     /// Adds a memory budget that limits the writes that join the batch from here on.
     pub(super) fn add_budget(&self, scope: BudgetScope) {
-        if self.shard.engine_version() < version::RESOURCE_LIMITS {
-            return;
-        }
         let total = self.current_budget(scope);
         let mut open_batch = self.open_batch.borrow_mut();
         if open_batch
@@ -245,8 +242,7 @@ impl<F: Frontend> Service<F> {
         let [total, script_limit, process_total] = numbers.map(|number| number.to_string());
         let args =
             [BUDGET_COMMAND, total.as_bytes(), script_limit.as_bytes(), process_total.as_bytes()];
-        let count = if self.shard.engine_version() < version::STRING_GROWTH_LIMITS { 3 } else { 4 };
-        encode_command(out, args.into_iter().take(count));
+        encode_command(out, args.into_iter());
     }
 }
 

@@ -67,8 +67,8 @@ impl Shard {
     }
 
     pub async fn reset_time(&self) -> Result<u64, ResetTimeError> {
-        let Shard { clock, engine, group, clients, sequencer, proposals, expiry, .. } = self;
-        time_reset::reset_time(clock, engine, group, clients, sequencer, proposals, expiry).await
+        let Shard { clock, engine, group, clients, proposals, expiry, .. } = self;
+        time_reset::reset_time(clock, engine, group, clients, proposals, expiry).await
     }
 }
 

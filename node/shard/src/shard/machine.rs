@@ -14,7 +14,6 @@ use quoris_consensus::{
 };
 use quoris_engine::effects::Effects;
 use quoris_engine::snapshot::{Loader, SnapshotChecker};
-use quoris_engine::version::{SCRIPT_EFFECTS, is_obsolete};
 use quoris_engine::{Engine, PayloadError, Seeds, Settings};
 use quoris_topology::recovery::PoisonCommand;
 use quoris_types::{LogPosition, Term};
@@ -29,10 +28,6 @@ const SNAPSHOT: BackgroundTask = BackgroundTask::new("snapshot", 10_000);
 
 const NEWER_RELEASE: &str = "asks for a behavior that this release does not know: start a newer \
     release on this data directory; nothing is lost";
-const OBSOLETE_BUILD: &str = "was written by a build that is no longer supported: start the build \
-    of commit ae33105 on this data directory and run SAVE, then upgrade";
-const VERBATIM_SCRIPT: &str = "has a script that an older build logged: start that build on this \
-    data directory and run SAVE, then upgrade; nothing is lost";
 
 /// The engine as the shard's state machine.
 pub struct ShardMachine {
@@ -114,9 +109,6 @@ impl StateMachine for ShardMachine {
         if entry.stamp.engine_version > shard.cluster().versions.newest_version() {
             return self.halt(entry.position, PoisonCommand::OTHER_RELEASE, NEWER_RELEASE);
         }
-        if is_obsolete(entry.stamp.engine_version) {
-            return self.halt(entry.position, PoisonCommand::OTHER_RELEASE, OBSOLETE_BUILD);
-        }
         let previous = self.applied;
         self.advance_to(entry.position);
         shard.expiry.on_proposal_done(entry.tag);
@@ -163,13 +155,9 @@ impl StateMachine for ShardMachine {
         });
         let failed_commands = match result {
             Ok(failed_commands) => failed_commands,
-            Err(error) => {
-                let (offset, text) = match &error {
-                    PayloadError::VerbatimScript => (PoisonCommand::OTHER_RELEASE, VERBATIM_SCRIPT),
-                    PayloadError::InvalidCommand { offset, name } => (*offset, name.as_str()),
-                };
+            Err(PayloadError { offset, name }) => {
                 self.set_applied(previous);
-                return self.halt(entry.position, offset, text);
+                return self.halt(entry.position, offset, &name);
             }
         };
         if effects.is_skipped {
@@ -287,10 +275,6 @@ impl StateMachine for ShardMachine {
         Some(Box::new(EngineVerifier(SnapshotChecker::new(
             self.running_shard()?.accountant.snapshot_verify_bytes_max(),
         ))))
-    }
-
-    fn can_apply_entries_before_snapshot(&self) -> bool {
-        self.shard().engine.borrow().last_stamp().engine_version >= SCRIPT_EFFECTS
     }
 
     fn loader(&self) -> Box<dyn SnapshotLoader> {

@@ -202,12 +202,8 @@ impl Shard {
         });
         self.spawn(tasks, async |shard| shard.libraries.run().await);
         self.spawn(tasks, async |shard| {
-            let Shard {
-                engine, group, host, clients, cluster, sequencer, proposals, steps, ..
-            } = shard;
-            ColocationSync { engine, group, host, clients, cluster, sequencer, proposals, steps }
-                .run()
-                .await
+            let Shard { engine, group, host, clients, cluster, proposals, steps, .. } = shard;
+            ColocationSync { engine, group, host, clients, cluster, proposals, steps }.run().await
         });
         self.spawn(tasks, async |shard| Rc::clone(&shard.migrations).run().await);
         self.spawn(tasks, async |shard| shard.migrations.reconcile_slots().await);
@@ -349,9 +345,6 @@ impl Shard {
     /// Records the users and settings of the cluster in the log, for point-in-time recovery.
     /// Returns whether the entry is known to be committed.
     pub async fn log_cluster_config(&self, text: &[u8]) -> bool {
-        if self.engine_version() < quoris_engine::version::BACKUP_COMMANDS {
-            return false;
-        }
         let args = [b"quoris.config", text];
         let mut payload = Vec::with_capacity(args.iter().map(|arg| arg.len() + 16).sum());
         encode_command(&mut payload, args.into_iter());

@@ -112,7 +112,7 @@ impl Archive {
             LogFileName::Segment { first, sequence: last } => {
                 Some(ArchivedSegment { first, last: LogIndex(last), path: self.dir.join(name) })
             }
-            _ => None,
+            LogFileName::Spare { .. } => None,
         };
         Ok(names.iter().filter_map(segment).collect())
     }

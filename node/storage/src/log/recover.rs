@@ -25,7 +25,7 @@ use super::error::LogError;
 use super::index::{Run, SparseIndex};
 use super::purge_mark::{self, PurgeMarkFile};
 use super::record::{self, RecordHeader, StoredKind};
-use super::segment::{HEADER_BYTES, Header, LogFileName, OTHER_VERSION_ERROR, Segment, parse_name};
+use super::segment::{HEADER_BYTES, Header, LogFileName, Segment, parse_name};
 use crate::disk::{Disk, OpenMode, parent, rewrite_in_place};
 use crate::frame::{self, ReadStep, Reader};
 
@@ -108,9 +108,6 @@ pub(super) fn list_files(disk: &Arc<dyn Disk>, dir: &Path) -> Result<LogFiles, L
                 files.spares.push(name);
                 number
             }
-            Some(LogFileName::Legacy) => {
-                return Err(LogError::invalid_segment(&dir.join(name), OTHER_VERSION_ERROR));
-            }
             None if name == purge_mark::FILE_NAME => continue,
             None => return Err(LogError::UnknownFile { path: dir.join(name) }),
         };
@@ -180,9 +177,6 @@ fn read_headers(
             Ok(header) => {
                 segment.fsync_disabled = header.fsync_disabled;
                 headers.push(header);
-            }
-            Err(OTHER_VERSION_ERROR) => {
-                return Err(LogError::invalid_segment(segment.path(), OTHER_VERSION_ERROR));
             }
             Err(detail) => {
                 first_invalid.get_or_insert((position, detail));

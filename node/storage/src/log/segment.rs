@@ -19,11 +19,12 @@ use crate::disk::{Disk, DiskFile, OpenMode, parent};
 pub(super) const HEADER_BYTES: usize = 52;
 
 /// The error for a header with another format version.
-pub(super) const OTHER_VERSION_ERROR: &str =
-    "its format belongs to another version of this program";
+const OTHER_VERSION_ERROR: &str = "its format belongs to another version of this program";
 
-const MAGIC: [u8; 8] = *b"QUORAOF\n";
-const VERSION: u32 = 2;
+const MAGIC: [u8; 8] = *b"QUORLOG\n";
+/// Development builds, which numbered their formats independently, used this instead.
+const DEVELOPMENT_MAGIC: [u8; 8] = *b"QUORAOF\n";
+const VERSION: u32 = 1;
 const NO_PREVIOUS: u64 = u64::MAX;
 
 const FLAG_FSYNC_DISABLED: u32 = 1;
@@ -144,7 +145,8 @@ impl Segment {
         })
     }
 
-    /// Reads and validates the header. The inner error describes the defect.
+    /// Reads and validates the header. The inner error describes a defect that a crash may
+    /// have caused.
     pub fn read_header(&self) -> Result<Result<Header, &'static str>, LogError> {
         if self.len < HEADER_BYTES as u64 {
             return Ok(Err("its header is cut short"));
@@ -154,7 +156,13 @@ impl Segment {
             .file
             .read_exact_at(&mut bytes, 0)
             .map_err(LogError::io("read the header of the segment", self.path()))?;
+        if bytes.starts_with(&DEVELOPMENT_MAGIC) {
+            return Err(LogError::DevelopmentBuild { path: self.path().to_owned() });
+        }
         let header = Header::decode(&bytes);
+        if header == Err(OTHER_VERSION_ERROR) {
+            return Err(LogError::invalid_segment(self.path(), OTHER_VERSION_ERROR));
+        }
         Ok(header.and_then(|header| {
             let matches_name = (header.first, header.sequence) == (self.first, self.sequence);
             if matches_name { Ok(header) } else { Err("its header is of another segment") }
@@ -266,16 +274,11 @@ pub(super) enum LogFileName {
     Spare {
         sequence: u64,
     },
-    /// A segment name of format 1, without a sequence number.
-    Legacy,
 }
 
 /// Parses a file name. Returns `None` if it does not belong to a log.
 pub(super) fn parse_name(file_name: &str) -> Option<LogFileName> {
-    let (stem, extension) = file_name.rsplit_once('.')?;
-    if extension == "aof" && stem.len() == 20 && stem.bytes().all(|byte| byte.is_ascii_digit()) {
-        return Some(LogFileName::Legacy);
-    }
+    let (stem, _) = file_name.rsplit_once('.')?;
     let (first, sequence) = stem.split_once('-')?;
     let (first, sequence) = (first.parse().ok()?, sequence.parse().ok()?);
     if segment_name(first, sequence) == file_name {
@@ -305,7 +308,6 @@ mod tests {
                 && segment_name(LogIndex(99), 1) < segment_name(LogIndex::MAX, 1)
         );
         assert!(segment_name(LogIndex(9), 9) < segment_name(LogIndex(9), 10));
-        assert_eq!(parse_name("00000000000000000007.aof"), Some(LogFileName::Legacy));
         let padded = "00000000000000000001";
         for foreign in ["1.aof", "+0000000000000000001.aof", "", &format!("{padded}.rdb")] {
             assert_eq!(parse_name(foreign), None, "{foreign}");

@@ -12,7 +12,7 @@ use super::error::LogError;
 use super::purge_mark;
 use super::record::{self, Record, StoredKind};
 use super::recover::is_proven_synced;
-use super::segment::{HEADER_BYTES, Header, LogFileName, OTHER_VERSION_ERROR, Segment, parse_name};
+use super::segment::{HEADER_BYTES, Header, LogFileName, Segment, parse_name};
 use crate::disk::{Disk, OpenMode};
 use crate::frame::{ReadStep, Reader, has_valid_frame};
 
@@ -142,12 +142,6 @@ impl LogTail {
             match parse_name(&name) {
                 Some(LogFileName::Segment { first, sequence: life }) => names.push((first, life)),
                 Some(LogFileName::Spare { .. }) => {}
-                Some(LogFileName::Legacy) => {
-                    return Err(LogError::invalid_segment(
-                        &self.dir.join(name),
-                        OTHER_VERSION_ERROR,
-                    ));
-                }
                 None if name == purge_mark::FILE_NAME => {}
                 None if archive::is_auxiliary_file(&name) => {
                     is_archive |= Path::new(&name).extension().is_some_and(|it| it == "txt");

@@ -52,7 +52,7 @@ fn cluster() -> Topology {
         shard_json(3, "10923,16383", &format!(r#""{C}""#)),
     ];
     let json = format!(
-        r#"{{"cluster_id":"{A}","nodes":[{}],"shards":[{}],"topology_voters":["{A}"]}}"#,
+        r#"{{"format":1,"cluster_id":"{A}","nodes":[{}],"shards":[{}],"topology_voters":["{A}"]}}"#,
         nodes.join(","),
         shards.join(",")
     );

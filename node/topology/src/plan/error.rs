@@ -15,6 +15,7 @@ use crate::node::AddressError;
 #[expect(missing_docs, reason = "the Display implementation describes each variant")]
 pub enum PlanError {
     Json(String),
+    Format(Option<u64>),
     DecryptionFailed,
     NoNodes,
     NoShards,
@@ -47,6 +48,13 @@ impl fmt::Display for PlanError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Json(error) => write!(f, "invalid plan JSON: {error}"),
+            Self::Format(None) => f.write_str(
+                "the plan is from a development build; create a new cluster with this release, \
+                 and copy the data with `cluster-cli import`",
+            ),
+            Self::Format(Some(format)) => {
+                write!(f, "this release does not support plan format {format}")
+            }
             Self::DecryptionFailed => f.write_str(
                 "the plan is not sealed with this node's current key; fetch the key again",
             ),

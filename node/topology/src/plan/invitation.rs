@@ -20,8 +20,6 @@ use crate::topology::{Shard, Topology};
 pub struct Invitee {
     pub node: NodeId,
     /// Whether the node must bootstrap its shard's Raft group.
-    // The serialized name is kept for compatibility with stored plans.
-    #[serde(rename = "founds_shard")]
     pub bootstraps_shard: bool,
     /// The cluster-wide seed for hashing keys, as 32 hex digits.
     pub hash_seed: Secret,
@@ -52,6 +50,7 @@ impl Plan {
         };
         let hash_seed = hex::encode(hash_seed);
         Some(Self {
+            format: Plan::FORMAT,
             cluster_id,
             secret: Some(secret),
             is_encrypted,

@@ -3,7 +3,7 @@
 //! `CLUSTER FORM` carries it as JSON:
 //!
 //! ```json
-//! {"cluster_id": "40 hex", "secret": "hex",
+//! {"format": 1, "cluster_id": "40 hex", "secret": "hex",
 //!  "nodes": [{"id": "40 hex", "host": "127.0.0.1", "port": 7000,
 //!             "bus_port": 17000, "shard": "40 hex"}],
 //!  "shards": [{"id": "40 hex", "slots": [[0, 16383]], "members": ["40 hex"]}],
@@ -52,11 +52,13 @@ pub const TOPOLOGY_VOTERS_MAX: usize = 5;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Plan {
+    /// Always [`Plan::FORMAT`].
+    pub format: u32,
     pub cluster_id: ClusterId,
     /// The shared secret that authenticates nodes on the cluster bus.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret: Option<Secret>,
-    /// Whether the bus uses TLS unless configured otherwise. False in plans from early builds.
+    /// Whether the bus uses TLS unless configured otherwise.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub is_encrypted: bool,
     /// All nodes. The first one bootstraps the topology group.
@@ -66,7 +68,7 @@ pub struct Plan {
     /// The nodes that vote in the topology group; the others are learners.
     pub topology_voters: Vec<NodeId>,
     /// Set if the plan is an invitation to join a running cluster.
-    #[serde(rename = "guest", default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub invitee: Option<Invitee>,
 }
 
@@ -99,13 +101,21 @@ impl fmt::Debug for Secret {
 }
 
 impl Plan {
+    /// The version of the JSON form, which `CLUSTER INFO` reports as `cluster_plan_format`.
+    pub const FORMAT: u32 = 1;
+
     /// Reads the JSON form and validates it.
     ///
     /// # Errors
     /// Returns an error if the JSON is malformed or the plan is invalid.
     pub fn from_json(json: &[u8]) -> Result<Self, PlanError> {
-        let plan: Self =
-            serde_json::from_slice(json).map_err(|error| PlanError::Json(format!("{error}")))?;
+        let invalid = |error| PlanError::Json(format!("{error}"));
+        // The format decides which fields are known, so it is checked first.
+        let fields: serde_json::Value = serde_json::from_slice(json).map_err(invalid)?;
+        if fields.get("nodes").is_some() && fields["format"] != Self::FORMAT {
+            return Err(PlanError::Format(fields["format"].as_u64()));
+        }
+        let plan: Self = serde_json::from_slice(json).map_err(invalid)?;
         plan.validate()?;
         Ok(plan)
     }

@@ -53,6 +53,7 @@ impl Plan {
             Node::new(id, shard, address)
         });
         let mut plan = Self {
+            format: Plan::FORMAT,
             cluster_id: options.cluster_id,
             secret: options.secret,
             is_encrypted: true,
@@ -78,6 +79,7 @@ impl Plan {
         address: Address,
     ) -> Result<Self, PlanError> {
         let plan = Self {
+            format: Plan::FORMAT,
             cluster_id,
             secret: None,
             is_encrypted: true,

@@ -33,25 +33,19 @@ fn change_encodes_as_version_byte_and_json() {
     assert!(matches!(Change::decode(&with_format_byte(&newer)), Err(DecodeError::Json(_))));
 }
 
-/// The previous release can read the output until a new feature is used.
 #[test]
-fn encoder_uses_oldest_sufficient_format() {
+fn optional_records_round_trip() {
     let mut topology = nine_node_topology();
-    assert_eq!(topology.snapshot()[0], 1);
     let (from, to, slots) = (shard(1), shard(2), vec![range(0, 0)]);
     let specs = vec![MigrationSpec { id: job(1), slots, from, to }];
     let start = Change::StartMigrations { specs, at_ms: 1 };
-    assert_eq!(start.encode()[0], 2);
     topology.apply(start);
-    assert_eq!(topology.snapshot()[0], 2);
     let set = vec![(ByteString(b"al".into()), ByteString(b"on >\xff".into()))];
     let users = Change::SetUsers(UserChange { version: 1, set, removed: vec![] });
     let bytes = users.encode();
-    assert_eq!((bytes[0], Change::decode(&bytes)), (3, Ok(users.clone())));
+    assert_eq!(Change::decode(&bytes), Ok(users.clone()));
     topology.apply(users);
-    assert_eq!(topology.snapshot()[0], 3);
     topology.apply(remove_node(2));
-    assert_eq!(topology.snapshot()[0], 4);
     let command = PoisonCommand {
         shard: shard(1),
         index: LogIndex(1),
@@ -60,15 +54,13 @@ fn encoder_uses_oldest_sufficient_format() {
         text: "x".into(),
     };
     topology.apply(Change::SkipCommand(command));
-    assert_eq!(topology.snapshot()[0], 5);
-    assert_eq!(remove_node(1).encode()[0], 1);
     let removal = Change::RemoveNode { node: node(1), remaining: vec![node(4)] };
     let bytes = removal.encode();
-    assert_eq!((bytes[0], Change::decode(&bytes)), (6, Ok(removal)));
+    assert_eq!(Change::decode(&bytes), Ok(removal));
     let scope = quoris_types::colocation::Scope::Database(1);
     let rule = Change::Colocate { scope, is_enabled: true };
     let bytes = rule.encode();
-    assert_eq!((bytes[0], Change::decode(&bytes)), (FORMAT_VERSION, Ok(rule)));
+    assert_eq!(Change::decode(&bytes), Ok(rule));
     assert_eq!(Topology::restore(&topology.snapshot()), Ok(topology));
 }
 
@@ -141,8 +133,8 @@ fn inconsistent_snapshot_is_rejected() {
             "a node is not a member of its own shard",
         ),
         (
-            r#""shards":["#.into(),
-            format!(r#""removed":["{n1}"],"shards":["#),
+            r#""removed":[]"#.into(),
+            format!(r#""removed":["{n1}"]"#),
             "a removed node is still listed",
         ),
         (

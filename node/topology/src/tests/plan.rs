@@ -153,7 +153,7 @@ fn plan_round_trips_through_json() {
     plan.secret = Some(Secret("c0ffee".into()));
     let (ab, n, s) = ("ab".repeat(20), node(1), shard(2));
     let json = format!(
-        r#"{{"cluster_id":"{ab}","secret":"c0ffee","is_encrypted":true,"nodes":[{{"id":"{n}","host":"h","port":7000,"bus_port":17000,"shard":"{s}"}}],"shards":[{{"id":"{s}","slots":[[0,16383]],"members":["{n}"]}}],"topology_voters":["{n}"]}}"#
+        r#"{{"format":1,"cluster_id":"{ab}","secret":"c0ffee","is_encrypted":true,"nodes":[{{"id":"{n}","host":"h","port":7000,"bus_port":17000,"shard":"{s}"}}],"shards":[{{"id":"{s}","slots":[[0,16383]],"members":["{n}"]}}],"topology_voters":["{n}"]}}"#
     );
     assert_eq!(plan.to_json(), json);
     assert_eq!(Plan::from_json(json.as_bytes()), Ok(plan.clone()));
@@ -230,5 +230,14 @@ fn only_recipient_can_open_sealed_plan() {
     }
     for key in ["", "AAAA", "no base64!"] {
         assert_eq!(plan.seal_for(key, [3; 32]), None);
+    }
+}
+
+#[test]
+fn plan_of_another_format_is_rejected() {
+    for (field, expected) in [("", "development build"), (r#""format":2,"#, "plan format 2")] {
+        let json = super::nine_node_plan().to_json().replace(r#""format":1,"#, field);
+        let error = Plan::from_json(json.as_bytes()).unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
     }
 }

@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use quoris_cluster::Cluster;
 use quoris_engine::spec::{integer, one_of, string, token};
-use quoris_engine::{Args, CommandError, Result, error, version};
+use quoris_engine::{Args, CommandError, Result, error};
 use quoris_gateway::Outcome;
 use quoris_resp::Writer;
 use quoris_types::colocation::{InvalidColocation, Scope};
@@ -57,9 +57,6 @@ fn colocate(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<O
         return Err(error::DB_OUT_OF_RANGE);
     }
     cx.gateway.check_membership()?;
-    if cx.gateway.service.engine_version() < version::COLOCATION {
-        return Err(version::UPGRADE_PENDING);
-    }
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
     Ok(Outcome::Async(Box::pin(async move {
         let result = cluster.proposer.colocate(scope, is_enabled).await;

@@ -5,7 +5,7 @@
 
 use std::rc::Rc;
 
-use quoris_engine::{Args, CommandError, Result, version};
+use quoris_engine::{Args, CommandError, Result};
 use quoris_gateway::{Outcome, node_error};
 use quoris_resp::Writer;
 use quoris_shard::ResetTimeError;
@@ -50,7 +50,6 @@ fn reset_time(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Ou
         let reset_timeout = server.gateway.cluster.peers.timing().quorum_timeout();
         let rewound_ms = match timeout(reset_timeout, server.shard.reset_time()).await {
             Ok(Ok(rewound_ms)) => rewound_ms,
-            Ok(Err(ResetTimeError::Unsupported)) => return Err(version::UPGRADE_PENDING),
             Ok(Err(ResetTimeError::Busy)) => return Err(RESET_NOT_POSSIBLE),
             Ok(Err(ResetTimeError::LeadershipLost)) | Err(_) => return Err(UNFINISHED),
         };

@@ -37,13 +37,13 @@ pub(super) const SYNC_LIBRARIES: Command = Command {
     run: Run::Write(sync_libraries),
 };
 
-/// `QUORIS.ASKED name [name ...]`
+/// `QUORIS.ACK-LIBRARIES name [name ...]`
 ///
 /// Records that a client has now sent this shard the load or delete of the named libraries, which
 /// the shard had already applied from the record.
 pub(super) const MARK_REQUESTED: Command = Command {
     spec: Spec::new(
-        "quoris.asked",
+        "quoris.ack-libraries",
         Group::Scripting,
         "0.1.0",
         "Records that a client repeated a library change that came from another shard.",

@@ -28,26 +28,10 @@ pub(super) const COMMANDS: &[Command] = &[
     search_commands::GEOSEARCHSTORE,
 ];
 
-/// Writes a longitude and latitude. With `is_legacy_format`, prints up to 17 decimal places, as
-/// engine versions before [`REDIS_8_8_BEHAVIOR`](crate::version::REDIS_8_8_BEHAVIOR) do.
-fn write_point(reply: &mut Writer<'_>, point: Point, is_legacy_format: bool) {
+fn write_point(reply: &mut Writer<'_>, point: Point) {
     reply.array(2);
-    for degrees in [point.longitude, point.latitude] {
-        if !is_legacy_format {
-            reply.double(degrees);
-            continue;
-        }
-        let text = format!("{degrees:.17}");
-        let text = match text.trim_end_matches('0').trim_end_matches('.') {
-            "-0" => "0",
-            text => text,
-        };
-        if reply.is_resp3() {
-            reply.raw(format!(",{text}\r\n").as_bytes());
-        } else {
-            reply.bulk(text.as_bytes());
-        }
-    }
+    reply.double(point.longitude);
+    reply.double(point.latitude);
 }
 
 /// Writes a distance with four decimals.

@@ -9,7 +9,6 @@ use crate::error::{Result, SYNTAX};
 use crate::spec::{Group, Spec, key, string};
 use crate::types::SortedSet;
 use crate::types::geohash::{Point, distance_m};
-use crate::version::REDIS_8_8_BEHAVIOR;
 
 /// `GEODIST key member1 member2 [M | KM | FT | MI]`
 pub(super) const GEODIST: Command = Command {
@@ -80,7 +79,7 @@ fn geopos(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     reply.array(args.len() - 2);
     for member in args.from(2) {
         match set.and_then(|set| member_point(set, member)) {
-            Some(point) => write_point(reply, point, !cx.supports(REDIS_8_8_BEHAVIOR)),
+            Some(point) => write_point(reply, point),
             None => reply.null_array(),
         }
     }

@@ -19,7 +19,6 @@ use crate::growth::SORTED_SET_OVERHEAD;
 use crate::keyspace::Value;
 use crate::types::geohash::{BoundingBox, Point, Shape, cover};
 use crate::types::{ScoredMember, SortedSet, SortedSetLimits};
-use crate::version::REDIS_8_8_BEHAVIOR;
 
 /// Results of a search.
 #[derive(Debug, Default)]
@@ -92,7 +91,7 @@ pub(super) fn run_read_only(
 ) -> Result {
     let set = cx.get::<SortedSet>(&cx.key(&args, 1))?;
     let query = Query::parse(&args, set, syntax)?;
-    write_results(set, &query, !cx.supports(REDIS_8_8_BEHAVIOR), cx.working_memory(reply), reply)
+    write_results(set, &query, reply.remaining(), reply)
 }
 
 /// Runs a search that may store its results. `source_index` is the argument index of the sorted
@@ -107,18 +106,12 @@ pub(super) fn run_with_store(
     let set = cx.get::<SortedSet>(&cx.key(&args, source_index))?;
     let query = Query::parse(&args, set, syntax)?;
     let Some(destination) = query.destination else {
-        return write_results(
-            set,
-            &query,
-            !cx.supports(REDIS_8_8_BEHAVIOR),
-            cx.working_memory(),
-            reply,
-        );
+        return write_results(set, &query, cx.memory_budget(), reply);
     };
     let limits = SortedSetLimits::new(cx.settings(), cx.hasher());
     let mut stored = SortedSet::default();
     if let (Some(set), Some(area)) = (set, query.area) {
-        let results = search(set, &area, &query, cx.working_memory())?;
+        let results = search(set, &area, &query, cx.memory_budget())?;
         let sizes = results.matches.iter().map(|matched| matched.name_len + SORTED_SET_OVERHEAD);
         cx.charge(sizes.sum())?;
         for matched in &results.matches {
@@ -154,7 +147,6 @@ fn store(
 fn write_results(
     set: Option<&SortedSet>,
     query: &Query,
-    is_legacy_format: bool,
     working_memory: usize,
     reply: &mut Writer<'_>,
 ) -> Result {
@@ -180,7 +172,7 @@ fn write_results(
             reply.integer(matched.score as i64);
         }
         if query.with_point {
-            write_point(reply, Point::from_score(matched.score), is_legacy_format);
+            write_point(reply, Point::from_score(matched.score));
         }
     }
     Ok(())

@@ -14,7 +14,6 @@ use crate::error::{CommandError, Result};
 use crate::growth::{MemoryGrowth, text_len};
 use crate::spec::{Flags, Group, KeyAccess, Spec, block, integer, key, one_of, string, token};
 use crate::types::Hash;
-use crate::version::REDIS_8_8_BEHAVIOR;
 
 /// `HGETEX key [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds
 /// | PERSIST] FIELDS numfields field [field …]`
@@ -156,13 +155,10 @@ fn hsetex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     let is_expired = matches!(expiry, Expiry::At(at_ms) if at_ms <= now_ms);
     // As in Redis 8.8, the fields are inserted before they are deleted, which can change the hash's
     // encoding.
-    let inserts_before_deleting = cx.supports(REDIS_8_8_BEHAVIOR);
     let hash = cx.get_or_new::<Hash>(&key)?;
     hash.convert_for_field_count(field_names.len(), &limits);
     for index in options.part_args.step_by(2) {
-        if !is_expired || inserts_before_deleting {
-            hash.insert_with_expiry(args.get(index), args.get(index + 1), expiry, &limits);
-        }
+        hash.insert_with_expiry(args.get(index), args.get(index + 1), expiry, &limits);
         if is_expired {
             hash.remove(args.get(index));
         }

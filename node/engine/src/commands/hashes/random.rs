@@ -63,7 +63,7 @@ fn hrandfield(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
         let indexes = (0..count).map(|_| cx.random_below(fields.len())).collect::<Vec<_>>();
         (indexes, elements::repeating_reply_bytes_max(cx.settings()))
     } else {
-        elements::check_sample_size(count as usize, cx.working_memory(reply))?;
+        elements::check_sample_size(count as usize, reply.remaining())?;
         let random_below = |bound| cx.random_below(bound);
         (elements::sample_indexes(fields.len(), count as usize, random_below), usize::MAX)
     };

@@ -12,7 +12,6 @@ use crate::effects::EventClass;
 use crate::error::Result;
 use crate::spec::{Flags, Group, KeyAccess, Spec, key};
 use crate::types::hyperloglog::{self, Union};
-use crate::version::REDIS_REPLAY;
 
 /// `PFCOUNT key [key …]`
 pub(super) const PFCOUNT: Command = Command {
@@ -36,7 +35,6 @@ pub(super) const PFCOUNT: Command = Command {
 pub(super) const CACHE_COUNT: Command = Command {
     spec: Spec::new("quoris.pfcount", Group::HyperLogLog, "0.1.0", "Caches the estimate.")
         .args(&[key("key").access(KeyAccess::UPDATE)])
-        .min_engine_version(REDIS_REPLAY)
         .flags(Flags::INTERNAL.or(Flags::NOSCRIPT)),
     run: Run::Write(cache_count),
 };

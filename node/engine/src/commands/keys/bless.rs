@@ -13,7 +13,6 @@ use crate::context::{ReadCx, WriteCx};
 use crate::effects::EventClass;
 use crate::error::{NO_SUCH_KEY, Result, SYNTAX};
 use crate::spec::{Arg, Categories, Flags, Group, KeyAccess, Spec, integer, key, token};
-use crate::version::{REDIS_8_8_BEHAVIOR, UPGRADE_PENDING};
 
 /// BLESS CLEAR | GET | SCAN | SET
 pub(super) const BLESS: Command = Command {
@@ -83,9 +82,6 @@ fn set_blessed(
     reply: &mut Writer<'_>,
     is_blessed: bool,
 ) -> Result {
-    if !cx.supports(REDIS_8_8_BEHAVIOR) {
-        return Err(UPGRADE_PENDING);
-    }
     require_no_evict_flag(args.get(3))?;
     let key = cx.key(args, 2);
     cx.entry(&key).ok_or(NO_SUCH_KEY)?;
@@ -117,7 +113,7 @@ fn scan(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
         }
         _ => return Err(SYNTAX),
     };
-    let count = super::scan::page_size(cx, count, reply);
+    let count = super::scan::page_size(count, reply);
     let (mut keys, mut next_cursor) = (Vec::new(), 0);
     if cx.database().blessed_len() > 0 {
         next_cursor =

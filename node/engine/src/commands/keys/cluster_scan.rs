@@ -93,7 +93,7 @@ fn cluster_scan(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
         slot_option = Some(slot.and_then(Slot::new).ok_or(BAD_SLOT)?);
         Ok(())
     })?;
-    filter.count = super::scan::page_size(cx, filter.count, reply);
+    filter.count = super::scan::page_size(filter.count, reply);
     let mut keys = Vec::new();
     let next = scan_step(cx, args.get(1), &filter, slot_option, &mut keys)?;
     reply.array(2);

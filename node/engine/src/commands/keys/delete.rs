@@ -11,7 +11,6 @@ use crate::error::Result;
 use crate::prefetch::PREFETCH_BATCH;
 use crate::spec::{Flags, Group, KeyAccess, Spec, key};
 use crate::types::{Hash, Set};
-use crate::version::VOLATILE_EVICTION;
 
 /// `DEL key [key …]`
 pub(super) const DEL: Command = Command {
@@ -64,8 +63,7 @@ pub(super) const EVICT: Command = Command {
 pub(super) const EVICT_VOLATILE: Command = Command {
     spec: Spec::new("quoris.evict-volatile", Group::Generic, "0.1.0", "Evicts keys with a TTL.")
         .args(&[key("key").access(KeyAccess::REMOVE).multiple()])
-        .flags(Flags::INTERNAL)
-        .min_engine_version(VOLATILE_EVICTION),
+        .flags(Flags::INTERNAL),
     run: Run::Write(evict_volatile),
 };
 

@@ -12,14 +12,14 @@ use crate::effects::EventClass;
 use crate::error::Result;
 use crate::spec::{Flags, Group, KeyAccess, Spec, block, key, string};
 
-/// `QUORIS.DEPARTED key digest [key digest …]`
+/// `QUORIS.DELETE-MIGRATED key digest [key digest …]`
 ///
 /// Proposed by the leader after `MIGRATE` has copied keys to another server. `digest` is a hash of
 /// the key as it was sent. A key whose digest has changed since is kept, because the target has an
 /// older version.
 pub(super) const DELETE_MIGRATED: Command = Command {
     spec: Spec::new(
-        "quoris.departed",
+        "quoris.delete-migrated",
         Group::Generic,
         "0.1.0",
         "Deletes keys transferred by MIGRATE.",

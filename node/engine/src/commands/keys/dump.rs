@@ -10,11 +10,10 @@ use crate::context::{Expiry, ReadCx, WriteCx};
 use crate::effects::EventClass;
 use crate::error::{CommandError, OUT_OF_MEMORY, Result, SYNTAX};
 use crate::growth::{MemoryGrowth, has_longer_element, logical_bytes};
-use crate::keyspace::{Collection as _, Key, Value, ValueBuilder, ValueRef};
+use crate::keyspace::{Key, Value, ValueBuilder, ValueRef};
 use crate::rdb::{self, RdbError};
 use crate::spec::{Categories, Flags, Group, KeyAccess, Spec, integer, key, string, token};
-use crate::types::{Encoding, Hash, HashLimits, SetLimits, SortedSetLimits, Stream};
-use crate::version::{BACKUP_COMMANDS, RESOURCE_LIMITS, UPGRADE_PENDING};
+use crate::types::{Encoding, Hash, HashLimits, SetLimits, SortedSetLimits};
 
 /// DUMP key
 pub(super) const DUMP: Command = Command {
@@ -86,7 +85,6 @@ pub(super) const RESTORE_CHUNKS: Command = Command {
     ])
     .redis_difference("Not in Redis: `cluster-cli restore` and `import` use it for large values.")
     .categories(Categories::DANGEROUS)
-    .min_engine_version(BACKUP_COMMANDS)
     .complexity("O(N) where N is the size of the payload.")
     .growth(MemoryGrowth::Unknown),
     run: Run::Write(restore_chunks),
@@ -163,9 +161,6 @@ fn restore(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
 }
 
 fn restore_chunks(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    if !cx.supports(BACKUP_COMMANDS) {
-        return Err(UPGRADE_PENDING);
-    }
     let options = RestoreOptions::parse(&args)?;
     let (key, chunks_key) = (cx.key(&args, 1), cx.key(&args, 3));
     if !options.replace && cx.entry(&key).is_some() {
@@ -175,7 +170,7 @@ fn restore_chunks(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) 
     let chunks = cx.get::<Hash>(&chunks_key)?.ok_or(MISSING_CHUNKS)?.at(cx.now_ms());
     let payload_bytes = chunks.iter().map(|(_, chunk)| chunk.len()).sum();
     // The decoded value is about as large again, and the budget leaves room for one copy.
-    if payload_bytes > cx.working_memory() {
+    if payload_bytes > cx.memory_budget() {
         return Err(OUT_OF_MEMORY);
     }
     let mut payload = Vec::with_capacity(payload_bytes);
@@ -200,12 +195,6 @@ fn decode_payload(cx: &mut WriteCx<'_>, payload: &[u8]) -> Result<rdb::LoadedVal
         RdbError::Version(_) | RdbError::Checksum => BAD_VERSION_OR_CHECKSUM,
         _ => BAD_DATA,
     })?;
-    // Engine versions below `RESOURCE_LIMITS` reject such streams, and replicas must agree.
-    if !cx.supports(RESOURCE_LIMITS)
-        && Stream::in_mut(&mut loaded.value).is_some_and(|stream| stream.needs_lenient_restore())
-    {
-        return Err(BAD_DATA);
-    }
     let bytes_max = cx.element_bytes_max();
     if payload.len() > bytes_max && has_longer_element(&loaded.value, bytes_max) {
         return Err(OUT_OF_MEMORY);

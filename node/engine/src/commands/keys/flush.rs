@@ -11,7 +11,6 @@ use crate::context::WriteCx;
 use crate::effects::EventClass;
 use crate::error::{CommandError, DB_OUT_OF_RANGE, Result, SLOT_MIGRATING, SYNTAX};
 use crate::spec::{Arg, Categories, Flags, Group, Spec, integer, one_of, token};
-use crate::version::{REDIS_8_8_BEHAVIOR, UPGRADE_PENDING};
 
 /// The optional `ASYNC | SYNC` argument of the flush commands.
 pub const MODE: Arg =
@@ -102,9 +101,6 @@ fn flushall(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Res
 }
 
 fn flush_slot(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    if !cx.supports(REDIS_8_8_BEHAVIOR) {
-        return Err(UPGRADE_PENDING);
-    }
     let number = parse_i64(args.get(1)).and_then(|number| u16::try_from(number).ok());
     let slot = number.and_then(Slot::new).ok_or(INVALID_SLOT)?;
     if !cx.keyspace_mut().slots().serves(slot) {

@@ -138,7 +138,7 @@ impl<'a> ScanFilter<'a> {
 fn scan(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let start_cursor = cursor(args.get(1))?;
     let filter = ScanFilter::parse(&args, |_, _| Err(SYNTAX))?;
-    let (mut keys, count) = (Vec::new(), page_size(cx, filter.count, reply));
+    let (mut keys, count) = (Vec::new(), page_size(filter.count, reply));
     let next_cursor =
         cx.database().scan(start_cursor, count, cx.keyspace().hasher(), &mut |entry| {
             if filter.matches(entry) && cx.is_live(entry) {
@@ -150,8 +150,8 @@ fn scan(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
 }
 
 /// Lowers the `COUNT` hint of a scan to the number of keys that fit into the working memory.
-pub(super) fn page_size(cx: &ReadCx<'_>, count: usize, reply: &Writer<'_>) -> usize {
-    count.min(cx.working_memory(reply) / (2 * size_of::<&[u8]>())).max(1)
+pub(super) fn page_size(count: usize, reply: &Writer<'_>) -> usize {
+    count.min(reply.remaining() / (2 * size_of::<&[u8]>())).max(1)
 }
 
 /// Writes a scan reply: the next cursor and the keys.

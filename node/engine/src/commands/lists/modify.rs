@@ -10,7 +10,6 @@ use crate::effects::EventClass;
 use crate::error::{INDEX_OUT_OF_RANGE, NO_SUCH_KEY, Result, SYNTAX};
 use crate::spec::{Flags, Group, KeyAccess, Spec, integer, key, one_of, string, token};
 use crate::types::{End, List, ListLimits};
-use crate::version::REDIS_8_8_BEHAVIOR;
 
 /// LSET key index element
 pub(super) const LSET: Command = Command {
@@ -95,11 +94,7 @@ fn linsert(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
 }
 
 fn lrem(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    // Engine versions below `REDIS_8_8_BEHAVIOR` also accept `i64::MIN`.
-    let count = match args.get(2) {
-        text if cx.supports(REDIS_8_8_BEHAVIOR) => options::negatable_integer(text)?,
-        text => options::integer(text)?,
-    };
+    let count = options::negatable_integer(args.get(2))?;
     let key = cx.key(&args, 1);
     let max_count = if count == 0 { usize::MAX } else { count.unsigned_abs() as usize };
     let from = if count < 0 { End::Back } else { End::Front };

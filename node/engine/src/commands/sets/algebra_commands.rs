@@ -115,7 +115,7 @@ fn combine_and_reply(
     let sets = sets.collect::<Result<Vec<_>>>()?;
     let limits = SetLimits::new(cx.settings(), cx.keyspace().hasher());
     let (array, mut len) = (reply.open(), 0);
-    operation.for_each(&sets, &limits, cx.working_memory(reply), |member| {
+    operation.for_each(&sets, &limits, reply.remaining(), |member| {
         elements::write(reply, member);
         len += 1;
     })?;

@@ -83,9 +83,8 @@ fn reply_cardinality(
     } else {
         let limits = SetLimits::new(cx.settings(), cx.keyspace().hasher());
         let mut count = 0;
-        operation.for_first(options.max_count, &sets, &limits, cx.working_memory(reply), |_| {
-            count += 1
-        })?;
+        operation
+            .for_first(options.max_count, &sets, &limits, reply.remaining(), |_| count += 1)?;
         count
     };
     reply.count(count);

@@ -95,8 +95,7 @@ fn smove(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
         // A newly created destination key counts against the log entry's memory budget.
         cx.charge_retained(usize::from(is_new_key), destination.bytes.len())?;
         let limits = limits(cx);
-        if cx.supports(crate::version::WORKING_MEMORY_LIMITS)
-            && let Some(set) = cx.get::<Set>(&destination)?
+        if let Some(set) = cx.get::<Set>(&destination)?
             && set.would_convert(Element::from_bytes(member), &limits)
         {
             cx.charge_retained(1, set.len() * crate::growth::SET_OVERHEAD)?;

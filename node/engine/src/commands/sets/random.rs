@@ -12,7 +12,6 @@ use crate::error::{MUST_BE_POSITIVE, OUT_OF_RANGE, REPLY_TOO_LARGE, Result, SYNT
 use crate::growth::{MemoryGrowth, text_len};
 use crate::spec::{Flags, Group, KeyAccess, Spec, integer, key};
 use crate::types::Set;
-use crate::version::REDIS_8_8_BEHAVIOR;
 
 /// When `SPOP` removes at least this many times as many members as remain, Redis rebuilds the set,
 /// which can change its encoding.
@@ -64,8 +63,6 @@ fn spop(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
         )?;
     }
     let encoding_limits = super::limits(cx);
-    // Log entries of older engine versions must replay without converting the set to a listpack.
-    let can_reencode = cx.supports(REDIS_8_8_BEHAVIOR);
     let set = cx.get_mut::<Set>(&key)?;
     let pop_count = requested.min(set.as_ref().map_or(0, |set| set.len()));
     if count.is_some() {
@@ -79,7 +76,7 @@ fn spop(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
         elements::write(reply, set.member(index));
         set.swap_remove(index);
     }
-    if can_reencode && set.len() * REBUILD_RATIO <= pop_count {
+    if set.len() * REBUILD_RATIO <= pop_count {
         set.convert_to_listpack_if_small(&encoding_limits);
     }
     *cx.rng() = rng;
@@ -118,10 +115,10 @@ fn srandmember(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
         max_bytes = elements::repeating_reply_bytes_max(cx.settings());
         (0..count).map(|_| cx.random_below(set.len())).collect::<Vec<_>>()
     } else if count < set.len() as i64 {
-        elements::check_sample_size(count as usize, cx.working_memory(reply))?;
+        elements::check_sample_size(count as usize, reply.remaining())?;
         elements::sample_indexes(set.len(), count as usize, |bound| cx.random_below(bound))
     } else {
-        elements::check_sample_size(set.len() / 4, cx.working_memory(reply))?;
+        elements::check_sample_size(set.len() / 4, reply.remaining())?;
         (0..set.len()).collect()
     };
     let start = reply.mark();

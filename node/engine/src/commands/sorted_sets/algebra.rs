@@ -14,7 +14,6 @@ use crate::error::{CommandError, NOT_INTEGER, Result, SYNTAX, WRONG_TYPE};
 use crate::growth::{SORTED_SET_OVERHEAD, SizeMeter};
 use crate::keyspace::{Key, ValueRef};
 use crate::types::{Members, SortedSet};
-use crate::version::{REDIS_8_8_BEHAVIOR, UPGRADE_PENDING};
 
 const INVALID_WEIGHT: CommandError = CommandError::fixed("ERR weight value is not a float");
 const NEGATIVE_LIMIT: CommandError = CommandError::fixed("ERR LIMIT can't be negative");
@@ -80,7 +79,6 @@ pub(super) trait SourceAccess {
     fn source_value(&self, key: &Key<'_>) -> Option<ValueRef<'_>>;
     /// Set members that expire at or before this Unix time are hidden.
     fn expiry_cutoff_ms(&self) -> u64;
-    fn supports_version(&self, version: u32) -> bool;
 }
 
 impl SourceAccess for ReadCx<'_> {
@@ -95,10 +93,6 @@ impl SourceAccess for ReadCx<'_> {
     fn expiry_cutoff_ms(&self) -> u64 {
         self.expiry_cutoff_ms()
     }
-
-    fn supports_version(&self, version: u32) -> bool {
-        self.supports(version)
-    }
 }
 
 impl SourceAccess for WriteCx<'_> {
@@ -112,10 +106,6 @@ impl SourceAccess for WriteCx<'_> {
 
     fn expiry_cutoff_ms(&self) -> u64 {
         self.now_ms()
-    }
-
-    fn supports_version(&self, version: u32) -> bool {
-        self.supports(version)
     }
 }
 
@@ -189,9 +179,6 @@ impl Request {
             limit: 0,
         };
         request.parse_options(args, allowed)?;
-        if request.aggregate == Aggregate::Count && !cx.supports_version(REDIS_8_8_BEHAVIOR) {
-            return Err(UPGRADE_PENDING);
-        }
         Ok(request)
     }
 

@@ -88,7 +88,7 @@ fn zrandmember(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
         return Ok(());
     }
     let count = (count as usize).min(set.len());
-    elements::check_sample_size(count, cx.working_memory(reply))?;
+    elements::check_sample_size(count, reply.remaining())?;
     let ranks = sample_ranks(cx, count, set.len());
     write_members_header(reply, ranks.len(), with_scores);
     for rank in ranks {
@@ -128,7 +128,7 @@ fn zscan(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
         with_scores &= !noscores;
         noscores
     })?;
-    let (mut found, mut meter) = (Vec::new(), SizeMeter::new(cx.working_memory(reply)));
+    let (mut found, mut meter) = (Vec::new(), SizeMeter::new(reply.remaining()));
     let next_cursor = set.scan(cursor, scan.count, cx.keyspace().hasher(), |member, score| {
         if scan.matches(member) && meter.add(member.len() + 2 * SORTED_SET_OVERHEAD) {
             found.push((member.to_vec(), format_double(score)));

@@ -88,7 +88,7 @@ fn xautoclaim(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> R
     let found = cx.get::<Stream>(&key)?.and_then(|it| Some((it, it.group(group_name)?)));
     let (stream, group) = found.ok_or_else(|| no_such_key_or_group(key.bytes, group_name))?;
     let now_ms = cx.entry_time_ms() as i64;
-    if (options.count as usize).min(group.pending().len()) > cx.working_memory() / BYTES_PER_ID {
+    if (options.count as usize).min(group.pending().len()) > cx.memory_budget() / BYTES_PER_ID {
         return Err(OUT_OF_MEMORY);
     }
     if !options.just_id {

@@ -16,7 +16,6 @@ use crate::spec::{
 };
 use crate::types::Stream;
 use crate::types::stream::{Group, StreamId};
-use crate::version::REDIS_8_8_BEHAVIOR;
 
 /// XGROUP CREATE | CREATECONSUMER | DELCONSUMER | DESTROY | HELP | SETID
 pub(super) const XGROUP: Command = Command {
@@ -169,12 +168,11 @@ impl Options {
         Ok(parsed)
     }
 
-    /// Returns the `ENTRIESREAD` value. With `clamp`, which depends on the engine version, it is
-    /// capped at the number of entries ever added.
-    fn effective_entries_read(&self, stream: Option<&Stream>, clamp: bool) -> Option<i64> {
+    /// Returns the `ENTRIESREAD` value, capped at the number of entries ever added.
+    fn effective_entries_read(&self, stream: Option<&Stream>) -> Option<i64> {
         let entries_added = stream.map_or(0, Stream::entries_added).cast_signed();
         self.entries_read
-            .map(|read| if clamp && entries_added >= 0 { read.min(entries_added) } else { read })
+            .map(|read| if entries_added >= 0 { read.min(entries_added) } else { read })
     }
 
     /// Rejects repeated options. Callers check that the key and group exist first.
@@ -203,10 +201,7 @@ fn create(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     if let Some(stream) = stream.filter(|stream| stream.group(name).is_none()) {
         cx.check_stream_name(stream, name)?;
     }
-    let group = Group::new(
-        last_id,
-        options.effective_entries_read(stream, cx.supports(REDIS_8_8_BEHAVIOR)),
-    );
+    let group = Group::new(last_id, options.effective_entries_read(stream));
     if !cx.get_or_new::<Stream>(&key)?.add_group(name, group) {
         return Err(BUSY_GROUP);
     }
@@ -271,8 +266,7 @@ fn set_id(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     let (key, name) = (cx.key(&args, 2), args.get(3));
     let stream = cx.get::<Stream>(&key)?.ok_or(NO_KEY)?;
     let stream_last_id = stream.last_id();
-    let entries_read =
-        options.effective_entries_read(Some(stream), cx.supports(REDIS_8_8_BEHAVIOR));
+    let entries_read = options.effective_entries_read(Some(stream));
     let group = lookup_group(cx, &key, name)?;
     options.reject_repeats(&args)?;
     group.last_id = match args.get(4) {

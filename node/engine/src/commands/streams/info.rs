@@ -11,7 +11,6 @@ use crate::error::{CommandError, NO_SUCH_KEY, Result};
 use crate::spec::{Group as CommandGroup, KeyAccess, Spec, block, integer, key, string, token};
 use crate::types::Stream;
 use crate::types::stream::{Group, Producers, StreamId};
-use crate::version::REDIS_8_8_BEHAVIOR;
 
 /// XINFO CONSUMERS | GROUPS | HELP | STREAM
 pub(super) const XINFO: Command = Command {
@@ -156,11 +155,7 @@ fn parse_full_limit(args: &Args<'_>) -> Result<Option<usize>> {
 fn stream(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let stream = cx.get::<Stream>(&cx.key(&args, 2))?.ok_or(NO_SUCH_KEY)?;
     let full_limit = parse_full_limit(&args)?;
-    // Older engine versions omit fields that have no data.
-    let (empty_producers, include_empty) = (Producers::default(), cx.supports(REDIS_8_8_BEHAVIOR));
-    let producers = stream.producers().or(include_empty.then_some(&empty_producers));
-    let producer_fields = if producers.is_some() { 6 } else { 0 };
-    reply.map(producer_fields + if full_limit.is_some() { 9 } else { 10 });
+    reply.map(if full_limit.is_some() { 15 } else { 16 });
     write_integer_field(reply, "length", stream.len() as i64);
     write_integer_field(reply, "radix-tree-keys", stream.node_count() as i64);
     // Streams are not stored in a radix tree. Report the node count of a minimal one.
@@ -169,18 +164,18 @@ fn stream(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     write_id_field(reply, "max-deleted-entry-id", stream.max_deleted_id());
     write_integer_field(reply, "entries-added", stream.entries_added() as i64);
     write_id_field(reply, "recorded-first-entry-id", stream.first_id());
-    if let Some(producers) = producers {
-        let (producer_count, id_count) = producers.counts(cx.now_ms());
-        write_integer_field(reply, "idmp-duration", producers.duration_s() as i64);
-        write_integer_field(reply, "idmp-maxsize", producers.iids_max() as i64);
-        write_integer_field(reply, "pids-tracked", producer_count as i64);
-        write_integer_field(reply, "iids-tracked", id_count as i64);
-        write_integer_field(reply, "iids-added", producers.added as i64);
-        write_integer_field(reply, "iids-duplicates", producers.duplicates as i64);
-    }
+    let no_producers = Producers::default();
+    let producers = stream.producers().unwrap_or(&no_producers);
+    let (producer_count, id_count) = producers.counts(cx.now_ms());
+    write_integer_field(reply, "idmp-duration", producers.duration_s() as i64);
+    write_integer_field(reply, "idmp-maxsize", producers.iids_max() as i64);
+    write_integer_field(reply, "pids-tracked", producer_count as i64);
+    write_integer_field(reply, "iids-tracked", id_count as i64);
+    write_integer_field(reply, "iids-added", producers.added as i64);
+    write_integer_field(reply, "iids-duplicates", producers.duplicates as i64);
     if let Some(count) = full_limit {
         let count = if count == 0 { usize::MAX } else { count };
-        info_full::write_full(reply, stream, count, include_empty);
+        info_full::write_full(reply, stream, count);
         return Ok(());
     }
     write_integer_field(reply, "groups", stream.group_count() as i64);

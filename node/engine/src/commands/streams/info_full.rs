@@ -7,29 +7,20 @@ use super::info::{write_field_name, write_id_field, write_integer_field, write_p
 use crate::types::Stream;
 use crate::types::stream::{Consumer, Group, StreamId};
 
-/// Writes entries and groups, with at most `count` items per list. With `include_empty`,
-/// `nacked-count` is written even if it is zero.
-pub(super) fn write_full(
-    reply: &mut Writer<'_>,
-    stream: &Stream,
-    count: usize,
-    include_empty: bool,
-) {
+/// Writes entries and groups, with at most `count` items per list.
+pub(super) fn write_full(reply: &mut Writer<'_>, stream: &Stream, count: usize) {
     write_field_name(reply, "entries");
     write_entries(reply, stream.range(StreamId::MIN, StreamId::MAX).take(count));
     write_field_name(reply, "groups");
     reply.array(stream.group_count());
     for (name, group) in stream.groups() {
-        let nacked_count = Some(group.released().len()).filter(|count| include_empty || *count > 0);
-        reply.map(if nacked_count.is_some() { 8 } else { 7 });
+        reply.map(8);
         write_field_name(reply, "name");
         reply.bulk(name);
         write_id_field(reply, "last-delivered-id", group.last_id);
         write_progress(reply, stream, group);
         write_integer_field(reply, "pel-count", group.pending().len() as i64);
-        if let Some(nacked_count) = nacked_count {
-            write_integer_field(reply, "nacked-count", nacked_count as i64);
-        }
+        write_integer_field(reply, "nacked-count", group.released().len() as i64);
         write_group_pending(reply, group, count);
         write_field_name(reply, "consumers");
         reply.array(group.consumer_count());

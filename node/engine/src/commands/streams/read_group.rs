@@ -21,7 +21,6 @@ use crate::spec::{
 };
 use crate::types::Stream;
 use crate::types::stream::StreamId;
-use crate::version::{REDIS_8_8_BEHAVIOR, UPGRADE_PENDING};
 
 /// `XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time]
 /// [NOACK]`
@@ -96,9 +95,6 @@ struct Reader<'a> {
 
 fn xreadgroup(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let request = ReadArgs::parse(&args, ReadKind::Group)?;
-    if request.claim_idle_ms.is_some() && !cx.supports(REDIS_8_8_BEHAVIOR) {
-        return Err(UPGRADE_PENDING);
-    }
     let (group, consumer) = request.group.expect("XREADGROUP requires a group");
     let now_ms = cx.entry_time_ms() as i64;
     let reader = Reader {
@@ -193,7 +189,7 @@ impl Reader<'_> {
             let reads_new_entries = matches!(from, ReadFrom::New);
             // The first entry is not counted, so that a consumer can drain a full shard.
             if let Some(idle_ms) =
-                self.claim_idle_ms.filter(|_| reads_new_entries && cx.working_memory() < usize::MAX)
+                self.claim_idle_ms.filter(|_| reads_new_entries && cx.memory_budget() < usize::MAX)
             {
                 // Other entries may be claimed first, so this sample stands in for them.
                 let idle = group.pending().iter().take(self.count.saturating_mul(16)).filter(

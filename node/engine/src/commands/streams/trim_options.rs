@@ -9,7 +9,6 @@ use crate::error::{CommandError, Result};
 use crate::settings::Settings;
 use crate::spec::{Arg, integer, one_of, string, token};
 use crate::types::stream::{ReferencePolicy, Threshold, TrimOptions};
-use crate::version::REDIS_8_8_BEHAVIOR;
 
 use super::codec;
 
@@ -146,8 +145,7 @@ impl Options {
         };
         let references = self.references.unwrap_or_default();
         // `DELREF` and `ACKED` check every entry anyway, so they always trim exactly.
-        let is_exact = references != ReferencePolicy::Keep && cx.supports(REDIS_8_8_BEHAVIOR);
-        let approximate = self.approximate && !is_exact;
+        let approximate = self.approximate && references == ReferencePolicy::Keep;
         Ok(Some(TrimOptions { threshold, approximate, limit, references }))
     }
 }

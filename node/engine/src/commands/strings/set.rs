@@ -14,7 +14,6 @@ use crate::effects::EventClass;
 use crate::error::{Result, SYNTAX};
 use crate::keyspace::Key;
 use crate::spec::{Flags, Group, KeyAccess, Spec, integer, key, one_of, string, token};
-use crate::version::{EXPIRED_SET_DELETES, REDIS_8_8_BEHAVIOR, UPGRADE_PENDING};
 
 /// `SET key value [NX | XX | IFEQ value | IFNE value | IFDEQ digest | IFDNE digest] [GET] [EX s |
 /// PX ms | EXAT s | PXAT ms | KEEPTTL]`
@@ -112,8 +111,6 @@ pub(super) struct Options<'a> {
     ttl: TtlOption<'a>,
     /// `GET`: reply with the previous value.
     pub get: bool,
-    /// Whether a comparison is followed by another condition, which older engine versions reject.
-    has_multiple_conditions: bool,
 }
 
 impl<'a> Options<'a> {
@@ -133,7 +130,6 @@ impl<'a> Options<'a> {
                 if options.must_exist.replace(exists).is_some_and(|previous| previous != exists) {
                     return Err(SYNTAX);
                 }
-                options.has_multiple_conditions |= options.comparison.is_some();
             } else if let Some(condition) =
                 value.and_then(|value| Comparison::from_option(arg, value))
             {
@@ -143,7 +139,6 @@ impl<'a> Options<'a> {
                 {
                     return Err(SYNTAX);
                 }
-                options.has_multiple_conditions |= previous.is_some();
                 index += 1;
             } else if is(arg, "keepttl") {
                 if matches!(options.ttl, TtlOption::Expire(..)) {
@@ -195,17 +190,13 @@ fn set(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
         return Ok(());
     }
     let options = Options::parse(&args, 3)?;
-    if options.has_multiple_conditions && !cx.supports(REDIS_8_8_BEHAVIOR) {
-        return Err(UPGRADE_PENDING);
-    }
     let expiry = options.expiry(cx.entry_time_ms(), "set")?;
     if options.get {
         write_previous_value(cx, &key, reply)?;
     }
     let should_set = options.are_conditions_met(cx, &key)?;
     if should_set {
-        let is_expired = matches!(expiry, Expiry::At(at_ms) if at_ms <= cx.now_ms());
-        if !(is_expired && cx.supports(EXPIRED_SET_DELETES)) {
+        if !matches!(expiry, Expiry::At(at_ms) if at_ms <= cx.now_ms()) {
             store_string(cx, &key, args.get(2), expiry);
         } else if cx.remove(&key) {
             cx.record_change(&key, EventClass::Generic, "del");

@@ -256,18 +256,6 @@ impl Stream {
         self.nodes.range((from, Bound::Unbounded)).map(|(&master, node)| (master, &**node))
     }
 
-    /// Returns whether the stream has a node without live entries, a deleted entry that is out of
-    /// order or a negative read counter. `RESTORE` rejected such streams before
-    /// [`crate::version::RESOURCE_LIMITS`].
-    pub(crate) fn needs_lenient_restore(&self) -> bool {
-        let ids =
-            || self.nodes().flat_map(|(master, node)| node.entries(master)).map(|entry| entry.id);
-        !ids().is_sorted_by(|previous, next| previous < next)
-            || ids().any(|id| id > self.last_id)
-            || self.nodes().any(|(_, node)| node.live_count() == 0)
-            || self.groups().any(|(_, group)| group.entries_read.is_some_and(|read| read < 0))
-    }
-
     /// Appends a node that was loaded. Returns false and changes nothing unless `master` is greater
     /// than every master and live entry before it.
     pub(crate) fn push_node(&mut self, master: StreamId, mut node: Node) -> bool {

@@ -30,7 +30,6 @@ use crate::spec::{
     integer, key, one_of, pattern as pattern_arg, token,
 };
 use crate::types::{End, List, ListLimits};
-use crate::version::{REDIS_8_8_BEHAVIOR, RESOURCE_LIMITS};
 
 /// `SORT key [BY pattern] [LIMIT offset count] [GET pattern …] [ASC | DESC] [ALPHA] [STORE
 /// destination]`
@@ -162,17 +161,11 @@ pub fn sort_pattern_acl_error(command: &Command, args: &Args<'_>) -> Option<Comm
 fn sort_ro(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let mut query = Query::parse(&args, false)?;
     query.in_script = cx.in_script;
-    // Log entries of older engine versions must replay with the weight syntax of that time.
-    if !cx.supports(REDIS_8_8_BEHAVIOR) {
-        query.parse_weight = number::parse_legacy;
-    }
     let value = |name: &[u8]| cx.value(&cx.keyspace.key(name));
     let key_lookup = KeyLookup { value: &value, now_ms: cx.expiry_cutoff_ms() };
     let sorted =
         sorted_elements(cx.value(&cx.key(&args, 1)), &query, &key_lookup, reply.remaining())?;
-    if cx.supports(RESOURCE_LIMITS) {
-        check_lookup_count(&sorted, &query)?;
-    }
+    check_lookup_count(&sorted, &query)?;
     write_result(
         &sorted,
         &query,
@@ -185,17 +178,11 @@ fn sort_ro(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
 fn sort(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let mut query = Query::parse(&args, true)?;
     query.in_script = cx.in_script;
-    // Log entries of older engine versions must replay with the weight syntax of that time.
-    if !cx.supports(REDIS_8_8_BEHAVIOR) {
-        query.parse_weight = number::parse_legacy;
-    }
     let value = |name: &[u8]| cx.value(&cx.keyspace.key(name));
     let key_lookup = KeyLookup { value: &value, now_ms: cx.now_ms() };
     let sorted =
         sorted_elements(cx.value(&cx.key(&args, 1)), &query, &key_lookup, cx.memory_budget())?;
-    if cx.supports(RESOURCE_LIMITS) {
-        check_lookup_count(&sorted, &query)?;
-    }
+    check_lookup_count(&sorted, &query)?;
     let result_bytes = result_size(&sorted, &query, &key_lookup, cx.memory_budget())?;
     let max_bytes = elements::repeating_reply_bytes_max(cx.settings());
     let Some(destination) = query.store else {

@@ -20,18 +20,6 @@ pub(super) fn parse(text: &[u8]) -> Option<f64> {
     Some(if is_negative { -value } else { value })
 }
 
-/// The parser of engine versions before [`REDIS_8_8_BEHAVIOR`](crate::version::REDIS_8_8_BEHAVIOR):
-/// leading whitespace is allowed, an empty string is zero, and subnormal values are rejected.
-pub(super) fn parse_legacy(text: &[u8]) -> Option<f64> {
-    let text = &text[..memchr::memchr(0, text).unwrap_or(text.len())];
-    if text.is_empty() {
-        return Some(0.0);
-    }
-    let is_space = |byte: &u8| byte.is_ascii_whitespace() || *byte == 0x0b;
-    let start = text.iter().position(|byte| !is_space(byte))?;
-    parse(&text[start..]).filter(|value| !value.is_subnormal())
-}
-
 /// Accepts a literal infinity, but rejects overflow and underflow.
 fn parse_decimal(digits: &str) -> Option<f64> {
     let value: f64 = digits.parse().ok()?;

@@ -136,7 +136,7 @@ fn sort_numeric(
     by: &Pattern<'_>,
     keys: &KeyLookup<'_>,
 ) -> Result {
-    let weight = |text: Option<&[u8]>| text.map_or(Some(0.0), query.parse_weight);
+    let weight = |text: Option<&[u8]>| text.map_or(Some(0.0), super::number::parse);
     let weights: Option<Vec<f64>> =
         result.iter().map(|element| by.with_value(keys, element, weight)).collect();
     let weights = weights.ok_or(NOT_NUMBERS)?;

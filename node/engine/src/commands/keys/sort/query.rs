@@ -3,7 +3,6 @@
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use super::number;
 use super::pattern::Pattern;
 use crate::command::Args;
 use crate::commands::options::{integer, is};
@@ -23,8 +22,6 @@ pub(super) struct Query<'a> {
     pub store: Option<&'a [u8]>,
     /// Whether the command is called from a script.
     pub in_script: bool,
-    /// The weight parser, which depends on the engine version.
-    pub parse_weight: fn(&[u8]) -> Option<f64>,
     /// The `LIMIT` offset. A negative value counts as 0.
     offset: i64,
     /// The `LIMIT` count. A negative value means no limit.
@@ -44,7 +41,6 @@ impl<'a> Query<'a> {
             alpha: false,
             store: None,
             in_script: false,
-            parse_weight: number::parse,
             offset: 0,
             count: -1,
         };
