@@ -22,7 +22,6 @@ use crate::{
     backup::{
         pitr,
         restore_plan::{RestoreFile, RestorePlan, VerifiedBackup},
-        take::OLD_FORMAT_WARNING,
     },
     connect::{
         Connection, Connector, ReplyExt,
@@ -80,8 +79,6 @@ pub async fn run(args: &Restore, connector: &Connector) -> CliResult {
     if let Some((config, acl_changes)) = config.zip(acl_changes) {
         changed_settings = config.restore_settings(&mut writer).await;
         changed_users = acl_changes.apply(&mut writer).await?;
-    } else if plan.config.is_none() && args.from.is_dir() {
-        eprint_line(OLD_FORMAT_WARNING);
     }
     let changed_settings = eviction_check.and(changed_settings)?;
     let file_count = plan.parts.len();

@@ -13,7 +13,7 @@ use crate::{
     address::Address,
     connect::{
         Connection, Connector,
-        connection::{is_transient, is_unknown_command, reply_error},
+        connection::{is_transient, reply_error},
         diagnostics::{self, ClusterStatus},
         retry,
     },
@@ -114,15 +114,6 @@ impl Client {
                 return Err(error);
             }
             sleep(backoff.next_delay()).await;
-        }
-    }
-
-    /// Like [`Client::call`], but returns `None` if the node's release does not have the command.
-    pub async fn call_if_known(&mut self, command: &[&str]) -> CliResult<Option<Reply>> {
-        match self.send(command).await {
-            Ok(Reply::Error(text)) if is_unknown_command(&text) => Ok(None),
-            Ok(Reply::Error(_)) | Err(_) => self.call(command).await.map(Some),
-            Ok(reply) => Ok(Some(reply)),
         }
     }
 

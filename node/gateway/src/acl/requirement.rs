@@ -34,8 +34,10 @@ impl Requirement {
             | ("slowlog" | "commandlog", "len")
             | ("script" | "function", "kill" | "stats")
             | ("", "shutdown" | "lastsave" | "replconf") => Self::None,
-("cluster", "backup" | "backupinfo" | "backupdata") | ("", "save" | "bgsave") => Self::Backup,
-("cluster", "drain" | "undrain" | "failover")
+            ("cluster", "backup" | "backupinfo" | "backupdata") | ("", "save" | "bgsave") => {
+                Self::Backup
+            }
+            ("cluster", "drain" | "undrain" | "failover")
             | ("slowlog" | "commandlog", "get")
             | ("client", "tracking")
             | ("", "sync" | "psync" | "exec") => Self::Lease,
