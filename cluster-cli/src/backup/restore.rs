@@ -30,7 +30,7 @@ use crate::{
     error::{CliError, CliResult, ErrorCode},
     slots::colocate,
     table::{format_bytes, pluralize},
-    terminal::{Progress, confirm, eprint_line, print_line},
+    terminal::{Progress, confirm, print_line},
     view::{SlotRange, SlotSet, format_slots, slots_in},
     writer::{BATCH_TIMEOUT, Request, Writer},
 };

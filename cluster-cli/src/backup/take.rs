@@ -42,7 +42,7 @@ use crate::{
     endpoint::Endpoint,
     error::{CliError, CliResult},
     table::{format_bytes, pluralize},
-    terminal::{Progress, eprint_line, print_line},
+    terminal::{Progress, print_line},
     view::{Member, Role, SLOT_COUNT, Shard, Slot, format_slots, slots_in, to_ranges},
 };
 

@@ -9,10 +9,7 @@ use tokio::time::sleep;
 use super::balance::Costs;
 use crate::{
     args::BalanceMetric,
-    connect::{
-        Connection, Connector, ReplyExt,
-        connection::{DEFAULT_TIMEOUT, reply_error},
-    },
+    connect::{Connection, Connector, ReplyExt, connection::reply_error},
     endpoint::Endpoint,
     error::{CliError, CliResult},
     view::{SLOT_COUNT, Slot, View},
