@@ -49,7 +49,7 @@ test: ## Run the tests that need no root, Docker or browser; TESTS=name selects 
 	$(if $(TESTS),,$(CARGO) test --workspace --locked --doc --quiet)
 	@rm -f target/skipped
 	@if .ci/tools nextest servers rclone redis-py; then $(NEXTEST); \
-	    else [ $$? = 77 ] && [ -z "$(CI)" ] && $(CARGO_TEST); fi
+	    else [ $$? = 77 ] && [ -z "$(CI)" ] || exit 1; $(CARGO_TEST); fi
 	@$(LIST_SKIPPED)
 
 test-clients: tools dashboard ## Test client libraries, the examples, the manual and the dashboard in a browser
