@@ -120,9 +120,10 @@ replicas_match() {
     if redis-cli -p "$1" cluster info | grep -q cluster_replicas_matching:3; then return; fi
     if [ "$SECONDS" -ge $((last_verify + 3)) ]; then
         last_verify=$SECONDS
-        redis-cli -p "$1" cluster verify
+        # Only the leader accepts it.
+        for port; do redis-cli -p "$port" cluster verify; done
     fi
     return 1
 }
-wait_until replicas_match "$1"
+wait_until replicas_match "$@"
 echo "upgrade test: $SECONDS s, ok, $(cat "$dir/client.log"), and all replicas are equal"
