@@ -61,6 +61,8 @@ fn carry_over(file: &str, target: &Node) {
 fn data_directory_is_refused_and_its_snapshot_is_restored() {
     let mut node = Node::prepare(&[], &[]);
     let dir = copy_fixture("data", &node.data_dir());
+    // The ports of two nodes must not overlap, although the refusal precedes listening.
+    node.set_ports([node.address().port(), node.address().port() + 2]);
     for arguments in [&[][..], &["--nodes", "2"], &["--persistence", "none"]] {
         node.set_arguments(arguments);
         assert_refused(&node.run_until_exit(), ADVICE);

@@ -36,10 +36,7 @@ fn invalid_requests_match_redis_errors() {
             "CLUSTER failover FORCE x",
             "-ERR unknown subcommand or wrong number of arguments for 'failover'. Try CLUSTER HELP.",
         ),
-        (
-            "CLUSTER FORM {}",
-            "-ERR invalid plan JSON: missing field `cluster_id` at line 1 column 2",
-        ),
+        ("CLUSTER FORM {}", "-ERR invalid plan JSON: missing field `format` at line 1 column 2"),
         ("CLUSTER MEET x 7000", "-ERR Invalid node address specified: x:7000"),
         ("CLUSTER MEET 127.0.0.1 x", "-ERR Invalid TCP base port specified: x"),
         ("CLUSTER MEET 127.0.0.1 7000 x", "-ERR Invalid TCP bus port specified: x"),
