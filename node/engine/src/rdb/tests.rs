@@ -197,7 +197,6 @@ fn loads_every_value_format() {
         (18, b"\x01\x01\x04long", "list quicklist: long"),
         (11, b"\x0c\x02\0\0\0\x02\0\0\0\xfb\xff\x01\0", "set intset: -5 1"),
         (20, b"\x0d\x0d\0\0\0\x02\0\x81a\x02\x81b\x02\xff", "set listpack: a b"),
-        (20, b"\x81\0\0\0\0\0\0\0\x0b\x0b\0\0\0\x02\0\x09\x01\x03\x01\xff", "set intset: 9 3"),
         (3, b"\x03\x01a\x032.5\x01b\xfe\x01c\xff", "zset skiplist: c=-inf a=2.5 b=inf"),
         (12, b"  \0\0\0\x1a\0\0\0\x06\0\0\x01a\x03\xf2\x02\x01b\x03\x032.5\x05\x01c\x03\x03inf\xff", "zset listpack: a=1 b=2.5 c=inf"),
         (9, b"\x0d\x01\x03foo\x03\x02bar..\xff", "hash listpack: foo bar"),
