@@ -240,3 +240,18 @@ fn healthy_shard_serves_its_users_without_the_topology_quorum() {
         login(&cluster.nodes[leader], command).wait_for("SET key w; GET key; SAVE", "OK; w; OK");
     }
 }
+
+#[test]
+fn recovery_restores_a_lost_shard_of_a_cluster_with_a_password() {
+    let (mut cluster, leader) = start_with_users(2, 3);
+    let shard_of = |node: usize| login(&cluster.nodes[node], LOGINS[0]).call("CLUSTER MYSHARDID");
+    let other =
+        (0..6).find(|node| shard_of(*node) != shard_of(leader)).expect("there are two shards");
+    let survivor = cluster.nodes.swap_remove(other);
+    let (seed, backup) = (survivor.address().to_string(), survivor.dir().join("backup"));
+    let backup = backup.to_str().expect("the path is UTF-8");
+    cli(&["backup", "-a", "master", backup, &seed]).success();
+    cluster.nodes.iter_mut().for_each(Node::kill);
+    cli(&["recover", "--yes", "-a", "master", "--backup", backup, &seed]).success();
+    login(&survivor, LOGINS[1]).wait_for("GET key", "v");
+}

@@ -36,7 +36,9 @@ impl Gossip {
     /// the topology group's voters. That includes the changes acknowledged before the call, which
     /// wait for [`Gossip::wait_for_user_version`]. It needs no leader and writes no log entry.
     pub async fn catch_up_on_users(self: &Rc<Self>) {
-        let voters = self.view.topology().voters().to_vec();
+        let mut voters = self.view.topology().voters().to_vec();
+        // The topology lists lost nodes until a disaster recovery has restored its data.
+        voters.retain(|it| self.membership.is_fenced() || !self.membership.is_lost(it.raft_id()));
         let versions: FuturesUnordered<_> =
             voters.iter().map(|voter| self.fetch_user_version(*voter)).collect();
         let versions: Vec<u64> = versions.take(voters.len() / 2 + 1).collect().await;
