@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicBool;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use quoris_tests::client::{info, query_text};
+use quoris_tests::client::{info, query, query_text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::gray_faults::GrayFault;
 use quoris_tests::node::Node;
@@ -197,7 +197,8 @@ fn removed_sentinel_master_answers_what_it_has_executed_and_closes_its_clients()
     cli(&["drain", "--yes", &name]).success();
     cli(&["remove-node", &name, "--yes", "--node", &seed]).success();
     [idle, blocked].iter_mut().chain(&mut subscribers).for_each(Client::assert_closed);
-    for address in [node.address(), node.standalone_address(), sentinels[master]] {
+    assert!(query(sentinels[master], "SENTINEL MASTERS").is_err());
+    for address in [node.address(), node.standalone_address()] {
         assert!(query_text(address, "SUBSCRIBE news").starts_with("CLUSTERDOWN"));
     }
     let expected = format!("{}; 1; 1", writer.join().expect("the writer does not panic"));

@@ -183,12 +183,14 @@ fn start_session(gateway: &Rc<Gateway>, stream: impl Socket + 'static, info: Con
     if gateway.acl.protected_mode_denies(info.endpoint.peer.ip()) {
         return reject(gateway, stream, node_error::PROTECTED);
     }
-    let is_refused = match info.kind {
-        ListenerKind::Standalone => gateway.cluster.fitness.as_member().is_err(),
-        ListenerKind::Sentinel => gateway.cluster.membership.is_removed(),
-        ListenerKind::Cluster => false,
-    };
-    if is_refused && let Err(error) = gateway.check_membership() {
+    if info.kind == ListenerKind::Sentinel && gateway.cluster.membership.is_removed() {
+        // redis-py asks the next Sentinel after a closed connection, but not after an error reply.
+        return gateway.stats.connections_rejected.update(|count| count + 1);
+    }
+    if info.kind == ListenerKind::Standalone
+        && gateway.cluster.fitness.as_member().is_err()
+        && let Err(error) = gateway.check_membership()
+    {
         return reject(gateway, stream, error);
     }
     let now_ms = gateway.service.unix_ms(Instant::now());
