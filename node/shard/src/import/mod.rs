@@ -97,6 +97,7 @@ pub async fn import_redis_data(
     let has_state = options.has_stored_state(&**disk).map_err(to_import_error)?;
     let is_own_save = |file: SnapshotFile| file.meta().group == options.group.0;
     if has_state && SnapshotFile::open(&**disk, path).is_ok_and(is_own_save) {
+        tracing::info!(path = %path.display(), "not loading a saved file; `cluster-cli restore --replace` loads it");
         return Ok(());
     }
     if !is_first_start || !shard.cluster().view.bootstrap_config().is_standalone() || has_state {
