@@ -3,9 +3,9 @@
 //! The parts are sent one after the other. Each is chosen with the topology at that time, so a
 //! migration between two parts neither skips nor repeats a key.
 //!
-//! The size of the reply to `MGET` or `KEYS` can be estimated only from its first parts. A large one
-//! then needs a reservation of memory. If none is available, the command discards its parts, waits
-//! for one, and starts again. Commands that wait thus hold no memory, and cannot deadlock.
+//! The size of the reply to `MGET` or `KEYS` can be estimated only from its first parts. While memory
+//! is short, a large one then needs a reservation. If none is available, the command discards its
+//! parts, waits for one, and starts again. Commands that wait thus hold no memory, and cannot deadlock.
 
 use quoris_engine::{Args, SLOT_COUNT, Slot, SlotSet};
 use quoris_resp::{Protocol, Writer, encode_command, parse_i64, split_reply};

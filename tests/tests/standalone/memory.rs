@@ -196,6 +196,17 @@ fn replies_from_several_shards_wait_for_the_memory_of_their_gateway() {
     let keys: String = (0..4).map(|key| format!(" {{a}}{key} {{b}}{key} {{c}}{key}")).collect();
     assert_all_are_answered(&cluster.nodes[0], 200, &format!("MGET{keys}\r\n"), 1_200_000);
     cluster.nodes.iter().for_each(assert_peak_is_within_limit);
+
+    // Large replies that wait for one shard do not delay smaller ones from the others.
+    let [gateway, paused] = ["a", "c"].map(|tag| &cluster.nodes[cluster.leader_of(tag)]);
+    assert_eq!(query_text(paused.address(), "CLIENT PAUSE 1000000 ALL"), "OK");
+    let connect = || super::Client::connect(gateway.standalone_address());
+    let mut waiting = [connect(), connect(), connect()];
+    waiting.iter_mut().for_each(|client| client.send(&format!("MGET{}", keys.repeat(5))));
+    wait::until("a part has arrived", || {
+        info::<u64>(gateway.address(), "mem_clients_normal").filter(|bytes| *bytes > 3 * MB)
+    });
+    assert!(connect().call("MGET {a}0 {b}0").len() > 200_000);
 }
 
 #[test]

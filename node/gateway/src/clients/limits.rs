@@ -14,7 +14,9 @@ use tokio::time::Instant;
 use tracing::warn;
 
 use super::Clients;
-use crate::session::{CloseState, READ_BUFFER_BYTES, Session, retained_name_bytes};
+use crate::session::{
+    CloseState, ConnectionState, READ_BUFFER_BYTES, Session, retained_name_bytes,
+};
 
 /// Lower bound for `maxmemory-clients`; a smaller limit would evict every client.
 const CLIENT_MEMORY_LIMIT_MIN: u64 = 128 << 10;
@@ -66,6 +68,15 @@ impl Clients {
         }
         let available = used.saturating_add(self.memory.headroom() as usize);
         (available / (CLIENT_BYTES_PER_HEADROOM + 1) * CLIENT_BYTES_PER_HEADROOM).max(bytes_min)
+    }
+
+    /// Whether a reply of `bytes` may be assembled without a reservation. Large replies leave room for
+    /// smaller ones, and all leave room for their remaining parts.
+    pub(crate) fn admits_partial_reply(&self, bytes: usize) -> bool {
+        let used = self.memory_bytes();
+        let available = used.saturating_add(self.memory.headroom() as usize);
+        let budget = available.min(self.client_memory_limit().unwrap_or(usize::MAX));
+        used + 2 * bytes <= (budget / 3).min(4 * self.limits.buffers.partial_reply_bytes)
     }
 
     /// Whether more of a large, incomplete request may be read. Once clients use a third of their
@@ -129,7 +140,12 @@ impl Clients {
             !client.options.no_evict.get() && spared.is_none_or(|it| it.id != client.id)
         });
         clients.sort_unstable_by_key(|client| {
-            (client.auth.is_authenticated(), Reverse(client.accounting.memory_bytes.get()))
+            // Closing a client with a write in flight would leave its outcome unknown.
+            let divisor = if client.state() == ConnectionState::Batch { 4 } else { 1 };
+            (
+                client.auth.is_authenticated(),
+                Reverse(client.accounting.memory_bytes.get() / divisor),
+            )
         });
         for client in clients {
             if self.memory_bytes() <= limit {

@@ -56,6 +56,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quoris_engine::error::REPLY_TOO_LARGE;
 use quoris_engine::{Args, CommandError};
 use quoris_resp::{Writer, split_reply};
 use quoris_shard_api::{UnblockReason, parse_spans};
@@ -134,7 +135,10 @@ pub(crate) fn advance(gateway: &Rc<Gateway>, session: &Rc<Session>) {
 fn reserve_reply(gateway: &Rc<Gateway>, session: &Rc<Session>, split: &mut Split) -> bool {
     let bytes_max = gateway.clients.limits.buffers.partial_reply_bytes;
     let bytes = split.bytes_to_reserve().min(bytes_max);
-    if bytes <= split.reserved_bytes() || bytes <= LARGE_OUTPUT_BYTES.min(bytes_max / 4) {
+    if bytes <= split.reserved_bytes()
+        || bytes <= LARGE_OUTPUT_BYTES.min(bytes_max / 4)
+        || gateway.clients.admits_partial_reply(bytes)
+    {
         return true;
     }
     split.set_reservation(None);
@@ -166,7 +170,7 @@ async fn resume_with_reservation(gateway: Rc<Gateway>, session: Rc<Session>, byt
         // The client has disconnected.
         (None, _) => return,
         (Some(split), Ok(reservation)) => split.set_reservation(reservation.ok()),
-        (Some(_), Err(_)) => time_out(&gateway, &mut client),
+        (Some(_), Err(_)) => fail_unit(&gateway, &mut client.units[0], &REPLY_TOO_LARGE),
     }
     drop(client);
     advance(&gateway, &session);
