@@ -61,6 +61,8 @@ pub struct Psync {
     /// Replicas whose full resync has not started yet.
     waiting: RefCell<Vec<PendingSync>>,
     is_snapshotting: Cell<bool>,
+    /// Replicas read their snapshots one chunk at a time, because each read takes a thread.
+    read_lock: Rc<tokio::sync::Mutex<()>>,
     /// The Raft term in the current replication ID.
     term: Cell<Term>,
     leader: StreamLeader,
@@ -84,6 +86,7 @@ impl Psync {
             replicas: RefCell::default(),
             waiting: RefCell::default(),
             is_snapshotting: Cell::default(),
+            read_lock: Rc::default(),
             term: Cell::default(),
             leader: StreamLeader::default(),
             checkpoints: RefCell::default(),

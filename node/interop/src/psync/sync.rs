@@ -200,12 +200,19 @@ async fn request_snapshot(
 
 /// Sends the RDB file, at the pace at which the replica reads it.
 async fn send_rdb(psync: &Psync, session: &Rc<Session>, rdb: &ResyncSnapshot) -> Result {
-    let (group, len) = (psync.shard.group(), rdb.file.file_bytes());
+    let len = rdb.file.file_bytes();
     psync.clients.push(session, |reply| reply.raw(format!("${len}\r\n").as_bytes()));
     let mut position = 0;
     while position < len {
-        let chunk = group.read_snapshot(rdb.file.clone(), position, CHUNK_BYTES).await;
-        let chunk = chunk.map_err(|error| {
+        let (group, file, lock) =
+            (psync.shard.group(), rdb.file.clone(), Rc::clone(&psync.read_lock));
+        let (chunk_tx, chunk) = oneshot::channel();
+        // A connection that cannot write does not poll this future, so it must not hold the lock.
+        psync.tasks.spawn(async move {
+            let _guard = lock.lock().await;
+            drop(chunk_tx.send(group.read_snapshot(file, position, CHUNK_BYTES).await));
+        });
+        let chunk = chunk.await.map_err(|_| SNAPSHOT_FAILED)?.map_err(|error| {
             tracing::error!(%error, "failed to read the snapshot for a full resync");
             session.transport.kill();
             SNAPSHOT_FAILED
