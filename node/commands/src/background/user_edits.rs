@@ -19,7 +19,17 @@ pub(crate) async fn run(server: Rc<Server>) {
         if !gateway.cluster.proposer.catch_up_on_records(deadline).await {
             continue;
         }
-        let result = commit_own_change(gateway, &server.shard, |_| Ok(next_edit(&server))).await;
+        let mut changes = gateway.cluster.view.changes();
+        let commit = commit_own_change(gateway, &server.shard, |_| Ok(next_edit(&server)));
+        tokio::pin!(commit);
+        let result = loop {
+            tokio::select! {
+                        biased;
+                        // While the commit waits for other nodes, the next change could hide its effect.
+                        Ok(()) = changes.changed() => users.settle(),
+                        result = &mut commit => break result,
+            }
+        };
         users.settle();
         users.enforce(&gateway.acl);
         if let Err(error) = result {

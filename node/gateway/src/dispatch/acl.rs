@@ -114,11 +114,11 @@ impl Runner<'_> {
                 );
             return (!needs_no_auth).then(|| self.reject(entry, &node_error::NO_AUTH, output));
         }
-        if self.gateway.acl.lacks_lease(session) && self.awaits_lease(entry, args) {
-            return Some(self.wait_for_users(entry, output));
-        }
         let is_in_multi = session.is_in_multi();
         let Err(denial) = self.gateway.acl.check_permissions(session, entry, args) else {
+            if self.gateway.acl.lacks_lease(session) && self.awaits_lease(entry, args) {
+                return Some(self.wait_for_users(entry, output));
+            }
             if is_in_multi && matches!(entry.multi_role, MultiRole::Queued | MultiRole::ConfigSet) {
                 // Options are checked when the transaction runs.
                 return None;
