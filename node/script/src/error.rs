@@ -22,6 +22,8 @@ pub(crate) enum ScriptError {
     Aborted(AbortReason),
     /// The tables in the result are nested too deeply.
     TooDeep,
+    /// The script has completed, but its result exceeds the memory limit.
+    TooLarge,
 }
 
 impl From<AbortReason> for ScriptError {
@@ -79,7 +81,7 @@ impl ScriptError {
                 "ERR The script ran for more than {} instructions and was ended script: {name}",
                 meter.limits().steps
             ),
-            ScriptError::Aborted(AbortReason::Memory) => format!(
+            ScriptError::Aborted(AbortReason::Memory) | ScriptError::TooLarge => format!(
                 "ERR The script needs more memory than a script may have and was ended \
                  script: {name}"
             ),
@@ -102,9 +104,9 @@ impl ScriptError {
             }
             ScriptError::Aborted(AbortReason::Killed) => LoadError::Raised(killed_message(library)),
             ScriptError::Aborted(AbortReason::Steps) => LoadError::Timeout,
-            ScriptError::Aborted(AbortReason::Memory) | ScriptError::TooDeep => {
-                LoadError::LibraryMemory
-            }
+            ScriptError::Aborted(AbortReason::Memory)
+            | ScriptError::TooDeep
+            | ScriptError::TooLarge => LoadError::LibraryMemory,
         }
     }
 }

@@ -6,7 +6,7 @@ use quoris_engine::scripting::ScriptContext;
 use quoris_resp::{Protocol, Writer};
 
 use crate::error::ScriptError;
-use crate::meter::{AbortReason, Meter};
+use crate::meter::Meter;
 use crate::stack::{Field, Table, Value};
 
 /// The maximum nesting depth of tables in a reply, which protects the stack.
@@ -46,7 +46,7 @@ impl ReplyEncoder<'_, '_> {
     fn write(&mut self, value: &Value<'_>, depth: usize) -> ConversionResult {
         let start = self.reply.mark();
         if start > self.end_max {
-            return Err(AbortReason::Memory.into());
+            return Err(ScriptError::TooLarge);
         }
         match value {
             Value::String(text) => self.reply.bulk(text),
@@ -60,7 +60,7 @@ impl ReplyEncoder<'_, '_> {
             _ => self.reply.null(),
         }
         if self.reply.is_truncated() {
-            return Err(AbortReason::Memory.into());
+            return Err(ScriptError::TooLarge);
         }
         // An aggregate pays for its elements again, because inserting its header moves them.
         Ok(self.meter.charge(VALUE_STEPS + (self.reply.mark() - start) / BYTES_PER_STEP)?)
