@@ -2,7 +2,6 @@
 
 use quoris_env::Exit;
 use quoris_storage::MemoryDisk;
-use quoris_storage::disk::Fault;
 
 use crate::support::{Client, run_local, start_node, test_env_on, with_node};
 
@@ -96,12 +95,13 @@ fn save_reports_full_disk_and_recovers() {
         let running = start_node(&test_env_on(&disk), &[]).await;
         let mut client = Client::connect(&running.server).await;
         client.assert_reply("SET a 1", "+OK\r\n").await;
-        disk.fail_writes(Fault::NoSpace, 1);
+        disk.set_full(true);
         client
             .assert_reply("SAVE", "-ERR failed to write the snapshot, see the server log\r\n")
             .await;
         client.send(b"INFO persistence\r\n").await;
         assert!(client.read_bulk().await.contains("rdb_last_bgsave_status:err\r\n"));
+        disk.set_full(false);
         client.assert_reply("SET a 2", "+OK\r\n").await;
         client.assert_reply("SAVE", "+OK\r\n").await;
         client.send(b"INFO persistence\r\n").await;

@@ -4,7 +4,7 @@
 use std::io::Write as _;
 use std::net::TcpStream;
 
-use quoris_tests::client::{info, query_text, text};
+use quoris_tests::client::{info, query, query_text, text};
 use quoris_tests::node::Node;
 use quoris_tests::wait;
 
@@ -37,11 +37,13 @@ fn large_string_cannot_grow_without_room_for_a_copy() {
         assert_eq!(oom_count(&pipeline(&node, renamed(script))), 1, "script: {write}");
         assert_eq!(oom_count(&pipeline(&node, renamed(write.clone()))), 1, "pipeline: {write}");
         let exec = pipeline(&node, in_multi(renamed(write.clone()))).pop().unwrap();
-        // The leader aborts the transaction if it can predict the failure.
+        // The leader refuses the transaction, or rolls it back and reloads its data.
         let replies = exec.as_slice().unwrap_or(std::slice::from_ref(&exec));
         assert_eq!(oom_count(replies), 1, "MULTI: {write}");
+        wait::until("the node serves the string", || {
+            query(node.address(), "STRLEN s").ok().filter(|it| it.as_integer() == Some(len as i64))
+        });
     }
-    assert_eq!(query_text(node.address(), "STRLEN s"), len.to_string());
     restart_and_check_key_count(&mut node);
 }
 
