@@ -232,13 +232,18 @@ fn buffers_of_another_node_in_the_process_do_not_reduce_the_room_for_data() {
     let other = (host.address().ip(), host.address().port() + 1).into();
     query_text(host.address(), "SETRANGE key 9999999 x");
     let field = |name| wait::until("the other node answers", || info::<u64>(other, name));
-    let before = field("quoris_data_capacity");
+    // Overhead counts once it has lasted ten seconds.
+    let settled_capacity = || {
+        let end = field("uptime_in_seconds") + 15;
+        wait::until("the overhead has lasted", || {
+            (field("uptime_in_seconds") >= end).then_some(())
+        });
+        field("quoris_data_capacity")
+    };
+    let before = settled_capacity();
     let mut idle: Vec<_> =
         (0..7).map(|_| RespConnection::connect(host.address()).unwrap()).collect();
     idle.iter_mut().for_each(|conn| conn.send(b"GET key\r\n").unwrap());
-    // Overhead counts once it has lasted ten seconds.
-    let end = field("uptime_in_seconds") + 15;
-    wait::until("the buffers have lasted", || (field("uptime_in_seconds") >= end).then_some(()));
-    let after = field("quoris_data_capacity");
+    let after = settled_capacity();
     assert!(after + 12 * MB > before, "from {before} to {after}");
 }
