@@ -121,7 +121,8 @@ impl Accountant {
         }
     }
 
-    fn invalidate(&self) {
+    /// Has the headroom measured again before its next use.
+    pub(crate) fn invalidate(&self) {
         self.headroom.set(None);
     }
 

@@ -115,15 +115,22 @@ impl<F: Frontend> Service<F> {
         group.is_leader() && self.is_leader_confirmed.get() && !group.is_transferring_leadership()
     }
 
+    fn set_leader_confirmed(&self, is_confirmed: bool) {
+        if !self.is_leader_confirmed.replace(is_confirmed) && is_confirmed {
+            // The entries of earlier terms may have allocated much since the last measurement.
+            self.accountant.invalidate();
+        }
+    }
+
     /// Reacts to leadership changes until the group stops.
     pub(super) async fn watch_leadership(self: Rc<Self>) {
         let group = self.group.get();
         let mut raft_state = group.watch();
         let current_leader_term = || group.is_leader().then(|| group.term());
         let (mut leader_term, mut redirections) = (current_leader_term(), JoinSet::new());
-        self.is_leader_confirmed.set(raft_state.borrow().is_ready_leader);
+        self.set_leader_confirmed(raft_state.borrow().is_ready_leader);
         while raft_state.changed().await.is_ok() {
-            self.is_leader_confirmed.set(raft_state.borrow_and_update().is_ready_leader);
+            self.set_leader_confirmed(raft_state.borrow_and_update().is_ready_leader);
             let term = current_leader_term();
             if leader_term != term {
                 self.scripts.abort();
