@@ -445,6 +445,13 @@ const MUTANTS: &[Mutant] = &[
         replacement: "if ENABLED { entry.commit(&mut self.engine.unchecked().borrow_mut()); return self.end_speculation(); } ORIGINAL",
     },
     Mutant {
+        description: "speculation: a leader keeps the writes of a script that it has undone",
+        arguments: "--profile outages --workload scripts",
+        file: "node/engine/src/speculation.rs",
+        original: "engine.keyspace.undo();",
+        replacement: "if ENABLED { engine.keyspace.discard_undo(); } ORIGINAL",
+    },
+    Mutant {
         description: "speculation: a script runs in two parts of its batch",
         arguments: "--profile outages --workload scripts",
         file: "node/shard/src/service/effects.rs",

@@ -20,7 +20,9 @@ use crate::effects::{Effects, Interests};
 use crate::error::{CommandError, DB_OUT_OF_RANGE, REPLY_TOO_LARGE, Result, WRONG_TYPE};
 use crate::growth::{REPEATED_ARGS_MIN, check_repeated_sources};
 use crate::keyspace::{DefragCursor, Entry, Garbage, KeyHasher, Keyspace, Placement, ValueRef};
-use crate::propagation::{self, ReplicationBuffer, ReplicationStream};
+use crate::propagation::{
+    self, BufferMark, PropagationNotes, ReplicationBuffer, ReplicationStream,
+};
 use crate::rng::Rng;
 use crate::scripting::{Caller, ReadOnlyReason, ScriptHooks, ScriptHost, Scripting};
 use crate::sessions::SessionTable;
@@ -56,8 +58,8 @@ pub struct Seeds {
 pub struct Engine {
     /// See [`Engine::recorded_bytes`].
     pub(crate) recorded_bytes: usize,
-    /// See [`Engine::has_script_written`].
-    pub(crate) has_script_written: bool,
+    /// See [`Engine::has_irreversible_writes`].
+    pub(crate) has_irreversible_writes: bool,
     pub(crate) keyspace: Keyspace,
     pub(crate) settings: Settings,
     pub(crate) last_stamp: Stamp,
@@ -90,7 +92,7 @@ impl Engine {
             last_stamp: Stamp::default(),
             charged_bytes: 0,
             recorded_bytes: 0,
-            has_script_written: false,
+            has_irreversible_writes: false,
             scripting: Scripting::default(),
             table: CommandTable::new(FAMILIES),
             lookups: LookupStats::default(),
@@ -402,6 +404,42 @@ impl SuspendedEntry {
     pub(crate) fn effects(&self) -> &Effects {
         &self.effects
     }
+
+    pub(crate) fn mark(&self) -> EntryMark {
+        let Effects { changes, expired, expired_fields, charged, budget, .. } = *self.effects;
+        EntryMark {
+            rng: self.rng.clone(),
+            effect_count: self.effects.list.len(),
+            counters: [changes, expired, expired_fields, charged],
+            budget,
+            replication: self.effects.replication.mark(),
+        }
+    }
+
+    pub(crate) fn can_rewind(&self, mark: &EntryMark) -> bool {
+        self.effects.replication.can_rewind(&mark.replication)
+    }
+
+    /// Forgets the commands since `mark`, except for their changes to the keyspace.
+    pub(crate) fn rewind(&mut self, mark: &EntryMark) {
+        let effects = &mut *self.effects;
+        self.rng = mark.rng.clone();
+        effects.list.truncate(mark.effect_count);
+        [effects.changes, effects.expired, effects.expired_fields, effects.charged] = mark.counters;
+        effects.budget = mark.budget;
+        effects.replication.rewind(&mark.replication);
+        effects.notes = PropagationNotes::default();
+        effects.would_block = false;
+    }
+}
+
+/// The state of an entry between two requests.
+pub(crate) struct EntryMark {
+    rng: Rng,
+    effect_count: usize,
+    counters: [u64; 4],
+    budget: Option<u64>,
+    replication: BufferMark,
 }
 
 /// Executes the commands of one log entry. Created by [`Engine::begin_entry`].

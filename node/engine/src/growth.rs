@@ -62,8 +62,10 @@ pub enum MemoryGrowth {
     /// Returns the elements that it removes: one, or as many as its optional argument 2 says. It
     /// needs a budget only with that argument.
     PoppedElementsInReply,
-    /// Known only when the command runs.
+    /// Known only when the command runs, but bounded by the size of its request and its keys.
     Unknown,
+    /// Can be far larger than its request and its keys, through decompression or key patterns.
+    Unbounded,
 }
 
 impl MemoryGrowth {
@@ -201,7 +203,7 @@ impl Engine {
                     });
                 exact(sizes.max().unwrap_or(0))
             }
-            MemoryGrowth::SubsetOfSources => {
+            MemoryGrowth::SubsetOfSources | MemoryGrowth::Unbounded => {
                 // The estimate only paces writes, so it must stay cheaper than the command.
                 let sampled = source_key_indexes(command, args).take(64).filter_map(entry_at_arg);
                 let sizes = sampled.map(Entry::memory_bytes);

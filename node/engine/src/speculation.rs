@@ -17,6 +17,9 @@
 //! The engine is borrowed only while a command runs. A script can therefore yield, and can call
 //! node commands that read the engine.
 //!
+//! A script or transaction starts with a [`Savepoint`]. If it is stopped, the entry returns there
+//! and continues with the next request.
+//!
 //! Source: script effects replication in Redis 5; Taleb et al., "Amazon `MemoryDB`", SIGMOD 2024.
 
 use alloc::boxed::Box;
@@ -29,9 +32,10 @@ use quoris_resp::{Protocol, Writer, encode_command};
 use quoris_types::Term;
 
 use crate::command::{Args, Command, PreparedKey, Run};
+use crate::commands::scripts::effects::PUBLISH;
 use crate::context::ScriptCx;
 use crate::effects::{Effects, Interests};
-use crate::engine::{Engine, EntryApplier, Seeds, Stamp, SuspendedEntry, finish_reply};
+use crate::engine::{Engine, EntryApplier, EntryMark, Seeds, Stamp, SuspendedEntry, finish_reply};
 use crate::error::{DB_OUT_OF_RANGE, Result};
 use crate::payload::EXECUTED;
 use crate::rng::Rng;
@@ -114,6 +118,19 @@ pub(crate) struct RequestWrites {
     pub(crate) has_written: bool,
     /// Their size since the node last checked its free memory.
     pub(crate) unchecked_bytes: usize,
+    /// A write has run out of memory after another one, so that all further ones fail.
+    pub(crate) has_failed: bool,
+    /// `None` if the keyspace's undo log lacks one of the writes.
+    savepoint: Option<Savepoint>,
+}
+
+/// The state of a [`SpeculativeEntry`] before a script or transaction.
+struct Savepoint {
+    entry: EntryMark,
+    payload_len: usize,
+    db: u16,
+    write_count: u64,
+    script_bytes_left: usize,
 }
 
 struct RecordedRequest {
@@ -128,9 +145,9 @@ impl Engine {
         self.recorded_bytes
     }
 
-    /// Whether a script is running that has executed a write command.
-    pub fn has_script_written(&self) -> bool {
-        self.has_script_written
+    /// Whether a script is running that has written, and [cannot be undone](SpeculativeEntry::undo).
+    pub fn has_irreversible_writes(&self) -> bool {
+        self.has_irreversible_writes
     }
 }
 
@@ -204,7 +221,14 @@ impl SpeculativeEntry {
             self.begin_atomic();
             let result = handler(&mut ScriptCx { engine, entry: self, db, caller }, args, reply);
             let mut engine = engine.borrow_mut();
-            engine.has_script_written = false;
+            engine.has_irreversible_writes = false;
+            // The caller undoes a transaction, because the replies of its other commands change too.
+            if self.atomic_depth == 1
+                && self.has_script_written
+                && engine.scripting.hooks.as_ref().is_some_and(|hooks| hooks.was_stopped())
+            {
+                self.undo(&mut engine);
+            }
             self.end_atomic(&mut engine);
             result
         });
@@ -252,6 +276,36 @@ impl SpeculativeEntry {
     /// Starts a transaction, which Redis replicas apply atomically.
     pub fn begin_atomic(&mut self) {
         self.atomic_depth += 1;
+        if self.atomic_depth == 1 {
+            let SpeculativeEntry { db, write_count, script_bytes_left, .. } = *self;
+            let (entry, payload_len) = (self.suspended().mark(), self.payload.len());
+            self.request.savepoint =
+                Some(Savepoint { entry, payload_len, db, write_count, script_bytes_left });
+        }
+    }
+
+    /// Reverts the writes of the current transaction, which must still be ended. Returns false, and
+    /// changes nothing, if it has modified a large value in place or anything other than keys.
+    pub fn undo(&mut self, engine: &mut Engine) -> bool {
+        let Some(savepoint) = self.request.savepoint.take() else { return false };
+        self.payload.truncate(savepoint.payload_len);
+        self.payload.shrink_to_fit();
+        engine.recorded_bytes = self.payload.capacity();
+        engine.keyspace.undo();
+        self.entry.as_mut().expect("no command is running").rewind(&savepoint.entry);
+        (self.db, self.write_count) = (savepoint.db, savepoint.write_count);
+        self.script_bytes_left = savepoint.script_bytes_left;
+        (self.is_in_multi, self.has_script_written) = (false, false);
+        true
+    }
+
+    pub(crate) fn can_undo(&self) -> bool {
+        self.request.savepoint.is_some()
+    }
+
+    fn discard_savepoint(&mut self, engine: &mut Engine) {
+        self.request.savepoint = None;
+        engine.keyspace.discard_undo();
     }
 
     /// Ends the transaction that [`SpeculativeEntry::begin_atomic`] started.
@@ -264,6 +318,7 @@ impl SpeculativeEntry {
         if self.atomic_depth > 0 {
             return;
         }
+        self.discard_savepoint(engine);
         self.request = RequestWrites::default();
         if core::mem::take(&mut self.is_in_multi) {
             self.payload.extend_from_slice(b"*1\r\n$4\r\nEXEC\r\n");
@@ -293,9 +348,13 @@ impl SpeculativeEntry {
         }
         encode_command(&mut self.payload, args.from(0));
         engine.recorded_bytes = self.payload.capacity();
-        engine.has_script_written = self.has_script_written;
         self.write_count += 1;
         let first_key = self.mark_written(engine, command, &args);
+        if first_key.is_none() && command.spec.name != PUBLISH.spec.name {
+            self.discard_savepoint(engine);
+        } else if self.can_undo() {
+            engine.keyspace.record_undo(db);
+        }
         let (args, in_script) = (args.with_prepared_key(first_key), self.has_script_written);
         let result = self.with_applier(engine, |applier| {
             if starts_multi {
@@ -303,6 +362,13 @@ impl SpeculativeEntry {
             }
             applier.run_as(db, in_script, command, args, reply)
         });
+        if let Some(savepoint) = &self.request.savepoint
+            && (engine.keyspace.undo_bytes() > savepoint.script_bytes_left
+                || !self.suspended().can_rewind(&savepoint.entry))
+        {
+            self.discard_savepoint(engine);
+        }
+        engine.has_irreversible_writes = self.has_script_written && !self.can_undo();
         // A snapshot in progress continues before this entry is finished.
         if engine.snapshot_writer.is_some() {
             engine.abandon_pass_over_limit();
@@ -340,8 +406,12 @@ impl SpeculativeEntry {
         result
     }
 
+    fn suspended(&self) -> &SuspendedEntry {
+        self.entry.as_ref().expect("no command is running")
+    }
+
     fn effects(&self) -> &Effects {
-        self.entry.as_ref().expect("no command is running").effects()
+        self.suspended().effects()
     }
 
     /// Whether the last command was a blocking command that found no data.
@@ -358,7 +428,7 @@ impl SpeculativeEntry {
         self.script_reads.take().into_iter().flatten().collect()
     }
 
-    /// Whether the last command was a script that called a write command.
+    /// Whether the last command was a script whose writes are in the entry.
     pub fn has_script_written(&self) -> bool {
         self.has_script_written
     }
@@ -432,7 +502,7 @@ impl SpeculativeEntry {
     /// Panics if it has.
     pub fn cancel(self, engine: &mut Engine) {
         engine.recorded_bytes = 0;
-        assert!(!self.has_written(), "writes cannot be undone");
+        assert!(!self.has_written(), "the writes of completed requests cannot be undone");
         engine.last_stamp = self.base;
     }
 }

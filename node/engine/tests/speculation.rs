@@ -2,10 +2,13 @@
 
 use std::cell::RefCell;
 
-use quoris_engine::{Args, Engine, Interests, PayloadError, SpeculativeEntry, Stamp, VERSION};
-use quoris_resp::{Protocol, Writer, encode_command, split_words};
+use quoris_engine::{
+    Args, Engine, Interests, PayloadError, Rng, Run, SpeculativeEntry, Stamp, VERSION,
+};
+use quoris_resp::{Protocol, Span, Writer, encode_command, split_words};
 use quoris_types::Term;
 
+use crate::support::generate::{commands, request};
 use crate::support::session::{START_MS, Session};
 
 const TERM: u64 = 7;
@@ -123,4 +126,69 @@ fn scripts_in_the_log_are_refused() {
             "{line}"
         );
     }
+}
+
+fn run_random_write(entry: &mut SpeculativeEntry, engine: &RefCell<Engine>, rng: &mut Rng) {
+    let mut writes = commands(&engine.borrow());
+    writes.retain(|(_, command)| matches!(command.run, Run::Write(_)));
+    let (container, command) = writes[rng.below(writes.len())];
+    let (mut bytes, mut spans) = (Vec::new(), Vec::new());
+    for arg in request(command, container, rng) {
+        spans.push(Span { start: bytes.len() as u32, len: arg.len() as u32 });
+        bytes.extend_from_slice(arg.as_bytes());
+    }
+    let (args, mut reply) = (Args::new(&bytes, &spans), Vec::new());
+    if engine.borrow().table().resolve_checked(&args).is_ok() {
+        let db = u16::from(rng.below(8) == 0);
+        let _ = entry.run(
+            engine,
+            (db, None),
+            command,
+            args,
+            &mut Writer::new(&mut reply, Protocol::Resp2),
+        );
+    }
+}
+
+/// The follower never sees the transactions that the leader undoes.
+#[test]
+fn undone_transactions_leave_no_trace_in_the_state_the_effects_or_a_snapshot() {
+    let interests = Interests { touched: true, notifications: true, script_reads: false };
+    let [mut leader, mut follower] = [(); 2].map(|()| {
+        let mut session = Session::new(1);
+        session.run_line("quoris.replication-stream f", false);
+        session.engine
+    });
+    let (rng, mut undone_count) = (&mut Rng::new(1), 0);
+    for seed in 0..1500 {
+        let stamp = Stamp { now_ms: START_MS + 300 * seed, ..stamp(seed) };
+        let saved = (seed % 10 == 0).then(|| {
+            let digest = leader.digest();
+            let header = leader.snapshot()[..9].to_vec();
+            leader.begin_snapshot(false);
+            (digest, header)
+        });
+        let (payload, mut effects) =
+            leader.execute_and_commit(stamp, interests, |entry, engine| {
+                for _ in 0..6 {
+                    entry.begin_atomic();
+                    (0..=rng.below(8)).for_each(|_| run_random_write(entry, engine, rng));
+                    undone_count +=
+                        usize::from(rng.below(3) > 0 && entry.undo(&mut engine.borrow_mut()));
+                    entry.end_atomic(&mut engine.borrow_mut());
+                }
+            });
+        let mut applier = follower.begin_entry(stamp, interests);
+        applier.run_payload(&payload).expect("the payload is valid");
+        let mut expected = applier.finish();
+        assert_eq!(leader.digest(), follower.digest(), "entry {seed}");
+        assert_eq!(effects.replication.take(), expected.replication.take(), "entry {seed}");
+        assert_eq!((effects.list, effects.changes), (expected.list, expected.changes));
+        if let Some((digest, mut snapshot)) = saved {
+            while leader.write_snapshot(&mut snapshot) {}
+            snapshot.extend(quoris_types::crc64(0, &snapshot).to_le_bytes());
+            assert_eq!(Engine::restore(&snapshot).expect("the snapshot is valid").digest(), digest);
+        }
+    }
+    assert!(undone_count > 3000, "{undone_count}");
 }

@@ -6,6 +6,10 @@ use quoris_engine::CommandError;
 pub const SCRIPT_TIME_LIMIT: CommandError =
     CommandError::fixed("ERR Script killed because it exceeded script-time-limit");
 
+/// A script was killed just before it returned. It has left no writes.
+pub const SCRIPT_KILLED: CommandError =
+    CommandError::fixed("ERR Script killed by user with SCRIPT KILL...");
+
 /// A long script was aborted because the node gained or lost leadership. It has left no writes.
 pub const SCRIPT_ABORTED: CommandError =
     CommandError::fixed("TRYAGAIN The script was aborted because the leader is changing");
@@ -18,4 +22,9 @@ pub const SCRIPT_OUT_OF_MEMORY: CommandError = CommandError::fixed(
 /// A transaction ran out of memory after a write. It has left no writes.
 pub const TRANSACTION_OUT_OF_MEMORY: CommandError = CommandError::fixed(
     "EXECABORT Transaction discarded because of: OOM command not allowed when used memory > 'maxmemory'.",
+);
+
+/// A script ran out of memory after a write that cannot be undone, on the only copy of the data.
+pub const SCRIPT_INCOMPLETE: CommandError = CommandError::fixed(
+    "OOM command not allowed when used memory > 'maxmemory'. The script was stopped, and its earlier writes remain",
 );

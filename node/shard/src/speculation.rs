@@ -10,10 +10,11 @@
 //! [`EngineCell`] keeps them from being observed. There is one speculation at a time, and the tasks
 //! that need the committed state run between two of them.
 //!
-//! Writes are never undone in memory, because a copy of a large collection would cost O(n). If the
-//! entry is rejected or overwritten, or a script that has written is killed, the node transfers its
-//! leadership and restarts in place from its snapshot and its committed log. With `persistence none`
-//! it receives the state of the next leader, so a batch waits until one could be elected.
+//! A request that is stopped is [undone](SpeculativeEntry::undo) in memory, unless that would have
+//! required a copy of a large value. In that case, and if the entry is rejected or overwritten, the
+//! node transfers its leadership and restarts in place from its snapshot and its committed log. With
+//! `persistence none` it receives the state of the next leader, so a batch waits until one could be
+//! elected.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -130,6 +131,12 @@ impl Speculation {
     pub(crate) fn end_atomic(&mut self) {
         let entry = self.entry.as_mut().expect("the speculation has not finished");
         entry.end_atomic(&mut self.speculator.engine.unchecked().borrow_mut());
+    }
+
+    /// See [`SpeculativeEntry::undo`].
+    pub(crate) fn undo(&mut self) -> bool {
+        let entry = self.entry.as_mut().expect("the speculation has not finished");
+        entry.undo(&mut self.speculator.engine.unchecked().borrow_mut())
     }
 
     /// Whether the entry has written so much, or its replies of `reply_bytes` are so large, that

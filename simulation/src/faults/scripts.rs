@@ -14,19 +14,20 @@ use crate::random::Random;
 use crate::workload::{pubsub, script};
 
 /// Adds an element to only one list of the script workload, and publishes a message that the
-/// subscribers reject.
-const RUNAWAY: &str =
-    "redis.call('RPUSH', KEYS[1], 0) redis.call('PUBLISH', ARGV[1], ARGV[2]) while true do end";
+/// subscribers reject. A flush cannot be undone in memory, and makes the leader reload its data.
+const RUNAWAY: &str = "redis.call('RPUSH', KEYS[1], 0) redis.call('PUBLISH', ARGV[1], ARGV[2]) \
+    if ARGV[3] == 'flush' then redis.pcall('FLUSHDB') end while true do end";
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 struct RunawayScript {
     /// Without persistence, a script that has written ends only if another node can take over.
     needs_redundancy: bool,
+    flushes: bool,
 }
 
-pub fn run_away(_: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(RunawayScript { needs_redundancy: spec.is_in_memory })
+pub fn run_away(random: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    Rc::new(RunawayScript { needs_redundancy: spec.is_in_memory, flushes: random.percent(50) })
 }
 
 impl Fault for RunawayScript {
@@ -35,9 +36,10 @@ impl Fault for RunawayScript {
             return;
         }
         let seeds = harness.nodes.seeds();
+        let mode = if self.flushes { "flush" } else { "" };
         harness.spawn_admin_task(async move |_| {
             let [list, ..] = script::keys(0);
-            let args = ["EVAL", RUNAWAY, "1", &list, pubsub::CHANNEL, pubsub::ROLLED_BACK];
+            let args = ["EVAL", RUNAWAY, "1", &list, pubsub::CHANNEL, pubsub::ROLLED_BACK, mode];
             for address in seeds.all() {
                 match query(&address, &args, REPLY_TIMEOUT).await {
                     Ok(Reply::Error(text)) if text == SCRIPT_TIME_LIMIT.as_str() => break,

@@ -190,7 +190,7 @@ fn open_socket_count(node: &Node) -> usize {
 #[test]
 fn a_node_that_reloads_closes_its_connections() {
     const RELOADS: usize = 12;
-    const SCRIPT: &str = "redis.call('SET', KEYS[1], 1) while true do end";
+    const SCRIPT: &str = "redis.call('SET', KEYS[1], 1) redis.call('FLUSHDB') while true do end";
     // With one node per shard, the same node leads after each reload.
     let cluster = Cluster::start(3, 1, &["--script-time-limit", "50"]);
     let node = &cluster.nodes[cluster.leader_of("key")];

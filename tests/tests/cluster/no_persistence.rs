@@ -22,7 +22,8 @@ const KEYS: usize = 400;
 const VALUE_BYTES: usize = 64 << 10;
 const VALUE_WORD: &str = "confidential";
 
-const ENDLESS_SCRIPT: [&str; 3] = ["EVAL", "redis.call('SET', 'a', 1) while true do end", "0"];
+const ENDLESS_SCRIPT: [&str; 3] =
+    ["EVAL", "redis.call('SET', 'a', 1) redis.call('FLUSHDB') while true do end", "0"];
 
 /// Starts a shard of three nodes with [`KEYS`] keys. Returns the leader's index first.
 fn start_filled_shard() -> (Cluster, [usize; 3]) {
@@ -291,7 +292,7 @@ fn script_that_has_written_to_the_only_copy_cannot_be_killed() {
     let mut conn = RespConnection::connect(node.address()).expect("failed to connect");
     let reply = conn.call(&["EVAL", "while true do end", "0"]).expect("the server replies");
     assert!(text(&reply).contains("script-time-limit"), "{reply:?}");
-    conn.send(b"EVAL \"redis.call('SET', 'a', 1) while true do end\" 0\r\n")
+    conn.send(b"EVAL \"redis.call('SET', 'a', 1) redis.call('FLUSHDB') while true do end\" 0\r\n")
         .expect("failed to send");
     wait::until("the script runs", || {
         query_text(node.address(), "PING").starts_with("BUSY").then_some(())

@@ -100,26 +100,47 @@ fn scripts_and_transactions_complete_in_a_full_cache() {
 }
 
 #[test]
-fn a_script_that_reaches_the_process_limit_leaves_no_writes() {
+fn a_script_that_reaches_the_process_limit_leaves_no_writes_and_affects_no_other_request() {
     for write in [
         "call('SET', n, ('x'):rep(1e6))",
-        "pcall('SETRANGE', n, 1e6, 'x')",
+        "pcall('SETRANGE', n + 1, 1e6, 'x')",
         "call('INCR', 'n') KEYS[n] = ('x'):rep(1e6) .. n",
         "call('SETRANGE', 'n', 4e7, 'x') redis.call('GET', 'n')",
     ] {
         let script = format!("EVAL \"for n = 1, 300 do redis.{write} end\" 0");
         let transaction = in_multi(["SET first 1".to_owned(), script.clone()]).collect();
         for requests in [vec![script], transaction] {
-            let node = start_on_small_machine(&[]);
-            assert_eq!(query_text(node.address(), "SET kept 1"), "OK");
-            let reply = text(&pipeline(&node, requests).pop().unwrap());
-            assert!(reply.contains("rolled back"), "{write}: {reply}");
-            wait::until("the node has reloaded", || {
-                query(node.address(), "GET kept").ok().filter(|reply| text(reply) == "1")
-            });
-            assert_eq!(query_text(node.address(), "DBSIZE"), "1");
+            let node = start_on_small_machine(&["--persistence", "none"]);
+            let mut other = RespConnection::connect(node.address()).unwrap();
+            other.call(&["SETRANGE", "1", "99999", "x"]).unwrap();
+            let count =
+                ["EVAL \"for n = 1, 1e5 do end return redis.call('INCR', 'count')\" 0".to_owned()];
+            let replies = pipeline(&node, [&count[..], &requests, &count].concat());
+            let [.., reply, last] = &replies[..] else { panic!("{replies:?}") };
+            assert!(format!("{reply:?}").contains("rolled back"), "{write}: {reply:?}");
+            assert_eq!(text(last), "2", "{write}");
+            assert_eq!(text(&other.call(&["STRLEN", "1"]).unwrap()), "100000");
+            assert_eq!(text(&other.call(&["DBSIZE"]).unwrap()), "2");
             assert_peak_is_within_limit(&node);
         }
+    }
+}
+
+#[test]
+fn a_change_to_a_large_value_is_rolled_back_by_a_reload_unless_there_is_no_other_copy() {
+    let script = "EVAL \"redis.call('APPEND', 'large', 'x') \
+        for n = 1, 300 do redis.pcall('SETRANGE', n, 1e6, 'x') end\" 0";
+    for (arguments, error, len) in [
+        (&[][..], "rolled back", "100000"),
+        (&["--persistence", "none"], "writes remain", "100001"),
+    ] {
+        let node = start_on_small_machine(arguments);
+        query_text(node.address(), "SETRANGE large 99999 x");
+        let reply = text(&pipeline(&node, [script.to_owned()])[0]);
+        assert!(reply.contains(error), "{reply}");
+        wait::until("the node serves the value", || {
+            query(node.address(), "STRLEN large").ok().filter(|reply| text(reply) == len)
+        });
     }
 }
 
@@ -203,16 +224,17 @@ fn a_transaction_whose_copies_exceed_the_process_limit_is_refused_whole() {
 fn a_transaction_with_unpredictable_results_keeps_all_its_writes_or_none() {
     let node = start_on_small_machine(&[]);
     pipeline(&node, (0..100).map(|n| format!("ZADD source {n} {n}{}", "x".repeat(30_000))));
-    let exec = |last_rank: i32| {
-        let writes = (0..100).map(|n| format!("ZRANGESTORE {n} source 0 {last_rank}"));
-        text(&pipeline(&node, in_multi(writes)).pop().unwrap())
-    };
-    assert!(exec(-1).starts_with("EXECABORT"));
-    wait::until("the node has reloaded", || {
-        query(node.address(), "DBSIZE").ok().filter(|reply| text(reply) == "1")
-    });
-    exec(0);
-    assert_eq!(query_text(node.address(), "DBSIZE"), "101");
+    pipeline(&node, ["RPUSH ids 1 1 1".to_owned(), "SETRANGE value:1 999999 x".to_owned()]);
+    for (write, key_count) in [
+        ("ZRANGESTORE <n> source 0 -1", "3"),
+        ("SORT ids GET value:* STORE <n>", "3"),
+        ("ZRANGESTORE <n> source 0 0", "103"),
+    ] {
+        let writes = (0..100).map(|n| write.replace("<n>", &n.to_string()));
+        let reply = format!("{:?}", pipeline(&node, in_multi(writes)).pop());
+        assert_eq!(reply.matches("OOM").count(), if key_count == "3" { 100 } else { 0 }, "{reply}");
+        assert_eq!(query_text(node.address(), "DBSIZE"), key_count, "{write}");
+    }
 }
 
 #[test]

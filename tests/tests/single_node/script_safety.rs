@@ -35,7 +35,7 @@ fn sigterm_during_a_reload_stops_the_node() {
     let mut node = Node::start(&["--busy-reply-threshold", "1"]);
     let mut script = RespConnection::connect(node.address()).expect("failed to connect");
     script
-        .send(b"EVAL \"redis.call('SET', 'a', 1) while true do end\" 0\r\n")
+        .send(b"EVAL \"redis.call('SET', 'a', 1) redis.call('FLUSHDB') while true do end\" 0\r\n")
         .expect("failed to send");
     wait::until("the script runs", || {
         query_text(node.address(), "PING").starts_with("BUSY").then_some(())
@@ -67,7 +67,10 @@ fn reload_survives_files_that_have_become_invalid() {
     node.restart();
     files.iter().for_each(|(flag, _)| fs::remove_file(node.dir().join(flag)).unwrap());
 
-    assert_error(&eval(&node, "redis.call('SET', 'k', 1) while true do end"), "script-time-limit");
+    assert_error(
+        &eval(&node, "redis.call('SET', 'k', 1) redis.call('FLUSHDB') while true do end"),
+        "script-time-limit",
+    );
     wait::until("the node has reloaded", || {
         assert!(!node.has_exited(), "{}", node.log());
         (text(&query(node.address(), "EXISTS k").ok()?) == "0").then_some(())

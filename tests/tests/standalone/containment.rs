@@ -161,7 +161,8 @@ fn request_is_not_sent_again_after_two_leader_crashes() {
 fn client_of_the_only_node_learns_that_its_script_was_rolled_back() {
     let node = Node::start_gateway(&["--script-time-limit", "50"]);
     let mut client = super::Client::connect(node.standalone_address());
-    let reply = client.call("EVAL \"redis.call('SET', 'k', 1) while true do end\" 0");
+    let reply =
+        client.call("EVAL \"redis.call('SET', 'k', 1) redis.call('FLUSHDB') while true do end\" 0");
     assert!(reply.contains("script-time-limit"), "{reply}");
 }
 
@@ -180,4 +181,15 @@ fn a_slow_pattern_costs_only_its_subscribers() {
     assert_eq!(text(&reply), "OK");
     assert!(other.read(1).ends_with("a set]"));
     slow.iter_mut().for_each(Client::assert_closed);
+}
+
+#[test]
+fn stopped_transaction_is_undone_on_an_open_connection() {
+    let node = Node::start_gateway(&["--script-time-limit", "50"]);
+    let mut client = super::Client::connect(node.standalone_address());
+    let script = "EVAL \"redis.call('DEL', 'k') while true do end\" 0";
+    let replies = client.call(&format!("SET k 7; MULTI; INCR k; GET k; {script}; EXEC; INCR k"));
+    assert_eq!(replies.matches("script-time-limit").count(), 2, "{replies}");
+    assert!(replies.contains('7') && replies.ends_with("; 8"), "{replies}");
+    assert!(!node.log().contains("reloading"));
 }

@@ -228,7 +228,7 @@ fn subscriber_is_disconnected_if_its_node_skips_log_entries() {
 fn killed_script_is_not_sent_to_the_next_leader() {
     let shard = Shard::start(&["--busy-reply-threshold", "50", "--script-time-limit", "0"]);
     let (mut client, mut other) = (shard.connect(), shard.connect());
-    client.send("INCR a; EVAL \"redis.call('SET', 'lost', 1) while true do end\" 0; INCR a");
+    client.send("INCR a; EVAL \"redis.call('SET', 'lost', 1) redis.call('FLUSHDB') while true do end\" 0; INCR a");
     other.wait_for("SCRIPT KILL", "OK");
     let replies = client.read(3);
     assert!(replies.starts_with("1; ERR Script killed") && replies.ends_with("; 2"), "{replies}");

@@ -117,6 +117,6 @@ const DIRECTIVES: &[Directive] = &[
         I64,
         30_000,
         "Time in milliseconds after which a script is killed, or 0 for no limit. If the script \
-         has written, its writes are rolled back, which costs a failover.",
+         has written, its writes are rolled back, which can cost a failover.",
     ),
 ];

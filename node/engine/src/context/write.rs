@@ -95,6 +95,9 @@ impl WriteCx<'_> {
 
     /// Returns a context for another database. The caller must have validated `db`.
     pub fn in_database(&mut self, db: u16) -> WriteCx<'_> {
+        if self.keyspace.is_recording_undo() {
+            self.keyspace.record_undo(db);
+        }
         WriteCx {
             keyspace: self.keyspace,
             settings: self.settings,

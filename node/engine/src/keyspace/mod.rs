@@ -37,6 +37,7 @@ mod scan;
 mod slots;
 mod table;
 mod tagged_ptr;
+mod undo;
 pub mod usage;
 mod value;
 mod value_builder;
@@ -105,6 +106,8 @@ pub struct Keyspace {
     /// Number of database flushes and swaps so far.
     flush_epoch: u64,
     pre_image_limit: Arc<saving::PreImageLimit>,
+    /// The databases that have an [undo log](undo).
+    undo_databases: Vec<u16>,
 }
 
 impl Keyspace {
@@ -122,6 +125,7 @@ impl Keyspace {
             has_prefixes: false,
             flush_epoch: 0,
             pre_image_limit: Arc::default(),
+            undo_databases: Vec::new(),
         }
     }
 

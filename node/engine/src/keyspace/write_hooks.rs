@@ -2,7 +2,8 @@
 //!
 //! A database normally has no [`WriteHooks`], so a write costs a single check. During a snapshot
 //! ([`super::saving`]), the hooks keep pre-images (old versions) of the entries that it has not
-//! saved yet. During a slot migration ([`super::dirty_keys`]), they record modified keys.
+//! saved yet. During a slot migration ([`super::dirty_keys`]), they record modified keys. During
+//! a script, they fill the [undo log](super::undo).
 //!
 //! The `mark` parameters are the database's snapshot mark: an entry with a different mark is
 //! unsaved.
@@ -14,13 +15,15 @@ use super::dirty_keys::DirtyKeys;
 use super::key::Key;
 use super::layout::Entry;
 use super::saving::SaveProgress;
+use super::undo::UndoLog;
 use super::value::Content;
 
-/// The background operations that must observe writes to a database.
+/// The operations that must observe writes to a database.
 #[derive(Debug, Default)]
 pub(super) struct WriteHooks {
     pub(super) saving: Option<SaveProgress>,
     pub(super) dirty: DirtyKeys,
+    pub(super) undo: Option<UndoLog>,
 }
 
 impl WriteHooks {
@@ -30,11 +33,17 @@ impl WriteHooks {
         if let Some(saving) = &mut self.saving {
             saving.keep_pre_image(entry, mark);
         }
+        if let Some(undo) = self.undo.as_mut().filter(|undo| undo.needs(key)) {
+            undo.keep_copy(key, entry);
+        }
     }
 
     #[cold]
     pub(super) fn on_insert(&mut self, key: &Key<'_>) {
         self.dirty.record(key);
+        if let Some(undo) = self.undo.as_mut().filter(|undo| undo.needs(key)) {
+            undo.keep_missing(key);
+        }
     }
 
     /// Replaces an entry's value. Returns an old entry that can be freed.
@@ -47,6 +56,10 @@ impl WriteHooks {
         mark: bool,
     ) -> Option<Entry> {
         self.dirty.record(key);
+        if let Some(undo) = self.undo_log_for_removal(key, entry, mark) {
+            undo.keep_removed(key, entry.replace_value(content));
+            return None;
+        }
         match &mut self.saving {
             Some(saving) => saving.overwrite(entry, content, mark),
             None => entry.overwrite(content),
@@ -57,10 +70,28 @@ impl WriteHooks {
     #[cold]
     pub(super) fn on_delete(&mut self, key: &Key<'_>, entry: Entry, mark: bool) -> Option<Entry> {
         self.dirty.record(key);
+        if let Some(undo) = self.undo_log_for_removal(key, &entry, mark) {
+            undo.keep_removed(key, entry);
+            return None;
+        }
         match &mut self.saving {
             Some(saving) => saving.keep_deleted(entry, mark),
             None => Some(entry),
         }
+    }
+
+    /// Returns the undo log if it needs `entry`. A snapshot that needs it too gets a copy.
+    fn undo_log_for_removal(
+        &mut self,
+        key: &Key<'_>,
+        entry: &Entry,
+        mark: bool,
+    ) -> Option<&mut UndoLog> {
+        let undo = self.undo.as_mut().filter(|undo| undo.needs(key))?;
+        if let Some(saving) = &mut self.saving {
+            saving.keep_pre_image(entry, mark);
+        }
+        Some(undo)
     }
 }
 
@@ -77,9 +108,11 @@ impl Database {
         self.hooks.get_or_insert_with(Box::default)
     }
 
-    /// Removes the hooks once no snapshot or migration needs them.
+    /// Removes the hooks once no operation needs them.
     pub(super) fn drop_unused_hooks(&mut self) {
-        let is_needed = |hooks: &WriteHooks| hooks.saving.is_some() || !hooks.dirty.is_inactive();
+        let is_needed = |hooks: &WriteHooks| {
+            hooks.saving.is_some() || hooks.undo.is_some() || !hooks.dirty.is_inactive()
+        };
         if !self.hooks.as_deref().is_some_and(is_needed) {
             self.hooks = None;
         }

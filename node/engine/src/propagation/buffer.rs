@@ -43,6 +43,15 @@ pub struct ReplicationBuffer {
     has_budget: bool,
 }
 
+/// A position in a [`ReplicationBuffer`].
+pub(crate) struct BufferMark {
+    len: usize,
+    deferred_len: usize,
+    selected_db: Option<u16>,
+    limit: Option<usize>,
+    reserved: usize,
+}
+
 #[derive(Debug)]
 enum StreamSwitch {
     /// Starts a new stream with this name.
@@ -131,6 +140,33 @@ impl ReplicationBuffer {
                 }
             }
         }
+    }
+
+    /// Returns the current position, which must be outside of a transaction.
+    pub(crate) fn mark(&self) -> BufferMark {
+        debug_assert!(self.depth == 0);
+        let ReplicationBuffer { selected_db, limit, reserved, .. } = *self;
+        BufferMark {
+            len: self.bytes.len(),
+            deferred_len: self.deferred.len(),
+            selected_db,
+            limit,
+            reserved,
+        }
+    }
+
+    /// Whether the commands before `mark` remain, which an overflow discards.
+    pub(crate) fn can_rewind(&self, mark: &BufferMark) -> bool {
+        self.bytes.len() >= mark.len && self.deferred.len() >= mark.deferred_len
+    }
+
+    pub(crate) fn rewind(&mut self, mark: &BufferMark) {
+        self.bytes.truncate(mark.len);
+        self.bytes.shrink_to_fit();
+        self.deferred.truncate(mark.deferred_len);
+        (self.selected_db, self.limit, self.reserved) =
+            (mark.selected_db, mark.limit, mark.reserved);
+        (self.depth, self.multi) = (0, None);
     }
 
     /// Takes the encoded commands.

@@ -35,6 +35,7 @@ use core::ops::Range;
 
 use quoris_resp::Writer;
 
+pub(crate) use self::buffer::BufferMark;
 pub use self::buffer::ReplicationBuffer;
 pub use self::replication_stream::{ReplicationStream, ResyncStatus};
 use self::strategy::Strategy;

@@ -310,6 +310,9 @@ impl Backend for WriteBackend<'_, '_> {
     /// As in Redis, `maxmemory` can reject only the first write of a script or transaction. One that
     /// keeps writing is checked periodically against the process limit, and rolled back there.
     fn admits(&mut self, command: &Command, args: &Args<'_>) -> bool {
+        if self.cx.entry.request.has_failed {
+            return false;
+        }
         let allocates = command.spec.flags.has(Flags::DENYOOM);
         let allows_oom = self.flags.has(ScriptFlags::ALLOW_OOM);
         let engine = self.cx.engine();
@@ -391,10 +394,12 @@ impl Backend for WriteBackend<'_, '_> {
     #[cold]
     fn roll_back_request(&mut self) {
         if self.cx.entry.request.has_written
+            && !self.cx.entry.request.has_failed
             && let Some(hooks) = self.cx.hooks()
         {
             self.cx.entry.has_script_written = true;
-            self.cx.engine.borrow_mut().has_script_written = true;
+            self.cx.entry.request.has_failed = true;
+            self.cx.engine.borrow_mut().has_irreversible_writes = !self.cx.entry.can_undo();
             hooks.roll_back();
         }
     }

@@ -16,7 +16,7 @@ pub trait ScriptHooks {
     fn admits_writes(&self, bytes: usize, ignores_maxmemory: bool) -> bool;
 
     /// Stops the running script, which has run out of memory after a write, and discards the writes
-    /// of its entry if that is possible. It yields, so the engine must not be borrowed.
+    /// of its request if that is possible. It yields, so the engine must not be borrowed.
     fn roll_back(&self);
 
     /// Returns whether the script that has just ended was stopped by the node.

@@ -4,8 +4,9 @@ use crate::cluster::connection::Connection;
 use crate::cluster::node::Machine;
 use crate::cluster::{TestCluster, wait_until};
 
+/// The undo log does not cover a flush.
 const WRITE_AND_LOOP: &str = "redis.call('SET', KEYS[1], 'uncommitted') \
-    redis.call('PUBLISH', 'news', 'uncommitted') while true do end";
+    redis.call('PUBLISH', 'news', 'uncommitted') redis.call('FLUSHDB') while true do end";
 
 fn info_field(machine: &Machine, name: &str) -> String {
     let info = machine.query(&["INFO", "everything"]);
@@ -47,7 +48,7 @@ fn followers_get_the_writes_of_scripts_without_running_lua() {
 }
 
 #[test]
-fn killed_script_leaves_no_writes_and_costs_a_failover() {
+fn killed_script_with_irreversible_writes_leaves_none_and_costs_a_failover() {
     let cluster = TestCluster::bootstrapped(3, 2);
     let leader = cluster.wait_for_leader(0);
     assert_eq!(cluster.query_with_retries(leader, &["SET", "key", "committed"]), "OK");

@@ -111,12 +111,13 @@ impl<F: Frontend> Service<F> {
     /// then be executed before it is proposed, like a script, so that it can be rolled back.
     pub(super) fn may_fail_in_part(&self, transaction: &Transaction) -> bool {
         let engine = self.engine.borrow_uncommitted();
-        let (mut write_count, mut unpredictable_count) = (0, 0);
+        let (mut write_count, mut unpredictable_count, mut is_unbounded) = (0, 0, false);
         let mut source_bytes = transaction.bytes() as u64;
         for (_, request) in transaction.requests().filter(|(kind, _)| *kind == ItemKind::Write) {
             let (command, args) = (self.command(request.command_index).command, request.args);
             write_count += 1;
             let growth = command.spec.growth;
+            is_unbounded |= matches!(growth, MemoryGrowth::Unbounded);
             let is_exact =
                 matches!(growth, MemoryGrowth::ExtendsString(_) | MemoryGrowth::AppendsToString);
             if !is_exact && growth.needs_budget(&args) {
@@ -129,7 +130,7 @@ impl<F: Frontend> Service<F> {
         }
         // The result of each write can be the source of the next.
         let bytes_max = source_bytes.saturating_mul(unpredictable_count * EXPANSION_MAX);
-        write_count > 1 && bytes_max > self.accountant.write_bytes_max()
+        write_count > 1 && (is_unbounded || bytes_max > self.accountant.write_bytes_max())
     }
 
     fn estimate(&self, transaction: &Transaction) -> Estimate {

@@ -385,7 +385,7 @@ fn followers_with_full_disks_do_not_allow_a_script_to_start_without_persistence(
     fill_disks(&cluster, &followers, 2);
     // The replies to these entries tell the leader.
     fill(&cluster, "full");
-    let script = ["EVAL", "redis.call('SET', 'a', 1) while true do end", "0"];
+    let script = ["EVAL", "redis.call('SET', 'a', 1) redis.call('FLUSHDB') while true do end", "0"];
     let conn = RespConnection::connect(cluster.nodes[leader].address());
     let reply = conn.and_then(|mut conn| conn.call(&script)).expect("the server replies");
     assert!(text(&reply).starts_with("TRYAGAIN"), "{}", text(&reply));

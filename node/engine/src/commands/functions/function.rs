@@ -65,7 +65,7 @@ const HELP: Command = Command { spec: help::spec(Group::Scripting, "7.0.0"), run
 
 /// FUNCTION KILL
 const KILL: Command = Command {
-    spec: Spec::new("kill", Group::Scripting, "7.0.0", "Terminates the running function.").redis_difference("A function that has written is killed too. Its writes are rolled back, which costs a failover.")
+    spec: Spec::new("kill", Group::Scripting, "7.0.0", "Terminates the running function.").redis_difference("A function that has written is killed too. Its writes are rolled back, which can cost a failover.")
         .sub_args(&[])
         .flags(Flags::NOSCRIPT.or(Flags::ALLOW_BUSY))
         .tips(&["request_policy:all_shards", "response_policy:one_succeeded"]),

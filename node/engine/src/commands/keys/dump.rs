@@ -44,7 +44,7 @@ pub(super) const RESTORE: Command = Command {
         .flags(Flags::DENYOOM)
         .categories(Categories::DANGEROUS)
         .complexity("O(1) to create the new key and additional O(N*M) to reconstruct the serialized value, where N is the number of Redis objects composing the value and M their average size.")
-    .growth(MemoryGrowth::Unknown),
+    .growth(MemoryGrowth::Unbounded),
     run: Run::Write(restore),
 };
 
@@ -62,7 +62,7 @@ pub(super) const RESTORE_ASKING: Command = Command {
     .flags(Flags::DENYOOM.or(Flags::ASKING))
     .categories(Categories::DANGEROUS.or(Categories::KEYSPACE))
     .complexity(RESTORE.spec.complexity)
-    .growth(MemoryGrowth::Unknown),
+    .growth(MemoryGrowth::Unbounded),
     run: Run::Write(restore),
 };
 
@@ -88,7 +88,7 @@ pub(super) const RESTORE_CHUNKS: Command = Command {
     .redis_difference("Not in Redis: `cluster-cli restore` and `import` use it for large values.")
     .categories(Categories::DANGEROUS)
     .complexity("O(N) where N is the size of the payload.")
-    .growth(MemoryGrowth::Unknown),
+    .growth(MemoryGrowth::Unbounded),
     run: Run::Write(restore_chunks),
 };
 

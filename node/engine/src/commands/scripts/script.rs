@@ -67,7 +67,7 @@ const HELP: Command = Command { spec: help::spec(Group::Scripting, "5.0.0"), run
 
 /// SCRIPT KILL
 const KILL: Command = Command {
-    spec: Spec::new("kill", Group::Scripting, "2.6.0", "Terminates the running script.").redis_difference("A script that has written is killed too. Its writes are rolled back, which costs a failover.")
+    spec: Spec::new("kill", Group::Scripting, "2.6.0", "Terminates the running script.").redis_difference("A script that has written is killed too. Its writes are rolled back, which can cost a failover.")
         .sub_args(&[])
         .flags(Flags::NOSCRIPT.or(Flags::ALLOW_BUSY))
         .tips(&["request_policy:all_shards", "response_policy:one_succeeded"]),

@@ -8,20 +8,21 @@
 //! the executor therefore stops before the next script or transaction. That part of the batch is
 //! committed and answered, keys are evicted, and the remainder is executed as the next entry.
 
+use std::ops::Range;
 use std::rc::Rc;
 
 use quoris_consensus::Outcome;
 use quoris_engine::error::OUT_OF_MEMORY;
 use quoris_engine::scripting::ReadOnlyReason;
 use quoris_engine::sessions::RequestMarker;
-use quoris_engine::{Args, PREFETCH_BATCH, PrefetchTarget, PreparedKey, Result};
+use quoris_engine::{Args, CommandError, PREFETCH_BATCH, PrefetchTarget, PreparedKey, Result};
 use quoris_resp::{Protocol, Writer, parse_i64, split_reply};
 use quoris_shard_api::{
-    Call, Client as _, Frontend, ItemKind, ReadOnlyVariant, ReplySink as _, Scripts as _, error,
-    parse_spans,
+    Call, Client as _, Frontend, ItemKind, ReadOnlyVariant, ReplySink as _, error, parse_spans,
 };
 use tokio::time::Instant;
 
+use super::StopReason;
 use super::fiber::ScriptFiber;
 use crate::clients::Clients as _;
 use crate::service::admission::BudgetScope;
@@ -127,8 +128,17 @@ enum Stop {
     Complete,
     /// The remaining items need another entry.
     EntryFull,
-    /// A script was stopped after a write, or aborted.
+    /// A script was stopped after an irreversible write, or aborted.
     Discarded,
+}
+
+struct RunningTransaction {
+    /// The entry's number of writes before it.
+    writes_before: u64,
+    /// The error of its remaining writes, after one has failed for memory or was stopped.
+    error: Option<CommandError>,
+    /// Its writes have just been undone, so the replies of its earlier commands are void.
+    must_restart: bool,
 }
 
 struct Executor<'a, F: Frontend> {
@@ -137,12 +147,7 @@ struct Executor<'a, F: Frontend> {
     sink: F::Sink<'a>,
     speculation: &'a mut Speculation,
     now_ms: u64,
-    /// The number of commands of the current transaction that have not run yet.
-    queued_left: u32,
-    /// The entry's number of writes before the current transaction.
-    writes_before_transaction: u64,
-    /// A write of the current transaction did not fit into memory, so the remaining ones fail too.
-    is_out_of_memory: bool,
+    transaction: Option<RunningTransaction>,
     /// The protocol of the current client's next reply.
     protocol: Protocol,
     /// Whether a script that may write has run.
@@ -161,9 +166,7 @@ impl<'a, F: Frontend> Executor<'a, F> {
             sink,
             speculation,
             now_ms,
-            queued_left: 0,
-            writes_before_transaction: 0,
-            is_out_of_memory: false,
+            transaction: None,
             protocol: Protocol::Resp2,
             has_run_script: false,
             execution,
@@ -180,26 +183,46 @@ impl<'a, F: Frontend> Executor<'a, F> {
         self.execution.replies.reserve(batch.client_ranges.len());
         self.execution.items.reserve(batch.items.len());
         let (mut prefetched_items, mut reply_bytes) = (0, 0);
-        'batch: for ((client, indexes), range) in batch.clients().zip(&batch.client_ranges) {
+        'batch: for ((client, mut indexes), range) in batch.clients().zip(&batch.client_ranges) {
             let mut output = self.sink.take_buffer();
             self.protocol = client.protocol();
             service.set_running(range.request);
-            for index in indexes {
-                if self.should_end_entry(&batch.items[index], reply_bytes + output.len()) {
+            while let Some(first) = indexes.next() {
+                if let ItemKind::Exec(count) = batch.items[first].kind {
+                    indexes.start += count as usize;
+                }
+                let request = first..indexes.start;
+                if self.should_end_entry(&batch.items[request.clone()], reply_bytes + output.len())
+                {
                     stop = Stop::EntryFull;
                     break;
                 }
-                if index == prefetched_items {
-                    prefetched_items += self.prefetch(batch, &batch.items[index..]);
+                if first >= prefetched_items {
+                    prefetched_items = first + self.prefetch(batch, &batch.items[first..]);
                 }
-                let call = service.call(batch, client, &batch.items[index]);
-                let request = range.request.filter(|_| batch.items[index].is_recorded);
-                let executed = self.run_item(index, &call, request, &mut output);
-                if self.execution.stopped_script.is_some() || service.scripts.is_aborted.get() {
+                let (reply_start, write_count) =
+                    (output.len(), self.speculation.entry().write_count());
+                self.run_request(
+                    batch,
+                    client,
+                    request.clone(),
+                    range.request.is_some(),
+                    &mut output,
+                );
+                if self.is_discarded() {
                     stop = Stop::Discarded;
                     break 'batch;
                 }
-                self.execution.items.push(executed);
+                if let Some(marker) = range.request {
+                    let has_written = self.speculation.entry().write_count() > write_count;
+                    self.record_replies(
+                        &batch.items[request],
+                        marker,
+                        has_written,
+                        &output,
+                        reply_start,
+                    );
+                }
                 self.sink.limit_output(client, &mut output);
             }
             service.accountant.note_allocation(output.len());
@@ -213,20 +236,82 @@ impl<'a, F: Frontend> Executor<'a, F> {
         (self.execution, stop)
     }
 
-    /// Whether `next` and the items after it belong in another entry. `reply_bytes` is the size of
+    /// Whether the request `next` and those after it belong in another entry. `reply_bytes` is the size of
     /// the stored replies.
     ///
     /// Evictions will precede them. That is only safe after a script, because an `EXEC` that depends
     /// on [watched keys](crate::service::watch) never joins a batch behind one.
-    fn should_end_entry(&mut self, next: &Item, reply_bytes: usize) -> bool {
-        let is_script = next.kind == ItemKind::Write
-            && self.service.command(next.command_index).uses_interpreter;
-        let starts_request =
-            self.queued_left == 0 && (is_script || matches!(next.kind, ItemKind::Exec(_)));
-        let should_end =
-            starts_request && self.has_run_script && self.speculation.is_full(reply_bytes);
-        self.has_run_script |= is_script;
+    fn should_end_entry(&mut self, next: &[Item], reply_bytes: usize) -> bool {
+        let has_script = next.iter().any(|item| {
+            item.kind == ItemKind::Write
+                && self.service.command(item.command_index).uses_interpreter
+        });
+        let is_atomic = has_script || matches!(next[0].kind, ItemKind::Exec(_));
+        let should_end = is_atomic && self.has_run_script && self.speculation.is_full(reply_bytes);
+        self.has_run_script |= has_script;
         should_end
+    }
+
+    fn is_discarded(&self) -> bool {
+        self.execution.stopped_script.is_some() || self.service.scripts.is_aborted.get()
+    }
+
+    /// Runs one command, or an `EXEC` and its commands.
+    fn run_request(
+        &mut self,
+        batch: &Batch<F>,
+        client: &Rc<F::Client>,
+        indexes: Range<usize>,
+        is_forwarded: bool,
+        output: &mut Vec<u8>,
+    ) {
+        if indexes.len() > 1 {
+            let entry = self.speculation.entry();
+            entry.begin_atomic();
+            self.transaction = Some(RunningTransaction {
+                writes_before: entry.write_count(),
+                error: None,
+                must_restart: false,
+            });
+        }
+        let (reply_start, protocol, mut remaining) = (output.len(), self.protocol, indexes.clone());
+        while let Some(index) = remaining.next().filter(|_| !self.is_discarded()) {
+            let item = &batch.items[index];
+            let call = self.service.call(batch, client, item);
+            let executed = self.run_item(index, &call, is_forwarded && item.is_recorded, output);
+            self.execution.items.push(executed);
+            let Some(transaction) = &mut self.transaction else { return };
+            if std::mem::take(&mut transaction.must_restart) {
+                output.truncate(reply_start);
+                self.execution.items.truncate(indexes.start);
+                (self.protocol, remaining) = (protocol, indexes.clone());
+            }
+            self.sink.limit_output(client, output);
+        }
+        if self.transaction.take().is_some() {
+            self.speculation.end_atomic();
+        }
+    }
+
+    /// Records the replies to the forwarded `items`, which have just run.
+    fn record_replies(
+        &mut self,
+        items: &[Item],
+        marker: RequestMarker,
+        has_written: bool,
+        output: &[u8],
+        mut reply_start: usize,
+    ) {
+        let entry = self.speculation.entry();
+        let executed = &self.execution.items[self.execution.items.len() - items.len()..];
+        for (item, executed) in items.iter().zip(executed) {
+            if item.is_recorded && !(marker.may_block && entry.would_block()) {
+                // The reply to a write may have been truncated.
+                let reply = output.get(reply_start..executed.reply_end).and_then(split_reply);
+                entry.record_reply(marker, reply.map(|(reply, _)| reply), has_written);
+            }
+            reply_start = executed.reply_end;
+        }
     }
 
     /// Starts the entry with a budget for the memory that is available now.
@@ -271,23 +356,23 @@ impl<'a, F: Frontend> Executor<'a, F> {
         item_count
     }
 
-    /// Runs one item. Records its reply if it is part of a forwarded `request`.
+    /// Runs one item. With `is_recorded`, its reply is needed even if its client has closed.
     fn run_item(
         &mut self,
         index: usize,
         call: &Call<'_, F::Client>,
-        request: Option<RequestMarker>,
+        is_recorded: bool,
         output: &mut Vec<u8>,
     ) -> ExecutedItem<F::ScriptCalls> {
         let mut script = None;
-        let (reply_start, write_count) = (output.len(), self.speculation.entry().write_count());
+        let write_count = self.speculation.entry().write_count();
         let depends_on_engine = match call.kind {
             ItemKind::Exec(_) | ItemKind::ReadyReply => false,
             ItemKind::Node => {
                 self.protocol = protocol_after(call).unwrap_or(self.protocol);
                 call.command.observes_data || call.command.command.spec.name == "info"
             }
-            ItemKind::Read => !call.client.is_closed() || request.is_some(),
+            ItemKind::Read => !call.client.is_closed() || is_recorded,
             ItemKind::Write | ItemKind::BlockedWrite | ItemKind::BlockedRead => true,
         };
         let result = depends_on_engine.then(|| {
@@ -296,44 +381,45 @@ impl<'a, F: Frontend> Executor<'a, F> {
             let mut result = Ok(());
             if call.kind == ItemKind::Node {
                 self.sink.run_node_command_early(call, output);
-            } else if self.is_out_of_memory && call.kind == ItemKind::Write {
-                Writer::new(output, self.protocol).error(OUT_OF_MEMORY.as_str());
-                result = Err(OUT_OF_MEMORY);
+            } else if let Some(RunningTransaction { error: Some(error), .. }) = &self.transaction
+                && call.kind == ItemKind::Write
+            {
+                Writer::new(output, self.protocol).error(error.as_str());
+                result = Err(error.clone());
             } else if call.command.uses_interpreter {
                 script = self.run_script(index, call, output);
             } else {
                 result = self.run_command(call, output);
-                if self.queued_left > 0
+                if let Some(transaction) = &self.transaction
                     && call.kind == ItemKind::Write
                     && result == Err(OUT_OF_MEMORY)
                 {
-                    self.fail_transaction(index, write_count > self.writes_before_transaction);
+                    let has_written = write_count > transaction.writes_before;
+                    if !self.fail_transaction(OUT_OF_MEMORY)
+                        && has_written
+                        && self.service.scripts.confirm_reload()
+                    {
+                        self.execution.stopped_script =
+                            Some((index, error::TRANSACTION_OUT_OF_MEMORY));
+                    }
                 }
             }
             let duration = self.sink.stop_timer(call);
             ItemResult { result, would_block: self.speculation.entry().would_block(), duration }
         });
-        let entry = self.speculation.entry();
-        if let Some(request) = request.filter(|it| !(it.may_block && entry.would_block())) {
-            // The reply to a write may have been truncated.
-            let reply = split_reply(&output[reply_start..]).map(|(reply, _)| reply);
-            entry.record_reply(request, reply, entry.write_count() > write_count);
-        }
-        self.track_transaction(call.kind);
         let effect_count = self.speculation.entry().effect_count();
         ExecutedItem { result, reply_end: output.len(), effect_count, script }
     }
 
-    /// Keeps a transaction whose write at `index` did not fit into memory from having any effect.
+    /// Makes the remaining writes of the current transaction, if any, fail with `error`. Returns
+    /// whether its earlier writes could be undone, in which case they fail too.
     #[cold]
-    fn fail_transaction(&mut self, index: usize, has_written: bool) {
-        self.is_out_of_memory = true;
-        if has_written {
-            self.service.roll_back_script();
-            if self.service.scripts.stop_reason.take().is_some() {
-                self.execution.stopped_script = Some((index, error::TRANSACTION_OUT_OF_MEMORY));
-            }
-        }
+    fn fail_transaction(&mut self, error: CommandError) -> bool {
+        let Some(transaction) = &mut self.transaction else { return false };
+        transaction.error = Some(error);
+        transaction.must_restart = self.speculation.undo();
+        self.service.accountant.measure();
+        transaction.must_restart
     }
 
     /// Runs a write or a read of the engine.
@@ -374,8 +460,10 @@ impl<'a, F: Frontend> Executor<'a, F> {
             self.speculation.run(db_and_caller, call.command.command, call.args, reply)
         });
         if let Err(error) = end.result
-            && end.is_stopped
+            && (end.stop_reason.is_some() || service.scripts.is_aborted.get())
             && self.speculation.entry().has_script_written()
+            && !self.fail_transaction(error.clone())
+            && end.stop_reason != Some(StopReason::OutOfMemoryOnOnlyCopy)
         {
             self.execution.stopped_script = Some((index, error));
         }
@@ -387,25 +475,6 @@ impl<'a, F: Frontend> Executor<'a, F> {
 
     /// Reads inside a transaction use the entry's timestamp.
     fn read_time_ms(&self) -> u64 {
-        if self.queued_left > 0 { 0 } else { self.now_ms }
-    }
-
-    /// Opens or closes a transaction after an item.
-    fn track_transaction(&mut self, kind: ItemKind) {
-        match (kind, self.queued_left) {
-            (ItemKind::Exec(count @ 1..), _) => {
-                self.queued_left = count;
-                self.writes_before_transaction = self.speculation.entry().write_count();
-                self.speculation.entry().begin_atomic();
-            }
-            (_, 0) => {}
-            (_, left) => {
-                self.queued_left = left - 1;
-                if left == 1 {
-                    self.is_out_of_memory = false;
-                    self.speculation.end_atomic();
-                }
-            }
-        }
+        if self.transaction.is_some() { 0 } else { self.now_ms }
     }
 }

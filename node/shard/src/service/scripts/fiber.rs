@@ -71,11 +71,8 @@ impl<F: Frontend, T> ScriptFiber<F, T> {
             }
             let (now, limit) =
                 (Instant::now(), self.service.frontend().options().script_time_limit);
-            if scripts.is_out_of_memory.get() {
-                // Without another copy of the data, only the command that did not fit fails.
-                if self.service.group.get().confirm_safe_restart().await {
-                    scripts.stop(StopReason::OutOfMemory);
-                }
+            if scripts.wants_reload.get() {
+                scripts.can_reload.set(self.service.group.get().confirm_safe_restart().await);
             } else if let Some(script) = scripts.current.get()
                 && !limit.is_zero()
                 && now - script.started_at >= limit

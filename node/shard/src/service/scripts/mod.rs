@@ -11,8 +11,7 @@
 //! ```
 //!
 //! A script that may write joins a batch, which the leader [executes](execute) before it proposes
-//! the writes. If the script is stopped after a write, the batch is discarded and the node reloads
-//! its data.
+//! the writes. If the script is stopped after a write, it is [rolled back](crate::speculation).
 //!
 //! A read-only script reads a single state, the one at its start. Its result was true at that
 //! moment, which lies between the request and the reply, so it is a linearizable read whichever
@@ -55,8 +54,10 @@ pub(crate) struct ScriptState {
     current: Cell<Option<RunningScript>>,
     /// Why the current script must end.
     stop_reason: Cell<Option<StopReason>>,
-    /// Whether the current script or transaction has yielded in order to be rolled back.
-    is_out_of_memory: Cell<bool>,
+    /// The fiber has yielded to ask whether the node can reload its data …
+    wants_reload: Cell<bool>,
+    /// … and this is the answer.
+    can_reload: Cell<bool>,
     /// The encoded request of the current script, if it is a function.
     function_request: RefCell<Vec<u8>>,
     /// Waker of the task that is waiting to apply entries.
@@ -72,6 +73,8 @@ enum StopReason {
     TimeLimit,
     /// A write did not fit into the process after earlier ones did.
     OutOfMemory,
+    /// The same, but the earlier writes remain: they are irreversible, and no other node has the data.
+    OutOfMemoryOnOnlyCopy,
 }
 
 impl ScriptState {
@@ -88,7 +91,8 @@ impl ScriptState {
             is_aborted: Cell::new(false),
             current: Cell::new(None),
             stop_reason: Cell::new(None),
-            is_out_of_memory: Cell::new(false),
+            wants_reload: Cell::new(false),
+            can_reload: Cell::new(false),
             function_request: RefCell::default(),
             apply_waker: RefCell::default(),
         }
@@ -131,7 +135,15 @@ impl ScriptState {
         }
     }
 
-    /// Ends the current script, which has yielded.
+    /// Whether the data would survive a reload. Must be called on the fiber, and yields.
+    fn confirm_reload(&self) -> bool {
+        self.wants_reload.set(true);
+        self.fiber_control.suspend();
+        self.wants_reload.set(false);
+        self.can_reload.take()
+    }
+
+    /// Ends the current script.
     fn stop(&self, reason: StopReason) {
         self.stop_reason.update(|first| first.or(Some(reason)));
         self.fiber_control.kill();

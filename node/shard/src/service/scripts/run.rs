@@ -19,8 +19,8 @@ use crate::service::Service;
 /// The result of a script. Its reply has been written.
 pub(super) struct ScriptEnd<F: Frontend> {
     pub(super) result: Result,
-    /// It was killed, timed out or was aborted.
-    pub(super) is_stopped: bool,
+    /// `None` if it has completed or was aborted.
+    pub(super) stop_reason: Option<StopReason>,
     /// `Some` if it was speculative.
     pub(super) calls: Option<F::ScriptCalls>,
 }
@@ -51,10 +51,15 @@ impl<F: Frontend> Service<F> {
             request.shrink_to(1 << 10);
         }
         let (stop_reason, is_aborted) = (scripts.stop_reason.take(), scripts.is_aborted.get());
+        if stop_reason.is_some() {
+            self.accountant.measure();
+        }
         let replacement = match stop_reason {
             _ if is_aborted => Some(error::SCRIPT_ABORTED),
             Some(StopReason::TimeLimit) => Some(error::SCRIPT_TIME_LIMIT),
             Some(StopReason::OutOfMemory) => Some(error::SCRIPT_OUT_OF_MEMORY),
+            Some(StopReason::OutOfMemoryOnOnlyCopy) => Some(error::SCRIPT_INCOMPLETE),
+            Some(StopReason::Killed) if result.is_ok() => Some(error::SCRIPT_KILLED),
             Some(StopReason::Killed) | None => None,
         };
         if let Some(error) = replacement {
@@ -63,7 +68,7 @@ impl<F: Frontend> Service<F> {
             result = Err(error);
         }
         let calls = frontend.end_script(call, &result);
-        ScriptEnd { result, is_stopped: is_aborted || stop_reason.is_some(), calls }
+        ScriptEnd { result, stop_reason, calls }
     }
 
     /// Ends `script`, unless its writes could not be undone.
@@ -73,8 +78,9 @@ impl<F: Frontend> Service<F> {
         reason: StopReason,
     ) -> std::result::Result<(), StopScriptError> {
         let is_running = || self.scripts.current.get() == Some(script);
-        let has_written = is_running() && self.engine.borrow_uncommitted().has_script_written();
-        let can_stop = !has_written || self.group.get().confirm_safe_restart().await;
+        let needs_reload =
+            is_running() && self.engine.borrow_uncommitted().has_irreversible_writes();
+        let can_stop = !needs_reload || self.group.get().confirm_safe_restart().await;
         if !is_running() {
             return Err(StopScriptError::NotRunning);
         }
@@ -161,9 +167,12 @@ impl<F: Frontend> Scripts<F::Client> for Service<F> {
     }
 
     fn roll_back_script(&self) {
-        self.scripts.is_out_of_memory.set(true);
-        self.scripts.fiber_control.suspend();
-        self.scripts.is_out_of_memory.set(false);
+        let needs_reload = self.engine.borrow_uncommitted().has_irreversible_writes();
+        self.scripts.stop(if !needs_reload || self.scripts.confirm_reload() {
+            StopReason::OutOfMemory
+        } else {
+            StopReason::OutOfMemoryOnOnlyCopy
+        });
     }
 
     fn script_memory_limit(&self) -> usize {

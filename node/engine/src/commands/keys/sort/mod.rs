@@ -54,7 +54,7 @@ pub(super) const SORT: Command = Command {
     .complexity(COMPLEXITY)
     .categories(CATEGORIES)
     .flags(Flags::DENYOOM.or(Flags::MOVABLE_KEYS))
-    .growth(MemoryGrowth::SubsetOfSources),
+    .growth(MemoryGrowth::Unbounded),
     run: Run::Write(sort),
 };
 
