@@ -468,7 +468,7 @@ const MUTANTS: &[Mutant] = &[
     Mutant {
         description: "speculation: a snapshot begins with uncommitted writes",
         arguments: "--profile outages --workload scripts",
-        file: "node/shard/src/engine_cell.rs",
+        file: "node/shard/src/engine_cell/mod.rs",
         original: "if self.is_committed() {\n            return Poll::Ready(());",
         replacement: "if ENABLED && self.proposed.borrow().is_some() { self.phase.set(Phase::Committed); } ORIGINAL",
     },

@@ -220,7 +220,7 @@ impl Nodes {
             let members: Vec<&str> = applied.nodes().map(|member| member.host.as_str()).collect();
             let (name, epoch) = (&self.machines[node_index].name, applied.epoch());
             let slots =
-                testing::engine(&node.shard).borrow_uncommitted().keyspace().slots().to_text();
+                testing::engine(&node.shard).unchecked().borrow().keyspace().slots().to_text();
             format!(
                 "{name}: epoch {epoch} with {members:?}, slots {slots:?}, {shard:?}, topology {topology:?}"
             )
@@ -302,7 +302,7 @@ impl Nodes {
             node: self.machines[node_index].name.clone(),
             shard: shard_of(&node),
             index: node.shard.status().applied.map_or(LogIndex::FIRST, |position| position.index),
-            digest: testing::engine(&node.shard).borrow_uncommitted().digest(),
+            digest: testing::engine(&node.shard).unchecked().borrow().digest(),
         };
         self.members().map(replica).collect()
     }
@@ -343,7 +343,7 @@ impl Nodes {
     pub fn slots_match_topology(&self) -> bool {
         self.members().all(|(_, node)| {
             let (view, engine) = (&node.shard.cluster().view, testing::engine(&node.shard));
-            let (topology, engine) = (view.topology(), engine.borrow_uncommitted());
+            let (topology, engine) = (view.topology(), engine.unchecked().borrow());
             let (keyspace, shard) = (engine.keyspace(), Some(view.shard_id()));
             let moved =
                 topology.finished_migrations().iter().filter(|job| job.phase == Phase::Moved);
@@ -384,7 +384,7 @@ impl Nodes {
     /// See [`SlotOwnership::check_keys`].
     pub fn check_keys(&self, owners: &SlotOwnership) -> Result<(), String> {
         self.members().try_for_each(|(_, node)| {
-            owners.check_keys(&shard_of(&node), &testing::engine(&node.shard).borrow_uncommitted())
+            owners.check_keys(&shard_of(&node), &testing::engine(&node.shard).unchecked().borrow())
         })
     }
 

@@ -172,6 +172,15 @@ fn import_cycles_span_at_most_three_modules() {
     }
 }
 
+#[test]
+fn only_speculation_and_snapshots_bypass_the_phase_of_the_engine() {
+    let (dir, mut sources) = (root().join("node/shard/src"), Vec::new());
+    collect_sources(&dir, &mut sources);
+    sources.retain(|path| code_of(path).contains(".unchecked()"));
+    sources.sort();
+    assert_eq!(sources, ["shard/machine.rs", "speculation.rs"].map(|file| dir.join(file)));
+}
+
 /// Returns the imports between the top-level modules of a crate, outside comments and unit tests.
 /// Items that `lib.rs` defines itself belong to the module `lib`.
 fn module_graph(source_dir: &Path) -> Graph {

@@ -28,3 +28,7 @@ pub const TRANSACTION_OUT_OF_MEMORY: CommandError = CommandError::fixed(
 pub const SCRIPT_INCOMPLETE: CommandError = CommandError::fixed(
     "OOM command not allowed when used memory > 'maxmemory'. The script was stopped, and its earlier writes remain",
 );
+
+/// A read could have seen the writes of a script before their commit.
+pub const UNCOMMITTED: CommandError =
+    CommandError::fixed("TRYAGAIN The writes of a script are not committed yet");

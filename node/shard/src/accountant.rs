@@ -213,7 +213,7 @@ impl Accountant {
         let capacity = self.capacity_bytes.get();
         let capacity = self.peak_capacity_bytes.get().min(capacity.saturating_add(capacity / 2));
         let bytes = element_bytes_max(capacity) + (free_bytes / 3) as usize + STEP_BYTES_TYPICAL;
-        if let Ok(mut engine) = self.engine.try_borrow_for_maintenance() {
+        if let Ok(mut engine) = self.engine.maintenance() {
             engine.limit_step_bytes(bytes);
         }
     }
@@ -273,7 +273,7 @@ impl Accountant {
 
     /// The size of the applied data, including speculative writes.
     pub(crate) fn data_bytes(&self) -> u64 {
-        if let Ok(engine) = self.engine.try_borrow_uncommitted() {
+        if let Ok(engine) = self.engine.try_metadata() {
             self.data_bytes.set(engine.data_bytes() as u64);
         }
         self.data_bytes.get()
@@ -292,9 +292,9 @@ impl Accountant {
     /// The usage of the classes other than the data.
     pub(crate) fn buffers(&self) -> BufferUsage {
         let mut usage = self.host.get().buffers();
-        if let Ok(engine) = self.engine.try_borrow_uncommitted() {
-            usage.client_bytes += engine.sessions().stored_bytes();
+        if let Ok(engine) = self.engine.try_metadata() {
             usage.background_bytes += engine.pre_image_bytes();
+            usage.client_bytes += engine.sessions().stored_bytes();
         }
         usage
     }
@@ -303,7 +303,7 @@ impl Accountant {
     /// Runs until dropped.
     pub(crate) async fn run(&self) {
         loop {
-            if let Ok(mut engine) = self.engine.try_borrow_for_maintenance() {
+            if let Ok(mut engine) = self.engine.maintenance() {
                 engine.limit_stored_replies(self.limits.buffers.stored_reply_bytes);
             }
             let memory = self.host.get().process_memory();

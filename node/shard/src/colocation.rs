@@ -30,8 +30,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Whether the shard has applied the rules of this node's topology, and has relocated their keys.
 pub(crate) fn is_current(engine: &EngineCell, cluster: &Cluster) -> bool {
-    let (engine, topology) = (engine.borrow_uncommitted(), cluster.view.topology());
-    let placement = engine.keyspace().placement();
+    let (engine, topology) = (engine.metadata(), cluster.view.topology());
+    let placement = engine.placement();
     placement.colocation() == topology.colocation() && !placement.is_relocating()
 }
 
@@ -77,9 +77,8 @@ impl ColocationSync<'_> {
         self.group.get().renew_lease().await.ok()?;
         let topology = self.cluster.view.topology();
         let (installed, relocation_end) = {
-            let engine = self.engine.borrow_uncommitted();
-            let keyspace = engine.keyspace();
-            (keyspace.colocation().clone(), keyspace.relocation_step(RELOCATION_STEP_KEYS))
+            let engine = self.engine.metadata();
+            (engine.colocation().clone(), engine.relocation_step(RELOCATION_STEP_KEYS))
         };
         if let Some(end) = relocation_end {
             return self.propose(&["quoris.relocate", &end.to_string()]).await;

@@ -81,7 +81,7 @@ impl VictimSelector {
 
     /// Examines up to `quota` keys in one step. Returns `None` while an entry is applied.
     fn select(&self, policy: EvictionPolicy, target_bytes: u64, quota: usize) -> Option<Victims> {
-        let engine = self.engine.try_borrow_uncommitted().ok()?;
+        let engine = self.engine.try_metadata().ok()?;
         let now_ms = self.clock.now_ms();
         Some(self.steps.run(&BackgroundTask::new("eviction-cycle", quota), |work| {
             let rng = &mut *self.rng.borrow_mut();
@@ -279,7 +279,7 @@ impl Eviction {
     /// Proposes the out-of-memory setting if it differs from the replicated one or `force` is set.
     fn replicate_oom_state(&self, force: bool) {
         let Some(is_full) = self.is_full.get() else { return };
-        let Ok(engine) = self.engine.try_borrow_uncommitted() else { return };
+        let Ok(engine) = self.engine.try_metadata() else { return };
         if (force || engine.settings().out_of_memory != is_full) && self.writes.are_allowed() {
             let value: &[u8] = if is_full { b"yes" } else { b"no" };
             let args = [b"quoris.setting", Settings::OUT_OF_MEMORY.as_bytes(), value];
@@ -301,7 +301,7 @@ impl Eviction {
 
     async fn check(&self) {
         // Released pre-images would otherwise be freed with the next entry, which they may prevent.
-        if let Ok(mut engine) = self.engine.try_borrow_for_maintenance() {
+        if let Ok(mut engine) = self.engine.maintenance() {
             self.lazy_free.free(engine.take_garbage());
         }
         if !self.group.is_leader() {

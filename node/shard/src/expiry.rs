@@ -80,7 +80,7 @@ impl Expiry {
                 let now_ms = clock.now_ms();
                 let expired = self.steps.run(&SCAN_TASK, |work| {
                     // The entry checks each key again, so a speculative state is a valid hint.
-                    self.engine.unchecked().borrow_mut().find_expired(
+                    self.engine.maintenance().expect("no script is running").find_expired(
                         now_ms,
                         REMOVALS_MAX,
                         &mut cursor,
@@ -111,7 +111,7 @@ impl Expiry {
         loop {
             let expired = self.steps.run(&SCAN_TASK, |work| {
                 // A paused script borrows the engine.
-                let mut engine = self.engine.try_borrow_for_maintenance().ok()?;
+                let mut engine = self.engine.maintenance().ok()?;
                 Some(engine.find_expired(now_ms, REMOVALS_MAX, &mut cursor, work))
             });
             if let Some(expired) = expired {

@@ -152,7 +152,7 @@ impl ResyncWriter {
 
     fn step(&self, chunk: &mut Vec<u8>, trailing_commands: &mut Vec<u8>) -> StepResult {
         self.accountant.limit_step_bytes();
-        let Ok(mut engine) = self.engine.try_borrow_for_maintenance() else {
+        let Ok(mut engine) = self.engine.maintenance() else {
             return StepResult::Busy;
         };
         if !engine.is_writing_snapshot() {

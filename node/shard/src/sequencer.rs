@@ -205,7 +205,7 @@ impl Sequencer {
     /// lets a leader that restarted while other members are down keep the version. It is never
     /// below [`quoris_engine::version::BASELINE`].
     pub(crate) fn engine_version(&self) -> u32 {
-        if let Ok(engine) = self.engine.try_borrow_uncommitted() {
+        if let Ok(engine) = self.engine.try_metadata() {
             let logged = engine.last_stamp().engine_version;
             self.logged_version.set(self.logged_version.get().max(logged));
         }

@@ -163,7 +163,7 @@ impl SettingsSync {
         let (group, pending) = (group.get(), &self.pending);
         let mut raft_state = group.watch();
         let propose = || {
-            let payload = pending.payload_for(self.engine.borrow_uncommitted().settings());
+            let payload = pending.payload_for(self.engine.metadata().settings());
             match payload {
                 Some(payload) => sequencer.propose(SETTINGS, payload),
                 None => pending.clear(),
@@ -177,8 +177,7 @@ impl SettingsSync {
             let is_multi_shard = !cluster.view.is_single_shard();
             if is_multi_shard || was_multi_shard.is_some() {
                 let has_changed = was_multi_shard.replace(is_multi_shard) != Some(is_multi_shard);
-                let is_applied =
-                    self.engine.borrow_uncommitted().settings().multi_shard == is_multi_shard;
+                let is_applied = self.engine.metadata().settings().multi_shard == is_multi_shard;
                 if has_changed || !is_applied {
                     pending.set_multi_shard(is_multi_shard);
                 }
@@ -202,7 +201,7 @@ impl SettingsSync {
     /// Copies the replicated settings into the node's configuration, and returns the names that
     /// differed.
     pub(crate) fn sync_config(&self) -> Vec<&'static str> {
-        let engine = self.engine.borrow_uncommitted();
+        let engine = self.engine.metadata();
         self.host.get().sync_settings(engine.settings())
     }
 

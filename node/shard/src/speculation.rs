@@ -321,7 +321,7 @@ impl Speculator {
     pub(crate) fn finish_early(&self, term: Term, stamp: Stamp) -> bool {
         if let Some((tag, entry)) = self.engine.take_proposed() {
             if entry.matches(term, to_engine_stamp(stamp))
-                && let Ok(mut engine) = self.engine.try_borrow_for_maintenance()
+                && let Ok(mut engine) = self.engine.unchecked().try_borrow_mut()
             {
                 let effects = entry.commit(&mut engine);
                 self.finished_early.replace(Some(Box::new(FinishedEntry {

@@ -41,7 +41,7 @@ pub(crate) async fn reset_time(
         if is_still_leader { Ok(()) } else { Err(ResetTimeError::LeadershipLost) }
     };
     ensure_leader(proposals.commit_current_time().await)?;
-    let applied_ms = engine.borrow_uncommitted().last_stamp().now_ms;
+    let applied_ms = engine.metadata().last_stamp().now_ms;
     if applied_ms <= clock.now_ms() {
         return Ok(0);
     }

@@ -156,7 +156,7 @@ impl ReplicaVerifier {
     ) {
         accountant.limit_step_bytes();
         // A paused script borrows the engine.
-        let Ok(mut engine) = self.engine.try_borrow_for_maintenance() else { return };
+        let Ok(mut engine) = self.engine.maintenance() else { return };
         if !engine.is_digesting() {
             // The state has been replaced, or memory ran out. This replica skips the round.
             if engine.last_pass_had_oversized_element() {

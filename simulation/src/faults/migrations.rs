@@ -186,7 +186,7 @@ impl Fault for DelayReload {
 
 fn has_sealed_slots(node: &Server) -> bool {
     let (topology, engine) =
-        (node.shard.cluster().view.topology(), testing::engine(&node.shard).borrow_uncommitted());
+        (node.shard.cluster().view.topology(), testing::engine(&node.shard).unchecked().borrow());
     let mut first_slots = topology.migrations().iter().filter_map(|job| job.slots().next());
     first_slots.any(|slot| engine.keyspace().slots().state(slot) == SlotState::Sealed)
 }

@@ -19,7 +19,7 @@ const AHEAD_MAX_MS: u64 = 2 * JUMP_MAX_MS;
 pub fn check(nodes: &Nodes, elapsed: Duration) -> Result<(), String> {
     let now_ms = START_TIME_MS + elapsed.as_millis() as u64;
     for (node_index, node) in nodes.members() {
-        let Ok(engine) = testing::engine(&node.shard).try_borrow_uncommitted() else { continue };
+        let Ok(engine) = testing::engine(&node.shard).unchecked().try_borrow() else { continue };
         let ahead_ms = engine.last_stamp().now_ms.saturating_sub(now_ms);
         if ahead_ms > AHEAD_MAX_MS {
             return Err(format!("the shard time of node{node_index} is {ahead_ms} ms ahead"));

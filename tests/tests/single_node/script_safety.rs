@@ -214,6 +214,7 @@ fn unpack_rejects_a_range_that_overflows() {
 fn library_functions_do_not_allocate_without_bound() {
     const SETUP: &str = "local s, t = ('x'):rep(1e7), {} for i = 1, 1000 do t[i] = s end ";
     let node = start_memory_limited_node();
+    assert_eq!(query_text(node.address(), "CONFIG SET script-time-limit 0"), "OK");
     for script in [
         "return string.gsub(('x'):rep(1e6), '.+', ('%0'):rep(1e5))".to_owned(),
         format!("{SETUP} return struct.pack(('s'):rep(1000), unpack(t))"),

@@ -121,15 +121,14 @@ impl FunctionLibraries {
             std::iter::once(&b"quoris.ack-libraries"[..]).chain(names.iter().map(Vec::as_slice));
         encode_command(&mut payload, argv.collect::<Vec<_>>().into_iter());
         self.sequencer.propose(FUNCTIONS, Bytes::from(payload));
-        let is_recorded = || self.engine.borrow_uncommitted().are_function_requests_recorded(names);
+        let is_recorded = || self.engine.metadata().are_function_requests_recorded(names);
         self.wait_until(Instant::now() + self.cluster.peers.timing().rpc_timeout(), is_recorded)
             .await;
     }
 
     /// Whether this shard has the latest version of the libraries known to this node.
     fn has_latest_version(&self) -> bool {
-        self.engine.borrow_uncommitted().function_version()
-            == self.cluster.view.topology().function_version()
+        self.engine.metadata().function_version() == self.cluster.view.topology().function_version()
     }
 
     /// Whether every shard has installed at least this version.
@@ -137,7 +136,7 @@ impl FunctionLibraries {
         let topology = self.cluster.view.topology();
         let has_version = |shard: &quoris_topology::Shard| shard.function_version >= version;
         topology.shards().iter().all(|shard| has_version(shard) || shard.members.is_empty())
-            && self.engine.borrow_uncommitted().function_version() >= version
+            && self.engine.metadata().function_version() >= version
     }
 
     /// Waits for a condition on the topology or on this shard's functions. Returns false if it does

@@ -58,7 +58,7 @@ impl FunctionLibraries {
         if !self.group.get().is_leader() {
             return SyncAction::None;
         }
-        let engine = self.engine.borrow_uncommitted();
+        let engine = self.engine.metadata();
         let (cluster, installed) = (&self.cluster, engine.function_version());
         let topology = cluster.view.topology();
         let newest = topology.function_version();
@@ -76,7 +76,7 @@ impl FunctionLibraries {
                 SyncAction::Report(installed.min(newest))
             }
             Some(_) if newest == 0 && !cluster.view.is_single_shard() => {
-                if engine.function_sources().is_empty() {
+                if engine.scripting_stats().libraries == 0 {
                     SyncAction::None
                 } else {
                     SyncAction::Publish(1)
@@ -94,12 +94,12 @@ impl FunctionLibraries {
         }
         let topology = self.cluster.view.topology();
         let Some(functions) = topology.functions() else { return };
-        if functions.version <= self.engine.borrow_uncommitted().function_version() {
+        if functions.version <= self.engine.metadata().function_version() {
             return;
         }
         let is_origin = functions.origin == self.cluster.view.shard_id();
         let sources = functions.libraries.iter().map(|source| source.0.as_slice());
-        let manifest = self.engine.borrow_uncommitted().function_manifest(sources);
+        let manifest = self.engine.metadata().function_manifest(sources);
         match manifest {
             Ok(manifest) => {
                 self.sequencer.propose(FUNCTIONS, install_entry(functions, is_origin, &manifest))
@@ -134,7 +134,7 @@ impl FunctionLibraries {
     /// Logs an error if an install entry was applied without bringing the shard up to date.
     pub(crate) fn on_entry_applied(&self, tag: Option<u64>) {
         let newest = self.cluster.view.topology().function_version();
-        if tag == Some(FUNCTIONS) && self.engine.borrow_uncommitted().function_version() < newest {
+        if tag == Some(FUNCTIONS) && self.engine.metadata().function_version() < newest {
             tracing::error!(version = newest, "failed to load the cluster's function libraries");
         }
     }

@@ -47,13 +47,12 @@ impl SlotHolds {
     /// Whether this shard's log lets it serve `slot`, and no seal is in flight.
     #[inline]
     pub(crate) fn serves(&self, engine: &EngineCell, slot: Slot) -> bool {
-        engine.borrow_uncommitted().keyspace().slots().serves(slot)
-            && !self.sealing.borrow().contains(slot)
+        engine.metadata().slots().serves(slot) && !self.sealing.borrow().contains(slot)
     }
 
     /// Whether some slot is sealed, or its seal is in flight.
     pub(crate) fn is_handing_over(&self, engine: &EngineCell) -> bool {
-        engine.borrow_uncommitted().keyspace().is_any_sealed() || !self.sealing.borrow().is_empty()
+        engine.metadata().is_any_sealed() || !self.sealing.borrow().is_empty()
     }
 
     /// Whether a command for `slot` must wait. `is_local` is set if the topology routes it here.
@@ -67,8 +66,8 @@ impl SlotHolds {
         if self.sealing.borrow().contains(slot) {
             return true;
         }
-        let engine = engine.borrow_uncommitted();
-        let slots = engine.keyspace().slots();
+        let engine = engine.metadata();
+        let slots = engine.slots();
         match slots.state(slot) {
             // A redirect before the release would be bounced back by the target.
             SlotState::Sealed if is_leader => !self.released.borrow().contains(slot),

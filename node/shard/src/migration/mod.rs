@@ -220,10 +220,7 @@ impl Migrations {
             signal.mark_seen();
             while self.has_garbage.get() {
                 let is_clean = steps.run(&PURGE_TASK, |work| {
-                    self.access
-                        .engine
-                        .try_borrow_for_maintenance()
-                        .is_ok_and(|mut engine| engine.purge(work))
+                    self.access.engine.maintenance().is_ok_and(|mut engine| engine.purge(work))
                 });
                 self.has_garbage.set(!is_clean);
                 sleep(PAUSE).await;
@@ -331,8 +328,8 @@ impl LeaderJobContext {
 
     /// Returns the job's state according to this shard's log, and the slots that are in that state.
     fn local_slot_state(&self, job: &Migration) -> (LocalSlotState, SlotSet) {
-        let engine = self.access.engine.borrow_uncommitted();
-        let slots = engine.keyspace().slots();
+        let engine = self.access.engine.metadata();
+        let slots = engine.slots();
         let mut local_state = LocalSlotState::None;
         let job_slots = job.slots().filter_map(|slot| {
             let state = slots.state(slot);

@@ -179,7 +179,7 @@ impl SlotReceiver {
         if chunk.now_ms > 0 {
             self.clock.adopt_time(chunk.now_ms)?;
         }
-        let databases = engine.borrow_uncommitted().settings().databases;
+        let databases = engine.metadata().settings().databases;
         if chunk.databases > u32::from(databases) {
             return Err(MigrationError::Databases { db: chunk.databases - 1, databases });
         }
@@ -306,7 +306,7 @@ impl SlotReceiver {
 
 /// Adds the scripts of a chunk to the cache. If that fails, clients get `NOSCRIPT` and load them.
 fn propose_scripts(ctx: &LeaderJobContext, chunk: &MigrationChunk) {
-    let (engine, mut payload) = (ctx.access.engine.borrow_uncommitted(), Vec::new());
+    let (engine, mut payload) = (ctx.access.engine.metadata(), Vec::new());
     for script in &chunk.scripts {
         engine.encode_received_script(&script.source, script.is_loaded, &mut payload);
     }

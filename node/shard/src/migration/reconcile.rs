@@ -42,13 +42,11 @@ impl Migrations {
         let (group, shard) = (access.group.get(), cluster.view.shard_id());
         let term = group.leader_term()?;
         let plan = || {
-            let engine = access
-                .engine
-                .try_borrow_uncommitted()
-                .ok()
-                .filter(|_| access.engine.has_valid_state())?;
+            let engine =
+                access.engine.try_borrow().ok().filter(|_| access.engine.has_valid_state())?;
             Some(corrections(&engine, &cluster.view.topology(), shard, is_resuming))
         };
+        access.engine.committed().await;
         // A disaster recovery changes the slots itself, and needs a shard that serves.
         if !cluster.membership.is_recovery_pending() && (is_resuming || !plan()?.is_empty()) {
             let deadline = Instant::now() + cluster.peers.timing().quorum_timeout();
@@ -63,6 +61,7 @@ impl Migrations {
                 let _ = cluster.proposer.propose(&change).await;
                 return None;
             }
+            access.engine.committed().await;
             let payload = plan().filter(|_| group.leader_term() == Some(term))?;
             if !payload.is_empty() {
                 tracing::warn!("correcting the shard's slots to match the topology");

@@ -83,8 +83,8 @@ impl Migrations {
     /// Whether a recovery that has not been completed has emptied the slot in order to restore it.
     pub(crate) fn is_restoring(&self, slot: Slot) -> bool {
         let completed = self.access.cluster.view.topology().fence().generation;
-        let engine = self.access.engine.borrow_uncommitted();
-        let slots = engine.keyspace().slots();
+        let engine = self.access.engine.metadata();
+        let slots = engine.slots();
         let job = slots.attempt(slot).map(|attempt| JobId::new(attempt.job));
         slots.serves(slot) && job.and_then(|job| job.recovery_generation()) > Some(completed)
     }

@@ -181,7 +181,7 @@ impl SlotSender {
                 SourceAction::Done => break,
             }
         }
-        if let Ok(mut engine) = ctx.access.engine.try_borrow_for_maintenance() {
+        if let Ok(mut engine) = ctx.access.engine.maintenance() {
             engine.end_export(*ctx.id.as_bytes());
         }
     }
@@ -444,7 +444,7 @@ struct ClientActivity {
 
 impl ClientActivity {
     fn has_clients(&mut self, access: &JobAccess) -> bool {
-        let engine = access.engine.borrow_uncommitted();
+        let engine = access.engine.metadata();
         let lookups = engine.lookups().hits.get() + engine.lookups().misses.get();
         self.has_changed_recently((lookups, access.group.get().status().last_index))
     }
@@ -562,12 +562,8 @@ async fn run_stream(
     let chunks = chunks.map(move |mut chunk| {
         if let Some((engine, clock)) = weak_engine.upgrade().zip(weak_clock.upgrade()) {
             chunk.now_ms = clock.now_ms();
-            let engine = engine.borrow_uncommitted();
-            let keyspace = engine.keyspace();
-            let last =
-                (0..keyspace.database_count()).rfind(|db| !keyspace.database(*db).is_empty());
-            chunk.databases = last.map_or(0, |db| u32::from(db) + 1);
-            let scripts = engine.scripts_to_send(&mut sent_scripts).into_iter();
+            chunk.databases = engine.key_counts().last().map_or(0, |last| u32::from(last.db) + 1);
+            let scripts = engine.metadata().scripts_to_send(&mut sent_scripts).into_iter();
             let to_wire =
                 |(source, is_loaded): (Vec<u8>, _)| Script { source: source.into(), is_loaded };
             chunk.scripts = scripts.map(to_wire).collect();

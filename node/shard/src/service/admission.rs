@@ -53,8 +53,7 @@ impl<F: Frontend> Service<F> {
         if request_bytes > LARGE_REQUEST_BYTES && self.has_oversized_element(entry, args) {
             return Admission::Reject;
         }
-        let mut estimate =
-            self.engine.borrow_uncommitted().estimate_growth(request.db, entry.command, args);
+        let mut estimate = self.engine.metadata().estimate_growth(request.db, entry.command, args);
         if entry.has(Flags::DENYOOM) {
             include_request(&mut estimate, request_bytes + args.len() * ARGUMENT_OVERHEAD_BYTES);
         }
@@ -110,7 +109,7 @@ impl<F: Frontend> Service<F> {
     /// Whether one of several writes might exhaust the budget of an admitted transaction. It must
     /// then be executed before it is proposed, like a script, so that it can be rolled back.
     pub(super) fn may_fail_in_part(&self, transaction: &Transaction) -> bool {
-        let engine = self.engine.borrow_uncommitted();
+        let engine = self.engine.metadata();
         let (mut write_count, mut unpredictable_count, mut is_unbounded) = (0, 0, false);
         let mut source_bytes = transaction.bytes() as u64;
         for (_, request) in transaction.requests().filter(|(kind, _)| *kind == ItemKind::Write) {
@@ -134,7 +133,7 @@ impl<F: Frontend> Service<F> {
     }
 
     fn estimate(&self, transaction: &Transaction) -> Estimate {
-        let engine = self.engine.borrow_uncommitted();
+        let engine = self.engine.metadata();
         // Each estimate is relative to the applied state, so those for one key overlap.
         let mut by_key = BTreeMap::<_, u64>::new();
         let mut total = Estimate::default();
@@ -184,7 +183,7 @@ impl<F: Frontend> Service<F> {
         if !writes().any(|(_, request)| copies(request.command_index)) {
             return 0;
         }
-        let engine = self.engine.borrow_uncommitted();
+        let engine = self.engine.metadata();
         // The expected size of each key that has been written.
         let (mut sizes, mut total) = (BTreeMap::<_, u64>::new(), 0);
         for (_, Request { args, db, command_index, .. }) in writes() {
@@ -261,7 +260,7 @@ impl<F: Frontend> Service<F> {
     }
 
     fn charged_total_after(&self, bytes: u64) -> u64 {
-        self.engine.borrow_uncommitted().charged_bytes().saturating_add(bytes).min(i64::MAX as u64)
+        self.engine.metadata().charged_bytes().saturating_add(bytes).min(i64::MAX as u64)
     }
 
     /// Appends the command that sets the budget to `total`.

@@ -85,8 +85,8 @@ impl<F: Frontend> Clients for Service<F> {
     }
 
     fn on_slots_migrated(&self, slots: &SlotSet) {
-        let engine = self.engine.borrow_uncommitted();
-        self.watches.borrow_mut().invalidate_slots(engine.keyspace().colocation(), slots);
+        let engine = self.engine.metadata();
+        self.watches.borrow_mut().invalidate_slots(engine.colocation(), slots);
         drop(engine);
         self.frontend().on_event(ShardEvent::SlotsMigrated);
     }
@@ -196,7 +196,7 @@ impl<F: Frontend> Service<F> {
                 }
                 Effect::Ready { db, key } => self.blocked.signal_key_ready(db, key),
                 Effect::Flushed { db } => {
-                    let engine = self.engine.borrow_uncommitted();
+                    let engine = self.engine.borrow();
                     self.watches.borrow_mut().invalidate_db(&engine, db);
                     self.blocked.signal_all_keys_ready();
                 }
@@ -216,7 +216,7 @@ impl<F: Frontend> Service<F> {
                 Effect::Slots => self.shard.migrations().on_slots_changed(),
                 Effect::Colocation => {
                     self.shard.migrations().on_slots_changed();
-                    if self.engine.borrow_uncommitted().settings().multi_shard {
+                    if self.engine.metadata().settings().multi_shard {
                         // Missing keys can be created on another shard from now on.
                         self.on_slots_migrated(&SlotSet::all());
                     }

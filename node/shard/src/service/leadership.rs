@@ -37,7 +37,7 @@ impl<F: Frontend> Leadership for Service<F> {
         LeaderState {
             is_leader,
             has_lease: is_leader && group.can_read(now),
-            has_pending_expiry: self.engine.borrow_uncommitted().has_pending_expiry(db, now_ms),
+            has_pending_expiry: self.engine.metadata().has_pending_expiry(db, now_ms),
         }
     }
 
@@ -89,7 +89,7 @@ impl<F: Frontend> Leadership for Service<F> {
     }
 
     fn placement(&self) -> Arc<Placement> {
-        Arc::clone(self.engine.borrow_uncommitted().keyspace().placement())
+        Arc::clone(self.engine.metadata().placement())
     }
 
     fn is_restoring(&self, slot: Slot) -> bool {
@@ -142,7 +142,7 @@ impl<F: Frontend> Service<F> {
                 redirections.spawn_local(Rc::clone(&self).redirect_blocked_clients(group.clone()));
             }
             if term.is_some() && leader_term != term {
-                self.engine.borrow_uncommitted().clear_local_scripts();
+                self.engine.metadata().clear_local_scripts();
             }
             leader_term = term;
             self.frontend().on_event(ShardEvent::RaftStateChanged);

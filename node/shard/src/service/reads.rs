@@ -4,7 +4,7 @@ use quoris_engine::commands::sort_pattern_acl_error;
 use quoris_engine::spec::Group;
 use quoris_engine::{Args, KeyHasher, KeyState, PrefetchTarget, ReadParams, Result};
 use quoris_resp::Writer;
-use quoris_shard_api::{CommandInfo, Frontend, Keys, Memory, Reads};
+use quoris_shard_api::{CommandInfo, Frontend, Keys, Memory, Reads, error};
 
 use super::Service;
 
@@ -16,8 +16,7 @@ impl<F: Frontend> Reads for Service<F> {
         db: u16,
         bytes_max: usize,
     ) -> Option<usize> {
-        let bytes =
-            self.engine.borrow_uncommitted().estimate_reply_bytes(db, command.command, args);
+        let bytes = self.engine.metadata().estimate_reply_bytes(db, command.command, args);
         (bytes <= bytes_max).then(|| {
             self.open_batch.borrow_mut().reply_bytes += bytes;
             bytes
@@ -25,24 +24,15 @@ impl<F: Frontend> Reads for Service<F> {
     }
 
     fn key_hasher(&self) -> KeyHasher {
-        self.engine.borrow_uncommitted().keyspace().hasher().clone()
+        self.engine.metadata().hasher().clone()
     }
 
     fn prefetch(&self, targets: &[Option<PrefetchTarget>]) {
-        self.engine.borrow_uncommitted().prefetch(targets);
+        self.engine.metadata().prefetch(targets);
     }
 
     fn may_observe_speculation(&self, command: &CommandInfo, args: &Args<'_>) -> bool {
-        let is_written = |index: usize| !self.engine.is_key_committed(args, index);
-        match command.keys {
-            _ if command.read_variant.is_some() => true,
-            Keys::None => true,
-            Keys::One(index) => is_written(index.into()),
-            Keys::Several(_) => {
-                sort_pattern_acl_error(command.command, args).is_some()
-                    || command.any_key(args, is_written)
-            }
-        }
+        self.engine.may_observe_speculation(command, args)
     }
 
     fn may_observe_expiry(
@@ -52,12 +42,13 @@ impl<F: Frontend> Reads for Service<F> {
         db: u16,
         now_ms: u64,
     ) -> bool {
-        let engine = self.engine.borrow_uncommitted();
+        let engine = self.engine.metadata();
         let is_pending = |index: usize| engine.key_has_pending_expiry(db, args.get(index), now_ms);
         match command.keys {
             // A script can read undeclared keys of any database.
-            _ if command.read_variant.is_some() => (0..engine.keyspace().database_count())
-                .any(|db| engine.has_pending_expiry(db, now_ms)),
+            _ if command.read_variant.is_some() => {
+                (0..engine.database_count()).any(|db| engine.has_pending_expiry(db, now_ms))
+            }
             // DBSIZE counts expired keys until they are removed.
             Keys::None if command.command.spec.group == Group::Server => false,
             Keys::None => engine.has_pending_expiry(db, now_ms),
@@ -76,11 +67,20 @@ impl<F: Frontend> Reads for Service<F> {
         params: &ReadParams,
         reply: &mut Writer<'_>,
     ) -> Result {
-        self.engine.borrow_uncommitted().read(*params, command.command, *args, reply)
+        let Some(engine) = self.engine.borrow_for_read(command, args) else {
+            debug_assert!(
+                false,
+                "{} has not waited for the speculation",
+                command.command.spec.name
+            );
+            reply.error(error::UNCOMMITTED.as_str());
+            return Err(error::UNCOMMITTED);
+        };
+        engine.read(*params, command.command, *args, reply)
     }
 
     fn key_state(&self, db: u16, key: &[u8], now_ms: u64) -> Option<KeyState> {
-        Some(self.engine.try_borrow_uncommitted().ok()?.key_state(db, key, now_ms))
+        self.engine.key_state(db, key, now_ms)
     }
 
     fn expires_actively(&self) -> bool {

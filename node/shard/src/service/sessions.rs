@@ -3,7 +3,6 @@
 use std::cell::Ref;
 
 use futures::future::LocalBoxFuture;
-use quoris_engine::Engine;
 use quoris_engine::sessions::{SessionChange, SessionTable};
 use quoris_shard_api::{Frontend, Sessions, Writes as _};
 use tokio::sync::oneshot;
@@ -23,6 +22,6 @@ impl<F: Frontend> Sessions for Service<F> {
     }
 
     fn sessions(&self) -> Ref<'_, SessionTable> {
-        Ref::map(self.engine.borrow_uncommitted(), Engine::sessions)
+        self.engine.metadata().sessions()
     }
 }

@@ -132,12 +132,14 @@ impl WatchTable {
 
 impl<F: Frontend> Watches for Service<F> {
     fn watch(&self, client: ClientId, db: u16, key: &[u8]) {
+        let expiry_cutoff_ms = self.frontend().expiry_cutoff_ms(self.clock.now_ms());
+        let Some(state) = self.engine.key_state(db, key, expiry_cutoff_ms) else {
+            return self.watches.borrow_mut().invalidate(client);
+        };
         let WatchTable { by_client, by_key } = &mut *self.watches.borrow_mut();
         let watcher = by_client.entry(client).or_insert(Watcher::Watching(Vec::new()));
         let Watcher::Watching(keys) = watcher else { return };
         if by_key.entry(key.into()).or_default().insert((db, client)) {
-            let expiry_cutoff_ms = self.frontend().expiry_cutoff_ms(self.clock.now_ms());
-            let state = self.engine.borrow_uncommitted().key_state(db, key, expiry_cutoff_ms);
             keys.push(WatchedKey { db, key: key.into(), state });
         }
     }

@@ -161,11 +161,9 @@ impl Shard {
     /// The number of slots that are sealed for a migration. Zero while a paused script borrows the
     /// engine.
     pub fn sealed_slot_count(&self) -> usize {
-        let engine = self.engine.try_borrow_uncommitted().ok();
-        let engine = engine.filter(|engine| engine.keyspace().is_any_sealed());
-        engine.map_or(0, |engine| {
-            engine.keyspace().slots().slots_in_state(SlotState::Sealed).iter().count()
-        })
+        let engine = self.engine.try_metadata().ok();
+        let engine = engine.filter(crate::engine_cell::Metadata::is_any_sealed);
+        engine.map_or(0, |engine| engine.slots().slots_in_state(SlotState::Sealed).iter().count())
     }
 
     pub fn is_restoring(&self, slot: Slot) -> bool {

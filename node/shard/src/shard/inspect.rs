@@ -65,17 +65,17 @@ impl Shard {
     }
 
     pub fn engine_stats(&self) -> EngineStats {
-        let engine = self.engine.borrow_uncommitted();
+        let engine = self.engine.metadata();
         EngineStats {
             hits: engine.lookups().hits.get(),
             misses: engine.lookups().misses.get(),
-            blessed_keys: databases(&engine).map(Database::blessed_len).sum(),
+            blessed_keys: engine.blessed_key_count(),
             snapshot_progress: engine.snapshot_progress(),
         }
     }
 
     pub fn scripting_stats(&self) -> ScriptingStats {
-        self.engine.borrow_uncommitted().scripting_stats()
+        self.engine.metadata().scripting_stats()
     }
 
     /// `CONFIG RESETSTAT`.
@@ -83,18 +83,18 @@ impl Shard {
         self.stats.reset();
         self.lazy_free.reset_stats();
         self.steps.stats().reset();
-        self.engine.borrow_uncommitted().lookups().reset();
+        self.engine.metadata().lookups().reset();
     }
 
     /// Calls `read` with the state of the stream for Redis replicas, if that is enabled.
     #[inline]
     pub fn replication_stream<T>(&self, read: impl FnOnce(&ReplicationStream) -> T) -> Option<T> {
-        self.engine.borrow_uncommitted().replication_stream().map(read)
+        self.engine.metadata().replication_stream().map(read)
     }
 
     /// Whether the shard replicates the setting with this name.
     pub fn has_setting(&self, name: &str) -> bool {
-        self.engine.borrow_uncommitted().settings().get(name).is_some()
+        self.engine.metadata().settings().get(name).is_some()
     }
 
     /// Like [`Shard::sync_settings`], unless the settings are pending or may be uncommitted.
@@ -197,7 +197,7 @@ impl Shard {
     /// Moves some allocations of the keys from `cursor` onward.
     pub fn defragment_step(&self, cursor: &mut DefragCursor) -> DefragStep {
         // A script that has yielded still borrows the engine, so its keys must not move.
-        let Ok(mut engine) = self.engine.try_borrow_for_maintenance() else {
+        let Ok(mut engine) = self.engine.maintenance() else {
             return DefragStep::Moved(0);
         };
         let moved = self.step(&DEFRAG_TASK, |budget| engine.defragment(cursor, budget));

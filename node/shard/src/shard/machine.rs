@@ -215,7 +215,7 @@ impl StateMachine for ShardMachine {
         shard.limit_step_bytes();
         let is_complete = shard.engine.is_committed() || shard.speculator.has_finished_early();
         // A paused script borrows the engine.
-        let engine = shard.engine.try_borrow_for_maintenance().ok().filter(|_| is_complete);
+        let engine = shard.engine.unchecked().try_borrow_mut().ok().filter(|_| is_complete);
         let Some(mut engine) = engine else { return SnapshotProgress::Busy };
         if engine.is_digesting() {
             shard.verifier.expedite();
@@ -238,7 +238,7 @@ impl StateMachine for ShardMachine {
             return SnapshotProgress::Busy;
         }
         shard.limit_step_bytes();
-        match shard.engine.try_borrow_for_maintenance() {
+        match shard.engine.maintenance() {
             // A full resync may have started after this snapshot was abandoned.
             Ok(_) if shard.resync.is_writing() => SnapshotProgress::Replaced,
             Ok(mut engine) if engine.is_writing_snapshot() => {
@@ -267,7 +267,7 @@ impl StateMachine for ShardMachine {
     fn is_inside_record(&self) -> bool {
         let shard = self.running_shard();
         shard.is_some_and(|shard| {
-            shard.engine.try_borrow_uncommitted().is_ok_and(|engine| engine.is_inside_record())
+            shard.engine.try_metadata().is_ok_and(|engine| engine.is_inside_record())
         })
     }
 

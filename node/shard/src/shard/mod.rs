@@ -328,7 +328,7 @@ impl Shard {
 
     /// Bytes of the log that are in memory, including the entry that scripts are recording.
     pub fn log_memory_bytes(&self) -> usize {
-        let recorded = self.engine.try_borrow_uncommitted().map_or(0, |it| it.recorded_bytes());
+        let recorded = self.engine.try_metadata().map_or(0, |it| it.recorded_bytes());
         recorded + self.try_group().map_or(0, |group| group.log_memory_bytes())
     }
 

@@ -51,7 +51,8 @@ const SMALL_WAITER_BYTES: usize = 16 << 10;
 
 impl<F: Frontend> Blocking<F::Client> for Service<F> {
     fn block_read(&self, call: &Call<'_, F::Client>, now: Instant, now_ms: u64) {
-        self.block(&self.engine.borrow_uncommitted(), call, (now, now_ms), None);
+        let engine = self.engine.borrow_for_read(call.command, &call.args);
+        self.block(&engine.expect("the read has just run"), call, (now, now_ms), None);
     }
 
     fn unblock(&self, client: ClientId, reason: UnblockReason) -> bool {

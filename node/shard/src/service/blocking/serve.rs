@@ -42,8 +42,7 @@ impl<F: Frontend> Service<F> {
     pub(super) fn enqueue_attempt(&self, waiter: &Waiter<F::Client>) {
         let command = &waiter.command;
         let serves = |key| {
-            let slot =
-                self.engine.borrow_uncommitted().keyspace().colocation().slot_of(command.db, key);
+            let slot = self.engine.metadata().colocation().slot_of(command.db, key);
             self.holds.serves(&self.engine, slot)
         };
         if !command.keys().take(1).all(serves) {

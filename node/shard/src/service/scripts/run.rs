@@ -78,8 +78,7 @@ impl<F: Frontend> Service<F> {
         reason: StopReason,
     ) -> std::result::Result<(), StopScriptError> {
         let is_running = || self.scripts.current.get() == Some(script);
-        let needs_reload =
-            is_running() && self.engine.borrow_uncommitted().has_irreversible_writes();
+        let needs_reload = is_running() && self.engine.metadata().has_irreversible_writes();
         let can_stop = !needs_reload || self.group.get().confirm_safe_restart().await;
         if !is_running() {
             return Err(StopScriptError::NotRunning);
@@ -112,7 +111,7 @@ impl<F: Frontend> Service<F> {
 
 impl<F: Frontend> Scripts<F::Client> for Service<F> {
     fn is_read_only_script(&self, command: &CommandInfo, args: &Args<'_>) -> bool {
-        self.engine.borrow_uncommitted().is_read_only_script(command.command, args)
+        self.engine.metadata().is_read_only_script(command.command, args)
     }
 
     fn run_on_fiber(self: Rc<Self>, body: Box<dyn FnOnce() -> Vec<u8>>) -> io::Result<FiberResult> {
@@ -163,11 +162,11 @@ impl<F: Frontend> Scripts<F::Client> for Service<F> {
     }
 
     fn write_function_engines(&self, reply: &mut Writer<'_>) {
-        self.engine.borrow_uncommitted().write_function_engines(reply);
+        self.engine.metadata().write_function_engines(reply);
     }
 
     fn roll_back_script(&self) {
-        let needs_reload = self.engine.borrow_uncommitted().has_irreversible_writes();
+        let needs_reload = self.engine.metadata().has_irreversible_writes();
         self.scripts.stop(if !needs_reload || self.scripts.confirm_reload() {
             StopReason::OutOfMemory
         } else {

@@ -7,15 +7,24 @@
 //! |---|---|---|
 //! | The committed state | [`EngineCell::committed`], then [`EngineCell::borrow`] | Waits |
 //! | The same, if available | [`EngineCell::try_borrow`], [`EngineCell::try_borrow_mut`] | Fails |
-//! | Certain keys | [`EngineCell::is_key_committed`], then [`EngineCell::borrow_uncommitted`] | Only unwritten keys |
-//! | Estimates, settings, slot states | [`EngineCell::borrow_uncommitted`] | Succeeds |
-//! | Work that leaves the data as it is | [`EngineCell::try_borrow_for_maintenance`] | Succeeds |
+//! | Certain keys | [`EngineCell::borrow_for_read`], [`EngineCell::key_state`] | Only unwritten keys |
+//! | Estimates, settings, slot states | [`EngineCell::metadata`] | Succeeds |
+//! | Work that leaves the data as it is | [`EngineCell::maintenance`] | Succeeds |
+//!
+//! The last two return [views] without access to values.
+
+mod views;
 
 use std::cell::{Cell, Ref, RefCell, RefMut};
 use std::future::poll_fn;
 use std::task::{Context, Poll, Waker};
 
-use quoris_engine::{Args, Engine, SpeculativeEntry};
+use quoris_engine::commands::sort_pattern_acl_error;
+use quoris_engine::{Args, Engine, KeyState, SpeculativeEntry};
+use quoris_resp::Span;
+use quoris_shard_api::{CommandInfo, Keys};
+
+pub(crate) use self::views::{Maintenance, Metadata};
 
 /// The engine is borrowed, or holds uncommitted writes.
 #[derive(Clone, Copy, Debug)]
@@ -112,11 +121,50 @@ impl EngineCell {
 
     /// Whether the key at `index` of a request has its committed value in every database.
     #[inline]
-    pub fn is_key_committed(&self, args: &Args<'_>, index: usize) -> bool {
+    fn is_key_committed(&self, args: &Args<'_>, index: usize) -> bool {
         let is_unwritten = |(_, entry): &(u64, SpeculativeEntry)| {
             !entry.may_have_written(&self.engine.borrow(), args, index)
         };
         self.is_committed() || self.proposed.borrow().as_ref().is_some_and(is_unwritten)
+    }
+
+    /// Whether a read could see a write of the current speculation.
+    pub(crate) fn may_observe_speculation(&self, command: &CommandInfo, args: &Args<'_>) -> bool {
+        let is_written = |index: usize| !self.is_key_committed(args, index);
+        match command.keys {
+            _ if command.read_variant.is_some() => true,
+            Keys::None => true,
+            Keys::One(index) => is_written(index.into()),
+            Keys::Several(_) => {
+                sort_pattern_acl_error(command.command, args).is_some()
+                    || command.any_key(args, is_written)
+            }
+        }
+    }
+
+    /// Whether the state is committed, or the caller is a part of the speculation.
+    #[inline]
+    fn is_visible(&self) -> bool {
+        matches!(self.phase.get(), Phase::Committed | Phase::Executing)
+    }
+
+    /// Borrows the state for one read, unless that could see uncommitted writes.
+    #[inline]
+    pub(crate) fn borrow_for_read(
+        &self,
+        command: &CommandInfo,
+        args: &Args<'_>,
+    ) -> Option<Ref<'_, Engine>> {
+        (self.is_visible() || !self.may_observe_speculation(command, args))
+            .then(|| self.engine.borrow())
+    }
+
+    /// See [`Engine::key_state`]. `None` while an entry is applied or the key may be uncommitted.
+    pub(crate) fn key_state(&self, db: u16, key: &[u8], now_ms: u64) -> Option<KeyState> {
+        let (engine, spans) =
+            (self.engine.try_borrow().ok()?, [Span { start: 0, len: key.len() as u32 }]);
+        (self.is_visible() || self.is_key_committed(&Args::new(key, &spans), 0))
+            .then(|| engine.key_state(db, key, now_ms))
     }
 
     /// Waits until the state is committed. It stays so until the caller yields, and the next
@@ -140,10 +188,7 @@ impl EngineCell {
     #[inline]
     #[track_caller]
     pub fn borrow(&self) -> Ref<'_, Engine> {
-        debug_assert!(
-            matches!(self.phase.get(), Phase::Committed | Phase::Executing),
-            "the state is not committed"
-        );
+        assert!(self.is_visible(), "the state is not committed");
         self.engine.borrow()
     }
 
@@ -161,43 +206,35 @@ impl EngineCell {
     /// # Errors
     /// Fails during a speculation and while an entry is applied.
     pub fn try_borrow(&self) -> Result<Ref<'_, Engine>, EngineBusy> {
-        self.try_borrow_uncommitted().ok().filter(|_| self.is_committed()).ok_or(EngineBusy)
+        self.engine.try_borrow().ok().filter(|_| self.is_committed()).ok_or(EngineBusy)
     }
 
     /// # Errors
     /// Fails during a speculation, and while an entry is applied or a read-only script runs.
     pub fn try_borrow_mut(&self) -> Result<RefMut<'_, Engine>, EngineBusy> {
-        self.try_borrow_for_maintenance().ok().filter(|_| self.is_committed()).ok_or(EngineBusy)
+        self.engine.try_borrow_mut().ok().filter(|_| self.is_committed()).ok_or(EngineBusy)
     }
 
-    /// Borrows the state with any speculative writes, which must not reach a client or a file.
     #[inline]
     #[track_caller]
-    pub fn borrow_uncommitted(&self) -> Ref<'_, Engine> {
-        self.engine.borrow()
+    pub(crate) fn metadata(&self) -> Metadata<'_> {
+        Metadata(self.engine.borrow())
     }
 
-    /// Like [`EngineCell::borrow_uncommitted`].
-    ///
-    /// # Errors
     /// Fails while an entry is applied.
-    pub fn try_borrow_uncommitted(&self) -> Result<Ref<'_, Engine>, EngineBusy> {
-        self.engine.try_borrow().map_err(|_| EngineBusy)
+    pub(crate) fn try_metadata(&self) -> Result<Metadata<'_>, EngineBusy> {
+        self.engine.try_borrow().map(Metadata).map_err(|_| EngineBusy)
     }
 
-    /// Borrows the engine for work that neither changes nor reveals its current data, such as
-    /// defragmentation or the next step of a snapshot that began earlier.
-    ///
-    /// # Errors
     /// Fails while an entry is applied or a read-only script runs.
-    pub fn try_borrow_for_maintenance(&self) -> Result<RefMut<'_, Engine>, EngineBusy> {
-        self.engine.try_borrow_mut().map_err(|_| EngineBusy)
+    pub(crate) fn maintenance(&self) -> Result<Maintenance<'_>, EngineBusy> {
+        self.engine.try_borrow_mut().map(Maintenance).map_err(|_| EngineBusy)
     }
 
-    /// The engine without a check of its phase, for code that runs a speculation, replaces the
-    /// state or needs only a hint.
+    /// The engine without a check of its phase. `tests/tests/architecture.rs` limits this to the
+    /// code that runs a speculation, and that saves or replaces the state.
     #[inline]
-    pub(crate) fn unchecked(&self) -> &RefCell<Engine> {
+    pub fn unchecked(&self) -> &RefCell<Engine> {
         &self.engine
     }
 
