@@ -264,6 +264,23 @@ fn has_string_error(code: &str) -> bool {
 }
 
 #[test]
+fn handlers_recognize_keywords_with_the_option_parser() {
+    let mut sources = Vec::new();
+    for dir in ["node/engine/src", "node/commands/src/handlers"] {
+        collect_sources(&root().join(dir), &mut sources);
+    }
+    sources.retain(|path| {
+        let mut parts = path.iter().skip(root().iter().count());
+        let code = code_of(path);
+        parts.any(|part| part == "commands" || part == "propagation")
+            && ["eq_ignore_ascii_case", "_lowercase", "_uppercase"]
+                .iter()
+                .any(|it| code.contains(it))
+    });
+    assert!(sources.is_empty(), "use quoris_engine::options in: {sources:#?}");
+}
+
+#[test]
 fn every_source_file_has_module_docs() {
     let mut sources = Vec::new();
     for dir in ["proto", "node", "cluster-cli", "simulation", "tests"] {

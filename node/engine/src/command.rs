@@ -87,12 +87,10 @@ impl Command {
     /// Narrows the `declared` access to a key, which covers every form of the command, to the
     /// access that these arguments need. For example, `SET` without `GET` does not read the key.
     pub fn effective_access(&self, declared: KeyAccess, args: &Args<'_>) -> KeyAccess {
-        let has_option = |name: &[u8]| args.from(2).any(|option| option.eq_ignore_ascii_case(name));
+        let has_option = |name| args.find_keyword(2, name).is_some();
         match self.spec.name {
-            "set" if !args.from(3).any(|option| option.eq_ignore_ascii_case(b"get")) => {
-                KeyAccess::OVERWRITE
-            }
-            "bitfield" if !has_option(b"set") && !has_option(b"incrby") => KeyAccess::READ,
+            "set" if args.find_keyword(3, "get").is_none() => KeyAccess::OVERWRITE,
+            "bitfield" if !has_option("set") && !has_option("incrby") => KeyAccess::READ,
             _ => declared.or_default(self.is_write()),
         }
     }
@@ -204,6 +202,18 @@ impl<'a> Args<'a> {
 
     pub fn try_get(&self, index: usize) -> Option<&'a [u8]> {
         self.spans.get(index).map(|span| span.of(self.bytes))
+    }
+
+    /// Returns whether argument `index` exists and is `keyword`, ignoring case.
+    #[inline]
+    pub fn is_keyword(&self, index: usize, keyword: &str) -> bool {
+        self.try_get(index).is_some_and(|arg| arg.eq_ignore_ascii_case(keyword.as_bytes()))
+    }
+
+    /// Returns the first index from `start` that holds `keyword`, even as the value of an option.
+    #[inline]
+    pub fn find_keyword(&self, start: usize, keyword: &str) -> Option<usize> {
+        (start..self.len()).find(|index| self.is_keyword(*index, keyword))
     }
 
     /// Returns the original RESP encoding of the request, if the underlying buffer holds exactly

@@ -130,6 +130,7 @@ errors! {
     RULE_CHANGING = "TRYAGAIN The colocation rule of a key is being changed";
     /// `MOVE`, `COPY` or `SWAPDB` in a cluster with several shards.
     CROSS_RULE = "CROSSSLOT The databases have different colocation rules";
+    INVALID_SLOT = "ERR Invalid or out of range slot";
     /// A scan cursor that is not a number.
     INVALID_CURSOR = "ERR invalid cursor";
 }

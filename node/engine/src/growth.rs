@@ -126,9 +126,9 @@ impl Engine {
         };
         let count = match size {
             ReplySize::CountArgument => count_at(2),
-            ReplySize::CountOption => (2..args.len())
-                .find(|index| args.get(*index).eq_ignore_ascii_case(b"count"))
-                .map_or(1, |index| count_at(index + 1)),
+            ReplySize::CountOption => {
+                args.find_keyword(2, "count").map_or(1, |index| count_at(index + 1))
+            }
             ReplySize::Elements => args.len() - 2,
             // With `BYSCORE` or `BYLEX` and `LIMIT`, the bounds are not indexes.
             ReplySize::IndexRange if args.len() > 6 => 0,

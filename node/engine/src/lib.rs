@@ -63,6 +63,7 @@ pub mod growth;
 pub mod inspect;
 mod key_migration;
 pub mod keyspace;
+pub mod options;
 mod payload;
 mod prefetch;
 mod propagation;

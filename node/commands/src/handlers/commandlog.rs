@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 
+use quoris_engine::options::Keyword;
 use quoris_engine::spec::{Arg, Flags, Group, Spec, integer, string};
 use quoris_engine::{Args, CommandError, Result};
 use quoris_gateway::Outcome;
@@ -93,7 +94,7 @@ fn select_log<'a>(
     instruments: &'a Instruments,
     log_type: &[u8],
 ) -> Result<&'a RefCell<CommandLog>> {
-    match log_type.to_ascii_lowercase().as_slice() {
+    match &*Keyword::new(log_type) {
         b"slow" => Ok(&instruments.slowlog),
         b"large-request" => Ok(&instruments.large_requests.log),
         b"large-reply" => Ok(&instruments.large_replies.log),

@@ -8,6 +8,7 @@ use std::rc::Rc;
 
 use quoris_config::{Change, Config, ConfiguredUser, SetError};
 use quoris_engine::acl::RuleFormat;
+use quoris_engine::options::Keyword;
 use quoris_engine::spec::{Flags, Group, Spec, block, string};
 use quoris_engine::{Args, CommandError, Result, Settings};
 use quoris_env::event_log::Event;
@@ -200,7 +201,7 @@ fn set(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
     // Check the arguments, not the change: the cluster's password may differ from this node's
     // configuration.
     let sets_password =
-        pairs.iter().any(|(name, _)| name.eq_ignore_ascii_case(PASSWORD_DIRECTIVE.as_bytes()));
+        pairs.iter().any(|(name, _)| &*Keyword::new(name) == PASSWORD_DIRECTIVE.as_bytes());
     // Each of these is asynchronous and can fail, so at most one is allowed per call.
     let async_steps = [listener_directive.is_some(), is_replicated_change, sets_password]
         .into_iter()
@@ -214,7 +215,7 @@ fn set(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
             node_error::CONFIG_NOT_COMBINABLE
         });
     }
-    let reload_tls = pairs.iter().any(|(name, _)| name.to_ascii_lowercase().starts_with(b"tls-"));
+    let reload_tls = pairs.iter().any(|(name, _)| Keyword::new(name).starts_with(b"tls-"));
     if let Err(error) = apply_change(cx.server, &change, reload_tls) {
         roll_back(cx.server, &change);
         return Err(to_command_error(error));

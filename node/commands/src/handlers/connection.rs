@@ -1,9 +1,10 @@
 //! Commands that act on the connection itself.
 
+use quoris_engine::options;
 use quoris_engine::spec::{Categories, Flags, Group, Spec, integer, string};
 use quoris_engine::{Args, CommandError, Result, error};
 use quoris_gateway::Outcome;
-use quoris_resp::{Writer, parse_i64};
+use quoris_resp::Writer;
 
 use crate::declare::{NodeCommand, NodeCx};
 
@@ -109,7 +110,7 @@ fn echo(_: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
 }
 
 fn select(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    let db = parse_i64(&args[1]).ok_or(error::NOT_INTEGER)?;
+    let db = options::integer(&args[1])?;
     let db = i32::try_from(db).map_err(|_| error::NOT_INT32)?;
     let db_count = cx.gateway.config.borrow().databases() as u16;
     let db = u16::try_from(db).ok().filter(|db| *db < db_count);

@@ -67,20 +67,20 @@ struct Options<'a> {
 }
 
 fn parse_options(args: Args<'_>) -> Result<Options<'_>> {
-    let (mut index, mut options) = (2, Options::default());
-    while let Some(option) = args.try_get(index) {
-        match (args.try_get(index + 1), args.try_get(index + 2)) {
-            (Some(user), Some(password)) if option.eq_ignore_ascii_case(b"auth") => {
-                options.credentials = Some((user, password));
-                index += 3;
+    let mut options = Options::default();
+    let mut parser = args.options(2);
+    while let Some(option) = parser.next_keyword() {
+        match &*option {
+            b"auth" if parser.remaining() >= 2 => {
+                options.credentials = Some((parser.value()?, parser.value()?));
             }
-            (Some(name), _) if option.eq_ignore_ascii_case(b"setname") => {
+            b"setname" if parser.has_more() => {
+                let name = parser.value()?;
                 check_name(name)?;
                 options.name = Some(name);
-                index += 2;
             }
             _ => {
-                let option = String::from_utf8_lossy(option);
+                let option = String::from_utf8_lossy(parser.previous());
                 let text = format!("ERR Syntax error in HELLO option '{option}'");
                 return Err(CommandError::text(text));
             }

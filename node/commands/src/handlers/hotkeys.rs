@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use quoris_engine::error::SYNTAX;
+use quoris_engine::options::{self, OptionParser};
 use quoris_engine::spec::{Flags, Group, Spec, block, integer, token};
 use quoris_engine::{Args, CommandError, Result, SLOT_COUNT, Slot, SlotSet};
 use quoris_gateway::Outcome;
 use quoris_gateway::observe::hotkeys::{HotKeysOptions, HotKeysTracker};
 use quoris_gateway::observe::slots::ResourceUsage;
 use quoris_gateway::process::CpuUse;
-use quoris_resp::{Writer, parse_i64};
+use quoris_resp::Writer;
 use tokio::time::Instant;
 
 use super::help;
@@ -127,23 +128,16 @@ const DUPLICATE_SLOTS_OPTION: CommandError =
     CommandError::fixed("ERR SLOTS parameter already specified");
 const SLOTS_MISSING: CommandError = CommandError::fixed("ERR not enough slot numbers provided");
 const DUPLICATE_SLOT: CommandError = CommandError::fixed("ERR duplicate slot number");
-const BAD_SLOT: CommandError = CommandError::fixed("ERR Invalid or out of range slot");
 const NO_CLUSTER: CommandError =
     CommandError::fixed("ERR SLOTS parameter cannot be used in non-cluster mode");
 
-fn parse_bounded(text: &[u8], max: i64, error: CommandError) -> Result<i64> {
-    parse_i64(text).filter(|number| (1..=max).contains(number)).ok_or(error)
-}
-
 /// Parses the arguments of `HOTKEYS START`.
 fn parse_start_options(args: &Args<'_>) -> Result<HotKeysOptions> {
-    let is_keyword = |index: usize, keyword: &str| {
-        args.try_get(index).is_some_and(|arg| arg.eq_ignore_ascii_case(keyword.as_bytes()))
-    };
-    if !is_keyword(2, "metrics") || args.len() < 4 {
+    let mut parser = args.options(2);
+    if !parser.accept("metrics") || !parser.has_more() {
         return Err(NO_METRICS);
     }
-    let metric_count = parse_bounded(args.get(3), 2, BAD_METRICS_COUNT)? as usize;
+    let metric_count = options::bounded(parser.value()?, 1..=2, BAD_METRICS_COUNT)?;
     let mut options = HotKeysOptions {
         by_time: false,
         by_traffic: false,
@@ -152,54 +146,44 @@ fn parse_start_options(args: &Args<'_>) -> Result<HotKeysOptions> {
         sample_ratio: 1,
         slots: None,
     };
-    let mut index = 4;
     for _ in 0..metric_count {
-        let (metric, duplicate_error) = match () {
-            () if is_keyword(index, "cpu") => (&mut options.by_time, DUPLICATE_CPU),
-            () if is_keyword(index, "net") => (&mut options.by_traffic, DUPLICATE_NET),
-            () if index == args.len() => return Err(METRICS_MISSING),
-            () => return Err(METRICS_UNKNOWN),
+        let (metric, duplicate_error) = match &*parser.next_keyword().ok_or(METRICS_MISSING)? {
+            b"cpu" => (&mut options.by_time, DUPLICATE_CPU),
+            b"net" => (&mut options.by_traffic, DUPLICATE_NET),
+            _ => return Err(METRICS_UNKNOWN),
         };
         if std::mem::replace(metric, true) {
             return Err(duplicate_error);
         }
-        index += 1;
     }
-    while index < args.len() {
-        let value = args.try_get(index + 1).ok_or(SYNTAX)?;
-        if is_keyword(index, "count") {
-            options.count = parse_bounded(value, 64, BAD_COUNT)? as usize;
-        } else if is_keyword(index, "duration") {
-            let seconds = parse_bounded(value, 1_000_000, BAD_DURATION)?.unsigned_abs();
-            options.duration = Some(Duration::from_secs(seconds));
-        } else if is_keyword(index, "sample") {
-            options.sample_ratio = parse_bounded(value, i32::MAX.into(), BAD_RATIO)?.unsigned_abs();
-        } else if is_keyword(index, "slots") {
-            if options.slots.is_some() {
-                return Err(DUPLICATE_SLOTS_OPTION);
+    while let Some(option) = parser.next_keyword() {
+        match &*option {
+            b"count" => options.count = options::bounded(parser.value()?, 1..=64, BAD_COUNT)?,
+            b"duration" => {
+                let seconds = options::bounded(parser.value()?, 1..=1_000_000, BAD_DURATION)?;
+                options.duration = Some(Duration::from_secs(seconds));
             }
-            let slots = parse_slots(args, index + 1)?;
-            index += slots.len();
-            options.slots = Some(slots);
-        } else {
-            return Err(SYNTAX);
+            b"sample" => {
+                options.sample_ratio =
+                    options::bounded(parser.value()?, 1..=i32::MAX as u64, BAD_RATIO)?;
+            }
+            b"slots" if options.slots.is_none() => options.slots = Some(parse_slots(&mut parser)?),
+            b"slots" if parser.has_more() => return Err(DUPLICATE_SLOTS_OPTION),
+            _ => return Err(SYNTAX),
         }
-        index += 2;
     }
     Ok(options)
 }
 
-/// Parses the slot count at argument `index` and the slots that follow it.
-fn parse_slots(args: &Args<'_>, index: usize) -> Result<SlotSet> {
-    let count = parse_bounded(args.get(index), SLOT_COUNT as i64, BAD_SLOTS_COUNT)? as usize;
-    if args.len() - index - 1 < count {
+/// Parses `count slot [slot …]`.
+fn parse_slots(parser: &mut OptionParser<'_>) -> Result<SlotSet> {
+    let count = options::bounded(parser.value()?, 1..=SLOT_COUNT, BAD_SLOTS_COUNT)?;
+    if parser.remaining() < count {
         return Err(SLOTS_MISSING);
     }
     let mut slots = SlotSet::default();
-    for text in args.from(index + 1).take(count) {
-        let slot = parse_i64(text).and_then(|number| u16::try_from(number).ok());
-        let slot = slot.and_then(Slot::new).ok_or(BAD_SLOT)?;
-        if !slots.insert(slot) {
+    for _ in 0..count {
+        if !slots.insert(options::slot(parser.value()?)?) {
             return Err(DUPLICATE_SLOT);
         }
     }

@@ -164,12 +164,10 @@ fn reset(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
 fn histogram(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let registry = &cx.gateway.registry;
     let is_selected = |entry: &CommandEntry| {
-        let names_command = |arg: &[u8]| {
-            let container = entry.container.unwrap_or_default();
-            arg.eq_ignore_ascii_case(entry.full_name().as_bytes())
-                || arg.eq_ignore_ascii_case(container.as_bytes())
-        };
-        args.len() == 2 || args.from(2).any(names_command)
+        let is_named = |name: &str| args.find_keyword(2, name).is_some();
+        args.len() == 2
+            || is_named(&entry.full_name())
+            || is_named(entry.container.unwrap_or_default())
     };
     let (map_start, mut pairs) = (reply.open(), 0);
     cx.gateway.stats.for_each_command(|command_index, stats| {

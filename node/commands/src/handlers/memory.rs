@@ -3,7 +3,7 @@
 use quoris_engine::spec::{Flags, Group, KeyAccess, Spec, integer, key};
 use quoris_engine::{Args, ReadCx, Result, error};
 use quoris_gateway::Outcome;
-use quoris_resp::{Writer, parse_i64};
+use quoris_resp::Writer;
 
 use super::help;
 use crate::declare::{NodeCommand, NodeCx};
@@ -91,14 +91,10 @@ const HELP_LINES: &[&str] = &[
 
 /// `SAMPLES` is validated and ignored, because collections track their own size.
 fn usage(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let mut index = 3;
-    while let Some(option) = args.try_get(index) {
-        let count = args.try_get(index + 1).filter(|_| option.eq_ignore_ascii_case(b"samples"));
-        let count = parse_i64(count.ok_or(error::SYNTAX)?).ok_or(error::NOT_INTEGER)?;
-        if count < 0 {
-            return Err(error::SYNTAX);
-        }
-        index += 2;
+    let mut parser = args.options(3);
+    while parser.has_more() {
+        parser.require("samples")?;
+        parser.integer_in(0_i64.., error::SYNTAX)?;
     }
     // `ReadCx::key` checks against the engine's command table, which does not contain `MEMORY`.
     match cx.peek(&cx.keyspace().key(args.get(2))) {

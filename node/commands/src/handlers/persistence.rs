@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use quoris_engine::spec::{Categories, Flags, Group, Spec, token};
-use quoris_engine::{Args, Result, error};
+use quoris_engine::{Args, Result};
 use quoris_gateway::{Outcome, node_error};
 use quoris_interop::CopyScope;
 use quoris_resp::Writer;
@@ -81,11 +81,7 @@ fn save(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome>
 }
 
 fn bgsave(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    let may_schedule = match args.len() {
-        1 => false,
-        2 if args[1].eq_ignore_ascii_case(b"schedule") => true,
-        _ => return Err(error::SYNTAX),
-    };
+    let may_schedule = args.options(1).final_flag("schedule")?;
     let scope = save_scope(cx)?;
     reply.simple(match cx.server.saves.job().map(|job| job.kind) {
         None => "Background saving started",

@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use quoris_engine::options;
 use quoris_engine::spec::{Flags, Group, Spec, integer, string};
 use quoris_engine::{Args, Result, error};
 use quoris_gateway::Outcome;
@@ -52,7 +53,7 @@ const REPLCONF: NodeCommand = NodeCommand::new(
 
 fn psync(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     CopyScope::of(cx.session).check(&cx.server.shard)?;
-    let offset = parse_i64(&args[2]).ok_or(error::NOT_INTEGER)?;
+    let offset = options::integer(&args[2])?;
     // The argument is the offset of the first missing byte, counted from 1.
     let received = u64::try_from(offset).map_or(0, |next| next.saturating_sub(1));
     let (psync, session) = (Rc::clone(&cx.server.psync), Rc::clone(cx.session));
@@ -70,8 +71,7 @@ fn replconf(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
         return Err(error::SYNTAX);
     }
     let mut link = cx.session.replica_link.borrow_mut();
-    let option = args.try_get(1).unwrap_or_default();
-    if option.eq_ignore_ascii_case(b"ack") {
+    if args.is_keyword(1, "ack") {
         // `REPLCONF ACK` has no reply.
         if let (Some(link), Some(offset)) = (link.as_mut(), parse_i64(&args[2])) {
             link.acked_offset = offset.max(0).cast_unsigned();

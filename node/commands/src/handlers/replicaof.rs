@@ -64,7 +64,7 @@ const FAILOVER: NodeCommand = NodeCommand::new(
 
 fn replicaof(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let (server, session) = (Rc::clone(cx.server), Rc::clone(cx.session));
-    let is_no_one = args[1].eq_ignore_ascii_case(b"no") && args[2].eq_ignore_ascii_case(b"one");
+    let is_no_one = args.is_keyword(1, "no") && args.is_keyword(2, "one");
     let is_replica = server.gateway.routing.has_master();
     if is_no_one && is_replica {
         return Ok(Outcome::Async(Box::pin(async move {
@@ -119,7 +119,7 @@ fn failover(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<O
     }
     Err(match args.try_get(1) {
         None => CommandError::fixed("ERR FAILOVER requires connected replicas."),
-        Some(arg) if arg.eq_ignore_ascii_case(b"abort") && args.len() == 2 => {
+        Some(_) if args.is_keyword(1, "abort") && args.len() == 2 => {
             CommandError::fixed("ERR No failover in progress.")
         }
         Some(_) => error::SYNTAX,

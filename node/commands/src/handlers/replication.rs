@@ -9,6 +9,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
+use quoris_engine::options;
 use quoris_engine::spec::{Categories, Flags, Group, Spec, integer};
 use quoris_engine::{Args, Result, error};
 use quoris_gateway::session::Session;
@@ -71,7 +72,7 @@ const ROLE: NodeCommand = NodeCommand::new(
 );
 
 fn wait(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    let numreplicas = parse_i64(&args[1]).ok_or(error::NOT_INTEGER)?;
+    let numreplicas = options::integer(&args[1])?;
     let deadline = parse_deadline(&args[2])?;
     if cx.session.in_exec.get() || followers_with_last_write(cx.server, cx.session) >= numreplicas {
         reply.integer(followers_with_last_write(cx.server, cx.session));

@@ -4,6 +4,7 @@ use std::future::pending;
 use std::rc::Rc;
 use std::time::Duration;
 
+use quoris_engine::options::Keyword;
 use quoris_engine::spec::{Flags, Group, Spec, one_of, token};
 use quoris_engine::{Args, Result, error};
 use quoris_env::Exit;
@@ -64,7 +65,7 @@ fn time(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outc
 fn shutdown(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     let (mut save_options, mut modifiers, mut abort_options) = (0, 0, 0);
     for arg in args.from(1) {
-        match arg.to_ascii_lowercase().as_slice() {
+        match &*Keyword::new(arg) {
             b"nosave" | b"save" => save_options += 1,
             b"now" | b"force" => modifiers += 1,
             b"abort" => abort_options += 1,
@@ -77,14 +78,14 @@ fn shutdown(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<O
     if abort_options > 0 {
         return Err(node_error::NO_SHUTDOWN);
     }
-    let has_option = |name: &[u8]| args.from(1).any(|arg| arg.eq_ignore_ascii_case(name));
-    if let Some(error) = cx.gateway.busy_error(Instant::now()).filter(|_| !has_option(b"nosave")) {
+    let has_option = |name| args.find_keyword(1, name).is_some();
+    if let Some(error) = cx.gateway.busy_error(Instant::now()).filter(|_| !has_option("nosave")) {
         return Err(error);
     }
     let loading = cx.server.shard.loading();
     // As in Redis, a node that is loading stops without a save.
-    let saves = has_option(b"save") && !loading.is_reading() && !loading.rejects_commands();
-    let is_forced = has_option(b"force");
+    let saves = has_option("save") && !loading.is_reading() && !loading.rejects_commands();
+    let is_forced = has_option("force");
     let (on_failure, failure) = oneshot::channel();
     match saves.then(|| save_scope(cx)) {
         // A task, so that the node stops even if the client disconnects.

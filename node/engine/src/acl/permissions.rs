@@ -10,6 +10,7 @@ use super::selector::Selector;
 use super::{AclParseError, Denial, RuleFormat, has_whitespace};
 use crate::command::{Args, Command};
 use crate::error::Result;
+use crate::options::Keyword;
 
 /// A user's permissions: the union of a root selector and any additional selectors.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,7 +53,7 @@ impl Permissions {
         catalog: &CommandCatalog,
         all_channels: bool,
     ) -> Result<(), AclParseError> {
-        if rule.eq_ignore_ascii_case(b"clearselectors") {
+        if &*Keyword::new(rule) == b"clearselectors" {
             self.additional.clear();
             return Ok(());
         }

@@ -10,6 +10,7 @@ use super::catalog::CommandCatalog;
 use super::patterns::{Access, KeyPattern, Pattern, RuleFormat};
 use super::{AclParseError, Denial, has_whitespace};
 use crate::command::{Args, Command};
+use crate::options::Keyword;
 use crate::spec::{Categories, Channels, Flags, KeyAccess};
 
 const WORD_BITS: usize = u64::BITS as usize;
@@ -69,31 +70,22 @@ impl Selector {
         rule: &[u8],
         catalog: &CommandCatalog,
     ) -> Result<(), AclParseError> {
-        let is_rule = |keyword: &str| rule.eq_ignore_ascii_case(keyword.as_bytes());
-        if is_rule("allkeys") || is_rule("~*") {
-            (self.all_keys, self.keys) = (true, Vec::new());
-        } else if is_rule("resetkeys") {
-            (self.all_keys, self.keys) = (false, Vec::new());
-        } else if is_rule("allchannels") || is_rule("&*") {
-            (self.all_channels, self.channels) = (true, Vec::new());
-        } else if is_rule("resetchannels") {
-            (self.all_channels, self.channels) = (false, Vec::new());
-        } else if is_rule("alldbs") {
+        match &*Keyword::new(rule) {
+            b"allkeys" | b"~*" => (self.all_keys, self.keys) = (true, Vec::new()),
+            b"resetkeys" => (self.all_keys, self.keys) = (false, Vec::new()),
+            b"allchannels" | b"&*" => (self.all_channels, self.channels) = (true, Vec::new()),
+            b"resetchannels" => (self.all_channels, self.channels) = (false, Vec::new()),
             // Valkey writes this for every user. All databases are always accessible here.
-        } else if is_rule("allcommands") || is_rule("+@all") {
-            self.reset_commands(true, catalog);
-        } else if is_rule("nocommands") || is_rule("-@all") {
-            self.reset_commands(false, catalog);
-        } else {
-            return match rule {
-                [b'~' | b'%', ..] => self.add_keys(rule),
-                [b'&', pattern @ ..] => self.add_channels(pattern),
-                [sign @ (b'+' | b'-'), name @ ..] => {
-                    let name = str::from_utf8(name).map_err(|_| AclParseError::UnknownName)?;
-                    self.apply_command_rule(*sign == b'+', &name.to_ascii_lowercase(), catalog)
-                }
-                _ => Err(AclParseError::Syntax),
-            };
+            b"alldbs" => {}
+            b"allcommands" | b"+@all" => self.reset_commands(true, catalog),
+            b"nocommands" | b"-@all" => self.reset_commands(false, catalog),
+            [b'~' | b'%', ..] => self.add_keys(rule)?,
+            [b'&', ..] => self.add_channels(&rule[1..])?,
+            [sign @ (b'+' | b'-'), ..] => {
+                let name = str::from_utf8(&rule[1..]).map_err(|_| AclParseError::UnknownName)?;
+                self.apply_command_rule(*sign == b'+', &name.to_ascii_lowercase(), catalog)?;
+            }
+            _ => return Err(AclParseError::Syntax),
         }
         Ok(())
     }
@@ -236,14 +228,11 @@ impl Selector {
         if self.commands.get(word).is_some_and(|word| word >> bit & 1 == 1) {
             return true;
         }
-        let is_first_arg = |allowed: &String| {
-            args.try_get(1).is_some_and(|arg| arg.eq_ignore_ascii_case(allowed.as_bytes()))
-        };
         command.spec.flags.has(Flags::NO_AUTH)
             || self
                 .first_args
                 .iter()
-                .any(|(command, allowed)| *command == number && is_first_arg(allowed))
+                .any(|(command, allowed)| *command == number && args.is_keyword(1, allowed))
     }
 
     fn allows_key(&self, key: &[u8], access: Access) -> bool {

@@ -4,9 +4,9 @@
 //! [`WriteCx::mark_would_block`](crate::WriteCx::mark_would_block) and replies as it would inside a
 //! transaction. The gateway decides whether to block the client.
 
-use super::options;
 use crate::command::Args;
 use crate::error::{Result, TIMEOUT_NEGATIVE, TIMEOUT_NOT_FLOAT, TIMEOUT_OUT_OF_RANGE};
+use crate::options;
 use crate::spec::{ArgKind, Spec};
 
 /// Exclusive upper bound of a timeout, in milliseconds.
@@ -46,8 +46,7 @@ pub fn timeout_index(spec: &Spec, args: &Args<'_>) -> usize {
 pub fn min_elements(spec: &Spec, args: &Args<'_>) -> usize {
     let option_index = timeout_index(spec, args) + 1;
     // A timeout in first position is followed by keys, not options.
-    let is_exact = option_index > 2
-        && args.try_get(option_index).is_some_and(|arg| options::is(arg, "exactly"));
+    let is_exact = option_index > 2 && args.is_keyword(option_index, "exactly");
     let count =
         args.try_get(option_index + 1).filter(|_| is_exact).and_then(quoris_resp::parse_i64);
     count.and_then(|count| usize::try_from(count).ok()).unwrap_or(1)

@@ -6,11 +6,11 @@
 
 use quoris_resp::Writer;
 
-use super::options;
 use crate::command::{Args, Command, Run};
 use crate::context::WriteCx;
 use crate::error::Result;
 use crate::growth::BUDGET_MIN;
+use crate::options;
 use crate::spec::{Flags, Group, Spec, integer};
 
 pub(super) const COMMANDS: &[Command] = &[BUDGET];

@@ -71,9 +71,7 @@ impl Decimal {
         };
         text.trim_end_matches('0').trim_end_matches('.').to_string()
     }
-}
 
-impl Decimal {
     pub fn is_infinite(self) -> bool {
         matches!(self, Decimal::Approximate(value) if value.is_infinite())
     }
@@ -97,7 +95,7 @@ impl Decimal {
 
 /// Parses the number as a multiple of 10^-17, rounded to nearest. Returns `None` on overflow.
 fn parse_fixed_point(text: &[u8]) -> Option<i128> {
-    let (mantissa, exponent) = match text.iter().position(|b| b.eq_ignore_ascii_case(&b'e')) {
+    let (mantissa, exponent) = match text.iter().position(|b| matches!(b, b'e' | b'E')) {
         Some(index) => {
             (&text[..index], core::str::from_utf8(&text[index + 1..]).ok()?.parse::<i32>().ok()?)
         }

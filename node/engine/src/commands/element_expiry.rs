@@ -13,9 +13,9 @@ use quoris_resp::Writer;
 
 use crate::command::Args;
 use crate::commands::expiry_options::TimeUnit;
-use crate::commands::options::{self, is};
 use crate::context::{HasElementTtls, ReadCx, WriteCx};
 use crate::error::{CommandError, Result};
+use crate::options::{self, Keyword, OptionParser};
 use crate::spec::{Arg, one_of, token};
 use crate::types::{Hash, Set};
 
@@ -96,34 +96,27 @@ const EXPIRE_TIME_MS_MAX: i64 = ((1 << 48) - 2) >> 2;
 /// Fails if the keyword is missing or the count is invalid or does not match.
 pub fn first_element_index<T: ElementSyntax>(args: &Args<'_>) -> Result<usize> {
     const FIRST_ELEMENT_INDEX: usize = 4;
-    if !is(args.get(2), T::KEYWORD) {
+    if !args.is_keyword(2, T::KEYWORD) {
         return Err(T::KEYWORD_MISSING);
     }
-    let count = options::integer_or_error(args.get(3), T::COUNT_NOT_POSITIVE)?;
-    if count < 1 {
-        return Err(T::COUNT_NOT_POSITIVE);
-    }
-    let count_matches = usize::try_from(count).ok() == args.len().checked_sub(FIRST_ELEMENT_INDEX);
+    let count: usize = options::bounded(args.get(3), 1.., T::COUNT_NOT_POSITIVE)?;
+    let count_matches = count == args.len() - FIRST_ELEMENT_INDEX;
     if count_matches { Ok(FIRST_ELEMENT_INDEX) } else { Err(T::COUNT_MISMATCH) }
 }
 
-/// Parses the element count at `index` and returns the argument range of the elements, each of
+/// Parses the element count and returns the argument range of the elements, each of
 /// which has `args_per_element` arguments. More options may follow.
 ///
 /// # Errors
 /// Returns `not_positive` for an invalid count, or an arity error if there are too few arguments.
 pub fn element_range(
-    args: &Args<'_>,
-    index: usize,
+    parser: &mut OptionParser<'_>,
     args_per_element: usize,
     not_positive: &CommandError,
 ) -> Result<Range<usize>> {
     const TOO_FEW_ARGS: CommandError = CommandError::fixed("ERR wrong number of arguments");
-    let count = options::integer_or_error(args.get(index), not_positive.clone())?;
-    let count = i32::try_from(count).ok().filter(|count| *count > 0);
-    let first = index + 1;
-    let end = first + count.ok_or_else(|| not_positive.clone())? as usize * args_per_element;
-    if end <= args.len() { Ok(first..end) } else { Err(TOO_FEW_ARGS) }
+    let count = options::bounded(parser.value()?, 1..=i32::MAX as usize, not_positive.clone())?;
+    parser.values(count * args_per_element).map_err(|_| TOO_FEW_ARGS)
 }
 
 /// Returns the `ERR unknown argument` reply.
@@ -160,7 +153,7 @@ const DELETED: i64 = 2;
 
 /// The `NX`, `XX`, `GT` or `LT` condition on the current expiration time.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Condition {
+pub enum Condition {
     Nx,
     Xx,
     Gt,
@@ -168,18 +161,18 @@ enum Condition {
 }
 
 impl Condition {
-    fn parse(arg: &[u8]) -> Option<Condition> {
-        match arg {
-            _ if is(arg, "nx") => Some(Condition::Nx),
-            _ if is(arg, "xx") => Some(Condition::Xx),
-            _ if is(arg, "gt") => Some(Condition::Gt),
-            _ if is(arg, "lt") => Some(Condition::Lt),
+    pub fn parse(arg: &[u8]) -> Option<Condition> {
+        match &*Keyword::new(arg) {
+            b"nx" => Some(Condition::Nx),
+            b"xx" => Some(Condition::Xx),
+            b"gt" => Some(Condition::Gt),
+            b"lt" => Some(Condition::Lt),
             _ => None,
         }
     }
 
-    /// An element without a TTL is treated as expiring later than any other.
-    fn is_met(self, current_ms: Option<u64>, requested_ms: u64) -> bool {
+    /// A key or element without a TTL is treated as expiring later than any other.
+    pub fn is_met(self, current_ms: Option<u64>, requested_ms: u64) -> bool {
         match self {
             Condition::Nx => current_ms.is_none(),
             Condition::Xx => current_ms.is_some(),
@@ -198,20 +191,18 @@ fn parse_condition_and_elements<T: ElementSyntax>(
         CommandError::fixed("ERR Multiple condition flags specified");
     let [missing, repeated, incomplete] = T::EXPIRE_KEYWORD_ERRORS;
     let (mut condition, mut element_args) = (None, None);
-    let mut index = 3;
-    while let Some(arg) = args.try_get(index) {
-        index += 1;
-        if is(arg, T::KEYWORD) {
+    let mut parser = args.options(3);
+    while parser.has_more() {
+        if parser.accept(T::KEYWORD) {
             if element_args.is_some() {
                 return Err(repeated);
             }
-            if args.len() < index + 2 {
+            if parser.remaining() < 2 {
                 return Err(incomplete);
             }
-            let range = element_range(args, index, 1, &T::EXPIRE_COUNT_NOT_POSITIVE)?;
-            index = range.end;
-            element_args = Some(range);
+            element_args = Some(element_range(&mut parser, 1, &T::EXPIRE_COUNT_NOT_POSITIVE)?);
         } else {
+            let arg = parser.value()?;
             let found = Condition::parse(arg).ok_or_else(|| unknown_argument(arg))?;
             if condition.replace(found).is_some_and(|previous| previous != found) {
                 return Err(TWO_CONDITIONS);
@@ -318,7 +309,7 @@ pub fn persist<T: ElementSyntax>(
 }
 
 /// Replies with the expiration of each element: -2 if it is missing, -1 if it has no TTL, and
-/// otherwise `convert(expire_at_ms, base_ms)`. The base is the reader's clock, clamped so that
+/// otherwise the time in `unit`, rounded up. The base is the reader's clock, clamped so that
 /// the remaining TTL is at least 1 ms.
 ///
 /// # Errors
@@ -327,7 +318,7 @@ pub fn reply_ttls<T: ElementSyntax>(
     cx: &ReadCx<'_>,
     args: Args<'_>,
     reply: &mut Writer<'_>,
-    convert: fn(u64, u64) -> u64,
+    unit: TimeUnit,
 ) -> Result {
     let collection = cx.get::<T>(&cx.key(&args, 1))?;
     let first = first_element_index::<T>(&args)?;
@@ -339,7 +330,7 @@ pub fn reply_ttls<T: ElementSyntax>(
             {
                 None => NO_ELEMENT,
                 Some(None) => NO_TTL,
-                Some(Some(at_ms)) => convert(at_ms, cx.ttl_base_ms(at_ms)) as i64,
+                Some(Some(at_ms)) => unit.express(at_ms, cx.ttl_base_ms(at_ms), 999) as i64,
             },
         );
     }

@@ -6,7 +6,6 @@ use core::ops::Range;
 use crate::command::Args;
 use crate::commands::element_expiry::{element_range, parse_expire_time, unknown_argument};
 use crate::commands::expiry_options::TimeUnit;
-use crate::commands::options::is;
 use crate::context::{Expiry, WriteCx};
 use crate::error::{CommandError, Result};
 
@@ -52,52 +51,39 @@ impl Options {
     pub fn parse(cx: &WriteCx<'_>, args: &Args<'_>, syntax: &OptionSyntax) -> Result<Options> {
         let (no_time_keyword, no_time_expiry, expiry_conflict) = &syntax.no_time_option;
         let (mut exist, mut expiry, mut part_args) = (None, None, None);
-        let mut index = 2;
-        while let Some(arg) = args.try_get(index) {
-            index += 1;
-            let requested = if is(arg, no_time_keyword) {
-                *no_time_expiry
-            } else if let Some(unit) = TimeUnit::from_option(arg) {
+        let mut parser = args.options(2);
+        while let Some(option) = parser.next_keyword() {
+            let unit = TimeUnit::from_option(&option);
+            if unit.is_some() || &*option == no_time_keyword.as_bytes() {
                 if expiry.is_some() {
                     return Err(expiry_conflict.clone());
                 }
-                let text = args.try_get(index).ok_or(MISSING_EXPIRE_TIME)?;
-                index += 1;
-                Expiry::At(parse_expire_time(text, unit, cx.entry_time_ms(), syntax.command)?)
-            } else if is(arg, syntax.keyword) {
+                expiry = Some(*no_time_expiry);
+                if let Some(unit) = unit {
+                    let text = parser.value().map_err(|_| MISSING_EXPIRE_TIME)?;
+                    let at_ms = parse_expire_time(text, unit, cx.entry_time_ms(), syntax.command)?;
+                    expiry = Some(Expiry::At(at_ms));
+                }
+            } else if &*option == syntax.keyword.as_bytes() {
                 if part_args.is_some() {
                     return Err(syntax.repeated_keyword.clone());
                 }
-                if index == args.len() {
+                if !parser.has_more() {
                     return Err(CommandError::arity(syntax.command));
                 }
-                let range = element_range(args, index, syntax.args_per_element, &syntax.bad_count)?;
-                index = range.end;
-                part_args = Some(range);
-                continue;
-            } else {
-                let (is_required, conflict) =
-                    syntax.parse_existence_option(arg).ok_or_else(|| unknown_argument(arg))?;
-                if exist.replace(is_required).is_some() {
-                    return Err(conflict);
+                part_args =
+                    Some(element_range(&mut parser, syntax.args_per_element, &syntax.bad_count)?);
+            } else if let Some(([all, none], conflict)) = &syntax.existence_options
+                && [all.as_bytes(), none.as_bytes()].contains(&&*option)
+            {
+                if exist.replace(&*option == all.as_bytes()).is_some() {
+                    return Err(conflict.clone());
                 }
-                continue;
-            };
-            if expiry.replace(requested).is_some() {
-                return Err(expiry_conflict.clone());
+            } else {
+                return Err(unknown_argument(parser.previous()));
             }
         }
         let part_args = part_args.ok_or_else(|| CommandError::arity(syntax.command))?;
         Ok(Options { must_exist: exist, expiry, part_args })
-    }
-}
-
-impl OptionSyntax {
-    /// Parses an existence option. Returns whether the elements must exist, and the error to use if
-    /// the option is repeated.
-    fn parse_existence_option(&self, arg: &[u8]) -> Option<(bool, CommandError)> {
-        let ([all, none], conflict) = self.existence_options.as_ref()?;
-        let must_exist = is(arg, all);
-        (must_exist || is(arg, none)).then(|| (must_exist, conflict.clone()))
     }
 }

@@ -7,7 +7,10 @@ use core::ops::Range;
 
 use quoris_resp::Writer;
 
+use crate::command::Args;
+use crate::context::ReadCx;
 use crate::error::{OUT_OF_RANGE, REPLY_TOO_LARGE, Result};
+use crate::options;
 use crate::settings::Settings;
 use crate::types::Element;
 
@@ -28,12 +31,48 @@ pub fn write_or_null(reply: &mut Writer<'_>, element: Option<Element<'_>>) {
     }
 }
 
+/// Parses `count [flag]` of `HRANDFIELD` and `ZRANDMEMBER`.
+pub fn parse_sample_options(args: &Args<'_>, flag: &str) -> Result<(i64, bool)> {
+    let count = options::negatable_integer(args.get(2))?;
+    let with_values = args.options(3).final_flag(flag)?;
+    let overflows = with_values && count.unsigned_abs() > i64::MAX as u64 / 2;
+    if overflows { Err(OUT_OF_RANGE) } else { Ok((count, with_values)) }
+}
+
+/// Converts a negative count to the number of samples to return, which is limited to bound memory
+/// use.
+pub fn sample_count(negative_count: i64) -> Result<usize> {
+    const SAMPLES_MAX: u64 = 1 << 24;
+    let count = negative_count.unsigned_abs();
+    if count > SAMPLES_MAX { Err(OUT_OF_RANGE) } else { Ok(count as usize) }
+}
+
+/// Returns `count` random indexes below `len`, and the size limit of their reply in bytes. A
+/// negative count allows repetition, and a positive one must not exceed `len`.
+pub fn random_indexes(
+    cx: &ReadCx<'_>,
+    len: usize,
+    count: i64,
+    working_memory: usize,
+) -> Result<(Vec<usize>, usize)> {
+    if let Ok(count) = usize::try_from(count) {
+        check_sample_size(count, working_memory)?;
+        return Ok((sample_indexes(len, count, |bound| cx.random_below(bound)), usize::MAX));
+    }
+    let count = sample_count(count)?;
+    if count * size_of::<usize>() > working_memory {
+        return Err(REPLY_TOO_LARGE);
+    }
+    let indexes = (0..count).map(|_| cx.random_below(len)).collect();
+    Ok((indexes, repeating_reply_bytes_max(cx.settings())))
+}
+
 /// Samples `count` distinct indexes below `len`, which must be at least `count`. `random_below(n)`
 /// must return a random number below `n`.
 ///
 /// This is a partial Fisher-Yates shuffle. Only swapped positions are stored, so the cost depends
 /// on `count` and not on `len`.
-pub fn sample_indexes(
+fn sample_indexes(
     len: usize,
     count: usize,
     mut random_below: impl FnMut(usize) -> usize,

@@ -1,7 +1,8 @@
 //! The `EX`, `PX`, `EXAT` and `PXAT` options of `SET`, `GETEX` and related commands.
 
-use crate::commands::options::{integer, is};
-use crate::error::{CommandError, Result};
+use crate::error::{CommandError, Result, SYNTAX};
+use crate::keyspace::Expiry;
+use crate::options::{Keyword, OptionParser, integer};
 use crate::spec::{self, Arg, one_of, token, unix_time};
 
 const EX: Arg = spec::integer("seconds").after("EX");
@@ -31,20 +32,30 @@ pub enum TimeUnit {
 }
 
 impl TimeUnit {
-    /// Parses an option name, ignoring case.
-    pub fn from_option(arg: &[u8]) -> Option<TimeUnit> {
-        const ALL: [(&str, TimeUnit); 4] = [
-            ("ex", TimeUnit::Seconds),
-            ("px", TimeUnit::Milliseconds),
-            ("exat", TimeUnit::UnixSeconds),
-            ("pxat", TimeUnit::UnixMilliseconds),
-        ];
-        ALL.iter().find(|(command_name, _)| is(arg, command_name)).map(|(_, unit)| *unit)
+    #[inline]
+    pub fn from_option(option: &Keyword) -> Option<TimeUnit> {
+        match &**option {
+            b"ex" => Some(TimeUnit::Seconds),
+            b"px" => Some(TimeUnit::Milliseconds),
+            b"exat" => Some(TimeUnit::UnixSeconds),
+            b"pxat" => Some(TimeUnit::UnixMilliseconds),
+            _ => None,
+        }
     }
 
     /// Whether the time counts from the Unix epoch.
     pub const fn is_absolute(self) -> bool {
         matches!(self, Self::UnixSeconds | Self::UnixMilliseconds)
+    }
+
+    /// Converts Unix milliseconds to this unit. `rounding_ms` is added before truncating to seconds.
+    pub fn express(self, at_ms: u64, now_ms: u64, rounding_ms: u64) -> u64 {
+        let ms = if self.is_absolute() { at_ms } else { at_ms - now_ms };
+        if matches!(self, Self::Seconds | Self::UnixSeconds) {
+            (ms + rounding_ms) / 1000
+        } else {
+            ms
+        }
     }
 
     /// Converts `value` to Unix milliseconds. Returns `None` on overflow.
@@ -71,4 +82,45 @@ pub fn parse_positive_expire_time(
     let value = integer(text)?;
     let at_ms = unit.to_unix_ms(value, now_ms).filter(|_| value > 0);
     at_ms.map(|time_ms| time_ms as u64).ok_or_else(|| CommandError::invalid_expire(command_name))
+}
+
+/// The TTL option of a string command. Its time is validated after all options have been parsed.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub enum TtlOption<'a> {
+    #[default]
+    Absent,
+    Keep,
+    Persist,
+    Expire(TimeUnit, &'a [u8]),
+}
+
+impl<'a> TtlOption<'a> {
+    /// Parses `EX`, `PX`, `EXAT` or `PXAT`. Any other option is a syntax error.
+    #[inline]
+    pub fn parse_time(option: &Keyword, parser: &mut OptionParser<'a>) -> Result<Self> {
+        Ok(Self::Expire(TimeUnit::from_option(option).ok_or(SYNTAX)?, parser.value()?))
+    }
+
+    /// Records an option, which may repeat the previous one but not conflict with it.
+    #[inline]
+    pub fn set(&mut self, new: Self) -> Result {
+        match (core::mem::replace(self, new), new) {
+            (Self::Absent, _) | (Self::Keep, Self::Keep) | (Self::Persist, Self::Persist) => Ok(()),
+            (Self::Expire(old_unit, _), Self::Expire(unit, _)) if old_unit == unit => Ok(()),
+            _ => Err(SYNTAX),
+        }
+    }
+
+    /// Returns the requested change. Fails like [`parse_positive_expire_time`].
+    #[inline]
+    pub fn expiry(self, default: Expiry, now_ms: u64, command_name: &str) -> Result<Expiry> {
+        match self {
+            Self::Absent => Ok(default),
+            Self::Keep => Ok(Expiry::Keep),
+            Self::Persist => Ok(Expiry::Clear),
+            Self::Expire(unit, text) => {
+                parse_positive_expire_time(text, unit, now_ms, command_name).map(Expiry::At)
+            }
+        }
+    }
 }

@@ -24,7 +24,6 @@ mod help;
 mod hyperloglogs;
 mod keys;
 mod lists;
-pub(crate) mod options;
 pub(crate) mod popping;
 mod replication;
 mod scanning;
@@ -38,9 +37,7 @@ mod strings;
 mod time;
 mod verify;
 
-pub use self::keys::{
-    FLUSH_MODE, check_flush_mode, check_sort_pattern_slots, sort_pattern_acl_error,
-};
+pub use self::keys::{FLUSH_MODE, check_sort_pattern_slots, sort_pattern_acl_error};
 pub use self::scripts::read_only_variant;
 use crate::command::Command;
 

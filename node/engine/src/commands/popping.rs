@@ -4,11 +4,12 @@ use core::ops::Range;
 
 use quoris_resp::Writer;
 
-use super::{blocking, options};
+use super::blocking;
 use crate::command::Args;
 use crate::context::WriteCx;
 use crate::error::{CommandError, MUST_BE_POSITIVE, Result, SYNTAX};
 use crate::keyspace::{Collection, Key};
+use crate::options;
 
 const INVALID_NUMKEYS: CommandError = CommandError::fixed("ERR numkeys should be greater than 0");
 const INVALID_COUNT: CommandError = CommandError::fixed("ERR count should be greater than 0");
@@ -18,9 +19,7 @@ const INVALID_COUNT: CommandError = CommandError::fixed("ERR count should be gre
 /// # Errors
 /// Fails if the count is not a non-negative integer.
 pub fn parse_count(args: &Args<'_>) -> Result<Option<usize>> {
-    let Some(text) = args.try_get(2) else { return Ok(None) };
-    let count = options::integer_or_error(text, MUST_BE_POSITIVE)?;
-    usize::try_from(count).map(Some).map_err(|_| MUST_BE_POSITIVE)
+    args.try_get(2).map(|text| options::bounded(text, 0.., MUST_BE_POSITIVE)).transpose()
 }
 
 /// The parsed arguments of `LMPOP`, `ZMPOP` and their blocking variants.
@@ -43,29 +42,15 @@ impl<End> MultiPopArgs<End> {
         numkeys_index: usize,
         parse_end: impl FnOnce(&[u8]) -> Result<End>,
     ) -> Result<MultiPopArgs<End>> {
-        let parse_positive = |text: &[u8], error: CommandError| {
-            let number = options::integer_or_error(text, error.clone())?;
-            usize::try_from(number).ok().filter(|number| *number > 0).ok_or(error)
-        };
-        let key_count = parse_positive(args.get(numkeys_index), INVALID_NUMKEYS)?;
-        let first = numkeys_index + 1;
-        let end_index = key_count
-            .checked_add(first)
-            .filter(|end_index| *end_index < args.len())
-            .ok_or(SYNTAX)?;
-        let end = parse_end(args.get(end_index))?;
-        let count = match args.len() - end_index {
-            1 => 1,
-            remaining @ 3.. if options::is(args.get(end_index + 1), "count") => {
-                let count = parse_positive(args.get(end_index + 2), INVALID_COUNT)?;
-                if remaining > 3 {
-                    return Err(SYNTAX);
-                }
-                count
-            }
-            _ => return Err(SYNTAX),
-        };
-        Ok(MultiPopArgs { keys: first..end_index, end, count })
+        let mut parser = args.options(numkeys_index);
+        let key_count = options::bounded(parser.value()?, 1.., INVALID_NUMKEYS)?;
+        let keys = parser.values(key_count)?;
+        let end = parse_end(parser.value()?)?;
+        let mut count = 1;
+        if parser.accept("count") {
+            count = options::bounded(parser.value()?, 1.., INVALID_COUNT)?;
+        }
+        if parser.has_more() { Err(SYNTAX) } else { Ok(MultiPopArgs { keys, end, count }) }
     }
 }
 

@@ -1,8 +1,12 @@
-//! Shared code for `HSCAN`, `SSCAN` and `ZSCAN`.
+//! Shared code for the commands that scan a collection or the keyspace.
 
 use quoris_resp::Writer;
+use quoris_resp::glob::{self, Case};
 
+use crate::command::Args;
 use crate::commands::elements;
+use crate::error::{CommandError, Result, SYNTAX};
+use crate::options::OptionParser;
 use crate::spec::{Arg, Group, Spec, integer, key, pattern};
 use crate::types::Element;
 
@@ -17,6 +21,53 @@ pub const fn spec(name: &'static str, group: Group, summary: &'static str) -> Sp
         .tips(&["nondeterministic_output"])
         .superlinear()
         .complexity("O(1) for every call. O(N) for a complete iteration")
+}
+
+const NOVALUES_NEEDS_HSCAN: CommandError =
+    CommandError::fixed("ERR NOVALUES option can only be used in HSCAN");
+
+/// The options common to all scans.
+pub struct ScanOptions<'a> {
+    /// The `MATCH` pattern, or `None` if it is absent or `*`.
+    pub pattern: Option<&'a [u8]>,
+    /// `COUNT`: the approximate number of elements per call. At least 1.
+    pub count: usize,
+}
+
+impl<'a> ScanOptions<'a> {
+    /// Parses `MATCH` and `COUNT`, and passes any other option to `parse_other`.
+    pub fn parse(
+        mut parser: OptionParser<'a>,
+        mut parse_other: impl FnMut(&[u8], &mut OptionParser<'a>) -> Result,
+    ) -> Result<Self> {
+        let mut scan = ScanOptions { pattern: None, count: 10 };
+        while let Some(option) = parser.next_keyword() {
+            match &*option {
+                b"count" => scan.count = parser.integer_in(1.., SYNTAX)?,
+                b"match" => scan.pattern = Some(parser.value()?).filter(|text| *text != b"*"),
+                _ => parse_other(&option, &mut parser)?,
+            }
+        }
+        Ok(scan)
+    }
+
+    /// Parses the options of a collection scan. Also returns whether to include the values, which
+    /// the option `omit_values` turns off.
+    pub fn for_collection(args: &Args<'a>, omit_values: Option<&[u8]>) -> Result<(Self, bool)> {
+        let mut with_values = true;
+        let scan = Self::parse(args.options(3), |option, _| {
+            if Some(option) != omit_values {
+                return Err(if option == b"novalues" { NOVALUES_NEEDS_HSCAN } else { SYNTAX });
+            }
+            with_values = false;
+            Ok(())
+        })?;
+        Ok((scan, with_values))
+    }
+
+    pub fn matches(&self, text: &[u8]) -> bool {
+        self.pattern.is_none_or(|pattern| glob::matches(pattern, text, Case::Sensitive))
+    }
 }
 
 /// Writes a scan reply: the next cursor, then the elements with their optional values.

@@ -4,13 +4,14 @@
 //! `job` and `attempt` identify one attempt of a migration job. A "staged" slot is being imported
 //! and is not yet served to clients.
 
-use quoris_resp::{Writer, parse_i64};
+use quoris_resp::Writer;
 use quoris_types::colocation::Colocation;
 
 use crate::command::{Args, Command, Run};
 use crate::context::WriteCx;
 use crate::effects::Effect;
-use crate::error::{CommandError, NOT_INTEGER, Result, SYNTAX};
+use crate::error::{INVALID_SLOT, NOT_INTEGER, Result, SYNTAX};
+use crate::options;
 use crate::slots::{MigrationAttempt, SlotChange, SlotSet, import};
 use crate::spec::{Flags, Group, Spec, integer, string};
 
@@ -69,15 +70,13 @@ const RELOCATE: Command = Command {
     run: Run::Write(relocate),
 };
 
-const BAD_RANGE: CommandError = CommandError::fixed("ERR Invalid or out of range slot");
-
 fn change_slots(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let change = SlotChange::parse(args.get(1)).ok_or(SYNTAX)?;
     let attempt = MigrationAttempt::parse(args.get(2), args.get(3)).ok_or(NOT_INTEGER)?;
     let mut slots = SlotSet::default();
     for arg in args.from(4) {
         let range = core::str::from_utf8(arg).ok().and_then(|arg| slots.add_range(arg));
-        range.ok_or(BAD_RANGE)?;
+        range.ok_or(INVALID_SLOT)?;
     }
     if cx.keyspace_mut().change_slots(change, attempt, &slots)? {
         cx.effects.list.push(Effect::Slots);
@@ -108,8 +107,7 @@ fn set_colocation(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) 
 }
 
 fn relocate(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let end = parse_i64(args.get(1)).and_then(|end| u16::try_from(end).ok());
-    if cx.keyspace_mut().relocate(end.ok_or(NOT_INTEGER)?) {
+    if cx.keyspace_mut().relocate(options::bounded(args.get(1), .., NOT_INTEGER)?) {
         cx.effects.list.push(Effect::Colocation);
     }
     reply.ok();

@@ -4,9 +4,9 @@
 use quoris_resp::Writer;
 
 use crate::command::{Args, Command, Run};
-use crate::commands::options;
 use crate::context::WriteCx;
 use crate::error::{NOT_INTEGER, Result};
+use crate::options;
 use crate::spec::{Flags, Group, Spec, integer};
 
 pub(super) const COMMANDS: &[Command] = &[RESET_TIME];

@@ -10,6 +10,7 @@ use super::library::LibraryHeader;
 use super::{Functions, Library, LibraryLoader};
 use crate::command::Args;
 use crate::error::{CommandError, Result, SYNTAX};
+use crate::options::{self, Keyword};
 use crate::rdb::{FUNCTION, FUNCTION_PRE_GA, Input, RdbError, payload_body};
 
 const NOT_FOUND: CommandError = CommandError::fixed("ERR Library not found");
@@ -65,48 +66,32 @@ impl<'a> Change<'a> {
     /// # Errors
     /// Returns Redis's error for an invalid option.
     pub(crate) fn parse(args: &Args<'a>) -> Result<Self> {
-        let is_subcommand = |word: &str| args[1].eq_ignore_ascii_case(word.as_bytes());
-        if is_subcommand("load") {
-            return Self::parse_load(args);
+        match &*args.keyword(1) {
+            b"load" => Self::parse_load(args),
+            b"delete" => Ok(Change::Delete { name: args.get(2) }),
+            b"flush" if args.len() > 3 => {
+                Err(CommandError::subcommand_syntax("FUNCTION", &args[1]))
+            }
+            b"flush" => options::check_flush_mode(args, 2, FLUSH_OPTIONS).map(|()| Change::Flush),
+            b"restore" => Self::parse_restore(args),
+            _ => Err(SYNTAX),
         }
-        if is_subcommand("delete") {
-            return Ok(Change::Delete { name: args.get(2) });
-        }
-        if is_subcommand("flush") {
-            return Self::parse_flush(args);
-        }
-        if is_subcommand("restore") { Self::parse_restore(args) } else { Err(SYNTAX) }
     }
 
     fn parse_load(args: &Args<'a>) -> Result<Self> {
         let last = args.len() - 1;
-        let mut replace = false;
-        for option in args.from(2).take(last - 2) {
-            if !option.eq_ignore_ascii_case(b"replace") {
-                let option = String::from_utf8_lossy(option);
-                return Err(CommandError::text(format!("ERR Unknown option given: {option}")));
-            }
-            replace = true;
+        if let Some(index) = (2..last).find(|index| !args.is_keyword(*index, "replace")) {
+            let option = String::from_utf8_lossy(&args[index]);
+            return Err(CommandError::text(format!("ERR Unknown option given: {option}")));
         }
-        Ok(Change::Load { source: args.get(last), replace })
-    }
-
-    fn parse_flush(args: &Args<'a>) -> Result<Self> {
-        if args.len() > 3 {
-            return Err(CommandError::subcommand_syntax("FUNCTION", args.get(1)));
-        }
-        let is_flush_mode = |option: &[u8]| {
-            option.eq_ignore_ascii_case(b"sync") || option.eq_ignore_ascii_case(b"async")
-        };
-        let is_valid = args.try_get(2).is_none_or(is_flush_mode);
-        if is_valid { Ok(Change::Flush) } else { Err(FLUSH_OPTIONS) }
+        Ok(Change::Load { source: args.get(last), replace: last > 2 })
     }
 
     fn parse_restore(args: &Args<'a>) -> Result<Self> {
         if args.len() > 4 {
             return Err(CommandError::subcommand_syntax("FUNCTION", args.get(1)));
         }
-        let policy = match args.try_get(3).map(<[u8]>::to_ascii_lowercase).as_deref() {
+        let policy = match args.try_get(3).map(Keyword::new).as_deref() {
             None | Some(b"append") => RestorePolicy::Append,
             Some(b"replace") => RestorePolicy::Replace,
             Some(b"flush") => RestorePolicy::Flush,

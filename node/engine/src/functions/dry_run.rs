@@ -128,7 +128,7 @@ impl Engine {
     /// # Errors
     /// Fails if the command runs a script, or as [`Engine::function_manifest`].
     pub fn encode_replayed(&self, command: &Command, args: &Args<'_>, out: &mut Vec<u8>) -> Result {
-        if args[0].eq_ignore_ascii_case(b"function") {
+        if args.is_keyword(0, "function") {
             let manifest = self.manifest_of([Change::parse(args)?].into_iter())?;
             let head = [APPLY_CHANGE.spec.name.as_bytes(), &manifest];
             encode_command(

@@ -10,6 +10,7 @@ use alloc::vec::Vec;
 use super::LibraryLoader;
 use crate::command::Args;
 use crate::error::{CommandError, Result};
+use crate::options::Keyword;
 use crate::scripting::{RegisteredFunction, Script, ScriptFlags, ScriptKind, Sha};
 
 const NO_METADATA: CommandError = CommandError::fixed("ERR Missing library metadata");
@@ -66,7 +67,7 @@ impl<'a> LibraryHeader<'a> {
         let mut name = None;
         for token in tokens.from(1) {
             match token.split_at_checked(5) {
-                Some((key, value)) if key.eq_ignore_ascii_case(b"name=") => {
+                Some((key, value)) if &*Keyword::new(key) == b"name=" => {
                     if name.replace(value).is_some() {
                         return Err(NAME_TWICE);
                     }
@@ -119,7 +120,7 @@ fn check_name(name: &[u8]) -> Result {
 }
 
 fn check_engine(name: &[u8]) -> Result {
-    if name.eq_ignore_ascii_case(b"lua") {
+    if &*Keyword::new(name) == b"lua" {
         return Ok(());
     }
     let name = String::from_utf8_lossy(name);

@@ -6,9 +6,9 @@ use alloc::vec::Vec;
 use quoris_resp::{Reply, format_double, parse_i64};
 
 use crate::command::Args;
-use crate::commands::options::{is, range_bound};
 use crate::commands::popping::MultiPopArgs;
 use crate::context::{HasElementTtls, WriteCx};
+use crate::options::range_bound;
 use crate::types::{Hash, Set};
 
 /// Maximum number of elements per propagated command, far below any server's limit.
@@ -23,12 +23,12 @@ pub(super) fn blocking_pop(cx: &mut WriteCx<'_>, args: &Args<'_>) {
 
 /// `LMPOP`, `ZMPOP` and their blocking forms: a plain pop of as many elements as were taken.
 pub(super) fn multi_pop(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &[u8]) {
-    let timeout_args = usize::from(args.get(0)[0].eq_ignore_ascii_case(&b'b'));
+    let timeout_args = usize::from(args.keyword(0).starts_with(b"b"));
     let Ok(pop_args) = MultiPopArgs::parse(args, 1 + timeout_args, |_| Ok(())) else { return };
-    let pop: &[u8] = match args.get(pop_args.keys.end) {
-        end if is(end, "left") => b"LPOP",
-        end if is(end, "right") => b"RPOP",
-        end if is(end, "min") => b"ZPOPMIN",
+    let pop: &[u8] = match &*args.keyword(pop_args.keys.end) {
+        b"left" => b"LPOP",
+        b"right" => b"RPOP",
+        b"min" => b"ZPOPMIN",
         _ => b"ZPOPMAX",
     };
     // The reply is the key and an array of the elements, in RESP2 and RESP3 alike.
@@ -47,8 +47,8 @@ pub(super) fn blocking_move(cx: &mut WriteCx<'_>, args: &Args<'_>) {
 pub(super) fn lmovem(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &[u8]) {
     let mut elements = bulk_strings(reply);
     let mut count = itoa::Buffer::new();
-    let pop: &[u8] = if is(args.get(3), "left") { b"LPOP" } else { b"RPOP" };
-    let push: &[u8] = if is(args.get(4), "left") { b"LPUSH" } else { b"RPUSH" };
+    let pop: &[u8] = if args.is_keyword(3, "left") { b"LPOP" } else { b"RPOP" };
+    let push: &[u8] = if args.is_keyword(4, "left") { b"LPUSH" } else { b"RPUSH" };
     if push == b"LPUSH" {
         elements.reverse();
     }
@@ -94,7 +94,7 @@ pub(super) fn hincrbyfloat(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &[u8]) 
 
 /// Commands with a `FIELDS` clause: the resulting values and TTLs of those fields.
 pub(super) fn hash_field_command(cx: &mut WriteCx<'_>, args: &Args<'_>) {
-    let is_hsetex = is(args.get(0), "hsetex");
+    let is_hsetex = args.is_keyword(0, "hsetex");
     let fields = clause_names(args, "fields", if is_hsetex { 2 } else { 1 });
     let (mut present, mut absent) = (Vec::new(), Vec::new());
     let (key, now_ms) = (cx.key(args, 1), cx.now_ms());
@@ -111,7 +111,7 @@ pub(super) fn hash_field_command(cx: &mut WriteCx<'_>, args: &Args<'_>) {
         propagate_chunked(cx, &[b"HSET", key.bytes], &pairs);
     }
     propagate_chunked(cx, &[b"HDEL", key.bytes], &absent);
-    if !is(args.get(0), "hgetdel") {
+    if !args.is_keyword(0, "hgetdel") {
         defer_field_ttls(cx, args, &present);
     }
 }
@@ -126,7 +126,7 @@ pub(super) fn set_member_command(cx: &mut WriteCx<'_>, args: &Args<'_>) {
     };
     let (present, absent): (Vec<&[u8]>, Vec<&[u8]>) =
         clause_names(args, "members", 1).into_iter().partition(is_present);
-    if is(args.get(0), "saddex") {
+    if args.is_keyword(0, "saddex") {
         propagate_chunked(cx, &[b"SADD", key.bytes], &present);
     }
     propagate_chunked(cx, &[b"SREM", key.bytes], &absent);
@@ -137,14 +137,14 @@ fn defer_field_ttls(cx: &mut WriteCx<'_>, args: &Args<'_>, fields: &[&[u8]]) {
     let (db, key) = (cx.db, args.get(1));
     let may_have_ttls = cx.get::<Hash>(&cx.key(args, 1)).ok().flatten().is_some_and(Hash::is_timed);
     // `HSET` clears the TTL on the replica, so a hash without TTLs needs nothing more.
-    if may_have_ttls || !is(args.get(0), "hsetex") && !is(args.get(0), "hincrbyfloat") {
+    if may_have_ttls || !args.is_keyword(0, "hsetex") && !args.is_keyword(0, "hincrbyfloat") {
         fields.iter().for_each(|field| cx.defer_field_ttl(db, key, field));
     }
 }
 
 /// Returns the names in a `FIELDS n …` or `MEMBERS n …` clause, taking every `step`th argument.
 fn clause_names<'a>(args: &Args<'a>, keyword: &str, step: usize) -> Vec<&'a [u8]> {
-    let keyword_index = (2..args.len()).find(|index| is(args.get(*index), keyword));
+    let keyword_index = args.find_keyword(2, keyword);
     let Some(count) = keyword_index.and_then(|index| args.try_get(index + 1)) else {
         return Vec::new();
     };

@@ -5,7 +5,6 @@
 
 use super::{elements, key_moves, streams, values};
 use crate::command::{Args, Command};
-use crate::commands::options::is;
 use crate::context::WriteCx;
 use crate::spec::Group;
 
@@ -51,7 +50,7 @@ impl Strategy {
 
 fn for_data_command(name: &str, args: &Args<'_>) -> Strategy {
     match name {
-        _ if is(args.get(0), "bless") => Strategy::Deferred,
+        _ if args.is_keyword(0, "bless") => Strategy::Deferred,
         "set" if args.len() == 3 => Strategy::BlindWrite,
         "del" | "unlink" | "flushall" | "flushdb" | "mset" => Strategy::BlindWrite,
         "incr" | "incrby" | "decr" | "decrby" | "append" | "setbit" | "setnx" | "setrange"
@@ -105,8 +104,8 @@ fn for_stream_command(name: &str) -> Strategy {
 fn for_server_command(name: &str, args: &Args<'_>) -> Strategy {
     match name {
         "quoris.function" | "quoris.libraries" => Strategy::Functions,
-        _ if is(args.get(0), "function") => Strategy::Functions,
-        _ if is(args.get(0), "script") || name.starts_with("quoris.") => Strategy::Skip,
+        _ if args.is_keyword(0, "function") => Strategy::Functions,
+        _ if args.is_keyword(0, "script") || name.starts_with("quoris.") => Strategy::Skip,
         _ => for_data_command(name, args),
     }
 }

@@ -9,12 +9,11 @@ use quoris_resp::parse_i64;
 use super::elements::{ARGS_MAX, bulk_strings, propagate_chunked};
 use super::values;
 use crate::command::Args;
-use crate::commands::options::is;
-use crate::commands::streams::{parse_entry_id, parse_idempotency_key};
+use crate::commands::streams::{AddOptions, parse_entry_id};
 use crate::context::WriteCx;
 use crate::keyspace::{Collection, Key};
 use crate::types::Stream;
-use crate::types::stream::StreamId;
+use crate::types::stream::{ReferencePolicy, StreamId};
 
 /// Streams up to this length are propagated in full when that is more exact.
 const FULL_VALUE_LEN_MAX: u64 = 100;
@@ -26,31 +25,8 @@ pub(super) fn xadd(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &[u8]) {
         // An idempotent duplicate added nothing.
         return;
     };
-    let (mut index, mut has_trim_option, mut only_acknowledged, mut producer_index) =
-        (2, false, false, None);
-    while let Some(arg) = args.try_get(index) {
-        index += match arg.len() {
-            5 | 6 if is(arg, "maxlen") || is(arg, "minid") => {
-                has_trim_option = true;
-                2 + usize::from(matches!(args.get(index + 1), b"=" | b"~"))
-            }
-            5 if is(arg, "limit") => 2,
-            4 if is(arg, "idmp") => {
-                producer_index = Some(index);
-                3
-            }
-            8 if is(arg, "idmpauto") => {
-                producer_index = Some(index);
-                2
-            }
-            5 if is(arg, "acked") => {
-                only_acknowledged = true;
-                1
-            }
-            6 | 7 | 10 if is(arg, "delref") || is(arg, "keepref") || is(arg, "nomkstream") => 1,
-            _ => break,
-        };
-    }
+    let Ok((options, index)) = AddOptions::parse(args, true) else { return };
+    let only_acknowledged = options.references == Some(ReferencePolicy::Acknowledged);
     let key = cx.key(args, 1);
     let (stream_length, mut len_digits) = (stream_len(cx, &key), itoa::Buffer::new());
     let trimmed = core::mem::take(&mut cx.effects.notes.trimmed);
@@ -60,17 +36,16 @@ pub(super) fn xadd(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &[u8]) {
         return values::propagate_key(cx, &key);
     }
     let mut command = vec![&b"XADD"[..], key.bytes];
-    if has_trim_option && !leaves_gaps {
+    if !options.has_no_strategy() && !leaves_gaps {
         command.extend([&b"MAXLEN"[..], b"=", len_digits.format(stream_length).as_bytes()]);
     }
     command.push(id);
     command.extend(args.from(index + 1));
     cx.propagate(&command);
     propagate_trimmed(cx, &key, &trimmed, leaves_gaps);
-    if let Some((producer, name)) = producer_index
-        .and_then(|idmp_index| parse_idempotency_key(args, idmp_index, args.from(index + 1)))
-    {
-        let command = [&b"XIDMPRECORD"[..], key.bytes, producer, &name, id];
+    if let Some(idempotency) = options.idempotency {
+        let name = idempotency.idempotent_id(args.from(index + 1));
+        let command = [&b"XIDMPRECORD"[..], key.bytes, idempotency.producer, &name, id];
         cx.effects.replication.propagate_deferred(cx.db, command.into_iter());
     }
 }
@@ -80,7 +55,7 @@ pub(super) fn xtrim(cx: &mut WriteCx<'_>, args: &Args<'_>) {
     let key = cx.key(args, 1);
     let (stream_length, mut len_digits) = (stream_len(cx, &key), itoa::Buffer::new());
     let trimmed = core::mem::take(&mut cx.effects.notes.trimmed);
-    let leaves_gaps = !trimmed.is_empty() && args.from(2).any(|arg| is(arg, "acked"));
+    let leaves_gaps = !trimmed.is_empty() && args.find_keyword(2, "acked").is_some();
     if leaves_gaps && stream_length <= FULL_VALUE_LEN_MAX {
         return values::propagate_key(cx, &key);
     }
@@ -127,7 +102,7 @@ fn stream_len(cx: &WriteCx<'_>, key: &Key<'_>) -> u64 {
 pub(super) fn xgroup_position(cx: &mut WriteCx<'_>, args: &Args<'_>) {
     let mut command: Vec<&[u8]> = args.from(0).collect();
     let (key, mut number) = (cx.key(args, 2), itoa::Buffer::new());
-    if let Some(index) = (5..args.len()).find(|index| is(args.get(*index), "entriesread"))
+    if let Some(index) = args.find_keyword(5, "entriesread")
         && let Some(value) = command.get_mut(index + 1)
         && let Some(group) =
             cx.get::<Stream>(&key).ok().flatten().and_then(|stream| stream.group(args.get(3)))
@@ -140,9 +115,8 @@ pub(super) fn xgroup_position(cx: &mut WriteCx<'_>, args: &Args<'_>) {
 /// `XREADGROUP`, `XCLAIM`, `XAUTOCLAIM`: propagates the resulting owner, delivery time and count of
 /// each entry, and the group's position.
 pub(super) fn pending_deliveries(cx: &mut WriteCx<'_>, args: &Args<'_>) {
-    let consumer = if is(args.get(0), "xreadgroup") {
-        let group = args.from(1).position(|arg| is(arg, "group"));
-        args.get(group.map_or(3, |index| index + 3))
+    let consumer = if args.is_keyword(0, "xreadgroup") {
+        args.get(args.find_keyword(1, "group").map_or(3, |index| index + 2))
     } else {
         args.get(3)
     };
@@ -195,7 +169,7 @@ pub(super) fn pending_deliveries(cx: &mut WriteCx<'_>, args: &Args<'_>) {
 
 /// `XDELEX`, `XACKDEL`: `XACK` for entries that are no longer pending, `XDEL` for deleted ones.
 pub(super) fn entry_deletions(cx: &mut WriteCx<'_>, args: &Args<'_>) {
-    let ids_index = (2..args.len()).find(|index| is(args.get(*index), "ids"));
+    let ids_index = args.find_keyword(2, "ids");
     let Some(stream_length) = ids_index.and_then(|index| parse_i64(args.try_get(index + 1)?))
     else {
         return;

@@ -42,8 +42,7 @@ impl EmulatedCommand {
             ("readwrite", EmulatedCommand::RoutingHint, 1..=1),
             ("asking", EmulatedCommand::RoutingHint, 1..=1),
         ];
-        let found =
-            ALL.into_iter().find(|(name, ..)| args[0].eq_ignore_ascii_case(name.as_bytes()));
+        let found = ALL.into_iter().find(|(name, ..)| args.is_keyword(0, name));
         let Some((_, command, arity)) = found else { return Ok(None) };
         if arity.contains(&args.len()) { Ok(Some(command)) } else { Err(WRONG_ARITY) }
     }

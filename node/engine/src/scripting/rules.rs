@@ -117,9 +117,8 @@ pub(super) fn resolve_call(
 }
 
 fn resolve_node_command(settings: &Settings, args: &Args<'_>) -> Result<Option<&'static Command>> {
-    let is_in =
-        |names: &[&str]| names.iter().any(|name| args[0].eq_ignore_ascii_case(name.as_bytes()));
-    let asks_for_help = || args.try_get(1).is_some_and(|arg| arg.eq_ignore_ascii_case(b"help"));
+    let is_in = |names: &[&str]| names.iter().any(|name| args.is_keyword(0, name));
+    let asks_for_help = || args.is_keyword(1, "help");
     if is_in(ALLOWED_NODE_COMMANDS) {
         Ok(None)
     } else if is_in(DENIED_NODE_COMMANDS) {

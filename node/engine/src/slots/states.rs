@@ -14,6 +14,7 @@ use quoris_types::{SLOT_COUNT, Slot};
 use super::SlotSet;
 use crate::command::{Args, Command};
 use crate::error::{CommandError, Result, SLOT_MIGRATING};
+use crate::options::Keyword;
 use crate::spec::{BeginSearch, FindKeys, Flags, KeyAccess, KeySpec};
 
 /// The migration state of a slot on this shard.
@@ -88,14 +89,13 @@ pub enum SlotChange {
 impl SlotChange {
     /// Parses a transition name, ignoring case.
     pub fn parse(text: &[u8]) -> Option<SlotChange> {
-        const ALL: [(&str, SlotChange); 4] = [
-            ("stage", SlotChange::Stage),
-            ("seal", SlotChange::Seal),
-            ("serve", SlotChange::Serve),
-            ("drop", SlotChange::Drop),
-        ];
-        let found = ALL.iter().find(|(name, _)| text.eq_ignore_ascii_case(name.as_bytes()));
-        found.map(|(_, change)| *change)
+        match &*Keyword::new(text) {
+            b"stage" => Some(SlotChange::Stage),
+            b"seal" => Some(SlotChange::Seal),
+            b"serve" => Some(SlotChange::Serve),
+            b"drop" => Some(SlotChange::Drop),
+            _ => None,
+        }
     }
 
     /// Returns the slot's next state, `None` if this attempt already made the transition, or `Err`

@@ -43,30 +43,17 @@ impl MigrateArgs {
             // An empty argument is not a key: it is exempt from the ACL and slot checks.
             keys: args.range(3..4).filter(|key| !key.is_empty()).map(<[u8]>::to_vec).collect(),
         };
-        let mut index = 6;
-        while let Some(arg) = args.try_get(index) {
-            let is_option = |option: &str| arg.eq_ignore_ascii_case(option.as_bytes());
-            index += 1;
-            if is_option("copy") {
-                request.copy = true;
-            } else if is_option("replace") {
-                request.replace = true;
-            } else if is_option("auth") || is_option("auth2") {
-                let count = if is_option("auth") { 1 } else { 2 };
-                if index + count > args.len() {
-                    return Err(error::SYNTAX);
-                }
-                request.auth_args =
-                    (index..index + count).map(|index| args[index].to_vec()).collect();
-                index += count;
-            } else if is_option("keys") {
-                if !args[3].is_empty() {
-                    return Err(KEY_AND_KEYS);
-                }
-                request.keys = args.from(index).map(<[u8]>::to_vec).collect();
-                break;
-            } else {
-                return Err(error::SYNTAX);
+        let owned = |indexes| args.range(indexes).map(<[u8]>::to_vec).collect();
+        let mut parser = args.options(6);
+        while let Some(option) = parser.next_keyword() {
+            match &*option {
+                b"copy" => request.copy = true,
+                b"replace" => request.replace = true,
+                b"auth" => request.auth_args = owned(parser.values(1)?),
+                b"auth2" => request.auth_args = owned(parser.values(2)?),
+                b"keys" if !args[3].is_empty() => return Err(KEY_AND_KEYS),
+                b"keys" => request.keys = owned(parser.values(parser.remaining())?),
+                _ => return Err(error::SYNTAX),
             }
         }
         let timeout = parse_i64(&args[5]).ok_or(error::NOT_INTEGER)?;

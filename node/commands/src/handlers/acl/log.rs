@@ -1,9 +1,10 @@
 //! ACL LOG.
 
+use quoris_engine::options;
 use quoris_engine::spec::{integer, one_of, token};
-use quoris_engine::{Args, CommandError, Result, error};
+use quoris_engine::{Args, CommandError, Result};
 use quoris_gateway::Outcome;
-use quoris_resp::{Writer, parse_i64};
+use quoris_resp::Writer;
 
 use super::subcommand_spec;
 use crate::declare::{NodeCommand, NodeCx};
@@ -25,12 +26,12 @@ const DEFAULT_COUNT: i64 = 10;
 fn log(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let count = match args.try_get(2) {
         Some(_) if args.len() > 3 => return Err(CommandError::subcommand_syntax("ACL", &args[1])),
-        Some(arg) if arg.eq_ignore_ascii_case(b"reset") => {
+        Some(_) if args.is_keyword(2, "reset") => {
             cx.gateway.acl.log.reset();
             reply.ok();
             return Ok(Outcome::Done);
         }
-        Some(arg) => parse_i64(arg).ok_or(error::NOT_INTEGER)?,
+        Some(arg) => options::integer(arg)?,
         None => DEFAULT_COUNT,
     };
     let records = cx.gateway.acl.log.latest(usize::try_from(count).unwrap_or(0));

@@ -10,10 +10,11 @@ mod users;
 
 use std::fmt::Write as _;
 
+use quoris_engine::options;
 use quoris_engine::spec::{Arg, Categories, Flags, Group, Spec, integer, string};
-use quoris_engine::{Args, CommandError, Result, error};
+use quoris_engine::{Args, CommandError, Result};
 use quoris_gateway::{Outcome, node_error};
-use quoris_resp::{Writer, parse_i64};
+use quoris_resp::Writer;
 
 use super::help;
 use crate::declare::{NodeCommand, NodeCx};
@@ -138,7 +139,7 @@ fn genpass(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
         None => PASSWORD_BITS.0,
         Some(_) if args.len() > 3 => return Err(CommandError::subcommand_syntax("ACL", &args[1])),
         Some(arg) => {
-            let bits = parse_i64(arg).ok_or(error::NOT_INTEGER)?;
+            let bits = options::integer(arg)?;
             Some(bits)
                 .filter(|bits| (1..=PASSWORD_BITS.1).contains(bits))
                 .ok_or(node_error::PASSWORD_BITS)?

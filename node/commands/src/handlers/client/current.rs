@@ -1,5 +1,6 @@
 //! `CLIENT` subcommands that read or change the current connection.
 
+use quoris_engine::options::Keyword;
 use quoris_engine::spec::{Arg, one_of, string, token};
 use quoris_engine::{Args, CommandError, Result, error};
 use quoris_gateway::Outcome;
@@ -92,7 +93,7 @@ pub(super) const SETNAME: NodeCommand = NodeCommand::new(
 
 fn capa(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     // Unknown capabilities are accepted for forward compatibility.
-    if args.from(2).any(|capability| capability.eq_ignore_ascii_case(b"colocation")) {
+    if args.find_keyword(2, "colocation").is_some() {
         cx.session.options.knows_colocation.set(true);
     }
     reply.ok();
@@ -115,7 +116,7 @@ fn id(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcom
 }
 
 fn parse_on_off(arg: &[u8]) -> Result<bool> {
-    match arg.to_ascii_lowercase().as_slice() {
+    match &*Keyword::new(arg) {
         b"on" => Ok(true),
         b"off" => Ok(false),
         _ => Err(error::SYNTAX),
@@ -136,7 +137,7 @@ fn no_touch(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
 
 fn reply_mode(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let mode = &cx.session.options.reply_mode;
-    match args[2].to_ascii_lowercase().as_slice() {
+    match &*args.keyword(2) {
         b"on" => {
             mode.set(ReplyMode::On);
             reply.ok();
@@ -150,7 +151,7 @@ fn reply_mode(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Re
 }
 
 fn setinfo(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    let (name, field) = match args[2].to_ascii_lowercase().as_slice() {
+    let (name, field) = match &*args.keyword(2) {
         b"lib-name" => ("lib-name", &cx.session.labels.library_name),
         b"lib-ver" => ("lib-ver", &cx.session.labels.library_version),
         b"traceparent" => return set_trace_parent(cx, &args[3], reply),

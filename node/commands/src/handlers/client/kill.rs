@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use quoris_engine::options::{self, Keyword};
 use quoris_engine::spec::{block, integer, one_of, string, token};
 use quoris_engine::{Args, CommandError, Result, error};
 use quoris_gateway::Outcome;
@@ -89,11 +90,8 @@ impl Filter {
         let mut filter = Filter::ALL;
         while let Some(name) = args.next() {
             let value = args.next().ok_or(error::SYNTAX)?;
-            match name.to_ascii_lowercase().as_slice() {
-                b"id" => {
-                    let id = parse_i64(value).and_then(|id| u64::try_from(id).ok());
-                    filter.id = Some(id.filter(|id| *id > 0).ok_or(ID_TOO_LOW)?);
-                }
+            match &*Keyword::new(name) {
+                b"id" => filter.id = Some(options::bounded(value, 1.., ID_TOO_LOW)?),
                 b"maxage" => {
                     let age = parse_i64(value).ok_or(BAD_AGE)?;
                     let age = u64::try_from(age).ok().filter(|age| *age > 0);
@@ -104,8 +102,8 @@ impl Filter {
                 b"laddr" => filter.laddr = Some(value.to_vec()),
                 b"user" if user_exists(value) => filter.user = Some(value.to_vec()),
                 b"user" => return Err(no_such_user(value)),
-                b"skipme" if value.eq_ignore_ascii_case(b"yes") => filter.skip_me = true,
-                b"skipme" if value.eq_ignore_ascii_case(b"no") => filter.skip_me = false,
+                b"skipme" if &*Keyword::new(value) == b"yes" => filter.skip_me = true,
+                b"skipme" if &*Keyword::new(value) == b"no" => filter.skip_me = false,
                 _ => return Err(error::SYNTAX),
             }
         }

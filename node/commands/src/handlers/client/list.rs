@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use quoris_engine::options::Keyword;
 use quoris_engine::spec::{integer, one_of, token};
 use quoris_engine::{Args, CommandError, Result, error};
 use quoris_gateway::Outcome;
@@ -51,7 +52,7 @@ fn info(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outc
 
 fn list(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let sessions = &cx.gateway.clients;
-    match args.try_get(2).map(<[u8]>::to_ascii_lowercase).as_deref() {
+    match args.try_get(2).map(Keyword::new).as_deref() {
         None => write_client_lines(cx, sessions.list().into_iter(), reply)?,
         Some(b"type") if args.len() == 4 => {
             let client_type = ClientType::parse(&args[3])?;

@@ -7,6 +7,7 @@ mod pause;
 mod tracking;
 mod unblock;
 
+use quoris_engine::options::Keyword;
 use quoris_engine::spec::{Flags, Group, Spec};
 use quoris_engine::{Args, CommandError, Result};
 use quoris_gateway::Outcome;
@@ -148,7 +149,7 @@ impl ClientType {
     /// # Errors
     /// `Unknown client type`.
     fn parse(name: &[u8]) -> Result<Self> {
-        match name.to_ascii_lowercase().as_slice() {
+        match &*Keyword::new(name) {
             b"normal" => Ok(ClientType::Normal),
             b"master" => Ok(ClientType::Master),
             b"slave" | b"replica" => Ok(ClientType::Replica),

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quoris_engine::options::Keyword;
 use quoris_engine::spec::{integer, one_of, token};
 use quoris_engine::{Args, CommandError, Result, error};
 use quoris_gateway::{Outcome, Pause, node_error};
@@ -39,7 +40,7 @@ fn pause(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
     if args.len() > 4 {
         return Err(CommandError::subcommand_syntax("CLIENT", &args[1]));
     }
-    let writes_only = match args.try_get(3).map(<[u8]>::to_ascii_lowercase).as_deref() {
+    let writes_only = match args.try_get(3).map(Keyword::new).as_deref() {
         None | Some(b"all") => false,
         Some(b"write") => true,
         Some(_) => return Err(BAD_MODE),

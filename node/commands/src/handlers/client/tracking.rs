@@ -1,10 +1,11 @@
 //! `CLIENT TRACKING` and related subcommands. The implementation is in [`quoris_gateway::Gateway::tracking`].
 
+use quoris_engine::options::{self, OptionParser};
 use quoris_engine::spec::{integer, one_of, string, token};
 use quoris_engine::{Args, CommandError, Result, error};
 use quoris_gateway::Outcome;
 use quoris_gateway::session::{ClientTracking, Mode, Options};
-use quoris_resp::{Writer, parse_i64};
+use quoris_resp::Writer;
 
 use super::subcommand_spec;
 use crate::declare::{NodeCommand, NodeCx};
@@ -102,23 +103,23 @@ struct RawOptions {
 
 impl RawOptions {
     /// Parses the arguments after `ON` or `OFF`.
-    fn parse<'a>(
-        mut args: impl Iterator<Item = &'a [u8]>,
+    fn parse(
+        mut parser: OptionParser<'_>,
         client_exists: impl Fn(u64) -> bool,
     ) -> Result<RawOptions> {
         let mut raw = RawOptions::default();
-        while let Some(arg) = args.next() {
-            match arg.to_ascii_lowercase().as_slice() {
+        while let Some(option) = parser.next_keyword() {
+            match &*option {
                 b"redirect" => {
-                    let id = args.next().ok_or(error::SYNTAX)?;
+                    let id = parser.value()?;
                     if raw.redirect != 0 {
                         return Err(TWO_REDIRECTS);
                     }
-                    let id = parse_i64(id).ok_or(error::NOT_INTEGER)?;
+                    let id = options::integer(id)?;
                     let id = u64::try_from(id).ok().filter(|id| client_exists(*id));
                     raw.redirect = id.ok_or(NO_SUCH_CLIENT)?;
                 }
-                b"prefix" => raw.prefixes.push(args.next().ok_or(error::SYNTAX)?.to_vec()),
+                b"prefix" => raw.prefixes.push(parser.value()?.to_vec()),
                 b"bcast" => raw.broadcast = true,
                 b"optin" => raw.opt_in = true,
                 b"optout" => raw.opt_out = true,
@@ -192,8 +193,8 @@ fn check_prefixes(prefixes: &[Vec<u8>], current: Option<&ClientTracking>) -> Res
 
 fn tracking(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let sessions = &cx.gateway.clients;
-    let raw = RawOptions::parse(args.from(3), |id| sessions.get(id).is_some())?;
-    match args[2].to_ascii_lowercase().as_slice() {
+    let raw = RawOptions::parse(args.options(3), |id| sessions.get(id).is_some())?;
+    match &*args.keyword(2) {
         b"on" => {
             cx.gateway.clients.admit_client_state(cx.session, &args)?;
             let options = raw.validate(cx.session.tracking.borrow().as_deref())?;
@@ -209,7 +210,7 @@ fn tracking(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
 fn caching(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let mut state = cx.session.tracking.borrow_mut();
     let state = state.as_mut().ok_or(NOT_TRACKED)?;
-    let (required_mode, error) = match args[2].to_ascii_lowercase().as_slice() {
+    let (required_mode, error) = match &*args.keyword(2) {
         b"yes" => (Mode::OptIn, YES_WITHOUT_OPTIN),
         b"no" => (Mode::OptOut, NO_WITHOUT_OPTOUT),
         _ => return Err(error::SYNTAX),

@@ -1,9 +1,10 @@
 //! `CLIENT UNBLOCK`: unblocks a client that waits on keys or in `WAIT` or `WAITAOF`.
 
+use quoris_engine::options::{self, Keyword};
 use quoris_engine::spec::{integer, one_of, token};
-use quoris_engine::{Args, CommandError, Result, error};
+use quoris_engine::{Args, CommandError, Result};
 use quoris_gateway::{Outcome, node_error};
-use quoris_resp::{Writer, parse_i64};
+use quoris_resp::Writer;
 use quoris_shard_api::UnblockReason;
 
 use super::{ADMIN, subcommand_spec};
@@ -26,12 +27,12 @@ fn unblock(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     if args.len() > 4 {
         return Err(CommandError::subcommand_syntax("CLIENT", &args[1]));
     }
-    let error = match args.try_get(3).map(<[u8]>::to_ascii_lowercase).as_deref() {
+    let error = match args.try_get(3).map(Keyword::new).as_deref() {
         None | Some(b"timeout") => None,
         Some(b"error") => Some(node_error::UNBLOCKED_BY_CLIENT),
         Some(_) => return Err(node_error::BAD_UNBLOCK),
     };
-    let id = parse_i64(&args[2]).ok_or(error::NOT_INTEGER)?;
+    let id = options::integer(&args[2])?;
     let session = u64::try_from(id).ok().and_then(|id| cx.gateway.clients.get(id));
     let unblocked = session.is_some_and(|session| match session.unblock.take() {
         Some(wait_interrupt) => wait_interrupt.send(error).is_ok(),

@@ -41,13 +41,13 @@ pub(super) const COLOCATION: NodeCommand = NodeCommand::new(
 fn colocate(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     let cluster = require_cluster(cx)?;
     let invalid = |error: InvalidColocation| CommandError::text(format!("ERR {error}"));
-    let is_enabled = match &args[2].to_ascii_lowercase()[..] {
+    let is_enabled = match &*args.keyword(2) {
         b"add" => true,
         b"remove" => false,
         _ => return Err(error::SYNTAX),
     };
     let value = str::from_utf8(&args[4]).unwrap_or_default();
-    let scope = match &args[3].to_ascii_lowercase()[..] {
+    let scope = match &*args.keyword(3) {
         b"db" => Scope::Database(value.parse().map_err(|_| invalid(InvalidColocation::Database))?),
         b"prefix" => Scope::Prefix(value.parse().map_err(invalid)?),
         _ => return Err(error::SYNTAX),
@@ -72,7 +72,7 @@ fn colocation(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Re
         write_rules(&cluster, reply);
         return Ok(Outcome::Done);
     }
-    if args.len() > 3 || !args[2].eq_ignore_ascii_case(b"sync") {
+    if args.len() > 3 || !args.is_keyword(2, "sync") {
         return Err(error::SYNTAX);
     }
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));

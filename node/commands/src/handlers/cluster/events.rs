@@ -6,7 +6,7 @@ use quoris_engine::spec::{Arg, Spec, integer};
 use quoris_engine::{Args, CommandError, Result, error};
 use quoris_env::event_log::{Event, Query, QueryKind, Record};
 use quoris_gateway::Outcome;
-use quoris_resp::{Writer, parse_i64};
+use quoris_resp::Writer;
 
 use super::{admin_spec, require_cluster};
 use crate::declare::{NodeCommand, NodeCx};
@@ -93,18 +93,17 @@ fn reply_with_records(
 }
 
 fn parse_query(kind: QueryKind, args: &Args<'_>) -> Result<Query> {
-    let options: Vec<&[u8]> = args.from(2).collect();
-    let (pairs, []) = options.as_chunks::<2>() else { return Err(error::SYNTAX) };
-    let (mut count, mut since) = (None, None);
-    for [option, value] in pairs {
-        let target = match option.to_ascii_uppercase().as_slice() {
-            b"COUNT" => &mut count,
-            b"SINCE" => &mut since,
+    if !args.len().is_multiple_of(2) {
+        return Err(error::SYNTAX);
+    }
+    let (mut parser, mut count, mut since) = (args.options(2), None, None);
+    while let Some(option) = parser.next_keyword() {
+        let target = match &*option {
+            b"count" => &mut count,
+            b"since" => &mut since,
             _ => return Err(error::SYNTAX),
         };
-        let value = parse_i64(value).ok_or(error::NOT_INTEGER)?;
-        let value = u64::try_from(value).map_err(|_| error::OUT_OF_RANGE)?;
-        if target.replace(value).is_some() {
+        if target.replace(parser.integer_in(0_u64.., error::OUT_OF_RANGE)?).is_some() {
             return Err(error::SYNTAX);
         }
     }

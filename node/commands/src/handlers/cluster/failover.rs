@@ -81,18 +81,11 @@ fn failover(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<O
 }
 
 fn parse_force_option(args: &Args<'_>) -> Result<bool> {
-    let is_keyword = |arg: &[u8], option: &str| arg.eq_ignore_ascii_case(option.as_bytes());
-    match (args.try_get(2), args.len()) {
-        (None, _) => Ok(false),
-        (Some(arg), 3) if is_keyword(arg, "force") || is_keyword(arg, "takeover") => Ok(true),
-        (Some(_), 3) => Err(error::SYNTAX),
-        _ => {
-            let arg = String::from_utf8_lossy(&args[1]);
-            Err(CommandError::text(format!(
-                "ERR unknown subcommand or wrong number of arguments for '{arg}'. \
-                 Try CLUSTER HELP."
-            )))
-        }
+    match (&*args.keyword(2), args.len()) {
+        (_, 2) => Ok(false),
+        (b"force" | b"takeover", 3) => Ok(true),
+        (_, 3) => Err(error::SYNTAX),
+        _ => Err(CommandError::subcommand_syntax("CLUSTER", &args[1])),
     }
 }
 

@@ -1,17 +1,17 @@
 //! `CLUSTER KEYSLOT`, `COUNTKEYSINSLOT`, `GETKEYSINSLOT` and `FLUSHSLOT`.
 
 use quoris_cluster::Route;
-use quoris_engine::commands::{FLUSH_MODE, check_flush_mode};
+use quoris_engine::commands::FLUSH_MODE;
+use quoris_engine::options;
 use quoris_engine::spec::{Categories, Flags, integer, string};
 use quoris_engine::{Args, CommandError, Result, Slot, error};
 use quoris_gateway::{Outcome, node_error};
-use quoris_resp::{Writer, parse_i64};
+use quoris_resp::Writer;
 
 use super::{admin_spec, info_spec, require_cluster};
 use crate::declare::{NodeCommand, NodeCx};
 
 const INVALID_SLOT: CommandError = CommandError::fixed("ERR Invalid slot");
-const SLOT_OUT_OF_RANGE: CommandError = CommandError::fixed("ERR Invalid or out of range slot");
 const INVALID_SLOT_OR_COUNT: CommandError =
     CommandError::fixed("ERR Invalid slot or number of keys");
 
@@ -73,7 +73,7 @@ fn count_keys_in_slot(
     reply: &mut Writer<'_>,
 ) -> Result<Outcome> {
     require_cluster(cx)?;
-    let number = parse_i64(&args[2]).ok_or(error::NOT_INTEGER)?;
+    let number = options::integer(&args[2])?;
     let slot = checked_slot(number).ok_or(INVALID_SLOT)?;
     require_loaded(cx)?;
     reply.count(cx.server.shard.slot_key_count(Some(cx.session.options.db.get()), slot));
@@ -86,8 +86,8 @@ fn get_keys_in_slot(
     reply: &mut Writer<'_>,
 ) -> Result<Outcome> {
     require_cluster(cx)?;
-    let number = parse_i64(&args[2]).ok_or(error::NOT_INTEGER)?;
-    let count = parse_i64(&args[3]).ok_or(error::NOT_INTEGER)?;
+    let number = options::integer(&args[2])?;
+    let count = options::integer(&args[3])?;
     let slot = checked_slot(number).filter(|_| count >= 0).ok_or(INVALID_SLOT_OR_COUNT)?;
     require_loaded(cx)?;
     let (shard, db) = (&cx.server.shard, cx.session.options.db.get());
@@ -103,8 +103,8 @@ fn flush_slot(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result
     if args.len() > 4 {
         return Err(CommandError::subcommand_syntax("CLUSTER", &args[1]));
     }
-    let slot = parse_i64(&args[2]).and_then(checked_slot).ok_or(SLOT_OUT_OF_RANGE)?;
-    check_flush_mode(&args, 3)?;
+    let slot = options::slot(&args[2])?;
+    options::check_flush_mode(&args, 3, error::SYNTAX)?;
     let (is_leader, is_encrypted) = (cx.server.shard.is_leader(), cx.session.endpoint.is_encrypted);
     match cx.gateway.routing.routes().route_slot(slot, is_leader, false, is_encrypted) {
         Route::Local if is_leader => {

@@ -230,7 +230,7 @@ fn invite(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Out
 fn parse_invite(args: &Args<'_>, server: &Server) -> Result<InviteRequest> {
     let text = |index: usize| String::from_utf8_lossy(&args[index]).into_owned();
     // The plain client port may be 0 for a node that only accepts TLS.
-    let has_tls = args.from(6).any(|arg| arg.eq_ignore_ascii_case(b"tlsport"));
+    let has_tls = args.find_keyword(6, "tlsport").is_some();
     let port = |index: usize| {
         let port = text(index).parse().ok().filter(|port| *port != 0 || has_tls && index == 4);
         port.ok_or_else(|| {
@@ -240,31 +240,25 @@ fn parse_invite(args: &Args<'_>, server: &Server) -> Result<InviteRequest> {
     let id = text(2).parse().map_err(|error| to_command_error(format!("Invalid node: {error}")))?;
     let mut address =
         Address { host: text(3), port: port(4)?, bus_port: port(5)?, ..Address::default() };
-    let (mut shard_choice, mut key, mut index) = (None, None, 6);
-    while index < args.len() {
-        let is_keyword = |option: &str| args[index].eq_ignore_ascii_case(option.as_bytes());
-        let value = || args.try_get(index + 1).map(|_| text(index + 1)).ok_or(error::SYNTAX);
-        if is_keyword("newshard") && shard_choice.is_none() {
-            shard_choice = Some(ShardChoice::New(ShardId::new(server.entropy.next_id())));
-            index += 1;
-        } else if is_keyword("shard") && shard_choice.is_none() {
-            let shard = value()?.parse();
-            shard_choice = Some(ShardChoice::Shard(
-                shard.map_err(|error| to_command_error(format!("Invalid shard: {error}")))?,
-            ));
-            index += 2;
-        } else if is_keyword("tlsport") && address.tls_port == 0 {
-            value()?;
-            address.tls_port = port(index + 1)?;
-            index += 2;
-        } else if is_keyword("zone") && address.zone.is_none() {
-            address.zone = Some(value()?);
-            index += 2;
-        } else if is_keyword("key") && key.is_none() {
-            key = Some(value()?);
-            index += 2;
-        } else {
-            return Err(error::SYNTAX);
+    let (mut shard_choice, mut key) = (None, None);
+    let mut parser = args.options(6);
+    while let Some(option) = parser.next_keyword() {
+        match &*option {
+            b"newshard" if shard_choice.is_none() => {
+                shard_choice = Some(ShardChoice::New(ShardId::new(server.entropy.next_id())));
+            }
+            b"shard" if shard_choice.is_none() => {
+                let shard = text(parser.values(1)?.start).parse();
+                shard_choice = Some(ShardChoice::Shard(
+                    shard.map_err(|error| to_command_error(format!("Invalid shard: {error}")))?,
+                ));
+            }
+            b"tlsport" if address.tls_port == 0 => {
+                address.tls_port = port(parser.values(1)?.start)?
+            }
+            b"zone" if address.zone.is_none() => address.zone = Some(text(parser.values(1)?.start)),
+            b"key" if key.is_none() => key = Some(text(parser.values(1)?.start)),
+            _ => return Err(error::SYNTAX),
         }
     }
     address.check().map_err(to_command_error)?;
@@ -373,14 +367,10 @@ fn forget(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Out
 
 fn reset(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let cluster = require_cluster(cx)?;
-    let is_keyword = |arg: &[u8], option: &str| arg.eq_ignore_ascii_case(option.as_bytes());
     if args.len() > 3 {
-        let arg = String::from_utf8_lossy(&args[1]);
-        return Err(to_command_error(format!(
-            "unknown subcommand or wrong number of arguments for '{arg}'. Try CLUSTER HELP."
-        )));
+        return Err(CommandError::subcommand_syntax("CLUSTER", &args[1]));
     }
-    if args.try_get(2).is_some_and(|arg| !is_keyword(arg, "hard") && !is_keyword(arg, "soft")) {
+    if args.len() == 3 && !matches!(&*args.keyword(2), b"hard" | b"soft") {
         return Err(error::SYNTAX);
     }
     if matches!(cluster.membership.join_state(), JoinState::Claimed(_)) {

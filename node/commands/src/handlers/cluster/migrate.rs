@@ -26,7 +26,6 @@ const TOPOLOGY_UNAVAILABLE: CommandError =
     CommandError::fixed("CLUSTERDOWN the topology group cannot commit changes at the moment");
 const NO_RANGES: CommandError = CommandError::fixed("ERR No slot ranges specified");
 const NO_END: CommandError = CommandError::fixed("ERR No end slot for final slot range");
-const BAD_SLOT: CommandError = CommandError::fixed("ERR Invalid or out of range slot");
 const OVERLAP: CommandError = CommandError::fixed("ERR Slot ranges in migrations overlap");
 const NO_MIGRATIONS: CommandError = CommandError::fixed("ERR No migrations ongoing");
 const MANY_SOURCES: CommandError =
@@ -96,16 +95,14 @@ struct MigrationRequest {
 fn migrate_slots(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     let cluster = require_cluster(cx)?;
     let topology = cluster.view.topology();
-    let (mut index, mut requests) = (2, Vec::new());
-    while index < args.len() {
-        if !args[index].eq_ignore_ascii_case(b"slotsrange") {
-            return Err(error::SYNTAX);
-        }
-        let (slots, end) = parse_ranges(&args, index + 1)?;
-        let is_node = args.try_get(end).is_some_and(|arg| arg.eq_ignore_ascii_case(b"node"));
-        let node = args.try_get(end + 1).filter(|_| is_node).ok_or(error::SYNTAX)?;
-        requests.push(MigrationRequest { slots, target_shard: shard_of(&topology, node)? });
-        index = end + 2;
+    let (mut parser, mut requests) = (args.options(2), Vec::new());
+    while parser.has_more() {
+        parser.require("slotsrange")?;
+        let (slots, end) = parse_ranges(&args, parser.position())?;
+        parser = args.options(end);
+        parser.require("node")?;
+        let target_shard = shard_of(&topology, parser.value()?)?;
+        requests.push(MigrationRequest { slots, target_shard });
     }
     let specs = build_job_specs(cx.server, &topology, &requests)?;
     start_jobs(cx, specs, |reply| reply.simple("OK"))
@@ -121,23 +118,20 @@ fn cancel_slot_migrations(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) 
 
 fn migration(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let cluster = require_cluster(cx)?;
-    let is_keyword = |index: usize, name: &str| {
-        args.try_get(index).is_some_and(|arg| arg.eq_ignore_ascii_case(name.as_bytes()))
-    };
-    if is_keyword(2, "import") {
+    if args.is_keyword(2, "import") {
         return import(cx, &args);
     }
-    let is_all = args.len() == 4 && is_keyword(3, "all");
-    if is_keyword(2, "status") && (is_all || args.len() == 3) {
+    let is_all = args.len() == 4 && args.is_keyword(3, "all");
+    if args.is_keyword(2, "status") && (is_all || args.len() == 3) {
         super::migrations::write_all_statuses(&cluster, reply);
         return Ok(Outcome::Done);
     }
-    if is_keyword(2, "cancel") && is_all {
+    if args.is_keyword(2, "cancel") && is_all {
         return cancel_jobs(cx, undecided_jobs(&cluster), |reply, count| {
             reply.integer(count as i64)
         });
     }
-    if args.len() != 5 || !is_keyword(3, "id") {
+    if args.len() != 5 || !args.is_keyword(3, "id") {
         return Err(error::SYNTAX);
     }
     let text = String::from_utf8_lossy(&args[4]);
@@ -145,13 +139,13 @@ fn migration(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Res
     let known_id = text.parse().ok().filter(|id| topology.migration(*id).is_some());
     let id: JobId =
         known_id.ok_or_else(|| CommandError::text(format!("ERR migration {text} is not known")))?;
-    if is_keyword(2, "status") {
+    if args.is_keyword(2, "status") {
         super::migrations::write_status(&cluster, id, reply);
         Ok(Outcome::Done)
-    } else if is_keyword(2, "cancel") {
+    } else if args.is_keyword(2, "cancel") {
         cancel_jobs(cx, vec![id], |reply, count| reply.integer(count as i64))
-    } else if is_keyword(2, "pause") || is_keyword(2, "resume") {
-        let step = if is_keyword(2, "pause") { Step::Pause } else { Step::Resume };
+    } else if args.is_keyword(2, "pause") || args.is_keyword(2, "resume") {
+        let step = if args.is_keyword(2, "pause") { Step::Pause } else { Step::Resume };
         let (gateway, session) = (cx.gateway.clone(), cx.session.clone());
         Ok(Outcome::Async(Box::pin(async move {
             commit_change(&cluster, &cluster.migrations.migration_step(id, step)).await?;
@@ -167,7 +161,7 @@ fn import(cx: &mut NodeCx<'_>, args: &Args<'_>) -> Result<Outcome> {
     let cluster = require_cluster(cx)?;
     let (slots, end) = parse_ranges(args, 3)?;
     if end != args.len() {
-        return Err(BAD_SLOT);
+        return Err(error::INVALID_SLOT);
     }
     let (topology, target_shard) = (cluster.view.topology(), cluster.view.shard_id());
     for slot in slots.iter().flat_map(|range| range.slots()) {
@@ -195,7 +189,7 @@ fn parse_ranges(args: &Args<'_>, first_index: usize) -> Result<(Vec<SlotRange>, 
         }
         let slots = 0..SLOT_COUNT as i64;
         let end = number(index + 1).filter(|end| slots.contains(end) && slots.contains(&start));
-        let end = end.ok_or(BAD_SLOT)?;
+        let end = end.ok_or(error::INVALID_SLOT)?;
         let range = SlotRange::new(start as u16, end as u16).map_err(|_| {
             CommandError::text(format!(
                 "ERR Start slot number {start} is greater than end slot number {end}"

@@ -35,7 +35,7 @@ pub(super) const SECRET: NodeCommand = NodeCommand::new(
 
 fn secret(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let cluster = require_cluster(cx)?;
-    let step = match (args[2].to_ascii_lowercase().as_slice(), args.len()) {
+    let step = match (&*args.keyword(2), args.len()) {
         (b"status", 3) => {
             let (presented, accepted) = cluster.view.bootstrap_config().secret_versions();
             reply.map(2);

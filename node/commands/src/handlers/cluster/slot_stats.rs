@@ -3,11 +3,12 @@
 
 use std::cmp::Reverse;
 
+use quoris_engine::options;
 use quoris_engine::spec::{Arg, block, integer, one_of, string, token};
 use quoris_engine::{Args, CommandError, Result, SLOT_COUNT, Slot, error};
 use quoris_gateway::Outcome;
 use quoris_gateway::observe::slots::ResourceUsage;
-use quoris_resp::{Writer, parse_i64};
+use quoris_resp::Writer;
 
 use super::{info_spec, require_cluster};
 use crate::declare::{NodeCommand, NodeCx};
@@ -17,7 +18,6 @@ use crate::server::Server;
 /// extrapolated from a sample.
 const SAMPLED_KEYS_MAX: usize = 100_000;
 
-const INVALID_SLOT: CommandError = CommandError::fixed("ERR Invalid or out of range slot");
 const UNKNOWN_METRIC: CommandError =
     CommandError::fixed("ERR Unrecognized sort metric for ORDERBY.");
 const DUPLICATE_FILTER: CommandError =
@@ -109,14 +109,8 @@ enum SlotSelection {
 
 impl SlotSelection {
     fn parse(args: &Args<'_>, available: &[Metric]) -> Result<Self> {
-        let is_keyword =
-            |index: usize, keyword: &str| args[index].eq_ignore_ascii_case(keyword.as_bytes());
-        if is_keyword(2, "slotsrange") && args.len() == 5 {
-            let slot = |index: usize| {
-                let number = parse_i64(&args[index]).and_then(|number| u16::try_from(number).ok());
-                number.and_then(Slot::new).ok_or(INVALID_SLOT)
-            };
-            let (first, last) = (slot(3)?, slot(4)?);
+        if args.is_keyword(2, "slotsrange") && args.len() == 5 {
+            let (first, last) = (options::slot(&args[3])?, options::slot(&args[4])?);
             if first.number() > last.number() {
                 return Err(CommandError::text(format!(
                     "ERR Start slot number {} is greater than end slot number {}",
@@ -126,27 +120,22 @@ impl SlotSelection {
             }
             return Ok(SlotSelection::Range(first, last));
         }
-        if !is_keyword(2, "orderby") {
+        if !args.is_keyword(2, "orderby") {
             return Err(CommandError::subcommand_syntax("CLUSTER", &args[1]));
         }
-        let by = available.iter().copied().find(|metric| is_keyword(3, metric.name()));
+        let by = available.iter().copied().find(|metric| args.is_keyword(3, metric.name()));
         let by = by.ok_or(UNKNOWN_METRIC)?;
-        let (mut limit, mut ascending, mut index) = (None, None, 4);
-        while index < args.len() {
-            let order = [("asc", true), ("desc", false)]
-                .into_iter()
-                .find(|(keyword, _)| is_keyword(index, keyword));
-            if let Some((_, order)) = order {
-                set_once(&mut ascending, order)?;
-                index += 1;
-            } else if is_keyword(index, "limit") && index + 1 < args.len() {
-                let count =
-                    parse_i64(&args[index + 1]).and_then(|count| usize::try_from(count).ok());
-                let count = count.filter(|count| (1..=SLOT_COUNT).contains(count));
-                set_once(&mut limit, count.ok_or(INVALID_LIMIT)?)?;
-                index += 2;
-            } else {
-                return Err(error::SYNTAX);
+        let (mut limit, mut ascending) = (None, None);
+        let mut parser = args.options(4);
+        while let Some(option) = parser.next_keyword() {
+            match &*option {
+                b"asc" => set_once(&mut ascending, true)?,
+                b"desc" => set_once(&mut ascending, false)?,
+                b"limit" => {
+                    let count = options::bounded(parser.value()?, 1..=SLOT_COUNT, INVALID_LIMIT)?;
+                    set_once(&mut limit, count)?;
+                }
+                _ => return Err(error::SYNTAX),
             }
         }
         let (limit, ascending) = (limit.unwrap_or(SLOT_COUNT), ascending.unwrap_or(false));

@@ -26,11 +26,11 @@ impl<'a> Filter<'a> {
         if args.len() == 2 {
             return Ok(Filter::All);
         }
-        if args.len() != 5 || !args[2].eq_ignore_ascii_case(b"filterby") {
+        if args.len() != 5 || !args.is_keyword(2, "filterby") {
             return Err(error::SYNTAX);
         }
         let value = args.get(4);
-        match args[3].to_ascii_lowercase().as_slice() {
+        match &*args.keyword(3) {
             b"module" => Ok(Filter::None),
             b"aclcat" => {
                 let name = str::from_utf8(value).unwrap_or_default();

@@ -5,6 +5,7 @@ mod info;
 mod keys;
 mod list;
 
+use quoris_engine::options::Keyword;
 use quoris_engine::spec::{Arg, Categories, Flags, Group, Spec, one_of, pattern, string};
 use quoris_engine::{Args, Command, Result, Run};
 use quoris_gateway::Outcome;
@@ -186,7 +187,7 @@ fn lookup(registry: &Registry, name: &[u8]) -> Option<CommandRef> {
         None => Some(found),
         Some(sub_name) => found
             .subcommands()
-            .find(|sub| sub_name.eq_ignore_ascii_case(sub.command.spec.name.as_bytes())),
+            .find(|sub| &*Keyword::new(sub_name) == sub.command.spec.name.as_bytes()),
     }
 }
 

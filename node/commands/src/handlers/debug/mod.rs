@@ -5,6 +5,7 @@ mod protocol;
 
 use std::time::Duration;
 
+use quoris_engine::options::Keyword;
 use quoris_engine::spec::{Flags, Group, Spec, string};
 use quoris_engine::{Args, CommandError, Result, Settings};
 use quoris_gateway::{Outcome, node_error};
@@ -94,7 +95,7 @@ fn debug(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
     if !cx.gateway.config.borrow().enable_debug_command().allows(is_local) {
         return Err(FORBIDDEN);
     }
-    match (args[1].to_ascii_lowercase().as_slice(), args.len()) {
+    match (&*args.keyword(1), args.len()) {
         (b"help", 2) => help::write_help(reply, "DEBUG", HELP_LINES),
         (b"sleep", 3) => {
             sleep(cx, &args[2]);
@@ -144,7 +145,7 @@ fn debug(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
 }
 
 fn inspected_keys(args: &Args<'_>) -> Vec<usize> {
-    match args.try_get(1).map(<[u8]>::to_ascii_lowercase).as_deref() {
+    match args.try_get(1).map(Keyword::new).as_deref() {
         Some(b"object" | b"digest-value") => (2..args.len()).collect(),
         _ => Vec::new(),
     }
@@ -164,7 +165,7 @@ fn sleep(cx: &NodeCx<'_>, arg: &[u8]) {
 
 fn is_valid_threshold(arg: &[u8]) -> bool {
     let digits = arg.iter().take_while(|byte| byte.is_ascii_digit()).count();
-    let factor = match arg[digits..].to_ascii_lowercase().as_slice() {
+    let factor = match &*Keyword::new(&arg[digits..]) {
         b"" | b"b" => 1,
         b"k" => 1000,
         b"kb" => 1 << 10,
@@ -179,10 +180,9 @@ fn is_valid_threshold(arg: &[u8]) -> bool {
 }
 
 fn is_reply_buffer_option(option: &[u8], value: &[u8]) -> bool {
-    match option.to_ascii_lowercase().as_slice() {
+    match &*Keyword::new(option) {
         b"peak-reset-time" => {
-            [&b"never"[..], b"reset"].iter().any(|arg| value.eq_ignore_ascii_case(arg))
-                || parse_i64(value).is_some()
+            matches!(&*Keyword::new(value), b"never" | b"reset") || parse_i64(value).is_some()
         }
         b"resizing" => true,
         _ => false,
@@ -192,8 +192,7 @@ fn is_reply_buffer_option(option: &[u8], value: &[u8]) -> bool {
 /// Round-trips the state through the snapshot format, in memory.
 fn reload(cx: &NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     if let Some(option) = args.try_get(2) {
-        let known = [&b"merge"[..], b"noflush", b"nosave"];
-        let is_known = known.iter().any(|arg| option.eq_ignore_ascii_case(arg));
+        let is_known = matches!(&*Keyword::new(option), b"merge" | b"noflush" | b"nosave");
         return Err(if is_known { UNSUPPORTED_RELOAD_OPTION } else { UNKNOWN_RELOAD_OPTION });
     }
     // The snapshot, with spare capacity, and the second engine exist next to the first.

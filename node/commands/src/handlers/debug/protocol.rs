@@ -1,5 +1,6 @@
 //! `DEBUG PROTOCOL`: a sample reply of each RESP type, for testing clients.
 
+use quoris_engine::options::Keyword;
 use quoris_engine::{CommandError, Result};
 use quoris_resp::Writer;
 
@@ -18,7 +19,7 @@ const DOUBLE: f64 = 3.141;
 /// # Errors
 /// Fails if the type is unknown, or is `push` on a RESP2 connection.
 pub(super) fn write_sample(kind: &[u8], reply: &mut Writer<'_>) -> Result {
-    match kind.to_ascii_lowercase().as_slice() {
+    match &*Keyword::new(kind) {
         b"string" => reply.bulk(b"Hello World"),
         b"integer" => reply.integer(12345),
         b"double" => reply.double(DOUBLE),

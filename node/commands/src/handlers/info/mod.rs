@@ -17,6 +17,7 @@ mod stats;
 mod value;
 mod writer;
 
+use quoris_engine::options::Keyword;
 use quoris_engine::spec::{Categories, Flags, Group, Spec, string};
 use quoris_engine::{Args, Result};
 use quoris_gateway::Outcome;
@@ -118,7 +119,7 @@ fn render_sections(cx: &NodeCx<'_>, section_names: &[&[u8]]) -> String {
 }
 
 fn is_selected(section: &Section, section_names: &[&[u8]]) -> bool {
-    let is_selected_by = |name_arg: &&[u8]| match name_arg.to_ascii_lowercase().as_slice() {
+    let is_selected_by = |name_arg: &&[u8]| match &*Keyword::new(name_arg) {
         b"all" | b"everything" => true,
         b"default" => section.is_default,
         name => name == section.name.as_bytes(),

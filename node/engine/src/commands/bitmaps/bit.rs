@@ -4,12 +4,12 @@ use quoris_resp::Writer;
 
 use super::parse_bit_offset;
 use crate::command::{Args, Command, Run};
-use crate::commands::options;
 use crate::context::{ReadCx, WriteCx};
 use crate::effects::EventClass;
 use crate::error::{CommandError, Result};
 use crate::growth::MemoryGrowth;
 use crate::keyspace::StringRef;
+use crate::options;
 use crate::settings::Settings;
 use crate::spec::{Flags, Group, KeyAccess, Spec, integer, key};
 
@@ -39,11 +39,7 @@ const INVALID_BIT: CommandError = CommandError::fixed("ERR bit is not an integer
 
 fn setbit(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let offset = parse_bit_offset(cx.settings(), args.get(2), None)?;
-    let is_set = match options::integer_or_error(args.get(3), INVALID_BIT)? {
-        0 => false,
-        1 => true,
-        _ => return Err(INVALID_BIT),
-    };
+    let is_set = options::bounded(args.get(3), 0..=1, INVALID_BIT)? == 1;
     let key = cx.key(&args, 1);
     let (byte_index, mask) = byte_and_mask(offset);
     let grows = cx.string(&key)?.is_none_or(|string| string.len() <= byte_index);

@@ -7,12 +7,12 @@ use quoris_resp::Writer;
 use super::bitfield::{Change, Field, Overflow};
 use super::parse_bit_offset;
 use crate::command::{Args, Command, Run};
-use crate::commands::options;
 use crate::context::{ReadCx, WriteCx};
 use crate::effects::EventClass;
 use crate::error::{CommandError, Result, SYNTAX};
 use crate::growth::MemoryGrowth;
 use crate::keyspace::StringRef;
+use crate::options::{self, Keyword};
 use crate::settings::Settings;
 use crate::spec::{Flags, Group, KeyAccess, Spec, block, integer, key, one_of, string, token};
 
@@ -172,38 +172,30 @@ fn reply_with_field_values(
 fn parse_subcommands(settings: &Settings, args: &Args<'_>) -> Result<Vec<Subcommand>> {
     let mut subcommands = Vec::new();
     let mut overflow = Overflow::Wrap;
-    let mut index = 2;
-    while let Some(arg) = args.try_get(index) {
-        let remaining = args.len() - index - 1;
-        if options::is(arg, "overflow") && remaining >= 1 {
-            overflow = parse_overflow(args.get(index + 1))?;
-            index += 2;
-            continue;
-        }
-        let make_change: Option<fn(i64) -> Change> = match () {
-            () if options::is(arg, "get") && remaining >= 2 => None,
-            () if options::is(arg, "set") && remaining >= 3 => Some(Change::Set),
-            () if options::is(arg, "incrby") && remaining >= 3 => Some(Change::Increment),
-            () => return Err(SYNTAX),
-        };
-        let field = parse_field(settings, args.get(index + 1), args.get(index + 2))?;
-        let change = match make_change {
-            Some(make_change) => {
-                Some((make_change(options::integer(args.get(index + 3))?), overflow))
+    let mut parser = args.options(2);
+    while let Some(option) = parser.next_keyword() {
+        let make_change: Option<fn(i64) -> Change> = match &*option {
+            b"overflow" => {
+                overflow = parse_overflow(parser.value()?)?;
+                continue;
             }
-            None => None,
+            b"get" => None,
+            b"set" if parser.remaining() >= 3 => Some(Change::Set),
+            b"incrby" if parser.remaining() >= 3 => Some(Change::Increment),
+            _ => return Err(SYNTAX),
         };
-        index += if change.is_some() { 4 } else { 3 };
-        subcommands.push(Subcommand { field, change });
+        let field = parse_field(settings, parser.value()?, parser.value()?)?;
+        let change = make_change.map(|make| parser.integer().map(make)).transpose()?;
+        subcommands.push(Subcommand { field, change: change.zip(Some(overflow)) });
     }
     Ok(subcommands)
 }
 
 fn parse_overflow(arg: &[u8]) -> Result<Overflow> {
-    match arg {
-        _ if options::is(arg, "wrap") => Ok(Overflow::Wrap),
-        _ if options::is(arg, "sat") => Ok(Overflow::Saturate),
-        _ if options::is(arg, "fail") => Ok(Overflow::Fail),
+    match &*Keyword::new(arg) {
+        b"wrap" => Ok(Overflow::Wrap),
+        b"sat" => Ok(Overflow::Saturate),
+        b"fail" => Ok(Overflow::Fail),
         _ => Err(INVALID_OVERFLOW_TYPE),
     }
 }
@@ -214,7 +206,6 @@ fn parse_field(settings: &Settings, encoding: &[u8], offset: &[u8]) -> Result<Fi
         [b'u', digits @ ..] => (false, digits, 63),
         _ => return Err(INVALID_TYPE),
     };
-    let bits = quoris_resp::parse_i64(digits).filter(|bits| (1..=max_bits).contains(bits));
-    let bits = bits.ok_or(INVALID_TYPE)? as u32;
+    let bits = options::bounded(digits, 1..=max_bits, INVALID_TYPE)?;
     Ok(Field { signed, bits, offset: parse_bit_offset(settings, offset, Some(bits))? })
 }

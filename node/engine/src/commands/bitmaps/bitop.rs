@@ -6,7 +6,6 @@ use quoris_resp::Writer;
 
 use super::bitwise::{BitopAccumulator, Operation};
 use crate::command::{Args, Command, Run};
-use crate::commands::options;
 use crate::context::{Expiry, WriteCx};
 use crate::effects::EventClass;
 use crate::error::{CommandError, Result, SYNTAX};
@@ -76,30 +75,24 @@ fn bitop(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
 }
 
 fn parse_operation(args: &Args<'_>) -> Result<Operation> {
-    let operation = match args.get(1) {
-        arg if options::is(arg, "and") => Operation::And,
-        arg if options::is(arg, "or") => Operation::Or,
-        arg if options::is(arg, "xor") => Operation::Xor,
-        arg if options::is(arg, "not") => Operation::Not,
-        arg if options::is(arg, "diff") => Operation::Diff,
-        arg if options::is(arg, "diff1") => Operation::Diff1,
-        arg if options::is(arg, "andor") => Operation::AndOr,
-        arg if options::is(arg, "one") => Operation::One,
+    let operation = match &*args.keyword(1) {
+        b"and" => Operation::And,
+        b"or" => Operation::Or,
+        b"xor" => Operation::Xor,
+        b"not" => Operation::Not,
+        b"diff" => Operation::Diff,
+        b"diff1" => Operation::Diff1,
+        b"andor" => Operation::AndOr,
+        b"one" => Operation::One,
         _ => return Err(SYNTAX),
     };
-    let source_count = args.len() - 3;
-    if operation == Operation::Not && source_count != 1 {
-        return Err(NOT_NEEDS_ONE_SOURCE);
+    match (operation, args.len() - 3) {
+        (Operation::Not, 2..) => Err(NOT_NEEDS_ONE_SOURCE),
+        (Operation::Diff, 1) => Err(DIFF_NEEDS_TWO_SOURCES),
+        (Operation::Diff1, 1) => Err(DIFF1_NEEDS_TWO_SOURCES),
+        (Operation::AndOr, 1) => Err(ANDOR_NEEDS_TWO_SOURCES),
+        _ => Ok(operation),
     }
-    if source_count == 1 {
-        return match operation {
-            Operation::Diff => Err(DIFF_NEEDS_TWO_SOURCES),
-            Operation::Diff1 => Err(DIFF1_NEEDS_TWO_SOURCES),
-            Operation::AndOr => Err(ANDOR_NEEDS_TWO_SOURCES),
-            _ => Ok(operation),
-        };
-    }
-    Ok(operation)
 }
 
 const DIFF_NEEDS_TWO_SOURCES: CommandError =

@@ -5,36 +5,22 @@ use quoris_resp::Writer;
 use super::bitwise;
 use super::range::{self, Unit};
 use crate::command::{Args, Command, Run};
-use crate::commands::options;
 use crate::context::ReadCx;
 use crate::error::{CommandError, Result, SYNTAX};
 use crate::keyspace::StringRef;
-use crate::spec::{Group, Spec, block, integer, key, one_of, token};
+use crate::options;
+use crate::spec::{Arg, Group, Spec, block, integer, key, one_of, token};
+
+const UNIT: Arg = one_of("unit", &[token("byte", "BYTE"), token("bit", "BIT")]).optional();
+const END: Arg = block("end-unit-block", &[integer("end"), UNIT]).optional();
+const RANGE: Arg = block("range", &[integer("start"), END]).optional();
 
 /// `BITCOUNT key [start [end [BYTE | BIT]]]`
 ///
 /// As in Valkey 8.1, `end` is optional.
 pub(super) const BITCOUNT: Command = Command {
     spec: Spec::new("bitcount", Group::Bitmap, "2.6.0", "Counts the set bits of a string.")
-        .args(&[
-            key("key"),
-            block(
-                "range",
-                &[
-                    integer("start"),
-                    block(
-                        "end-unit-block",
-                        &[
-                            integer("end"),
-                            one_of("unit", &[token("byte", "BYTE"), token("bit", "BIT")])
-                                .optional(),
-                        ],
-                    )
-                    .optional(),
-                ],
-            )
-            .optional(),
-        ])
+        .args(&[key("key"), RANGE])
         .redis_difference("`end` is optional, as in Valkey 8.1.")
         .complexity("O(N)"),
     run: Run::Read(bitcount),
@@ -48,25 +34,7 @@ pub(super) const BITPOS: Command = Command {
         "2.8.7",
         "Returns the position of the first set or clear bit in a string.",
     )
-    .args(&[
-        key("key"),
-        integer("bit"),
-        block(
-            "range",
-            &[
-                integer("start"),
-                block(
-                    "end-unit-block",
-                    &[
-                        integer("end"),
-                        one_of("unit", &[token("byte", "BYTE"), token("bit", "BIT")]).optional(),
-                    ],
-                )
-                .optional(),
-            ],
-        )
-        .optional(),
-    ])
+    .args(&[key("key"), integer("bit"), RANGE])
     .complexity("O(N)"),
     run: Run::Read(bitpos),
 };
@@ -74,16 +42,12 @@ pub(super) const BITPOS: Command = Command {
 const INVALID_BIT: CommandError = CommandError::fixed("ERR The bit argument must be 1 or 0.");
 
 fn bitcount(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let (start, end, unit) = match args.len() {
-        2 => (0, -1, Unit::Byte),
-        3 => (options::integer(args.get(2))?, -1, Unit::Byte),
-        4 | 5 => (
-            options::integer(args.get(2))?,
-            options::integer(args.get(3))?,
-            Unit::parse(args.try_get(4))?,
-        ),
-        _ => return Err(SYNTAX),
-    };
+    if args.len() > 5 {
+        return Err(SYNTAX);
+    }
+    let start = args.try_get(2).map_or(Ok(0), options::integer)?;
+    let end = args.try_get(3).map_or(Ok(-1), options::integer)?;
+    let unit = Unit::parse(args.try_get(4))?;
     let string = cx.string(&cx.key(&args, 1))?.unwrap_or(StringRef::Bytes(b""));
     // Negative bounds in reverse order give an empty range, even if both are clamped to the first
     // byte.
@@ -97,11 +61,7 @@ fn bitcount(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
 }
 
 fn bitpos(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let bit_value = match options::integer(args.get(2))? {
-        0 => false,
-        1 => true,
-        _ => return Err(INVALID_BIT),
-    };
+    let bit_value = args.options(2).integer_in(0..=1, INVALID_BIT)? == 1;
     if args.len() > 6 {
         return Err(SYNTAX);
     }

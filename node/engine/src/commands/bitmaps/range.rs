@@ -2,8 +2,8 @@
 
 use core::ops::Range;
 
-use crate::commands::options;
 use crate::error::{Result, SYNTAX};
+use crate::options::Keyword;
 
 /// The unit of a range's bounds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,10 +18,9 @@ impl Unit {
     /// # Errors
     /// `ERR syntax error`.
     pub fn parse(text: Option<&[u8]>) -> Result<Self> {
-        match text {
-            None => Ok(Unit::Byte),
-            Some(arg) if options::is(arg, "byte") => Ok(Unit::Byte),
-            Some(arg) if options::is(arg, "bit") => Ok(Unit::Bit),
+        match text.map(Keyword::new).as_deref() {
+            None | Some(b"byte") => Ok(Unit::Byte),
+            Some(b"bit") => Ok(Unit::Bit),
             Some(_) => Err(SYNTAX),
         }
     }

@@ -5,19 +5,13 @@ use alloc::rc::Rc;
 use quoris_resp::Writer;
 
 use crate::command::{Args, Command, Run};
-use crate::commands::scripts::eval::{run_as_read, run_as_write};
+use crate::commands::scripts::eval::{FLAGS, run_as_read, run_as_write};
 use crate::context::{ReadCx, ScriptCx};
 use crate::error::{CommandError, Result};
 use crate::functions::Functions;
 use crate::growth::MemoryGrowth;
 use crate::scripting::{Script, ScriptParams};
-use crate::spec::{Arg, Flags, Group, Spec, integer, key, string};
-
-const FLAGS: Flags = Flags::NOSCRIPT
-    .or(Flags::STALE)
-    .or(Flags::SKIP_MONITOR)
-    .or(Flags::NO_MANDATORY_KEYS)
-    .or(Flags::MOVABLE_KEYS);
+use crate::spec::{Arg, Group, Spec, integer, key, string};
 
 const ARGS: &[Arg] = &[
     string("function"),

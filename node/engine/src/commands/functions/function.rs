@@ -3,8 +3,8 @@
 use quoris_resp::Writer;
 
 use crate::command::{Args, Command, Run};
-use crate::commands::help;
-use crate::commands::scripts::script::NOT_BUSY;
+use crate::commands::scripts::script::kill;
+use crate::commands::{FLUSH_MODE, help};
 use crate::context::{ReadCx, ScriptCx, WriteCx};
 use crate::error::{CommandError, Result};
 use crate::functions::{Change, Library, Manifest, ManifestBuilder};
@@ -50,9 +50,7 @@ const DUMP: Command = Command {
 /// `FUNCTION FLUSH [ASYNC | SYNC]`
 const FLUSH: Command = Command {
     spec: Spec::new("flush", Group::Scripting, "7.0.0", "Deletes all libraries.")
-        .sub_args(&[
-            one_of("flush-type", &[token("async", "ASYNC"), token("sync", "SYNC")]).optional()
-        ])
+        .sub_args(&[FLUSH_MODE])
         .complexity("O(N) where N is the number of functions deleted")
         .flags(Flags::NOSCRIPT)
         .categories(Categories::WRITE)
@@ -236,22 +234,19 @@ fn help(_: &ReadCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result {
     help::write(reply, HELP_TEXT)
 }
 
-/// Reached only inside a transaction, where no function can be running concurrently.
-fn kill(_: &ReadCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result {
-    Err(NOT_BUSY)
-}
-
 fn list(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let (mut pattern, mut with_code) = (None, false);
-    let mut options = args.from(2);
-    while let Some(arg) = options.next() {
-        if !with_code && arg.eq_ignore_ascii_case(b"withcode") {
-            with_code = true;
-        } else if pattern.is_none() && arg.eq_ignore_ascii_case(b"libraryname") {
-            pattern = Some(options.next().ok_or(NO_PATTERN)?);
-        } else {
-            let arg = alloc::string::String::from_utf8_lossy(arg);
-            return Err(CommandError::text(alloc::format!("ERR Unknown argument {arg}")));
+    let mut parser = args.options(2);
+    while let Some(option) = parser.next_keyword() {
+        match &*option {
+            b"withcode" if !with_code => with_code = true,
+            b"libraryname" if pattern.is_none() => {
+                pattern = Some(parser.value().map_err(|_| NO_PATTERN)?)
+            }
+            _ => {
+                let arg = alloc::string::String::from_utf8_lossy(parser.previous());
+                return Err(CommandError::text(alloc::format!("ERR Unknown argument {arg}")));
+            }
         }
     }
     let is_match = |library: &&Library| {

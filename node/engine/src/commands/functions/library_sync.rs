@@ -12,6 +12,7 @@ use crate::context::WriteCx;
 use crate::effects::Effect;
 use crate::error::{NOT_INTEGER, Result, SYNTAX};
 use crate::functions::Manifest;
+use crate::options;
 use crate::spec::{Flags, Group, Spec, integer, one_of, string, token};
 
 const FLAGS: Flags = Flags::INTERNAL.or(Flags::NOSCRIPT);
@@ -54,9 +55,8 @@ pub(super) const MARK_REQUESTED: Command = Command {
 };
 
 fn sync_libraries(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let version = quoris_resp::parse_i64(&args[1]).and_then(|version| version.try_into().ok());
-    let version = version.ok_or(NOT_INTEGER)?;
-    let is_local_origin = match args[2].to_ascii_lowercase().as_slice() {
+    let version = options::bounded(&args[1], .., NOT_INTEGER)?;
+    let is_local_origin = match &*args.keyword(2) {
         b"ours" => true,
         b"theirs" => false,
         _ => return Err(SYNTAX),

@@ -3,8 +3,8 @@
 use alloc::format;
 
 use crate::command::Args;
-use crate::commands::options;
 use crate::error::{CommandError, NOT_FLOAT, Result};
+use crate::options::Keyword;
 use crate::spec::{Arg, one_of, token};
 use crate::types::geohash::{Point, Shape};
 
@@ -39,11 +39,11 @@ pub(super) fn parse_point(args: &Args<'_>, index: usize) -> Result<Point> {
 /// # Errors
 /// `ERR unsupported unit provided. …`.
 pub(super) fn parse_unit_m(arg: &[u8]) -> Result<f64> {
-    match arg {
-        _ if options::is(arg, "m") => Ok(1.0),
-        _ if options::is(arg, "km") => Ok(1000.0),
-        _ if options::is(arg, "ft") => Ok(0.3048),
-        _ if options::is(arg, "mi") => Ok(1609.34),
+    match &*Keyword::new(arg) {
+        b"m" => Ok(1.0),
+        b"km" => Ok(1000.0),
+        b"ft" => Ok(0.3048),
+        b"mi" => Ok(1609.34),
         _ => Err(UNKNOWN_UNIT),
     }
 }

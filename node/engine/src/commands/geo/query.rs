@@ -10,7 +10,6 @@ use alloc::string::String;
 use super::arguments;
 use super::position::member_point;
 use crate::command::Args;
-use crate::commands::options;
 use crate::error::{CommandError, Result, SYNTAX};
 use crate::types::SortedSet;
 use crate::types::geohash::{Point, Shape};
@@ -75,202 +74,98 @@ pub(super) struct Query {
     pub destination: Option<Destination>,
 }
 
-/// Parser state for a [`Query`].
-struct Parser<'p, 'a> {
-    args: &'p Args<'a>,
-    /// The sorted set to search.
-    set: Option<&'p SortedSet>,
-    syntax: SearchSyntax,
-    query: Query,
-    center: Center,
-    /// The shape, and the length in meters of the unit that it was given in.
-    shape: Option<(Shape, f64)>,
-    /// The `STOREDIST` flag of `GEOSEARCHSTORE`, which takes no key.
-    store_distances: bool,
-}
-
-/// The center of the search: a member's position or explicit coordinates.
-#[derive(Clone, Copy, Debug)]
-enum Center {
-    Unspecified,
-    /// `None` if the key does not exist.
-    Member(Option<Point>),
-    Point(Point),
-}
-
 impl Query {
     /// Parses a search request.
     ///
     /// # Errors
     /// Fails on invalid or conflicting arguments, or if the center member is not in `set`.
     pub fn parse(args: &Args<'_>, set: Option<&SortedSet>, syntax: SearchSyntax) -> Result<Query> {
-        let mut parser = Parser {
-            args,
-            set,
-            syntax,
-            query: Query::default(),
-            center: Center::Unspecified,
-            shape: None,
-            store_distances: false,
+        let mut query = Query::default();
+        // The center is unknown if it is a member of a key that does not exist.
+        let (mut center, mut shape) = (None, None);
+        let position_of =
+            |member| set.map(|set| member_point(set, member).ok_or(NO_MEMBER)).transpose();
+        let (first_option, can_store) = match syntax {
+            SearchSyntax::RadiusOfPoint { can_store } => {
+                center = Some(arguments::parse_point(args, 2)?);
+                shape = Some(arguments::parse_circle(args, 4)?);
+                (6, can_store)
+            }
+            SearchSyntax::RadiusOfMember { can_store } => {
+                center = position_of(args.get(2))?;
+                shape = set.map(|_| arguments::parse_circle(args, 3)).transpose()?;
+                (5, can_store)
+            }
+            SearchSyntax::Search => (2, false),
+            SearchSyntax::SearchStore => {
+                query.destination = Some(Destination { key_index: 1, store_distances: false });
+                (3, false)
+            }
         };
-        let mut index = parser.parse_positional_args()?;
-        while let Some(arg) = args.try_get(index) {
-            index += 1 + parser.parse_option(arg, index + 1)?;
-        }
-        parser.into_query()
-    }
-}
-
-impl Parser<'_, '_> {
-    /// Parses the positional arguments and returns the index of the first option.
-    fn parse_positional_args(&mut self) -> Result<usize> {
-        match self.syntax {
-            SearchSyntax::RadiusOfPoint { .. } => {
-                self.center = Center::Point(arguments::parse_point(self.args, 2)?);
-                self.shape = Some(arguments::parse_circle(self.args, 4)?);
-                Ok(6)
-            }
-            SearchSyntax::RadiusOfMember { .. } => {
-                if self.set.is_some() {
-                    self.center = Center::Member(self.member_position(2)?);
-                    self.shape = Some(arguments::parse_circle(self.args, 3)?);
+        let is_search = matches!(syntax, SearchSyntax::Search | SearchSyntax::SearchStore);
+        let (mut from_member, mut from_point) = (false, false);
+        let mut parser = args.options(first_option);
+        while let Some(option) = parser.next_keyword() {
+            match &*option {
+                b"withdist" => query.with_distance = true,
+                b"withhash" => query.with_hash = true,
+                b"withcoord" => query.with_point = true,
+                b"any" => query.any = true,
+                b"asc" => query.order = Some(Order::Nearest),
+                b"desc" => query.order = Some(Order::Farthest),
+                b"count" => query.count = Some(parser.integer_in(1.., INVALID_COUNT)?),
+                b"store" | b"storedist" if can_store => {
+                    let key_index = parser.values(1)?.start;
+                    let store_distances = &*option == b"storedist";
+                    query.destination = Some(Destination { key_index, store_distances });
                 }
-                Ok(5)
-            }
-            SearchSyntax::Search => Ok(2),
-            SearchSyntax::SearchStore => Ok(3),
-        }
-    }
-
-    /// Parses an option whose values start at `index`, and returns how many values it consumed.
-    fn parse_option(&mut self, arg: &[u8], index: usize) -> Result<usize> {
-        let remaining = self.args.len() - index;
-        let query = &mut self.query;
-        match () {
-            () if options::is(arg, "withdist") => query.with_distance = true,
-            () if options::is(arg, "withhash") => query.with_hash = true,
-            () if options::is(arg, "withcoord") => query.with_point = true,
-            () if options::is(arg, "any") => query.any = true,
-            () if options::is(arg, "asc") => query.order = Some(Order::Nearest),
-            () if options::is(arg, "desc") => query.order = Some(Order::Farthest),
-            () if options::is(arg, "count") && remaining >= 1 => {
-                let count = options::integer(self.args.get(index))?;
-                query.count =
-                    Some(usize::try_from(count).ok().filter(|n| *n > 0).ok_or(INVALID_COUNT)?);
-                return Ok(1);
-            }
-            () => {
-                return match self.syntax {
-                    SearchSyntax::Search | SearchSyntax::SearchStore => {
-                        self.parse_search_option(arg, index)
-                    }
-                    SearchSyntax::RadiusOfPoint { can_store }
-                    | SearchSyntax::RadiusOfMember { can_store } => {
-                        self.parse_store_option(arg, index, can_store)
-                    }
-                };
+                b"storedist" if syntax == SearchSyntax::SearchStore => {
+                    query.destination = Some(Destination { key_index: 1, store_distances: true });
+                }
+                b"frommember" if is_search && !from_point => {
+                    center = position_of(parser.value()?)?;
+                    from_member = true;
+                }
+                b"fromlonlat" if is_search && !from_member => {
+                    center = Some(arguments::parse_point(args, parser.values(2)?.start)?);
+                    from_point = true;
+                }
+                b"byradius"
+                    if is_search && !matches!(shape, Some((Shape::Rectangle { .. }, _))) =>
+                {
+                    shape = Some(arguments::parse_circle(args, parser.values(2)?.start)?);
+                }
+                b"bybox" if is_search && !matches!(shape, Some((Shape::Circle { .. }, _))) => {
+                    shape = Some(arguments::parse_rectangle(args, parser.values(3)?.start)?);
+                }
+                _ => return Err(SYNTAX),
             }
         }
-        Ok(0)
-    }
 
-    /// Parses `STORE key` or `STOREDIST key` of the `GEORADIUS` family.
-    fn parse_store_option(&mut self, arg: &[u8], index: usize, can_store: bool) -> Result<usize> {
-        let store_distances = options::is(arg, "storedist");
-        if can_store && (store_distances || options::is(arg, "store")) && index < self.args.len() {
-            self.query.destination = Some(Destination { key_index: index, store_distances });
-            return Ok(1);
-        }
-        Err(SYNTAX)
-    }
-
-    /// Parses an option that only `GEOSEARCH` and `GEOSEARCHSTORE` accept.
-    fn parse_search_option(&mut self, arg: &[u8], index: usize) -> Result<usize> {
-        let remaining = self.args.len() - index;
-        let is_circle = matches!(self.shape, Some((Shape::Circle { .. }, _)));
-        let is_rectangle = matches!(self.shape, Some((Shape::Rectangle { .. }, _)));
-        match (arg, self.center) {
-            (_, Center::Unspecified | Center::Member(_))
-                if options::is(arg, "frommember") && remaining >= 1 =>
-            {
-                self.center = Center::Member(self.member_position(index)?);
-                Ok(1)
-            }
-            (_, Center::Unspecified | Center::Point(_))
-                if options::is(arg, "fromlonlat") && remaining >= 2 =>
-            {
-                self.center = Center::Point(arguments::parse_point(self.args, index)?);
-                Ok(2)
-            }
-            _ if options::is(arg, "byradius") && remaining >= 2 && !is_rectangle => {
-                self.shape = Some(arguments::parse_circle(self.args, index)?);
-                Ok(2)
-            }
-            _ if options::is(arg, "bybox") && remaining >= 3 && !is_circle => {
-                self.shape = Some(arguments::parse_rectangle(self.args, index)?);
-                Ok(3)
-            }
-            _ if options::is(arg, "storedist") && self.syntax == SearchSyntax::SearchStore => {
-                self.store_distances = true;
-                Ok(0)
-            }
-            _ => Err(SYNTAX),
-        }
-    }
-
-    fn member_position(&self, index: usize) -> Result<Option<Point>> {
-        let Some(set) = self.set else { return Ok(None) };
-        member_point(set, self.args.get(index)).map(Some).ok_or(NO_MEMBER)
-    }
-
-    /// Validates the combination of options.
-    fn into_query(mut self) -> Result<Query> {
-        if self.syntax == SearchSyntax::SearchStore {
-            let store_distances = self.store_distances;
-            self.query.destination = Some(Destination { key_index: 1, store_distances });
-        }
-        let query = self.query;
         let has_details = query.with_distance || query.with_hash || query.with_point;
         if query.destination.is_some() && has_details {
-            return Err(self.store_conflict_error());
+            let subject = if is_search { "GEOSEARCHSTORE" } else { "STORE option in GEORADIUS" };
+            return Err(CommandError::text(format!(
+                "ERR {subject} is not compatible with WITHDIST, WITHHASH and WITHCOORD options"
+            )));
         }
-        if matches!(self.syntax, SearchSyntax::Search | SearchSyntax::SearchStore) {
-            if matches!(self.center, Center::Unspecified) {
-                return Err(self.exactly_one_error("FROMMEMBER or FROMLONLAT"));
-            }
-            if self.shape.is_none() {
-                return Err(self.exactly_one_error("BYRADIUS and BYBOX"));
-            }
+        if is_search && !from_member && !from_point {
+            return Err(exactly_one_error(args, "FROMMEMBER or FROMLONLAT"));
+        }
+        if is_search && shape.is_none() {
+            return Err(exactly_one_error(args, "BYRADIUS and BYBOX"));
         }
         if query.any && query.count.is_none() {
             return Err(ANY_NEEDS_COUNT);
         }
-        let center = match self.center {
-            Center::Unspecified => None,
-            Center::Member(point) => point,
-            Center::Point(point) => Some(point),
-        };
-        let area = center.zip(self.shape).map(|(center, (shape, unit_m))| SearchArea {
-            center,
-            shape,
-            unit_m,
-        });
-        Ok(Query { area, ..query })
+        query.area =
+            center.zip(shape).map(|(center, (shape, unit_m))| SearchArea { center, shape, unit_m });
+        Ok(query)
     }
+}
 
-    fn store_conflict_error(&self) -> CommandError {
-        let subject = match self.syntax {
-            SearchSyntax::SearchStore => "GEOSEARCHSTORE",
-            _ => "STORE option in GEORADIUS",
-        };
-        CommandError::text(format!(
-            "ERR {subject} is not compatible with WITHDIST, WITHHASH and WITHCOORD options"
-        ))
-    }
-
-    /// Builds the error with the command name as the client spelled it.
-    fn exactly_one_error(&self, alternatives: &str) -> CommandError {
-        let name = String::from_utf8_lossy(self.args.get(0));
-        CommandError::text(format!("ERR exactly one of {alternatives} can be specified for {name}"))
-    }
+/// Builds the error with the command name as the client spelled it.
+fn exactly_one_error(args: &Args<'_>, alternatives: &str) -> CommandError {
+    let name = String::from_utf8_lossy(args.get(0));
+    CommandError::text(format!("ERR exactly one of {alternatives} can be specified for {name}"))
 }

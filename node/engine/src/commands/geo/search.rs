@@ -3,20 +3,18 @@
 //! The search shape is covered with geohash cells, each of which is a range of scores in the sorted
 //! set. The members in those ranges are then filtered by their exact distance.
 
-use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::cmp::Ordering;
 
 use quoris_resp::Writer;
 
-use super::query::{Destination, Order, Query, SearchArea, SearchSyntax};
+use super::query::{Order, Query, SearchArea, SearchSyntax};
 use super::{write_distance, write_point};
 use crate::command::Args;
-use crate::context::{Expiry, ReadCx, WriteCx};
-use crate::effects::EventClass;
+use crate::commands::sorted_sets::store_or_delete;
+use crate::context::{ReadCx, WriteCx};
 use crate::error::{OUT_OF_MEMORY, Result};
 use crate::growth::SORTED_SET_OVERHEAD;
-use crate::keyspace::Value;
 use crate::types::geohash::{BoundingBox, Point, Shape, cover};
 use crate::types::{ScoredMember, SortedSet, SortedSetLimits};
 
@@ -121,27 +119,10 @@ pub(super) fn run_with_store(
         }
     }
     reply.count(stored.len());
-    store(cx, &args, destination, stored, syntax);
+    let event =
+        if syntax == SearchSyntax::SearchStore { "geosearchstore" } else { "georadiusstore" };
+    store_or_delete(cx, &cx.key(&args, destination.key_index), stored, event);
     Ok(())
-}
-
-/// Replaces the destination key with the results, or deletes it if there are none.
-fn store(
-    cx: &mut WriteCx<'_>,
-    args: &Args<'_>,
-    destination: Destination,
-    results: SortedSet,
-    syntax: SearchSyntax,
-) {
-    let key = cx.key(args, destination.key_index);
-    if !results.is_empty() {
-        let event =
-            if syntax == SearchSyntax::SearchStore { "geosearchstore" } else { "georadiusstore" };
-        cx.put(&key, Value::SortedSet(Box::new(results)), Expiry::Clear);
-        cx.record_change(&key, EventClass::SortedSet, event);
-    } else if cx.remove(&key) {
-        cx.record_change(&key, EventClass::Generic, "del");
-    }
 }
 
 fn write_results(

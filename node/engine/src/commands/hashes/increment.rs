@@ -7,10 +7,10 @@ use quoris_resp::Writer;
 use super::limits;
 use crate::command::{Args, Command, Run};
 use crate::commands::decimal::Decimal;
-use crate::commands::options;
 use crate::context::{Expiry, WriteCx};
 use crate::effects::EventClass;
 use crate::error::{CommandError, NAN_OR_INFINITY, NOT_FLOAT, OVERFLOW, Result};
+use crate::options;
 use crate::spec::{Flags, Group, KeyAccess, Spec, double, integer, key, string};
 use crate::types::Element;
 

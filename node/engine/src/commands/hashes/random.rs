@@ -1,13 +1,11 @@
 //! `HRANDFIELD`.
 
-use alloc::vec::Vec;
-
 use quoris_resp::Writer;
 
 use crate::command::{Args, Command, Run};
-use crate::commands::{elements, options};
+use crate::commands::elements;
 use crate::context::ReadCx;
-use crate::error::{OUT_OF_RANGE, REPLY_TOO_LARGE, Result, SYNTAX};
+use crate::error::{OUT_OF_RANGE, Result};
 use crate::spec::{Group, Spec, block, integer, key, token};
 use crate::types::Element;
 
@@ -29,7 +27,7 @@ pub(super) const HRANDFIELD: Command = Command {
 
 fn hrandfield(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let key = cx.key(&args, 1);
-    let Some(count) = args.try_get(2) else {
+    if args.len() == 2 {
         let fields = cx.fields(&key)?.filter(|fields| !fields.is_empty());
         let field = fields.and_then(|fields| {
             let index = cx.random_below(fields.len());
@@ -37,16 +35,8 @@ fn hrandfield(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
         });
         elements::write_or_null(reply, field.map(|(field, _)| field));
         return Ok(());
-    };
-    let count = options::negatable_integer(count)?;
-    let with_values = match args.len() {
-        3 => false,
-        4 if options::is(args.get(3), "withvalues") => true,
-        _ => return Err(SYNTAX),
-    };
-    if with_values && count.unsigned_abs() > i64::MAX as u64 / 2 {
-        return Err(OUT_OF_RANGE);
     }
+    let (count, with_values) = elements::parse_sample_options(&args, "withvalues")?;
     let Some(fields) = cx.fields(&key)?.filter(|fields| !fields.is_empty()) else {
         reply.array(0);
         return Ok(());
@@ -54,19 +44,8 @@ fn hrandfield(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
     if count >= fields.len() as i64 {
         return write_fields(reply, fields.iter(), fields.len(), with_values, usize::MAX);
     }
-    // A negative count allows the same field to be returned repeatedly.
-    let (indexes, max_bytes) = if count < 0 {
-        let count = options::sample_count(count)?;
-        if count * size_of::<usize>() > reply.remaining() {
-            return Err(REPLY_TOO_LARGE);
-        }
-        let indexes = (0..count).map(|_| cx.random_below(fields.len())).collect::<Vec<_>>();
-        (indexes, elements::repeating_reply_bytes_max(cx.settings()))
-    } else {
-        elements::check_sample_size(count as usize, reply.remaining())?;
-        let random_below = |bound| cx.random_below(bound);
-        (elements::sample_indexes(fields.len(), count as usize, random_below), usize::MAX)
-    };
+    let (indexes, max_bytes) =
+        elements::random_indexes(cx, fields.len(), count, reply.remaining())?;
     let count = indexes.len();
     write_fields(reply, fields.at_indexes(indexes.into_iter()), count, with_values, max_bytes)
 }

@@ -3,10 +3,10 @@
 use quoris_resp::Writer;
 
 use crate::command::{Args, Command, Run};
-use crate::commands::options::{self, ScanOptions};
 use crate::commands::{elements, scanning};
 use crate::context::ReadCx;
 use crate::error::Result;
+use crate::options;
 use crate::spec::{Group, token};
 
 /// `HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]`
@@ -27,12 +27,7 @@ fn hscan(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
         scanning::write_empty(reply);
         return Ok(());
     };
-    let mut with_values = true;
-    let scan = ScanOptions::parse_with_flags(&args, 3, |arg| {
-        let novalues = options::is(arg, "novalues");
-        with_values &= !novalues;
-        novalues
-    })?;
+    let (scan, with_values) = scanning::ScanOptions::for_collection(&args, Some(b"novalues"))?;
     let hash = fields.hash();
     let (range, next_cursor) =
         elements::scan_range(cursor, scan.count, hash.len(), hash.is_listpack());

@@ -3,6 +3,7 @@
 use super::FIELDS;
 use crate::command::{Command, Run};
 use crate::commands::element_expiry::reply_ttls;
+use crate::commands::expiry_options::TimeUnit;
 use crate::spec::{Flags, Group, KeyAccess, Spec, key};
 use crate::types::Hash;
 
@@ -13,11 +14,7 @@ pub(super) const HTTL: Command = Command {
         .args(&[key("key").access(KeyAccess::READ), FIELDS])
         .complexity(COMPLEXITY)
         .flags(Flags::FAST),
-    run: Run::Read(|cx, args, reply| {
-        reply_ttls::<Hash>(cx, args, reply, |expire_at_ms, now_ms| {
-            (expire_at_ms - now_ms).div_ceil(1000)
-        })
-    }),
+    run: Run::Read(|cx, args, reply| reply_ttls::<Hash>(cx, args, reply, TimeUnit::Seconds)),
 };
 
 /// `HPTTL key FIELDS numfields field [field …]`
@@ -32,9 +29,7 @@ pub(super) const HPTTL: Command = Command {
     .args(&[key("key").access(KeyAccess::READ), FIELDS])
     .complexity(COMPLEXITY)
     .flags(Flags::FAST),
-    run: Run::Read(|cx, args, reply| {
-        reply_ttls::<Hash>(cx, args, reply, |expire_at_ms, now_ms| expire_at_ms - now_ms)
-    }),
+    run: Run::Read(|cx, args, reply| reply_ttls::<Hash>(cx, args, reply, TimeUnit::Milliseconds)),
 };
 
 /// `HEXPIRETIME key FIELDS numfields field [field …]`
@@ -48,9 +43,7 @@ pub(super) const HEXPIRETIME: Command = Command {
     .args(&[key("key").access(KeyAccess::READ), FIELDS])
     .complexity(COMPLEXITY)
     .flags(Flags::FAST),
-    run: Run::Read(|cx, args, reply| {
-        reply_ttls::<Hash>(cx, args, reply, |expire_at_ms, _| expire_at_ms.div_ceil(1000))
-    }),
+    run: Run::Read(|cx, args, reply| reply_ttls::<Hash>(cx, args, reply, TimeUnit::UnixSeconds)),
 };
 
 /// `HPEXPIRETIME key FIELDS numfields field [field …]`
@@ -65,7 +58,7 @@ pub(super) const HPEXPIRETIME: Command = Command {
     .complexity(COMPLEXITY)
     .flags(Flags::FAST),
     run: Run::Read(|cx, args, reply| {
-        reply_ttls::<Hash>(cx, args, reply, |expire_at_ms, _| expire_at_ms)
+        reply_ttls::<Hash>(cx, args, reply, TimeUnit::UnixMilliseconds)
     }),
 };
 

@@ -8,7 +8,6 @@ use quoris_resp::Writer;
 
 use super::{parse_sketch, store_sketch};
 use crate::command::{Args, Command, Run};
-use crate::commands::options;
 use crate::context::{ReadCx, WriteCx};
 use crate::error::{CommandError, Result};
 use crate::keyspace::Key;
@@ -51,31 +50,31 @@ fn pfdebug(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
     let key = cx.key(&args, 2);
     let sketch = parse_sketch(cx.string(&key)?.ok_or(KEY_NOT_FOUND)?)?;
     let encoding = sketch.encoding();
-    match args.get(1) {
-        subcommand if options::is(subcommand, "getreg") => {
+    match &*args.keyword(1) {
+        b"getreg" => {
             let dense_sketch = HyperLogLog::copy_of(sketch);
             let dense_sketch = make_dense(cx, &key, dense_sketch)?;
             reply.array(REGISTERS);
             hyperloglog::dense_registers(dense_sketch.as_bytes())
                 .for_each(|value| reply.integer(i64::from(value)));
         }
-        subcommand if options::is(subcommand, "decode") => {
+        b"decode" => {
             if encoding != RegisterEncoding::Sparse {
                 return Err(NOT_SPARSE);
             }
             reply.bulk(format_sparse_runs(sketch)?.as_bytes());
         }
-        subcommand if options::is(subcommand, "encoding") => reply.simple(match encoding {
+        b"encoding" => reply.simple(match encoding {
             RegisterEncoding::Dense => "dense",
             RegisterEncoding::Sparse => "sparse",
         }),
-        subcommand if options::is(subcommand, "todense") => {
+        b"todense" => {
             let dense_sketch = HyperLogLog::copy_of(sketch);
             make_dense(cx, &key, dense_sketch)?;
             reply.integer(i64::from(encoding == RegisterEncoding::Sparse));
         }
-        subcommand => {
-            let subcommand = String::from_utf8_lossy(subcommand);
+        _ => {
+            let subcommand = String::from_utf8_lossy(args.get(1));
             return Err(CommandError::text(format!(
                 "ERR Unknown PFDEBUG subcommand '{subcommand}'"
             )));

@@ -8,10 +8,10 @@ use quoris_resp::Writer;
 
 use super::scan::write_page;
 use crate::command::{Args, Command, Run};
-use crate::commands::options::{cursor, integer as parse_integer, is};
 use crate::context::{ReadCx, WriteCx};
 use crate::effects::EventClass;
 use crate::error::{NO_SUCH_KEY, Result, SYNTAX};
+use crate::options::cursor;
 use crate::spec::{Arg, Categories, Flags, Group, KeyAccess, Spec, integer, key, token};
 
 /// BLESS CLEAR | GET | SCAN | SET
@@ -72,17 +72,13 @@ const SET: Command = Command {
 /// Number of keys that `BLESS SCAN` examines without a `COUNT` option.
 const DEFAULT_SCAN_COUNT: usize = 1024;
 
-fn require_no_evict_flag(arg: &[u8]) -> Result {
-    if is(arg, "no-evict") { Ok(()) } else { Err(SYNTAX) }
-}
-
 fn set_blessed(
     cx: &mut WriteCx<'_>,
     args: &Args<'_>,
     reply: &mut Writer<'_>,
     is_blessed: bool,
 ) -> Result {
-    require_no_evict_flag(args.get(3))?;
+    args.options(3).require("no-evict")?;
     let key = cx.key(args, 2);
     cx.entry(&key).ok_or(NO_SUCH_KEY)?;
     let has_changed = cx.bless(&key, is_blessed);
@@ -104,13 +100,11 @@ fn get(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
 
 fn scan(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let start_cursor = cursor(args.get(2))?;
-    require_no_evict_flag(args.get(3))?;
-    let count = match args.len() {
-        4 => DEFAULT_SCAN_COUNT,
-        6 if is(args.get(4), "count") => {
-            let count = usize::try_from(parse_integer(args.get(5))?).ok();
-            count.filter(|&count| count > 0).ok_or(SYNTAX)?
-        }
+    let mut parser = args.options(3);
+    parser.require("no-evict")?;
+    let count = match parser.remaining() {
+        0 => DEFAULT_SCAN_COUNT,
+        2 if parser.accept("count") => parser.integer_in(1.., SYNTAX)?,
         _ => return Err(SYNTAX),
     };
     let count = super::scan::page_size(count, reply);

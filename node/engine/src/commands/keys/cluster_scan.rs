@@ -21,9 +21,9 @@ use quoris_types::{SLOT_COUNT, Slot};
 
 use super::scan::{ScanFilter, slot_of_pattern};
 use crate::command::{Args, Command, Run};
-use crate::commands::options::{integer as parse_integer, is};
 use crate::context::ReadCx;
 use crate::error::{CommandError, INVALID_CURSOR, Result, SLOT_MIGRATING, SYNTAX};
+use crate::options;
 use crate::spec::{Categories, Group, KeyAccess, KeySpec, Spec, integer, pattern, string};
 
 /// `CLUSTERSCAN cursor [MATCH pattern] [COUNT count] [TYPE type] [SLOT slot]`
@@ -48,7 +48,6 @@ pub(super) const CLUSTERSCAN: Command = Command {
     run: Run::Read(cluster_scan),
 };
 
-const BAD_SLOT: CommandError = CommandError::fixed("ERR Invalid or out of range slot");
 const REPEATED_SLOT_OPTION: CommandError =
     CommandError::fixed("ERR SLOT option can only be specified once");
 const SLOT_MISMATCH: CommandError = CommandError::fixed("ERR Cursor slot mismatch");
@@ -82,18 +81,17 @@ fn parse_cursor(cursor: &[u8]) -> Option<(&str, u64)> {
 
 fn cluster_scan(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let mut slot_option = None;
-    let mut filter = ScanFilter::parse(&args, |arg, value| {
-        if !is(arg, "slot") {
+    let mut filter = ScanFilter::parse(&args, |option, value| {
+        if option != b"slot" {
             return Err(SYNTAX);
         }
         if slot_option.is_some() {
             return Err(REPEATED_SLOT_OPTION);
         }
-        let slot = parse_integer(value).ok().and_then(|number| u16::try_from(number).ok());
-        slot_option = Some(slot.and_then(Slot::new).ok_or(BAD_SLOT)?);
+        slot_option = Some(options::slot(value)?);
         Ok(())
     })?;
-    filter.count = super::scan::page_size(filter.count, reply);
+    filter.scan.count = super::scan::page_size(filter.scan.count, reply);
     let mut keys = Vec::new();
     let next = scan_step(cx, args.get(1), &filter, slot_option, &mut keys)?;
     reply.array(2);
@@ -112,7 +110,7 @@ fn scan_step<'e>(
     slot_option: Option<Slot>,
     keys: &mut Vec<&'e [u8]>,
 ) -> Result<Option<String>> {
-    let pattern_slot = filter.pattern.and_then(|pattern| slot_of_pattern(cx, pattern));
+    let pattern_slot = filter.scan.pattern.and_then(|pattern| slot_of_pattern(cx, pattern));
     // Both `SLOT` and a hash tag in the pattern narrow the range. It is empty if they disagree.
     let slot_at = |number| Slot::new(number).expect("the number is below the slot count");
     let first_slot = slot_option.max(pattern_slot).unwrap_or(slot_at(0));
@@ -139,7 +137,7 @@ fn scan_step<'e>(
     let hasher = cx.keyspace().hasher();
     let local_seed_id = format!("{:08x}", hasher.hash(b"clusterscan") >> 32);
     let start_position = if seed_id == local_seed_id { position } else { 0 };
-    let mut remaining = filter.count;
+    let mut remaining = filter.scan.count;
     let next = cx.database().scan_slot(
         slot.index(),
         start_position,

@@ -5,7 +5,6 @@ use alloc::vec::Vec;
 use quoris_resp::Writer;
 
 use crate::command::{Args, Command, Run};
-use crate::commands::options::{integer as parse_integer, is};
 use crate::context::{Expiry, ReadCx, WriteCx};
 use crate::effects::EventClass;
 use crate::error::{CommandError, OUT_OF_MEMORY, Result, SYNTAX};
@@ -117,6 +116,8 @@ fn dump(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
 
 #[derive(Default)]
 struct RestoreOptions {
+    /// Milliseconds, a Unix time with `ABSTTL`, or 0 for no expiration.
+    ttl: u64,
     replace: bool,
     is_absolute_ttl: bool,
     idle_seconds: Option<u64>,
@@ -124,51 +125,42 @@ struct RestoreOptions {
 }
 
 impl RestoreOptions {
-    fn parse(args: &Args<'_>) -> Result<RestoreOptions> {
+    fn parse(cx: &WriteCx<'_>, args: &Args<'_>) -> Result<RestoreOptions> {
         let mut options = RestoreOptions::default();
-        let mut index = 4;
-        while let Some(arg) = args.try_get(index) {
-            index += 1;
-            if is(arg, "replace") {
-                options.replace = true;
-            } else if is(arg, "absttl") {
-                options.is_absolute_ttl = true;
-            } else if is(arg, "idletime") && options.frequency.is_none() && index < args.len() {
-                let seconds = u64::try_from(parse_integer(args.get(index))?);
-                options.idle_seconds = Some(seconds.map_err(|_| INVALID_IDLETIME)?);
-                index += 1;
-            } else if is(arg, "freq") && options.idle_seconds.is_none() && index < args.len() {
-                let frequency = u8::try_from(parse_integer(args.get(index))?);
-                options.frequency = Some(frequency.map_err(|_| INVALID_FREQ)?);
-                index += 1;
-            } else {
-                return Err(SYNTAX);
+        let mut parser = args.options(4);
+        while let Some(option) = parser.next_keyword() {
+            match &*option {
+                b"replace" => options.replace = true,
+                b"absttl" => options.is_absolute_ttl = true,
+                b"idletime" if options.frequency.is_none() => {
+                    options.idle_seconds = Some(parser.integer_in(0.., INVALID_IDLETIME)?);
+                }
+                b"freq" if options.idle_seconds.is_none() => {
+                    options.frequency = Some(parser.integer_in(0..=255, INVALID_FREQ)?);
+                }
+                _ => return Err(SYNTAX),
             }
         }
+        if !options.replace && cx.entry(&cx.key(args, 1)).is_some() {
+            return Err(BUSY_KEY);
+        }
+        options.ttl = args.options(2).integer_in(0.., INVALID_TTL)?;
         Ok(options)
     }
 }
 
 fn restore(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let options = RestoreOptions::parse(&args)?;
+    let options = RestoreOptions::parse(cx, &args)?;
     let key = cx.key(&args, 1);
-    if !options.replace && cx.entry(&key).is_some() {
-        return Err(BUSY_KEY);
-    }
-    let ttl = u64::try_from(parse_integer(args.get(2))?).map_err(|_| INVALID_TTL)?;
     let loaded = decode_payload(cx, args.get(3))?;
-    store_restored(cx, &key, loaded, ttl, &options);
+    store_restored(cx, &key, loaded, &options);
     reply.ok();
     Ok(())
 }
 
 fn restore_chunks(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let options = RestoreOptions::parse(&args)?;
+    let options = RestoreOptions::parse(cx, &args)?;
     let (key, chunks_key) = (cx.key(&args, 1), cx.key(&args, 3));
-    if !options.replace && cx.entry(&key).is_some() {
-        return Err(BUSY_KEY);
-    }
-    let ttl = u64::try_from(parse_integer(args.get(2))?).map_err(|_| INVALID_TTL)?;
     let chunks = cx.get::<Hash>(&chunks_key)?.ok_or(MISSING_CHUNKS)?.at(cx.now_ms());
     let payload_bytes = chunks.iter().map(|(_, chunk)| chunk.len()).sum();
     // The decoded value is about as large again, and the budget leaves room for one copy.
@@ -183,7 +175,7 @@ fn restore_chunks(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) 
     let loaded = decode_payload(cx, &payload)?;
     cx.remove(&chunks_key);
     cx.record_change(&chunks_key, EventClass::Generic, "del");
-    store_restored(cx, &key, loaded, ttl, &options);
+    store_restored(cx, &key, loaded, &options);
     reply.ok();
     Ok(())
 }
@@ -230,16 +222,14 @@ fn convert_oversized_listpack(cx: &mut WriteCx<'_>, value: &mut Value) -> Result
     Ok(())
 }
 
-/// Stores the value. `ttl` is in milliseconds, a Unix time with `ABSTTL`, or 0 for no expiration. A
-/// time in the past deletes the key instead.
+/// Stores the value. A time in the past deletes the key instead.
 fn store_restored(
     cx: &mut WriteCx<'_>,
     key: &Key<'_>,
     loaded: rdb::LoadedValue,
-    ttl: u64,
     options: &RestoreOptions,
 ) {
-    let expiry = match (ttl, options.is_absolute_ttl) {
+    let expiry = match (options.ttl, options.is_absolute_ttl) {
         (0, _) => Expiry::Clear,
         (at_ms, true) => Expiry::At(at_ms),
         (ttl, false) => Expiry::At((cx.entry_time_ms() + ttl).min(i64::MAX as u64)),

@@ -6,19 +6,14 @@ use alloc::string::String;
 use quoris_resp::Writer;
 
 use crate::command::{Args, Command, Run};
+use crate::commands::element_expiry::{CONDITION, Condition};
 use crate::commands::expiry_options::TimeUnit;
-use crate::commands::options::{integer as parse_integer, is};
-use crate::context::WriteCx;
+use crate::context::{Expiry, WriteCx};
 use crate::effects::EventClass;
 use crate::error::{CommandError, Result};
 use crate::keyspace::Key;
-use crate::spec::{Arg, Flags, Group, KeyAccess, Spec, integer, key, one_of, token, unix_time};
-
-const CONDITION: Arg = one_of(
-    "condition",
-    &[token("nx", "NX"), token("xx", "XX"), token("gt", "GT"), token("lt", "LT")],
-)
-.optional();
+use crate::options::integer as parse_integer;
+use crate::spec::{Arg, Flags, Group, KeyAccess, Spec, integer, key, unix_time};
 
 const KEY: Arg = key("key").access(KeyAccess::MODIFY);
 
@@ -79,46 +74,22 @@ const NX_WITH_OTHERS: CommandError =
 const GT_WITH_LT: CommandError =
     CommandError::fixed("ERR GT and LT options at the same time are not compatible");
 
-/// The `NX`, `XX`, `GT` and `LT` options.
-#[derive(Clone, Copy, Default)]
-#[allow(clippy::struct_excessive_bools, reason = "one field per command option")]
-struct Conditions {
-    nx: bool,
-    xx: bool,
-    gt: bool,
-    lt: bool,
-}
-
-impl Conditions {
-    fn parse(args: &Args<'_>) -> Result<Conditions> {
-        let mut conditions = Conditions::default();
-        for arg in args.from(3) {
-            if is(arg, "nx") {
-                conditions.nx = true;
-            } else if is(arg, "xx") {
-                conditions.xx = true;
-            } else if is(arg, "gt") {
-                conditions.gt = true;
-            } else if is(arg, "lt") {
-                conditions.lt = true;
-            } else {
-                let arg = String::from_utf8_lossy(arg);
-                return Err(CommandError::text(format!("ERR Unsupported option {arg}")));
-            }
-        }
-        if conditions.nx && (conditions.xx || conditions.gt || conditions.lt) {
-            return Err(NX_WITH_OTHERS);
-        }
-        if conditions.gt && conditions.lt { Err(GT_WITH_LT) } else { Ok(conditions) }
+/// Parses the conditions, each into its own position. Unlike `HEXPIRE`, these commands allow `XX`
+/// together with `GT` or `LT`.
+fn parse_conditions(args: &Args<'_>) -> Result<[Option<Condition>; 4]> {
+    let mut conditions = [None; 4];
+    for arg in args.from(3) {
+        let Some(condition) = Condition::parse(arg) else {
+            let arg = String::from_utf8_lossy(arg);
+            return Err(CommandError::text(format!("ERR Unsupported option {arg}")));
+        };
+        conditions[condition as usize] = Some(condition);
     }
-
-    /// A key without a TTL is treated as expiring later than any other.
-    fn are_met(self, current_ms: Option<u64>, requested_ms: i64) -> bool {
-        !(self.nx && current_ms.is_some()
-            || self.xx && current_ms.is_none()
-            || self.gt && current_ms.is_none_or(|old| requested_ms <= old as i64)
-            || self.lt && current_ms.is_some_and(|old| requested_ms >= old as i64))
+    let has = |condition| conditions.contains(&Some(condition));
+    if has(Condition::Nx) && conditions.iter().flatten().count() > 1 {
+        return Err(NX_WITH_OTHERS);
     }
+    if has(Condition::Gt) && has(Condition::Lt) { Err(GT_WITH_LT) } else { Ok(conditions) }
 }
 
 fn expire(
@@ -128,30 +99,32 @@ fn expire(
     unit: TimeUnit,
     command_name: &str,
 ) -> Result {
-    let conditions = Conditions::parse(&args)?;
+    let conditions = parse_conditions(&args)?;
     let value = parse_integer(args.get(2))?;
     let at_ms = unit
         .to_unix_ms(value, cx.entry_time_ms())
         .ok_or_else(|| CommandError::invalid_expire(command_name))?;
     let key = cx.key(&args, 1);
-    let is_met =
-        cx.entry(&key).is_some_and(|entry| conditions.are_met(entry.expire_at_ms(), at_ms));
-    if is_met {
-        set_expire_time(cx, &key, at_ms);
+    let at_ms = at_ms.max(0) as u64;
+    let is_met = cx.entry(&key).is_some_and(|entry| {
+        conditions.iter().flatten().all(|condition| condition.is_met(entry.expire_at_ms(), at_ms))
+    });
+    if is_met && let Some(event) = change_expiry(cx, &key, Expiry::At(at_ms)) {
+        cx.record_change(&key, EventClass::Generic, event);
     }
     reply.integer(i64::from(is_met));
     Ok(())
 }
 
-/// Sets the expiration time of an existing key. A time in the past deletes the key.
-fn set_expire_time(cx: &mut WriteCx<'_>, key: &Key<'_>, at_ms: i64) {
-    // `now_ms` is the log entry's time, except in a replay, where it is 0.
-    if at_ms <= cx.now_ms() as i64 {
-        cx.remove(key);
-        cx.record_change(key, EventClass::Generic, "del");
-    } else {
-        cx.set_expiry(key, Some(at_ms as u64));
-        cx.record_change(key, EventClass::Generic, "expire");
+/// Changes the TTL of an existing key and returns the keyspace event, if anything changed. A time
+/// in the past deletes the key.
+pub fn change_expiry(cx: &mut WriteCx<'_>, key: &Key<'_>, expiry: Expiry) -> Option<&'static str> {
+    match expiry {
+        Expiry::Keep => None,
+        Expiry::Clear => cx.persist(key).then_some("persist"),
+        // `now_ms` is the log entry's time, except in a replay, where it is 0.
+        Expiry::At(at_ms) if at_ms <= cx.now_ms() => cx.remove(key).then_some("del"),
+        Expiry::At(at_ms) => cx.set_expiry(key, Some(at_ms)).then_some("expire"),
     }
 }
 

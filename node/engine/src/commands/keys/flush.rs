@@ -2,14 +2,13 @@
 
 use alloc::vec::Vec;
 
-use quoris_resp::{Writer, parse_i64};
-use quoris_types::Slot;
+use quoris_resp::Writer;
 
 use crate::command::{Args, Command, Run};
-use crate::commands::options::{int32, is};
 use crate::context::WriteCx;
 use crate::effects::EventClass;
 use crate::error::{CommandError, DB_OUT_OF_RANGE, Result, SLOT_MIGRATING, SYNTAX};
+use crate::options::{self, int32};
 use crate::spec::{Arg, Categories, Flags, Group, Spec, integer, one_of, token};
 
 /// The optional `ASYNC | SYNC` argument of the flush commands.
@@ -61,18 +60,7 @@ const INVALID_FIRST_DB: CommandError = CommandError::fixed("ERR invalid first DB
 const SWAP_DURING_MIGRATION: CommandError = CommandError::fixed(
     "ERR databases cannot be swapped while slots are migrating to or from this shard",
 );
-const INVALID_SLOT: CommandError = CommandError::fixed("ERR Invalid or out of range slot");
 const INVALID_SECOND_DB: CommandError = CommandError::fixed("ERR invalid second DB index");
-
-/// Validates the optional `ASYNC` or `SYNC` argument at `mode_index`. The engine treats both the
-/// same, because it does not decide which thread frees the memory.
-///
-/// # Errors
-/// Returns a syntax error for any other or additional argument.
-pub fn check_mode(args: &Args<'_>, mode_index: usize) -> Result {
-    let is_valid = args.from(mode_index).all(|arg| is(arg, "async") || is(arg, "sync"));
-    if is_valid && args.len() <= mode_index + 1 { Ok(()) } else { Err(SYNTAX) }
-}
 
 /// Rejects a flush while any slot is sealed, that is, frozen for the handover at the end of its
 /// migration. Its keys may already have been sent to the target, so the client must wait until the
@@ -82,7 +70,7 @@ fn check_no_sealed_slots(cx: &mut WriteCx<'_>) -> Result {
 }
 
 fn flushdb(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    check_mode(&args, 1)?;
+    options::check_flush_mode(&args, 1, SYNTAX)?;
     check_no_sealed_slots(cx)?;
     let db = cx.db();
     cx.flush(db);
@@ -92,7 +80,7 @@ fn flushdb(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
 }
 
 fn flushall(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    check_mode(&args, 1)?;
+    options::check_flush_mode(&args, 1, SYNTAX)?;
     check_no_sealed_slots(cx)?;
     (0..cx.keyspace_mut().database_count()).for_each(|db| cx.flush(db));
     cx.record_flush(None);
@@ -101,8 +89,7 @@ fn flushall(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Res
 }
 
 fn flush_slot(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let number = parse_i64(args.get(1)).and_then(|number| u16::try_from(number).ok());
-    let slot = number.and_then(Slot::new).ok_or(INVALID_SLOT)?;
+    let slot = options::slot(args.get(1))?;
     if !cx.keyspace_mut().slots().serves(slot) {
         return Err(SLOT_MIGRATING);
     }

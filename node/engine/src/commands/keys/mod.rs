@@ -14,7 +14,8 @@ mod scan;
 mod sort;
 mod ttl;
 
-pub use self::flush::{MODE as FLUSH_MODE, check_mode as check_flush_mode};
+pub(super) use self::expire::change_expiry;
+pub use self::flush::MODE as FLUSH_MODE;
 pub use self::sort::{check_sort_pattern_slots, sort_pattern_acl_error};
 use crate::command::Command;
 

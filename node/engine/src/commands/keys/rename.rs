@@ -6,12 +6,12 @@
 use quoris_resp::Writer;
 
 use crate::command::{Args, Command, Run};
-use crate::commands::options::{int32, is};
 use crate::context::{Expiry, WriteCx};
 use crate::effects::EventClass;
 use crate::error::{DB_OUT_OF_RANGE, NO_SUCH_KEY, Result, SAME_OBJECT, SYNTAX};
 use crate::growth::{MemoryGrowth, logical_bytes};
 use crate::keyspace::{Entry, Key};
+use crate::options::int32;
 use crate::spec::{Flags, Group, KeyAccess, Spec, integer, key, token};
 
 /// RENAME key newkey
@@ -105,18 +105,12 @@ fn expiry_of(entry: &Entry) -> Expiry {
 
 fn copy(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let (mut db, mut replace) = (cx.db(), false);
-    let mut index = 3;
-    while let Some(arg) = args.try_get(index) {
-        index += 1;
-        if is(arg, "replace") {
-            replace = true;
-        } else if is(arg, "db")
-            && let Some(number) = args.try_get(index)
-        {
-            db = parse_database_number(cx, number)?;
-            index += 1;
-        } else {
-            return Err(SYNTAX);
+    let mut parser = args.options(3);
+    while let Some(option) = parser.next_keyword() {
+        match &*option {
+            b"replace" => replace = true,
+            b"db" => db = parse_database_number(cx, parser.value()?)?,
+            _ => return Err(SYNTAX),
         }
     }
     cx.check_same_slots(cx.db(), db)?;

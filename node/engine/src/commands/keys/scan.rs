@@ -8,10 +8,11 @@ use quoris_resp::Writer;
 use quoris_types::Slot;
 
 use crate::command::{Args, Command, Run};
-use crate::commands::options::{cursor, integer as parse_integer, is};
+use crate::commands::scanning::ScanOptions;
 use crate::context::ReadCx;
 use crate::error::{Result, SYNTAX};
 use crate::keyspace::Entry;
+use crate::options::{Keyword, cursor};
 use crate::spec::{Categories, Flags, Group, Spec, integer, pattern, string};
 use quoris_resp::glob::{self, Case};
 
@@ -99,9 +100,8 @@ fn keys(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
 
 /// The `MATCH`, `TYPE` and `COUNT` options of a keyspace scan.
 pub(super) struct ScanFilter<'a> {
-    pub(super) pattern: Option<&'a [u8]>,
-    type_name: Option<&'a [u8]>,
-    pub(super) count: usize,
+    pub(super) scan: ScanOptions<'a>,
+    type_name: Option<Keyword>,
 }
 
 impl<'a> ScanFilter<'a> {
@@ -111,34 +111,27 @@ impl<'a> ScanFilter<'a> {
         args: &Args<'a>,
         mut parse_extra: impl FnMut(&[u8], &[u8]) -> Result,
     ) -> Result<ScanFilter<'a>> {
-        let mut filter = ScanFilter { pattern: None, type_name: None, count: 10 };
-        for index in (2..args.len()).step_by(2) {
-            let (arg, value) = (args.get(index), args.try_get(index + 1).ok_or(SYNTAX)?);
-            if is(arg, "count") {
-                let count = usize::try_from(parse_integer(value)?).ok();
-                filter.count = count.filter(|&count| count > 0).ok_or(SYNTAX)?;
-            } else if is(arg, "match") {
-                filter.pattern = Some(value).filter(|pattern| *pattern != b"*");
-            } else if is(arg, "type") {
-                filter.type_name = Some(value);
-            } else {
-                parse_extra(arg, value)?;
+        let mut type_name = None;
+        let scan = ScanOptions::parse(args.options(2), |option, parser| {
+            match option {
+                b"type" => type_name = Some(Keyword::new(parser.value()?)),
+                _ => parse_extra(option, parser.value()?)?,
             }
-        }
-        Ok(filter)
+            Ok(())
+        })?;
+        Ok(ScanFilter { scan, type_name })
     }
 
     pub(super) fn matches(&self, entry: &Entry) -> bool {
-        let type_name = || entry.value().kind().name();
-        self.pattern.is_none_or(|expected| glob::matches(expected, entry.key(), Case::Sensitive))
-            && self.type_name.is_none_or(|expected| is(expected, type_name()))
+        let has_type = |name: &[u8]| *name == *Keyword::new(entry.value().kind().name().as_bytes());
+        self.scan.matches(entry.key()) && self.type_name.as_deref().is_none_or(has_type)
     }
 }
 
 fn scan(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let start_cursor = cursor(args.get(1))?;
     let filter = ScanFilter::parse(&args, |_, _| Err(SYNTAX))?;
-    let (mut keys, count) = (Vec::new(), page_size(filter.count, reply));
+    let (mut keys, count) = (Vec::new(), page_size(filter.scan.count, reply));
     let next_cursor =
         cx.database().scan(start_cursor, count, cx.keyspace().hasher(), &mut |entry| {
             if filter.matches(entry) && cx.is_live(entry) {
@@ -163,10 +156,7 @@ pub(super) fn write_page(reply: &mut Writer<'_>, next_cursor: u64, keys: &[&[u8]
 }
 
 fn randomkey(cx: &ReadCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    match random_entry(cx) {
-        Some(entry) => reply.bulk(entry.key()),
-        None => reply.null(),
-    }
+    reply.bulk_or_null(random_entry(cx).map(Entry::key));
     Ok(())
 }
 

@@ -3,6 +3,7 @@
 use quoris_resp::Writer;
 
 use crate::command::{Args, Command, Run};
+use crate::commands::expiry_options::TimeUnit;
 use crate::context::ReadCx;
 use crate::error::Result;
 use crate::keyspace::Entry;
@@ -14,9 +15,7 @@ pub(super) const TTL: Command = Command {
         .tips(&["nondeterministic_output"])
         .args(&[key("key").access(KeyAccess::READ)])
         .flags(Flags::FAST),
-    run: Run::Read(|cx, args, reply| {
-        reply_ttl(cx, args, reply, |expire_at_ms, now_ms| (expire_at_ms - now_ms + 500) / 1000)
-    }),
+    run: Run::Read(|cx, args, reply| reply_ttl(cx, args, reply, TimeUnit::Seconds)),
 };
 
 /// PTTL key
@@ -25,9 +24,7 @@ pub(super) const PTTL: Command = Command {
         .tips(&["nondeterministic_output"])
         .args(&[key("key").access(KeyAccess::READ)])
         .flags(Flags::FAST),
-    run: Run::Read(|cx, args, reply| {
-        reply_ttl(cx, args, reply, |expire_at_ms, now_ms| expire_at_ms - now_ms)
-    }),
+    run: Run::Read(|cx, args, reply| reply_ttl(cx, args, reply, TimeUnit::Milliseconds)),
 };
 
 /// EXPIRETIME key
@@ -40,9 +37,7 @@ pub(super) const EXPIRETIME: Command = Command {
     )
     .args(&[key("key").access(KeyAccess::READ)])
     .flags(Flags::FAST),
-    run: Run::Read(|cx, args, reply| {
-        reply_ttl(cx, args, reply, |expire_at_ms, _| (expire_at_ms + 500) / 1000)
-    }),
+    run: Run::Read(|cx, args, reply| reply_ttl(cx, args, reply, TimeUnit::UnixSeconds)),
 };
 
 /// PEXPIRETIME key
@@ -55,23 +50,18 @@ pub(super) const PEXPIRETIME: Command = Command {
     )
     .args(&[key("key").access(KeyAccess::READ)])
     .flags(Flags::FAST),
-    run: Run::Read(|cx, args, reply| reply_ttl(cx, args, reply, |expire_at_ms, _| expire_at_ms)),
+    run: Run::Read(|cx, args, reply| reply_ttl(cx, args, reply, TimeUnit::UnixMilliseconds)),
 };
 
-/// Replies -2 if the key is missing, -1 if it has no TTL, and otherwise
-/// `convert(expire_at_ms, now_ms)`. `now_ms` is capped at 1 ms before the expiration time, so the
-/// TTL of a visible key is positive.
-fn reply_ttl(
-    cx: &ReadCx<'_>,
-    args: Args<'_>,
-    reply: &mut Writer<'_>,
-    convert: fn(u64, u64) -> u64,
-) -> Result {
+/// Replies -2 if the key is missing, -1 if it has no TTL, and otherwise the time in `unit`, rounded
+/// to nearest. The clock is capped at 1 ms before the expiration time, so the TTL of a visible key
+/// is positive.
+fn reply_ttl(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>, unit: TimeUnit) -> Result {
     let entry = cx.peek(&cx.key(&args, 1));
     reply.integer(match entry.map(Entry::expire_at_ms) {
         None => -2,
         Some(None) => -1,
-        Some(Some(at_ms)) => convert(at_ms, cx.ttl_base_ms(at_ms)) as i64,
+        Some(Some(at_ms)) => unit.express(at_ms, cx.ttl_base_ms(at_ms), 500) as i64,
     });
     Ok(())
 }

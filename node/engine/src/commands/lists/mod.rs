@@ -10,11 +10,11 @@ mod push;
 mod range;
 
 use crate::command::Command;
-use crate::commands::options;
 use crate::context::WriteCx;
 use crate::effects::EventClass;
 use crate::error::{Result, SYNTAX};
 use crate::keyspace::Key;
+use crate::options::Keyword;
 use crate::types::{End, List, ListLimits};
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -46,12 +46,10 @@ pub(super) const COMMANDS: &[Command] = &[
 
 /// Parses `LEFT` or `RIGHT`.
 fn parse_end(arg: &[u8]) -> Result<End> {
-    if options::is(arg, "left") {
-        Ok(End::Front)
-    } else if options::is(arg, "right") {
-        Ok(End::Back)
-    } else {
-        Err(SYNTAX)
+    match &*Keyword::new(arg) {
+        b"left" => Ok(End::Front),
+        b"right" => Ok(End::Back),
+        _ => Err(SYNTAX),
     }
 }
 

@@ -4,10 +4,10 @@ use quoris_resp::Writer;
 
 use super::{finish_removal, resolve_index, resolve_range};
 use crate::command::{Args, Command, Run};
-use crate::commands::options;
 use crate::context::WriteCx;
 use crate::effects::EventClass;
 use crate::error::{INDEX_OUT_OF_RANGE, NO_SUCH_KEY, Result, SYNTAX};
+use crate::options;
 use crate::spec::{Flags, Group, KeyAccess, Spec, integer, key, one_of, string, token};
 use crate::types::{End, List, ListLimits};
 
@@ -70,9 +70,9 @@ fn lset(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
 }
 
 fn linsert(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let offset = match args.get(2) {
-        arg if options::is(arg, "after") => 1,
-        arg if options::is(arg, "before") => 0,
+    let offset = match &*args.keyword(2) {
+        b"after" => 1,
+        b"before" => 0,
         _ => return Err(SYNTAX),
     };
     let limits = ListLimits::new(cx.settings());

@@ -6,10 +6,11 @@ use quoris_resp::Writer;
 
 use super::{finish_removal, parse_end, pop_event, push};
 use crate::command::{Args, Command, Run};
-use crate::commands::{blocking, options};
+use crate::commands::blocking;
 use crate::context::WriteCx;
 use crate::error::{CommandError, Result, SYNTAX};
 use crate::growth::{MemoryGrowth, text_len};
+use crate::options;
 use crate::spec::{Arg, Flags, Group, KeyAccess, Spec, block, double, integer, key, one_of, token};
 use crate::types::{Element, End, List};
 
@@ -85,21 +86,15 @@ impl MoveArgs {
         if args.len() == index {
             return Ok(request);
         }
-        if args.len() != index + 3 {
+        let (selector, order) = (args.keyword(index), args.keyword(index + 2));
+        let (b"count" | b"exactly", b"obo" | b"bulk", 3) =
+            (&*selector, &*order, args.len() - index)
+        else {
             return Err(SYNTAX);
-        }
-        let is_exact = options::is(args.get(index), "exactly");
-        if !is_exact && !options::is(args.get(index), "count") {
-            return Err(SYNTAX);
-        }
-        request.one_by_one = options::is(args.get(index + 2), "obo");
-        if !request.one_by_one && !options::is(args.get(index + 2), "bulk") {
-            return Err(SYNTAX);
-        }
-        let count = options::integer_or_error(args.get(index + 1), INVALID_COUNT)?;
-        request.max_count =
-            usize::try_from(count).ok().filter(|count| *count > 0).ok_or(INVALID_COUNT)?;
-        if is_exact {
+        };
+        request.one_by_one = &*order == b"obo";
+        request.max_count = options::bounded(args.get(index + 1), 1.., INVALID_COUNT)?;
+        if &*selector == b"exactly" {
             request.min_count = request.max_count;
         }
         Ok(request)

@@ -3,9 +3,9 @@
 use quoris_resp::Writer;
 
 use crate::command::{Args, Command, Run};
-use crate::commands::options;
 use crate::context::ReadCx;
 use crate::error::{CommandError, Result, SYNTAX};
+use crate::options;
 use crate::spec::{Group, Spec, integer, key, string};
 use crate::types::{End, List};
 
@@ -72,28 +72,18 @@ fn lpos(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
 fn parse_options(args: &Args<'_>) -> Result<PositionOptions> {
     let mut search =
         PositionOptions { from: End::Front, skip: 0, count: None, max_len: usize::MAX };
-    for index in (3..args.len()).step_by(2) {
-        let (option, value) = (args.get(index), args.try_get(index + 1).ok_or(SYNTAX)?);
-        if options::is(option, "rank") {
-            let rank = options::negatable_integer(value)?;
-            search.from = if rank < 0 { End::Back } else { End::Front };
-            search.skip = rank.unsigned_abs().checked_sub(1).ok_or(ZERO_RANK)? as usize;
-        } else if options::is(option, "count") {
-            search.count = Some(parse_limit(value, NEGATIVE_COUNT)?);
-        } else if options::is(option, "maxlen") {
-            search.max_len = parse_limit(value, NEGATIVE_MAXLEN)?;
-        } else {
-            return Err(SYNTAX);
+    let mut parser = args.options(3);
+    while let Some(option) = parser.next_keyword() {
+        match &*option {
+            b"rank" => {
+                let rank = options::negatable_integer(parser.value()?)?;
+                search.from = if rank < 0 { End::Back } else { End::Front };
+                search.skip = rank.unsigned_abs().checked_sub(1).ok_or(ZERO_RANK)? as usize;
+            }
+            b"count" => search.count = Some(parser.limit(NEGATIVE_COUNT)?),
+            b"maxlen" => search.max_len = parser.limit(NEGATIVE_MAXLEN)?,
+            _ => return Err(SYNTAX),
         }
     }
     Ok(search)
-}
-
-/// Parses a non-negative limit, where 0 means unlimited.
-fn parse_limit(text: &[u8], error: CommandError) -> Result<usize> {
-    match usize::try_from(options::integer_or_error(text, error.clone())?) {
-        Ok(0) => Ok(usize::MAX),
-        Ok(limit) => Ok(limit),
-        Err(_) => Err(error),
-    }
 }

@@ -4,9 +4,10 @@ use quoris_resp::Writer;
 
 use super::{resolve_index, resolve_range};
 use crate::command::{Args, Command, Run};
-use crate::commands::{elements, options};
+use crate::commands::elements;
 use crate::context::ReadCx;
 use crate::error::Result;
+use crate::options;
 use crate::spec::{Flags, Group, KeyAccess, ReplySize, Spec, integer, key};
 use crate::types::List;
 

@@ -42,15 +42,15 @@ pub(crate) const PUBLISH: Command = Command {
 fn cache(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let script = Rc::new(Script::new(&args[2])?);
     let sha = script.sha;
-    match &args[1].to_ascii_uppercase()[..] {
-        b"LOAD" if cx.scripting.cache.is_pinned(&sha) => {}
-        b"LOAD" => {
+    match &*args.keyword(1) {
+        b"load" if cx.scripting.cache.is_pinned(&sha) => {}
+        b"load" => {
             // A snapshot encodes the cache in one piece.
             cx.check_snapshot_record_size(cx.scripting.cache.pinned_bytes() + script.source.len())?;
             cx.charge_retained(1, script.source.len())?;
             cx.scripting.cache.insert_pinned(script);
         }
-        b"EVAL" => cx.scripting.cache.insert_evaluated(script, args.from(3).filter_map(Sha::parse)),
+        b"eval" => cx.scripting.cache.insert_evaluated(script, args.from(3).filter_map(Sha::parse)),
         _ => return Err(SYNTAX),
     }
     reply.bulk(&sha.hex());
@@ -58,7 +58,7 @@ fn cache(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
 }
 
 fn publish(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let sharded = args[1].eq_ignore_ascii_case(b"spublish");
+    let sharded = args.is_keyword(1, "spublish");
     let (channel, message) = (args[2].to_vec(), args[3].to_vec());
     cx.effects.list.push(Effect::Publish { channel, message, sharded });
     reply.ok();

@@ -21,7 +21,7 @@ use crate::scripting::{
 use crate::settings::Settings;
 use crate::spec::{Arg, Flags, Group, Spec, integer, key, string};
 
-const FLAGS: Flags = Flags::NOSCRIPT
+pub(in crate::commands) const FLAGS: Flags = Flags::NOSCRIPT
     .or(Flags::STALE)
     .or(Flags::SKIP_MONITOR)
     .or(Flags::NO_MANDATORY_KEYS)

@@ -10,10 +10,11 @@ use quoris_resp::Writer;
 use super::effects::CACHE;
 use super::eval::compile;
 use crate::command::{Args, Command, Run};
-use crate::commands::help;
+use crate::commands::{FLUSH_MODE, help};
 use crate::context::{ReadCx, ScriptCx, WriteCx};
 use crate::error::{CommandError, Result};
 use crate::growth::MemoryGrowth;
+use crate::options;
 use crate::scripting::{Script, Sha};
 use crate::spec::{Flags, Group, Spec, one_of, string, token};
 
@@ -49,9 +50,7 @@ const EXISTS: Command = Command {
 /// `SCRIPT FLUSH [ASYNC | SYNC]`
 pub(super) const FLUSH: Command = Command {
     spec: Spec::new("flush", Group::Scripting, "2.6.0", "Removes all scripts from the cache.")
-        .sub_args(&[
-            one_of("flush-type", &[token("async", "ASYNC"), token("sync", "SYNC")]).optional()
-        ])
+        .sub_args(&[FLUSH_MODE])
         .complexity("O(N) with N being the number of scripts in cache")
         .redis_difference(
             "On a node that is not the shard leader, removes only the scripts cached locally \
@@ -97,8 +96,7 @@ const SHOW: Command = Command {
 };
 
 const NO_SUCH_SCRIPT: CommandError = CommandError::fixed("NOSCRIPT No matching script.");
-pub(in crate::commands) const NOT_BUSY: CommandError =
-    CommandError::fixed("NOTBUSY No scripts in execution right now.");
+const NOT_BUSY: CommandError = CommandError::fixed("NOTBUSY No scripts in execution right now.");
 const INVALID_FLUSH_MODE: CommandError =
     CommandError::fixed("ERR SCRIPT FLUSH only support SYNC|ASYNC option");
 const DEBUG_UNSUPPORTED: CommandError =
@@ -128,7 +126,7 @@ const HELP_TEXT: &[&str] = &[
 ];
 
 fn debug(_: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    match args[2].to_ascii_lowercase().as_slice() {
+    match &*args.keyword(2) {
         b"no" => {
             reply.ok();
             Ok(())
@@ -153,19 +151,9 @@ fn exists(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
 }
 
 fn flush(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    check_flush_mode(&args, INVALID_FLUSH_MODE)?;
+    options::check_flush_mode(&args, 2, INVALID_FLUSH_MODE)?;
     cx.scripting.flush_scripts();
     reply.ok();
-    Ok(())
-}
-
-/// Validates the `SYNC` or `ASYNC` option. Both behave the same.
-pub(super) fn check_flush_mode(args: &Args<'_>, error: CommandError) -> Result {
-    let is_valid =
-        |arg: &[u8]| [&b"sync"[..], b"async"].iter().any(|mode| arg.eq_ignore_ascii_case(mode));
-    if args.len() > 3 || args.try_get(2).is_some_and(|arg| !is_valid(arg)) {
-        return Err(error);
-    }
     Ok(())
 }
 
@@ -174,7 +162,7 @@ fn help(_: &ReadCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result {
 }
 
 /// Reached only inside a transaction, where no script can be running concurrently.
-fn kill(_: &ReadCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result {
+pub(in crate::commands) fn kill(_: &ReadCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result {
     Err(NOT_BUSY)
 }
 
@@ -199,7 +187,7 @@ pub(super) fn load_local(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>
 
 /// `SCRIPT FLUSH` of this node's local cache, without replication.
 pub(super) fn flush_local(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    check_flush_mode(&args, INVALID_FLUSH_MODE)?;
+    options::check_flush_mode(&args, 2, INVALID_FLUSH_MODE)?;
     cx.scripting.local_cache.take();
     reply.ok();
     Ok(())

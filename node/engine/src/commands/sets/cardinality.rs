@@ -6,9 +6,9 @@ use quoris_resp::Writer;
 
 use super::algebra::Operation;
 use crate::command::{Args, Command, Run};
-use crate::commands::options;
 use crate::context::ReadCx;
 use crate::error::{CommandError, Result, SYNTAX};
+use crate::options;
 use crate::spec::{Arg, Flags, Group, Spec, integer, key, token};
 use crate::types::hyperloglog::HyperLogLog;
 use crate::types::{Members, SetLimits};
@@ -70,21 +70,25 @@ fn reply_cardinality(
     reply: &mut Writer<'_>,
     operation: Operation,
 ) -> Result {
-    let numkeys = options::integer_or_error(args.get(1), INVALID_NUMKEYS)?;
-    let numkeys = usize::try_from(numkeys).ok().filter(|n| *n > 0).ok_or(INVALID_NUMKEYS)?;
-    if numkeys > args.len() - 2 {
-        return Err(TOO_MANY_KEYS);
+    let numkeys = options::bounded(args.get(1), 1.., INVALID_NUMKEYS)?;
+    let mut parser = args.options(2);
+    let keys = parser.values(numkeys).map_err(|_| TOO_MANY_KEYS)?;
+    let (mut max_count, mut is_approximate) = (usize::MAX, false);
+    while let Some(option) = parser.next_keyword() {
+        match &*option {
+            b"approx" if operation == Operation::Union => is_approximate = true,
+            b"limit" => max_count = parser.limit(NEGATIVE_LIMIT)?,
+            _ => return Err(SYNTAX),
+        }
     }
-    let options = Options::parse(args, 2 + numkeys, operation == Operation::Union)?;
-    let sets = (2..2 + numkeys).map(|key_index| cx.members(&cx.key(args, key_index)));
+    let sets = keys.map(|key_index| cx.members(&cx.key(args, key_index)));
     let sets = sets.collect::<Result<Vec<_>>>()?;
-    let count = if options.is_approximate {
-        estimate_union(&sets)?.min(options.max_count)
+    let count = if is_approximate {
+        estimate_union(&sets)?.min(max_count)
     } else {
         let limits = SetLimits::new(cx.settings(), cx.keyspace().hasher());
         let mut count = 0;
-        operation
-            .for_first(options.max_count, &sets, &limits, reply.remaining(), |_| count += 1)?;
+        operation.for_first(max_count, &sets, &limits, reply.remaining(), |_| count += 1)?;
         count
     };
     reply.count(count);
@@ -100,35 +104,4 @@ fn estimate_union(sets: &[Option<Members<'_>>]) -> Result<usize> {
     }
     sketch.mark_stale();
     Ok(sketch.as_ref().count()? as usize)
-}
-
-/// The options after the keys.
-struct Options {
-    /// Counting stops at this number.
-    max_count: usize,
-    /// `APPROX`: an estimate is sufficient.
-    is_approximate: bool,
-}
-
-impl Options {
-    fn parse(args: &Args<'_>, mut index: usize, allows_approx: bool) -> Result<Options> {
-        let mut options = Options { max_count: usize::MAX, is_approximate: false };
-        while let Some(arg) = args.try_get(index) {
-            index += 1;
-            if allows_approx && options::is(arg, "approx") {
-                options.is_approximate = true;
-                continue;
-            }
-            let Some(value) = args.try_get(index).filter(|_| options::is(arg, "limit")) else {
-                return Err(SYNTAX);
-            };
-            let limit = usize::try_from(options::integer_or_error(value, NEGATIVE_LIMIT)?);
-            options.max_count = match limit.map_err(|_| NEGATIVE_LIMIT)? {
-                0 => usize::MAX,
-                max_count => max_count,
-            };
-            index += 1;
-        }
-        Ok(options)
-    }
 }

@@ -1,15 +1,14 @@
 //! `SPOP` and `SRANDMEMBER`.
 
-use alloc::vec::Vec;
-
 use quoris_resp::Writer;
 
 use crate::command::{Args, Command, Run};
-use crate::commands::{elements, options};
+use crate::commands::elements;
 use crate::context::{ReadCx, WriteCx};
 use crate::effects::EventClass;
-use crate::error::{MUST_BE_POSITIVE, OUT_OF_RANGE, REPLY_TOO_LARGE, Result, SYNTAX};
+use crate::error::{MUST_BE_POSITIVE, OUT_OF_RANGE, Result, SYNTAX};
 use crate::growth::{MemoryGrowth, text_len};
+use crate::options;
 use crate::spec::{Flags, Group, KeyAccess, ReplySize, Spec, integer, key};
 use crate::types::Set;
 
@@ -44,10 +43,10 @@ pub(super) const SRANDMEMBER: Command = Command {
 fn spop(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let count = match args.len() {
         2 => None,
-        3 => Some(options::integer_or_error(args.get(2), MUST_BE_POSITIVE)?),
+        3 => Some(options::bounded(args.get(2), .., MUST_BE_POSITIVE)?),
         _ => return Err(SYNTAX),
     };
-    let requested = usize::try_from(count.unwrap_or(1)).map_err(|_| MUST_BE_POSITIVE)?;
+    let requested = count.unwrap_or(1_usize);
     let key = cx.key(&args, 1);
     // Purge expired members first so that they cannot be picked.
     cx.expire_elements::<Set>(&key, core::iter::empty(), usize::MAX);
@@ -106,21 +105,11 @@ fn srandmember(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
         reply.array(0);
         return Ok(());
     };
-    // A negative count allows the same member to be returned repeatedly.
-    let mut max_bytes = usize::MAX;
-    let indexes = if count < 0 {
-        let count = options::sample_count(count)?;
-        if count * size_of::<usize>() > reply.remaining() {
-            return Err(REPLY_TOO_LARGE);
-        }
-        max_bytes = elements::repeating_reply_bytes_max(cx.settings());
-        (0..count).map(|_| cx.random_below(set.len())).collect::<Vec<_>>()
-    } else if count < set.len() as i64 {
-        elements::check_sample_size(count as usize, reply.remaining())?;
-        elements::sample_indexes(set.len(), count as usize, |bound| cx.random_below(bound))
+    let (indexes, max_bytes) = if count < set.len() as i64 {
+        elements::random_indexes(cx, set.len(), count, reply.remaining())?
     } else {
         elements::check_sample_size(set.len() / 4, reply.remaining())?;
-        (0..set.len()).collect()
+        ((0..set.len()).collect(), usize::MAX)
     };
     let start = reply.mark();
     reply.array(indexes.len());

@@ -3,10 +3,10 @@
 use quoris_resp::Writer;
 
 use crate::command::{Args, Command, Run};
-use crate::commands::options::{self, ScanOptions};
 use crate::commands::{elements, scanning};
 use crate::context::ReadCx;
 use crate::error::Result;
+use crate::options;
 use crate::spec::Group;
 use crate::types::Encoding;
 
@@ -27,7 +27,7 @@ fn sscan(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
         scanning::write_empty(reply);
         return Ok(());
     };
-    let scan = ScanOptions::parse(&args, 3)?;
+    let (scan, _) = scanning::ScanOptions::for_collection(&args, None)?;
     let set = members.set();
     let is_compact = set.encoding() != Encoding::Hashtable;
     let (range, next_cursor) = elements::scan_range(cursor, scan.count, set.len(), is_compact);

@@ -3,6 +3,7 @@
 use super::MEMBERS;
 use crate::command::{Command, Run};
 use crate::commands::element_expiry::reply_ttls;
+use crate::commands::expiry_options::TimeUnit;
 use crate::spec::{Arg, Flags, Group, KeyAccess, Spec, key};
 use crate::types::Set;
 
@@ -16,11 +17,7 @@ pub(super) const STTL: Command = Command {
         .args(&[KEY, MEMBERS])
         .complexity(COMPLEXITY)
         .flags(Flags::FAST),
-    run: Run::Read(|cx, args, reply| {
-        reply_ttls::<Set>(cx, args, reply, |expire_at_ms, now_ms| {
-            (expire_at_ms - now_ms).div_ceil(1000)
-        })
-    }),
+    run: Run::Read(|cx, args, reply| reply_ttls::<Set>(cx, args, reply, TimeUnit::Seconds)),
 };
 
 /// `SPTTL key MEMBERS nummembers member [member …]`
@@ -35,9 +32,7 @@ pub(super) const SPTTL: Command = Command {
     .args(&[KEY, MEMBERS])
     .complexity(COMPLEXITY)
     .flags(Flags::FAST),
-    run: Run::Read(|cx, args, reply| {
-        reply_ttls::<Set>(cx, args, reply, |expire_at_ms, now_ms| expire_at_ms - now_ms)
-    }),
+    run: Run::Read(|cx, args, reply| reply_ttls::<Set>(cx, args, reply, TimeUnit::Milliseconds)),
 };
 
 /// `SEXPIRETIME key MEMBERS nummembers member [member …]`
@@ -51,9 +46,7 @@ pub(super) const SEXPIRETIME: Command = Command {
     .args(&[KEY, MEMBERS])
     .complexity(COMPLEXITY)
     .flags(Flags::FAST),
-    run: Run::Read(|cx, args, reply| {
-        reply_ttls::<Set>(cx, args, reply, |expire_at_ms, _| expire_at_ms.div_ceil(1000))
-    }),
+    run: Run::Read(|cx, args, reply| reply_ttls::<Set>(cx, args, reply, TimeUnit::UnixSeconds)),
 };
 
 /// `SPEXPIRETIME key MEMBERS nummembers member [member …]`
@@ -68,6 +61,6 @@ pub(super) const SPEXPIRETIME: Command = Command {
     .complexity(COMPLEXITY)
     .flags(Flags::FAST),
     run: Run::Read(|cx, args, reply| {
-        reply_ttls::<Set>(cx, args, reply, |expire_at_ms, _| expire_at_ms)
+        reply_ttls::<Set>(cx, args, reply, TimeUnit::UnixMilliseconds)
     }),
 };

@@ -3,11 +3,11 @@
 use quoris_resp::Writer;
 
 use crate::command::{Args, Command, Run};
-use crate::commands::options;
 use crate::context::WriteCx;
 use crate::effects::EventClass;
 use crate::error::{CommandError, Result, SYNTAX};
 use crate::keyspace::Key;
+use crate::options;
 use crate::spec::{
     Arg, Flags, Group, KeyAccess, Spec, block, double, integer, key, one_of, string, token,
 };
@@ -37,7 +37,7 @@ pub(super) const ZADD: Command = Command {
     ])
     .complexity("O(log N) for each member")
     .flags(Flags::DENYOOM.or(Flags::FAST)),
-    run: Run::Write(zadd),
+    run: Run::Write(|cx, args, reply| zadd(cx, args, reply, false)),
 };
 
 /// ZINCRBY key increment member
@@ -51,7 +51,7 @@ pub(super) const ZINCRBY: Command = Command {
     .args(&[key("key").access(KeyAccess::UPDATE), integer("increment"), string("member")])
     .complexity("O(log N)")
     .flags(Flags::DENYOOM.or(Flags::FAST)),
-    run: Run::Write(zincrby),
+    run: Run::Write(|cx, args, reply| zadd(cx, args, reply, true)),
 };
 
 const NX_AND_XX: CommandError =
@@ -79,20 +79,19 @@ impl Options {
     /// `allows_score_options` enables `GT`, `LT` and `INCR`.
     pub fn parse_flags(args: &Args<'_>, allows_score_options: bool) -> (Options, usize) {
         let mut options = Options::default();
-        let mut index = 2;
-        while let Some(arg) = args.try_get(index) {
-            match () {
-                () if options::is(arg, "nx") => options.nx = true,
-                () if options::is(arg, "xx") => options.xx = true,
-                () if options::is(arg, "ch") => options.ch = true,
-                () if allows_score_options && options::is(arg, "gt") => options.gt = true,
-                () if allows_score_options && options::is(arg, "lt") => options.lt = true,
-                () if allows_score_options && options::is(arg, "incr") => options.incr = true,
-                () => break,
+        let mut parser = args.options(2);
+        while let Some(option) = parser.next_keyword() {
+            match &*option {
+                b"nx" => options.nx = true,
+                b"xx" => options.xx = true,
+                b"ch" => options.ch = true,
+                b"gt" if allows_score_options => options.gt = true,
+                b"lt" if allows_score_options => options.lt = true,
+                b"incr" if allows_score_options => options.incr = true,
+                _ => return (options, parser.position() - 1),
             }
-            index += 1;
         }
-        (options, index)
+        (options, parser.position())
     }
 
     /// Parses and validates the options of `ZADD`, and returns them with the index of the first
@@ -130,25 +129,11 @@ impl Options {
     }
 }
 
-fn zadd(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let (options, first_score_index) = Options::parse(&args)?;
-    parse_and_add(cx, args, options, first_score_index, reply)
-}
-
-fn zincrby(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    // As in Redis, the arguments are parsed like those of `ZADD`, so an increment that spells an
-    // option is treated as one.
-    let (options, first_score_index) = Options::parse(&args)?;
-    parse_and_add(cx, args, Options { incr: true, ..options }, first_score_index, reply)
-}
-
-fn parse_and_add(
-    cx: &mut WriteCx<'_>,
-    args: Args<'_>,
-    options: Options,
-    first_score_index: usize,
-    reply: &mut Writer<'_>,
-) -> Result {
+/// As in Redis, the arguments of `ZINCRBY` are parsed like those of `ZADD`, so an increment that
+/// spells an option is treated as one.
+fn zadd(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>, is_zincrby: bool) -> Result {
+    let (mut options, first_score_index) = Options::parse(&args)?;
+    options.incr |= is_zincrby;
     // Validate all scores before modifying the key.
     for score in args.from(first_score_index).step_by(2) {
         options::double(score)?;

@@ -5,14 +5,12 @@
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::vec::Vec;
-use core::ops::Range;
 
 use crate::command::Args;
-use crate::commands::options;
-use crate::context::{ReadCx, WriteCx};
-use crate::error::{CommandError, NOT_INTEGER, Result, SYNTAX, WRONG_TYPE};
+use crate::error::{CommandError, Result, SYNTAX, WRONG_TYPE};
 use crate::growth::{SORTED_SET_OVERHEAD, SizeMeter};
-use crate::keyspace::{Key, ValueRef};
+use crate::keyspace::ValueRef;
+use crate::options::{self, Keyword};
 use crate::types::{Members, SortedSet};
 
 const INVALID_WEIGHT: CommandError = CommandError::fixed("ERR weight value is not a float");
@@ -51,73 +49,44 @@ impl Aggregate {
     }
 }
 
-/// The options that a command accepts.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct AllowedOptions {
-    /// `WEIGHTS` and `AGGREGATE`.
-    pub weights: bool,
-    pub with_scores: bool,
-    pub limit: bool,
+/// What a command does with the result, which determines the options that it accepts.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Output {
+    Members,
+    Count,
+    Store,
 }
 
 /// A parsed union, intersection or difference request.
-#[derive(Debug)]
-pub(super) struct Request {
+pub(super) struct Request<'a> {
     operation: Operation,
-    /// Argument indexes of the source keys.
-    keys: Range<usize>,
-    weights: Vec<f64>,
+    /// The sources and their weights.
+    sources: Vec<(Source<'a>, f64)>,
     aggregate: Aggregate,
     pub with_scores: bool,
-    /// Counting stops at this number. 0 means no limit.
-    pub limit: usize,
-}
-
-/// Keyspace access common to [`ReadCx`] and [`WriteCx`].
-pub(super) trait SourceAccess {
-    fn source_key<'a>(&self, args: &Args<'a>, key_index: usize) -> Key<'a>;
-    fn source_value(&self, key: &Key<'_>) -> Option<ValueRef<'_>>;
-    /// Set members that expire at or before this Unix time are hidden.
-    fn expiry_cutoff_ms(&self) -> u64;
-}
-
-impl SourceAccess for ReadCx<'_> {
-    fn source_key<'a>(&self, args: &Args<'a>, key_index: usize) -> Key<'a> {
-        self.key(args, key_index)
-    }
-
-    fn source_value(&self, key: &Key<'_>) -> Option<ValueRef<'_>> {
-        self.value(key)
-    }
-
-    fn expiry_cutoff_ms(&self) -> u64 {
-        self.expiry_cutoff_ms()
-    }
-}
-
-impl SourceAccess for WriteCx<'_> {
-    fn source_key<'a>(&self, args: &Args<'a>, key_index: usize) -> Key<'a> {
-        self.key(args, key_index)
-    }
-
-    fn source_value(&self, key: &Key<'_>) -> Option<ValueRef<'_>> {
-        self.value(key)
-    }
-
-    fn expiry_cutoff_ms(&self) -> u64 {
-        self.now_ms()
-    }
+    /// Counting stops at this number.
+    limit: usize,
 }
 
 /// A source: a sorted set, or a set whose scores are all 1.
 #[derive(Clone, Copy)]
-enum Source<'a> {
+pub(super) enum Source<'a> {
     Missing,
     Sorted(&'a SortedSet),
     Plain(Members<'a>),
 }
 
-impl Source<'_> {
+impl<'a> Source<'a> {
+    /// Set members that expire at or before `cutoff_ms` are hidden.
+    pub fn new(value: Option<ValueRef<'a>>, cutoff_ms: u64) -> Result<Self> {
+        match value {
+            None => Ok(Source::Missing),
+            Some(ValueRef::SortedSet(set)) => Ok(Source::Sorted(set)),
+            Some(ValueRef::Set(set)) => Ok(Source::Plain(set.at(cutoff_ms))),
+            Some(_) => Err(WRONG_TYPE),
+        }
+    }
+
     fn len(self) -> usize {
         match self {
             Source::Missing => 0,
@@ -145,106 +114,68 @@ impl Source<'_> {
     }
 }
 
-impl Request {
-    /// Parses `numkeys key … [options]`, starting at `index`. Like Redis, checks the types of the
-    /// sources before the options.
+impl<'a> Request<'a> {
+    /// Parses `numkeys key … [options]`. Like Redis, checks the types of the sources before the
+    /// options. `source_at` looks up the key at an argument index.
     pub fn parse(
-        cx: &impl SourceAccess,
         args: &Args<'_>,
-        index: usize,
         operation: Operation,
-        allowed: AllowedOptions,
-    ) -> Result<Request> {
-        let numkeys = options::integer_or_error(&args[index], NOT_INTEGER)?;
-        let numkeys =
-            usize::try_from(numkeys).ok().filter(|count| *count > 0).ok_or_else(|| {
-                let name = core::str::from_utf8(&args[0]).unwrap_or_default().to_ascii_lowercase();
-                CommandError::text(format!(
-                    "ERR at least 1 input key is needed for '{name}' command"
-                ))
-            })?;
-        if numkeys > args.len() - index - 1 {
-            return Err(SYNTAX);
-        }
-        let keys = index + 1..index + 1 + numkeys;
-        for key_index in keys.clone() {
-            lookup_source(cx, args, key_index)?;
-        }
-        let mut request = Request {
-            operation,
-            weights: alloc::vec![1.0; numkeys],
-            keys,
-            aggregate: Aggregate::Sum,
-            with_scores: false,
-            limit: 0,
+        output: Output,
+        source_at: impl Fn(usize) -> Result<Source<'a>>,
+    ) -> Result<Self> {
+        let mut parser = args.options(if output == Output::Store { 2 } else { 1 });
+        let numkeys @ 1.. = parser.integer()? else {
+            let name = args.keyword(0);
+            let name = name.escape_ascii();
+            let text = format!("ERR at least 1 input key is needed for '{name}' command");
+            return Err(CommandError::text(text));
         };
-        request.parse_options(args, allowed)?;
-        Ok(request)
-    }
-
-    fn parse_options(&mut self, args: &Args<'_>, allowed: AllowedOptions) -> Result {
-        let mut index = self.keys.end;
-        while let Some(arg) = args.try_get(index) {
-            let remaining = args.len() - index - 1;
-            if allowed.weights && options::is(arg, "weights") && remaining >= self.weights.len() {
-                for (weight, text) in self.weights.iter_mut().zip(args.from(index + 1)) {
-                    *weight = options::double(text).map_err(|_| INVALID_WEIGHT)?;
+        let sources = parser.values(numkeys as usize)?.map(|index| Ok((source_at(index)?, 1.0)));
+        let mut sources: Vec<_> = sources.collect::<Result<_>>()?;
+        let (mut aggregate, mut with_scores, mut limit) = (Aggregate::Sum, false, usize::MAX);
+        let combines_scores = operation != Operation::Difference && output != Output::Count;
+        while let Some(option) = parser.next_keyword() {
+            match &*option {
+                b"weights" if combines_scores && parser.remaining() >= sources.len() => {
+                    for (_, weight) in &mut sources {
+                        *weight = options::double(parser.value()?).map_err(|_| INVALID_WEIGHT)?;
+                    }
                 }
-                index += self.weights.len();
-            } else if allowed.weights && options::is(arg, "aggregate") && remaining >= 1 {
-                self.aggregate = match args.get(index + 1) {
-                    mode if options::is(mode, "sum") => Aggregate::Sum,
-                    mode if options::is(mode, "min") => Aggregate::Min,
-                    mode if options::is(mode, "max") => Aggregate::Max,
-                    mode if options::is(mode, "count") => Aggregate::Count,
-                    _ => return Err(SYNTAX),
-                };
-                index += 1;
-            } else if allowed.with_scores && options::is(arg, "withscores") {
-                self.with_scores = true;
-            } else if allowed.limit && options::is(arg, "limit") && remaining >= 1 {
-                let limit = options::integer_or_error(&args[index + 1], NEGATIVE_LIMIT)?;
-                self.limit = usize::try_from(limit).map_err(|_| NEGATIVE_LIMIT)?;
-                index += 1;
-            } else {
-                return Err(SYNTAX);
+                b"aggregate" if combines_scores => {
+                    aggregate = match &*Keyword::new(parser.value()?) {
+                        b"sum" => Aggregate::Sum,
+                        b"min" => Aggregate::Min,
+                        b"max" => Aggregate::Max,
+                        b"count" => Aggregate::Count,
+                        _ => return Err(SYNTAX),
+                    };
+                }
+                b"withscores" if output == Output::Members => with_scores = true,
+                b"limit" if output == Output::Count => limit = parser.limit(NEGATIVE_LIMIT)?,
+                _ => return Err(SYNTAX),
             }
-            index += 1;
         }
-        Ok(())
+        Ok(Request { operation, sources, aggregate, with_scores, limit })
     }
 
     /// Returns the members and scores of the result, in an unspecified but deterministic order.
     ///
     /// # Errors
     /// Returns `-OOM` if the result exceeds the limit of `meter`.
-    pub fn evaluate(
-        &self,
-        cx: &impl SourceAccess,
-        args: &Args<'_>,
-        meter: &mut SizeMeter,
-    ) -> Result<Vec<(Vec<u8>, f64)>> {
-        let mut sources = Vec::with_capacity(self.weights.len());
-        for (key_index, weight) in self.keys.clone().zip(&self.weights) {
-            sources.push((lookup_source(cx, args, key_index)?, *weight));
-        }
+    pub fn evaluate(&self, meter: &mut SizeMeter) -> Result<Vec<(Vec<u8>, f64)>> {
         // Adds a member's size to the meter, and returns false once the memory limit is exceeded.
         let try_charge = |member: &[u8]| meter.add(member.len() + SORTED_SET_OVERHEAD);
         let result = match self.operation {
-            Operation::Union => self.union(&sources, try_charge),
-            Operation::Intersection => self.intersection(sources, try_charge),
-            Operation::Difference => difference(&sources, try_charge),
+            Operation::Union => self.union(try_charge),
+            Operation::Intersection => self.intersection(try_charge),
+            Operation::Difference => difference(&self.sources, try_charge),
         };
         meter.total().map(|_| result)
     }
 
-    fn union(
-        &self,
-        sources: &[(Source<'_>, f64)],
-        mut try_charge: impl FnMut(&[u8]) -> bool,
-    ) -> Vec<(Vec<u8>, f64)> {
+    fn union(&self, mut try_charge: impl FnMut(&[u8]) -> bool) -> Vec<(Vec<u8>, f64)> {
         let mut result = BTreeMap::<Vec<u8>, f64>::new();
-        for (source, weight) in sources {
+        for (source, weight) in &self.sources {
             source.for_each(|member, score| {
                 let score = self.aggregate.weighted(score, *weight);
                 match result.get_mut(member) {
@@ -259,16 +190,13 @@ impl Request {
         result.into_iter().collect()
     }
 
-    fn intersection(
-        &self,
-        mut sources: Vec<(Source<'_>, f64)>,
-        mut try_charge: impl FnMut(&[u8]) -> bool,
-    ) -> Vec<(Vec<u8>, f64)> {
+    fn intersection(&self, mut try_charge: impl FnMut(&[u8]) -> bool) -> Vec<(Vec<u8>, f64)> {
+        let mut sources = self.sources.clone();
         sources.sort_by_key(|(source, _)| source.len());
         let (smallest, weight) = sources[0];
         let mut result = Vec::new();
         smallest.for_each(|member, score| {
-            if self.limit > 0 && result.len() >= self.limit {
+            if result.len() >= self.limit {
                 return;
             }
             let first = self.aggregate.weighted(score, weight);
@@ -295,19 +223,6 @@ fn difference(
         }
     });
     result
-}
-
-fn lookup_source<'c>(
-    cx: &'c impl SourceAccess,
-    args: &Args<'_>,
-    key_index: usize,
-) -> Result<Source<'c>> {
-    match cx.source_value(&cx.source_key(args, key_index)) {
-        None => Ok(Source::Missing),
-        Some(ValueRef::SortedSet(set)) => Ok(Source::Sorted(set)),
-        Some(ValueRef::Set(set)) => Ok(Source::Plain(set.at(cx.expiry_cutoff_ms()))),
-        Some(_) => Err(WRONG_TYPE),
-    }
 }
 
 fn zero_if_nan(score: f64) -> f64 {

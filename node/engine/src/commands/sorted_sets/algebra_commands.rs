@@ -5,7 +5,7 @@ use core::cmp::Ordering;
 
 use quoris_resp::Writer;
 
-use super::algebra::{AllowedOptions, Operation, Request};
+use super::algebra::{Operation, Output, Request, Source};
 use super::range_store::store_or_delete;
 use super::{write_members_header, write_scored_member};
 use crate::command::{Args, Command, Run};
@@ -31,17 +31,6 @@ const INTER_COMPLEXITY: &str =
     "O(N K + M log M) for K sources, N members in the smallest, and M results";
 const DIFF_COMPLEXITY: &str =
     "O(N K + M log M) for K sources, N members in the first, and M results";
-
-const READ_OPTIONS: AllowedOptions =
-    AllowedOptions { weights: true, with_scores: true, limit: false };
-const READ_DIFF_OPTIONS: AllowedOptions =
-    AllowedOptions { weights: false, with_scores: true, limit: false };
-const STORE_OPTIONS: AllowedOptions =
-    AllowedOptions { weights: true, with_scores: false, limit: false };
-const STORE_DIFF_OPTIONS: AllowedOptions =
-    AllowedOptions { weights: false, with_scores: false, limit: false };
-const CARD_OPTIONS: AllowedOptions =
-    AllowedOptions { weights: false, with_scores: false, limit: true };
 
 /// `ZUNION numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM | MIN | MAX | COUNT] [WITHSCORES]`
 pub(super) const ZUNION: Command = Command {
@@ -137,15 +126,15 @@ pub(super) const ZDIFFSTORE: Command = Command {
 };
 
 fn zunion(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    combine_and_reply(cx, args, reply, Operation::Union, READ_OPTIONS)
+    combine_and_reply(cx, args, reply, Operation::Union)
 }
 
 fn zinter(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    combine_and_reply(cx, args, reply, Operation::Intersection, READ_OPTIONS)
+    combine_and_reply(cx, args, reply, Operation::Intersection)
 }
 
 fn zdiff(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    combine_and_reply(cx, args, reply, Operation::Difference, READ_DIFF_OPTIONS)
+    combine_and_reply(cx, args, reply, Operation::Difference)
 }
 
 fn combine_and_reply(
@@ -153,10 +142,10 @@ fn combine_and_reply(
     args: Args<'_>,
     reply: &mut Writer<'_>,
     operation: Operation,
-    allowed: AllowedOptions,
 ) -> Result {
-    let request = Request::parse(cx, &args, 1, operation, allowed)?;
-    let mut members = request.evaluate(cx, &args, &mut SizeMeter::new(reply.remaining()))?;
+    let source_at = |index| Source::new(cx.value(&cx.key(&args, index)), cx.expiry_cutoff_ms());
+    let request = Request::parse(&args, operation, Output::Members, source_at)?;
+    let mut members = request.evaluate(&mut SizeMeter::new(reply.remaining()))?;
     members.sort_by(compare_by_score);
     write_members_header(reply, members.len(), request.with_scores);
     for (member, score) in &members {
@@ -175,22 +164,23 @@ fn compare_by_score(left: &(Vec<u8>, f64), right: &(Vec<u8>, f64)) -> Ordering {
 }
 
 fn zintercard(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let request = Request::parse(cx, &args, 1, Operation::Intersection, CARD_OPTIONS)?;
-    let members = request.evaluate(cx, &args, &mut SizeMeter::new(reply.remaining()))?;
+    let source_at = |index| Source::new(cx.value(&cx.key(&args, index)), cx.expiry_cutoff_ms());
+    let request = Request::parse(&args, Operation::Intersection, Output::Count, source_at)?;
+    let members = request.evaluate(&mut SizeMeter::new(reply.remaining()))?;
     reply.count(members.len());
     Ok(())
 }
 
 fn zunionstore(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    combine_and_store(cx, args, reply, Operation::Union, STORE_OPTIONS, "zunionstore")
+    combine_and_store(cx, args, reply, Operation::Union, "zunionstore")
 }
 
 fn zinterstore(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    combine_and_store(cx, args, reply, Operation::Intersection, STORE_OPTIONS, "zinterstore")
+    combine_and_store(cx, args, reply, Operation::Intersection, "zinterstore")
 }
 
 fn zdiffstore(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    combine_and_store(cx, args, reply, Operation::Difference, STORE_DIFF_OPTIONS, "zdiffstore")
+    combine_and_store(cx, args, reply, Operation::Difference, "zdiffstore")
 }
 
 fn combine_and_store(
@@ -198,14 +188,15 @@ fn combine_and_store(
     args: Args<'_>,
     reply: &mut Writer<'_>,
     operation: Operation,
-    allowed: AllowedOptions,
+
     event: &'static str,
 ) -> Result {
-    let request = Request::parse(cx, &args, 2, operation, allowed)?;
+    let source_at = |index| Source::new(cx.value(&cx.key(&args, index)), cx.now_ms());
+    let request = Request::parse(&args, operation, Output::Store, source_at)?;
     let limits = SortedSetLimits::new(cx.settings(), cx.hasher());
     let mut result = SortedSet::default();
     let mut meter = SizeMeter::new(cx.memory_budget());
-    let members = request.evaluate(cx, &args, &mut meter)?;
+    let members = request.evaluate(&mut meter)?;
     cx.charge(meter.total()?)?;
     for (member, score) in members {
         result.insert(&member, score, &limits);

@@ -2,7 +2,7 @@
 
 use quoris_resp::Writer;
 
-use super::bounds::{LexBound, ScoreBound, Selection};
+use super::range::{RangeBy, parse_selection};
 use crate::command::{Args, Command, Run};
 use crate::context::ReadCx;
 use crate::error::Result;
@@ -28,7 +28,7 @@ pub(super) const ZCOUNT: Command = Command {
     .args(&[key("key"), double("min"), double("max")])
     .complexity("O(log N)")
     .flags(Flags::FAST),
-    run: Run::Read(zcount),
+    run: Run::Read(|cx, args, reply| count_range(cx, args, reply, RangeBy::Score)),
 };
 
 /// ZLEXCOUNT key min max
@@ -42,7 +42,7 @@ pub(super) const ZLEXCOUNT: Command = Command {
     .args(&[key("key"), string("min"), string("max")])
     .complexity("O(log N)")
     .flags(Flags::FAST),
-    run: Run::Read(zlexcount),
+    run: Run::Read(|cx, args, reply| count_range(cx, args, reply, RangeBy::Lex)),
 };
 
 fn zcard(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
@@ -51,23 +51,8 @@ fn zcard(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     Ok(())
 }
 
-fn zcount(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let selection = Selection::Scores(ScoreBound::parse(&args[2])?, ScoreBound::parse(&args[3])?);
-    count_selection(cx, args, reply, selection)
-}
-
-fn zlexcount(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let (min, max) = (args.get(2), args.get(3));
-    let selection = Selection::Lex(LexBound::parse(min)?, LexBound::parse(max)?);
-    count_selection(cx, args, reply, selection)
-}
-
-fn count_selection(
-    cx: &ReadCx<'_>,
-    args: Args<'_>,
-    reply: &mut Writer<'_>,
-    selection: Selection<'_>,
-) -> Result {
+fn count_range(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>, by: RangeBy) -> Result {
+    let selection = parse_selection(by, args.get(2), args.get(3), false)?;
     let set = cx.get::<SortedSet>(&cx.key(&args, 1))?;
     let (first, end) = set.map_or((0, 0), |set| selection.ranks(set, false));
     reply.count(end - first);

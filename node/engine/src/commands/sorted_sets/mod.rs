@@ -17,6 +17,7 @@ mod score;
 use quoris_resp::Writer;
 
 pub(super) use self::add::{CHANGE, CONDITION, Options as AddOptions, add};
+pub(super) use self::range_store::store_or_delete;
 use crate::command::Command;
 
 pub(super) const COMMANDS: &[Command] = &[

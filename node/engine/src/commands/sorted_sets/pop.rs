@@ -6,13 +6,13 @@ use quoris_resp::Writer;
 
 use super::{write_members_header, write_scored_member};
 use crate::command::{Args, Command, Run};
-use crate::commands::options;
 use crate::commands::popping::{self, MultiPopArgs};
 use crate::context::WriteCx;
 use crate::effects::EventClass;
 use crate::error::{Result, SYNTAX};
 use crate::growth::{MemoryGrowth, SORTED_SET_OVERHEAD};
 use crate::keyspace::Key;
+use crate::options::Keyword;
 use crate::spec::{Flags, Group, KeyAccess, ReplySize, Spec, integer, key, one_of, token};
 use crate::types::SortedSet;
 
@@ -112,12 +112,10 @@ fn zmpop(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
 }
 
 pub(super) fn parse_end(arg: &[u8]) -> Result<End> {
-    if options::is(arg, "min") {
-        Ok(End::Min)
-    } else if options::is(arg, "max") {
-        Ok(End::Max)
-    } else {
-        Err(SYNTAX)
+    match &*Keyword::new(arg) {
+        b"min" => Ok(End::Min),
+        b"max" => Ok(End::Max),
+        _ => Err(SYNTAX),
     }
 }
 

@@ -7,10 +7,11 @@ use quoris_resp::{Writer, format_double};
 
 use super::{write_members_header, write_scored_member};
 use crate::command::{Args, Command, Run};
-use crate::commands::{elements, options, scanning};
+use crate::commands::{elements, scanning};
 use crate::context::ReadCx;
-use crate::error::{OUT_OF_RANGE, REPLY_TOO_LARGE, Result, SYNTAX};
+use crate::error::{OUT_OF_RANGE, REPLY_TOO_LARGE, Result};
 use crate::growth::{SORTED_SET_OVERHEAD, SizeMeter};
+use crate::options;
 use crate::spec::{Group, Spec, block, integer, key, token};
 use crate::types::{Element, SortedSet};
 
@@ -50,22 +51,14 @@ pub(super) const ZSCAN: Command = Command {
 };
 
 fn zrandmember(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let Some(count) = args.try_get(2) else {
+    if args.len() == 2 {
         match cx.get::<SortedSet>(&cx.key(&args, 1))? {
             Some(set) => reply.bulk(member_at(set, cx.random_below(set.len())).0),
             None => reply.null(),
         }
         return Ok(());
-    };
-    let count = options::negatable_integer(count)?;
-    let with_scores = match args.len() {
-        3 => false,
-        4 if options::is(&args[3], "withscores") => true,
-        _ => return Err(SYNTAX),
-    };
-    if with_scores && count.unsigned_abs() > i64::MAX as u64 / 2 {
-        return Err(OUT_OF_RANGE);
     }
+    let (count, with_scores) = elements::parse_sample_options(&args, "withscores")?;
     let Some(set) = cx.get::<SortedSet>(&cx.key(&args, 1))? else {
         reply.array(0);
         return Ok(());
@@ -75,7 +68,7 @@ fn zrandmember(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     };
     // A negative count allows the same member to be returned repeatedly.
     if count < 0 {
-        let count = options::sample_count(count)?;
+        let count = elements::sample_count(count)?;
         let (start, max_bytes) = (reply.mark(), elements::repeating_reply_bytes_max(cx.settings()));
         write_members_header(reply, count, with_scores);
         for _ in 0..count {
@@ -122,12 +115,7 @@ fn zscan(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
         scanning::write_empty(reply);
         return Ok(());
     };
-    let mut with_scores = true;
-    let scan = options::ScanOptions::parse_with_flags(&args, 3, |arg| {
-        let noscores = options::is(arg, "noscores");
-        with_scores &= !noscores;
-        noscores
-    })?;
+    let (scan, with_scores) = scanning::ScanOptions::for_collection(&args, Some(b"noscores"))?;
     let (mut found, mut meter) = (Vec::new(), SizeMeter::new(reply.remaining()));
     let next_cursor = set.scan(cursor, scan.count, cx.keyspace().hasher(), |member, score| {
         if scan.matches(member) && meter.add(member.len() + 2 * SORTED_SET_OVERHEAD) {

@@ -5,8 +5,8 @@ use quoris_resp::Writer;
 use super::bounds::{LexBound, ScoreBound, Selection};
 use super::{write_members_header, write_scored_member};
 use crate::command::Args;
-use crate::commands::options;
 use crate::error::{CommandError, Result, SYNTAX};
+use crate::options;
 use crate::types::SortedSet;
 
 const LIMIT_NEEDS_BY: CommandError = CommandError::fixed(
@@ -52,27 +52,18 @@ impl<'a> RangeQuery<'a> {
         let mut by = syntax.by;
         let mut reversed = syntax.reversed;
         let (mut with_scores, mut limit) = (false, None);
-        let mut index = min_index + 2;
-        while let Some(arg) = args.try_get(index) {
-            let remaining = args.len() - index - 1;
-            if syntax.allows_with_scores && options::is(arg, "withscores") {
-                with_scores = true;
-            } else if options::is(arg, "limit") && remaining >= 2 {
-                limit = Some((
-                    options::integer(&args[index + 1])?,
-                    options::integer(&args[index + 2])?,
-                ));
-                index += 2;
-            } else if reversed.is_none() && options::is(arg, "rev") {
-                reversed = Some(true);
-            } else if by.is_none() && options::is(arg, "bylex") {
-                by = Some(RangeBy::Lex);
-            } else if by.is_none() && options::is(arg, "byscore") {
-                by = Some(RangeBy::Score);
-            } else {
-                return Err(SYNTAX);
+        let mut parser = args.options(min_index + 2);
+        while let Some(option) = parser.next_keyword() {
+            match &*option {
+                b"withscores" if syntax.allows_with_scores => with_scores = true,
+                b"limit" if parser.remaining() >= 2 => {
+                    limit = Some((parser.integer()?, parser.integer()?));
+                }
+                b"rev" if reversed.is_none() => reversed = Some(true),
+                b"bylex" if by.is_none() => by = Some(RangeBy::Lex),
+                b"byscore" if by.is_none() => by = Some(RangeBy::Score),
+                _ => return Err(SYNTAX),
             }
-            index += 1;
         }
         let by = by.unwrap_or(RangeBy::Rank);
         let reversed = reversed.unwrap_or(false);
@@ -126,7 +117,7 @@ impl<'a> RangeQuery<'a> {
     }
 }
 
-fn parse_selection<'a>(
+pub(super) fn parse_selection<'a>(
     by: RangeBy,
     min: &'a [u8],
     max: &'a [u8],

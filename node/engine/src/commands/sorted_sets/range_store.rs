@@ -60,7 +60,7 @@ fn zrangestore(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> 
 }
 
 /// Stores `result` at `destination`, or deletes that key if the result is empty.
-pub(super) fn store_or_delete(
+pub(in crate::commands) fn store_or_delete(
     cx: &mut WriteCx<'_>,
     destination: &Key<'_>,
     result: SortedSet,

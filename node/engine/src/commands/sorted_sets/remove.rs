@@ -2,9 +2,8 @@
 
 use quoris_resp::Writer;
 
-use super::bounds::{LexBound, ScoreBound, Selection};
+use super::range::{RangeBy, parse_selection};
 use crate::command::{Args, Command, Run};
-use crate::commands::options;
 use crate::context::WriteCx;
 use crate::effects::EventClass;
 use crate::error::Result;
@@ -32,7 +31,7 @@ pub(super) const ZREMRANGEBYRANK: Command = Command {
     )
     .args(&[key("key").access(KeyAccess::DELETE_PART), integer("start"), integer("stop")])
     .complexity(COMPLEXITY),
-    run: Run::Write(zremrangebyrank),
+    run: Run::Write(|cx, args, reply| remove_range(cx, args, reply, RangeBy::Rank)),
 };
 
 /// ZREMRANGEBYSCORE key min max
@@ -45,7 +44,7 @@ pub(super) const ZREMRANGEBYSCORE: Command = Command {
     )
     .args(&[key("key").access(KeyAccess::DELETE_PART), double("min"), double("max")])
     .complexity(COMPLEXITY),
-    run: Run::Write(zremrangebyscore),
+    run: Run::Write(|cx, args, reply| remove_range(cx, args, reply, RangeBy::Score)),
 };
 
 /// ZREMRANGEBYLEX key min max
@@ -58,7 +57,7 @@ pub(super) const ZREMRANGEBYLEX: Command = Command {
     )
     .args(&[key("key").access(KeyAccess::DELETE_PART), string("min"), string("max")])
     .complexity(COMPLEXITY),
-    run: Run::Write(zremrangebylex),
+    run: Run::Write(|cx, args, reply| remove_range(cx, args, reply, RangeBy::Lex)),
 };
 
 fn zrem(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
@@ -75,29 +74,13 @@ fn zrem(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
     Ok(())
 }
 
-fn zremrangebyrank(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let selection = Selection::Ranks(options::integer(&args[2])?, options::integer(&args[3])?);
-    remove_selection(cx, args, reply, selection, "zremrangebyrank")
-}
-
-fn zremrangebyscore(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let selection = Selection::Scores(ScoreBound::parse(&args[2])?, ScoreBound::parse(&args[3])?);
-    remove_selection(cx, args, reply, selection, "zremrangebyscore")
-}
-
-fn zremrangebylex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let (min, max) = (args.get(2), args.get(3));
-    let selection = Selection::Lex(LexBound::parse(min)?, LexBound::parse(max)?);
-    remove_selection(cx, args, reply, selection, "zremrangebylex")
-}
-
-fn remove_selection(
+fn remove_range(
     cx: &mut WriteCx<'_>,
     args: Args<'_>,
     reply: &mut Writer<'_>,
-    selection: Selection<'_>,
-    event: &'static str,
+    by: RangeBy,
 ) -> Result {
+    let selection = parse_selection(by, args.get(2), args.get(3), false)?;
     let key = cx.key(&args, 1);
     let Some(set) = cx.get_mut::<SortedSet>(&key)? else {
         reply.count(0);
@@ -109,6 +92,11 @@ fn remove_selection(
     if !removed.is_empty() {
         cx.discard(removed);
         cx.note_removed_ranks(first..end);
+        let event = match by {
+            RangeBy::Rank => "zremrangebyrank",
+            RangeBy::Score => "zremrangebyscore",
+            RangeBy::Lex => "zremrangebylex",
+        };
         cx.record_change(&key, EventClass::SortedSet, event);
         cx.remove_if_empty::<SortedSet>(&key);
     }

@@ -3,9 +3,8 @@
 use quoris_resp::Writer;
 
 use crate::command::{Args, Command, Run};
-use crate::commands::options;
 use crate::context::ReadCx;
-use crate::error::{CommandError, Result, SYNTAX};
+use crate::error::{CommandError, Result};
 use crate::spec::{Flags, Group, Spec, key, string, token};
 use crate::types::SortedSet;
 
@@ -86,11 +85,7 @@ fn reply_rank(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>, reversed:
     if args.len() > 4 {
         return Err(CommandError::arity(if reversed { "zrevrank" } else { "zrank" }));
     }
-    let with_score = match args.try_get(3) {
-        None => false,
-        Some(option) if options::is(option, "withscore") => true,
-        Some(_) => return Err(SYNTAX),
-    };
+    let with_score = args.options(3).final_flag("withscore")?;
     let rank_and_score = cx.get::<SortedSet>(&cx.key(&args, 1))?.and_then(|set| {
         let rank = set.rank(&args[2])?;
         Some((if reversed { set.len() - 1 - rank } else { rank }, set.score(&args[2])?))

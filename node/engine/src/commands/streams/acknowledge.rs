@@ -1,18 +1,16 @@
 //! `XACK` and `XACKDEL`.
 
-use alloc::vec::Vec;
-
 use quoris_resp::Writer;
 
 use super::delete::{self, DeleteOutcome, reply_all_missing};
-use super::{codec, trim_options};
+use super::trim_options;
 use crate::command::{Args, Command, Run};
 use crate::context::WriteCx;
 use crate::effects::EventClass;
 use crate::error::Result;
 use crate::spec::{Flags, Group as CommandGroup, KeyAccess, Spec, key, string};
 use crate::types::Stream;
-use crate::types::stream::{ReferencePolicy, StreamId};
+use crate::types::stream::ReferencePolicy;
 
 /// `XACK key group id [id …]`
 pub(super) const XACK: Command = Command {
@@ -54,8 +52,7 @@ fn xack(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
         return Ok(());
     }
     // An ID without a sequence number means sequence number 0.
-    let ids: Vec<StreamId> =
-        args.from(3).map(|text| codec::parse_id(text, 0)).collect::<Result<_>>()?;
+    let ids = delete::parse_ids(&args, 3..args.len())?;
     let group = cx.get_mut::<Stream>(&key)?.and_then(|stream| stream.group_mut(group_name));
     let group = group.expect("the group exists");
     let acknowledged = ids.into_iter().filter(|&id| group.acknowledge(id)).count();

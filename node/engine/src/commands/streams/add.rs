@@ -3,7 +3,7 @@
 use quoris_resp::Writer;
 
 use super::codec::{self, write_id};
-use super::idempotency::{self, Idempotency};
+use super::idempotency;
 use super::trim_options::{self, Options};
 use crate::command::{Args, Command, Run};
 use crate::context::WriteCx;
@@ -92,18 +92,13 @@ impl IdSpec {
 }
 
 fn xadd(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let (mut options, mut index) = Options::parse(&args)?;
-    // Trimming and idempotency options may come in any order.
-    let mut idempotency = None;
-    while let Some((option, consumed)) = Idempotency::parse(&args, index)? {
-        idempotency = option.ensure_first(idempotency)?;
-        index = options.parse_from(&args, index + consumed)?;
-    }
+    let (options, index) = Options::parse(&args, true)?;
+    let idempotency = options.idempotency;
     let id_spec = args.try_get(index).map(IdSpec::parse).transpose()?;
     // A replayed write comes from a Redis master or AOF. Redis propagates the options together with
     // the ID that it has generated, so an explicit ID is allowed there.
-    if idempotency.is_some() && !cx.is_replay() {
-        args.try_get(index).map(Idempotency::require_auto_id).transpose()?;
+    if idempotency.is_some() && !cx.is_replay() && !matches!(id_spec, None | Some(IdSpec::Auto)) {
+        return Err(idempotency::ID_NOT_AUTO_GENERATED);
     }
     let trim = options.trim_operation(cx)?;
     let field_args = args.from(index + 1);
@@ -113,7 +108,8 @@ fn xadd(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
         return Err(ZERO_ID);
     }
     let key = cx.key(&args, 1);
-    let Some(last) = current_last_id(cx.get::<Stream>(&key)?, options) else {
+    let last = cx.get::<Stream>(&key)?.map(Stream::last_id);
+    let Some(last) = last.or((!options.no_mkstream).then_some(StreamId::MIN)) else {
         reply.null();
         return Ok(());
     };
@@ -159,13 +155,4 @@ fn xadd(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
         cx.notify(EventClass::Stream, "xtrim", &key);
     }
     Ok(())
-}
-
-/// Returns the stream's last ID, or `0-0` if the stream will be created. Returns `None` if
-/// `NOMKSTREAM` prevents that.
-fn current_last_id(stream: Option<&Stream>, options: Options) -> Option<StreamId> {
-    match stream {
-        Some(stream) => Some(stream.last_id()),
-        None => (!options.no_mkstream).then_some(StreamId::MIN),
-    }
 }

@@ -8,10 +8,10 @@ use super::claim::{touch_consumer, write_claimed};
 use super::codec::{self, write_id};
 use super::no_such_key_or_group;
 use crate::command::{Args, Command, Run};
-use crate::commands::options;
 use crate::context::WriteCx;
 use crate::error::{CommandError, OUT_OF_MEMORY, Result, SYNTAX};
 use crate::growth::MemoryGrowth;
+use crate::options;
 use crate::spec::{
     Flags, Group as CommandGroup, KeyAccess, ReplySize, Spec, integer, key, string, token,
 };
@@ -61,24 +61,20 @@ struct Options {
 
 impl Options {
     fn parse(args: &Args<'_>) -> Result<Options> {
-        let min_idle_ms = options::integer_or_error(args.get(4), INVALID_MIN_IDLE)?;
+        let min_idle_ms = options::bounded(args.get(4), .., INVALID_MIN_IDLE)?;
         let start = codec::parse_range_start(args.get(5))?;
-        let mut parsed = Options { min_idle_ms, start, count: 100, just_id: false };
-        let mut index = 6;
-        while let Some(arg) = args.try_get(index) {
-            index += 1;
-            if options::is(arg, "justid") {
-                parsed.just_id = true;
-            } else if let Some(value) = args.try_get(index).filter(|_| options::is(arg, "count")) {
-                let count = options::integer_or_error(value, INVALID_COUNT)?;
-                parsed.count =
-                    Some(count).filter(|n| (1..=COUNT_MAX).contains(n)).ok_or(INVALID_COUNT)?;
-                index += 1;
-            } else {
-                return Err(SYNTAX);
+        let mut request = Options { min_idle_ms, start, count: 100, just_id: false };
+        let mut parser = args.options(6);
+        while let Some(option) = parser.next_keyword() {
+            match &*option {
+                b"justid" => request.just_id = true,
+                b"count" => {
+                    request.count = options::bounded(parser.value()?, 1..=COUNT_MAX, INVALID_COUNT)?
+                }
+                _ => return Err(SYNTAX),
             }
         }
-        Ok(parsed)
+        Ok(request)
     }
 }
 

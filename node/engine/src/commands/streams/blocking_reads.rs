@@ -38,9 +38,9 @@ pub fn has_block_option(args: &Args<'_>) -> bool {
 }
 
 fn parse_stream_read<'a>(args: &Args<'a>) -> Option<ReadArgs<'a>> {
-    let kind = match args.get(0) {
-        name if name.eq_ignore_ascii_case(b"xread") => ReadKind::Plain,
-        name if name.eq_ignore_ascii_case(b"xreadgroup") => ReadKind::Group,
+    let kind = match &*args.keyword(0) {
+        b"xread" => ReadKind::Plain,
+        b"xreadgroup" => ReadKind::Group,
         _ => return None,
     };
     ReadArgs::parse(args, kind).ok()

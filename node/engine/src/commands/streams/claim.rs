@@ -1,19 +1,18 @@
 //! `XCLAIM`.
 
-use alloc::format;
 use alloc::vec::Vec;
 
 use quoris_resp::Writer;
 
 use super::codec::{self, write_entry, write_id};
-use super::{display_name, no_such_key_or_group};
+use super::{no_such_key_or_group, unrecognized_option};
 use crate::command::{Args, Command, Run};
-use crate::commands::options;
 use crate::context::WriteCx;
 use crate::effects::EventClass;
 use crate::error::{CommandError, Result};
 use crate::growth::MemoryGrowth;
 use crate::keyspace::Key;
+use crate::options;
 use crate::spec::{
     Flags, Group as CommandGroup, KeyAccess, Spec, integer, key, string, token, unix_time,
 };
@@ -58,7 +57,7 @@ const INVALID_TIME: CommandError =
 const INVALID_RETRYCOUNT: CommandError =
     CommandError::fixed("ERR Invalid RETRYCOUNT option argument for XCLAIM");
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Options {
     min_idle_ms: i64,
     ids: Vec<StreamId>,
@@ -73,62 +72,44 @@ struct Options {
 
 impl Options {
     fn parse(args: &Args<'_>, now_ms: i64, is_replay: bool) -> Result<Options> {
-        let min_idle_ms = options::integer_or_error(args.get(4), INVALID_MIN_IDLE)?;
+        let min_idle_ms = options::bounded(args.get(4), .., INVALID_MIN_IDLE)?;
         let ids = args.from(5).map_while(|text| codec::parse_id(text, 0).ok());
-        let mut parsed = Options {
+        let mut request = Options {
             min_idle_ms,
             ids: ids.collect(),
             delivered_at_ms: now_ms,
-            deliveries: None,
-            force: false,
-            just_id: false,
-            last_id: StreamId::MIN,
+            ..Options::default()
         };
-        let mut index = 5 + parsed.ids.len();
-        while let Some(arg) = args.try_get(index) {
-            index += 1 + parsed.parse_option(arg, args.try_get(index + 1), now_ms)?;
+        let mut parser = args.options(5 + request.ids.len());
+        while let Some(option) = parser.next_keyword() {
+            match &*option {
+                b"force" => request.force = true,
+                b"justid" => request.just_id = true,
+                b"idle" if parser.has_more() => {
+                    let idle_ms = options::bounded(parser.value()?, .., INVALID_IDLE)?;
+                    request.delivered_at_ms = now_ms.wrapping_sub(idle_ms);
+                }
+                b"time" if parser.has_more() => {
+                    request.delivered_at_ms = options::bounded(parser.value()?, .., INVALID_TIME)?;
+                }
+                b"retrycount" if parser.has_more() => {
+                    let count: i64 = options::bounded(parser.value()?, .., INVALID_RETRYCOUNT)?;
+                    request.deliveries = u64::try_from(count).ok();
+                }
+                b"lastid" if parser.has_more() => {
+                    request.last_id = codec::parse_id(parser.value()?, 0)?
+                }
+                _ => return Err(unrecognized_option("XCLAIM", parser.previous())),
+            }
         }
         // As in Redis, a negative or future delivery time is treated as clock skew and replaced by
         // the current time. A replayed write keeps the time of its master, whose clock may be
         // ahead.
         let latest_ms = if is_replay { i64::MAX } else { now_ms };
-        if !(0..=latest_ms).contains(&parsed.delivered_at_ms) {
-            parsed.delivered_at_ms = now_ms;
+        if !(0..=latest_ms).contains(&request.delivered_at_ms) {
+            request.delivered_at_ms = now_ms;
         }
-        Ok(parsed)
-    }
-
-    /// Parses one option and returns how many values it consumed.
-    fn parse_option(&mut self, arg: &[u8], value: Option<&[u8]>, now_ms: i64) -> Result<usize> {
-        match value {
-            _ if options::is(arg, "force") => {
-                self.force = true;
-                return Ok(0);
-            }
-            _ if options::is(arg, "justid") => {
-                self.just_id = true;
-                return Ok(0);
-            }
-            Some(value) if options::is(arg, "idle") => {
-                self.delivered_at_ms =
-                    now_ms.wrapping_sub(options::integer_or_error(value, INVALID_IDLE)?);
-            }
-            Some(value) if options::is(arg, "time") => {
-                self.delivered_at_ms = options::integer_or_error(value, INVALID_TIME)?;
-            }
-            Some(value) if options::is(arg, "retrycount") => {
-                self.deliveries =
-                    u64::try_from(options::integer_or_error(value, INVALID_RETRYCOUNT)?).ok();
-            }
-            Some(value) if options::is(arg, "lastid") => {
-                self.last_id = codec::parse_id(value, 0)?;
-            }
-            _ => {
-                let arg = display_name(arg);
-                return Err(CommandError::text(format!("ERR Unrecognized XCLAIM option '{arg}'")));
-            }
-        }
-        Ok(1)
+        Ok(request)
     }
 
     /// Returns whether the entry can be claimed: it has been idle long enough, or it is not pending

@@ -7,10 +7,10 @@ use quoris_resp::Writer;
 
 use super::{codec, trim_options};
 use crate::command::{Args, Command, Run};
-use crate::commands::options;
 use crate::context::WriteCx;
 use crate::effects::EventClass;
 use crate::error::{CommandError, Result, SYNTAX};
+use crate::options;
 use crate::spec::{Arg, Flags, Group, KeyAccess, Spec, block, integer, key, string};
 use crate::types::Stream;
 use crate::types::stream::{ReferencePolicy, StreamId};
@@ -63,8 +63,7 @@ fn xdel(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
         reply.count(0);
         return Ok(());
     }
-    let ids: Vec<StreamId> =
-        args.from(2).map(|text| codec::parse_id(text, 0)).collect::<Result<_>>()?;
+    let ids = parse_ids(&args, 2..args.len())?;
     let Some(stream) = cx.get_mut::<Stream>(&key)? else { unreachable!("the stream exists") };
     let deleted = ids.into_iter().filter(|&id| stream.remove(id)).count();
     if deleted > 0 {
@@ -81,25 +80,20 @@ fn xdel(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
 /// Fails on a syntax error, a missing `IDS` option or an invalid ID count.
 pub(super) fn parse_options(
     args: &Args<'_>,
-    mut index: usize,
+    index: usize,
 ) -> Result<(ReferencePolicy, Range<usize>)> {
     let (mut references, mut ids) = (None, None);
-    while let Some(arg) = args.try_get(index) {
-        index += 1;
-        if let Some(policy) =
-            trim_options::parse_reference_policy(arg).filter(|_| references.is_none())
-        {
-            references = Some(policy);
-        } else if options::is(arg, "ids") && index < args.len() {
-            let count = options::integer_or_error(args.get(index), COUNT_NOT_POSITIVE)?;
-            let count = usize::try_from(count).ok().filter(|&n| n > 0).ok_or(COUNT_NOT_POSITIVE)?;
-            if count > args.len() - index - 1 {
-                return Err(COUNT_MISMATCH);
+    let mut parser = args.options(index);
+    while let Some(option) = parser.next_keyword() {
+        match &*option {
+            b"keepref" | b"delref" | b"acked" if references.is_none() => {
+                references = trim_options::parse_reference_policy(&option);
             }
-            ids = Some(index + 1..index + 1 + count);
-            index += 1 + count;
-        } else {
-            return Err(SYNTAX);
+            b"ids" => {
+                let count = options::bounded(parser.value()?, 1.., COUNT_NOT_POSITIVE)?;
+                ids = Some(parser.values(count).map_err(|_| COUNT_MISMATCH)?);
+            }
+            _ => return Err(SYNTAX),
         }
     }
     Ok((references.unwrap_or_default(), ids.ok_or(NO_IDS)?))

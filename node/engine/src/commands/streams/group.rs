@@ -5,7 +5,7 @@ use quoris_resp::Writer;
 use super::claim::charge_consumer;
 use super::{codec, no_such_group};
 use crate::command::{Args, Command, Run};
-use crate::commands::{help, options};
+use crate::commands::help;
 use crate::context::{ReadCx, WriteCx};
 use crate::effects::EventClass;
 use crate::error::{CommandError, Result};
@@ -145,27 +145,20 @@ struct Options {
 impl Options {
     /// Parses the options after the ID. Only `CREATE` accepts `MKSTREAM`.
     fn parse(args: &Args<'_>, is_create: bool) -> Result<Options> {
-        let mut parsed = Options::default();
-        let mut index = 5;
-        while let Some(arg) = args.try_get(index) {
-            index += 1;
-            if is_create && options::is(arg, "mkstream") {
-                parsed.make_stream = true;
-            } else if let Some(value) =
-                args.try_get(index).filter(|_| options::is(arg, "entriesread"))
-            {
-                parsed.entries_read = match options::integer(value)? {
-                    -1 => None,
-                    read @ 0.. => Some(read),
-                    _ => return Err(INVALID_ENTRIES_READ),
-                };
-                index += 1;
-            } else {
-                return Err(CommandError::subcommand_syntax("XGROUP", args.get(1)));
+        let mut request = Options::default();
+        let mut parser = args.options(5);
+        while let Some(option) = parser.next_keyword() {
+            match &*option {
+                b"mkstream" if is_create => request.make_stream = true,
+                b"entriesread" if parser.has_more() => {
+                    let read = parser.integer_in(-1.., INVALID_ENTRIES_READ)?;
+                    request.entries_read = (read >= 0).then_some(read);
+                }
+                _ => return Err(CommandError::subcommand_syntax("XGROUP", args.get(1))),
             }
         }
-        parsed.has_repeats = index > if is_create { 8 } else { 7 };
-        Ok(parsed)
+        request.has_repeats = args.len() > if is_create { 8 } else { 7 };
+        Ok(request)
     }
 
     /// Returns the `ENTRIESREAD` value, capped at the number of entries ever added.

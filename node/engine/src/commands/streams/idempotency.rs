@@ -11,9 +11,9 @@ use quoris_resp::Writer;
 
 use super::codec;
 use crate::command::{Args, Command, Run};
-use crate::commands::options::{integer as parse_integer, is};
 use crate::context::WriteCx;
 use crate::error::{CommandError, NO_SUCH_KEY, Result, SYNTAX};
+use crate::options::OptionParser;
 use crate::spec::{Arg, Flags, Group, KeyAccess, Spec, block, integer, key, one_of, string};
 use crate::types::Stream;
 use crate::types::stream::Producers;
@@ -63,11 +63,11 @@ pub(super) const IDEMPOTENCY: Arg = one_of(
 )
 .optional();
 
-const REPEATED_OPTION: CommandError =
+pub(super) const REPEATED_OPTION: CommandError =
     CommandError::fixed("ERR syntax error, IDMP/IDMPAUTO specified multiple times");
 const EMPTY_IDMP_ARG: CommandError =
     CommandError::fixed("ERR syntax error, IDMP requires a non-empty idempotent ID");
-const ID_NOT_AUTO_GENERATED: CommandError =
+pub(super) const ID_NOT_AUTO_GENERATED: CommandError =
     CommandError::fixed("ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs");
 const NOTHING_TO_SET: CommandError =
     CommandError::fixed("ERR At least one parameter must be specified");
@@ -84,7 +84,7 @@ const IID_CONFLICT: CommandError =
 
 /// The `IDMP` or `IDMPAUTO` option of `XADD`.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Idempotency<'a> {
+pub(crate) struct Idempotency<'a> {
     /// The producer ID.
     pub producer: &'a [u8],
     /// The idempotent ID, or `None` to derive it from the entry's contents.
@@ -92,46 +92,23 @@ pub(super) struct Idempotency<'a> {
 }
 
 impl<'a> Idempotency<'a> {
-    /// Parses the option if it is at `index`, and returns it with the number of arguments consumed.
+    /// Parses the values of `IDMPAUTO` or `IDMP`.
     ///
     /// # Errors
     /// Fails if the producer ID or idempotent ID is empty.
-    pub fn parse(args: &Args<'a>, index: usize) -> Result<Option<(Idempotency<'a>, usize)>> {
-        let Some(arg) = args.try_get(index) else { return Ok(None) };
-        let is_automatic = is(arg, "idmpauto");
-        let arg_count = if is_automatic { 2 } else { 3 };
-        if !is_automatic && !is(arg, "idmp") || index + arg_count > args.len() {
-            return Ok(None);
-        }
-        let producer = args.get(index + 1);
+    pub fn parse(parser: &mut OptionParser<'a>, is_automatic: bool) -> Result<Self> {
+        let producer = parser.value()?;
         if producer.is_empty() {
             let option = if is_automatic { "IDMPAUTO" } else { "IDMP" };
             return Err(CommandError::text(format!(
                 "ERR syntax error, {option} requires a non-empty producer ID"
             )));
         }
-        let explicit_id = (!is_automatic).then(|| args.get(index + 2));
+        let explicit_id = (!is_automatic).then(|| parser.value()).transpose()?;
         match explicit_id {
             Some([]) => Err(EMPTY_IDMP_ARG),
-            _ => Ok(Some((Idempotency { producer, explicit_id }, arg_count))),
+            _ => Ok(Idempotency { producer, explicit_id }),
         }
-    }
-
-    /// Checks that this is the request's first idempotency option.
-    ///
-    /// # Errors
-    /// Fails if `previous` is already set.
-    pub fn ensure_first(
-        self,
-        previous: Option<Idempotency<'a>>,
-    ) -> Result<Option<Idempotency<'a>>> {
-        if previous.is_some() { Err(REPEATED_OPTION) } else { Ok(Some(self)) }
-    }
-
-    /// # Errors
-    /// Fails unless the entry ID is `*`.
-    pub fn require_auto_id(text: &[u8]) -> Result {
-        if text == b"*" { Ok(()) } else { Err(ID_NOT_AUTO_GENERATED) }
     }
 
     /// Returns the idempotent ID: the explicit one, or an order-independent hash of the field-value
@@ -153,21 +130,17 @@ fn xcfgset(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
     let key = cx.key(&args, 1);
     cx.get::<Stream>(&key)?.ok_or(NO_SUCH_KEY)?;
     let (mut duration_s, mut max_size) = (None, None);
-    let mut index = 2;
-    while let Some(arg) = args.try_get(index) {
-        let (target, option, max, error) = if is(arg, "idmp-duration") {
-            (&mut duration_s, "IDMP-DURATION", 86_400, BAD_DURATION)
-        } else if is(arg, "idmp-maxsize") {
-            (&mut max_size, "IDMP-MAXSIZE", 10_000, BAD_SIZE)
-        } else {
-            return Err(SYNTAX);
+    let mut parser = args.options(2);
+    while let Some(option) = parser.next_keyword() {
+        let (target, option, max, error) = match &*option {
+            b"idmp-duration" => (&mut duration_s, "IDMP-DURATION", 86_400, BAD_DURATION),
+            b"idmp-maxsize" => (&mut max_size, "IDMP-MAXSIZE", 10_000, BAD_SIZE),
+            _ => return Err(SYNTAX),
         };
         if target.is_some() {
             return Err(CommandError::text(format!("ERR {option} specified multiple times")));
         }
-        let value = parse_integer(args.try_get(index + 1).ok_or(SYNTAX)?)?;
-        *target = Some(u64::try_from(value).ok().filter(|n| (1..=max).contains(n)).ok_or(error)?);
-        index += 2;
+        *target = Some(parser.integer_in::<u64>(1..=max, error)?);
     }
     if duration_s.is_none() && max_size.is_none() {
         return Err(NOTHING_TO_SET);

@@ -5,7 +5,7 @@ use quoris_resp::Writer;
 use super::codec::{write_entry, write_id};
 use super::{info_full, no_such_group};
 use crate::command::{Args, Command, Run};
-use crate::commands::{help, options};
+use crate::commands::help;
 use crate::context::ReadCx;
 use crate::error::{CommandError, NO_SUCH_KEY, Result};
 use crate::spec::{Group as CommandGroup, KeyAccess, Spec, block, integer, key, string, token};
@@ -139,16 +139,12 @@ fn groups(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
 /// Parses `FULL [COUNT count]`. Returns the limit per list (0 for unlimited), or `None` without
 /// `FULL`.
 fn parse_full_limit(args: &Args<'_>) -> Result<Option<usize>> {
-    let syntax_error = || CommandError::subcommand_syntax("XINFO", args.get(1));
-    match args.len() {
-        3 => Ok(None),
-        4 | 6 if !options::is(args.get(3), "full") => Err(syntax_error()),
-        4 => Ok(Some(10)),
-        6 if options::is(args.get(4), "count") => {
-            let count = options::integer(args.get(5))?;
-            Ok(Some(usize::try_from(count).unwrap_or(10)))
-        }
-        _ => Err(syntax_error()),
+    let mut parser = args.options(3);
+    match (parser.accept("full"), parser.remaining()) {
+        (false, 0) => Ok(None),
+        (true, 0) => Ok(Some(10)),
+        (true, 2) if parser.accept("count") => Ok(Some(parser.integer()?.try_into().unwrap_or(10))),
+        _ => Err(CommandError::subcommand_syntax("XINFO", args.get(1))),
     }
 }
 

@@ -23,10 +23,9 @@ mod xtrim;
 
 use alloc::format;
 use alloc::string::String;
-use alloc::vec::Vec;
 
-use self::idempotency::Idempotency;
-use crate::command::{Args, Command};
+pub(crate) use self::trim_options::Options as AddOptions;
+use crate::command::Command;
 use crate::error::CommandError;
 use crate::types::stream::StreamId;
 
@@ -58,17 +57,6 @@ pub(crate) fn parse_entry_id(text: &[u8]) -> Option<StreamId> {
     codec::parse_id(text, 0).ok()
 }
 
-/// Parses the `IDMP` or `IDMPAUTO` option of an `XADD` at `index`. Returns the producer ID and the
-/// idempotent ID of the entry with these field-value pairs.
-pub(crate) fn parse_idempotency_key<'a>(
-    args: &Args<'a>,
-    index: usize,
-    pairs: impl Iterator<Item = &'a [u8]>,
-) -> Option<(&'a [u8], Vec<u8>)> {
-    let (idempotency, _) = Idempotency::parse(args, index).ok().flatten()?;
-    Some((idempotency.producer, idempotency.idempotent_id(pairs)))
-}
-
 /// Converts a name for an error reply, stopping at the first NUL.
 fn display_name(bytes: &[u8]) -> String {
     let end = memchr::memchr(0, bytes).unwrap_or(bytes.len());
@@ -85,4 +73,8 @@ fn no_such_key_or_group(key: &[u8], group: &[u8]) -> CommandError {
 fn no_such_group(key: &[u8], group: &[u8]) -> CommandError {
     let (key, group) = (display_name(key), display_name(group));
     CommandError::text(format!("NOGROUP No such consumer group '{group}' for key name '{key}'"))
+}
+
+fn unrecognized_option(command: &str, option: &[u8]) -> CommandError {
+    CommandError::text(format!("ERR Unrecognized {command} option '{}'", display_name(option)))
 }

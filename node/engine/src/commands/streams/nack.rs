@@ -1,15 +1,14 @@
 //! `XNACK`: releases pending entries back to the group, with the semantics of Redis 8.8.
 
-use alloc::format;
 use alloc::vec::Vec;
 
 use quoris_resp::Writer;
 
-use super::{codec, delete, display_name, no_such_key_or_group};
+use super::{delete, no_such_key_or_group, unrecognized_option};
 use crate::command::{Args, Command, Run};
-use crate::commands::options::{self, is};
 use crate::context::WriteCx;
 use crate::error::{CommandError, Result};
+use crate::options::{self, Keyword};
 use crate::spec::{
     Flags, Group as CommandGroup, KeyAccess, Spec, integer, key, one_of, string, token,
 };
@@ -61,10 +60,10 @@ const DELIVERY_COUNT_MAX: u64 = i64::MAX as u64;
 
 impl DeliveryCountUpdate {
     fn parse(arg: &[u8]) -> Result<DeliveryCountUpdate> {
-        match arg {
-            _ if is(arg, "silent") => Ok(DeliveryCountUpdate::Decrement),
-            _ if is(arg, "fail") => Ok(DeliveryCountUpdate::Keep),
-            _ if is(arg, "fatal") => Ok(DeliveryCountUpdate::Exactly(DELIVERY_COUNT_MAX)),
+        match &*Keyword::new(arg) {
+            b"silent" => Ok(DeliveryCountUpdate::Decrement),
+            b"fail" => Ok(DeliveryCountUpdate::Keep),
+            b"fatal" => Ok(DeliveryCountUpdate::Exactly(DELIVERY_COUNT_MAX)),
             _ => Err(BAD_MODE),
         }
     }
@@ -88,39 +87,23 @@ struct Request {
 impl Request {
     fn parse(args: &Args<'_>) -> Result<Request> {
         let mut deliveries = DeliveryCountUpdate::parse(args.get(3))?;
-        let (mut ids, mut force, mut index) = (None, false, 4);
-        while let Some(arg) = args.try_get(index) {
-            let value = args.try_get(index + 1);
-            index += 1;
-            if is(arg, "force") {
-                force = true;
-            } else if is(arg, "retrycount")
-                && let Some(value) = value
-            {
-                let count =
-                    u64::try_from(options::integer(value)?).map_err(|_| INVALID_RETRYCOUNT)?;
-                deliveries = DeliveryCountUpdate::Exactly(count);
-                index += 1;
-            } else if is(arg, "ids")
-                && ids.is_none()
-                && let Some(value) = value
-            {
-                let count = i32::try_from(options::integer_or_error(value, INVALID_NUMIDS)?);
-                let count = count.ok().filter(|count| *count > 0).ok_or(INVALID_NUMIDS)? as usize;
-                index += 1;
-                if count > args.len() - index {
-                    return Err(COUNT_MISMATCH);
+        let (mut ids, mut force) = (None, false);
+        let mut parser = args.options(4);
+        while let Some(option) = parser.next_keyword() {
+            match &*option {
+                b"force" => force = true,
+                b"retrycount" if parser.has_more() => {
+                    let count = parser.integer_in(0.., INVALID_RETRYCOUNT)?;
+                    deliveries = DeliveryCountUpdate::Exactly(count);
                 }
-                ids = Some(index..index + count);
-                index += count;
-            } else {
-                let arg = display_name(arg);
-                return Err(CommandError::text(format!("ERR Unrecognized XNACK option '{arg}'")));
+                b"ids" if ids.is_none() && parser.has_more() => {
+                    let count = options::bounded(parser.value()?, 1..=i32::MAX, INVALID_NUMIDS)?;
+                    ids = Some(parser.values(count as usize).map_err(|_| COUNT_MISMATCH)?);
+                }
+                _ => return Err(unrecognized_option("XNACK", parser.previous())),
             }
         }
-        let texts = args.range(ids.ok_or(NO_IDS)?);
-        let ids = texts.map(|text| codec::parse_id(text, 0)).collect::<Result<_>>()?;
-        Ok(Request { deliveries, ids, force })
+        Ok(Request { deliveries, ids: delete::parse_ids(args, ids.ok_or(NO_IDS)?)?, force })
     }
 }
 

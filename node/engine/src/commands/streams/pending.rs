@@ -5,9 +5,9 @@ use quoris_resp::Writer;
 use super::codec::{self, write_id};
 use super::no_such_key_or_group;
 use crate::command::{Args, Command, Run};
-use crate::commands::options;
 use crate::context::ReadCx;
 use crate::error::{Result, SYNTAX};
+use crate::options;
 use crate::spec::{Group as CommandGroup, KeyAccess, Spec, block, integer, key, string};
 use crate::types::Stream;
 use crate::types::stream::{Consumer, Group, StreamId};
@@ -59,14 +59,9 @@ impl<'a> Filter<'a> {
             6..=9 => {}
             _ => return Err(SYNTAX),
         }
-        let (mut index, mut min_idle_ms) = (3, 0);
-        if options::is(args.get(3), "idle") {
-            min_idle_ms = options::integer(args.get(4))?;
-            index = 5;
-            if args.len() < 8 {
-                return Err(SYNTAX);
-            }
-        }
+        let mut parser = args.options(3);
+        let min_idle_ms = if parser.accept("idle") { parser.integer()? } else { 0 };
+        let index = parser.values(3)?.start;
         let count = usize::try_from(options::integer(args.get(index + 2))?).unwrap_or(0);
         let start = codec::parse_range_start(args.get(index))?;
         let end = codec::parse_range_end(args.get(index + 1))?;

@@ -4,9 +4,8 @@ use quoris_resp::Writer;
 
 use super::codec::{self, write_entries};
 use crate::command::{Args, Command, Run};
-use crate::commands::options;
 use crate::context::ReadCx;
-use crate::error::{Result, SYNTAX};
+use crate::error::Result;
 use crate::spec::{Flags, Group, KeyAccess, ReplySize, Spec, integer, key, string};
 use crate::types::Stream;
 
@@ -69,7 +68,11 @@ fn reply_range(
     let (start_index, end_index) = if backwards { (3, 2) } else { (2, 3) };
     let start = codec::parse_range_start(args.get(start_index))?;
     let end = codec::parse_range_end(args.get(end_index))?;
-    let count = parse_count(args)?;
+    let (mut parser, mut count) = (args.options(4), usize::MAX);
+    while parser.has_more() {
+        parser.require("count")?;
+        count = usize::try_from(parser.integer()?).unwrap_or(0);
+    }
     let Some(stream) = cx.get::<Stream>(&cx.key(args, 1))? else {
         reply.array(0);
         return Ok(());
@@ -82,15 +85,4 @@ fn reply_range(
         write_entries(reply, stream.range(start, end).take(count));
     }
     Ok(())
-}
-
-/// Parses the `COUNT` option. If it is repeated, the last one wins.
-fn parse_count(args: &Args<'_>) -> Result<usize> {
-    let mut count = usize::MAX;
-    for index in (4..args.len()).step_by(2) {
-        let value = args.try_get(index + 1).filter(|_| options::is(args.get(index), "count"));
-        let value = options::integer(value.ok_or(SYNTAX)?)?;
-        count = usize::try_from(value).unwrap_or(0);
-    }
-    Ok(count)
 }

@@ -3,12 +3,9 @@
 use core::ops::Range;
 
 use crate::command::Args;
-use crate::commands::options;
-use crate::error::{CommandError, Result, SYNTAX};
+use crate::error::{CommandError, Result, SYNTAX, TIMEOUT_NEGATIVE, TIMEOUT_NOT_INTEGER};
+use crate::options;
 
-const TIMEOUT_NOT_INTEGER: CommandError =
-    CommandError::fixed("ERR timeout is not an integer or out of range");
-const TIMEOUT_NEGATIVE: CommandError = CommandError::fixed("ERR timeout is negative");
 const GROUP_NOT_ALLOWED: CommandError = CommandError::fixed(
     "ERR The GROUP option is only supported by XREADGROUP. You called XREAD instead.",
 );
@@ -40,7 +37,7 @@ pub(super) enum ReadKind {
 }
 
 /// The parsed arguments.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ReadArgs<'a> {
     /// Maximum number of entries per stream.
     pub count: usize,
@@ -63,69 +60,42 @@ impl<'a> ReadArgs<'a> {
     /// # Errors
     /// Returns Redis's error for an invalid or missing option.
     pub fn parse(args: &Args<'a>, kind: ReadKind) -> Result<ReadArgs<'a>> {
-        let mut parsed = ReadArgs {
-            count: usize::MAX,
-            block_ms: None,
-            group: None,
-            no_ack: false,
-            claim_idle_ms: None,
-            first_key: 0,
-            stream_count: 0,
-        };
-        let mut index = 1;
-        while index < args.len() && parsed.stream_count == 0 {
-            index += parsed.parse_option(args, index, kind)?;
-        }
-        if parsed.stream_count == 0 {
-            return Err(SYNTAX);
-        }
-        if kind == ReadKind::Group && parsed.group.is_none() {
-            return Err(NO_GROUP);
-        }
-        Ok(parsed)
-    }
-
-    /// Parses the option at `index` and returns how many arguments it consumed.
-    fn parse_option(&mut self, args: &Args<'a>, index: usize, kind: ReadKind) -> Result<usize> {
-        let (arg, remaining) = (args.get(index), args.len() - index - 1);
-        if remaining > 0 && options::is(arg, "block") {
-            self.block_ms = Some(parse_timeout(args.get(index + 1))?);
-            return Ok(2);
-        }
-        if remaining > 0 && options::is(arg, "count") {
-            // Zero or a negative count means no limit.
-            let count = options::integer(args.get(index + 1))?;
-            self.count = usize::try_from(count).ok().filter(|&n| n > 0).unwrap_or(usize::MAX);
-            return Ok(2);
-        }
-        if remaining > 0 && options::is(arg, "streams") {
-            if !remaining.is_multiple_of(2) {
-                return Err(if kind == ReadKind::Group { UNBALANCED_GROUP } else { UNBALANCED });
+        let mut request = ReadArgs { count: usize::MAX, ..ReadArgs::default() };
+        let is_plain = kind == ReadKind::Plain;
+        let mut parser = args.options(1);
+        while let Some(option) = parser.next_keyword() {
+            match &*option {
+                b"block" => {
+                    let block_ms: i64 = options::bounded(parser.value()?, .., TIMEOUT_NOT_INTEGER)?;
+                    request.block_ms = Some(block_ms.try_into().map_err(|_| TIMEOUT_NEGATIVE)?);
+                }
+                b"count" => {
+                    // Zero or a negative count means no limit.
+                    let count = parser.integer()?;
+                    request.count = if count > 0 { count as usize } else { usize::MAX };
+                }
+                b"group" if is_plain && parser.remaining() >= 2 => return Err(GROUP_NOT_ALLOWED),
+                b"claim" if is_plain && parser.has_more() => return Err(CLAIM_NOT_ALLOWED),
+                b"noack" if is_plain => return Err(NOACK_NOT_ALLOWED),
+                b"group" => request.group = Some((parser.value()?, parser.value()?)),
+                b"claim" => {
+                    let idle_ms = options::bounded(parser.value()?, .., IDLE_NOT_INTEGER)?;
+                    request.claim_idle_ms =
+                        Some((idle_ms >= 0).then_some(idle_ms).ok_or(IDLE_NEGATIVE)?);
+                }
+                b"noack" => request.no_ack = true,
+                b"streams" if parser.has_more() => {
+                    if !parser.remaining().is_multiple_of(2) {
+                        return Err(if is_plain { UNBALANCED } else { UNBALANCED_GROUP });
+                    }
+                    request.first_key = parser.position();
+                    request.stream_count = parser.remaining() / 2;
+                    return (is_plain || request.group.is_some())
+                        .then_some(request)
+                        .ok_or(NO_GROUP);
+                }
+                _ => break,
             }
-            (self.first_key, self.stream_count) = (index + 1, remaining / 2);
-            return Ok(1 + remaining);
-        }
-        if remaining > 1 && options::is(arg, "group") {
-            if kind == ReadKind::Plain {
-                return Err(GROUP_NOT_ALLOWED);
-            }
-            self.group = Some((args.get(index + 1), args.get(index + 2)));
-            return Ok(3);
-        }
-        if remaining > 0 && options::is(arg, "claim") {
-            if kind == ReadKind::Plain {
-                return Err(CLAIM_NOT_ALLOWED);
-            }
-            let idle_ms = options::integer_or_error(args.get(index + 1), IDLE_NOT_INTEGER)?;
-            self.claim_idle_ms = Some(Some(idle_ms).filter(|ms| *ms >= 0).ok_or(IDLE_NEGATIVE)?);
-            return Ok(2);
-        }
-        if options::is(arg, "noack") {
-            if kind == ReadKind::Plain {
-                return Err(NOACK_NOT_ALLOWED);
-            }
-            self.no_ack = true;
-            return Ok(1);
         }
         Err(SYNTAX)
     }
@@ -139,9 +109,4 @@ impl<'a> ReadArgs<'a> {
     pub fn id_index(&self, key_index: usize) -> usize {
         key_index + self.stream_count
     }
-}
-
-fn parse_timeout(text: &[u8]) -> Result<u64> {
-    u64::try_from(options::integer_or_error(text, TIMEOUT_NOT_INTEGER)?)
-        .map_err(|_| TIMEOUT_NEGATIVE)
 }

@@ -4,7 +4,6 @@ use quoris_resp::Writer;
 
 use super::codec;
 use crate::command::{Args, Command, Run};
-use crate::commands::options;
 use crate::context::WriteCx;
 use crate::effects::EventClass;
 use crate::error::{CommandError, NO_SUCH_KEY, Result, SYNTAX};
@@ -49,23 +48,23 @@ struct Options {
 impl Options {
     fn parse(args: &Args<'_>) -> Result<Options> {
         let id = codec::parse_id(args.get(2), 0)?;
-        let mut parsed = Options { id, entries_added: None, max_deleted: StreamId::MIN };
-        for index in (3..args.len()).step_by(2) {
-            let (arg, value) = (args.get(index), args.try_get(index + 1).ok_or(SYNTAX)?);
-            if options::is(arg, "entriesadded") {
-                let count = options::integer(value)?;
-                parsed.entries_added =
-                    Some(u64::try_from(count).map_err(|_| NEGATIVE_ENTRIES_ADDED)?);
-            } else if options::is(arg, "maxdeletedid") {
-                parsed.max_deleted = codec::parse_id(value, 0)?;
-                if id < parsed.max_deleted {
-                    return Err(BELOW_MAX_DELETED_ARG);
+        let mut request = Options { id, entries_added: None, max_deleted: StreamId::MIN };
+        let mut parser = args.options(3);
+        while let Some(option) = parser.next_keyword() {
+            match &*option {
+                b"entriesadded" => {
+                    request.entries_added = Some(parser.integer_in(0.., NEGATIVE_ENTRIES_ADDED)?);
                 }
-            } else {
-                return Err(SYNTAX);
+                b"maxdeletedid" => {
+                    request.max_deleted = codec::parse_id(parser.value()?, 0)?;
+                    if id < request.max_deleted {
+                        return Err(BELOW_MAX_DELETED_ARG);
+                    }
+                }
+                _ => return Err(SYNTAX),
             }
         }
-        Ok(parsed)
+        Ok(request)
     }
 
     /// Rejects values that are inconsistent with the stream's entries.

@@ -2,10 +2,11 @@
 //! policy. The reference policy (`KEEPREF`, `DELREF` or `ACKED`) decides what happens to entries
 //! that consumer groups still refer to.
 
+use super::idempotency::{Idempotency, REPEATED_OPTION};
 use crate::command::Args;
-use crate::commands::options;
 use crate::context::WriteCx;
 use crate::error::{CommandError, Result};
+use crate::options::Keyword;
 use crate::settings::Settings;
 use crate::spec::{Arg, integer, one_of, string, token};
 use crate::types::stream::{ReferencePolicy, Threshold, TrimOptions};
@@ -37,87 +38,57 @@ const LIMIT_NEEDS_APPROXIMATE: CommandError =
 
 /// The options of `XTRIM`, or those before the ID of `XADD`.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Options {
+pub(crate) struct Options<'a> {
+    pub idempotency: Option<Idempotency<'a>>,
     threshold: Option<Threshold>,
     approximate: bool,
     limit: Option<u64>,
-    references: Option<ReferencePolicy>,
+    pub references: Option<ReferencePolicy>,
     pub no_mkstream: bool,
 }
 
-impl Options {
+impl<'a> Options<'a> {
     /// Parses the options after the key and returns them with the index of the first other
     /// argument.
     ///
     /// # Errors
     /// Fails if an option has an invalid value or conflicts with another.
-    pub fn parse(args: &Args<'_>) -> Result<(Options, usize)> {
+    pub fn parse(args: &Args<'a>, is_xadd: bool) -> Result<(Self, usize)> {
         let mut options = Options::default();
-        let end = options.parse_from(args, 2)?;
-        Ok((options, end))
-    }
-
-    /// Parses further options starting at `index` and returns the index of the first other
-    /// argument.
-    ///
-    /// # Errors
-    /// Fails if an option has an invalid value or conflicts with another.
-    pub fn parse_from(&mut self, args: &Args<'_>, mut index: usize) -> Result<usize> {
-        while let Some(arg) = args.try_get(index) {
-            let has_value = index + 1 < args.len();
-            let consumed = match arg.len() {
-                5 if has_value && options::is(arg, "limit") => {
-                    self.parse_limit(args.get(index + 1))?;
-                    2
+        let mut parser = args.options(2);
+        while let Some(option) = parser.next_keyword() {
+            match &*option {
+                b"limit" if parser.has_more() => {
+                    options.limit = Some(parser.integer_in(0.., NEGATIVE_LIMIT)?);
                 }
-                5 if has_value && options::is(arg, "minid") => self.parse_threshold(args, index)?,
-                6 if has_value && options::is(arg, "maxlen") => {
-                    self.parse_threshold(args, index)?
+                b"maxlen" | b"minid" if parser.has_more() => {
+                    if options.threshold.is_some() {
+                        return Err(MAXLEN_AND_MINID);
+                    }
+                    // An operator in the last position is taken for the threshold.
+                    options.approximate =
+                        parser.remaining() >= 2 && !parser.accept("=") && parser.accept("~");
+                    options.threshold = Some(match &*option {
+                        b"maxlen" => Threshold::Length(parser.integer_in(0.., NEGATIVE_LENGTH)?),
+                        _ => Threshold::Id(codec::parse_id(parser.value()?, 0)?),
+                    });
                 }
-                10 if options::is(arg, "nomkstream") => {
-                    self.no_mkstream = true;
-                    1
+                b"nomkstream" => options.no_mkstream = true,
+                b"keepref" | b"delref" | b"acked" if options.references.is_none() => {
+                    options.references = parse_reference_policy(&option);
                 }
-                _ => usize::from(self.try_parse_references(arg)),
-            };
-            if consumed == 0 {
-                break;
+                b"idmp" | b"idmpauto"
+                    if is_xadd && parser.remaining() > usize::from(&*option == b"idmp") =>
+                {
+                    let idempotency = Idempotency::parse(&mut parser, &*option == b"idmpauto")?;
+                    if options.idempotency.replace(idempotency).is_some() {
+                        return Err(REPEATED_OPTION);
+                    }
+                }
+                _ => return Ok((options, parser.position() - 1)),
             }
-            index += consumed;
         }
-        Ok(index)
-    }
-
-    fn parse_limit(&mut self, text: &[u8]) -> Result {
-        let limit = options::integer(text)?;
-        self.limit = Some(u64::try_from(limit).map_err(|_| NEGATIVE_LIMIT)?);
-        Ok(())
-    }
-
-    /// Parses `MAXLEN | MINID [= | ~] threshold` and returns how many arguments it consumed.
-    fn parse_threshold(&mut self, args: &Args<'_>, index: usize) -> Result<usize> {
-        if self.threshold.is_some() {
-            return Err(MAXLEN_AND_MINID);
-        }
-        let has_operator = index + 2 < args.len() && matches!(args.get(index + 1), b"~" | b"=");
-        self.approximate = has_operator && args.get(index + 1) == b"~";
-        let arg_count = 2 + usize::from(has_operator);
-        let text = args.get(index + arg_count - 1);
-        self.threshold = Some(if options::is(args.get(index), "maxlen") {
-            let max_len = options::integer(text)?;
-            Threshold::Length(u64::try_from(max_len).map_err(|_| NEGATIVE_LENGTH)?)
-        } else {
-            Threshold::Id(codec::parse_id(text, 0)?)
-        });
-        Ok(arg_count)
-    }
-
-    /// Parses a reference policy and returns whether it did. A second policy is not treated as an
-    /// option.
-    fn try_parse_references(&mut self, arg: &[u8]) -> bool {
-        let found = parse_reference_policy(arg).filter(|_| self.references.is_none());
-        self.references = found.or(self.references);
-        found.is_some()
+        Ok((options, parser.position()))
     }
 
     /// Returns whether neither a threshold nor a non-zero `LIMIT` was given.
@@ -159,11 +130,11 @@ fn default_limit(settings: &Settings) -> u64 {
 }
 
 /// Parses `KEEPREF`, `DELREF` or `ACKED`.
-pub(super) fn parse_reference_policy(arg: &[u8]) -> Option<ReferencePolicy> {
-    match () {
-        () if options::is(arg, "keepref") => Some(ReferencePolicy::Keep),
-        () if options::is(arg, "delref") => Some(ReferencePolicy::Delete),
-        () if options::is(arg, "acked") => Some(ReferencePolicy::Acknowledged),
-        () => None,
+pub(super) fn parse_reference_policy(option: &Keyword) -> Option<ReferencePolicy> {
+    match &**option {
+        b"keepref" => Some(ReferencePolicy::Keep),
+        b"delref" => Some(ReferencePolicy::Delete),
+        b"acked" => Some(ReferencePolicy::Acknowledged),
+        _ => None,
     }
 }

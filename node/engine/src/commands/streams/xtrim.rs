@@ -35,7 +35,7 @@ const NO_STRATEGY: CommandError =
     CommandError::fixed("ERR syntax error, XTRIM must be called with a trimming strategy");
 
 fn xtrim(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let (options, end) = Options::parse(&args)?;
+    let (options, end) = Options::parse(&args, false)?;
     if end < args.len() || options.no_mkstream {
         return Err(SYNTAX);
     }

@@ -3,9 +3,9 @@
 //!
 //! The semantics are those of Redis 8.4. Valkey 8.1 has `IFEQ` with the same meaning.
 
-use crate::commands::options::is;
 use crate::error::{CommandError, Result};
 use crate::keyspace::StringRef;
+use crate::options::Keyword;
 use crate::spec::{Arg, string};
 
 pub(super) const IFEQ: Arg = string("ifeq-value").after("IFEQ");
@@ -29,11 +29,11 @@ pub(super) struct Comparison<'a> {
 impl<'a> Comparison<'a> {
     /// Parses an option name and its operand.
     pub fn from_option(option: &[u8], operand: &'a [u8]) -> Option<Comparison<'a>> {
-        let (by_digest, equal) = match option {
-            _ if is(option, "ifeq") => (false, true),
-            _ if is(option, "ifne") => (false, false),
-            _ if is(option, "ifdeq") => (true, true),
-            _ if is(option, "ifdne") => (true, false),
+        let (by_digest, equal) = match &*Keyword::new(option) {
+            b"ifeq" => (false, true),
+            b"ifne" => (false, false),
+            b"ifdeq" => (true, true),
+            b"ifdne" => (true, false),
             _ => return None,
         };
         Some(Comparison { operand, by_digest, equal })
@@ -57,7 +57,7 @@ impl<'a> Comparison<'a> {
             return Err(INVALID_DIGEST);
         }
         let digest = string.with_bytes(digest);
-        Ok(digest.eq_ignore_ascii_case(self.operand) == self.equal)
+        Ok((digest == *Keyword::new(self.operand)) == self.equal)
     }
 }
 

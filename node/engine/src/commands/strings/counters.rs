@@ -4,10 +4,11 @@ use quoris_resp::Writer;
 
 use crate::command::{Args, Command, Run};
 use crate::commands::decimal::Decimal;
-use crate::commands::options::integer as parse_integer;
 use crate::context::{Expiry, WriteCx};
 use crate::effects::EventClass;
 use crate::error::{CommandError, NAN_OR_INFINITY, NOT_FLOAT, NOT_INTEGER, OVERFLOW, Result};
+use crate::keyspace::StringRef;
+use crate::options::integer as parse_integer;
 use crate::spec::{Flags, Group, KeyAccess, Spec, double, integer, key};
 
 /// INCR key
@@ -107,10 +108,7 @@ fn increment_by(
     reply: &mut Writer<'_>,
 ) -> Result {
     let key = cx.key(args, 1);
-    let old = match cx.string(&key)? {
-        None => 0,
-        Some(string) => string.as_integer().ok_or(NOT_INTEGER)?,
-    };
+    let old = stored_integer(cx.string(&key)?)?;
     let new = old.checked_add(increment).ok_or(OVERFLOW)?;
     cx.put_integer(&key, new, Expiry::Keep);
     cx.record_change(&key, EventClass::String, "incrby");
@@ -120,14 +118,19 @@ fn increment_by(
 
 fn incrbyfloat(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let key = cx.key(&args, 1);
-    let old = match cx.string(&key)? {
-        None => Decimal::ZERO,
-        Some(string) => string.with_bytes(Decimal::parse).ok_or(NOT_FLOAT)?,
-    };
+    let old = stored_decimal(cx.string(&key)?)?;
     let increment = Decimal::parse(args.get(2)).ok_or(NOT_FLOAT)?;
     let new = old.add(increment).ok_or(NAN_OR_INFINITY)?.format();
     cx.put_bytes(&key, new.as_bytes(), Expiry::Keep);
     cx.record_change(&key, EventClass::String, "incrbyfloat");
     reply.bulk(new.as_bytes());
     Ok(())
+}
+
+pub(super) fn stored_integer(string: Option<StringRef<'_>>) -> Result<i64> {
+    string.map_or(Ok(0), |string| string.as_integer().ok_or(NOT_INTEGER))
+}
+
+pub(super) fn stored_decimal(string: Option<StringRef<'_>>) -> Result<Decimal> {
+    string.map_or(Ok(Decimal::ZERO), |string| string.with_bytes(Decimal::parse).ok_or(NOT_FLOAT))
 }

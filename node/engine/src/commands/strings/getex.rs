@@ -4,13 +4,11 @@ use quoris_resp::Writer;
 
 use super::get::write_string;
 use crate::command::{Args, Command, Run};
-use crate::commands::expiry_options::{
-    EXPIRATION_OR_PERSIST, TimeUnit, parse_positive_expire_time,
-};
-use crate::commands::options::is;
-use crate::context::WriteCx;
+use crate::commands::expiry_options::{EXPIRATION_OR_PERSIST, TtlOption};
+use crate::commands::keys::change_expiry;
+use crate::context::{Expiry, WriteCx};
 use crate::effects::EventClass;
-use crate::error::{Result, SYNTAX};
+use crate::error::Result;
 use crate::spec::{Flags, Group, KeyAccess, ReplySize, Spec, key};
 
 /// GETDEL key
@@ -49,64 +47,24 @@ fn getdel(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     Ok(())
 }
 
-#[derive(Clone, Copy)]
-enum TtlOption<'a> {
-    Unchanged,
-    Persist,
-    Expire(TimeUnit, &'a [u8]),
-}
-
-fn parse_ttl_option<'a>(args: &Args<'a>) -> Result<TtlOption<'a>> {
-    let mut ttl = TtlOption::Unchanged;
-    let mut index = 2;
-    while let Some(arg) = args.try_get(index) {
-        index += 1;
-        if is(arg, "persist") {
-            if matches!(ttl, TtlOption::Expire(..)) {
-                return Err(SYNTAX);
-            }
-            ttl = TtlOption::Persist;
-        } else {
-            let unit = TimeUnit::from_option(arg).ok_or(SYNTAX)?;
-            match ttl {
-                TtlOption::Unchanged => {}
-                TtlOption::Expire(previous, _) if previous == unit => {}
-                _ => return Err(SYNTAX),
-            }
-            ttl = TtlOption::Expire(unit, args.try_get(index).ok_or(SYNTAX)?);
-            index += 1;
-        }
-    }
-    Ok(ttl)
-}
-
 fn getex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let ttl = parse_ttl_option(&args)?;
-    let key = cx.key(&args, 1);
-    match cx.string(&key)? {
-        None => {
-            reply.null();
-            return Ok(());
+    let mut ttl = TtlOption::Absent;
+    let mut parser = args.options(2);
+    while let Some(option) = parser.next_keyword() {
+        match &*option {
+            b"persist" => ttl.set(TtlOption::Persist)?,
+            _ => ttl.set(TtlOption::parse_time(&option, &mut parser)?)?,
         }
-        Some(string) => write_string(string, reply),
     }
-    match ttl {
-        TtlOption::Unchanged => {}
-        TtlOption::Persist => {
-            if cx.persist(&key) {
-                cx.record_change(&key, EventClass::Generic, "persist");
-            }
-        }
-        TtlOption::Expire(unit, text) => {
-            let at_ms = parse_positive_expire_time(text, unit, cx.entry_time_ms(), "getex")?;
-            if at_ms <= cx.now_ms() {
-                cx.remove(&key);
-                cx.record_change(&key, EventClass::Generic, "del");
-            } else {
-                cx.set_expiry(&key, Some(at_ms));
-                cx.record_change(&key, EventClass::Generic, "expire");
-            }
-        }
+    let key = cx.key(&args, 1);
+    let Some(string) = cx.string(&key)? else {
+        reply.null();
+        return Ok(());
+    };
+    let expiry = ttl.expiry(Expiry::Keep, cx.entry_time_ms(), "getex")?;
+    write_string(string, reply);
+    if let Some(event) = change_expiry(cx, &key, expiry) {
+        cx.record_change(&key, EventClass::Generic, event);
     }
     Ok(())
 }

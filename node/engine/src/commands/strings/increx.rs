@@ -3,20 +3,19 @@
 //! The semantics are those of Redis 8.8 and Valkey 9.2.
 
 use core::cmp::Ordering;
-use core::mem;
 
 use quoris_resp::Writer;
 
+use super::counters::{stored_decimal, stored_integer};
 use crate::command::{Args, Command, Run};
 use crate::commands::decimal::Decimal;
-use crate::commands::expiry_options::{
-    EXPIRATION_OR_PERSIST, TimeUnit, parse_positive_expire_time,
-};
-use crate::commands::options::{integer_or_error, is};
+use crate::commands::expiry_options::{EXPIRATION_OR_PERSIST, TtlOption};
+use crate::commands::keys::change_expiry;
 use crate::context::{Expiry, WriteCx};
 use crate::effects::EventClass;
-use crate::error::{CommandError, NOT_FLOAT, NOT_INTEGER, Result, SYNTAX};
-use crate::keyspace::{Entry, Key};
+use crate::error::{CommandError, Result, SYNTAX};
+use crate::keyspace::Entry;
+use crate::options::bounded;
 use crate::spec::{Flags, Group, KeyAccess, Spec, double, integer, key, one_of, string, token};
 
 /// `INCREX key [BYFLOAT increment | BYINT increment] [SATURATE] [LBOUND lowerbound] [UBOUND
@@ -72,7 +71,7 @@ struct Options<'a> {
     lower: Option<&'a [u8]>,
     upper: Option<&'a [u8]>,
     saturate: bool,
-    ttl: Option<TtlOption<'a>>,
+    ttl: TtlOption<'a>,
     /// `ENX`: set the TTL only if the key has none.
     enx: bool,
 }
@@ -83,72 +82,33 @@ enum Increment {
     Float(Decimal),
 }
 
-impl Increment {
-    fn parse(option: &[u8], text: &[u8]) -> Result<Increment> {
-        if is(option, "byint") {
-            return integer_or_error(text, INCREMENT_NOT_INTEGER).map(Increment::Integer);
-        }
-        let by = Decimal::parse(text).ok_or(INCREMENT_NOT_FLOAT)?;
-        if by.is_infinite() { Err(INCREMENT_INFINITE) } else { Ok(Increment::Float(by)) }
-    }
-}
-
-#[derive(Clone, Copy)]
-enum TtlOption<'a> {
-    Persist,
-    Expire(TimeUnit, &'a [u8]),
-}
-
 impl<'a> Options<'a> {
     fn parse(args: &Args<'a>) -> Result<Options<'a>> {
         let mut options = Options::default();
-        let mut index = 2;
-        while let Some(arg) = args.try_get(index) {
-            index += 1;
-            let is_repeated = if is(arg, "saturate") {
-                mem::replace(&mut options.saturate, true)
-            } else if is(arg, "enx") {
-                mem::replace(&mut options.enx, true)
-            } else if is(arg, "persist") {
-                options.ttl.replace(TtlOption::Persist).is_some()
-            } else {
-                let value = args.try_get(index).ok_or(SYNTAX)?;
-                index += 1;
-                if is(arg, "byint") || is(arg, "byfloat") {
-                    if options.increment.is_some() {
-                        return Err(SYNTAX);
-                    }
-                    options.increment = Some(Increment::parse(arg, value)?);
-                    false
-                } else if is(arg, "lbound") {
-                    options.lower.replace(value).is_some()
-                } else if is(arg, "ubound") {
-                    options.upper.replace(value).is_some()
-                } else {
-                    let unit = TimeUnit::from_option(arg).ok_or(SYNTAX)?;
-                    options.ttl.replace(TtlOption::Expire(unit, value)).is_some()
+        let mut parser = args.options(2);
+        while let Some(option) = parser.next_keyword() {
+            match &*option {
+                b"saturate" if !options.saturate => options.saturate = true,
+                b"enx" if !options.enx => options.enx = true,
+                b"byint" if options.increment.is_none() => {
+                    let by = bounded(parser.value()?, .., INCREMENT_NOT_INTEGER)?;
+                    options.increment = Some(Increment::Integer(by));
                 }
-            };
-            if is_repeated {
-                return Err(SYNTAX);
+                b"byfloat" if options.increment.is_none() => {
+                    let by = Decimal::parse(parser.value()?).ok_or(INCREMENT_NOT_FLOAT)?;
+                    if by.is_infinite() {
+                        return Err(INCREMENT_INFINITE);
+                    }
+                    options.increment = Some(Increment::Float(by));
+                }
+                b"lbound" if options.lower.is_none() => options.lower = Some(parser.value()?),
+                b"ubound" if options.upper.is_none() => options.upper = Some(parser.value()?),
+                _ if options.ttl != TtlOption::Absent => return Err(SYNTAX),
+                b"persist" => options.ttl = TtlOption::Persist,
+                _ => options.ttl = TtlOption::parse_time(&option, &mut parser)?,
             }
         }
-        match options.ttl {
-            Some(TtlOption::Persist) if options.enx => Err(SYNTAX),
-            _ => Ok(options),
-        }
-    }
-
-    /// Returns the TTL change to apply if the value changes. The caller handles `ENX`.
-    fn expiry(&self, now_ms: u64) -> Result<Expiry> {
-        match self.ttl {
-            None if self.enx => Err(ENX_NEEDS_EXPIRY),
-            None => Ok(Expiry::Keep),
-            Some(TtlOption::Persist) => Ok(Expiry::Clear),
-            Some(TtlOption::Expire(unit, text)) => {
-                parse_positive_expire_time(text, unit, now_ms, "increx").map(Expiry::At)
-            }
-        }
+        if options.enx && options.ttl == TtlOption::Persist { Err(SYNTAX) } else { Ok(options) }
     }
 }
 
@@ -179,8 +139,8 @@ impl BoundedIncrement {
             Some(Increment::Integer(by)) => by,
             _ => 1,
         };
-        let lower = lower.map_or(Ok(i64::MIN), |text| integer_or_error(text, LOWER_NOT_INTEGER))?;
-        let upper = upper.map_or(Ok(i64::MAX), |text| integer_or_error(text, UPPER_NOT_INTEGER))?;
+        let lower = lower.map_or(Ok(i64::MIN), |text| bounded(text, .., LOWER_NOT_INTEGER))?;
+        let upper = upper.map_or(Ok(i64::MAX), |text| bounded(text, .., UPPER_NOT_INTEGER))?;
         if lower > upper {
             Err(INVERTED_BOUNDS)
         } else {
@@ -192,7 +152,10 @@ impl BoundedIncrement {
 fn increx(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let options = Options::parse(&args)?;
     let increment = BoundedIncrement::from_options(&options)?;
-    let mut expiry = options.expiry(cx.entry_time_ms())?;
+    if options.enx && options.ttl == TtlOption::Absent {
+        return Err(ENX_NEEDS_EXPIRY);
+    }
+    let mut expiry = options.ttl.expiry(Expiry::Keep, cx.entry_time_ms(), "increx")?;
     let key = cx.key(&args, 1);
     let old_expiry = cx.entry(&key).and_then(Entry::expire_at_ms);
     if options.enx && old_expiry.is_some() {
@@ -200,10 +163,7 @@ fn increx(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     }
     match increment {
         BoundedIncrement::Integer { by, lower, upper } => {
-            let old = match cx.string(&key)? {
-                None => 0,
-                Some(string) => string.as_integer().ok_or(NOT_INTEGER)?,
-            };
+            let old = stored_integer(cx.string(&key)?)?;
             let sum = i128::from(old) + i128::from(by);
             let clamped = sum.clamp(lower.into(), upper.into());
             reply.array(2);
@@ -222,10 +182,7 @@ fn increx(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
             reply.integer(applied_increment);
         }
         BoundedIncrement::Float { by, lower, upper } => {
-            let old = match cx.string(&key)? {
-                None => Decimal::ZERO,
-                Some(string) => string.with_bytes(Decimal::parse).ok_or(NOT_FLOAT)?,
-            };
+            let old = stored_decimal(cx.string(&key)?)?;
             if old.is_infinite() {
                 return Err(VALUE_INFINITE);
             }
@@ -252,7 +209,9 @@ fn increx(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
             write_float(reply, &applied_increment.format());
         }
     }
-    set_expiry(cx, &key, expiry);
+    if let Some(event) = change_expiry(cx, &key, expiry) {
+        cx.notify(EventClass::Generic, event, &key);
+    }
     Ok(())
 }
 
@@ -262,25 +221,5 @@ fn write_float(reply: &mut Writer<'_>, text: &str) {
         reply.raw(&[b",", text.as_bytes(), b"\r\n"].concat());
     } else {
         reply.bulk(text.as_bytes());
-    }
-}
-
-/// Applies the TTL change to the key just written. A time in the past deletes the key.
-fn set_expiry(cx: &mut WriteCx<'_>, key: &Key<'_>, expiry: Expiry) {
-    match expiry {
-        Expiry::Keep => {}
-        Expiry::Clear => {
-            if cx.persist(key) {
-                cx.notify(EventClass::Generic, "persist", key);
-            }
-        }
-        Expiry::At(at_ms) if at_ms <= cx.now_ms() => {
-            cx.remove(key);
-            cx.notify(EventClass::Generic, "del", key);
-        }
-        Expiry::At(at_ms) => {
-            cx.set_expiry(key, Some(at_ms));
-            cx.notify(EventClass::Generic, "expire", key);
-        }
     }
 }

@@ -7,7 +7,6 @@ use alloc::vec::Vec;
 use quoris_resp::Writer;
 
 use crate::command::{Args, Command, Run};
-use crate::commands::options::{integer as parse_integer, is};
 use crate::context::ReadCx;
 use crate::error::{CommandError, Result, SYNTAX};
 use crate::keyspace::{StringRef, ValueRef};
@@ -58,22 +57,14 @@ struct Options {
 impl Options {
     fn parse(args: &Args<'_>) -> Result<Options> {
         let mut options = Options::default();
-        let mut index = 3;
-        while let Some(arg) = args.try_get(index) {
-            index += 1;
-            if is(arg, "idx") {
-                options.idx = true;
-            } else if is(arg, "len") {
-                options.len = true;
-            } else if is(arg, "withmatchlen") {
-                options.with_match_len = true;
-            } else if is(arg, "minmatchlen")
-                && let Some(text) = args.try_get(index)
-            {
-                options.match_len_min = parse_integer(text)?.max(0) as usize;
-                index += 1;
-            } else {
-                return Err(SYNTAX);
+        let mut parser = args.options(3);
+        while let Some(option) = parser.next_keyword() {
+            match &*option {
+                b"idx" => options.idx = true,
+                b"len" => options.len = true,
+                b"withmatchlen" => options.with_match_len = true,
+                b"minmatchlen" => options.match_len_min = parser.integer()?.max(0) as usize,
+                _ => return Err(SYNTAX),
             }
         }
         if options.idx && options.len { Err(LEN_AND_IDX) } else { Ok(options) }

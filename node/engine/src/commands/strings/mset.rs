@@ -7,9 +7,9 @@ use quoris_resp::Writer;
 use super::set::{Options, store_string};
 use crate::command::{Args, Command, Run};
 use crate::commands::expiry_options::EXPIRATION_OR_KEEPTTL;
-use crate::commands::options;
 use crate::context::{Expiry, WriteCx};
 use crate::error::{CommandError, Result, SYNTAX};
+use crate::options;
 use crate::spec::{
     FindKeys, Flags, Group, KeyAccess, KeySpec, Spec, block, integer, key, one_of, string, token,
 };
@@ -100,17 +100,13 @@ fn check_pairs(args: &Args<'_>, command_name: &str) -> Result {
 }
 
 fn msetex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let count = i32::try_from(options::integer_or_error(args.get(1), INVALID_NUMKEYS)?).ok();
-    let count = count.filter(|count| *count > 0).ok_or(INVALID_NUMKEYS)? as usize;
-    let pair_args = 2..2 + 2 * count;
-    if pair_args.end > args.len() {
-        return Err(COUNT_MISMATCH);
-    }
+    let count = options::bounded(args.get(1), 1..=i32::MAX as usize, INVALID_NUMKEYS)?;
+    let pair_args = args.options(2).values(2 * count).map_err(|_| COUNT_MISMATCH)?;
     let options = Options::parse(&args, pair_args.end)?;
     if options.get || options.comparison.is_some() {
         return Err(SYNTAX);
     }
-    let expiry = options.expiry(cx.entry_time_ms(), "msetex")?;
+    let expiry = options.ttl.expiry(Expiry::Clear, cx.entry_time_ms(), "msetex")?;
     let mut keys = pair_args.clone().step_by(2);
     let should_set = options.must_exist.is_none_or(|must_exist| {
         keys.all(|index| cx.entry(&cx.key(&args, index)).is_some() == must_exist)

@@ -3,13 +3,13 @@
 use quoris_resp::Writer;
 
 use crate::command::{Args, Command, Run};
-use crate::commands::options::integer as parse_integer;
 use crate::context::ReadCx;
 use crate::context::WriteCx;
 use crate::effects::EventClass;
 use crate::error::{OFFSET_OUT_OF_RANGE, Result, STRING_TOO_LONG};
 use crate::growth::MemoryGrowth;
 use crate::keyspace::StringRef;
+use crate::options::integer as parse_integer;
 use crate::settings::Settings;
 use crate::spec::{Flags, Group, KeyAccess, ReplySize, Spec, integer, key, string};
 

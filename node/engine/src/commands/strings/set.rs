@@ -6,9 +6,8 @@ use super::comparison::{self, Comparison};
 use super::get::write_string;
 use crate::command::{Args, Command, Run};
 use crate::commands::expiry_options::{
-    EXPIRATION_OR_KEEPTTL, TimeUnit, parse_positive_expire_time,
+    EXPIRATION_OR_KEEPTTL, TimeUnit, TtlOption, parse_positive_expire_time,
 };
-use crate::commands::options::is;
 use crate::context::{Expiry, WriteCx};
 use crate::effects::EventClass;
 use crate::error::{Result, SYNTAX};
@@ -94,14 +93,6 @@ pub(super) const GETSET: Command = Command {
     run: Run::Write(getset),
 };
 
-#[derive(Clone, Copy, Default)]
-enum TtlOption<'a> {
-    #[default]
-    Clear,
-    Keep,
-    Expire(TimeUnit, &'a [u8]),
-}
-
 /// The options of `SET`.
 #[derive(Default)]
 pub(super) struct Options<'a> {
@@ -109,7 +100,7 @@ pub(super) struct Options<'a> {
     pub must_exist: Option<bool>,
     /// `IFEQ`, `IFNE`, `IFDEQ` or `IFDNE`. It may be followed by `NX` or `XX`.
     pub comparison: Option<Comparison<'a>>,
-    ttl: TtlOption<'a>,
+    pub ttl: TtlOption<'a>,
     /// `GET`: reply with the previous value.
     pub get: bool,
 }
@@ -119,42 +110,22 @@ impl<'a> Options<'a> {
     ///
     /// # Errors
     /// `ERR syntax error`.
-    pub fn parse(args: &Args<'a>, mut index: usize) -> Result<Options<'a>> {
+    pub fn parse(args: &Args<'a>, index: usize) -> Result<Options<'a>> {
         let mut options = Options::default();
-        while let Some(arg) = args.try_get(index) {
-            let value = args.try_get(index + 1);
-            index += 1;
-            if is(arg, "get") {
-                options.get = true;
-            } else if is(arg, "nx") || is(arg, "xx") {
-                let exists = is(arg, "xx");
-                if options.must_exist.replace(exists).is_some_and(|previous| previous != exists) {
-                    return Err(SYNTAX);
+        let mut parser = args.options(index);
+        while let Some(option) = parser.next_keyword() {
+            match &*option {
+                b"get" => options.get = true,
+                b"nx" if options.must_exist != Some(true) => options.must_exist = Some(false),
+                b"xx" if options.must_exist != Some(false) => options.must_exist = Some(true),
+                b"ifeq" | b"ifne" | b"ifdeq" | b"ifdne" if options.must_exist.is_none() => {
+                    let new = Comparison::from_option(&option, parser.value()?).ok_or(SYNTAX)?;
+                    if options.comparison.replace(new).is_some_and(|old| !old.is_same_option(new)) {
+                        return Err(SYNTAX);
+                    }
                 }
-            } else if let Some(condition) =
-                value.and_then(|value| Comparison::from_option(arg, value))
-            {
-                let previous = options.comparison.replace(condition);
-                if options.must_exist.is_some()
-                    || previous.is_some_and(|previous| !previous.is_same_option(condition))
-                {
-                    return Err(SYNTAX);
-                }
-                index += 1;
-            } else if is(arg, "keepttl") {
-                if matches!(options.ttl, TtlOption::Expire(..)) {
-                    return Err(SYNTAX);
-                }
-                options.ttl = TtlOption::Keep;
-            } else {
-                let unit = TimeUnit::from_option(arg).ok_or(SYNTAX)?;
-                match options.ttl {
-                    TtlOption::Clear => {}
-                    TtlOption::Expire(previous, _) if previous == unit => {}
-                    _ => return Err(SYNTAX),
-                }
-                options.ttl = TtlOption::Expire(unit, value.ok_or(SYNTAX)?);
-                index += 1;
+                b"keepttl" => options.ttl.set(TtlOption::Keep)?,
+                _ => options.ttl.set(TtlOption::parse_time(&option, &mut parser)?)?,
             }
         }
         Ok(options)
@@ -167,20 +138,6 @@ impl<'a> Options<'a> {
         }
         self.comparison.map_or(Ok(true), |comparison| comparison.is_met(cx.string(key)?))
     }
-
-    /// Returns the TTL change that the options request. `command_name` appears in the error text.
-    ///
-    /// # Errors
-    /// Fails if the time is not a positive integer or overflows.
-    pub fn expiry(&self, now_ms: u64, command_name: &str) -> Result<Expiry> {
-        Ok(match self.ttl {
-            TtlOption::Clear => Expiry::Clear,
-            TtlOption::Keep => Expiry::Keep,
-            TtlOption::Expire(unit, text) => {
-                Expiry::At(parse_positive_expire_time(text, unit, now_ms, command_name)?)
-            }
-        })
-    }
 }
 
 fn set(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
@@ -191,7 +148,7 @@ fn set(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
         return Ok(());
     }
     let options = Options::parse(&args, 3)?;
-    let expiry = options.expiry(cx.entry_time_ms(), "set")?;
+    let expiry = options.ttl.expiry(Expiry::Clear, cx.entry_time_ms(), "set")?;
     if options.get {
         write_previous_value(cx, &key, reply)?;
     }

@@ -191,9 +191,7 @@ fn sort(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
     };
     let list = build_list(&sorted, &query, &key_lookup, ListLimits::new(cx.settings()), max_bytes)?;
     cx.charge(result_bytes)?;
-    let key_index = args.from(0).position(|arg| core::ptr::eq(arg, destination));
-    let (destination, len) =
-        (cx.key(&args, key_index.expect("the destination is one of the arguments")), list.len());
+    let (destination, len) = (cx.key(&args, destination), list.len());
     if len > 0 {
         cx.put(&destination, Value::List(Box::new(list)), Expiry::Clear);
         cx.record_change(&destination, EventClass::List, "sortstore");
@@ -253,10 +251,7 @@ fn write_result(
     reply.array(sorted.len() * patterns.len());
     for element in sorted.iter() {
         for pattern in &patterns {
-            pattern.with_value(key_lookup, element, |value| match value {
-                Some(value) => reply.bulk(value),
-                None => reply.null(),
-            });
+            pattern.with_value(key_lookup, element, |value| reply.bulk_or_null(value));
             if elements::exceeds_size_limit(reply, start, max_bytes) {
                 return Err(OUT_OF_RANGE);
             }

@@ -15,20 +15,9 @@ pub(super) fn parse(text: &[u8]) -> Option<f64> {
     }
     let value = match digits.strip_prefix("0x").or(digits.strip_prefix("0X")) {
         Some(digits) => parse_hexadecimal(digits)?,
-        None => parse_decimal(digits)?,
+        None => crate::options::double(digits.as_bytes()).ok()?,
     };
     Some(if is_negative { -value } else { value })
-}
-
-/// Accepts a literal infinity, but rejects overflow and underflow.
-fn parse_decimal(digits: &str) -> Option<f64> {
-    let value: f64 = digits.parse().ok()?;
-    let mantissa = digits.split(['e', 'E']).next().unwrap_or_default();
-    let is_out_of_range = match value {
-        _ if value.is_infinite() => mantissa.bytes().any(|byte| byte.is_ascii_digit()),
-        _ => value == 0.0 && mantissa.bytes().any(|byte| matches!(byte, b'1'..=b'9')),
-    };
-    (!is_out_of_range && !value.is_nan()).then_some(value)
 }
 
 /// Parses a hexadecimal float such as `1f.8p-3`, without its `0x` prefix.

@@ -5,7 +5,7 @@ use alloc::borrow::Cow;
 use quoris_types::Slot;
 
 use crate::keyspace::{StringRef, ValueRef};
-use crate::types::{Element, Fields};
+use crate::types::Element;
 
 /// Keyspace access for pattern lookups.
 pub(super) struct KeyLookup<'a> {
@@ -86,24 +86,10 @@ impl<'a> Pattern<'a> {
         element: &[u8],
         f: impl FnOnce(Option<&[u8]>) -> R,
     ) -> R {
-        let (prefix, suffix, field) = match *self {
-            Pattern::Element => return f(Some(element)),
-            Pattern::Nothing => return f(None),
-            Pattern::Key { prefix: head, suffix: tail, field } => (head, tail, field),
-        };
-        let name = [prefix, element, suffix].concat();
-        match ((keys.value)(&name), field) {
-            (Some(ValueRef::String(string)), None) => string.with_bytes(|bytes| f(Some(bytes))),
-            (Some(ValueRef::Hash(hash)), Some(field)) => with_field(hash.at(keys.now_ms), field, f),
-            _ => f(None),
+        match self {
+            Pattern::Element => f(Some(element)),
+            _ => f(self.lookup(keys, element).as_deref()),
         }
-    }
-}
-
-fn with_field<R>(hash: Fields<'_>, field: &[u8], f: impl FnOnce(Option<&[u8]>) -> R) -> R {
-    match hash.get(field) {
-        Some(value) => value.with_bytes(|bytes| f(Some(bytes))),
-        None => f(None),
     }
 }
 

@@ -5,11 +5,10 @@ use core::ops::Range;
 
 use super::pattern::Pattern;
 use crate::command::Args;
-use crate::commands::options::{integer, is};
 use crate::error::{Result, SYNTAX};
 
 /// The parsed options. If an option other than `GET` is repeated, the last one wins.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Query<'a> {
     /// The pattern of the keys to sort by.
     pub by: Option<&'a [u8]>,
@@ -18,8 +17,8 @@ pub(super) struct Query<'a> {
     pub descending: bool,
     /// Compares bytes instead of numbers.
     pub alpha: bool,
-    /// The `STORE` destination.
-    pub store: Option<&'a [u8]>,
+    /// Argument index of the `STORE` destination.
+    pub store: Option<usize>,
     /// Whether the command is called from a script.
     pub in_script: bool,
     /// The `LIMIT` offset. A negative value counts as 0.
@@ -34,59 +33,23 @@ impl<'a> Query<'a> {
     /// # Errors
     /// Returns a syntax error, or an integer error for an invalid `LIMIT`.
     pub fn parse(args: &Args<'a>, can_store: bool) -> Result<Query<'a>> {
-        let mut query = Query {
-            by: None,
-            gets: Vec::new(),
-            descending: false,
-            alpha: false,
-            store: None,
-            in_script: false,
-            offset: 0,
-            count: -1,
-        };
-        let mut index = 2;
-        while let Some(arg) = args.try_get(index) {
-            index += query.parse_option(
-                arg,
-                args.try_get(index + 1),
-                args.try_get(index + 2),
-                can_store,
-            )?;
+        let mut query = Query { count: -1, ..Query::default() };
+        let mut parser = args.options(2);
+        while let Some(option) = parser.next_keyword() {
+            match &*option {
+                b"asc" => query.descending = false,
+                b"desc" => query.descending = true,
+                b"alpha" => query.alpha = true,
+                b"limit" if parser.remaining() >= 2 => {
+                    (query.offset, query.count) = (parser.integer()?, parser.integer()?);
+                }
+                b"store" if can_store => query.store = Some(parser.values(1)?.start),
+                b"by" => query.by = Some(parser.value()?),
+                b"get" => query.gets.push(parser.value()?),
+                _ => return Err(SYNTAX),
+            }
         }
         Ok(query)
-    }
-
-    /// Parses one option and returns how many arguments it consumed.
-    fn parse_option(
-        &mut self,
-        arg: &[u8],
-        first: Option<&'a [u8]>,
-        second: Option<&'a [u8]>,
-        can_store: bool,
-    ) -> Result<usize> {
-        match (first, second) {
-            _ if is(arg, "asc") => self.descending = false,
-            _ if is(arg, "desc") => self.descending = true,
-            _ if is(arg, "alpha") => self.alpha = true,
-            (Some(offset), Some(count)) if is(arg, "limit") => {
-                (self.offset, self.count) = (integer(offset)?, integer(count)?);
-                return Ok(3);
-            }
-            (Some(destination), _) if can_store && is(arg, "store") => {
-                self.store = Some(destination);
-                return Ok(2);
-            }
-            (Some(pattern), _) if is(arg, "by") => {
-                self.by = Some(pattern);
-                return Ok(2);
-            }
-            (Some(pattern), _) if is(arg, "get") => {
-                self.gets.push(pattern);
-                return Ok(2);
-            }
-            _ => return Err(SYNTAX),
-        }
-        Ok(1)
     }
 
     /// Returns whether the `BY` pattern has no `*`, which disables sorting.
