@@ -48,7 +48,7 @@ impl TimeUnit {
         matches!(self, Self::UnixSeconds | Self::UnixMilliseconds)
     }
 
-    /// Converts Unix milliseconds to this unit. `rounding_ms` is added before truncating to seconds.
+    /// Converts Unix milliseconds to this unit. `rounding_ms` is added before dividing by 1000.
     pub fn express(self, at_ms: u64, now_ms: u64, rounding_ms: u64) -> u64 {
         let ms = if self.is_absolute() { at_ms } else { at_ms - now_ms };
         if matches!(self, Self::Seconds | Self::UnixSeconds) {

@@ -126,6 +126,17 @@ impl Spec {
         }
     }
 
+    /// Declares another command with the same arguments and properties, such as `RPOP` for `LPOP`.
+    #[must_use]
+    pub const fn sibling(
+        self,
+        name: &'static str,
+        since: &'static str,
+        summary: &'static str,
+    ) -> Spec {
+        Spec { name, since, summary, ..self }
+    }
+
     /// Declares the arguments; arity and key positions follow.
     #[must_use]
     pub const fn args(mut self, args: &'static [Arg]) -> Spec {

@@ -59,7 +59,10 @@ const FLUSH: Command = Command {
 };
 
 /// FUNCTION HELP
-const HELP: Command = Command { spec: help::spec(Group::Scripting, "7.0.0"), run: Run::Read(help) };
+const HELP: Command = Command {
+    spec: help::spec(Group::Scripting, "7.0.0"),
+    run: Run::Read(|_, _, reply| help::write(reply, HELP_TEXT)),
+};
 
 /// FUNCTION KILL
 const KILL: Command = Command {
@@ -128,7 +131,9 @@ pub(crate) const APPLY_CHANGE: Command = Command {
     )
     .args(&[string("manifest"), string("subcommand"), string("argument").multiple()])
     .flags(Flags::INTERNAL.or(Flags::NOSCRIPT)),
-    run: Run::Write(apply_logged_change),
+    run: Run::Write(|cx, args, reply| {
+        apply_change(cx, Change::parse(&args.subrequest(1))?, Manifest::decode(&args[1])?, reply)
+    }),
 };
 
 /// FUNCTION STATS
@@ -206,10 +211,6 @@ fn remove_libraries(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>
     apply_change(cx, Change::parse(&args)?, Manifest::default(), reply)
 }
 
-fn apply_logged_change(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    apply_change(cx, Change::parse(&args.subrequest(1))?, Manifest::decode(&args[1])?, reply)
-}
-
 /// Applies a change atomically.
 fn apply_change(
     cx: &mut WriteCx<'_>,
@@ -228,10 +229,6 @@ fn apply_change(
 fn dump(cx: &ReadCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result {
     reply.bulk(&dump_functions(cx.scripting.functions.sources()));
     Ok(())
-}
-
-fn help(_: &ReadCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    help::write(reply, HELP_TEXT)
 }
 
 fn list(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {

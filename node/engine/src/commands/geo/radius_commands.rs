@@ -1,16 +1,12 @@
 //! The deprecated `GEORADIUS` family, superseded by `GEOSEARCH`.
 
-use quoris_resp::Writer;
-
 use super::arguments::UNIT;
 use super::query::SearchSyntax;
 use super::search;
 use super::search_commands::{
     COUNT, ORDER, SEARCH_COMPLEXITY, WITH_DISTANCE, WITH_HASH, WITH_POINT,
 };
-use crate::command::{Args, Command, Run};
-use crate::context::{ReadCx, WriteCx};
-use crate::error::Result;
+use crate::command::{Command, Run};
 use crate::growth::MemoryGrowth;
 use crate::spec::{
     Arg, Flags, Group, KeyAccess, KeySpec, KeywordOption, Spec, double, key, one_of, string,
@@ -65,7 +61,9 @@ pub(super) const GEORADIUS: Command = Command {
     .keys(key_specs(6))
     .flags(Flags::DENYOOM.or(Flags::MOVABLE_KEYS))
     .growth(MemoryGrowth::Unknown),
-    run: Run::Write(georadius),
+    run: Run::Write(|cx, args, reply| {
+        search::run_with_store(cx, args, reply, SearchSyntax::RadiusOfPoint { can_store: true }, 1)
+    }),
 };
 
 /// `GEORADIUSBYMEMBER key member radius M | KM | FT | MI [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT
@@ -81,7 +79,9 @@ pub(super) const GEORADIUSBYMEMBER: Command = Command {
     .keys(key_specs(5))
     .flags(Flags::DENYOOM.or(Flags::MOVABLE_KEYS))
     .growth(MemoryGrowth::Unknown),
-    run: Run::Write(georadiusbymember),
+    run: Run::Write(|cx, args, reply| {
+        search::run_with_store(cx, args, reply, SearchSyntax::RadiusOfMember { can_store: true }, 1)
+    }),
 };
 
 /// `GEORADIUS_RO key longitude latitude radius M | KM | FT | MI
@@ -93,7 +93,9 @@ pub(super) const GEORADIUS_RO: Command = Command {
         "Returns the members within a radius of a point. Superseded by GEOSEARCH.",
     )
     .args(&arg_specs::<10>(POINT)),
-    run: Run::Read(georadius_ro),
+    run: Run::Read(|cx, args, reply| {
+        search::run_read_only(cx, args, reply, SearchSyntax::RadiusOfPoint { can_store: false })
+    }),
 };
 
 /// `GEORADIUSBYMEMBER_RO key member radius M | KM | FT | MI
@@ -105,7 +107,9 @@ pub(super) const GEORADIUSBYMEMBER_RO: Command = Command {
         "Returns the members within a radius of a member. Superseded by GEOSEARCH.",
     )
     .args(&arg_specs::<9>(MEMBER)),
-    run: Run::Read(georadiusbymember_ro),
+    run: Run::Read(|cx, args, reply| {
+        search::run_read_only(cx, args, reply, SearchSyntax::RadiusOfMember { can_store: false })
+    }),
 };
 
 /// Returns the key specs for the source and the optional destinations. Options start at index
@@ -118,20 +122,4 @@ const fn key_specs(first_option: usize) -> [Option<KeySpec>; 3] {
         Some(KeySpec::after_option(store).access(KeyAccess::OVERWRITE)),
         Some(KeySpec::after_option(distances).access(KeyAccess::OVERWRITE)),
     ]
-}
-
-fn georadius(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    search::run_with_store(cx, args, reply, SearchSyntax::RadiusOfPoint { can_store: true }, 1)
-}
-
-fn georadiusbymember(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    search::run_with_store(cx, args, reply, SearchSyntax::RadiusOfMember { can_store: true }, 1)
-}
-
-fn georadius_ro(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    search::run_read_only(cx, args, reply, SearchSyntax::RadiusOfPoint { can_store: false })
-}
-
-fn georadiusbymember_ro(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    search::run_read_only(cx, args, reply, SearchSyntax::RadiusOfMember { can_store: false })
 }

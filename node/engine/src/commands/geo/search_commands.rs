@@ -1,13 +1,9 @@
 //! GEOSEARCH and GEOSEARCHSTORE.
 
-use quoris_resp::Writer;
-
 use super::arguments::UNIT;
 use super::query::SearchSyntax;
 use super::search;
-use crate::command::{Args, Command, Run};
-use crate::context::{ReadCx, WriteCx};
-use crate::error::Result;
+use crate::command::{Command, Run};
 use crate::growth::MemoryGrowth;
 use crate::spec::{
     Arg, Flags, Group, KeyAccess, Spec, block, double, integer, key, one_of, string, token,
@@ -55,7 +51,7 @@ pub(super) const GEOSEARCH: Command = Command {
     )
     .args(&[key("key"), FROM, BY, ORDER, COUNT, WITH_POINT, WITH_DISTANCE, WITH_HASH])
     .complexity(SEARCH_COMPLEXITY),
-    run: Run::Read(geosearch),
+    run: Run::Read(|cx, args, reply| search::run_read_only(cx, args, reply, SearchSyntax::Search)),
 };
 
 /// `GEOSEARCHSTORE destination source FROMMEMBER member | FROMLONLAT longitude latitude BYRADIUS
@@ -79,13 +75,7 @@ pub(super) const GEOSEARCHSTORE: Command = Command {
     .complexity("O(log N + M log M) where M is the number of members in the scanned area")
     .flags(Flags::DENYOOM)
     .growth(MemoryGrowth::SubsetOfSources),
-    run: Run::Write(geosearchstore),
+    run: Run::Write(|cx, args, reply| {
+        search::run_with_store(cx, args, reply, SearchSyntax::SearchStore, 2)
+    }),
 };
-
-fn geosearch(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    search::run_read_only(cx, args, reply, SearchSyntax::Search)
-}
-
-fn geosearchstore(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    search::run_with_store(cx, args, reply, SearchSyntax::SearchStore, 2)
-}

@@ -21,21 +21,13 @@ pub(super) const HGETALL: Command = Command {
 
 /// HKEYS key
 pub(super) const HKEYS: Command = Command {
-    spec: Spec::new("hkeys", Group::Hash, "2.0.0", "Returns all fields.")
-        .tips(&["nondeterministic_output_order"])
-        .args(&[key("key")])
-        .complexity("O(N) where N is the number of fields")
-        .reply_size(ReplySize::Value),
+    spec: HGETALL.spec.sibling("hkeys", "2.0.0", "Returns all fields."),
     run: Run::Read(hkeys),
 };
 
 /// HVALS key
 pub(super) const HVALS: Command = Command {
-    spec: Spec::new("hvals", Group::Hash, "2.0.0", "Returns the values of all fields.")
-        .tips(&["nondeterministic_output_order"])
-        .args(&[key("key")])
-        .complexity("O(N) where N is the number of fields")
-        .reply_size(ReplySize::Value),
+    spec: HGETALL.spec.sibling("hvals", "2.0.0", "Returns the values of all fields."),
     run: Run::Read(hvals),
 };
 

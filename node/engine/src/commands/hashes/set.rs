@@ -25,13 +25,7 @@ pub(super) const HSET: Command = Command {
 
 /// `HMSET key field value [field value …]`
 pub(super) const HMSET: Command = Command {
-    spec: Spec::new("hmset", Group::Hash, "2.0.0", "Sets fields. Superseded by HSET.")
-        .args(&[
-            key("key").access(KeyAccess::MODIFY),
-            block("data", &[string("field"), string("value")]).multiple(),
-        ])
-        .complexity("O(N) where N is the number of fields set")
-        .flags(Flags::DENYOOM.or(Flags::FAST)),
+    spec: HSET.spec.sibling("hmset", "2.0.0", "Sets fields. Superseded by HSET."),
     run: Run::Write(hmset),
 };
 

@@ -19,16 +19,7 @@ pub(super) const HTTL: Command = Command {
 
 /// `HPTTL key FIELDS numfields field [field …]`
 pub(super) const HPTTL: Command = Command {
-    spec: Spec::new(
-        "hpttl",
-        Group::Hash,
-        "7.4.0",
-        "Returns the TTL of hash fields in milliseconds.",
-    )
-    .tips(&["nondeterministic_output"])
-    .args(&[key("key").access(KeyAccess::READ), FIELDS])
-    .complexity(COMPLEXITY)
-    .flags(Flags::FAST),
+    spec: HTTL.spec.sibling("hpttl", "7.4.0", "Returns the TTL of hash fields in milliseconds."),
     run: Run::Read(|cx, args, reply| reply_ttls::<Hash>(cx, args, reply, TimeUnit::Milliseconds)),
 };
 
@@ -48,15 +39,11 @@ pub(super) const HEXPIRETIME: Command = Command {
 
 /// `HPEXPIRETIME key FIELDS numfields field [field …]`
 pub(super) const HPEXPIRETIME: Command = Command {
-    spec: Spec::new(
+    spec: HEXPIRETIME.spec.sibling(
         "hpexpiretime",
-        Group::Hash,
         "7.4.0",
         "Returns the expiration time of hash fields as a Unix timestamp in milliseconds.",
-    )
-    .args(&[key("key").access(KeyAccess::READ), FIELDS])
-    .complexity(COMPLEXITY)
-    .flags(Flags::FAST),
+    ),
     run: Run::Read(|cx, args, reply| {
         reply_ttls::<Hash>(cx, args, reply, TimeUnit::UnixMilliseconds)
     }),

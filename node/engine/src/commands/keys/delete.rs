@@ -53,7 +53,7 @@ pub(super) const EVICT: Command = Command {
     spec: Spec::new("quoris.evict", Group::Generic, "0.1.0", "Evicts keys.")
         .args(&[key("key").access(KeyAccess::REMOVE).multiple()])
         .flags(Flags::INTERNAL),
-    run: Run::Write(evict),
+    run: Run::Write(|cx, args, reply| evict_keys(cx, args, reply, false)),
 };
 
 /// `QUORIS.EVICT-VOLATILE key [key …]`
@@ -64,7 +64,7 @@ pub(super) const EVICT_VOLATILE: Command = Command {
     spec: Spec::new("quoris.evict-volatile", Group::Generic, "0.1.0", "Evicts keys with a TTL.")
         .args(&[key("key").access(KeyAccess::REMOVE).multiple()])
         .flags(Flags::INTERNAL),
-    run: Run::Write(evict_volatile),
+    run: Run::Write(|cx, args, reply| evict_keys(cx, args, reply, true)),
 };
 
 fn del(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
@@ -95,14 +95,6 @@ fn delete_expired(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) 
     }
     reply.count(removed);
     Ok(())
-}
-
-fn evict(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    evict_keys(cx, args, reply, false)
-}
-
-fn evict_volatile(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    evict_keys(cx, args, reply, true)
 }
 
 fn evict_keys(

@@ -45,7 +45,7 @@ const FREQ: Command = Command {
 /// OBJECT HELP
 const HELP: Command = Command {
     spec: Spec::new("help", Group::Generic, "6.2.0", "Lists the subcommands.").sub_args(&[]),
-    run: Run::Read(help),
+    run: Run::Read(|_, _, reply| help::write(reply, HELP_TEXT)),
 };
 
 /// OBJECT IDLETIME key
@@ -96,10 +96,6 @@ const HELP_TEXT: &[&str] = &[
     "HELP",
     "    Print this help.",
 ];
-
-fn help(_: &ReadCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    help::write(reply, HELP_TEXT)
-}
 
 /// Calls `write` with the key's entry, or replies with null if the key does not exist.
 fn with_entry(

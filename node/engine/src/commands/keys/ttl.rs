@@ -20,10 +20,7 @@ pub(super) const TTL: Command = Command {
 
 /// PTTL key
 pub(super) const PTTL: Command = Command {
-    spec: Spec::new("pttl", Group::Generic, "2.6.0", "Returns the TTL of a key in milliseconds.")
-        .tips(&["nondeterministic_output"])
-        .args(&[key("key").access(KeyAccess::READ)])
-        .flags(Flags::FAST),
+    spec: TTL.spec.sibling("pttl", "2.6.0", "Returns the TTL of a key in milliseconds."),
     run: Run::Read(|cx, args, reply| reply_ttl(cx, args, reply, TimeUnit::Milliseconds)),
 };
 

@@ -32,22 +32,17 @@ pub(super) const BLPOP: Command = Command {
     .complexity("O(N) where N is the number of provided keys.")
     .flags(FLAGS)
     .reply_size(ReplySize::CountOption),
-    run: Run::Write(blpop),
+    run: Run::Write(|cx, args, reply| pop_or_block(cx, &args, reply, End::Front)),
 };
 
 /// `BRPOP key [key …] timeout`
 pub(super) const BRPOP: Command = Command {
-    spec: Spec::new(
+    spec: BLPOP.spec.sibling(
         "brpop",
-        Group::List,
         "2.0.0",
         "Removes and returns the last element of a list, blocking until one is available.",
-    )
-    .args(&[key("key").multiple().access(KeyAccess::READ_DELETE), double("timeout")])
-    .complexity("O(N) where N is the number of provided keys.")
-    .flags(FLAGS)
-    .reply_size(ReplySize::CountOption),
-    run: Run::Write(brpop),
+    ),
+    run: Run::Write(|cx, args, reply| pop_or_block(cx, &args, reply, End::Back)),
 };
 
 /// `BLMPOP timeout numkeys key [key …] LEFT | RIGHT [COUNT count]`
@@ -110,14 +105,6 @@ pub(super) const BRPOPLPUSH: Command = Command {
     .reply_size(ReplySize::CountOption),
     run: Run::Write(brpoplpush),
 };
-
-fn blpop(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    pop_or_block(cx, &args, reply, End::Front)
-}
-
-fn brpop(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    pop_or_block(cx, &args, reply, End::Back)
-}
 
 fn pop_or_block(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &mut Writer<'_>, end: End) -> Result {
     popping::pop_first_or_block::<List>(cx, args, reply, |cx, key, reply| {

@@ -39,16 +39,12 @@ pub(super) const RPOPLPUSH: Command = Command {
     ])
     .flags(Flags::DENYOOM)
     .reply_size(ReplySize::CountOption),
-    run: Run::Write(rpoplpush),
+    run: Run::Write(|cx, args, reply| move_element(cx, &args, reply, End::Back, End::Front)),
 };
 
 fn lmove(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let (from, to) = (parse_end(args.get(3))?, parse_end(args.get(4))?);
     move_element(cx, &args, reply, from, to)
-}
-
-fn rpoplpush(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    move_element(cx, &args, reply, End::Back, End::Front)
 }
 
 /// Moves one element and replies with it, or with null if the source does not exist.

@@ -26,23 +26,13 @@ pub(super) const LPOP: Command = Command {
     .flags(Flags::FAST)
     .growth(MemoryGrowth::PoppedElementsInReply)
     .reply_size(ReplySize::CountArgument),
-    run: Run::Write(lpop),
+    run: Run::Write(|cx, args, reply| pop(cx, &args, reply, "lpop", End::Front)),
 };
 
 /// `RPOP key [count]`
 pub(super) const RPOP: Command = Command {
-    spec: Spec::new(
-        "rpop",
-        Group::List,
-        "1.0.0",
-        "Removes and returns the last elements of a list.",
-    )
-    .args(&[key("key").access(KeyAccess::READ_DELETE), integer("count").optional()])
-    .complexity("O(N) where N is the number of elements removed")
-    .flags(Flags::FAST)
-    .growth(MemoryGrowth::PoppedElementsInReply)
-    .reply_size(ReplySize::CountArgument),
-    run: Run::Write(rpop),
+    spec: LPOP.spec.sibling("rpop", "1.0.0", "Removes and returns the last elements of a list."),
+    run: Run::Write(|cx, args, reply| pop(cx, &args, reply, "rpop", End::Back)),
 };
 
 /// `LMPOP numkeys key [key …] LEFT | RIGHT [COUNT count]`
@@ -60,14 +50,6 @@ pub(super) const LMPOP: Command = Command {
         .reply_size(ReplySize::CountOption),
     run: Run::Write(lmpop),
 };
-
-fn lpop(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    pop(cx, &args, reply, "lpop", End::Front)
-}
-
-fn rpop(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    pop(cx, &args, reply, "rpop", End::Back)
-}
 
 fn pop(
     cx: &mut WriteCx<'_>,

@@ -15,61 +15,26 @@ pub(super) const LPUSH: Command = Command {
         .args(&[key("key").access(KeyAccess::INSERT), string("element").multiple()])
         .complexity("O(N) where N is the number of elements added")
         .flags(Flags::DENYOOM.or(Flags::FAST)),
-    run: Run::Write(lpush),
+    run: Run::Write(|cx, args, reply| push_all(cx, &args, reply, End::Front)),
 };
 
 /// `RPUSH key element [element …]`
 pub(super) const RPUSH: Command = Command {
-    spec: Spec::new("rpush", Group::List, "1.0.0", "Appends elements to a list.")
-        .args(&[key("key").access(KeyAccess::INSERT), string("element").multiple()])
-        .complexity("O(N) where N is the number of elements added")
-        .flags(Flags::DENYOOM.or(Flags::FAST)),
-    run: Run::Write(rpush),
+    spec: LPUSH.spec.sibling("rpush", "1.0.0", "Appends elements to a list."),
+    run: Run::Write(|cx, args, reply| push_all(cx, &args, reply, End::Back)),
 };
 
 /// `LPUSHX key element [element …]`
 pub(super) const LPUSHX: Command = Command {
-    spec: Spec::new(
-        "lpushx",
-        Group::List,
-        "2.2.0",
-        "Prepends elements to a list only if it exists.",
-    )
-    .args(&[key("key").access(KeyAccess::INSERT), string("element").multiple()])
-    .complexity("O(N) where N is the number of elements added")
-    .flags(Flags::DENYOOM.or(Flags::FAST)),
-    run: Run::Write(lpushx),
+    spec: LPUSH.spec.sibling("lpushx", "2.2.0", "Prepends elements to a list only if it exists."),
+    run: Run::Write(|cx, args, reply| push_if_exists(cx, &args, reply, End::Front)),
 };
 
 /// `RPUSHX key element [element …]`
 pub(super) const RPUSHX: Command = Command {
-    spec: Spec::new(
-        "rpushx",
-        Group::List,
-        "2.2.0",
-        "Appends elements to a list only if it exists.",
-    )
-    .args(&[key("key").access(KeyAccess::INSERT), string("element").multiple()])
-    .complexity("O(N) where N is the number of elements added")
-    .flags(Flags::DENYOOM.or(Flags::FAST)),
-    run: Run::Write(rpushx),
+    spec: LPUSH.spec.sibling("rpushx", "2.2.0", "Appends elements to a list only if it exists."),
+    run: Run::Write(|cx, args, reply| push_if_exists(cx, &args, reply, End::Back)),
 };
-
-fn lpush(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    push_all(cx, &args, reply, End::Front)
-}
-
-fn rpush(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    push_all(cx, &args, reply, End::Back)
-}
-
-fn lpushx(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    push_if_exists(cx, &args, reply, End::Front)
-}
-
-fn rpushx(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    push_if_exists(cx, &args, reply, End::Back)
-}
 
 fn push_all(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &mut Writer<'_>, end: End) -> Result {
     let len = push(cx, &cx.key(args, 1), end, args.from(2))?;

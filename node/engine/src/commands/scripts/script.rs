@@ -62,7 +62,10 @@ pub(super) const FLUSH: Command = Command {
 };
 
 /// SCRIPT HELP
-const HELP: Command = Command { spec: help::spec(Group::Scripting, "5.0.0"), run: Run::Read(help) };
+const HELP: Command = Command {
+    spec: help::spec(Group::Scripting, "5.0.0"),
+    run: Run::Read(|_, _, reply| help::write(reply, HELP_TEXT)),
+};
 
 /// SCRIPT KILL
 const KILL: Command = Command {
@@ -155,10 +158,6 @@ fn flush(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
     cx.scripting.flush_scripts();
     reply.ok();
     Ok(())
-}
-
-fn help(_: &ReadCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    help::write(reply, HELP_TEXT)
 }
 
 /// Reached only inside a transaction, where no script can be running concurrently.

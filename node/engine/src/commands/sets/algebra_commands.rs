@@ -23,7 +23,7 @@ pub(super) const SINTER: Command = Command {
         .tips(&["nondeterministic_output_order"])
         .args(&[key("key").multiple()])
         .complexity("O(N*M) worst case, N being the size of the smallest of M sets"),
-    run: Run::Read(sinter),
+    run: Run::Read(|cx, args, reply| combine_and_reply(cx, &args, reply, Operation::Intersection)),
 };
 
 /// `SUNION key [key …]`
@@ -32,21 +32,17 @@ pub(super) const SUNION: Command = Command {
         .tips(&["nondeterministic_output_order"])
         .args(&[key("key").multiple()])
         .complexity("O(N) where N is the number of members of all sets"),
-    run: Run::Read(sunion),
+    run: Run::Read(|cx, args, reply| combine_and_reply(cx, &args, reply, Operation::Union)),
 };
 
 /// `SDIFF key [key …]`
 pub(super) const SDIFF: Command = Command {
-    spec: Spec::new(
+    spec: SUNION.spec.sibling(
         "sdiff",
-        Group::Set,
         "1.0.0",
         "Returns the difference between the first set and the others.",
-    )
-    .tips(&["nondeterministic_output_order"])
-    .args(&[key("key").multiple()])
-    .complexity("O(N) where N is the number of members of all sets"),
-    run: Run::Read(sdiff),
+    ),
+    run: Run::Read(|cx, args, reply| combine_and_reply(cx, &args, reply, Operation::Difference)),
 };
 
 /// `SINTERSTORE destination key [key …]`
@@ -64,7 +60,9 @@ pub(super) const SINTERSTORE: Command = Command {
     .complexity("O(N*M) worst case, N being the size of the smallest of M sets")
     .flags(Flags::DENYOOM)
     .growth(MemoryGrowth::SubsetOfSources),
-    run: Run::Write(sinterstore),
+    run: Run::Write(|cx, args, reply| {
+        combine_and_store(cx, &args, reply, Operation::Intersection, "sinterstore")
+    }),
 };
 
 /// `SUNIONSTORE destination key [key …]`
@@ -77,33 +75,22 @@ pub(super) const SUNIONSTORE: Command = Command {
         .complexity("O(N) where N is the number of members of all sets")
         .flags(Flags::DENYOOM)
         .growth(MemoryGrowth::SubsetOfSources),
-    run: Run::Write(sunionstore),
+    run: Run::Write(|cx, args, reply| {
+        combine_and_store(cx, &args, reply, Operation::Union, "sunionstore")
+    }),
 };
 
 /// `SDIFFSTORE destination key [key …]`
 pub(super) const SDIFFSTORE: Command = Command {
-    spec: Spec::new("sdiffstore", Group::Set, "1.0.0", "Stores the difference of sets in a key.")
-        .args(&[
-            key("destination").access(KeyAccess::OVERWRITE),
-            key("key").multiple().access(KeyAccess::READ),
-        ])
-        .complexity("O(N) where N is the number of members of all sets")
-        .flags(Flags::DENYOOM)
-        .growth(MemoryGrowth::SubsetOfSources),
-    run: Run::Write(sdiffstore),
+    spec: SUNIONSTORE.spec.sibling(
+        "sdiffstore",
+        "1.0.0",
+        "Stores the difference of sets in a key.",
+    ),
+    run: Run::Write(|cx, args, reply| {
+        combine_and_store(cx, &args, reply, Operation::Difference, "sdiffstore")
+    }),
 };
-
-fn sinter(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    combine_and_reply(cx, &args, reply, Operation::Intersection)
-}
-
-fn sunion(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    combine_and_reply(cx, &args, reply, Operation::Union)
-}
-
-fn sdiff(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    combine_and_reply(cx, &args, reply, Operation::Difference)
-}
 
 fn combine_and_reply(
     cx: &ReadCx<'_>,
@@ -121,18 +108,6 @@ fn combine_and_reply(
     })?;
     reply.close_set(array, len);
     Ok(())
-}
-
-fn sinterstore(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    combine_and_store(cx, &args, reply, Operation::Intersection, "sinterstore")
-}
-
-fn sunionstore(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    combine_and_store(cx, &args, reply, Operation::Union, "sunionstore")
-}
-
-fn sdiffstore(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    combine_and_store(cx, &args, reply, Operation::Difference, "sdiffstore")
 }
 
 fn combine_and_store(

@@ -22,16 +22,7 @@ pub(super) const STTL: Command = Command {
 
 /// `SPTTL key MEMBERS nummembers member [member …]`
 pub(super) const SPTTL: Command = Command {
-    spec: Spec::new(
-        "spttl",
-        Group::Set,
-        "8.12.0",
-        "Returns the TTL of set members in milliseconds.",
-    )
-    .tips(&["nondeterministic_output"])
-    .args(&[KEY, MEMBERS])
-    .complexity(COMPLEXITY)
-    .flags(Flags::FAST),
+    spec: STTL.spec.sibling("spttl", "8.12.0", "Returns the TTL of set members in milliseconds."),
     run: Run::Read(|cx, args, reply| reply_ttls::<Set>(cx, args, reply, TimeUnit::Milliseconds)),
 };
 
@@ -51,15 +42,11 @@ pub(super) const SEXPIRETIME: Command = Command {
 
 /// `SPEXPIRETIME key MEMBERS nummembers member [member …]`
 pub(super) const SPEXPIRETIME: Command = Command {
-    spec: Spec::new(
+    spec: SEXPIRETIME.spec.sibling(
         "spexpiretime",
-        Group::Set,
         "8.12.0",
         "Returns the expiration time of set members as a Unix timestamp in milliseconds.",
-    )
-    .args(&[KEY, MEMBERS])
-    .complexity(COMPLEXITY)
-    .flags(Flags::FAST),
+    ),
     run: Run::Read(|cx, args, reply| {
         reply_ttls::<Set>(cx, args, reply, TimeUnit::UnixMilliseconds)
     }),

@@ -38,7 +38,7 @@ pub(super) const ZUNION: Command = Command {
         .args(&[NUMKEYS, KEYS, WEIGHTS, AGGREGATE, WITH_SCORES])
         .complexity(UNION_COMPLEXITY)
         .flags(Flags::MOVABLE_KEYS),
-    run: Run::Read(zunion),
+    run: Run::Read(|cx, args, reply| combine_and_reply(cx, args, reply, Operation::Union)),
 };
 
 /// `ZINTER numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM | MIN | MAX | COUNT] [WITHSCORES]`
@@ -52,7 +52,7 @@ pub(super) const ZINTER: Command = Command {
     .args(&[NUMKEYS, KEYS, WEIGHTS, AGGREGATE, WITH_SCORES])
     .complexity(INTER_COMPLEXITY)
     .flags(Flags::MOVABLE_KEYS),
-    run: Run::Read(zinter),
+    run: Run::Read(|cx, args, reply| combine_and_reply(cx, args, reply, Operation::Intersection)),
 };
 
 /// `ZDIFF numkeys key [key …] [WITHSCORES]`
@@ -66,7 +66,7 @@ pub(super) const ZDIFF: Command = Command {
     .args(&[NUMKEYS, KEYS, WITH_SCORES])
     .complexity(DIFF_COMPLEXITY)
     .flags(Flags::MOVABLE_KEYS),
-    run: Run::Read(zdiff),
+    run: Run::Read(|cx, args, reply| combine_and_reply(cx, args, reply, Operation::Difference)),
 };
 
 /// `ZINTERCARD numkeys key [key …] [LIMIT limit]`
@@ -91,7 +91,9 @@ pub(super) const ZUNIONSTORE: Command = Command {
         .complexity(UNION_COMPLEXITY)
         .flags(Flags::DENYOOM.or(Flags::MOVABLE_KEYS))
         .growth(MemoryGrowth::SubsetOfSources),
-    run: Run::Write(zunionstore),
+    run: Run::Write(|cx, args, reply| {
+        combine_and_store(cx, args, reply, Operation::Union, "zunionstore")
+    }),
 };
 
 /// `ZINTERSTORE destination numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM | MIN | MAX |
@@ -107,7 +109,9 @@ pub(super) const ZINTERSTORE: Command = Command {
     .complexity(INTER_COMPLEXITY)
     .flags(Flags::DENYOOM.or(Flags::MOVABLE_KEYS))
     .growth(MemoryGrowth::SubsetOfSources),
-    run: Run::Write(zinterstore),
+    run: Run::Write(|cx, args, reply| {
+        combine_and_store(cx, args, reply, Operation::Intersection, "zinterstore")
+    }),
 };
 
 /// `ZDIFFSTORE destination numkeys key [key …]`
@@ -122,20 +126,10 @@ pub(super) const ZDIFFSTORE: Command = Command {
     .complexity(DIFF_COMPLEXITY)
     .flags(Flags::DENYOOM.or(Flags::MOVABLE_KEYS))
     .growth(MemoryGrowth::SubsetOfSources),
-    run: Run::Write(zdiffstore),
+    run: Run::Write(|cx, args, reply| {
+        combine_and_store(cx, args, reply, Operation::Difference, "zdiffstore")
+    }),
 };
-
-fn zunion(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    combine_and_reply(cx, args, reply, Operation::Union)
-}
-
-fn zinter(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    combine_and_reply(cx, args, reply, Operation::Intersection)
-}
-
-fn zdiff(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    combine_and_reply(cx, args, reply, Operation::Difference)
-}
 
 fn combine_and_reply(
     cx: &ReadCx<'_>,
@@ -169,18 +163,6 @@ fn zintercard(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
     let members = request.evaluate(&mut SizeMeter::new(reply.remaining()))?;
     reply.count(members.len());
     Ok(())
-}
-
-fn zunionstore(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    combine_and_store(cx, args, reply, Operation::Union, "zunionstore")
-}
-
-fn zinterstore(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    combine_and_store(cx, args, reply, Operation::Intersection, "zinterstore")
-}
-
-fn zdiffstore(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    combine_and_store(cx, args, reply, Operation::Difference, "zdiffstore")
 }
 
 fn combine_and_store(

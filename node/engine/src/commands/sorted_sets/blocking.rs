@@ -27,23 +27,18 @@ pub(super) const BZPOPMIN: Command = Command {
     .complexity("O(log(N)) with N being the number of elements in the sorted set.")
     .flags(FLAGS)
     .reply_size(ReplySize::CountOption),
-    run: Run::Write(bzpopmin),
+    run: Run::Write(|cx, args, reply| pop_or_block(cx, &args, reply, End::Min)),
 };
 
 /// `BZPOPMAX key [key …] timeout`
 pub(super) const BZPOPMAX: Command = Command {
-    spec: Spec::new(
+    spec: BZPOPMIN.spec.sibling(
         "bzpopmax",
-        Group::SortedSet,
         "5.0.0",
         "Removes and returns the member with the highest score, blocking until one is \
          available.",
-    )
-    .args(&[key("key").multiple().access(KeyAccess::READ_DELETE), double("timeout")])
-    .complexity("O(log(N)) with N being the number of elements in the sorted set.")
-    .flags(FLAGS)
-    .reply_size(ReplySize::CountOption),
-    run: Run::Write(bzpopmax),
+    ),
+    run: Run::Write(|cx, args, reply| pop_or_block(cx, &args, reply, End::Max)),
 };
 
 /// `BZMPOP timeout numkeys key [key …] MIN | MAX [COUNT count]`
@@ -67,14 +62,6 @@ pub(super) const BZMPOP: Command = Command {
     .reply_size(ReplySize::CountOption),
     run: Run::Write(bzmpop),
 };
-
-fn bzpopmin(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    pop_or_block(cx, &args, reply, End::Min)
-}
-
-fn bzpopmax(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    pop_or_block(cx, &args, reply, End::Max)
-}
 
 fn pop_or_block(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &mut Writer<'_>, end: End) -> Result {
     popping::pop_first_or_block::<SortedSet>(cx, args, reply, |cx, key, reply| {

@@ -29,23 +29,17 @@ pub(super) const ZPOPMIN: Command = Command {
     .flags(Flags::FAST)
     .growth(MemoryGrowth::PoppedElementsInReply)
     .reply_size(ReplySize::CountArgument),
-    run: Run::Write(zpopmin),
+    run: Run::Write(|cx, args, reply| pop(cx, args, reply, End::Min)),
 };
 
 /// `ZPOPMAX key [count]`
 pub(super) const ZPOPMAX: Command = Command {
-    spec: Spec::new(
+    spec: ZPOPMIN.spec.sibling(
         "zpopmax",
-        Group::SortedSet,
         "5.0.0",
         "Removes and returns the members with the highest scores.",
-    )
-    .args(&[key("key").access(KeyAccess::READ_DELETE), integer("count").optional()])
-    .complexity("O(M log N) where M is the number of popped members")
-    .flags(Flags::FAST)
-    .growth(MemoryGrowth::PoppedElementsInReply)
-    .reply_size(ReplySize::CountArgument),
-    run: Run::Write(zpopmax),
+    ),
+    run: Run::Write(|cx, args, reply| pop(cx, args, reply, End::Max)),
 };
 
 /// `ZMPOP numkeys key [key …] MIN | MAX [COUNT count]`
@@ -78,14 +72,6 @@ pub(super) enum End {
 
 /// Members and their scores, in pop order.
 pub(super) type PoppedMembers = Vec<(Vec<u8>, f64)>;
-
-fn zpopmin(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    pop(cx, args, reply, End::Min)
-}
-
-fn zpopmax(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    pop(cx, args, reply, End::Max)
-}
 
 fn pop(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>, end: End) -> Result {
     if args.len() > 3 {

@@ -34,7 +34,7 @@ pub(super) const ZRANGE: Command = Command {
     ])
     .complexity(COMPLEXITY)
     .reply_size(ReplySize::IndexRange),
-    run: Run::Read(zrange),
+    run: Run::Read(|cx, args, reply| reply_range(cx, args, reply, None, None)),
 };
 
 /// `ZREVRANGE key start stop [WITHSCORES]`
@@ -48,7 +48,7 @@ pub(super) const ZREVRANGE: Command = Command {
     .args(&[key("key"), integer("start"), integer("stop"), WITH_SCORES])
     .complexity(COMPLEXITY)
     .reply_size(ReplySize::IndexRange),
-    run: Run::Read(zrevrange),
+    run: Run::Read(|cx, args, reply| reply_range(cx, args, reply, Some(RangeBy::Rank), Some(true))),
 };
 
 /// `ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count]`
@@ -61,7 +61,9 @@ pub(super) const ZRANGEBYSCORE: Command = Command {
     )
     .args(&[key("key"), double("min"), double("max"), WITH_SCORES, LIMIT])
     .complexity(COMPLEXITY),
-    run: Run::Read(zrangebyscore),
+    run: Run::Read(|cx, args, reply| {
+        reply_range(cx, args, reply, Some(RangeBy::Score), Some(false))
+    }),
 };
 
 /// `ZREVRANGEBYSCORE key max min [WITHSCORES] [LIMIT offset count]`
@@ -74,7 +76,9 @@ pub(super) const ZREVRANGEBYSCORE: Command = Command {
     )
     .args(&[key("key"), double("max"), double("min"), WITH_SCORES, LIMIT])
     .complexity(COMPLEXITY),
-    run: Run::Read(zrevrangebyscore),
+    run: Run::Read(|cx, args, reply| {
+        reply_range(cx, args, reply, Some(RangeBy::Score), Some(true))
+    }),
 };
 
 /// `ZRANGEBYLEX key min max [LIMIT offset count]`
@@ -87,7 +91,7 @@ pub(super) const ZRANGEBYLEX: Command = Command {
     )
     .args(&[key("key"), string("min"), string("max"), LIMIT])
     .complexity(COMPLEXITY),
-    run: Run::Read(zrangebylex),
+    run: Run::Read(|cx, args, reply| reply_range(cx, args, reply, Some(RangeBy::Lex), Some(false))),
 };
 
 /// `ZREVRANGEBYLEX key max min [LIMIT offset count]`
@@ -100,7 +104,7 @@ pub(super) const ZREVRANGEBYLEX: Command = Command {
     )
     .args(&[key("key"), string("max"), string("min"), LIMIT])
     .complexity(COMPLEXITY),
-    run: Run::Read(zrevrangebylex),
+    run: Run::Read(|cx, args, reply| reply_range(cx, args, reply, Some(RangeBy::Lex), Some(true))),
 };
 
 fn reply_range(
@@ -114,28 +118,4 @@ fn reply_range(
         RangeQuery::parse(&args, 2, RangeSyntax { by, reversed, allows_with_scores: true })?;
     range.write(cx.get::<SortedSet>(&cx.key(&args, 1))?, reply);
     Ok(())
-}
-
-fn zrange(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    reply_range(cx, args, reply, None, None)
-}
-
-fn zrevrange(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    reply_range(cx, args, reply, Some(RangeBy::Rank), Some(true))
-}
-
-fn zrangebyscore(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    reply_range(cx, args, reply, Some(RangeBy::Score), Some(false))
-}
-
-fn zrevrangebyscore(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    reply_range(cx, args, reply, Some(RangeBy::Score), Some(true))
-}
-
-fn zrangebylex(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    reply_range(cx, args, reply, Some(RangeBy::Lex), Some(false))
-}
-
-fn zrevrangebylex(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    reply_range(cx, args, reply, Some(RangeBy::Lex), Some(true))
 }

@@ -36,21 +36,17 @@ pub(super) const ZRANK: Command = Command {
     .args(&[key("key"), string("member"), token("withscore", "WITHSCORE").optional()])
     .complexity("O(log N)")
     .flags(Flags::FAST),
-    run: Run::Read(zrank),
+    run: Run::Read(|cx, args, reply| reply_rank(cx, args, reply, false)),
 };
 
 /// `ZREVRANK key member [WITHSCORE]`
 pub(super) const ZREVRANK: Command = Command {
-    spec: Spec::new(
+    spec: ZRANK.spec.sibling(
         "zrevrank",
-        Group::SortedSet,
         "2.0.0",
         "Returns the rank of a member by descending score.",
-    )
-    .args(&[key("key"), string("member"), token("withscore", "WITHSCORE").optional()])
-    .complexity("O(log N)")
-    .flags(Flags::FAST),
-    run: Run::Read(zrevrank),
+    ),
+    run: Run::Read(|cx, args, reply| reply_rank(cx, args, reply, true)),
 };
 
 fn zscore(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
@@ -71,14 +67,6 @@ fn write_score(reply: &mut Writer<'_>, set: Option<&SortedSet>, member: &[u8]) {
         Some(score) => reply.double(score),
         None => reply.null(),
     }
-}
-
-fn zrank(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    reply_rank(cx, args, reply, false)
-}
-
-fn zrevrank(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    reply_rank(cx, args, reply, true)
 }
 
 fn reply_rank(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>, reversed: bool) -> Result {

@@ -6,7 +6,7 @@ use super::claim::charge_consumer;
 use super::{codec, no_such_group};
 use crate::command::{Args, Command, Run};
 use crate::commands::help;
-use crate::context::{ReadCx, WriteCx};
+use crate::context::WriteCx;
 use crate::effects::EventClass;
 use crate::error::{CommandError, Result};
 use crate::growth::MemoryGrowth;
@@ -81,8 +81,10 @@ const DESTROY: Command = Command {
 };
 
 /// XGROUP HELP
-const HELP: Command =
-    Command { spec: help::spec(CommandGroup::Stream, "5.0.0"), run: Run::Read(help) };
+const HELP: Command = Command {
+    spec: help::spec(CommandGroup::Stream, "5.0.0"),
+    run: Run::Read(|_, _, reply| help::write(reply, HELP_TEXT)),
+};
 
 /// `XGROUP SETID key group id | $ [ENTRIESREAD entries-read]`
 const SETID: Command = Command {
@@ -129,10 +131,6 @@ const HELP_TEXT: &[&str] = &[
     "HELP",
     "    Print this help.",
 ];
-
-fn help(_: &ReadCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    help::write(reply, HELP_TEXT)
-}
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Options {

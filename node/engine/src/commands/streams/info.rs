@@ -41,8 +41,10 @@ const GROUPS: Command = Command {
 };
 
 /// XINFO HELP
-const HELP: Command =
-    Command { spec: help::spec(CommandGroup::Stream, "5.0.0"), run: Run::Read(help) };
+const HELP: Command = Command {
+    spec: help::spec(CommandGroup::Stream, "5.0.0"),
+    run: Run::Read(|_, _, reply| help::write(reply, HELP_TEXT)),
+};
 
 /// `XINFO STREAM key [FULL [COUNT count]]`
 const STREAM: Command = Command {
@@ -65,10 +67,6 @@ const HELP_TEXT: &[&str] = &[
     "HELP",
     "    Print this help.",
 ];
-
-fn help(_: &ReadCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    help::write(reply, HELP_TEXT)
-}
 
 /// Writes a map key.
 pub(super) fn write_field_name(reply: &mut Writer<'_>, name: &str) {

@@ -28,7 +28,7 @@ pub(super) const XRANGE: Command = Command {
         ])
         .complexity("O(log(N)+M) where N is the number of entries and M the number returned")
         .reply_size(ReplySize::CountOption),
-    run: Run::Read(xrange),
+    run: Run::Read(|cx, args, reply| reply_range(cx, &args, reply, false)),
 };
 
 /// `XREVRANGE key end start [COUNT count]`
@@ -42,21 +42,13 @@ pub(super) const XREVRANGE: Command = Command {
     .args(&[key("key"), string("end"), string("start"), integer("count").after("COUNT").optional()])
     .complexity("O(log(N)+M) where N is the number of entries and M the number returned")
     .reply_size(ReplySize::CountOption),
-    run: Run::Read(xrevrange),
+    run: Run::Read(|cx, args, reply| reply_range(cx, &args, reply, true)),
 };
 
 fn xlen(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let stream = cx.get::<Stream>(&cx.key(&args, 1))?;
     reply.integer(stream.map_or(0, Stream::len) as i64);
     Ok(())
-}
-
-fn xrange(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    reply_range(cx, &args, reply, false)
-}
-
-fn xrevrange(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    reply_range(cx, &args, reply, true)
 }
 
 fn reply_range(

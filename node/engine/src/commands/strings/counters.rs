@@ -21,7 +21,7 @@ pub(super) const INCR: Command = Command {
     )
     .args(&[key("key").access(KeyAccess::UPDATE)])
     .flags(Flags::DENYOOM.or(Flags::FAST)),
-    run: Run::Write(incr),
+    run: Run::Write(|cx, args, reply| increment_by(cx, &args, 1, reply)),
 };
 
 /// DECR key
@@ -34,7 +34,7 @@ pub(super) const DECR: Command = Command {
     )
     .args(&[key("key").access(KeyAccess::UPDATE)])
     .flags(Flags::DENYOOM.or(Flags::FAST)),
-    run: Run::Write(decr),
+    run: Run::Write(|cx, args, reply| increment_by(cx, &args, -1, reply)),
 };
 
 /// INCRBY key increment
@@ -81,14 +81,6 @@ pub(super) const INCRBYFLOAT: Command = Command {
 };
 
 const DECREMENT_OVERFLOW: CommandError = CommandError::fixed("ERR decrement would overflow");
-
-fn incr(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    increment_by(cx, &args, 1, reply)
-}
-
-fn decr(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    increment_by(cx, &args, -1, reply)
-}
 
 fn incrby(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let increment = parse_integer(args.get(2))?;

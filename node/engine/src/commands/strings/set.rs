@@ -63,7 +63,7 @@ pub(super) const SETEX: Command = Command {
     )
     .args(&[key("key").access(KeyAccess::OVERWRITE), integer("seconds"), string("value")])
     .flags(Flags::DENYOOM),
-    run: Run::Write(setex),
+    run: Run::Write(|cx, args, reply| set_with_ttl(cx, args, reply, TimeUnit::Seconds, "setex")),
 };
 
 /// PSETEX key milliseconds value
@@ -76,7 +76,9 @@ pub(super) const PSETEX: Command = Command {
     )
     .args(&[key("key").access(KeyAccess::OVERWRITE), integer("milliseconds"), string("value")])
     .flags(Flags::DENYOOM),
-    run: Run::Write(psetex),
+    run: Run::Write(|cx, args, reply| {
+        set_with_ttl(cx, args, reply, TimeUnit::Milliseconds, "psetex")
+    }),
 };
 
 /// GETSET key value
@@ -176,14 +178,6 @@ fn setnx(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
     }
     reply.integer(i64::from(is_missing));
     Ok(())
-}
-
-fn setex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    set_with_ttl(cx, args, reply, TimeUnit::Seconds, "setex")
-}
-
-fn psetex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    set_with_ttl(cx, args, reply, TimeUnit::Milliseconds, "psetex")
 }
 
 fn set_with_ttl(
