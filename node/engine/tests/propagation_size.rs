@@ -132,3 +132,24 @@ fn expiry_and_trimming_propagate_only_removed_elements() {
         assert!(propagated < 1000, "{line} propagates {propagated} bytes");
     }
 }
+
+#[test]
+fn propagation_reads_options_as_the_handler_does() {
+    let mut session = Session::new(7);
+    for line in
+        ["quoris.replication-stream f", "XADD s 1 f v", "XADD s 2 f v", "XGROUP CREATE s ids 0"]
+    {
+        run_and_measure(&mut session, line);
+    }
+    for (line, expected) in [
+        ("COPY s t DB 1 DB 2", "COPY s t DB 2"),
+        ("XREADGROUP GROUP ids a GROUP ids b STREAMS s >", "CREATECONSUMER s ids b"),
+        ("XACKDEL s ids IDS 1 1-0", "XDEL s 1-0"),
+        ("XDELEX s IDS 1 9-0 IDS 1 2-0", "XDEL s 2-0"),
+    ] {
+        session.run_line(line, false);
+        let stream = String::from_utf8(std::mem::take(&mut session.propagated)).unwrap();
+        let words: Vec<_> = stream.lines().filter(|line| !line.starts_with(['*', '$'])).collect();
+        assert!(words.join(" ").contains(expected), "{line} propagates {words:?}");
+    }
+}

@@ -28,7 +28,7 @@ pub(super) fn move_key(cx: &mut WriteCx<'_>, args: &Args<'_>) {
 /// `COPY`. Always uses `REPLACE`, because the Redis replica may still hold an expired destination.
 pub(super) fn copy(cx: &mut WriteCx<'_>, args: &Args<'_>) {
     let (db, from, to) = (cx.db, args.get(1), args.get(2));
-    let option = args.find_keyword(3, "db");
+    let option = (3..args.len()).rfind(|index| args.is_keyword(*index, "db"));
     let target_db = option.and_then(|index| parse_db(args.try_get(index + 1)?)).unwrap_or(db);
     let mut text = itoa::Buffer::new();
     cx.propagate(&[b"COPY", from, to, b"DB", text.format(target_db).as_bytes(), b"REPLACE"]);

@@ -4,12 +4,12 @@
 use alloc::vec;
 use alloc::vec::Vec;
 
-use quoris_resp::parse_i64;
-
 use super::elements::{ARGS_MAX, bulk_strings, propagate_chunked};
 use super::values;
 use crate::command::Args;
-use crate::commands::streams::{AddOptions, parse_entry_id};
+use crate::commands::streams::{
+    AddOptions, parse_deletion_options, parse_entry_id, parse_stream_read,
+};
 use crate::context::WriteCx;
 use crate::keyspace::{Collection, Key};
 use crate::types::Stream;
@@ -115,11 +115,8 @@ pub(super) fn xgroup_position(cx: &mut WriteCx<'_>, args: &Args<'_>) {
 /// `XREADGROUP`, `XCLAIM`, `XAUTOCLAIM`: propagates the resulting owner, delivery time and count of
 /// each entry, and the group's position.
 pub(super) fn pending_deliveries(cx: &mut WriteCx<'_>, args: &Args<'_>) {
-    let consumer = if args.is_keyword(0, "xreadgroup") {
-        args.get(args.find_keyword(1, "group").map_or(3, |index| index + 2))
-    } else {
-        args.get(3)
-    };
+    let reader = parse_stream_read(args).and_then(|request| request.group);
+    let consumer = reader.map_or(args.get(3), |(_, consumer)| consumer);
     let (db, pending_notes) = (cx.db, core::mem::take(&mut cx.effects.notes.pending));
     for (key, group_name, ids) in &pending_notes {
         let key = cx.keyspace.key(key);
@@ -169,13 +166,9 @@ pub(super) fn pending_deliveries(cx: &mut WriteCx<'_>, args: &Args<'_>) {
 
 /// `XDELEX`, `XACKDEL`: `XACK` for entries that are no longer pending, `XDEL` for deleted ones.
 pub(super) fn entry_deletions(cx: &mut WriteCx<'_>, args: &Args<'_>) {
-    let ids_index = args.find_keyword(2, "ids");
-    let Some(stream_length) = ids_index.and_then(|index| parse_i64(args.try_get(index + 1)?))
-    else {
-        return;
-    };
-    let ids = args.from(ids_index.unwrap_or(0) + 2).take(stream_length as usize);
-    let ids = ids.filter_map(|text| Some((text, parse_entry_id(text)?)));
+    let first_option = if args.is_keyword(0, "xackdel") { 3 } else { 2 };
+    let Ok((_, ids)) = parse_deletion_options(args, first_option) else { return };
+    let ids = args.range(ids).filter_map(|text| Some((text, parse_entry_id(text)?)));
     let ids: Vec<(&[u8], StreamId)> = ids.collect();
     let key = cx.key(args, 1);
     let Ok(Some(stream)) = cx.get::<Stream>(&key) else { return values::propagate_key(cx, &key) };

@@ -49,7 +49,7 @@ impl Aggregate {
     }
 }
 
-/// What a command does with the result, which determines the options that it accepts.
+/// The form of the result, which determines the options that a command accepts.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Output {
     Members,

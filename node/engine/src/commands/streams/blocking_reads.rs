@@ -37,7 +37,7 @@ pub fn has_block_option(args: &Args<'_>) -> bool {
     parse_stream_read(args).is_some_and(|request| request.block_ms.is_some())
 }
 
-fn parse_stream_read<'a>(args: &Args<'a>) -> Option<ReadArgs<'a>> {
+pub(crate) fn parse_stream_read<'a>(args: &Args<'a>) -> Option<ReadArgs<'a>> {
     let kind = match &*args.keyword(0) {
         b"xread" => ReadKind::Plain,
         b"xreadgroup" => ReadKind::Group,

@@ -78,7 +78,7 @@ fn xdel(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
 ///
 /// # Errors
 /// Fails on a syntax error, a missing `IDS` option or an invalid ID count.
-pub(super) fn parse_options(
+pub(crate) fn parse_options(
     args: &Args<'_>,
     index: usize,
 ) -> Result<(ReferencePolicy, Range<usize>)> {

@@ -24,6 +24,8 @@ mod xtrim;
 use alloc::format;
 use alloc::string::String;
 
+pub(crate) use self::blocking_reads::parse_stream_read;
+pub(crate) use self::delete::parse_options as parse_deletion_options;
 pub(crate) use self::trim_options::Options as AddOptions;
 use crate::command::Command;
 use crate::error::CommandError;

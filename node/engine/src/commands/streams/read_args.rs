@@ -31,14 +31,14 @@ const UNBALANCED_GROUP: CommandError = CommandError::fixed(
 
 /// Distinguishes `XREAD` from `XREADGROUP`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ReadKind {
+pub(crate) enum ReadKind {
     Plain,
     Group,
 }
 
 /// The parsed arguments.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct ReadArgs<'a> {
+pub(crate) struct ReadArgs<'a> {
     /// Maximum number of entries per stream.
     pub count: usize,
     /// The `BLOCK` timeout in milliseconds. Zero means no timeout.

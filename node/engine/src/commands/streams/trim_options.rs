@@ -2,6 +2,7 @@
 //! policy. The reference policy (`KEEPREF`, `DELREF` or `ACKED`) decides what happens to entries
 //! that consumer groups still refer to.
 
+use super::codec;
 use super::idempotency::{Idempotency, REPEATED_OPTION};
 use crate::command::Args;
 use crate::context::WriteCx;
@@ -10,8 +11,6 @@ use crate::options::Keyword;
 use crate::settings::Settings;
 use crate::spec::{Arg, integer, one_of, string, token};
 use crate::types::stream::{ReferencePolicy, Threshold, TrimOptions};
-
-use super::codec;
 
 pub(super) const STRATEGY: Arg =
     one_of("strategy", &[token("maxlen", "MAXLEN"), token("minid", "MINID")]);
