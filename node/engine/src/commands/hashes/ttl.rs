@@ -3,6 +3,7 @@
 use super::FIELDS;
 use crate::command::{Command, Run};
 use crate::commands::element_expiry::reply_ttls;
+use crate::commands::expiry_options::TimeUnit;
 use crate::spec::{Flags, Group, KeyAccess, Spec, key};
 use crate::types::Hash;
 
@@ -13,28 +14,13 @@ pub(super) const HTTL: Command = Command {
         .args(&[key("key").access(KeyAccess::READ), FIELDS])
         .complexity(COMPLEXITY)
         .flags(Flags::FAST),
-    run: Run::Read(|cx, args, reply| {
-        reply_ttls::<Hash>(cx, args, reply, |expire_at_ms, now_ms| {
-            (expire_at_ms - now_ms).div_ceil(1000)
-        })
-    }),
+    run: Run::Read(|cx, args, reply| reply_ttls::<Hash>(cx, args, reply, TimeUnit::Seconds)),
 };
 
 /// `HPTTL key FIELDS numfields field [field …]`
 pub(super) const HPTTL: Command = Command {
-    spec: Spec::new(
-        "hpttl",
-        Group::Hash,
-        "7.4.0",
-        "Returns the TTL of hash fields in milliseconds.",
-    )
-    .tips(&["nondeterministic_output"])
-    .args(&[key("key").access(KeyAccess::READ), FIELDS])
-    .complexity(COMPLEXITY)
-    .flags(Flags::FAST),
-    run: Run::Read(|cx, args, reply| {
-        reply_ttls::<Hash>(cx, args, reply, |expire_at_ms, now_ms| expire_at_ms - now_ms)
-    }),
+    spec: HTTL.spec.sibling("hpttl", "7.4.0", "Returns the TTL of hash fields in milliseconds."),
+    run: Run::Read(|cx, args, reply| reply_ttls::<Hash>(cx, args, reply, TimeUnit::Milliseconds)),
 };
 
 /// `HEXPIRETIME key FIELDS numfields field [field …]`
@@ -48,24 +34,18 @@ pub(super) const HEXPIRETIME: Command = Command {
     .args(&[key("key").access(KeyAccess::READ), FIELDS])
     .complexity(COMPLEXITY)
     .flags(Flags::FAST),
-    run: Run::Read(|cx, args, reply| {
-        reply_ttls::<Hash>(cx, args, reply, |expire_at_ms, _| expire_at_ms.div_ceil(1000))
-    }),
+    run: Run::Read(|cx, args, reply| reply_ttls::<Hash>(cx, args, reply, TimeUnit::UnixSeconds)),
 };
 
 /// `HPEXPIRETIME key FIELDS numfields field [field …]`
 pub(super) const HPEXPIRETIME: Command = Command {
-    spec: Spec::new(
+    spec: HEXPIRETIME.spec.sibling(
         "hpexpiretime",
-        Group::Hash,
         "7.4.0",
         "Returns the expiration time of hash fields as a Unix timestamp in milliseconds.",
-    )
-    .args(&[key("key").access(KeyAccess::READ), FIELDS])
-    .complexity(COMPLEXITY)
-    .flags(Flags::FAST),
+    ),
     run: Run::Read(|cx, args, reply| {
-        reply_ttls::<Hash>(cx, args, reply, |expire_at_ms, _| expire_at_ms)
+        reply_ttls::<Hash>(cx, args, reply, TimeUnit::UnixMilliseconds)
     }),
 };
 

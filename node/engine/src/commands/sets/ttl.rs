@@ -3,6 +3,7 @@
 use super::MEMBERS;
 use crate::command::{Command, Run};
 use crate::commands::element_expiry::reply_ttls;
+use crate::commands::expiry_options::TimeUnit;
 use crate::spec::{Arg, Flags, Group, KeyAccess, Spec, key};
 use crate::types::Set;
 
@@ -16,28 +17,13 @@ pub(super) const STTL: Command = Command {
         .args(&[KEY, MEMBERS])
         .complexity(COMPLEXITY)
         .flags(Flags::FAST),
-    run: Run::Read(|cx, args, reply| {
-        reply_ttls::<Set>(cx, args, reply, |expire_at_ms, now_ms| {
-            (expire_at_ms - now_ms).div_ceil(1000)
-        })
-    }),
+    run: Run::Read(|cx, args, reply| reply_ttls::<Set>(cx, args, reply, TimeUnit::Seconds)),
 };
 
 /// `SPTTL key MEMBERS nummembers member [member …]`
 pub(super) const SPTTL: Command = Command {
-    spec: Spec::new(
-        "spttl",
-        Group::Set,
-        "8.12.0",
-        "Returns the TTL of set members in milliseconds.",
-    )
-    .tips(&["nondeterministic_output"])
-    .args(&[KEY, MEMBERS])
-    .complexity(COMPLEXITY)
-    .flags(Flags::FAST),
-    run: Run::Read(|cx, args, reply| {
-        reply_ttls::<Set>(cx, args, reply, |expire_at_ms, now_ms| expire_at_ms - now_ms)
-    }),
+    spec: STTL.spec.sibling("spttl", "8.12.0", "Returns the TTL of set members in milliseconds."),
+    run: Run::Read(|cx, args, reply| reply_ttls::<Set>(cx, args, reply, TimeUnit::Milliseconds)),
 };
 
 /// `SEXPIRETIME key MEMBERS nummembers member [member …]`
@@ -51,23 +37,17 @@ pub(super) const SEXPIRETIME: Command = Command {
     .args(&[KEY, MEMBERS])
     .complexity(COMPLEXITY)
     .flags(Flags::FAST),
-    run: Run::Read(|cx, args, reply| {
-        reply_ttls::<Set>(cx, args, reply, |expire_at_ms, _| expire_at_ms.div_ceil(1000))
-    }),
+    run: Run::Read(|cx, args, reply| reply_ttls::<Set>(cx, args, reply, TimeUnit::UnixSeconds)),
 };
 
 /// `SPEXPIRETIME key MEMBERS nummembers member [member …]`
 pub(super) const SPEXPIRETIME: Command = Command {
-    spec: Spec::new(
+    spec: SEXPIRETIME.spec.sibling(
         "spexpiretime",
-        Group::Set,
         "8.12.0",
         "Returns the expiration time of set members as a Unix timestamp in milliseconds.",
-    )
-    .args(&[KEY, MEMBERS])
-    .complexity(COMPLEXITY)
-    .flags(Flags::FAST),
+    ),
     run: Run::Read(|cx, args, reply| {
-        reply_ttls::<Set>(cx, args, reply, |expire_at_ms, _| expire_at_ms)
+        reply_ttls::<Set>(cx, args, reply, TimeUnit::UnixMilliseconds)
     }),
 };

@@ -5,7 +5,7 @@ use core::cmp::Ordering;
 
 use quoris_resp::Writer;
 
-use super::algebra::{AllowedOptions, Operation, Request};
+use super::algebra::{Operation, Output, Request, Source};
 use super::range_store::store_or_delete;
 use super::{write_members_header, write_scored_member};
 use crate::command::{Args, Command, Run};
@@ -32,24 +32,13 @@ const INTER_COMPLEXITY: &str =
 const DIFF_COMPLEXITY: &str =
     "O(N K + M log M) for K sources, N members in the first, and M results";
 
-const READ_OPTIONS: AllowedOptions =
-    AllowedOptions { weights: true, with_scores: true, limit: false };
-const READ_DIFF_OPTIONS: AllowedOptions =
-    AllowedOptions { weights: false, with_scores: true, limit: false };
-const STORE_OPTIONS: AllowedOptions =
-    AllowedOptions { weights: true, with_scores: false, limit: false };
-const STORE_DIFF_OPTIONS: AllowedOptions =
-    AllowedOptions { weights: false, with_scores: false, limit: false };
-const CARD_OPTIONS: AllowedOptions =
-    AllowedOptions { weights: false, with_scores: false, limit: true };
-
 /// `ZUNION numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM | MIN | MAX | COUNT] [WITHSCORES]`
 pub(super) const ZUNION: Command = Command {
     spec: Spec::new("zunion", Group::SortedSet, "6.2.0", "Returns the union of sorted sets.")
         .args(&[NUMKEYS, KEYS, WEIGHTS, AGGREGATE, WITH_SCORES])
         .complexity(UNION_COMPLEXITY)
         .flags(Flags::MOVABLE_KEYS),
-    run: Run::Read(zunion),
+    run: Run::Read(|cx, args, reply| combine_and_reply(cx, args, reply, Operation::Union)),
 };
 
 /// `ZINTER numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM | MIN | MAX | COUNT] [WITHSCORES]`
@@ -63,7 +52,7 @@ pub(super) const ZINTER: Command = Command {
     .args(&[NUMKEYS, KEYS, WEIGHTS, AGGREGATE, WITH_SCORES])
     .complexity(INTER_COMPLEXITY)
     .flags(Flags::MOVABLE_KEYS),
-    run: Run::Read(zinter),
+    run: Run::Read(|cx, args, reply| combine_and_reply(cx, args, reply, Operation::Intersection)),
 };
 
 /// `ZDIFF numkeys key [key …] [WITHSCORES]`
@@ -77,7 +66,7 @@ pub(super) const ZDIFF: Command = Command {
     .args(&[NUMKEYS, KEYS, WITH_SCORES])
     .complexity(DIFF_COMPLEXITY)
     .flags(Flags::MOVABLE_KEYS),
-    run: Run::Read(zdiff),
+    run: Run::Read(|cx, args, reply| combine_and_reply(cx, args, reply, Operation::Difference)),
 };
 
 /// `ZINTERCARD numkeys key [key …] [LIMIT limit]`
@@ -102,7 +91,9 @@ pub(super) const ZUNIONSTORE: Command = Command {
         .complexity(UNION_COMPLEXITY)
         .flags(Flags::DENYOOM.or(Flags::MOVABLE_KEYS))
         .growth(MemoryGrowth::SubsetOfSources),
-    run: Run::Write(zunionstore),
+    run: Run::Write(|cx, args, reply| {
+        combine_and_store(cx, args, reply, Operation::Union, "zunionstore")
+    }),
 };
 
 /// `ZINTERSTORE destination numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM | MIN | MAX |
@@ -118,7 +109,9 @@ pub(super) const ZINTERSTORE: Command = Command {
     .complexity(INTER_COMPLEXITY)
     .flags(Flags::DENYOOM.or(Flags::MOVABLE_KEYS))
     .growth(MemoryGrowth::SubsetOfSources),
-    run: Run::Write(zinterstore),
+    run: Run::Write(|cx, args, reply| {
+        combine_and_store(cx, args, reply, Operation::Intersection, "zinterstore")
+    }),
 };
 
 /// `ZDIFFSTORE destination numkeys key [key …]`
@@ -133,30 +126,20 @@ pub(super) const ZDIFFSTORE: Command = Command {
     .complexity(DIFF_COMPLEXITY)
     .flags(Flags::DENYOOM.or(Flags::MOVABLE_KEYS))
     .growth(MemoryGrowth::SubsetOfSources),
-    run: Run::Write(zdiffstore),
+    run: Run::Write(|cx, args, reply| {
+        combine_and_store(cx, args, reply, Operation::Difference, "zdiffstore")
+    }),
 };
-
-fn zunion(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    combine_and_reply(cx, args, reply, Operation::Union, READ_OPTIONS)
-}
-
-fn zinter(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    combine_and_reply(cx, args, reply, Operation::Intersection, READ_OPTIONS)
-}
-
-fn zdiff(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    combine_and_reply(cx, args, reply, Operation::Difference, READ_DIFF_OPTIONS)
-}
 
 fn combine_and_reply(
     cx: &ReadCx<'_>,
     args: Args<'_>,
     reply: &mut Writer<'_>,
     operation: Operation,
-    allowed: AllowedOptions,
 ) -> Result {
-    let request = Request::parse(cx, &args, 1, operation, allowed)?;
-    let mut members = request.evaluate(cx, &args, &mut SizeMeter::new(reply.remaining()))?;
+    let source_at = |index| Source::new(cx.value(&cx.key(&args, index)), cx.expiry_cutoff_ms());
+    let request = Request::parse(&args, operation, Output::Members, source_at)?;
+    let mut members = request.evaluate(&mut SizeMeter::new(reply.remaining()))?;
     members.sort_by(compare_by_score);
     write_members_header(reply, members.len(), request.with_scores);
     for (member, score) in &members {
@@ -175,22 +158,11 @@ fn compare_by_score(left: &(Vec<u8>, f64), right: &(Vec<u8>, f64)) -> Ordering {
 }
 
 fn zintercard(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let request = Request::parse(cx, &args, 1, Operation::Intersection, CARD_OPTIONS)?;
-    let members = request.evaluate(cx, &args, &mut SizeMeter::new(reply.remaining()))?;
+    let source_at = |index| Source::new(cx.value(&cx.key(&args, index)), cx.expiry_cutoff_ms());
+    let request = Request::parse(&args, Operation::Intersection, Output::Count, source_at)?;
+    let members = request.evaluate(&mut SizeMeter::new(reply.remaining()))?;
     reply.count(members.len());
     Ok(())
-}
-
-fn zunionstore(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    combine_and_store(cx, args, reply, Operation::Union, STORE_OPTIONS, "zunionstore")
-}
-
-fn zinterstore(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    combine_and_store(cx, args, reply, Operation::Intersection, STORE_OPTIONS, "zinterstore")
-}
-
-fn zdiffstore(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    combine_and_store(cx, args, reply, Operation::Difference, STORE_DIFF_OPTIONS, "zdiffstore")
 }
 
 fn combine_and_store(
@@ -198,14 +170,15 @@ fn combine_and_store(
     args: Args<'_>,
     reply: &mut Writer<'_>,
     operation: Operation,
-    allowed: AllowedOptions,
+
     event: &'static str,
 ) -> Result {
-    let request = Request::parse(cx, &args, 2, operation, allowed)?;
+    let source_at = |index| Source::new(cx.value(&cx.key(&args, index)), cx.now_ms());
+    let request = Request::parse(&args, operation, Output::Store, source_at)?;
     let limits = SortedSetLimits::new(cx.settings(), cx.hasher());
     let mut result = SortedSet::default();
     let mut meter = SizeMeter::new(cx.memory_budget());
-    let members = request.evaluate(cx, &args, &mut meter)?;
+    let members = request.evaluate(&mut meter)?;
     cx.charge(meter.total()?)?;
     for (member, score) in members {
         result.insert(&member, score, &limits);

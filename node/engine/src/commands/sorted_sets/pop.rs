@@ -6,13 +6,13 @@ use quoris_resp::Writer;
 
 use super::{write_members_header, write_scored_member};
 use crate::command::{Args, Command, Run};
-use crate::commands::options;
 use crate::commands::popping::{self, MultiPopArgs};
 use crate::context::WriteCx;
 use crate::effects::EventClass;
 use crate::error::{Result, SYNTAX};
 use crate::growth::{MemoryGrowth, SORTED_SET_OVERHEAD};
 use crate::keyspace::Key;
+use crate::options::Keyword;
 use crate::spec::{Flags, Group, KeyAccess, ReplySize, Spec, integer, key, one_of, token};
 use crate::types::SortedSet;
 
@@ -29,23 +29,17 @@ pub(super) const ZPOPMIN: Command = Command {
     .flags(Flags::FAST)
     .growth(MemoryGrowth::PoppedElementsInReply)
     .reply_size(ReplySize::CountArgument),
-    run: Run::Write(zpopmin),
+    run: Run::Write(|cx, args, reply| pop(cx, args, reply, End::Min)),
 };
 
 /// `ZPOPMAX key [count]`
 pub(super) const ZPOPMAX: Command = Command {
-    spec: Spec::new(
+    spec: ZPOPMIN.spec.sibling(
         "zpopmax",
-        Group::SortedSet,
         "5.0.0",
         "Removes and returns the members with the highest scores.",
-    )
-    .args(&[key("key").access(KeyAccess::READ_DELETE), integer("count").optional()])
-    .complexity("O(M log N) where M is the number of popped members")
-    .flags(Flags::FAST)
-    .growth(MemoryGrowth::PoppedElementsInReply)
-    .reply_size(ReplySize::CountArgument),
-    run: Run::Write(zpopmax),
+    ),
+    run: Run::Write(|cx, args, reply| pop(cx, args, reply, End::Max)),
 };
 
 /// `ZMPOP numkeys key [key …] MIN | MAX [COUNT count]`
@@ -79,14 +73,6 @@ pub(super) enum End {
 /// Members and their scores, in pop order.
 pub(super) type PoppedMembers = Vec<(Vec<u8>, f64)>;
 
-fn zpopmin(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    pop(cx, args, reply, End::Min)
-}
-
-fn zpopmax(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    pop(cx, args, reply, End::Max)
-}
-
 fn pop(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>, end: End) -> Result {
     if args.len() > 3 {
         return Err(SYNTAX);
@@ -112,12 +98,10 @@ fn zmpop(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
 }
 
 pub(super) fn parse_end(arg: &[u8]) -> Result<End> {
-    if options::is(arg, "min") {
-        Ok(End::Min)
-    } else if options::is(arg, "max") {
-        Ok(End::Max)
-    } else {
-        Err(SYNTAX)
+    match &*Keyword::new(arg) {
+        b"min" => Ok(End::Min),
+        b"max" => Ok(End::Max),
+        _ => Err(SYNTAX),
     }
 }
 

@@ -3,9 +3,8 @@
 use quoris_resp::Writer;
 
 use crate::command::{Args, Command, Run};
-use crate::commands::options;
 use crate::context::ReadCx;
-use crate::error::{CommandError, Result, SYNTAX};
+use crate::error::{CommandError, Result};
 use crate::spec::{Flags, Group, Spec, key, string, token};
 use crate::types::SortedSet;
 
@@ -37,21 +36,17 @@ pub(super) const ZRANK: Command = Command {
     .args(&[key("key"), string("member"), token("withscore", "WITHSCORE").optional()])
     .complexity("O(log N)")
     .flags(Flags::FAST),
-    run: Run::Read(zrank),
+    run: Run::Read(|cx, args, reply| reply_rank(cx, args, reply, false)),
 };
 
 /// `ZREVRANK key member [WITHSCORE]`
 pub(super) const ZREVRANK: Command = Command {
-    spec: Spec::new(
+    spec: ZRANK.spec.sibling(
         "zrevrank",
-        Group::SortedSet,
         "2.0.0",
         "Returns the rank of a member by descending score.",
-    )
-    .args(&[key("key"), string("member"), token("withscore", "WITHSCORE").optional()])
-    .complexity("O(log N)")
-    .flags(Flags::FAST),
-    run: Run::Read(zrevrank),
+    ),
+    run: Run::Read(|cx, args, reply| reply_rank(cx, args, reply, true)),
 };
 
 fn zscore(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
@@ -74,23 +69,11 @@ fn write_score(reply: &mut Writer<'_>, set: Option<&SortedSet>, member: &[u8]) {
     }
 }
 
-fn zrank(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    reply_rank(cx, args, reply, false)
-}
-
-fn zrevrank(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    reply_rank(cx, args, reply, true)
-}
-
 fn reply_rank(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>, reversed: bool) -> Result {
     if args.len() > 4 {
         return Err(CommandError::arity(if reversed { "zrevrank" } else { "zrank" }));
     }
-    let with_score = match args.try_get(3) {
-        None => false,
-        Some(option) if options::is(option, "withscore") => true,
-        Some(_) => return Err(SYNTAX),
-    };
+    let with_score = args.options(3).final_flag("withscore")?;
     let rank_and_score = cx.get::<SortedSet>(&cx.key(&args, 1))?.and_then(|set| {
         let rank = set.rank(&args[2])?;
         Some((if reversed { set.len() - 1 - rank } else { rank }, set.score(&args[2])?))

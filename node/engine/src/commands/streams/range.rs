@@ -4,9 +4,8 @@ use quoris_resp::Writer;
 
 use super::codec::{self, write_entries};
 use crate::command::{Args, Command, Run};
-use crate::commands::options;
 use crate::context::ReadCx;
-use crate::error::{Result, SYNTAX};
+use crate::error::Result;
 use crate::spec::{Flags, Group, KeyAccess, ReplySize, Spec, integer, key, string};
 use crate::types::Stream;
 
@@ -29,7 +28,7 @@ pub(super) const XRANGE: Command = Command {
         ])
         .complexity("O(log(N)+M) where N is the number of entries and M the number returned")
         .reply_size(ReplySize::CountOption),
-    run: Run::Read(xrange),
+    run: Run::Read(|cx, args, reply| reply_range(cx, &args, reply, false)),
 };
 
 /// `XREVRANGE key end start [COUNT count]`
@@ -43,21 +42,13 @@ pub(super) const XREVRANGE: Command = Command {
     .args(&[key("key"), string("end"), string("start"), integer("count").after("COUNT").optional()])
     .complexity("O(log(N)+M) where N is the number of entries and M the number returned")
     .reply_size(ReplySize::CountOption),
-    run: Run::Read(xrevrange),
+    run: Run::Read(|cx, args, reply| reply_range(cx, &args, reply, true)),
 };
 
 fn xlen(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let stream = cx.get::<Stream>(&cx.key(&args, 1))?;
     reply.integer(stream.map_or(0, Stream::len) as i64);
     Ok(())
-}
-
-fn xrange(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    reply_range(cx, &args, reply, false)
-}
-
-fn xrevrange(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    reply_range(cx, &args, reply, true)
 }
 
 fn reply_range(
@@ -69,7 +60,11 @@ fn reply_range(
     let (start_index, end_index) = if backwards { (3, 2) } else { (2, 3) };
     let start = codec::parse_range_start(args.get(start_index))?;
     let end = codec::parse_range_end(args.get(end_index))?;
-    let count = parse_count(args)?;
+    let (mut parser, mut count) = (args.options(4), usize::MAX);
+    while parser.has_more() {
+        parser.require("count")?;
+        count = usize::try_from(parser.integer()?).unwrap_or(0);
+    }
     let Some(stream) = cx.get::<Stream>(&cx.key(args, 1))? else {
         reply.array(0);
         return Ok(());
@@ -82,15 +77,4 @@ fn reply_range(
         write_entries(reply, stream.range(start, end).take(count));
     }
     Ok(())
-}
-
-/// Parses the `COUNT` option. If it is repeated, the last one wins.
-fn parse_count(args: &Args<'_>) -> Result<usize> {
-    let mut count = usize::MAX;
-    for index in (4..args.len()).step_by(2) {
-        let value = args.try_get(index + 1).filter(|_| options::is(args.get(index), "count"));
-        let value = options::integer(value.ok_or(SYNTAX)?)?;
-        count = usize::try_from(value).unwrap_or(0);
-    }
-    Ok(count)
 }
