@@ -32,14 +32,14 @@ use quoris_resp::{Protocol, Writer, encode_command};
 use quoris_types::Term;
 
 use crate::command::{Args, Command, PreparedKey, Run};
-use crate::commands::scripts::effects::PUBLISH;
+use crate::commands::scripts::effects::{CACHE, PUBLISH};
 use crate::context::ScriptCx;
 use crate::effects::{Effects, Interests};
 use crate::engine::{Engine, EntryApplier, EntryMark, Seeds, Stamp, SuspendedEntry, finish_reply};
 use crate::error::{DB_OUT_OF_RANGE, Result};
 use crate::payload::EXECUTED;
 use crate::rng::Rng;
-use crate::scripting::{Caller, MEMORY_LIMIT_MAX};
+use crate::scripting::{Caller, MEMORY_LIMIT_MAX, ScriptCache};
 use crate::sessions::{Executed, REPLY_BYTES_MAX, RequestMarker, SMALL_REPLY_BYTES, SessionChange};
 use crate::settings::Settings;
 use crate::spec::Group;
@@ -131,6 +131,8 @@ struct Savepoint {
     db: u16,
     write_count: u64,
     script_bytes_left: usize,
+    /// `None` while the cache is unchanged.
+    scripts: Option<ScriptCache>,
 }
 
 struct RecordedRequest {
@@ -279,19 +281,28 @@ impl SpeculativeEntry {
         if self.atomic_depth == 1 {
             let SpeculativeEntry { db, write_count, script_bytes_left, .. } = *self;
             let (entry, payload_len) = (self.suspended().mark(), self.payload.len());
-            self.request.savepoint =
-                Some(Savepoint { entry, payload_len, db, write_count, script_bytes_left });
+            self.request.savepoint = Some(Savepoint {
+                entry,
+                payload_len,
+                db,
+                write_count,
+                script_bytes_left,
+                scripts: None,
+            });
         }
     }
 
     /// Reverts the writes of the current transaction, which must still be ended. Returns false, and
-    /// changes nothing, if it has modified a large value in place or anything other than keys.
+    /// changes nothing, if it has modified a large value in place, a whole database or functions.
     pub fn undo(&mut self, engine: &mut Engine) -> bool {
         let Some(savepoint) = self.request.savepoint.take() else { return false };
         self.payload.truncate(savepoint.payload_len);
         self.payload.shrink_to_fit();
         engine.recorded_bytes = self.payload.capacity();
         engine.keyspace.undo();
+        if let Some(scripts) = savepoint.scripts {
+            engine.scripting.cache = scripts;
+        }
         self.entry.as_mut().expect("no command is running").rewind(&savepoint.entry);
         (self.db, self.write_count) = (savepoint.db, savepoint.write_count);
         self.script_bytes_left = savepoint.script_bytes_left;
@@ -350,10 +361,15 @@ impl SpeculativeEntry {
         engine.recorded_bytes = self.payload.capacity();
         self.write_count += 1;
         let first_key = self.mark_written(engine, command, &args);
-        if first_key.is_none() && command.spec.name != PUBLISH.spec.name {
-            self.discard_savepoint(engine);
-        } else if self.can_undo() {
-            engine.keyspace.record_undo(db);
+        match (&mut self.request.savepoint, command.spec.name) {
+            (None, _) => {}
+            _ if first_key.is_some() => engine.keyspace.record_undo(db),
+            (_, name) if name == PUBLISH.spec.name => {}
+            // Outside of a transaction, nothing that could be stopped follows.
+            (Some(savepoint), name) if name == CACHE.spec.name && self.atomic_depth > 1 => {
+                savepoint.scripts.get_or_insert_with(|| engine.scripting.cache.clone());
+            }
+            _ => self.discard_savepoint(engine),
         }
         let (args, in_script) = (args.with_prepared_key(first_key), self.has_script_written);
         let result = self.with_applier(engine, |applier| {

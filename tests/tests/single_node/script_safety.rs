@@ -323,3 +323,25 @@ fn library_functions_survive_boundary_arguments() {
     }
     assert!(!node.log().contains("panicked"), "{}", node.log());
 }
+
+#[test]
+fn undone_transaction_publishes_and_caches_nothing() {
+    let node = Node::start(&["--script-time-limit", "50"]);
+    let [mut subscriber, mut client] =
+        [(); 2].map(|()| RespConnection::connect(node.address()).unwrap());
+    subscriber.call(&["SUBSCRIBE", "news"]).unwrap();
+    let endless = ["EVAL", "redis.call('INCR', 'n') while true do end", "0"];
+    for request in [
+        &["MULTI"][..],
+        &["EVAL", "return 1", "0"],
+        &["PUBLISH", "news", "undone"],
+        &endless,
+        &["EXEC"],
+    ] {
+        client.call(request).unwrap();
+    }
+    assert!(client.call(&["GET", "n"]).unwrap().is_null());
+    assert!(query_text(node.address(), "INFO memory").contains("number_of_cached_scripts:0"));
+    let next = format!("{:?}", subscriber.call(&["PING"]).unwrap());
+    assert_eq!(next, format!("{:?}", subscriber.call(&["PING"]).unwrap()), "a message came first");
+}

@@ -51,7 +51,7 @@ pub(crate) struct CachedScript {
 }
 
 /// Scripts by SHA-1, in insertion order.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct ScriptCache {
     scripts: IndexMap<Sha, CachedScript, ShaBuildHasher>,
     /// The last sequence number assigned.

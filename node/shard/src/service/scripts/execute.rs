@@ -15,6 +15,7 @@ use quoris_consensus::Outcome;
 use quoris_engine::error::OUT_OF_MEMORY;
 use quoris_engine::scripting::ReadOnlyReason;
 use quoris_engine::sessions::RequestMarker;
+use quoris_engine::spec::Group;
 use quoris_engine::{Args, CommandError, PREFETCH_BATCH, PrefetchTarget, PreparedKey, Result};
 use quoris_resp::{Protocol, Writer, parse_i64, split_reply};
 use quoris_shard_api::{
@@ -375,17 +376,20 @@ impl<'a, F: Frontend> Executor<'a, F> {
             ItemKind::Read => !call.client.is_closed() || is_recorded,
             ItemKind::Write | ItemKind::BlockedWrite | ItemKind::BlockedRead => true,
         };
-        let result = depends_on_engine.then(|| {
+        // Later requests of the batch depend on the state of the connection, so that still changes.
+        let has_effect = call.kind == ItemKind::Write
+            || call.kind == ItemKind::Node && call.command.command.spec.group != Group::Connection;
+        let rejection =
+            self.transaction.as_ref().filter(|_| has_effect).and_then(|it| it.error.clone());
+        let result = (depends_on_engine || rejection.is_some()).then(|| {
             self.sink.start_timer(call);
             // The errors of node commands and scripts are counted as they run.
             let mut result = Ok(());
-            if call.kind == ItemKind::Node {
-                self.sink.run_node_command_early(call, output);
-            } else if let Some(RunningTransaction { error: Some(error), .. }) = &self.transaction
-                && call.kind == ItemKind::Write
-            {
+            if let Some(error) = rejection {
                 Writer::new(output, self.protocol).error(error.as_str());
-                result = Err(error.clone());
+                result = Err(error);
+            } else if call.kind == ItemKind::Node {
+                self.sink.run_node_command_early(call, output);
             } else if call.command.uses_interpreter {
                 script = self.run_script(index, call, output);
             } else {
