@@ -100,11 +100,11 @@ fn restarted_node_catches_up_on_acl_changes() {
     assert_eq!(call(&mut admin, "ACL SETUSER app resetpass >new"), "OK");
     assert_eq!(call(&mut admin, "ACL SETUSER other on nopass role=probe"), "OK");
     cluster.nodes[2].restart();
-    wait::until("the node has the change", || {
-        (login(nodes[2], "app", "new").1 == "OK").then_some(())
+    wait::until("the node has the last change", || {
+        (login(nodes[2], "other", "").1 == "OK").then_some(())
     });
     assert!(login(nodes[2], "app", "old").1.starts_with("WRONGPASS "));
-    assert_eq!(login(nodes[2], "other", "").1, "OK");
+    assert_eq!(login(nodes[2], "app", "new").1, "OK");
 
     // The users survive a restart of all nodes.
     cluster.nodes.iter_mut().for_each(Node::kill);
@@ -323,6 +323,18 @@ fn edit_of_a_configured_user_is_replicated_unless_it_conflicts() {
     wait::until("they are resolved", || (cli(&["check", &seed]).code == Some(0)).then_some(()));
     run_steps(
         &mut cluster.nodes,
-        "2 stop; ACL SETUSER u >e; 2 file user u on; 2 start; 2 await u e; 2 rejects u d",
+        "2 stop; ACL SETUSER u >e; 2 file user u on; 0 stop; 1 stop; 2 start; 2 rejects u d",
     );
+    // The revocation must also hold between the arrival of the missed change and its own commit.
+    let mut conn = RespConnection::connect(cluster.nodes[2].address()).expect("failed to connect");
+    std::thread::scope(|scope| {
+        scope.spawn(|| run_steps(&mut cluster.nodes, "0 start; 1 start"));
+        wait::until("the node has the missed change", || {
+            (0..100).find(|_| {
+                let has_change = call(&mut conn, "AUTH u e") == "OK";
+                assert!(call(&mut conn, "AUTH u d").starts_with("WRONGPASS "));
+                has_change
+            })
+        });
+    });
 }

@@ -40,6 +40,8 @@ pub(crate) async fn run(server: Rc<Server>) {
             sleep(RETRY_DELAY).await;
         }
     }
+    // `ACL LOAD` can discard the edits between two attempts.
+    users.enforce(&gateway.acl);
     for conflict in users.unapplied_edits() {
         tracing::warn!(
             conflict,

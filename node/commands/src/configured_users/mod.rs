@@ -51,6 +51,14 @@ impl State {
         self.edits.get(key).map_or(Verdict::InEffect, |edit| edit.verdict(key, &history))
     }
 
+    fn proposals(&self, record: &Users, catalog: &CommandCatalog) -> Vec<ProvisionalEntry> {
+        let proposal = |key: &ByteString| match self.verdict(key, record, catalog) {
+            Verdict::Propose(rules) => Some(ProvisionalEntry { key: key.clone(), rules }),
+            Verdict::InEffect | Verdict::Reject(_) => None,
+        };
+        self.edits.keys().filter_map(proposal).collect()
+    }
+
     /// Returns the previous definitions, and adds them to `former` unless they never applied.
     fn replace_definitions(&mut self, definitions: Definitions) -> Definitions {
         let previous = std::mem::replace(&mut self.definitions, definitions);
@@ -111,7 +119,7 @@ impl State {
 
 /// The last known definitions in this node's configuration, and their unapplied edits.
 pub(crate) struct ConfiguredUsers {
-    state: RefCell<State>,
+    state: Rc<RefCell<State>>,
     catalog: Rc<CommandCatalog>,
     cluster: Rc<Cluster>,
     meta: Arc<dyn Meta>,
@@ -129,8 +137,12 @@ impl ConfiguredUsers {
     ) -> Self {
         let stored = meta.get(META_KEY).ok().flatten();
         let stored: Option<State> = stored.and_then(|bytes| serde_json::from_slice(&bytes).ok());
-        let users =
-            Self { state: RefCell::new(stored.unwrap_or_default()), catalog, cluster, meta };
+        let users = Self {
+            state: Rc::new(RefCell::new(stored.unwrap_or_default())),
+            catalog,
+            cluster,
+            meta,
+        };
         let (view, definitions) = (&users.cluster.view, definitions(table));
         users.update(|state, record| {
             // The default user is always defined.
@@ -159,21 +171,15 @@ impl ConfiguredUsers {
 
     /// Returns the edits that may replace their entries in the local copy of the user record.
     pub(crate) fn proposals(&self) -> Vec<ProvisionalEntry> {
-        let (state, record) = (self.state.borrow(), self.record());
-        let proposal = |key: &ByteString| match state.verdict(key, &record, &self.catalog) {
-            Verdict::Propose(rules) => {
-                Some(ProvisionalEntry { key: key.clone(), replaces: record.entry(key), rules })
-            }
-            Verdict::InEffect | Verdict::Reject(_) => None,
-        };
-        state.edits.keys().filter_map(proposal).collect()
+        self.state.borrow().proposals(&self.record(), &self.catalog)
     }
 
     /// Enforces the [proposals](Self::proposals) on this node, except those that would leave a user
     /// without one of its roles.
     pub(crate) fn enforce(&self, acl: &Acl) {
         loop {
-            acl.set_provisional(self.proposals());
+            let (state, catalog) = (Rc::clone(&self.state), Rc::clone(&self.catalog));
+            acl.set_provisional(Box::new(move |record| state.borrow().proposals(record, &catalog)));
             let table = acl.acl_table();
             let breaks_role = |entry: &ProvisionalEntry| match parse_record_key(&entry.key) {
                 (PrincipalKind::Role, name) => {

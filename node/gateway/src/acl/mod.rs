@@ -46,11 +46,12 @@ use crate::users::{AclTable, DEFAULT_USER, RuleContext, User, parse_record_key, 
 /// An edit of this node's configuration that the user record does not have yet.
 pub struct ProvisionalEntry {
     pub key: ByteString,
-    /// The edit applies only while the user record has this entry.
-    pub replaces: UserEntry,
     /// `None` deletes the entry.
     pub rules: Option<ByteString>,
 }
+
+/// Merges the pending edits of this node's configuration into a user record.
+type PendingEdits = dyn Fn(&quoris_topology::Users) -> Vec<ProvisionalEntry>;
 
 /// The users, roles and `ACL LOG` of this node.
 pub struct Acl {
@@ -68,7 +69,7 @@ pub struct Acl {
     local: AclTable,
     /// Parsed from `record`.
     replicated: RefCell<AclTable>,
-    provisional: RefCell<Vec<ProvisionalEntry>>,
+    provisional: RefCell<Box<PendingEdits>>,
     /// The topology's user record that was applied last.
     record: RefCell<Arc<quoris_topology::Users>>,
     pub(crate) confirmation: Rc<Confirmation>,
@@ -115,7 +116,7 @@ impl Acl {
             effective: RefCell::default(),
             local,
             replicated: RefCell::default(),
-            provisional: RefCell::default(),
+            provisional: RefCell::new(Box::new(|_| Vec::new())),
             record: RefCell::default(),
             confirmation: Rc::default(),
             lease: Cell::default(),
@@ -167,8 +168,9 @@ impl Acl {
     }
 
     /// Replaces the edits that this node enforces before the cluster has committed them.
-    pub fn set_provisional(&self, entries: Vec<ProvisionalEntry>) {
-        self.provisional.replace(entries);
+    /// `edits` is called again for each new user record, so that a revocation never lapses.
+    pub fn set_provisional(&self, edits: Box<PendingEdits>) {
+        *self.provisional.borrow_mut() = edits;
         self.rebuild_effective();
         self.update_sessions();
     }
@@ -184,9 +186,8 @@ impl Acl {
         table.roles.retain(|name, _| is_kept((PrincipalKind::Role, name)));
         table.roles.extend(replicated.roles);
         table.users.extend(replicated.users);
-        for ProvisionalEntry { key, replaces, rules } in &*self.provisional.borrow() {
+        for ProvisionalEntry { key, rules } in &self.provisional.borrow()(&self.record.borrow()) {
             match rules {
-                _ if self.record.borrow().entry(key) != *replaces => {}
                 Some(rules) => table.set_from_record(key, rules, self.rule_context()),
                 None => table.remove(parse_record_key(key)),
             }
