@@ -8,6 +8,8 @@ use quoris_tests::client::{RespConnection, query, query_text, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::migration::{any_running_node, jobs, start_migration, wait_until_moved};
 use quoris_tests::node::Node;
+use quoris_tests::ports::free_port;
+use quoris_tests::proxy::Proxy;
 use quoris_tests::subprocess::cli;
 use quoris_tests::wait;
 use redis::cluster::ClusterClient;
@@ -226,4 +228,19 @@ fn migration_survives_source_and_target_failover() {
         let length: usize = connection.strlen(format!("large:{number}")).expect("STRLEN succeeds");
         assert_eq!(length, 50_001, "large:{number}");
     }
+}
+
+#[test]
+fn reshard_waits_for_a_node_with_an_outdated_slot_map_and_names_it() {
+    let port = free_port();
+    let lagging = Node::start(&["--cluster-announce-bus-port", &port.to_string()]);
+    let proxy = Proxy::start(port, (lagging.address().ip(), lagging.bus_port()).into());
+    let cluster = Cluster::start(3, 1, &["--cluster-node-timeout", "5000"]);
+    let [seed, new] =
+        [&cluster.nodes[cluster.leader_of("a")], &lagging].map(|node| node.address().to_string());
+    cli(&["add-shard", "--yes", "--empty", "--node", &seed, &new]).success();
+    proxy.set_blocked(true);
+    let output = cli(&["reshard", "--yes", "--node", &seed, "--to", &seed, "--slots", "3300"]);
+    assert!(output.stderr.contains(&format!("{new} has an outdated slot map")), "{output:?}");
+    output.success();
 }

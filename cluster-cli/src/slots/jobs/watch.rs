@@ -3,20 +3,27 @@
 
 use std::time::Duration;
 
+use futures::future::join_all;
 use serde_json::json;
-use tokio::{signal::ctrl_c, time::sleep};
+use tokio::{
+    signal::ctrl_c,
+    time::{Instant, sleep},
+};
 
 use super::job::{JobState, MigrationJob, list_jobs, total_slots};
 use crate::{
-    connect::Client,
+    connect::{Client, Connection},
     error::{CliError, CliResult},
     table::{format_bytes, format_count},
     terminal::{Progress, print_line},
+    view::{Member, View},
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Longer, because each poll prints a line.
 const JSON_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a node that responds may take to learn the new owners of the slots.
+const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Polls the given jobs until all have finished, and returns them. With `as_json`, prints one line
 /// per poll.
@@ -37,6 +44,7 @@ pub async fn watch(
             }
             // The cluster drops old jobs from its history, but never an active one.
             if jobs.iter().all(MigrationJob::has_ended) {
+                wait_until_nodes_agree(client, &progress).await?;
                 return Ok(jobs);
             }
             sleep(if as_json { JSON_POLL_INTERVAL } else { POLL_INTERVAL }).await;
@@ -51,6 +59,35 @@ pub async fn watch(
     };
     progress.finish();
     result
+}
+
+/// Waits until every reachable node has the slot map of the client's node. Until then even the
+/// target of a completed job can redirect clients to the source.
+async fn wait_until_nodes_agree(client: &mut Client, progress: &Progress) -> CliResult {
+    let deadline = Instant::now() + AGREEMENT_TIMEOUT;
+    let mut view = client.view().await?;
+    let mut lagging: Vec<Member> = view.members().cloned().collect();
+    loop {
+        let checks = lagging.into_iter().map(async |member| {
+            let mut node = Connection::open(&member.endpoint(), client.connector()).await.ok()?;
+            (!have_same_owners(&view, &node.view().await.ok()?)).then_some(member)
+        });
+        lagging = join_all(checks).await.into_iter().flatten().collect();
+        if lagging.is_empty() || Instant::now() >= deadline {
+            break;
+        }
+        sleep(POLL_INTERVAL).await;
+        view = client.view().await?;
+    }
+    for Member { address, .. } in lagging {
+        progress.warn(&format!("{address} has an outdated slot map; see `cluster-cli doctor`"));
+    }
+    Ok(())
+}
+
+fn have_same_owners(view: &View, other: &View) -> bool {
+    let mut owners = view.shards.iter().filter(|shard| !shard.slots.is_empty());
+    owners.all(|shard| other.shards.iter().any(|it| it.id == shard.id && it.slots == shard.slots))
 }
 
 /// Fails if any of the finished jobs was canceled.
