@@ -8,7 +8,7 @@ use std::net::TcpStream;
 use std::path::PathBuf;
 
 use quoris_resp::{Reply, encode_command};
-use quoris_tests::client::{RespConnection, info, query_text, text};
+use quoris_tests::client::{RespConnection, info, query, query_text, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::wait;
@@ -19,7 +19,16 @@ pub const MB: u64 = 1 << 20;
 /// A node whose address space is limited, so that a failure cannot exhaust the machine.
 pub fn start_with_memory_limit(megabytes: u64, arguments: &[&str]) -> Node {
     let limit = format!("--as={}", megabytes * MB);
-    Node::start_with_launcher(&["prlimit", &limit], arguments)
+    let node = Node::start_with_launcher(&["prlimit", &limit], arguments);
+    wait_for_event_log(&node);
+    node
+}
+
+/// A node opens its event log in the background, and until then seems to have more free memory.
+fn wait_for_event_log(node: &Node) {
+    wait::until("the event log is open", || {
+        query(node.address(), "CLUSTER EVENTS COUNT 0").ok().filter(|it| it.as_error().is_none())
+    });
 }
 
 /// Sends all requests at once and returns their replies.
@@ -602,6 +611,7 @@ pub fn start_prepared_on_small_machine(mut node: Node, preload: &str) -> Node {
     let library = node.compile_preload(&[MEMINFO_PRELOAD, preload].concat());
     node.set_launcher(&["env", &library, &variable]);
     node.restart();
+    wait_for_event_log(&node);
     node
 }
 

@@ -27,12 +27,14 @@ pub(crate) async fn run(server: Rc<Server>) {
     }
 }
 
-/// Measures the baseline memory usage again once the event log's database is open, because that
-/// memory is not data. Skipped if the key count changed in the meantime.
+/// Measures the memory again once the event log's database is open, which maps about 50 MB. The
+/// baseline is kept if the key count changed in the meantime.
 async fn measure_baseline_memory(server: &Server) {
     let key_count = server.shard.key_count();
     let empty_query = Query { kind: QueryKind::Events, since_ms: 0, count: 0 };
-    if server.event_log.read(empty_query).await.is_ok() && server.shard.key_count() == key_count {
+    let is_open = server.event_log.read(empty_query).await.is_ok();
+    server.shard.remeasure_memory();
+    if is_open && server.shard.key_count() == key_count {
         server.gateway.instruments.memory_baseline.set(
             server.gateway.instruments.measure_memory(server.gateway.clock.unix_ms()).allocated,
         );

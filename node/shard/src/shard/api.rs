@@ -79,6 +79,11 @@ impl Shard {
         self.accountant.data_bytes()
     }
 
+    /// Has the free memory measured again, after a large allocation outside the shard.
+    pub fn remeasure_memory(&self) {
+        self.accountant.invalidate();
+    }
+
     /// The most data that a cache can hold under the process limit.
     pub fn data_bytes_max(&self) -> u64 {
         self.accountant.data_bytes_max()
