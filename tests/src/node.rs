@@ -191,10 +191,20 @@ impl Node {
         }
     }
 
-    /// Sends a signal, such as `-STOP`.
+    /// Sends a signal, such as `-TERM`. `-STOP` has taken effect when this returns.
     pub fn signal(&self, name: &str) {
         let id = self.pid().expect("the node is running").to_string();
         assert!(kill(name, &id));
+        if name == "-STOP" {
+            // All threads keep running until the one that receives the signal is scheduled.
+            wait::until("the node is stopped", || {
+                let mut threads = std::fs::read_dir(format!("/proc/{id}/task")).ok()?.flatten();
+                threads.find(|thread| {
+                    let status = std::fs::read_to_string(thread.path().join("status"));
+                    status.is_ok_and(|it| it.contains("T (stopped)"))
+                })
+            });
+        }
     }
 
     /// Sends SIGTERM and waits for the process to exit.
@@ -232,6 +242,19 @@ impl Drop for Node {
         self.kill();
         if std::thread::panicking() {
             eprintln!("--- log of the node on port {} ---\n{}", self.port, self.log());
+        }
+    }
+}
+
+/// Copies the contents of a directory, in which a running node may rename and delete files.
+pub fn copy_dir(from: &Path, to: &Path) {
+    std::fs::create_dir_all(to).expect("failed to create the directory");
+    for entry in std::fs::read_dir(from).expect("failed to list the directory").flatten() {
+        let (from, to) = (entry.path(), to.join(entry.file_name()));
+        if from.is_dir() {
+            copy_dir(&from, &to);
+        } else if let Err(error) = std::fs::copy(&from, &to) {
+            assert_eq!(error.kind(), io::ErrorKind::NotFound, "{}", from.display());
         }
     }
 }

@@ -48,8 +48,10 @@ impl Redis {
             .spawn()
             .expect("failed to start the server");
         let redis = Redis { process, port, _dir: dir };
-        // Any reply counts, including NOAUTH.
-        wait::until("redis-server replies", || query(redis.address(), "PING").ok());
+        // Other errors count, such as NOAUTH.
+        wait::until("redis-server has loaded its data", || {
+            query(redis.address(), "PING").ok().filter(|it| !text(it).starts_with("LOADING"))
+        });
         redis
     }
 

@@ -152,7 +152,14 @@ fn failover_accepts_a_follower_that_is_still_recorded_as_the_leader() {
 
 #[test]
 fn failover_waits_for_a_script_and_names_it_after_a_timeout() {
-    let arguments = ["--busy-reply-threshold", "100", "--script-time-limit", "0"];
+    let arguments = [
+        "--busy-reply-threshold",
+        "100",
+        "--script-time-limit",
+        "0",
+        "--cluster-node-timeout",
+        "2000",
+    ];
     let cluster = Cluster::start(1, 3, &arguments);
     let leader = cluster.nodes[cluster.leader_of("key")].address();
     let target = cluster.nodes[cluster.followers_of("key")[0]].address().to_string();

@@ -2,13 +2,12 @@
 //! up, and a node that has writes which its shard has lost preserves them.
 
 use std::fs;
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use quoris_tests::client::{RespConnection, info, query, query_text, text};
 use quoris_tests::cluster::Cluster;
-use quoris_tests::node::Node;
+use quoris_tests::node::{Node, copy_dir};
 use quoris_tests::subprocess::cli;
 use quoris_tests::wait;
 
@@ -40,12 +39,6 @@ fn wait_for_value(node: &Node, value: &str) {
     wait::until("the node has the value", || {
         read_from_replica(node).filter(|actual| actual == value)
     });
-}
-
-fn copy_dir(from: &Path, to: &Path) {
-    assert!(
-        Command::new("cp").arg("-r").args([from, to]).status().expect("failed to run cp").success()
-    );
 }
 
 /// Keeps a copy of the data directory for [`roll_back`].

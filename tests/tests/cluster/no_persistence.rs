@@ -83,7 +83,7 @@ fn rolling_restart_keeps_the_data_and_stores_none_of_it() {
         wait_until_voting(&cluster.nodes[index], KEYS);
     }
     for node in &cluster.nodes {
-        assert!(node.log().contains("installing a snapshot"), "{}", node.log());
+        node.wait_for_log("installing a snapshot");
         assert!(!node.log().contains("a quorum has restarted"), "{}", node.log());
         assert!(!has_value_on_disk(&node.data_dir()));
         let log_bytes: usize = info(node.address(), "mem_replication_backlog").expect("a field");
@@ -353,10 +353,10 @@ fn follower_that_is_shutting_down_does_not_allow_a_script_to_be_killed() {
         RespConnection::connect(cluster.nodes[nodes[2]].address()).expect("failed to connect");
     client.call(&["PING"]).expect("the server replies");
     cluster.nodes[nodes[2]].signal("-TERM");
-    // The node needs a few iterations of its event loop to see the signal. It may also exit.
-    for _ in 0..20 {
-        let _ = client.call(&["PING"]);
-    }
+    wait::until("the node is stopping or has exited", || {
+        let Ok(health) = client.call(&["CLUSTER", "HEALTH"]) else { return Some(()) };
+        text(&health).contains(r#""is_stopping":true"#).then_some(())
+    });
     let reply = query_text(cluster.nodes[nodes[0]].address(), "SCRIPT KILL");
     assert!(reply.starts_with("UNKILLABLE"), "{reply}");
 }

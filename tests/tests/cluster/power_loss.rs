@@ -1,12 +1,10 @@
 //! Nodes that lose the unsynced tail of their log, as on power loss with `appendfsync everysec`.
 
 use std::fs;
-use std::path::Path;
-use std::process::Command;
 
 use quoris_tests::client::{RespConnection, query, query_text, text};
 use quoris_tests::cluster::Cluster;
-use quoris_tests::node::Node;
+use quoris_tests::node::{Node, copy_dir};
 use quoris_tests::subprocess::cli;
 use quoris_tests::wait;
 
@@ -16,12 +14,6 @@ fn start_shard() -> (Cluster, [usize; 3]) {
     let cluster = Cluster::start(1, 3, &arguments);
     let leader = cluster.leaders()[0];
     (cluster, [0, 1, 2].map(|step| (leader + step) % 3))
-}
-
-fn copy_dir(from: &Path, to: &Path) {
-    assert!(
-        Command::new("cp").arg("-r").args([from, to]).status().expect("failed to run cp").success()
-    );
 }
 
 /// Saves the current log as the state that survives [`lose_power`].
@@ -118,7 +110,7 @@ fn node_recovers_from_crash_between_snapshot_install_and_log_truncation() {
     assert_eq!(query_text(cluster.nodes[leader].address(), "SAVE"), "OK");
     copy_dir(
         &cluster.nodes[leader].data_dir().join("snapshots"),
-        &cluster.nodes[deposed].data_dir(),
+        &cluster.nodes[deposed].data_dir().join("snapshots"),
     );
     assert_rejoins(&mut cluster, deposed, leader);
 }

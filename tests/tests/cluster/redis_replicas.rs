@@ -9,6 +9,8 @@ use quoris_tests::wait;
 
 use super::writer::Writer;
 
+/// The long node timeout avoids spurious elections on a loaded machine.
+const ARGUMENTS: [&str; 4] = ["--databases", "16", "--cluster-node-timeout", "2000"];
 const KEY: &str = "followed";
 
 /// Makes `redis` a replica of `node` and waits until it is online.
@@ -33,7 +35,7 @@ fn assert_converges(redis: &Redis, leader: &Node) {
 /// Points the replica at each node in turn. It needs one full resync, and partial resyncs
 /// afterwards.
 fn assert_partial_resync_on_every_node(redis: &Redis) {
-    let mut cluster = Cluster::start(1, 3, &["--databases", "16"]);
+    let mut cluster = Cluster::start(1, 3, &ARGUMENTS);
     let first = cluster.leader_of(KEY);
     let created = query(cluster.nodes[first].address(), "XGROUP CREATE stream group 0 MKSTREAM");
     assert_eq!(text(&created.expect("the server replies")), "OK");
@@ -98,7 +100,7 @@ fn newest_redis_replica_resyncs_partially_from_other_nodes() {
 #[test]
 fn a_redis_replica_resumes_after_it_has_followed_through_a_leader_change() {
     let redis = Redis::start(&[]);
-    let mut cluster = Cluster::start(1, 3, &["--databases", "16"]);
+    let mut cluster = Cluster::start(1, 3, &ARGUMENTS);
     let (leader, followers) = (cluster.leader_of(KEY), cluster.followers_of(KEY));
     let created = query(cluster.nodes[leader].address(), "XGROUP CREATE stream group 0 MKSTREAM");
     assert_eq!(text(&created.expect("the node replies")), "OK");
@@ -143,7 +145,7 @@ const FAILOVERS: usize = 2;
 #[test]
 fn redis_and_valkey_replicas_survive_failovers() {
     let replicas = [Redis::start_newest(&[]), Redis::start_valkey(&[])];
-    let mut cluster = Cluster::start(1, 3, &["--databases", "16"]);
+    let mut cluster = Cluster::start(1, 3, &ARGUMENTS);
     let failovers = std::env::var("FAILOVERS")
         .map_or(FAILOVERS, |count| count.parse().expect("the value is a number"));
     let mut writes = RandomWrites::new(1);

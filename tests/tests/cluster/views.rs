@@ -8,6 +8,7 @@ use quoris_resp::Reply;
 use quoris_tests::client::{query, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::subprocess::cli;
+use quoris_tests::wait;
 use serde_json::Value;
 
 use super::start_cluster;
@@ -171,6 +172,7 @@ fn cli_reports_node_failure_and_recovery() {
     let killed = cluster.nodes[follower].address().to_string();
     assert!(result.stdout.contains(&killed), "{result:#?}");
     cluster.nodes[follower].restart();
-    cluster.wait_until_healthy();
-    cli(&["check", &seed]).success();
+    wait::until("the node has caught up in both of its groups", || {
+        (cli(&["check", &seed]).code == Some(0)).then_some(())
+    });
 }

@@ -53,6 +53,9 @@ impl Target {
         );
         node.set_arguments(&[&flags.split(' ').collect::<Vec<_>>(), arguments].concat());
         node.restart();
+        wait::until("the node is ready", || {
+            http::get(admin_port, "/readyz", "").starts_with("HTTP/1.1 200").then_some(())
+        });
         Target { node, admin_port, tls_port }
     }
 

@@ -11,6 +11,7 @@ use quoris_resp::Reply;
 use quoris_tests::client::{RespConnection, text};
 use quoris_tests::node::Node;
 use quoris_tests::oracle::Redis;
+use quoris_tests::ports::free_port;
 
 fn connect(address: SocketAddr) -> RespConnection {
     RespConnection::connect(address).expect("failed to connect")
@@ -24,12 +25,6 @@ fn call(conn: &mut RespConnection, line: &str) -> String {
         Reply::Array(elements) => elements.iter().map(text).collect::<Vec<_>>().join(", "),
         other => text(&other),
     }
-}
-
-/// Returns a loopback port without a listener.
-fn closed_port() -> u16 {
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("failed to bind a port");
-    listener.local_addr().expect("the socket is bound").port()
 }
 
 const VALUES: &[&str] = &[
@@ -60,7 +55,7 @@ fn migrate_preserves_values_and_ttls() {
     call(&mut source_conn, "PEXPIREAT list 4000000000000");
     let keys: Vec<&str> = dumps.iter().map(|(name, _)| *name).collect();
     let line =
-        format!("MIGRATE 127.0.0.1 {port} '' 3 5000 AUTH secret KEYS none {}", keys.join(" "));
+        format!("MIGRATE 127.0.0.1 {port} '' 3 30000 AUTH secret KEYS none {}", keys.join(" "));
     assert_eq!(call(&mut source_conn, &line), "OK");
     for (name, payload) in &dumps {
         assert_eq!(call(&mut source_conn, &format!("EXISTS {name}")), "0", "{name}");
@@ -87,14 +82,14 @@ fn migrate_honors_copy_and_replace() {
     let busy = "ERR Target instance replied with error: BUSYKEY Target key name already exists.";
     // Keys without a conflict have moved; the others stay.
     assert_eq!(
-        call(&mut source_conn, &format!("MIGRATE 127.0.0.1 {port} '' 0 5000 KEYS a b")),
+        call(&mut source_conn, &format!("MIGRATE 127.0.0.1 {port} '' 0 30000 KEYS a b")),
         busy
     );
     assert_eq!(call(&mut source_conn, "EXISTS a"), "1");
     assert_eq!(call(&mut source_conn, "EXISTS b"), "0");
     assert_eq!(call(&mut target_conn, "GET b"), "2");
     assert_eq!(
-        call(&mut source_conn, &format!("MIGRATE 127.0.0.1 {port} a 0 5000 COPY REPLACE")),
+        call(&mut source_conn, &format!("MIGRATE 127.0.0.1 {port} a 0 30000 COPY REPLACE")),
         "OK"
     );
     assert_eq!(call(&mut source_conn, "GET a"), "1");
@@ -105,20 +100,20 @@ fn migrate_honors_copy_and_replace() {
 fn migrate_errors_match_redis() {
     let (node, target) = (Node::start(&[]), Node::start(&[]));
     let redis = Redis::start(&[]);
-    let (port, closed) = (target.address().port(), closed_port());
+    let (port, closed) = (target.address().port(), free_port());
     let lines = [
-        format!("MIGRATE 127.0.0.1 {port} none 0 1000"),
-        format!("MIGRATE 127.0.0.1 {port} '' 0 1000"),
-        format!("MIGRATE 127.0.0.1 {port} '' 0 1000 KEYS none other"),
-        format!("MIGRATE 127.0.0.1 {port} a 0 1000 KEYS a"),
-        format!("MIGRATE 127.0.0.1 {port} a 0 1000 MOVE"),
-        format!("MIGRATE 127.0.0.1 {port} a 0 1000 AUTH"),
-        format!("MIGRATE 127.0.0.1 {port} a zero 1000"),
+        format!("MIGRATE 127.0.0.1 {port} none 0 30000"),
+        format!("MIGRATE 127.0.0.1 {port} '' 0 30000"),
+        format!("MIGRATE 127.0.0.1 {port} '' 0 30000 KEYS none other"),
+        format!("MIGRATE 127.0.0.1 {port} a 0 30000 KEYS a"),
+        format!("MIGRATE 127.0.0.1 {port} a 0 30000 MOVE"),
+        format!("MIGRATE 127.0.0.1 {port} a 0 30000 AUTH"),
+        format!("MIGRATE 127.0.0.1 {port} a zero 30000"),
         format!("MIGRATE 127.0.0.1 {port} a 0 soon"),
         format!("MIGRATE 127.0.0.1 {port} a 0"),
-        format!("MIGRATE 127.0.0.1 {port} a 99 1000"),
-        format!("MIGRATE 127.0.0.1 {port} a 0 1000 AUTH wrong"),
-        format!("MIGRATE 127.0.0.1 {port} taken 0 1000"),
+        format!("MIGRATE 127.0.0.1 {port} a 99 30000"),
+        format!("MIGRATE 127.0.0.1 {port} a 0 30000 AUTH wrong"),
+        format!("MIGRATE 127.0.0.1 {port} taken 0 30000"),
         format!("MIGRATE 127.0.0.1 {closed} a 0 1000"),
         "GET a".to_owned(),
     ];
@@ -138,7 +133,7 @@ fn redis_can_migrate_keys_to_node() {
     VALUES.iter().for_each(|line| drop(call(&mut source_conn, line)));
     let keys: Vec<&str> = VALUES.iter().filter_map(|line| line.split(' ').nth(1)).collect();
     let port = node.address().port();
-    let line = format!("MIGRATE 127.0.0.1 {port} '' 0 5000 KEYS {}", keys.join(" "));
+    let line = format!("MIGRATE 127.0.0.1 {port} '' 0 30000 KEYS {}", keys.join(" "));
     assert_eq!(call(&mut source_conn, &line), "OK");
     assert_eq!(call(&mut source_conn, "DBSIZE"), "0");
     assert_eq!(call(&mut target_conn, "DBSIZE"), VALUES.len().to_string());
@@ -159,7 +154,7 @@ fn concurrent_writes_are_neither_lost_nor_duplicated() {
     let (mut source_conn, mut target_conn) = (connect(address), connect(target.address()));
     let port = target.address().port();
     for db in 0..16 {
-        let reply = call(&mut source_conn, &format!("MIGRATE 127.0.0.1 {port} counter {db} 5000"));
+        let reply = call(&mut source_conn, &format!("MIGRATE 127.0.0.1 {port} counter {db} 30000"));
         assert!(reply == "OK" || reply == "NOKEY", "{reply}");
     }
     writer.join().expect("the writer thread panicked");

@@ -29,9 +29,10 @@ fn assert_replicates(node: &Node, redis: &Redis) {
         output.contains("state=online").then_some(())
     });
     send_fixed_writes(node.address(), 50);
-    let expected = dump_keyspace(node.address());
-    let converged = wait::try_until(|| (dump_keyspace(redis.address()) == expected).then_some(()));
-    assert!(converged.is_some(), "{:#?}\n{:#?}", expected, dump_keyspace(redis.address()));
+    let expected = || dump_keyspace(node.address());
+    let converged =
+        wait::try_until(|| (dump_keyspace(redis.address()) == expected()).then_some(()));
+    assert!(converged.is_some(), "{:#?}\n{:#?}", expected(), dump_keyspace(redis.address()));
     let client_list =
         text(&query(node.address(), "CLIENT LIST TYPE replica").expect("the server replies"));
     assert!(client_list.contains("flags=S"), "{client_list}");
@@ -70,8 +71,9 @@ fn newest_redis_replicates_and_resyncs_partially() {
     let id = replication_field("master_replid:");
     query(node.address(), "CLIENT KILL TYPE replica").expect("the server replies");
     send_fixed_writes(node.address(), 5);
-    let expected = dump_keyspace(node.address());
-    let converged = wait::try_until(|| (dump_keyspace(redis.address()) == expected).then_some(()));
+    let expected = || dump_keyspace(node.address());
+    let converged =
+        wait::try_until(|| (dump_keyspace(redis.address()) == expected()).then_some(()));
     assert!(converged.is_some(), "the replica did not catch up");
     assert_eq!(replication_field("master_replid:"), id);
     node.wait_for_log("accepted a partial resync");

@@ -42,9 +42,7 @@ fn succeed(address: SocketAddr, command: &str) -> Result<(), String> {
 
 /// Starts Redis on the `dump.rdb` in `dir`.
 fn load(dir: &Path) -> Redis {
-    let redis = Redis::start_newest(&["--dir", dir.to_str().unwrap()]);
-    wait_for_info(redis.address(), "loading", 0);
-    redis
+    Redis::start_newest(&["--dir", dir.to_str().unwrap()])
 }
 
 /// Removes the file, so that it cannot satisfy a later check.

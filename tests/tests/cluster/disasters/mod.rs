@@ -16,7 +16,7 @@ use quoris_resp::Reply;
 use quoris_tests::client::{RespConnection, query, query_text, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::migration::{jobs, start_migration, wait_until_moved};
-use quoris_tests::node::Node;
+use quoris_tests::node::{Node, copy_dir};
 use quoris_tests::ports::free_port;
 use quoris_tests::subprocess::{Process, ProcessOutput, cli};
 use quoris_tests::{binaries, wait};
@@ -143,8 +143,7 @@ fn wait_until_replicated(node: &Node, key: &str, value: &str) {
 
 fn copy_data_dir(from: &Node, to: &std::path::Path) {
     let _ = fs::remove_dir_all(to);
-    let status = Command::new("cp").arg("-r").arg(from.data_dir()).arg(to).status();
-    assert!(status.expect("failed to run cp").success());
+    copy_dir(&from.data_dir(), to);
 }
 
 /// Runs `disaster` while a client increments a counter on the leader for `key`, and checks that the
