@@ -206,7 +206,7 @@ const MUTANTS: &[Mutant] = &[
         file: "node/shard/src/migration/source.rs",
         original: "ctx.propose_step(Step::Move {",
         replacement: "if ENABLED {
-                ctx.transition_slots(SlotTransition::Drop, active.attempt, &job.slots().collect()).await;
+                ctx.transition_slots(SlotChange::Drop, active.attempt, &job.slots().collect()).await;
             }
             ORIGINAL",
     },
@@ -222,7 +222,7 @@ const MUTANTS: &[Mutant] = &[
         arguments: "--profile migrations",
         file: "node/shard/src/migration/target.rs",
         original: "TargetAction::Wait | TargetAction::Stage | TargetAction::Receive => {",
-        replacement: "TargetAction::Receive if ENABLED => SlotTransition::Serve, ORIGINAL",
+        replacement: "TargetAction::Receive if ENABLED => SlotChange::Serve, ORIGINAL",
     },
     Mutant {
         description: "the migration target keeps keys from an earlier attempt",

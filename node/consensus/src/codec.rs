@@ -12,7 +12,7 @@ use quoris_storage::log::{Record, RecordKind};
 use quoris_types::{LogIndex, Term};
 use thiserror::Error;
 
-use crate::types::{Batch, Entry, LogId, Membership, Stamp, StoredMembership, Vote};
+use crate::types::{Batch, Entry, LogId, Membership, SnapshotMeta, Stamp, StoredMembership, Vote};
 
 /// A message that is incomplete or cannot be decoded.
 #[derive(Debug, Error)]
@@ -88,14 +88,30 @@ pub(crate) fn membership_from_wire(
         .map_err(|error| MalformedMessage::Inconsistent(error.to_string()))
 }
 
-/// Encodes a membership and the log id of its entry for a snapshot header.
-pub(crate) fn stored_membership_to_bytes(stored: &StoredMembership) -> Vec<u8> {
-    let header = wire::SnapshotHeader {
+/// A snapshot header with only the position and the membership.
+pub(crate) fn snapshot_header(
+    last: Option<LogId>,
+    stored: &StoredMembership,
+) -> wire::SnapshotHeader {
+    wire::SnapshotHeader {
+        last: last.map(log_id_to_wire),
         membership_at: stored.log_id().map(log_id_to_wire),
         membership: Some(membership_to_wire(stored.membership())),
         ..Default::default()
-    };
-    header.encode_to_vec()
+    }
+}
+
+pub(crate) fn snapshot_meta(
+    header: &wire::SnapshotHeader,
+) -> Result<SnapshotMeta, MalformedMessage> {
+    let last_membership =
+        stored_membership_from_wire(header.membership_at, header.membership.clone())?;
+    Ok(SnapshotMeta { last_log_id: header.last.map(log_id_from_wire), last_membership })
+}
+
+/// Encodes a membership and the log id of its entry for a snapshot header.
+pub(crate) fn stored_membership_to_bytes(stored: &StoredMembership) -> Vec<u8> {
+    snapshot_header(None, stored).encode_to_vec()
 }
 
 pub(crate) fn stored_membership_from_bytes(
@@ -152,13 +168,12 @@ pub(crate) fn entry_from_wire(entry: wire::Entry) -> Result<Entry, MalformedMess
 }
 
 pub(crate) fn entry_to_record(entry: Entry) -> Record {
-    let empty_stamp = Stamp { now_ms: 0, seed: 0, engine_version: 0 };
     let (kind, stamp, payload) = match entry.payload {
-        EntryPayload::Blank => (RecordKind::Blank, empty_stamp, Bytes::new()),
+        EntryPayload::Blank => (RecordKind::Blank, Stamp::default(), Bytes::new()),
         EntryPayload::Normal(batch) => (RecordKind::Batch, batch.stamp, batch.payload),
         EntryPayload::Membership(membership) => {
             let bytes = membership_to_wire(&membership).encode_to_vec();
-            (RecordKind::Membership, empty_stamp, bytes.into())
+            (RecordKind::Membership, Stamp::default(), bytes.into())
         }
     };
     Record {

@@ -21,7 +21,7 @@ use crate::types::NO_LEADER;
 #[derive(Clone, Debug)]
 pub(crate) struct ElectionGate(Arc<Inner>);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Inner {
     is_quarantined: AtomicBool,
     campaign_disabled: AtomicBool,
@@ -36,15 +36,7 @@ struct Inner {
 impl ElectionGate {
     pub(crate) fn new(quarantined: bool) -> Self {
         let is_quarantined = AtomicBool::new(quarantined);
-        Self(Arc::new(Inner {
-            is_quarantined,
-            campaign_disabled: AtomicBool::new(false),
-            is_suspended: AtomicBool::new(false),
-            is_recovering: AtomicBool::new(false),
-            is_stopping: AtomicBool::new(false),
-            is_disk_full: AtomicBool::new(false),
-            survivor: AtomicU64::new(NO_LEADER),
-        }))
+        Self(Arc::new(Inner { is_quarantined, survivor: NO_LEADER.into(), ..Inner::default() }))
     }
 
     pub(crate) fn is_quarantined(&self) -> bool {

@@ -19,6 +19,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 
 use crate::cache_retention::LogCacheRetention;
+use crate::error::GroupError;
 use crate::fault::{APPLY_PANICKED, GroupFault};
 use crate::load_progress::LoadProgress;
 use crate::log::MemoryLog;
@@ -120,20 +121,6 @@ impl Drop for ApplyPause<'_> {
     }
 }
 
-/// Why the state machine could not be restored at startup.
-pub(crate) enum RestoreError {
-    /// An I/O error, or the only snapshot in the metadata store is corrupt.
-    Failed(io::Error),
-    /// Entries are missing between the newest intact snapshot and the log. Describes the gap.
-    Gap(String),
-}
-
-impl From<io::Error> for RestoreError {
-    fn from(error: io::Error) -> Self {
-        Self::Failed(error)
-    }
-}
-
 impl MachineAdapter {
     pub(crate) fn new(
         machine: Rc<RefCell<dyn StateMachine>>,
@@ -200,44 +187,44 @@ impl MachineAdapter {
     /// `purged` is the last purged index. `log_bytes` returns the size of the log after an index.
     ///
     /// # Errors
-    /// See [`RestoreError`]. Nothing that another attempt would need is removed.
+    /// [`GroupError::Gap`] or [`GroupError::Storage`]. Nothing that a retry would need is removed.
     pub(crate) async fn recover(
         &mut self,
         purged: Option<LogIndex>,
         log_bytes: impl Fn(Option<LogIndex>) -> u64,
-    ) -> Result<(), RestoreError> {
+    ) -> Result<(), GroupError> {
+        let read_error = |source| GroupError::Storage { operation: "read the snapshots", source };
         let (snapshots, load_progress) =
             (self.state.snapshots.clone(), self.state.machine.borrow().load_progress());
         loop {
-            let newest = snapshots.newest()?;
-            let snapshot_index =
-                newest.as_ref().and_then(|(meta, _)| meta.last_log_id).map(|last| last.index);
-            if snapshot_index < purged.map(|index| index.0) {
-                return Err(RestoreError::Gap(describe_missing_snapshot(
-                    &snapshots,
-                    snapshot_index.map(LogIndex),
-                    purged,
-                )?));
+            let newest = snapshots.newest().map_err(read_error)?;
+            let last = newest.as_ref().and_then(|(meta, _)| meta.last_log_id);
+            let snapshot_index = last.map(|last| LogIndex(last.index));
+            if snapshot_index < purged {
+                let gap = describe_gap(snapshot_index, purged);
+                let gap = match snapshots.quarantined().map_err(read_error)?.first() {
+                    Some(path) => format!("{}: a damaged snapshot, and {gap}", path.display()),
+                    None => format!("a snapshot is missing: {gap}"),
+                };
+                return Err(GroupError::Gap(gap));
             }
             let Some((meta, data)) = newest else {
                 load_progress.reset(log_bytes(None));
                 return Ok(());
             };
-            load_progress.reset(data.len() + log_bytes(snapshot_index.map(LogIndex)));
-            let Err(corruption) = self.load_snapshot(&meta, &data, load_progress.clone()).await?
-            else {
-                return Ok(());
-            };
-            let previous_index = snapshots.previous_index(&data)?;
+            load_progress.reset(data.len() + log_bytes(snapshot_index));
+            let loaded = self.load_snapshot(&meta, &data, load_progress.clone()).await;
+            let Err(corruption) = loaded.map_err(read_error)? else { return Ok(()) };
+            let previous_index = snapshots.previous_index(&data).map_err(read_error)?;
             if previous_index < purged {
-                return Err(RestoreError::Gap(format!(
+                return Err(GroupError::Gap(format!(
                     "{corruption:#}, and {}",
                     describe_gap(previous_index, purged)
                 )));
             }
             tracing::error!(error = %format_args!("{corruption:#}"), "the newest snapshot is damaged and set aside");
-            if !snapshots.quarantine(&data)? {
-                return Err(invalid_data(&corruption).into());
+            if !snapshots.quarantine(&data).map_err(read_error)? {
+                return Err(read_error(invalid_data(&corruption)));
             }
         }
     }
@@ -276,22 +263,19 @@ impl MachineAdapter {
         let position = to_position(entry.log_id);
         match entry.payload {
             EntryPayload::Normal(batch) => {
-                let tag = self.tags.take(LogIndex(entry.log_id.index));
+                let tag = self.tags.take(position.index);
                 let payload = &batch.payload;
                 let committed = Committed { position, stamp: batch.stamp, tag, payload };
                 state.machine.borrow_mut().apply(committed);
                 if state.machine.borrow().is_halted() {
                     return;
                 }
-                state
-                    .log_size
-                    .borrow_mut()
-                    .record_applied(LogIndex(entry.log_id.index), payload.len());
+                state.log_size.borrow_mut().record_applied(position.index, payload.len());
             }
             EntryPayload::Blank => {
                 state.machine.borrow_mut().skip(position);
                 // The log of an idle group may consist only of blank entries from health probes.
-                state.log_size.borrow_mut().record_applied(LogIndex(entry.log_id.index), 0);
+                state.log_size.borrow_mut().record_applied(position.index, 0);
             }
             EntryPayload::Membership(membership) => {
                 self.cache_retention.set_membership(&membership);
@@ -302,7 +286,7 @@ impl MachineAdapter {
             }
         }
         state.applied.set(Some(entry.log_id));
-        self.cache_retention.set_applied(LogIndex(entry.log_id.index));
+        self.cache_retention.set_applied(position.index);
     }
 }
 
@@ -386,19 +370,6 @@ impl RaftStateMachine<TypeConfig> for MachineAdapter {
         let stored = newest.map(|(meta, snapshot)| Snapshot { meta, snapshot });
         Ok(stored.or_else(|| self.state.on_demand_snapshot()))
     }
-}
-
-/// Describes the gap between the snapshots and the log, naming a quarantined file if there is one.
-fn describe_missing_snapshot(
-    snapshots: &SnapshotStore,
-    snapshot_index: Option<LogIndex>,
-    purged: Option<LogIndex>,
-) -> io::Result<String> {
-    let gap = describe_gap(snapshot_index, purged);
-    Ok(match snapshots.quarantined()?.first() {
-        Some(path) => format!("{}: a damaged snapshot, and {gap}", path.display()),
-        None => format!("a snapshot is missing: {gap}"),
-    })
 }
 
 fn describe_gap(snapshot_index: Option<LogIndex>, purged: Option<LogIndex>) -> String {

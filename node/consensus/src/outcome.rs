@@ -69,7 +69,6 @@ impl CommittedTags {
 }
 
 /// The openraft responder of one proposal, which reports its outcome.
-#[derive(Debug)]
 pub struct ProposalResponder<T> {
     pending: Option<PendingProposal>,
     result: std::marker::PhantomData<fn(T)>,
@@ -81,12 +80,6 @@ struct PendingProposal {
     me: RaftId,
     tags: CommittedTags,
     on_outcome: OutcomeCallback,
-}
-
-impl std::fmt::Debug for PendingProposal {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("PendingProposal").field("tag", &self.tag).finish_non_exhaustive()
-    }
 }
 
 impl<T> ProposalResponder<T> {

@@ -428,13 +428,8 @@ fn finish_and_prune(writer: VerifyingWriter, snapshots: &Snapshots) -> io::Resul
 
 /// Encodes a snapshot for the metadata store: a length-delimited header followed by the state.
 fn encode_for_meta_store(meta: &SnapshotMeta, snapshot: &Bytes) -> Vec<u8> {
-    let header = wire::SnapshotHeader {
-        last: meta.last_log_id.map(codec::log_id_to_wire),
-        membership_at: meta.last_membership.log_id().map(codec::log_id_to_wire),
-        membership: Some(codec::membership_to_wire(meta.last_membership.membership())),
-        total_bytes: snapshot.len() as u64,
-        ..Default::default()
-    };
+    let mut header = codec::snapshot_header(meta.last_log_id, &meta.last_membership);
+    header.total_bytes = snapshot.len() as u64;
     let mut value = header.encode_length_delimited_to_vec();
     value.extend_from_slice(snapshot);
     value
@@ -447,12 +442,5 @@ fn decode_from_meta_store(
     if header.total_bytes != value.len() as u64 {
         return Err(MalformedMessage::Missing("part of the snapshot"));
     }
-    let meta = SnapshotMeta {
-        last_log_id: header.last.map(codec::log_id_from_wire),
-        last_membership: codec::stored_membership_from_wire(
-            header.membership_at,
-            header.membership,
-        )?,
-    };
-    Ok((meta, SnapshotData::Bytes(value)))
+    Ok((codec::snapshot_meta(&header)?, SnapshotData::Bytes(value)))
 }

@@ -335,11 +335,6 @@ impl Log {
         start.map_or(0, |(run, _)| newest.end_offset() - run.log_offset)
     }
 
-    /// Bytes of the log after the purged position, to within 64 KiB.
-    pub fn bytes_since_purge(&self) -> u64 {
-        self.bytes_after(self.purged.map(|(index, _)| index))
-    }
-
     /// Appends `records` with a single write, except for deferred records. They are readable
     /// immediately, and durable once a later [`Log::sync_ticket`] has run.
     ///
@@ -462,7 +457,7 @@ impl Log {
         if self.offset_at_truncation > self.sync.synced_offset() {
             // Otherwise truncated records could reappear after a crash and contradict the purge
             // mark.
-            self.sync_ticket().run().map_err(LogError::io("sync the segment", &self.dir))?;
+            self.sync_now()?;
         }
         let purges_all = self.last.is_none_or(|(last, _)| last <= index);
         let purged_segment_count = if purges_all {

@@ -318,10 +318,9 @@ impl SnapshotFile {
     /// # Errors
     /// Returns the I/O error.
     pub fn copy_to(&self, disk: &dyn Disk, path: &Path) -> std::io::Result<()> {
-        const COPY_CHUNK_BYTES: usize = 1 << 20;
         let file = disk.open(path, OpenMode::Truncate)?;
-        for offset in (0..self.file_bytes()).step_by(COPY_CHUNK_BYTES) {
-            let chunk = self.read_chunk(offset, COPY_CHUNK_BYTES)?;
+        for offset in (0..self.file_bytes()).step_by(CHUNK_BYTES) {
+            let chunk = self.read_chunk(offset, CHUNK_BYTES)?;
             writer::append_with_periodic_sync(&*file, &chunk, offset)?;
         }
         file.sync_data()?;

@@ -365,15 +365,11 @@ impl Syncer {
         callback: impl FnOnce(io::Result<()>) + Send + 'static,
     ) {
         match &self.0 {
-            Mode::Inline => callback(ticket.run()),
+            Mode::Inline | Mode::External(_) | Mode::Always(_) => self.force(ticket, callback),
             Mode::InlineOnDemand => callback(ticket.write_deferred()),
-            Mode::External(submit) => {
-                submit(PendingSync(Job::sync(ticket, Some(Box::new(callback)))))
-            }
             Mode::ExternalOnDemand { writes, .. } => {
                 writes(PendingSync(Job::write(ticket, Box::new(callback))));
             }
-            Mode::Always(worker) => worker.submit(Job::sync(ticket, Some(Box::new(callback)))),
             Mode::EverySecond(workers) => {
                 workers.syncs.submit(Job::sync(ticket.clone(), None));
                 workers.writes.submit_write(ticket, callback);

@@ -60,7 +60,7 @@ fn an_empty_log_has_no_position() {
         let log = open(&disk, dir);
         assert_eq!((log.last(), log.purged(), log.first_index()), (None, None, None));
         assert_eq!(log.read(LogIndex(0), LogIndex(100), 1000).unwrap(), []);
-        assert_eq!(log.bytes_since_purge(), 0);
+        assert_eq!(log.bytes_after(None), 0);
         log.sync_ticket().run().unwrap();
     });
 }
@@ -170,7 +170,7 @@ fn purging_removes_covered_segments_and_is_remembered() {
             append(&mut log, &[record]);
         }
         // The number of files and the size of the log.
-        let before = (disk.list(dir).unwrap().len(), log.bytes_since_purge());
+        let before = (disk.list(dir).unwrap().len(), log.bytes_after(None));
         log.purge_to(LogIndex(19), Term(1)).unwrap();
         assert_eq!(
             disk.list(dir).unwrap().len(),
@@ -180,7 +180,7 @@ fn purging_removes_covered_segments_and_is_remembered() {
         log.take_obsolete().remove().unwrap();
         assert!(disk.list(dir).unwrap().len() < before.0);
         assert!(log.take_obsolete().is_empty());
-        assert!(log.bytes_since_purge() < before.1);
+        assert!(log.bytes_after(None) < before.1);
         log.purge_to(LogIndex(3), Term(1)).unwrap();
         for log in [log, open(&disk, dir)] {
             assert_eq!(

@@ -520,7 +520,7 @@ impl Topology {
 
     /// Maps each slot that is locked by a migration to the job's index in `migrations`.
     fn migrating_slots(&self) -> SlotMap {
-        let mut migrating = SlotMap::empty();
+        let mut migrating = SlotMap::default();
         for (position, job) in
             self.migrations.iter().enumerate().filter(|(_, job)| job.locks_slots())
         {

@@ -246,7 +246,7 @@ impl Topology {
     }
 
     fn find_migration_inconsistency(&self) -> Option<&'static str> {
-        let mut migrating = SlotMap::empty();
+        let mut migrating = SlotMap::default();
         for job in &self.migrations {
             if self.shard(job.from).is_none() || self.shard(job.to).is_none() {
                 return Some("a migration has an unknown shard");
@@ -269,7 +269,7 @@ fn slot_map_from_ranges(
     ranges: &[(SlotRange, usize)],
     shard_count: usize,
 ) -> Result<SlotMap, DecodeError> {
-    let mut map = SlotMap::empty();
+    let mut map = SlotMap::default();
     for (range, index) in ranges {
         if *index >= shard_count {
             return Err(DecodeError::Inconsistent("a slot has an unknown owner"));

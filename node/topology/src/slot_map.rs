@@ -13,11 +13,13 @@ pub(crate) struct SlotMap(Box<[u16]>);
 
 const UNOWNED: u16 = u16::MAX;
 
-impl SlotMap {
-    pub(crate) fn empty() -> Self {
+impl Default for SlotMap {
+    fn default() -> Self {
         Self(vec![UNOWNED; SLOT_COUNT].into_boxed_slice())
     }
+}
 
+impl SlotMap {
     /// Returns the owner's index in the shard list.
     pub(crate) fn owner(&self, slot: Slot) -> Option<usize> {
         let index = self.0[slot.index()];
@@ -80,7 +82,7 @@ mod tests {
     #[test]
     fn slot_map_merges_adjacent_slots_and_skips_gaps() {
         let slot = |number| Slot::new(number).expect("the slot number is in range");
-        let mut map = SlotMap::empty();
+        let mut map = SlotMap::default();
         assert!(map.ranges().is_empty());
         for (number, index) in [(0, 1), (1, 1), (2, 0), (4, 0), (16383, 2)] {
             map.set(slot(number), Some(index));

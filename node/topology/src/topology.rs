@@ -70,7 +70,7 @@ impl Shard {
 /// on.
 ///
 /// Only [`Topology::apply`] modifies it.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Topology {
     /// `None` until the bootstrap plan has been applied.
     pub(crate) cluster: Option<ClusterId>,
@@ -95,34 +95,10 @@ pub struct Topology {
     pub(crate) skipped: Vec<PoisonCommand>,
 }
 
-impl Default for Topology {
-    fn default() -> Self {
-        Self::unformed()
-    }
-}
-
 impl Topology {
     /// Returns the empty state before the first change.
     pub fn unformed() -> Self {
-        Self {
-            cluster: None,
-            epoch: Epoch(0),
-            nodes: BTreeMap::new(),
-            removed: BTreeSet::new(),
-            departures: Vec::new(),
-            shards: Vec::new(),
-            slots: SlotMap::empty(),
-            voters: Vec::new(),
-            migrations: Vec::new(),
-            finished: Vec::new(),
-            functions: None,
-            users: None,
-            colocation: Colocation::default(),
-            fence: Fence::default(),
-            recoveries: Vec::new(),
-            lost_addresses: Vec::new(),
-            skipped: Vec::new(),
-        }
+        Self::default()
     }
 
     /// Builds the topology that a valid bootstrap plan describes. Shards get consecutive config

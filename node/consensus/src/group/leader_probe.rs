@@ -25,10 +25,8 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::election_gate::ElectionGate;
-use crate::group::GroupEnv;
 use crate::leader_contact::LeaderContact;
 use crate::machine_adapter::Raft;
-use crate::options::GroupOptions;
 use crate::raft_state::{RaftState, Role};
 
 /// Length of one follower's time slot. An election takes a few milliseconds.
@@ -39,33 +37,16 @@ const CAMPAIGN_SLOT: Duration = Duration::from_millis(40);
 const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
 pub(super) struct LeaderProbe {
-    group: GroupId,
-    me: RaftId,
-    raft: Raft,
-    peers: Peers,
-    timing: Timing,
-    leader_contact: LeaderContact,
-    election_gate: ElectionGate,
+    pub(super) group: GroupId,
+    pub(super) me: RaftId,
+    pub(super) raft: Raft,
+    pub(super) peers: Peers,
+    pub(super) timing: Timing,
+    pub(super) leader_contact: LeaderContact,
+    pub(super) election_gate: ElectionGate,
 }
 
 impl LeaderProbe {
-    pub(super) fn new(
-        options: &GroupOptions,
-        env: &GroupEnv,
-        raft: &Raft,
-        (leader_contact, election_gate): (&LeaderContact, &ElectionGate),
-    ) -> Self {
-        Self {
-            group: options.group.clone(),
-            me: options.raft_id,
-            raft: raft.clone(),
-            peers: env.peers.clone(),
-            timing: options.timing,
-            leader_contact: leader_contact.clone(),
-            election_gate: election_gate.clone(),
-        }
-    }
-
     /// Monitors the current leader until the group stops.
     pub(super) async fn run(self, mut state: watch::Receiver<RaftState>) {
         let probe_after = self.timing.election_min;

@@ -248,8 +248,7 @@ impl GroupHandle {
     /// data directory is rolled back.
     pub fn durable_commit(&self) -> Option<LogPosition> {
         let marks = self.0.integrity.watermark.marks();
-        let LogPosition { term, index } = marks.durable.min(marks.committed)?;
-        Some(LogPosition { term, index })
+        marks.durable.min(marks.committed)
     }
 
     /// Enters recovery if the log ends before `position`, which a peer remembers as this node's

@@ -41,9 +41,7 @@ use crate::log::{
 };
 use crate::log_size::LogSizeTracker;
 use crate::machine::StateMachine;
-use crate::machine_adapter::{
-    MachineAdapter, Raft, RestoreError, SnapshotPacing, snapshot_backoff,
-};
+use crate::machine_adapter::{MachineAdapter, Raft, SnapshotPacing, snapshot_backoff};
 use crate::network::{AckRecorder, NetworkFactory, ReplicationCutoff};
 use crate::options::{GroupOptions, LogKind};
 use crate::outcome::{CommittedTags, OutcomeCallback};
@@ -64,15 +62,6 @@ struct StorageParts {
     cache_retention: LogCacheRetention,
     /// `Some` if the log is in memory.
     memory: Option<(MemoryLog, SnapshotSource, mpsc::UnboundedReceiver<SnapshotRequest>)>,
-}
-
-impl From<RestoreError> for GroupError {
-    fn from(error: RestoreError) -> Self {
-        match error {
-            RestoreError::Failed(error) => storage_error("read the snapshots")(error),
-            RestoreError::Gap(missing) => GroupError::Gap(missing),
-        }
-    }
 }
 
 impl GroupHandle {
@@ -274,8 +263,15 @@ impl GroupHandle {
         if let Some(resumer) = &resumer {
             tokio::spawn(env.scope.run(Arc::clone(resumer).run(raft_state.clone())));
         }
-        let leader_probe =
-            LeaderProbe::new(&options, env, &raft, (&leader_contact, &election_gate));
+        let leader_probe = LeaderProbe {
+            group: options.group.clone(),
+            me: options.raft_id,
+            raft: raft.clone(),
+            peers: env.peers.clone(),
+            timing: options.timing,
+            leader_contact: leader_contact.clone(),
+            election_gate: election_gate.clone(),
+        };
         tokio::spawn(env.scope.run(leader_probe.run(raft_state.clone())));
         let timers = Timers {
             me: options.raft_id,

@@ -181,11 +181,7 @@ impl RaftLogReader<TypeConfig> for SegmentStore {
         if !self.0.bounds.check_start(start, range.start) {
             return Ok(Vec::new());
         }
-        if range.is_empty() {
-            Ok(Vec::new())
-        } else {
-            self.read(LogIndex(range.start), LogIndex(range.end))
-        }
+        self.read(LogIndex(range.start), LogIndex(range.end))
     }
 
     /// Reads in chunks, because the whole log may have to be applied after a restart.

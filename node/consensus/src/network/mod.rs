@@ -21,9 +21,10 @@ use openraft::raft::{
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{EmptyNode, OptionalSend, RaftNetworkFactory, RaftNetworkV2};
-use quoris_bus::{Peers, TrafficClass};
+use quoris_bus::{Channel, Peers, TrafficClass};
 use quoris_env::Offload;
 use quoris_proto::raft as wire;
+use quoris_proto::raft::raft_client::RaftClient;
 use quoris_types::{LogIndex, RaftId, Term};
 use tonic::Status;
 
@@ -83,8 +84,12 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
             route,
             factory: self.clone(),
             stream: Mutex::new(None),
-            class: TrafficClass::Control,
+            class: TrafficClass::Entries,
         }
+    }
+
+    async fn new_heartbeat_client(&mut self, target: RaftId, node: &EmptyNode) -> Network {
+        Network { class: TrafficClass::Control, ..self.new_client(target, node).await }
     }
 }
 
@@ -96,30 +101,27 @@ pub(crate) struct Network {
     /// Never locked. The mutex only makes the network `Sync`, which openraft requires and a pending
     /// call is not.
     stream: Mutex<Option<AppendStream>>,
-    /// The traffic class for which `stream` was opened.
+    /// The traffic class of `stream`.
     class: TrafficClass,
 }
 
 impl Network {
-    /// Returns the append stream for `class`, opening a new one if necessary.
-    fn stream_for(&mut self, class: TrafficClass) -> Result<&mut AppendStream, RpcError> {
-        let append_stream =
-            self.stream.get_mut().expect("the mutex is never locked, so it is not poisoned");
-        if append_stream.is_none() || self.class != class {
-            let client = self.factory.peers.raft_client(self.target, class).map_err(unreachable)?;
-            *append_stream = Some(AppendStream::open(
-                client,
-                self.target,
-                self.factory.acks.clone(),
-                self.factory.message_bytes,
-            ));
-            self.class = class;
-        }
-        Ok(append_stream.as_mut().expect("the stream was opened above"))
+    fn client(&self, class: TrafficClass) -> Result<RaftClient<Channel>, RpcError> {
+        self.factory.peers.raft_client(self.target, class).map_err(unreachable)
     }
 
-    fn close_stream(&mut self) {
-        *self.stream.get_mut().expect("the mutex is never locked, so it is not poisoned") = None;
+    /// Returns the append stream, opening a new one if necessary.
+    fn open_stream(&mut self) -> Result<&mut AppendStream, RpcError> {
+        if self.stream().is_none() {
+            let (client, acks) = (self.client(self.class)?, self.factory.acks.clone());
+            let opened = AppendStream::open(client, self.target, acks, self.factory.message_bytes);
+            *self.stream() = Some(opened);
+        }
+        Ok(self.stream().as_mut().expect("the stream was opened above"))
+    }
+
+    fn stream(&mut self) -> &mut Option<AppendStream> {
+        self.stream.get_mut().expect("the mutex is never locked, so it is not poisoned")
     }
 
     fn encode_vote_request(&self, request: &VoteRequest<TypeConfig>) -> wire::VoteRequest {
@@ -157,7 +159,6 @@ struct AppendSession<'a, S> {
     pacer: Pacer,
     /// The first index that the follower is not known to have. `None` before the first request.
     next_index: Option<LogIndex>,
-    is_done: bool,
 }
 
 enum SessionEvent {
@@ -173,33 +174,19 @@ where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
 {
     async fn next_result(mut self) -> Option<(AppendResult, Self)> {
-        if self.is_done {
-            return None;
+        let result = self.send_until_reply().await?;
+        if let Ok(Ok(matched)) = &result {
+            let matched = matched.map(|last| LogIndex(last.index));
+            if let Some(index) = matched {
+                self.network.factory.timeline.record(Stage::Replicated(self.network.target), index);
+                self.record_match(index);
+            }
+            self.next_index = Some(LogIndex::after(matched));
+        } else {
+            // The follower closes the stream after a rejection too. That ends this session.
+            *self.network.stream() = None;
         }
-        let result = match self.send_until_reply().await? {
-            Ok(result) => {
-                if let Ok(matched) = &result {
-                    if let Some(last) = matched {
-                        let stage = Stage::Replicated(self.network.target);
-                        self.network.factory.timeline.record(stage, LogIndex(last.index));
-                        self.record_match(LogIndex(last.index));
-                    }
-                    self.next_index =
-                        Some(matched.map_or(LogIndex::FIRST, |log_id| LogIndex(log_id.index + 1)));
-                } else {
-                    // The follower closes the stream after a rejection.
-                    self.network.close_stream();
-                    self.is_done = true;
-                }
-                Ok(result)
-            }
-            Err(status) => {
-                self.network.close_stream();
-                self.is_done = true;
-                Err(status_to_rpc_error(&status))
-            }
-        };
-        Some((result, self))
+        Some((result.map_err(|status| status_to_rpc_error(&status)), self))
     }
 
     /// Tells the pacer whether the quorum needed this follower for new entries through `index`.
@@ -318,28 +305,20 @@ impl RaftNetworkV2<TypeConfig> for Network {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        // The sessions of openraft's heartbeat task have exactly one request. A heartbeat that is
-        // not recognized this way would only be queued behind entries.
-        let is_single = input.size_hint().1 == Some(1);
-        let class = if is_single { TrafficClass::Control } else { TrafficClass::Entries };
         Box::pin(async move {
-            if is_single && self.factory.acks.skips_heartbeat(self.target) {
+            if self.class == TrafficClass::Control && self.factory.acks.skips_heartbeat(self.target)
+            {
                 return Ok(stream::empty().boxed());
             }
-            match self.stream_for(class) {
+            match self.open_stream() {
                 Ok(append_stream) => append_stream.begin_session(),
                 // openraft backs off only while it is polled for a request, so take one before
                 // failing.
                 Err(error) => return Ok(input.take(1).map(move |_| Err(error.clone())).boxed()),
             }
             let pacer = Pacer::new(self.factory.log_bounds.clone());
-            let session = AppendSession {
-                network: self,
-                input: Some(input),
-                pacer,
-                next_index: None,
-                is_done: false,
-            };
+            let session =
+                AppendSession { network: self, input: Some(input), pacer, next_index: None };
             Ok(stream::unfold(session, AppendSession::next_result).boxed())
         })
     }
@@ -350,12 +329,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
         let message = self.encode_vote_request(&request);
-        let mut client = self
-            .factory
-            .peers
-            .raft_client(self.target, TrafficClass::Control)
-            .map_err(unreachable)?;
-        let reply = client.vote(message).await;
+        let reply = self.client(TrafficClass::Control)?.vote(message).await;
         decode_vote_reply(reply.map_err(|status| status_to_rpc_error(&status))?.into_inner())
     }
 
@@ -365,12 +339,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
         let message = self.encode_vote_request(&request);
-        let mut client = self
-            .factory
-            .peers
-            .raft_client(self.target, TrafficClass::Control)
-            .map_err(unreachable)?;
-        let reply = client.pre_vote(message).await;
+        let reply = self.client(TrafficClass::Control)?.pre_vote(message).await;
         decode_vote_reply(reply.map_err(|status| status_to_rpc_error(&status))?.into_inner())
     }
 
@@ -381,11 +350,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let mut client = self
-            .factory
-            .peers
-            .raft_client(self.target, TrafficClass::Snapshots)
-            .map_err(unreachable)?;
+        let mut client = self.client(TrafficClass::Snapshots)?;
         let read_error = |error: io::Error| StreamingError::Unreachable(Unreachable::new(&error));
         let build_header = |snapshot: &Snapshot| {
             let header = snapshot::build_header(self.route.clone(), Some(&vote), snapshot)?;
@@ -433,12 +398,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
             to_node: *request.to_node_id(),
             last: request.last_log_id().copied().map(codec::log_id_to_wire),
         };
-        let mut client = self
-            .factory
-            .peers
-            .raft_client(self.target, TrafficClass::Control)
-            .map_err(unreachable)?;
-        let reply = client.transfer_leader(message).await;
+        let reply = self.client(TrafficClass::Control)?.transfer_leader(message).await;
         let reply = reply.map_err(|status| status_to_rpc_error(&status))?.into_inner();
         if reply.accepted {
             return Ok(Ok(()));

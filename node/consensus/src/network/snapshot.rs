@@ -21,17 +21,12 @@ pub(crate) fn build_header(
     vote: Option<&Vote>,
     snapshot: &Snapshot,
 ) -> io::Result<wire::SnapshotHeader> {
-    let membership = &snapshot.meta.last_membership;
     Ok(wire::SnapshotHeader {
         route: Some(route),
         vote: vote.map(codec::vote_to_wire),
-        last: snapshot.meta.last_log_id.map(codec::log_id_to_wire),
-        membership_at: membership.log_id().map(codec::log_id_to_wire),
-        membership: Some(codec::membership_to_wire(membership.membership())),
         total_bytes: snapshot.snapshot.len(),
         checksum: snapshot.snapshot.checksum()?,
-        offset: 0,
-        view: None,
+        ..codec::snapshot_header(snapshot.meta.last_log_id, &snapshot.meta.last_membership)
     })
 }
 

@@ -30,7 +30,7 @@ pub(crate) use self::registry::{Member, Registration};
 pub(crate) use self::snapshot_receiver::SnapshotReceiver;
 use crate::codec::{self, MalformedMessage};
 use crate::network::{Snapshot, chunking, snapshot};
-use crate::types::{LogId, SnapshotMeta, TypeConfig, Vote, conflicts, to_position};
+use crate::types::{LogId, TypeConfig, Vote, conflicts, to_position};
 
 /// Poll interval while waiting for a snapshot that a peer has requested.
 const SNAPSHOT_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -167,13 +167,7 @@ impl Raft for RaftService {
         let member = self.groups.find(header.route.take())?;
         let vote = codec::vote_from_wire(header.vote)?;
         check_against_leader(&member, vote, header.view.take()).await?;
-        let meta = SnapshotMeta {
-            last_log_id: header.last.map(codec::log_id_from_wire),
-            last_membership: codec::stored_membership_from_wire(
-                header.membership_at,
-                header.membership.take(),
-            )?,
-        };
+        let meta = codec::snapshot_meta(&header)?;
         check_applied_not_superseded(&member, vote, meta.last_log_id.into_iter())?;
         if has_entry(&member, vote, meta.last_log_id).await? {
             let vote = Some(codec::vote_to_wire(&vote));

@@ -58,7 +58,7 @@ pub struct ExportProgress {
 type DbKey = (u16, Box<[u8]>);
 
 /// State of one outgoing migration job.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Export {
     slots: SlotSet,
     /// The keyspace's count of database flushes and swaps when the initial pass started.
@@ -142,17 +142,9 @@ impl Export {
     fn new(slots: SlotSet, keyspace: &Keyspace) -> Self {
         Export {
             flush_epoch: keyspace.flush_epoch(),
-            cursor: ExportCursor::default(),
-            keys_walked: 0,
             keys_total: keyspace.key_count_in(&slots),
-            dirty: (0, BTreeSet::new()),
-            current: None,
-            waiting: VecDeque::new(),
-            start_counts: BTreeMap::new(),
-            held_back: BTreeMap::new(),
-            sent: ExportProgress::default(),
-            whole_key_totals: (0, 0),
             slots,
+            ..Export::default()
         }
     }
 

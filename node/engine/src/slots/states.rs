@@ -88,14 +88,17 @@ pub enum SlotChange {
 impl SlotChange {
     /// Parses a transition name, ignoring case.
     pub fn parse(text: &[u8]) -> Option<SlotChange> {
-        const ALL: [(&str, SlotChange); 4] = [
-            ("stage", SlotChange::Stage),
-            ("seal", SlotChange::Seal),
-            ("serve", SlotChange::Serve),
-            ("drop", SlotChange::Drop),
-        ];
-        let found = ALL.iter().find(|(name, _)| text.eq_ignore_ascii_case(name.as_bytes()));
-        found.map(|(_, change)| *change)
+        let all = [Self::Stage, Self::Seal, Self::Serve, Self::Drop];
+        all.into_iter().find(|change| text.eq_ignore_ascii_case(change.name().as_bytes()))
+    }
+
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Stage => "stage",
+            Self::Seal => "seal",
+            Self::Serve => "serve",
+            Self::Drop => "drop",
+        }
     }
 
     /// Returns the slot's next state, `None` if this attempt already made the transition, or `Err`

@@ -1,43 +1,23 @@
 //! Builds the log entries of a slot migration.
 
 use bytes::Bytes;
-use quoris_engine::SlotSet;
+use quoris_engine::{SlotChange, SlotSet};
 use quoris_resp::encode_command;
 use quoris_topology::JobId;
 
-/// A change of the state of slots in a shard's log.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum SlotTransition {
-    /// The target starts storing incoming keys, hidden from clients.
-    Stage,
-    /// The source stops serving the slots before it hands them over.
-    Seal,
-    /// The shard starts or resumes serving the slots.
-    Serve,
-    /// The shard deletes the slots' keys.
-    Drop,
-}
-
-impl SlotTransition {
-    fn keyword(self) -> &'static [u8] {
-        match self {
-            SlotTransition::Stage => b"stage",
-            SlotTransition::Seal => b"seal",
-            SlotTransition::Serve => b"serve",
-            SlotTransition::Drop => b"drop",
-        }
-    }
-}
-
 /// Builds the entry for a slot transition.
 pub(super) fn transition_entry(
-    transition: SlotTransition,
+    transition: SlotChange,
     (job, attempt): (JobId, u32),
     slots: &SlotSet,
 ) -> Bytes {
     let (job, attempt, slots) = (job.to_string(), attempt.to_string(), slots.to_string());
-    let mut args =
-        vec![&b"quoris.slots"[..], transition.keyword(), job.as_bytes(), attempt.as_bytes()];
+    let mut args = vec![
+        &b"quoris.slots"[..],
+        transition.name().as_bytes(),
+        job.as_bytes(),
+        attempt.as_bytes(),
+    ];
     args.extend(slots.split(' ').map(str::as_bytes));
     encode_payload(args.into_iter())
 }
@@ -63,7 +43,7 @@ mod tests {
     fn transition_entry_encodes_job_attempt_and_slots() {
         let mut slots = SlotSet::default();
         ["0-9", "12"].iter().for_each(|arg| slots.add_range(arg).expect("the range is valid"));
-        let entry = transition_entry(SlotTransition::Seal, (JobId::new([7; 20]), 3), &slots);
+        let entry = transition_entry(SlotChange::Seal, (JobId::new([7; 20]), 3), &slots);
         let expected = format!(
             "*6\r\n$12\r\nquoris.slots\r\n$4\r\nseal\r\n$40\r\n{}\r\n$1\r\n3\r\n$3\r\n0-9\r\n$2\r\n12\r\n",
             "07".repeat(20)

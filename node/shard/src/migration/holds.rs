@@ -97,34 +97,26 @@ impl SlotHolds {
     pub(super) fn begin_sealing(&self, slots: &SlotSet) {
         // Pending client writes must precede the seal in the log.
         self.clients.get().close_batch();
-        slots.iter().for_each(|slot| {
-            self.sealing.borrow_mut().insert(slot);
-        });
+        self.sealing.borrow_mut().insert_all(slots);
         self.on_ownership_change();
     }
 
     /// Undoes [`SlotHolds::begin_sealing`].
     pub(super) fn end_sealing(&self, slots: &SlotSet) {
-        slots.iter().for_each(|slot| {
-            self.sealing.borrow_mut().remove(slot);
-        });
+        self.sealing.borrow_mut().remove_all(slots);
         self.on_ownership_change();
     }
 
     /// Redirects the held commands for `slots`, which the target now serves.
     pub(super) fn release_slots(&self, slots: &SlotSet) {
-        slots.iter().for_each(|slot| {
-            self.released.borrow_mut().insert(slot);
-        });
+        self.released.borrow_mut().insert_all(slots);
         self.on_ownership_change();
         self.clients.get().on_slots_migrated(slots);
     }
 
     /// Undoes [`SlotHolds::release_slots`], so that only the log decides about these slots.
     pub(super) fn clear_released(&self, slots: &SlotSet) {
-        slots.iter().for_each(|slot| {
-            self.released.borrow_mut().remove(slot);
-        });
+        self.released.borrow_mut().remove_all(slots);
     }
 
     pub(super) fn retry_parked(&self) {

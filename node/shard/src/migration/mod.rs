@@ -51,7 +51,7 @@ use std::time::Duration;
 use quoris_backoff::Backoff;
 use quoris_bus::ProposeError;
 use quoris_cluster::Cluster;
-use quoris_engine::{SlotSet, SlotState};
+use quoris_engine::{SlotChange, SlotSet, SlotState};
 use quoris_topology::migration::{LocalSlotState, Side, Step};
 use quoris_topology::{JobId, Migration};
 use quoris_types::Term;
@@ -59,7 +59,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use self::entries::{SlotTransition, transition_entry};
+use self::entries::transition_entry;
 pub(crate) use self::holds::SlotHolds;
 pub(crate) use self::receiver::{IncomingStream, SlotReceiver};
 pub use self::recovery::SlotRecoveryError;
@@ -369,7 +369,7 @@ impl LeaderJobContext {
     /// Proposes a slot transition to the shard and waits for its outcome.
     async fn transition_slots(
         &self,
-        transition: SlotTransition,
+        transition: SlotChange,
         attempt: u32,
         slots: &SlotSet,
     ) -> ProposalOutcome {

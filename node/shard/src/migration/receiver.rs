@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
 use quoris_bus::{ChunkAckStream, MigrationChunkStream};
+use quoris_engine::SlotChange;
 use quoris_engine::growth::Estimate;
 use quoris_proto::migration::chunk_ack::Status;
 use quoris_proto::migration::{ChunkAck, MigrationChunk, MigrationHeader};
@@ -22,7 +23,7 @@ use quoris_types::Term;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::entries::{SlotTransition, import_entry};
+use super::entries::import_entry;
 use super::error::MigrationError;
 use super::{JobAccess, LeaderJobContext, PAUSE};
 use crate::accountant::Accountant;
@@ -59,6 +60,7 @@ impl IncomingStream {
 }
 
 /// Import progress of one attempt.
+#[derive(Default)]
 struct ImportProgress {
     attempt: u32,
     /// The term in which the slots were staged.
@@ -74,15 +76,7 @@ struct ImportProgress {
 
 impl ImportProgress {
     fn new(attempt: u32, term: Term) -> Rc<ImportProgress> {
-        let (proposed, applied, in_flight_bytes) = (Cell::new(0), Cell::new(0), Cell::new(0));
-        Rc::new(ImportProgress {
-            attempt,
-            term,
-            proposed,
-            applied,
-            in_flight_bytes,
-            is_broken: Cell::new(false),
-        })
+        Rc::new(ImportProgress { attempt, term, ..ImportProgress::default() })
     }
 }
 
@@ -287,7 +281,7 @@ impl SlotReceiver {
             }
             _ => {}
         }
-        match ctx.transition_slots(SlotTransition::Stage, attempt, &job.slots().collect()).await {
+        match ctx.transition_slots(SlotChange::Stage, attempt, &job.slots().collect()).await {
             ProposalOutcome::Applied => {
                 let progress = ImportProgress::new(attempt, ctx.term);
                 let mut imports = self.imports.borrow_mut();

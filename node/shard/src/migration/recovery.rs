@@ -4,12 +4,12 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quoris_engine::{Engine, Slot, SlotSet, SlotState};
+use quoris_engine::{Engine, Slot, SlotChange, SlotSet, SlotState};
 use quoris_topology::JobId;
 use quoris_topology::recovery::protocol::{self, ChangedSlots, SlotAction, SlotReport};
 
 use super::Migrations;
-use super::entries::{SlotTransition, transition_entry};
+use super::entries::transition_entry;
 use crate::proposals::ProposalOutcome;
 
 /// Why slots could not be reported or changed. The request can be repeated.
@@ -138,19 +138,15 @@ pub(super) fn transitions(
     };
     let keeps_keys = action == SlotAction::Serve;
     for (attempt, slots) in &in_transit {
-        push(
-            if keeps_keys { SlotTransition::Serve } else { SlotTransition::Drop },
-            *attempt,
-            slots,
-        );
+        push(if keeps_keys { SlotChange::Serve } else { SlotChange::Drop }, *attempt, slots);
     }
     if !keeps_keys {
-        push(SlotTransition::Seal, (job, next), &served);
-        push(SlotTransition::Drop, (job, next), &served);
+        push(SlotChange::Seal, (job, next), &served);
+        push(SlotChange::Drop, (job, next), &served);
     }
     if action == SlotAction::Reset {
-        push(SlotTransition::Stage, (job, next + 1), slots);
-        push(SlotTransition::Serve, (job, next + 1), slots);
+        push(SlotChange::Stage, (job, next + 1), slots);
+        push(SlotChange::Serve, (job, next + 1), slots);
     }
     payload.into()
 }

@@ -16,19 +16,18 @@ use std::time::Duration;
 use futures::{StreamExt as _, stream};
 use quoris_cluster::MigrationProgress;
 use quoris_engine::scripting::SentScripts;
-use quoris_engine::{ExportProgress, Rng, SlotSet};
+use quoris_engine::{ExportProgress, Rng, SlotChange, SlotSet};
 use quoris_env::{MigrationLimits, next_tick};
 use quoris_proto::migration::ChunkAck;
 use quoris_proto::migration::Script;
 use quoris_proto::migration::chunk_ack::Status;
-use quoris_topology::migration::{LocalSlotState, Side, SourceAction, Step};
+use quoris_topology::migration::{LocalSlotState, Phase, Side, SourceAction, Step};
 use quoris_topology::{JobId, Migration, ShardId};
 use quoris_types::LogIndex;
 use send_wrapper::SendWrapper;
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::entries::SlotTransition;
 use super::error::MigrationError;
 use super::outbox::Outbox;
 use super::{ChangeSignal, JobAccess, LeaderJobContext, PAUSE, SlotHolds};
@@ -156,22 +155,12 @@ impl SlotSender {
                     }
                 }
                 SourceAction::Unseal => {
-                    let LocalSlotState::Sealed(attempt) = local_state else { continue };
-                    if ctx.transition_slots(SlotTransition::Serve, attempt, &slots).await
-                        != ProposalOutcome::Applied
-                    {
-                        ctx.back_off().await;
-                    }
+                    ctx.end_seal(&job, SlotChange::Serve, local_state, &slots).await
                 }
                 SourceAction::Drop => {
-                    let LocalSlotState::Sealed(attempt) = local_state else { continue };
                     ctx.wait_for_target(active.as_ref(), &mut signal).await;
                     self.holds.release_slots(&slots);
-                    if ctx.transition_slots(SlotTransition::Drop, attempt, &slots).await
-                        != ProposalOutcome::Applied
-                    {
-                        ctx.back_off().await;
-                    }
+                    ctx.end_seal(&job, SlotChange::Drop, local_state, &slots).await;
                     self.holds.clear_released(&slots);
                 }
                 SourceAction::Settle => {
@@ -366,7 +355,7 @@ impl SlotSender {
     ) -> Result<(), MigrationError> {
         let slots: SlotSet = job.slots().collect();
         self.holds.begin_sealing(&slots);
-        let outcome = ctx.transition_slots(SlotTransition::Seal, attempt, &slots).await;
+        let outcome = ctx.transition_slots(SlotChange::Seal, attempt, &slots).await;
         self.holds.end_sealing(&slots);
         match outcome {
             ProposalOutcome::Applied => Ok(()),
@@ -377,6 +366,21 @@ impl SlotSender {
 }
 
 impl LeaderJobContext {
+    async fn end_seal(
+        &self,
+        job: &Migration,
+        change: SlotChange,
+        state: LocalSlotState,
+        slots: &SlotSet,
+    ) {
+        let LocalSlotState::Sealed(attempt) = state else { unreachable!("the slots are sealed") };
+        let has_moved = job.phase == Phase::Moved;
+        assert_eq!(change == SlotChange::Drop, has_moved, "exactly the moved slots are dropped");
+        if self.transition_slots(change, attempt, slots).await != ProposalOutcome::Applied {
+            self.back_off().await;
+        }
+    }
+
     /// Checks that the topology group can commit. Only its entries end a seal, so clients would
     /// otherwise be held until it has a quorum again.
     async fn confirm_quorum(&self, active: &mut ActiveAttempt) {

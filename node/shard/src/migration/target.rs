@@ -3,9 +3,9 @@
 //! and finally *settles*: it reports that it has cleaned up. Incoming chunks are handled by
 //! [`super::receiver`].
 
-use quoris_topology::migration::{LocalSlotState, Side, Step, TargetAction};
+use quoris_engine::SlotChange;
+use quoris_topology::migration::{LocalSlotState, Phase, Side, Step, TargetAction};
 
-use super::entries::SlotTransition;
 use super::{LeaderJobContext, SlotReceiver};
 use crate::proposals::ProposalOutcome;
 
@@ -38,9 +38,9 @@ pub(super) async fn run(ctx: &LeaderJobContext, receiver: &SlotReceiver) {
                     attempt == job.attempt || ctx.access.group.get().is_in_memory(),
                     "the staged keys are of the decided attempt"
                 );
-                SlotTransition::Serve
+                SlotChange::Serve
             }
-            TargetAction::Discard => SlotTransition::Drop,
+            TargetAction::Discard => SlotChange::Drop,
             TargetAction::Settle => {
                 ctx.access.cluster.migrations.settle_migration(ctx.id, Side::Target).await;
                 signal.wait().await;

@@ -114,9 +114,7 @@ impl LogError {
     pub(super) fn invalid_segment(path: &Path, detail: impl Into<String>) -> LogError {
         LogError::InvalidSegment { path: path.to_owned(), detail: detail.into() }
     }
-}
 
-impl LogError {
     pub(super) fn kind(&self) -> io::ErrorKind {
         match self {
             LogError::Io { source, .. } => source.kind(),

@@ -70,7 +70,7 @@ impl Log {
             Some(newest) if newest.fsync_disabled && self.fsync_disabled => {
                 self.sync.mark_dirty(&newest.file, self.append_offset)
             }
-            _ => self.sync_ticket().run().map_err(LogError::io("sync the segment", &self.dir))?,
+            _ => self.sync_now()?,
         }
         let created = self.create_segment(first);
         created.inspect_err(|error| self.sync.fail(error.kind(), &error.to_string()))

@@ -73,8 +73,18 @@ pub(super) fn recover(disk: &Arc<dyn Disk>, dir: &Path) -> Result<RecoveredLog, 
     let leftover_count = unchained_count(&headers);
     headers.drain(..leftover_count);
     removable.extend(segments.drain(..leftover_count));
-    let next_sequence = files.max_sequence + 1;
-    let mut log = RecoveredLog::new(mark_file, purged, next_sequence);
+    let mut log = RecoveredLog {
+        segments: Vec::new(),
+        index: SparseIndex::default(),
+        last: None,
+        purged,
+        mark_file,
+        next_sequence: files.max_sequence + 1,
+        has_unsynced_truncation: false,
+        was_torn: false,
+        synced_offset: 0,
+        next_index: None,
+    };
     log.replay(segments, &headers)?;
     log.apply_purge_mark();
     check_no_missing_prefix(&log, headers.first(), leftover_count > 0)?;
@@ -206,27 +216,6 @@ fn unchained_count(headers: &[Header]) -> usize {
 }
 
 impl RecoveredLog {
-    fn new(
-        mark_file: PurgeMarkFile,
-        purged: Option<(LogIndex, Term)>,
-        next_sequence: u64,
-    ) -> RecoveredLog {
-        let (segments, index) = (Vec::new(), SparseIndex::default());
-        let (last, has_unsynced_truncation, synced_offset, next_index) = (None, false, 0, None);
-        RecoveredLog {
-            segments,
-            index,
-            last,
-            purged,
-            mark_file,
-            next_sequence,
-            has_unsynced_truncation,
-            was_torn: false,
-            synced_offset,
-            next_index,
-        }
-    }
-
     fn replay(&mut self, segments: Vec<Segment>, headers: &[Header]) -> Result<(), LogError> {
         let mut rest = segments.into_iter();
         for (position, header) in headers.iter().enumerate() {

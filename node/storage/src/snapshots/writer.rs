@@ -52,11 +52,6 @@ impl SnapshotWriter {
         Ok(())
     }
 
-    /// Bytes written so far.
-    pub fn written(&self) -> u64 {
-        self.len
-    }
-
     /// Appends the checksum and durably installs the file as a snapshot.
     ///
     /// # Errors

@@ -207,7 +207,7 @@ impl Plan {
     }
 
     fn check_slots(&self) -> Result<(), PlanError> {
-        let mut map = SlotMap::empty();
+        let mut map = SlotMap::default();
         for (index, shard) in self.shards.iter().enumerate() {
             for slot in shard.slots.iter().flat_map(|range| range.slots()) {
                 if let Some(owner) = map.owner(slot) {
