@@ -439,6 +439,9 @@ impl Topology {
         for node in next.fence.lost.clone() {
             next.lost_addresses.extend(self.node(node).map(|lost| (node, lost.address())));
             next.remove_node(node, &[])?;
+            if let Some(member) = next.node_by_raft_id(node.raft_id()) {
+                return Err(ChangeError::RaftIdCollision(member.id, node));
+            }
             next.removed.insert(node);
         }
         next.lost_addresses.drain(..next.lost_addresses.len().saturating_sub(LOST_ADDRESSES_MAX));

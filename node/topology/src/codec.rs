@@ -26,7 +26,7 @@ use crate::change::Change;
 use crate::departure::Departure;
 use crate::functions::Functions;
 use crate::id::{ClusterId, NodeId};
-use crate::migration::Migration;
+use crate::migration::{Migration, Phase};
 use crate::node::{Address, Node};
 use crate::recovery::{Fence, PoisonCommand};
 use crate::slot_map::SlotMap;
@@ -248,12 +248,19 @@ impl Topology {
     fn find_migration_inconsistency(&self) -> Option<&'static str> {
         let mut migrating = SlotMap::default();
         for job in &self.migrations {
-            if self.shard(job.from).is_none() || self.shard(job.to).is_none() {
+            // A shard can be removed once it has settled a canceled job.
+            let sides = [(job.from, job.source_settled), (job.to, job.target_settled)];
+            if sides.iter().any(|(shard, has_settled)| !has_settled && self.shard(*shard).is_none())
+            {
                 return Some("a migration has an unknown shard");
             }
+            let owner = if job.phase == Phase::Moved { job.to } else { job.from };
             for slot in job.slots().filter(|_| job.locks_slots()) {
                 if migrating.owner(slot).is_some() {
                     return Some("a slot is part of two migrations");
+                }
+                if self.shard_of(slot).is_none_or(|shard| shard.id != owner) {
+                    return Some("a migrating slot has the wrong owner");
                 }
                 migrating.set(slot, Some(0));
             }

@@ -6,7 +6,7 @@
 //! - A node is a member of exactly the shard that its record names.
 //! - Every owner in the slot map is in the shard list.
 //! - Every shard has members, and its leader is one of them.
-//! - No slot is part of two migrations.
+//! - No slot is part of two migrations, and only its migration changes its owner.
 //! - No shard's function version is newer than the cluster's.
 //! - No removed node is listed.
 

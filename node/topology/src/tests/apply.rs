@@ -11,6 +11,7 @@ use super::{
     address, describe, job, nine_node_plan, nine_node_topology, node, range, remove_node, shard,
 };
 use crate::migration::{MigrationSpec, Phase, Side, Step};
+use crate::recovery::{Completion, Fence};
 use crate::{
     ByteString, Change, ChangeOutcome, Epoch, FINISHED_JOBS_MAX, Functions, Node, Plan,
     REMOVED_USERS_MAX, ShardId, Slot, SlotRange, Term, Topology, USERS_BYTES_MAX, UserChange,
@@ -323,6 +324,34 @@ fn failed_target_does_not_lock_slots_of_cancelled_migration() {
     assert!(describe(&topology.apply(to_other_target)).contains("Applied"));
     assert_eq!(topology.migrations().len(), 2);
     assert_eq!(Topology::restore(&topology.snapshot()), Ok(topology));
+}
+
+#[test]
+fn snapshot_is_valid_after_the_source_of_a_half_settled_job_is_removed() {
+    let mut topology = nine_node_topology();
+    for change in [
+        start_migration(1, &[range(0, 9)], 1, 2),
+        advance_migration(1, cancel_step()),
+        settle(1, Side::Source),
+        Change::ReleaseSlots { shard: shard(1), slots: vec![range(0, 5460)] },
+        remove_node(1),
+        remove_node(4),
+        remove_node(7),
+    ] {
+        assert!(matches!(topology.apply(change), ChangeOutcome::Applied { .. }));
+    }
+    assert_eq!(topology.migrations().len(), 1, "the target has yet to discard its keys");
+    assert_eq!(Topology::restore(&topology.snapshot()), Ok(topology));
+}
+
+#[test]
+fn recovery_rejects_a_lost_node_with_the_raft_id_of_a_member() {
+    let mut mistyped = *node(1).as_bytes();
+    mistyped[19] = 1;
+    let fence = Fence { generation: 1, lost: [crate::NodeId::new(mistyped)].into() };
+    let completion = Completion { fence, epoch: Epoch(3), owners: Vec::new() };
+    let outcome = nine_node_topology().apply(Change::Recover { completion, at_ms: 1 });
+    assert!(matches!(outcome, ChangeOutcome::Rejected(_)), "{outcome:?}");
 }
 
 #[test]
