@@ -25,6 +25,8 @@ pub(crate) enum MalformedMessage {
     Undecodable(#[from] prost::DecodeError),
     #[error("membership is inconsistent: {0}")]
     Inconsistent(String),
+    #[error("the entry before index {0} is missing")]
+    Gap(u64),
 }
 
 impl From<MalformedMessage> for std::io::Error {
@@ -165,6 +167,17 @@ pub(crate) fn entry_from_wire(entry: wire::Entry) -> Result<Entry, MalformedMess
         wire::entry::Kind::BatchChunked => return Err(MalformedMessage::Missing("payload")),
     };
     Ok(Entry { log_id: LogId::new_term_index(entry.term, entry.index), payload })
+}
+
+/// Checks that entries from a peer or from the disk follow `previous` without a gap.
+pub(crate) fn check_consecutive<'a>(
+    previous: Option<LogId>,
+    entries: impl Iterator<Item = &'a Entry>,
+) -> Result<(), MalformedMessage> {
+    let mut previous = previous.map(|id| id.index);
+    let mut indexes = entries.map(|entry| entry.log_id.index);
+    let gap = indexes.find(|index| previous.replace(*index) != index.checked_sub(1));
+    gap.map_or(Ok(()), |index| Err(MalformedMessage::Gap(index)))
 }
 
 pub(crate) fn entry_to_record(entry: Entry) -> Record {

@@ -116,7 +116,8 @@ impl LogSizeTracker {
     }
 
     /// Requests a purge of the whole log up to the snapshot at `index`.
-    pub(crate) fn purge_through_snapshot(&self, index: LogIndex) {
+    pub(crate) fn purge_through_snapshot(&mut self, index: LogIndex) {
+        self.checkpoints.retain(|(checkpoint, _)| *checkpoint > index);
         // If the channel is full, a later request covers this one.
         let _ = self.tasks.try_send(CompactionTask::Purge { upto: index, snapshot: index });
     }
@@ -125,22 +126,14 @@ impl LogSizeTracker {
     /// retained.
     pub(crate) fn on_snapshot_saved(&mut self, index: LogIndex, snapshot_bytes: u64) {
         self.snapshot_bytes = snapshot_bytes;
-        let mut upto = Some(index);
-        if self.limits.borrow().retained > 0 {
-            let purgeable_bytes = self
-                .applied_bytes
-                .saturating_sub(self.limits.borrow().retained.max(snapshot_bytes));
-            let is_purgeable = |(entry_index, applied): &(LogIndex, u64)| {
-                *entry_index <= index && *applied <= purgeable_bytes
-            };
-            let purgeable_count = self.checkpoints.partition_point(is_purgeable);
-            upto = self
-                .checkpoints
-                .drain(..purgeable_count)
-                .next_back()
-                .map(|(entry_index, _)| entry_index);
+        let retained = self.limits.borrow().retained;
+        if retained == 0 {
+            return self.purge_through_snapshot(index);
         }
-        if let Some(upto) = upto {
+        let purgeable_bytes = self.applied_bytes.saturating_sub(retained.max(snapshot_bytes));
+        let is_purgeable = |&(entry, applied): &_| entry <= index && applied <= purgeable_bytes;
+        let purgeable_count = self.checkpoints.partition_point(is_purgeable);
+        if let Some((upto, _)) = self.checkpoints.drain(..purgeable_count).next_back() {
             assert!(upto <= index, "only entries that a snapshot covers are purged");
             // The channel has capacity for all tasks that can be pending.
             let _ = self.tasks.try_send(CompactionTask::Purge { upto, snapshot: index });
@@ -206,5 +199,16 @@ mod tests {
             })
         });
         assert_eq!(first_snapshot_index, [Some(3), Some(6), Some(9)]);
+    }
+
+    #[test]
+    fn checkpoints_of_purged_entries_are_dropped() {
+        let limits = CompactionLimits { snapshot_after: 0, retained: 0 };
+        let mut tracker = LogSizeTracker::new(1, watch::channel(limits).1, mpsc::channel(1).0);
+        (1..=9).for_each(|index| tracker.record_applied(LogIndex(index), 0));
+        tracker.purge_through_snapshot(LogIndex(4));
+        assert_eq!(tracker.checkpoints.len(), 5);
+        tracker.on_snapshot_saved(LogIndex(9), 1);
+        assert!(tracker.checkpoints.is_empty());
     }
 }

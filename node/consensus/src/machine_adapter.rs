@@ -411,7 +411,7 @@ impl RaftSnapshotBuilder<TypeConfig> for IncrementalSnapshotBuilder {
             let state = SendWrapper::new(self.state.upgrade().ok_or_else(group_stopped_error)?);
             if let Some(snapshot) = state.on_demand_snapshot() {
                 let index = snapshot.meta.last_log_id.map_or(0, |last| last.index);
-                state.log_size.borrow().purge_through_snapshot(LogIndex(index));
+                state.log_size.borrow_mut().purge_through_snapshot(LogIndex(index));
                 return Ok(snapshot);
             }
             let tracker = state.snapshot_tracker.clone();

@@ -95,8 +95,8 @@ impl SnapshotData {
     pub(crate) fn read_chunk(&self, offset: u64) -> io::Result<Bytes> {
         match self {
             Self::Bytes(bytes) => {
-                let end = bytes.len().min(offset as usize + CHUNK_BYTES);
-                Ok(bytes.slice(offset as usize..end))
+                let start = bytes.len().min(offset as usize);
+                Ok(bytes.slice(start..bytes.len().min(start + CHUNK_BYTES)))
             }
             Self::File(file) => Ok(file.read_chunk(offset, CHUNK_BYTES)?),
             Self::OnDemand(..) | Self::Incoming(_) => Err(not_stored_error()),

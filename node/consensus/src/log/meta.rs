@@ -12,7 +12,7 @@ use std::ops::RangeBounds;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use openraft::storage::{IOFlushed, RaftLogStorage};
-use openraft::{LogState, OptionalSend, RaftLogReader};
+use openraft::{LogIdOptionExt as _, LogState, OptionalSend, RaftLogReader};
 use prost::Message;
 use quoris_proto::raft as wire;
 use quoris_types::{GroupId, LogIndex};
@@ -70,6 +70,8 @@ impl MetaLogStore {
             let purged = wire::LogId::decode(&bytes[..]).map_err(MalformedMessage::from)?;
             cached.purged = Some(codec::log_id_from_wire(purged));
         }
+        let live = cached.entries.range(cached.purged.next_index()..);
+        codec::check_consecutive(cached.purged, live.map(|(_, entry)| entry))?;
         let bounds = LogBounds::default();
         bounds.set_last(cached.last_index());
         let cached = Mutex::new(cached);
@@ -118,14 +120,19 @@ impl RaftLogReader<TypeConfig> for MetaLogStore {
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
         let cached = self.cached();
-        let first = cached.entries.keys().next().copied().unwrap_or(0);
-        let end = cached.entries.keys().next_back().map_or(0, |last| last + 1);
-        let range = clamp_range(&range, first..end);
+        let range = clamp_range(&range, 0..u64::MAX);
         Ok(cached.entries.range(range).map(|(_, entry)| entry.clone()).collect())
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
         self.0.vote_store.read()
+    }
+
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
+        if !self.0.bounds.check_start(start, self.cached().purged.next_index()) {
+            return Ok(Vec::new());
+        }
+        self.try_get_log_entries(start..end).await
     }
 }
 

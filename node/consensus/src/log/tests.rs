@@ -272,3 +272,35 @@ fn clamp_intersects_ranges() {
     assert!(clamp_range(&(0..3), 4..6).is_empty());
     assert!(clamp_range(&(7..), 4..6).is_empty());
 }
+
+#[tokio::test]
+async fn replication_gets_no_entries_from_beyond_a_purged_range() {
+    async fn check(mut store: impl RaftLogStorage<TypeConfig> + RaftLogReader<TypeConfig>) {
+        store.append((0..6).map(|index| entry(1, index, 1)), IOFlushed::noop()).await.unwrap();
+        store.purge(LogId::new_term_index(1, 2)).await.unwrap();
+        assert_eq!(store.limited_get_log_entries(2, 6).await.unwrap(), []);
+        assert_eq!(store.limited_get_log_entries(3, 6).await.unwrap().len(), 3);
+    }
+    let parts = StoreParts::open(&MemoryDisk::new());
+    check(parts.segment_store()).await;
+    check(parts.meta_log_store()).await;
+    let meta = AsyncMeta { meta: parts.meta, offload: Offload::Inline };
+    let memberships = super::MembershipStore::open(meta, &parts.group, parts.fault).unwrap();
+    check(super::MemoryLog::new(parts.vote_store, memberships)).await;
+}
+
+#[tokio::test]
+async fn stored_log_with_a_gap_is_an_error() {
+    let parts = StoreParts::open(&MemoryDisk::new());
+    let entries = (0..3).map(|index| entry(1, index, 1));
+    parts.meta_log_store().append(entries, IOFlushed::noop()).await.unwrap();
+    let store = AsyncMeta { meta: parts.meta, offload: Offload::Inline };
+    store.meta.delete(&store.meta.scan(b"raft/shard/log/").unwrap()[1].0).unwrap();
+    assert!(MetaLogStore::open(store, &parts.group, parts.vote_store, parts.fault).is_err());
+}
+
+#[test]
+fn snapshot_transfer_that_resumes_beyond_the_end_reads_nothing() {
+    let snapshot = crate::snapshot_store::SnapshotData::Bytes("state".into());
+    assert!(snapshot.read_chunk(u64::MAX).unwrap().is_empty());
+}

@@ -277,6 +277,6 @@ impl Resumer {
             leader_commit: None,
             entries: vec![entry],
         };
-        raft.append_entries(request).await.ok().map(drop)
+        raft.append_entries(request).await.ok()?.is_success().then_some(())
     }
 }

@@ -76,6 +76,7 @@ impl Raft for RaftService {
             let request = request?;
             let is_resume_finished = request.is_resume_finished;
             let request = decode_append_request(request)?;
+            codec::check_consecutive(request.prev_log_id, request.entries.iter())?;
             if let Some(resumer) = member.resumer.as_ref().filter(|_| is_resume_finished) {
                 resumer.on_finished_leader(Term(request.vote.leader_id.term));
             }
