@@ -238,6 +238,7 @@ impl Archiver {
                 format!("{:016x}", self.me),
             );
             let (first, range_last) = (range.first, range.last);
+            assert!(from <= first && Some(range_last) <= applied, "archived entries are committed");
             let result = self.offload.run(move || archive.add(&log_dir, &range, &node)).await?;
             match result {
                 // The log was purged while it was being read.

@@ -47,6 +47,7 @@ impl ClockSample {
     /// By how much the follower's clock is certainly ahead of `own_ms` at `now`; negative if
     /// behind. A slow reply widens the uncertainty instead of looking like skew.
     fn offset_ms(self, own_ms: u64, now: Duration) -> i64 {
+        debug_assert!(self.received_at <= now, "the boot clock went backward");
         let ms_since = |at: Duration| now.saturating_sub(at).as_millis() as u64;
         let earliest = self.unix_ms.saturating_add(ms_since(self.received_at));
         let latest = self.unix_ms.saturating_add(ms_since(self.sent_at));

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
-use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
+use openraft::{EntryPayload, LogIdOptionExt as _, OptionalSend, RaftSnapshotBuilder};
 use quoris_backoff::Backoff;
 use quoris_types::LogIndex;
 use send_wrapper::SendWrapper;
@@ -109,6 +109,7 @@ struct ApplyPause<'a>(&'a State);
 
 impl<'a> ApplyPause<'a> {
     fn new(state: &'a State) -> Self {
+        debug_assert!(!state.is_apply_paused.get(), "one snapshot is serialized at a time");
         state.is_apply_paused.set(true);
         ApplyPause(state)
     }
@@ -261,6 +262,9 @@ impl MachineAdapter {
     fn apply_entry(&mut self, entry: Entry) {
         let state = &**self.state;
         let position = to_position(entry.log_id);
+        // openraft's storage test suite applies entries with gaps.
+        #[cfg(not(test))]
+        assert_eq!(entry.log_id.index, state.applied.get().next_index(), "entries apply in order");
         match entry.payload {
             EntryPayload::Normal(batch) => {
                 let tag = self.tags.take(position.index);
@@ -349,6 +353,7 @@ impl RaftStateMachine<TypeConfig> for MachineAdapter {
         meta: &SnapshotMeta,
         data: SnapshotData,
     ) -> io::Result<()> {
+        assert!(self.applied().index() <= meta.last_log_id.index(), "a snapshot undoes no entry");
         let persisted = self.state.snapshots.persist(meta, &data);
         persisted.map_err(|error| self.fault.raise("write the snapshot", error))?;
         poll_fn(|cx| self.state.machine.borrow_mut().poll_ready(cx)).await;
@@ -458,6 +463,7 @@ async fn write_snapshot(state: &State, pauses_apply: bool) -> Result<Snapshot, S
     }
     let (meta, first_step) = begin_snapshot(state, None).await?;
     let last = meta.last_log_id.expect("an entry has been applied");
+    assert_eq!(Some(last), state.applied.get(), "a stored snapshot has only committed entries");
     let verifier = state.machine.borrow().verifier();
     let sink = state.snapshots.begin_write(&meta, verifier).map_err(SnapshotBuildError::Failed)?;
     let data = serialize(state, first_step, sink, pauses_apply).await?;

@@ -44,7 +44,9 @@ pub(crate) struct CommittedTags(Arc<Mutex<VecDeque<(LogIndex, u64)>>>);
 
 impl CommittedTags {
     fn push(&self, index: LogIndex, tag: u64) {
-        self.0.lock().expect("the mutex is not poisoned").push_back((index, tag));
+        let mut queue = self.0.lock().expect("the mutex is not poisoned");
+        debug_assert!(queue.back().is_none_or(|(last, _)| *last < index), "commits are in order");
+        queue.push_back((index, tag));
     }
 
     /// Whether no proposal of this node is waiting to be applied.

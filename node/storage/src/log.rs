@@ -386,7 +386,8 @@ impl Log {
             self.cache.push(record.clone(), written_below);
             self.last = Some((index, term));
         }
-        debug_assert_eq!(offset, self.newest().len, "the index ends where the segment does");
+        assert_eq!(offset, self.newest().len, "the index ends where the segment does");
+        self.check_invariants();
         if was_empty && self.fsync_disabled && self.sync.watermark.get().is_some() {
             // Even if nothing else is ever synced, the watermark then shows that there was a log.
             self.sync_now()?;
@@ -419,14 +420,17 @@ impl Log {
         let kept = first_removed.previous().and_then(|kept| Some((kept, self.term_of(kept)?)));
         let kept = kept.or(self.purged);
         if let Some(watermark) = self.sync.watermark.get() {
-            let lowered = watermark.lower(kept.map(|(index, term)| LogPosition { term, index }));
+            let limit = kept.map(|(index, term)| LogPosition { term, index });
+            let lowered = watermark.lower(limit);
             self.generation = watermark.generation();
             lowered.map_err(LogError::io("lower the watermark", &self.dir))?;
+            assert!(watermark.marks().durable <= limit, "the watermark covers only kept entries");
         }
         self.write_truncation(last_kept_segment, first_removed)?;
         self.last = kept;
         self.index.truncate(first_removed);
         self.cache.truncate(first_removed);
+        self.check_invariants();
         self.remove_segments_after(last_kept_segment)
     }
 
@@ -478,6 +482,7 @@ impl Log {
             self.last = self.purged;
             self.index.clear();
         }
+        self.check_invariants();
         Ok(Some(Purge {
             disk: self.disk.clone(),
             dir: self.dir.clone(),
@@ -527,6 +532,15 @@ impl Log {
     /// Bytes from the first record that is not in its file yet. They cannot leave the cache.
     pub fn unwritten_bytes(&self) -> u64 {
         self.sync.first_deferred_offset().map_or(0, |offset| self.append_offset - offset)
+    }
+
+    fn check_invariants(&self) {
+        assert!(self.purged <= self.last, "the log does not end before its purged position");
+        assert!(self.sync.synced_offset() <= self.append_offset, "only appended bytes are synced");
+        if let Some((last, term)) = self.last {
+            debug_assert_eq!(self.term_of(last), Some(term), "the index has the last record");
+            debug_assert!(self.cache.iter_from(last + 1).next().is_none(), "the cache ends there");
+        }
     }
 
     fn newest(&self) -> &Segment {

@@ -47,6 +47,7 @@ impl SyncState {
 
     /// Makes the first ticket that covers `end_offset` sync this file before the newest one.
     pub fn mark_dirty(&self, file: &Arc<SegmentFile>, end_offset: u64) {
+        assert!(self.dirty().back().is_none_or(|(_, end)| *end <= end_offset), "offsets ascend");
         self.dirty().push_back((file.clone(), end_offset));
     }
 
@@ -62,6 +63,7 @@ impl SyncState {
 
     /// Queues a record that the next ticket must write before it syncs.
     pub fn defer_write(&self, deferred: DeferredWrite) {
+        assert!(self.synced_offset() < deferred.end_offset, "an unwritten record is not synced");
         self.deferred().push_back(Arc::new(deferred));
     }
 
@@ -184,7 +186,7 @@ impl SyncTicket {
         self.write_deferred()?;
         match self.state.sync_dirty(self.end_offset).and_then(|()| file.sync()) {
             Ok(()) => {
-                debug_assert!(self.is_written(), "a record is written before it counts as synced");
+                assert!(self.is_written(), "a record is written before it counts as synced");
                 if let Some(watermark) = self.state.watermark.get()
                     && let Some(((index, term), generation)) = self.last
                 {
@@ -468,6 +470,7 @@ impl Worker {
             Some(Job { ticket, callback: None, .. })
                 if job.callback.is_none() && ticket.is_same_log(&job.ticket) =>
             {
+                debug_assert!(ticket.end_offset <= job.ticket.end_offset, "tickets come in order");
                 *ticket = job.ticket;
             }
             _ => {

@@ -47,6 +47,7 @@ impl Effect {
 impl Topology {
     /// Applies one entry of the topology group's log.
     pub fn apply(&mut self, change: Change) -> ChangeOutcome {
+        let (epoch, generation) = (self.epoch, self.fence.generation);
         let effect = match change {
             Change::Form(plan) => self.bootstrap(&plan),
             _ if self.cluster.is_none() => Err(ChangeError::NotFormed),
@@ -80,6 +81,8 @@ impl Topology {
             Change::Recover { completion, at_ms } => self.recover(&completion, at_ms),
             Change::SkipCommand(command) => self.skip_command(command),
         };
+        debug_assert_eq!(self.check_invariants(), Ok(()), "a snapshot of this state would load");
+        debug_assert!(epoch <= self.epoch && generation <= self.fence.generation);
         match effect {
             Ok(NoChange) => ChangeOutcome::Unchanged,
             Ok(Internal) => ChangeOutcome::Applied { epoch: self.epoch },
@@ -391,6 +394,7 @@ impl Topology {
         if job.phase == Phase::Moved {
             let target = self.shard_position(job.to)?;
             effect = self.set_slot_owner(&job.slots, Some(target));
+            debug_assert!(matches!(effect, ClientVisible), "a job moves its slots once");
         }
         let position = position.expect("no step is valid for a finished job");
         self.migrations[position] = job;

@@ -207,7 +207,7 @@ impl Topology {
         Ok(topology)
     }
 
-    fn check_invariants(&self) -> Result<(), DecodeError> {
+    pub(crate) fn check_invariants(&self) -> Result<(), DecodeError> {
         let require = |condition: bool, error: &'static str| {
             if condition { Ok(()) } else { Err(DecodeError::Inconsistent(error)) }
         };

@@ -1,7 +1,7 @@
 //! The replicated cluster state (nodes, shards, slot ownership, migration jobs, function libraries,
 //! ACL users and colocation rules) and its accessors.
 //!
-//! These invariants are checked whenever a snapshot is decoded:
+//! These invariants are checked when a snapshot is decoded, and in debug builds after a change:
 //!
 //! - A node is a member of exactly the shard that its record names.
 //! - Every owner in the slot map is in the shard list.

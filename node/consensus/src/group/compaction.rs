@@ -207,6 +207,7 @@ impl Compactor {
                 }
                 (None, None) => Some(upto),
             };
+            assert!(allowed <= purge_target, "only entries that a snapshot covers are purged");
             if allowed == purge_target {
                 purge_target = None;
             }

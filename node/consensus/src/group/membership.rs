@@ -225,6 +225,8 @@ fn next_step(current: &MembershipView, desired: &DesiredMembership) -> Option<Me
     }
     let voters = next_voters(current, desired);
     if voters != current.voters && fault_tolerance(&voters, &current.ready).is_some() {
+        let mut promoted = voters.difference(&current.voters);
+        debug_assert!(promoted.all(|node| current.ready.contains(node)), "new voters are ready");
         return Some(MembershipStep::SetVoters(voters));
     }
     let removable: BTreeSet<RaftId> =

@@ -12,7 +12,7 @@ use openraft::storage::RaftLogStorage;
 use openraft::{Config, SnapshotPolicy};
 use quoris_bus::Timing;
 use quoris_storage::{GroupWatermark, Log, LostWrites, Snapshots};
-use quoris_types::RaftId;
+use quoris_types::{LogIndex, RaftId};
 use tokio::sync::{mpsc, watch};
 
 use super::compaction::{Compactor, MemoryRetention, start_archiver};
@@ -130,6 +130,8 @@ impl GroupHandle {
             },
         );
         adapter.recover(store.purged(), |index| store.bytes_after(index)).await?;
+        let restored = adapter.applied().map(|last| LogIndex(last.index));
+        assert!(store.purged() <= restored, "the log reaches back to the restored state");
         let memory = memory.map(|(log, snapshots, requests)| {
             tokio::spawn(adapter.stream_snapshots(log.clone(), requests));
             MemoryRetention {

@@ -10,7 +10,7 @@ use std::ops::{Range, RangeBounds};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use openraft::storage::{IOFlushed, RaftLogStorage};
-use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader};
+use openraft::{EntryPayload, LogIdOptionExt as _, LogState, OptionalSend, RaftLogReader};
 use quoris_types::{LogIndex, size_class};
 
 use super::{LogBounds, MembershipStore, READ_BATCH_BYTES, VoteStore, clamp_range};
@@ -213,7 +213,8 @@ impl RaftLogStorage<TypeConfig> for MemoryLog {
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
         let mut entries = self.entries();
-        let count = entries.count_through(last.map(|last| last.index));
+        assert!(entries.purged.index() <= last.index(), "purged entries are never truncated");
+        let count = entries.count_through(last.index());
         entries.end_offset = entries.offset_at(count);
         entries.queue.truncate(count);
         self.0.bounds.set_last(entries.last().map(|last| LogIndex(last.index)));
@@ -226,6 +227,7 @@ impl RaftLogStorage<TypeConfig> for MemoryLog {
             let count = entries.count_through(Some(upto.index));
             entries.queue.drain(..count);
             entries.purged = Some(upto);
+            debug_assert_eq!(entries.last().next_index(), entries.indexes().end);
         }
         // The queue keeps its capacity after a follower has caught up.
         let capacity_max = 4 * entries.queue.len() + (16 << 10);

@@ -158,6 +158,9 @@ impl RaftLogStorage<TypeConfig> for MetaLogStore {
         I::IntoIter: OptionalSend,
     {
         let entries: Vec<_> = entries.into_iter().collect();
+        if let Some((last, first)) = self.last().zip(entries.first()) {
+            assert_eq!(first.log_id.index, last.index + 1, "entries are appended in order");
+        }
         let written = self.write_entries(&entries).await;
         written.map_err(|error| self.0.fault.raise("append to the log", error))?;
         if let Some(last) = entries.last() {
@@ -173,6 +176,7 @@ impl RaftLogStorage<TypeConfig> for MetaLogStore {
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
+        assert!(self.cached().purged.index() <= last.index(), "purged entries are never truncated");
         let lowered = self.0.vote_store.watermark().lower(last.map(to_position));
         lowered.map_err(|error| self.0.fault.raise("lower the watermark", error))?;
         let truncated = {

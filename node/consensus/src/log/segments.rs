@@ -265,7 +265,7 @@ impl RaftLogStorage<TypeConfig> for SegmentStore {
         let mut log = self.log();
         // A snapshot that supersedes the log discards all of it, applied or not.
         let kept = last.map(|id| LogIndex(id.index));
-        debug_assert!(
+        assert!(
             kept == log.purged().map(|(index, _)| index)
                 || kept >= log.last().map(|(index, _)| index)
                 || !self.0.cache_retention.has_applied(LogIndex::after(kept)),

@@ -102,7 +102,7 @@ impl VoteStore {
             let is_same_or_elected =
                 vote.committed || vote.leader_id.voted_for == saved.leader_id.voted_for;
             let (term, saved_term) = (vote.leader_id.term, saved.leader_id.term);
-            debug_assert!(
+            assert!(
                 term > saved_term || term == saved_term && is_same_or_elected,
                 "vote {vote} contradicts the saved vote {saved}"
             );

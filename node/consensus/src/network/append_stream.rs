@@ -164,6 +164,9 @@ impl AppendStream {
         route: &wire::Route,
         view: impl FnOnce() -> Option<wire::LeaderView>,
     ) -> Result<(), Status> {
+        // Otherwise a reply, and the lease that it grants, would be matched with another request.
+        assert!(self.deferred.is_none(), "no request overtakes a deferred one");
+        debug_assert!(self.has_capacity(), "the window limits the requests in flight");
         let route = self.is_first_request().then(|| route.clone());
         let (term, sent_at) = (request.vote.leader_id.term, self.acks.clock.boot_time());
         let mut request = encode_request(request, route);
@@ -205,6 +208,7 @@ impl AppendStream {
             .pop_front()
             .ok_or_else(|| Status::internal("received a reply without a request"))?;
         self.in_flight_bytes -= request.bytes;
+        debug_assert!(self.in_flight_bytes == 0 || !self.in_flight.is_empty());
         self.has_replied = true;
         self.committed_entries = self.committed_entries.max(reply.committed_entries);
         self.acks.record(self.follower, &request, &reply);

@@ -101,6 +101,7 @@ impl SessionChange {
 impl SessionTable {
     /// Calls `save` with the value of each snapshot field.
     pub(crate) fn save(&self, mut save: impl FnMut(&[u8])) {
+        self.check_invariants();
         let mut value = Vec::new();
         for (id, session) in &self.sessions {
             value.clear();

@@ -169,6 +169,17 @@ impl SessionTable {
             }
         }
         self.sessions.insert(id, session);
+        self.check_invariants();
+    }
+
+    fn check_invariants(&self) {
+        let requests = || self.sessions.values().flat_map(|session| &session.requests);
+        debug_assert!(requests().all(|(client, executed)| *client == executed.id.client));
+        debug_assert_eq!(
+            self.charged_bytes,
+            requests().map(|(_, it)| it.charged_bytes()).sum::<usize>()
+        );
+        debug_assert!(self.epochs().all(|(_, epoch)| epoch > 0), "epoch 0 means no session");
     }
 
     fn remove(&mut self, id: u64) -> Session {
@@ -198,6 +209,7 @@ impl SessionTable {
             room.clamp(SMALL_REPLY_BYTES, REPLY_BYTES_MAX),
         );
         self.charged_bytes += executed.charged_bytes();
+        debug_assert!(self.charged_bytes <= STORED_BYTES_MAX, "stored replies are bounded");
     }
 }
 

@@ -40,6 +40,7 @@ impl Recorder {
         reply: &Writer<'_>,
         mark: usize,
     ) {
+        debug_assert!(self.is_recording(), "a recorded command belongs to a request");
         if would_block && self.marker.is_some_and(|marker| marker.may_block) {
             return;
         }

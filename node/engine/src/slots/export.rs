@@ -264,6 +264,7 @@ impl Export {
     /// Starts sending a large value, or holds it back if it has restarted too often and is not
     /// sealed.
     fn start_large_value(&mut self, db_key: DbKey, bytes: u64, is_sealed: bool, now_ms: u64) {
+        assert!(self.current.is_none(), "a large value is complete before the next starts");
         let starts = self.start_counts.entry(db_key.clone()).or_default();
         if *starts < STARTS_MAX || is_sealed {
             *starts += 1;

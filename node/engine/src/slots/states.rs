@@ -233,6 +233,8 @@ impl SlotStates {
         }
         if !changed.is_empty() {
             *self = SlotStates::from_records(&records);
+            let is_served = change == SlotChange::Serve;
+            debug_assert!(slots.iter().all(|slot| self.serves(slot) == is_served));
         }
         Ok(changed)
     }

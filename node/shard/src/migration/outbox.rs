@@ -74,7 +74,9 @@ impl Outbox {
         state.bytes -= state.chunks.drain(..count).map(|chunk| chunk.records.len()).sum::<usize>();
         assert!(state.bytes == 0 || !state.chunks.is_empty(), "an empty window has no bytes");
         state.acked = number;
+        // An earlier stream may have sent more than this one.
         state.sent = state.sent.saturating_sub(count);
+        assert!(state.sent <= state.chunks.len(), "the stream skips no future chunk");
         true
     }
 

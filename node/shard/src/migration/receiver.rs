@@ -318,6 +318,7 @@ fn new_ack(status: Status, number: u64, reason: &str) -> ChunkAck {
 fn current_ack(ctx: &LeaderJobContext, job: &Migration, progress: &ImportProgress) -> ChunkAck {
     let number = progress.applied.get();
     assert!(number <= progress.proposed.get(), "only proposed chunks are acknowledged");
+    debug_assert!(number < progress.proposed.get() || progress.in_flight_bytes.get() == 0);
     let has_ended = job.attempt != progress.attempt || job.phase == Phase::Cancelled;
     if has_ended || progress.is_broken.get() {
         return new_ack(Status::Lost, number, "the target failed to import all chunks");

@@ -274,6 +274,10 @@ impl SlotSender {
                 signal.wait().await;
                 return Ok(());
             }
+            assert!(
+                progress.is_first_pass_done && !progress.has_oversized_element,
+                "all keys are sent before the slots change owner"
+            );
             let (keys, bytes) = (progress.keys_sent, progress.bytes_sent);
             debug_assert!(
                 ctx.local_slot_state(job)
@@ -353,6 +357,7 @@ impl SlotSender {
         job: &Migration,
         attempt: u32,
     ) -> Result<(), MigrationError> {
+        assert!(attempt == job.attempt && !job.is_decided(), "only the current attempt seals");
         let slots: SlotSet = job.slots().collect();
         self.holds.begin_sealing(&slots);
         let outcome = ctx.transition_slots(SlotChange::Seal, attempt, &slots).await;
@@ -431,8 +436,8 @@ impl ActiveAttempt {
     fn is_ready_to_seal(&self, limits: MigrationLimits) -> bool {
         let Some(scanned_at) = self.scanned_at else { return false };
         let ExportProgress { bytes_left, bytes_held, .. } = self.exported;
-        let remaining_bytes =
-            bytes_left.saturating_sub(bytes_held) + self.channel.outbox.bytes() as u64;
+        debug_assert!(bytes_held <= bytes_left, "held values are among the remaining ones");
+        let remaining_bytes = bytes_left - bytes_held + self.channel.outbox.bytes() as u64;
         let doublings =
             scanned_at.elapsed().as_millis() / limits.tail_doubling_interval.as_millis();
         remaining_bytes <= limits.tail_bytes << doublings.min(16)

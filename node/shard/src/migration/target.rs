@@ -38,9 +38,13 @@ pub(super) async fn run(ctx: &LeaderJobContext, receiver: &SlotReceiver) {
                     attempt == job.attempt || ctx.access.group.get().is_in_memory(),
                     "the staged keys are of the decided attempt"
                 );
+                assert_eq!(job.phase, Phase::Moved, "only the owner serves staged keys");
                 SlotChange::Serve
             }
-            TargetAction::Discard => SlotChange::Drop,
+            TargetAction::Discard => {
+                assert_eq!(job.phase, Phase::Cancelled, "only a canceled import is discarded");
+                SlotChange::Drop
+            }
             TargetAction::Settle => {
                 ctx.access.cluster.migrations.settle_migration(ctx.id, Side::Target).await;
                 signal.wait().await;

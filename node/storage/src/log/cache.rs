@@ -78,6 +78,7 @@ impl Cache {
     fn pop_front(&mut self) {
         let record = self.records.pop_front().expect("the cache is not empty");
         self.bytes -= memory_bytes(&record);
+        debug_assert_eq!(self.bytes == 0, self.records.is_empty());
     }
 }
 

@@ -78,6 +78,8 @@ impl Log {
 
     fn create_segment(&mut self, first: LogIndex) -> Result<(), LogError> {
         let newest = self.segments.last();
+        // Recovery treats a torn segment before this one as corruption.
+        assert!(newest.is_none() || self.fsync_disabled || self.unsynced_bytes() == 0);
         let spare = self.spares.pop_front();
         let header = Header {
             first,

@@ -37,6 +37,7 @@ pub(super) struct SparseIndex {
 impl SparseIndex {
     /// Adds an appended record, given as the run that it would start.
     pub fn push(&mut self, run: Run) {
+        debug_assert!(self.runs.back().is_none_or(|last| last.index < run.index), "runs ascend");
         let extends_last_run = self.runs.back().is_some_and(|last| {
             !self.is_truncated
                 && (last.term, last.segment) == (run.term, run.segment)
@@ -63,7 +64,8 @@ impl SparseIndex {
     /// Iterates over the runs, starting with the one that holds `index`.
     pub fn runs_from(&self, index: LogIndex) -> impl Iterator<Item = &Run> {
         let after = self.runs.partition_point(|run| run.index <= index);
-        self.runs.range(after.saturating_sub(1)..)
+        assert!(after > 0, "the index covers every record from the first one on");
+        self.runs.range(after - 1..)
     }
 
     /// Forgets `index` and everything after it.

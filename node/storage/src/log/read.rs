@@ -43,7 +43,7 @@ impl Log {
                 break;
             }
         }
-        debug_assert!(
+        assert!(
             !batch.records.is_empty()
                 && from.onward().zip(&batch.records).all(|(index, record)| record.index == index),
             "a read from {from} returns consecutive records"

@@ -134,6 +134,7 @@ impl DiskMeta {
         state.len += frame.len() as u64;
         state.change_count += 1;
         state.apply(op, key, value);
+        debug_assert!(state.live_bytes <= state.len, "every live pair is in the file");
         if let Some(pending) = &mut state.compaction_backlog {
             pending.push(Change { op, key: key.to_vec(), value: value.to_vec() });
         }
@@ -229,6 +230,7 @@ impl Meta for DiskMeta {
             return Err(MetaError::Failed { path: path.clone(), kind, detail });
         }
         let bytes = encode_pairs(&state.pairs);
+        debug_assert_eq!(bytes.len() as u64, state.live_bytes);
         let file = replace_file(&**disk, path, &bytes)
             .and_then(|()| disk.open(path, OpenMode::ReadWrite))
             .map_err(io_error("rewrite the file", path))?;
