@@ -46,6 +46,8 @@ pub mod random;
 pub mod scenario;
 mod settings;
 mod system_clock;
+#[cfg(test)]
+mod tests;
 mod trace;
 mod transport;
 pub mod workload;

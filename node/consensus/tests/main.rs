@@ -2,6 +2,7 @@
 
 mod archiving;
 mod common;
+mod contracts;
 mod encryption;
 mod leader_probe;
 mod leader_transfer;

@@ -55,3 +55,23 @@ impl Tasks {
         self.queued.take();
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn no_task_starts_after_the_gateway_is_closed() {
+        let local_set = tokio::task::LocalSet::new();
+        let (tasks, has_run) = (Tasks::new(), Rc::new(RefCell::new(false)));
+        let task = |has_run: Rc<RefCell<bool>>| async move { *has_run.borrow_mut() = true };
+        let close = async {
+            tasks.spawn(task(Rc::clone(&has_run)));
+            tasks.close();
+            tasks.spawn(task(Rc::clone(&has_run)));
+        };
+        local_set.run_until(close).await;
+        local_set.await;
+        assert!(!has_run.take());
+    }
+}

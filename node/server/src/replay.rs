@@ -310,3 +310,27 @@ impl ReplayState {
         Ok(writer.finish()?)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn skipped_command_clears_the_session_table_as_on_a_replica() {
+        let (group, term) = ("shard".to_owned(), Term(1));
+        let mut state = ReplayState {
+            engine: empty_engine([0; 16]),
+            meta: SnapshotMeta { group, index: LogIndex(0), term, membership: Vec::new().into() },
+            next_index: LogIndex(1),
+            skipped: vec![SkippedCommand { index: LogIndex(2), term, offset: 0 }],
+        };
+        let stamp = quoris_storage::Stamp { now_ms: 1, seed: 1, engine_version: ENGINE_VERSION };
+        for (index, command, sessions) in [(1, "quoris.session open 5 1 0", 1), (2, "INCR a", 0)] {
+            let (words, mut payload) = (command.split(' ').collect::<Vec<_>>(), Vec::new());
+            quoris_resp::encode_command(&mut payload, words.into_iter().map(str::as_bytes));
+            let (index, kind, payload) = (LogIndex(index), RecordKind::Batch, payload.into());
+            state.apply_batch(&Record { index, term, kind, stamp, payload }).unwrap();
+            assert_eq!(state.engine.sessions().epochs().count(), sessions);
+        }
+    }
+}

@@ -43,6 +43,16 @@ impl Removal {
     pub(crate) fn new(is_removed: bool) -> Self {
         Self { is_removed: Cell::new(is_removed), notices: RefCell::default() }
     }
+
+    /// A node that has left the topology is no longer pinged, so only its release stays valid.
+    fn current_notices(
+        &self,
+        is_peer: impl Fn(&NodeId) -> bool,
+    ) -> BTreeMap<NodeId, RemovalNotice> {
+        let mut notices = self.notices.borrow().clone();
+        notices.retain(|node, notice| is_peer(node) || !notice.is_counted);
+        notices
+    }
 }
 
 impl Membership {
@@ -55,9 +65,8 @@ impl Membership {
     /// counts it as a member. If its shard still exists and has other voters, one of them must
     /// confirm that, because other nodes do not know the shard's configuration.
     pub fn can_reset(&self) -> bool {
-        // A node that has left the topology is no longer pinged, so its notice is never renewed.
-        let (mut notices, peers) = (self.removal.notices.borrow().clone(), self.view.peer_ids());
-        notices.retain(|node, notice| peers.contains(node) || !notice.is_counted);
+        let peers = self.view.peer_ids();
+        let notices = self.removal.current_notices(|node| peers.contains(node));
         let is_shard_peer = |node: &NodeId| {
             self.groups.shard_group().is_some_and(|group| group.has_member(node.raft_id()))
         };
@@ -128,5 +137,21 @@ impl Membership {
         self.groups.stop_campaigning();
         self.view.notify_change();
         self.view.notify_routing_change(RoutingChange::Topology);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn former_member_does_not_keep_a_removed_node_from_being_reset() {
+        let [peer, counting, releasing] = [1, 2, 3].map(|byte| NodeId::new([byte; 20]));
+        let removal = Removal::new(true);
+        for node in [peer, counting, releasing] {
+            let notice = RemovalNotice { is_counted: node != releasing, is_disbanded: false };
+            removal.notices.borrow_mut().insert(node, notice);
+        }
+        assert!(removal.current_notices(|node| *node == peer).into_keys().eq([peer, releasing]));
     }
 }

@@ -1,0 +1,77 @@
+//! Directed scenarios. Each step waits for a condition, so none depends on the schedule of a seed.
+
+use std::time::Duration;
+
+use quoris_shard::testing;
+use quoris_topology::{Migration, Slot};
+
+use crate::bootstrap;
+use crate::harness::Harness;
+use crate::nodes::Nodes;
+use crate::profile::ClusterSpec;
+use crate::random::Random;
+use crate::settings::NodeSettings;
+use crate::system_clock::SystemClock;
+
+fn start_cluster(spec: ClusterSpec) -> Harness {
+    let mut sim = turmoil::Builder::new()
+        .rng_seed(1)
+        .simulation_duration(Duration::from_mins(1))
+        .max_message_latency(Duration::from_millis(1))
+        .tcp_capacity(4096)
+        .build();
+    let nodes = Nodes::start(&mut sim, spec, 1);
+    for machine in nodes.machines() {
+        machine.settings.replace(NodeSettings::defaults());
+    }
+    let (hosts, harness) = (nodes.seeds().all(), Harness::new(sim, nodes));
+    harness.spawn_admin_task(async move |_| {
+        bootstrap::create_cluster(&hosts, spec.nodes_per_shard - 1, Random::new(1)).await;
+    });
+    harness
+}
+
+#[track_caller]
+fn run_until(harness: &mut Harness, clock: &SystemClock, condition: impl Fn(&Harness) -> bool) {
+    while !condition(harness) {
+        clock.advance_to(harness.sim.elapsed());
+        harness.sim.step().expect("the condition is met in time");
+    }
+}
+
+/// The leader has skipped entries, so it does not know whether slots are staged.
+#[test]
+fn leader_with_an_invalid_state_does_not_settle_a_migration() {
+    let clock = &SystemClock::simulate();
+    let spec = ClusterSpec { shards: 2, nodes_per_shard: 1, ..ClusterSpec::ONE_SHARD };
+    let harness = &mut start_cluster(spec);
+    run_until(harness, clock, |it| it.admin_tasks_done() && it.nodes.leaders().len() == 2);
+    let source = harness.nodes.topology().unwrap().shard_of(Slot::new(0).unwrap()).unwrap().id;
+    let (target, node) = harness
+        .nodes
+        .members()
+        .find(|(_, it)| it.shard.cluster().view.shard_id() != source)
+        .unwrap();
+    assert!(testing::invalidate_state(&node.shard));
+    drop(node);
+
+    let id = harness.nodes.member_id(target).unwrap();
+    harness.spawn_admin_task(async move |admin| {
+        let start = ["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", "0", "9", "NODE", &id];
+        admin.send_to(1 - target, &start).await;
+        admin.send_to(1 - target, &["CLUSTER", "CANCELSLOTMIGRATIONS"]).await;
+    });
+    let job = |harness: &Harness| -> Option<Migration> {
+        let topology = harness.nodes.topology()?;
+        topology.migrations().first().or(topology.finished_migrations().first()).cloned()
+    };
+    run_until(harness, clock, |it| job(it).is_some_and(|job| job.source_settled));
+    let end = harness.sim.elapsed() + Duration::from_secs(2);
+    run_until(harness, clock, |it| it.sim.elapsed() > end);
+    assert!(harness.nodes.leaders().contains(&target));
+    assert!(!job(harness).unwrap().target_settled);
+
+    harness.nodes.kill(&mut harness.sim, target);
+    harness.nodes.restart(&mut harness.sim, target);
+    run_until(harness, clock, |it| job(it).is_some_and(|job| job.is_settled()));
+}
