@@ -12,7 +12,7 @@ use quoris_storage::log::{Record, RecordKind};
 use quoris_types::{LogIndex, Term};
 use thiserror::Error;
 
-use crate::types::{Batch, Entry, LogId, Membership, Stamp, StoredMembership, Vote};
+use crate::types::{Batch, Entry, LogId, Membership, SnapshotMeta, Stamp, StoredMembership, Vote};
 
 /// A message that is incomplete or cannot be decoded.
 #[derive(Debug, Error)]
@@ -25,6 +25,8 @@ pub(crate) enum MalformedMessage {
     Undecodable(#[from] prost::DecodeError),
     #[error("membership is inconsistent: {0}")]
     Inconsistent(String),
+    #[error("the entry before index {0} is missing")]
+    Gap(u64),
 }
 
 impl From<MalformedMessage> for std::io::Error {
@@ -88,14 +90,30 @@ pub(crate) fn membership_from_wire(
         .map_err(|error| MalformedMessage::Inconsistent(error.to_string()))
 }
 
-/// Encodes a membership and the log id of its entry for a snapshot header.
-pub(crate) fn stored_membership_to_bytes(stored: &StoredMembership) -> Vec<u8> {
-    let header = wire::SnapshotHeader {
+/// A snapshot header with only the position and the membership.
+pub(crate) fn snapshot_header(
+    last: Option<LogId>,
+    stored: &StoredMembership,
+) -> wire::SnapshotHeader {
+    wire::SnapshotHeader {
+        last: last.map(log_id_to_wire),
         membership_at: stored.log_id().map(log_id_to_wire),
         membership: Some(membership_to_wire(stored.membership())),
         ..Default::default()
-    };
-    header.encode_to_vec()
+    }
+}
+
+pub(crate) fn snapshot_meta(
+    header: &wire::SnapshotHeader,
+) -> Result<SnapshotMeta, MalformedMessage> {
+    let last_membership =
+        stored_membership_from_wire(header.membership_at, header.membership.clone())?;
+    Ok(SnapshotMeta { last_log_id: header.last.map(log_id_from_wire), last_membership })
+}
+
+/// Encodes a membership and the log id of its entry for a snapshot header.
+pub(crate) fn stored_membership_to_bytes(stored: &StoredMembership) -> Vec<u8> {
+    snapshot_header(None, stored).encode_to_vec()
 }
 
 pub(crate) fn stored_membership_from_bytes(
@@ -151,14 +169,24 @@ pub(crate) fn entry_from_wire(entry: wire::Entry) -> Result<Entry, MalformedMess
     Ok(Entry { log_id: LogId::new_term_index(entry.term, entry.index), payload })
 }
 
+/// Checks that entries from a peer or from the disk follow `previous` without a gap.
+pub(crate) fn check_consecutive<'a>(
+    previous: Option<LogId>,
+    entries: impl Iterator<Item = &'a Entry>,
+) -> Result<(), MalformedMessage> {
+    let mut previous = previous.map(|id| id.index);
+    let mut indexes = entries.map(|entry| entry.log_id.index);
+    let gap = indexes.find(|index| previous.replace(*index) != index.checked_sub(1));
+    gap.map_or(Ok(()), |index| Err(MalformedMessage::Gap(index)))
+}
+
 pub(crate) fn entry_to_record(entry: Entry) -> Record {
-    let empty_stamp = Stamp { now_ms: 0, seed: 0, engine_version: 0 };
     let (kind, stamp, payload) = match entry.payload {
-        EntryPayload::Blank => (RecordKind::Blank, empty_stamp, Bytes::new()),
+        EntryPayload::Blank => (RecordKind::Blank, Stamp::default(), Bytes::new()),
         EntryPayload::Normal(batch) => (RecordKind::Batch, batch.stamp, batch.payload),
         EntryPayload::Membership(membership) => {
             let bytes = membership_to_wire(&membership).encode_to_vec();
-            (RecordKind::Membership, empty_stamp, bytes.into())
+            (RecordKind::Membership, Stamp::default(), bytes.into())
         }
     };
     Record {

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
-use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
+use openraft::{EntryPayload, LogIdOptionExt as _, OptionalSend, RaftSnapshotBuilder};
 use quoris_backoff::Backoff;
 use quoris_types::LogIndex;
 use send_wrapper::SendWrapper;
@@ -19,6 +19,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 
 use crate::cache_retention::LogCacheRetention;
+use crate::error::GroupError;
 use crate::fault::{APPLY_PANICKED, GroupFault};
 use crate::load_progress::LoadProgress;
 use crate::log::MemoryLog;
@@ -108,6 +109,7 @@ struct ApplyPause<'a>(&'a State);
 
 impl<'a> ApplyPause<'a> {
     fn new(state: &'a State) -> Self {
+        debug_assert!(!state.is_apply_paused.get(), "one snapshot is serialized at a time");
         state.is_apply_paused.set(true);
         ApplyPause(state)
     }
@@ -117,20 +119,6 @@ impl Drop for ApplyPause<'_> {
     fn drop(&mut self) {
         self.0.is_apply_paused.set(false);
         self.0.apply_resumed.notify_one();
-    }
-}
-
-/// Why the state machine could not be restored at startup.
-pub(crate) enum RestoreError {
-    /// An I/O error, or the only snapshot in the metadata store is corrupt.
-    Failed(io::Error),
-    /// Entries are missing between the newest intact snapshot and the log. Describes the gap.
-    Gap(String),
-}
-
-impl From<io::Error> for RestoreError {
-    fn from(error: io::Error) -> Self {
-        Self::Failed(error)
     }
 }
 
@@ -200,44 +188,44 @@ impl MachineAdapter {
     /// `purged` is the last purged index. `log_bytes` returns the size of the log after an index.
     ///
     /// # Errors
-    /// See [`RestoreError`]. Nothing that another attempt would need is removed.
+    /// [`GroupError::Gap`] or [`GroupError::Storage`]. Nothing that a retry would need is removed.
     pub(crate) async fn recover(
         &mut self,
         purged: Option<LogIndex>,
         log_bytes: impl Fn(Option<LogIndex>) -> u64,
-    ) -> Result<(), RestoreError> {
+    ) -> Result<(), GroupError> {
+        let read_error = |source| GroupError::Storage { operation: "read the snapshots", source };
         let (snapshots, load_progress) =
             (self.state.snapshots.clone(), self.state.machine.borrow().load_progress());
         loop {
-            let newest = snapshots.newest()?;
-            let snapshot_index =
-                newest.as_ref().and_then(|(meta, _)| meta.last_log_id).map(|last| last.index);
-            if snapshot_index < purged.map(|index| index.0) {
-                return Err(RestoreError::Gap(describe_missing_snapshot(
-                    &snapshots,
-                    snapshot_index.map(LogIndex),
-                    purged,
-                )?));
+            let newest = snapshots.newest().map_err(read_error)?;
+            let last = newest.as_ref().and_then(|(meta, _)| meta.last_log_id);
+            let snapshot_index = last.map(|last| LogIndex(last.index));
+            if snapshot_index < purged {
+                let gap = describe_gap(snapshot_index, purged);
+                let gap = match snapshots.quarantined().map_err(read_error)?.first() {
+                    Some(path) => format!("{}: a damaged snapshot, and {gap}", path.display()),
+                    None => format!("a snapshot is missing: {gap}"),
+                };
+                return Err(GroupError::Gap(gap));
             }
             let Some((meta, data)) = newest else {
                 load_progress.reset(log_bytes(None));
                 return Ok(());
             };
-            load_progress.reset(data.len() + log_bytes(snapshot_index.map(LogIndex)));
-            let Err(corruption) = self.load_snapshot(&meta, &data, load_progress.clone()).await?
-            else {
-                return Ok(());
-            };
-            let previous_index = snapshots.previous_index(&data)?;
+            load_progress.reset(data.len() + log_bytes(snapshot_index));
+            let loaded = self.load_snapshot(&meta, &data, load_progress.clone()).await;
+            let Err(corruption) = loaded.map_err(read_error)? else { return Ok(()) };
+            let previous_index = snapshots.previous_index(&data).map_err(read_error)?;
             if previous_index < purged {
-                return Err(RestoreError::Gap(format!(
+                return Err(GroupError::Gap(format!(
                     "{corruption:#}, and {}",
                     describe_gap(previous_index, purged)
                 )));
             }
             tracing::error!(error = %format_args!("{corruption:#}"), "the newest snapshot is damaged and set aside");
-            if !snapshots.quarantine(&data)? {
-                return Err(invalid_data(&corruption).into());
+            if !snapshots.quarantine(&data).map_err(read_error)? {
+                return Err(read_error(invalid_data(&corruption)));
             }
         }
     }
@@ -274,24 +262,24 @@ impl MachineAdapter {
     fn apply_entry(&mut self, entry: Entry) {
         let state = &**self.state;
         let position = to_position(entry.log_id);
+        // openraft's storage test suite applies entries with gaps.
+        #[cfg(not(test))]
+        assert_eq!(entry.log_id.index, state.applied.get().next_index(), "entries apply in order");
         match entry.payload {
             EntryPayload::Normal(batch) => {
-                let tag = self.tags.take(LogIndex(entry.log_id.index));
+                let tag = self.tags.take(position.index);
                 let payload = &batch.payload;
                 let committed = Committed { position, stamp: batch.stamp, tag, payload };
                 state.machine.borrow_mut().apply(committed);
                 if state.machine.borrow().is_halted() {
                     return;
                 }
-                state
-                    .log_size
-                    .borrow_mut()
-                    .record_applied(LogIndex(entry.log_id.index), payload.len());
+                state.log_size.borrow_mut().record_applied(position.index, payload.len());
             }
             EntryPayload::Blank => {
                 state.machine.borrow_mut().skip(position);
                 // The log of an idle group may consist only of blank entries from health probes.
-                state.log_size.borrow_mut().record_applied(LogIndex(entry.log_id.index), 0);
+                state.log_size.borrow_mut().record_applied(position.index, 0);
             }
             EntryPayload::Membership(membership) => {
                 self.cache_retention.set_membership(&membership);
@@ -302,7 +290,7 @@ impl MachineAdapter {
             }
         }
         state.applied.set(Some(entry.log_id));
-        self.cache_retention.set_applied(LogIndex(entry.log_id.index));
+        self.cache_retention.set_applied(position.index);
     }
 }
 
@@ -365,6 +353,7 @@ impl RaftStateMachine<TypeConfig> for MachineAdapter {
         meta: &SnapshotMeta,
         data: SnapshotData,
     ) -> io::Result<()> {
+        assert!(self.applied().index() <= meta.last_log_id.index(), "a snapshot undoes no entry");
         let persisted = self.state.snapshots.persist(meta, &data);
         persisted.map_err(|error| self.fault.raise("write the snapshot", error))?;
         poll_fn(|cx| self.state.machine.borrow_mut().poll_ready(cx)).await;
@@ -386,19 +375,6 @@ impl RaftStateMachine<TypeConfig> for MachineAdapter {
         let stored = newest.map(|(meta, snapshot)| Snapshot { meta, snapshot });
         Ok(stored.or_else(|| self.state.on_demand_snapshot()))
     }
-}
-
-/// Describes the gap between the snapshots and the log, naming a quarantined file if there is one.
-fn describe_missing_snapshot(
-    snapshots: &SnapshotStore,
-    snapshot_index: Option<LogIndex>,
-    purged: Option<LogIndex>,
-) -> io::Result<String> {
-    let gap = describe_gap(snapshot_index, purged);
-    Ok(match snapshots.quarantined()?.first() {
-        Some(path) => format!("{}: a damaged snapshot, and {gap}", path.display()),
-        None => format!("a snapshot is missing: {gap}"),
-    })
 }
 
 fn describe_gap(snapshot_index: Option<LogIndex>, purged: Option<LogIndex>) -> String {
@@ -440,7 +416,7 @@ impl RaftSnapshotBuilder<TypeConfig> for IncrementalSnapshotBuilder {
             let state = SendWrapper::new(self.state.upgrade().ok_or_else(group_stopped_error)?);
             if let Some(snapshot) = state.on_demand_snapshot() {
                 let index = snapshot.meta.last_log_id.map_or(0, |last| last.index);
-                state.log_size.borrow().purge_through_snapshot(LogIndex(index));
+                state.log_size.borrow_mut().purge_through_snapshot(LogIndex(index));
                 return Ok(snapshot);
             }
             let tracker = state.snapshot_tracker.clone();
@@ -487,6 +463,7 @@ async fn write_snapshot(state: &State, pauses_apply: bool) -> Result<Snapshot, S
     }
     let (meta, first_step) = begin_snapshot(state, None).await?;
     let last = meta.last_log_id.expect("an entry has been applied");
+    assert_eq!(Some(last), state.applied.get(), "a stored snapshot has only committed entries");
     let verifier = state.machine.borrow().verifier();
     let sink = state.snapshots.begin_write(&meta, verifier).map_err(SnapshotBuildError::Failed)?;
     let data = serialize(state, first_step, sink, pauses_apply).await?;

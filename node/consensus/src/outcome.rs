@@ -44,7 +44,9 @@ pub(crate) struct CommittedTags(Arc<Mutex<VecDeque<(LogIndex, u64)>>>);
 
 impl CommittedTags {
     fn push(&self, index: LogIndex, tag: u64) {
-        self.0.lock().expect("the mutex is not poisoned").push_back((index, tag));
+        let mut queue = self.0.lock().expect("the mutex is not poisoned");
+        debug_assert!(queue.back().is_none_or(|(last, _)| *last < index), "commits are in order");
+        queue.push_back((index, tag));
     }
 
     /// Whether no proposal of this node is waiting to be applied.
@@ -69,7 +71,6 @@ impl CommittedTags {
 }
 
 /// The openraft responder of one proposal, which reports its outcome.
-#[derive(Debug)]
 pub struct ProposalResponder<T> {
     pending: Option<PendingProposal>,
     result: std::marker::PhantomData<fn(T)>,
@@ -81,12 +82,6 @@ struct PendingProposal {
     me: RaftId,
     tags: CommittedTags,
     on_outcome: OutcomeCallback,
-}
-
-impl std::fmt::Debug for PendingProposal {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("PendingProposal").field("tag", &self.tag).finish_non_exhaustive()
-    }
 }
 
 impl<T> ProposalResponder<T> {

@@ -335,11 +335,6 @@ impl Log {
         start.map_or(0, |(run, _)| newest.end_offset() - run.log_offset)
     }
 
-    /// Bytes of the log after the purged position, to within 64 KiB.
-    pub fn bytes_since_purge(&self) -> u64 {
-        self.bytes_after(self.purged.map(|(index, _)| index))
-    }
-
     /// Appends `records` with a single write, except for deferred records. They are readable
     /// immediately, and durable once a later [`Log::sync_ticket`] has run.
     ///
@@ -391,7 +386,8 @@ impl Log {
             self.cache.push(record.clone(), written_below);
             self.last = Some((index, term));
         }
-        debug_assert_eq!(offset, self.newest().len, "the index ends where the segment does");
+        assert_eq!(offset, self.newest().len, "the index ends where the segment does");
+        self.check_invariants();
         if was_empty && self.fsync_disabled && self.sync.watermark.get().is_some() {
             // Even if nothing else is ever synced, the watermark then shows that there was a log.
             self.sync_now()?;
@@ -424,14 +420,17 @@ impl Log {
         let kept = first_removed.previous().and_then(|kept| Some((kept, self.term_of(kept)?)));
         let kept = kept.or(self.purged);
         if let Some(watermark) = self.sync.watermark.get() {
-            let lowered = watermark.lower(kept.map(|(index, term)| LogPosition { term, index }));
+            let limit = kept.map(|(index, term)| LogPosition { term, index });
+            let lowered = watermark.lower(limit);
             self.generation = watermark.generation();
             lowered.map_err(LogError::io("lower the watermark", &self.dir))?;
+            assert!(watermark.marks().durable <= limit, "the watermark covers only kept entries");
         }
         self.write_truncation(last_kept_segment, first_removed)?;
         self.last = kept;
         self.index.truncate(first_removed);
         self.cache.truncate(first_removed);
+        self.check_invariants();
         self.remove_segments_after(last_kept_segment)
     }
 
@@ -462,7 +461,7 @@ impl Log {
         if self.offset_at_truncation > self.sync.synced_offset() {
             // Otherwise truncated records could reappear after a crash and contradict the purge
             // mark.
-            self.sync_ticket().run().map_err(LogError::io("sync the segment", &self.dir))?;
+            self.sync_now()?;
         }
         let purges_all = self.last.is_none_or(|(last, _)| last <= index);
         let purged_segment_count = if purges_all {
@@ -483,6 +482,7 @@ impl Log {
             self.last = self.purged;
             self.index.clear();
         }
+        self.check_invariants();
         Ok(Some(Purge {
             disk: self.disk.clone(),
             dir: self.dir.clone(),
@@ -532,6 +532,15 @@ impl Log {
     /// Bytes from the first record that is not in its file yet. They cannot leave the cache.
     pub fn unwritten_bytes(&self) -> u64 {
         self.sync.first_deferred_offset().map_or(0, |offset| self.append_offset - offset)
+    }
+
+    fn check_invariants(&self) {
+        assert!(self.purged <= self.last, "the log does not end before its purged position");
+        assert!(self.sync.synced_offset() <= self.append_offset, "only appended bytes are synced");
+        if let Some((last, term)) = self.last {
+            debug_assert_eq!(self.term_of(last), Some(term), "the index has the last record");
+            debug_assert!(self.cache.iter_from(last + 1).next().is_none(), "the cache ends there");
+        }
     }
 
     fn newest(&self) -> &Segment {

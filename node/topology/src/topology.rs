@@ -1,12 +1,12 @@
 //! The replicated cluster state (nodes, shards, slot ownership, migration jobs, function libraries,
 //! ACL users and colocation rules) and its accessors.
 //!
-//! These invariants are checked whenever a snapshot is decoded:
+//! These invariants are checked when a snapshot is decoded, and in debug builds after a change:
 //!
 //! - A node is a member of exactly the shard that its record names.
 //! - Every owner in the slot map is in the shard list.
 //! - Every shard has members, and its leader is one of them.
-//! - No slot is part of two migrations.
+//! - No slot is part of two migrations, and only its migration changes its owner.
 //! - No shard's function version is newer than the cluster's.
 //! - No removed node is listed.
 
@@ -70,7 +70,7 @@ impl Shard {
 /// on.
 ///
 /// Only [`Topology::apply`] modifies it.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Topology {
     /// `None` until the bootstrap plan has been applied.
     pub(crate) cluster: Option<ClusterId>,
@@ -95,34 +95,10 @@ pub struct Topology {
     pub(crate) skipped: Vec<PoisonCommand>,
 }
 
-impl Default for Topology {
-    fn default() -> Self {
-        Self::unformed()
-    }
-}
-
 impl Topology {
     /// Returns the empty state before the first change.
     pub fn unformed() -> Self {
-        Self {
-            cluster: None,
-            epoch: Epoch(0),
-            nodes: BTreeMap::new(),
-            removed: BTreeSet::new(),
-            departures: Vec::new(),
-            shards: Vec::new(),
-            slots: SlotMap::empty(),
-            voters: Vec::new(),
-            migrations: Vec::new(),
-            finished: Vec::new(),
-            functions: None,
-            users: None,
-            colocation: Colocation::default(),
-            fence: Fence::default(),
-            recoveries: Vec::new(),
-            lost_addresses: Vec::new(),
-            skipped: Vec::new(),
-        }
+        Self::default()
     }
 
     /// Builds the topology that a valid bootstrap plan describes. Shards get consecutive config

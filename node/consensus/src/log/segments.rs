@@ -181,11 +181,7 @@ impl RaftLogReader<TypeConfig> for SegmentStore {
         if !self.0.bounds.check_start(start, range.start) {
             return Ok(Vec::new());
         }
-        if range.is_empty() {
-            Ok(Vec::new())
-        } else {
-            self.read(LogIndex(range.start), LogIndex(range.end))
-        }
+        self.read(LogIndex(range.start), LogIndex(range.end))
     }
 
     /// Reads in chunks, because the whole log may have to be applied after a restart.
@@ -269,7 +265,7 @@ impl RaftLogStorage<TypeConfig> for SegmentStore {
         let mut log = self.log();
         // A snapshot that supersedes the log discards all of it, applied or not.
         let kept = last.map(|id| LogIndex(id.index));
-        debug_assert!(
+        assert!(
             kept == log.purged().map(|(index, _)| index)
                 || kept >= log.last().map(|(index, _)| index)
                 || !self.0.cache_retention.has_applied(LogIndex::after(kept)),

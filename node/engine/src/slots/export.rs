@@ -58,7 +58,7 @@ pub struct ExportProgress {
 type DbKey = (u16, Box<[u8]>);
 
 /// State of one outgoing migration job.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Export {
     slots: SlotSet,
     /// The keyspace's count of database flushes and swaps when the initial pass started.
@@ -142,17 +142,9 @@ impl Export {
     fn new(slots: SlotSet, keyspace: &Keyspace) -> Self {
         Export {
             flush_epoch: keyspace.flush_epoch(),
-            cursor: ExportCursor::default(),
-            keys_walked: 0,
             keys_total: keyspace.key_count_in(&slots),
-            dirty: (0, BTreeSet::new()),
-            current: None,
-            waiting: VecDeque::new(),
-            start_counts: BTreeMap::new(),
-            held_back: BTreeMap::new(),
-            sent: ExportProgress::default(),
-            whole_key_totals: (0, 0),
             slots,
+            ..Export::default()
         }
     }
 
@@ -272,6 +264,7 @@ impl Export {
     /// Starts sending a large value, or holds it back if it has restarted too often and is not
     /// sealed.
     fn start_large_value(&mut self, db_key: DbKey, bytes: u64, is_sealed: bool, now_ms: u64) {
+        assert!(self.current.is_none(), "a large value is complete before the next starts");
         let starts = self.start_counts.entry(db_key.clone()).or_default();
         if *starts < STARTS_MAX || is_sealed {
             *starts += 1;

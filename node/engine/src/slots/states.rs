@@ -14,7 +14,6 @@ use quoris_types::{SLOT_COUNT, Slot};
 use super::SlotSet;
 use crate::command::{Args, Command};
 use crate::error::{CommandError, Result, SLOT_MIGRATING};
-use crate::options::Keyword;
 use crate::spec::{BeginSearch, FindKeys, Flags, KeyAccess, KeySpec};
 
 /// The migration state of a slot on this shard.
@@ -89,12 +88,16 @@ pub enum SlotChange {
 impl SlotChange {
     /// Parses a transition name, ignoring case.
     pub fn parse(text: &[u8]) -> Option<SlotChange> {
-        match &*Keyword::new(text) {
-            b"stage" => Some(SlotChange::Stage),
-            b"seal" => Some(SlotChange::Seal),
-            b"serve" => Some(SlotChange::Serve),
-            b"drop" => Some(SlotChange::Drop),
-            _ => None,
+        let all = [Self::Stage, Self::Seal, Self::Serve, Self::Drop];
+        all.into_iter().find(|change| text.eq_ignore_ascii_case(change.name().as_bytes()))
+    }
+
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Stage => "stage",
+            Self::Seal => "seal",
+            Self::Serve => "serve",
+            Self::Drop => "drop",
         }
     }
 
@@ -230,6 +233,8 @@ impl SlotStates {
         }
         if !changed.is_empty() {
             *self = SlotStates::from_records(&records);
+            let is_served = change == SlotChange::Serve;
+            debug_assert!(slots.iter().all(|slot| self.serves(slot) == is_served));
         }
         Ok(changed)
     }

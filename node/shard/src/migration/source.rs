@@ -16,19 +16,18 @@ use std::time::Duration;
 use futures::{StreamExt as _, stream};
 use quoris_cluster::MigrationProgress;
 use quoris_engine::scripting::SentScripts;
-use quoris_engine::{ExportProgress, Rng, SlotSet};
+use quoris_engine::{ExportProgress, Rng, SlotChange, SlotSet};
 use quoris_env::{MigrationLimits, next_tick};
 use quoris_proto::migration::ChunkAck;
 use quoris_proto::migration::Script;
 use quoris_proto::migration::chunk_ack::Status;
-use quoris_topology::migration::{LocalSlotState, Side, SourceAction, Step};
+use quoris_topology::migration::{LocalSlotState, Phase, Side, SourceAction, Step};
 use quoris_topology::{JobId, Migration, ShardId};
 use quoris_types::LogIndex;
 use send_wrapper::SendWrapper;
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::entries::SlotTransition;
 use super::error::MigrationError;
 use super::outbox::Outbox;
 use super::{ChangeSignal, JobAccess, LeaderJobContext, PAUSE, SlotHolds};
@@ -156,22 +155,12 @@ impl SlotSender {
                     }
                 }
                 SourceAction::Unseal => {
-                    let LocalSlotState::Sealed(attempt) = local_state else { continue };
-                    if ctx.transition_slots(SlotTransition::Serve, attempt, &slots).await
-                        != ProposalOutcome::Applied
-                    {
-                        ctx.back_off().await;
-                    }
+                    ctx.end_seal(&job, SlotChange::Serve, local_state, &slots).await
                 }
                 SourceAction::Drop => {
-                    let LocalSlotState::Sealed(attempt) = local_state else { continue };
                     ctx.wait_for_target(active.as_ref(), &mut signal).await;
                     self.holds.release_slots(&slots);
-                    if ctx.transition_slots(SlotTransition::Drop, attempt, &slots).await
-                        != ProposalOutcome::Applied
-                    {
-                        ctx.back_off().await;
-                    }
+                    ctx.end_seal(&job, SlotChange::Drop, local_state, &slots).await;
                     self.holds.clear_released(&slots);
                 }
                 SourceAction::Settle => {
@@ -285,6 +274,10 @@ impl SlotSender {
                 signal.wait().await;
                 return Ok(());
             }
+            assert!(
+                progress.is_first_pass_done && !progress.has_oversized_element,
+                "all keys are sent before the slots change owner"
+            );
             let (keys, bytes) = (progress.keys_sent, progress.bytes_sent);
             debug_assert!(
                 ctx.local_slot_state(job)
@@ -364,9 +357,10 @@ impl SlotSender {
         job: &Migration,
         attempt: u32,
     ) -> Result<(), MigrationError> {
+        assert!(attempt == job.attempt && !job.is_decided(), "only the current attempt seals");
         let slots: SlotSet = job.slots().collect();
         self.holds.begin_sealing(&slots);
-        let outcome = ctx.transition_slots(SlotTransition::Seal, attempt, &slots).await;
+        let outcome = ctx.transition_slots(SlotChange::Seal, attempt, &slots).await;
         self.holds.end_sealing(&slots);
         match outcome {
             ProposalOutcome::Applied => Ok(()),
@@ -377,6 +371,21 @@ impl SlotSender {
 }
 
 impl LeaderJobContext {
+    async fn end_seal(
+        &self,
+        job: &Migration,
+        change: SlotChange,
+        state: LocalSlotState,
+        slots: &SlotSet,
+    ) {
+        let LocalSlotState::Sealed(attempt) = state else { unreachable!("the slots are sealed") };
+        let has_moved = job.phase == Phase::Moved;
+        assert_eq!(change == SlotChange::Drop, has_moved, "exactly the moved slots are dropped");
+        if self.transition_slots(change, attempt, slots).await != ProposalOutcome::Applied {
+            self.back_off().await;
+        }
+    }
+
     /// Checks that the topology group can commit. Only its entries end a seal, so clients would
     /// otherwise be held until it has a quorum again.
     async fn confirm_quorum(&self, active: &mut ActiveAttempt) {
@@ -427,8 +436,8 @@ impl ActiveAttempt {
     fn is_ready_to_seal(&self, limits: MigrationLimits) -> bool {
         let Some(scanned_at) = self.scanned_at else { return false };
         let ExportProgress { bytes_left, bytes_held, .. } = self.exported;
-        let remaining_bytes =
-            bytes_left.saturating_sub(bytes_held) + self.channel.outbox.bytes() as u64;
+        debug_assert!(bytes_held <= bytes_left, "held values are among the remaining ones");
+        let remaining_bytes = bytes_left - bytes_held + self.channel.outbox.bytes() as u64;
         let doublings =
             scanned_at.elapsed().as_millis() / limits.tail_doubling_interval.as_millis();
         remaining_bytes <= limits.tail_bytes << doublings.min(16)

@@ -70,7 +70,7 @@ impl Log {
             Some(newest) if newest.fsync_disabled && self.fsync_disabled => {
                 self.sync.mark_dirty(&newest.file, self.append_offset)
             }
-            _ => self.sync_ticket().run().map_err(LogError::io("sync the segment", &self.dir))?,
+            _ => self.sync_now()?,
         }
         let created = self.create_segment(first);
         created.inspect_err(|error| self.sync.fail(error.kind(), &error.to_string()))
@@ -78,6 +78,8 @@ impl Log {
 
     fn create_segment(&mut self, first: LogIndex) -> Result<(), LogError> {
         let newest = self.segments.last();
+        // Recovery treats a torn segment before this one as corruption.
+        assert!(newest.is_none() || self.fsync_disabled || self.unsynced_bytes() == 0);
         let spare = self.spares.pop_front();
         let header = Header {
             first,
