@@ -15,8 +15,9 @@ pub const SCRIPT_ABORTED: CommandError =
     CommandError::fixed("TRYAGAIN The script was aborted because the leader is changing");
 
 /// A script ran out of memory after a write. It has left no writes, nor has its transaction.
-pub const SCRIPT_OUT_OF_MEMORY: CommandError =
-    CommandError::fixed("OOM The script ran out of memory and was rolled back");
+pub const SCRIPT_OUT_OF_MEMORY: CommandError = CommandError::fixed(
+    "OOM command not allowed when used memory > 'maxmemory'. The script reached the Lua or process memory limit and was rolled back",
+);
 
 /// A transaction ran out of memory after a write. It has left no writes.
 pub const TRANSACTION_OUT_OF_MEMORY: CommandError = CommandError::fixed(
@@ -25,7 +26,7 @@ pub const TRANSACTION_OUT_OF_MEMORY: CommandError = CommandError::fixed(
 
 /// A script ran out of memory after a write that cannot be undone, on the only copy of the data.
 pub const SCRIPT_INCOMPLETE: CommandError = CommandError::fixed(
-    "OOM The script ran out of memory and was stopped. Its earlier writes remain",
+    "OOM command not allowed when used memory > 'maxmemory'. The script reached the Lua or process memory limit and was stopped. Its earlier writes remain",
 );
 
 /// A read could have seen the writes of a script before their commit.
