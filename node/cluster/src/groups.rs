@@ -85,11 +85,6 @@ impl Groups {
         self.shard_group().is_some_and(|group| group.is_leader())
     }
 
-    /// `role` of `HELLO`: clients know `master` and `replica`.
-    pub fn role(&self) -> &'static str {
-        if self.is_leader() { "master" } else { "replica" }
-    }
-
     /// Starts an election in this node's shard. The shard must have lost its leader.
     pub async fn campaign(&self) {
         if let Some(group) = self.shard_group() {

@@ -107,6 +107,6 @@ pub use self::proposals::{CommitError, Proposer};
 pub use self::recovery::RecoveryError;
 pub use self::redis_replicas::RedisReplicas;
 pub use self::routes::Route;
-pub use self::status::{Primary, Replica};
+pub use self::status::Replica;
 pub use self::versions::EngineVersions;
 pub use self::view::{ClusterView, RoutingChange};

@@ -6,17 +6,6 @@ use quoris_topology::{LeaderHints, Node, NodeId, View};
 
 use crate::cluster::Cluster;
 
-/// A follower's leader, as `ROLE` and `INFO replication` report it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Primary {
-    pub host: String,
-    /// The client port.
-    pub port: u16,
-    pub is_connected: bool,
-    /// The local node's replication offset.
-    pub offset: u64,
-}
-
 /// A follower of this node, as `ROLE` and `INFO replication` show it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replica {
@@ -41,20 +30,6 @@ impl Cluster {
         let shard = self.view.shard_id();
         let monitored = topology.nodes().filter(|node| is_leader || node.shard == shard);
         monitored.filter(|node| health.is_unresponsive(node.id)).cloned().collect()
-    }
-
-    /// Returns the shard's leader, or `None` if that is this node or is unknown.
-    pub fn primary(&self) -> Option<Primary> {
-        let leader = self.leaders.leader().filter(|leader| *leader != self.view.local_id())?;
-        let health = self.monitor.health_of(leader);
-        let topology = self.view.topology();
-        let node = topology.node(leader)?;
-        Some(Primary {
-            host: node.host.clone(),
-            port: node.client_port(false),
-            is_connected: health.is_connected,
-            offset: self.groups.offset(),
-        })
     }
 
     /// Returns the other members of this node's shard, in join order. Offsets are exact on the

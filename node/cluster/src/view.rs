@@ -151,16 +151,6 @@ impl ClusterView {
         Some((node.endpoint(self.options().preferred_endpoint).to_owned(), node.client_port(tls)))
     }
 
-    /// `mode` of `HELLO` and `redis_mode` of `INFO`.
-    pub fn mode(&self) -> &'static str {
-        if self.options().is_enabled { "cluster" } else { "standalone" }
-    }
-
-    /// The section `Cluster` of `INFO`, without its title.
-    pub fn info(&self) -> String {
-        format!("cluster_enabled:{}\r\n", u8::from(self.options().is_enabled))
-    }
-
     /// Formats Raft IDs as comma-separated node IDs.
     pub fn format_node_ids(&self, nodes: &[RaftId]) -> String {
         let format_id = |id: &RaftId| self.member_name(*id);

@@ -345,10 +345,6 @@ impl CommandTable {
             || located.any(|key_range| key_range.contains(arg_index))
     }
 
-    pub fn get(&self, id: CommandId) -> &'static Command {
-        self.commands[id.0 as usize]
-    }
-
     /// Iterates over all commands in ID order.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &'static Command> {
         self.commands.iter().copied()

@@ -237,11 +237,6 @@ impl Stats {
         }
     }
 
-    /// Returns the number of error replies with this code.
-    pub fn error_count(&self, code: &str) -> u64 {
-        self.errors.borrow().get(code).copied().unwrap_or(0)
-    }
-
     /// Returns the total execution time of all commands.
     pub fn commands_time(&self) -> Duration {
         Duration::from_nanos(self.commands.borrow().iter().map(|stats| stats.total_nanos).sum())

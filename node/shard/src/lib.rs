@@ -24,7 +24,7 @@
 //! 4. **Composition**: [`Shard`] creates the components, spawns their tasks and offers the public
 //!    API. The [group](Shard::group) passes committed entries to [`ShardMachine`], which applies
 //!    them to the engine and notifies the components.
-//! 5. **Users of the shard**: [`service`], [`import`], [`functions`] and [`testing`].
+//! 5. **Users of the shard**: [`service`], [`import`] and [`testing`].
 //!
 //! # Changing the state
 //!
@@ -52,7 +52,6 @@ mod engine_cell;
 mod eviction;
 mod expiry;
 mod full_resync;
-pub mod functions;
 mod group;
 mod host;
 mod import;

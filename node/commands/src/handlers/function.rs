@@ -7,7 +7,6 @@ use std::time::Duration;
 use quoris_engine::{Args, CommandError, Result};
 use quoris_gateway::{Gateway, Outcome, node_error};
 use quoris_resp::{Writer, encode_command};
-use quoris_shard::functions;
 use quoris_shard_api::parse_spans;
 use tokio::time::{Instant, sleep};
 
@@ -34,7 +33,7 @@ fn change_functions(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> 
             wait_for_script_end(&gateway, deadline).await?;
             gateway.acl.check_again(&session, &request)
         };
-        let dry_run = functions::change_functions(&shard, &args, admit).await?;
+        let dry_run = shard.change_functions(&args, admit).await?;
         gateway.clients.reply(&session, |reply| dry_run.write_reply(reply));
         Ok(())
     })))

@@ -165,11 +165,6 @@ impl<T: BoxedType + Default> Collection for T {
         boxed.downcast_ref()
     }
 
-    fn in_mut(value: &mut Value) -> Option<&mut Self> {
-        let Value::Boxed(boxed) = value else { return None };
-        boxed.downcast_mut()
-    }
-
     fn in_value_mut(value: ValueMut<'_>) -> Option<&mut Self> {
         let ValueMut::Boxed(boxed) = value else { return None };
         boxed.downcast_mut()

@@ -26,8 +26,6 @@ pub trait HasElementTtls: Collection {
 
     /// Returns whether the collection uses the representation that supports TTLs.
     fn is_timed(&self) -> bool;
-    /// Returns the earliest expiration time of any element.
-    fn earliest_ms(&self) -> Option<u64>;
     /// Returns an element's expiration time. The outer `None` means it is missing or expired.
     fn expire_time_ms(&self, element: &[u8], now_ms: u64) -> Option<Option<u64>>;
     /// Sets or clears the expiration time of an existing element. `seed` is the shard's hash seed.
@@ -52,10 +50,6 @@ macro_rules! expiring {
             #[inline]
             fn is_timed(&self) -> bool {
                 $kind::is_timed(self)
-            }
-
-            fn earliest_ms(&self) -> Option<u64> {
-                $kind::earliest_ms(self)
             }
 
             fn expire_time_ms(&self, element: &[u8], now_ms: u64) -> Option<Option<u64>> {

@@ -203,8 +203,6 @@ impl ValueRef<'_> {
 pub trait Collection: Sized + 'static {
     /// Downcasts a borrowed value.
     fn in_ref(value: ValueRef<'_>) -> Option<&Self>;
-    /// Downcasts an owned value.
-    fn in_mut(value: &mut Value) -> Option<&mut Self>;
     /// Downcasts a mutably borrowed value.
     fn in_value_mut(value: ValueMut<'_>) -> Option<&mut Self>;
     /// An empty value of this type.
@@ -218,13 +216,6 @@ macro_rules! collection {
             fn in_ref(value: ValueRef<'_>) -> Option<&Self> {
                 match value {
                     ValueRef::$kind(inner) => Some(inner),
-                    _ => None,
-                }
-            }
-
-            fn in_mut(value: &mut Value) -> Option<&mut Self> {
-                match value {
-                    Value::$kind(inner) => Some(inner),
                     _ => None,
                 }
             }

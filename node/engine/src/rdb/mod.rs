@@ -60,7 +60,6 @@ mod downgrade;
 mod duplicate_filter;
 mod format;
 mod hash;
-#[allow(dead_code, reason = "reserved for the RDB file writer")]
 mod incremental;
 mod input;
 mod list;
@@ -70,7 +69,6 @@ mod lzf;
 mod module;
 mod output;
 mod partial;
-#[allow(dead_code, reason = "reserved for the RDB file reader")]
 mod record;
 mod save;
 mod set;

@@ -187,14 +187,6 @@ impl Loader {
         self.seeds.is_some()
     }
 
-    /// How many keys there are so far.
-    pub fn key_count(&self) -> usize {
-        let keyspace = self.keys.as_ref().map(|keys| &keys.keyspace);
-        keyspace.map_or(0, |keyspace| {
-            (0..keyspace.database_count()).map(|db| keyspace.database(db).len()).sum()
-        })
-    }
-
     /// The parts of the file skipped so far.
     pub fn skipped(&self) -> &Skipped {
         &self.skipped

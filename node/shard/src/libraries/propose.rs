@@ -25,7 +25,7 @@ const OUTCOME_UNKNOWN: CommandError = CommandError::fixed(with_code!(
 ));
 
 impl FunctionLibraries {
-    /// See [`crate::functions::change_functions`].
+    /// See [`crate::Shard::change_functions`].
     pub(crate) async fn change(
         &self,
         args: &Args<'_>,

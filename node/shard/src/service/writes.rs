@@ -117,11 +117,11 @@ impl<F: Frontend> Writes<F::Client> for Service<F> {
         if is_fenced {
             self.shard.sequencer().reject(tag, now_ms);
         } else if has_scripts {
-            self.shard.reserve_at(tag, bytes, now_ms);
+            self.shard.sequencer().reserve_at(tag, bytes, now_ms);
             // An eviction ahead of the batch would delay it by a commit.
             self.eviction.evict_for_batch(bytes, commands);
         } else {
-            self.shard.propose_at(tag, payload, now_ms);
+            self.shard.sequencer().propose_at(tag, payload, now_ms);
         }
     }
 

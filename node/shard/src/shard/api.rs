@@ -8,8 +8,9 @@ use std::rc::{Rc, Weak};
 use bytes::Bytes;
 use quoris_bus::{ChunkAckStream, MigrationChunkStream, MigrationHandler};
 use quoris_consensus::ClockSkew;
+use quoris_engine::functions::FunctionDryRun;
 use quoris_engine::growth::Estimate;
-use quoris_engine::{Slot, SlotSet, SlotState, WorkBudget};
+use quoris_engine::{Args, SlotSet, SlotState, WorkBudget};
 use quoris_proto::migration::MigrationHeader;
 use quoris_shard_api::Admission;
 use quoris_storage::SnapshotFile;
@@ -28,18 +29,6 @@ use crate::time_reset::{self, ResetTimeError};
 impl Shard {
     pub fn propose(&self, tag: u64, payload: Bytes) {
         self.sequencer.propose(tag, payload);
-    }
-
-    pub fn propose_at(&self, tag: u64, payload: Bytes, now_ms: u64) {
-        self.sequencer.propose_at(tag, payload, now_ms);
-    }
-
-    pub(crate) fn reserve_at(&self, tag: u64, request_bytes: usize, now_ms: u64) {
-        self.sequencer.reserve_at(tag, request_bytes, now_ms);
-    }
-
-    pub fn engine_version(&self) -> u32 {
-        self.sequencer.engine_version()
     }
 
     pub async fn commit_current_time(&self) -> bool {
@@ -97,10 +86,6 @@ impl Shard {
         self.accountant.conversion_bytes_max(received_bytes)
     }
 
-    pub fn limit_step_bytes(&self) {
-        self.accountant.limit_step_bytes();
-    }
-
     pub fn out_of_memory_reason(&self) -> &'static str {
         self.accountant.out_of_memory_reason()
     }
@@ -149,15 +134,6 @@ impl Shard {
 
 /// Slots; see [`crate::migration::SlotHolds`] and [`crate::migration::Migrations`].
 impl Shard {
-    #[inline]
-    pub fn serves(&self, slot: Slot) -> bool {
-        self.migrations.holds().serves(&self.engine, slot)
-    }
-
-    pub fn must_hold(&self, slot: Slot, is_leader: bool, is_local: bool) -> bool {
-        self.migrations.holds().must_hold(&self.engine, slot, is_leader, is_local)
-    }
-
     /// The number of slots that are sealed for a migration. Zero while a paused script borrows the
     /// engine.
     pub fn sealed_slot_count(&self) -> usize {
@@ -166,10 +142,6 @@ impl Shard {
         engine.map_or(0, |engine| {
             engine.keyspace().slots().slots_in_state(SlotState::Sealed).iter().count()
         })
-    }
-
-    pub fn is_restoring(&self, slot: Slot) -> bool {
-        self.migrations.is_restoring(slot)
     }
 
     pub async fn report_slots(&self) -> Result<SlotReport, SlotRecoveryError> {
@@ -251,6 +223,21 @@ impl Shard {
     /// Overwrites the node's configuration with the shard's replicated settings.
     pub fn sync_settings(&self) {
         self.settings.sync_config();
+    }
+
+    /// Executes the `FUNCTION` command in `args` across the cluster. `admit` is called before each
+    /// attempt, once this node has the current users. It completes when no script is paused, and fails
+    /// at the given deadline or if the client has lost its permission.
+    ///
+    /// # Errors
+    /// Returns the command's own error, or an error if the topology group does not commit the change in
+    /// time.
+    pub async fn change_functions(
+        &self,
+        args: &Args<'_>,
+        admit: impl AsyncFn(Instant) -> quoris_engine::Result,
+    ) -> quoris_engine::Result<FunctionDryRun> {
+        self.libraries.change(args, admit).await
     }
 }
 

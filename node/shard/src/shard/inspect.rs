@@ -109,13 +109,13 @@ impl Shard {
 
     /// Describes a key for `DEBUG`. Needs the committed state.
     pub fn inspect_key(&self, db: u16, key: &[u8], now_ms: u64) -> Option<KeyInfo> {
-        self.limit_step_bytes();
+        self.accountant.limit_step_bytes();
         self.engine.borrow().inspect(db, key, now_ms)
     }
 
     /// `DEBUG DIGEST`, or `None` if an element does not fit into memory. Needs the committed state.
     pub fn content_digest(&self) -> Option<u128> {
-        self.limit_step_bytes();
+        self.accountant.limit_step_bytes();
         self.engine.borrow().content_digest()
     }
 

@@ -212,7 +212,7 @@ impl StateMachine for ShardMachine {
         if !shard.has_valid_state() {
             return SnapshotProgress::Busy;
         }
-        shard.limit_step_bytes();
+        shard.accountant.limit_step_bytes();
         let is_complete = shard.engine.is_committed() || shard.speculator.has_finished_early();
         // A paused script borrows the engine.
         let engine = shard.engine.try_borrow_for_maintenance().ok().filter(|_| is_complete);
@@ -237,7 +237,7 @@ impl StateMachine for ShardMachine {
         if !shard.has_valid_state() {
             return SnapshotProgress::Busy;
         }
-        shard.limit_step_bytes();
+        shard.accountant.limit_step_bytes();
         match shard.engine.try_borrow_for_maintenance() {
             // A full resync may have started after this snapshot was abandoned.
             Ok(_) if shard.resync.is_writing() => SnapshotProgress::Replaced,
