@@ -7,12 +7,12 @@
 
 use std::{
     cmp::Ordering,
-    fmt,
     ops::Deref,
     str::FromStr,
     sync::{Arc, OnceLock},
 };
 
+use derive_more::Display;
 use serde::{Serialize, Serializer};
 
 use crate::{
@@ -46,7 +46,8 @@ impl Identity {
 /// An address and the identity that the server behind it must have.
 ///
 /// Endpoints compare and print as their addresses.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Display)]
+#[display("{address}")]
 pub struct Endpoint {
     address: Address,
     expected: ExpectedIdentity,
@@ -147,12 +148,6 @@ impl FromStr for Endpoint {
 
     fn from_str(text: &str) -> Result<Self, InvalidAddress> {
         text.parse().map(Self::seed)
-    }
-}
-
-impl fmt::Display for Endpoint {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.address.fmt(out)
     }
 }
 

@@ -6,12 +6,12 @@
 use alloc::borrow::Cow;
 use alloc::format;
 use alloc::string::String;
-use core::fmt;
 
 pub type Result<T = (), E = CommandError> = core::result::Result<T, E>;
 
 /// An error reply. A handler that returns one must not have changed any state.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
 pub struct CommandError(Cow<'static, str>);
 
 impl CommandError {
@@ -67,14 +67,6 @@ fn truncate_arg(arg: &[u8]) -> Cow<'_, str> {
     let end = arg.iter().take(128).position(|byte| *byte == 0);
     String::from_utf8_lossy(&arg[..end.unwrap_or(arg.len().min(128))])
 }
-
-impl fmt::Display for CommandError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl core::error::Error for CommandError {}
 
 macro_rules! errors {
     ($($(#[$doc:meta])* $name:ident = $text:literal;)*) => {

@@ -151,6 +151,7 @@ pub struct PayloadError {
 }
 
 /// Splits a payload into batches of up to [`PREFETCH_BATCH`] commands.
+#[derive(Default)]
 struct PayloadReader<'p> {
     payload: &'p [u8],
     /// Offset of the next command.
@@ -190,17 +191,7 @@ struct ParsedCommand {
 
 impl<'p> PayloadReader<'p> {
     fn new(payload: &'p [u8]) -> Self {
-        PayloadReader {
-            payload,
-            offset: 0,
-            db: 0,
-            request: None,
-            spans: Vec::new(),
-            batch: Vec::new(),
-            marker: None,
-            last_start: 0,
-            last_spans: Vec::new(),
-        }
+        PayloadReader { payload, ..PayloadReader::default() }
     }
 
     fn args(&self, parsed_command: &ParsedCommand) -> Args<'_> {

@@ -12,7 +12,6 @@
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
-use core::fmt;
 
 use crate::number::{parse_double, parse_i64};
 
@@ -56,29 +55,18 @@ pub enum Reply {
 }
 
 /// A malformed reply.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReplyError {
     /// A reply cannot begin with this byte.
+    #[error("a reply cannot begin with '{}'", .0.escape_ascii())]
     UnknownType(u8),
     /// A length or value does not follow the format that its type byte announces.
+    #[error("malformed '{}' reply", .0.escape_ascii())]
     Malformed(u8),
     /// Aggregates nested deeper than [`DEPTH_MAX`].
+    #[error("reply nested deeper than {DEPTH_MAX} levels")]
     TooDeep,
 }
-
-impl fmt::Display for ReplyError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::UnknownType(byte) => {
-                write!(f, "a reply cannot begin with '{}'", byte.escape_ascii())
-            }
-            Self::Malformed(byte) => write!(f, "malformed '{}' reply", byte.escape_ascii()),
-            Self::TooDeep => write!(f, "reply nested deeper than {DEPTH_MAX} levels"),
-        }
-    }
-}
-
-impl core::error::Error for ReplyError {}
 
 impl Reply {
     /// Parses the reply at the start of `buffer`. Returns it with its length in bytes, or `None` if

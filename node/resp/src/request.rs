@@ -10,7 +10,6 @@
 
 use alloc::format;
 use alloc::vec::Vec;
-use core::fmt;
 
 use crate::number::parse_i64;
 
@@ -60,48 +59,36 @@ impl Default for Limits {
 }
 
 /// A malformed request. The server sends the error and closes the connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProtocolError {
     /// The `*` line is longer than the line limit.
+    #[error("Protocol error: too big mbulk count string")]
     LongCountLine,
     /// The argument count is not a number in range.
+    #[error("Protocol error: invalid multibulk length")]
     InvalidCount,
     /// More than ten arguments before authentication.
+    #[error("Protocol error: unauthenticated multibulk length")]
     UnauthenticatedCount,
     /// A `$` line is longer than the line limit.
+    #[error("Protocol error: too big bulk count string")]
     LongLengthLine,
     /// Something other than `$` where an argument should begin.
+    #[error("Protocol error: expected '$', got '{}'", char::from(*.0))]
     ExpectedBulk(u8),
     /// The argument's length is not a number in range.
+    #[error("Protocol error: invalid bulk length")]
     InvalidLength,
     /// More than 16 KiB in one argument before authentication.
+    #[error("Protocol error: unauthenticated bulk length")]
     UnauthenticatedLength,
     /// An inline request without an end within the line limit.
+    #[error("Protocol error: too big inline request")]
     LongInline,
     /// An inline request with a quote that is never closed.
+    #[error("Protocol error: unbalanced quotes in request")]
     UnbalancedQuotes,
 }
-
-impl fmt::Display for ProtocolError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let text = match self {
-            Self::LongCountLine => "too big mbulk count string",
-            Self::InvalidCount => "invalid multibulk length",
-            Self::UnauthenticatedCount => "unauthenticated multibulk length",
-            Self::LongLengthLine => "too big bulk count string",
-            Self::ExpectedBulk(found) => {
-                return write!(f, "Protocol error: expected '$', got '{}'", char::from(*found));
-            }
-            Self::InvalidLength => "invalid bulk length",
-            Self::UnauthenticatedLength => "unauthenticated bulk length",
-            Self::LongInline => "too big inline request",
-            Self::UnbalancedQuotes => "unbalanced quotes in request",
-        };
-        write!(f, "Protocol error: {text}")
-    }
-}
-
-impl core::error::Error for ProtocolError {}
 
 impl ProtocolError {
     /// Appends the error reply that Redis sends before it closes the connection. Unlike the text,

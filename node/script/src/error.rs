@@ -8,6 +8,7 @@ use crate::number;
 use crate::replies::{is_from_command, until_nul};
 use crate::stack::{Field, Value};
 
+#[derive(derive_more::From)]
 pub(crate) enum ScriptError {
     /// An error table that the script raised.
     Raised {
@@ -19,17 +20,12 @@ pub(crate) enum ScriptError {
     },
     /// A message of Lua itself: a syntax error, or a failure of the error handler.
     Lua(String),
+    #[from]
     Aborted(AbortReason),
     /// The tables in the result are nested too deeply.
     TooDeep,
     /// The script has completed, but its result exceeds the memory limit.
     TooLarge,
-}
-
-impl From<AbortReason> for ScriptError {
-    fn from(reason: AbortReason) -> Self {
-        ScriptError::Aborted(reason)
-    }
 }
 
 impl From<Failure<'_>> for ScriptError {

@@ -14,6 +14,7 @@ use alloc::vec::Vec;
 use core::fmt;
 use core::str::FromStr;
 
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 use crate::slot::Slot;
@@ -24,28 +25,18 @@ pub const RULES_MAX: usize = 64;
 pub const PREFIX_BYTES_MAX: usize = 128;
 
 /// The error for a malformed prefix, scope or record.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidColocation {
+    #[error(
+        "a prefix must have 1 to {PREFIX_BYTES_MAX} bytes of text, without spaces, control \
+         characters or `*`"
+    )]
     Prefix,
+    #[error("a database must be a number between 0 and 65535")]
     Database,
+    #[error("malformed colocation rules")]
     Record,
 }
-
-impl fmt::Display for InvalidColocation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Prefix => write!(
-                f,
-                "a prefix must have 1 to {PREFIX_BYTES_MAX} bytes of text, without spaces, control \
-                 characters or `*`"
-            ),
-            Self::Database => f.write_str("a database must be a number between 0 and 65535"),
-            Self::Record => f.write_str("malformed colocation rules"),
-        }
-    }
-}
-
-impl core::error::Error for InvalidColocation {}
 
 /// The literal start of key names.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -74,11 +65,13 @@ impl FromStr for Prefix {
 }
 
 /// The keys to which a rule applies. Displays as `db 1` or `prefix bull:`.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Display)]
 #[serde(try_from = "String", into = "String")]
 pub enum Scope {
+    #[display("db {_0}")]
     Database(u16),
     /// The keys with this prefix in all databases.
+    #[display("prefix {}", _0.0)]
     Prefix(Prefix),
 }
 
@@ -98,15 +91,6 @@ impl Scope {
                 first.0.starts_with(&second.0) || second.0.starts_with(&first.0)
             }
             _ => self == other,
-        }
-    }
-}
-
-impl fmt::Display for Scope {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Database(number) => write!(f, "db {number}"),
-            Self::Prefix(prefix) => write!(f, "prefix {}", prefix.0),
         }
     }
 }

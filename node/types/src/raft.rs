@@ -5,6 +5,7 @@ use core::num::ParseIntError;
 use core::ops::{Add, AddAssign, Sub};
 use core::str::FromStr;
 
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 /// Declares a `u64` newtype that is formatted, parsed and serialized as the plain number.
@@ -122,15 +123,10 @@ impl Sub for LogIndex {
 }
 
 /// A position in a Raft log. Ordered by term, then index, as Raft orders logs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Display)]
+#[display("{term}/{index}")]
 pub struct LogPosition {
     /// The term of the leader that appended the entry.
     pub term: Term,
     pub index: LogIndex,
-}
-
-impl fmt::Display for LogPosition {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.term, self.index)
-    }
 }

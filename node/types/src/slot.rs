@@ -4,8 +4,7 @@
 //! part is not empty, modulo 16384.
 //! Source: <https://redis.io/docs/latest/operate/oss_and_stack/reference/cluster-spec/>.
 
-use core::fmt;
-
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 /// The number of hash slots, fixed by the Redis Cluster protocol.
@@ -15,21 +14,16 @@ pub const SLOT_COUNT: usize = 16384;
 const SHORT_KEY_BYTES: usize = 40;
 
 /// A hash slot, below [`SLOT_COUNT`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Display,
+)]
 #[serde(try_from = "u16", into = "u16")]
 pub struct Slot(pub(crate) u16);
 
 /// The error for an out-of-range slot number or a reversed range.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("a slot must be between 0 and 16383, and a range must not end before it starts")]
 pub struct InvalidSlot;
-
-impl fmt::Display for InvalidSlot {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a slot must be between 0 and 16383, and a range must not end before it starts")
-    }
-}
-
-impl core::error::Error for InvalidSlot {}
 
 impl Slot {
     /// Returns `None` unless `number` is below [`SLOT_COUNT`].
@@ -70,12 +64,6 @@ impl TryFrom<u16> for Slot {
 impl From<Slot> for u16 {
     fn from(slot: Slot) -> Self {
         slot.0
-    }
-}
-
-impl fmt::Display for Slot {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
     }
 }
 

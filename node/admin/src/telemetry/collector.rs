@@ -1,11 +1,11 @@
 //! HTTP and HTTPS client for an OTLP collector.
 
-use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use derive_more::Display;
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Bytes;
 use hyper::header::{CONTENT_TYPE, HeaderName, HeaderValue};
@@ -31,6 +31,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const RESPONSE_BYTES_MAX: usize = 64 << 10;
 
 /// The destination of the exported data. Displays as its URL.
+#[derive(Display)]
+#[display("{base_url}")]
 pub struct Collector {
     client: Client<HttpsConnector<HttpConnector>, Full<Bytes>>,
     /// The URL to which OTLP paths such as `/v1/logs` are appended.
@@ -83,12 +85,6 @@ impl Collector {
             Ok(())
         };
         timeout(REQUEST_TIMEOUT, exchange).await.ok().context("request timed out")?
-    }
-}
-
-impl fmt::Display for Collector {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(&self.base_url)
     }
 }
 

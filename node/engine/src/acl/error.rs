@@ -1,48 +1,37 @@
 //! Errors in ACL rules, with Redis's messages.
 
-use core::fmt;
-
 /// Why an ACL rule was rejected.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AclParseError {
     /// There is no such command or category.
+    #[error("Unknown command or category name in ACL")]
     UnknownName,
+    #[error("Syntax error")]
     Syntax,
     /// A key pattern was added after `allkeys`.
+    #[error(
+        "Adding a pattern after the * pattern (or the 'allkeys' flag) is not valid and does \
+         not have any effect. Try 'resetkeys' to start with an empty list of patterns"
+    )]
     PatternAfterAllKeys,
     /// A channel pattern was added after `allchannels`.
+    #[error(
+        "Adding a pattern after the * pattern (or the 'allchannels' flag) is not valid and \
+         does not have any effect. Try 'resetchannels' to start with an empty list of channels"
+    )]
     PatternAfterAllChannels,
     /// The password to remove does not exist.
+    #[error("The password you are trying to remove from the user does not exist")]
     NoSuchPassword,
     /// The password hash is malformed.
+    #[error(
+        "The password hash must be exactly 64 characters and contain only lowercase \
+         hexadecimal characters"
+    )]
     InvalidPasswordHash,
     /// A first-argument rule was given for a subcommand.
+    #[error("Allowing first-arg of a subcommand is not supported")]
     FirstArgOfSubcommand,
+    #[error("The specified role does not exist")]
     NoSuchRole,
-}
-
-impl fmt::Display for AclParseError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::UnknownName => "Unknown command or category name in ACL",
-            Self::Syntax => "Syntax error",
-            Self::PatternAfterAllKeys => {
-                "Adding a pattern after the * pattern (or the 'allkeys' flag) is not valid and does \
-                 not have any effect. Try 'resetkeys' to start with an empty list of patterns"
-            }
-            Self::PatternAfterAllChannels => {
-                "Adding a pattern after the * pattern (or the 'allchannels' flag) is not valid and \
-                 does not have any effect. Try 'resetchannels' to start with an empty list of channels"
-            }
-            Self::NoSuchPassword => {
-                "The password you are trying to remove from the user does not exist"
-            }
-            Self::InvalidPasswordHash => {
-                "The password hash must be exactly 64 characters and contain only lowercase \
-                 hexadecimal characters"
-            }
-            Self::NoSuchRole => "The specified role does not exist",
-            Self::FirstArgOfSubcommand => "Allowing first-arg of a subcommand is not supported",
-        })
-    }
 }

@@ -20,7 +20,7 @@ const UNSUPPORTED_NAMES: &str = "@array arcount ardel ardelrange arget argetrang
                       arlastitems arlen armget armset arnext arop arring arscan arseek arset";
 
 /// Permissions that are evaluated together: commands, key patterns and channel patterns.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[expect(clippy::struct_excessive_bools, reason = "independent permissions")]
 pub struct Selector {
     /// One bit per command, indexed by catalog number.
@@ -42,17 +42,7 @@ pub struct Selector {
 impl Selector {
     /// No commands and no keys; all channels, or none.
     pub fn new(all_channels: bool) -> Self {
-        Selector {
-            commands: Vec::new(),
-            all_commands: false,
-            begins_with_all: false,
-            rules: Vec::new(),
-            first_args: Vec::new(),
-            all_keys: false,
-            keys: Vec::new(),
-            all_channels,
-            channels: Vec::new(),
-        }
+        Selector { all_channels, ..Selector::default() }
     }
 
     /// Whether nothing is denied.

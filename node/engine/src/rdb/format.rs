@@ -27,6 +27,12 @@ const CHECKSUM_VERSION_MIN: u16 = 5;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Format(u16);
 
+impl Default for Format {
+    fn default() -> Self {
+        Format::NATIVE
+    }
+}
+
 impl Format {
     /// The file header for values written by [`save_value`](super::save_value). It declares the
     /// Redis 7.0 format, which all later servers read.

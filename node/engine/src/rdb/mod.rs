@@ -100,7 +100,6 @@ pub(crate) use record::{
 pub(crate) use save::{save_value, save_value_with, type_in_dialect, type_of};
 
 use alloc::vec::Vec;
-use core::fmt;
 
 use crate::boxed::Purpose;
 use crate::keyspace::{Entry, ValueBuilder, ValueRef};
@@ -162,46 +161,37 @@ pub(crate) mod kind {
 }
 
 /// Why RDB data could not be read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RdbError {
     /// The input ends early. More bytes could complete it.
+    #[error("unexpected end of data")]
     Truncated,
     /// The input is malformed. Names the item being read.
+    #[error("malformed {0}")]
     Corrupt(&'static str),
     /// A collection without elements, which some Redis releases have saved. The input is past its
     /// end.
+    #[error("malformed collection without elements")]
     Empty,
     /// An unknown value type.
+    #[error("unknown value type {0}")]
     UnknownType(u8),
     /// A valid Redis or Valkey feature that Quoris does not implement. Names the feature.
+    #[error("{0}, which is not supported")]
     Unsupported(&'static str),
     /// A value of a module.
+    #[error("a value of the module {0}, which is not supported")]
     Module(ModuleName),
     /// An unknown RDB version.
+    #[error("unknown RDB version {0}")]
     Version(u16),
     /// Decompression would exceed the reader's memory limit.
+    #[error("the value exceeds the memory limit")]
     TooLarge,
     /// The checksum does not match.
+    #[error("the checksum does not match")]
     Checksum,
 }
-
-impl fmt::Display for RdbError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Truncated => f.write_str("unexpected end of data"),
-            Self::Corrupt(what) => write!(f, "malformed {what}"),
-            Self::Empty => f.write_str("malformed collection without elements"),
-            Self::UnknownType(kind) => write!(f, "unknown value type {kind}"),
-            Self::Unsupported(what) => write!(f, "{what}, which is not supported"),
-            Self::Module(name) => write!(f, "a value of the module {name}, which is not supported"),
-            Self::Version(version) => write!(f, "unknown RDB version {version}"),
-            Self::TooLarge => f.write_str("the value exceeds the memory limit"),
-            Self::Checksum => f.write_str("the checksum does not match"),
-        }
-    }
-}
-
-impl core::error::Error for RdbError {}
 
 /// Builds a `DUMP` payload: type, value, version, checksum.
 pub fn dump(entry: &Entry) -> Vec<u8> {

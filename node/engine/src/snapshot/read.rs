@@ -19,7 +19,7 @@ use crate::settings::Settings;
 use crate::slots::SlotStates;
 
 /// Builds an engine from a snapshot that arrives in chunks. Unlike the engine, it is `Send`.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Loader {
     /// Buffered bytes of an incomplete record.
     buffer: Vec<u8>,
@@ -29,7 +29,8 @@ pub struct Loader {
     /// Total size of the records parsed.
     position: u64,
     checksum: u64,
-    has_checksum: bool,
+    /// The caller has stripped the header and the checksum.
+    is_headerless: bool,
     format: Format,
     /// Seeds for a file that has none of its own. Present when loading a foreign RDB file.
     seeds: Option<Seeds>,
@@ -48,8 +49,9 @@ struct PartialEntry {
     value: PartialValue,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Stage {
+    #[default]
     Header,
     Records,
     Checksum,
@@ -82,30 +84,11 @@ struct KeyLoader {
     db: u16,
 }
 
-impl Default for Loader {
-    fn default() -> Self {
-        Loader {
-            buffer: Vec::new(),
-            retry_len: 0,
-            position: 0,
-            checksum: 0,
-            has_checksum: true,
-            format: Format::NATIVE,
-            seeds: None,
-            stage: Stage::Header,
-            metadata: Metadata::default(),
-            keys: None,
-            partial: None,
-            skipped: Skipped::default(),
-        }
-    }
-}
-
 impl Loader {
     /// Creates a loader for the output of [`Engine::write_snapshot`], which has no file header or
     /// checksum.
     pub fn headerless() -> Self {
-        Loader { stage: Stage::Records, has_checksum: false, ..Loader::default() }
+        Loader { stage: Stage::Records, is_headerless: true, ..Loader::default() }
     }
 
     /// Creates a loader for an RDB file from any server. `seeds` apply if the file has no hash
@@ -268,7 +251,7 @@ impl Loader {
                     result => result?,
                 }
             }
-            Record::End if self.has_checksum && self.format.has_checksum() => {
+            Record::End if !self.is_headerless && self.format.has_checksum() => {
                 self.stage = Stage::Checksum;
             }
             Record::End => self.stage = Stage::Complete,

@@ -5,6 +5,7 @@
 
 use std::fmt;
 
+use derive_more::Display;
 use quoris_topology::{JobId, Node, ShardId};
 use quoris_types::{LogIndex, Term};
 use serde::{Deserialize, Serialize};
@@ -187,7 +188,8 @@ pub enum Event {
 }
 
 /// Identifies a node in an event.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]
+#[display("{address}")]
 pub struct EventNode {
     pub id: String,
     /// The node's client address at the time of the event.
@@ -241,12 +243,6 @@ impl Event {
             | Event::DiskFull { .. }
             | Event::EventsLost { .. } => false,
         }
-    }
-}
-
-impl fmt::Display for EventNode {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.address)
     }
 }
 

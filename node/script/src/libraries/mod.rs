@@ -24,25 +24,15 @@ const ARG_BYTES_PER_STEP: usize = 16;
 const RESULTS_MAX: usize = 7900;
 
 /// An error from a library function.
+#[derive(derive_more::From)]
 pub(crate) enum NativeError {
     /// A message to raise in the script, prefixed with its source location.
+    #[from(String, &str)]
     Message(String),
     /// A message to raise as an error table, like the error of a command.
     Reply(String),
     /// Raised like a failed allocation. If the script is aborted, the interpreter raises that next.
     OutOfMemory,
-}
-
-impl From<String> for NativeError {
-    fn from(text: String) -> Self {
-        NativeError::Message(text)
-    }
-}
-
-impl From<&str> for NativeError {
-    fn from(text: &str) -> Self {
-        NativeError::Message(text.into())
-    }
 }
 
 impl From<Error> for NativeError {

@@ -75,7 +75,7 @@ impl LazyFreeable for Group {
 }
 
 /// A consumer group.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Group {
     /// The last id that was delivered.
     pub last_id: StreamId,
@@ -120,17 +120,7 @@ impl Released {
 impl Group {
     /// A group without consumers.
     pub fn new(last_id: StreamId, entries_read: Option<i64>) -> Self {
-        Group {
-            last_id,
-            entries_read,
-            pending: BTreeMap::new(),
-            released: Released::default(),
-            claim_order: ClaimOrder::default(),
-            consumers: Vec::new(),
-            free_slots: Vec::new(),
-            by_name: BTreeMap::new(),
-            name_bytes: 0,
-        }
+        Group { last_id, entries_read, ..Group::default() }
     }
 
     /// The pending entries, in ascending order of their ids.
