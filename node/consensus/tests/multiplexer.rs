@@ -28,17 +28,9 @@ use tokio::time::sleep;
 use crate::common::{CLUSTER, EchoAdmin, SECRET, TestAddressBook, run};
 
 /// Answers every batch with its number.
-struct EchoPubSub(RaftId);
+struct EchoPubSub;
 
 impl PubSubHandler for EchoPubSub {
-    fn cluster_id(&self) -> String {
-        CLUSTER.to_owned()
-    }
-
-    fn raft_id(&self) -> RaftId {
-        self.0
-    }
-
     fn accept(&self, _: RaftId, batches: PublishStream) -> InterestStream {
         let echo = |it: PublishBatch| Interest { number: it.acked_interest, ..Interest::default() };
         batches.map(echo).boxed_local()
@@ -79,7 +71,7 @@ impl Machine {
             let bus = Bus {
                 groups: Registry::new(),
                 admin: Rc::new(EchoAdmin { me: id, announcements: Rc::default() }),
-                pubsub: Some(Rc::new(EchoPubSub(id))),
+                pubsub: Some(Rc::new(EchoPubSub)),
                 migrations: None,
                 forwarding: None,
                 peers: bus_peers,

@@ -81,7 +81,7 @@ impl Gateway {
 
     /// Returns the handler for pub/sub messages from other nodes.
     pub fn pubsub_handler(&self) -> Rc<dyn PubSubHandler> {
-        Rc::new(InboundStreams::new(&self.pubsub))
+        Rc::new(InboundStreams(Rc::downgrade(&self.pubsub)))
     }
 
     /// Returns a callback that retries parked requests when the topology or a shard's leader

@@ -7,7 +7,7 @@ use quoris_proto::migration as wire;
 
 use super::admin::rpc_error;
 use super::peers::Peers;
-use crate::server::ChunkAckStream;
+use crate::server::{ChunkAckStream, until_error};
 
 impl Peers {
     /// Opens a stream for one attempt of a migration job and sends `chunks` on it. Returns the
@@ -26,8 +26,6 @@ impl Peers {
         let outbound = stream::once(std::future::ready(first)).chain(chunks);
         let response = self.migration_client(target)?.transfer(outbound).await;
         let response = response.map_err(|status| rpc_error(&status))?;
-        let acks = response.into_inner();
-        let acks = acks.take_while(|item| std::future::ready(item.is_ok()));
-        Ok(acks.filter_map(|item| std::future::ready(item.ok())).boxed_local())
+        Ok(until_error(response.into_inner()).boxed_local())
     }
 }

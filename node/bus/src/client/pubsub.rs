@@ -33,11 +33,6 @@ impl Peers {
         let response = self.pubsub_client(target)?.relay(outbound).await;
         let response = response.map_err(|status| rpc_error(&status))?;
         let interests = response.into_inner();
-        let interests = interests.take_while(|item| std::future::ready(item.is_ok()));
-        let interests = interests.filter_map(move |item| {
-            let _open_guard = &open_guard;
-            std::future::ready(item.ok())
-        });
-        Ok(interests.boxed_local())
+        Ok(interests.scan(open_guard, |_, item| std::future::ready(item.ok())).boxed_local())
     }
 }

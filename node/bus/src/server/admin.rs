@@ -114,16 +114,25 @@ pub trait Admin: 'static {
     }
 }
 
-pub(super) struct AdminService(pub(super) SendWrapper<Rc<dyn Admin>>);
-
-impl AdminService {
+impl dyn Admin {
     fn check_cluster_id(&self, cluster_id: &str) -> Result<(), Status> {
-        if self.0.cluster_id() == cluster_id {
+        if self.cluster_id() == cluster_id {
             return Ok(());
         }
         Err(Status::failed_precondition("this node is in another cluster"))
     }
+
+    /// Rejects a stream that is addressed to another cluster or node.
+    pub(super) fn check_recipient(&self, cluster_id: &str, to: RaftId) -> Result<(), Status> {
+        self.check_cluster_id(cluster_id)?;
+        match self.raft_id() {
+            me if me == to => Ok(()),
+            me => Err(Status::failed_precondition(format!("this is node {me:016x}"))),
+        }
+    }
 }
+
+pub(super) struct AdminService(pub(super) SendWrapper<Rc<dyn Admin>>);
 
 #[tonic::async_trait]
 impl Service for AdminService {
@@ -132,7 +141,7 @@ impl Service for AdminService {
         request: Request<wire::ProposeRequest>,
     ) -> Result<Response<wire::ProposeReply>, Status> {
         let request = request.into_inner();
-        self.check_cluster_id(&request.cluster_id)?;
+        self.0.check_cluster_id(&request.cluster_id)?;
         let future = self.0.propose(GroupId(request.group_id), request.payload);
         let result = SendWrapper::new(future).await;
         Ok(Response::new(encode_propose_result(result)))
@@ -143,7 +152,7 @@ impl Service for AdminService {
         request: Request<wire::AnnounceRequest>,
     ) -> Result<Response<wire::AnnounceReply>, Status> {
         let wire::AnnounceRequest { cluster_id, shard, leader, term } = request.into_inner();
-        self.check_cluster_id(&cluster_id)?;
+        self.0.check_cluster_id(&cluster_id)?;
         self.0.announce(Announcement { shard: GroupId(shard), leader, term: Term(term) });
         Ok(Response::new(wire::AnnounceReply {}))
     }
@@ -155,7 +164,7 @@ impl Service for AdminService {
         let caller = request.extensions().get::<Arc<Caller>>().map(|caller| caller.source);
         let source = caller.ok_or_else(|| Status::internal("the caller's address is unknown"))?;
         let wire::PingRequest { cluster_id, from, payload, to } = request.into_inner();
-        self.check_cluster_id(&cluster_id).inspect_err(|_| {
+        self.0.check_cluster_id(&cluster_id).inspect_err(|_| {
             if to.is_some_and(|to| to != self.0.raft_id()) {
                 self.0.on_ping_from_other_cluster(&cluster_id);
             }
@@ -169,7 +178,7 @@ impl Service for AdminService {
         request: Request<wire::RequestTransferRequest>,
     ) -> Result<Response<wire::RequestTransferReply>, Status> {
         let wire::RequestTransferRequest { cluster_id, group_id, to } = request.into_inner();
-        self.check_cluster_id(&cluster_id)?;
+        self.0.check_cluster_id(&cluster_id)?;
         let future = self.0.request_transfer(GroupId(group_id), to);
         let result = SendWrapper::new(future).await;
         let accepted = result.is_ok();
@@ -182,7 +191,7 @@ impl Service for AdminService {
         request: Request<wire::FetchTopologyRequest>,
     ) -> Result<Response<wire::FetchTopologyReply>, Status> {
         let wire::FetchTopologyRequest { cluster_id, index } = request.into_inner();
-        self.check_cluster_id(&cluster_id)?;
+        self.0.check_cluster_id(&cluster_id)?;
         let TopologyCopy { index, topology, leader } = self.0.copy_topology(LogIndex(index));
         Ok(Response::new(wire::FetchTopologyReply { index: index.0, topology, leader }))
     }

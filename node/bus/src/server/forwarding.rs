@@ -11,7 +11,7 @@ use send_wrapper::SendWrapper;
 use tokio::sync::watch;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{Admin, wait_until_true};
+use super::{Admin, until_error, wait_until_true};
 use crate::fatal_requests::{FatalRequests, ForwardedId};
 
 /// The frames that a gateway sends after the first. Ends when the connection closes.
@@ -54,15 +54,8 @@ impl Forwarding for ForwardingService {
         let mut inbound = request.into_inner();
         let open = inbound.message().await?.and_then(|first| first.open);
         let open = open.ok_or_else(|| Status::invalid_argument("the first frame has no `open`"))?;
-        if open.cluster_id != self.admin.cluster_id() {
-            return Err(Status::failed_precondition("this node is in another cluster"));
-        }
-        let me = self.admin.raft_id();
-        if open.to != me {
-            return Err(Status::failed_precondition(format!("this is node {me:016x}")));
-        }
-        let frames = inbound.scan((), |(), frame| std::future::ready(frame.ok()));
-        let frames = self.handler.accept(open, frames.boxed_local());
+        self.admin.check_recipient(&open.cluster_id, open.to)?;
+        let frames = self.handler.accept(open, until_error(inbound).boxed_local());
         let frames = frames.take_until(wait_until_true(self.closed.clone()));
         Ok(Response::new(Box::pin(SendWrapper::new(frames.map(Ok)))))
     }

@@ -10,7 +10,7 @@ use send_wrapper::SendWrapper;
 use tokio::sync::watch;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::wait_until_true;
+use super::{until_error, wait_until_true};
 
 /// The chunks that the source shard sends, in order. Ends when the connection closes.
 pub type MigrationChunkStream = LocalBoxStream<'static, wire::MigrationChunk>;
@@ -44,33 +44,13 @@ impl MigrationRpc for MigrationService {
         request: Request<Streaming<wire::MigrationChunk>>,
     ) -> Result<Response<AckResponseStream>, Status> {
         let mut inbound = request.into_inner();
-        let first = inbound.message().await?;
-        let header = self.check_header(first.and_then(|first| first.header))?;
-        // Any error ends the stream.
-        let chunks = inbound.take_while(|chunk| std::future::ready(chunk.is_ok()));
-        let chunks = chunks.filter_map(|chunk| std::future::ready(chunk.ok()));
-        let chunks = chunks.take_until(wait_until_true(self.closed.clone()));
+        let Some(header) = inbound.message().await?.and_then(|first| first.header) else {
+            return Err(Status::invalid_argument("a migration stream must start with a header"));
+        };
+        self.admin.check_recipient(&header.cluster_id, header.to)?;
+        let chunks = until_error(inbound).take_until(wait_until_true(self.closed.clone()));
         let acks = self.handler.accept(header, chunks.boxed_local());
         let acks = acks.take_until(wait_until_true(self.closed.clone()));
         Ok(Response::new(Box::pin(SendWrapper::new(acks.map(Ok)))))
-    }
-}
-
-impl MigrationService {
-    fn check_header(
-        &self,
-        header: Option<wire::MigrationHeader>,
-    ) -> Result<wire::MigrationHeader, Status> {
-        let Some(header) = header else {
-            return Err(Status::invalid_argument("a migration stream must start with a header"));
-        };
-        if header.cluster_id != self.admin.cluster_id() {
-            return Err(Status::failed_precondition("this node is in another cluster"));
-        }
-        let me = self.admin.raft_id();
-        if header.to != me {
-            return Err(Status::failed_precondition(format!("this is node {me:016x}")));
-        }
-        Ok(header)
     }
 }

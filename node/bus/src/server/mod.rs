@@ -98,11 +98,13 @@ impl<G: RaftHandler> Bus<G> {
         let raft = RaftServer::new(self.groups.into_service(closed.clone()))
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
-        let migration = self.migrations.map(|migrations| {
-            let (migrations, admin) = (SendWrapper::new(migrations), Rc::clone(&self.admin));
-            let admin = SendWrapper::new(admin);
-            let service =
-                migration::MigrationService { handler: migrations, admin, closed: closed.clone() };
+        let admin = SendWrapper::new(self.admin);
+        let migration = self.migrations.map(SendWrapper::new).map(|handler| {
+            let service = migration::MigrationService {
+                handler,
+                admin: admin.clone(),
+                closed: closed.clone(),
+            };
             let server = MigrationServer::new(service).max_decoding_message_size(MESSAGE_BYTES_MAX);
             InterceptedService::new(server, authenticator.clone())
         });
@@ -110,24 +112,22 @@ impl<G: RaftHandler> Bus<G> {
             let service = forwarding::ForwardingService {
                 fatal_requests: self.peers.fatal_requests().clone(),
                 handler: SendWrapper::new(handler),
-                admin: SendWrapper::new(Rc::clone(&self.admin)),
+                admin: admin.clone(),
                 closed: closed.clone(),
             };
             let server =
                 ForwardingServer::new(service).max_decoding_message_size(MESSAGE_BYTES_MAX);
             InterceptedService::new(server, authenticator.clone())
         });
-        let admin = AdminServer::new(admin::AdminService(SendWrapper::new(self.admin)))
-            .max_decoding_message_size(MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(MESSAGE_BYTES_MAX);
-        let pubsub = self.pubsub.map(|messages| {
-            let service = pubsub::PubSubService {
-                handler: SendWrapper::new(messages),
-                closed: closed.clone(),
-            };
+        let pubsub = self.pubsub.map(SendWrapper::new).map(|handler| {
+            let service =
+                pubsub::PubSubService { handler, admin: admin.clone(), closed: closed.clone() };
             let server = PubSubServer::new(service).max_decoding_message_size(MESSAGE_BYTES_MAX);
             InterceptedService::new(server, authenticator.clone())
         });
+        let admin = AdminServer::new(admin::AdminService(admin))
+            .max_decoding_message_size(MESSAGE_BYTES_MAX)
+            .max_encoding_message_size(MESSAGE_BYTES_MAX);
         let shutdown_signal = SendWrapper::new(async move {
             shutdown.await;
             let _ = close.send(true);
@@ -176,4 +176,9 @@ pub(crate) fn responder(headers: &HeaderMap) -> Option<RaftId> {
 /// Completes when `flag` is true or its sender is dropped.
 pub async fn wait_until_true(mut flag: watch::Receiver<bool>) {
     let _ = flag.wait_for(|is_true| *is_true).await;
+}
+
+/// Ends an inbound stream at its first error, which means that the connection is lost.
+pub(crate) fn until_error<T>(stream: tonic::Streaming<T>) -> impl futures::Stream<Item = T> {
+    stream.scan((), |(), item| std::future::ready(item.ok()))
 }

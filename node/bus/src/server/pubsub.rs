@@ -11,7 +11,7 @@ use send_wrapper::SendWrapper;
 use tokio::sync::watch;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::wait_until_true;
+use super::{until_error, wait_until_true};
 
 /// The batches that a peer sends, in order. Ends when the connection closes.
 pub type PublishStream = LocalBoxStream<'static, wire::PublishBatch>;
@@ -21,11 +21,6 @@ pub type InterestStream = LocalBoxStream<'static, wire::Interest>;
 
 /// Handler for Pub/Sub streams from peers, implemented by the server. Runs on the node thread.
 pub trait PubSubHandler: 'static {
-    /// The id of the cluster that this node belongs to.
-    fn cluster_id(&self) -> String;
-
-    fn raft_id(&self) -> RaftId;
-
     /// Accepts a stream from the node `from`. The returned stream is sent to that node while the
     /// connection lasts.
     fn accept(&self, from: RaftId, batches: PublishStream) -> InterestStream;
@@ -33,6 +28,7 @@ pub trait PubSubHandler: 'static {
 
 pub(super) struct PubSubService {
     pub(super) handler: SendWrapper<Rc<dyn PubSubHandler>>,
+    pub(super) admin: SendWrapper<Rc<dyn super::Admin>>,
     /// Becomes true when the bus shuts down.
     pub(super) closed: watch::Receiver<bool>,
 }
@@ -48,32 +44,15 @@ impl PubSubRpc for PubSubService {
         request: Request<Streaming<wire::PublishBatch>>,
     ) -> Result<Response<InterestResponseStream>, Status> {
         let mut inbound = request.into_inner();
-        let first = inbound.message().await?;
-        let from = self.check_hello(first.and_then(|first| first.hello))?;
-        // Any error ends the stream.
-        let batches = inbound.take_while(|batch| std::future::ready(batch.is_ok()));
-        let batches = batches.filter_map(|batch| std::future::ready(batch.ok()));
-        let batches = batches.take_until(wait_until_true(self.closed.clone()));
-        let interests = self.handler.accept(from, batches.boxed_local());
-        let interests = interests.take_until(wait_until_true(self.closed.clone()));
-        Ok(Response::new(Box::pin(SendWrapper::new(interests.map(Ok)))))
-    }
-}
-
-impl PubSubService {
-    fn check_hello(&self, hello: Option<wire::Hello>) -> Result<RaftId, Status> {
-        let Some(wire::Hello { cluster_id, from, to }) = hello else {
+        let Some(hello) = inbound.message().await?.and_then(|first| first.hello) else {
             return Err(Status::invalid_argument(
                 "a Pub/Sub stream must start with the sender's identity",
             ));
         };
-        if cluster_id != self.handler.cluster_id() {
-            return Err(Status::failed_precondition("this node is in another cluster"));
-        }
-        let me = self.handler.raft_id();
-        if to != me {
-            return Err(Status::failed_precondition(format!("this is node {me:016x}")));
-        }
-        Ok(from)
+        self.admin.check_recipient(&hello.cluster_id, hello.to)?;
+        let batches = until_error(inbound).take_until(wait_until_true(self.closed.clone()));
+        let interests = self.handler.accept(hello.from, batches.boxed_local());
+        let interests = interests.take_until(wait_until_true(self.closed.clone()));
+        Ok(Response::new(Box::pin(SendWrapper::new(interests.map(Ok)))))
     }
 }

@@ -7,7 +7,6 @@ use std::rc::{Rc, Weak};
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use quoris_bus::{InterestStream, PubSubHandler, PublishStream};
-use quoris_cluster::Cluster;
 use quoris_proto::pubsub as wire;
 use quoris_types::RaftId;
 use send_wrapper::SendWrapper;
@@ -157,28 +156,11 @@ async fn receive(pubsub: Weak<PubSub>, (registration, mut batches): Accepted) {
 }
 
 /// The handler for inbound pub/sub streams on the cluster bus.
-pub(crate) struct InboundStreams {
-    cluster: Rc<Cluster>,
-    pubsub: Weak<PubSub>,
-}
-
-impl InboundStreams {
-    pub(crate) fn new(pubsub: &Rc<PubSub>) -> Self {
-        InboundStreams { cluster: Rc::clone(&pubsub.cluster), pubsub: Rc::downgrade(pubsub) }
-    }
-}
+pub(crate) struct InboundStreams(pub(crate) Weak<PubSub>);
 
 impl PubSubHandler for InboundStreams {
-    fn cluster_id(&self) -> String {
-        self.cluster.view.bootstrap_config().cluster_id()
-    }
-
-    fn raft_id(&self) -> RaftId {
-        self.cluster.view.raft_id()
-    }
-
     fn accept(&self, from: RaftId, batches: PublishStream) -> InterestStream {
-        let Some(pubsub) = self.pubsub.upgrade() else { return stream::empty().boxed_local() };
+        let Some(pubsub) = self.0.upgrade() else { return stream::empty().boxed_local() };
         tracing::debug!(peer = %format_args!("{from:016x}"), "accepted a pub/sub stream");
         let (registration, interests) = pubsub.hub.register_stream();
         // Fails only while the node is stopping.
