@@ -46,6 +46,16 @@ pub struct Command {
 }
 
 impl Command {
+    /// The positions of the keys in `args`.
+    pub fn key_indexes(&self, args: &Args<'_>) -> Vec<usize> {
+        let mut indexes = Vec::new();
+        for spec in self.spec.key_specs.iter().flatten() {
+            // Malformed arguments are left for the handler to reject with its own error.
+            let _ = spec.find_in(args.len(), |index| args.get(index), &mut indexes);
+        }
+        indexes
+    }
+
     /// Returns whether the command may change the replicated state.
     #[inline]
     pub const fn is_write(&self) -> bool {

@@ -112,12 +112,7 @@ impl CommandInfo {
     /// Calls `visit` with the argument index of each key until it returns `true`. Returns whether
     /// it did.
     pub fn any_key(&self, args: &Args<'_>, visit: impl FnMut(usize) -> bool) -> bool {
-        let mut key_indexes = Vec::new();
-        for spec in self.command.spec.key_specs.iter().flatten() {
-            // A malformed command fails in its handler, with the handler's error message.
-            let _ = spec.find_in(args.len(), |index| args.get(index), &mut key_indexes);
-        }
-        key_indexes.into_iter().any(visit)
+        self.command.key_indexes(args).into_iter().any(visit)
     }
 
     /// Whether the command may access keys that it does not declare.

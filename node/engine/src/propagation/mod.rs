@@ -155,7 +155,7 @@ fn propagate_expired_keys(cx: &mut WriteCx<'_>, command: &'static Command, args:
         let key = cx.key(args, index);
         return propagate_del_if_expired(cx, &key);
     }
-    for index in key_indexes(command, args) {
+    for index in command.key_indexes(args) {
         let key = cx.key(args, index);
         propagate_del_if_expired(cx, &key);
     }
@@ -168,16 +168,6 @@ fn propagate_del_if_expired(cx: &mut WriteCx<'_>, key: &Key<'_>) {
     {
         cx.propagate(&[b"DEL", key.bytes]);
     }
-}
-
-/// Returns the argument indexes of a request's keys.
-fn key_indexes(command: &'static Command, args: &Args<'_>) -> Vec<usize> {
-    let mut indexes = Vec::new();
-    for spec in command.spec.key_specs.iter().flatten() {
-        // Malformed arguments are left for the handler to reject.
-        let _ = spec.find_in(args.len(), |index| args.get(index), &mut indexes);
-    }
-    indexes
 }
 
 impl WriteCx<'_> {

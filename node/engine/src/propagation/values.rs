@@ -2,7 +2,6 @@
 
 use alloc::vec::Vec;
 
-use super::key_indexes;
 use crate::command::{Args, Command};
 use crate::context::WriteCx;
 use crate::keyspace::{Key, ValueRef};
@@ -14,7 +13,7 @@ pub(super) fn propagate_modified(cx: &mut WriteCx<'_>, command: &'static Command
     let mut keys = core::mem::take(&mut cx.effects.notes.touched);
     if keys.is_empty() {
         let db = cx.db;
-        keys.extend(key_indexes(command, args).into_iter().map(|index| (db, args[index].to_vec())));
+        keys.extend(command.key_indexes(args).into_iter().map(|index| (db, args[index].to_vec())));
     }
     keys.sort_unstable();
     keys.dedup();

@@ -179,28 +179,24 @@ pub(crate) fn load_first_chunk(
         kind::LIST => {
             let mut list = builder.new_list(Encoding::Quicklist);
             load_list(&mut list, input)?;
-            let len = list.len();
-            Ok(Value::List(Box::new(require_non_empty(list, len)?)))
+            Ok(Value::List(Box::new(require_non_empty(list)?)))
         }
         kind::SET | kind::SET_TTL => {
             let is_intset = input.clone().byte()? == 1;
             let encoding = if is_intset { Encoding::Intset } else { Encoding::Hashtable };
             let mut set = builder.new_set(encoding);
             load_set(kind, &mut set, input, builder)?;
-            let len = set.len();
-            Ok(Value::Set(Box::new(require_non_empty(set, len)?)))
+            Ok(Value::Set(Box::new(require_non_empty(set)?)))
         }
         kind::HASH | kind::HASH_TTL => {
             let mut hash = builder.new_hash(Encoding::Hashtable);
             load_hash(kind, &mut hash, input)?;
-            let len = hash.len();
-            Ok(Value::Hash(Box::new(require_non_empty(hash, len)?)))
+            Ok(Value::Hash(Box::new(require_non_empty(hash)?)))
         }
         kind::SORTED_SET => {
             let mut set = SortedSet::default();
-            load_sorted_set(&mut set, input, builder)?;
-            let len = set.len();
-            Ok(Value::SortedSet(Box::new(require_non_empty(set, len)?)))
+            sorted_set::load_member_list(kind, &mut set, input, builder)?;
+            Ok(Value::SortedSet(Box::new(require_non_empty(set)?)))
         }
         _ => {
             let boxed = Boxed::for_rdb_type(kind).filter(|boxed| has_chunk_type(boxed, kind));
@@ -237,9 +233,12 @@ pub(crate) fn load_next_chunk(
             let hash = entry.collection_mut::<Hash>().ok_or(MISMATCH)?;
             if hash.is_listpack() { Err(MISMATCH) } else { load_hash(kind, hash, input) }
         }
-        kind::SORTED_SET => {
-            load_sorted_set(entry.collection_mut::<SortedSet>().ok_or(MISMATCH)?, input, builder)
-        }
+        kind::SORTED_SET => sorted_set::load_member_list(
+            kind,
+            entry.collection_mut::<SortedSet>().ok_or(MISMATCH)?,
+            input,
+            builder,
+        ),
         _ => match entry.value_mut() {
             Some(ValueMut::Boxed(boxed)) if has_chunk_type(boxed, kind) => {
                 boxed.0.load_chunk(input)
@@ -288,13 +287,4 @@ fn load_hash(kind: u8, hash: &mut Hash, input: &mut Input<'_>) -> Result<(), Rdb
     let earliest_ms = if has_ttls { u64::from_le_bytes(input.array()?) } else { 0 };
     let count = input.count()?;
     hash::load_fields(kind, earliest_ms, count, hash, input)
-}
-
-fn load_sorted_set(
-    set: &mut SortedSet,
-    input: &mut Input<'_>,
-    builder: &ValueBuilder,
-) -> Result<(), RdbError> {
-    let count = input.count()?;
-    sorted_set::load_members(kind::SORTED_SET, count, set, input, builder)
 }

@@ -123,8 +123,7 @@ pub(super) fn load(
         }
         _ => load_hashtable(kind, input, builder)?,
     };
-    let len = hash.len();
-    require_non_empty(hash, len)
+    require_non_empty(hash)
 }
 
 /// Builds a listpack hash from field-value pairs. `len` is the number of elements if known, and

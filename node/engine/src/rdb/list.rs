@@ -173,9 +173,7 @@ pub(super) fn load(
             }
         }
     }
-    let list = list.finish();
-    let len = list.len();
-    require_non_empty(list, len)
+    require_non_empty(list.finish())
 }
 
 fn load_nodes(input: &mut Input<'_>, builder: &ValueBuilder) -> Result<List, RdbError> {
@@ -191,8 +189,7 @@ fn load_nodes(input: &mut Input<'_>, builder: &ValueBuilder) -> Result<List, Rdb
         }
         append_node(&mut list, container, &text)?;
     }
-    let len = list.len();
-    require_non_empty(list, len)
+    require_non_empty(list)
 }
 
 /// Reads one node and appends its elements to a quicklist.

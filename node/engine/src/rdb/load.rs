@@ -6,7 +6,7 @@ use super::input::{Input, LengthForm, RdbString};
 use super::module::ModuleName;
 use super::{LoadedValue, RdbError, hash, kind, list, set, set_with_ttls, sorted_set};
 use crate::boxed::Boxed;
-use crate::keyspace::{Content, Entry, StringRef, StringValue, Value, ValueBuilder};
+use crate::keyspace::{Collection, Content, Entry, StringRef, StringValue, Value, ValueBuilder};
 use crate::types::Element;
 
 /// Reads a value with type byte `kind`.
@@ -19,38 +19,6 @@ pub(crate) fn load_value(
     input: &mut Input<'_>,
     builder: &ValueBuilder,
 ) -> Result<LoadedValue, RdbError> {
-    let (content, raw) = load_content(kind, input, builder)?;
-    Ok(LoadedValue { value: content.into_value(), raw })
-}
-
-/// Reads a value directly into an entry for `key`, copying a short string only once.
-///
-/// # Errors
-/// As [`load_value`].
-pub(crate) fn load_entry(
-    key: &[u8],
-    expire_at_ms: Option<u64>,
-    kind: u8,
-    input: &mut Input<'_>,
-    builder: &ValueBuilder,
-) -> Result<Entry, RdbError> {
-    if kind == kind::STRING {
-        let text = input.rdb_string()?;
-        let (string, raw) = to_string_ref(&text);
-        let mut entry = Entry::new(key, Content::String(string), expire_at_ms);
-        entry.set_raw(raw);
-        return Ok(entry);
-    }
-    let (content, _) = load_content(kind, input, builder)?;
-    Ok(Entry::new(key, content, expire_at_ms))
-}
-
-/// Reads a value, and returns it with whether it is a string in the `raw` encoding.
-fn load_content(
-    kind: u8,
-    input: &mut Input<'_>,
-    builder: &ValueBuilder,
-) -> Result<(Content<'static>, bool), RdbError> {
     let value = match kind {
         kind::STRING => return load_string(input),
         kind::LIST | kind::LIST_ELEMENTS | kind::LIST_ZIPLIST | kind::LIST_ZIPLISTS => {
@@ -83,17 +51,39 @@ fn load_content(
             boxed.into_value()
         }
     };
-    Ok((Content::Owned(value), false))
+    Ok(LoadedValue { value, raw: false })
 }
 
-fn load_string(input: &mut Input<'_>) -> Result<(Content<'static>, bool), RdbError> {
+/// Reads a value directly into an entry for `key`, copying a short string only once.
+///
+/// # Errors
+/// As [`load_value`].
+pub(crate) fn load_entry(
+    key: &[u8],
+    expire_at_ms: Option<u64>,
+    kind: u8,
+    input: &mut Input<'_>,
+    builder: &ValueBuilder,
+) -> Result<Entry, RdbError> {
+    if kind == kind::STRING {
+        let text = input.rdb_string()?;
+        let (string, raw) = to_string_ref(&text);
+        let mut entry = Entry::new(key, Content::String(string), expire_at_ms);
+        entry.set_raw(raw);
+        return Ok(entry);
+    }
+    let content = Content::Owned(load_value(kind, input, builder)?.value);
+    Ok(Entry::new(key, content, expire_at_ms))
+}
+
+fn load_string(input: &mut Input<'_>) -> Result<LoadedValue, RdbError> {
     let text = input.rdb_string()?;
     let (string, raw) = to_string_ref(&text);
     let value = match string {
         StringRef::Integer(value) => StringValue::Integer(value),
         StringRef::Bytes(_) => StringValue::Bytes(text.into_bytes().into_owned()),
     };
-    Ok((Content::Owned(Value::String(value)), raw))
+    Ok(LoadedValue { value: Value::String(value), raw })
 }
 
 /// Returns a string in its original encoding, and whether it was `raw`.
@@ -111,8 +101,8 @@ pub(super) const UNSORTED_LEN_MAX: usize = 4096;
 
 /// Rejects an empty collection. Call it after the whole value was read, so that a file can
 /// continue.
-pub(super) fn require_non_empty<T>(collection: T, len: usize) -> Result<T, RdbError> {
-    if len == 0 { Err(RdbError::Empty) } else { Ok(collection) }
+pub(super) fn require_non_empty<T: Collection>(collection: T) -> Result<T, RdbError> {
+    if collection.is_empty() { Err(RdbError::Empty) } else { Ok(collection) }
 }
 
 /// Rejects a duplicate element.

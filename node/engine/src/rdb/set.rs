@@ -56,8 +56,7 @@ pub(super) fn load(
         kind::SET_INTEGERS => load_intset(&input.string()?, builder)?,
         _ => load_listpack(input, builder)?,
     };
-    let len = set.len();
-    require_non_empty(set, len)
+    require_non_empty(set)
 }
 
 fn load_member_list(input: &mut Input<'_>, builder: &ValueBuilder) -> Result<Set, RdbError> {

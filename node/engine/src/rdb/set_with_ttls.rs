@@ -55,8 +55,7 @@ pub(super) fn load(
     } else {
         load_members(&mut set, input, builder)?;
     }
-    let len = set.len();
-    require_non_empty(set, len)
+    require_non_empty(set)
 }
 
 /// Reads the earliest expiration time, the member count and the members into `set`.

@@ -72,10 +72,13 @@ pub(super) fn load(
             let len = elements.len();
             load_listpack(groups(elements), len, builder)?
         }
-        _ => load_skiplist(kind, input, builder)?,
+        _ => {
+            let mut set = SortedSet::default();
+            load_member_list(kind, &mut set, input, builder)?;
+            set
+        }
     };
-    let len = set.len();
-    require_non_empty(set, len)
+    require_non_empty(set)
 }
 
 /// Builds a listpack sorted set from member-score pairs. `len` is the number of elements, if known.
@@ -127,14 +130,14 @@ fn parse_score(text: &[u8]) -> Result<f64, RdbError> {
     score.filter(|score| !score.is_nan()).ok_or(BAD_SCORE)
 }
 
-fn load_skiplist(
+/// Reads a count and that many members.
+pub(super) fn load_member_list(
     kind: u8,
+    set: &mut SortedSet,
     input: &mut Input<'_>,
     builder: &ValueBuilder,
-) -> Result<SortedSet, RdbError> {
-    let (mut set, count) = (SortedSet::default(), input.count()?);
-    load_members(kind, count, &mut set, input, builder)?;
-    Ok(set)
+) -> Result<(), RdbError> {
+    load_members(kind, input.count()?, set, input, builder)
 }
 
 /// Reads `count` members and scores into a large sorted set.

@@ -438,7 +438,7 @@ impl Backend for &ReadCx<'_> {
 }
 
 fn insert_keys(keys: &mut BTreeSet<Vec<u8>>, command: &'static Command, args: &Args<'_>) {
-    for index in rules::key_indexes(command, args) {
+    for index in command.key_indexes(args) {
         if !keys.contains(&args[index]) {
             keys.insert(args[index].to_vec());
         }

@@ -1,7 +1,5 @@
 //! Which commands a script may call, on which keys.
 
-use alloc::vec::Vec;
-
 use quoris_types::Slot;
 
 use crate::command::{Args, Command, CommandTable, Run, find_subcommand};
@@ -133,16 +131,6 @@ fn resolve_node_command(settings: &Settings, args: &Args<'_>) -> Result<Option<&
     }
 }
 
-/// Returns the argument indexes of a request's keys.
-pub(super) fn key_indexes(command: &'static Command, args: &Args<'_>) -> Vec<usize> {
-    let mut indexes = Vec::new();
-    for spec in command.spec.key_specs.iter().flatten() {
-        // Malformed arguments are left for the handler to reject with its own error.
-        let _ = spec.find_in(args.len(), |index| args.get(index), &mut indexes);
-    }
-    indexes
-}
-
 /// Restricts a script to the slot of its declared keys.
 ///
 /// With a single shard, every key is local and there is no restriction. With several, the shard's
@@ -187,7 +175,7 @@ impl SlotRestriction {
             return Ok(());
         }
         let placement = cx.keyspace.placement();
-        for key in key_indexes(command, args).into_iter().map(|index| args.get(index)) {
+        for key in command.key_indexes(args).into_iter().map(|index| args.get(index)) {
             match self.declared {
                 None => return Err(NOT_LOCAL),
                 Some(slot) if slot != placement.colocation().slot_of(cx.db, key) => {

@@ -334,10 +334,8 @@ impl Metadata {
     fn read_auxiliary(&mut self, name: &[u8], value: Cow<'_, [u8]>) -> Result<(), RdbError> {
         const CORRUPT: RdbError = RdbError::Corrupt("auxiliary field");
         let Ok(name) = core::str::from_utf8(name) else { return Ok(()) };
-        let number = || {
-            let digits = core::str::from_utf8(&value).ok();
-            digits.and_then(|digits| digits.parse::<u64>().ok()).ok_or(CORRUPT)
-        };
+        let text = || core::str::from_utf8(&value).map_err(|_| CORRUPT);
+        let number = || text()?.parse::<u64>().map_err(|_| CORRUPT);
         match name {
             HASH_SEED => self.hash_seed = Some((*value).try_into().map_err(|_| CORRUPT)?),
             LAST_NOW_MS => self.last_stamp.now_ms = number()?,
@@ -347,22 +345,15 @@ impl Metadata {
                 self.last_stamp.engine_version = u32::try_from(number()?).map_err(|_| CORRUPT)?;
             }
             REPLICATION_STREAM => {
-                let text = core::str::from_utf8(&value).ok();
                 self.replication_stream =
-                    Some(text.and_then(ReplicationStream::from_text).ok_or(CORRUPT)?);
+                    Some(ReplicationStream::from_text(text()?).ok_or(CORRUPT)?);
             }
             sessions::SNAPSHOT_FIELD => self.sessions.load(&value).ok_or(CORRUPT)?,
-            SLOTS => {
-                let text = core::str::from_utf8(&value).ok();
-                self.slots = text.and_then(SlotStates::from_text).ok_or(CORRUPT)?;
-            }
-            COLOCATION => {
-                let text = core::str::from_utf8(&value).ok();
-                self.placement = text.and_then(Placement::from_text).ok_or(CORRUPT)?;
-            }
+            SLOTS => self.slots = SlotStates::from_text(text()?).ok_or(CORRUPT)?,
+            COLOCATION => self.placement = Placement::from_text(text()?).ok_or(CORRUPT)?,
             _ => match name.strip_prefix(SETTING_PREFIX) {
                 Some(field) => {
-                    let value = core::str::from_utf8(&value).map_err(|_| CORRUPT)?;
+                    let value = text()?;
                     // An unknown setting, which another release has written, is ignored.
                     if !self.settings.set(field, value) && Settings::NAMES.contains(&field) {
                         return Err(CORRUPT);

@@ -37,8 +37,6 @@ pub struct RdbToCommands {
     is_complete: bool,
     skipped: Skipped,
     stream_db: u16,
-    /// Requests that the last record produced in addition to its first one.
-    extra_requests: usize,
     /// The memory that one call may allocate, in bytes.
     memory_limit: usize,
 }
@@ -62,7 +60,6 @@ impl Default for RdbToCommands {
             is_complete: false,
             skipped: Skipped::default(),
             stream_db: 0,
-            extra_requests: 0,
             memory_limit: usize::MAX,
         }
     }
@@ -132,9 +129,7 @@ impl RdbToCommands {
             let mut input = Input::new(&buffer[consumed..]);
             input.decompression_budget = decompression_budget;
             match self.convert_record(&mut input, requests) {
-                Ok(has_command) => {
-                    count += usize::from(has_command) + core::mem::take(&mut self.extra_requests)
-                }
+                Ok(command_count) => count += command_count,
                 Err(RdbError::Truncated) => break,
                 Err(error) => return Err(error),
             }
@@ -153,15 +148,15 @@ impl RdbToCommands {
         Ok(count)
     }
 
-    /// Converts one record and returns whether it produced a command.
+    /// Converts the next record, and returns the number of commands that it has appended.
     fn convert_record(
         &mut self,
         input: &mut Input<'_>,
         requests: &mut Vec<u8>,
-    ) -> Result<bool, RdbError> {
+    ) -> Result<usize, RdbError> {
         let Some(format) = self.format else {
             self.format = Some(Format::read(input)?);
-            return Ok(false);
+            return Ok(0);
         };
         if self.expects_checksum {
             // Zero means that the writer had `rdbchecksum no`.
@@ -169,17 +164,19 @@ impl RdbToCommands {
                 return Err(RdbError::Checksum);
             }
             self.is_complete = true;
-            return Ok(false);
+            return Ok(0);
         }
         match Record::read(format, input)? {
             Record::Database(number) => {
                 self.db = number;
                 let number = itoa::Buffer::new().format(number).as_bytes().to_vec();
                 encode_command(requests, [&b"SELECT"[..], &number].into_iter());
+                return Ok(1);
             }
             Record::Function(source) => {
                 let command = [&b"FUNCTION"[..], b"LOAD", b"REPLACE", &source];
                 encode_command(requests, command.into_iter());
+                return Ok(1);
             }
             Record::Entry { metadata, kind, key } => {
                 let (value_start, mut value_end) = (input.clone(), input.clone());
@@ -194,7 +191,7 @@ impl RdbToCommands {
                     || self.staged.contains(self.placement.colocation().slot_of(self.db, &key))
                 {
                     *input = value_end;
-                    return Ok(false);
+                    return Ok(0);
                 }
                 let value = value_start.up_to(&value_end);
                 let mut payload = Vec::with_capacity(value.len() + 11);
@@ -213,28 +210,22 @@ impl RdbToCommands {
                 if metadata.blessed {
                     let command = [&b"BLESS"[..], b"SET", &key, b"NO-EVICT"];
                     encode_command(requests, command.into_iter());
-                    self.extra_requests = 1;
                 }
                 *input = value_end;
+                return Ok(1 + usize::from(metadata.blessed));
             }
-            Record::ModuleData(name) => {
-                self.skipped.record_module_data(name);
-                return Ok(false);
-            }
+            Record::ModuleData(name) => self.skipped.record_module_data(name),
             Record::End => {
                 (self.expects_checksum, self.is_complete) = (true, !format.has_checksum());
-                return Ok(false);
             }
             Record::Auxiliary { name, value } if *name == *SLOTS.as_bytes() => {
                 let states = core::str::from_utf8(&value).ok().and_then(SlotStates::from_text);
                 let states = states.ok_or(RdbError::Corrupt("auxiliary field"))?;
                 self.staged = states.slots_in_state(SlotState::Staged);
-                return Ok(false);
             }
             Record::Auxiliary { name, value } if *name == *COLOCATION.as_bytes() => {
                 let placement = core::str::from_utf8(&value).ok().and_then(Placement::from_text);
                 self.placement = placement.ok_or(RdbError::Corrupt("auxiliary field"))?;
-                return Ok(false);
             }
             Record::Auxiliary { name, value } => {
                 self.skipped.record_auxiliary(&name);
@@ -242,12 +233,9 @@ impl RdbToCommands {
                     let db = quoris_resp::parse_i64(&value).and_then(|db| db.try_into().ok());
                     self.stream_db = db.unwrap_or(0);
                 }
-                return Ok(false);
             }
-            Record::Sizes { .. } | Record::SlotSizes { .. } => {
-                return Ok(false);
-            }
+            Record::Sizes { .. } | Record::SlotSizes { .. } => {}
         }
-        Ok(true)
+        Ok(0)
     }
 }

@@ -184,11 +184,7 @@ impl HotKeys {
     /// Records a command's cost.
     #[cold]
     pub(super) fn add(&self, entry: &CommandInfo, args: &Args<'_>, usage: ResourceUsage) {
-        let mut key_indexes = Vec::new();
-        for spec in entry.command.spec.key_specs.iter().flatten() {
-            // A malformed command counts as having no keys.
-            let _ = spec.find_in(args.len(), |index| args.get(index), &mut key_indexes);
-        }
+        let key_indexes = entry.command.key_indexes(args);
         let keys: Vec<&[u8]> = key_indexes.iter().map(|index| args.get(*index)).collect();
         if let Some(tracker) = &mut *self.tracker.borrow_mut() {
             tracker.add(&keys, usage);

@@ -74,10 +74,7 @@ pub(crate) fn save_metadata(stream: &Stream, version: u8, out: &mut Output<'_>) 
         save_group(group, version, out);
     }
     if version >= kind::STREAM_8_6 {
-        match stream.producers() {
-            Some(producers) => save_producers(producers, out),
-            None => save_producers(&Producers::default(), out),
-        }
+        save_producers(stream.producers().unwrap_or(&Producers::default()), out);
     }
     if appends_active_times {
         let consumers = stream.groups().flat_map(|(_, group)| group.consumers());

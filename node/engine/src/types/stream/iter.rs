@@ -7,55 +7,30 @@ use triomphe::Arc;
 use super::StreamId;
 use super::node::{Entry, Node};
 
-/// The entries of a range that were not deleted, in ascending order of their ids.
+/// Iterates in ascending order of ID.
+pub type Forwards<'a> = Cursor<'a, false>;
+/// Iterates in descending order of ID.
+pub type Backwards<'a> = Cursor<'a, true>;
+
+/// An iterator over the entries in `start..=end` that were not deleted.
 #[derive(Clone, Debug)]
-pub struct Forwards<'a> {
+pub struct Cursor<'a, const IS_REVERSED: bool> {
     nodes: Range<'a, StreamId, Arc<Node>>,
-    /// The current node's master ID (its key in the map), the node, and the offset of its next
-    /// entry.
+    /// The current node with its master ID, and the offset between its read and unread entries.
     current: Option<(StreamId, &'a Node, usize)>,
     start: StreamId,
     end: StreamId,
 }
 
-/// The entries of a range that were not deleted, in descending order of their ids.
-#[derive(Clone, Debug)]
-pub struct Backwards<'a> {
-    nodes: Range<'a, StreamId, Arc<Node>>,
-    /// The current node's master ID, the node, and the end offset of its next entry.
-    current: Option<(StreamId, &'a Node, usize)>,
-    start: StreamId,
-    end: StreamId,
-}
-
-/// The nodes that can hold entries of a range, both ends included.
-fn nodes_in_range(
-    nodes: &BTreeMap<StreamId, Arc<Node>>,
-    start: StreamId,
-    end: StreamId,
-) -> Range<'_, StreamId, Arc<Node>> {
-    let from = nodes.range(..=start).next_back().map_or(start, |(&master, _)| master);
-    // `BTreeMap::range` panics if the end precedes the start.
-    nodes.range(from..=end.max(from))
-}
-
-impl<'a> Forwards<'a> {
+impl<'a, const IS_REVERSED: bool> Cursor<'a, IS_REVERSED> {
     pub(super) fn new(
         nodes: &'a BTreeMap<StreamId, Arc<Node>>,
         start: StreamId,
         end: StreamId,
     ) -> Self {
-        Forwards { nodes: nodes_in_range(nodes, start, end), current: None, start, end }
-    }
-}
-
-impl<'a> Backwards<'a> {
-    pub(super) fn new(
-        nodes: &'a BTreeMap<StreamId, Arc<Node>>,
-        start: StreamId,
-        end: StreamId,
-    ) -> Self {
-        Backwards { nodes: nodes_in_range(nodes, start, end), current: None, start, end }
+        let from = nodes.range(..=start).next_back().map_or(start, |(&master, _)| master);
+        // `BTreeMap::range` panics if the end precedes the start.
+        Cursor { nodes: nodes.range(from..=end.max(from)), current: None, start, end }
     }
 }
 
