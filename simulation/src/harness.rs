@@ -105,6 +105,12 @@ impl Harness {
         });
     }
 
+    /// Sends a command to `node` in an admin task, and ignores the reply.
+    pub fn send_to(&self, node: usize, args: &[&'static str]) {
+        let args = args.to_vec();
+        self.spawn_admin_task(async move |admin| _ = admin.send_to(node, &args).await);
+    }
+
     /// Returns whether all admin tasks have finished.
     pub fn admin_tasks_done(&self) -> bool {
         self.tasks_running.get() == 0

@@ -101,11 +101,6 @@ impl Nodes {
         Nodes { machines, seeds, rng }
     }
 
-    /// Returns the turmoil host names.
-    pub fn names(&self) -> Vec<String> {
-        self.machines.iter().map(|machine| machine.name.clone()).collect()
-    }
-
     pub fn machines(&self) -> Vec<Rc<Machine>> {
         self.machines.clone()
     }

@@ -2,34 +2,31 @@
 
 use std::time::Duration;
 
+use quoris_engine::Rng;
+
 /// `SplitMix64` (Steele, Lea, Flood, OOPSLA 2014). Implemented here so that dependency upgrades
 /// cannot change what a seed produces.
 #[derive(Clone, Debug)]
-pub struct Random(u64);
+pub struct Random(Rng);
 
 impl Random {
     pub const fn new(seed: u64) -> Self {
-        Random(seed)
+        Random(Rng::new(seed))
     }
 
     /// Derives an independent generator; `stream` distinguishes its purpose.
     #[must_use]
     pub fn fork(&mut self, stream: u64) -> Random {
-        Random(self.next_u64() ^ stream.wrapping_mul(0xd6e8_feb8_6659_fd93))
+        Random::new(self.next_u64() ^ stream.wrapping_mul(0xd6e8_feb8_6659_fd93))
     }
 
     pub fn next_u64(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
+        self.0.next_u64()
     }
 
     /// Returns a number in `0..bound`. Panics if `bound` is zero.
     pub fn below(&mut self, bound: u64) -> u64 {
-        assert!(bound > 0, "the bound must be positive");
-        ((u128::from(self.next_u64()) * u128::from(bound)) >> 64) as u64
+        self.0.below(bound as usize) as u64
     }
 
     /// Returns true with a probability of `percent` percent.

@@ -394,6 +394,7 @@ impl Run<'_> {
             has_several_shards: self.spec.shards > 1,
             machines: self.harness.nodes.machines(),
             history: self.history.clone(),
+            sequence: 0,
             rng: self.rng.fork(100 + client as u64),
             stop: Rc::clone(&self.stop),
             running: Rc::clone(&self.running_clients),

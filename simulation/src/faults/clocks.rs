@@ -67,7 +67,7 @@ impl Fault for IsolateLeader {
     fn begin(&self, harness: &mut Harness) {
         let leaders = harness.nodes.leaders();
         set_isolated(harness, &leaders, true);
-        for node in 0..harness.nodes.names().len() {
+        for node in 0..harness.nodes.machines().len() {
             if leaders.contains(&node) {
                 harness.nodes.set_drift(node, harness.sim.elapsed(), self.drift);
             } else if let Some(timeout_ms) = self.followers_timeout_ms {

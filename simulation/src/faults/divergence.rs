@@ -31,11 +31,9 @@ impl Fault for CorruptState {
         entry.finish();
         harness.has_corrupted_state = true;
         // This applies to every leader, including those that restart later.
-        for node in 0..harness.nodes.names().len() {
+        for node in 0..harness.nodes.machines().len() {
             harness.nodes.machine(node).settings.borrow_mut().set("verify-period", 1);
-            harness.spawn_admin_task(async move |admin| {
-                admin.send_to(node, &["CONFIG", "SET", "verify-period", "1"]).await;
-            });
+            harness.send_to(node, &["CONFIG", "SET", "verify-period", "1"]);
         }
     }
 }

@@ -84,31 +84,11 @@ pub fn lose_files(rng: &mut Random, _: ClusterSpec) -> Rc<dyn Fault> {
 }
 
 impl Fault for FileLoss {
-    fn begin(&self, harness: &mut Harness) {
-        self.copy_files_and_stop_lagging_node(harness);
-    }
-
-    fn end(&self, harness: &mut Harness) {
-        self.damage_files_and_restart(harness);
-    }
-}
-
-impl FileLoss {
-    /// The node that is down while the other two acknowledge writes.
-    fn lagging_node(&self) -> usize {
-        (self.victim + 1) % NODE_COUNT
-    }
-
-    /// The node that has all acknowledged writes and keeps its files.
-    fn intact_node(&self) -> usize {
-        (self.victim + 2) % NODE_COUNT
-    }
-
     /// Step 1: copies the victim's files for a later rollback and powers off the lagging node.
     ///
     /// Skips the fault while the shard is still recovering from the previous one, because a shard
     /// with two damaged nodes needs manual repair.
-    fn copy_files_and_stop_lagging_node(&self, harness: &mut Harness) {
+    fn begin(&self, harness: &mut Harness) {
         let node_id = harness.nodes.member_id(self.victim);
         let Some(node_id) =
             node_id.filter(|_| harness.admin_tasks_done() && harness.nodes.all_are_voters())
@@ -122,7 +102,7 @@ impl FileLoss {
 
     /// Step 2: kills the victim's process, damages its files, and restarts it together with the
     /// lagging node. Then powers off the intact node, which stays down until the next fault.
-    fn damage_files_and_restart(&self, harness: &mut Harness) {
+    fn end(&self, harness: &mut Harness) {
         let Some(VictimState { node_id, files }) = self.initial_state.take() else { return };
         let victim = self.victim;
         harness.nodes.kill(&mut harness.sim, victim);
@@ -132,6 +112,18 @@ impl FileLoss {
         harness.nodes.crash(&mut harness.sim, self.intact_node());
         harness
             .spawn_admin_task(async move |admin| replace_if_wiped(&admin, victim, &node_id).await);
+    }
+}
+
+impl FileLoss {
+    /// The node that is down while the other two acknowledge writes.
+    fn lagging_node(&self) -> usize {
+        (self.victim + 1) % NODE_COUNT
+    }
+
+    /// The node that has all acknowledged writes and keeps its files.
+    fn intact_node(&self) -> usize {
+        (self.victim + 2) % NODE_COUNT
     }
 
     /// Durably rewrites the data directory with the loss applied.

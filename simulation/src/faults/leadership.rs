@@ -23,10 +23,7 @@ pub fn transfer(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
 
 impl Fault for TransferLeadership {
     fn begin(&self, harness: &mut Harness) {
-        let (target, force) = (self.target, self.is_forced.then_some("FORCE"));
-        harness.spawn_admin_task(async move |admin| {
-            let args = ["CLUSTER", "FAILOVER"].into_iter().chain(force);
-            admin.send_to(target, &args.collect::<Vec<_>>()).await;
-        });
+        let args = ["CLUSTER", "FAILOVER"].into_iter().chain(self.is_forced.then_some("FORCE"));
+        harness.send_to(self.target, &args.collect::<Vec<_>>());
     }
 }

@@ -90,22 +90,13 @@ impl Fault for ShutDown {
     }
 }
 
-impl Drain {
-    fn send(&self, harness: &Harness, subcommand: &'static str) {
-        let node = self.0;
-        harness.spawn_admin_task(async move |admin| {
-            admin.send_to(node, &["CLUSTER", subcommand]).await;
-        });
-    }
-}
-
 impl Fault for Drain {
     fn begin(&self, harness: &mut Harness) {
-        self.send(harness, "DRAIN");
+        harness.send_to(self.0, &["CLUSTER", "DRAIN"]);
     }
 
     fn end(&self, harness: &mut Harness) {
-        self.send(harness, "UNDRAIN");
+        harness.send_to(self.0, &["CLUSTER", "UNDRAIN"]);
     }
 }
 
@@ -119,9 +110,7 @@ impl Fault for SetDirective {
     fn begin(&self, harness: &mut Harness) {
         let args = ["CONFIG", "SET", self.name, self.value];
         for leader in harness.nodes.leaders() {
-            harness.spawn_admin_task(async move |admin| {
-                admin.send_to(leader, &args).await;
-            });
+            harness.send_to(leader, &args);
         }
     }
 }
@@ -129,10 +118,7 @@ impl Fault for SetDirective {
 impl Fault for Inspect {
     fn begin(&self, harness: &mut Harness) {
         for command in INSPECTIONS {
-            let node = self.0;
-            harness.spawn_admin_task(async move |admin| {
-                admin.send_to(node, &command.split(' ').collect::<Vec<_>>()).await;
-            });
+            harness.send_to(self.0, &command.split(' ').collect::<Vec<_>>());
         }
     }
 }

@@ -28,9 +28,7 @@ pub fn limit(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
 /// with which the workloads read their final state.
 pub fn remove_maxmemory(harness: &Harness) {
     for (node, _) in harness.nodes.members() {
-        harness.spawn_admin_task(async move |admin| {
-            admin.send_to(node, &["CONFIG", "SET", "maxmemory", "0"]).await;
-        });
+        harness.send_to(node, &["CONFIG", "SET", "maxmemory", "0"]);
     }
 }
 

@@ -9,33 +9,31 @@ use crate::harness::Harness;
 use crate::profile::ClusterSpec;
 use crate::random::Random;
 
-/// Drops packets between these nodes and the others.
 #[derive(Debug)]
-struct Partition(Vec<usize>);
-
-/// Drops packets from `from` to `to`, but not in the opposite direction.
-#[derive(Debug)]
-struct OneWayPartition {
-    from: usize,
-    to: usize,
+enum LinkFault {
+    /// Drops packets between these nodes and the others.
+    Partition(Vec<usize>),
+    /// Drops packets from `from` to `to`, but not in the opposite direction.
+    OneWayPartition { from: usize, to: usize },
+    /// Queues packets between these nodes and the others, and delivers them when the fault ends.
+    Delay(Vec<usize>),
 }
 
-/// Queues packets between these nodes and the others, and delivers them when the fault ends.
-#[derive(Debug)]
-struct Delay(Vec<usize>);
-
 pub fn partition(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(Partition(pick_minority(rng, spec.node_count())))
+    Rc::new(LinkFault::Partition(pick_minority(rng, spec.node_count())))
 }
 
 pub fn one_way_partition(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
     let count = spec.node_count();
     let from = pick_index(rng, count);
-    Rc::new(OneWayPartition { from, to: (from + 1 + pick_index(rng, count - 1)) % count })
+    Rc::new(LinkFault::OneWayPartition {
+        from,
+        to: (from + 1 + pick_index(rng, count - 1)) % count,
+    })
 }
 
 pub fn delay(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(Delay(pick_minority(rng, spec.node_count())))
+    Rc::new(LinkFault::Delay(pick_minority(rng, spec.node_count())))
 }
 
 fn pick_minority(rng: &mut Random, node_count: usize) -> Vec<usize> {
@@ -43,40 +41,28 @@ fn pick_minority(rng: &mut Random, node_count: usize) -> Vec<usize> {
     pick_nodes(rng, node_count, size)
 }
 
-impl Fault for Partition {
+impl Fault for LinkFault {
     fn begin(&self, harness: &mut Harness) {
-        set_isolated(harness, &self.0, true);
+        match self {
+            Self::Partition(side) => set_isolated(harness, side, true),
+            Self::OneWayPartition { from, to } => set_dropping(harness, (*from, *to), true),
+            Self::Delay(side) => for_each_link(harness, side, |sim, a, b| sim.hold(a, b)),
+        }
     }
 
     fn end(&self, harness: &mut Harness) {
-        set_isolated(harness, &self.0, false);
-    }
-}
-
-impl Fault for OneWayPartition {
-    fn begin(&self, harness: &mut Harness) {
-        set_dropping(harness, (self.from, self.to), true);
-    }
-
-    fn end(&self, harness: &mut Harness) {
-        set_dropping(harness, (self.from, self.to), false);
-    }
-}
-
-impl Fault for Delay {
-    fn begin(&self, harness: &mut Harness) {
-        for_each_link(harness, &self.0, |sim, from, to| sim.hold(from, to));
-    }
-
-    fn end(&self, harness: &mut Harness) {
-        for_each_link(harness, &self.0, |sim, from, to| sim.release(from, to));
+        match self {
+            Self::Partition(side) => set_isolated(harness, side, false),
+            Self::OneWayPartition { from, to } => set_dropping(harness, (*from, *to), false),
+            Self::Delay(side) => for_each_link(harness, side, |sim, a, b| sim.release(a, b)),
+        }
     }
 }
 
 /// Starts or stops dropping the packets between `side` and the other nodes.
 pub(super) fn set_isolated(harness: &mut Harness, side: &[usize], is_isolated: bool) {
     for &inner in side {
-        for outer in (0..harness.nodes.names().len()).filter(|node| !side.contains(node)) {
+        for outer in (0..harness.nodes.machines().len()).filter(|node| !side.contains(node)) {
             set_dropping(harness, (inner, outer), is_isolated);
             set_dropping(harness, (outer, inner), is_isolated);
         }
@@ -102,10 +88,10 @@ pub(super) fn for_each_link(
     side: &[usize],
     action: impl Fn(&Sim<'static>, &str, &str),
 ) {
-    let names = harness.nodes.names();
+    let machines = harness.nodes.machines();
     for from in side {
-        for to in (0..names.len()).filter(|to| !side.contains(to)) {
-            action(&harness.sim, &names[*from], &names[to]);
+        for to in (0..machines.len()).filter(|to| !side.contains(to)) {
+            action(&harness.sim, &machines[*from].name, &machines[to].name);
         }
     }
 }

@@ -146,7 +146,8 @@ impl Fault for InterruptResume {
     fn begin(&self, harness: &mut Harness) {
         let members = replicas(harness, self.member).into_iter().map(|(index, _)| index);
         self.members.replace(members.collect());
-        (0..harness.nodes.names().len()).for_each(|it| harness.nodes.crash(&mut harness.sim, it));
+        (0..harness.nodes.machines().len())
+            .for_each(|it| harness.nodes.crash(&mut harness.sim, it));
         self.members.borrow().iter().for_each(|it| harness.nodes.restart(&mut harness.sim, *it));
     }
 
@@ -203,9 +204,7 @@ impl Fault for FailoverWithFullFollowers {
         self.full_nodes.replace(nodes);
         // On the topology leader, this command appends an entry, which the followers fail to write.
         for (node, _) in harness.nodes.members() {
-            harness.spawn_admin_task(async move |admin| {
-                admin.send_to(node, &["CLUSTER", "HEALTH"]).await;
-            });
+            harness.send_to(node, &["CLUSTER", "HEALTH"]);
         }
     }
 

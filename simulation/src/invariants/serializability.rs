@@ -22,8 +22,9 @@ use std::ops::RangeInclusive;
 
 use quoris_commands::host_scripts;
 use quoris_engine::{Args, Engine, Interests, ReadParams, Run, Stamp, VERSION};
-use quoris_resp::{Limits, Protocol, Reply, RequestParser, Writer, encode_command};
+use quoris_resp::{Protocol, Reply, Writer, encode_command};
 use quoris_shard::empty_engine;
+use quoris_shard_api::parse_spans;
 
 use super::by_key;
 use crate::history::{Completion, Invocation, Operation, Transaction, TransactionKind};
@@ -179,11 +180,9 @@ impl Model {
     }
 
     fn execute(&mut self, args: &[String]) -> Reply {
-        let (mut request, mut spans, mut reply) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut request, mut reply) = (Vec::new(), Vec::new());
         encode_command(&mut request, args.iter().map(String::as_bytes));
-        RequestParser::default()
-            .next(&request, &Limits::default(), &mut spans, &mut Vec::new())
-            .expect("an encoded command can be parsed");
+        let spans = parse_spans(&request);
         let args = Args::new(&request, &spans);
         let command = self.0.resolve(&args).expect("the workload uses known commands");
         let stamp = Stamp { now_ms: START_TIME_MS, seed: 0, engine_version: VERSION };

@@ -2,8 +2,8 @@
 
 use quoris_resp::Reply;
 
-use super::{Context, completion_of, parse_lengths, parse_list};
-use crate::client::{Client, Outcome};
+use super::{Context, parse_lengths, parse_list};
+use crate::client::Client;
 use crate::history::{Completion, Invocation};
 
 const LISTS: u64 = 3;
@@ -11,19 +11,17 @@ const LISTS: u64 = 3;
 /// Runs until `context.stop` is set.
 pub async fn run(context: &mut Context) {
     let mut client = context.connect();
-    let mut sequence = 0;
     while !context.stop.get() {
         let key = format!("list:{}", context.rng.below(LISTS));
         if context.rng.percent(5) {
             read(context, &mut client, &key).await;
         } else {
-            sequence += 1;
-            let value = context.unique_value(sequence);
+            let value = context.next_value();
             let operation = context.record_invocation(&key, Invocation::Append(value));
             let outcome = client
                 .request(&context.maybe_in_script(&["RPUSH", &key, &value.to_string()]))
                 .await;
-            context.history.record_completion(&operation, completion_of(outcome, parse_lengths));
+            context.record_outcome(&operation, outcome, parse_lengths);
         }
         context.think().await;
     }
@@ -41,8 +39,6 @@ pub async fn finish(context: &mut Context) {
 async fn read(context: &mut Context, client: &mut Client, key: &str) -> bool {
     let operation = context.record_invocation(key, Invocation::ReadLists);
     let outcome = client.request(&["LRANGE", key, "0", "-1"]).await;
-    let has_reply = matches!(outcome, Outcome::Reply(_));
     let to_completion = |reply: &Reply| Completion::Lists(vec![parse_list(reply)]);
-    context.history.record_completion(&operation, completion_of(outcome, to_completion));
-    has_reply
+    context.record_outcome(&operation, outcome, to_completion)
 }

@@ -3,8 +3,8 @@
 
 use quoris_resp::Reply;
 
-use super::{Context, completion_of};
-use crate::client::{Client, Outcome};
+use super::Context;
+use crate::client::Client;
 use crate::history::{Completion, Invocation};
 
 /// The hash tag of all accounts, and their key in the history.
@@ -53,7 +53,7 @@ async fn transfer(context: &mut Context, client: &mut Client) {
         .await;
     let to_completion =
         |reply: &Reply| if *reply == Reply::Null { Completion::Refused } else { Completion::Ok };
-    context.history.record_completion(&operation, completion_of(outcome, to_completion));
+    context.record_outcome(&operation, outcome, to_completion);
 }
 
 /// Reads all balances in one transaction and returns whether a reply arrived.
@@ -63,13 +63,10 @@ async fn read(context: &mut Context, client: &mut Client) -> bool {
     let gets: Vec<[&str; 2]> = names.iter().map(|name| ["GET", name.as_str()]).collect();
     let gets: Vec<&[&str]> = gets.iter().map(|get| &get[..]).collect();
     let outcome = client.transaction(&gets).await;
-    let has_reply = matches!(outcome, Outcome::Reply(_));
-    let to_completion = |reply: &Reply| {
+    context.record_outcome(&operation, outcome, |reply| {
         let replies = reply.as_slice().expect("EXEC returns an array when no key is watched");
         Completion::Balances(replies.iter().map(parse_balance).collect())
-    };
-    context.history.record_completion(&operation, completion_of(outcome, to_completion));
-    has_reply
+    })
 }
 
 fn account_key(number: usize) -> String {

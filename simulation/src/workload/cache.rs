@@ -3,7 +3,7 @@
 
 use quoris_resp::Reply;
 
-use super::{Context, completion_of, now_ms};
+use super::{Context, now_ms};
 use crate::history::{Completion, Invocation};
 
 /// The number of keys that are written at any time.
@@ -15,24 +15,20 @@ const GENERATIONS_READ: u64 = 6;
 /// Runs until `context.stop` is set.
 pub async fn run(context: &mut Context) {
     let mut client = context.connect();
-    let mut sequence = 0;
     while !context.stop.get() {
         let is_write = context.rng.percent(50);
         let age = if is_write { 0 } else { context.rng.below(GENERATIONS_READ) };
         let generation = (now_ms() / GENERATION_MS).saturating_sub(age);
         let key = format!("cache:{generation}:{}", context.rng.below(KEYS));
         if is_write {
-            sequence += 1;
-            let value = context.unique_value(sequence);
+            let value = context.next_value();
             let operation = context.record_invocation(&key, Invocation::WriteExpiring(value));
             let outcome = client.request(&["SET", &key, &encode(value), "EX", "3600"]).await;
-            context
-                .history
-                .record_completion(&operation, completion_of(outcome, |_| Completion::Ok));
+            context.record_outcome(&operation, outcome, |_| Completion::Ok);
         } else {
             let operation = context.record_invocation(&key, Invocation::Read);
             let outcome = client.request(&["GET", &key]).await;
-            context.history.record_completion(&operation, completion_of(outcome, decode));
+            context.record_outcome(&operation, outcome, decode);
         }
         context.think().await;
     }

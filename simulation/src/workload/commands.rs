@@ -130,14 +130,13 @@ pub async fn finish(context: &mut Context) {
 
 async fn use_leaders(context: &mut Context) {
     let mut client = context.connect();
-    let (mut sequence, mut has_library) = (0, false);
+    let mut has_library = false;
     while !context.stop.get() {
         if context.rng.percent(1) {
             let replies = client.pipeline(&[vec!["FUNCTION", "LOAD", "REPLACE", &library()]]).await;
             has_library |= replies.is_some_and(|replies| replies[0].as_error().is_none());
         }
-        sequence += 1;
-        let (id, rng) = (context.unique_value(sequence), &mut context.rng);
+        let (id, rng) = (context.next_value(), &mut context.rng);
         let group = Group::new(rng.below(GROUPS));
         let (kind, mut commands) = if rng.percent(55) {
             let append = vec!["RPUSH".to_owned(), group.commit_log.clone(), id.to_string()];

@@ -21,13 +21,9 @@ struct Entry {
 pub async fn run(context: &mut Context) {
     let mut client = context.connect();
     create_group(&mut client).await;
-    let mut sequence = 0;
     while !context.stop.get() {
         match context.rng.below(10) {
-            0..=4 => {
-                sequence += 1;
-                add(context, &mut client, sequence).await;
-            }
+            0..=4 => add(context, &mut client).await,
             5..=8 => {
                 let entries = read(context, &mut client).await;
                 // Leave some entries unacknowledged, so that they get claimed.
@@ -73,11 +69,11 @@ async fn create_group(client: &mut Client) {
     while !matches!(client.request(&args).await, Outcome::Reply(_)) {}
 }
 
-async fn add(context: &mut Context, client: &mut Client, sequence: u64) {
-    let value = context.unique_value(sequence);
+async fn add(context: &mut Context, client: &mut Client) {
+    let value = context.next_value();
     let operation = context.record_invocation(STREAM, Invocation::Append(value));
     let outcome = client.request(&["XADD", STREAM, "*", "value", &value.to_string()]).await;
-    context.history.record_completion(&operation, completion_of(outcome, |_| Completion::Ok));
+    context.record_outcome(&operation, outcome, |_| Completion::Ok);
 }
 
 /// Reads new entries with `XREADGROUP`. Returns `None` if the request got no reply.
@@ -118,27 +114,22 @@ async fn claim(context: &mut Context, client: &mut Client, idle_ms: u64) -> Opti
 async fn acknowledge(context: &mut Context, client: &mut Client, entry: &Entry) -> bool {
     let operation = context.record_invocation(STREAM, Invocation::Acknowledge(entry.value));
     let outcome = client.request(&["XACK", STREAM, GROUP, &entry.id]).await;
-    let has_reply = matches!(outcome, Outcome::Reply(_));
     let to_completion = |reply: &Reply| Completion::Acknowledged(*reply == Reply::Integer(1));
-    context.history.record_completion(&operation, completion_of(outcome, to_completion));
-    has_reply
+    context.record_outcome(&operation, outcome, to_completion)
 }
 
 /// Reads the pending entries lists and returns whether a reply arrived.
 async fn read_pending(context: &mut Context, client: &mut Client) -> bool {
     let operation = context.record_invocation(STREAM, Invocation::ReadPending);
     let outcome = client.request(&["XINFO", "STREAM", STREAM, "FULL", "COUNT", "0"]).await;
-    let has_reply = matches!(outcome, Outcome::Reply(_));
-    let to_completion = |reply: &Reply| {
+    context.record_outcome(&operation, outcome, |reply| {
         let group = element(field(reply, "groups"), 0);
         let consumers = field(group, "consumers").as_slice().expect("consumers are a list");
         Completion::Pending {
             group: pending_ids(group),
             consumers: consumers.iter().map(pending_ids).collect(),
         }
-    };
-    context.history.record_completion(&operation, completion_of(outcome, to_completion));
-    has_reply
+    })
 }
 
 /// Returns the IDs of the pending entries of a group or consumer.
@@ -159,12 +150,9 @@ fn field<'a>(reply: &'a Reply, name: &str) -> &'a Reply {
 async fn read_all(context: &mut Context, client: &mut Client) -> bool {
     let operation = context.record_invocation(STREAM, Invocation::ReadLists);
     let outcome = client.request(&["XRANGE", STREAM, "-", "+"]).await;
-    let has_reply = matches!(outcome, Outcome::Reply(_));
-    let to_completion = |reply: &Reply| {
+    context.record_outcome(&operation, outcome, |reply| {
         Completion::Lists(vec![parse_entries(reply).iter().map(|entry| entry.value).collect()])
-    };
-    context.history.record_completion(&operation, completion_of(outcome, to_completion));
-    has_reply
+    })
 }
 
 fn delivery_completion(outcome: Outcome, entries: Option<&[Entry]>) -> Completion {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use quoris_resp::Reply;
 
 use super::register::parse_value;
-use super::{Context, completion_of, now_ms};
+use super::{Context, now_ms};
 use crate::history::{Completion, Invocation};
 
 /// All clients move to a new register this often, which keeps each history short enough to search.
@@ -26,10 +26,8 @@ fn current_key() -> String {
 
 async fn write(context: &mut Context) {
     let mut client = context.connect();
-    let mut sequence = 0;
     while !context.stop.get() {
-        sequence += 1;
-        let (key, value) = (current_key(), context.unique_value(sequence));
+        let (key, value) = (current_key(), context.next_value());
         // The TTL is close to the commit latency, so that keys expire while entries replicate.
         let (text, ttl_ms) = (value.to_string(), (5 + context.rng.below(40)).to_string());
         let (invocation, args) = match context.rng.below(5) {
@@ -39,14 +37,11 @@ async fn write(context: &mut Context) {
         };
         let args = context.maybe_in_script(&args);
         let operation = context.record_invocation(&key, invocation);
-        let completion =
-            completion_of(client.request_with_timeout(&args, WRITE_TIMEOUT).await, |reply| {
-                match reply {
-                    Reply::Integer(found) => Completion::Found(*found == 1),
-                    _ => Completion::Ok,
-                }
-            });
-        context.history.record_completion(&operation, completion);
+        let outcome = client.request_with_timeout(&args, WRITE_TIMEOUT).await;
+        context.record_outcome(&operation, outcome, |reply| match reply {
+            Reply::Integer(found) => Completion::Found(*found == 1),
+            _ => Completion::Ok,
+        });
         context.think().await;
     }
 }
@@ -57,7 +52,7 @@ async fn read(context: &mut Context) {
         let key = current_key();
         let operation = context.record_invocation(&key, Invocation::Read);
         let outcome = client.request(&context.maybe_in_script(&["GET", &key])).await;
-        context.history.record_completion(&operation, completion_of(outcome, parse_value));
+        context.record_outcome(&operation, outcome, parse_value);
         context.think().await;
     }
 }

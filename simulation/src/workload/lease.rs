@@ -34,14 +34,12 @@ fn current_key() -> String {
 
 async fn write(context: &mut Context) {
     let mut client = context.connect();
-    let mut sequence = 0;
     while !context.stop.get() {
-        sequence += 1;
-        let (key, value) = (current_key(), context.unique_value(sequence));
+        let (key, value) = (current_key(), context.next_value());
         let operation = context.record_invocation(&key, Invocation::Write(value));
         let args = ["SET", &key, &value.to_string()];
         let outcome = client.request_with_timeout(&args, REQUEST_TIMEOUT).await;
-        context.history.record_completion(&operation, completion_of(outcome, |_| Completion::Ok));
+        context.record_outcome(&operation, outcome, |_| Completion::Ok);
         context.think().await;
         // A script waits for earlier writes to commit. It runs on an isolated leader only if that
         // leader has received no write since the partition began.

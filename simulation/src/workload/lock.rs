@@ -14,11 +14,9 @@ const TTL_MS: u64 = 400;
 /// Runs until `context.stop` is set.
 pub async fn run(context: &mut Context) {
     let mut client = context.connect();
-    let mut sequence = 0;
     while !context.stop.get() {
         let lock = format!("lock:{}", context.rng.below(LOCKS));
-        sequence += 1;
-        let token = context.unique_value(sequence);
+        let token = context.next_value();
         if acquire(context, &mut client, &lock, token).await {
             next_fencing_token(context, &mut client, &lock).await;
             // Sometimes work for longer than the TTL.
@@ -49,10 +47,9 @@ async fn next_fencing_token(context: &mut Context, client: &mut Client, lock: &s
     let counter_key = format!("{lock}:fence");
     let operation = context.record_invocation(&counter_key, Invocation::NextFencingToken);
     let outcome = client.request(&["INCR", &counter_key]).await;
-    let to_completion = |reply: &Reply| {
+    context.record_outcome(&operation, outcome, |reply| {
         Completion::FencingToken(reply.as_integer().expect("INCR returns an integer") as u64)
-    };
-    context.history.record_completion(&operation, completion_of(outcome, to_completion));
+    });
 }
 
 /// Releases the lock. The client stops relying on it regardless of the outcome.
@@ -64,7 +61,7 @@ async fn release(context: &mut Context, client: &mut Client, lock: &str, token: 
     } else {
         client.request(&["DELEX", lock, "IFEQ", &text]).await
     };
-    context.history.record_completion(&operation, completion_of(outcome, |_| Completion::Ok));
+    context.record_outcome(&operation, outcome, |_| Completion::Ok);
 }
 
 async fn release_optimistically(client: &mut Client, lock: &str, token: &str) -> Outcome {

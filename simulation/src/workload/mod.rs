@@ -149,6 +149,8 @@ pub struct Context {
     pub has_several_shards: bool,
     pub(crate) machines: Vec<Rc<Machine>>,
     pub history: History,
+    /// The number of values that this client has generated.
+    pub sequence: u64,
     pub rng: Random,
     /// Set when clients should stop.
     pub stop: Rc<Cell<bool>>,
@@ -162,6 +164,11 @@ impl Context {
     /// Returns a value that is unique to this client and sequence number.
     fn unique_value(&self, sequence: u64) -> u64 {
         u64::from(self.client) * 1_000_000 + sequence
+    }
+
+    fn next_value(&mut self) -> u64 {
+        self.sequence += 1;
+        self.unique_value(self.sequence)
     }
 
     fn connect(&self) -> Client {
@@ -183,6 +190,18 @@ impl Context {
 
     fn record_invocation(&self, key: &str, invocation: Invocation) -> PendingOperation {
         self.history.record_invocation(self.client, key, invocation)
+    }
+
+    /// Records the outcome of an operation. Returns whether there was a reply.
+    fn record_outcome(
+        &self,
+        operation: &PendingOperation,
+        outcome: Outcome,
+        interpret: impl FnOnce(&Reply) -> Completion,
+    ) -> bool {
+        let has_reply = matches!(outcome, Outcome::Reply(_));
+        self.history.record_completion(operation, completion_of(outcome, interpret));
+        has_reply
     }
 
     /// Sleeps for a random think time of up to 25 ms.

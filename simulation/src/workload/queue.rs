@@ -45,16 +45,14 @@ pub async fn finish(context: &mut Context) {
 
 async fn produce(context: &mut Context) {
     let mut client = context.connect();
-    let mut sequence = 0;
     while !context.stop.get() {
         let queue = context.rng.below(COMMANDS.len() as u64) as usize;
-        sequence += 1;
-        let value = context.unique_value(sequence);
+        let value = context.next_value();
         let operation =
             context.record_invocation(QUEUES, Invocation::Push { queue, value, at_ms: now_ms() });
         let args = [COMMANDS[queue].push, &queue_key(queue), &value.to_string()];
         let outcome = client.request(&context.maybe_in_script(&args)).await;
-        context.history.record_completion(&operation, completion_of(outcome, |_| Completion::Ok));
+        context.record_outcome(&operation, outcome, |_| Completion::Ok);
         context.think().await;
     }
 }

@@ -2,7 +2,7 @@
 
 use quoris_resp::Reply;
 
-use super::{Context, completion_of, parse_number};
+use super::{Context, parse_number};
 use crate::history::{Completion, Invocation};
 
 /// The number of shared registers. It is small, so that clients contend.
@@ -11,23 +11,19 @@ const REGISTERS: u64 = 6;
 /// Runs until `context.stop` is set.
 pub async fn run(context: &mut Context) {
     let mut client = context.connect();
-    let mut sequence = 0;
     while !context.stop.get() {
         // Rotating the registers keeps each history short enough to search.
-        let key = format!("register:{}:{}", sequence / 12, context.rng.below(REGISTERS));
-        sequence += 1;
+        let key = format!("register:{}:{}", context.sequence / 12, context.rng.below(REGISTERS));
+        let value = context.next_value();
         if context.rng.percent(50) {
-            let value = context.unique_value(sequence);
             let operation = context.record_invocation(&key, Invocation::Write(value));
             let outcome =
                 client.request(&context.maybe_in_script(&["SET", &key, &value.to_string()])).await;
-            context
-                .history
-                .record_completion(&operation, completion_of(outcome, |_| Completion::Ok));
+            context.record_outcome(&operation, outcome, |_| Completion::Ok);
         } else {
             let operation = context.record_invocation(&key, Invocation::Read);
             let outcome = client.request(&context.maybe_in_script(&["GET", &key])).await;
-            context.history.record_completion(&operation, completion_of(outcome, parse_value));
+            context.record_outcome(&operation, outcome, parse_value);
         }
         context.think().await;
     }

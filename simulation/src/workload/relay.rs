@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use quoris_resp::Reply;
 
-use super::{Context, completion_of, parse_list, parse_number};
+use super::{Context, parse_list, parse_number};
 use crate::client::{Client, Outcome};
 use crate::history::{Completion, Invocation};
 
@@ -35,13 +35,11 @@ pub async fn finish(context: &mut Context) {
 
 async fn produce(context: &mut Context) {
     let mut client = context.connect();
-    let mut sequence = 0;
     while !context.stop.get() {
-        sequence += 1;
-        let value = context.unique_value(sequence);
+        let value = context.next_value();
         let operation = context.record_invocation(CHAIN, Invocation::Append(value));
         let outcome = client.request(&["RPUSH", &list_key(0), &value.to_string()]).await;
-        context.history.record_completion(&operation, completion_of(outcome, |_| Completion::Ok));
+        context.record_outcome(&operation, outcome, |_| Completion::Ok);
         context.think().await;
     }
 }
@@ -57,9 +55,7 @@ async fn move_items(context: &mut Context, from: usize) {
         let operation = context.record_invocation(CHAIN, Invocation::Move);
         let args = ["BLMOVE", &source, &target, "LEFT", "RIGHT", &seconds];
         let outcome = client.request_with_timeout(&args, client_timeout).await;
-        context
-            .history
-            .record_completion(&operation, completion_of(outcome, |reply| parse_move(from, reply)));
+        context.record_outcome(&operation, outcome, |reply| parse_move(from, reply));
     }
 }
 
@@ -69,9 +65,7 @@ async fn move_one(context: &mut Context, client: &mut Client, from: usize) -> bo
     let args = ["LMOVE", &list_key(from), &list_key(from + 1), "LEFT", "RIGHT"];
     let outcome = client.request(&args).await;
     let is_empty = outcome == Outcome::Reply(Reply::Null);
-    context
-        .history
-        .record_completion(&operation, completion_of(outcome, |reply| parse_move(from, reply)));
+    context.record_outcome(&operation, outcome, |reply| parse_move(from, reply));
     is_empty
 }
 
@@ -79,12 +73,7 @@ async fn move_one(context: &mut Context, client: &mut Client, from: usize) -> bo
 async fn read(context: &mut Context, client: &mut Client) -> bool {
     let operation = context.record_invocation(CHAIN, Invocation::ReadLists);
     let outcome = client.request(&["LRANGE", &list_key(LISTS - 1), "0", "-1"]).await;
-    let has_reply = matches!(outcome, Outcome::Reply(_));
-    context.history.record_completion(
-        &operation,
-        completion_of(outcome, |reply| Completion::Lists(vec![parse_list(reply)])),
-    );
-    has_reply
+    context.record_outcome(&operation, outcome, |reply| Completion::Lists(vec![parse_list(reply)]))
 }
 
 fn parse_move(from: usize, reply: &Reply) -> Completion {

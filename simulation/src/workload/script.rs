@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use quoris_resp::Reply;
 
-use super::{Context, completion_of, parse_lengths, parse_list};
+use super::{Context, parse_lengths, parse_list};
 use crate::client::{Client, Outcome};
 use crate::history::{Completion, Invocation};
 
@@ -45,17 +45,14 @@ struct ScriptClient {
 /// Runs until `context.stop` is set.
 pub async fn run(context: &mut Context) {
     let mut script_client = ScriptClient::new(context).await;
-    let mut sequence = 0;
     while !context.stop.get() {
         let pair = context.rng.below(PAIRS);
         if context.rng.percent(20) {
             read(context, &mut script_client, pair).await;
         } else if context.rng.percent(15) {
-            append_pipelined(context, &mut script_client.client, pair, sequence + 1).await;
-            sequence += PIPELINE_LENGTH;
+            append_pipelined(context, &mut script_client.client, pair).await;
         } else {
-            sequence += 1;
-            append(context, &mut script_client, pair, sequence).await;
+            append(context, &mut script_client, pair).await;
         }
         context.think().await;
     }
@@ -120,17 +117,16 @@ async fn load(client: &mut Client, script: &str) -> String {
     }
 }
 
-async fn append(context: &mut Context, script_client: &mut ScriptClient, pair: u64, sequence: u64) {
-    let value = context.unique_value(sequence);
+async fn append(context: &mut Context, script_client: &mut ScriptClient, pair: u64) {
+    let value = context.next_value();
     let operation = context.record_invocation(&hash_tag(pair), Invocation::Append(value));
     let outcome = script_client.run_script(context, (APPEND, pair), &value.to_string()).await;
-    context.history.record_completion(&operation, completion_of(outcome, parse_lengths));
+    context.record_outcome(&operation, outcome, parse_lengths);
 }
 
 /// Sends several appends at once. Those that succeed must take effect in the order sent.
-async fn append_pipelined(context: &mut Context, client: &mut Client, pair: u64, sequence: u64) {
-    let values: Vec<_> =
-        (sequence..sequence + PIPELINE_LENGTH).map(|it| context.unique_value(it)).collect();
+async fn append_pipelined(context: &mut Context, client: &mut Client, pair: u64) {
+    let values: Vec<_> = (0..PIPELINE_LENGTH).map(|_| context.next_value()).collect();
     let record = |value: &_| context.record_invocation(&hash_tag(pair), Invocation::Append(*value));
     let operations: Vec<_> = values.iter().map(record).collect();
     let (keys, texts) = (keys(pair), values.iter().map(ToString::to_string).collect::<Vec<_>>());
@@ -144,7 +140,7 @@ async fn append_pipelined(context: &mut Context, client: &mut Client, pair: u64,
         if let Outcome::Reply(reply) = &outcome {
             counters.extend(reply.as_slice().and_then(|lengths| lengths[0].as_integer()));
         }
-        context.history.record_completion(operation, completion_of(outcome, parse_lengths));
+        context.record_outcome(operation, outcome, parse_lengths);
     }
     assert!(counters.is_sorted(), "pipelined scripts ran out of order: {counters:?}");
 }
@@ -160,13 +156,10 @@ async fn read(context: &mut Context, script_client: &mut ScriptClient, pair: u64
             [&["LRANGE", &first, "0", "-1"], &["LRANGE", &second, "0", "-1"]];
         script_client.client.transaction(&ranges).await
     };
-    let has_reply = matches!(outcome, Outcome::Reply(_));
-    let to_completion = |reply: &Reply| {
+    context.record_outcome(&operation, outcome, |reply| {
         let replies = reply.as_slice().expect("the script returns a table");
         Completion::Lists(replies.iter().map(parse_list).collect())
-    };
-    context.history.record_completion(&operation, completion_of(outcome, to_completion));
-    has_reply
+    })
 }
 
 fn hash_tag(pair: u64) -> String {

@@ -1,9 +1,7 @@
 //! Transaction workload: appends to two lists in one `MULTI`/`EXEC`, and reads both in another.
 
-use quoris_resp::Reply;
-
-use super::{Context, completion_of, parse_lengths, parse_list};
-use crate::client::{Client, Outcome};
+use super::{Context, parse_lengths, parse_list};
+use crate::client::Client;
 use crate::history::{Completion, Invocation};
 
 /// The number of list pairs.
@@ -12,14 +10,12 @@ const PAIRS: u64 = 2;
 /// Runs until `context.stop` is set.
 pub async fn run(context: &mut Context) {
     let mut client = context.connect();
-    let mut sequence = 0;
     while !context.stop.get() {
         let pair = format!("{{pair:{}}}", context.rng.below(PAIRS));
         if context.rng.percent(20) {
             read(context, &mut client, &pair).await;
         } else {
-            sequence += 1;
-            append(context, &mut client, &pair, sequence).await;
+            append(context, &mut client, &pair).await;
         }
         context.think().await;
     }
@@ -33,14 +29,14 @@ pub async fn finish(context: &mut Context) {
     }
 }
 
-async fn append(context: &mut Context, client: &mut Client, pair: &str, sequence: u64) {
-    let value = context.unique_value(sequence);
+async fn append(context: &mut Context, client: &mut Client, pair: &str) {
+    let value = context.next_value();
     let text = value.to_string();
     let [first, second] = keys(pair);
     let operation = context.record_invocation(pair, Invocation::Append(value));
     let outcome =
         client.transaction(&[&["RPUSH", &first, &text], &["RPUSH", &second, &text]]).await;
-    context.history.record_completion(&operation, completion_of(outcome, parse_lengths));
+    context.record_outcome(&operation, outcome, parse_lengths);
 }
 
 /// Reads both lists of a pair and returns whether a reply arrived.
@@ -50,13 +46,10 @@ async fn read(context: &mut Context, client: &mut Client, pair: &str) -> bool {
     let outcome = client
         .transaction(&[&["LRANGE", &first, "0", "-1"], &["LRANGE", &second, "0", "-1"]])
         .await;
-    let has_reply = matches!(outcome, Outcome::Reply(_));
-    let to_completion = |reply: &Reply| {
+    context.record_outcome(&operation, outcome, |reply| {
         let replies = reply.as_slice().expect("EXEC returns an array when no key is watched");
         Completion::Lists(replies.iter().map(parse_list).collect())
-    };
-    context.history.record_completion(&operation, completion_of(outcome, to_completion));
-    has_reply
+    })
 }
 
 fn keys(pair: &str) -> [String; 2] {
