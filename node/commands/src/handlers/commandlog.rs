@@ -42,12 +42,9 @@ const GET: NodeCommand = NodeCommand::new(
 );
 
 /// COMMANDLOG HELP
-const HELP: NodeCommand = NodeCommand::new(
-    Spec::new("help", Group::Server, "8.1.0", "Lists the subcommands.")
-        .sub_args(&[])
-        .flags(Flags::LOADING.or(Flags::STALE)),
-    show_help,
-);
+const HELP: NodeCommand = NodeCommand::new(help::spec("8.1.0"), |_, _, reply| {
+    help::write_help(reply, "COMMANDLOG", HELP_LINES)
+});
 
 /// COMMANDLOG LEN type
 const LEN: NodeCommand = NodeCommand::new(
@@ -104,11 +101,6 @@ fn select_log<'a>(
 fn get(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let count = parse_i64(&args[2]).filter(|count| *count >= -1).ok_or(COUNT_TOO_LOW)?;
     write_entries(&select_log(&cx.gateway.instruments, &args[3])?.borrow(), count, reply);
-    Ok(Outcome::Done)
-}
-
-fn show_help(_: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    help::write_help(reply, "COMMANDLOG", HELP_LINES);
     Ok(Outcome::Done)
 }
 

@@ -50,12 +50,9 @@ const GET: NodeCommand = NodeCommand::new(
 );
 
 /// CONFIG HELP
-const HELP: NodeCommand = NodeCommand::new(
-    Spec::new("help", Group::Server, "5.0.0", "Lists the subcommands.")
-        .sub_args(&[])
-        .flags(Flags::LOADING.or(Flags::STALE)),
-    show_help,
-);
+const HELP: NodeCommand = NodeCommand::new(help::spec("5.0.0"), |_, _, reply| {
+    help::write_help(reply, "CONFIG", HELP_LINES)
+});
 
 /// CONFIG RESETSTAT
 const RESETSTAT: NodeCommand = NodeCommand::new(
@@ -124,11 +121,6 @@ fn get(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
         reply.bulk(name.as_bytes());
         reply.bulk(value.as_bytes());
     }
-    Ok(Outcome::Done)
-}
-
-fn show_help(_: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    help::write_help(reply, "CONFIG", HELP_LINES);
     Ok(Outcome::Done)
 }
 

@@ -41,12 +41,9 @@ const GET: NodeCommand = NodeCommand::new(
 );
 
 /// HOTKEYS HELP
-const HELP: NodeCommand = NodeCommand::new(
-    Spec::new("help", Group::Server, "8.6.1", "Lists the subcommands.")
-        .sub_args(&[])
-        .flags(Flags::LOADING.or(Flags::STALE)),
-    show_help,
-);
+const HELP: NodeCommand = NodeCommand::new(help::spec("8.6.1"), |_, _, reply| {
+    help::write_help(reply, "HOTKEYS", HELP_LINES)
+});
 
 /// HOTKEYS RESET
 const RESET: NodeCommand = NodeCommand::new(
@@ -240,11 +237,6 @@ fn reset(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Out
     }
     cx.gateway.instruments.hotkeys.tracker.take();
     reply.ok();
-    Ok(Outcome::Done)
-}
-
-fn show_help(_: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    help::write_help(reply, "HOTKEYS", HELP_LINES);
     Ok(Outcome::Done)
 }
 

@@ -44,12 +44,9 @@ const GRAPH: NodeCommand = NodeCommand::new(
 );
 
 /// LATENCY HELP
-const HELP: NodeCommand = NodeCommand::new(
-    subcommand_spec("help", "2.8.13", "Lists the subcommands.")
-        .flags(Flags::LOADING.or(Flags::STALE))
-        .tips(&[]),
-    show_help,
-);
+const HELP: NodeCommand = NodeCommand::new(help::spec("2.8.13"), |_, _, reply| {
+    help::write_help(reply, "LATENCY", HELP_LINES)
+});
 
 /// `LATENCY HISTOGRAM [command ...]`
 const HISTOGRAM: NodeCommand = NodeCommand::new(
@@ -114,11 +111,6 @@ fn graph(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
     })?;
     let graph = series.graph(name, cx.gateway.clock.unix_ms() / 1000);
     reply.verbatim("txt", graph.as_bytes());
-    Ok(Outcome::Done)
-}
-
-fn show_help(_: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    help::write_help(reply, "LATENCY", HELP_LINES);
     Ok(Outcome::Done)
 }
 

@@ -7,6 +7,7 @@ use quoris_resp::{Writer, parse_i64};
 
 use super::help;
 use crate::declare::{NodeCommand, NodeCx};
+use crate::handlers::map::{Value, write_map};
 use crate::subcommands;
 
 pub(super) const COMMANDS: &[NodeCommand] = &[MEMORY];
@@ -37,7 +38,7 @@ const DOCTOR: NodeCommand = NodeCommand::new(
 /// MEMORY HELP
 const HELP: NodeCommand = NodeCommand::new(
     subcommand_spec("help", "Lists the subcommands.").flags(Flags::LOADING.or(Flags::STALE)),
-    show_help,
+    |_, _, reply| help::write_help(reply, "MEMORY", HELP_LINES),
 );
 
 /// MEMORY MALLOC-STATS
@@ -133,11 +134,6 @@ fn doctor(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
     Ok(Outcome::Done)
 }
 
-fn show_help(_: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    help::write_help(reply, "MEMORY", HELP_LINES);
-    Ok(Outcome::Done)
-}
-
 fn malloc_stats(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let report = cx.gateway.instruments.process().allocator_report();
     let report = report.as_deref().unwrap_or("Stats not supported for the current allocator");
@@ -158,9 +154,9 @@ fn stats(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Out
     let (shard, keys) = (&cx.server.shard, cx.server.shard.key_count());
     let dataset = shard.data_bytes();
     let scripting = shard.scripting_stats();
-    let difference = |of: u64, base: u64| StatValue::Bytes(of as i64 - base as i64);
-    let ratio = |numerator, denominator| StatValue::Ratio(ratio_or_zero(numerator, denominator));
-    let bytes = |bytes: u64| StatValue::Bytes(bytes as i64);
+    let difference = |of: u64, base: u64| Value::Integer(of as i64 - base as i64);
+    let ratio = |numerator, denominator| Value::Double(ratio_or_zero(numerator, denominator));
+    let bytes = |bytes: u64| Value::Integer(bytes as i64);
     let fields = [
         ("peak.allocated", bytes(peak)),
         ("total.allocated", bytes(memory.allocated)),
@@ -181,8 +177,8 @@ fn stats(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Out
         ("keys.count", bytes(keys as u64)),
         ("keys.bytes-per-key", bytes(if keys == 0 { 0 } else { dataset / keys as u64 })),
         ("dataset.bytes", bytes(dataset)),
-        ("dataset.percentage", StatValue::Ratio(ratio_or_zero(dataset, memory.allocated) * 100.0)),
-        ("peak.percentage", StatValue::Ratio(ratio_or_zero(memory.allocated, peak) * 100.0)),
+        ("dataset.percentage", Value::Double(ratio_or_zero(dataset, memory.allocated) * 100.0)),
+        ("peak.percentage", Value::Double(ratio_or_zero(memory.allocated, peak) * 100.0)),
         ("allocator.allocated", bytes(memory.allocated)),
         ("allocator.active", bytes(memory.active)),
         ("allocator.resident", bytes(memory.resident)),
@@ -196,21 +192,8 @@ fn stats(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Out
         ("fragmentation", ratio(memory.rss, memory.allocated)),
         ("fragmentation.bytes", difference(memory.rss, memory.allocated)),
     ];
-    reply.map(fields.len());
-    for (name, value) in fields {
-        reply.bulk(name.as_bytes());
-        match value {
-            StatValue::Bytes(bytes) => reply.integer(bytes),
-            StatValue::Ratio(ratio_value) => reply.double(ratio_value),
-        }
-    }
+    write_map(reply, &fields);
     Ok(Outcome::Done)
-}
-
-/// A value in the `MEMORY STATS` reply.
-enum StatValue {
-    Bytes(i64),
-    Ratio(f64),
 }
 
 fn ratio_or_zero(numerator: u64, denominator: u64) -> f64 {

@@ -20,6 +20,7 @@ mod hotkeys;
 pub(crate) mod info;
 mod latency;
 mod lolwut;
+mod map;
 mod memory;
 mod migrate;
 mod module;

@@ -30,11 +30,9 @@ const fn subcommand_spec(name: &'static str, since: &'static str, summary: &'sta
 }
 
 /// MODULE HELP
-const HELP: NodeCommand = NodeCommand::new(
-    subcommand_spec("help", "5.0.0", "Lists the subcommands.")
-        .flags(Flags::LOADING.or(Flags::STALE)),
-    show_help,
-);
+const HELP: NodeCommand = NodeCommand::new(help::spec("5.0.0"), |_, _, reply| {
+    help::write_help(reply, "MODULE", HELP_LINES)
+});
 
 /// MODULE LIST
 const LIST: NodeCommand = NodeCommand::new(
@@ -89,11 +87,6 @@ const HELP_LINES: &[&str] = &[
     "UNLOAD <name>",
     "    Unload a module.",
 ];
-
-fn show_help(_: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    help::write_help(reply, "MODULE", HELP_LINES);
-    Ok(Outcome::Done)
-}
 
 fn list(_: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     reply.array(0);

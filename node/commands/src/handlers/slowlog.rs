@@ -37,12 +37,9 @@ const GET: NodeCommand = NodeCommand::new(
 );
 
 /// SLOWLOG HELP
-const HELP: NodeCommand = NodeCommand::new(
-    Spec::new("help", Group::Server, "6.2.0", "Lists the subcommands.")
-        .sub_args(&[])
-        .flags(Flags::LOADING.or(Flags::STALE)),
-    show_help,
-);
+const HELP: NodeCommand = NodeCommand::new(help::spec("6.2.0"), |_, _, reply| {
+    help::write_help(reply, "SLOWLOG", HELP_LINES)
+});
 
 /// SLOWLOG LEN
 const LEN: NodeCommand = NodeCommand::new(
@@ -102,11 +99,6 @@ pub(super) fn write_entries(log: &CommandLog, count: i64, reply: &mut Writer<'_>
         reply.bulk(entry.peer.as_bytes());
         reply.bulk(&entry.client_name);
     }
-}
-
-fn show_help(_: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    help::write_help(reply, "SLOWLOG", HELP_LINES);
-    Ok(Outcome::Done)
 }
 
 fn len(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {

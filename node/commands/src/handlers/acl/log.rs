@@ -7,6 +7,7 @@ use quoris_resp::{Writer, parse_i64};
 
 use super::subcommand_spec;
 use crate::declare::{NodeCommand, NodeCx};
+use crate::handlers::map::{Value, write_map};
 
 /// `ACL LOG [count | RESET]`
 pub(super) const LOG: NodeCommand = NodeCommand::new(
@@ -38,29 +39,19 @@ fn log(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
     reply.array(records.len());
     for record in records {
         let age_ms = now_ms.saturating_sub(record.updated_ms);
-        reply.map(10);
-        let write_integer = |reply: &mut Writer<'_>, name: &[u8], value: u64| {
-            reply.bulk(name);
-            reply.integer(value as i64);
-        };
-        write_integer(reply, b"count", record.count);
-        let texts: [(&[u8], &[u8]); 4] = [
-            (b"reason", record.reason.name().as_bytes()),
-            (b"context", record.context.name().as_bytes()),
-            (b"object", &record.object),
-            (b"username", &record.user),
+        let fields = [
+            ("count", Value::Unsigned(record.count)),
+            ("reason", Value::Text(record.reason.name())),
+            ("context", Value::Text(record.context.name())),
+            ("object", Value::Bytes(&record.object)),
+            ("username", Value::Bytes(&record.user)),
+            ("age-seconds", Value::Double(age_ms as f64 / 1000.0)),
+            ("client-info", Value::Text(&record.client)),
+            ("entry-id", Value::Unsigned(record.id)),
+            ("timestamp-created", Value::Unsigned(record.created_ms)),
+            ("timestamp-last-updated", Value::Unsigned(record.updated_ms)),
         ];
-        for (name, text) in texts {
-            reply.bulk(name);
-            reply.bulk(text);
-        }
-        reply.bulk(b"age-seconds");
-        reply.double(age_ms as f64 / 1000.0);
-        reply.bulk(b"client-info");
-        reply.bulk(record.client.as_bytes());
-        write_integer(reply, b"entry-id", record.id);
-        write_integer(reply, b"timestamp-created", record.created_ms);
-        write_integer(reply, b"timestamp-last-updated", record.updated_ms);
+        write_map(reply, &fields);
     }
     Ok(Outcome::Done)
 }

@@ -64,7 +64,7 @@ const GENPASS: NodeCommand = NodeCommand::new(
 /// ACL HELP
 const HELP: NodeCommand = NodeCommand::new(
     subcommand_spec("help", "Lists the subcommands.", &[]).flags(Flags::LOADING.or(Flags::STALE)),
-    show_help,
+    |_, _, reply| help::write_help(reply, "ACL", HELP_LINES),
 );
 
 const HELP_LINES: &[&str] = &[
@@ -107,11 +107,6 @@ const HELP_LINES: &[&str] = &[
 /// Default and maximum length of a generated password, in bits.
 const PASSWORD_BITS: (i64, i64) = (256, 4096);
 const BITS_PER_DIGIT: usize = 4;
-
-fn show_help(_: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    help::write_help(reply, "ACL", HELP_LINES);
-    Ok(Outcome::Done)
-}
 
 fn cat(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let names: Vec<String> = match args.try_get(2) {

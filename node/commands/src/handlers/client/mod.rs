@@ -8,13 +8,11 @@ mod tracking;
 mod unblock;
 
 use quoris_engine::spec::{Flags, Group, Spec};
-use quoris_engine::{Args, CommandError, Result};
-use quoris_gateway::Outcome;
+use quoris_engine::{CommandError, Result};
 use quoris_gateway::session::Session;
-use quoris_resp::Writer;
 
 use super::help;
-use crate::declare::{NodeCommand, NodeCx};
+use crate::declare::NodeCommand;
 use crate::subcommands;
 
 pub(super) const COMMANDS: &[NodeCommand] = &[CLIENT];
@@ -61,7 +59,7 @@ subcommands!(SUBCOMMANDS: 20 = [
 const HELP: NodeCommand = NodeCommand::new(
     subcommand_spec("help", "5.0.0", "Lists the subcommands.")
         .flags(Flags::LOADING.or(Flags::STALE)),
-    show_help,
+    |_, _, reply| help::write_help(reply, "CLIENT", HELP_LINES),
 );
 
 const HELP_LINES: &[&str] = &[
@@ -127,11 +125,6 @@ const HELP_LINES: &[&str] = &[
     "IMPORT-SOURCE (ON|OFF)",
     "    Mark this connection as one that imports data, in import mode.",
 ];
-
-fn show_help(_: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    help::write_help(reply, "CLIENT", HELP_LINES);
-    Ok(Outcome::Done)
-}
 
 /// The values of the `TYPE` filter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -19,6 +19,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{admin_spec, require_cluster};
 use crate::declare::{NodeCommand, NodeCx};
+use crate::handlers::map::{Value, write_map};
 use crate::server::Server;
 
 /// Size limit of one `BACKUPDATA` reply.
@@ -103,13 +104,9 @@ fn backup_info(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<O
     Ok(Outcome::Async(Box::pin(async move {
         let index = server.read_index().await.ok_or(NOT_LEADER)?;
         let config = server.cluster_config();
-        server.gateway.clients.reply(&session, |reply| {
-            reply.map(2);
-            reply.bulk(b"offset");
-            reply.integer(index.next().0 as i64);
-            reply.bulk(b"config");
-            reply.bulk(&config);
-        });
+        let fields =
+            [("offset", Value::Unsigned(index.next().0)), ("config", Value::Bytes(&config))];
+        server.gateway.clients.reply(&session, |reply| write_map(reply, &fields));
         Ok(())
     })))
 }
@@ -126,25 +123,17 @@ fn start_backup(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Resu
         let snapshot = snapshot_at(&server, offset).await?;
         let checksum = snapshot.checksum().map_err(|error| snapshot_read_error(&error))?;
         let meta = snapshot.meta();
-        server.gateway.clients.reply(&session, |reply| {
-            reply.map(7);
-            let numbers = [
-                ("index", meta.index.0),
-                ("term", meta.term.0),
-                ("bytes", snapshot.file_bytes()),
-                ("time-ms", server.gateway.service.now_ms()),
-            ];
-            for (name, value) in numbers {
-                reply.bulk(name.as_bytes());
-                reply.integer(value as i64);
-            }
-            reply.bulk(b"crc64");
-            reply.bulk(format!("{checksum:016x}").as_bytes());
-            reply.bulk(b"cluster");
-            reply.bulk(server.identity.cluster_id.as_bytes());
-            reply.bulk(b"shard");
-            reply.bulk(meta.group.as_bytes());
-        });
+        let checksum = format!("{checksum:016x}");
+        let fields = [
+            ("index", Value::Unsigned(meta.index.0)),
+            ("term", Value::Unsigned(meta.term.0)),
+            ("bytes", Value::Unsigned(snapshot.file_bytes())),
+            ("time-ms", Value::Unsigned(server.gateway.service.now_ms())),
+            ("crc64", Value::Text(&checksum)),
+            ("cluster", Value::Text(&server.identity.cluster_id)),
+            ("shard", Value::Text(&meta.group)),
+        ];
+        server.gateway.clients.reply(&session, |reply| write_map(reply, &fields));
         *session.backup_transfer.borrow_mut() = Some(Box::new(BackupTransfer::Download(snapshot)));
         Ok(())
     })))

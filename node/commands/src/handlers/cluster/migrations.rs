@@ -4,10 +4,12 @@ use quoris_cluster::{Cluster, MigrationProgress};
 use quoris_engine::{Args, Result};
 use quoris_gateway::Outcome;
 use quoris_resp::Writer;
+use quoris_topology::format::Field;
 use quoris_topology::migration::Phase;
 use quoris_topology::{JobId, Migration, SlotRange};
 
 use super::migrate::format_range;
+use super::views::write_fields;
 use super::{admin_spec, require_cluster};
 use crate::declare::{NodeCommand, NodeCx};
 
@@ -18,27 +20,10 @@ pub(super) const GETSLOTMIGRATIONS: NodeCommand = NodeCommand::new(
     get_slot_migrations,
 );
 
-/// A value of a field.
-enum Value {
-    Text(String),
-    Number(u64),
-}
+type Fields = Vec<(&'static str, Field)>;
 
-type Fields = Vec<(&'static str, Value)>;
-
-fn text(text: &(impl ToString + ?Sized)) -> Value {
-    Value::Text(text.to_string())
-}
-
-fn write_fields(fields: &Fields, reply: &mut Writer<'_>) {
-    reply.map(fields.len());
-    for (name, value) in fields {
-        reply.bulk(name.as_bytes());
-        match value {
-            Value::Text(text) => reply.bulk(text.as_bytes()),
-            Value::Number(number) => reply.integer(*number as i64),
-        }
-    }
+fn text(text: &(impl ToString + ?Sized)) -> Field {
+    Field::Text(text.to_string())
 }
 
 /// Returns the running and recently finished jobs, newest first.
@@ -113,16 +98,16 @@ fn status_fields(cluster: &Cluster, job: &Migration) -> Fields {
         ("operation", text(&if is_import { "IMPORT" } else { "MIGRATE" })),
         ("state", text(&state_name(job, &progress))),
         ("last_error", text(&last_error(job, &progress))),
-        ("retries", Value::Number(job.attempt.saturating_sub(1).into())),
+        ("retries", Field::Integer(job.attempt.saturating_sub(1).into())),
         ("source_node", text(&source_node)),
         ("dest_node", text(&dest_node)),
-        ("attempt", Value::Number(job.attempt.into())),
-        ("keys_total", Value::Number(progress.keys_total)),
-        ("keys_sent", Value::Number(progress.keys_sent)),
-        ("bytes_sent", Value::Number(progress.bytes_sent)),
-        ("bytes_per_second", Value::Number(progress.bytes_per_second)),
-        ("started_ms", Value::Number(job.started_ms)),
-        ("ended_ms", Value::Number(job.ended_ms)),
+        ("attempt", Field::Integer(job.attempt.into())),
+        ("keys_total", Field::Integer(progress.keys_total)),
+        ("keys_sent", Field::Integer(progress.keys_sent)),
+        ("bytes_sent", Field::Integer(progress.bytes_sent)),
+        ("bytes_per_second", Field::Integer(progress.bytes_per_second)),
+        ("started_ms", Field::Integer(job.started_ms)),
+        ("ended_ms", Field::Integer(job.ended_ms)),
     ]
 }
 
@@ -145,20 +130,20 @@ fn get_slot_migrations(
         };
         let last_ms = job.ended_ms.max(job.started_ms);
         write_fields(
-            &vec![
+            &[
                 ("name", text(&job.id)),
                 ("operation", text(&if is_import { "IMPORT" } else { "EXPORT" })),
                 ("slot_ranges", text(&join_ranges(&job.slots, format_range))),
                 ("target_node", text(&target)),
                 ("source_node", text(&source)),
-                ("create_time", Value::Number(job.started_ms / 1000)),
-                ("last_update_time", Value::Number(last_ms / 1000)),
-                ("last_ack_time", Value::Number(last_ms / 1000)),
+                ("create_time", Field::Integer(job.started_ms / 1000)),
+                ("last_update_time", Field::Integer(last_ms / 1000)),
+                ("last_ack_time", Field::Integer(last_ms / 1000)),
                 ("state", text(state)),
                 ("message", text(&last_error(job, &progress))),
-                ("cow_size", Value::Number(0)),
-                ("keys_sent", Value::Number(progress.keys_sent)),
-                ("keys_total", Value::Number(progress.keys_total)),
+                ("cow_size", Field::Integer(0)),
+                ("keys_sent", Field::Integer(progress.keys_sent)),
+                ("keys_total", Field::Integer(progress.keys_total)),
             ],
             reply,
         );

@@ -132,7 +132,6 @@ const HELP: NodeCommand =
     NodeCommand::new(info_spec("help", "5.0.0", "Lists the subcommands.").tips(&[]), help);
 
 const HELP_LINES: &[&str] = &[
-    "CLUSTER <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "BACKUP <offset>",
     "    Take a snapshot that covers the log up to <offset>, for this connection to fetch.",
     "    Sent by cluster-cli backup, as is BACKUPDATA.",
@@ -233,15 +232,9 @@ const HELP_LINES: &[&str] = &[
     "    an empty chunk ends the file. Sent by cluster-cli restore.",
     "VERIFY",
     "    Compare the state of this shard's replicas. INFO reports the result.",
-    "HELP",
-    "    Print this help.",
 ];
 
 fn help(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     require_cluster(cx)?;
-    reply.array(HELP_LINES.len());
-    for line in HELP_LINES {
-        reply.simple(line);
-    }
-    Ok(Outcome::Done)
+    super::help::write_help(reply, "CLUSTER", HELP_LINES)
 }

@@ -149,7 +149,7 @@ fn write_shard(entry: &ShardEntry<'_>, reply: &mut Writer<'_>) {
     reply.bulk(entry.id.to_string().as_bytes());
 }
 
-fn write_fields(fields: &[(&'static str, Field)], reply: &mut Writer<'_>) {
+pub(super) fn write_fields(fields: &[(&'static str, Field)], reply: &mut Writer<'_>) {
     reply.map(fields.len());
     for (name, value) in fields {
         reply.bulk(name.as_bytes());

@@ -5,6 +5,7 @@ use quoris_engine::spec::{BeginSearch, Categories, FindKeys, Flags, Group, KeySp
 use quoris_resp::Writer;
 
 use super::CommandRef;
+use crate::handlers::map::{Value, write_map};
 
 /// Writes a command's `COMMAND INFO` entry, including its subcommands.
 pub(super) fn write_info(command_ref: CommandRef, reply: &mut Writer<'_>) {
@@ -131,12 +132,12 @@ fn write_key_spec(keys: &KeySpec, writes: bool, reply: &mut Writer<'_>) {
     reply.bulk(b"begin_search");
     match keys.begin {
         BeginSearch::Index(index) | BeginSearch::IndexUnlessEmpty(index) => {
-            write_search(reply, "index", &[("index", Value::Number(index as i64))]);
+            write_search(reply, "index", &[("index", Value::Integer(index as i64))]);
         }
         BeginSearch::Keyword(option) => {
             let (keyword, from) = (option.keyword, option.earliest);
             let fields =
-                [("keyword", Value::Text(keyword)), ("startfrom", Value::Number(from as i64))];
+                [("keyword", Value::Text(keyword)), ("startfrom", Value::Integer(from as i64))];
             write_search(reply, "keyword", &fields);
         }
         BeginSearch::Option(_) | BeginSearch::Unknown => {
@@ -149,40 +150,27 @@ fn write_key_spec(keys: &KeySpec, writes: bool, reply: &mut Writer<'_>) {
     match keys.find {
         FindKeys::Range { last, step, limit } => {
             let fields = [
-                ("lastkey", Value::Number(i64::from(last))),
-                ("keystep", Value::Number(step as i64)),
-                ("limit", Value::Number(limit as i64)),
+                ("lastkey", Value::Integer(i64::from(last))),
+                ("keystep", Value::Integer(step as i64)),
+                ("limit", Value::Integer(limit as i64)),
             ];
             write_search(reply, "range", &fields);
         }
         FindKeys::Count { first, step } => {
             let fields = [
-                ("keynumidx", Value::Number(0)),
-                ("firstkey", Value::Number(first as i64)),
-                ("keystep", Value::Number(step as i64)),
+                ("keynumidx", Value::Integer(0)),
+                ("firstkey", Value::Integer(first as i64)),
+                ("keystep", Value::Integer(step as i64)),
             ];
             write_search(reply, "keynum", &fields);
         }
     }
 }
 
-#[derive(Clone, Copy)]
-enum Value {
-    Number(i64),
-    Text(&'static str),
-}
-
-fn write_search(reply: &mut Writer<'_>, kind: &str, fields: &[(&str, Value)]) {
+fn write_search(reply: &mut Writer<'_>, kind: &str, fields: &[(&str, Value<'_>)]) {
     reply.map(2);
     reply.bulk(b"type");
     reply.bulk(kind.as_bytes());
     reply.bulk(b"spec");
-    reply.map(fields.len());
-    for (name, value) in fields {
-        reply.bulk(name.as_bytes());
-        match value {
-            Value::Number(number) => reply.integer(*number),
-            Value::Text(keyword) => reply.bulk(keyword.as_bytes()),
-        }
-    }
+    write_map(reply, fields);
 }

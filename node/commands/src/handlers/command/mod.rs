@@ -80,7 +80,9 @@ const GETKEYSANDFLAGS: NodeCommand = NodeCommand::new(
 
 /// COMMAND HELP
 const HELP: NodeCommand =
-    NodeCommand::new(subcommand_spec("help", "5.0.0", "Lists the subcommands."), show_help);
+    NodeCommand::new(subcommand_spec("help", "5.0.0", "Lists the subcommands."), |_, _, reply| {
+        help::write_help(reply, "COMMAND", HELP_LINES)
+    });
 
 /// `COMMAND INFO [command-name ...]`
 const INFO: NodeCommand = NodeCommand::new(
@@ -251,11 +253,6 @@ fn getkeysandflags(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) 
         reply.set(access.names().count());
         access.names().for_each(|name| reply.simple(name));
     }
-    Ok(Outcome::Done)
-}
-
-fn show_help(_: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    help::write_help(reply, "COMMAND", HELP_LINES);
     Ok(Outcome::Done)
 }
 

@@ -95,7 +95,7 @@ fn debug(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
         return Err(FORBIDDEN);
     }
     match (args[1].to_ascii_lowercase().as_slice(), args.len()) {
-        (b"help", 2) => help::write_help(reply, "DEBUG", HELP_LINES),
+        (b"help", 2) => return help::write_help(reply, "DEBUG", HELP_LINES),
         (b"sleep", 3) => {
             sleep(cx, &args[2]);
             reply.ok();

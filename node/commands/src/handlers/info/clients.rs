@@ -2,15 +2,12 @@
 
 use quoris_gateway::session::{ConnectionState, Session};
 
-use super::{Section, fields, no_lines};
+use super::{Section, fields};
 
 pub(super) const SECTION: Section = Section {
-    name: "clients",
-    title: "Clients",
-    is_default: true,
     fields: FIELDS,
     zero_fields: &["cluster_connections"],
-    lines: no_lines,
+    ..Section::new("clients", "Clients")
 };
 
 fields! { FIELDS:

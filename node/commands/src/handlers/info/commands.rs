@@ -5,30 +5,18 @@ use super::context::InfoContext;
 use super::writer::InfoWriter;
 
 pub(super) const STATS: Section = Section {
-    name: "commandstats",
-    title: "Commandstats",
     is_default: false,
-    fields: &[],
-    zero_fields: &[],
     lines: write_command_stats,
+    ..Section::new("commandstats", "Commandstats")
 };
 
-pub(super) const ERRORS: Section = Section {
-    name: "errorstats",
-    title: "Errorstats",
-    is_default: true,
-    fields: &[],
-    zero_fields: &[],
-    lines: write_error_stats,
-};
+pub(super) const ERRORS: Section =
+    Section { lines: write_error_stats, ..Section::new("errorstats", "Errorstats") };
 
 pub(super) const LATENCIES: Section = Section {
-    name: "latencystats",
-    title: "Latencystats",
     is_default: false,
-    fields: &[],
-    zero_fields: &[],
     lines: write_latency_stats,
+    ..Section::new("latencystats", "Latencystats")
 };
 
 fn write_command_stats(cx: &InfoContext<'_>, out: &mut InfoWriter) {

@@ -4,25 +4,13 @@ use quoris_shard::KeyCount;
 
 use super::context::InfoContext;
 use super::writer::InfoWriter;
-use super::{Section, fields, no_lines};
+use super::{Section, fields};
 
-pub(super) const SECTION: Section = Section {
-    name: "keyspace",
-    title: "Keyspace",
-    is_default: true,
-    fields: &[],
-    zero_fields: &[],
-    lines: write_databases,
-};
+pub(super) const SECTION: Section =
+    Section { lines: write_databases, ..Section::new("keyspace", "Keyspace") };
 
-pub(super) const CLUSTER: Section = Section {
-    name: "cluster",
-    title: "Cluster",
-    is_default: true,
-    fields: FIELDS,
-    zero_fields: &[],
-    lines: no_lines,
-};
+pub(super) const CLUSTER: Section =
+    Section { fields: FIELDS, ..Section::new("cluster", "Cluster") };
 
 fields! { FIELDS:
     "cluster_enabled" => |cx| cx.is_cluster(),

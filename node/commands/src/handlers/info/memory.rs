@@ -6,13 +6,10 @@
 use quoris_engine::scripting::ScriptingStats;
 
 use super::context::{human_bytes, ratio};
-use super::{Section, fields, no_lines};
+use super::{Section, fields};
 use crate::server::Server;
 
 pub(super) const SECTION: Section = Section {
-    name: "memory",
-    title: "Memory",
-    is_default: true,
     fields: FIELDS,
     zero_fields: &[
         "allocator_muzzy",
@@ -23,7 +20,7 @@ pub(super) const SECTION: Section = Section {
         "mem_aof_buffer",
         "mem_overhead_db_hashtable_rehashing",
     ],
-    lines: no_lines,
+    ..Section::new("memory", "Memory")
 };
 
 fields! { FIELDS:

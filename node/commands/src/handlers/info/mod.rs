@@ -71,6 +71,13 @@ struct Section {
     lines: fn(&InfoContext<'_>, &mut InfoWriter),
 }
 
+impl Section {
+    /// A default section without any content.
+    const fn new(name: &'static str, title: &'static str) -> Self {
+        Section { name, title, is_default: true, fields: &[], zero_fields: &[], lines: |_, _| {} }
+    }
+}
+
 const SECTIONS: &[Section] = &[
     server::SECTION,
     clients::SECTION,
@@ -87,9 +94,6 @@ const SECTIONS: &[Section] = &[
     keyspace::CLUSTER,
     keyspace::SECTION,
 ];
-
-/// [`Section::lines`] for a section that has only fixed fields.
-fn no_lines(_: &InfoContext<'_>, _: &mut InfoWriter) {}
 
 fn info(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let section_names: Vec<&[u8]> = args.from(1).collect();

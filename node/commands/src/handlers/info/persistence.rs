@@ -9,13 +9,10 @@ use quoris_types::LogIndex;
 
 use super::context::InfoContext;
 use super::value::FieldValue;
-use super::{Section, fields, no_lines};
+use super::{Section, fields};
 use crate::saves::SaveKind;
 
 pub(super) const SECTION: Section = Section {
-    name: "persistence",
-    title: "Persistence",
-    is_default: true,
     fields: FIELDS,
     zero_fields: &[
         "current_cow_peak",
@@ -29,7 +26,7 @@ pub(super) const SECTION: Section = Section {
         "module_fork_in_progress",
         "module_fork_last_cow_size",
     ],
-    lines: no_lines,
+    ..Section::new("persistence", "Persistence")
 };
 
 fields! { FIELDS:

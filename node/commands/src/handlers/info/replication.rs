@@ -11,14 +11,8 @@ use super::writer::InfoWriter;
 use super::{Section, fields};
 use crate::handlers::replication::quorum_followers;
 
-pub(super) const SECTION: Section = Section {
-    name: "replication",
-    title: "Replication",
-    is_default: true,
-    fields: FIELDS,
-    zero_fields: &[],
-    lines: write_replicas,
-};
+pub(super) const SECTION: Section =
+    Section { fields: FIELDS, lines: write_replicas, ..Section::new("replication", "Replication") };
 
 fields! { FIELDS:
     "role" => |cx| if is_master(cx) { "master" } else { "slave" },

@@ -7,35 +7,19 @@ use quoris_engine::REDIS_VERSION;
 use super::context::InfoContext;
 use super::value::FieldValue;
 use super::writer::InfoWriter;
-use super::{Section, fields, no_lines};
+use super::{Section, fields};
 
 pub(super) const SECTION: Section = Section {
-    name: "server",
-    title: "Server",
-    is_default: true,
     fields: SERVER,
     zero_fields: &["io_threads_active"],
     lines: write_listeners,
+    ..Section::new("server", "Server")
 };
 
-pub(super) const CPU: Section = Section {
-    name: "cpu",
-    title: "CPU",
-    is_default: true,
-    fields: TIMES,
-    zero_fields: &[],
-    lines: no_lines,
-};
+pub(super) const CPU: Section = Section { fields: TIMES, ..Section::new("cpu", "CPU") };
 
 /// Always empty, as on a Redis without modules.
-pub(super) const MODULES: Section = Section {
-    name: "modules",
-    title: "Modules",
-    is_default: true,
-    fields: &[],
-    zero_fields: &[],
-    lines: no_lines,
-};
+pub(super) const MODULES: Section = Section::new("modules", "Modules");
 
 /// Redis's LRU clock counts seconds in 24 bits.
 const LRU_CLOCK_MAX: u64 = (1 << 24) - 1;

@@ -11,9 +11,6 @@ use super::writer::InfoWriter;
 use super::{Section, fields};
 
 pub(super) const SECTION: Section = Section {
-    name: "stats",
-    title: "Stats",
-    is_default: true,
     fields: FIELDS,
     zero_fields: &[
         "total_net_repl_input_bytes",
@@ -41,16 +38,11 @@ pub(super) const SECTION: Section = Section {
         "reply_buffer_expands",
     ],
     lines: write_background_tasks,
+    ..Section::new("stats", "Stats")
 };
 
-pub(super) const HOTKEYS: Section = Section {
-    name: "hotkeys",
-    title: "Hotkeys",
-    is_default: true,
-    fields: &[],
-    zero_fields: &[],
-    lines: hotkeys,
-};
+pub(super) const HOTKEYS: Section =
+    Section { lines: hotkeys, ..Section::new("hotkeys", "Hotkeys") };
 
 /// Empty before the first `HOTKEYS START` and after `HOTKEYS RESET`. The overhead of tracking is
 /// not measured.

@@ -38,7 +38,7 @@ const CHANNELS: NodeCommand = NodeCommand::new(
 const HELP: NodeCommand = NodeCommand::new(
     subcommand_spec("help", "6.2.0", "Lists the subcommands.")
         .flags(Flags::LOADING.or(Flags::STALE)),
-    show_help,
+    |_, _, reply| help::write_help(reply, "PUBSUB", HELP_LINES),
 );
 
 /// PUBSUB NUMPAT
@@ -84,11 +84,6 @@ const HELP_LINES: &[&str] = &[
     "SHARDNUMSUB [<shardchannel> ...]",
     "    Return the number of subscribers for the specified shard level channel(s)",
 ];
-
-fn show_help(_: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    help::write_help(reply, "PUBSUB", HELP_LINES);
-    Ok(Outcome::Done)
-}
 
 fn list_channels(
     cx: &NodeCx<'_>,
