@@ -32,14 +32,12 @@ pub fn take_report() -> String {
     std::mem::take(&mut REPORT.lock().expect("no thread panics while reporting"))
 }
 
-/// Returns the start time, the commit, the machine and the peers' versions.
+/// Returns the start time, the machine and the peers' versions.
 pub fn describe_run() -> Result<String> {
     let time = subprocess::run("date", &["-u", "+%F %R UTC"], "").success();
-    let commit = subprocess::run("git", &["describe", "--always", "--dirty"], "").success();
     Ok(format!(
-        "Run of {} at commit `{}`; {}; {} and {}.",
+        "Run of {}; {}; {} and {}.",
         time.trim(),
-        commit.trim(),
         servers::describe_machine(),
         servers::version_of(Product::Redis8)?,
         servers::version_of(Product::Valkey9)?,
