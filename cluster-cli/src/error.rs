@@ -1,5 +1,8 @@
 //! The error type of `cluster-cli`: a one-line message and an exit code.
 
+use std::fmt::Display;
+use std::path::Path;
+
 use quoris_diagnostics::{MalformedReply, status::ReportError};
 use quoris_types::ReplyCode;
 
@@ -32,17 +35,22 @@ pub struct CliError {
 
 impl CliError {
     /// Creates an error. The message should say what to do; line breaks become spaces.
-    pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
-        Self { code, message: message.into().replace(['\r', '\n'], " "), reply: String::new() }
+    pub fn new(code: ErrorCode, message: impl Display) -> Self {
+        Self { code, message: message.to_string().replace(['\r', '\n'], " "), reply: String::new() }
     }
 
     /// Creates an error with [`ErrorCode::Aborted`].
-    pub fn aborted(message: impl Into<String>) -> Self {
+    pub fn aborted(message: impl Display) -> Self {
         Self::new(ErrorCode::Aborted, message)
     }
 
+    /// Like [`Self::aborted`], for a problem with the file or directory at `path`.
+    pub fn file(path: &Path, problem: impl Display) -> Self {
+        Self::aborted(format!("{}: {problem}", path.display()))
+    }
+
     /// Creates an error with [`ErrorCode::Unreachable`].
-    pub fn unreachable(message: impl Into<String>) -> Self {
+    pub fn unreachable(message: impl Display) -> Self {
         Self::new(ErrorCode::Unreachable, message)
     }
 
@@ -56,7 +64,7 @@ impl CliError {
     }
 
     /// Creates an error with [`ErrorCode::Unfinished`].
-    pub fn unfinished(message: impl Into<String>) -> Self {
+    pub fn unfinished(message: impl Display) -> Self {
         Self::new(ErrorCode::Unfinished, message)
     }
 
@@ -68,7 +76,7 @@ impl CliError {
 
 impl From<MalformedReply> for CliError {
     fn from(reply: MalformedReply) -> Self {
-        Self::aborted(reply.to_string())
+        Self::aborted(reply)
     }
 }
 

@@ -116,8 +116,7 @@ impl Manifest {
     pub fn read(dir: &Path) -> CliResult<Self> {
         let path = dir.join(MANIFEST_NAME);
         let bytes = fs::read(&path).map_err(|error| {
-            let path = path.display();
-            CliError::aborted(format!("{path}: {error}; only a complete backup has this file"))
+            CliError::file(&path, format!("{error}; only a complete backup has this file"))
         })?;
         Self::parse(&bytes, &path.display().to_string())
     }
@@ -176,7 +175,7 @@ pub fn crc64_hex(bytes: &[u8]) -> String {
 /// Verifies an RDB file's trailing checksum and returns the file's length and checksum. A zero
 /// checksum, which Redis writes with `rdbchecksum no`, is accepted.
 pub fn verify_checksum(path: &Path) -> CliResult<(u64, u64)> {
-    let read_error = |error| CliError::aborted(format!("{}: {error}", path.display()));
+    let read_error = |error| CliError::file(path, error);
     let mut file = File::open(path).map_err(read_error)?;
     let len = file.metadata().map_err(read_error)?.len();
     let mut remaining = len.checked_sub(CHECKSUM_BYTES).ok_or_else(|| checksum_error(path))?;
@@ -198,10 +197,7 @@ pub fn verify_checksum(path: &Path) -> CliResult<(u64, u64)> {
 
 /// Returns the error for a checksum mismatch.
 pub fn checksum_error(path: &Path) -> CliError {
-    CliError::aborted(format!(
-        "{}: the file is damaged: its checksum does not match; use another copy",
-        path.display()
-    ))
+    CliError::file(path, "the file is damaged: its checksum does not match; use another copy")
 }
 
 #[cfg(test)]

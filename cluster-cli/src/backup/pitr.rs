@@ -143,7 +143,7 @@ pub async fn plan_latest(
     progress: &mut Progress,
 ) -> CliResult<RestorePlan> {
     if !archive.is_dir() {
-        return Err(CliError::aborted(format!("{}: no such directory", archive.display())));
+        return Err(CliError::file(archive, "no such directory"));
     }
     let (program, scratch, until_ms) = (node_binary(program)?, scratch_dir()?, local_time_ms());
     Recovery {
@@ -159,7 +159,7 @@ pub async fn plan_latest(
     .await
 }
 
-fn scratch_dir() -> CliResult<TempDir> {
+pub(super) fn scratch_dir() -> CliResult<TempDir> {
     TempDir::new().map_err(|error| {
         CliError::aborted(format!("cannot create a temporary directory: {error}; see TMPDIR"))
     })
@@ -213,7 +213,7 @@ impl Recovery<'_> {
                 self.replay_to(shard, source.index).await?
             };
             let preamble = SnapshotFile::open(&RealDisk, &path).and_then(|file| file.preamble());
-            let preamble = preamble.map_err(|error| CliError::aborted(error.to_string()))?;
+            let preamble = preamble.map_err(CliError::aborted)?;
             parts.push(RestoreFile { path, slots: slots_from(&sources, source), preamble });
             let logged_config = report.config.as_deref().and_then(ClusterConfig::parse);
             configs.push(logged_config.unwrap_or_else(|| self.backup.config.clone()));
@@ -258,8 +258,7 @@ impl Recovery<'_> {
     /// there were any.
     fn add_new_shards(&self, shards: &mut Vec<ArchivedShard>) -> CliResult<bool> {
         let manifest = &self.backup.manifest;
-        let timelines = Archive::timelines(&RealDisk, self.archive)
-            .map_err(|error| CliError::aborted(error.to_string()))?;
+        let timelines = Archive::timelines(&RealDisk, self.archive).map_err(CliError::aborted)?;
         let known_count = shards.len();
         // Such a shard is replayed from its first entry, which is in its first timeline.
         for timeline in timelines.iter().filter(|timeline| timeline.generation == 0) {
@@ -395,10 +394,10 @@ impl Recovery<'_> {
     async fn replay_to(&self, shard: &ArchivedShard, index: LogIndex) -> CliResult<PathBuf> {
         let report = self.replay(shard, Some(index)).await?;
         if report.index != index {
-            let dir = shard.archive.dir().display();
-            return Err(CliError::aborted(format!(
-                "{dir}: the archive changed during the restore"
-            )));
+            return Err(CliError::file(
+                shard.archive.dir(),
+                "the archive changed during the restore",
+            ));
         }
         Ok(report.file)
     }

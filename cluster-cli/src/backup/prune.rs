@@ -18,7 +18,7 @@ use crate::{
 /// Removes the segments that hold nothing after `index`, and returns their number.
 pub fn prune_timeline(archive: &Archive, index: LogIndex) -> CliResult<usize> {
     let writer = format!("prune-{:016x}", u64::from_le_bytes(random_bytes()?));
-    archive.prune(index, &writer).map_err(|error| CliError::unfinished(error.to_string()))
+    archive.prune(index, &writer).map_err(CliError::unfinished)
 }
 
 pub fn run(args: &Prune) -> CliResult {

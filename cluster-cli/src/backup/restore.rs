@@ -9,7 +9,7 @@ use std::{
     cell::RefCell, collections::BTreeMap, fs::File, io::Read as _, path::Path, time::Duration,
 };
 
-use quoris_resp::{Reply, encode_command};
+use quoris_resp::Reply;
 use quoris_types::colocation::{Colocation, Scope};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
@@ -212,12 +212,13 @@ async fn load_files(
         let name = file.path.display().to_string();
         let len = file.path.metadata().map_or(0, |metadata| metadata.len());
         let loads_functions = newest.is_some_and(|newest| std::ptr::eq(newest, file));
-        let filter = Filter::new(
+        let filter = Filter {
             selection,
-            (&file.slots, &file.preamble.colocation),
+            slots: slots_in(&file.slots).collect(),
+            colocation: &file.preamble.colocation,
             loads_functions,
-            &source_keys,
-        );
+            source_keys: &source_keys,
+        };
         let mut attempts = 0;
         key_count += loop {
             attempts += 1;
@@ -251,17 +252,7 @@ struct Filter<'a> {
     source_keys: &'a SourceKeys,
 }
 
-impl<'a> Filter<'a> {
-    fn new(
-        selection: &'a Selection,
-        (ranges, colocation): (&[SlotRange], &'a Colocation),
-        loads_functions: bool,
-        source_keys: &'a SourceKeys,
-    ) -> Self {
-        let slots = slots_in(ranges).collect();
-        Filter { selection, slots, colocation, loads_functions, source_keys }
-    }
-
+impl Filter<'_> {
     /// Fails if another source key has already been restored under the name `target_key`.
     fn check_collision(&self, source: (u16, &[u8]), target_key: &DbKey) -> CliResult {
         if self.selection.is_identity()
@@ -323,12 +314,12 @@ pub async fn load_file(
     file: (&Path, u64, &str),
     unpacker: Connection,
     selection: &Selection,
-    slots: (&[SlotRange], &Colocation),
+    (ranges, colocation): (&[SlotRange], &Colocation),
     writer: &mut Writer,
     progress: &mut Progress,
 ) -> CliResult<u64> {
-    let source_keys = SourceKeys::default();
-    let filter = Filter::new(selection, slots, true, &source_keys);
+    let (slots, source_keys) = (slots_in(ranges).collect(), &SourceKeys::default());
+    let filter = Filter { selection, slots, colocation, loads_functions: true, source_keys };
     load_filtered(file, unpacker, &filter, writer, progress).await
 }
 
@@ -349,17 +340,15 @@ async fn load_filtered(
     while !at_eof {
         let chunk_len = file.read(&mut chunk).map_err(read_error)?;
         at_eof = chunk_len == 0;
-        let mut request = Vec::new();
         let args = [&b"CLUSTER"[..], b"UNPACK", &chunk[..chunk_len]];
-        encode_command(&mut request, args.into_iter());
         // Unpack the next chunk while the previous commands are delivered.
         let (reply, delivery_result) = tokio::join!(
-            unpacker.pipeline(&request, 1, BATCH_TIMEOUT),
+            unpacker.call_binary(&args, BATCH_TIMEOUT),
             writer.send_with_retry(pending)
         );
         delivery_result?;
         writer.send_with_retry(std::mem::take(&mut bless_requests)).await?;
-        let reply = reply?.pop().expect("one request was sent");
+        let reply = reply?;
         if let Some(text) = reply.as_error() {
             return Err(CliError::aborted(format!("{name}: {text}")));
         }

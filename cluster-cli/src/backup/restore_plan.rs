@@ -97,8 +97,7 @@ impl VerifiedBackup {
             preambles.push(preamble);
         }
         let path = dir.join(CONFIG_NAME);
-        let text = fs::read(&path)
-            .map_err(|error| CliError::aborted(format!("{}: {error}", path.display())))?;
+        let text = fs::read(&path).map_err(|error| CliError::file(&path, error))?;
         let config =
             ClusterConfig::parse(&text).filter(|_| crc64_hex(&text) == manifest.config_crc64);
         let config = config.ok_or_else(|| checksum_error(&path))?;
@@ -135,13 +134,11 @@ impl VerifiedBackup {
 /// Reads the slot ownership that a file of a backup records about itself.
 pub fn read_slot_history(dir: &Path, shard: &ShardFile) -> CliResult<(SlotHistory, Preamble)> {
     let path = dir.join(&shard.file);
-    let to_error = |error: quoris_storage::SnapshotError| CliError::aborted(error.to_string());
-    let file = SnapshotFile::open(&RealDisk, &path).map_err(to_error)?;
+    let file = SnapshotFile::open(&RealDisk, &path).map_err(CliError::aborted)?;
     if (&file.meta().group, file.meta().index) != (&shard.shard, shard.index) {
-        let path = path.display();
-        return Err(CliError::aborted(format!("{path}: not the snapshot that the manifest lists")));
+        return Err(CliError::file(&path, "not the snapshot that the manifest lists"));
     }
-    let preamble = file.preamble().map_err(to_error)?;
+    let preamble = file.preamble().map_err(CliError::aborted)?;
     let mut history = SlotHistory::new(&shard.slots, shard.index);
     history.update(shard.index, 0, &preamble.slot_states).ok_or_else(|| checksum_error(&path))?;
     Ok((history, preamble))

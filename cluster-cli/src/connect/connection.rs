@@ -64,7 +64,7 @@ impl Connection {
         };
         connection.identity = Identity::new(&info, node_id);
         let verified = endpoint.verify(&connection.identity);
-        verified.map_err(|mismatch| CliError::unreachable(mismatch.to_string()))?;
+        verified.map_err(CliError::unreachable)?;
         Ok(connection)
     }
 
@@ -172,6 +172,13 @@ impl Connection {
             Ok(Err(error)) => Err(connection_lost(&self.address, &error)),
             Err(_) => Err(timed_out(&self.address, reply_timeout)),
         }
+    }
+
+    /// Sends one command with binary arguments. An error reply is returned as a reply.
+    pub async fn call_binary(&mut self, command: &[&[u8]], limit: Duration) -> CliResult<Reply> {
+        let mut request = Vec::new();
+        quoris_resp::encode_command(&mut request, command.iter().copied());
+        Ok(self.pipeline(&request, 1, limit).await?.remove(0))
     }
 
     /// Sends one command and returns its reply, even if that is an error reply.

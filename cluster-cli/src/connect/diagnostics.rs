@@ -67,8 +67,7 @@ pub async fn query_report(node: &mut Connection, address: &Address) -> CliResult
         replies.push(node.call(command).await?);
     }
     replies.push(node.call_raw(health).await?);
-    NodeReport::parse(&replies, address, node.is_tls(), requested_at)
-        .map_err(|error| CliError::aborted(error.to_string()))
+    NodeReport::parse(&replies, address, node.is_tls(), requested_at).map_err(CliError::aborted)
 }
 
 /// Returns a node's clock in Unix milliseconds. The local clock may differ from the cluster's.

@@ -66,9 +66,9 @@ impl Tls {
             (Some(cert), Some(key)) => {
                 let private_key = PrivateKeyDer::from_pem_slice(&read(key)?);
                 let private_key =
-                    private_key.map_err(|_| file_error(key, "no PEM private key found"))?;
+                    private_key.map_err(|_| CliError::file(key, "no PEM private key found"))?;
                 let config = config.with_client_auth_cert(read_certificates(cert)?, private_key);
-                config.map_err(|error| file_error(key, error))?
+                config.map_err(|error| CliError::file(key, error))?
             }
             _ => config.with_no_client_auth(),
         };
@@ -113,7 +113,7 @@ fn build_verifier(args: &TlsOptions, provider: &Arc<CryptoProvider>) -> CliResul
     }
     let mut files: Vec<PathBuf> = args.cacert.iter().cloned().collect();
     if let Some(dir) = &args.cacertdir {
-        let entries = fs::read_dir(dir).map_err(|error| file_error(dir, error))?;
+        let entries = fs::read_dir(dir).map_err(|error| CliError::file(dir, error))?;
         let paths = entries.filter_map(Result::ok).map(|entry| entry.path());
         files.extend(paths.filter(|path| path.is_file()));
     }
@@ -126,7 +126,7 @@ fn build_verifier(args: &TlsOptions, provider: &Arc<CryptoProvider>) -> CliResul
     roots.add_parsable_certificates(trusted.iter().cloned());
     let inner =
         WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider)).build();
-    let inner = inner.map_err(|error| file_error(&files[0], error))?;
+    let inner = inner.map_err(|error| CliError::file(&files[0], error))?;
     Ok(CertVerifier { inner: Some(inner), trusted, verifies_name, algorithms })
 }
 
@@ -186,17 +186,13 @@ impl ServerCertVerifier for CertVerifier {
 
 fn read_certificates(path: &Path) -> CliResult<Vec<CertificateDer<'static>>> {
     let certs: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(path)?).collect();
-    let certs = certs.map_err(|error| file_error(path, error))?;
+    let certs = certs.map_err(|error| CliError::file(path, error))?;
     if certs.is_empty() {
-        return Err(file_error(path, "no PEM certificate found"));
+        return Err(CliError::file(path, "no PEM certificate found"));
     }
     Ok(certs)
 }
 
 fn read(path: &Path) -> CliResult<Vec<u8>> {
-    fs::read(path).map_err(|error| file_error(path, error))
-}
-
-fn file_error(path: &Path, error: impl fmt::Display) -> CliError {
-    CliError::aborted(format!("{}: {error}", path.display()))
+    fs::read(path).map_err(|error| CliError::file(path, error))
 }

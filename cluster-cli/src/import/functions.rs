@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quoris_resp::{Reply, encode_command};
+use quoris_resp::Reply;
 
 use super::{layout::LayoutWatcher, source::COMMAND_TIMEOUT, values::is_retryable};
 use crate::{
@@ -84,9 +84,8 @@ async fn list_libraries(server: &mut Connection) -> CliResult<Libraries> {
 
 /// Sends a `FUNCTION` subcommand. Returns a null reply if there are no functions to list or delete.
 async fn call_function(server: &mut Connection, arguments: &[&[u8]]) -> CliResult<Reply> {
-    let mut request = Vec::new();
-    encode_command(&mut request, [&[&b"FUNCTION"[..]], arguments].concat().into_iter());
-    let reply = server.pipeline(&request, 1, COMMAND_TIMEOUT).await?.remove(0);
+    let reply =
+        server.call_binary(&[&[&b"FUNCTION"[..]], arguments].concat(), COMMAND_TIMEOUT).await?;
     let Some(error) = reply.as_error() else { return Ok(reply) };
     // Redis before 7.0 has no functions, and the shards of a Quoris cluster share theirs.
     if arguments[0] == b"LIST" && is_unknown_command(error)

@@ -9,7 +9,7 @@ use std::{
     collections::BTreeSet, convert::Infallible, fmt::Display, io::Write, rc::Rc, time::Duration,
 };
 
-use quoris_resp::{Reply, encode_command};
+use quoris_resp::Reply;
 use tempfile::NamedTempFile;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -145,10 +145,8 @@ async fn record_writes(
 /// Asks the server for the keys of a write (`COMMAND GETKEYS`). Fails for a write without keys,
 /// such as that of a module, because copying values cannot reproduce its effects.
 async fn get_keys(control: &mut Connection, write: &[&[u8]]) -> CliResult<Vec<Vec<u8>>> {
-    let mut request = Vec::new();
     let args: Vec<&[u8]> = [&b"COMMAND"[..], b"GETKEYS"].iter().chain(write).copied().collect();
-    encode_command(&mut request, args.into_iter());
-    let reply = control.pipeline(&request, 1, COMMAND_TIMEOUT).await?.remove(0);
+    let reply = control.call_binary(&args, COMMAND_TIMEOUT).await?;
     if reply.items().is_empty() {
         let error = reply.as_error().unwrap_or("it has no keys");
         let (server, name) = (control.endpoint(), write[0].escape_ascii());

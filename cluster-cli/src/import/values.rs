@@ -317,9 +317,8 @@ impl Copier<'_> {
             Some(connection) => connection,
             None => (reader.source.connect().await?, 0),
         };
-        let mut request = Vec::new();
-        encode_command(&mut request, [&b"CLUSTER"[..], b"DOWNGRADE", payload].into_iter());
-        let reply = server.pipeline(&request, 1, COMMAND_TIMEOUT).await?.remove(0);
+        let reply =
+            server.call_binary(&[&b"CLUSTER"[..], b"DOWNGRADE", payload], COMMAND_TIMEOUT).await?;
         reader.connection = Some((server, selected));
         let name = source_key.1.escape_ascii();
         let [Reply::Bulk(converted), Reply::Integer(dropped_producer_ids), field_ttls] =

@@ -28,14 +28,14 @@ const ARG_BYTES_MAX: usize = 200;
 
 /// Prints the existing entries.
 pub fn print(args: &PrintArgs) -> CliResult {
-    read_new_items(&mut open_log(&args.dir)?, |item| print_item(&item, args))
+    open_log(&args.dir)?.read(|item| print_item(&item, args)).map_err(CliError::aborted)
 }
 
 /// Prints the existing entries and then new ones, until Ctrl-C.
 pub async fn follow(args: &PrintArgs) -> CliResult {
     let mut tail = open_log(&args.dir)?;
     loop {
-        read_new_items(&mut tail, |item| print_item(&item, args))?;
+        tail.read(|item| print_item(&item, args)).map_err(CliError::aborted)?;
         sleep(POLL_INTERVAL).await;
     }
 }
@@ -43,13 +43,14 @@ pub async fn follow(args: &PrintArgs) -> CliResult {
 /// Validates every record, as a node does at startup.
 pub fn verify(args: &VerifyArgs) -> CliResult {
     let (mut count, mut first, mut last) = (0, None, None);
-    read_new_items(&mut open_log(&args.dir)?.rejecting_gaps(), |item| {
+    let result = open_log(&args.dir)?.rejecting_gaps().read(|item| {
         if let LogItem::Record(record) = item {
             count += 1;
             first.get_or_insert(record.index);
             last = Some(record.index);
         }
-    })?;
+    });
+    result.map_err(CliError::aborted)?;
     if args.output.json {
         print_line(json!({ "records": count, "first": first, "last": last }));
     } else if let (Some(first), Some(last)) = (first, last) {
@@ -76,12 +77,8 @@ fn open_log(dir: &Path) -> CliResult<LogTail> {
     if dir.is_dir() {
         Ok(LogTail::new(Arc::new(RealDisk), &dir))
     } else {
-        Err(CliError::aborted(format!("{}: no such directory", dir.display())))
+        Err(CliError::file(&dir, "no such directory"))
     }
-}
-
-fn read_new_items(tail: &mut LogTail, visit: impl FnMut(LogItem)) -> CliResult {
-    tail.read(visit).map_err(|error| CliError::aborted(error.to_string()))
 }
 
 fn print_item(item: &LogItem, args: &PrintArgs) {

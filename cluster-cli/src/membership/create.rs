@@ -182,19 +182,12 @@ async fn announce_addresses(nodes: &[Endpoint], connector: &Connector) -> CliRes
 
 fn print_result(args: &Create, formed: Formed, plan: Option<&Plan>) {
     let first = &args.nodes[0];
-    if args.output.json {
-        let cluster_id = plan.map(|plan| &plan.cluster_id);
-        print_line(json!({ "formed": formed == Formed::Now, "cluster_id": cluster_id }));
-    } else {
-        match formed {
-            Formed::Now => print_line(format_args!(
-                "created; to inspect the cluster, run: cluster-cli status {first}"
-            )),
-            Formed::Already => {
-                print_line("these nodes already form one cluster; nothing was changed");
-            }
-        }
-    }
+    let text = match formed {
+        Formed::Now => &format!("created; to inspect the cluster, run: cluster-cli status {first}"),
+        Formed::Already => "these nodes already form one cluster; nothing was changed",
+    };
+    let cluster_id = plan.map(|plan| &plan.cluster_id);
+    args.output.print(json!({ "formed": formed == Formed::Now, "cluster_id": cluster_id }), text);
 }
 
 /// Sends the plan to all nodes, retrying transient errors, and waits until the cluster is healthy.

@@ -10,7 +10,7 @@ use crate::{
     connect::{Connection, Connector, diagnostics::fetch_report},
     endpoint::Endpoint,
     error::{CliError, CliResult},
-    terminal::{Progress, confirm, print_line},
+    terminal::{Progress, confirm},
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -43,16 +43,12 @@ async fn drain(node: &Endpoint, args: &Drain, connector: &Connector) -> CliResul
     if !args.undo {
         wait_until_follower(&connection.endpoint(), args, connector).await?;
     }
-    if args.output.json {
-        print_line(json!({ "node": node, "drained": !args.undo }));
-    } else if args.undo {
-        print_line(format_args!("{node} is no longer drained"));
+    let state = if args.undo {
+        "no longer drained"
     } else {
-        print_line(format_args!(
-            "{node} is drained and will not become a leader until it is undrained or \
-             restarted"
-        ));
-    }
+        "drained and will not become a leader until it is undrained or restarted"
+    };
+    args.output.print(json!({ "node": node, "drained": !args.undo }), format!("{node} is {state}"));
     Ok(())
 }
 

@@ -15,7 +15,7 @@ use crate::{
     },
     endpoint::Endpoint,
     error::{CliError, CliResult},
-    terminal::{Progress, confirm, print_line},
+    terminal::{Progress, confirm},
     view::{Member, Shard, format_slots},
 };
 
@@ -46,16 +46,10 @@ pub async fn run(args: &Failover, connector: &Connector) -> CliResult {
     let slots = format_slots(&shard.slots);
     let from = old_leader.as_ref().map_or("(no leader)".into(), Address::to_string);
     if args.confirmation.dry_run {
-        if args.output.json {
-            print_line(
-                json!({ "would_promote": args.node, "leader": old_leader, "slots": shard.slots }),
-            );
-            return Ok(());
-        }
-        print_line(format_args!(
-            "would transfer leadership of slots {slots} from {from} to {}",
-            args.node
-        ));
+        args.output.print(
+            json!({ "would_promote": args.node, "leader": old_leader, "slots": shard.slots }),
+            format!("would transfer leadership of slots {slots} from {from} to {}", args.node),
+        );
         return Ok(());
     }
     confirm(

@@ -108,8 +108,7 @@ pub async fn run(args: &Recover, connector: &Connector) -> CliResult {
     progress.replace(Progress::new(args.output.json));
     let result = execute(args, &mut recovery, source, &new_nodes, connector).await;
     progress.replace(Progress::Quiet);
-    let (restored_keys, warnings) =
-        result.map_err(|error| CliError::unfinished(error.to_string()))?;
+    let (restored_keys, warnings) = result.map_err(CliError::unfinished)?;
     risks.extend(warnings.iter().cloned());
     let generation = recovery.topology().fence().generation;
     if args.output.json {

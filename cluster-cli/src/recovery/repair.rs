@@ -106,7 +106,7 @@ fn open_data_dir(disk: &Arc<dyn Disk>, dir: &Path) -> CliResult<DataDir> {
         let dir = dir.display();
         return Err(CliError::aborted(format!("{dir}: not the data directory of a node")));
     }
-    DataDir::open(disk, dir, [0; 20]).map_err(|error| CliError::aborted(error.to_string()))
+    DataDir::open(disk, dir, [0; 20]).map_err(CliError::aborted)
 }
 
 /// Confirms leadership with a linearizable read. A partitioned leader might lack committed entries.

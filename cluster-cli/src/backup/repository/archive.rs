@@ -114,8 +114,7 @@ fn file_names(dir: &Path) -> io::Result<BTreeSet<String>> {
 
 /// The timelines in the directory `archive`, except those whose watermarks name another cluster.
 pub fn local_timelines(archive: &Path, cluster: &str) -> CliResult<Vec<Timeline>> {
-    let mut timelines = Archive::timelines(&RealDisk, archive)
-        .map_err(|error| CliError::aborted(error.to_string()))?;
+    let mut timelines = Archive::timelines(&RealDisk, archive).map_err(CliError::aborted)?;
     timelines.retain(|timeline| {
         open_timeline(archive, timeline).watermarks().iter().all(|file| file.cluster == cluster)
     });

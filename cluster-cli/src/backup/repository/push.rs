@@ -4,7 +4,6 @@ use std::{num::NonZeroUsize, path::Path};
 
 use quoris_storage::Timeline;
 use serde::Serialize;
-use tempfile::TempDir;
 
 use super::{
     archive::{self, ARCHIVE},
@@ -13,6 +12,7 @@ use super::{
     retention::Retention,
     store::Store,
 };
+use crate::backup::pitr::scratch_dir;
 use crate::{
     args::PushBackup,
     backup::{
@@ -45,8 +45,7 @@ pub async fn push(args: &PushBackup, connector: &Connector) -> CliResult {
     let started_ms = local_time_ms();
     // Without the metric, the alert would not fire if no push ever succeeds.
     if let Some(path) = args.metrics_file.as_ref().filter(|path| !path.is_file()) {
-        metrics::write(path, &args.repository, 0)
-            .map_err(|error| CliError::aborted(format!("{}: {error}", path.display())))?;
+        metrics::write(path, &args.repository, 0).map_err(|error| CliError::file(path, error))?;
     }
     let mut signals = ShutdownSignals::listen()?;
     // Dropping the future deletes the temporary copy of the backup.
@@ -93,9 +92,7 @@ async fn run(args: &PushBackup, started_ms: u64, connector: &Connector) -> CliRe
     }
 
     let mut progress = Progress::new(args.output.json);
-    let scratch = TempDir::new().map_err(|error| {
-        CliError::aborted(format!("cannot create a temporary directory: {error}; see TMPDIR"))
-    })?;
+    let scratch = scratch_dir()?;
     take_backup(status, scratch.path(), connector, false, &mut progress).await?;
     let backup = VerifiedBackup::open(scratch.path(), &mut progress)?;
     backup.plan().require_complete()?;

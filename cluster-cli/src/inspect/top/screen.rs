@@ -136,9 +136,7 @@ impl Screen {
                 format_count(totals.clients)
             ),
         ];
-        for (line, row) in lines.into_iter().zip(text.rows()) {
-            Line::from(line).render(row, buffer);
-        }
+        draw_lines(lines.map(Line::from).into(), text, buffer);
         let first = self.operations_history.len().saturating_sub(usize::from(sparkline_area.width));
         let sparkline_style = Style::new().fg(Color::Cyan);
         Sparkline::default()
