@@ -35,20 +35,6 @@ pub enum Content<'a> {
     Owned(Value),
 }
 
-impl Content<'_> {
-    pub fn into_value(self) -> Value {
-        match self {
-            Content::String(StringRef::Integer(value)) => {
-                Value::String(StringValue::Integer(value))
-            }
-            Content::String(StringRef::Bytes(bytes)) => {
-                Value::String(StringValue::Bytes(bytes.to_vec()))
-            }
-            Content::Owned(value) => value,
-        }
-    }
-}
-
 impl<'a> StringRef<'a> {
     /// Chooses the encoding for a client's string: integer if it is one in canonical form.
     #[inline]

@@ -2,7 +2,7 @@
 //! elements.
 
 use super::chunk::{Chunk, stored_len};
-use super::directory::Directory;
+use super::directory::{Directory, locate};
 use crate::types::packed::Encoded;
 use crate::types::size::with_allocation_slack;
 use crate::types::{BYTES_PER_ALLOCATION, LazyFreeable};
@@ -115,24 +115,9 @@ impl Chain {
 
     /// Locates the element at `index`, which must be below `len()`. Scans from the nearer end.
     pub fn seek(&self, index: usize) -> ChainPosition {
-        if index < self.len / 2 {
-            let mut start_index = 0;
-            for (chunk, candidate) in self.chunks.iter().enumerate() {
-                if index < start_index + candidate.len() {
-                    return ChainPosition { chunk, index: index - start_index };
-                }
-                start_index += candidate.len();
-            }
-        } else {
-            let mut start_index = self.len;
-            for (chunk, candidate) in (0..self.chunks.len()).rev().zip(self.chunks.iter().rev()) {
-                start_index -= candidate.len();
-                if index >= start_index {
-                    return ChainPosition { chunk, index: index - start_index };
-                }
-            }
-        }
-        unreachable!("the index was checked")
+        let lens = self.chunks.iter().map(Chunk::len);
+        let (chunk, index) = locate(index, self.len, self.chunks.len(), lens);
+        ChainPosition { chunk, index }
     }
 
     /// Puts an element before the one at this index, which is below `len()`.

@@ -143,25 +143,36 @@ impl Directory {
 
     /// Returns a chunk's block and its index in that block. Scans from the nearer end.
     fn locate(&self, index: usize) -> (usize, usize) {
-        if index < self.len / 2 {
-            let mut start = 0;
-            for (block, chunks) in self.blocks.iter().enumerate() {
-                if index < start + chunks.len() {
-                    return (block, index - start);
-                }
-                start += chunks.len();
+        locate(index, self.len, self.blocks.len(), self.blocks.iter().map(VecDeque::len))
+    }
+}
+
+/// Returns the part that holds item `index` of `len`, and the item's offset in that part. The
+/// search starts at the nearer end.
+pub(super) fn locate(
+    index: usize,
+    len: usize,
+    part_count: usize,
+    part_lens: impl DoubleEndedIterator<Item = usize>,
+) -> (usize, usize) {
+    if index < len / 2 {
+        let mut start = 0;
+        for (part, part_len) in part_lens.enumerate() {
+            if index < start + part_len {
+                return (part, index - start);
             }
-        } else {
-            let mut start = self.len;
-            for (block, chunks) in self.blocks.iter().enumerate().rev() {
-                start -= chunks.len();
-                if index >= start {
-                    return (block, index - start);
-                }
+            start += part_len;
+        }
+    } else {
+        let mut start = len;
+        for (part, part_len) in (0..part_count).rev().zip(part_lens.rev()) {
+            start -= part_len;
+            if index >= start {
+                return (part, index - start);
             }
         }
-        unreachable!("the index is in bounds")
     }
+    unreachable!("the index is in bounds")
 }
 
 impl Index<usize> for Directory {
