@@ -44,7 +44,7 @@ pub trait Host {
     /// those that differed.
     fn sync_settings(&self, settings: &Settings) -> Vec<&'static str>;
 
-    /// The set of slots served here has changed; see [`Shard::serves`](crate::Shard::serves).
+    /// The set of slots served here has changed; see [`quoris_shard_api::Leadership::serves`].
     fn on_ownership_change(&self);
 
     /// Records a sample for the latency monitor.
