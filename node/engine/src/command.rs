@@ -46,6 +46,16 @@ pub struct Command {
 }
 
 impl Command {
+    /// The positions of the keys in `args`.
+    pub fn key_indexes(&self, args: &Args<'_>) -> Vec<usize> {
+        let mut indexes = Vec::new();
+        for spec in self.spec.key_specs.iter().flatten() {
+            // Malformed arguments are left for the handler to reject with its own error.
+            let _ = spec.find_in(args.len(), |index| args.get(index), &mut indexes);
+        }
+        indexes
+    }
+
     /// Returns whether the command may change the replicated state.
     #[inline]
     pub const fn is_write(&self) -> bool {
@@ -353,10 +363,6 @@ impl CommandTable {
             specs.filter_map(|spec| spec.locate(args.len(), |index| args.get(index)).ok());
         command.spec.flags.has(Flags::INTERNAL)
             || located.any(|key_range| key_range.contains(arg_index))
-    }
-
-    pub fn get(&self, id: CommandId) -> &'static Command {
-        self.commands[id.0 as usize]
     }
 
     /// Iterates over all commands in ID order.

@@ -35,20 +35,6 @@ pub enum Content<'a> {
     Owned(Value),
 }
 
-impl Content<'_> {
-    pub fn into_value(self) -> Value {
-        match self {
-            Content::String(StringRef::Integer(value)) => {
-                Value::String(StringValue::Integer(value))
-            }
-            Content::String(StringRef::Bytes(bytes)) => {
-                Value::String(StringValue::Bytes(bytes.to_vec()))
-            }
-            Content::Owned(value) => value,
-        }
-    }
-}
-
 impl<'a> StringRef<'a> {
     /// Chooses the encoding for a client's string: integer if it is one in canonical form.
     #[inline]
@@ -203,8 +189,6 @@ impl ValueRef<'_> {
 pub trait Collection: Sized + 'static {
     /// Downcasts a borrowed value.
     fn in_ref(value: ValueRef<'_>) -> Option<&Self>;
-    /// Downcasts an owned value.
-    fn in_mut(value: &mut Value) -> Option<&mut Self>;
     /// Downcasts a mutably borrowed value.
     fn in_value_mut(value: ValueMut<'_>) -> Option<&mut Self>;
     /// An empty value of this type.
@@ -218,13 +202,6 @@ macro_rules! collection {
             fn in_ref(value: ValueRef<'_>) -> Option<&Self> {
                 match value {
                     ValueRef::$kind(inner) => Some(inner),
-                    _ => None,
-                }
-            }
-
-            fn in_mut(value: &mut Value) -> Option<&mut Self> {
-                match value {
-                    Value::$kind(inner) => Some(inner),
                     _ => None,
                 }
             }

@@ -19,7 +19,7 @@ use crate::settings::Settings;
 use crate::slots::SlotStates;
 
 /// Builds an engine from a snapshot that arrives in chunks. Unlike the engine, it is `Send`.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Loader {
     /// Buffered bytes of an incomplete record.
     buffer: Vec<u8>,
@@ -29,7 +29,8 @@ pub struct Loader {
     /// Total size of the records parsed.
     position: u64,
     checksum: u64,
-    has_checksum: bool,
+    /// The caller has stripped the header and the checksum.
+    is_headerless: bool,
     format: Format,
     /// Seeds for a file that has none of its own. Present when loading a foreign RDB file.
     seeds: Option<Seeds>,
@@ -48,8 +49,9 @@ struct PartialEntry {
     value: PartialValue,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Stage {
+    #[default]
     Header,
     Records,
     Checksum,
@@ -82,30 +84,11 @@ struct KeyLoader {
     db: u16,
 }
 
-impl Default for Loader {
-    fn default() -> Self {
-        Loader {
-            buffer: Vec::new(),
-            retry_len: 0,
-            position: 0,
-            checksum: 0,
-            has_checksum: true,
-            format: Format::NATIVE,
-            seeds: None,
-            stage: Stage::Header,
-            metadata: Metadata::default(),
-            keys: None,
-            partial: None,
-            skipped: Skipped::default(),
-        }
-    }
-}
-
 impl Loader {
     /// Creates a loader for the output of [`Engine::write_snapshot`], which has no file header or
     /// checksum.
     pub fn headerless() -> Self {
-        Loader { stage: Stage::Records, has_checksum: false, ..Loader::default() }
+        Loader { stage: Stage::Records, is_headerless: true, ..Loader::default() }
     }
 
     /// Creates a loader for an RDB file from any server. `seeds` apply if the file has no hash
@@ -185,14 +168,6 @@ impl Loader {
     /// Whether the input may come from another server, as opposed to a snapshot of this shard.
     fn is_foreign_file(&self) -> bool {
         self.seeds.is_some()
-    }
-
-    /// How many keys there are so far.
-    pub fn key_count(&self) -> usize {
-        let keyspace = self.keys.as_ref().map(|keys| &keys.keyspace);
-        keyspace.map_or(0, |keyspace| {
-            (0..keyspace.database_count()).map(|db| keyspace.database(db).len()).sum()
-        })
     }
 
     /// The parts of the file skipped so far.
@@ -276,7 +251,7 @@ impl Loader {
                     result => result?,
                 }
             }
-            Record::End if self.has_checksum && self.format.has_checksum() => {
+            Record::End if !self.is_headerless && self.format.has_checksum() => {
                 self.stage = Stage::Checksum;
             }
             Record::End => self.stage = Stage::Complete,
@@ -359,10 +334,8 @@ impl Metadata {
     fn read_auxiliary(&mut self, name: &[u8], value: Cow<'_, [u8]>) -> Result<(), RdbError> {
         const CORRUPT: RdbError = RdbError::Corrupt("auxiliary field");
         let Ok(name) = core::str::from_utf8(name) else { return Ok(()) };
-        let number = || {
-            let digits = core::str::from_utf8(&value).ok();
-            digits.and_then(|digits| digits.parse::<u64>().ok()).ok_or(CORRUPT)
-        };
+        let text = || core::str::from_utf8(&value).map_err(|_| CORRUPT);
+        let number = || text()?.parse::<u64>().map_err(|_| CORRUPT);
         match name {
             HASH_SEED => self.hash_seed = Some((*value).try_into().map_err(|_| CORRUPT)?),
             LAST_NOW_MS => self.last_stamp.now_ms = number()?,
@@ -372,22 +345,15 @@ impl Metadata {
                 self.last_stamp.engine_version = u32::try_from(number()?).map_err(|_| CORRUPT)?;
             }
             REPLICATION_STREAM => {
-                let text = core::str::from_utf8(&value).ok();
                 self.replication_stream =
-                    Some(text.and_then(ReplicationStream::from_text).ok_or(CORRUPT)?);
+                    Some(ReplicationStream::from_text(text()?).ok_or(CORRUPT)?);
             }
             sessions::SNAPSHOT_FIELD => self.sessions.load(&value).ok_or(CORRUPT)?,
-            SLOTS => {
-                let text = core::str::from_utf8(&value).ok();
-                self.slots = text.and_then(SlotStates::from_text).ok_or(CORRUPT)?;
-            }
-            COLOCATION => {
-                let text = core::str::from_utf8(&value).ok();
-                self.placement = text.and_then(Placement::from_text).ok_or(CORRUPT)?;
-            }
+            SLOTS => self.slots = SlotStates::from_text(text()?).ok_or(CORRUPT)?,
+            COLOCATION => self.placement = Placement::from_text(text()?).ok_or(CORRUPT)?,
             _ => match name.strip_prefix(SETTING_PREFIX) {
                 Some(field) => {
-                    let value = core::str::from_utf8(&value).map_err(|_| CORRUPT)?;
+                    let value = text()?;
                     // An unknown setting, which another release has written, is ignored.
                     if !self.settings.set(field, value) && Settings::NAMES.contains(&field) {
                         return Err(CORRUPT);

@@ -96,7 +96,7 @@ fn debug(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
         return Err(FORBIDDEN);
     }
     match (&*args.keyword(1), args.len()) {
-        (b"help", 2) => help::write_help(reply, "DEBUG", HELP_LINES),
+        (b"help", 2) => return help::write_help(reply, "DEBUG", HELP_LINES),
         (b"sleep", 3) => {
             sleep(cx, &args[2]);
             reply.ok();
