@@ -140,14 +140,14 @@ const MUTANTS: &[Mutant] = &[
     Mutant {
         description: "the replies to a gateway's scripts are not recorded",
         arguments: "--profile outages --workload exactly-once",
-        file: "node/engine/src/speculation.rs",
+        file: "node/engine/src/apply/speculation.rs",
         original: "if request.needs_record",
         replacement: "ORIGINAL && !ENABLED",
     },
     Mutant {
         description: "a snapshot omits the sessions of gateways",
         arguments: "--profile outages --workload exactly-once",
-        file: "node/engine/src/snapshot/write.rs",
+        file: "node/engine/src/apply/snapshot/write.rs",
         original: "self.sessions.save(|value| auxiliary(&[sessions::SNAPSHOT_FIELD], value));",
         replacement: "if !ENABLED { ORIGINAL }",
     },
@@ -234,7 +234,7 @@ const MUTANTS: &[Mutant] = &[
     Mutant {
         description: "a snapshot omits the slot states",
         arguments: "--profile migrations",
-        file: "node/engine/src/snapshot/write.rs",
+        file: "node/engine/src/apply/snapshot/write.rs",
         original: "if !slots.is_empty()",
         replacement: "ORIGINAL && !ENABLED",
     },
@@ -447,7 +447,7 @@ const MUTANTS: &[Mutant] = &[
     Mutant {
         description: "speculation: a leader keeps the writes of a script that it has undone",
         arguments: "--profile outages --workload scripts",
-        file: "node/engine/src/speculation.rs",
+        file: "node/engine/src/apply/speculation.rs",
         original: "engine.keyspace.undo();",
         replacement: "if ENABLED { engine.keyspace.discard_undo(); } ORIGINAL",
     },
@@ -461,7 +461,7 @@ const MUTANTS: &[Mutant] = &[
     Mutant {
         description: "speculation: a read sees an uncommitted write",
         arguments: "--profile outages --workload commands",
-        file: "node/engine/src/speculation.rs",
+        file: "node/engine/src/apply/speculation.rs",
         original: "self.written.may_contain(prepare_key(engine, args, index).hash)",
         replacement: "ORIGINAL && !ENABLED",
     },

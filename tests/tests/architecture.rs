@@ -181,6 +181,24 @@ fn only_speculation_and_snapshots_bypass_the_phase_of_the_engine() {
     assert_eq!(sources, ["shard/machine.rs", "speculation.rs"].map(|file| dir.join(file)));
 }
 
+#[test]
+fn engine_layers_import_only_lower_ones() {
+    let layer = |module: &str| match module {
+        "types" => 1,
+        "keyspace" => 2,
+        "command" | "commands" => 3,
+        "apply" | "lib" => 4,
+        _ => 0,
+    };
+    let graph = module_graph(&root().join("node/engine/src"));
+    assert!(graph["apply"].contains("keyspace"), "too few imports were found");
+    for (module, imports) in &graph {
+        for import in imports {
+            assert!(layer(import) <= layer(module), "{module} imports {import}");
+        }
+    }
+}
+
 /// Returns the imports between the top-level modules of a crate, outside comments and unit tests.
 /// Items that `lib.rs` defines itself belong to the module `lib`.
 fn module_graph(source_dir: &Path) -> Graph {

@@ -25,11 +25,15 @@
 //!
 //! The crate is `no_std`, so it has no access to clocks, files, sockets or threads.
 //!
-//! # Modules
+//! # Layers
 //!
-//! [`spec`] and [`command`] declare commands, [`context`] is the API available to handlers, and
-//! [`keyspace`] stores the keys. The data structures in [`types`] are independent of RESP, and the
-//! handlers in [`commands`] are independent of memory layout.
+//! Each layer uses only the ones before it.
+//!
+//! 1. [`types`]: the data structures, independent of keys and RESP.
+//! 2. [`keyspace`]: databases and keys, and their RDB encoding.
+//! 3. [`command`] and [`commands`]: the interface of handlers, and the handlers, which are
+//!    independent of memory layout.
+//! 4. `apply`: the [`Engine`], with log entries, speculation, sessions and snapshots.
 //!
 //! # Examples
 //!
@@ -46,36 +50,13 @@
 
 extern crate alloc;
 
-pub mod acl;
 mod apply;
-mod boxed;
 pub mod command;
 pub mod commands;
-pub mod context;
-mod digest;
-pub mod effects;
-mod engine;
 pub mod error;
-mod eviction;
-mod expiry;
-pub mod functions;
-pub mod growth;
-pub mod inspect;
-mod key_migration;
 pub mod keyspace;
-pub mod options;
-mod payload;
-mod prefetch;
-mod propagation;
-pub mod rdb;
 mod rng;
-pub mod scripting;
-pub mod sessions;
 mod settings;
-pub mod slots;
-pub mod snapshot;
-pub mod spec;
-mod speculation;
 pub mod types;
 pub mod version;
 mod work;
@@ -83,25 +64,32 @@ mod work;
 /// The Redis version that the server reports. Clients use it for feature detection.
 pub const REDIS_VERSION: &str = "8.8.0";
 
-pub use apply::{EntrySource, Step};
-pub use boxed::Boxed;
+pub use apply::engine::{Engine, EntryApplier, KeyState, ReadParams, Seeds, Stamp, SuspendedEntry};
+pub use apply::eviction::{EvictionOrder, EvictionPolicy, Victims};
+pub use apply::expiry::{Expired, ExpiryCursor};
+pub use apply::export::ExportProgress;
+pub use apply::functions::FunctionDryRun;
+pub use apply::key_migration::MigratingKey;
+pub use apply::payload::{PayloadError, REPLAY};
+pub use apply::prefetch::PrefetchTarget;
+pub use apply::script_stats::ScriptingStats;
+pub use apply::script_transfer::SentScripts;
+pub use apply::speculation::SpeculativeEntry;
+pub use apply::steps::{EntrySource, Step};
+pub use apply::{blocking_reads, inspect, sessions, snapshot};
+pub use command::context::{LookupStats, ReadCx, ScriptCx, WriteCx};
+pub use command::effects::{Effects, Interests};
+pub use command::propagation::{ReplicationBuffer, ReplicationStream, ResyncStatus};
 pub use command::{Args, Command, CommandTable, PreparedKey, Run};
-pub use context::{LookupStats, ReadCx, ScriptCx, WriteCx};
-pub use effects::{Effects, Interests};
-pub use engine::{Engine, EntryApplier, KeyState, ReadParams, Seeds, Stamp, SuspendedEntry};
+pub use command::{acl, effects, growth, options, scripting, spec};
 pub use error::{CommandError, Result};
-pub use eviction::{EvictionOrder, EvictionPolicy, Victims};
-pub use expiry::{Expired, ExpiryCursor};
-pub use key_migration::MigratingKey;
+pub use keyspace::boxed::Boxed;
+pub use keyspace::migration::{MigrationAttempt, SlotChange, SlotSet, SlotState, SlotStates};
+pub use keyspace::rdb::{Downgraded, RdbError, downgrade};
 pub use keyspace::{Garbage, Key, KeyHasher};
-pub use payload::{PayloadError, REPLAY};
-pub use prefetch::{PREFETCH_BATCH, PrefetchTarget};
-pub use propagation::{ReplicationBuffer, ReplicationStream, ResyncStatus};
 pub use quoris_types::{SLOT_COUNT, Slot};
-pub use rdb::{Downgraded, RdbError, downgrade};
 pub use rng::Rng;
 pub use settings::Settings;
-pub use slots::{ExportProgress, MigrationAttempt, SlotChange, SlotSet, SlotState, SlotStates};
-pub use speculation::SpeculativeEntry;
+pub use types::PREFETCH_BATCH;
 pub use version::VERSION;
 pub use work::WorkBudget;

@@ -9,7 +9,7 @@
 //! - A request that both releases accept behaves as in the older release.
 //! - A request that only the newer release accepts is rejected with [`UPGRADE_PENDING`]. A new
 //!   command declares its version
-//!   ([`Spec::min_engine_version`](crate::spec::Spec::min_engine_version)) and is rejected before
+//!   ([`Spec::min_engine_version`](crate::command::spec::Spec::min_engine_version)) and is rejected before
 //!   it is proposed.
 //!
 //! Reads and scripts run on one node, and always use the newest behavior. The writes that a script

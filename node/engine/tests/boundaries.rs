@@ -4,7 +4,7 @@
 //!
 //! The environment variables `FROM` and `SEEDS` set the first random seed and the number of seeds.
 
-use quoris_engine::slots::SlotSet;
+use quoris_engine::SlotSet;
 use quoris_engine::snapshot::SnapshotChecker;
 use quoris_engine::spec::{Flags, Group};
 use quoris_engine::{Engine, Rng, Slot, WorkBudget};

@@ -6,7 +6,7 @@
 //! background. Keys tagged `{crowd}` put many keys into one slot.
 
 use proptest::prelude::*;
-use quoris_engine::slots::SlotSet;
+use quoris_engine::SlotSet;
 use quoris_engine::snapshot::{Loader, RdbToCommands};
 use quoris_engine::{Engine, Rng, Slot, SlotState, WorkBudget};
 

@@ -1,6 +1,6 @@
 //! The properties of commands that both the frontend and the shard need.
 
-use quoris_engine::commands::streams::blocking_reads;
+use quoris_engine::blocking_reads;
 use quoris_engine::commands::{FAMILIES, read_only_variant};
 use quoris_engine::growth::MemoryGrowth;
 use quoris_engine::scripting::ReadOnlyReason;

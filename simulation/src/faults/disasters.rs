@@ -15,7 +15,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_commands::Server;
-use quoris_engine::{Engine, Slot, SlotState, rdb};
+use quoris_engine::keyspace::rdb;
+use quoris_engine::{Engine, Slot, SlotState};
 use quoris_recovery::{CallError, Error, Ownership, Recovery, Transport};
 use quoris_resp::Reply;
 use quoris_shard::testing;

@@ -5,7 +5,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
-use quoris_engine::slots::SlotSet;
+use quoris_engine::SlotSet;
 use quoris_engine::snapshot::{Loader, RdbToCommands};
 use quoris_engine::{Engine, RdbError, Seeds, Slot, WorkBudget};
 use quoris_resp::Reply;

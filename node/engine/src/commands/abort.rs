@@ -3,10 +3,10 @@
 
 use quoris_resp::Writer;
 
+use crate::command::context::WriteCx;
+use crate::command::spec::{Flags, Group, Spec};
 use crate::command::{Args, Command, Run};
-use crate::context::WriteCx;
 use crate::error::Result;
-use crate::spec::{Flags, Group, Spec};
 
 pub(super) const COMMANDS: &[Command] = &[ABORT];
 

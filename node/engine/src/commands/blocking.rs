@@ -5,9 +5,9 @@
 //! transaction. The gateway decides whether to block the client.
 
 use crate::command::Args;
+use crate::command::options;
+use crate::command::spec::{ArgKind, Spec};
 use crate::error::{Result, TIMEOUT_NEGATIVE, TIMEOUT_NOT_FLOAT, TIMEOUT_OUT_OF_RANGE};
-use crate::options;
-use crate::spec::{ArgKind, Spec};
 
 /// Exclusive upper bound of a timeout, in milliseconds.
 const TIMEOUT_MS_MAX: f64 = i64::MAX as f64;

@@ -2,16 +2,16 @@
 //! allocate.
 //!
 //! Commands that can allocate far more than their request size "charge" those bytes to a replicated
-//! running total, and fail with `-OOM` once the budget is exhausted; see [`crate::growth`].
+//! running total, and fail with `-OOM` once the budget is exhausted; see [`crate::command::growth`].
 
 use quoris_resp::Writer;
 
+use crate::command::context::WriteCx;
+use crate::command::growth::BUDGET_MIN;
+use crate::command::options;
+use crate::command::spec::{Flags, Group, Spec, integer};
 use crate::command::{Args, Command, Run};
-use crate::context::WriteCx;
 use crate::error::Result;
-use crate::growth::BUDGET_MIN;
-use crate::options;
-use crate::spec::{Flags, Group, Spec, integer};
 
 pub(super) const COMMANDS: &[Command] = &[BUDGET];
 

@@ -12,11 +12,11 @@ use core::ops::Range;
 use quoris_resp::Writer;
 
 use crate::command::Args;
+use crate::command::context::{HasElementTtls, ReadCx, WriteCx};
+use crate::command::options::{self, Keyword, OptionParser};
+use crate::command::spec::{Arg, one_of, token};
 use crate::commands::expiry_options::TimeUnit;
-use crate::context::{HasElementTtls, ReadCx, WriteCx};
 use crate::error::{CommandError, Result};
-use crate::options::{self, Keyword, OptionParser};
-use crate::spec::{Arg, one_of, token};
 use crate::types::{Hash, Set};
 
 /// `NX`, `XX`, `GT` or `LT`.

@@ -4,9 +4,9 @@
 use core::ops::Range;
 
 use crate::command::Args;
+use crate::command::context::{Expiry, WriteCx};
 use crate::commands::element_expiry::{element_range, parse_expire_time, unknown_argument};
 use crate::commands::expiry_options::TimeUnit;
-use crate::context::{Expiry, WriteCx};
 use crate::error::{CommandError, Result};
 
 /// The error of `HSETEX` and `SADDEX` for conflicting expiration options.

@@ -8,9 +8,9 @@ use core::ops::Range;
 use quoris_resp::Writer;
 
 use crate::command::Args;
-use crate::context::ReadCx;
+use crate::command::context::ReadCx;
+use crate::command::options;
 use crate::error::{OUT_OF_RANGE, REPLY_TOO_LARGE, Result};
-use crate::options;
 use crate::settings::Settings;
 use crate::types::Element;
 

@@ -1,9 +1,9 @@
 //! The `EX`, `PX`, `EXAT` and `PXAT` options of `SET`, `GETEX` and related commands.
 
+use crate::command::options::{Keyword, OptionParser, integer};
+use crate::command::spec::{self, Arg, one_of, token, unix_time};
 use crate::error::{CommandError, Result, SYNTAX};
 use crate::keyspace::Expiry;
-use crate::options::{Keyword, OptionParser, integer};
-use crate::spec::{self, Arg, one_of, token, unix_time};
 
 const EX: Arg = spec::integer("seconds").after("EX");
 const PX: Arg = spec::integer("milliseconds").after("PX");

@@ -2,8 +2,8 @@
 
 use quoris_resp::Writer;
 
+use crate::command::spec::{Flags, Group, Spec};
 use crate::error::Result;
-use crate::spec::{Flags, Group, Spec};
 
 /// Returns the spec of a container command's `HELP` subcommand.
 pub const fn spec(group: Group, since: &'static str) -> Spec {

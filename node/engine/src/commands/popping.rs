@@ -6,10 +6,10 @@ use quoris_resp::Writer;
 
 use super::blocking;
 use crate::command::Args;
-use crate::context::WriteCx;
+use crate::command::context::WriteCx;
+use crate::command::options;
 use crate::error::{CommandError, MUST_BE_POSITIVE, Result, SYNTAX};
 use crate::keyspace::{Collection, Key};
-use crate::options;
 
 const INVALID_NUMKEYS: CommandError = CommandError::fixed("ERR numkeys should be greater than 0");
 const INVALID_COUNT: CommandError = CommandError::fixed("ERR count should be greater than 0");

@@ -5,10 +5,10 @@ use alloc::string::String;
 
 use quoris_resp::Writer;
 
+use crate::command::context::WriteCx;
+use crate::command::spec::{Flags, Group, Spec, string};
 use crate::command::{Args, Command, Run};
-use crate::context::WriteCx;
 use crate::error::{Result, SYNTAX};
-use crate::spec::{Flags, Group, Spec, string};
 
 pub(super) const COMMANDS: &[Command] = &[SWITCH_STREAM, PROPAGATE];
 

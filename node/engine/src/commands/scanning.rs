@@ -4,10 +4,10 @@ use quoris_resp::Writer;
 use quoris_resp::glob::{self, Case};
 
 use crate::command::Args;
+use crate::command::options::OptionParser;
+use crate::command::spec::{Arg, Group, Spec, integer, key, pattern};
 use crate::commands::elements;
 use crate::error::{CommandError, Result, SYNTAX};
-use crate::options::OptionParser;
-use crate::spec::{Arg, Group, Spec, integer, key, pattern};
 use crate::types::Element;
 
 pub const KEY: Arg = key("key");

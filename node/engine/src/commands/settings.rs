@@ -5,11 +5,11 @@ use alloc::format;
 
 use quoris_resp::Writer;
 
+use crate::command::context::WriteCx;
+use crate::command::spec::{Flags, Group, Spec, block, string};
 use crate::command::{Args, Command, Run};
-use crate::context::WriteCx;
 use crate::error::{CommandError, Result, SYNTAX};
 use crate::settings::Settings;
-use crate::spec::{Flags, Group, Spec, block, string};
 
 pub(super) const COMMANDS: &[Command] = &[CHANGE_SETTINGS, RECORD_CONFIG];
 

@@ -1,4 +1,4 @@
-//! Internal commands that leaders propose for slot migration ([`crate::slots`]) and for colocation
+//! Internal commands that leaders propose for slot migration ([`crate::keyspace::migration`]) and for colocation
 //! rules ([`Placement`](crate::keyspace::Placement)).
 //!
 //! `job` and `attempt` identify one attempt of a migration job. A "staged" slot is being imported
@@ -7,13 +7,13 @@
 use quoris_resp::Writer;
 use quoris_types::colocation::Colocation;
 
+use crate::command::context::WriteCx;
+use crate::command::effects::Effect;
+use crate::command::options;
+use crate::command::spec::{Flags, Group, Spec, integer, string};
 use crate::command::{Args, Command, Run};
-use crate::context::WriteCx;
-use crate::effects::Effect;
 use crate::error::{INVALID_SLOT, NOT_INTEGER, Result, SYNTAX};
-use crate::options;
-use crate::slots::{MigrationAttempt, SlotChange, SlotSet, import};
-use crate::spec::{Flags, Group, Spec, integer, string};
+use crate::keyspace::migration::{MigrationAttempt, SlotChange, SlotSet, import};
 
 pub(super) const COMMANDS: &[Command] = &[CHANGE_SLOTS, IMPORT, SET_COLOCATION, RELOCATE];
 

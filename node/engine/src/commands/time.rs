@@ -3,11 +3,11 @@
 
 use quoris_resp::Writer;
 
+use crate::command::context::WriteCx;
+use crate::command::options;
+use crate::command::spec::{Flags, Group, Spec, integer};
 use crate::command::{Args, Command, Run};
-use crate::context::WriteCx;
 use crate::error::{NOT_INTEGER, Result};
-use crate::options;
-use crate::spec::{Flags, Group, Spec, integer};
 
 pub(super) const COMMANDS: &[Command] = &[RESET_TIME];
 

@@ -16,8 +16,8 @@ use alloc::vec::Vec;
 use quoris_types::colocation::{Colocation, Scope};
 use quoris_types::{SLOT_COUNT, Slot};
 
+use super::PreparedKey;
 use super::{Key, Keyspace};
-use crate::command::PreparedKey;
 use crate::error::{CommandError, Result};
 use crate::work::WorkBudget;
 

@@ -28,7 +28,7 @@ use super::table::{EntryLocation, SlotTable};
 use super::usage::AccessClock;
 use super::value::Content;
 use super::write_hooks::WriteHooks;
-use crate::slots::UnservedSlots;
+use crate::keyspace::migration::UnservedSlots;
 
 /// Number of slots per group. Per-group key counts make finding the nth key fast.
 const GROUP_LEN: usize = 128;

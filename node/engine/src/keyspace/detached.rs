@@ -15,7 +15,7 @@ use super::database::Database;
 use super::garbage::Garbage;
 use super::key::Key;
 use super::layout::Entry;
-use crate::slots::SlotSet;
+use crate::keyspace::migration::SlotSet;
 use crate::work::WorkBudget;
 
 /// Number of entries freed between checks of the work budget.

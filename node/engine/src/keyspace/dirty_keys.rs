@@ -15,7 +15,7 @@ use super::Keyspace;
 use super::database::Database;
 use super::key::{Key, KeyHasher};
 use super::layout::Entry;
-use crate::slots::SlotSet;
+use crate::keyspace::migration::SlotSet;
 
 type Keys = BTreeSet<Box<[u8]>>;
 

@@ -22,7 +22,7 @@ pub(super) enum Kind {
     Set,
     SortedSet,
     Hash,
-    /// Any type of [`crate::boxed`].
+    /// Any type of [`crate::keyspace::boxed`].
     Boxed,
 }
 

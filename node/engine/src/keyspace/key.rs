@@ -1,8 +1,10 @@
 //! A key with its slot and hash.
 
-use siphasher::sip::SipHasher13;
+use core::num::NonZeroU32;
 
 use quoris_types::Slot;
+
+pub use crate::types::KeyHasher;
 
 /// A key of a request, hashed once.
 #[derive(Clone, Copy, Debug)]
@@ -22,26 +24,26 @@ impl<'a> Key<'a> {
     }
 }
 
-/// SipHash-1-3 with a replicated seed that is generated once per cluster. Clients cannot craft
-/// colliding keys, and every replica computes the same hash on every platform.
-#[derive(Clone, Debug)]
-pub struct KeyHasher {
-    seed: [u8; 16],
-    state: SipHasher13,
+/// Slot and hash of a key, computed at parse time for prefetching and reused during execution.
+#[derive(Clone, Copy, Debug)]
+pub struct PreparedKey {
+    /// Index of the key among the arguments plus one, so that an `Option` costs no space.
+    position: NonZeroU32,
+    pub slot: Slot,
+    /// Hash of the key under the engine's seed.
+    pub hash: u64,
 }
 
-impl KeyHasher {
-    pub fn new(seed: [u8; 16]) -> Self {
-        KeyHasher { seed, state: SipHasher13::new_with_key(&seed) }
-    }
-
-    /// The seed, for snapshots.
-    pub fn seed(&self) -> [u8; 16] {
-        self.seed
+impl PreparedKey {
+    /// Prepares `key`, which is the argument at `arg_index`.
+    #[inline]
+    pub fn new(hasher: &KeyHasher, arg_index: usize, key: &[u8]) -> Self {
+        let Key { slot, hash, .. } = Key::new(key, hasher);
+        PreparedKey { position: NonZeroU32::MIN.saturating_add(arg_index as u32), slot, hash }
     }
 
     #[inline]
-    pub fn hash(&self, bytes: &[u8]) -> u64 {
-        self.state.hash(bytes)
+    pub(crate) fn arg_index(self) -> usize {
+        self.position.get() as usize - 1
     }
 }

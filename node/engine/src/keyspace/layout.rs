@@ -47,7 +47,7 @@ use super::rank::EvictionRank;
 use super::tagged_ptr::TaggedPtr;
 use super::usage;
 use super::value::{Collection, Content, StringRef, StringValue, Value, ValueMut, ValueRef};
-use crate::boxed::Boxed;
+use crate::keyspace::boxed::Boxed;
 use crate::types::{Hash, List, Set, SortedSet};
 
 /// Value of the expiry word for a key without a TTL.

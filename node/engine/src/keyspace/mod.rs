@@ -17,20 +17,23 @@
 //! The keyspace has no clock. Callers pass in the time when they check for expiration.
 
 mod active_expire;
+pub(crate) mod boxed;
 mod colocation;
 mod database;
 mod defrag;
 mod detached;
+pub(crate) mod digest;
 mod dirty_keys;
 mod expiry_hint;
 mod garbage;
 mod header;
 mod key;
 mod layout;
+pub(crate) mod migration;
 mod min_tree;
-mod prefetch;
 mod random_key;
 mod rank;
+pub mod rdb;
 mod sample;
 mod saving;
 mod scan;
@@ -49,10 +52,9 @@ pub(crate) use database::TABLE_BYTES_PER_KEY;
 pub use database::{Database, PriorState};
 pub use defrag::DefragCursor;
 pub use garbage::Garbage;
-pub use key::{Key, KeyHasher};
+pub use key::{Key, KeyHasher, PreparedKey};
 pub use layout::Entry;
 pub(crate) use layout::string_capacity;
-pub(crate) use prefetch::{prefetch, prefetch_whole};
 pub(crate) use rank::{EvictionRank, age_and_retain_candidates};
 pub(crate) use sample::KeyRun;
 pub use value::{
@@ -63,31 +65,13 @@ pub use value_builder::ValueBuilder;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use crate::slots::SlotStates;
-use crate::types::LazyFreeable;
+use crate::keyspace::migration::SlotStates;
+pub use crate::types::Expiry;
+use crate::types::{LazyFreeable, prefetch};
 
 /// Once a log entry has queued this many items of garbage, further flushed databases are dropped
 /// immediately.
 const GARBAGE_MAX: usize = 16;
-
-/// The TTL update to apply when a key's value is replaced.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Expiry {
-    Clear,
-    Keep,
-    /// Sets this expiration time, in milliseconds since the Unix epoch.
-    At(u64),
-}
-
-impl Expiry {
-    /// Returns the resulting expiration time for a key that had none.
-    const fn at_ms(self) -> Option<u64> {
-        match self {
-            Expiry::At(at_ms) => Some(at_ms),
-            Expiry::Clear | Expiry::Keep => None,
-        }
-    }
-}
 
 /// All numbered databases of a shard.
 #[derive(Debug)]

@@ -28,7 +28,7 @@ use super::key::{Key, KeyHasher};
 use super::layout::Entry;
 use super::prefetch;
 use super::value::{Content, ValueRef};
-use crate::rdb::is_large;
+use crate::keyspace::rdb::is_large;
 
 /// How many entries ahead of the walk to prefetch.
 const PREFETCH_DISTANCE: usize = 8;

@@ -1,4 +1,4 @@
-//! Keyspace operations for slots that are not served; see [`crate::slots`].
+//! Keyspace operations for slots that are not served; see [`crate::keyspace::migration`].
 //!
 //! During a migration, a slot is *sealed* on the source shard (its keys are still stored but no
 //! longer served) and *staged* on the target shard (its keys are being imported and are hidden from
@@ -12,9 +12,10 @@ use quoris_types::{SLOT_COUNT, Slot};
 
 use super::Keyspace;
 use super::database::Database;
-use crate::command::{Args, Command};
 use crate::error::Result;
-use crate::slots::{MigrationAttempt, SlotChange, SlotSet, SlotStates, UnservedSlots};
+use crate::keyspace::migration::{
+    MigrationAttempt, SlotChange, SlotSet, SlotStates, UnservedSlots,
+};
 
 impl Database {
     /// Returns the slot to which the keys of a table belong.
@@ -76,19 +77,6 @@ impl Keyspace {
             }),
             (unserved, _) => unserved.cloned(),
         };
-    }
-
-    /// Rejects a command in database `db` with a key in an unserved slot. Internal commands are
-    /// exempt and check each key themselves.
-    ///
-    /// # Errors
-    /// Returns `TRYAGAIN` if a key's slot is not served.
-    #[inline]
-    pub(crate) fn check_slots(&self, db: u16, command: &Command, args: &Args<'_>) -> Result {
-        match self.slots.unserved() {
-            None => Ok(()),
-            Some(unserved) => unserved.check(self.colocation(), db, command, args),
-        }
     }
 
     /// Atomically changes the state of `slots`. Returns false if they were already in that state.

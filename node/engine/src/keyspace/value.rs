@@ -3,9 +3,8 @@
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-use super::prefetch_whole;
-use crate::boxed::Boxed;
-use crate::types::{Hash, List, Set, SortedSet};
+use crate::keyspace::boxed::Boxed;
+use crate::types::{Hash, List, Set, SortedSet, prefetch_whole};
 
 /// An owned value.
 #[derive(Debug)]

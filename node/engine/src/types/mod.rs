@@ -2,11 +2,14 @@
 //! expiration.
 
 mod encoding;
+mod expiry;
 pub mod geohash;
 mod hash;
 pub mod hyperloglog;
+mod key_hasher;
 mod list;
 mod packed;
+mod prefetch;
 mod records;
 mod removed;
 mod segments;
@@ -17,10 +20,14 @@ pub mod stream;
 mod table;
 
 pub use encoding::Encoding;
+pub use expiry::Expiry;
 pub use hash::{Fields, Hash, HashLimits, Record};
+pub use key_hasher::KeyHasher;
 pub use list::{End, List, ListLimits, RemovedChunks};
 pub use packed::Element;
 pub(crate) use packed::{Encoded, packed_size, trailer_len};
+pub use prefetch::PREFETCH_BATCH;
+pub(crate) use prefetch::{prefetch, prefetch_whole};
 pub(crate) use removed::BYTES_PER_ALLOCATION;
 pub use removed::LazyFreeable;
 pub use set::{Members, Set, SetLimits};

@@ -21,7 +21,7 @@ use triomphe::Arc;
 use super::packed::{Encoded, buffer};
 use super::segments::Segments;
 use super::size::with_allocation_slack;
-use crate::keyspace::prefetch;
+use crate::types::prefetch;
 
 /// Records per chunk.
 const CHUNK_RECORDS: usize = 32;

@@ -14,7 +14,7 @@ use alloc::vec::Vec;
 
 use triomphe::Arc;
 
-use crate::keyspace::prefetch;
+use crate::types::prefetch;
 
 /// Items per segment.
 const SEGMENT_LEN: usize = 64;

@@ -4,10 +4,10 @@
 use std::cell::{Ref, RefMut};
 use std::sync::Arc;
 
+use quoris_engine::ScriptingStats;
+use quoris_engine::SentScripts;
 use quoris_engine::growth::Estimate;
 use quoris_engine::keyspace::{DefragCursor, Placement};
-use quoris_engine::scripting::ScriptingStats;
-use quoris_engine::scripting::SentScripts;
 use quoris_engine::sessions::SessionTable;
 use quoris_engine::{
     Args, Command, Engine, EvictionPolicy, Expired, ExpiryCursor, Garbage, KeyHasher, LookupStats,

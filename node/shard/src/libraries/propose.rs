@@ -5,7 +5,7 @@ use std::future::pending;
 
 use bytes::Bytes;
 use quoris_bus::ProposeError;
-use quoris_engine::functions::FunctionDryRun;
+use quoris_engine::FunctionDryRun;
 use quoris_engine::{Args, CommandError, Result};
 use quoris_resp::encode_command;
 use quoris_topology::codec::CHANGE_BYTES_MAX;

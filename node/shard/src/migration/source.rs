@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
 use quoris_cluster::MigrationProgress;
-use quoris_engine::scripting::SentScripts;
+use quoris_engine::SentScripts;
 use quoris_engine::{ExportProgress, Rng, SlotChange, SlotSet};
 use quoris_env::{MigrationLimits, next_tick};
 use quoris_proto::migration::ChunkAck;

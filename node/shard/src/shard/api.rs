@@ -8,7 +8,7 @@ use std::rc::{Rc, Weak};
 use bytes::Bytes;
 use quoris_bus::{ChunkAckStream, MigrationChunkStream, MigrationHandler};
 use quoris_consensus::ClockSkew;
-use quoris_engine::functions::FunctionDryRun;
+use quoris_engine::FunctionDryRun;
 use quoris_engine::growth::Estimate;
 use quoris_engine::{Args, SlotSet, SlotState, WorkBudget};
 use quoris_proto::migration::MigrationHeader;

@@ -3,9 +3,9 @@
 //! A query that is described as needing the committed state may be called only while
 //! [`Shard::is_committed`] holds, or from inside the running speculation.
 
+use quoris_engine::ScriptingStats;
 use quoris_engine::inspect::KeyInfo;
 use quoris_engine::keyspace::{Database, DefragCursor, Entry};
-use quoris_engine::scripting::ScriptingStats;
 use quoris_engine::{Engine, MigratingKey, ReplicationStream, Slot};
 
 use super::Shard;

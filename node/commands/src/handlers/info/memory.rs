@@ -3,7 +3,7 @@
 //! Redis counts its own allocations. Quoris queries the allocator, so `used_memory` is everything
 //! that the node has allocated. `used_memory_dataset` is the part that counts toward `maxmemory`.
 
-use quoris_engine::scripting::ScriptingStats;
+use quoris_engine::ScriptingStats;
 
 use super::context::{human_bytes, ratio};
 use super::{Section, fields};

@@ -3,15 +3,15 @@
 use quoris_resp::Writer;
 
 use super::parse_bit_offset;
+use crate::command::context::{ReadCx, WriteCx};
+use crate::command::effects::EventClass;
+use crate::command::growth::MemoryGrowth;
+use crate::command::options;
+use crate::command::spec::{Flags, Group, KeyAccess, Spec, integer, key};
 use crate::command::{Args, Command, Run};
-use crate::context::{ReadCx, WriteCx};
-use crate::effects::EventClass;
 use crate::error::{CommandError, Result};
-use crate::growth::MemoryGrowth;
 use crate::keyspace::StringRef;
-use crate::options;
 use crate::settings::Settings;
-use crate::spec::{Flags, Group, KeyAccess, Spec, integer, key};
 
 /// SETBIT key offset value
 pub(super) const SETBIT: Command = Command {

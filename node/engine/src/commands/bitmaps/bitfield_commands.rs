@@ -6,15 +6,17 @@ use quoris_resp::Writer;
 
 use super::bitfield::{Change, Field, Overflow};
 use super::parse_bit_offset;
+use crate::command::context::{ReadCx, WriteCx};
+use crate::command::effects::EventClass;
+use crate::command::growth::MemoryGrowth;
+use crate::command::options::{self, Keyword};
+use crate::command::spec::{
+    Flags, Group, KeyAccess, Spec, block, integer, key, one_of, string, token,
+};
 use crate::command::{Args, Command, Run};
-use crate::context::{ReadCx, WriteCx};
-use crate::effects::EventClass;
 use crate::error::{CommandError, Result, SYNTAX};
-use crate::growth::MemoryGrowth;
 use crate::keyspace::StringRef;
-use crate::options::{self, Keyword};
 use crate::settings::Settings;
-use crate::spec::{Flags, Group, KeyAccess, Spec, block, integer, key, one_of, string, token};
 
 /// `BITFIELD key [GET encoding offset | [OVERFLOW WRAP | SAT | FAIL] SET encoding offset value |
 /// INCRBY encoding offset increment …]`

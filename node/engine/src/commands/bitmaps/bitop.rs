@@ -5,13 +5,13 @@ use alloc::vec::Vec;
 use quoris_resp::Writer;
 
 use super::bitwise::{BitopAccumulator, Operation};
+use crate::command::context::{Expiry, WriteCx};
+use crate::command::effects::EventClass;
+use crate::command::growth::MemoryGrowth;
+use crate::command::spec::{Flags, Group, KeyAccess, Spec, key, one_of, token};
 use crate::command::{Args, Command, Run};
-use crate::context::{Expiry, WriteCx};
-use crate::effects::EventClass;
 use crate::error::{CommandError, Result, SYNTAX};
-use crate::growth::MemoryGrowth;
 use crate::keyspace::{StringRef, StringValue, Value};
-use crate::spec::{Flags, Group, KeyAccess, Spec, key, one_of, token};
 
 /// `BITOP AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE destkey key [key …]`
 pub(super) const BITOP: Command = Command {

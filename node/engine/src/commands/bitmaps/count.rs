@@ -4,12 +4,12 @@ use quoris_resp::Writer;
 
 use super::bitwise;
 use super::range::{self, Unit};
+use crate::command::context::ReadCx;
+use crate::command::options;
+use crate::command::spec::{Arg, Group, Spec, block, integer, key, one_of, token};
 use crate::command::{Args, Command, Run};
-use crate::context::ReadCx;
 use crate::error::{CommandError, Result, SYNTAX};
 use crate::keyspace::StringRef;
-use crate::options;
-use crate::spec::{Arg, Group, Spec, block, integer, key, one_of, token};
 
 const UNIT: Arg = one_of("unit", &[token("byte", "BYTE"), token("bit", "BIT")]).optional();
 const END: Arg = block("end-unit-block", &[integer("end"), UNIT]).optional();

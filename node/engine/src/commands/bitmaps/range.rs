@@ -2,8 +2,8 @@
 
 use core::ops::Range;
 
+use crate::command::options::Keyword;
 use crate::error::{Result, SYNTAX};
-use crate::options::Keyword;
 
 /// The unit of a range's bounds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,14 +4,14 @@ use alloc::rc::Rc;
 
 use quoris_resp::Writer;
 
+use crate::command::context::{ReadCx, ScriptCx};
+use crate::command::functions::Functions;
+use crate::command::growth::MemoryGrowth;
+use crate::command::scripting::{Script, ScriptParams};
+use crate::command::spec::{Arg, Group, Spec, integer, key, string};
 use crate::command::{Args, Command, Run};
 use crate::commands::scripts::eval::{FLAGS, run_as_read, run_as_write};
-use crate::context::{ReadCx, ScriptCx};
 use crate::error::{CommandError, Result};
-use crate::functions::Functions;
-use crate::growth::MemoryGrowth;
-use crate::scripting::{Script, ScriptParams};
-use crate::spec::{Arg, Group, Spec, integer, key, string};
 
 const ARGS: &[Arg] = &[
     string("function"),
@@ -47,7 +47,7 @@ const NOT_FOUND: CommandError = CommandError::fixed("ERR Function not found");
 const INVALID_NUMKEYS: CommandError = CommandError::fixed("ERR Bad number of keys provided");
 
 fn fcall(cx: &mut ScriptCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let function = find_function(&cx.engine().scripting.functions, &args)?;
+    let function = find_function(&cx.entry.scripting().functions, &args)?;
     run_as_write(cx, &function, ScriptParams::parse_with_error(args, INVALID_NUMKEYS)?, reply)
 }
 

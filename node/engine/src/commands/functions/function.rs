@@ -2,15 +2,15 @@
 
 use quoris_resp::Writer;
 
+use crate::command::context::{ReadCx, ScriptCx, WriteCx};
+use crate::command::functions::{Change, Library, Manifest, ManifestBuilder};
+use crate::command::growth::MemoryGrowth;
+use crate::command::spec::{Categories, Flags, Group, Spec, one_of, string, token};
 use crate::command::{Args, Command, Run};
 use crate::commands::scripts::script::kill;
 use crate::commands::{FLUSH_MODE, help};
-use crate::context::{ReadCx, ScriptCx, WriteCx};
 use crate::error::{CommandError, Result};
-use crate::functions::{Change, Library, Manifest, ManifestBuilder};
-use crate::growth::MemoryGrowth;
-use crate::rdb::dump_functions;
-use crate::spec::{Categories, Flags, Group, Spec, one_of, string, token};
+use crate::keyspace::rdb::dump_functions;
 use quoris_resp::glob::{Case, matches};
 
 /// FUNCTION subcommand
@@ -197,7 +197,7 @@ const NO_PATTERN: CommandError = CommandError::fixed("ERR library name argument 
 /// Handles `LOAD` and `RESTORE`: tries the change on a copy, and logs it with its manifest.
 fn load_libraries(cx: &mut ScriptCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let change = Change::parse(&args)?;
-    let mut trial = cx.engine().scripting.functions.clone();
+    let mut trial = cx.entry.scripting().functions.clone();
     let manifest = cx.with_host(|_, host| {
         let mut builder = ManifestBuilder::new(host);
         trial.apply(change, &mut builder)?;

@@ -7,13 +7,13 @@
 
 use quoris_resp::Writer;
 
+use crate::command::context::WriteCx;
+use crate::command::effects::Effect;
+use crate::command::functions::Manifest;
+use crate::command::options;
+use crate::command::spec::{Flags, Group, Spec, integer, one_of, string, token};
 use crate::command::{Args, Command, Run};
-use crate::context::WriteCx;
-use crate::effects::Effect;
 use crate::error::{NOT_INTEGER, Result, SYNTAX};
-use crate::functions::Manifest;
-use crate::options;
-use crate::spec::{Flags, Group, Spec, integer, one_of, string, token};
 
 const FLAGS: Flags = Flags::INTERNAL.or(Flags::NOSCRIPT);
 

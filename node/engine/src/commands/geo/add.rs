@@ -3,11 +3,11 @@
 use quoris_resp::Writer;
 
 use super::arguments;
+use crate::command::context::WriteCx;
+use crate::command::spec::{Flags, Group, KeyAccess, Spec, block, double, key, string};
 use crate::command::{Args, Command, Run};
 use crate::commands::sorted_sets::{self, AddOptions};
-use crate::context::WriteCx;
 use crate::error::{Result, SYNTAX};
-use crate::spec::{Flags, Group, KeyAccess, Spec, block, double, key, string};
 
 /// `GEOADD key [NX | XX] [CH] longitude latitude member [longitude latitude member …]`
 pub(super) const GEOADD: Command = Command {

@@ -3,9 +3,9 @@
 use alloc::format;
 
 use crate::command::Args;
+use crate::command::options::Keyword;
+use crate::command::spec::{Arg, one_of, token};
 use crate::error::{CommandError, NOT_FLOAT, Result};
-use crate::options::Keyword;
-use crate::spec::{Arg, one_of, token};
 use crate::types::geohash::{Point, Shape};
 
 pub(super) const UNIT: Arg =

@@ -3,10 +3,10 @@
 use quoris_resp::Writer;
 
 use super::{arguments, write_distance, write_point};
+use crate::command::context::ReadCx;
+use crate::command::spec::{Group, Spec, key, string};
 use crate::command::{Args, Command, Run};
-use crate::context::ReadCx;
 use crate::error::{Result, SYNTAX};
-use crate::spec::{Group, Spec, key, string};
 use crate::types::SortedSet;
 use crate::types::geohash::{Point, distance_m};
 

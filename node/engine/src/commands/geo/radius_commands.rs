@@ -6,11 +6,11 @@ use super::search;
 use super::search_commands::{
     COUNT, ORDER, SEARCH_COMPLEXITY, WITH_DISTANCE, WITH_HASH, WITH_POINT,
 };
-use crate::command::{Command, Run};
-use crate::growth::MemoryGrowth;
-use crate::spec::{
+use crate::command::growth::MemoryGrowth;
+use crate::command::spec::{
     Arg, Flags, Group, KeyAccess, KeySpec, KeywordOption, Spec, double, key, one_of, string,
 };
+use crate::command::{Command, Run};
 
 const STORE: Arg =
     one_of("store", &[key("storekey").after("STORE"), key("storedistkey").after("STOREDIST")])

@@ -11,10 +11,10 @@ use quoris_resp::Writer;
 use super::query::{Order, Query, SearchArea, SearchSyntax};
 use super::{write_distance, write_point};
 use crate::command::Args;
+use crate::command::context::{ReadCx, WriteCx};
+use crate::command::growth::SORTED_SET_OVERHEAD;
 use crate::commands::sorted_sets::store_or_delete;
-use crate::context::{ReadCx, WriteCx};
 use crate::error::{OUT_OF_MEMORY, Result};
-use crate::growth::SORTED_SET_OVERHEAD;
 use crate::types::geohash::{BoundingBox, Point, Shape, cover};
 use crate::types::{ScoredMember, SortedSet, SortedSetLimits};
 

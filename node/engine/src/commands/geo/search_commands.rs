@@ -3,11 +3,11 @@
 use super::arguments::UNIT;
 use super::query::SearchSyntax;
 use super::search;
-use crate::command::{Command, Run};
-use crate::growth::MemoryGrowth;
-use crate::spec::{
+use crate::command::growth::MemoryGrowth;
+use crate::command::spec::{
     Arg, Flags, Group, KeyAccess, Spec, block, double, integer, key, one_of, string, token,
 };
+use crate::command::{Command, Run};
 
 const FROM: Arg = one_of(
     "from",

@@ -2,11 +2,11 @@
 
 use quoris_resp::Writer;
 
+use crate::command::context::ReadCx;
+use crate::command::spec::{Flags, Group, KeyAccess, ReplySize, Spec, key, string};
 use crate::command::{Args, Command, Run};
 use crate::commands::elements::{self, REPEAT_NOTE, RepeatGuard};
-use crate::context::ReadCx;
 use crate::error::Result;
-use crate::spec::{Flags, Group, KeyAccess, ReplySize, Spec, key, string};
 use crate::types::{Element, Fields};
 
 /// HGET key field

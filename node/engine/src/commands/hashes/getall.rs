@@ -2,11 +2,11 @@
 
 use quoris_resp::Writer;
 
+use crate::command::context::ReadCx;
+use crate::command::spec::{Group, ReplySize, Spec, key};
 use crate::command::{Args, Command, Run};
 use crate::commands::elements;
-use crate::context::ReadCx;
 use crate::error::Result;
-use crate::spec::{Group, ReplySize, Spec, key};
 use crate::types::Fields;
 
 /// HGETALL key

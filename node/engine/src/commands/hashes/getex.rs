@@ -4,17 +4,17 @@
 use quoris_resp::Writer;
 
 use super::{FIELDS, limits};
+use crate::command::context::{Expiry, WriteCx};
+use crate::command::effects::EventClass;
+use crate::command::growth::{MemoryGrowth, text_len};
+use crate::command::spec::{
+    Flags, Group, KeyAccess, ReplySize, Spec, block, integer, key, one_of, string, token,
+};
 use crate::command::{Args, Command, Run};
 use crate::commands::element_expiry_options::{ONE_EXPIRY_OR_KEEPTTL, OptionSyntax, Options};
 use crate::commands::elements;
 use crate::commands::expiry_options::{EXPIRATION_OR_KEEPTTL, EXPIRATION_OR_PERSIST};
-use crate::context::{Expiry, WriteCx};
-use crate::effects::EventClass;
 use crate::error::{CommandError, Result};
-use crate::growth::{MemoryGrowth, text_len};
-use crate::spec::{
-    Flags, Group, KeyAccess, ReplySize, Spec, block, integer, key, one_of, string, token,
-};
 use crate::types::Hash;
 
 /// `HGETEX key [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds

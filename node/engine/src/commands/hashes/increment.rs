@@ -5,13 +5,13 @@ use core::iter::once;
 use quoris_resp::Writer;
 
 use super::limits;
+use crate::command::context::{Expiry, WriteCx};
+use crate::command::effects::EventClass;
+use crate::command::options;
+use crate::command::spec::{Flags, Group, KeyAccess, Spec, double, integer, key, string};
 use crate::command::{Args, Command, Run};
 use crate::commands::decimal::Decimal;
-use crate::context::{Expiry, WriteCx};
-use crate::effects::EventClass;
 use crate::error::{CommandError, NAN_OR_INFINITY, NOT_FLOAT, OVERFLOW, Result};
-use crate::options;
-use crate::spec::{Flags, Group, KeyAccess, Spec, double, integer, key, string};
 use crate::types::Element;
 
 /// HINCRBY key field increment

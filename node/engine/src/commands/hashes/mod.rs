@@ -12,8 +12,8 @@ mod set;
 mod ttl;
 
 use crate::command::Command;
-use crate::context::WriteCx;
-use crate::spec::{Arg, block, integer, string};
+use crate::command::context::WriteCx;
+use crate::command::spec::{Arg, block, integer, string};
 use crate::types::HashLimits;
 
 pub(super) const COMMANDS: &[Command] = &[

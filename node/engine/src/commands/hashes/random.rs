@@ -2,11 +2,11 @@
 
 use quoris_resp::Writer;
 
+use crate::command::context::ReadCx;
+use crate::command::spec::{Group, Spec, block, integer, key, token};
 use crate::command::{Args, Command, Run};
 use crate::commands::elements;
-use crate::context::ReadCx;
 use crate::error::{OUT_OF_RANGE, Result};
-use crate::spec::{Group, Spec, block, integer, key, token};
 use crate::types::Element;
 
 /// `HRANDFIELD key [count [WITHVALUES]]`

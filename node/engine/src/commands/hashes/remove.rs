@@ -3,13 +3,13 @@
 use quoris_resp::Writer;
 
 use super::FIELDS;
+use crate::command::context::WriteCx;
+use crate::command::effects::EventClass;
+use crate::command::spec::{Flags, Group, KeyAccess, ReplySize, Spec, key, string};
 use crate::command::{Args, Command, Run};
 use crate::commands::element_expiry::first_element_index;
 use crate::commands::elements;
-use crate::context::WriteCx;
-use crate::effects::EventClass;
 use crate::error::Result;
-use crate::spec::{Flags, Group, KeyAccess, ReplySize, Spec, key, string};
 use crate::types::Hash;
 
 /// `HDEL key field [field …]`

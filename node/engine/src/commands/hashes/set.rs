@@ -5,11 +5,11 @@ use core::iter::once;
 use quoris_resp::Writer;
 
 use super::limits;
+use crate::command::context::WriteCx;
+use crate::command::effects::EventClass;
+use crate::command::spec::{Flags, Group, KeyAccess, Spec, block, key, string};
 use crate::command::{Args, Command, Run};
-use crate::context::WriteCx;
-use crate::effects::EventClass;
 use crate::error::{CommandError, Result};
-use crate::spec::{Flags, Group, KeyAccess, Spec, block, key, string};
 
 /// `HSET key field value [field value …]`
 pub(super) const HSET: Command = Command {

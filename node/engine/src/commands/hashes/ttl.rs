@@ -1,10 +1,10 @@
 //! Commands that return the TTL of hash fields, with the semantics of Redis 7.4.
 
 use super::FIELDS;
+use crate::command::spec::{Flags, Group, KeyAccess, Spec, key};
 use crate::command::{Command, Run};
 use crate::commands::element_expiry::reply_ttls;
 use crate::commands::expiry_options::TimeUnit;
-use crate::spec::{Flags, Group, KeyAccess, Spec, key};
 use crate::types::Hash;
 
 /// `HTTL key FIELDS numfields field [field …]`

@@ -3,14 +3,14 @@
 use quoris_resp::Writer;
 
 use super::{parse_sketch, store_sketch};
+use crate::command::context::WriteCx;
+use crate::command::effects::EventClass;
+use crate::command::growth::MemoryGrowth;
+use crate::command::spec::{Flags, Group, KeyAccess, Spec, key, string};
 use crate::command::{Args, Command, Run};
-use crate::context::WriteCx;
-use crate::effects::EventClass;
 use crate::error::Result;
-use crate::growth::MemoryGrowth;
 use crate::keyspace::Key;
 use crate::keyspace::StringRef;
-use crate::spec::{Flags, Group, KeyAccess, Spec, key, string};
 use crate::types::hyperloglog::{self, HyperLogLog, RegisterEncoding, Union};
 
 /// `PFADD key [element …]`

@@ -6,11 +6,11 @@
 use quoris_resp::Writer;
 
 use super::parse_sketch;
+use crate::command::context::{ReadCx, WriteCx};
+use crate::command::effects::EventClass;
+use crate::command::spec::{Flags, Group, KeyAccess, Spec, key};
 use crate::command::{Args, Command, Run};
-use crate::context::{ReadCx, WriteCx};
-use crate::effects::EventClass;
 use crate::error::Result;
-use crate::spec::{Flags, Group, KeyAccess, Spec, key};
 use crate::types::hyperloglog::{self, Union};
 
 /// `PFCOUNT key [key …]`

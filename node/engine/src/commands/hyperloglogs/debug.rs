@@ -7,11 +7,11 @@ use core::fmt::Write as _;
 use quoris_resp::Writer;
 
 use super::{parse_sketch, store_sketch};
+use crate::command::context::{ReadCx, WriteCx};
+use crate::command::spec::{Flags, Group, Spec, key, string};
 use crate::command::{Args, Command, Run};
-use crate::context::{ReadCx, WriteCx};
 use crate::error::{CommandError, Result};
 use crate::keyspace::Key;
-use crate::spec::{Flags, Group, Spec, key, string};
 use crate::types::hyperloglog::{
     self, Corrupted, HyperLogLog, HyperLogLogRef, REGISTERS, RegisterEncoding,
 };

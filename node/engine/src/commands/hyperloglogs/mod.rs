@@ -6,7 +6,7 @@ mod count;
 mod debug;
 
 use crate::command::Command;
-use crate::context::{Expiry, WriteCx};
+use crate::command::context::{Expiry, WriteCx};
 use crate::error::{CommandError, Result};
 use crate::keyspace::{Key, StringRef};
 use crate::types::hyperloglog::{Corrupted, HyperLogLog, HyperLogLogRef};

@@ -7,12 +7,12 @@ use alloc::vec::Vec;
 use quoris_resp::Writer;
 
 use super::scan::write_page;
+use crate::command::context::{ReadCx, WriteCx};
+use crate::command::effects::EventClass;
+use crate::command::options::cursor;
+use crate::command::spec::{Arg, Categories, Flags, Group, KeyAccess, Spec, integer, key, token};
 use crate::command::{Args, Command, Run};
-use crate::context::{ReadCx, WriteCx};
-use crate::effects::EventClass;
 use crate::error::{NO_SUCH_KEY, Result, SYNTAX};
-use crate::options::cursor;
-use crate::spec::{Arg, Categories, Flags, Group, KeyAccess, Spec, integer, key, token};
 
 /// BLESS CLEAR | GET | SCAN | SET
 pub(super) const BLESS: Command = Command {

@@ -20,11 +20,11 @@ use quoris_resp::Writer;
 use quoris_types::{SLOT_COUNT, Slot};
 
 use super::scan::{ScanFilter, slot_of_pattern};
+use crate::command::context::ReadCx;
+use crate::command::options;
+use crate::command::spec::{Categories, Group, KeyAccess, KeySpec, Spec, integer, pattern, string};
 use crate::command::{Args, Command, Run};
-use crate::context::ReadCx;
 use crate::error::{CommandError, INVALID_CURSOR, Result, SLOT_MIGRATING, SYNTAX};
-use crate::options;
-use crate::spec::{Categories, Group, KeyAccess, KeySpec, Spec, integer, pattern, string};
 
 /// `CLUSTERSCAN cursor [MATCH pattern] [COUNT count] [TYPE type] [SLOT slot]`
 pub(super) const CLUSTERSCAN: Command = Command {

@@ -4,12 +4,12 @@ use alloc::vec::Vec;
 
 use quoris_resp::Writer;
 
+use crate::command::context::WriteCx;
+use crate::command::effects::EventClass;
+use crate::command::spec::{Flags, Group, KeyAccess, Spec, key};
 use crate::command::{Args, Command, Run};
-use crate::context::WriteCx;
-use crate::effects::EventClass;
 use crate::error::Result;
-use crate::prefetch::PREFETCH_BATCH;
-use crate::spec::{Flags, Group, KeyAccess, Spec, key};
+use crate::types::PREFETCH_BATCH;
 use crate::types::{Hash, Set};
 
 /// `DEL key [key …]`

@@ -5,12 +5,12 @@ use alloc::vec::Vec;
 
 use quoris_resp::Writer;
 
+use crate::command::context::WriteCx;
+use crate::command::effects::EventClass;
+use crate::command::spec::{Flags, Group, KeyAccess, Spec, block, key, string};
 use crate::command::{Args, Command, Run};
-use crate::context::WriteCx;
-use crate::digest::entry_digest;
-use crate::effects::EventClass;
 use crate::error::Result;
-use crate::spec::{Flags, Group, KeyAccess, Spec, block, key, string};
+use crate::keyspace::digest::entry_digest;
 
 /// `QUORIS.DELETE-MIGRATED key digest [key digest …]`
 ///

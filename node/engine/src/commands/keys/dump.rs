@@ -4,16 +4,16 @@ use alloc::vec::Vec;
 
 use quoris_resp::Writer;
 
-use crate::command::{Args, Command, Run};
-use crate::context::{Expiry, ReadCx, WriteCx};
-use crate::effects::EventClass;
-use crate::error::{CommandError, OUT_OF_MEMORY, Result, SYNTAX};
-use crate::growth::{MemoryGrowth, has_longer_element, logical_bytes};
-use crate::keyspace::{Key, Value, ValueBuilder, ValueRef};
-use crate::rdb::{self, RdbError};
-use crate::spec::{
+use crate::command::context::{Expiry, ReadCx, WriteCx};
+use crate::command::effects::EventClass;
+use crate::command::growth::{MemoryGrowth, has_longer_element, logical_bytes};
+use crate::command::spec::{
     Categories, Flags, Group, KeyAccess, ReplySize, Spec, integer, key, string, token,
 };
+use crate::command::{Args, Command, Run};
+use crate::error::{CommandError, OUT_OF_MEMORY, Result, SYNTAX};
+use crate::keyspace::rdb::{self, RdbError};
+use crate::keyspace::{Key, Value, ValueBuilder, ValueRef};
 use crate::types::{Encoding, Hash, HashLimits, SetLimits, SortedSetLimits};
 
 /// DUMP key

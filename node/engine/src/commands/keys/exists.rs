@@ -2,10 +2,10 @@
 
 use quoris_resp::Writer;
 
+use crate::command::context::ReadCx;
+use crate::command::spec::{Flags, Group, KeyAccess, Spec, key};
 use crate::command::{Args, Command, Run};
-use crate::context::ReadCx;
 use crate::error::Result;
-use crate::spec::{Flags, Group, KeyAccess, Spec, key};
 
 /// `EXISTS key [key …]`
 pub(super) const EXISTS: Command = Command {

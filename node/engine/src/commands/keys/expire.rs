@@ -5,15 +5,15 @@ use alloc::string::String;
 
 use quoris_resp::Writer;
 
+use crate::command::context::{Expiry, WriteCx};
+use crate::command::effects::EventClass;
+use crate::command::options::integer as parse_integer;
+use crate::command::spec::{Arg, Flags, Group, KeyAccess, Spec, integer, key, unix_time};
 use crate::command::{Args, Command, Run};
 use crate::commands::element_expiry::{CONDITION, Condition};
 use crate::commands::expiry_options::TimeUnit;
-use crate::context::{Expiry, WriteCx};
-use crate::effects::EventClass;
 use crate::error::{CommandError, Result};
 use crate::keyspace::Key;
-use crate::options::integer as parse_integer;
-use crate::spec::{Arg, Flags, Group, KeyAccess, Spec, integer, key, unix_time};
 
 const KEY: Arg = key("key").access(KeyAccess::MODIFY);
 

@@ -4,12 +4,12 @@ use alloc::vec::Vec;
 
 use quoris_resp::Writer;
 
+use crate::command::context::WriteCx;
+use crate::command::effects::EventClass;
+use crate::command::options::{self, int32};
+use crate::command::spec::{Arg, Categories, Flags, Group, Spec, integer, one_of, token};
 use crate::command::{Args, Command, Run};
-use crate::context::WriteCx;
-use crate::effects::EventClass;
 use crate::error::{CommandError, DB_OUT_OF_RANGE, Result, SLOT_MIGRATING, SYNTAX};
-use crate::options::{self, int32};
-use crate::spec::{Arg, Categories, Flags, Group, Spec, integer, one_of, token};
 
 /// The optional `ASYNC | SYNC` argument of the flush commands.
 pub const MODE: Arg =

@@ -2,12 +2,12 @@
 
 use quoris_resp::Writer;
 
+use crate::command::context::ReadCx;
+use crate::command::spec::{Group, KeyAccess, Spec, key};
 use crate::command::{Args, Command, Run};
 use crate::commands::help;
-use crate::context::ReadCx;
 use crate::error::{CommandError, Result};
 use crate::keyspace::Entry;
-use crate::spec::{Group, KeyAccess, Spec, key};
 
 /// OBJECT subcommand
 pub(super) const OBJECT: Command = Command {

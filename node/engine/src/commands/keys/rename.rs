@@ -5,14 +5,14 @@
 
 use quoris_resp::Writer;
 
+use crate::command::context::{Expiry, WriteCx};
+use crate::command::effects::EventClass;
+use crate::command::growth::{MemoryGrowth, logical_bytes};
+use crate::command::options::int32;
+use crate::command::spec::{Flags, Group, KeyAccess, Spec, integer, key, token};
 use crate::command::{Args, Command, Run};
-use crate::context::{Expiry, WriteCx};
-use crate::effects::EventClass;
 use crate::error::{DB_OUT_OF_RANGE, NO_SUCH_KEY, Result, SAME_OBJECT, SYNTAX};
-use crate::growth::{MemoryGrowth, logical_bytes};
 use crate::keyspace::{Entry, Key};
-use crate::options::int32;
-use crate::spec::{Flags, Group, KeyAccess, Spec, integer, key, token};
 
 /// RENAME key newkey
 pub(super) const RENAME: Command = Command {

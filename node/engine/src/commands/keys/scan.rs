@@ -7,13 +7,13 @@ use alloc::vec::Vec;
 use quoris_resp::Writer;
 use quoris_types::Slot;
 
+use crate::command::context::ReadCx;
+use crate::command::options::{Keyword, cursor};
+use crate::command::spec::{Categories, Flags, Group, Spec, integer, pattern, string};
 use crate::command::{Args, Command, Run};
 use crate::commands::scanning::ScanOptions;
-use crate::context::ReadCx;
 use crate::error::{Result, SYNTAX};
 use crate::keyspace::Entry;
-use crate::options::{Keyword, cursor};
-use crate::spec::{Categories, Flags, Group, Spec, integer, pattern, string};
 use quoris_resp::glob::{self, Case};
 
 /// KEYS pattern

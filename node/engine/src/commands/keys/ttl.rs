@@ -2,12 +2,12 @@
 
 use quoris_resp::Writer;
 
+use crate::command::context::ReadCx;
+use crate::command::spec::{Flags, Group, KeyAccess, Spec, key};
 use crate::command::{Args, Command, Run};
 use crate::commands::expiry_options::TimeUnit;
-use crate::context::ReadCx;
 use crate::error::Result;
 use crate::keyspace::Entry;
-use crate::spec::{Flags, Group, KeyAccess, Spec, key};
 
 /// TTL key
 pub(super) const TTL: Command = Command {

@@ -6,15 +6,15 @@ use quoris_resp::Writer;
 use super::move_one::move_element;
 use super::parse_end;
 use super::pop::{pop_elements, pop_first_non_empty};
+use crate::command::context::WriteCx;
+use crate::command::growth::MemoryGrowth;
+use crate::command::spec::{
+    Arg, Flags, Group, KeyAccess, ReplySize, Spec, double, integer, key, one_of, token,
+};
 use crate::command::{Args, Command, Run};
 use crate::commands::blocking;
 use crate::commands::popping::{self, MultiPopArgs};
-use crate::context::WriteCx;
 use crate::error::Result;
-use crate::growth::MemoryGrowth;
-use crate::spec::{
-    Arg, Flags, Group, KeyAccess, ReplySize, Spec, double, integer, key, one_of, token,
-};
 use crate::types::{End, List};
 
 const FLAGS: Flags = Flags::BLOCKING;

@@ -10,11 +10,11 @@ mod push;
 mod range;
 
 use crate::command::Command;
-use crate::context::WriteCx;
-use crate::effects::EventClass;
+use crate::command::context::WriteCx;
+use crate::command::effects::EventClass;
+use crate::command::options::Keyword;
 use crate::error::{Result, SYNTAX};
 use crate::keyspace::Key;
-use crate::options::Keyword;
 use crate::types::{End, List, ListLimits};
 
 pub(super) const COMMANDS: &[Command] = &[

@@ -3,12 +3,12 @@
 use quoris_resp::Writer;
 
 use super::{finish_removal, resolve_index, resolve_range};
+use crate::command::context::WriteCx;
+use crate::command::effects::EventClass;
+use crate::command::options;
+use crate::command::spec::{Flags, Group, KeyAccess, Spec, integer, key, one_of, string, token};
 use crate::command::{Args, Command, Run};
-use crate::context::WriteCx;
-use crate::effects::EventClass;
 use crate::error::{INDEX_OUT_OF_RANGE, NO_SUCH_KEY, Result, SYNTAX};
-use crate::options;
-use crate::spec::{Flags, Group, KeyAccess, Spec, integer, key, one_of, string, token};
 use crate::types::{End, List, ListLimits};
 
 /// LSET key index element

@@ -5,13 +5,15 @@ use alloc::vec::Vec;
 use quoris_resp::Writer;
 
 use super::{finish_removal, parse_end, pop_event, push};
+use crate::command::context::WriteCx;
+use crate::command::growth::{MemoryGrowth, text_len};
+use crate::command::options;
+use crate::command::spec::{
+    Arg, Flags, Group, KeyAccess, Spec, block, double, integer, key, one_of, token,
+};
 use crate::command::{Args, Command, Run};
 use crate::commands::blocking;
-use crate::context::WriteCx;
 use crate::error::{CommandError, Result, SYNTAX};
-use crate::growth::{MemoryGrowth, text_len};
-use crate::options;
-use crate::spec::{Arg, Flags, Group, KeyAccess, Spec, block, double, integer, key, one_of, token};
 use crate::types::{Element, End, List};
 
 const SIDES: &[Arg] = &[token("left", "LEFT"), token("right", "RIGHT")];

@@ -5,10 +5,10 @@ use alloc::vec::Vec;
 use quoris_resp::Writer;
 
 use super::{finish_removal, parse_end, pop_event, push};
+use crate::command::context::WriteCx;
+use crate::command::spec::{Flags, Group, KeyAccess, ReplySize, Spec, key, one_of, token};
 use crate::command::{Args, Command, Run};
-use crate::context::WriteCx;
 use crate::error::Result;
-use crate::spec::{Flags, Group, KeyAccess, ReplySize, Spec, key, one_of, token};
 use crate::types::{Element, End, List, RemovedChunks};
 
 /// LMOVE source destination LEFT | RIGHT LEFT | RIGHT

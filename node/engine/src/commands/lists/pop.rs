@@ -3,14 +3,14 @@
 use quoris_resp::Writer;
 
 use super::{notify_removal, parse_end, pop_event};
+use crate::command::context::WriteCx;
+use crate::command::growth::{MemoryGrowth, text_len};
+use crate::command::spec::{Flags, Group, KeyAccess, ReplySize, Spec, integer, key, one_of, token};
 use crate::command::{Args, Command, Run};
 use crate::commands::elements;
 use crate::commands::popping::{self, MultiPopArgs};
-use crate::context::WriteCx;
 use crate::error::{CommandError, Result};
-use crate::growth::{MemoryGrowth, text_len};
 use crate::keyspace::Key;
-use crate::spec::{Flags, Group, KeyAccess, ReplySize, Spec, integer, key, one_of, token};
 use crate::types::{End, List, ListLimits};
 
 /// `LPOP key [count]`

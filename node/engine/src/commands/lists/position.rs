@@ -2,11 +2,11 @@
 
 use quoris_resp::Writer;
 
+use crate::command::context::ReadCx;
+use crate::command::options;
+use crate::command::spec::{Group, Spec, integer, key, string};
 use crate::command::{Args, Command, Run};
-use crate::context::ReadCx;
 use crate::error::{CommandError, Result, SYNTAX};
-use crate::options;
-use crate::spec::{Group, Spec, integer, key, string};
 use crate::types::{End, List};
 
 /// `LPOS key element [RANK rank] [COUNT num-matches] [MAXLEN len]`

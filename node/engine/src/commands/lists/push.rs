@@ -3,10 +3,10 @@
 use quoris_resp::Writer;
 
 use super::push;
+use crate::command::context::WriteCx;
+use crate::command::spec::{Flags, Group, KeyAccess, Spec, key, string};
 use crate::command::{Args, Command, Run};
-use crate::context::WriteCx;
 use crate::error::Result;
-use crate::spec::{Flags, Group, KeyAccess, Spec, key, string};
 use crate::types::{End, List};
 
 /// `LPUSH key element [element …]`

@@ -3,12 +3,12 @@
 use quoris_resp::Writer;
 
 use super::{resolve_index, resolve_range};
+use crate::command::context::ReadCx;
+use crate::command::options;
+use crate::command::spec::{Flags, Group, KeyAccess, ReplySize, Spec, integer, key};
 use crate::command::{Args, Command, Run};
 use crate::commands::elements;
-use crate::context::ReadCx;
 use crate::error::Result;
-use crate::options;
-use crate::spec::{Flags, Group, KeyAccess, ReplySize, Spec, integer, key};
 use crate::types::List;
 
 /// LLEN key

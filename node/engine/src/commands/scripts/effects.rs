@@ -4,12 +4,12 @@ use alloc::rc::Rc;
 
 use quoris_resp::Writer;
 
+use crate::command::context::WriteCx;
+use crate::command::effects::Effect;
+use crate::command::scripting::{Script, Sha};
+use crate::command::spec::{Flags, Group, Spec, one_of, string, token};
 use crate::command::{Args, Command, Run};
-use crate::context::WriteCx;
-use crate::effects::Effect;
 use crate::error::{Result, SYNTAX};
-use crate::scripting::{Script, Sha};
-use crate::spec::{Flags, Group, Spec, one_of, string, token};
 
 const FLAGS: Flags = Flags::INTERNAL.or(Flags::NOSCRIPT);
 

@@ -10,16 +10,16 @@ use alloc::vec::Vec;
 use quoris_resp::{Protocol, Writer};
 
 use super::effects::CACHE;
-use crate::command::{Args, Command, Run};
-use crate::context::{ReadCx, ScriptCx};
-use crate::error::{CommandError, Result};
-use crate::growth::MemoryGrowth;
-use crate::scripting::{
+use crate::command::context::{ReadCx, ScriptCx};
+use crate::command::growth::MemoryGrowth;
+use crate::command::scripting::{
     NO_REPLICAS, READ_ONLY_REPLICA, ReadDispatcher, ReadOnlyReason, Script, ScriptFlags,
-    ScriptHost, ScriptParams, Sha, WriteDispatcher,
+    ScriptHost, ScriptParams, Sha,
 };
+use crate::command::spec::{Arg, Flags, Group, Spec, integer, key, string};
+use crate::command::{Args, Command, Run};
+use crate::error::{CommandError, Result};
 use crate::settings::Settings;
-use crate::spec::{Arg, Flags, Group, Spec, integer, key, string};
 
 pub(in crate::commands) const FLAGS: Flags = Flags::NOSCRIPT
     .or(Flags::STALE)
@@ -96,7 +96,7 @@ const SHA_HEX_LEN: usize = 40;
 
 fn eval(cx: &mut ScriptCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let parameters = ScriptParams::parse(args)?;
-    let cached = cx.engine().scripting.cache.touch(&Sha::digest(&args[1]));
+    let cached = cx.entry.scripting().cache.touch(&Sha::digest(&args[1]));
     if let Some(script) = cached {
         return run_as_write(cx, &script, parameters, reply);
     }
@@ -111,7 +111,7 @@ fn eval(cx: &mut ScriptCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
 }
 
 fn add_to_cache(cx: &mut ScriptCx<'_>, script: &Script) {
-    let victims: Vec<_> = cx.engine().scripting.cache.victims().iter().map(Sha::hex).collect();
+    let victims: Vec<_> = cx.entry.scripting().cache.victims().iter().map(Sha::hex).collect();
     let arguments =
         [b"EVAL", &*script.source].into_iter().chain(victims.iter().map(|sha| &sha[..]));
     let mut discarded = Vec::new();
@@ -121,7 +121,7 @@ fn add_to_cache(cx: &mut ScriptCx<'_>, script: &Script) {
 
 fn evalsha(cx: &mut ScriptCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let (sha, parameters) = parse_evalsha(args)?;
-    let script = sha.and_then(|sha| cx.engine().scripting.cache.touch(&sha)).ok_or(NO_SCRIPT)?;
+    let script = sha.and_then(|sha| cx.entry.scripting().cache.touch(&sha)).ok_or(NO_SCRIPT)?;
     run_as_write(cx, &script, parameters, reply)
 }
 
@@ -165,14 +165,11 @@ pub(in crate::commands) fn run_as_write(
     parameters: ScriptParams<'_>,
     reply: &mut Writer<'_>,
 ) -> Result {
-    check_no_cluster_flag(&cx.engine().settings, script.flags)?;
-    if is_denied_by_oom(&cx.engine().settings, script.flags) {
+    check_no_cluster_flag(&cx.entry.settings(), script.flags)?;
+    if is_denied_by_oom(&cx.entry.settings(), script.flags) {
         return Err(SCRIPT_OOM);
     }
-    cx.with_host(|cx, host| {
-        let mut dispatcher = WriteDispatcher::new(cx, &parameters, script.flags);
-        host.run(script, parameters, &mut dispatcher, reply)
-    })
+    cx.with_host(|cx, host| cx.entry.run(host, script, parameters, reply))
 }
 
 pub(in crate::commands) fn run_as_read(

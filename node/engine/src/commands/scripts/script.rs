@@ -9,14 +9,14 @@ use quoris_resp::Writer;
 
 use super::effects::CACHE;
 use super::eval::compile;
+use crate::command::context::{ReadCx, ScriptCx, WriteCx};
+use crate::command::growth::MemoryGrowth;
+use crate::command::options;
+use crate::command::scripting::{Script, Sha};
+use crate::command::spec::{Flags, Group, Spec, one_of, string, token};
 use crate::command::{Args, Command, Run};
 use crate::commands::{FLUSH_MODE, help};
-use crate::context::{ReadCx, ScriptCx, WriteCx};
 use crate::error::{CommandError, Result};
-use crate::growth::MemoryGrowth;
-use crate::options;
-use crate::scripting::{Script, Sha};
-use crate::spec::{Flags, Group, Spec, one_of, string, token};
 
 /// SCRIPT subcommand
 pub(super) const SCRIPT: Command = Command {
@@ -167,7 +167,7 @@ pub(in crate::commands) fn kill(_: &ReadCx<'_>, _: Args<'_>, _: &mut Writer<'_>)
 
 fn load(cx: &mut ScriptCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let script = Rc::new(Script::new(&args[2])?);
-    if cx.engine().scripting.cache.is_pinned(&script.sha) {
+    if cx.entry.scripting().cache.is_pinned(&script.sha) {
         reply.bulk(&script.sha.hex());
         return Ok(());
     }

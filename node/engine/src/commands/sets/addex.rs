@@ -3,13 +3,13 @@
 use quoris_resp::Writer;
 
 use super::{MEMBERS, limits};
+use crate::command::context::{Expiry, WriteCx};
+use crate::command::effects::EventClass;
+use crate::command::spec::{Flags, Group, KeyAccess, Spec, key, one_of, token};
 use crate::command::{Args, Command, Run};
 use crate::commands::element_expiry_options::{ONE_EXPIRY_OR_KEEPTTL, OptionSyntax, Options};
 use crate::commands::expiry_options::EXPIRATION_OR_KEEPTTL;
-use crate::context::{Expiry, WriteCx};
-use crate::effects::EventClass;
 use crate::error::{CommandError, Result};
-use crate::spec::{Flags, Group, KeyAccess, Spec, key, one_of, token};
 use crate::types::{Element, Set};
 
 /// `SADDEX key [MNX | MXX] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT

@@ -5,8 +5,8 @@
 
 use alloc::vec::Vec;
 
+use crate::command::growth::{SET_OVERHEAD, SizeMeter, text_len};
 use crate::error::Result;
-use crate::growth::{SET_OVERHEAD, SizeMeter, text_len};
 use crate::types::{Element, Members, Set, SetLimits};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

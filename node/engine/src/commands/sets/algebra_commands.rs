@@ -7,14 +7,14 @@ use quoris_resp::Writer;
 
 use super::algebra::Operation;
 use super::limits;
+use crate::command::context::{Expiry, ReadCx, WriteCx};
+use crate::command::effects::EventClass;
+use crate::command::growth::MemoryGrowth;
+use crate::command::spec::{Flags, Group, KeyAccess, Spec, key};
 use crate::command::{Args, Command, Run};
 use crate::commands::elements;
-use crate::context::{Expiry, ReadCx, WriteCx};
-use crate::effects::EventClass;
 use crate::error::Result;
-use crate::growth::MemoryGrowth;
 use crate::keyspace::Value;
-use crate::spec::{Flags, Group, KeyAccess, Spec, key};
 use crate::types::SetLimits;
 
 /// `SINTER key [key …]`

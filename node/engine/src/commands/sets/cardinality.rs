@@ -5,11 +5,11 @@ use alloc::vec::Vec;
 use quoris_resp::Writer;
 
 use super::algebra::Operation;
+use crate::command::context::ReadCx;
+use crate::command::options;
+use crate::command::spec::{Arg, Flags, Group, Spec, integer, key, token};
 use crate::command::{Args, Command, Run};
-use crate::context::ReadCx;
 use crate::error::{CommandError, Result, SYNTAX};
-use crate::options;
-use crate::spec::{Arg, Flags, Group, Spec, integer, key, token};
 use crate::types::hyperloglog::HyperLogLog;
 use crate::types::{Members, SetLimits};
 

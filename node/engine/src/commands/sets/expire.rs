@@ -1,11 +1,11 @@
 //! Commands that set and clear the TTL of set members, with the semantics of Redis 8.12.
 
 use super::MEMBERS;
+use crate::command::growth::MemoryGrowth;
+use crate::command::spec::{Arg, Flags, Group, KeyAccess, Spec, integer, key, unix_time};
 use crate::command::{Command, Run};
 use crate::commands::element_expiry::{CONDITION, expire, persist};
 use crate::commands::expiry_options::TimeUnit;
-use crate::growth::MemoryGrowth;
-use crate::spec::{Arg, Flags, Group, KeyAccess, Spec, integer, key, unix_time};
 use crate::types::Set;
 
 const KEY: Arg = key("key").access(KeyAccess::MODIFY);

@@ -3,12 +3,12 @@
 use quoris_resp::Writer;
 
 use super::limits;
+use crate::command::context::WriteCx;
+use crate::command::effects::EventClass;
+use crate::command::growth::MemoryGrowth;
+use crate::command::spec::{Flags, Group, KeyAccess, Spec, key, string};
 use crate::command::{Args, Command, Run};
-use crate::context::WriteCx;
-use crate::effects::EventClass;
 use crate::error::Result;
-use crate::growth::MemoryGrowth;
-use crate::spec::{Flags, Group, KeyAccess, Spec, key, string};
 use crate::types::{Element, Set};
 
 /// `SADD key member [member …]`
@@ -98,7 +98,7 @@ fn smove(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
         if let Some(set) = cx.get::<Set>(&destination)?
             && set.would_convert(Element::from_bytes(member), &limits)
         {
-            cx.charge_retained(1, set.len() * crate::growth::SET_OVERHEAD)?;
+            cx.charge_retained(1, set.len() * crate::command::growth::SET_OVERHEAD)?;
         }
         cx.get_mut::<Set>(&source)?.expect("the source contains the member").remove(member);
         cx.record_change(&source, EventClass::Set, "srem");

@@ -2,14 +2,14 @@
 
 use quoris_resp::Writer;
 
+use crate::command::context::{ReadCx, WriteCx};
+use crate::command::effects::EventClass;
+use crate::command::growth::{MemoryGrowth, text_len};
+use crate::command::options;
+use crate::command::spec::{Flags, Group, KeyAccess, ReplySize, Spec, integer, key};
 use crate::command::{Args, Command, Run};
 use crate::commands::elements;
-use crate::context::{ReadCx, WriteCx};
-use crate::effects::EventClass;
 use crate::error::{MUST_BE_POSITIVE, OUT_OF_RANGE, Result, SYNTAX};
-use crate::growth::{MemoryGrowth, text_len};
-use crate::options;
-use crate::spec::{Flags, Group, KeyAccess, ReplySize, Spec, integer, key};
 use crate::types::Set;
 
 /// When `SPOP` removes at least this many times as many members as remain, Redis rebuilds the set,

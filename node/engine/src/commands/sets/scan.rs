@@ -2,12 +2,12 @@
 
 use quoris_resp::Writer;
 
+use crate::command::context::ReadCx;
+use crate::command::options;
+use crate::command::spec::Group;
 use crate::command::{Args, Command, Run};
 use crate::commands::{elements, scanning};
-use crate::context::ReadCx;
 use crate::error::Result;
-use crate::options;
-use crate::spec::Group;
 use crate::types::Encoding;
 
 /// `SSCAN key cursor [MATCH pattern] [COUNT count]`

@@ -1,10 +1,10 @@
 //! Commands that return the TTL of set members, with the semantics of Redis 8.12.
 
 use super::MEMBERS;
+use crate::command::spec::{Arg, Flags, Group, KeyAccess, Spec, key};
 use crate::command::{Command, Run};
 use crate::commands::element_expiry::reply_ttls;
 use crate::commands::expiry_options::TimeUnit;
-use crate::spec::{Arg, Flags, Group, KeyAccess, Spec, key};
 use crate::types::Set;
 
 const KEY: Arg = key("key").access(KeyAccess::READ);

@@ -2,15 +2,15 @@
 
 use quoris_resp::Writer;
 
-use crate::command::{Args, Command, Run};
-use crate::context::WriteCx;
-use crate::effects::EventClass;
-use crate::error::{CommandError, Result, SYNTAX};
-use crate::keyspace::Key;
-use crate::options;
-use crate::spec::{
+use crate::command::context::WriteCx;
+use crate::command::effects::EventClass;
+use crate::command::options;
+use crate::command::spec::{
     Arg, Flags, Group, KeyAccess, Spec, block, double, integer, key, one_of, string, token,
 };
+use crate::command::{Args, Command, Run};
+use crate::error::{CommandError, Result, SYNTAX};
+use crate::keyspace::Key;
 use crate::types::{SortedSet, SortedSetLimits};
 
 /// `NX` only adds members, and `XX` only updates them.

@@ -7,10 +7,10 @@ use alloc::format;
 use alloc::vec::Vec;
 
 use crate::command::Args;
+use crate::command::growth::{SORTED_SET_OVERHEAD, SizeMeter};
+use crate::command::options::{self, Keyword};
 use crate::error::{CommandError, Result, SYNTAX, WRONG_TYPE};
-use crate::growth::{SORTED_SET_OVERHEAD, SizeMeter};
 use crate::keyspace::ValueRef;
-use crate::options::{self, Keyword};
 use crate::types::{Members, SortedSet};
 
 const INVALID_WEIGHT: CommandError = CommandError::fixed("ERR weight value is not a float");

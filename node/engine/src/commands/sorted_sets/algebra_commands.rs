@@ -8,11 +8,13 @@ use quoris_resp::Writer;
 use super::algebra::{Operation, Output, Request, Source};
 use super::range_store::store_or_delete;
 use super::{write_members_header, write_scored_member};
+use crate::command::context::{ReadCx, WriteCx};
+use crate::command::growth::{MemoryGrowth, SizeMeter};
+use crate::command::spec::{
+    Arg, Flags, Group, KeyAccess, Spec, double, integer, key, one_of, token,
+};
 use crate::command::{Args, Command, Run};
-use crate::context::{ReadCx, WriteCx};
 use crate::error::Result;
-use crate::growth::{MemoryGrowth, SizeMeter};
-use crate::spec::{Arg, Flags, Group, KeyAccess, Spec, double, integer, key, one_of, token};
 use crate::types::{SortedSet, SortedSetLimits};
 
 const NUMKEYS: Arg = integer("numkeys");

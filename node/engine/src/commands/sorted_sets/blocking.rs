@@ -4,12 +4,14 @@
 use quoris_resp::Writer;
 
 use super::pop::{End, parse_end, pop_first_non_empty, pop_members};
+use crate::command::context::WriteCx;
+use crate::command::growth::MemoryGrowth;
+use crate::command::spec::{
+    Flags, Group, KeyAccess, ReplySize, Spec, double, integer, key, one_of, token,
+};
 use crate::command::{Args, Command, Run};
 use crate::commands::popping::{self, MultiPopArgs};
-use crate::context::WriteCx;
 use crate::error::Result;
-use crate::growth::MemoryGrowth;
-use crate::spec::{Flags, Group, KeyAccess, ReplySize, Spec, double, integer, key, one_of, token};
 use crate::types::SortedSet;
 
 const FLAGS: Flags = Flags::BLOCKING.or(Flags::FAST);

@@ -1,7 +1,7 @@
 //! Range bounds, by score (`1.5`, `(1.5`, `-inf`) or lexicographic (`[a`, `(a`, `-`, `+`).
 
+use crate::command::options;
 use crate::error::{CommandError, Result};
-use crate::options;
 use crate::types::SortedSet;
 
 const INVALID_SCORE_BOUND: CommandError = CommandError::fixed("ERR min or max is not a float");

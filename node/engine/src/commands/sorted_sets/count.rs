@@ -3,10 +3,10 @@
 use quoris_resp::Writer;
 
 use super::range::{RangeBy, parse_selection};
+use crate::command::context::ReadCx;
+use crate::command::spec::{Flags, Group, KeyAccess, Spec, double, key, string};
 use crate::command::{Args, Command, Run};
-use crate::context::ReadCx;
 use crate::error::Result;
-use crate::spec::{Flags, Group, KeyAccess, Spec, double, key, string};
 use crate::types::SortedSet;
 
 /// ZCARD key

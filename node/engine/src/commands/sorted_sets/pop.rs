@@ -5,15 +5,15 @@ use alloc::vec::Vec;
 use quoris_resp::Writer;
 
 use super::{write_members_header, write_scored_member};
+use crate::command::context::WriteCx;
+use crate::command::effects::EventClass;
+use crate::command::growth::{MemoryGrowth, SORTED_SET_OVERHEAD};
+use crate::command::options::Keyword;
+use crate::command::spec::{Flags, Group, KeyAccess, ReplySize, Spec, integer, key, one_of, token};
 use crate::command::{Args, Command, Run};
 use crate::commands::popping::{self, MultiPopArgs};
-use crate::context::WriteCx;
-use crate::effects::EventClass;
 use crate::error::{Result, SYNTAX};
-use crate::growth::{MemoryGrowth, SORTED_SET_OVERHEAD};
 use crate::keyspace::Key;
-use crate::options::Keyword;
-use crate::spec::{Flags, Group, KeyAccess, ReplySize, Spec, integer, key, one_of, token};
 use crate::types::SortedSet;
 
 /// `ZPOPMIN key [count]`

@@ -6,13 +6,13 @@ use alloc::vec::Vec;
 use quoris_resp::{Writer, format_double};
 
 use super::{write_members_header, write_scored_member};
+use crate::command::context::ReadCx;
+use crate::command::growth::{SORTED_SET_OVERHEAD, SizeMeter};
+use crate::command::options;
+use crate::command::spec::{Group, Spec, block, integer, key, token};
 use crate::command::{Args, Command, Run};
 use crate::commands::{elements, scanning};
-use crate::context::ReadCx;
 use crate::error::{OUT_OF_RANGE, REPLY_TOO_LARGE, Result};
-use crate::growth::{SORTED_SET_OVERHEAD, SizeMeter};
-use crate::options;
-use crate::spec::{Group, Spec, block, integer, key, token};
 use crate::types::{Element, SortedSet};
 
 /// `ZRANDMEMBER key [count [WITHSCORES]]`

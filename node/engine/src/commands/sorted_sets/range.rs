@@ -5,8 +5,8 @@ use quoris_resp::Writer;
 use super::bounds::{LexBound, ScoreBound, Selection};
 use super::{write_members_header, write_scored_member};
 use crate::command::Args;
+use crate::command::options;
 use crate::error::{CommandError, Result, SYNTAX};
-use crate::options;
 use crate::types::SortedSet;
 
 const LIMIT_NEEDS_BY: CommandError = CommandError::fixed(

@@ -3,12 +3,12 @@
 use quoris_resp::Writer;
 
 use super::range::{RangeBy, RangeQuery, RangeSyntax};
-use crate::command::{Args, Command, Run};
-use crate::context::ReadCx;
-use crate::error::Result;
-use crate::spec::{
+use crate::command::context::ReadCx;
+use crate::command::spec::{
     Arg, Group, ReplySize, Spec, block, double, integer, key, one_of, string, token,
 };
+use crate::command::{Args, Command, Run};
+use crate::error::Result;
 use crate::types::SortedSet;
 
 const LIMIT: Arg = block("limit", &[integer("offset"), integer("count")]).after("LIMIT").optional();

@@ -5,13 +5,15 @@ use alloc::boxed::Box;
 use quoris_resp::Writer;
 
 use super::range::{RangeQuery, RangeSyntax};
+use crate::command::context::{Expiry, WriteCx};
+use crate::command::effects::EventClass;
+use crate::command::growth::{MemoryGrowth, SORTED_SET_OVERHEAD, SizeMeter};
+use crate::command::spec::{
+    Flags, Group, KeyAccess, Spec, block, integer, key, one_of, string, token,
+};
 use crate::command::{Args, Command, Run};
-use crate::context::{Expiry, WriteCx};
-use crate::effects::EventClass;
 use crate::error::Result;
-use crate::growth::{MemoryGrowth, SORTED_SET_OVERHEAD, SizeMeter};
 use crate::keyspace::{Key, Value};
-use crate::spec::{Flags, Group, KeyAccess, Spec, block, integer, key, one_of, string, token};
 use crate::types::{SortedSet, SortedSetLimits};
 
 /// `ZRANGESTORE dst src min max [BYSCORE | BYLEX] [REV] [LIMIT offset count]`

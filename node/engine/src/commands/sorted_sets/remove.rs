@@ -3,11 +3,11 @@
 use quoris_resp::Writer;
 
 use super::range::{RangeBy, parse_selection};
+use crate::command::context::WriteCx;
+use crate::command::effects::EventClass;
+use crate::command::spec::{Flags, Group, KeyAccess, Spec, double, integer, key, string};
 use crate::command::{Args, Command, Run};
-use crate::context::WriteCx;
-use crate::effects::EventClass;
 use crate::error::Result;
-use crate::spec::{Flags, Group, KeyAccess, Spec, double, integer, key, string};
 use crate::types::SortedSet;
 
 const COMPLEXITY: &str = "O(M log N) where M is the number of members removed";

@@ -2,10 +2,10 @@
 
 use quoris_resp::Writer;
 
+use crate::command::context::ReadCx;
+use crate::command::spec::{Flags, Group, Spec, key, string, token};
 use crate::command::{Args, Command, Run};
-use crate::context::ReadCx;
 use crate::error::{CommandError, Result};
-use crate::spec::{Flags, Group, Spec, key, string, token};
 use crate::types::SortedSet;
 
 /// ZSCORE key member

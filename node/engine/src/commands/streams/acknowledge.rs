@@ -4,11 +4,11 @@ use quoris_resp::Writer;
 
 use super::delete::{self, DeleteOutcome, reply_all_missing};
 use super::trim_options;
+use crate::command::context::WriteCx;
+use crate::command::effects::EventClass;
+use crate::command::spec::{Flags, Group as CommandGroup, KeyAccess, Spec, key, string};
 use crate::command::{Args, Command, Run};
-use crate::context::WriteCx;
-use crate::effects::EventClass;
 use crate::error::Result;
-use crate::spec::{Flags, Group as CommandGroup, KeyAccess, Spec, key, string};
 use crate::types::Stream;
 use crate::types::stream::ReferencePolicy;
 

@@ -5,11 +5,11 @@ use quoris_resp::Writer;
 use super::codec::{self, write_id};
 use super::idempotency;
 use super::trim_options::{self, Options};
+use crate::command::context::WriteCx;
+use crate::command::effects::EventClass;
+use crate::command::spec::{Flags, Group, KeyAccess, Spec, block, key, one_of, string, token};
 use crate::command::{Args, Command, Run};
-use crate::context::WriteCx;
-use crate::effects::EventClass;
 use crate::error::{CommandError, Result};
-use crate::spec::{Flags, Group, KeyAccess, Spec, block, key, one_of, string, token};
 use crate::types::stream::{ENTRY_BYTES_MAX, StreamId, StreamLimits};
 use crate::types::{Element, Stream};
 

@@ -7,14 +7,14 @@ use quoris_resp::Writer;
 use super::claim::{touch_consumer, write_claimed};
 use super::codec::{self, write_id};
 use super::no_such_key_or_group;
-use crate::command::{Args, Command, Run};
-use crate::context::WriteCx;
-use crate::error::{CommandError, OUT_OF_MEMORY, Result, SYNTAX};
-use crate::growth::MemoryGrowth;
-use crate::options;
-use crate::spec::{
+use crate::command::context::WriteCx;
+use crate::command::growth::MemoryGrowth;
+use crate::command::options;
+use crate::command::spec::{
     Flags, Group as CommandGroup, KeyAccess, ReplySize, Spec, integer, key, string, token,
 };
+use crate::command::{Args, Command, Run};
+use crate::error::{CommandError, OUT_OF_MEMORY, Result, SYNTAX};
 use crate::types::Stream;
 use crate::types::stream::{Group, StreamId};
 

@@ -6,16 +6,16 @@ use quoris_resp::Writer;
 
 use super::codec::{self, write_entry, write_id};
 use super::{no_such_key_or_group, unrecognized_option};
-use crate::command::{Args, Command, Run};
-use crate::context::WriteCx;
-use crate::effects::EventClass;
-use crate::error::{CommandError, Result};
-use crate::growth::MemoryGrowth;
-use crate::keyspace::Key;
-use crate::options;
-use crate::spec::{
+use crate::command::context::WriteCx;
+use crate::command::effects::EventClass;
+use crate::command::growth::MemoryGrowth;
+use crate::command::options;
+use crate::command::spec::{
     Flags, Group as CommandGroup, KeyAccess, Spec, integer, key, string, token, unix_time,
 };
+use crate::command::{Args, Command, Run};
+use crate::error::{CommandError, Result};
+use crate::keyspace::Key;
 use crate::types::Stream;
 use crate::types::stream::{Group, StreamId};
 

@@ -2,9 +2,9 @@
 
 use quoris_resp::Writer;
 
+use crate::command::growth::text_len;
 use crate::commands::elements;
 use crate::error::{CommandError, Result};
-use crate::growth::text_len;
 use crate::types::stream::{Entry, StreamId};
 
 const INVALID_ID: CommandError =

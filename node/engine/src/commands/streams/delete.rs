@@ -6,12 +6,12 @@ use core::ops::Range;
 use quoris_resp::Writer;
 
 use super::{codec, trim_options};
+use crate::command::context::WriteCx;
+use crate::command::effects::EventClass;
+use crate::command::options;
+use crate::command::spec::{Arg, Flags, Group, KeyAccess, Spec, block, integer, key, string};
 use crate::command::{Args, Command, Run};
-use crate::context::WriteCx;
-use crate::effects::EventClass;
 use crate::error::{CommandError, Result, SYNTAX};
-use crate::options;
-use crate::spec::{Arg, Flags, Group, KeyAccess, Spec, block, integer, key, string};
 use crate::types::Stream;
 use crate::types::stream::{ReferencePolicy, StreamId};
 

@@ -4,16 +4,16 @@ use quoris_resp::Writer;
 
 use super::claim::charge_consumer;
 use super::{codec, no_such_group};
-use crate::command::{Args, Command, Run};
-use crate::commands::help;
-use crate::context::WriteCx;
-use crate::effects::EventClass;
-use crate::error::{CommandError, Result};
-use crate::growth::MemoryGrowth;
-use crate::keyspace::Key;
-use crate::spec::{
+use crate::command::context::WriteCx;
+use crate::command::effects::EventClass;
+use crate::command::growth::MemoryGrowth;
+use crate::command::spec::{
     Flags, Group as CommandGroup, KeyAccess, Spec, integer, key, one_of, string, token,
 };
+use crate::command::{Args, Command, Run};
+use crate::commands::help;
+use crate::error::{CommandError, Result};
+use crate::keyspace::Key;
 use crate::types::Stream;
 use crate::types::stream::{Group, StreamId};
 

@@ -10,11 +10,13 @@ use alloc::vec::Vec;
 use quoris_resp::Writer;
 
 use super::codec;
+use crate::command::context::WriteCx;
+use crate::command::options::OptionParser;
+use crate::command::spec::{
+    Arg, Flags, Group, KeyAccess, Spec, block, integer, key, one_of, string,
+};
 use crate::command::{Args, Command, Run};
-use crate::context::WriteCx;
 use crate::error::{CommandError, NO_SUCH_KEY, Result, SYNTAX};
-use crate::options::OptionParser;
-use crate::spec::{Arg, Flags, Group, KeyAccess, Spec, block, integer, key, one_of, string};
 use crate::types::Stream;
 use crate::types::stream::Producers;
 

@@ -4,11 +4,13 @@ use quoris_resp::Writer;
 
 use super::codec::{write_entry, write_id};
 use super::{info_full, no_such_group};
+use crate::command::context::ReadCx;
+use crate::command::spec::{
+    Group as CommandGroup, KeyAccess, Spec, block, integer, key, string, token,
+};
 use crate::command::{Args, Command, Run};
 use crate::commands::help;
-use crate::context::ReadCx;
 use crate::error::{CommandError, NO_SUCH_KEY, Result};
-use crate::spec::{Group as CommandGroup, KeyAccess, Spec, block, integer, key, string, token};
 use crate::types::Stream;
 use crate::types::stream::{Group, Producers, StreamId};
 

@@ -3,7 +3,6 @@
 mod acknowledge;
 mod add;
 mod autoclaim;
-pub mod blocking_reads;
 mod claim;
 mod codec;
 mod delete;
@@ -24,8 +23,8 @@ mod xtrim;
 use alloc::format;
 use alloc::string::String;
 
-pub(crate) use self::blocking_reads::parse_stream_read;
 pub(crate) use self::delete::parse_options as parse_deletion_options;
+pub(crate) use self::read_args::parse_stream_read;
 pub(crate) use self::trim_options::Options as AddOptions;
 use crate::command::Command;
 use crate::error::CommandError;

@@ -5,13 +5,13 @@ use alloc::vec::Vec;
 use quoris_resp::Writer;
 
 use super::{delete, no_such_key_or_group, unrecognized_option};
-use crate::command::{Args, Command, Run};
-use crate::context::WriteCx;
-use crate::error::{CommandError, Result};
-use crate::options::{self, Keyword};
-use crate::spec::{
+use crate::command::context::WriteCx;
+use crate::command::options::{self, Keyword};
+use crate::command::spec::{
     Flags, Group as CommandGroup, KeyAccess, Spec, integer, key, one_of, string, token,
 };
+use crate::command::{Args, Command, Run};
+use crate::error::{CommandError, Result};
 use crate::types::Stream;
 use crate::types::stream::StreamId;
 

@@ -4,11 +4,11 @@ use quoris_resp::Writer;
 
 use super::codec::{self, write_id};
 use super::no_such_key_or_group;
+use crate::command::context::ReadCx;
+use crate::command::options;
+use crate::command::spec::{Group as CommandGroup, KeyAccess, Spec, block, integer, key, string};
 use crate::command::{Args, Command, Run};
-use crate::context::ReadCx;
 use crate::error::{Result, SYNTAX};
-use crate::options;
-use crate::spec::{Group as CommandGroup, KeyAccess, Spec, block, integer, key, string};
 use crate::types::Stream;
 use crate::types::stream::{Consumer, Group, StreamId};
 

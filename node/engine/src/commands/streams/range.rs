@@ -3,10 +3,10 @@
 use quoris_resp::Writer;
 
 use super::codec::{self, write_entries};
+use crate::command::context::ReadCx;
+use crate::command::spec::{Flags, Group, KeyAccess, ReplySize, Spec, integer, key, string};
 use crate::command::{Args, Command, Run};
-use crate::context::ReadCx;
 use crate::error::Result;
-use crate::spec::{Flags, Group, KeyAccess, ReplySize, Spec, integer, key, string};
 use crate::types::Stream;
 
 /// XLEN key

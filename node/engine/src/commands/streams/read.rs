@@ -6,14 +6,14 @@ use quoris_resp::Writer;
 
 use super::codec::{self, write_entries};
 use super::read_args::{ReadArgs, ReadKind};
-use crate::command::{Args, Command, Run};
-use crate::commands::elements::{REPEAT_NOTE, RepeatGuard};
-use crate::context::ReadCx;
-use crate::error::{CommandError, Result};
-use crate::spec::{
+use crate::command::context::ReadCx;
+use crate::command::spec::{
     BeginSearch, FindKeys, Flags, Group, KeyAccess, KeySpec, KeywordOption, Spec, block, integer,
     key, string,
 };
+use crate::command::{Args, Command, Run};
+use crate::commands::elements::{REPEAT_NOTE, RepeatGuard};
+use crate::error::{CommandError, Result};
 use crate::types::Stream;
 use crate::types::stream::StreamId;
 

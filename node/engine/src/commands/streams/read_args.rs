@@ -3,8 +3,8 @@
 use core::ops::Range;
 
 use crate::command::Args;
+use crate::command::options;
 use crate::error::{CommandError, Result, SYNTAX, TIMEOUT_NEGATIVE, TIMEOUT_NOT_INTEGER};
-use crate::options;
 
 const GROUP_NOT_ALLOWED: CommandError = CommandError::fixed(
     "ERR The GROUP option is only supported by XREADGROUP. You called XREAD instead.",
@@ -109,4 +109,13 @@ impl<'a> ReadArgs<'a> {
     pub fn id_index(&self, key_index: usize) -> usize {
         key_index + self.stream_count
     }
+}
+
+pub(crate) fn parse_stream_read<'a>(args: &Args<'a>) -> Option<ReadArgs<'a>> {
+    let kind = match &*args.keyword(0) {
+        b"xread" => ReadKind::Plain,
+        b"xreadgroup" => ReadKind::Group,
+        _ => return None,
+    };
+    ReadArgs::parse(args, kind).ok()
 }

@@ -10,15 +10,15 @@ use super::codec::{self, write_entry, write_entry_with_delivery, write_id};
 use super::display_name;
 use super::read::{streams_key_spec, write_key};
 use super::read_args::{ReadArgs, ReadKind};
-use crate::command::{Args, Command, Run};
-use crate::context::WriteCx;
-use crate::effects::EventClass;
-use crate::error::{CommandError, Result};
-use crate::growth::{MemoryGrowth, PENDING_BYTES, SizeMeter};
-use crate::keyspace::Key;
-use crate::spec::{
+use crate::command::context::WriteCx;
+use crate::command::effects::EventClass;
+use crate::command::growth::{MemoryGrowth, PENDING_BYTES, SizeMeter};
+use crate::command::spec::{
     Flags, Group as CommandGroup, KeyAccess, ReplySize, Spec, block, integer, key, string, token,
 };
+use crate::command::{Args, Command, Run};
+use crate::error::{CommandError, Result};
+use crate::keyspace::Key;
 use crate::types::Stream;
 use crate::types::stream::StreamId;
 

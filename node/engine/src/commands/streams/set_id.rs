@@ -3,11 +3,11 @@
 use quoris_resp::Writer;
 
 use super::codec;
+use crate::command::context::WriteCx;
+use crate::command::effects::EventClass;
+use crate::command::spec::{Flags, Group, KeyAccess, Spec, integer, key, string};
 use crate::command::{Args, Command, Run};
-use crate::context::WriteCx;
-use crate::effects::EventClass;
 use crate::error::{CommandError, NO_SUCH_KEY, Result, SYNTAX};
-use crate::spec::{Flags, Group, KeyAccess, Spec, integer, key, string};
 use crate::types::Stream;
 use crate::types::stream::StreamId;
 

@@ -5,11 +5,11 @@
 use super::codec;
 use super::idempotency::{Idempotency, REPEATED_OPTION};
 use crate::command::Args;
-use crate::context::WriteCx;
+use crate::command::context::WriteCx;
+use crate::command::options::Keyword;
+use crate::command::spec::{Arg, integer, one_of, string, token};
 use crate::error::{CommandError, Result};
-use crate::options::Keyword;
 use crate::settings::Settings;
-use crate::spec::{Arg, integer, one_of, string, token};
 use crate::types::stream::{ReferencePolicy, Threshold, TrimOptions};
 
 pub(super) const STRATEGY: Arg =

@@ -3,11 +3,11 @@
 use quoris_resp::Writer;
 
 use super::trim_options::{self, Options};
+use crate::command::context::WriteCx;
+use crate::command::effects::EventClass;
+use crate::command::spec::{Group, KeyAccess, Spec, block, key};
 use crate::command::{Args, Command, Run};
-use crate::context::WriteCx;
-use crate::effects::EventClass;
 use crate::error::{CommandError, Result, SYNTAX};
-use crate::spec::{Group, KeyAccess, Spec, block, key};
 use crate::types::Stream;
 
 /// `XTRIM key MAXLEN | MINID [= | ~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED]`

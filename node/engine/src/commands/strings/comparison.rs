@@ -3,10 +3,10 @@
 //!
 //! The semantics are those of Redis 8.4. Valkey 8.1 has `IFEQ` with the same meaning.
 
+use crate::command::options::Keyword;
+use crate::command::spec::{Arg, string};
 use crate::error::{CommandError, Result};
 use crate::keyspace::StringRef;
-use crate::options::Keyword;
-use crate::spec::{Arg, string};
 
 pub(super) const IFEQ: Arg = string("ifeq-value").after("IFEQ");
 pub(super) const IFNE: Arg = string("ifne-value").after("IFNE");

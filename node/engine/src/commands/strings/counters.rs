@@ -2,14 +2,14 @@
 
 use quoris_resp::Writer;
 
+use crate::command::context::{Expiry, WriteCx};
+use crate::command::effects::EventClass;
+use crate::command::options::integer as parse_integer;
+use crate::command::spec::{Flags, Group, KeyAccess, Spec, double, integer, key};
 use crate::command::{Args, Command, Run};
 use crate::commands::decimal::Decimal;
-use crate::context::{Expiry, WriteCx};
-use crate::effects::EventClass;
 use crate::error::{CommandError, NAN_OR_INFINITY, NOT_FLOAT, NOT_INTEGER, OVERFLOW, Result};
 use crate::keyspace::StringRef;
-use crate::options::integer as parse_integer;
-use crate::spec::{Flags, Group, KeyAccess, Spec, double, integer, key};
 
 /// INCR key
 pub(super) const INCR: Command = Command {

@@ -3,12 +3,12 @@
 use quoris_resp::Writer;
 
 use super::comparison::{self, Comparison};
+use crate::command::context::{ReadCx, WriteCx};
+use crate::command::effects::EventClass;
+use crate::command::spec::{Flags, Group, KeyAccess, Spec, key, one_of, string};
 use crate::command::{Args, Command, Run};
-use crate::context::{ReadCx, WriteCx};
-use crate::effects::EventClass;
 use crate::error::{CommandError, Result};
 use crate::keyspace::{Key, ValueRef};
-use crate::spec::{Flags, Group, KeyAccess, Spec, key, one_of, string};
 
 /// `DELEX key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]`
 ///

@@ -2,12 +2,12 @@
 
 use quoris_resp::Writer;
 
+use crate::command::context::ReadCx;
+use crate::command::spec::{Flags, Group, KeyAccess, ReplySize, Spec, key};
 use crate::command::{Args, Command, Run};
 use crate::commands::elements::{REPEAT_NOTE, RepeatGuard};
-use crate::context::ReadCx;
 use crate::error::Result;
 use crate::keyspace::{StringRef, ValueRef};
-use crate::spec::{Flags, Group, KeyAccess, ReplySize, Spec, key};
 
 /// GET key
 pub(super) const GET: Command = Command {

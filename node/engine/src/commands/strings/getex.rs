@@ -3,13 +3,13 @@
 use quoris_resp::Writer;
 
 use super::get::write_string;
+use crate::command::context::{Expiry, WriteCx};
+use crate::command::effects::EventClass;
+use crate::command::spec::{Flags, Group, KeyAccess, ReplySize, Spec, key};
 use crate::command::{Args, Command, Run};
 use crate::commands::expiry_options::{EXPIRATION_OR_PERSIST, TtlOption};
 use crate::commands::keys::change_expiry;
-use crate::context::{Expiry, WriteCx};
-use crate::effects::EventClass;
 use crate::error::Result;
-use crate::spec::{Flags, Group, KeyAccess, ReplySize, Spec, key};
 
 /// GETDEL key
 pub(super) const GETDEL: Command = Command {

@@ -7,16 +7,18 @@ use core::cmp::Ordering;
 use quoris_resp::Writer;
 
 use super::counters::{stored_decimal, stored_integer};
+use crate::command::context::{Expiry, WriteCx};
+use crate::command::effects::EventClass;
+use crate::command::options::bounded;
+use crate::command::spec::{
+    Flags, Group, KeyAccess, Spec, double, integer, key, one_of, string, token,
+};
 use crate::command::{Args, Command, Run};
 use crate::commands::decimal::Decimal;
 use crate::commands::expiry_options::{EXPIRATION_OR_PERSIST, TtlOption};
 use crate::commands::keys::change_expiry;
-use crate::context::{Expiry, WriteCx};
-use crate::effects::EventClass;
 use crate::error::{CommandError, Result, SYNTAX};
 use crate::keyspace::Entry;
-use crate::options::bounded;
-use crate::spec::{Flags, Group, KeyAccess, Spec, double, integer, key, one_of, string, token};
 
 /// `INCREX key [BYFLOAT increment | BYINT increment] [SATURATE] [LBOUND lowerbound] [UBOUND
 /// upperbound] [EX s | PX ms | EXAT s | PXAT ms | PERSIST] [ENX]`

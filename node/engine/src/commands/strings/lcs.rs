@@ -6,11 +6,11 @@ use alloc::vec::Vec;
 
 use quoris_resp::Writer;
 
+use crate::command::context::ReadCx;
+use crate::command::spec::{FindKeys, Group, KeyAccess, KeySpec, Spec, integer, key, token};
 use crate::command::{Args, Command, Run};
-use crate::context::ReadCx;
 use crate::error::{CommandError, Result, SYNTAX};
 use crate::keyspace::{StringRef, ValueRef};
-use crate::spec::{FindKeys, Group, KeyAccess, KeySpec, Spec, integer, key, token};
 
 /// `LCS key1 key2 [LEN] [IDX] [MINMATCHLEN min-match-len] [WITHMATCHLEN]`
 pub(super) const LCS: Command = Command {

@@ -5,14 +5,14 @@ use core::ops::Range;
 use quoris_resp::Writer;
 
 use super::set::{Options, store_string};
-use crate::command::{Args, Command, Run};
-use crate::commands::expiry_options::EXPIRATION_OR_KEEPTTL;
-use crate::context::{Expiry, WriteCx};
-use crate::error::{CommandError, Result, SYNTAX};
-use crate::options;
-use crate::spec::{
+use crate::command::context::{Expiry, WriteCx};
+use crate::command::options;
+use crate::command::spec::{
     FindKeys, Flags, Group, KeyAccess, KeySpec, Spec, block, integer, key, one_of, string, token,
 };
+use crate::command::{Args, Command, Run};
+use crate::commands::expiry_options::EXPIRATION_OR_KEEPTTL;
+use crate::error::{CommandError, Result, SYNTAX};
 
 /// `MSET key value [key value …]`
 pub(super) const MSET: Command = Command {

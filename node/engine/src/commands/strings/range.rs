@@ -2,16 +2,16 @@
 
 use quoris_resp::Writer;
 
+use crate::command::context::ReadCx;
+use crate::command::context::WriteCx;
+use crate::command::effects::EventClass;
+use crate::command::growth::MemoryGrowth;
+use crate::command::options::integer as parse_integer;
+use crate::command::spec::{Flags, Group, KeyAccess, ReplySize, Spec, integer, key, string};
 use crate::command::{Args, Command, Run};
-use crate::context::ReadCx;
-use crate::context::WriteCx;
-use crate::effects::EventClass;
 use crate::error::{OFFSET_OUT_OF_RANGE, Result, STRING_TOO_LONG};
-use crate::growth::MemoryGrowth;
 use crate::keyspace::StringRef;
-use crate::options::integer as parse_integer;
 use crate::settings::Settings;
-use crate::spec::{Flags, Group, KeyAccess, ReplySize, Spec, integer, key, string};
 
 /// APPEND key value
 pub(super) const APPEND: Command = Command {
@@ -62,7 +62,7 @@ fn append(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     let key = cx.key(&args, 1);
     let tail = args.get(2);
     let Some(old_len) = cx.string(&key)?.map(StringRef::len) else {
-        cx.put_string(&key, tail, crate::context::Expiry::Clear);
+        cx.put_string(&key, tail, crate::command::context::Expiry::Clear);
         cx.record_change(&key, EventClass::String, "append");
         reply.count(tail.len());
         return Ok(());

@@ -4,15 +4,17 @@ use quoris_resp::Writer;
 
 use super::comparison::{self, Comparison};
 use super::get::write_string;
+use crate::command::context::{Expiry, WriteCx};
+use crate::command::effects::EventClass;
+use crate::command::spec::{
+    Flags, Group, KeyAccess, ReplySize, Spec, integer, key, one_of, string, token,
+};
 use crate::command::{Args, Command, Run};
 use crate::commands::expiry_options::{
     EXPIRATION_OR_KEEPTTL, TimeUnit, TtlOption, parse_positive_expire_time,
 };
-use crate::context::{Expiry, WriteCx};
-use crate::effects::EventClass;
 use crate::error::{Result, SYNTAX};
 use crate::keyspace::Key;
-use crate::spec::{Flags, Group, KeyAccess, ReplySize, Spec, integer, key, one_of, string, token};
 
 /// `SET key value [NX | XX | IFEQ value | IFNE value | IFDEQ digest | IFDNE digest] [GET] [EX s |
 /// PX ms | EXAT s | PXAT ms | KEEPTTL]`

@@ -23,8 +23,8 @@ use self::timed::TimedHash;
 use super::encoding::Encoding;
 use super::packed::{Element, Encoded, Entries};
 use super::table::{LookupPrefetch, Table};
-use crate::keyspace::{Expiry, KeyHasher, prefetch_whole};
 use crate::settings::Settings;
+use crate::types::{Expiry, KeyHasher, prefetch_whole};
 
 pub(super) use expiry_index::ExpiryIndex;
 pub use fields::{Fields, Record, Records};

@@ -9,7 +9,7 @@
 use alloc::vec::Vec;
 
 use super::expiry_index::ExpiryIndex;
-use crate::keyspace::Expiry;
+use crate::types::Expiry;
 use crate::types::packed::{Element, Encoded, Entries};
 use crate::types::table::Table;
 

@@ -6,7 +6,7 @@ use core::ops::Range;
 use super::buffer;
 use super::element::{self, Element, Encoded};
 use super::search;
-use crate::keyspace::prefetch;
+use crate::types::prefetch;
 
 /// Consecutive entries of `WIDTH` elements each, of which the first is the key. All operations scan
 /// the buffer, so it must stay short.

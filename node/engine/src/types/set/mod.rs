@@ -24,8 +24,8 @@ use self::set_table::SetTable;
 use super::encoding::Encoding;
 use super::packed::{Element, Encoded, Entries};
 use super::table::LookupPrefetch;
-use crate::keyspace::{KeyHasher, prefetch_whole};
 use crate::settings::Settings;
+use crate::types::{KeyHasher, prefetch_whole};
 
 pub use members::Members;
 

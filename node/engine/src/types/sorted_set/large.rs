@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 use super::members::Members;
 use super::tree::{self, Node, SortKey, Tree};
-use crate::keyspace::KeyHasher;
+use crate::types::KeyHasher;
 
 /// A set that shrinks from a much larger size to at most this many members is rebuilt to release
 /// memory.

@@ -16,7 +16,7 @@ use alloc::vec::Vec;
 use hashbrown::HashTable;
 
 use super::CURSOR_OMITTED_BITS;
-use crate::keyspace::KeyHasher;
+use crate::types::KeyHasher;
 use crate::types::records::Records;
 use crate::types::segments::Segments;
 use crate::types::size::INDEX_BYTES_PER_ELEMENT;

@@ -20,8 +20,8 @@ use large::{LargeSortedSet, PendingFree};
 use members::{MemberId, Members};
 use tree::{Element, SortKey};
 
-use crate::keyspace::KeyHasher;
 use crate::settings::Settings;
+use crate::types::KeyHasher;
 use crate::types::LazyFreeable;
 
 /// `ZSCAN` returns sets up to this size in one call, as Redis does for a listpack.

@@ -7,7 +7,7 @@ use alloc::{format, string::String};
 use proptest::prelude::*;
 
 use super::{SortedSet, SortedSetLimits};
-use crate::keyspace::KeyHasher;
+use crate::types::KeyHasher;
 
 fn limits(entries_max: u32) -> SortedSetLimits {
     SortedSetLimits {

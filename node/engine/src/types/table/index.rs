@@ -15,7 +15,7 @@ use alloc::vec::Vec;
 
 use hashbrown::HashTable;
 
-use crate::keyspace::prefetch;
+use crate::types::prefetch;
 use crate::types::size::INDEX_BYTES_PER_ELEMENT;
 
 /// How many entries a part holds on average before one is split. A little less than 7/8 of a

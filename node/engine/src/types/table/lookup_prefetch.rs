@@ -1,4 +1,4 @@
-//! Staged prefetching of a table lookup; see [`crate::prefetch`].
+//! Staged prefetching of a table lookup; see [`crate::apply::prefetch`].
 
 use super::Table;
 use super::index::Index;

@@ -1,7 +1,7 @@
 //! The command of a blocked client.
 
+use quoris_engine::blocking_reads;
 use quoris_engine::commands::blocking;
-use quoris_engine::commands::streams::blocking_reads;
 use quoris_engine::spec::Group;
 use quoris_engine::{Args, Engine, Run};
 use quoris_resp::{Span, encode_command};

@@ -16,7 +16,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use quoris_engine::commands::streams::blocking_reads;
+use quoris_engine::blocking_reads;
 use quoris_resp::Writer;
 use quoris_shard_api::{Call, Client as _, Frontend, ItemKind, ReplySink as _, is_null_reply};
 use tokio::time::Instant;

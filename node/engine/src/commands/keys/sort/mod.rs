@@ -18,17 +18,17 @@ use quoris_types::colocation::Colocation;
 use self::order::{Elements, sorted_elements};
 use self::pattern::{KeyLookup, Pattern};
 use self::query::Query;
-use crate::command::{Args, Command, Run};
-use crate::commands::elements;
-use crate::context::{Expiry, ReadCx, WriteCx};
-use crate::effects::EventClass;
-use crate::error::{CommandError, OUT_OF_RANGE, Result};
-use crate::growth::{LIST_OVERHEAD, MemoryGrowth, REPEATED_WORK_MAX, SizeMeter};
-use crate::keyspace::Value;
-use crate::spec::{
+use crate::command::context::{Expiry, ReadCx, WriteCx};
+use crate::command::effects::EventClass;
+use crate::command::growth::{LIST_OVERHEAD, MemoryGrowth, REPEATED_WORK_MAX, SizeMeter};
+use crate::command::spec::{
     Arg, BeginSearch, Categories, Flags, Group, KeyAccess, KeySpec, KeywordOption, Spec, block,
     integer, key, one_of, pattern as pattern_arg, token,
 };
+use crate::command::{Args, Command, Run};
+use crate::commands::elements;
+use crate::error::{CommandError, OUT_OF_RANGE, Result};
+use crate::keyspace::Value;
 use crate::types::{End, List, ListLimits};
 
 /// `SORT key [BY pattern] [LIMIT offset count] [GET pattern …] [ASC | DESC] [ALPHA] [STORE

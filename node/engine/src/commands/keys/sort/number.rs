@@ -15,7 +15,7 @@ pub(super) fn parse(text: &[u8]) -> Option<f64> {
     }
     let value = match digits.strip_prefix("0x").or(digits.strip_prefix("0X")) {
         Some(digits) => parse_hexadecimal(digits)?,
-        None => crate::options::double(digits.as_bytes()).ok()?,
+        None => crate::command::options::double(digits.as_bytes()).ok()?,
     };
     Some(if is_negative { -value } else { value })
 }

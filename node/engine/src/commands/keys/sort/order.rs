@@ -7,8 +7,8 @@ use core::ops::Range;
 
 use super::pattern::{KeyLookup, Pattern};
 use super::query::Query;
+use crate::command::growth::logical_bytes;
 use crate::error::{CommandError, OUT_OF_MEMORY, Result, WRONG_TYPE};
-use crate::growth::logical_bytes;
 use crate::keyspace::ValueRef;
 
 const NOT_NUMBERS: CommandError =

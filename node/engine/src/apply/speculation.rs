@@ -1,0 +1,564 @@
+//! Executes a log entry on the leader before it is proposed, and records the writes that the other
+//! replicas must apply.
+//!
+//! Scripts run this way, so that Lua never runs while the log is applied. The record is an ordinary
+//! payload:
+//!
+//! ```text
+//! quoris.executed 7 81985529216486895    the term, and the seed of the preceding entry
+//! SET a 1                                a plain write of the same batch
+//! MULTI | INCR b | EXPIRE b 60 | EXEC    the writes of one script or transaction
+//! quoris.session record 5 9 2 1 :1       the replies to a forwarded request
+//! ```
+//!
+//! Only recorded commands use the entry's random generator, so a replica that applies them makes
+//! the same random choices. Scripts and their reads have a generator of their own.
+//!
+//! The engine is borrowed only while a command runs. A script can therefore yield, and can call
+//! node commands that read the engine.
+//!
+//! A script or transaction starts with a [`Savepoint`]. If it is stopped, the entry returns there
+//! and continues with the next request.
+//!
+//! Source: script effects replication in Redis 5; Taleb et al., "Amazon `MemoryDB`", SIGMOD 2024.
+
+use alloc::boxed::Box;
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::rc::Rc;
+use alloc::vec::Vec;
+use core::cell::RefCell;
+
+use quoris_resp::{Protocol, Writer, encode_command};
+use quoris_types::Term;
+
+use super::script_writes::ScriptRequest;
+use crate::apply::engine::{
+    Engine, EntryApplier, EntryMark, Seeds, Stamp, SuspendedEntry, finish_reply,
+};
+use crate::apply::payload::EXECUTED;
+use crate::apply::sessions::{
+    Executed, REPLY_BYTES_MAX, RequestMarker, SMALL_REPLY_BYTES, SessionChange,
+};
+use crate::command::context::ScriptCx;
+use crate::command::effects::{Effects, Interests};
+use crate::command::scripting::{Caller, MEMORY_LIMIT_MAX, ScriptCache};
+use crate::command::spec::Group;
+use crate::command::{Args, Command, PreparedKey, Run};
+use crate::commands::scripts::effects::{CACHE, PUBLISH};
+use crate::error::{DB_OUT_OF_RANGE, Result};
+use crate::rng::Rng;
+use crate::settings::Settings;
+
+/// Bits of the filter of written keys.
+const FILTER_BITS: usize = 1 << 16;
+
+/// The keys that an entry may have changed, in any database. It has false positives, but no false
+/// negatives.
+struct WrittenKeys {
+    /// One bit per key hash, modulo [`FILTER_BITS`].
+    bits: Box<[u64]>,
+    /// A command without keys, such as `FLUSHALL`, has run.
+    is_everything: bool,
+}
+
+impl WrittenKeys {
+    /// Whether the key with this [`PreparedKey::hash`] may have changed.
+    #[inline]
+    fn may_contain(&self, hash: u64) -> bool {
+        let bit = hash as usize % FILTER_BITS;
+        self.is_everything || self.bits[bit / 64] >> (bit % 64) & 1 == 1
+    }
+
+    fn insert(&mut self, hash: u64) {
+        let bit = hash as usize % FILTER_BITS;
+        self.bits[bit / 64] |= 1 << (bit % 64);
+    }
+}
+
+/// An entry that has changed the engine although it is not committed.
+///
+/// It ends with [`SpeculativeEntry::commit`], or with [`SpeculativeEntry::cancel`] if it has not
+/// written. An engine whose entry has written and is not committed must be discarded. No other
+/// entry may be applied in the meantime.
+#[must_use = "the entry must be committed or canceled"]
+pub struct SpeculativeEntry {
+    /// `None` only while a command runs.
+    entry: Option<SuspendedEntry>,
+    term: Term,
+    /// The engine's stamp before the entry.
+    base: Stamp,
+    /// The entry's stamp, with a time that is not before that of `base`.
+    stamp: Stamp,
+    payload: Vec<u8>,
+    /// The database that `payload` has selected.
+    db: u16,
+    /// The nesting depth of transactions and scripts.
+    atomic_depth: u32,
+    /// Whether `payload` has a `MULTI` without its `EXEC`.
+    is_in_multi: bool,
+    pub(crate) request: RequestWrites,
+    write_count: u64,
+    written: WrittenKeys,
+    /// Whether the entry's time may expire something that is live at the time of `base`.
+    may_expire: bool,
+    /// Bytes that scripts may still add to `payload`.
+    pub(crate) script_bytes_left: usize,
+    pub(crate) script_rng: Rng,
+    /// The keys that the last script read, if [`Interests::script_reads`] is set.
+    pub(crate) script_reads: Option<BTreeSet<Vec<u8>>>,
+    /// Whether the last script called a write command.
+    pub(crate) has_script_written: bool,
+    interests: Interests,
+    /// The replies to forwarded requests, by session and client.
+    requests: BTreeMap<(u64, u64), RecordedRequest>,
+    /// The size of those replies.
+    reply_bytes: usize,
+    /// The changes that `payload` makes to the session table, which wait for the commit.
+    session_changes: Vec<SessionChange>,
+}
+
+/// The writes of the current transaction, or of the script outside of one.
+#[derive(Default)]
+pub(crate) struct RequestWrites {
+    pub(crate) has_written: bool,
+    /// Their size since the node last checked its free memory.
+    pub(crate) unchecked_bytes: usize,
+    /// A write has run out of memory after another one, so that all further ones fail.
+    pub(crate) has_failed: bool,
+    /// `None` if the keyspace's undo log lacks one of the writes.
+    savepoint: Option<Savepoint>,
+}
+
+/// The state of a [`SpeculativeEntry`] before a script or transaction.
+struct Savepoint {
+    entry: EntryMark,
+    payload_len: usize,
+    db: u16,
+    write_count: u64,
+    script_bytes_left: usize,
+    /// `None` while the cache is unchanged.
+    scripts: Option<ScriptCache>,
+}
+
+struct RecordedRequest {
+    executed: Executed,
+    /// Executing its commands again could have another effect than executing them once.
+    needs_record: bool,
+}
+
+impl Engine {
+    /// The memory of the writes that a speculative entry has recorded, until it commits.
+    pub fn recorded_bytes(&self) -> usize {
+        self.recorded_bytes
+    }
+
+    /// Whether a script is running that has written, and [cannot be undone](SpeculativeEntry::undo).
+    pub fn has_irreversible_writes(&self) -> bool {
+        self.has_irreversible_writes
+    }
+}
+
+impl SpeculativeEntry {
+    /// Starts an entry of Raft term `term` that directly follows the last applied one. Its scripts
+    /// may add `script_bytes_max` to the payload; further writes fail with `-OOM`.
+    pub fn begin(
+        engine: &mut Engine,
+        term: Term,
+        stamp: Stamp,
+        interests: Interests,
+        script_bytes_max: usize,
+    ) -> Self {
+        let base = engine.last_stamp;
+        let mut databases = 0..engine.keyspace.database_count();
+        let may_expire = databases.any(|db| engine.has_pending_expiry(db, stamp.now_ms));
+        let mut payload = Vec::with_capacity(256);
+        let (mut term_text, mut seed_text) = (itoa::Buffer::new(), itoa::Buffer::new());
+        let guard =
+            [EXECUTED, term_text.format(term.0).as_bytes(), seed_text.format(base.seed).as_bytes()];
+        encode_command(&mut payload, guard.into_iter());
+        SpeculativeEntry {
+            entry: Some(engine.prepare_entry(stamp, interests)),
+            term,
+            base,
+            stamp: engine.last_stamp,
+            payload,
+            db: 0,
+            atomic_depth: 0,
+            is_in_multi: false,
+            request: RequestWrites::default(),
+            write_count: 0,
+            written: WrittenKeys {
+                bits: alloc::vec![0; FILTER_BITS / 64].into(),
+                is_everything: false,
+            },
+            may_expire,
+            script_bytes_left: script_bytes_max,
+            script_rng: Rng::new(!stamp.seed),
+            script_reads: None,
+            has_script_written: false,
+            interests,
+            requests: BTreeMap::new(),
+            reply_bytes: 0,
+            session_changes: Vec::new(),
+        }
+    }
+
+    /// Executes a write or a script and writes its reply. A script runs with the permissions of
+    /// `caller`, or unrestricted.
+    ///
+    /// # Errors
+    /// Returns the command's error, which has also been written to `reply`.
+    pub fn run(
+        &mut self,
+        engine: &RefCell<Engine>,
+        (db, caller): (u16, Option<Rc<Caller>>),
+        command: &'static Command,
+        args: Args<'_>,
+        reply: &mut Writer<'_>,
+    ) -> Result {
+        self.has_script_written = false;
+        let Run::Script(handler) = command.run else {
+            self.request.has_written = self.atomic_depth > 0;
+            return self.write(&mut engine.borrow_mut(), db, command, args, reply);
+        };
+        let mark = reply.mark();
+        self.script_reads = self.interests.script_reads.then(Default::default);
+        let checked = check_script(&engine.borrow(), db, command, &args);
+        let result = checked.and_then(|()| {
+            self.begin_atomic();
+            let mut request = ScriptRequest { engine, entry: self, db, caller };
+            let result = handler(&mut ScriptCx { entry: &mut request }, args, reply);
+            let mut engine = engine.borrow_mut();
+            engine.has_irreversible_writes = false;
+            // The caller undoes a transaction, because the replies of its other commands change too.
+            if self.atomic_depth == 1
+                && self.has_script_written
+                && engine.scripting.hooks.as_ref().is_some_and(|hooks| hooks.was_stopped())
+            {
+                self.undo(&mut engine);
+            }
+            self.end_atomic(&mut engine);
+            result
+        });
+        finish_reply(result, mark, reply)
+    }
+
+    /// Executes an internal command that only affects the rest of the entry, such as its memory
+    /// budget. It does not count as a write.
+    pub fn configure(&mut self, engine: &mut Engine, command: &'static Command, args: Args<'_>) {
+        encode_command(&mut self.payload, args.from(0));
+        let mut discarded = Vec::new();
+        let reply = &mut Writer::new(&mut discarded, Protocol::Resp2);
+        // A failure would be the same on every replica.
+        let _ = self.with_applier(engine, |applier| applier.run(0, command, args, reply));
+    }
+
+    /// Records the reply to a command of a forwarded request, or `None` if it was truncated.
+    /// `has_written` is set if the command has increased [`SpeculativeEntry::write_count`].
+    pub fn record_reply(&mut self, marker: RequestMarker, reply: Option<&[u8]>, has_written: bool) {
+        let request =
+            self.requests.entry((marker.session, marker.id.client)).or_insert_with(|| {
+                let executed =
+                    Executed { id: marker.id, command_count: 0, replies: Some(Vec::new()) };
+                RecordedRequest { executed, needs_record: false }
+            });
+        let len = |executed: &Executed| executed.replies.as_ref().map_or(0, Vec::len);
+        self.reply_bytes -= len(&request.executed);
+        let room = REPLY_BYTES_MAX.saturating_sub(self.reply_bytes).max(SMALL_REPLY_BYTES);
+        request.executed.push(reply, room);
+        self.reply_bytes += len(&request.executed);
+        request.needs_record |= has_written;
+    }
+
+    /// Logs the recorded replies even of requests that have not written, because their next commands
+    /// may write in another entry.
+    pub fn keep_all_replies(&mut self) {
+        self.requests.values_mut().for_each(|request| request.needs_record = true);
+    }
+
+    /// The number of write commands that have been executed.
+    pub fn write_count(&self) -> u64 {
+        self.write_count
+    }
+
+    /// Starts a transaction, which Redis replicas apply atomically.
+    pub fn begin_atomic(&mut self) {
+        self.atomic_depth += 1;
+        if self.atomic_depth == 1 {
+            let SpeculativeEntry { db, write_count, script_bytes_left, .. } = *self;
+            let (entry, payload_len) = (self.suspended().mark(), self.payload.len());
+            self.request.savepoint = Some(Savepoint {
+                entry,
+                payload_len,
+                db,
+                write_count,
+                script_bytes_left,
+                scripts: None,
+            });
+        }
+    }
+
+    /// Reverts the writes of the current transaction, which must still be ended. Returns false, and
+    /// changes nothing, if it has modified a large value in place, a whole database or functions.
+    pub fn undo(&mut self, engine: &mut Engine) -> bool {
+        let Some(savepoint) = self.request.savepoint.take() else { return false };
+        self.payload.truncate(savepoint.payload_len);
+        self.payload.shrink_to_fit();
+        engine.recorded_bytes = self.payload.capacity();
+        engine.keyspace.undo();
+        if let Some(scripts) = savepoint.scripts {
+            engine.scripting.cache = scripts;
+        }
+        self.entry.as_mut().expect("no command is running").rewind(&savepoint.entry);
+        (self.db, self.write_count) = (savepoint.db, savepoint.write_count);
+        self.script_bytes_left = savepoint.script_bytes_left;
+        (self.is_in_multi, self.has_script_written) = (false, false);
+        true
+    }
+
+    pub(crate) fn can_undo(&self) -> bool {
+        self.request.savepoint.is_some()
+    }
+
+    fn discard_savepoint(&mut self, engine: &mut Engine) {
+        self.request.savepoint = None;
+        engine.keyspace.discard_undo();
+    }
+
+    /// Ends the transaction that [`SpeculativeEntry::begin_atomic`] started.
+    #[expect(
+        clippy::redundant_closure_for_method_calls,
+        reason = "the method is not generic over the applier's lifetime"
+    )]
+    pub fn end_atomic(&mut self, engine: &mut Engine) {
+        self.atomic_depth -= 1;
+        if self.atomic_depth > 0 {
+            return;
+        }
+        self.discard_savepoint(engine);
+        self.request = RequestWrites::default();
+        if core::mem::take(&mut self.is_in_multi) {
+            self.payload.extend_from_slice(b"*1\r\n$4\r\nEXEC\r\n");
+            self.with_applier(engine, |applier| applier.end_atomic());
+        }
+    }
+
+    /// Records and executes a write command. A command that fails is recorded too, because it may
+    /// have removed an expired key or used the random generator.
+    pub(crate) fn write(
+        &mut self,
+        engine: &mut Engine,
+        db: u16,
+        command: &'static Command,
+        args: Args<'_>,
+        reply: &mut Writer<'_>,
+    ) -> Result {
+        let starts_multi =
+            self.atomic_depth > 0 && !core::mem::replace(&mut self.is_in_multi, true);
+        if starts_multi {
+            self.payload.extend_from_slice(b"*1\r\n$5\r\nMULTI\r\n");
+        }
+        if core::mem::replace(&mut self.db, db) != db {
+            let mut number = itoa::Buffer::new();
+            let select = [b"SELECT", number.format(db).as_bytes()];
+            encode_command(&mut self.payload, select.into_iter());
+        }
+        encode_command(&mut self.payload, args.from(0));
+        engine.recorded_bytes = self.payload.capacity();
+        self.write_count += 1;
+        let first_key = self.mark_written(engine, command, &args);
+        match (&mut self.request.savepoint, command.spec.name) {
+            (None, _) => {}
+            _ if first_key.is_some() => engine.keyspace.record_undo(db),
+            (_, name) if name == PUBLISH.spec.name => {}
+            // Outside of a transaction, nothing that could be stopped follows.
+            (Some(savepoint), name) if name == CACHE.spec.name && self.atomic_depth > 1 => {
+                savepoint.scripts.get_or_insert_with(|| engine.scripting.cache.clone());
+            }
+            _ => self.discard_savepoint(engine),
+        }
+        let (args, in_script) = (args.with_prepared_key(first_key), self.has_script_written);
+        let result = self.with_applier(engine, |applier| {
+            if starts_multi {
+                applier.begin_atomic();
+            }
+            applier.run_as(db, in_script, command, args, reply)
+        });
+        if let Some(savepoint) = &self.request.savepoint
+            && (engine.keyspace.undo_bytes() > savepoint.script_bytes_left
+                || !self.suspended().can_rewind(&savepoint.entry))
+        {
+            self.discard_savepoint(engine);
+        }
+        engine.has_irreversible_writes = self.has_script_written && !self.can_undo();
+        // A snapshot in progress continues before this entry is finished.
+        if engine.snapshot_writer.is_some() {
+            engine.abandon_pass_over_limit();
+        }
+        result
+    }
+
+    /// Adds a command's keys to the filter, and returns the first.
+    fn mark_written(
+        &mut self,
+        engine: &Engine,
+        command: &Command,
+        args: &Args<'_>,
+    ) -> Option<PreparedKey> {
+        let mut first = None;
+        command.find_key(args, |index, _| {
+            let key = prepare_key(engine, args, index);
+            self.written.insert(key.hash);
+            first.get_or_insert(key);
+            false
+        });
+        // The script cache, functions and messages are not keys.
+        self.written.is_everything |= first.is_none() && command.spec.group != Group::Scripting;
+        first
+    }
+
+    fn with_applier<T>(
+        &mut self,
+        engine: &mut Engine,
+        run: impl FnOnce(&mut EntryApplier<'_>) -> T,
+    ) -> T {
+        let mut applier = engine.resume(self.entry.take().expect("commands do not nest"));
+        let result = run(&mut applier);
+        self.entry = Some(applier.suspend());
+        result
+    }
+
+    fn suspended(&self) -> &SuspendedEntry {
+        self.entry.as_ref().expect("no command is running")
+    }
+
+    fn effects(&self) -> &Effects {
+        self.suspended().effects()
+    }
+
+    /// Whether the last command was a blocking command that found no data.
+    pub fn would_block(&self) -> bool {
+        self.effects().would_block
+    }
+
+    pub fn effect_count(&self) -> usize {
+        self.effects().list.len()
+    }
+
+    /// Returns the keys that the last script read, if [`Interests::script_reads`] is set.
+    pub fn take_script_reads(&mut self) -> Vec<Vec<u8>> {
+        self.script_reads.take().into_iter().flatten().collect()
+    }
+
+    /// Whether the last command was a script whose writes are in the entry.
+    pub fn has_script_written(&self) -> bool {
+        self.has_script_written
+    }
+
+    /// The size of the recorded commands, plus the memory that they allocated beyond it.
+    pub fn written_bytes(&self) -> usize {
+        self.payload.len() + self.charged_bytes()
+    }
+
+    /// The bytes that the entry has charged to its [budget](crate::command::growth).
+    pub(crate) fn charged_bytes(&self) -> usize {
+        self.effects().charged as usize
+    }
+
+    /// Whether the entry may have changed the engine.
+    pub fn has_written(&self) -> bool {
+        self.write_count > 0
+    }
+
+    /// Whether the replies are valid only if the entry commits: it has written, or it may have seen
+    /// an expiry that is not committed.
+    pub fn needs_commit(&self) -> bool {
+        self.has_written() || self.may_expire
+    }
+
+    pub fn term(&self) -> Term {
+        self.term
+    }
+
+    /// Whether the entry may have changed the key at `index` of a request, in any database.
+    #[inline]
+    pub fn may_have_written(&self, engine: &Engine, args: &Args<'_>, index: usize) -> bool {
+        self.written.may_contain(prepare_key(engine, args, index).hash)
+    }
+
+    /// Ends the execution and returns the payload to propose. Until the entry commits, reads use
+    /// the time of the preceding entry.
+    pub fn close(&mut self, engine: &mut Engine) -> Vec<u8> {
+        engine.last_stamp = self.base;
+        for ((session, _), request) in core::mem::take(&mut self.requests) {
+            if request.needs_record {
+                let change = SessionChange::Record { session, executed: request.executed };
+                change.encode(&mut self.payload);
+                self.session_changes.push(change);
+            }
+        }
+        // The log accounts only for the length of an entry.
+        self.payload.shrink_to_fit();
+        engine.recorded_bytes = self.payload.capacity();
+        core::mem::take(&mut self.payload)
+    }
+
+    /// Whether a committed entry of `term` with `stamp` is this one.
+    pub fn matches(&self, term: Term, stamp: Stamp) -> bool {
+        (term, stamp.seed) == (self.term, self.stamp.seed)
+    }
+
+    /// Completes the entry after it has been committed, and returns its effects.
+    pub fn commit(mut self, engine: &mut Engine) -> Effects {
+        engine.last_stamp = self.stamp;
+        engine.recorded_bytes = 0;
+        self.session_changes.iter().for_each(|change| engine.sessions.apply(change));
+        engine.set_term(self.term);
+        engine.enter_term();
+        engine.resume(self.entry.take().expect("no command is running")).finish()
+    }
+
+    /// Abandons an entry that has not written.
+    ///
+    /// # Panics
+    /// Panics if it has.
+    pub fn cancel(self, engine: &mut Engine) {
+        engine.recorded_bytes = 0;
+        assert!(!self.has_written(), "the writes of completed requests cannot be undone");
+        engine.last_stamp = self.base;
+    }
+}
+
+impl Engine {
+    /// Executes the commands that `run` issues as one speculative entry, and commits it at once. For
+    /// an engine outside a node. Returns the payload for other replicas, and the effects.
+    pub fn execute_and_commit(
+        &mut self,
+        stamp: Stamp,
+        interests: Interests,
+        run: impl FnOnce(&mut SpeculativeEntry, &RefCell<Engine>),
+    ) -> (Vec<u8>, Effects) {
+        let hooks = self.scripting.hooks.as_ref();
+        let bytes_max = hooks.map_or(MEMORY_LIMIT_MAX, |hooks| hooks.script_memory_limit());
+        let mut entry = SpeculativeEntry::begin(self, self.term, stamp, interests, bytes_max);
+        let placeholder = Engine::new(Settings::default(), Seeds { hash: [0; 16] });
+        let engine = RefCell::new(core::mem::replace(self, placeholder));
+        run(&mut entry, &engine);
+        *self = engine.into_inner();
+        (entry.close(self), entry.commit(self))
+    }
+}
+
+#[inline]
+fn prepare_key(engine: &Engine, args: &Args<'_>, index: usize) -> PreparedKey {
+    let key = args.get(index);
+    args.prepared_for(key).unwrap_or_else(|| engine.prepare_key(index, key))
+}
+
+/// Checks the database and the declared keys of a script.
+fn check_script(engine: &Engine, db: u16, command: &'static Command, args: &Args<'_>) -> Result {
+    if db >= engine.keyspace.database_count() {
+        return Err(DB_OUT_OF_RANGE);
+    }
+    command.check_slots(&engine.keyspace, db, args)
+}

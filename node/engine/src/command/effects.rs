@@ -1,0 +1,170 @@
+//! Side effects of applying a log entry. The engine returns them and the caller carries them out.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use crate::command::propagation::{PropagationNotes, ReplicationBuffer};
+use crate::keyspace::{Garbage, Key};
+
+/// Selects the optional effects that the caller needs. The others are not collected.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Interests {
+    /// Modified keys, for blocked clients, `WATCH` and client-side caching.
+    pub touched: bool,
+    /// Keyspace notifications, any class.
+    pub notifications: bool,
+    /// Keys read by scripts, for client-side caching.
+    pub script_reads: bool,
+}
+
+/// The class of a keyspace notification, as the letters of `notify-keyspace-events` name them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EventClass {
+    /// `g`: DEL, EXPIRE, RENAME, …
+    Generic,
+    /// `$`
+    String,
+    /// `l`
+    List,
+    /// `s`
+    Set,
+    /// `h`
+    Hash,
+    /// `z`
+    SortedSet,
+    /// `t`
+    Stream,
+    /// `x`: a key has expired.
+    Expired,
+    /// `e`: a key was evicted for memory.
+    Evicted,
+    /// `n`: a key was created.
+    New,
+}
+
+impl EventClass {
+    /// The letter of `notify-keyspace-events`.
+    pub const fn letter(self) -> char {
+        match self {
+            Self::Generic => 'g',
+            Self::String => '$',
+            Self::List => 'l',
+            Self::Set => 's',
+            Self::Hash => 'h',
+            Self::SortedSet => 'z',
+            Self::Stream => 't',
+            Self::Expired => 'x',
+            Self::Evicted => 'e',
+            Self::New => 'n',
+        }
+    }
+}
+
+/// A side effect for the caller to handle.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Effect {
+    /// A key was modified or deleted.
+    Touched { db: u16, key: Vec<u8> },
+    /// Clients blocked on a key can be answered, although its value did not change.
+    Ready { db: u16, key: Vec<u8> },
+    /// A keyspace notification.
+    Notify {
+        class: EventClass,
+        /// Event name (`hset`, `del`, …).
+        event: &'static str,
+        db: u16,
+        key: Vec<u8>,
+    },
+    /// A message for subscribers, published by a script.
+    Publish {
+        channel: Vec<u8>,
+        message: Vec<u8>,
+        /// Whether this is a shard channel (`SPUBLISH`).
+        sharded: bool,
+    },
+    /// A database was flushed or swapped.
+    Flushed {
+        /// `None` means all databases.
+        db: Option<u16>,
+    },
+    /// The replicated settings changed.
+    Settings,
+    /// The shard applied a new version of the cluster-wide function libraries, or recorded the
+    /// client request that caused such a change.
+    Functions,
+    /// The colocation rules have changed, or their keys have been relocated.
+    Colocation,
+    /// Replicas must compare their state digests as of this entry.
+    Verify,
+    /// The [`ReplicationStream`](crate::ReplicationStream) started or stopped.
+    ReplicationStream,
+    /// The set of served slots changed, and the keys of some slots may have been dropped. These
+    /// keys are not reported individually: the caller must treat every watched or tracked key in a
+    /// slot that is no longer served ([`SlotStates::serves`](crate::SlotStates::serves)) as
+    /// modified. It must also call [`Engine::purge`](crate::Engine::purge) until no work remains.
+    Slots,
+}
+
+/// All effects and statistics of one applied log entry.
+#[derive(Debug, Default)]
+pub struct Effects {
+    /// The effects in order of occurrence, filtered by [`Interests`].
+    pub list: Vec<Effect>,
+    /// How many changes the entry made (`rdb_changes_since_last_save`).
+    pub changes: u64,
+    /// Number of keys that expired.
+    pub expired: u64,
+    /// Number of keys that were evicted.
+    pub evicted: u64,
+    /// Number of hash fields that expired.
+    pub expired_fields: u64,
+    /// Removed values that are slow to free. The caller should drop them off the node thread.
+    pub garbage: Vec<Garbage>,
+    /// The entry's changes, encoded as commands for Redis replicas.
+    pub replication: ReplicationBuffer,
+    /// The command at which a [replay](crate::REPLAY) stopped, and its error.
+    pub replay_error: Option<String>,
+    /// Bytes charged to the entry's memory budget; see [`crate::command::growth`].
+    pub charged: u64,
+    /// The shard's running total of charged bytes before the entry.
+    pub(crate) charged_before: u64,
+    /// Bytes left in the entry's memory budget, if it has one.
+    pub(crate) budget: Option<u64>,
+    /// The running total of charged bytes at which the process has no free memory, if known.
+    pub(crate) process_total: Option<u64>,
+    /// The shard is at a hard memory limit, and `budget` is only the minimum that every entry gets.
+    pub(crate) is_memory_exhausted: bool,
+    /// The leader's script memory limit in bytes, if the entry has a budget. It also bounds values
+    /// that are processed in one piece.
+    pub(crate) script_memory_limit: Option<usize>,
+    /// The entry was executed against another term or preceding entry, so nothing was applied.
+    pub is_skipped: bool,
+    /// The new value of the shard's replicated clock, if the entry set it back.
+    pub time_reset_ms: Option<u64>,
+    /// The form in which the current command is propagated to Redis replicas.
+    pub(crate) notes: PropagationNotes,
+    /// The last command would have blocked if blocking were allowed.
+    pub(crate) would_block: bool,
+}
+
+impl Effects {
+    /// Starts a replication stream with this name after this entry (`Some`) or stops it (`None`).
+    /// Does nothing if the stream is already in that state.
+    pub(crate) fn switch_replication(&mut self, stream_name: Option<String>) {
+        if stream_name.is_some() != self.replication.is_enabled() {
+            self.replication.switch(stream_name);
+            self.list.push(Effect::ReplicationStream);
+        }
+    }
+
+    /// Adds a keyspace notification. The caller checks [`Interests::notifications`].
+    pub(crate) fn notify(
+        &mut self,
+        class: EventClass,
+        event: &'static str,
+        db: u16,
+        key: &Key<'_>,
+    ) {
+        self.list.push(Effect::Notify { class, event, db, key: key.bytes.to_vec() });
+    }
+}

@@ -1,0 +1,180 @@
+//! Data types that the keyspace stores behind one type tag and handles through one trait.
+//!
+//! An entry's header has three bits for its type. Strings, lists, sets, sorted sets and hashes have
+//! tags of their own, because their commands must avoid a virtual call. Every other type is
+//! *boxed*: it implements [`BoxedType`] and lists its RDB type bytes in [`Boxed::for_rdb_type`].
+//! Snapshots, `DUMP`, digests, slot migration, memory accounting, `COPY`, lazy freeing and
+//! defragmentation then work without further changes. [`stream`] is an example.
+
+pub(crate) mod stream;
+
+use alloc::boxed::Box;
+use alloc::sync::Arc;
+use core::any::Any;
+use core::fmt::Debug;
+
+use crate::keyspace::rdb::{Dialect, Input, Output, RdbError, kind};
+use crate::keyspace::{Collection, Value, ValueMut, ValueRef};
+use crate::types::Stream;
+
+/// The interface of a boxed data type. Results that are not described as *local* must
+/// be equal on all replicas, because they can decide the outcome of a command.
+pub(crate) trait BoxedType: Any + Debug + Send {
+    /// The reply to `TYPE` and `OBJECT ENCODING`.
+    fn type_name(&self) -> &'static str;
+
+    fn element_count(&self) -> usize;
+
+    /// The approximate size in bytes, for admission control. May visit every element.
+    fn logical_bytes(&self) -> usize;
+
+    /// Whether a part that cannot be split into chunks is longer than `bytes`.
+    fn has_longer_element(&self, bytes: usize) -> bool;
+
+    /// A constant-time estimate of the bytes allocated outside of `Self`. Local.
+    fn memory_bytes(&self) -> usize;
+
+    /// Decides whether the value is freed, saved and migrated incrementally. Local.
+    fn allocation_count(&self) -> usize;
+
+    /// A constant-time estimate of the size of the encoding. Local.
+    fn encoded_bytes_estimate(&self) -> usize;
+
+    /// Returns a copy that later changes of either value do not affect. The two may share storage.
+    fn copy(&self) -> Boxed;
+
+    /// The bytes that [`BoxedType::copy`] allocates. Local.
+    fn copy_bytes(&self) -> usize;
+
+    /// Moves the value's storage to new allocations. Only called for small values.
+    fn defragment(&mut self);
+
+    /// The RDB type byte with which the value is saved for `purpose`.
+    fn rdb_type(&self, purpose: Purpose) -> u8;
+
+    /// Appends the RDB encoding of type `kind`, which must start with a length.
+    fn save(&self, kind: u8, out: &mut Output<'_>);
+
+    /// Appends about `bytes` more of what [`BoxedType::save`] writes. Returns where to continue, or
+    /// `None` at the end. `from` is `None` in the first call.
+    fn save_part(
+        &self,
+        kind: u8,
+        from: Option<&Cursor>,
+        bytes: usize,
+        out: &mut Output<'_>,
+    ) -> Option<Cursor>;
+
+    /// Reads a whole RDB encoding into an empty value.
+    fn load(&mut self, kind: u8, input: &mut Input<'_>) -> Result<(), RdbError>;
+
+    /// Reads one part of an RDB encoding, and returns whether it was the last. `remaining` is the
+    /// encoding's leading length, which has been read, less the parts read so far. After
+    /// [`RdbError::Truncated`] the call is repeated with more input, so it must have no effect.
+    fn load_part(
+        &mut self,
+        kind: u8,
+        remaining: u64,
+        input: &mut Input<'_>,
+    ) -> Result<bool, RdbError>;
+
+    /// Appends a migration chunk of about `bytes`. Returns its element count and, unless it is the
+    /// last, where to continue. `from` is `None` in the first call.
+    fn save_chunk(
+        &self,
+        from: Option<&Cursor>,
+        bytes: usize,
+        out: &mut Output<'_>,
+    ) -> (usize, Option<Cursor>);
+
+    /// Adds a migration chunk. The value must be valid after each, because a snapshot can be taken
+    /// between two.
+    fn load_chunk(&mut self, input: &mut Input<'_>) -> Result<(), RdbError>;
+}
+
+/// Why a value is encoded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// For an RDB file, in which auxiliary fields can follow the value.
+    File(Dialect),
+    /// For a `DUMP` payload.
+    Dump,
+    /// For the chunks of a slot migration.
+    Chunks,
+}
+
+/// A position within the encoding of a boxed value. Only the type that created it can read it.
+#[derive(Clone, Debug)]
+pub(crate) struct Cursor(Arc<dyn Any + Send + Sync>);
+
+impl Cursor {
+    fn new(position: impl Any + Send + Sync) -> Self {
+        Self(Arc::new(position))
+    }
+
+    fn position<T: Any>(&self) -> &T {
+        self.0.downcast_ref().expect("a value does not change while it is encoded")
+    }
+}
+
+/// A value of a boxed data type.
+#[derive(Debug)]
+pub struct Boxed(pub(crate) Box<dyn BoxedType>);
+
+impl Boxed {
+    pub(crate) fn new(value: impl BoxedType) -> Self {
+        Self(Box::new(value))
+    }
+
+    /// Returns an empty value of the boxed type that reads the RDB type `kind`, if there is one.
+    pub(crate) fn for_rdb_type(kind: u8) -> Option<Self> {
+        match kind {
+            kind::STREAM_5_0
+            | kind::STREAM_7_0
+            | kind::STREAM
+            | kind::STREAM_8_6
+            | kind::STREAM_8_8 => Some(Self::new(Stream::default())),
+            _ => None,
+        }
+    }
+
+    /// Returns the value if it is a `T`.
+    #[inline]
+    pub fn downcast_ref<T: Any>(&self) -> Option<&T> {
+        (&*self.0 as &dyn Any).downcast_ref()
+    }
+
+    #[inline]
+    fn downcast_mut<T: Any>(&mut self) -> Option<&mut T> {
+        (&mut *self.0 as &mut dyn Any).downcast_mut()
+    }
+
+    /// The bytes of this handle and of the type's own struct.
+    pub(crate) fn struct_bytes(&self) -> usize {
+        size_of::<Self>() + size_of_val(&*self.0)
+    }
+
+    pub(crate) fn into_value(self) -> Value {
+        Value::Boxed(Box::new(self))
+    }
+}
+
+impl<T: BoxedType + Default> Collection for T {
+    fn in_ref(value: ValueRef<'_>) -> Option<&Self> {
+        let ValueRef::Boxed(boxed) = value else { return None };
+        boxed.downcast_ref()
+    }
+
+    fn in_value_mut(value: ValueMut<'_>) -> Option<&mut Self> {
+        let ValueMut::Boxed(boxed) = value else { return None };
+        boxed.downcast_mut()
+    }
+
+    fn empty() -> Value {
+        Boxed::new(T::default()).into_value()
+    }
+
+    fn is_empty(&self) -> bool {
+        self.element_count() == 0
+    }
+}
