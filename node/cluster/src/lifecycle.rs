@@ -116,6 +116,7 @@ impl Cluster {
             )),
             gateways: Rc::default(),
             redis_replicas: Rc::default(),
+            sync_pacing: Rc::default(),
             versions: Rc::new(versions),
             view,
             groups,

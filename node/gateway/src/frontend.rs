@@ -98,6 +98,10 @@ impl Frontend for Gateway {
         self.read_params(session, command, db, now_ms)
     }
 
+    fn reply_room_bytes(&self) -> usize {
+        (self.clients.output_budget_bytes() / 2).saturating_sub(self.buffer_bytes())
+    }
+
     fn expiry_cutoff_ms(&self, now_ms: u64) -> u64 {
         self.expiry_ms(now_ms)
     }

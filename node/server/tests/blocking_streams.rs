@@ -441,3 +441,18 @@ fn log_replay_reproduces_group_deliveries() {
         running.task.await.expect("the task does not panic");
     });
 }
+
+#[test]
+fn replies_that_do_not_fit_together_wait_for_room() {
+    with_node(&["--maxmemory-clients", "1mb"], |server| async move {
+        let (value, mut readers) = ("x".repeat(30_000), Vec::new());
+        for count in 1..=80 {
+            readers.push(blocked_client(&server, "XREAD BLOCK 0 STREAMS s $", count).await);
+        }
+        let mut writer = Client::connect(&server).await;
+        writer.assert_reply(&format!("XADD s 1-1 f {value}"), "$3\r\n1-1\r\n").await;
+        for reader in &mut readers {
+            reader.expect(&xread_reply("s", &[("1-1", &value)])).await;
+        }
+    });
+}

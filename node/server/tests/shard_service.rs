@@ -582,3 +582,19 @@ fn script_is_answered_only_after_its_writes_have_committed() {
         );
     });
 }
+
+#[test]
+fn writers_wait_for_a_full_sync_without_room() {
+    with_shard(async |shard| {
+        // A hold can end before this thread observes it, so the first attempt need not succeed.
+        for _ in 0..100 {
+            shard.shard.cluster().gossip.report_sync_progress(1 << 30, 0);
+            shard.submit(&TestClient::new(1), &["SET", "key", &"x".repeat(100_000)]);
+            if shard.service.make_room(false).is_err() {
+                return shard.run_until(|| shard.service.make_room(false).is_ok()).await;
+            }
+            shard.settle().await;
+        }
+        panic!("no write had to wait");
+    });
+}

@@ -178,6 +178,11 @@ pub trait Frontend: 'static {
     /// [`ReadParams::expiry_cutoff_ms`].
     fn expiry_cutoff_ms(&self, now_ms: u64) -> u64;
 
+    /// The bytes of further replies that can be buffered without a risk of closing a client.
+    fn reply_room_bytes(&self) -> usize {
+        usize::MAX
+    }
+
     /// Returns a sink for replies whose execution starts at `now`.
     fn reply_sink(self: &Rc<Self>, now: Instant) -> Self::Sink<'_>;
 

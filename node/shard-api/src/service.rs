@@ -176,7 +176,7 @@ pub trait Reads {
 pub enum NoRoom {
     /// The batch is full, and the client must wait for its own commands in it.
     BatchFull,
-    /// The writes in flight take too much memory.
+    /// The writes in flight, or those kept for a full sync, take too much memory.
     Backlog,
 }
 

@@ -246,6 +246,14 @@ impl Accountant {
         }
     }
 
+    /// Reports `bytes` of progress to [`SyncPacing`](quoris_cluster::SyncPacing). A write during a
+    /// full sync takes memory twice: for the replica, and for the old value of its key.
+    pub(crate) fn on_sync_progress(&self, bytes: usize, log_room_bytes: u64) {
+        // A Redis replica is closed once its buffer exceeds the headroom.
+        let free = self.headroom().saturating_sub(self.host.get().buffers().client_bytes as u64);
+        self.cluster.gossip.report_sync_progress(bytes, log_room_bytes.min(free / 2));
+    }
+
     /// Admits `bytes` of writes that a Redis master has replicated. As on a Redis replica,
     /// `maxmemory` does not apply to them.
     pub(crate) fn admits_replicated_writes(&self, bytes: usize) -> bool {
@@ -310,7 +318,10 @@ impl Accountant {
             self.buffer_bytes.set(self.buffers().total_bytes() as u64);
             let average = self.average_usage();
             let claimed = average.data_bytes + average.buffer_bytes;
-            self.add_overhead_sample(memory.allocated_bytes as i64 - claimed as i64);
+            // The data of a snapshot is counted only once it has been loaded.
+            if !self.engine.is_installing_snapshot() {
+                self.add_overhead_sample(memory.allocated_bytes as i64 - claimed as i64);
+            }
             self.update(memory);
             self.check_maxmemory();
             next_tick(SAMPLE_INTERVAL).await;

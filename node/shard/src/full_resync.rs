@@ -119,7 +119,7 @@ impl ResyncWriter {
     /// # Errors
     /// Returns an error if a write fails, the state is replaced meanwhile, or the old values of
     /// the keys that are modified meanwhile do not fit into memory.
-    pub(crate) async fn write(&self) -> io::Result<ResyncSnapshot> {
+    pub(crate) async fn write(&self, on_progress: impl Fn(usize)) -> io::Result<ResyncSnapshot> {
         let mut writer = self.group.get().begin_export().await;
         let (mut chunk, mut trailing_commands) =
             (Vec::with_capacity(CHUNK_BYTES * 5 / 4), Vec::new());
@@ -127,6 +127,7 @@ impl ResyncWriter {
             let step = self.step(&mut chunk, &mut trailing_commands);
             let is_done = matches!(step, StepResult::Complete | StepResult::Aborted);
             if is_done || chunk.len() >= CHUNK_BYTES {
+                on_progress(chunk.len());
                 // The traversal must run to its end even after a write error.
                 if let Ok(file_writer) = &mut writer
                     && let Err(error) = file_writer.write(&mut chunk).await

@@ -44,6 +44,7 @@ use crate::migrations::{MigrationProgress, Migrations};
 use crate::monitor::PeerMonitor;
 use crate::own_address::OwnAddress;
 use crate::redis_replicas::RedisReplicas;
+use crate::sync_pacing::{SyncPacing, SyncReport};
 use crate::tasks::Tasks;
 use crate::versions::EngineVersions;
 use crate::view::ClusterView;
@@ -84,6 +85,8 @@ struct PingPayload {
     /// The sender has Redis replicas (PSYNC).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     has_redis_replicas: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    sync: Option<SyncReport>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     gateway: Option<GatewayStatus>,
     /// The progress of the migrations that the sender runs as source leader.
@@ -224,6 +227,7 @@ pub struct Gossip {
     pub(crate) migrations: Rc<Migrations>,
     pub(crate) gateways: Rc<Gateways>,
     pub(crate) redis_replicas: Rc<RedisReplicas>,
+    pub sync_pacing: Rc<SyncPacing>,
     pub(crate) versions: Rc<EngineVersions>,
     pub(crate) tasks: Rc<Tasks>,
     pub(crate) peers: Peers,
@@ -270,6 +274,18 @@ impl Gossip {
     /// Records the digest of this node's state at `index`, and sends it to the members of its shard.
     pub fn report_digest(self: &Rc<Self>, index: LogIndex, digest: u128) {
         self.digests.on_own_digest(index, digest);
+        self.ping_shard();
+    }
+
+    /// Records that a full sync has advanced by `bytes`, and that `room_bytes` of further writes fit
+    /// into this node's memory until it ends.
+    pub fn report_sync_progress(self: &Rc<Self>, bytes: usize, room_bytes: u64) {
+        if self.sync_pacing.on_progress(bytes, room_bytes, Instant::now()) {
+            self.ping_shard();
+        }
+    }
+
+    fn ping_shard(self: &Rc<Self>) {
         let (topology, shard) = (self.view.topology(), self.view.shard_id());
         let members = topology.nodes().filter(|node| node.shard == shard).map(|node| node.id);
         for node in members.filter(|node| *node != self.view.local_id()) {
@@ -479,6 +495,7 @@ impl Gossip {
             removed,
             is_drained,
             has_redis_replicas: self.redis_replicas.has_local(),
+            sync: self.sync_pacing.local_report(Instant::now()),
             gateway: self.gateways.local(),
             migrations,
             quorum_loss: self.groups.quorum_loss(),
@@ -508,6 +525,7 @@ impl Gossip {
             removed,
             is_drained,
             has_redis_replicas,
+            sync,
             gateway,
             migrations,
             quorum_loss,
@@ -542,6 +560,9 @@ impl Gossip {
         if shard == Some(self.view.shard_id()) {
             self.versions.learn_relayed_versions(shard_versions);
             self.digests.update(node.raft_id(), verified);
+            if let Some(report) = sync {
+                self.sync_pacing.on_report(Some(node.raft_id()), report, Instant::now());
+            }
             if has_redis_replicas {
                 self.redis_replicas.mark_redis_replicas_seen();
             }

@@ -52,6 +52,7 @@ impl CompactionLimits {
 /// Decides how much of a log in memory is kept: a short backlog, and up to a limit whatever a
 /// connected follower still needs. These correspond to Redis's replication backlog and its output
 /// buffer limit for replicas.
+#[derive(Clone)]
 pub(super) struct MemoryRetention {
     pub(super) log: MemoryLog,
     pub(super) snapshots: SnapshotSource,
@@ -60,9 +61,14 @@ pub(super) struct MemoryRetention {
 }
 
 impl MemoryRetention {
-    fn is_over_limit(&self) -> bool {
+    /// The bytes that may be appended before a follower that needs the log is given up.
+    pub(super) fn room_bytes(&self) -> u64 {
         let bytes = self.limits.borrow().retained.max(MEMORY_CATCH_UP_BYTES_MIN);
-        self.log.bytes_after(None) > bytes.min(self.budgets.memory_log_bytes)
+        bytes.min(self.budgets.memory_log_bytes).saturating_sub(self.log.bytes_after(None))
+    }
+
+    fn is_over_limit(&self) -> bool {
+        self.room_bytes() == 0
     }
 
     /// Limits a purge through `upto` so that the backlog remains.

@@ -91,6 +91,7 @@ struct Inner {
     export_dir: export::ExportDir,
     /// `Some` if the log is in memory.
     resumer: Option<Arc<Resumer>>,
+    retention: Option<compaction::MemoryRetention>,
 }
 
 impl GroupHandle {
@@ -464,6 +465,11 @@ impl GroupHandle {
             LogStore::Meta(_) => 0,
             LogStore::Memory(log) => log.memory_bytes(),
         }
+    }
+
+    /// If the log is in memory, the bytes by which it may grow for a follower that is catching up.
+    pub fn log_room_bytes(&self) -> Option<u64> {
+        self.0.retention.as_ref().map(compaction::MemoryRetention::room_bytes)
     }
 
     /// Bytes of the group's log that are yet to be applied, to within 64 KiB.

@@ -243,7 +243,8 @@ impl GroupHandle {
         }
 
         let (archive_hold, archive_handle) = start_archiver(&options, (&raft, &store), env).unzip();
-        let compactor = Compactor { raft: raft.clone(), archive_hold, memory, cutoff };
+        let compactor =
+            Compactor { raft: raft.clone(), archive_hold, memory: memory.clone(), cutoff };
         tokio::spawn(env.scope.run(compactor.run(tasks)));
         let (state_sender, raft_state) = watch::channel(RaftState::from_raft(&raft, &lease, None));
         let stall_heartbeats = StallHeartbeats {
@@ -311,6 +312,7 @@ impl GroupHandle {
         Ok(Self(Arc::new(Inner {
             export_dir,
             resumer,
+            retention: memory,
             catch_up,
             group: options.group,
             me: options.raft_id,

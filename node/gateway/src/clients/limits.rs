@@ -283,8 +283,11 @@ impl Clients {
     /// Whether all clients together are so far below their limits that commands may run for a client
     /// that has yet to read its earlier replies.
     pub(crate) fn has_spare_memory(&self) -> bool {
-        let limit = self.client_memory_limit().unwrap_or(usize::MAX).min(self.output_bytes_max());
-        self.memory_bytes() < limit / 4
+        self.memory_bytes() < self.output_budget_bytes() / 4
+    }
+
+    pub(crate) fn output_budget_bytes(&self) -> usize {
+        self.client_memory_limit().unwrap_or(usize::MAX).min(self.output_bytes_max())
     }
 
     /// Returns the size limit for an incomplete request or a queued transaction.

@@ -3,6 +3,9 @@
 use quoris_engine::Args;
 use quoris_resp::parse_i64;
 
+/// The stream is buffered in chunks of this size, because one buffer would double as it grows.
+const CHUNK_BYTES: usize = 64 << 10;
+
 /// A connection that is a Redis replica, or has started the handshake.
 #[derive(Debug, Default)]
 pub struct ReplicaLink {
@@ -24,7 +27,7 @@ pub struct ReplicaLink {
 #[derive(Debug)]
 pub enum ReplicaState {
     /// It is receiving the snapshot. The stream is buffered until that is complete.
-    FullSync { buffered: Vec<u8> },
+    FullSync { buffered: Vec<Vec<u8>> },
     /// It receives the stream directly.
     Online,
 }
@@ -48,15 +51,23 @@ impl ReplicaLink {
 
     /// Buffers stream bytes during a full resync and returns the buffer's size. Returns 0 if the
     /// replica is online.
-    pub fn buffer_if_syncing(&mut self, bytes: &[u8]) -> usize {
+    pub fn buffer_if_syncing(&mut self, mut bytes: &[u8]) -> usize {
         let ReplicaState::FullSync { buffered } = &mut self.state else { return 0 };
-        buffered.extend_from_slice(bytes);
-        buffered.len()
+        while !bytes.is_empty() {
+            let unfilled = buffered.pop_if(|chunk| chunk.len() < CHUNK_BYTES);
+            let mut chunk = unfilled.unwrap_or_else(|| Vec::with_capacity(CHUNK_BYTES));
+            let (head, rest) = bytes.split_at(bytes.len().min(CHUNK_BYTES - chunk.len()));
+            chunk.extend_from_slice(head);
+            buffered.push(chunk);
+            bytes = rest;
+        }
+        buffered.split_last().map_or(0, |(last, full)| full.len() * CHUNK_BYTES + last.len())
     }
 
     /// Bytes allocated for the stream that is buffered during a full resync.
     pub(crate) fn buffer_capacity(&self) -> usize {
-        if let ReplicaState::FullSync { buffered } = &self.state { buffered.capacity() } else { 0 }
+        let ReplicaState::FullSync { buffered } = &self.state else { return 0 };
+        buffered.len() * CHUNK_BYTES
     }
 
     /// Frees that buffer. The connection must be closed afterwards.

@@ -147,7 +147,7 @@ impl Transport {
 
     /// Starts a new output buffer behind the unsent output. A pipeline pauses according to the size
     /// of that buffer, so this lets it continue for one more step.
-    pub(crate) fn seal_output(&self) {
+    pub fn seal_output(&self) {
         let output = &mut *self.output.borrow_mut();
         if output.bytes.len() >= SEALED_BYTES_MIN {
             output.sealed_bytes += output.bytes.len();

@@ -139,6 +139,12 @@ impl Psync {
         reached.map_or(LogIndex::FIRST, |(_, index)| *index)
     }
 
+    fn send_stream(&self, session: &Rc<Session>, bytes: &[u8]) {
+        // A single output buffer would double as it grows.
+        session.transport.seal_output();
+        self.clients.push(session, |reply| reply.raw(bytes));
+    }
+
     fn applied_index(&self) -> LogIndex {
         self.shard.status().applied.map_or(LogIndex::FIRST, |position| position.index)
     }
@@ -189,13 +195,11 @@ impl RedisReplicas for Psync {
                 .as_mut()
                 .map(|link| link.buffer_if_syncing(stream_bytes));
             match buffered_bytes {
-                Some(0) => self.clients.push(session, |reply| reply.raw(stream_bytes)),
+                Some(0) => self.send_stream(session, stream_bytes),
                 Some(bytes) => {
                     self.clients
                         .enforce_output_limit(session, bytes + session.transport.output_bytes());
-                    // The buffer's capacity is at most twice its length.
-                    self.clients
-                        .count_output(session, 2 * bytes + session.transport.output_capacity());
+                    self.clients.count_output(session, bytes + session.transport.output_capacity());
                 }
                 None => {}
             }

@@ -156,13 +156,11 @@ pub async fn full_resync(psync: Rc<Psync>, session: Rc<Session>) -> Result {
     };
     tracing::info!(
         client = session.id,
-        buffered_bytes = buffered.len(),
+        buffered_bytes = buffered.iter().map(Vec::len).sum::<usize>(),
         "sent the snapshot for a full resync"
     );
-    psync.clients.push(&session, |reply| {
-        reply.raw(&rdb.trailing_commands);
-        reply.raw(&buffered);
-    });
+    psync.send_stream(&session, &rdb.trailing_commands);
+    buffered.into_iter().for_each(|chunk| psync.send_stream(&session, &chunk));
     Ok(())
 }
 
@@ -218,6 +216,9 @@ async fn send_rdb(psync: &Psync, session: &Rc<Session>, rdb: &ResyncSnapshot) ->
             SNAPSHOT_FAILED
         })?;
         position += chunk.len() as u64;
+        if session.replica_link.borrow().as_ref().is_some_and(|link| !link.rdb_only) {
+            psync.shard.on_resync_progress(chunk.len());
+        }
         psync.clients.push(session, |reply| reply.raw(&chunk));
         // The connection task polls this future again once the chunk is sent.
         yield_now().await;

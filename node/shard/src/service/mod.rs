@@ -30,6 +30,7 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
 use quoris_bus::{FatalRequests, ForwardedId};
+use quoris_cluster::SyncPacing;
 use quoris_consensus::{Activity, OutcomeCallback};
 use quoris_engine::acl::CommandCatalog;
 use quoris_engine::scripting::ScriptHooks;
@@ -64,6 +65,7 @@ pub struct Service<F: Frontend> {
     accountant: Rc<Accountant>,
     eviction: Rc<Eviction>,
     holds: Rc<SlotHolds>,
+    sync_pacing: Rc<SyncPacing>,
 
     frontend: Weak<F>,
     /// Indexed by [`CommandInfo::command_index`].
@@ -110,6 +112,7 @@ impl<F: Frontend> Service<F> {
             accountant: Rc::clone(shard.accountant()),
             eviction: Rc::clone(shard.eviction()),
             holds: Rc::clone(shard.migrations().holds()),
+            sync_pacing: Rc::clone(&shard.cluster().gossip.sync_pacing),
             shard,
             frontend,
             commands,
@@ -142,6 +145,7 @@ impl<F: Frontend> Service<F> {
     pub fn spawn_tasks(self: &Rc<Self>, tasks: &mut JoinSet<()>) {
         tasks.spawn_local(Rc::clone(self).execute_script_batches());
         tasks.spawn_local(Rc::clone(self).time_out_blocked_clients());
+        tasks.spawn_local(Rc::clone(self).retry_postponed_readers());
         tasks.spawn_local(Rc::clone(self).time_out_proposals());
         tasks.spawn_local(Rc::clone(self).watch_leadership());
         let service = SendWrapper::new(Rc::downgrade(self));

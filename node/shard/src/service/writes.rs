@@ -16,6 +16,9 @@ use super::group_commit::{BatchLoad, Decision};
 /// Writes never wait while at most this many bytes of requests are in flight.
 const BACKLOG_BYTES_MIN: u64 = 2 << 20;
 
+/// While a full sync paces the writers, no further client joins a batch of this size.
+const PACED_BATCH_BYTES: usize = 64 << 10;
+
 impl<F: Frontend> Writes<F::Client> for Service<F> {
     fn make_room(&self, has_joined: bool) -> Result<(), NoRoom> {
         let bytes_max = || self.shard.in_flight_request_bytes_max();
@@ -25,6 +28,9 @@ impl<F: Frontend> Writes<F::Client> for Service<F> {
         }
         if is_full {
             self.propose_at(self.clock.now_ms());
+        }
+        if self.sync_pacing.is_active() && self.waits_for_sync() {
+            return Err(NoRoom::Backlog);
         }
         let pending = self.pending_batches.borrow();
         let bytes = pending.request_bytes() as u64;
@@ -104,6 +110,9 @@ impl<F: Frontend> Writes<F::Client> for Service<F> {
         let (bytes, commands, has_scripts) =
             (open_batch.payload_bytes(), open_batch.items.len(), open_batch.has_scripts);
         let payload = open_batch.close();
+        if self.sync_pacing.is_active() {
+            self.sync_pacing.charge(bytes, Instant::now());
+        }
         if !has_scripts {
             self.eviction.evict_for_batch(bytes, commands);
         }
@@ -131,6 +140,14 @@ impl<F: Frontend> Writes<F::Client> for Service<F> {
 }
 
 impl<F: Frontend> Service<F> {
+    #[cold]
+    fn waits_for_sync(&self) -> bool {
+        if self.open_batch.borrow().payload_bytes() >= PACED_BATCH_BYTES {
+            self.propose_at(self.clock.now_ms());
+        }
+        self.sync_pacing.holds_writes(Instant::now())
+    }
+
     /// Decides whether to propose the open batch now.
     fn batch_decision(&self) -> Decision {
         let (mut open_batch, pending) =

@@ -212,7 +212,7 @@ impl Shard {
         while self.is_loaded() && self.engine.has_valid_state() && !self.is_recovering() {
             self.committed().await;
             if self.resync.begin(FileKind::Dump, &self.verifier) {
-                return Ok(self.resync.write().await?.file);
+                return Ok(self.resync.write(drop).await?.file);
             }
             tokio::time::sleep(saves::POLL_INTERVAL).await;
         }
@@ -240,7 +240,12 @@ impl Shard {
 
     /// See [`crate::full_resync::ResyncWriter::write`].
     pub async fn write_full_resync(&self) -> io::Result<ResyncSnapshot> {
-        self.resync.write().await
+        self.resync.write(|bytes| self.on_resync_progress(bytes)).await
+    }
+
+    /// Notes that `bytes` of a full resync were written or sent, which may slow the shard's writers.
+    pub fn on_resync_progress(&self, bytes: usize) {
+        self.accountant.on_sync_progress(bytes, u64::MAX);
     }
 
     /// Starts a verification round. Must be called on the leader.

@@ -246,6 +246,9 @@ impl StateMachine for ShardMachine {
                 shard.step(&SNAPSHOT, |work| {
                     let has_more = engine.write_snapshot(out);
                     work.charge_bytes(out.len() - start_len);
+                    if let Some(room) = shard.try_group().and_then(|group| group.log_room_bytes()) {
+                        shard.accountant.on_sync_progress(out.len() - start_len, room);
+                    }
                     if !has_more {
                         shard.speculator.on_snapshot_complete();
                     }

@@ -56,6 +56,11 @@ pub(crate) struct BlockedClients<C> {
     /// Keys whose waiters must be checked after the current entry is applied.
     pub(super) ready_keys: RefCell<Vec<(u16, Vec<u8>)>>,
     pub(super) deadline_changed: Notify,
+    /// Since when no large reply to a stream waiter has found room.
+    pub(super) no_room_since: Cell<Option<Instant>>,
+    /// The keys for which such a reply is waiting.
+    pub(super) postponed_keys: RefCell<Vec<(u16, Vec<u8>)>>,
+    pub(super) reply_postponed: Notify,
 }
 
 impl<C> Default for BlockedClients<C> {
@@ -68,6 +73,9 @@ impl<C> Default for BlockedClients<C> {
             last_sequence: Cell::new(0),
             ready_keys: RefCell::default(),
             deadline_changed: Notify::new(),
+            no_room_since: Cell::default(),
+            postponed_keys: RefCell::default(),
+            reply_postponed: Notify::new(),
         }
     }
 }

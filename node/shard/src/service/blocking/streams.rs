@@ -5,7 +5,8 @@
 //!
 //! `XREAD` consumes nothing, so one new entry serves all of its waiters, and it is not logged.
 //! After an `XADD` it is added to the same batch as a read. A key changed in any other way is read
-//! after the change is applied. Followers only use the second path, for `READONLY` clients.
+//! after the change is applied. Followers only use the second path, for `READONLY` clients. So does
+//! the leader if the replies may not fit into memory together, because there they can wait for room.
 //!
 //! `XREADGROUP` records deliveries, so it is a logged attempt like a pop. Within a consumer group,
 //! as many consumers get an attempt as there may be entries, in arrival order. A consumer is also
@@ -15,15 +16,22 @@
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::time::Duration;
 
 use quoris_engine::commands::streams::blocking_reads;
 use quoris_resp::Writer;
 use quoris_shard_api::{Call, Client as _, Frontend, ItemKind, ReplySink as _, is_null_reply};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::command::BlockedCommand;
 use super::queues::Waiter;
 use crate::service::Service;
+
+/// A reply of at most this size never waits for room.
+const SMALL_REPLY_BYTES: usize = 4 << 10;
+const ROOM_RETRY_INTERVAL: Duration = Duration::from_millis(5);
+/// After this long without room, replies are produced anyway, which closes the largest clients.
+const ROOM_TIMEOUT: Duration = Duration::from_secs(3);
 
 type Waiters<C> = Vec<Rc<Waiter<C>>>;
 
@@ -34,7 +42,12 @@ impl<F: Frontend> Service<F> {
         let mut waiters = self.readers(db, key);
         let consumers = self.consumers(db, key);
         waiters.extend(consumers.into_values().filter_map(|members| members.into_iter().next()));
-        waiters.iter().for_each(|waiter| self.enqueue_attempt(waiter));
+        // The batch contains the new entry.
+        let bytes = self.open_batch.borrow().payload_bytes();
+        if bytes <= SMALL_REPLY_BYTES || bytes * waiters.len() <= self.frontend().reply_room_bytes()
+        {
+            waiters.iter().for_each(|waiter| self.enqueue_attempt(waiter));
+        }
     }
 
     /// Adds attempts for the consumers that can be answered from `key`. Returns `true` if it added
@@ -46,8 +59,17 @@ impl<F: Frontend> Service<F> {
             let count =
                 blocking_reads::servable_consumer_count(&engine, db, key, &group, members.len());
             drop(engine);
-            members.iter().take(count).for_each(|waiter| self.enqueue_attempt(waiter));
-            has_enqueued |= count > 0;
+            for waiter in members.iter().take(count) {
+                let (command, args) =
+                    (self.command(waiter.command.command_index).command, waiter.command.args());
+                let bytes = self.engine.borrow().estimate_reply_bytes(db, command, &args);
+                if self.postpone_reply(db, key, bytes) {
+                    return has_enqueued;
+                }
+                self.open_batch.borrow_mut().reply_bytes += bytes;
+                self.enqueue_attempt(waiter);
+                has_enqueued = true;
+            }
         }
         has_enqueued
     }
@@ -70,11 +92,47 @@ impl<F: Frontend> Service<F> {
             let mut writer = Writer::new(&mut reply, client.protocol());
             let result = self.engine.borrow().read(params, command.command, call.args, &mut writer);
             if result.is_ok() && !is_null_reply(&reply) {
+                if self.postpone_reply(db, key, reply.len()) {
+                    return;
+                }
                 let duration = sink.stop_timer(&call);
                 sink.end_call(&call, reply.len());
                 sink.send(&call, &reply);
                 self.on_served(&mut sink, &call, result, duration);
             }
+        }
+    }
+
+    /// Whether a reply of `bytes` must wait for room. `key` is then checked again later.
+    fn postpone_reply(&self, db: u16, key: &[u8], bytes: usize) -> bool {
+        if bytes <= SMALL_REPLY_BYTES {
+            return false;
+        }
+        let in_flight: usize =
+            self.pending_batches.borrow().batches().map(|batch| batch.reply_bytes).sum();
+        let is_full =
+            in_flight + self.open_batch.borrow().reply_bytes >= self.frontend().reply_room_bytes();
+        let since = &self.blocked.no_room_since;
+        since.update(|since| is_full.then(|| since.unwrap_or_else(Instant::now)));
+        let waits = since.get().is_some_and(|since| since.elapsed() < ROOM_TIMEOUT);
+        if waits {
+            self.blocked.postponed_keys.borrow_mut().push((db, key.to_vec()));
+            self.blocked.reply_postponed.notify_one();
+        }
+        waits
+    }
+
+    /// Serves the waiters whose replies had no room. Runs until dropped.
+    pub(crate) async fn retry_postponed_readers(self: Rc<Self>) {
+        loop {
+            self.blocked.reply_postponed.notified().await;
+            sleep(ROOM_RETRY_INTERVAL).await;
+            // A paused script borrows the engine.
+            while self.engine.try_borrow_uncommitted().is_err() {
+                sleep(ROOM_RETRY_INTERVAL).await;
+            }
+            self.blocked.ready_keys.borrow_mut().extend(self.blocked.postponed_keys.take());
+            self.serve_ready_keys();
         }
     }
 
