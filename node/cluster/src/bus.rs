@@ -4,7 +4,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use quoris_bus::Bus;
+use quoris_bus::{Bus, wait_until_true};
 use quoris_consensus::Registry;
 use quoris_env::Transport;
 use tokio::sync::watch;
@@ -37,12 +37,8 @@ impl BusListeners {
                 Err(error) => return Err((address, error)),
             };
             let bus = new_bus();
-            let mut shutdown_signal = shutdown_signal.clone();
+            let shutdown_requested = wait_until_true(shutdown_signal.clone());
             servers.spawn_local(async move {
-                let shutdown_requested = async move {
-                    // A dropped sender also means shutdown.
-                    let _ = shutdown_signal.wait_for(|closed| *closed).await;
-                };
                 if let Err(error) = bus.serve::<T>(listener, shutdown_requested).await {
                     tracing::error!(%address, %error, "cluster bus listener stopped");
                 }

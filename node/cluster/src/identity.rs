@@ -1,6 +1,6 @@
 //! A node's IDs and hash seed.
 
-use quoris_env::Entropy;
+use quoris_env::{Entropy, random_bytes};
 use quoris_storage::{Meta, MetaError};
 use quoris_types::{GroupId, RaftId};
 
@@ -64,10 +64,7 @@ fn load_or_create_seed(meta: &dyn Meta, entropy: &dyn Entropy) -> Result<[u8; 16
     if let Some(seed) = stored {
         return Ok(seed);
     }
-    let mut seed = [0; 16];
-    for half in seed.chunks_mut(8) {
-        half.copy_from_slice(&entropy.next_u64().to_le_bytes());
-    }
+    let seed = random_bytes(entropy);
     meta.put_durable(HASH_SEED_KEY, &seed)?;
     Ok(seed)
 }

@@ -69,7 +69,6 @@ mod options;
 mod own_address;
 mod probe;
 mod proposals;
-mod pubsub;
 mod recovery;
 mod redis_replicas;
 mod routes;
@@ -79,6 +78,8 @@ mod tasks;
 mod topology_poll;
 mod versions;
 mod view;
+
+pub use quoris_topology::Route;
 
 pub use self::addresses::Addresses;
 pub use self::admin::ClusterAdmin;
@@ -106,7 +107,6 @@ pub use self::options::{ClusterOptions, LocalAddress};
 pub use self::proposals::{CommitError, Proposer};
 pub use self::recovery::RecoveryError;
 pub use self::redis_replicas::RedisReplicas;
-pub use self::routes::Route;
 pub use self::status::Replica;
 pub use self::versions::EngineVersions;
 pub use self::view::{ClusterView, RoutingChange};

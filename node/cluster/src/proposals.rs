@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
+use quoris_backoff::Backoff;
 use quoris_bus::{Peers, ProposeError};
 use quoris_consensus::{Proposal, Stamp};
 use quoris_env::Clock;
@@ -117,19 +118,7 @@ impl Proposer {
     /// # Errors
     /// See [`CommitError`].
     pub async fn commit_change(&self, change: &Change) -> Result<(), CommitError> {
-        let commit = async {
-            let mut backoff = self.peers.retry_backoff();
-            loop {
-                match self.propose(change).await {
-                    Ok(()) => return Ok(()),
-                    Err(ProposeError::Refused(reason)) => {
-                        return Err(CommitError::Refused(String::from_utf8_lossy(&reason).into()));
-                    }
-                    Err(ProposeError::NotAppended { .. } | ProposeError::Unknown) => {}
-                }
-                sleep(backoff.next_delay()).await;
-            }
-        };
+        let commit = self.commit_while(change, self.peers.retry_backoff(), || true);
         timeout(self.peers.timing().quorum_timeout(), commit)
             .await
             .unwrap_or(Err(CommitError::Unavailable))
@@ -267,14 +256,10 @@ impl Proposer {
             }
             timeout(time_limit, self.propose_local(payload)).await
         } else {
-            timeout(time_limit, self.forward(leader, payload)).await
+            let (cluster_id, group) = (self.view.cluster_id(), GroupId::topology());
+            timeout(time_limit, self.peers.propose(leader, &cluster_id, &group, payload)).await
         };
         result.unwrap_or(Err(ProposeError::Unknown))
-    }
-
-    async fn forward(&self, leader: RaftId, payload: Bytes) -> Result<Bytes, ProposeError> {
-        let group = GroupId::topology();
-        self.peers.propose(leader, &self.view.cluster_id(), &group, payload).await
     }
 
     /// Retries a proposal until it is applied or rejected, or `should_retry` returns false. The
@@ -284,18 +269,28 @@ impl Proposer {
         change: &Change,
         should_retry: impl Fn() -> bool,
     ) {
-        let mut backoff = self.peers.background_backoff();
+        let result = self.commit_while(change, self.peers.background_backoff(), should_retry).await;
+        if let Err(CommitError::Refused(reason)) = result {
+            tracing::warn!(?change, %reason, "topology change rejected");
+        }
+    }
+
+    async fn commit_while(
+        &self,
+        change: &Change,
+        mut backoff: Backoff,
+        should_retry: impl Fn() -> bool,
+    ) -> Result<(), CommitError> {
         while should_retry() {
             match self.propose(change).await {
-                Ok(()) => return,
+                Ok(()) => return Ok(()),
                 Err(ProposeError::Refused(reason)) => {
-                    let reason = String::from_utf8_lossy(&reason);
-                    tracing::warn!(?change, %reason, "topology change rejected");
-                    return;
+                    return Err(CommitError::Refused(String::from_utf8_lossy(&reason).into()));
                 }
                 Err(ProposeError::NotAppended { .. } | ProposeError::Unknown) => {}
             }
             sleep(backoff.next_delay()).await;
         }
+        Err(CommitError::Unavailable)
     }
 }

@@ -1,25 +1,8 @@
 //! Routes commands by slot, using the local topology and the node's membership state.
 
-use quoris_topology::{Routing, Slot};
+use quoris_topology::{Route, Routing, Slot};
 
 use crate::cluster::Cluster;
-
-/// The routing decision for a command.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Route {
-    /// Execute the command on this node.
-    Local,
-    /// Redirect the client. The target is never this node.
-    Moved {
-        /// The host advertised to clients.
-        host: String,
-        port: u16,
-    },
-    /// The shard has no known leader. Hold the command briefly.
-    LeaderUnknown,
-    /// Reply with this `CLUSTERDOWN` error.
-    Down(String),
-}
 
 impl Cluster {
     /// Whether this node's shard owns the slot.
@@ -45,13 +28,6 @@ impl Cluster {
         let me = self.view.local_id();
         let routing =
             Routing::new(&topology, &hints, me, self.view.options().preferred_endpoint, tls);
-        match routing.down_if(self.view.is_down()).route(slot, is_leader, readonly) {
-            quoris_topology::Route::Local => Route::Local,
-            quoris_topology::Route::Moved(redirect) => {
-                Route::Moved { host: redirect.host.to_owned(), port: redirect.port }
-            }
-            quoris_topology::Route::LeaderUnknown(_) => Route::LeaderUnknown,
-            quoris_topology::Route::Down(down) => Route::Down(down.to_string()),
-        }
+        routing.down_if(self.view.is_down()).route(slot, is_leader, readonly)
     }
 }

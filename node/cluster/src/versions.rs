@@ -56,10 +56,6 @@ impl Versions {
         )
     }
 
-    fn newest(&self) -> u32 {
-        self.newest
-    }
-
     /// Records a peer's version. Returns whether it changed.
     fn set_peer(&self, node: NodeId, version: u32) -> bool {
         self.by_peer.borrow_mut().insert(node, version) != Some(version)
@@ -107,7 +103,7 @@ impl EngineVersions {
 
     /// Returns the newest engine version that this node supports.
     pub fn newest_version(&self) -> u32 {
-        self.versions.newest()
+        self.versions.newest
     }
 
     /// Returns the known engine versions of the other members of this node's shard.

@@ -50,21 +50,22 @@ pub trait Entropy {
 
     /// Returns 20 random bytes for an id.
     fn next_id(&self) -> [u8; 20] {
-        let mut id = [0; 20];
-        for chunk in id.chunks_mut(8) {
-            chunk.copy_from_slice(&self.next_u64().to_le_bytes()[..chunk.len()]);
-        }
-        id
+        random_bytes(self)
     }
 
     /// Returns 32 random bytes for a cryptographic key.
     fn next_key(&self) -> [u8; 32] {
-        let mut key = [0; 32];
-        for chunk in key.chunks_mut(8) {
-            chunk.copy_from_slice(&self.next_u64().to_le_bytes());
-        }
-        key
+        random_bytes(self)
     }
+}
+
+/// Draws `N` bytes from `entropy`.
+pub fn random_bytes<const N: usize>(entropy: &(impl Entropy + ?Sized)) -> [u8; N] {
+    let mut bytes = [0; N];
+    for chunk in bytes.chunks_mut(8) {
+        chunk.copy_from_slice(&entropy.next_u64().to_le_bytes()[..chunk.len()]);
+    }
+    bytes
 }
 
 /// The external dependencies of a node. They are kept across a restart within the same process.
@@ -242,14 +243,8 @@ impl Exit {
 }
 
 /// Handle for stopping a node. Clones refer to the same node.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct StopHandle(watch::Sender<Option<Exit>>);
-
-impl Default for StopHandle {
-    fn default() -> Self {
-        StopHandle(watch::channel(None).0)
-    }
-}
 
 impl StopHandle {
     /// Requests that the node stop. Only the first request takes effect, except that a shutdown

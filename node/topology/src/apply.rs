@@ -15,7 +15,6 @@ use alloc::vec::Vec;
 use quoris_types::{Epoch, SLOT_COUNT, Slot, SlotRange, SlotSet, Term};
 
 use crate::change::{Change, ChangeError, ChangeOutcome};
-use crate::colocation::ColocationReport;
 use crate::departure::Departure;
 use crate::functions::Functions;
 use crate::id::{JobId, NodeId, ShardId};
@@ -112,7 +111,7 @@ impl Topology {
         if node.address() == address {
             return Ok(NoChange);
         }
-        node.set_address(address);
+        *node = Node::new(id, node.shard, address);
         Ok(ClientVisible)
     }
 
@@ -169,16 +168,7 @@ impl Topology {
         if self.shards.len() >= SLOT_COUNT {
             return Err(ChangeError::TooManyShards);
         }
-        let config_epoch = self.epoch.next();
-        self.shards.push(Shard {
-            id,
-            members: [node.id].into(),
-            leader: None,
-            term: Term(0),
-            config_epoch,
-            function_version: 0,
-            colocation: ColocationReport::default(),
-        });
+        self.shards.push(Shard::new(id, [node.id].into(), self.epoch.next()));
         self.nodes.insert(node.id, node);
         Ok(ClientVisible)
     }
@@ -348,8 +338,7 @@ impl Topology {
     fn start_migration(&mut self, spec: &MigrationSpec, at_ms: u64) -> Result<(), ChangeError> {
         let &MigrationSpec { id, slots: ref ranges, from, to } = spec;
         let slots = expand_ranges(ranges)?.collect::<SlotSet>().ranges().collect::<Vec<_>>();
-        let mut jobs = self.migrations.iter().chain(&self.finished);
-        if let Some(job) = jobs.find(|job| job.id == id) {
+        if let Some(job) = self.migration(id) {
             let is_same_job = (job.from, job.to, &job.slots) == (from, to, &slots);
             return if is_same_job { Ok(()) } else { Err(ChangeError::JobExists(id)) };
         }

@@ -4,8 +4,8 @@
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
-use core::fmt;
 
+use derive_more::Display;
 use quoris_types::colocation::{Colocation, RULES_MAX, Scope};
 use quoris_types::{Epoch, ReplyCode, Slot, SlotRange, Term};
 use serde::{Deserialize, Serialize};
@@ -127,46 +127,90 @@ pub enum ChangeOutcome {
 }
 
 /// The reason why a [`Change`] was rejected.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(missing_docs, reason = "the Display implementation describes each variant")]
+#[derive(Debug, Clone, PartialEq, Eq, Display)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum ChangeError {
+    #[display("the cluster is already formed")]
     AlreadyFormed,
+    #[display("the cluster is not formed yet")]
     NotFormed,
+    #[display("{_0}")]
     InvalidPlan(String),
+    #[display("{_0}")]
     InvalidAddress(AddressError),
+    #[display("unknown node {_0}")]
     UnknownNode(NodeId),
+    #[display("unknown shard {_0}")]
     UnknownShard(ShardId),
+    #[display("node {_0} is already in the cluster")]
     NodeExists(NodeId),
+    #[display("node {_0} was permanently removed from the cluster; reset it to give it a new ID")]
     RemovedNode(NodeId),
+    #[display("the IDs of nodes {_0} and {_1} start with the same 16 digits")]
     RaftIdCollision(NodeId, NodeId),
+    #[display("shard {_0} is already in the cluster")]
     ShardExists(ShardId),
+    #[display("the cluster already has as many shards as slots")]
     TooManyShards,
+    #[display("shard {_0} already has the maximum number of members")]
     ShardFull(ShardId),
+    #[display(
+        "shard {_0} has not elected its first leader yet; start its first node or \
+         forget that node"
+    )]
     ShardNotBootstrapped(ShardId),
+    #[display("node {node} is not a member of shard {shard}")]
     NotAMember { node: NodeId, shard: ShardId },
+    #[display("node {leader} is already the leader of shard {shard} in term {term}")]
     ConflictingLeader { shard: ShardId, term: Term, leader: NodeId },
+    #[display(
+        "node {node} is the last member of shard {shard}, which owns slots or takes \
+         part in a migration"
+    )]
     LastMember { node: NodeId, shard: ShardId },
+    #[display("node {_0} is the only node in the cluster")]
     LastNode(NodeId),
+    #[display("another member of shard {_0} was removed at the same time")]
     ConcurrentRemoval(ShardId),
+    #[display("no slots specified")]
     NoSlots,
+    #[display("a slot is specified more than once")]
     DuplicateSlots,
+    #[display("slot {slot} is owned by shard {shard}")]
     SlotAlreadyOwned { slot: Slot, shard: ShardId },
+    #[display("slot {slot} is not owned by shard {shard}")]
     SlotNotOwned { slot: Slot, shard: ShardId },
+    #[display("slot {slot} is part of migration {job}")]
     SlotMigrating { slot: Slot, job: JobId },
+    #[display("{_0}")]
     InvalidVoters(String),
+    #[display("shard {_0} is both source and target")]
     SameShard(ShardId),
+    #[display("shard {_0} has no members")]
     EmptyShard(ShardId),
+    #[display("a different migration with ID {_0} already exists")]
     JobExists(JobId),
+    #[display("unknown migration {_0}")]
     UnknownJob(JobId),
+    #[display("migration {job} {cause}")]
     InvalidStep { job: JobId, cause: InvalidTransition },
+    #[display("migration {_0} has no outcome yet")]
     UndecidedJob(JobId),
+    #[display("function version conflict: the current version is {version}")]
     FunctionVersionConflict { version: u64 },
+    #[display("ACL version conflict: the current version is {version}")]
     UserVersionConflict { version: u64 },
+    #[display("the names and rules of all users exceed the limit of {USERS_BYTES_MAX} bytes")]
     UsersTooLarge,
+    #[display("another recovery has completed generation {generation}")]
     GenerationConflict { generation: u64 },
+    #[display("the colocation rule for {_0} is being changed")]
     ColocationPending(Scope),
+    #[display("it overlaps the colocation rule for {_0}")]
     RuleOverlap(Scope),
+    #[display("a cluster can have {RULES_MAX} colocation rules")]
     TooManyRules,
+    #[display("migration {_0} has not finished")]
     MigrationInProgress(JobId),
 }
 
@@ -181,98 +225,6 @@ impl ChangeError {
             Self::UserVersionConflict { .. } => Some(ReplyCode::UserVersionConflict),
             Self::GenerationConflict { .. } => Some(ReplyCode::Superseded),
             _ => None,
-        }
-    }
-}
-
-impl fmt::Display for ChangeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::AlreadyFormed => f.write_str("the cluster is already formed"),
-            Self::NotFormed => f.write_str("the cluster is not formed yet"),
-            Self::InvalidPlan(error) | Self::InvalidVoters(error) => f.write_str(error),
-            Self::InvalidAddress(error) => error.fmt(f),
-            Self::UnknownNode(node) => write!(f, "unknown node {node}"),
-            Self::UnknownShard(shard) => write!(f, "unknown shard {shard}"),
-            Self::NodeExists(node) => write!(f, "node {node} is already in the cluster"),
-            Self::RemovedNode(node) => write!(
-                f,
-                "node {node} was permanently removed from the cluster; reset it to give it a \
-                 new ID"
-            ),
-            Self::RaftIdCollision(first, second) => {
-                write!(f, "the IDs of nodes {first} and {second} start with the same 16 digits")
-            }
-            Self::ShardExists(shard) => write!(f, "shard {shard} is already in the cluster"),
-            Self::TooManyShards => f.write_str("the cluster already has as many shards as slots"),
-            Self::ShardFull(shard) => {
-                write!(f, "shard {shard} already has the maximum number of members")
-            }
-            Self::ShardNotBootstrapped(shard) => write!(
-                f,
-                "shard {shard} has not elected its first leader yet; start its first node or \
-                 forget that node"
-            ),
-            Self::NotAMember { node, shard } => {
-                write!(f, "node {node} is not a member of shard {shard}")
-            }
-            Self::ConflictingLeader { shard, term, leader } => {
-                write!(f, "node {leader} is already the leader of shard {shard} in term {term}")
-            }
-            Self::LastMember { node, shard } => {
-                write!(
-                    f,
-                    "node {node} is the last member of shard {shard}, which owns slots or takes \
-                     part in a migration"
-                )
-            }
-            Self::LastNode(node) => write!(f, "node {node} is the only node in the cluster"),
-            Self::ConcurrentRemoval(shard) => {
-                write!(f, "another member of shard {shard} was removed at the same time")
-            }
-            Self::NoSlots => f.write_str("no slots specified"),
-            Self::DuplicateSlots => f.write_str("a slot is specified more than once"),
-            Self::SlotAlreadyOwned { slot, shard } => {
-                write!(f, "slot {slot} is owned by shard {shard}")
-            }
-            Self::SlotNotOwned { slot, shard } => {
-                write!(f, "slot {slot} is not owned by shard {shard}")
-            }
-            Self::SlotMigrating { slot, job } => {
-                write!(f, "slot {slot} is part of migration {job}")
-            }
-            Self::SameShard(shard) => write!(f, "shard {shard} is both source and target"),
-            Self::EmptyShard(shard) => write!(f, "shard {shard} has no members"),
-            Self::JobExists(job) => write!(f, "a different migration with ID {job} already exists"),
-            Self::UnknownJob(job) => write!(f, "unknown migration {job}"),
-            Self::InvalidStep { job, cause: InvalidTransition::Decided(phase) } => {
-                write!(f, "migration {job} is already {phase}")
-            }
-            Self::InvalidStep { job, cause: InvalidTransition::WrongAttempt(attempt) } => {
-                write!(f, "migration {job} is in attempt {attempt}")
-            }
-            Self::FunctionVersionConflict { version } => {
-                write!(f, "function version conflict: the current version is {version}")
-            }
-            Self::UserVersionConflict { version } => {
-                write!(f, "ACL version conflict: the current version is {version}")
-            }
-            Self::UsersTooLarge => {
-                write!(
-                    f,
-                    "the names and rules of all users exceed the limit of {USERS_BYTES_MAX} bytes"
-                )
-            }
-            Self::GenerationConflict { generation } => {
-                write!(f, "another recovery has completed generation {generation}")
-            }
-            Self::ColocationPending(scope) => {
-                write!(f, "the colocation rule for {scope} is being changed")
-            }
-            Self::RuleOverlap(scope) => write!(f, "it overlaps the colocation rule for {scope}"),
-            Self::TooManyRules => write!(f, "a cluster can have {RULES_MAX} colocation rules"),
-            Self::MigrationInProgress(job) => write!(f, "migration {job} has not finished"),
-            Self::UndecidedJob(job) => write!(f, "migration {job} has no outcome yet"),
         }
     }
 }

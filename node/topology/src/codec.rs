@@ -15,8 +15,8 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use alloc::{format, vec};
-use core::fmt;
 
+use derive_more::Display;
 use quoris_types::colocation::Colocation;
 use quoris_types::{Epoch, SLOT_COUNT, SlotRange};
 use serde::de::{DeserializeOwned, Error as _};
@@ -43,35 +43,23 @@ pub const CHANGE_BYTES_MAX: usize = 4 << 20;
 pub const SNAPSHOT_BYTES_MAX: usize = 64 << 20;
 
 /// An error decoding a change or a snapshot.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Display)]
 pub enum DecodeError {
     /// The input is empty.
+    #[display("decode topology: input is empty")]
     Empty,
     /// This release does not support the format version.
+    #[display("decode topology: unsupported format {_0}; this release reads {FORMAT_VERSION}")]
     Version(u8),
     /// The input exceeds the size limit.
+    #[display("decode topology: input is too large ({bytes} bytes)")]
     TooLong { bytes: usize },
     /// The payload is not valid JSON or does not match the schema.
+    #[display("decode topology: {_0}")]
     Json(String),
     /// The snapshot violates an invariant, which the text describes.
+    #[display("decode topology: {_0}")]
     Inconsistent(&'static str),
-}
-
-impl fmt::Display for DecodeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Empty => f.write_str("decode topology: input is empty"),
-            Self::Version(version) => write!(
-                f,
-                "decode topology: unsupported format {version}; this release reads {FORMAT_VERSION}"
-            ),
-            Self::TooLong { bytes } => {
-                write!(f, "decode topology: input is too large ({bytes} bytes)")
-            }
-            Self::Json(error) => write!(f, "decode topology: {error}"),
-            Self::Inconsistent(error) => write!(f, "decode topology: {error}"),
-        }
-    }
 }
 
 impl core::error::Error for DecodeError {}

@@ -8,18 +8,14 @@ use alloc::string::String;
 use core::fmt;
 use core::str::FromStr;
 
+use derive_more::Display;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// The error returned when a string is not 40 hex digits.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Display)]
+#[display("an ID must be 40 hexadecimal digits")]
 pub struct ParseIdError;
-
-impl fmt::Display for ParseIdError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an ID must be 40 hexadecimal digits")
-    }
-}
 
 impl core::error::Error for ParseIdError {}
 

@@ -94,14 +94,14 @@ pub use id::{ClusterId, JobId, NodeId, ParseIdError, ShardId};
 pub use leader_balance::next_leader_transfer;
 pub use leaders::LeaderHints;
 pub use migration::Migration;
-pub use node::{Address, AddressError, EndpointType, Node, ParseEndpointTypeError};
+pub use node::{Address, AddressError, EndpointType, Node};
 pub use plan::{
     Invitee, Plan, PlanError, PlanKey, PlanOptions, PlanWarning, PlannedShard, SHARD_MEMBERS_MAX,
     Secret, TOPOLOGY_VOTERS_MAX, choose_voters, revise_voters, split_slots_evenly,
 };
 pub use quoris_types::{Epoch, Term};
 pub use quoris_types::{InvalidSlot, SLOT_COUNT, Slot, SlotRange, SlotSet};
-pub use routing::{Down, Moved, Route, Routing};
+pub use routing::{Down, Route, Routing};
 pub use text::ByteString;
 pub use topology::{FINISHED_JOBS_MAX, Shard, Topology};
 pub use users::{REMOVED_USERS_MAX, USERS_BYTES_MAX, UserChange, UserEntry, Users, credentials};

@@ -45,8 +45,9 @@
 
 use alloc::string::String;
 use alloc::vec::Vec;
-use core::{fmt, mem};
+use core::mem;
 
+use derive_more::Display;
 use quoris_types::{Slot, SlotRange};
 use serde::{Deserialize, Serialize};
 
@@ -103,14 +104,19 @@ pub struct Migration {
 }
 
 /// The outcome of a job so far.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Display,
+)]
 #[serde(rename_all = "snake_case")]
 pub enum Phase {
     /// The source still owns the slots and is transferring them.
+    #[display("started")]
     Started,
     /// Final: the target owns the slots.
+    #[display("moved")]
     Moved,
     /// Final: the source keeps the slots.
+    #[display("cancelled")]
     Cancelled,
 }
 
@@ -204,23 +210,14 @@ pub enum TargetAction {
 }
 
 /// The reason why a [`Step`] is not valid in a job's current state.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Display)]
 pub enum InvalidTransition {
     /// The job already has a different outcome.
+    #[display("is already {_0}")]
     Decided(Phase),
     /// The step belongs to the wrong attempt. Holds the current attempt number.
+    #[display("is in attempt {_0}")]
     WrongAttempt(u32),
-}
-
-/// Formats the phase in lowercase, as `cluster-cli jobs` prints it.
-impl fmt::Display for Phase {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Started => "started",
-            Self::Moved => "moved",
-            Self::Cancelled => "cancelled",
-        })
-    }
 }
 
 impl Migration {

@@ -1,9 +1,8 @@
 //! Node records and their addresses.
 
 use alloc::string::String;
-use core::fmt;
-use core::str::FromStr;
 
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 use crate::id::{NodeId, ShardId};
@@ -70,40 +69,6 @@ pub enum EndpointType {
     UnknownEndpoint,
 }
 
-/// The error returned when a string is not `ip`, `hostname` or `unknown-endpoint`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ParseEndpointTypeError;
-
-impl fmt::Display for ParseEndpointTypeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("argument(s) must be one of the following: ip, hostname, unknown-endpoint")
-    }
-}
-
-impl core::error::Error for ParseEndpointTypeError {}
-
-impl FromStr for EndpointType {
-    type Err = ParseEndpointTypeError;
-
-    fn from_str(text: &str) -> Result<Self, ParseEndpointTypeError> {
-        [Self::Ip, Self::Hostname, Self::UnknownEndpoint]
-            .into_iter()
-            .find(|kind| kind.as_str().eq_ignore_ascii_case(text))
-            .ok_or(ParseEndpointTypeError)
-    }
-}
-
-impl EndpointType {
-    /// The directive's value.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Ip => "ip",
-            Self::Hostname => "hostname",
-            Self::UnknownEndpoint => "unknown-endpoint",
-        }
-    }
-}
-
 impl Node {
     pub fn address(&self) -> Address {
         Address {
@@ -114,12 +79,6 @@ impl Node {
             tls_port: self.tls_port,
             zone: self.zone.clone(),
         }
-    }
-
-    pub(crate) fn set_address(&mut self, address: Address) {
-        let Address { host, hostname, port, bus_port, tls_port, zone } = address;
-        (self.host, self.hostname, self.zone) = (host, hostname, zone);
-        (self.port, self.bus_port, self.tls_port) = (port, bus_port, tls_port);
     }
 
     /// The announced hostname, unless it is empty.
@@ -146,38 +105,25 @@ impl Node {
 }
 
 /// The reason why an [`Address`] is invalid.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Display)]
 pub enum AddressError {
+    #[display("the host is empty")]
     EmptyHost,
     /// The host is too long or contains characters that would corrupt `CLUSTER NODES` output.
+    #[display("a host must be at most 255 visible ASCII characters, excluding ',' and '@'")]
     BadHost,
     /// The announced hostname violates Redis's hostname rules.
+    #[display("Hostnames may only contain alphanumeric characters, hyphens or dots")]
     BadHostname,
     /// The zone is empty, too long or contains a disallowed character.
+    #[display("a zone must be 1 to 64 visible ASCII characters, excluding ',' and '@'")]
     BadZone,
     /// The plaintext and TLS ports are equal, which includes both being 0.
+    #[display("port and tls_port are the same, or both 0")]
     BadPort,
     /// The bus port is 0 or equals a client port.
+    #[display("bus_port must not be 0 or equal to a client port")]
     BadBusPort,
-}
-
-impl fmt::Display for AddressError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::EmptyHost => "the host is empty",
-            Self::BadHost => {
-                "a host must be at most 255 visible ASCII characters, excluding ',' and '@'"
-            }
-            Self::BadHostname => {
-                "Hostnames may only contain alphanumeric characters, hyphens or dots"
-            }
-            Self::BadZone => {
-                "a zone must be 1 to 64 visible ASCII characters, excluding ',' and '@'"
-            }
-            Self::BadPort => "port and tls_port are the same, or both 0",
-            Self::BadBusPort => "bus_port must not be 0 or equal to a client port",
-        })
-    }
 }
 
 impl core::error::Error for AddressError {}
@@ -252,14 +198,5 @@ mod tests {
         assert_eq!(check_with(|a| a.tls_port = 1), Err(AddressError::BadPort));
         assert_eq!(check_with(|a| a.bus_port = 0), Err(AddressError::BadBusPort));
         assert_eq!(check_with(|a| a.bus_port = 1), Err(AddressError::BadBusPort));
-    }
-
-    #[test]
-    fn endpoint_type_parses_directive_values() {
-        for kind in [EndpointType::Ip, EndpointType::Hostname, EndpointType::UnknownEndpoint] {
-            assert_eq!(kind.as_str().parse(), Ok(kind));
-        }
-        assert_eq!("IP".parse(), Ok(EndpointType::Ip));
-        assert_eq!("name".parse::<EndpointType>(), Err(ParseEndpointTypeError));
     }
 }

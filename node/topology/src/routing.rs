@@ -7,61 +7,42 @@
 //! Routing uses only the cluster *topology*. The shard's own log decides whether it owns the slot
 //! or is still handing it over or receiving it; see [`migration`](crate::migration).
 
-use core::fmt;
+use alloc::string::{String, ToString};
 
+use derive_more::Display;
 use quoris_types::Slot;
 
-use crate::id::{NodeId, ShardId};
+use crate::id::NodeId;
 use crate::leaders::LeaderHints;
 use crate::node::{EndpointType, Node};
 use crate::topology::{Shard, Topology};
 
 /// The routing decision for a command.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Route<'a> {
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Route {
     /// Execute the command on this node.
     Local,
-    /// Reply with a `MOVED` redirect.
-    Moved(Moved<'a>),
-    /// The shard that owns the slot has no known leader. Hold the command briefly, then reply with
-    /// a retryable error.
-    LeaderUnknown(ShardId),
-    /// Reply with a `CLUSTERDOWN` error.
-    Down(Down),
+    /// Redirect the client. The target is never this node.
+    Moved {
+        /// The host advertised to clients, which may be `?` or empty.
+        host: String,
+        port: u16,
+    },
+    /// The shard has no known leader. Hold the command briefly.
+    LeaderUnknown,
+    /// Reply with this `CLUSTERDOWN` error.
+    Down(String),
 }
 
-/// A redirect. Displays as its error text, such as `MOVED 12182 127.0.0.1:7002`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Moved<'a> {
-    pub slot: Slot,
-    /// The advertised host, which may be `?` or empty.
-    pub host: &'a str,
-    /// The TLS or plaintext port, matching the client's connection.
-    pub port: u16,
-}
-
-impl fmt::Display for Moved<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "MOVED {} {}:{}", self.slot, self.host, self.port)
-    }
-}
-
-/// The cause of a `CLUSTERDOWN` error. Displays as the error text.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// The cause of a `CLUSTERDOWN` error.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Display)]
 pub enum Down {
     /// No shard owns the slot.
+    #[display("CLUSTERDOWN Hash slot not served")]
     SlotNotServed,
     /// Some slot has no owner, and `cluster-require-full-coverage` is on.
+    #[display("CLUSTERDOWN The cluster is down")]
     Cluster,
-}
-
-impl fmt::Display for Down {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::SlotNotServed => "CLUSTERDOWN Hash slot not served",
-            Self::Cluster => "CLUSTERDOWN The cluster is down",
-        })
-    }
 }
 
 /// Routes commands for one node and one client transport. Created once per event loop iteration.
@@ -98,30 +79,25 @@ impl<'a> Routing<'a> {
 
     /// Routes a command for `slot`. `is_leader` is true if this node leads its own shard.
     /// `readonly` is true if the connection is in `READONLY` mode *and* the command is read-only.
-    pub fn route(&self, slot: Slot, is_leader: bool, readonly: bool) -> Route<'a> {
+    pub fn route(&self, slot: Slot, is_leader: bool, readonly: bool) -> Route {
         let Some(owner) = self.topology.shard_of(slot) else {
-            return Route::Down(Down::SlotNotServed);
+            return Route::Down(Down::SlotNotServed.to_string());
         };
         if self.is_down {
-            return Route::Down(Down::Cluster);
+            return Route::Down(Down::Cluster.to_string());
         }
         let is_own_shard = self.myself.is_some_and(|node| node.shard == owner.id);
-        if is_own_shard && (is_leader || readonly) {
-            Route::Local
-        } else {
-            self.redirect(slot, owner)
-        }
+        if is_own_shard && (is_leader || readonly) { Route::Local } else { self.redirect(owner) }
     }
 
-    fn redirect(&self, slot: Slot, owner: &Shard) -> Route<'a> {
+    fn redirect(&self, owner: &Shard) -> Route {
         let leader = self.hints.leader_of(owner).and_then(|leader| self.topology.node(leader));
         match leader.filter(|leader| !self.is_myself(leader)) {
-            Some(leader) => Route::Moved(Moved {
-                slot,
-                host: leader.endpoint(self.endpoint_type),
+            Some(leader) => Route::Moved {
+                host: leader.endpoint(self.endpoint_type).into(),
                 port: leader.client_port(self.is_tls),
-            }),
-            None => Route::LeaderUnknown(owner.id),
+            },
+            None => Route::LeaderUnknown,
         }
     }
 

@@ -53,6 +53,18 @@ pub struct Shard {
 }
 
 impl Shard {
+    pub(crate) fn new(id: ShardId, members: Vec<NodeId>, config_epoch: Epoch) -> Self {
+        Self {
+            id,
+            members,
+            leader: None,
+            term: Term(0),
+            config_epoch,
+            function_version: 0,
+            colocation: ColocationReport::default(),
+        }
+    }
+
     /// Returns the node to report as master: the leader or, if none is recorded, the first member,
     /// which bootstraps the group and is likely to be elected.
     pub fn nominal_leader(&self) -> Option<NodeId> {
@@ -110,15 +122,11 @@ impl Topology {
         topology.nodes = plan.nodes.iter().map(|node| (node.id, node.clone())).collect();
         topology.voters.clone_from(&plan.topology_voters);
         for (index, shard) in plan.shards.iter().enumerate() {
-            topology.shards.push(Shard {
-                id: shard.id,
-                members: shard.members.clone(),
-                leader: None,
-                term: Term(0),
-                config_epoch: Epoch(index as u64 + 1),
-                function_version: 0,
-                colocation: ColocationReport::default(),
-            });
+            topology.shards.push(Shard::new(
+                shard.id,
+                shard.members.clone(),
+                Epoch(index as u64 + 1),
+            ));
             for slot in shard.slots.iter().flat_map(|range| range.slots()) {
                 topology.slots.set(slot, Some(index));
             }

@@ -183,7 +183,10 @@ impl BootstrapConfig {
                 // Before the wipe, so that a restart does not try to read a half-removed log.
                 store_claim(meta, None)?;
             }
-            wipe_standalone_groups(disk, meta, data)?;
+            // The node was empty when it accepted the plan (or its writes have been preserved), and
+            // it has accepted no write since.
+            wipe_files(disk, data)?;
+            wipe_metadata(meta, &GROUP_PREFIXES)?;
             // The plan's entry for this node corresponds to the current configured address.
             store_local_address(meta, address)?;
             Keyring::reset(meta, &record.plan, secret.as_ref())?;
@@ -428,17 +431,6 @@ fn write_bootstrap_file(
 ) -> Result<(), BootstrapConfigError> {
     let bytes = serde_json::to_vec(record).expect("the bootstrap configuration serializes as JSON");
     replace_private_file(disk, path, &bytes).map_err(io_error("write the file", path))
-}
-
-/// Deletes the state of the standalone Raft groups. This is safe because the node was empty when it
-/// accepted the plan (or its writes have been preserved), and it has accepted no write since.
-fn wipe_standalone_groups(
-    disk: &dyn Disk,
-    meta: &dyn Meta,
-    data: &DataDir,
-) -> Result<(), BootstrapConfigError> {
-    wipe_files(disk, data)?;
-    Ok(wipe_metadata(meta, &GROUP_PREFIXES)?)
 }
 
 /// Deletes all state of a removed node and gives it a new ID. The old Raft ID must never be reused,

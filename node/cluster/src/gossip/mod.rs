@@ -116,25 +116,16 @@ struct BroadcastStatus {
 
 impl From<PingPayload> for BroadcastStatus {
     fn from(payload: PingPayload) -> Self {
-        let PingPayload {
-            address,
-            applied,
-            leader_term,
-            voters,
-            quorum_loss,
-            migrations,
-            memory,
-            ..
-        } = payload;
-        let free_memory_bits = memory
+        let free_memory_bits = payload
+            .memory
             .and_then(|memory| memory.process.free_bytes().min(AMPLE_MEMORY_BYTES).checked_ilog2());
         Self {
-            address,
-            has_data: applied > 0,
-            leader_term,
-            voters,
-            quorum_loss,
-            migrations,
+            address: payload.address,
+            has_data: payload.applied > 0,
+            leader_term: payload.leader_term,
+            voters: payload.voters,
+            quorum_loss: payload.quorum_loss,
+            migrations: payload.migrations,
             free_memory_bits,
         }
     }
@@ -457,30 +448,22 @@ impl Gossip {
         let leader_term = led_group.as_ref().map(GroupHandle::term);
         let voters =
             led_group.map(|group| group.watch().borrow().voters.clone()).unwrap_or_default();
-        let (address, applied, verified) = (
-            self.own_address.address(),
-            self.groups.advertised_offset(),
-            self.digests.own_digest(),
-        );
-        let engine_version = self.versions.newest_version();
-        let (is_drained, migrations) = (self.drain.is_drained(), self.migrations.own_progress());
-        let users = self.view.topology().user_version();
         PingPayload {
-            address,
+            address: self.own_address.address(),
             discovery,
             shard: Some(self.view.shard_id()),
-            applied,
+            applied: self.groups.advertised_offset(),
             leader_term,
             voters,
-            engine_version,
+            engine_version: self.versions.newest_version(),
             shard_versions: self.versions.shard_versions(),
-            users,
-            verified,
+            users: self.view.topology().user_version(),
+            verified: self.digests.own_digest(),
             removed,
-            is_drained,
+            is_drained: self.drain.is_drained(),
             has_redis_replicas: self.redis_replicas.has_local(),
             gateway: self.gateways.local(),
-            migrations,
+            migrations: self.migrations.own_progress(),
             quorum_loss: self.groups.quorum_loss(),
             memory: self.memory.local_memory(),
             fence: self.membership.fence_for(to),
@@ -523,7 +506,7 @@ impl Gossip {
             return 0;
         }
         self.monitor.detector_mut().set_quorum_loss(node, quorum_loss, self.monitor.now());
-        self.set_peer_user_version(node, users);
+        self.state.peer_user_versions.borrow_mut().insert(node, users);
         self.migrations.merge_progress(migrations);
         self.drain.set_peer_drained(node, is_drained);
         self.gateways.set_peer(node, gateway);

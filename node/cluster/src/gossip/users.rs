@@ -97,9 +97,4 @@ impl Gossip {
         });
         peers
     }
-
-    /// Records the ACL version from a peer's ping.
-    pub(crate) fn set_peer_user_version(&self, node: NodeId, version: u64) {
-        self.state.peer_user_versions.borrow_mut().insert(node, version);
-    }
 }

@@ -129,7 +129,9 @@ async fn run_stream(pubsub: &PubSub, peer: &Rc<Peer>, generation: u64) -> std::i
     let source = Rc::clone(peer);
     let batches = stream::poll_fn(move |cx| source.poll_batch(generation, cx));
     let batches = SendWrapper::new(batches);
-    let mut interests = pubsub.cluster.open_pubsub_stream(peer.id, batches).await?;
+    let (view, peers) = (&pubsub.cluster.view, &pubsub.cluster.peers);
+    let mut interests =
+        peers.open_pubsub_stream((view.raft_id(), peer.id), &view.cluster_id(), batches).await?;
     while let Some(interest) = interests.next().await {
         peer.apply_interest(interest);
     }

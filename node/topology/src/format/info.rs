@@ -54,25 +54,28 @@ pub struct ClusterSummary {
     pub epoch: Epoch,
 }
 
-/// Slot counts by the liveness of the owning shard.
-#[derive(Default)]
-struct Coverage {
-    assigned: u16,
-    suspected: u16,
-    failed: u16,
-}
-
 impl View<'_> {
     pub fn summary(&self, inputs: &InfoInputs<'_>) -> ClusterSummary {
-        let coverage = self.coverage(inputs);
+        let (mut slots_ok, mut slots_suspected, mut slots_failed) = (0, 0, 0);
+        let mut serving = BTreeSet::new();
+        for (range, shard) in self.topology.slot_ranges() {
+            serving.insert(shard.id);
+            match self.liveness_of(shard, inputs) {
+                Liveness::Alive => slots_ok += range.slot_count(),
+                Liveness::Suspected => slots_suspected += range.slot_count(),
+                Liveness::Failed => slots_failed += range.slot_count(),
+            }
+        }
+        let served: u16 = slots_ok + slots_suspected;
+        let required = if inputs.require_full_coverage { SLOT_COUNT } else { 1 };
         ClusterSummary {
-            is_ok: coverage.is_ok(inputs.require_full_coverage) && !inputs.is_removed,
-            slots_assigned: coverage.assigned,
-            slots_ok: coverage.ok_count(),
-            slots_suspected: coverage.suspected,
-            slots_failed: coverage.failed,
+            is_ok: usize::from(served) >= required && !inputs.is_removed,
+            slots_assigned: served + slots_failed,
+            slots_ok,
+            slots_suspected,
+            slots_failed,
             nodes: self.topology.nodes().len() as u64,
-            serving_shards: self.serving_shard_count(),
+            serving_shards: serving.len() as u64,
             epoch: self.topology.epoch(),
         }
     }
@@ -103,20 +106,6 @@ impl View<'_> {
         write!(text, "total_cluster_links_buffer_limit_exceeded:{}\r\n", inputs.links_over_limit)
     }
 
-    fn coverage(&self, inputs: &InfoInputs<'_>) -> Coverage {
-        let mut coverage = Coverage::default();
-        for (range, shard) in self.topology.slot_ranges() {
-            let count = range.slot_count();
-            coverage.assigned += count;
-            match self.liveness_of(shard, inputs) {
-                Liveness::Alive => {}
-                Liveness::Suspected => coverage.suspected += count,
-                Liveness::Failed => coverage.failed += count,
-            }
-        }
-        coverage
-    }
-
     /// Returns the liveness of the shard's leader, or `Failed` if it has none with a quorum.
     fn liveness_of(&self, shard: &Shard, inputs: &InfoInputs<'_>) -> Liveness {
         match self.hints.leader_of(shard) {
@@ -124,25 +113,6 @@ impl View<'_> {
             Some(leader) if leader == self.myself => Liveness::Alive,
             Some(leader) => (self.health)(leader).liveness,
             None => Liveness::Failed,
-        }
-    }
-
-    fn serving_shard_count(&self) -> u64 {
-        let serving: BTreeSet<_> = self.topology.slot_ranges().map(|(_, shard)| shard.id).collect();
-        serving.len() as u64
-    }
-}
-
-impl Coverage {
-    fn ok_count(&self) -> u16 {
-        self.assigned - self.suspected - self.failed
-    }
-
-    fn is_ok(&self, require_full_coverage: bool) -> bool {
-        if require_full_coverage {
-            usize::from(self.assigned) == SLOT_COUNT && self.failed == 0
-        } else {
-            self.assigned > self.failed
         }
     }
 }

@@ -11,6 +11,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt::{self, Write};
 
+use derive_more::Display;
 use quoris_types::SlotRange;
 
 use super::{Liveness, View};
@@ -18,21 +19,14 @@ use crate::id::{NodeId, ShardId};
 use crate::node::Node;
 
 /// An error from `CLUSTER REPLICAS`. Displays as the text after `ERR `.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Display)]
 pub enum ReplicasError {
     /// The argument is not the ID of a known node.
+    #[display("Unknown node {_0}")]
     Unknown(String),
     /// The node is a replica itself.
+    #[display("The specified node is not a master")]
     Replica,
-}
-
-impl fmt::Display for ReplicasError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Unknown(argument) => write!(f, "Unknown node {argument}"),
-            Self::Replica => f.write_str("The specified node is not a master"),
-        }
-    }
 }
 
 impl core::error::Error for ReplicasError {}

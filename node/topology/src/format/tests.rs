@@ -224,10 +224,9 @@ fn format_fields(fields: &[(&'static str, Field)]) -> String {
 }
 
 fn format_shards(view: &View<'_>) -> Vec<(String, Vec<String>)> {
-    let nodes =
-        |entry: &ShardEntry<'_>| entry.nodes.iter().map(|n| format_fields(&n.fields())).collect();
+    let nodes = |entry: &ShardEntry| entry.nodes.iter().map(|n| format_fields(n)).collect();
     let slots =
-        |entry: &ShardEntry<'_>| entry.slots.iter().map(ToString::to_string).collect::<Vec<_>>();
+        |entry: &ShardEntry| entry.slots.iter().map(ToString::to_string).collect::<Vec<_>>();
     view.shards().iter().map(|entry| (slots(entry).join(" "), nodes(entry))).collect()
 }
 

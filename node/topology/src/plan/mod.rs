@@ -113,7 +113,8 @@ impl Plan {
         // The format decides which fields are known, so it is checked first.
         let fields: serde_json::Value = serde_json::from_slice(json).map_err(invalid)?;
         if fields.get("nodes").is_some() && fields["format"] != Self::FORMAT {
-            return Err(PlanError::Format(fields["format"].as_u64()));
+            let format = fields["format"].as_u64();
+            return Err(format.map_or(PlanError::DevelopmentBuild, PlanError::Format));
         }
         let plan: Self = serde_json::from_slice(json).map_err(invalid)?;
         plan.validate()?;

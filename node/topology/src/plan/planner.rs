@@ -78,23 +78,13 @@ impl Plan {
         shard: ShardId,
         address: Address,
     ) -> Result<Self, PlanError> {
-        let plan = Self {
-            format: Plan::FORMAT,
+        let options = PlanOptions {
             cluster_id,
             secret: None,
-            is_encrypted: true,
-            nodes: [Node::new(node, shard, address)].into(),
-            shards: [PlannedShard {
-                id: shard,
-                slots: [SlotRange::ALL].into(),
-                members: [node].into(),
-            }]
-            .into(),
-            topology_voters: [node].into(),
-            invitee: None,
+            replicas_per_shard: 0,
+            new_shard_id: &mut || shard,
         };
-        plan.validate()?;
-        Ok(plan)
+        Self::new([(node, address)].into(), options)
     }
 }
 

@@ -1,7 +1,8 @@
 //! Tests of command routing, especially during leader changes. A leader *hint* is a direct
 //! notification from a new leader that the topology may not have recorded yet.
 
-use alloc::string::{String, ToString};
+use alloc::format;
+use alloc::string::String;
 
 use proptest::prelude::*;
 
@@ -12,12 +13,12 @@ fn slot(number: u16) -> Slot {
     Slot::new(number).expect("the slot number is in range")
 }
 
-fn format_route(route: Route<'_>) -> String {
-    match route {
+fn format_route(routing: &Routing<'_>, number: u16, is_leader: bool, readonly: bool) -> String {
+    match routing.route(slot(number), is_leader, readonly) {
         Route::Local => "local".into(),
-        Route::Moved(moved) => moved.to_string(),
-        Route::LeaderUnknown(_) => "unknown".into(),
-        Route::Down(down) => down.to_string(),
+        Route::Moved { host, port } => format!("MOVED {number} {host}:{port}"),
+        Route::LeaderUnknown => "unknown".into(),
+        Route::Down(error) => error,
     }
 }
 
@@ -40,7 +41,7 @@ fn route_on_node(
     readonly: bool,
 ) -> String {
     let routing = Routing::new(topology, hints, node(myself), EndpointType::Ip, false);
-    format_route(routing.route(slot(slot_number), is_leader, readonly))
+    format_route(&routing, slot_number, is_leader, readonly)
 }
 
 #[test]
@@ -76,14 +77,8 @@ fn unowned_slot_returns_clusterdown() {
     assert_eq!(route_on_node(&topology, &no_hints, 1, 8, true, false), "local");
     let routing =
         Routing::new(&topology, &no_hints, node(1), EndpointType::Ip, false).down_if(true);
-    assert_eq!(
-        format_route(routing.route(slot(8), true, false)),
-        "CLUSTERDOWN The cluster is down"
-    );
-    assert_eq!(
-        format_route(routing.route(slot(7), true, false)),
-        "CLUSTERDOWN Hash slot not served"
-    );
+    assert_eq!(format_route(&routing, 8, true, false), "CLUSTERDOWN The cluster is down");
+    assert_eq!(format_route(&routing, 7, true, false), "CLUSTERDOWN Hash slot not served");
 }
 
 #[test]
@@ -140,10 +135,10 @@ fn redirect_uses_preferred_endpoint() {
     ];
     for (preferred, tls, expected) in table {
         let routing = Routing::new(&topology, &no_hints, node(2), preferred, tls);
-        assert_eq!(format_route(routing.route(slot(0), true, false)), expected);
+        assert_eq!(format_route(&routing, 0, true, false), expected);
     }
     let routing = Routing::new(&topology, &no_hints, node(1), EndpointType::Hostname, false);
-    assert_eq!(format_route(routing.route(slot(12182), true, false)), "MOVED 12182 ?:7003");
+    assert_eq!(format_route(&routing, 12182, true, false), "MOVED 12182 ?:7003");
 }
 
 proptest! {
@@ -169,8 +164,8 @@ proptest! {
             };
         }
         let routing = Routing::new(&topology, &hints, node(myself), EndpointType::Ip, false);
-        if let Route::Moved(moved) = routing.route(slot(number), is_leader, readonly) {
-            prop_assert_ne!(moved.port, 7000 + u16::from(myself));
+        if let Route::Moved { port, .. } = routing.route(slot(number), is_leader, readonly) {
+            prop_assert_ne!(port, 7000 + u16::from(myself));
         }
     }
 }

@@ -132,7 +132,7 @@ fn shards(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
     Ok(Outcome::Done)
 }
 
-fn write_shard(entry: &ShardEntry<'_>, reply: &mut Writer<'_>) {
+fn write_shard(entry: &ShardEntry, reply: &mut Writer<'_>) {
     reply.map(3);
     reply.bulk(b"slots");
     reply.array(entry.slots.len() * 2);
@@ -143,7 +143,7 @@ fn write_shard(entry: &ShardEntry<'_>, reply: &mut Writer<'_>) {
     reply.bulk(b"nodes");
     reply.array(entry.nodes.len());
     for node in &entry.nodes {
-        write_fields(&node.fields(), reply);
+        write_fields(node, reply);
     }
     reply.bulk(b"id");
     reply.bulk(entry.id.to_string().as_bytes());
