@@ -178,9 +178,7 @@ impl Api {
         match self.registry.accepts_host(host, user).await {
             Some(true) => Ok(()),
             Some(false) => Err(error_response(StatusCode::FORBIDDEN, csrf::HOST_DENIED)),
-            None => {
-                Err(error_response(StatusCode::SERVICE_UNAVAILABLE, "This node is not responding."))
-            }
+            None => Err(unavailable("This node is not responding.")),
         }
     }
 
@@ -306,7 +304,7 @@ impl Api {
         let Some(seed_id) = responding_id.cloned() else {
             let error = reports.into_values().find_map(Result::err).map(|it| it.to_string());
             let text = error.unwrap_or_else(|| "No node is running in this process.".to_owned());
-            return error_response(StatusCode::SERVICE_UNAVAILABLE, &text);
+            return unavailable(&text);
         };
         let status = ClusterStatus::from_reports(&seed_id, reports);
         let mut document = status_json(&status, &jobs);
@@ -327,10 +325,7 @@ impl Api {
         let stream =
             self.registry.running_ids().iter().find_map(|id| self.registry.connect(id, peer));
         let Some(stream) = stream else {
-            return Err(error_response(
-                StatusCode::SERVICE_UNAVAILABLE,
-                "No node is running in this process.",
-            ));
+            return Err(unavailable("No node is running in this process."));
         };
         let result = run_commands(Route::Local(stream), credentials, commands);
         match timeout(Duration::from_millis(timeout_ms), result).await {
@@ -341,12 +336,8 @@ impl Api {
             Ok(Err(ClientError::Rejected(text))) => {
                 Err(error_response(StatusCode::UNAUTHORIZED, &text))
             }
-            Ok(Err(error)) => {
-                Err(error_response(StatusCode::SERVICE_UNAVAILABLE, &error.to_string()))
-            }
-            Err(_) => {
-                Err(error_response(StatusCode::SERVICE_UNAVAILABLE, "This node is not responding."))
-            }
+            Ok(Err(error)) => Err(unavailable(&error.to_string())),
+            Err(_) => Err(unavailable("This node is not responding.")),
         }
     }
 
@@ -422,4 +413,8 @@ fn malformed_request() -> ApiResponse {
 
 fn session_expired() -> ApiResponse {
     error_response(StatusCode::UNAUTHORIZED, "the session has expired")
+}
+
+fn unavailable(text: &str) -> ApiResponse {
+    error_response(StatusCode::SERVICE_UNAVAILABLE, text)
 }

@@ -9,7 +9,6 @@
 //! | map | `{"map": [[key, value], …]}`, in the order sent |
 
 use quoris_resp::Reply;
-use serde::ser::{SerializeMap as _, SerializeSeq as _};
 use serde::{Serialize, Serializer};
 
 /// Integers up to this size are exact in JavaScript.
@@ -21,8 +20,8 @@ pub(crate) struct Json<'a>(pub(crate) &'a Reply);
 impl Serialize for Json<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self.0 {
-            Reply::Simple(text) => serialize_tagged(serializer, "status", text),
-            Reply::Error(text) => serialize_tagged(serializer, "error", text),
+            Reply::Simple(text) => serializer.collect_map([("status", text)]),
+            Reply::Error(text) => serializer.collect_map([("error", text)]),
             Reply::Integer(number) if number.unsigned_abs() <= SAFE_INTEGER_MAX => {
                 serializer.serialize_i64(*number)
             }
@@ -38,33 +37,14 @@ impl Serialize for Json<'_> {
             Reply::Array(items) | Reply::Set(items) | Reply::Push(items) => {
                 serializer.collect_seq(items.iter().map(Json))
             }
-            Reply::Map(pairs) => serialize_tagged(serializer, "map", &Pairs(pairs)),
+            Reply::Map(pairs) => {
+                let pairs: Vec<_> =
+                    pairs.iter().map(|(key, value)| (Json(key), Json(value))).collect();
+                serializer.collect_map([("map", pairs)])
+            }
             Reply::Attributed(_, reply) => Json(reply).serialize(serializer),
         }
     }
-}
-
-struct Pairs<'a>(&'a [(Reply, Reply)]);
-
-impl Serialize for Pairs<'_> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut pairs = serializer.serialize_seq(Some(self.0.len()))?;
-        for (key, value) in self.0 {
-            pairs.serialize_element(&(Json(key), Json(value)))?;
-        }
-        pairs.end()
-    }
-}
-
-/// Serializes `{tag: value}`.
-fn serialize_tagged<S: Serializer>(
-    serializer: S,
-    tag: &str,
-    value: &(impl Serialize + ?Sized),
-) -> Result<S::Ok, S::Error> {
-    let mut map = serializer.serialize_map(Some(1))?;
-    map.serialize_entry(tag, value)?;
-    map.end()
 }
 
 fn escape_invalid_utf8(bytes: &[u8]) -> String {

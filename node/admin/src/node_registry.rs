@@ -26,34 +26,8 @@ const STREAM_BYTES: usize = 64 << 10;
 /// requests does not fill the queue of a healthy node and fail its readiness probe.
 const QUERIES_MAX: usize = 4096;
 
-/// A request to a node thread.
-enum NodeQuery {
-    Metrics {
-        /// `None` for requests from the process itself, which need no authorization.
-        requester: Option<Requester>,
-        response_tx: oneshot::Sender<Result<Vec<Sample>, Denied>>,
-    },
-    AcceptsHost {
-        host: String,
-        user: String,
-        response_tx: oneshot::Sender<bool>,
-    },
-    Readiness {
-        exclude: Exclusions,
-        response_tx: oneshot::Sender<Result<(), NotReady>>,
-    },
-    Members {
-        response_tx: oneshot::Sender<Vec<Member>>,
-    },
-    /// Serve `stream` as a client connection from `peer`.
-    Client {
-        stream: DuplexStream,
-        peer: SocketAddr,
-    },
-    StandaloneReadiness {
-        response_tx: oneshot::Sender<Result<(), NotReady>>,
-    },
-}
+/// Runs on the thread of a node.
+type NodeQuery = Box<dyn FnOnce(&Rc<Server>) + Send>;
 
 /// The origin and credentials of an HTTP request.
 #[derive(Clone, Debug)]
@@ -109,6 +83,23 @@ struct RunningNode {
     disk: DiskHealth,
 }
 
+impl RunningNode {
+    /// Queues `query` for the node's thread. Returns `None` if the queue is full or closed.
+    fn ask<T: Send + 'static>(
+        &self,
+        query: impl FnOnce(&Rc<Server>) -> T + Send + 'static,
+    ) -> Option<oneshot::Receiver<T>> {
+        let (response_tx, response_rx) = oneshot::channel();
+        let respond: NodeQuery = Box::new(move |server| {
+            // The requester may have timed out.
+            if !response_tx.is_closed() {
+                let _ = response_tx.send(query(server));
+            }
+        });
+        self.queries.try_send(respond).ok().map(|()| response_rx)
+    }
+}
+
 /// A node's entry in the [`NodeRegistry`]. Dropping it marks the node as not running.
 pub struct Registration {
     registry: NodeRegistry,
@@ -155,8 +146,7 @@ impl NodeRegistry {
     pub(crate) async fn members(&self) -> Vec<Member> {
         let nodes: Vec<_> = self.nodes().values().flatten().cloned().collect();
         for node in nodes {
-            let (response_tx, response_rx) = oneshot::channel();
-            if node.queries.try_send(NodeQuery::Members { response_tx }).is_ok()
+            if let Some(response_rx) = node.ask(|server| server.members())
                 && let Ok(Ok(members)) = timeout(FALLBACK_TIMEOUT, response_rx).await
             {
                 return members;
@@ -169,9 +159,8 @@ impl NodeRegistry {
     /// respond.
     pub(crate) async fn accepts_host(&self, host: &str, user: &str) -> Option<bool> {
         let node = self.nodes().values().flatten().next().cloned()?;
-        let (response_tx, response_rx) = oneshot::channel();
-        let query = NodeQuery::AcceptsHost { host: host.into(), user: user.into(), response_tx };
-        node.queries.try_send(query).ok()?;
+        let (host, user) = (host.to_owned(), user.to_owned());
+        let response_rx = node.ask(move |server| server.accepts_host(&host, &user))?;
         timeout(QUERY_TIMEOUT, response_rx).await.ok()?.ok()
     }
 
@@ -180,7 +169,8 @@ impl NodeRegistry {
     pub(crate) fn connect(&self, id: &str, peer: SocketAddr) -> Option<DuplexStream> {
         let node = self.nodes().values().flatten().find(|node| node.id == id).cloned()?;
         let (client_end, stream) = duplex(STREAM_BYTES);
-        node.queries.try_send(NodeQuery::Client { stream, peer }).ok().map(|()| client_end)
+        let serve: NodeQuery = Box::new(move |server| server.gateway.serve_in_memory(stream, peer));
+        node.queries.try_send(serve).ok().map(|()| client_end)
     }
 
     /// Returns the metrics of every node, or an error for each node that denies the requester
@@ -189,9 +179,9 @@ impl NodeRegistry {
         &self,
         requester: Option<&Requester>,
     ) -> Vec<(u16, NodeStatus<Result<Vec<Sample>, Denied>>)> {
-        self.query_all(|response_tx| NodeQuery::Metrics {
-            requester: requester.cloned(),
-            response_tx,
+        let requester = requester.cloned();
+        self.query_all(move |server| {
+            requester.map_or(Ok(()), |it| it.authorize(server)).map(|()| server.metrics())
         })
         .await
     }
@@ -201,34 +191,33 @@ impl NodeRegistry {
         &self,
         exclude: Exclusions,
     ) -> Vec<(u16, NodeStatus<Result<(), NotReady>>)> {
-        self.query_all(|response_tx| NodeQuery::Readiness { exclude, response_tx }).await
+        self.query_all(move |server| readiness(&server.identity.node_id, &server.health(), exclude))
+            .await
     }
 
     /// Returns for every node whether its standalone port is ready, or why not.
     pub(crate) async fn standalone_readiness(
         &self,
     ) -> Vec<(u16, NodeStatus<Result<(), NotReady>>)> {
-        self.query_all(|response_tx| NodeQuery::StandaloneReadiness { response_tx }).await
+        let not_ready = |reason: Unfit| NotReady::Reported(reason.to_string());
+        self.query_all(move |server| server.gateway.standalone_readiness().map_err(not_ready)).await
     }
 
-    async fn query_all<T>(
+    async fn query_all<T: Send + 'static>(
         &self,
-        query: impl Fn(oneshot::Sender<T>) -> NodeQuery,
+        query: impl FnOnce(&Rc<Server>) -> T + Clone + Send + 'static,
     ) -> Vec<(u16, NodeStatus<T>)> {
         let nodes: Vec<_> = self.nodes().iter().map(|(port, node)| (*port, node.clone())).collect();
         // Send all queries before awaiting the first response.
-        let sent = nodes.into_iter().map(|(port, node)| {
-            let (response_tx, response_rx) = oneshot::channel();
-            let is_sent = node.map(|node| node.queries.try_send(query(response_tx)).is_ok());
-            (port, is_sent, response_rx)
-        });
+        let sent =
+            nodes.into_iter().map(|(port, node)| (port, node.map(|it| it.ask(query.clone()))));
         let sent: Vec<_> = sent.collect();
         let mut statuses = Vec::new();
-        for (port, is_sent, response_rx) in sent {
-            let status = match is_sent {
+        for (port, response_rx) in sent {
+            let status = match response_rx {
                 None => NodeStatus::NotRunning,
-                Some(false) => NodeStatus::Unresponsive,
-                Some(true) => match timeout(QUERY_TIMEOUT, response_rx).await {
+                Some(None) => NodeStatus::Unresponsive,
+                Some(Some(response_rx)) => match timeout(QUERY_TIMEOUT, response_rx).await {
                     Ok(Ok(response)) => NodeStatus::Responded(response),
                     Ok(Err(_)) => NodeStatus::NotRunning,
                     Err(_) => NodeStatus::Unresponsive,
@@ -244,32 +233,7 @@ impl Registration {
     /// Serves queries until dropped. Must run on the node thread.
     pub async fn serve_queries(mut self, server: Rc<Server>) {
         while let Some(query) = self.queries.recv().await {
-            // The requester may have timed out, so send errors are ignored.
-            match query {
-                NodeQuery::Metrics { requester: by, response_tx } => {
-                    if !response_tx.is_closed() {
-                        let authorized =
-                            by.map_or(Ok(()), |requester| requester.authorize(&server));
-                        let _ = response_tx.send(authorized.map(|()| server.metrics()));
-                    }
-                }
-                NodeQuery::AcceptsHost { host, user, response_tx } => {
-                    let _ = response_tx.send(server.accepts_host(&host, &user));
-                }
-                NodeQuery::Readiness { exclude, response_tx } => {
-                    let id = &server.identity.node_id;
-                    let _ = response_tx.send(readiness(id, &server.health(), exclude));
-                }
-                NodeQuery::StandaloneReadiness { response_tx } => {
-                    let verdict = server.gateway.standalone_readiness();
-                    let _ =
-                        response_tx.send(verdict.map_err(|it| NotReady::Reported(it.to_string())));
-                }
-                NodeQuery::Members { response_tx } => {
-                    let _ = response_tx.send(server.members());
-                }
-                NodeQuery::Client { stream, peer } => server.gateway.serve_in_memory(stream, peer),
-            }
+            query(&server);
         }
     }
 }

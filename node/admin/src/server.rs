@@ -40,8 +40,6 @@ const LOGIN_BYTES_MAX: usize = 32 << 10;
 /// Delay after a failed `accept`, for example when file descriptors are exhausted.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-const TEXT_PLAIN: &str = "text/plain; charset=utf-8";
-
 type HttpResponse = Response<Full<Bytes>>;
 
 /// State shared by all request handlers.
@@ -146,14 +144,10 @@ async fn route_request(
             let (status, json) = handle_api_request(request, peer, connection, &state.api).await;
             build_response(status, "application/json", json)
         }
-        _ if !is_get => {
-            build_response(StatusCode::METHOD_NOT_ALLOWED, TEXT_PLAIN, "method not allowed\n")
+        _ if !is_get => text_response(StatusCode::METHOD_NOT_ALLOWED, "method not allowed\n"),
+        _ if csrf::is_cross_origin(request.headers()) => {
+            text_response(StatusCode::FORBIDDEN, "cross-origin requests are not allowed\n")
         }
-        _ if csrf::is_cross_origin(request.headers()) => build_response(
-            StatusCode::FORBIDDEN,
-            TEXT_PLAIN,
-            "cross-origin requests are not allowed\n",
-        ),
         "/metrics" => {
             let credentials = basic_auth_credentials(&request);
             let host = csrf::dns_name(request.headers()).map(str::to_owned);
@@ -162,12 +156,12 @@ async fn route_request(
         "/healthz" | "/readyz" | "/readyz/standalone" if !hung_disks.is_empty() => {
             readiness_response(hung_disks)
         }
-        "/healthz" => build_response(StatusCode::OK, TEXT_PLAIN, "ok\n"),
+        "/healthz" => text_response(StatusCode::OK, "ok\n"),
         "/readyz/standalone" => readiness_response(state.registry.standalone_readiness().await),
         "/readyz" => handle_readiness(&state.registry, request.uri().query()).await,
         path => match assets::find(path) {
             Some((content_type, content)) => build_response(StatusCode::OK, content_type, content),
-            None => build_response(StatusCode::NOT_FOUND, TEXT_PLAIN, "not found\n"),
+            None => text_response(StatusCode::NOT_FOUND, "not found\n"),
         },
     }
 }
@@ -219,11 +213,7 @@ async fn handle_metrics(registry: &NodeRegistry, requester: &Requester) -> HttpR
             NodeStatus::Responded(Ok(samples)) => nodes.push((port, samples)),
             NodeStatus::Responded(Err(Denied::Credentials)) => return unauthorized(),
             NodeStatus::Responded(Err(Denied::Host)) => {
-                return build_response(
-                    StatusCode::FORBIDDEN,
-                    TEXT_PLAIN,
-                    format!("{}\n", csrf::HOST_DENIED),
-                );
+                return text_response(StatusCode::FORBIDDEN, format!("{}\n", csrf::HOST_DENIED));
             }
             // Omit the node. The missing `redis_up` sample triggers an alert.
             NodeStatus::NotRunning | NodeStatus::Unresponsive => {}
@@ -234,7 +224,7 @@ async fn handle_metrics(registry: &NodeRegistry, requester: &Requester) -> HttpR
 
 fn unauthorized() -> HttpResponse {
     let text = "authentication required: use the credentials of a user who may run INFO\n";
-    let mut response = build_response(StatusCode::UNAUTHORIZED, TEXT_PLAIN, text);
+    let mut response = text_response(StatusCode::UNAUTHORIZED, text);
     let scheme = "Basic realm=\"quoris\"".parse().expect("valid header value");
     response.headers_mut().insert(WWW_AUTHENTICATE, scheme);
     response
@@ -259,7 +249,7 @@ fn readiness_response(nodes: Vec<(u16, NodeStatus<Result<(), NotReady>>)>) -> Ht
         }
         let _ = writeln!(text, "{port}: {}", error.as_deref().unwrap_or("ready"));
     }
-    build_response(status, TEXT_PLAIN, text)
+    text_response(status, text)
 }
 
 fn build_response(
@@ -285,4 +275,8 @@ fn basic_auth_credentials(request: &Request<Incoming>) -> Option<(String, String
     let text = String::from_utf8(decoded).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
     let (user, password) = text.split_once(':')?;
     Some((user.to_owned(), password.to_owned()))
+}
+
+fn text_response(status: StatusCode, text: impl Into<Bytes>) -> HttpResponse {
+    build_response(status, "text/plain; charset=utf-8", text)
 }
