@@ -213,46 +213,38 @@ impl Config {
 
     /// Returns the primary client port: `port`, or `tls-port` if `port` is 0.
     pub fn main_port(&self) -> u16 {
-        match self.port() {
-            0 => self.tls_port(),
+        self.port_or(const { index_of("port") }, self.tls_port())
+    }
+
+    /// The port that the directive at `index` sets, or `default` if that is 0.
+    fn port_or(&self, index: usize, default: u16) -> u16 {
+        match number(&self.values[index]) as u16 {
+            0 => default,
             port => port,
         }
     }
 
     /// Returns the cluster bus port: `cluster-port`, or by default the client port plus 10000.
     pub fn bus_port(&self) -> u16 {
-        const INDEX: usize = index_of("cluster-port");
-        match number(&self.values[INDEX]) as u16 {
-            0 => self.main_port().wrapping_add(BUS_PORT_OFFSET),
-            port => port,
-        }
+        self.port_or(
+            const { index_of("cluster-port") },
+            self.main_port().wrapping_add(BUS_PORT_OFFSET),
+        )
     }
 
     /// Returns the TLS port advertised to clients, or 0 if there is none.
     pub fn announced_tls_port(&self) -> u16 {
-        const INDEX: usize = index_of("cluster-announce-tls-port");
-        match number(&self.values[INDEX]) as u16 {
-            0 => self.tls_port(),
-            port => port,
-        }
+        self.port_or(const { index_of("cluster-announce-tls-port") }, self.tls_port())
     }
 
     /// Returns the client port advertised to clients and other nodes.
     pub fn announced_port(&self) -> u16 {
-        const INDEX: usize = index_of("cluster-announce-port");
-        match number(&self.values[INDEX]) as u16 {
-            0 => self.port(),
-            port => port,
-        }
+        self.port_or(const { index_of("cluster-announce-port") }, self.port())
     }
 
     /// Returns the cluster bus port advertised to other nodes.
     pub fn announced_bus_port(&self) -> u16 {
-        const INDEX: usize = index_of("cluster-announce-bus-port");
-        match number(&self.values[INDEX]) as u16 {
-            0 => self.bus_port(),
-            port => port,
-        }
+        self.port_or(const { index_of("cluster-announce-bus-port") }, self.bus_port())
     }
 
     /// The file that the secret directive at `index` is read from, if any.

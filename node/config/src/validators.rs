@@ -10,25 +10,19 @@ const BIND_ADDRESSES_MAX: usize = 16;
 
 /// Accepts a host name of fewer than 256 letters, digits, hyphens and dots.
 pub(super) fn hostname(text: &str) -> Result<(), ValueError> {
-    if text.len() >= 256 {
-        return Err("Hostnames must be less than 256 characters".into());
-    }
-    if text.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'.')) {
-        Ok(())
-    } else {
-        Err("Hostnames may only contain alphanumeric characters, hyphens or dots".into())
-    }
+    require(text.len() < 256, "Hostnames must be less than 256 characters")?;
+    let is_valid = text.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'.'));
+    require(is_valid, "Hostnames may only contain alphanumeric characters, hyphens or dots")
 }
 
 /// Validates `cluster-zone`. The value appears in replies delimited by spaces and commas.
 pub(super) fn zone(text: &str) -> Result<(), ValueError> {
     let is_allowed = |byte: u8| byte.is_ascii_graphic() && byte != b',' && byte != b'@';
-    if text.len() <= 64 && text.bytes().all(is_allowed) {
-        Ok(())
-    } else {
-        Err("argument must be at most 64 printable ASCII characters, without spaces, ',' or '@'"
-            .into())
-    }
+    let is_valid = text.len() <= 64 && text.bytes().all(is_allowed);
+    require(
+        is_valid,
+        "argument must be at most 64 printable ASCII characters, without spaces, ',' or '@'",
+    )
 }
 
 /// Validates `cluster-seeds`: a space-separated list of `host:port`.
@@ -74,11 +68,8 @@ pub(super) fn tls_ciphersuites(text: &str) -> Result<(), ValueError> {
 /// Accepts the characters of an IP address or host name. The value appears in space-delimited
 /// replies.
 pub(super) fn address(text: &str) -> Result<(), ValueError> {
-    if text.bytes().all(|b| b.is_ascii_alphanumeric() || b".:-%".contains(&b)) {
-        Ok(())
-    } else {
-        Err("argument must be an IP address or a host name".into())
-    }
+    let is_valid = text.bytes().all(|b| b.is_ascii_alphanumeric() || b".:-%".contains(&b));
+    require(is_valid, "argument must be an IP address or a host name")
 }
 
 /// Validates `otlp-endpoint`: an HTTP or HTTPS URL with a host, an optional port and no
@@ -92,33 +83,28 @@ pub(super) fn otlp_endpoint(text: &str) -> Result<(), ValueError> {
             && !host.contains('@')
             && port.is_none_or(|port| port.parse::<u16>().is_ok())
     });
-    if text.is_empty() || is_valid_host && text.bytes().all(|byte| byte.is_ascii_graphic()) {
-        Ok(())
-    } else {
-        Err("argument must be a URL like http://localhost:4318 or https://example.com/otlp".into())
-    }
+    let is_valid =
+        text.is_empty() || is_valid_host && text.bytes().all(|byte| byte.is_ascii_graphic());
+    require(
+        is_valid,
+        "argument must be a URL like http://localhost:4318 or https://example.com/otlp",
+    )
 }
 
 /// Rejects an empty directory path.
 pub(super) fn directory(text: &str) -> Result<(), ValueError> {
-    if text.is_empty() { Err("argument must be the path of a directory".into()) } else { Ok(()) }
+    require(!text.is_empty(), "argument must be the path of a directory")
 }
 
 /// Validates `dbfilename`: a file name without a directory.
 pub(super) fn file_name(text: &str) -> Result<(), ValueError> {
-    if text.is_empty() || text.contains('/') {
-        Err("dbfilename can't be a path, just a filename".into())
-    } else {
-        Ok(())
-    }
+    require(!text.is_empty() && !text.contains('/'), "dbfilename can't be a path, just a filename")
 }
 
 /// Validates `bind`. A `-` prefix marks an address as optional, and `*` matches all addresses of a
 /// family.
 pub(super) fn bind(args: &[&str]) -> Result<Vec<String>, ValueError> {
-    if args.len() > BIND_ADDRESSES_MAX {
-        return Err("Too many bind addresses specified.".into());
-    }
+    require(args.len() <= BIND_ADDRESSES_MAX, "Too many bind addresses specified.")?;
     Ok(to_strings(args))
 }
 
@@ -138,9 +124,7 @@ pub(super) fn save(args: &[&str]) -> Result<Vec<String>, ValueError> {
 
 /// Validates `oom-score-adj-values`: three integers from -2000 to 2000.
 pub(super) fn oom_scores(args: &[&str]) -> Result<Vec<String>, ValueError> {
-    if args.len() != 3 {
-        return Err("wrong number of arguments".into());
-    }
+    require(args.len() == 3, "wrong number of arguments")?;
     let valid = |arg: &&str| arg.parse().is_ok_and(|score| (-2000..=2000).contains(&score));
     if args.iter().all(valid) {
         Ok(to_strings(args))
@@ -183,4 +167,8 @@ pub(super) fn replica_of(args: &[&str]) -> Result<Vec<String>, ValueError> {
 
 fn to_strings(args: &[&str]) -> Vec<String> {
     args.iter().map(|arg| (*arg).into()).collect()
+}
+
+fn require(is_valid: bool, rule: &'static str) -> Result<(), ValueError> {
+    if is_valid { Ok(()) } else { Err(rule.into()) }
 }

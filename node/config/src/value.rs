@@ -29,9 +29,9 @@ impl Directive {
             | Kind::Memory { default, .. }
             | Kind::MemoryOrPercent { default }
             | Kind::Octal { default, .. } => Value::Number(default),
-            Kind::Choice { keywords, default } => {
-                Value::Number(default_keyword_index(keywords, default))
-            }
+            Kind::Choice { keywords, default } => Value::Number(
+                parse_keyword(keywords, default).expect("a default must be one of the keywords"),
+            ),
             Kind::Choices { default, .. } => Value::List(vec![default.into()]),
             Kind::Text { default, .. } => Value::Text(default.into()),
             Kind::List { default, .. } => {
@@ -208,8 +208,4 @@ fn parse_keyword(keywords: &'static [&str], arg: &str) -> Result<i64, ValueError
         Some(index) => Ok(index as i64),
         None => Err(ValueError::Keyword(keywords)),
     }
-}
-
-fn default_keyword_index(keywords: &'static [&str], arg: &str) -> i64 {
-    parse_keyword(keywords, arg).expect("a default must be one of the keywords")
 }

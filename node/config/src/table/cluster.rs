@@ -1,6 +1,6 @@
 //! Cluster directives: cluster bus, failure detection and advertised addresses.
 
-use super::Group;
+use super::{Group, PORT};
 use crate::choices::EndpointType;
 use crate::directive::{Directive, choice, flag, integer, memory, text};
 use crate::validators;
@@ -11,9 +11,6 @@ pub(super) const GROUP: Group = Group {
      node runs as a complete single-shard cluster.",
     directives: DIRECTIVES,
 };
-
-/// The valid range of a port directive.
-const PORT: (i64, i64) = (0, 65535);
 
 const DIRECTIVES: &[Directive] = &[
     integer(

@@ -1,6 +1,6 @@
 //! Size thresholds for the compact encodings of data types.
 
-use super::Group;
+use super::{Group, I32, I64};
 use crate::directive::{Directive, integer, memory};
 
 pub(super) const GROUP: Group = Group {
@@ -10,21 +10,17 @@ pub(super) const GROUP: Group = Group {
     directives: DIRECTIVES,
 };
 
-// Valid ranges of non-negative directives.
-const NON_NEGATIVE_I32: (i64, i64) = (0, i32::MAX as i64);
-const NON_NEGATIVE_I64: (i64, i64) = (0, i64::MAX);
-
 const DIRECTIVES: &[Directive] = &[
     integer(
         "hash-max-listpack-entries",
-        NON_NEGATIVE_I64,
+        I64,
         512,
         "Maximum number of fields in a listpack-encoded hash.",
     )
     .alias("hash-max-ziplist-entries"),
     memory(
         "hash-max-listpack-value",
-        NON_NEGATIVE_I64,
+        I64,
         64,
         "Maximum size in bytes of a field or value in a listpack-encoded hash.",
     )
@@ -37,61 +33,51 @@ const DIRECTIVES: &[Directive] = &[
          of 4, 8, 16, 32 or 64 KiB.",
     )
     .alias("list-max-ziplist-size"),
-    integer(
-        "list-compress-depth",
-        NON_NEGATIVE_I32,
-        0,
-        "Number of uncompressed nodes at each end of a list.",
-    )
-    .ignored("lists are not compressed"),
+    integer("list-compress-depth", I32, 0, "Number of uncompressed nodes at each end of a list.")
+        .ignored("lists are not compressed"),
     integer(
         "set-max-intset-entries",
-        NON_NEGATIVE_I64,
+        I64,
         512,
         "Maximum number of members in an intset-encoded set.",
     ),
     integer(
         "set-max-listpack-entries",
-        NON_NEGATIVE_I64,
+        I64,
         128,
         "Maximum number of members in a listpack-encoded set.",
     ),
     memory(
         "set-max-listpack-value",
-        NON_NEGATIVE_I64,
+        I64,
         64,
         "Maximum size in bytes of a member of a listpack-encoded set.",
     ),
     integer(
         "zset-max-listpack-entries",
-        NON_NEGATIVE_I64,
+        I64,
         128,
         "Maximum number of members in a listpack-encoded sorted set.",
     )
     .alias("zset-max-ziplist-entries"),
     memory(
         "zset-max-listpack-value",
-        NON_NEGATIVE_I64,
+        I64,
         64,
         "Maximum size in bytes of a member of a listpack-encoded sorted set.",
     )
     .alias("zset-max-ziplist-value"),
     memory(
         "stream-node-max-bytes",
-        NON_NEGATIVE_I64,
+        I64,
         4096,
         "Maximum size in bytes of a stream node; 0 for no limit.",
     ),
     integer(
         "stream-node-max-entries",
-        NON_NEGATIVE_I64,
+        I64,
         100,
         "Maximum number of entries in a stream node; 0 for no limit.",
     ),
-    memory(
-        "hll-sparse-max-bytes",
-        NON_NEGATIVE_I64,
-        3000,
-        "Maximum size in bytes of a sparse HyperLogLog.",
-    ),
+    memory("hll-sparse-max-bytes", I64, 3000, "Maximum size in bytes of a sparse HyperLogLog."),
 ];

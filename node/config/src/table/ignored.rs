@@ -1,6 +1,6 @@
 //! Redis and Valkey directives that Quoris ignores or rejects.
 
-use super::Group;
+use super::{Group, I32, I64, PORT};
 use crate::directive::{Directive, Kind, choice, flag, integer, memory, special, text};
 use crate::validators;
 
@@ -37,10 +37,7 @@ const SLOWLOG: &str = "the slow log keeps up to 32 arguments of 128 bytes each";
 const TCP: &str = "only standard TCP connections are supported";
 const MODULES: &str = "modules are not supported";
 // Valid ranges and keywords.
-const PORT: (i64, i64) = (0, 65535);
-const I32: (i64, i64) = (0, i32::MAX as i64);
 const POSITIVE: (i64, i64) = (1, i32::MAX as i64);
-const I64: (i64, i64) = (0, i64::MAX);
 const SHUTDOWN: &[&str] = &["default", "save", "nosave", "now", "force"];
 
 const DIRECTIVES: &[Directive] = &[

@@ -1,6 +1,6 @@
 //! Directives for memory, eviction and client limits.
 
-use super::Group;
+use super::{Group, I32, I64};
 use crate::choices::MaxMemoryPolicy;
 use crate::directive::{Directive, Kind, choice, flag, integer, memory, special};
 
@@ -11,9 +11,6 @@ pub(super) const GROUP: Group = Group {
 };
 
 const MIB: i64 = 1 << 20;
-// Valid ranges of non-negative directives.
-const I32: (i64, i64) = (0, i32::MAX as i64);
-const I64: (i64, i64) = (0, i64::MAX);
 
 const LFU_IGNORED_REASON: &str = "the LFU counters always use the Redis defaults";
 

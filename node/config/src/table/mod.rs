@@ -11,6 +11,11 @@ mod tls;
 
 use super::directive::Directive;
 
+// Valid ranges of ports and of other non-negative directives.
+const PORT: (i64, i64) = (0, 65535);
+const I32: (i64, i64) = (0, i32::MAX as i64);
+const I64: (i64, i64) = (0, i64::MAX);
+
 /// A section of the configuration reference.
 #[derive(Clone, Copy, Debug)]
 pub struct Group {
@@ -64,18 +69,12 @@ const fn flatten() -> [Directive; COUNT] {
 /// Returns the index of the directive with exactly this name. In a const context, an unknown name
 /// is a compile error.
 pub(super) const fn index_of(name: &str) -> usize {
-    let (mut group, mut count) = (0, 0);
-    while group < GROUPS.len() {
-        let mut index = 0;
-        while index < GROUPS[group].directives.len() {
-            if is_equal(GROUPS[group].directives[index].name.as_bytes(), name.as_bytes()) {
-                return count;
-            }
-            (index, count) = (index + 1, count + 1);
-        }
-        group += 1;
+    let mut index = 0;
+    while !is_equal(DIRECTIVES[index].name.as_bytes(), name.as_bytes()) {
+        index += 1;
+        assert!(index < COUNT, "no directive has this name");
     }
-    panic!("no directive has this name")
+    index
 }
 
 const fn is_equal(a: &[u8], b: &[u8]) -> bool {

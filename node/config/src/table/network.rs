@@ -1,6 +1,6 @@
 //! Directives for client listeners and authentication.
 
-use super::Group;
+use super::{Group, I32, PORT};
 use crate::choices::Permission;
 use crate::directive::{Directive, Kind, choice, flag, integer, special, text};
 use crate::validators;
@@ -10,10 +10,6 @@ pub(super) const GROUP: Group = Group {
     introduction: "Client listeners, timeouts and authentication.",
     directives: DIRECTIVES,
 };
-
-// Valid ranges of directive values.
-const PORT: (i64, i64) = (0, 65535);
-const I32: (i64, i64) = (0, i32::MAX as i64);
 
 const DIRECTIVES: &[Directive] = &[
     integer("port", PORT, 6379, "TCP port for client connections.").node_local(),

@@ -1,6 +1,6 @@
 //! Logs, statistics and notifications.
 
-use super::Group;
+use super::{Group, I64};
 use crate::choices::{LogFormat, LogLevel};
 use crate::directive::{Directive, Kind, choice, flag, integer, special, text};
 use crate::validators;
@@ -10,9 +10,6 @@ pub(super) const GROUP: Group = Group {
     introduction: "Logging, telemetry, slow logs, statistics and keyspace notifications.",
     directives: DIRECTIVES,
 };
-
-/// The valid range of a non-negative directive.
-const I64: (i64, i64) = (0, i64::MAX);
 
 const DIRECTIVES: &[Directive] = &[
     choice("loglevel", LogLevel::KEYWORDS, "notice", "Log verbosity."),

@@ -1,6 +1,6 @@
 //! TLS directives.
 
-use super::Group;
+use super::{Group, I32, PORT};
 use crate::choices::{BusEncryption, TlsClientAuth};
 use crate::directive::{Directive, choice, flag, integer, text};
 use crate::validators;
@@ -14,9 +14,6 @@ pub(super) const GROUP: Group = Group {
 };
 
 const CLIENT_CERT_UNUSED: &str = "nodes authenticate each other with the cluster secret";
-// Valid ranges of directive values.
-const PORT: (i64, i64) = (0, 65535);
-const I32: (i64, i64) = (0, i32::MAX as i64);
 
 const DIRECTIVES: &[Directive] = &[
     integer(
