@@ -95,7 +95,7 @@ fn build_subscriber(
     };
     let queue = config.otlp_endpoint().map(|_| ExportQueue::default());
     let layer = match &queue {
-        Some(queue) => layer.and_then(ForwardLayer::new(queue.clone())).boxed(),
+        Some(queue) => layer.and_then(ForwardLayer { queue: queue.clone() }).boxed(),
         None => layer,
     };
     let subscriber = tracing_subscriber::registry().with(layer.with_filter(filter));

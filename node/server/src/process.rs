@@ -12,6 +12,7 @@ use quoris_gateway::process::{CpuUse, DiskUse, MemoryUse, Process};
 use quoris_gateway::trace::Trace;
 use quoris_shard::AttributedMemory;
 use rustix::process::{Resource, getrlimit};
+use tikv_jemalloc_ctl::{Access as _, AsName as _, arenas, epoch, stats, version};
 
 use crate::descriptors::DescriptorBudget;
 use crate::logging::Logging;
@@ -70,20 +71,17 @@ pub struct Arena(u32);
 impl Arena {
     /// Creates an arena, or returns `None` if jemalloc cannot.
     pub fn create() -> Option<Arena> {
-        use tikv_jemalloc_ctl::{Access as _, AsName as _};
         b"arenas.create\0".name().read().ok().map(Arena)
     }
 
     /// Makes the calling thread allocate from this arena.
     fn bind_thread(self) {
-        use tikv_jemalloc_ctl::{Access as _, AsName as _};
         // On failure the node merely underreports its memory usage.
         let _ = b"thread.arena\0".name().write(self.0);
     }
 
     /// Reads the statistic `stats.arenas.<index>.<name>`, or returns 0 if it is unavailable.
     fn stat(self, statistic: &str) -> u64 {
-        use tikv_jemalloc_ctl::{Access as _, AsName as _};
         let name = format!("stats.arenas.{}.{statistic}\0", self.0);
         let count: Result<usize, _> = name.as_bytes().name().read();
         count.map_or(0, |count| count as u64)
@@ -116,7 +114,6 @@ impl SystemProcess {
 
 impl Process for SystemProcess {
     fn memory(&self) -> MemoryUse {
-        use tikv_jemalloc_ctl::stats;
         let allocated = self.allocated_bytes();
         let total = read_kilobytes("/proc/meminfo", "MemTotal:") * 1024;
         if let Some(arena) = self.arena {
@@ -140,7 +137,6 @@ impl Process for SystemProcess {
     }
 
     fn allocated_bytes(&self) -> u64 {
-        use tikv_jemalloc_ctl::{epoch, stats};
         // Advancing the epoch refreshes jemalloc's statistics; on failure they are only stale.
         let _ = epoch::advance();
         match self.arena {
@@ -150,7 +146,6 @@ impl Process for SystemProcess {
     }
 
     fn memory_share(&self) -> quoris_shard::ProcessMemory {
-        use tikv_jemalloc_ctl::{epoch, stats};
         let _ = epoch::advance();
         let bytes = |read: Result<usize, _>| read.map_or(0, |bytes: usize| bytes as u64);
         // Untouched pages take no physical memory. Only those of sled are sure to stay untouched.
@@ -224,7 +219,6 @@ impl Process for SystemProcess {
     }
 
     fn allocator_report(&self) -> Option<String> {
-        use tikv_jemalloc_ctl::{arenas, epoch, stats, version};
         // Advancing the epoch refreshes jemalloc's statistics; on failure they are only stale.
         let _ = epoch::advance();
         let mut report = format!("jemalloc {}\n", version::read().unwrap_or_default());
@@ -243,7 +237,6 @@ impl Process for SystemProcess {
     }
 
     fn set_compacting_allocation(&self, is_on: bool) {
-        use tikv_jemalloc_ctl::{Access as _, AsName as _};
         // The thread cache returns the most recently freed block, whereas the arena fills its
         // oldest page that has room. A failure only makes defragmentation ineffective.
         let _ = b"thread.tcache.enabled\0".name().write(!is_on);

@@ -1,13 +1,13 @@
 //! The migration service of the cluster bus, which receives slots from a source shard.
 
-use std::pin::Pin;
 use std::rc::Rc;
 
-use futures::stream::{LocalBoxStream, Stream, StreamExt as _};
+use futures::stream::{LocalBoxStream, StreamExt as _};
 use quoris_proto::migration as wire;
 use quoris_proto::migration::migration_server::Migration as MigrationRpc;
 use send_wrapper::SendWrapper;
 use tokio::sync::watch;
+use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{until_error, wait_until_true};
@@ -33,16 +33,14 @@ pub(super) struct MigrationService {
     pub(super) closed: watch::Receiver<bool>,
 }
 
-type AckResponseStream = Pin<Box<dyn Stream<Item = Result<wire::ChunkAck, Status>> + Send>>;
-
 #[tonic::async_trait]
 impl MigrationRpc for MigrationService {
-    type TransferStream = AckResponseStream;
+    type TransferStream = BoxStream<wire::ChunkAck>;
 
     async fn transfer(
         &self,
         request: Request<Streaming<wire::MigrationChunk>>,
-    ) -> Result<Response<AckResponseStream>, Status> {
+    ) -> Result<Response<BoxStream<wire::ChunkAck>>, Status> {
         let mut inbound = request.into_inner();
         let Some(header) = inbound.message().await?.and_then(|first| first.header) else {
             return Err(Status::invalid_argument("a migration stream must start with a header"));

@@ -1,14 +1,14 @@
 //! The Pub/Sub service of the cluster bus, which receives messages published on other nodes.
 
-use std::pin::Pin;
 use std::rc::Rc;
 
-use futures::stream::{LocalBoxStream, Stream, StreamExt as _};
+use futures::stream::{LocalBoxStream, StreamExt as _};
 use quoris_proto::pubsub as wire;
 use quoris_proto::pubsub::pub_sub_server::PubSub as PubSubRpc;
 use quoris_types::RaftId;
 use send_wrapper::SendWrapper;
 use tokio::sync::watch;
+use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{until_error, wait_until_true};
@@ -33,16 +33,14 @@ pub(super) struct PubSubService {
     pub(super) closed: watch::Receiver<bool>,
 }
 
-type InterestResponseStream = Pin<Box<dyn Stream<Item = Result<wire::Interest, Status>> + Send>>;
-
 #[tonic::async_trait]
 impl PubSubRpc for PubSubService {
-    type RelayStream = InterestResponseStream;
+    type RelayStream = BoxStream<wire::Interest>;
 
     async fn relay(
         &self,
         request: Request<Streaming<wire::PublishBatch>>,
-    ) -> Result<Response<InterestResponseStream>, Status> {
+    ) -> Result<Response<BoxStream<wire::Interest>>, Status> {
         let mut inbound = request.into_inner();
         let Some(hello) = inbound.message().await?.and_then(|first| first.hello) else {
             return Err(Status::invalid_argument(

@@ -1,6 +1,6 @@
 //! A `tracing` layer that copies log records to the OTLP export queue.
 
-use std::fmt::{Debug, Write as _};
+use std::fmt::Debug;
 
 use quoris_admin::telemetry::{ExportQueue, LogRecord};
 use quoris_env::Clock as _;
@@ -14,13 +14,7 @@ use tracing_subscriber::registry::LookupSpan;
 use crate::SystemClock;
 
 pub(super) struct ForwardLayer {
-    queue: ExportQueue,
-}
-
-impl ForwardLayer {
-    pub(super) fn new(queue: ExportQueue) -> Self {
-        ForwardLayer { queue }
-    }
+    pub(super) queue: ExportQueue,
 }
 
 impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for ForwardLayer {
@@ -70,11 +64,6 @@ impl Visit for FieldVisitor {
     }
 
     fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
-        match field.name() {
-            "message" => {
-                write!(self.message, "{value:?}").expect("writing to a String cannot fail")
-            }
-            name => self.fields.push((name, format!("{value:?}"))),
-        }
+        self.record_str(field, &format!("{value:?}"));
     }
 }
