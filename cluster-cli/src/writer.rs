@@ -66,22 +66,15 @@ pub struct Request {
 impl Request {
     /// Creates a request that is routed by `key`.
     pub fn for_key(key: &[u8], db: u16, args: &[&[u8]]) -> Request {
-        let slot = Slot::of_key(key);
-        let key_prefix = Some(key[..key.len().min(PREFIX_BYTES_MAX)].to_vec());
-        match args {
+        let request = match args {
             [b"RESTORE", _, _, payload, ..] if payload.len() > CHUNK_BYTES => {
                 let large_restore = args.iter().map(|arg| arg.to_vec()).collect();
-                Request {
-                    db,
-                    slot,
-                    key_prefix,
-                    bytes: Vec::new(),
-                    large_restore,
-                    tolerated_error: None,
-                }
+                Request { bytes: Vec::new(), large_restore, ..Request::keyless(db, &[]) }
             }
-            _ => Request { slot, key_prefix, ..Request::keyless(db, args) },
-        }
+            _ => Request::keyless(db, args),
+        };
+        let key_prefix = Some(key[..key.len().min(PREFIX_BYTES_MAX)].to_vec());
+        Request { slot: Slot::of_key(key), key_prefix, ..request }
     }
 
     /// Creates a request without a key, which any leader accepts.
@@ -315,17 +308,11 @@ impl Writer {
             });
             let (mut remaining, mut reason) = (Vec::new(), None);
             for send_result in join_all(sends).await {
-                let SendResult {
-                    leader,
-                    connection,
-                    replies: received,
-                    to_retry,
-                    error: send_error,
-                } = send_result?;
-                self.connections.extend(connection.map(|connection| (leader, connection)));
-                received.into_iter().for_each(|(index, reply)| replies[index] = reply);
-                remaining.extend(to_retry);
-                reason = send_error.or(reason);
+                let sent = send_result?;
+                self.connections.extend(sent.connection);
+                sent.replies.into_iter().for_each(|(index, reply)| replies[index] = reply);
+                remaining.extend(sent.to_retry);
+                reason = sent.error.or(reason);
             }
             requests = remaining;
             if let Some(reason) = reason {
@@ -397,9 +384,9 @@ fn is_transient(error: &str) -> bool {
 }
 
 /// The result of sending one leader's part of a batch.
+#[derive(Default)]
 struct SendResult {
-    leader: Endpoint,
-    connection: Option<LeaderConnection>,
+    connection: Option<(Endpoint, LeaderConnection)>,
     replies: Vec<Indexed<Reply>>,
     to_retry: Vec<Indexed<Request>>,
     /// The last transient error, if any request has to be retried.
@@ -419,19 +406,12 @@ async fn send_to_leader(
     } else {
         LeaderConnection::open(&leader, connector, recovery_targets).await
     };
-    let retry_all = |leader, to_retry, failure: CliError| {
-        let last_error = Some(failure.to_string());
-        Ok(SendResult {
-            leader,
-            connection: None,
-            replies: Vec::new(),
-            to_retry,
-            error: last_error,
-        })
+    let retry_all = |to_retry, failure: CliError| {
+        Ok(SendResult { to_retry, error: Some(failure.to_string()), ..SendResult::default() })
     };
     let mut connection = match connection {
         Ok(connection) => connection,
-        Err(failure) => return retry_all(leader, batch, failure),
+        Err(failure) => return retry_all(batch, failure),
     };
     // A pipelined `SELECT` that fails would send the requests after it to the wrong database.
     for (_, request) in &batch {
@@ -440,16 +420,12 @@ async fn send_to_leader(
         }
         let error = match connection.node.call_raw(&["SELECT", &request.db.to_string()]).await {
             Ok(reply) => reply.as_error().map(str::to_owned),
-            Err(failure) => return retry_all(leader, batch, failure),
+            Err(failure) => return retry_all(batch, failure),
         };
         if let Some(text) = error {
             let db = request.db;
             let failure = CliError::unfinished(format!("{leader} refused database {db}: {text}"));
-            return if is_transient(&text) {
-                retry_all(leader, batch, failure)
-            } else {
-                Err(failure)
-            };
+            return if is_transient(&text) { retry_all(batch, failure) } else { Err(failure) };
         }
         connection.databases.insert(request.db);
         connection.db = request.db;
@@ -469,15 +445,9 @@ async fn send_to_leader(
     }
     let replies = match connection.node.pipeline(&bytes, is_select.len(), BATCH_TIMEOUT).await {
         Ok(replies) => replies,
-        Err(failure) => return retry_all(leader, batch, failure),
+        Err(failure) => return retry_all(batch, failure),
     };
-    let mut send_result = SendResult {
-        leader,
-        connection: Some(connection),
-        replies: Vec::new(),
-        to_retry: Vec::new(),
-        error: None,
-    };
+    let mut send_result = SendResult::default();
     let mut batch = batch.into_iter();
     for (reply, is_select) in replies.into_iter().zip(is_select) {
         let text = reply.as_error();
@@ -487,18 +457,15 @@ async fn send_to_leader(
         if let Some(text) = text.filter(|text| is_select || !is_transient(text)) {
             let command =
                 request.map_or_else(|| "SELECT".to_owned(), |(_, request)| request.describe());
-            return Err(CliError::unfinished(format!(
-                "{} refused {command}: {text}",
-                send_result.leader
-            )));
+            return Err(CliError::unfinished(format!("{leader} refused {command}: {text}")));
         }
         let Some((index, request)) = request else { continue };
         if let Some(text) = text {
-            send_result.error = Some(format!("{}: {text}", send_result.leader));
+            send_result.error = Some(format!("{leader}: {text}"));
             send_result.to_retry.push((index, request));
         } else {
             send_result.replies.push((index, reply));
         }
     }
-    Ok(send_result)
+    Ok(SendResult { connection: Some((leader, connection)), ..send_result })
 }

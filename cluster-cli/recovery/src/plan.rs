@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use quoris_diagnostics::naming::{shard_letter, short_id};
-use quoris_diagnostics::view::format_slots;
+use quoris_diagnostics::view::{format_slots, slots_in};
 use quoris_topology::migration::Phase;
 use quoris_topology::recovery::protocol::GroupKind;
 use quoris_topology::recovery::{Fence, PoisonCommand};
@@ -159,10 +159,7 @@ impl Plan {
                 "{label} (slots: {}) has no survivor with data and is removed",
                 format_slots(&slots)
             ));
-            slots
-                .iter()
-                .flat_map(|range| range.slots())
-                .for_each(|slot| _ = self.lost_slots.insert(slot));
+            self.lost_slots.insert_all(&slots_in(&slots).collect());
             return Ok(shard.members.clone());
         }
         if !self.add_group(label, GroupKind::Shard, &members)? {

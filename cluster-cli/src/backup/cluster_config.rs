@@ -17,15 +17,9 @@ use std::{collections::BTreeMap, time::Duration};
 
 use quoris_config::{Config, table::lookup};
 use quoris_resp::Reply;
-use tokio::time::{Instant, sleep};
 
 use crate::{
-    connect::{
-        Connection,
-        connection::ReplyExt as _,
-        diagnostics::{ClusterStatus, info_number},
-        retry,
-    },
+    connect::{Connection, connection::ReplyExt as _, retry},
     endpoint::Endpoint,
     error::{CliError, CliResult},
     terminal::eprint_line,
@@ -172,19 +166,14 @@ impl ClusterConfig {
                 ));
                 continue;
             }
-            let deadline = Instant::now() + SETTING_TIMEOUT;
-            let (mut is_changed, mut backoff) = (false, retry::backoff());
-            changed_count += loop {
-                match restore_setting(name, value, target, &mut is_changed).await {
-                    Ok(()) => break usize::from(is_changed),
-                    Err(error) if Instant::now() >= deadline => {
-                        return Err(CliError::unfinished(format!(
-                            "the keys are restored, but setting {name} is not: {error}"
-                        )));
-                    }
-                    Err(_) => sleep(backoff.next_delay()).await,
-                }
-            };
+            let mut is_changed = false;
+            let restore = async || restore_setting(name, value, target, &mut is_changed).await;
+            retry::with_backoff(SETTING_TIMEOUT, |_| false, restore).await.map_err(|error| {
+                CliError::unfinished(format!(
+                    "the keys are restored, but setting {name} is not: {error}"
+                ))
+            })?;
+            changed_count += usize::from(is_changed);
         }
         Ok(changed_count)
     }
@@ -249,7 +238,7 @@ async fn restore_setting(
     }
     if name == "maxmemory"
         && !outdated.is_empty()
-        && value.parse().is_ok_and(|max| exceeds_maxmemory(&status, max))
+        && value.parse().is_ok_and(|max| status.reports().any(|it| it.data_bytes() > max))
     {
         eprint_line(format_args!("setting {name} {value} was not restored: the data does not fit"));
         return Ok(());
@@ -259,14 +248,6 @@ async fn restore_setting(
         *is_changed = true;
     }
     Ok(())
-}
-
-/// Whether the data of any node takes more than `maxmemory` bytes.
-fn exceeds_maxmemory(status: &ClusterStatus, maxmemory: u64) -> bool {
-    status.reports().any(|report| {
-        let uncounted = info_number(&report.server_info, "mem_not_counted_for_evict").unwrap_or(0);
-        report.memory_bytes.saturating_sub(uncounted) > maxmemory
-    })
 }
 
 #[cfg(test)]

@@ -312,12 +312,10 @@ pub async fn take_snapshot(
             leader.address
         ))
     })?;
-    let is_reachable =
-        |id: &str| status.node(id).is_some_and(|node_status| node_status.report.is_ok());
     let followers = shard
         .members
         .iter()
-        .filter(|member| member.role == Role::Follower && is_reachable(&member.id));
+        .filter(|member| member.role == Role::Follower && status.report(&member.id).is_some());
     let mut last_error = None;
     for member in followers.chain([leader]) {
         match take_snapshot_on(&member.endpoint(), shard, offset, connector).await {

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use quoris_backoff::Backoff;
+use tokio::time::{Instant, sleep};
 
+use crate::error::{CliError, CliResult};
 use crate::system::random_bytes;
 
 const INITIAL_DELAY: Duration = Duration::from_millis(100);
@@ -19,4 +21,20 @@ pub fn backoff_with_initial_delay(initial: Duration) -> Backoff {
     // If no random seed is available, the delays still grow, but the jitter is predictable.
     let seed = random_bytes().map_or(0, u64::from_le_bytes);
     Backoff::new(initial, MAX_DELAY, seed)
+}
+
+/// Repeats `attempt` until it succeeds, fails permanently or has failed for `timeout`.
+pub async fn with_backoff<T>(
+    timeout: Duration,
+    is_permanent: fn(&CliError) -> bool,
+    mut attempt: impl AsyncFnMut() -> CliResult<T>,
+) -> CliResult<T> {
+    let (deadline, mut backoff) = (Instant::now() + timeout, backoff());
+    loop {
+        match attempt().await {
+            Err(error) if !is_permanent(&error) && Instant::now() < deadline => {}
+            result => return result,
+        }
+        sleep(backoff.next_delay()).await;
+    }
 }

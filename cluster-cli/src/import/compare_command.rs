@@ -10,11 +10,10 @@ use super::{
     compare::{compare_keys, compare_sample},
     fetch_view,
     layout::LayoutWatcher,
-    source::COMMAND_TIMEOUT,
 };
 use crate::{
     args::{Compare, selection::DbKey},
-    connect::{Connection, Connector},
+    connect::Connector,
     error::{CliError, CliResult, ErrorCode},
     table::{format_count, pluralize},
     terminal::{Progress, print_line},
@@ -36,8 +35,7 @@ pub async fn run(args: &Compare, connector: &Connector) -> CliResult {
     let mut progress = Progress::new(args.output.json);
     let (mut equal, mut differing) = (0, Vec::new());
     for master in source.layout.masters() {
-        let server = Connection::open(&master.endpoint, &source.connector).await?;
-        let mut server = server.with_timeout(COMMAND_TIMEOUT);
+        let mut server = source.connect(&master.endpoint).await?;
         for _ in 0..args.rounds {
             let mut result = compare_sample(&mut server, &args.selection, &mut cluster).await?;
             equal += result.equal;

@@ -24,7 +24,7 @@ use super::{
     functions::Functions,
     info::fetch_info,
     layout::{LayoutWatcher, Server},
-    source::{COMMAND_TIMEOUT, ListenerReports, Position, Snapshot, Source},
+    source::{ListenerReports, Position, Snapshot, Source},
     values::{SourceReader, call_classifying_errors, catch_retryable},
 };
 use crate::{
@@ -550,8 +550,7 @@ impl<'a> Copier<'a> {
         let masters: Vec<_> =
             self.target.layout.masters().map(|master| master.endpoint.clone()).collect();
         for master in masters {
-            let server = Connection::open(&master, &self.target.connector).await?;
-            let mut scan = Scan::new(server.with_timeout(COMMAND_TIMEOUT)).await?;
+            let mut scan = Scan::new(self.target.connect(&master).await?).await?;
             while let Some(keys) = scan.next().await? {
                 let source_keys =
                     keys.iter().flat_map(|(db, key)| self.selection.source_keys(*db, key));

@@ -11,7 +11,6 @@ use super::{
     copy::Copier,
     layout::Server,
     omissions::Omissions,
-    source,
     values::catch_retryable,
 };
 use crate::{
@@ -142,10 +141,8 @@ impl Copier<'_> {
         }
         let is_master = |server: &Server| server.info.text("role") != "slave";
         for server in &self.source.layout.servers {
-            let connection = Connection::open(&server.endpoint, &self.source.connector).await?;
-            let connection = connection.with_timeout(source::COMMAND_TIMEOUT);
             nodes.push(SourceNode {
-                server: connection,
+                server: self.source.connect(&server.endpoint).await?,
                 is_master: is_master(server),
                 original_config: Vec::new(),
             });

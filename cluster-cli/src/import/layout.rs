@@ -10,6 +10,7 @@ use quoris_resp::Reply;
 use quoris_types::colocation::Colocation;
 
 use super::info::{ServerInfo, fetch_info};
+use super::source::COMMAND_TIMEOUT;
 use crate::{
     address::Address,
     connect::{Connection, Connector, connection::ReplyExt as _},
@@ -169,6 +170,11 @@ impl LayoutWatcher {
             Some(Instability::Unserved(text)) => Err(CliError::unreachable(text)),
             _ => Ok(watcher),
         }
+    }
+
+    /// Connects to a server of this side, for commands that may be slow.
+    pub async fn connect(&self, server: &Endpoint) -> CliResult<Connection> {
+        Ok(Connection::open(server, &self.connector).await?.with_timeout(COMMAND_TIMEOUT))
     }
 
     /// Queries the known masters, and all other nodes only if something has changed.

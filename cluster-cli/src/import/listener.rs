@@ -346,7 +346,6 @@ impl PushConnection<'_> {
     }
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "it is passed to `map_err`")]
-fn temp_file_error(error: std::io::Error) -> CliError {
+fn temp_file_error(error: impl Display) -> CliError {
     CliError::unfinished(format!("cannot write a temporary file: {error}; see TMPDIR"))
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use quoris_resp::Reply;
 
-use super::{layout::LayoutWatcher, source::COMMAND_TIMEOUT};
+use super::layout::LayoutWatcher;
 use crate::{
     connect::{Connection, connection::ReplyExt as _},
     error::{CliError, CliResult},
@@ -32,12 +32,10 @@ impl Omissions {
         let master = target.layout.masters().next();
         let master =
             master.ok_or_else(|| CliError::unreachable("the target has no reachable master"))?;
-        let target = Connection::open(&master.endpoint, &target.connector).await?;
-        let (mut target, mut omissions) =
-            (target.with_timeout(COMMAND_TIMEOUT), Omissions::default());
+        let mut target = target.connect(&master.endpoint).await?;
+        let mut omissions = Omissions::default();
         for master in source.layout.masters() {
-            let server = Connection::open(&master.endpoint, &source.connector).await?;
-            let mut server = server.with_timeout(COMMAND_TIMEOUT);
+            let mut server = source.connect(&master.endpoint).await?;
             omissions.add_module_data(&mut server).await?;
             omissions.add_users(&mut server, &mut target).await?;
             omissions.add_directives(&mut server, &mut target).await?;

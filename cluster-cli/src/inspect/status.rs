@@ -53,11 +53,9 @@ pub fn format_status(status: &ClusterStatus, jobs: &[MigrationJob]) -> String {
     }
     if !findings.is_empty() {
         text.push('\n');
-    }
-    for finding in &findings {
-        text.extend([finding.severity.name(), ": ", finding.text.as_str(), "\n"]);
-    }
-    if !findings.is_empty() {
+        for finding in &findings {
+            text.extend([finding.severity.name(), ": ", finding.text.as_str(), "\n"]);
+        }
         text += "run `cluster-cli doctor` for explanations and fixes\n";
     }
     text
@@ -92,17 +90,12 @@ fn shard_rows(index: usize, shard: &Shard, status: &ClusterStatus) -> Vec<Vec<St
             Role::Follower => "follower",
         };
         let lag = status.lag(member).map_or_else(String::new, format_count);
-        let mut row = vec![name, slots, member.address.to_string(), role.into()];
-        row.extend(match &node.report {
-            Ok(report) => [
-                health_label(node, status).into(),
-                lag,
-                format_count(report.key_count),
-                format_bytes(report.memory_bytes),
-            ],
-            Err(_) => [health_label(node, status).into(), lag, "-".into(), "-".into()],
-        });
-        row
+        let (keys, memory) = match &node.report {
+            Ok(report) => (format_count(report.key_count), format_bytes(report.memory_bytes)),
+            Err(_) => ("-".into(), "-".into()),
+        };
+        let health = health_label(node, status).into();
+        vec![name, slots, member.address.to_string(), role.into(), health, lag, keys, memory]
     };
     members.iter().filter_map(|member| status.node(&member.id)).enumerate().map(row).collect()
 }

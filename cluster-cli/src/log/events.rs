@@ -38,12 +38,8 @@ pub async fn run(args: &Events, connector: &Connector) -> CliResult {
     }
     loop {
         for event in &events {
-            let result = if args.json {
-                try_print_line(event.to_json())
-            } else {
-                try_print_line(event.to_line())
-            };
-            if result.is_err() {
+            let line = if args.json { event.to_json().to_string() } else { event.to_line() };
+            if try_print_line(line).is_err() {
                 return Ok(());
             }
         }

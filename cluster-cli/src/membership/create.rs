@@ -57,7 +57,7 @@ pub async fn run(args: &Create, connector: &Connector) -> CliResult {
     let (state, nodes) = inspect_initial(&nodes, connector).await?;
     progress.finish();
     let Some(candidates) = state.candidates(args.replicas)? else {
-        if let InitialState::Partial { member, .. } = &state {
+        let formed = if let InitialState::Partial { member, .. } = &state {
             eprint_line(format_args!(
                 "{member} has a plan for a cluster of these nodes, but some of them have not \
                  received it"
@@ -67,21 +67,18 @@ pub async fn run(args: &Create, connector: &Connector) -> CliResult {
             }
             confirm("Finish forming it?", args.confirmation.yes)?;
             resume_interrupted(&state, connector).await?;
-            let mut progress = Progress::new(args.output.json);
-            let deadline = Instant::now() + args.timeout;
-            wait_until_healthy(&nodes, connector, deadline, &mut progress).await?;
-            add_rules(args, progress, connector).await?;
-            print_result(args, Formed::Now, None);
+            Formed::Now
+        } else if args.confirmation.dry_run {
+            print_result(args, Formed::Already, None);
             return Ok(());
-        }
-        if !args.confirmation.dry_run {
+        } else {
             announce_addresses(&nodes, connector).await?;
-            let mut progress = Progress::new(args.output.json);
-            wait_until_healthy(&nodes, connector, Instant::now() + args.timeout, &mut progress)
-                .await?;
-            add_rules(args, progress, connector).await?;
-        }
-        print_result(args, Formed::Already, None);
+            Formed::Already
+        };
+        let mut progress = Progress::new(args.output.json);
+        wait_until_healthy(&nodes, connector, Instant::now() + args.timeout, &mut progress).await?;
+        add_rules(args, progress, connector).await?;
+        print_result(args, formed, None);
         return Ok(());
     };
     let plan = build_plan(candidates, args.replicas)?;
@@ -158,10 +155,8 @@ async fn resume_interrupted(state: &InitialState, connector: &Connector) -> CliR
     let InitialState::Partial { view, member, missing } = state else { return Ok(()) };
     let mut client = Client::open(member, connector).await?;
     for node in missing {
-        let shard_index =
-            view.shard_index_of(&node.id()).expect("the plan has exactly the named nodes");
-        deliver_invitation(&mut client, node, JoinTarget::Shard(&view.shards[shard_index].id))
-            .await?;
+        let shard = view.shard_of(&node.id()).expect("the plan has exactly the named nodes");
+        deliver_invitation(&mut client, node, JoinTarget::Shard(&shard.id)).await?;
     }
     Ok(())
 }

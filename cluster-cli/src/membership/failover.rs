@@ -9,14 +9,11 @@ use tokio::time::{Instant, sleep};
 use crate::{
     address::Address,
     args::Failover,
-    connect::{
-        Connection, Connector,
-        diagnostics::{NodeReport, fetch_report},
-    },
+    connect::{Connection, Connector, diagnostics::fetch_report},
     endpoint::Endpoint,
     error::{CliError, CliResult},
     terminal::{Progress, confirm},
-    view::{Member, Shard, format_slots},
+    view::{Member, format_slots},
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -27,7 +24,9 @@ const REQUEST_INTERVAL: Duration = Duration::from_secs(2);
 pub async fn run(args: &Failover, connector: &Connector) -> CliResult {
     let report = fetch_report(&args.node, connector).await?;
     let target = Endpoint::member(args.node.address().clone(), report.identity());
-    let shard = shard_of(&report, &args.node)?;
+    let shard = report.view.shard_of(&report.id).ok_or_else(|| {
+        CliError::aborted(format!("{} is not a member of any shard yet", args.node))
+    })?;
     // The topology's record of the leader may be out of date.
     let old_leader =
         shard.leader().filter(|leader| leader.id != report.id).map(|leader| leader.address.clone());
@@ -130,10 +129,4 @@ async fn transfer_obstacle(leader: &Endpoint, connector: &Connector) -> Option<S
         Ok(Err(error)) => Some(error.to_string()),
         Err(error) => Some(error.to_string()),
     }
-}
-
-fn shard_of<'a>(report: &'a NodeReport, node: &Address) -> CliResult<&'a Shard> {
-    let contains_node = |shard: &&Shard| shard.members.iter().any(|member| member.id == report.id);
-    let found = report.view.shards.iter().find(contains_node);
-    found.ok_or_else(|| CliError::aborted(format!("{node} is not a member of any shard yet")))
 }

@@ -16,7 +16,7 @@ use super::Departures;
 use crate::{
     connect::{
         Client, Connection, ReplyExt,
-        diagnostics::{ClusterStatus, info_number},
+        diagnostics::{ClusterStatus, NodeReport, info_number},
         retry,
     },
     error::{CliError, CliResult, ErrorCode},
@@ -26,7 +26,7 @@ use crate::{
     },
     table::format_count,
     terminal::{Progress, eprint_line},
-    view::View,
+    view::{Shard, View},
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -51,7 +51,7 @@ pub enum JoinTarget<'a> {
 pub async fn require_fit_for_shard(
     client: &mut Client,
     node: &NewNode,
-    shard: &crate::view::Shard,
+    shard: &Shard,
 ) -> CliResult {
     if node.has_joined() {
         return Ok(());
@@ -63,10 +63,7 @@ pub async fn require_fit_for_shard(
     require_same_persistence(members.chain([node.address_and_persistence()]))?;
     let Some(capacity) = node.memory_capacity else { return Ok(()) };
     let reports = shard.members.iter().filter_map(|member| status.report(&member.id));
-    let data_bytes = reports.filter(|report| report.key_count > 0).map(|report| {
-        let transient = info_number(&report.server_info, "mem_not_counted_for_evict");
-        report.memory_bytes.saturating_sub(transient.unwrap_or(0))
-    });
+    let data_bytes = reports.filter(|report| report.key_count > 0).map(NodeReport::data_bytes);
     match data_bytes.min() {
         Some(needed) if needed > capacity => Err(CliError::aborted(format!(
             "{} can use {} of memory, but the shard's data takes {}; raise its memory limit",
@@ -116,17 +113,8 @@ pub async fn deliver_invitation(
     if !node.zone.is_empty() {
         command.extend(["ZONE", &node.zone]);
     }
-    let deadline = Instant::now() + INVITE_TIMEOUT;
-    let mut backoff = retry::backoff();
-    loop {
-        match try_deliver(client, node, &command).await {
-            Ok(()) => return Ok(()),
-            Err(error) if is_permanent(&error) || Instant::now() >= deadline => {
-                return Err(error);
-            }
-            Err(_) => sleep(backoff.next_delay()).await,
-        }
-    }
+    let deliver = async || try_deliver(client, node, &command).await;
+    retry::with_backoff(INVITE_TIMEOUT, is_permanent, deliver).await
 }
 
 /// Whether a retry is pointless. A new shard rejects members for a moment, until its first leader
@@ -223,8 +211,8 @@ async fn was_removed(client: &mut Client, id: &str) -> bool {
 fn is_fully_joined(status: &ClusterStatus, id: &str) -> bool {
     let is_voter = || {
         let report = status.report(id)?;
-        let [expected, actual] = [&status.view, &report.view]
-            .map(|view| view.shard_index_of(id).map(|index| &view.shards[index].id));
+        let [expected, actual] =
+            [&status.view, &report.view].map(|view| view.shard_of(id).map(|shard| &shard.id));
         let votes =
             matches!(report.server_info.get("quoris_role")?.as_str(), "follower" | "leader");
         // A current topology implies that the node has the cluster's users.
@@ -252,8 +240,7 @@ fn health_problem(status: &ClusterStatus, id: &str) -> Option<String> {
 /// Returns the key counts of a node and of its leader. The first is capped at the second.
 fn key_progress(status: &ClusterStatus, id: &str) -> (u64, u64) {
     let count = |id: &str| status.report(id).map_or(0, |report| report.key_count);
-    let leader =
-        status.view.shard_index_of(id).and_then(|index| status.view.shards[index].leader());
+    let leader = status.view.shard_of(id).and_then(Shard::leader);
     let total = leader.map_or(0, |leader| count(&leader.id));
     (count(id).min(total), total)
 }

@@ -137,13 +137,7 @@ pub async fn remove_node(args: &RemoveNode, connector: &Connector) -> CliResult 
         return Ok(());
     }
     forget_nodes(&mut client, &nodes, args.timeout, options).await?;
-    print_done(
-        options,
-        &format!(
-            "{} removed; stop them, or run CLUSTER RESET to reuse them as empty nodes",
-            pluralize(nodes.len() as u64, "node")
-        ),
-    );
+    print_removed(options, &pluralize(nodes.len() as u64, "node"));
     Ok(())
 }
 
@@ -251,6 +245,11 @@ async fn wait_unless_detached(
 
 fn print_done(options: &ChangeOptions, text: &str) {
     options.output.print(json!({ "done": text }), text);
+}
+
+fn print_removed(options: &ChangeOptions, nodes: &str) {
+    let hint = "stop them, or run CLUSTER RESET to reuse them as empty nodes";
+    print_done(options, &format!("{nodes} removed; {hint}"));
 }
 
 /// The steps that a command is about to take, for the confirmation prompt.

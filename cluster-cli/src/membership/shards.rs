@@ -6,8 +6,8 @@ use quoris_types::colocation::Scope;
 
 use super::{
     ChangePlan, DepartingNode, Departures, JoinTarget, colocation_penalty, connect, failure_domain,
-    forget_nodes, invite, print_done, require_not_in_other_shard, wait_unless_detached,
-    wait_until_joined,
+    forget_nodes, invite, print_done, print_removed, require_not_in_other_shard,
+    wait_unless_detached, wait_until_joined,
 };
 use crate::{
     args::{AddShard, ChangeOptions, RemoveShard},
@@ -280,12 +280,7 @@ pub async fn remove_shard(args: &RemoveShard, connector: &Connector) -> CliResul
              `cluster-cli remove-shard {id}`"
         )));
     }
-    print_done(
-        options,
-        &format!(
-            "{node_count} removed; stop them, or run CLUSTER RESET to reuse them as empty nodes"
-        ),
-    );
+    print_removed(options, &node_count);
     Ok(())
 }
 

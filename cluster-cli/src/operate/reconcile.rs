@@ -224,10 +224,7 @@ fn is_replaced(member: &Member, nodes: &[ObservedNode], view: &View) -> bool {
         other.address == member.address
             && responding_address(other).as_ref() == Some(&member.address)
     };
-    let mut peers = view
-        .shard_index_of(&member.id)
-        .into_iter()
-        .flat_map(|shard_index| &view.shards[shard_index].members);
+    let mut peers = view.shard_of(&member.id).into_iter().flat_map(|shard| &shard.members);
     responding_address(member).is_none() && peers.any(is_successor)
 }
 
@@ -269,7 +266,7 @@ fn scale_in(
             .min_by_key(|shard| (listed_count(shard, nodes), shard.slot_count()))?;
         return Some(Step::RemoveShard(shard.id.clone()));
     }
-    let own_shard = &view.shards[view.shard_index_of(&undesired.id)?];
+    let own_shard = view.shard_of(&undesired.id)?;
     if own_shard.members.len() > shard_size {
         return Some(Step::Remove(undesired.id.clone()));
     }

@@ -301,9 +301,8 @@ async fn inspect_new_shard(
     let view = Connection::open(&args.nodes[0], connector).await?.view().await?;
     let nodes = inspect_joining(&args.new_shard, connector, &view).await?;
     require_same_persistence(nodes.iter().map(NewNode::address_and_persistence))?;
-    let owns_slots = |node: &&NewNode| {
-        view.shard_index_of(&node.id()).is_some_and(|index| !view.shards[index].slots.is_empty())
-    };
+    let owns_slots =
+        |node: &&NewNode| view.shard_of(&node.id()).is_some_and(|shard| !shard.slots.is_empty());
     match nodes.iter().find(owns_slots) {
         Some(node) => Err(CliError::aborted(format!(
             "{} is a member already; specify empty nodes",

@@ -35,9 +35,7 @@ pub async fn run(args: &Repair, connector: &Connector) -> CliResult {
         return accept_loss(&*disk, &data_dir, args);
     }
     let status = diagnostics::collect(&args.node, connector).await?;
-    let contains_node =
-        |shard: &&Shard| shard.members.iter().any(|member| member.id == data_dir.node_id());
-    let shard = status.view.shards.iter().find(contains_node).ok_or_else(|| {
+    let shard = status.view.shard_of(&data_dir.node_id()).ok_or_else(|| {
         let (id, dir) = (data_dir.node_id(), args.dir.display());
         CliError::aborted(format!("{dir}: node {id} is not a member of this cluster"))
     })?;
@@ -45,20 +43,18 @@ pub async fn run(args: &Repair, connector: &Connector) -> CliResult {
     let mut progress = Progress::new(args.output.json);
     progress.step("taking a snapshot");
     let mut snapshot = take_snapshot(&status, shard, connector).await?;
-    let to_error = |error: &dyn std::fmt::Display| CliError::unfinished(error.to_string());
     let snapshots =
         Snapshots::open(Arc::clone(&disk), &data_dir.snapshots_dir(), &snapshot.file.shard);
-    let snapshots = snapshots.map_err(|error| to_error(&error))?;
+    let snapshots = snapshots.map_err(CliError::unfinished)?;
     let checksum = u64::from_str_radix(&snapshot.file.crc64, 16).unwrap_or_default();
-    let mut download = snapshots.begin_receive(checksum).map_err(|error| to_error(&error))?;
-    let write =
-        |offset, chunk: &[u8]| download.write(offset, chunk).map_err(|error| to_error(&error));
+    let mut download = snapshots.begin_receive(checksum).map_err(CliError::unfinished)?;
+    let write = |offset, chunk: &[u8]| download.write(offset, chunk).map_err(CliError::unfinished);
     snapshot.download(write, "downloading the snapshot", &mut progress).await?;
-    let file = download.finish(checksum).map_err(|error| to_error(&error))?;
-    while let Some(newest) = snapshots.latest().map_err(|error| to_error(&error))?
+    let file = download.finish(checksum).map_err(CliError::unfinished)?;
+    while let Some(newest) = snapshots.latest().map_err(CliError::unfinished)?
         && newest.meta().term < file.meta().term
     {
-        snapshots.quarantine(&newest).map_err(|error| to_error(&error))?;
+        snapshots.quarantine(&newest).map_err(CliError::unfinished)?;
     }
     progress.step("reading the log");
     let old_log = move_bad_log_aside(&disk, &data_dir.aof_dir(), file.meta())?;

@@ -172,13 +172,10 @@ async fn set(args: &ConfigSet, connector: &Connector) -> CliResult {
     if args.rewrite {
         rewrite(&mut nodes).await?;
     }
-    if args.target.output.json {
-        let set: BTreeMap<_, _> = redacted.into_iter().collect();
-        let nodes: Vec<_> = nodes.iter().map(|node| &node.address).collect();
-        print_line(json!({ "set": set, "nodes": nodes, "rewritten": args.rewrite }));
-    } else {
-        print_line(format_args!("{settings} is set on {node_count}"));
-    }
+    let set: BTreeMap<_, _> = redacted.into_iter().collect();
+    let nodes: Vec<_> = nodes.iter().map(|node| &node.address).collect();
+    let json = json!({ "set": set, "nodes": nodes, "rewritten": args.rewrite });
+    args.target.output.print(json, format!("{settings} is set on {node_count}"));
     Ok(())
 }
 

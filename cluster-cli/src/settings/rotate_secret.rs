@@ -13,11 +13,10 @@ use std::{collections::BTreeMap, path::Path};
 use quoris_resp::Reply;
 use quoris_topology::Secret;
 use serde_json::json;
-use tokio::time::{Instant, sleep};
 
 use crate::{
     args::{ClusterTarget, RotateSecret, RotationPhase},
-    connect::{Connection, Connector, ReplyExt, retry::backoff},
+    connect::{Connection, Connector, ReplyExt, retry},
     error::{CliError, CliResult, ErrorCode},
     membership::departures::{self, Departures},
     system::random_bytes,
@@ -57,9 +56,15 @@ pub async fn run(args: &RotateSecret, connector: &Connector) -> CliResult {
     let is_dry_run = args.confirmation.dry_run;
     if !is_dry_run {
         confirm(&format!("Rotate {scope}?"), args.confirmation.yes)?;
-        nodes = rotate_with_retry(args, version, &secret, connector).await.map_err(|error| {
-            CliError::unfinished(format!("{error}; run the command again to finish the rotation"))
-        })?;
+        // The phases are idempotent, so all are repeated while a node is joining or restarting.
+        let attempt = async || rotate(args, version, &secret, connector).await;
+        let is_permanent = |error: &CliError| error.code == ErrorCode::Aborted;
+        nodes =
+            retry::with_backoff(args.timeout, is_permanent, attempt).await.map_err(|error| {
+                CliError::unfinished(format!(
+                    "{error}; run the command again to finish the rotation"
+                ))
+            })?;
     }
     if args.target.output.json {
         let nodes: Vec<_> = nodes.values().map(|node| node.connection.endpoint()).collect();
@@ -103,24 +108,6 @@ async fn connect_all(target: &ClusterTarget, connector: &Connector) -> CliResult
         }
     }
     Ok(nodes)
-}
-
-/// Repeats all phases, which are idempotent, while a node is joining or restarting.
-async fn rotate_with_retry(
-    args: &RotateSecret,
-    version: i64,
-    secret: &Secret,
-    connector: &Connector,
-) -> CliResult<Nodes> {
-    let (deadline, mut backoff) = (Instant::now() + args.timeout, backoff());
-    loop {
-        match rotate(args, version, secret, connector).await {
-            Err(error) if error.code != ErrorCode::Aborted && Instant::now() < deadline => {
-                sleep(backoff.next_delay()).await;
-            }
-            result => return result,
-        }
-    }
 }
 
 async fn rotate(

@@ -49,11 +49,8 @@ pub async fn run(args: &Colocate, connector: &Connector) -> CliResult {
             format!("Remove the colocation rule for {scope}?")
         };
         if args.confirmation.dry_run {
-            print_line(if args.target.output.json {
-                json!({ "rule": scope, "would_colocate": is_enabled }).to_string()
-            } else {
-                format!("would ask: {question}")
-            });
+            let json = json!({ "rule": scope, "would_colocate": is_enabled });
+            args.target.output.print(json, format!("would ask: {question}"));
             return Ok(());
         }
         confirm(&question, args.confirmation.yes)?;
@@ -119,7 +116,7 @@ async fn change(
     let deadline = Instant::now() + timeout;
     request(client, scope, is_enabled).await?;
     loop {
-        let (colocation, is_applied) = state(client).await?;
+        let (colocation, is_applied) = parse(&client.call(&["CLUSTER", "COLOCATION"]).await?)?;
         let is_pending = colocation.pending.as_ref() == Some(scope);
         let is_in_effect = colocation.rule(scope).is_some() == is_enabled;
         if !is_pending && !is_in_effect {
@@ -154,10 +151,6 @@ async fn request(client: &mut Client, scope: &Scope, is_enabled: bool) -> CliRes
 }
 
 /// Returns the rules, and whether all shards have applied them.
-async fn state(client: &mut Client) -> CliResult<(Colocation, bool)> {
-    parse(&client.call(&["CLUSTER", "COLOCATION"]).await?)
-}
-
 fn parse(reply: &Reply) -> CliResult<(Colocation, bool)> {
     let rules = reply.field("rules").and_then(Reply::as_str).and_then(|text| text.parse().ok());
     let is_applied = reply.field("applied").and_then(Reply::as_integer) == Some(1);

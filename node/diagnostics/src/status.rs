@@ -87,6 +87,12 @@ impl NodeReport {
         Identity::new(&self.server_info, self.id.clone())
     }
 
+    /// The memory that counts against `maxmemory`.
+    pub fn data_bytes(&self) -> u64 {
+        let uncounted = info_number(&self.server_info, "mem_not_counted_for_evict");
+        self.memory_bytes.saturating_sub(uncounted.unwrap_or(0))
+    }
+
     /// Returns the node's entry in its own view.
     pub fn own_entry(&self) -> Option<&Member> {
         self.view.members().find(|member| member.id == self.id)
@@ -220,8 +226,9 @@ impl ClusterStatus {
 
     /// Whether the member has just received a new entry of its shard's log.
     pub fn is_replicating(&self, id: &str) -> bool {
-        let shard = self.view.shard_index_of(id).map(|index| &self.view.shards[index]);
-        shard.is_some_and(|shard| GroupStatus::shard(self, shard).replicates_to(id))
+        self.view
+            .shard_of(id)
+            .is_some_and(|shard| GroupStatus::shard(self, shard).replicates_to(id))
     }
 
     pub fn node(&self, id: &str) -> Option<&MemberStatus> {
@@ -246,7 +253,7 @@ impl ClusterStatus {
     /// Returns a follower's replication lag in log entries. Uses the leader's replication offsets
     /// if available, and otherwise the offsets that both nodes report for themselves.
     pub fn lag(&self, follower: &Member) -> Option<u64> {
-        let leader = self.view.shards[self.view.shard_index_of(&follower.id)?].leader()?;
+        let leader = self.view.shard_of(&follower.id)?.leader()?;
         if leader.id == follower.id {
             return None;
         }

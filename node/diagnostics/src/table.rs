@@ -61,17 +61,10 @@ pub fn format_count(number: u64) -> String {
 
 /// Formats a size in binary units, such as `1.5 MiB`.
 pub fn format_bytes(count: u64) -> String {
-    let mut value = count as f64;
-    let mut units = ["B", "KiB", "MiB", "GiB", "TiB"].iter();
-    let mut unit = units.next().expect("there are units");
-    for next in units {
-        if value < 1024.0 {
-            break;
-        }
-        value /= 1024.0;
-        unit = next;
-    }
-    if *unit == "B" { format!("{count} B") } else { format!("{value:.1} {unit}") }
+    let power = count.checked_ilog(1024).unwrap_or(0).min(4);
+    let unit = ["B", "KiB", "MiB", "GiB", "TiB"][power as usize];
+    let value = count as f64 / 1024_u64.pow(power) as f64;
+    if power == 0 { format!("{count} B") } else { format!("{value:.1} {unit}") }
 }
 
 #[cfg(test)]

@@ -115,6 +115,11 @@ impl View {
         self.shards.iter().flat_map(|shard| &shard.members)
     }
 
+    /// The shard that has the node `id` as a member.
+    pub fn shard_of(&self, id: &str) -> Option<&Shard> {
+        self.shard_index_of(id).map(|index| &self.shards[index])
+    }
+
     pub fn owners(&self) -> Owners {
         let mut owners = vec![None; SLOT_COUNT];
         for (index, shard) in self.shards.iter().enumerate() {

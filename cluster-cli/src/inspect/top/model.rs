@@ -204,11 +204,8 @@ impl Model {
             };
             has_slot_stats = true;
             let earlier: BTreeMap<Slot, u64> = earlier.iter().copied().collect();
-            let seconds = current
-                .report
-                .requested_at
-                .duration_since(previous.report.requested_at)
-                .as_secs_f64();
+            let seconds =
+                (current.report.requested_at - previous.report.requested_at).as_secs_f64();
             for (slot, cpu_usec) in slots {
                 let cpu_usec =
                     cpu_usec.saturating_sub(earlier.get(slot).copied().unwrap_or(*cpu_usec));
@@ -239,8 +236,7 @@ impl Model {
 fn rate(previous: &Sample, current: &Sample, field: &str) -> f64 {
     let read =
         |sample: &Sample| info_number::<f64>(&sample.report.server_info, field).unwrap_or(0.0);
-    let seconds =
-        current.report.requested_at.duration_since(previous.report.requested_at).as_secs_f64();
+    let seconds = (current.report.requested_at - previous.report.requested_at).as_secs_f64();
     if seconds == 0.0 { 0.0 } else { ((read(current) - read(previous)) / seconds).max(0.0) }
 }
 

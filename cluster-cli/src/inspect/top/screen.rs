@@ -151,17 +151,9 @@ impl Screen {
             let line = Line::from(*name);
             Cell::from(if index > 2 { line.right_aligned() } else { line })
         });
-        let widths = [
-            Constraint::Min(15),
-            Constraint::Length(1),
-            Constraint::Length(9),
-            Constraint::Length(9),
-            Constraint::Length(6),
-            Constraint::Length(6),
-            Constraint::Length(9),
-            Constraint::Length(5),
-            Constraint::Length(7),
-        ];
+        let widths = [Constraint::Min(15)]
+            .into_iter()
+            .chain([1, 9, 9, 6, 6, 9, 5, 7].map(Constraint::Length));
         let mut rows = self.rows.clone();
         self.order.sort(&mut rows);
         let visible_rows = usize::from(area.height).saturating_sub(1);

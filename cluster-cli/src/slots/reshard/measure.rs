@@ -9,8 +9,7 @@ use tokio::time::sleep;
 use super::balance::Costs;
 use crate::{
     args::BalanceMetric,
-    connect::{Connection, Connector, ReplyExt, connection::reply_error},
-    endpoint::Endpoint,
+    connect::{Connection, Connector, ReplyExt},
     error::{CliError, CliResult},
     view::{SLOT_COUNT, Slot, View},
 };
@@ -47,7 +46,15 @@ async fn slot_stats(view: &View, connector: &Connector, field: &str) -> CliResul
         let leader = shard
             .leader()
             .ok_or_else(|| CliError::aborted("a shard has no leader; see `cluster-cli doctor`"))?;
-        Ok((shard, query_leader(&leader.endpoint(), connector, field).await?))
+        let mut node = Connection::open(&leader.endpoint(), connector).await?;
+        let stats = parse_slot_stats(&node.call(&SLOT_STATS_COMMAND).await?, field);
+        stats.map(|stats| (shard, stats)).ok_or_else(|| {
+            CliError::aborted(format!(
+                "{} does not report {field} per slot; set cluster-slot-stats-enabled yes on it, \
+                 or choose another --by",
+                leader.address
+            ))
+        })
     });
     let mut values = vec![0; SLOT_COUNT];
     for (shard, stats) in try_join_all(queries).await? {
@@ -58,25 +65,6 @@ async fn slot_stats(view: &View, connector: &Connector, field: &str) -> CliResul
         }
     }
     Ok(values)
-}
-
-/// Returns pairs of slot and value.
-async fn query_leader(
-    leader: &Endpoint,
-    connector: &Connector,
-    field: &str,
-) -> CliResult<Vec<(Slot, u64)>> {
-    let mut node = Connection::open(leader, connector).await?;
-    let reply = node.call_raw(&SLOT_STATS_COMMAND).await?;
-    match &reply {
-        Reply::Error(text) => Err(reply_error(leader, &SLOT_STATS_COMMAND, text)),
-        _ => parse_slot_stats(&reply, field).ok_or_else(|| {
-            CliError::aborted(format!(
-                "{leader} does not report {field} per slot; set cluster-slot-stats-enabled \
-                 yes on it, or choose another --by"
-            ))
-        }),
-    }
 }
 
 /// Extracts one field from a reply of the form `[[slot, {name: number, …}], …]`.

@@ -22,12 +22,18 @@ use crate::{
 const RANGES_LISTED_MAX: usize = 3;
 
 /// Shows the plan, asks for confirmation and migrates the slots.
+/// Without moves, only prints `nothing_to_do`.
 pub async fn confirm_and_migrate(
     client: &mut Client,
     view: &View,
     moves: &[Move],
     options: &ChangeOptions,
+    nothing_to_do: &str,
 ) -> CliResult {
+    if moves.is_empty() {
+        options.output.print(plan_json(view, moves), nothing_to_do);
+        return Ok(());
+    }
     if options.confirmation.dry_run {
         options.output.print(plan_json(view, moves), describe(view, moves));
         return Ok(());
@@ -52,12 +58,9 @@ pub async fn migrate(
     let ids = start_jobs(client, view, moves).await?;
     let as_json = options.output.json;
     if options.detach {
-        if as_json {
-            print_line(json!({ "jobs": ids }));
-        } else {
-            let jobs = pluralize(ids.len() as u64, "job");
-            print_line(format_args!("{jobs} started; see `cluster-cli jobs watch`"));
-        }
+        let jobs = pluralize(ids.len() as u64, "job");
+        let text = format!("{jobs} started; see `cluster-cli jobs watch`");
+        options.output.print(json!({ "jobs": ids }), text);
         return Ok(());
     }
     require_success(&watch(client, &ids, as_json).await?)?;

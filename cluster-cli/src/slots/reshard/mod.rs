@@ -5,7 +5,7 @@ pub mod balance;
 pub mod measure;
 pub mod migrate;
 
-use self::{balance::Move, migrate::confirm_and_migrate};
+use self::migrate::confirm_and_migrate;
 use crate::{
     args::{BalanceMetric, ChangeOptions, Rebalance, Reshard},
     connect::{
@@ -23,7 +23,7 @@ use crate::{
 /// Runs `reshard`.
 pub async fn reshard(args: &Reshard, connector: &Connector) -> CliResult {
     let PlanningState { mut client, view, owners, mut active_jobs } =
-        PlanningState::open(&args.options, connector).await?;
+        PlanningState::fetch(Client::open(&args.options.node, connector).await?).await?;
     let to = view.resolve_shard(&args.to)?;
     let mut relies_on_jobs = false;
     let moves = if let Some(slots) = &args.slots {
@@ -42,7 +42,7 @@ pub async fn reshard(args: &Reshard, connector: &Connector) -> CliResult {
         balance::move_count(&owners, view.shards.len(), &from, to, count)
     };
     let nothing_to_do = "the target already owns these slots, or they are migrating to it";
-    execute_or_report(&mut client, &view, &moves, &args.options, nothing_to_do).await?;
+    confirm_and_migrate(&mut client, &view, &moves, &args.options, nothing_to_do).await?;
     active_jobs.retain(|job| relies_on_jobs && job.dest == view.shards[to].id);
     wait_for_jobs(&mut client, &active_jobs, &args.options).await
 }
@@ -50,7 +50,7 @@ pub async fn reshard(args: &Reshard, connector: &Connector) -> CliResult {
 /// Runs `rebalance`.
 pub async fn rebalance(args: &Rebalance, connector: &Connector) -> CliResult {
     let PlanningState { mut client, view, owners, active_jobs } =
-        PlanningState::open(&args.options, connector).await?;
+        PlanningState::fetch(Client::open(&args.options.node, connector).await?).await?;
     let mut weights = vec![1.0; view.shards.len()];
     for weight in &args.weights {
         weights[view.resolve_shard(&weight.shard)?] = weight.weight;
@@ -67,7 +67,7 @@ pub async fn rebalance(args: &Rebalance, connector: &Connector) -> CliResult {
         }
         _ => "no slot migration would improve the balance",
     };
-    execute_or_report(&mut client, &view, &moves, &args.options, balanced_message).await?;
+    confirm_and_migrate(&mut client, &view, &moves, &args.options, balanced_message).await?;
     wait_for_jobs(&mut client, &active_jobs, &args.options).await
 }
 
@@ -84,21 +84,6 @@ async fn wait_for_jobs(
     require_success(&watch(client, &ids, options.output.json).await?)
 }
 
-/// Runs the moves, or prints `nothing_to_do` if there are none.
-async fn execute_or_report(
-    client: &mut Client,
-    view: &View,
-    moves: &[Move],
-    options: &ChangeOptions,
-    nothing_to_do: &str,
-) -> CliResult {
-    if moves.is_empty() {
-        options.output.print(r#"{"moves":[]}"#, nothing_to_do);
-        return Ok(());
-    }
-    confirm_and_migrate(client, view, moves, options).await
-}
-
 /// A client and the slot ownership on which a plan is based.
 pub struct PlanningState {
     pub client: Client,
@@ -109,11 +94,6 @@ pub struct PlanningState {
 }
 
 impl PlanningState {
-    /// Connects to the cluster given by `--node` and fetches its state.
-    pub async fn open(options: &ChangeOptions, connector: &Connector) -> CliResult<Self> {
-        Self::fetch(Client::open(&options.node, connector).await?).await
-    }
-
     /// Fetches the topology and the active jobs. Fails if any slot has no owner.
     pub async fn fetch(mut client: Client) -> CliResult<Self> {
         // In the other order, a job that ends in between would be missing from both.

@@ -48,18 +48,14 @@ pub fn check(status: &ClusterStatus) -> Vec<Finding> {
 
 fn check_last_snapshot(member: &Member, report: &NodeReport) -> Option<Finding> {
     let address = &member.address;
-    let has_value = |field: &str, expected: &str| {
-        report.server_info.get(field).is_some_and(|value| value == expected)
-    };
-    if has_value("rdb_last_bgsave_status", "err") {
-        return Some(Finding::degraded(
+    (report.server_info.get("rdb_last_bgsave_status")? == "err").then(|| {
+        Finding::degraded(
             format!("{address} could not write its last snapshot"),
             "Its log keeps growing until a snapshot succeeds; the node retries automatically. \
              The usual causes are a full disk and too little free memory. See the node's log for \
              the error. A failed SAVE or BGSAVE must be repeated.",
-        ));
-    }
-    None
+        )
+    })
 }
 
 /// Nodes on one host usually share a disk, so full disks of equal size on a host are reported once.
@@ -102,8 +98,7 @@ fn check_disk_space(status: &ClusterStatus) -> Vec<Finding> {
 fn check_memory(member: &Member, report: &NodeReport) -> Option<Finding> {
     let limit = info_number(&report.server_info, "maxmemory").filter(|limit: &u64| *limit > 0);
     let system: Option<u64> = info_number(&report.server_info, "total_system_memory");
-    let uncounted = limit.and(info_number(&report.server_info, "mem_not_counted_for_evict"));
-    let used_bytes = report.memory_bytes.saturating_sub(uncounted.unwrap_or(0));
+    let used_bytes = if limit.is_some() { report.data_bytes() } else { report.memory_bytes };
     let limit = limit.or(system).filter(|limit| *limit > 0)?;
     let is_full = used_bytes as f64 > limit as f64 * MEMORY_FULL_RATIO;
     is_full.then(|| {

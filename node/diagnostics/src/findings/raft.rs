@@ -127,7 +127,7 @@ fn script_finding(
 
 fn script_advice(id: &str, status: &ClusterStatus) -> String {
     let advice = "Wait for the script, or send SCRIPT KILL or FUNCTION KILL to that node.";
-    let shard = status.view.shard_index_of(id).map(|index| &status.view.shards[index]);
+    let shard = status.view.shard_of(id);
     if shard.and_then(|shard| status.persistence(shard)).is_some_and(|value| value != "none") {
         return advice.to_owned();
     }
@@ -247,9 +247,8 @@ fn cannot_commit_finding(
 
 /// Returns `advice` to restart the nodes `ids`, unless a restart would discard their data.
 fn restart_advice(advice: &str, ids: &[&str], status: &ClusterStatus) -> String {
-    let shards = ids.iter().filter_map(|id| status.view.shard_index_of(id));
-    let values: Vec<_> =
-        shards.map(|index| status.persistence(&status.view.shards[index])).collect();
+    let shards = ids.iter().filter_map(|id| status.view.shard_of(id));
+    let values: Vec<_> = shards.map(|shard| status.persistence(shard)).collect();
     if values.contains(&Some("none")) {
         IN_MEMORY_HINT.to_owned()
     } else if values.contains(&None) {
