@@ -69,7 +69,6 @@ mod options;
 mod own_address;
 mod probe;
 mod proposals;
-mod pubsub;
 mod recovery;
 mod redis_replicas;
 mod routes;
@@ -80,6 +79,8 @@ mod tasks;
 mod topology_poll;
 mod versions;
 mod view;
+
+pub use quoris_topology::Route;
 
 pub use self::addresses::Addresses;
 pub use self::admin::ClusterAdmin;
@@ -107,7 +108,6 @@ pub use self::options::{ClusterOptions, LocalAddress};
 pub use self::proposals::{CommitError, Proposer};
 pub use self::recovery::RecoveryError;
 pub use self::redis_replicas::RedisReplicas;
-pub use self::routes::Route;
 pub use self::status::Replica;
 pub use self::sync_pacing::SyncPacing;
 pub use self::versions::EngineVersions;
