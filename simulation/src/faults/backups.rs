@@ -8,7 +8,7 @@ use quoris_resp::Reply;
 use quoris_types::LogIndex;
 use tokio::time::timeout;
 
-use super::{Fault, pick_index};
+use super::{Fault, lasting, pick_index};
 use crate::client::connect;
 use crate::harness::Harness;
 use crate::invariants::restore::Backup;
@@ -22,10 +22,6 @@ const BACKUP_TIMEOUT: Duration = Duration::from_secs(4);
 #[derive(Debug)]
 struct TakeBackup(usize);
 
-/// The archive's volume is full.
-#[derive(Debug)]
-struct ArchiveOutage;
-
 pub fn take(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
     Rc::new(TakeBackup(pick_index(rng, spec.node_count())))
 }
@@ -36,8 +32,13 @@ pub fn take_from_any_member(harness: &mut Harness) {
     member.into_iter().for_each(|index| TakeBackup(index).begin(harness));
 }
 
+/// The archive's volume is full.
 pub fn archive_outage(_: &mut Random, _: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(ArchiveOutage)
+    lasting(
+        "ArchiveOutage".to_owned(),
+        |harness| harness.nodes.shared_disk().set_full(true),
+        |harness| harness.nodes.shared_disk().set_full(false),
+    )
 }
 
 impl Fault for TakeBackup {
@@ -85,14 +86,4 @@ fn integer_field(reply: &Reply, name: &str) -> io::Result<i64> {
     let mut fields = reply.as_slice().unwrap_or_default().chunks(2);
     let value = fields.find(|field| field[0].as_str() == Some(name));
     value.and_then(|field| field[1].as_integer()).ok_or(io::Error::other(format!("{reply:?}")))
-}
-
-impl Fault for ArchiveOutage {
-    fn begin(&self, harness: &mut Harness) {
-        harness.nodes.shared_disk().set_full(true);
-    }
-
-    fn end(&self, harness: &mut Harness) {
-        harness.nodes.shared_disk().set_full(false);
-    }
 }

@@ -6,7 +6,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use super::network::set_isolated;
-use super::{Fault, pick_index};
+use super::{Fault, describe, event, lasting, pick_index};
 use crate::harness::Harness;
 use crate::profile::ClusterSpec;
 use crate::random::Random;
@@ -23,10 +23,6 @@ const TIMEOUT_DIRECTIVE: &str = "cluster-node-timeout";
 /// The values of `cluster-node-timeout` that nodes are restarted with.
 const TIMEOUTS_MS: [u64; 3] = [200, 400, 1600];
 
-/// Restarts each node that has a `Some` entry with that `cluster-node-timeout`.
-#[derive(Debug)]
-struct ChangeTimeouts(Vec<Option<u64>>);
-
 /// The leader is partitioned from its peers while clients still reach it, so that it relies on its
 /// lease. Its clock drifts, and its followers may restart with another timeout.
 #[derive(Debug)]
@@ -38,8 +34,16 @@ struct IsolateLeader {
     leaders: RefCell<Vec<usize>>,
 }
 
+/// Restarts some nodes with another `cluster-node-timeout`.
 pub fn change_timeouts(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(ChangeTimeouts((0..spec.node_count()).map(|_| random_timeout_change(rng)).collect()))
+    let timeouts_ms: Vec<_> = (0..spec.node_count()).map(|_| random_timeout_change(rng)).collect();
+    event(format!("ChangeTimeouts({timeouts_ms:?})"), move |harness| {
+        for (node, timeout_ms) in timeouts_ms.iter().enumerate() {
+            if let Some(timeout_ms) = timeout_ms {
+                harness.nodes.restart_with(&mut harness.sim, node, (TIMEOUT_DIRECTIVE, timeout_ms));
+            }
+        }
+    })
 }
 
 pub fn isolate_leader(rng: &mut Random, _: ClusterSpec) -> Rc<dyn Fault> {
@@ -51,16 +55,6 @@ pub fn isolate_leader(rng: &mut Random, _: ClusterSpec) -> Rc<dyn Fault> {
 /// Picks a new node timeout in milliseconds, or `None` to leave it unchanged.
 fn random_timeout_change(rng: &mut Random) -> Option<u64> {
     rng.percent(60).then(|| TIMEOUTS_MS[pick_index(rng, TIMEOUTS_MS.len())])
-}
-
-impl Fault for ChangeTimeouts {
-    fn begin(&self, harness: &mut Harness) {
-        for (node, timeout_ms) in self.0.iter().enumerate() {
-            if let Some(timeout_ms) = timeout_ms {
-                harness.nodes.restart_with(&mut harness.sim, node, (TIMEOUT_DIRECTIVE, timeout_ms));
-            }
-        }
-    }
 }
 
 impl Fault for IsolateLeader {
@@ -82,65 +76,43 @@ impl Fault for IsolateLeader {
     }
 }
 
+/// All wall clocks jump by the same amount, and are corrected when the fault ends.
+pub fn shared_jump(rng: &mut Random, _: ClusterSpec) -> Rc<dyn Fault> {
+    let error_ms = random_offset(rng, SHARED_JUMP_MAX_MS);
+    lasting(
+        format!("SharedJump({error_ms:?})"),
+        move |harness| {
+            harness.nodes.machines().iter().for_each(|it| it.clock.shared_error_ms.set(error_ms))
+        },
+        move |harness| {
+            harness.nodes.machines().iter().for_each(|it| it.clock.shared_error_ms.set(0))
+        },
+    )
+}
+
 /// One node's wall clock jumps, and is corrected when the fault ends.
-#[derive(Debug)]
-struct ClockJump {
-    node: usize,
-    offset_ms: i64,
+pub fn jump(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    let node = pick_index(rng, spec.node_count());
+    let offset_ms = random_offset(rng, JUMP_MAX_MS);
+    lasting(
+        describe!(ClockJump, node, offset_ms),
+        move |harness| harness.nodes.set_clock_offset(node, offset_ms),
+        move |harness| harness.nodes.set_clock_offset(node, 0),
+    )
 }
 
 /// Gives each node's wall clock a different offset in milliseconds, which is never corrected.
-#[derive(Debug)]
-struct ClockSkew(Vec<i64>);
-
-/// All wall clocks jump by this many milliseconds, and are corrected when the fault ends.
-#[derive(Debug)]
-struct SharedJump(i64);
-
-pub fn shared_jump(rng: &mut Random, _: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(SharedJump(random_offset(rng, SHARED_JUMP_MAX_MS)))
-}
-
-pub fn jump(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(ClockJump {
-        node: pick_index(rng, spec.node_count()),
-        offset_ms: random_offset(rng, JUMP_MAX_MS),
-    })
-}
-
 pub fn skew(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(ClockSkew((0..spec.node_count()).map(|_| random_offset(rng, SKEW_MAX_MS)).collect()))
+    let offsets_ms: Vec<_> =
+        (0..spec.node_count()).map(|_| random_offset(rng, SKEW_MAX_MS)).collect();
+    event(format!("ClockSkew({offsets_ms:?})"), move |harness| {
+        (0..)
+            .zip(&offsets_ms)
+            .for_each(|(node, offset_ms)| harness.nodes.set_clock_offset(node, *offset_ms))
+    })
 }
 
 /// Picks a value from `-max..=max`.
 fn random_offset(rng: &mut Random, max: u64) -> i64 {
     rng.below(2 * max + 1) as i64 - max as i64
-}
-
-impl Fault for ClockJump {
-    fn begin(&self, harness: &mut Harness) {
-        harness.nodes.set_clock_offset(self.node, self.offset_ms);
-    }
-
-    fn end(&self, harness: &mut Harness) {
-        harness.nodes.set_clock_offset(self.node, 0);
-    }
-}
-
-impl Fault for SharedJump {
-    fn begin(&self, harness: &mut Harness) {
-        harness.nodes.machines().iter().for_each(|it| it.clock.shared_error_ms.set(self.0));
-    }
-
-    fn end(&self, harness: &mut Harness) {
-        SharedJump(0).begin(harness);
-    }
-}
-
-impl Fault for ClockSkew {
-    fn begin(&self, harness: &mut Harness) {
-        (0..)
-            .zip(&self.0)
-            .for_each(|(node, offset_ms)| harness.nodes.set_clock_offset(node, *offset_ms));
-    }
 }

@@ -2,16 +2,12 @@
 
 use std::rc::Rc;
 
-use super::Fault;
-use crate::harness::Harness;
+use super::{Fault, event};
 use crate::profile::ClusterSpec;
 use crate::random::Random;
 use crate::workload::{group_database, group_prefix};
 
 /// Requests a change, which may be refused, or cancels the opposite one.
-#[derive(Debug)]
-struct Colocate([String; 3]);
-
 pub fn change(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
     let node = rng.below(spec.node_count() as u64) as usize;
     let (kind, value) = match group_database(node) {
@@ -21,14 +17,11 @@ pub fn change(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
     // This prefix matches keys on several shards.
     let (kind, value) = if rng.percent(25) { ("PREFIX", "spread:".into()) } else { (kind, value) };
     let action = if rng.percent(75) { "ADD" } else { "REMOVE" };
-    Rc::new(Colocate([action.into(), kind.into(), value]))
-}
-
-impl Fault for Colocate {
-    fn begin(&self, harness: &mut Harness) {
-        let [action, kind, value] = self.0.clone();
+    let args: [String; 3] = [action.into(), kind.into(), value];
+    event(format!("Colocate({args:?})"), move |harness| {
+        let [action, kind, value] = args.clone();
         harness.spawn_admin_task(async move |admin| {
             admin.send_to_any(&["CLUSTER", "COLOCATE", &action, &kind, &value]).await;
         });
-    }
+    })
 }

@@ -25,7 +25,7 @@ use quoris_topology::{Node, Topology};
 use quoris_types::ReplyCode;
 use tokio::time::{sleep, timeout};
 
-use super::{Fault, pick_index};
+use super::{Fault, describe, event, pick_index};
 use crate::client::{connect, query};
 use crate::harness::Harness;
 use crate::nodes::{Nodes, shard_of};
@@ -36,25 +36,6 @@ use crate::trace::Trace;
 const STEP_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-#[derive(Debug)]
-struct LoseMajority {
-    /// The position of the affected shard in the topology, or `None` for all shards.
-    shard: Option<usize>,
-    /// Chooses the times at which the operator interrupts the procedure.
-    seed: u64,
-}
-
-/// The permanent loss of all nodes of the shard at this position in the topology.
-#[derive(Debug)]
-struct LoseShard {
-    shard: usize,
-    seed: u64,
-}
-
-/// Sends a command that crashes every replica of this node's shard.
-#[derive(Debug)]
-struct Poison(usize);
-
 /// A key of a lost shard.
 struct SavedKey {
     slot: Slot,
@@ -62,38 +43,13 @@ struct SavedKey {
     commands: [Vec<Vec<u8>>; 2],
 }
 
+/// The permanent loss of all nodes of a shard.
 pub fn lose_shard(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(LoseShard { shard: pick_index(rng, spec.shards), seed: rng.next_u64() })
-}
-
-pub fn poison(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(Poison(pick_index(rng, spec.node_count())))
-}
-
-pub fn lose_majority(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    let shard = rng.percent(50).then(|| pick_index(rng, spec.shards));
-    Rc::new(LoseMajority { shard, seed: rng.next_u64() })
-}
-
-impl Fault for LoseMajority {
-    fn begin(&self, harness: &mut Harness) {
+    let shard = pick_index(rng, spec.shards);
+    let seed = rng.next_u64();
+    event(describe!(LoseShard, shard, seed), move |harness| {
         let Some(topology) = undisturbed_topology(harness) else { return };
-        let shards = topology.shards().iter().enumerate();
-        let shards = shards.filter(|(index, _)| self.shard.is_none_or(|shard| shard == *index));
-        let victims: Vec<usize> = shards
-            .flat_map(|(_, shard)| majority_of(&harness.nodes, &shard.id.to_string()))
-            .collect();
-        if !victims.is_empty() {
-            lose(harness, &victims);
-            start_recovery(harness, None, self.seed);
-        }
-    }
-}
-
-impl Fault for LoseShard {
-    fn begin(&self, harness: &mut Harness) {
-        let Some(topology) = undisturbed_topology(harness) else { return };
-        let shard = topology.shards().get(self.shard).filter(|_| topology.shards().len() > 1);
+        let shard = topology.shards().get(shard).filter(|_| topology.shards().len() > 1);
         let Some(shard) = shard.map(|shard| shard.id) else { return };
         let members = harness.nodes.members().filter(|(_, it)| shard_of(it) == shard.to_string());
         let (victims, members): (Vec<_>, Vec<_>) = members.unzip();
@@ -119,13 +75,15 @@ impl Fault for LoseShard {
         drop(members);
         lose(harness, &victims);
         harness.lost_shards.push(shard.to_string());
-        start_recovery(harness, Some(backup), self.seed);
-    }
+        start_recovery(harness, Some(backup), seed);
+    })
 }
 
-impl Fault for Poison {
-    fn begin(&self, harness: &mut Harness) {
-        let Some(node) = harness.nodes.machine(self.0).running_server() else { return };
+/// Sends a command that crashes every replica of a node's shard.
+pub fn poison(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    let member = pick_index(rng, spec.node_count());
+    event(format!("Poison({member:?})"), move |harness| {
+        let Some(node) = harness.nodes.machine(member).running_server() else { return };
         let mut members = harness.nodes.members();
         let leader =
             members.find(|(_, it)| shard_of(it) == shard_of(&node) && it.shard.is_leader());
@@ -133,7 +91,26 @@ impl Fault for Poison {
         harness.spawn_admin_task(async move |admin| {
             let _ = query(&admin.address(leader), &["DEBUG", "ABORT-ON-APPLY"], STEP_TIMEOUT).await;
         });
-    }
+    })
+}
+
+pub fn lose_majority(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    // The position of the affected shard in the topology, or `None` for all shards.
+    let shard = rng.percent(50).then(|| pick_index(rng, spec.shards));
+    // Chooses the times at which the operator interrupts the procedure.
+    let seed = rng.next_u64();
+    event(describe!(LoseMajority, shard, seed), move |harness| {
+        let Some(topology) = undisturbed_topology(harness) else { return };
+        let shards = topology.shards().iter().enumerate();
+        let shards = shards.filter(|(index, _)| shard.is_none_or(|shard| shard == *index));
+        let victims: Vec<usize> = shards
+            .flat_map(|(_, shard)| majority_of(&harness.nodes, &shard.id.to_string()))
+            .collect();
+        if !victims.is_empty() {
+            lose(harness, &victims);
+            start_recovery(harness, None, seed);
+        }
+    })
 }
 
 /// Starts a recovery if a node is in safe mode, as `cluster-cli doctor` advises.

@@ -4,11 +4,10 @@
 //! survives the restart, so data whose write failed still reads back until the next power loss.
 
 use std::rc::Rc;
-use std::time::Duration;
 
 use quoris_storage::disk::Fault as DiskFault;
 
-use super::{Fault, pick_index, pick_nodes};
+use super::{Fault, describe, event, lasting, pick_index, pick_nodes};
 use crate::harness::Harness;
 use crate::profile::ClusterSpec;
 use crate::random::Random;
@@ -22,42 +21,13 @@ enum DiskOperation {
     Metadata,
 }
 
-/// The next `count` operations of one kind fail with `error`.
-#[derive(Debug)]
-struct IoErrors {
-    node: usize,
-    operation: DiskOperation,
-    error: DiskFault,
-    count: u32,
-}
-
 /// The disks of these nodes are full.
 #[derive(Debug)]
 struct DiskFull(Vec<usize>);
 
-/// Every fsync on a node takes `sync_latency`.
-#[derive(Debug)]
-struct SlowSync {
-    node: usize,
-    sync_latency: Duration,
-}
-
-/// Clients send `WAITAOF` to each of this many nodes repeatedly, which syncs a log whatever its
-/// `appendfsync`.
-#[derive(Debug)]
-struct ForcedSyncs(usize);
-
 const FORCED_SYNC_COUNT: usize = 100;
 
-/// Crashes a node, flips a bit in one of its closed files and restarts it. The corruption is
-/// undone when the fault ends.
-#[derive(Debug)]
-struct BitFlip {
-    node: usize,
-    /// Selects the file and the bit.
-    seed: u64,
-}
-
+/// The next `count` operations of one kind fail with `error`.
 pub fn io_errors(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
     let operation = *rng.choose(&[
         DiskOperation::Write,
@@ -67,7 +37,22 @@ pub fn io_errors(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
     ]);
     let error = *rng.choose(&[DiskFault::Io, DiskFault::NoSpace]);
     let count = *rng.choose(&[1, 2, u32::MAX]);
-    Rc::new(IoErrors { node: pick_index(rng, spec.node_count()), operation, error, count })
+    let node = pick_index(rng, spec.node_count());
+    lasting(
+        describe!(IoErrors, node, operation, error, count),
+        move |harness| {
+            let disk = harness.nodes.disk(node);
+            match operation {
+                DiskOperation::Write => disk.fail_writes(error, count),
+                DiskOperation::Sync => disk.fail_syncs(error, count),
+                DiskOperation::Metadata => disk.fail_directory_ops(error, count),
+            }
+        },
+        move |harness| {
+            harness.nodes.disk(node).clear_faults();
+            harness.nodes.restart_stopped(&mut harness.sim);
+        },
+    )
 }
 
 pub fn full(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
@@ -75,35 +60,59 @@ pub fn full(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
     Rc::new(DiskFull(pick_nodes(rng, spec.node_count(), count)))
 }
 
+/// Every fsync on a node takes `sync_latency`.
 pub fn slow_sync(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(SlowSync {
-        node: pick_index(rng, spec.node_count()),
-        sync_latency: rng.millis(20, 1500),
+    let node = pick_index(rng, spec.node_count());
+    let sync_latency = rng.millis(20, 1500);
+    lasting(
+        describe!(SlowSync, node, sync_latency),
+        move |harness| {
+            harness.nodes.set_sync_latency(node, Some(sync_latency));
+            harness.nodes.disk(node).set_slow(true);
+        },
+        move |harness| {
+            harness.nodes.set_sync_latency(node, None);
+            harness.nodes.disk(node).set_slow(false);
+        },
+    )
+}
+
+/// Clients send `WAITAOF` to each node repeatedly, which syncs a log whatever its `appendfsync`.
+pub fn force_syncs(_: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    let node_count = spec.node_count();
+    event(format!("ForcedSyncs({node_count:?})"), move |harness| {
+        for node in 0..node_count {
+            harness.spawn_admin_task(async move |admin| {
+                for _ in 0..FORCED_SYNC_COUNT {
+                    if admin.send_to(node, &["WAITAOF", "1", "0", "0"]).await.is_none() {
+                        break;
+                    }
+                }
+            });
+        }
     })
 }
 
-pub fn force_syncs(_: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(ForcedSyncs(spec.node_count()))
-}
-
+/// Crashes a node, flips a bit in one of its closed files and restarts it. The corruption is
+/// undone when the fault ends.
 pub fn bit_flip(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(BitFlip { node: pick_index(rng, spec.node_count()), seed: rng.next_u64() })
-}
-
-impl Fault for IoErrors {
-    fn begin(&self, harness: &mut Harness) {
-        let disk = harness.nodes.disk(self.node);
-        match self.operation {
-            DiskOperation::Write => disk.fail_writes(self.error, self.count),
-            DiskOperation::Sync => disk.fail_syncs(self.error, self.count),
-            DiskOperation::Metadata => disk.fail_directory_ops(self.error, self.count),
-        }
-    }
-
-    fn end(&self, harness: &mut Harness) {
-        harness.nodes.disk(self.node).clear_faults();
-        harness.nodes.restart_stopped(&mut harness.sim);
-    }
+    let node = pick_index(rng, spec.node_count());
+    // Selects the file and the bit.
+    let seed = rng.next_u64();
+    lasting(
+        describe!(BitFlip, node, seed),
+        move |harness| {
+            harness.nodes.crash(&mut harness.sim, node);
+            if let Some(description) = harness.nodes.corrupt(node, &mut Random::new(seed)) {
+                harness.log(&description);
+            }
+            harness.nodes.restart_stopped(&mut harness.sim);
+        },
+        move |harness| {
+            harness.nodes.undo_corruption(node);
+            harness.nodes.restart_stopped(&mut harness.sim);
+        },
+    )
 }
 
 impl Fault for DiskFull {
@@ -113,47 +122,6 @@ impl Fault for DiskFull {
 
     fn end(&self, harness: &mut Harness) {
         self.0.iter().for_each(|node| harness.nodes.disk(*node).clear_faults());
-        harness.nodes.restart_stopped(&mut harness.sim);
-    }
-}
-
-impl Fault for SlowSync {
-    fn begin(&self, harness: &mut Harness) {
-        harness.nodes.set_sync_latency(self.node, Some(self.sync_latency));
-        harness.nodes.disk(self.node).set_slow(true);
-    }
-
-    fn end(&self, harness: &mut Harness) {
-        harness.nodes.set_sync_latency(self.node, None);
-        harness.nodes.disk(self.node).set_slow(false);
-    }
-}
-
-impl Fault for ForcedSyncs {
-    fn begin(&self, harness: &mut Harness) {
-        for node in 0..self.0 {
-            harness.spawn_admin_task(async move |admin| {
-                for _ in 0..FORCED_SYNC_COUNT {
-                    if admin.send_to(node, &["WAITAOF", "1", "0", "0"]).await.is_none() {
-                        break;
-                    }
-                }
-            });
-        }
-    }
-}
-
-impl Fault for BitFlip {
-    fn begin(&self, harness: &mut Harness) {
-        harness.nodes.crash(&mut harness.sim, self.node);
-        if let Some(description) = harness.nodes.corrupt(self.node, &mut Random::new(self.seed)) {
-            harness.log(&description);
-        }
-        harness.nodes.restart_stopped(&mut harness.sim);
-    }
-
-    fn end(&self, harness: &mut Harness) {
-        harness.nodes.undo_corruption(self.node);
         harness.nodes.restart_stopped(&mut harness.sim);
     }
 }

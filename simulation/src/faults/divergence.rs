@@ -7,22 +7,15 @@ use quoris_engine::Interests;
 use quoris_resp::encode_command;
 use quoris_shard::testing;
 
-use super::{Fault, pick_index};
-use crate::harness::Harness;
+use super::{Fault, event, pick_index};
 use crate::profile::ClusterSpec;
 use crate::random::Random;
 
 /// Adds a key on one node. It is always the same key, so that a majority of three replicas agrees.
-#[derive(Debug)]
-struct CorruptState(usize);
-
 pub fn corrupt_state(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(CorruptState(pick_index(rng, spec.node_count())))
-}
-
-impl Fault for CorruptState {
-    fn begin(&self, harness: &mut Harness) {
-        let Some(node) = harness.nodes.machine(self.0).running_server() else { return };
+    let victim = pick_index(rng, spec.node_count());
+    event(format!("CorruptState({victim:?})"), move |harness| {
+        let Some(node) = harness.nodes.machine(victim).running_server() else { return };
         let Ok(mut engine) = testing::engine(&node.shard).try_borrow_mut() else { return };
         let (mut payload, stamp) = (Vec::new(), engine.last_stamp());
         encode_command(&mut payload, ["SET", "corrupted", "1"].map(str::as_bytes).into_iter());
@@ -35,5 +28,5 @@ impl Fault for CorruptState {
             harness.nodes.machine(node).settings.borrow_mut().set("verify-period", 1);
             harness.send_to(node, &["CONFIG", "SET", "verify-period", "1"]);
         }
-    }
+    })
 }

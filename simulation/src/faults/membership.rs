@@ -4,8 +4,8 @@ use std::rc::Rc;
 
 use quoris_resp::Reply;
 
-use super::{Fault, pick_index};
-use crate::harness::{AdminClient, Harness};
+use super::{Fault, describe, event, pick_index};
+use crate::harness::AdminClient;
 use crate::nodes::{BUS_PORT, PORT};
 use crate::profile::ClusterSpec;
 use crate::random::Random;
@@ -14,28 +14,12 @@ use crate::random::Random;
 const JOIN_ROUNDS_MAX: usize = 10;
 
 /// Adds a spare node (one that is not a cluster member) to a shard.
-#[derive(Debug)]
-struct AddNode {
-    /// An index into the spare nodes, modulo their number.
-    spare_index: usize,
-}
-
-/// Removes a member and resets it, so that it can be added again.
-#[derive(Debug)]
-struct RemoveNode(usize);
-
 pub fn add(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(AddNode { spare_index: pick_index(rng, spec.node_count()) })
-}
-
-pub fn remove(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(RemoveNode(pick_index(rng, spec.node_count())))
-}
-
-impl Fault for AddNode {
-    fn begin(&self, harness: &mut Harness) {
+    // An index into the spare nodes, modulo their number.
+    let spare_index = pick_index(rng, spec.node_count());
+    event(describe!(AddNode, spare_index), move |harness| {
         let spares = harness.nodes.spares();
-        let Some(joining) = spares.get(self.spare_index % spares.len().max(1)).copied() else {
+        let Some(joining) = spares.get(spare_index % spares.len().max(1)).copied() else {
             return;
         };
         harness.log(&format!("adding node{joining}"));
@@ -55,12 +39,13 @@ impl Fault for AddNode {
                 }
             }
         });
-    }
+    })
 }
 
-impl Fault for RemoveNode {
-    fn begin(&self, harness: &mut Harness) {
-        let leaving = self.0;
+/// Removes a member and resets it, so that it can be added again.
+pub fn remove(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    let leaving = pick_index(rng, spec.node_count());
+    event(format!("RemoveNode({leaving:?})"), move |harness| {
         let Some(id) = harness.nodes.member_id(leaving) else { return };
         harness.log(&format!("removing node{leaving}"));
         harness.spawn_admin_task(async move |admin| {
@@ -68,7 +53,7 @@ impl Fault for RemoveNode {
                 reset_node(&admin, leaving).await;
             }
         });
-    }
+    })
 }
 
 /// Removes the node from the seed list before resetting it. Otherwise a client could reach an empty

@@ -9,9 +9,9 @@ use quoris_engine::SlotState;
 use quoris_shard::testing;
 use quoris_topology::{SLOT_COUNT, Slot, Topology};
 
-use super::Fault;
 use super::crashes::crash_leader;
 use super::disasters::lose_majority;
+use super::{Fault, event, lasting};
 use crate::harness::Harness;
 use crate::nodes::shard_of;
 use crate::profile::{ClusterSpec, FaultGenerator};
@@ -24,14 +24,6 @@ struct StartMigration {
     last: u16,
     target_shard: usize,
 }
-
-/// Cancels all migrations that are not yet committed.
-#[derive(Debug)]
-struct CancelMigrations;
-
-/// Pauses all migrations, and resumes them when the fault ends.
-#[derive(Debug)]
-struct PauseMigrations;
 
 /// Starts a migration, and injects another fault `steps` simulation steps after its slots are
 /// sealed.
@@ -95,12 +87,22 @@ pub fn back_and_forth(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
     })
 }
 
+/// Cancels all migrations that are not yet committed.
 pub fn cancel(_: &mut Random, _: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(CancelMigrations)
+    event("CancelMigrations".to_owned(), |harness| {
+        harness.spawn_admin_task(async |admin| {
+            admin.send_to_any(&["CLUSTER", "CANCELSLOTMIGRATIONS"]).await;
+        });
+    })
 }
 
+/// Pauses all migrations, and resumes them when the fault ends.
 pub fn pause(_: &mut Random, _: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(PauseMigrations)
+    lasting(
+        "PauseMigrations".to_owned(),
+        |harness| send_for_all_migrations(harness, "PAUSE"),
+        |harness| send_for_all_migrations(harness, "RESUME"),
+    )
 }
 
 impl Fault for StartMigration {
@@ -189,24 +191,6 @@ fn has_sealed_slots(node: &Server) -> bool {
         (node.shard.cluster().view.topology(), testing::engine(&node.shard).unchecked().borrow());
     let mut first_slots = topology.migrations().iter().filter_map(|job| job.slots().next());
     first_slots.any(|slot| engine.keyspace().slots().state(slot) == SlotState::Sealed)
-}
-
-impl Fault for CancelMigrations {
-    fn begin(&self, harness: &mut Harness) {
-        harness.spawn_admin_task(async |admin| {
-            admin.send_to_any(&["CLUSTER", "CANCELSLOTMIGRATIONS"]).await;
-        });
-    }
-}
-
-impl Fault for PauseMigrations {
-    fn begin(&self, harness: &mut Harness) {
-        send_for_all_migrations(harness, "PAUSE");
-    }
-
-    fn end(&self, harness: &mut Harness) {
-        send_for_all_migrations(harness, "RESUME");
-    }
 }
 
 /// Sends `CLUSTER MIGRATION <subcommand>` for every migration that is not yet committed.

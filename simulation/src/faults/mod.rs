@@ -59,6 +59,53 @@ pub trait Fault: Debug {
     fn end(&self, _harness: &mut Harness) {}
 }
 
+/// A fault that keeps no state between its start and its end.
+struct Stateless<B, E> {
+    /// The fault's name and parameters, for the trace.
+    description: String,
+    begin: B,
+    end: E,
+}
+
+impl<B, E> Debug for Stateless<B, E> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.description)
+    }
+}
+
+impl<B: Fn(&mut Harness), E: Fn(&mut Harness)> Fault for Stateless<B, E> {
+    fn begin(&self, harness: &mut Harness) {
+        (self.begin)(harness);
+    }
+
+    fn end(&self, harness: &mut Harness) {
+        (self.end)(harness);
+    }
+}
+
+/// A fault that lasts from `begin` to `end`.
+fn lasting(
+    description: String,
+    begin: impl Fn(&mut Harness) + 'static,
+    end: impl Fn(&mut Harness) + 'static,
+) -> Rc<dyn Fault> {
+    Rc::new(Stateless { description, begin, end })
+}
+
+/// An action that needs no undoing.
+fn event(description: String, run: impl Fn(&mut Harness) + 'static) -> Rc<dyn Fault> {
+    lasting(description, run, |_| {})
+}
+
+/// Formats a name and variables like a struct: `Upgrade { node: 1, version: 2 }`.
+macro_rules! describe {
+    ($name:ident, $($variable:ident),+) => {{
+        let fields = [$(format!("{}: {:?}", stringify!($variable), $variable)),+];
+        format!("{} {{ {} }}", stringify!($name), fields.join(", "))
+    }};
+}
+use describe;
+
 /// A fault with its period, counted from the start of the workloads. An instantaneous event starts
 /// and ends at the same time.
 #[derive(Clone, Debug)]

@@ -11,7 +11,7 @@ use quoris_resp::{Reply, encode_command};
 use quoris_shard::empty_engine;
 use tokio::time::sleep;
 
-use super::{Fault, pick_index};
+use super::{Fault, describe, event, pick_index};
 use crate::client::query;
 use crate::disk::{DATA_DIR, wipe, write_file};
 use crate::harness::Harness;
@@ -21,13 +21,6 @@ use crate::random::Random;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
-
-/// Empties the standalone node, and makes it a replica of node `master`.
-#[derive(Debug)]
-struct Replicate {
-    standalone: usize,
-    master: usize,
-}
 
 /// Restarts the standalone node on the files that Redis left behind, and cuts its power after
 /// `changes` changes to its disk.
@@ -49,8 +42,22 @@ enum FileLayout {
     Rdb,
 }
 
+/// Empties the standalone node, and makes it a replica of node `master`.
 pub fn replicate(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(Replicate { standalone: spec.node_count(), master: pick_index(rng, spec.node_count()) })
+    let standalone = spec.node_count();
+    let master = pick_index(rng, spec.node_count());
+    event(describe!(Replicate, standalone, master), move |harness| {
+        if erase(harness, standalone) {
+            harness.nodes.restart(&mut harness.sim, standalone);
+            let link = Rc::clone(&harness.redis_link);
+            harness.spawn_admin_task(async move |admin| {
+                let args = ["REPLICAOF", &admin.ip(master), &PORT.to_string()];
+                if admin.send_to(standalone, &args).await.is_some() {
+                    link.replace(Some((admin.address(master), admin.address(standalone))));
+                }
+            });
+        }
+    })
 }
 
 pub fn import_files(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
@@ -73,22 +80,6 @@ fn erase(harness: &mut Harness, standalone: usize) -> bool {
     wipe(harness.nodes.disk(standalone));
     harness.nodes.machine(standalone).settings.borrow_mut().set("cluster-require-join", "no");
     true
-}
-
-impl Fault for Replicate {
-    fn begin(&self, harness: &mut Harness) {
-        let Replicate { standalone, master } = *self;
-        if erase(harness, standalone) {
-            harness.nodes.restart(&mut harness.sim, standalone);
-            let link = Rc::clone(&harness.redis_link);
-            harness.spawn_admin_task(async move |admin| {
-                let args = ["REPLICAOF", &admin.ip(master), &PORT.to_string()];
-                if admin.send_to(standalone, &args).await.is_some() {
-                    link.replace(Some((admin.address(master), admin.address(standalone))));
-                }
-            });
-        }
-    }
 }
 
 impl ImportFiles {

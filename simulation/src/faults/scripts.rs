@@ -6,9 +6,8 @@ use std::time::Duration;
 use quoris_resp::Reply;
 use quoris_shard_api::error::SCRIPT_TIME_LIMIT;
 
-use super::{Fault, restarts};
+use super::{Fault, describe, event, restarts};
 use crate::client::query;
-use crate::harness::Harness;
 use crate::profile::ClusterSpec;
 use crate::random::Random;
 use crate::workload::{pubsub, script};
@@ -19,24 +18,16 @@ const RUNAWAY: &str = "redis.call('RPUSH', KEYS[1], 0) redis.call('PUBLISH', ARG
     if ARGV[3] == 'flush' then redis.pcall('FLUSHDB') end while true do end";
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
-#[derive(Debug)]
-struct RunawayScript {
-    /// Without persistence, a script that has written ends only if another node can take over.
-    needs_redundancy: bool,
-    flushes: bool,
-}
-
 pub fn run_away(random: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(RunawayScript { needs_redundancy: spec.is_in_memory, flushes: random.percent(50) })
-}
-
-impl Fault for RunawayScript {
-    fn begin(&self, harness: &mut Harness) {
-        if self.needs_redundancy && !restarts::is_redundant(harness) {
+    // Without persistence, a script that has written ends only if another node can take over.
+    let needs_redundancy = spec.is_in_memory;
+    let flushes = random.percent(50);
+    event(describe!(RunawayScript, needs_redundancy, flushes), move |harness| {
+        if needs_redundancy && !restarts::is_redundant(harness) {
             return;
         }
         let seeds = harness.nodes.seeds();
-        let mode = if self.flushes { "flush" } else { "" };
+        let mode = if flushes { "flush" } else { "" };
         harness.spawn_admin_task(async move |_| {
             let [list, ..] = script::keys(0);
             let args = ["EVAL", RUNAWAY, "1", &list, pubsub::CHANNEL, pubsub::ROLLED_BACK, mode];
@@ -48,5 +39,5 @@ impl Fault for RunawayScript {
                 }
             }
         });
-    }
+    })
 }

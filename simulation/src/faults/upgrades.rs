@@ -2,27 +2,15 @@
 
 use std::rc::Rc;
 
-use super::{Fault, pick_index};
-use crate::harness::Harness;
+use super::{Fault, describe, event, pick_index};
 use crate::profile::ClusterSpec;
 use crate::random::Random;
 
-/// Restarts this node with the next engine version.
-#[derive(Debug)]
-struct Upgrade {
-    node: usize,
-    version: u32,
-}
-
+/// Restarts a node with the next engine version.
 pub fn upgrade(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(Upgrade {
-        node: pick_index(rng, spec.node_count()),
-        version: spec.final_engine_version,
+    let node = pick_index(rng, spec.node_count());
+    let version = spec.final_engine_version;
+    event(describe!(Upgrade, node, version), move |harness| {
+        harness.nodes.upgrade(&mut harness.sim, node, version);
     })
-}
-
-impl Fault for Upgrade {
-    fn begin(&self, harness: &mut Harness) {
-        harness.nodes.upgrade(&mut harness.sim, self.node, self.version);
-    }
 }
