@@ -54,15 +54,8 @@ impl Transaction {
             encode_command(&mut self.bytes, request.args.from(0));
             self.spans.extend(parse_spans(&self.bytes[start..]));
         }
-        let Request { command_index: number, db, prepared, .. } = *request;
-        self.queued.push(QueuedCommand {
-            command_index: number,
-            db,
-            kind,
-            prepared,
-            start,
-            first_span,
-        });
+        let Request { command_index, db, prepared, .. } = *request;
+        self.queued.push(QueuedCommand { command_index, db, kind, prepared, start, first_span });
         self.writes |= kind == ItemKind::Write;
         self.reads |= kind == ItemKind::Read;
         self.has_node_command |= kind == ItemKind::Node;

@@ -35,24 +35,12 @@ const IN_FLIGHT_OVERSHOOT_DIVISOR: u64 = 4;
 const IN_FLIGHT_HEADROOM_DIVISOR: u64 = 16;
 
 pub(crate) struct MemoryAdmission {
-    host: Rc<HostLink>,
-    accountant: Rc<Accountant>,
-    eviction: Rc<Eviction>,
+    pub(crate) host: Rc<HostLink>,
+    pub(crate) accountant: Rc<Accountant>,
+    pub(crate) eviction: Rc<Eviction>,
 }
 
 impl MemoryAdmission {
-    pub(crate) fn new(
-        host: &Rc<HostLink>,
-        accountant: &Rc<Accountant>,
-        eviction: &Rc<Eviction>,
-    ) -> Self {
-        MemoryAdmission {
-            host: Rc::clone(host),
-            accountant: Rc::clone(accountant),
-            eviction: Rc::clone(eviction),
-        }
-    }
-
     /// Decides whether to propose a write, given an estimate of the bytes it allocates.
     /// `in_flight_bytes_max` is the sum of [`Estimate::max`] over the writes in flight.
     ///

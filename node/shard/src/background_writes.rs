@@ -13,27 +13,13 @@ use crate::sequencer::Sequencer;
 
 /// Proposes the writes of background tasks, and decides when they are allowed.
 pub(crate) struct BackgroundWrites {
-    group: Rc<GroupCell>,
-    host: Rc<HostLink>,
-    clients: Rc<ClientsLink>,
-    sequencer: Rc<Sequencer>,
+    pub(crate) group: Rc<GroupCell>,
+    pub(crate) host: Rc<HostLink>,
+    pub(crate) clients: Rc<ClientsLink>,
+    pub(crate) sequencer: Rc<Sequencer>,
 }
 
 impl BackgroundWrites {
-    pub(crate) fn new(
-        group: &Rc<GroupCell>,
-        host: &Rc<HostLink>,
-        clients: &Rc<ClientsLink>,
-        sequencer: &Rc<Sequencer>,
-    ) -> Self {
-        BackgroundWrites {
-            group: Rc::clone(group),
-            host: Rc::clone(host),
-            clients: Rc::clone(clients),
-            sequencer: Rc::clone(sequencer),
-        }
-    }
-
     /// Whether this node is the leader, no script has yielded, and client writes are not paused.
     pub(crate) fn are_allowed(&self) -> bool {
         self.group.is_leader()

@@ -8,7 +8,6 @@ use bytes::Bytes;
 use quoris_cluster::Cluster;
 use quoris_engine::SLOT_COUNT;
 use quoris_engine::keyspace::SearchCursor;
-use quoris_resp::encode_command;
 use quoris_topology::{Change, ColocationReport};
 use quoris_types::colocation::Scope;
 use tokio::task::yield_now;
@@ -19,7 +18,8 @@ use crate::clients::ClientsLink;
 use crate::engine_cell::EngineCell;
 use crate::group::GroupCell;
 use crate::host::HostLink;
-use crate::proposals::{InternalProposals, ProposalOutcome};
+use crate::proposals::InternalProposals;
+use crate::sequencer::command_payload;
 
 const SEARCH: BackgroundTask = BackgroundTask::new("colocation-search", 4000);
 
@@ -110,13 +110,9 @@ impl ColocationSync<'_> {
 
     /// Commits an entry after all commands that have been dispatched.
     async fn propose(&self, command: &[&str]) -> Option<()> {
-        let mut payload = Vec::new();
-        if !command.is_empty() {
-            encode_command(&mut payload, command.iter().map(|arg| arg.as_bytes()));
-        }
+        let payload = if command.is_empty() { Bytes::new() } else { command_payload(command) };
         self.clients.get().close_batch();
-        let outcome = self.proposals.propose_and_wait(Bytes::from(payload)).await;
-        (outcome == ProposalOutcome::Applied).then_some(())
+        self.proposals.commit(payload).await.then_some(())
     }
 
     /// Searches for keys in the pending scope. Returns `None` if this node loses leadership.

@@ -17,7 +17,6 @@ use std::time::Duration;
 
 use quoris_engine::{EvictionPolicy, Rng, Settings, Victims};
 use quoris_env::next_tick;
-use quoris_resp::encode_command;
 use tokio::time::sleep;
 
 use crate::accountant::Accountant;
@@ -27,6 +26,7 @@ use crate::engine_cell::EngineCell;
 use crate::group::GroupCell;
 use crate::host::{HostLink, MemoryLimit};
 use crate::lazy_free::LazyFree;
+use crate::sequencer::command_payload;
 use crate::tags::EVICTION;
 use crate::time::ShardClock;
 
@@ -58,27 +58,13 @@ const BATCH_BYTES_COUNTED_MAX: usize = 1 << 20;
 
 /// Chooses the keys to evict.
 pub(crate) struct VictimSelector {
-    engine: Rc<EngineCell>,
-    clock: Rc<ShardClock>,
-    steps: Rc<StepRunner>,
-    rng: Rc<RefCell<Rng>>,
+    pub(crate) engine: Rc<EngineCell>,
+    pub(crate) clock: Rc<ShardClock>,
+    pub(crate) steps: Rc<StepRunner>,
+    pub(crate) rng: Rc<RefCell<Rng>>,
 }
 
 impl VictimSelector {
-    pub(crate) fn new(
-        engine: &Rc<EngineCell>,
-        clock: &Rc<ShardClock>,
-        steps: &Rc<StepRunner>,
-        rng: &Rc<RefCell<Rng>>,
-    ) -> Self {
-        VictimSelector {
-            engine: Rc::clone(engine),
-            clock: Rc::clone(clock),
-            steps: Rc::clone(steps),
-            rng: Rc::clone(rng),
-        }
-    }
-
     /// Examines up to `quota` keys in one step. Returns `None` while an entry is applied.
     fn select(&self, policy: EvictionPolicy, target_bytes: u64, quota: usize) -> Option<Victims> {
         let engine = self.engine.try_metadata().ok()?;
@@ -281,12 +267,10 @@ impl Eviction {
         let Some(is_full) = self.is_full.get() else { return };
         let Ok(engine) = self.engine.try_metadata() else { return };
         if (force || engine.settings().out_of_memory != is_full) && self.writes.are_allowed() {
-            let value: &[u8] = if is_full { b"yes" } else { b"no" };
-            let args = [b"quoris.setting", Settings::OUT_OF_MEMORY.as_bytes(), value];
-            let mut out = Vec::new();
-            encode_command(&mut out, args.into_iter());
+            let value = if is_full { "yes" } else { "no" };
+            let payload = command_payload(&["quoris.setting", Settings::OUT_OF_MEMORY, value]);
             self.in_flight.borrow_mut().push_back(0);
-            self.writes.propose(EVICTION, out.into());
+            self.writes.propose(EVICTION, payload);
         }
     }
 

@@ -14,7 +14,7 @@ use crate::background_writes::{BackgroundWrites, removal_payload};
 use crate::budget::{BackgroundTask, StepRunner};
 use crate::engine_cell::EngineCell;
 use crate::host::HostLink;
-use crate::proposals::{InternalProposals, ProposalOutcome};
+use crate::proposals::InternalProposals;
 use crate::tags::EXPIRY;
 use crate::time::ShardClock;
 
@@ -117,11 +117,7 @@ impl Expiry {
             if let Some(expired) = expired {
                 if !expired.keys.is_empty() {
                     found_expired = true;
-                    if proposals
-                        .propose_and_wait(removal_payload("quoris.expire", &expired.keys))
-                        .await
-                        != ProposalOutcome::Applied
-                    {
+                    if !proposals.commit(removal_payload("quoris.expire", &expired.keys)).await {
                         return false;
                     }
                 }

@@ -64,14 +64,9 @@ impl LazyFree {
         }
         let job = FreeJob { count: values.len() as u64, values: Box::new(values) };
         self.counts.pending.fetch_add(job.count, Relaxed);
-        let unqueued = match &self.queue {
-            None => Some(job),
-            Some(queue) => match queue.try_send(job) {
-                Ok(()) => None,
-                Err(TrySendError::Full(job) | TrySendError::Disconnected(job)) => Some(job),
-            },
-        };
-        if let Some(job) = unqueued {
+        let Some(queue) = &self.queue else { return self.counts.free(job) };
+        if let Err(TrySendError::Full(job) | TrySendError::Disconnected(job)) = queue.try_send(job)
+        {
             self.counts.free(job);
         }
     }

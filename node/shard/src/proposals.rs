@@ -69,7 +69,12 @@ impl InternalProposals {
     /// `true`, this node was the leader after the call began, and every key due by then has expired
     /// permanently.
     pub(crate) async fn commit_current_time(&self) -> bool {
-        self.propose_and_wait(Bytes::new()).await == ProposalOutcome::Applied
+        self.commit(Bytes::new()).await
+    }
+
+    /// Proposes `payload`, and returns whether all of its commands were applied.
+    pub(crate) async fn commit(&self, payload: Bytes) -> bool {
+        self.propose_and_wait(payload).await == ProposalOutcome::Applied
     }
 
     pub(crate) fn set_replay_error(&self, error: String) {

@@ -226,6 +226,13 @@ impl Sequencer {
     }
 }
 
+/// Encodes the payload of an entry with one command.
+pub(crate) fn command_payload(args: &[impl AsRef<[u8]>]) -> Bytes {
+    let mut payload = Vec::with_capacity(args.iter().map(|arg| arg.as_ref().len() + 16).sum());
+    quoris_resp::encode_command(&mut payload, args.iter().map(AsRef::as_ref));
+    payload.into()
+}
+
 pub(crate) fn to_engine_stamp(stamp: Stamp) -> quoris_engine::Stamp {
     let Stamp { now_ms, seed, engine_version } = stamp;
     quoris_engine::Stamp { now_ms, seed, engine_version }

@@ -5,20 +5,20 @@ pub use crate::engine_cell::{EngineBusy, EngineCell};
 use crate::shard::Shard;
 
 pub fn engine(shard: &Shard) -> &EngineCell {
-    shard.engine()
+    &shard.engine
 }
 
 /// Whether the next entry will collect the keys that it modifies.
 pub fn collects_touched_keys(shard: &Shard) -> bool {
-    shard.clients().get().interests().touched
+    shard.clients.get().interests().touched
 }
 
 /// Puts a node with a committed state into the state that follows a stopped script, without the
 /// restart that normally ends it. Returns false if the state is not committed.
 pub fn invalidate_state(shard: &Shard) -> bool {
-    let is_committed = shard.engine().try_borrow_mut().is_ok();
+    let is_committed = shard.engine.try_borrow_mut().is_ok();
     if is_committed {
-        shard.engine().invalidate();
+        shard.engine.invalidate();
     }
     is_committed
 }

@@ -1,12 +1,11 @@
 //! `CLUSTER RESETTIME`: sets [shard time](crate::time) back to the leader's clock.
 
-use quoris_resp::encode_command;
-
 use crate::clients::ClientsLink;
 use crate::engine_cell::EngineCell;
 use crate::expiry::Expiry;
 use crate::group::GroupCell;
-use crate::proposals::{InternalProposals, ProposalOutcome};
+use crate::proposals::InternalProposals;
+use crate::sequencer::command_payload;
 use crate::time::ShardClock;
 
 /// Why shard time was not reset.
@@ -46,10 +45,8 @@ pub(crate) async fn reset_time(
         return Ok(0);
     }
     ensure_leader(expiry.remove_all_expired(proposals, applied_ms).await)?;
-    let (now_ms, mut payload) = (clock.now_ms(), Vec::new());
-    let args = ["quoris.resettime", &now_ms.to_string()];
-    encode_command(&mut payload, args.into_iter().map(str::as_bytes));
-    if proposals.propose_and_wait(payload.into()).await != ProposalOutcome::Applied {
+    let now_ms = clock.now_ms();
+    if !proposals.commit(command_payload(&["quoris.resettime", &now_ms.to_string()])).await {
         return Err(ResetTimeError::LeadershipLost);
     }
     let back_ms = applied_ms.saturating_sub(now_ms);

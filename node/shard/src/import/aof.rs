@@ -14,6 +14,7 @@ use quoris_resp::{Limits, Parsed, RequestParser, encode_command, parse_i64, spli
 use quoris_types::crc64;
 
 use super::DataError;
+use crate::sequencer::command_payload;
 
 /// Commands that a master propagates although they change no data.
 const NO_EFFECT_COMMANDS: [&[u8]; 4] = [b"ping", b"replconf", b"publish", b"spublish"];
@@ -173,12 +174,8 @@ fn translate(
     let is_subcommand =
         |name: &[u8]| args.try_get(1).is_some_and(|arg| arg.eq_ignore_ascii_case(name));
     let slot_at = |index| number_at(args, index).and_then(Slot::new);
-    let mut flush_slot = |slot: Slot| {
-        encode_command(
-            payload,
-            [&b"quoris.flushslot"[..], slot.to_string().as_bytes()].into_iter(),
-        );
-    };
+    let mut flush_slot =
+        |slot: Slot| payload.extend(command_payload(&["quoris.flushslot", &slot.to_string()]));
     match name {
         _ if NO_EFFECT_COMMANDS.contains(&name) => {}
         // The progress of an atomic slot migration. Its keys arrive as ordinary writes.

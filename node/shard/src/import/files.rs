@@ -122,15 +122,14 @@ impl RedisFiles {
     pub(super) fn find(&self, disk: &dyn Disk) -> Result<DataSets, ImportError> {
         let existing = |name: &str| {
             let path = self.dir.join(name);
-            let exists =
-                disk.exists(&path).map_err(|error| import_error(&path, error.to_string()))?;
+            let exists = disk.exists(&path).map_err(|error| import_error(&path, error))?;
             Ok(exists.then_some(path))
         };
         let aof_dir = self.dir.join(&self.aof_dir_name);
         let has_parts = match disk.list(&aof_dir) {
             Ok(names) => !names.is_empty(),
             Err(error) if error.kind() == io::ErrorKind::NotFound => false,
-            Err(error) => return Err(import_error(&aof_dir, error.to_string())),
+            Err(error) => return Err(import_error(&aof_dir, error)),
         };
         let aof = if has_parts {
             Some(DataSet::Manifest(aof_dir.join(format!("{}.manifest", self.aof_name))))

@@ -93,7 +93,7 @@ pub async fn import_redis_data(
     let found = files.find(&**disk)?;
     let Some(data_set) = found.aof.as_ref().or(found.rdb.as_ref()) else { return Ok(()) };
     let path = data_set.path();
-    let to_import_error = |error: std::io::Error| import_error(path, error.to_string());
+    let to_import_error = |error: std::io::Error| import_error(path, error);
     let has_state = options.has_stored_state(&**disk).map_err(to_import_error)?;
     let is_own_save = |file: SnapshotFile| file.meta().group == options.group.0;
     if has_state && SnapshotFile::open(&**disk, path).is_ok_and(is_own_save) {
@@ -106,16 +106,16 @@ pub async fn import_redis_data(
     }
     let Some(chosen) = files.choose(&found)? else { return Ok(()) };
     let (path, started_at) = (chosen.path(), Instant::now());
-    let to_import_error = |error: std::io::Error| import_error(path, error.to_string());
+    let to_import_error = |error: std::io::Error| import_error(path, error);
     tracing::info!(path = %path.display(), "importing Redis data");
     for other in [&found.aof, &found.rdb].into_iter().flatten().filter(|other| *other != chosen) {
         let ignored = other.path().display();
         tracing::warn!(%ignored, "found both an AOF and an RDB file; appendonly selects one");
     }
     let loader = FileLoader {
-        engine: shard.engine(),
-        clock: shard.clock(),
-        pending_settings: shard.settings().pending(),
+        engine: &shard.engine,
+        clock: &shard.clock,
+        pending_settings: shard.settings.pending(),
         progress: &shard.loading().progress,
     };
     let mut engine = match chosen {
@@ -328,7 +328,7 @@ fn byte_at(path: &Path, offset: u64, disk: &dyn Disk) -> Result<Option<u8>, Impo
         file.read_exact_at(&mut byte, offset)?;
         Ok(Some(byte[0]))
     });
-    read_result.map_err(|error| import_error(path, error.to_string()))
+    read_result.map_err(|error| import_error(path, error))
 }
 
 /// Reads a file sequentially.
@@ -346,7 +346,7 @@ impl FileReader<'_> {
         path: &'a Path,
         disk: &dyn Disk,
     ) -> Result<FileReader<'a>, ImportError> {
-        let to_import_error = |error: std::io::Error| import_error(path, error.to_string());
+        let to_import_error = |error: std::io::Error| import_error(path, error);
         let file = disk.open(path, OpenMode::Read).map_err(to_import_error)?;
         let len = file.len().map_err(to_import_error)?;
         Ok(FileReader { path, file, offset: 0, len, progress })
@@ -356,7 +356,7 @@ impl FileReader<'_> {
     fn read(&mut self, bytes_max: usize) -> Result<Option<Vec<u8>>, ImportError> {
         let mut chunk = vec![0; (self.len - self.offset).min(bytes_max as u64) as usize];
         let read_result = self.file.read_exact_at(&mut chunk, self.offset);
-        read_result.map_err(|error| import_error(self.path, error.to_string()))?;
+        read_result.map_err(|error| import_error(self.path, error))?;
         self.offset += chunk.len() as u64;
         self.progress.advance(chunk.len());
         Ok(Some(chunk).filter(|chunk| !chunk.is_empty()))

@@ -36,12 +36,12 @@ pub struct ReplicationImporter {
 impl ReplicationImporter {
     /// Empties the shard and starts a full resync. Must be called on the leader.
     pub fn begin_full_resync(shard: &Rc<Shard>) -> ReplicationImporter {
-        shard.proposals().propose_with_callback(clear_requests(true).into(), drop);
+        shard.proposals.propose_with_callback(clear_requests(true).into(), drop);
         ReplicationImporter {
-            engine: Rc::clone(shard.engine()),
-            clients: Rc::clone(shard.clients()),
-            accountant: Rc::clone(shard.accountant()),
-            proposals: Rc::clone(shard.proposals()),
+            engine: Rc::clone(&shard.engine),
+            clients: Rc::clone(&shard.clients),
+            accountant: Rc::clone(&shard.accountant),
+            proposals: Rc::clone(&shard.proposals),
             rdb_converter: Some(RdbToCommands::default()),
             splitter: CommandSplitter::default(),
         }

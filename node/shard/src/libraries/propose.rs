@@ -1,20 +1,16 @@
 //! Commits a client's change of function libraries to the topology group, the Raft group for
 //! cluster metadata, from which every shard installs them.
 
-use std::future::pending;
-
-use bytes::Bytes;
 use quoris_bus::ProposeError;
 use quoris_engine::FunctionDryRun;
 use quoris_engine::{Args, CommandError, Result};
-use quoris_resp::encode_command;
 use quoris_topology::codec::CHANGE_BYTES_MAX;
 use quoris_topology::{ByteString, Change, Functions};
 use quoris_types::with_code;
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::FunctionLibraries;
+use crate::sequencer::command_payload;
 use crate::tags::FUNCTIONS;
 
 const TOPOLOGY_UNAVAILABLE: CommandError =
@@ -116,11 +112,8 @@ impl FunctionLibraries {
         if names.is_empty() || !self.group.get().is_leader() {
             return;
         }
-        let mut payload = Vec::new();
-        let argv =
-            std::iter::once(&b"quoris.ack-libraries"[..]).chain(names.iter().map(Vec::as_slice));
-        encode_command(&mut payload, argv.collect::<Vec<_>>().into_iter());
-        self.sequencer.propose(FUNCTIONS, Bytes::from(payload));
+        let args = [&[b"quoris.ack-libraries".to_vec()], names].concat();
+        self.sequencer.propose(FUNCTIONS, command_payload(&args));
         let is_recorded = || self.engine.metadata().are_function_requests_recorded(names);
         self.wait_until(Instant::now() + self.cluster.peers.timing().rpc_timeout(), is_recorded)
             .await;
@@ -147,18 +140,11 @@ impl FunctionLibraries {
         let wait = async {
             while !condition() {
                 tokio::select! {
-                    () = wait_for_change(&mut topology_changes) => {}
-                    () = wait_for_change(&mut function_changes) => {}
+                    Ok(()) = topology_changes.changed() => {}
+                    Ok(()) = function_changes.changed() => {}
                 }
             }
         };
         timeout_at(deadline, wait).await.is_ok()
-    }
-}
-
-/// Waits for a change. Never completes if the sender is dropped.
-pub(super) async fn wait_for_change(receiver: &mut watch::Receiver<()>) {
-    if receiver.changed().await.is_err() {
-        pending::<()>().await;
     }
 }

@@ -4,12 +4,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quoris_resp::encode_command;
 use quoris_topology::{Change, Functions};
 use tokio::time::{Instant, sleep};
 
 use super::FunctionLibraries;
-use super::propose::wait_for_change;
+use crate::sequencer::command_payload;
 use crate::tags::FUNCTIONS;
 
 /// Initial delay before an unfinished action is retried, because a proposal can be lost.
@@ -47,8 +46,8 @@ impl FunctionLibraries {
                 if action == SyncAction::None { RETRY_INTERVAL } else { backoff.next_delay() };
             tokio::select! {
                 result = raft_state.changed() => if result.is_err() { return },
-                () = wait_for_change(&mut topology_changes) => {}
-                () = wait_for_change(&mut function_changes) => {}
+                Ok(()) = topology_changes.changed() => {}
+                Ok(()) = function_changes.changed() => {}
                 () = sleep(delay), if action != SyncAction::None => {}
             }
         }
@@ -146,9 +145,7 @@ fn install_entry(functions: &Functions, is_origin: bool, manifest: &[u8]) -> Byt
     let origin: &[u8] = if is_origin { b"ours" } else { b"theirs" };
     let mut args = vec![&b"quoris.libraries"[..], version.as_bytes(), origin, manifest];
     args.extend(functions.libraries.iter().map(|source| source.0.as_slice()));
-    let mut payload = Vec::new();
-    encode_command(&mut payload, args.into_iter());
-    payload.into()
+    command_payload(&args)
 }
 
 #[cfg(test)]

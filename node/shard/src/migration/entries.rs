@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use quoris_engine::{SlotChange, SlotSet};
-use quoris_resp::encode_command;
 use quoris_topology::JobId;
+
+use crate::sequencer::command_payload;
 
 /// Builds the entry for a slot transition.
 pub(super) fn transition_entry(
@@ -12,27 +13,15 @@ pub(super) fn transition_entry(
     slots: &SlotSet,
 ) -> Bytes {
     let (job, attempt, slots) = (job.to_string(), attempt.to_string(), slots.to_string());
-    let mut args = vec![
-        &b"quoris.slots"[..],
-        transition.name().as_bytes(),
-        job.as_bytes(),
-        attempt.as_bytes(),
-    ];
-    args.extend(slots.split(' ').map(str::as_bytes));
-    encode_payload(args.into_iter())
+    let mut args = vec!["quoris.slots", transition.name(), &job, &attempt];
+    args.extend(slots.split(' '));
+    command_payload(&args)
 }
 
 /// Builds the entry that imports one chunk.
 pub(super) fn import_entry((job, attempt): (JobId, u32), records: &[u8]) -> Bytes {
     let (job, attempt) = (job.to_string(), attempt.to_string());
-    let args = [b"quoris.import", job.as_bytes(), attempt.as_bytes(), records];
-    encode_payload(args.into_iter())
-}
-
-fn encode_payload<'a>(args: impl ExactSizeIterator<Item = &'a [u8]> + Clone) -> Bytes {
-    let mut payload = Vec::with_capacity(args.clone().map(|arg| arg.len() + 16).sum());
-    encode_command(&mut payload, args);
-    payload.into()
+    command_payload(&[b"quoris.import", job.as_bytes(), attempt.as_bytes(), records])
 }
 
 #[cfg(test)]

@@ -14,7 +14,6 @@ use tokio::time::{Instant, sleep};
 
 use super::recovery::transitions;
 use super::{Migrations, RECHECK_INTERVAL};
-use crate::proposals::ProposalOutcome;
 
 impl Migrations {
     /// Runs until dropped.
@@ -65,8 +64,7 @@ impl Migrations {
             let payload = plan().filter(|_| group.leader_term() == Some(term))?;
             if !payload.is_empty() {
                 tracing::warn!("correcting the shard's slots to match the topology");
-                let outcome = access.proposals.propose_and_wait(payload.into()).await;
-                (outcome == ProposalOutcome::Applied).then_some(())?;
+                access.proposals.commit(payload.into()).await.then_some(())?;
             }
         }
         if is_resuming {

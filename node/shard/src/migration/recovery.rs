@@ -10,7 +10,6 @@ use quoris_topology::recovery::protocol::{self, ChangedSlots, SlotAction, SlotRe
 
 use super::Migrations;
 use super::entries::transition_entry;
-use crate::proposals::ProposalOutcome;
 
 /// Why slots could not be reported or changed. The request can be repeated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -72,12 +71,8 @@ impl Migrations {
     ) -> Result<(), SlotRecoveryError> {
         let job = JobId::for_recovery(self.access.cluster.membership.generation());
         let payload = self.read_settled_engine(|engine| transitions(engine, job, action, slots));
-        match self.access.proposals.propose_and_wait(payload.await?).await {
-            ProposalOutcome::Applied => Ok(()),
-            ProposalOutcome::Rejected | ProposalOutcome::Unknown => {
-                Err(SlotRecoveryError::NotApplied)
-            }
-        }
+        let is_applied = self.access.proposals.commit(payload.await?).await;
+        is_applied.then_some(()).ok_or(SlotRecoveryError::NotApplied)
     }
 
     /// Whether a recovery that has not been completed has emptied the slot in order to restore it.

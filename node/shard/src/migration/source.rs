@@ -93,36 +93,16 @@ struct TransferChannel {
 
 /// Sends the slots of the jobs whose source is this shard.
 pub(crate) struct SlotSender {
-    limits: MigrationLimits,
-    host: Rc<HostLink>,
-    clock: Rc<ShardClock>,
-    steps: Rc<StepRunner>,
-    accountant: Rc<Accountant>,
-    rng: Rc<RefCell<Rng>>,
-    holds: Rc<SlotHolds>,
+    pub(crate) limits: MigrationLimits,
+    pub(crate) host: Rc<HostLink>,
+    pub(crate) clock: Rc<ShardClock>,
+    pub(crate) steps: Rc<StepRunner>,
+    pub(crate) accountant: Rc<Accountant>,
+    pub(crate) rng: Rc<RefCell<Rng>>,
+    pub(crate) holds: Rc<SlotHolds>,
 }
 
 impl SlotSender {
-    pub(crate) fn new(
-        limits: MigrationLimits,
-        host: &Rc<HostLink>,
-        clock: &Rc<ShardClock>,
-        steps: &Rc<StepRunner>,
-        accountant: &Rc<Accountant>,
-        rng: &Rc<RefCell<Rng>>,
-        holds: &Rc<SlotHolds>,
-    ) -> Self {
-        SlotSender {
-            limits,
-            host: Rc::clone(host),
-            clock: Rc::clone(clock),
-            steps: Rc::clone(steps),
-            accountant: Rc::clone(accountant),
-            rng: Rc::clone(rng),
-            holds: Rc::clone(holds),
-        }
-    }
-
     /// Performs the actions that the job record and the log call for, until the job is finished
     /// here.
     pub(super) async fn run(&self, ctx: &LeaderJobContext) {
@@ -138,9 +118,7 @@ impl SlotSender {
             };
             match job.source_action(local_state, active.as_ref().is_some_and(is_current)) {
                 SourceAction::Wait => signal.wait().await,
-                SourceAction::Begin if job.is_paused => {
-                    signal.wait().await;
-                }
+                SourceAction::Begin if job.is_paused => signal.wait().await,
                 SourceAction::Begin => {
                     drop(active.take());
                     active = self.begin_attempt(ctx, &job, std::mem::take(&mut reason)).await;

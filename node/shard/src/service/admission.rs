@@ -225,7 +225,7 @@ impl<F: Frontend> Service<F> {
         let reserved_in_flight: u64 =
             self.pending_batches.borrow().batches().map(|batch| batch.reserved_bytes).sum();
         let reserved = reserved_in_flight + self.open_batch.borrow().reserved_bytes;
-        match self.shard.admit(estimate, reserved, is_overdue) {
+        match self.shard.admission.admit(estimate, reserved, is_overdue) {
             Admission::Admit => {}
             refusal => return refusal,
         }
@@ -233,7 +233,7 @@ impl<F: Frontend> Service<F> {
             self.add_budget(scope);
         }
         self.open_batch.borrow_mut().reserved_bytes +=
-            estimate.max.min(self.shard.writable_bytes());
+            estimate.max.min(self.shard.admission.writable_bytes());
         Admission::Admit
     }
 
@@ -254,7 +254,7 @@ impl<F: Frontend> Service<F> {
     /// The total of charged bytes up to which memory is available now.
     pub(super) fn current_budget(&self, scope: BudgetScope) -> u64 {
         self.charged_total_after(match scope {
-            BudgetScope::Command => self.shard.writable_bytes(),
+            BudgetScope::Command => self.shard.admission.writable_bytes(),
             BudgetScope::Atomic => self.accountant.write_bytes_max(),
         })
     }

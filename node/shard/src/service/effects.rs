@@ -210,12 +210,12 @@ impl<F: Frontend> Service<F> {
                 Effect::ReplicationStream => {
                     frontend.on_event(ShardEvent::ReplicationStreamChanged)
                 }
-                Effect::Functions => self.shard.libraries().notify(),
-                Effect::Verify => self.shard.verifier().request(),
-                Effect::Settings => self.shard.settings().on_settings_changed(tag, stamp.now_ms),
-                Effect::Slots => self.shard.migrations().on_slots_changed(),
+                Effect::Functions => self.shard.libraries.notify(),
+                Effect::Verify => self.shard.verifier.request(),
+                Effect::Settings => self.shard.settings.on_settings_changed(tag, stamp.now_ms),
+                Effect::Slots => self.shard.migrations.on_slots_changed(),
                 Effect::Colocation => {
-                    self.shard.migrations().on_slots_changed();
+                    self.shard.migrations.on_slots_changed();
                     if self.engine.metadata().settings().multi_shard {
                         // Missing keys can be created on another shard from now on.
                         self.on_slots_migrated(&SlotSet::all());

@@ -93,11 +93,11 @@ impl<F: Frontend> Leadership for Service<F> {
     }
 
     fn is_restoring(&self, slot: Slot) -> bool {
-        self.shard.migrations().is_restoring(slot)
+        self.shard.migrations.is_restoring(slot)
     }
 
     fn engine_version(&self) -> u32 {
-        self.shard.sequencer().engine_version()
+        self.shard.sequencer.engine_version()
     }
 
     fn now_ms(&self) -> u64 {

@@ -102,14 +102,14 @@ impl<F: Frontend> Service<F> {
         let budget_command =
             catalog.number_of(admission::BUDGET_COMMAND).expect("the engine declares it");
         let scripts = ScriptState::new();
-        scripts.attach(&mut shard.engine().borrow_mut(), catalog, script_hooks);
+        scripts.attach(&mut shard.engine.borrow_mut(), catalog, script_hooks);
         let service = Rc::new(Service {
-            engine: Rc::clone(shard.engine()),
-            group: Rc::clone(shard.group_cell()),
-            clock: Rc::clone(shard.clock()),
-            accountant: Rc::clone(shard.accountant()),
-            eviction: Rc::clone(shard.eviction()),
-            holds: Rc::clone(shard.migrations().holds()),
+            engine: Rc::clone(&shard.engine),
+            group: Rc::clone(&shard.group),
+            clock: Rc::clone(&shard.clock),
+            accountant: Rc::clone(&shard.accountant),
+            eviction: Rc::clone(&shard.eviction),
+            holds: Rc::clone(shard.migrations.holds()),
             shard,
             frontend,
             commands,
@@ -123,7 +123,7 @@ impl<F: Frontend> Service<F> {
             is_leader_confirmed: Cell::new(false),
         });
         let weak_service = Rc::downgrade(&service);
-        service.shard.clients().set(weak_service);
+        service.shard.clients.set(weak_service);
         service
     }
 
@@ -132,7 +132,7 @@ impl<F: Frontend> Service<F> {
         let service = SendWrapper::new(Rc::downgrade(self));
         Arc::new(move |tag, outcome| {
             if let Some(service) = service.upgrade().filter(|it| it.frontend.strong_count() > 0) {
-                service.shard.speculator().on_outcome(tag, outcome);
+                service.shard.speculator.on_outcome(tag, outcome);
                 service.fail_batch(tag, outcome);
             }
         })

@@ -84,7 +84,7 @@ impl<F: Frontend> Reads for Service<F> {
     }
 
     fn expires_actively(&self) -> bool {
-        self.shard.expiry().is_enabled()
+        self.shard.expiry.is_enabled()
     }
 }
 
@@ -114,7 +114,7 @@ impl<F: Frontend> Memory for Service<F> {
     }
 
     fn has_eviction_backlog(&self) -> bool {
-        self.shard.has_eviction_backlog()
+        self.shard.admission.has_eviction_backlog()
     }
 
     fn is_freeing_memory(&self) -> bool {

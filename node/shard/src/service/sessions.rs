@@ -15,7 +15,7 @@ impl<F: Frontend> Sessions for Service<F> {
         self.propose_at(self.clock.now_ms());
         let (mut payload, (sender, outcome)) = (Vec::new(), oneshot::channel());
         change.encode(&mut payload);
-        self.shard.proposals().propose_with_callback(payload.into(), |outcome| {
+        self.shard.proposals.propose_with_callback(payload.into(), |outcome| {
             let _ = sender.send(outcome);
         });
         Box::pin(async { outcome.await == Ok(ProposalOutcome::Applied) })

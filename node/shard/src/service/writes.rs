@@ -18,7 +18,7 @@ const BACKLOG_BYTES_MIN: u64 = 2 << 20;
 
 impl<F: Frontend> Writes<F::Client> for Service<F> {
     fn make_room(&self, has_joined: bool) -> Result<(), NoRoom> {
-        let bytes_max = || self.shard.in_flight_request_bytes_max();
+        let bytes_max = || self.shard.admission.in_flight_request_bytes_max();
         let is_full = self.open_batch.borrow().is_full(bytes_max);
         if has_joined {
             return if is_full { Err(NoRoom::BatchFull) } else { Ok(()) };
@@ -115,13 +115,13 @@ impl<F: Frontend> Writes<F::Client> for Service<F> {
         let tag = pending.push(std::mem::replace(&mut *open_batch, empty_batch));
         drop((open_batch, pending));
         if is_fenced {
-            self.shard.sequencer().reject(tag, now_ms);
+            self.shard.sequencer.reject(tag, now_ms);
         } else if has_scripts {
-            self.shard.sequencer().reserve_at(tag, bytes, now_ms);
+            self.shard.sequencer.reserve_at(tag, bytes, now_ms);
             // An eviction ahead of the batch would delay it by a commit.
             self.eviction.evict_for_batch(bytes, commands);
         } else {
-            self.shard.sequencer().propose_at(tag, payload, now_ms);
+            self.shard.sequencer.propose_at(tag, payload, now_ms);
         }
     }
 

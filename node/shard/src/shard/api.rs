@@ -9,10 +9,8 @@ use bytes::Bytes;
 use quoris_bus::{ChunkAckStream, MigrationChunkStream, MigrationHandler};
 use quoris_consensus::ClockSkew;
 use quoris_engine::FunctionDryRun;
-use quoris_engine::growth::Estimate;
 use quoris_engine::{Args, SlotSet, SlotState, WorkBudget};
 use quoris_proto::migration::MigrationHeader;
-use quoris_shard_api::Admission;
 use quoris_storage::SnapshotFile;
 use quoris_topology::recovery::protocol::{SlotAction, SlotReport};
 use tokio::time::Instant;
@@ -107,33 +105,8 @@ impl Shard {
         self.eviction.is_out_of_memory()
     }
 
-    pub fn has_eviction_backlog(&self) -> bool {
-        self.admission.has_eviction_backlog()
-    }
-
     pub fn memory_limit_changed(&self) {
         self.eviction.memory_limit_changed();
-    }
-
-    pub fn admit(
-        &self,
-        estimate: Estimate,
-        in_flight_bytes_max: u64,
-        is_overdue: bool,
-    ) -> Admission {
-        self.admission.admit(estimate, in_flight_bytes_max, is_overdue)
-    }
-
-    pub(crate) fn in_flight_request_bytes_max(&self) -> u64 {
-        self.admission.in_flight_request_bytes_max()
-    }
-
-    pub(crate) fn writable_bytes(&self) -> u64 {
-        self.admission.writable_bytes()
-    }
-
-    pub fn admits_script_writes(&self, bytes: usize, ignores_maxmemory: bool) -> bool {
-        self.admission.admits_script_writes(bytes, ignores_maxmemory)
     }
 }
 

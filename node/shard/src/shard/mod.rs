@@ -12,7 +12,6 @@ use quoris_cluster::Cluster;
 use quoris_consensus::{GroupHandle, GroupStatus};
 use quoris_engine::{Engine, Rng};
 use quoris_env::{Clock, Entropy, SizeLimits, StopHandle};
-use quoris_resp::encode_command;
 use quoris_types::LogPosition;
 use tokio::task::JoinSet;
 
@@ -36,8 +35,8 @@ use crate::libraries::FunctionLibraries;
 use crate::loading::Loading;
 use crate::migration::{JobAccess, Migrations, SlotHolds, SlotReceiver, SlotSender};
 use crate::poison::ApplyMonitor;
-use crate::proposals::{InternalProposals, ProposalOutcome};
-use crate::sequencer::Sequencer;
+use crate::proposals::InternalProposals;
+use crate::sequencer::{Sequencer, command_payload};
 use crate::settings::{PendingSettings, SettingsSync};
 use crate::speculation::Speculator;
 use crate::stats::ShardStats;
@@ -46,31 +45,32 @@ use crate::verify::ReplicaVerifier;
 
 /// One replica of one shard. Confined to the node thread.
 ///
-/// A component is in an `Rc` if other components, tasks or the service hold it too.
+/// A component is in an `Rc` if other components, tasks or the service hold it too. The crate can
+/// see those that the modules above the shard use.
 pub struct Shard {
-    engine: Rc<EngineCell>,
-    group: Rc<GroupCell>,
+    pub(crate) engine: Rc<EngineCell>,
+    pub(crate) group: Rc<GroupCell>,
     host: Rc<HostLink>,
-    clients: Rc<ClientsLink>,
+    pub(crate) clients: Rc<ClientsLink>,
     cluster: Rc<Cluster>,
     stats: Rc<ShardStats>,
     lazy_free: Rc<LazyFree>,
     steps: Rc<StepRunner>,
-    clock: Rc<ShardClock>,
-    sequencer: Rc<Sequencer>,
-    proposals: Rc<InternalProposals>,
+    pub(crate) clock: Rc<ShardClock>,
+    pub(crate) sequencer: Rc<Sequencer>,
+    pub(crate) proposals: Rc<InternalProposals>,
     /// The last entry that the state machine has applied.
     applied: Cell<Option<LogPosition>>,
-    accountant: Rc<Accountant>,
-    eviction: Rc<Eviction>,
-    admission: Rc<MemoryAdmission>,
-    speculator: Rc<Speculator>,
-    migrations: Rc<Migrations>,
-    expiry: Expiry,
+    pub(crate) accountant: Rc<Accountant>,
+    pub(crate) eviction: Rc<Eviction>,
+    pub(crate) admission: Rc<MemoryAdmission>,
+    pub(crate) speculator: Rc<Speculator>,
+    pub(crate) migrations: Rc<Migrations>,
+    pub(crate) expiry: Expiry,
     loading: Loading,
-    verifier: ReplicaVerifier,
-    settings: SettingsSync,
-    libraries: FunctionLibraries,
+    pub(crate) verifier: ReplicaVerifier,
+    pub(crate) settings: SettingsSync,
+    pub(crate) libraries: FunctionLibraries,
     resync: ResyncWriter,
     apply_monitor: ApplyMonitor,
     started_ms: u64,
@@ -98,17 +98,7 @@ pub struct ShardParts {
 impl Shard {
     /// Creates a replica without a group. [`Shard::set_group`] attaches one.
     pub fn new(parts: ShardParts) -> Rc<Self> {
-        let ShardParts {
-            engine,
-            cluster,
-            lazy_free,
-            pending_settings,
-            clock,
-            entropy,
-            stop,
-            limits,
-            apply_monitor,
-        } = parts;
+        let ShardParts { engine, cluster, lazy_free, clock, entropy, limits, .. } = parts;
         let started_ms = clock.unix_ms();
         let rng = Rc::new(RefCell::new(Rng::new(entropy.next_u64())));
         let (engine, group) = (Rc::new(EngineCell::new(engine)), Rc::new(GroupCell::default()));
@@ -120,9 +110,19 @@ impl Shard {
         let accountant = Rc::new(Accountant::new(limits, &engine, &host, &cluster));
         let sequencer = Rc::new(Sequencer::new(&engine, &group, &clock, &cluster, &rng, &stats));
         let proposals = Rc::new(InternalProposals::new(&sequencer));
-        let writes = Rc::new(BackgroundWrites::new(&group, &host, &clients, &sequencer));
+        let writes = Rc::new(BackgroundWrites {
+            group: Rc::clone(&group),
+            host: Rc::clone(&host),
+            clients: Rc::clone(&clients),
+            sequencer: Rc::clone(&sequencer),
+        });
 
-        let selector = VictimSelector::new(&engine, &clock, &steps, &rng);
+        let selector = VictimSelector {
+            engine: Rc::clone(&engine),
+            clock: Rc::clone(&clock),
+            steps: Rc::clone(&steps),
+            rng: Rc::clone(&rng),
+        };
         let eviction = Rc::new(Eviction::new(
             &lazy_free,
             selector,
@@ -132,7 +132,11 @@ impl Shard {
             &accountant,
             &writes,
         ));
-        let admission = Rc::new(MemoryAdmission::new(&host, &accountant, &eviction));
+        let admission = Rc::new(MemoryAdmission {
+            host: Rc::clone(&host),
+            accountant: Rc::clone(&accountant),
+            eviction: Rc::clone(&eviction),
+        });
         let speculator =
             Speculator::new(&engine, &group, &host, &clients, &cluster, &sequencer, &accountant)
                 .with_limits(limits.scripts);
@@ -140,7 +144,15 @@ impl Shard {
         let migrations = Migrations::new(
             JobAccess::new(&engine, &group, &cluster, &proposals),
             Rc::clone(&holds),
-            SlotSender::new(limits.migration, &host, &clock, &steps, &accountant, &rng, &holds),
+            SlotSender {
+                limits: limits.migration,
+                host: Rc::clone(&host),
+                clock: Rc::clone(&clock),
+                steps: Rc::clone(&steps),
+                accountant: Rc::clone(&accountant),
+                rng: Rc::clone(&rng),
+                holds: Rc::clone(&holds),
+            },
             SlotReceiver::new(&clock, &accountant, &eviction, &admission),
         );
         Rc::new(Shard {
@@ -149,7 +161,7 @@ impl Shard {
             expiry: Expiry::new(&engine, &steps, &writes),
             loading: Loading::new(),
             verifier: ReplicaVerifier::new(&engine, &cluster, &sequencer),
-            settings: SettingsSync::new(pending_settings, started_ms, &engine, &host),
+            settings: SettingsSync::new(parts.pending_settings, started_ms, &engine, &host),
             libraries: FunctionLibraries::new(&engine, &group, &cluster, &sequencer, &accountant),
             resync: ResyncWriter::new(&engine, &group, &host, &steps, &accountant),
             engine,
@@ -167,9 +179,9 @@ impl Shard {
             accountant,
             eviction,
             admission,
-            apply_monitor,
+            apply_monitor: parts.apply_monitor,
             started_ms,
-            stop,
+            stop: parts.stop,
         })
     }
 
@@ -345,10 +357,7 @@ impl Shard {
     /// Records the users and settings of the cluster in the log, for point-in-time recovery.
     /// Returns whether the entry is known to be committed.
     pub async fn log_cluster_config(&self, text: &[u8]) -> bool {
-        let args = [b"quoris.config", text];
-        let mut payload = Vec::with_capacity(args.iter().map(|arg| arg.len() + 16).sum());
-        encode_command(&mut payload, args.into_iter());
-        self.proposals.propose_and_wait(payload.into()).await == ProposalOutcome::Applied
+        self.proposals.commit(command_payload(&[b"quoris.config", text])).await
     }
 
     /// Reports that the proposal with `tag` was rejected or that its outcome is unknown.
@@ -359,68 +368,8 @@ impl Shard {
         }
         self.eviction.on_proposal_done(Some(tag));
     }
-}
-
-/// The components that the modules above the shard use.
-impl Shard {
-    pub(crate) fn engine(&self) -> &Rc<EngineCell> {
-        &self.engine
-    }
-
-    pub(crate) fn group_cell(&self) -> &Rc<GroupCell> {
-        &self.group
-    }
-
-    pub(crate) fn clients(&self) -> &Rc<ClientsLink> {
-        &self.clients
-    }
-
-    pub(crate) fn clock(&self) -> &Rc<ShardClock> {
-        &self.clock
-    }
 
     pub(crate) fn applied(&self) -> Option<LogPosition> {
         self.applied.get()
-    }
-
-    pub(crate) fn proposals(&self) -> &Rc<InternalProposals> {
-        &self.proposals
-    }
-
-    pub(crate) fn accountant(&self) -> &Rc<Accountant> {
-        &self.accountant
-    }
-
-    pub(crate) fn eviction(&self) -> &Rc<Eviction> {
-        &self.eviction
-    }
-
-    pub(crate) fn sequencer(&self) -> &Sequencer {
-        &self.sequencer
-    }
-
-    pub(crate) fn speculator(&self) -> &Rc<Speculator> {
-        &self.speculator
-    }
-
-    pub(crate) fn migrations(&self) -> &Migrations {
-        &self.migrations
-    }
-
-    #[inline]
-    pub(crate) fn expiry(&self) -> &Expiry {
-        &self.expiry
-    }
-
-    pub(crate) fn verifier(&self) -> &ReplicaVerifier {
-        &self.verifier
-    }
-
-    pub(crate) fn settings(&self) -> &SettingsSync {
-        &self.settings
-    }
-
-    pub(crate) fn libraries(&self) -> &FunctionLibraries {
-        &self.libraries
     }
 }

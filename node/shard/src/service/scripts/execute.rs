@@ -35,7 +35,7 @@ impl<F: Frontend> Service<F> {
     /// Executes each batch that has reserved its position in the log. Runs until dropped.
     pub(in crate::service) async fn execute_script_batches(self: Rc<Self>) {
         loop {
-            let speculation = self.shard.speculator().begin(|| self.interests()).await;
+            let speculation = self.shard.speculator.begin(|| self.interests()).await;
             let tag = speculation.tag();
             // The batch is missing if it has timed out.
             let Some(batch) = self.pending_batches.borrow_mut().begin_execution(tag) else {
@@ -69,7 +69,7 @@ impl<F: Frontend> Service<F> {
     /// Waits for the outcome of a part of a batch. Then makes room for the remainder, or gives up
     /// its reservation if the part has failed.
     async fn prepare_remainder(&self, tag: u64) {
-        let sequencer = self.shard.sequencer();
+        let sequencer = &self.shard.sequencer;
         sequencer.drain().await;
         let is_answered = self.pending_batches.borrow().get(tag).map(|it| it.execution.is_none());
         if is_answered != Some(true) {

@@ -179,6 +179,6 @@ impl<F: Frontend> Scripts<F::Client> for Service<F> {
     }
 
     fn admits_script_writes(&self, bytes: usize, ignores_maxmemory: bool) -> bool {
-        self.shard.admits_script_writes(bytes, ignores_maxmemory)
+        self.shard.admission.admits_script_writes(bytes, ignores_maxmemory)
     }
 }
