@@ -20,8 +20,43 @@ pub struct NodeCx<'a> {
     pub session: &'a Rc<Session>,
 }
 
+impl NodeCx<'_> {
+    /// Parks the connection while `run` completes the command. Unless it fails, it must call
+    /// [`reply`](Self::reply).
+    pub(crate) fn defer(
+        &self,
+        run: impl AsyncFnOnce(&NodeCx<'_>) -> Result + 'static,
+    ) -> Result<Outcome> {
+        let (server, session) = (Rc::clone(self.server), Rc::clone(self.session));
+        Ok(Outcome::Async(Box::pin(async move {
+            run(&NodeCx { server: &server, gateway: &server.gateway, session: &session }).await
+        })))
+    }
+
+    /// Sends the reply of a [deferred](Self::defer) command, which thereby succeeds.
+    pub(crate) fn reply(&self, write: impl FnOnce(&mut Writer<'_>)) -> Result {
+        self.gateway.clients.reply(self.session, write);
+        Ok(())
+    }
+}
+
+/// Completes a command with the reply `OK`.
+pub(crate) fn reply_ok(reply: &mut Writer<'_>) -> Result<Outcome> {
+    reply.ok();
+    Ok(Outcome::Done)
+}
+
 /// A handler of a node command.
 pub type Handler = fn(&mut NodeCx<'_>, Args<'_>, &mut Writer<'_>) -> Result<Outcome>;
+
+/// A handler that always writes its reply at once.
+pub type InfallibleHandler = fn(&NodeCx<'_>, Args<'_>, &mut Writer<'_>);
+
+#[derive(Clone, Copy)]
+pub(crate) enum AnyHandler {
+    General(Handler),
+    Infallible(InfallibleHandler),
+}
 
 /// A command that runs in the node, outside the engine.
 #[derive(Clone, Copy)]
@@ -33,7 +68,7 @@ pub struct NodeCommand {
 /// The implementation of a [`NodeCommand`].
 #[derive(Clone, Copy)]
 pub(crate) enum Handlers {
-    One(Handler),
+    One(AnyHandler),
     /// The engine runs it.
     Engine,
     /// The subcommands, and the handler for a call without a subcommand.
@@ -43,13 +78,20 @@ pub(crate) enum Handlers {
 impl NodeCommand {
     /// A command without subcommands.
     pub const fn new(spec: Spec, run: Handler) -> Self {
-        NodeCommand { command: Command { spec, run: Run::Node }, handlers: Handlers::One(run) }
+        let handlers = Handlers::One(AnyHandler::General(run));
+        NodeCommand { command: Command { spec, run: Run::Node }, handlers }
+    }
+
+    /// A command without subcommands that neither fails nor waits.
+    pub const fn infallible(spec: Spec, run: InfallibleHandler) -> Self {
+        let handlers = Handlers::One(AnyHandler::Infallible(run));
+        NodeCommand { command: Command { spec, run: Run::Node }, handlers }
     }
 
     /// A command that only has subcommands; see [`subcommands!`](crate::subcommands).
     pub const fn container(spec: Spec, subs: Subcommands) -> Self {
         NodeCommand {
-            command: Command { spec, run: Run::Container(subs.commands) },
+            command: Command { spec: spec.arity(-2), run: Run::Container(subs.commands) },
             handlers: Handlers::Container(subs.node_commands, None),
         }
     }
@@ -64,6 +106,7 @@ impl NodeCommand {
     pub const fn with_default_handler(mut self, run: Handler) -> Self {
         if let Handlers::Container(_, default_handler) = &mut self.handlers {
             *default_handler = Some(run);
+            self.command.spec.arity = -1;
         }
         self
     }
@@ -89,15 +132,14 @@ pub const fn declarations<const N: usize>(node_commands: &[NodeCommand; N]) -> [
     commands
 }
 
-/// Declares the subcommands of a container: `subcommands!(CLIENT_SUBS: 2 = [ID, LIST]);`.
+/// Lists the subcommands of a container: `subcommands![ID, LIST]`.
 #[macro_export]
 macro_rules! subcommands {
-    ($name:ident: $count:literal = [$($sub:expr),+ $(,)?]) => {
-        const $name: $crate::declare::Subcommands = {
-            static NODE_COMMANDS: [$crate::declare::NodeCommand; $count] = [$($sub),+];
-            static COMMANDS: [::quoris_engine::Command; $count] =
-                $crate::declare::declarations(&NODE_COMMANDS);
-            $crate::declare::Subcommands { commands: &COMMANDS, node_commands: &NODE_COMMANDS }
-        };
-    };
+    ($($sub:expr),+ $(,)?) => {{
+        const SUBCOMMAND_COUNT: usize = [$(stringify!($sub)),+].len();
+        static NODE_COMMANDS: [$crate::declare::NodeCommand; SUBCOMMAND_COUNT] = [$($sub),+];
+        static COMMANDS: [::quoris_engine::Command; SUBCOMMAND_COUNT] =
+            $crate::declare::declarations(&NODE_COMMANDS);
+        $crate::declare::Subcommands { commands: &COMMANDS, node_commands: &NODE_COMMANDS }
+    }};
 }

@@ -19,7 +19,7 @@ use quoris_storage::{Disk, Meta};
 use tokio::sync::watch;
 
 use crate::configured_users::ConfiguredUsers;
-use crate::declare::{Handler, NodeCx};
+use crate::declare::{AnyHandler, NodeCx};
 use crate::saves::Saves;
 
 /// The parts of a node that `INFO`, `CONFIG`, `CLUSTER` and the other server commands inspect and
@@ -42,7 +42,7 @@ pub struct Server {
     pub(crate) upstream: Rc<Upstream>,
     pub(crate) defrag: Defrag,
     /// Indexed like the gateway's registry.
-    pub(crate) handlers: Vec<Option<Handler>>,
+    pub(crate) handlers: Vec<Option<AnyHandler>>,
     pub(crate) stop: StopHandle,
 }
 
@@ -89,7 +89,13 @@ impl NodeCommands for Server {
         args: Args<'_>,
         reply: &mut Writer<'_>,
     ) -> Result<Outcome> {
-        let handler = self.handlers[usize::from(command_index)].expect("the command has a handler");
-        handler(&mut NodeCx { server: &self, gateway: &self.gateway, session }, args, reply)
+        let cx = &mut NodeCx { server: &self, gateway: &self.gateway, session };
+        match self.handlers[usize::from(command_index)].expect("the command has a handler") {
+            AnyHandler::General(run) => run(cx, args, reply),
+            AnyHandler::Infallible(run) => {
+                run(cx, args, reply);
+                Ok(Outcome::Done)
+            }
+        }
     }
 }

@@ -8,13 +8,13 @@ use quoris_gateway::standalone_script_hooks;
 use quoris_script::LuaHost;
 use quoris_shard_api::CommandInfo;
 
-use crate::declare::{Handler, Handlers, NodeCommand};
+use crate::declare::{AnyHandler, Handlers, NodeCommand};
 use crate::handlers::FAMILIES;
 use crate::handlers::function::cluster_wide_handler;
 use crate::handlers::script::NODE_SUBCOMMANDS;
 
 /// Returns the table of all commands, and the node's handler for each of its entries.
-pub(crate) fn build() -> (Registry, Vec<Option<Handler>>) {
+pub(crate) fn build() -> (Registry, Vec<Option<AnyHandler>>) {
     let commands = node_commands()
         .map(|node| (&node.command, matches!(node.handlers, Handlers::Container(_, Some(_)))));
     let mut handlers = Vec::new();
@@ -63,7 +63,7 @@ fn node_commands() -> impl Iterator<Item = &'static NodeCommand> {
 }
 
 /// Returns the node's handler for a command or subcommand, or `None` if only the engine runs it.
-fn find_handler(info: &CommandInfo) -> Option<Handler> {
+fn find_handler(info: &CommandInfo) -> Option<AnyHandler> {
     let (container, name) = (info.container, info.command.spec.name);
     let top_level = container.unwrap_or(name);
     let Some(mut node) = node_commands().find(|node| node.command.spec.name == top_level) else {
@@ -71,14 +71,15 @@ fn find_handler(info: &CommandInfo) -> Option<Handler> {
             NODE_SUBCOMMANDS.iter().find(|listed| (Some(listed.0), listed.1) == (container, name));
         return listed
             .map(|(.., handler)| *handler)
-            .or_else(|| cluster_wide_handler(container, name));
+            .or_else(|| cluster_wide_handler(container, name))
+            .map(AnyHandler::General);
     };
     if let (Handlers::Container(subcommands, _), Some(_)) = (node.handlers, container) {
         node = subcommands.iter().find(|subcommand| subcommand.command.spec.name == name)?;
     }
     match node.handlers {
         Handlers::One(handler) => Some(handler),
-        Handlers::Container(_, default_handler) => default_handler,
+        Handlers::Container(_, default_handler) => default_handler.map(AnyHandler::General),
         Handlers::Engine => None,
     }
 }

@@ -1,13 +1,14 @@
 //! `AUTH`, and the authentication check that it shares with `HELLO`.
 
-use quoris_engine::spec::{Flags, Group, Spec, string};
+use quoris_engine::spec::{Group, Spec, string};
 use quoris_engine::{Args, Result, error};
 use quoris_gateway::acl::{Context, Reason};
 use quoris_gateway::users::DEFAULT_USER;
 use quoris_gateway::{Outcome, node_error};
 use quoris_resp::Writer;
 
-use crate::declare::{NodeCommand, NodeCx};
+use super::connection::LOGIN_FLAGS;
+use crate::declare::{NodeCommand, NodeCx, reply_ok};
 
 pub(super) const COMMANDS: &[NodeCommand] = &[AUTH];
 
@@ -15,14 +16,7 @@ pub(super) const COMMANDS: &[NodeCommand] = &[AUTH];
 const AUTH: NodeCommand = NodeCommand::new(
     Spec::new("auth", Group::Connection, "1.0.0", "Authenticates the connection.")
         .args(&[string("username").optional(), string("password")])
-        .flags(
-            Flags::FAST
-                .or(Flags::NOSCRIPT)
-                .or(Flags::LOADING)
-                .or(Flags::STALE)
-                .or(Flags::NO_AUTH)
-                .or(Flags::ALLOW_BUSY),
-        ),
+        .flags(LOGIN_FLAGS),
     auth,
 );
 
@@ -34,8 +28,7 @@ fn auth(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<O
         _ => return Err(error::SYNTAX),
     };
     authenticate(cx, user, password, &args[0])?;
-    reply.ok();
-    Ok(Outcome::Done)
+    reply_ok(reply)
 }
 
 /// Authenticates the connection. `command` is the command name as sent, for the ACL log.

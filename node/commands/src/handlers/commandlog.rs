@@ -12,7 +12,7 @@ use quoris_resp::{Writer, parse_i64};
 
 use super::help;
 use super::slowlog::{COUNT_TOO_LOW, write_entries};
-use crate::declare::{NodeCommand, NodeCx};
+use crate::declare::{NodeCommand, NodeCx, reply_ok};
 use crate::subcommands;
 
 pub(super) const COMMANDS: &[NodeCommand] = &[COMMANDLOG];
@@ -25,12 +25,9 @@ const TYPE: Arg = string("type");
 /// COMMANDLOG subcommand
 const COMMANDLOG: NodeCommand = NodeCommand::container(
     Spec::new("commandlog", Group::Server, "8.1.0", "A container for command log commands.")
-        .arity(-2)
         .complexity("Depends on subcommand."),
-    SUBCOMMANDS,
+    subcommands![GET, HELP, LEN, RESET],
 );
-
-subcommands!(SUBCOMMANDS: 4 = [GET, HELP, LEN, RESET]);
 
 /// COMMANDLOG GET count type
 const GET: NodeCommand = NodeCommand::new(
@@ -112,6 +109,5 @@ fn len(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
 
 fn reset(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     select_log(&cx.gateway.instruments, &args[2])?.borrow_mut().clear();
-    reply.ok();
-    Ok(Outcome::Done)
+    reply_ok(reply)
 }

@@ -19,7 +19,7 @@ use quoris_resp::Writer;
 
 use super::acl::commit::{Edit, commit_change};
 use super::help;
-use crate::declare::{NodeCommand, NodeCx};
+use crate::declare::{NodeCommand, NodeCx, reply_ok};
 use crate::server::Server;
 use crate::settings::{
     bind_addresses, bus_encryption, cluster_options, compaction_limits, durability,
@@ -34,18 +34,18 @@ const ALL_NODES: &[&str] = &["request_policy:all_nodes", "response_policy:all_su
 /// CONFIG subcommand
 const CONFIG: NodeCommand = NodeCommand::container(
     Spec::new("config", Group::Server, "2.0.0", "A container for configuration commands.")
-        .arity(-2)
         .complexity("Depends on subcommand."),
-    SUBCOMMANDS,
+    subcommands![GET, HELP, RESETSTAT, REWRITE, SET],
 );
 
-subcommands!(SUBCOMMANDS: 5 = [GET, HELP, RESETSTAT, REWRITE, SET]);
+const fn subcommand_spec(name: &'static str, since: &'static str, summary: &'static str) -> Spec {
+    Spec::new(name, Group::Server, since, summary).sub_args(&[]).flags(FLAGS)
+}
 
 /// `CONFIG GET parameter [parameter ...]`
-const GET: NodeCommand = NodeCommand::new(
-    Spec::new("get", Group::Server, "2.0.0", "Returns directives by name or pattern.")
+const GET: NodeCommand = NodeCommand::infallible(
+    subcommand_spec("get", "2.0.0", "Returns directives by name or pattern.")
         .sub_args(&[string("parameter").multiple()])
-        .flags(FLAGS)
         .complexity("O(N) when N is the number of configuration parameters provided"),
     get,
 );
@@ -57,32 +57,25 @@ const HELP: NodeCommand = NodeCommand::new(help::spec("5.0.0"), |_, _, reply| {
 
 /// CONFIG RESETSTAT
 const RESETSTAT: NodeCommand = NodeCommand::new(
-    Spec::new("resetstat", Group::Server, "2.0.0", "Resets the server's statistics.")
-        .sub_args(&[])
-        .flags(FLAGS)
-        .tips(ALL_NODES),
+    subcommand_spec("resetstat", "2.0.0", "Resets the server's statistics.").tips(ALL_NODES),
     resetstat,
 );
 
 /// CONFIG REWRITE
 const REWRITE: NodeCommand = NodeCommand::new(
-    Spec::new(
+    subcommand_spec(
         "rewrite",
-        Group::Server,
         "2.8.0",
         "Writes the current configuration to the configuration file.",
     )
-    .sub_args(&[])
-    .flags(FLAGS)
     .tips(ALL_NODES),
     rewrite,
 );
 
 /// `CONFIG SET parameter value [parameter value ...]`
 const SET: NodeCommand = NodeCommand::new(
-    Spec::new("set", Group::Server, "2.0.0", "Changes directives.")
+    subcommand_spec("set", "2.0.0", "Changes directives.")
         .sub_args(&[block("data", &[string("parameter"), string("value")]).multiple()])
-        .flags(FLAGS)
         .complexity("O(N) when N is the number of configuration parameters provided")
         .tips(ALL_NODES),
     set,
@@ -106,7 +99,7 @@ const HELP_LINES: &[&str] = &[
     "    Rewrite the configuration file.",
 ];
 
-fn get(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+fn get(cx: &NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) {
     // An earlier command of this transaction may have changed a replicated setting.
     if cx.session.in_exec.get() {
         cx.server.shard.sync_committed_settings();
@@ -122,7 +115,6 @@ fn get(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
         reply.bulk(name.as_bytes());
         reply.bulk(value.as_bytes());
     }
-    Ok(Outcome::Done)
 }
 
 fn resetstat(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
@@ -131,8 +123,7 @@ fn resetstat(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result
     cx.gateway.instruments.slots.reset();
     cx.server.defrag.keys_moved.set(0);
     cx.server.shard.reset_stats();
-    reply.ok();
-    Ok(Outcome::Done)
+    reply_ok(reply)
 }
 
 fn rewrite(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
@@ -145,8 +136,7 @@ fn rewrite(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<O
     if !cx.gateway.config.borrow().users().is_empty() {
         cx.server.configured_users.on_saved(&cx.gateway.acl.acl_table());
     }
-    reply.ok();
-    Ok(Outcome::Done)
+    reply_ok(reply)
 }
 
 /// Copies the current users and roles into the configuration, unless they live in `aclfile` or were
@@ -213,47 +203,39 @@ fn set(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
         return Err(to_command_error(error));
     }
     if sets_password {
-        return Ok(set_password(cx, &args, change));
+        return set_password(cx, &args, change);
     }
     if let Some(name) = listener_directive {
-        let (server, session) = (Rc::clone(cx.server), Rc::clone(cx.session));
-        return Ok(Outcome::Async(Box::pin(async move {
-            let previous_ports = server.gateway.ports.get();
-            let ports = ports_after(&change, &server.gateway.config.borrow(), previous_ports);
-            if rebind_listeners(&server, ports).await.is_none() {
-                roll_back(&server, &change);
+        return cx.defer(async move |cx| {
+            let previous_ports = cx.gateway.ports.get();
+            let ports = ports_after(&change, &cx.gateway.config.borrow(), previous_ports);
+            if rebind_listeners(cx.server, ports).await.is_none() {
+                roll_back(cx.server, &change);
                 // Best effort: these ports worked before.
-                let _ = rebind_listeners(&server, previous_ports).await;
+                let _ = rebind_listeners(cx.server, previous_ports).await;
                 let reason = if name == "bind" { BIND_FAILED } else { LISTEN_FAILED };
                 return Err(to_command_error(SetError::failed(name, reason)));
             }
-            complete_change(&server, &change);
-            server.gateway.clients.reply(&session, |reply| reply.simple("OK"));
-            Ok(())
-        })));
+            complete_change(cx.server, &change);
+            cx.reply(|reply| reply.simple("OK"))
+        });
     }
     complete_change(cx.server, &change);
     if is_replicated_change {
         return Ok(Outcome::Write(request));
     }
-    reply.ok();
-    Ok(Outcome::Done)
+    reply_ok(reply)
 }
 
 /// Changes the default user's password cluster-wide.
-fn set_password(cx: &NodeCx<'_>, args: &Args<'_>, change: Change) -> Outcome {
+fn set_password(cx: &NodeCx<'_>, args: &Args<'_>, change: Change) -> Result<Outcome> {
     let mut command = Vec::new();
     quoris_resp::encode_command(&mut command, args.from(0));
-    let (server, session) = (Rc::clone(cx.server), Rc::clone(cx.session));
-    let password = server
-        .gateway
-        .config
-        .borrow()
-        .requirepass()
-        .map(|secret| [b">", secret.as_bytes()].concat());
-    Outcome::Async(Box::pin(async move {
+    let password =
+        cx.gateway.config.borrow().requirepass().map(|secret| [b">", secret.as_bytes()].concat());
+    cx.defer(async move |cx| {
         let commit_result =
-            commit_change(&server.gateway, &server.shard, (&session, &command), |gateway| {
+            commit_change(cx.gateway, &cx.server.shard, (cx.session, &command), |gateway| {
                 let rules = [b"resetpass", password.as_deref().unwrap_or(b"nopass")];
                 let current_user = gateway.acl.default_user();
                 let user = current_user
@@ -269,13 +251,12 @@ fn set_password(cx: &NodeCx<'_>, args: &Args<'_>, change: Change) -> Outcome {
                 Ok(Edit { set, ..Edit::default() })
             });
         if let Err(error) = commit_result.await {
-            roll_back(&server, &change);
+            roll_back(cx.server, &change);
             return Err(error);
         }
-        complete_change(&server, &change);
-        server.gateway.clients.reply(&session, |reply| reply.simple("OK"));
-        Ok(())
-    }))
+        complete_change(cx.server, &change);
+        cx.reply(|reply| reply.simple("OK"))
+    })
 }
 
 /// Completes a change that can no longer fail: updates the components that keep a copy of their

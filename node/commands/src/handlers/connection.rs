@@ -6,12 +6,15 @@ use quoris_engine::{Args, CommandError, Result, error};
 use quoris_gateway::Outcome;
 use quoris_resp::Writer;
 
-use crate::declare::{NodeCommand, NodeCx};
+use crate::declare::{NodeCommand, NodeCx, reply_ok};
 
 pub(super) const COMMANDS: &[NodeCommand] =
     &[PING, ECHO, SELECT, RESET, QUIT, READONLY, READWRITE, ASKING];
 
 const FAST: Flags = Flags::FAST.or(Flags::LOADING).or(Flags::STALE);
+/// For the commands that log a client in or out.
+pub(super) const LOGIN_FLAGS: Flags =
+    FAST.or(Flags::NOSCRIPT).or(Flags::NO_AUTH).or(Flags::ALLOW_BUSY);
 
 /// `PING [message]`
 const PING: NodeCommand = NodeCommand::new(
@@ -23,11 +26,11 @@ const PING: NodeCommand = NodeCommand::new(
 );
 
 /// ECHO message
-const ECHO: NodeCommand = NodeCommand::new(
+const ECHO: NodeCommand = NodeCommand::infallible(
     Spec::new("echo", Group::Connection, "1.0.0", "Returns the given string.")
         .args(&[string("message")])
         .flags(FAST),
-    echo,
+    |_, args, reply| reply.bulk(&args[1]),
 );
 
 /// SELECT index
@@ -39,9 +42,9 @@ const SELECT: NodeCommand = NodeCommand::new(
 );
 
 /// RESET
-const RESET: NodeCommand = NodeCommand::new(
+const RESET: NodeCommand = NodeCommand::infallible(
     Spec::new("reset", Group::Connection, "6.2.0", "Resets the connection to its initial state.")
-        .flags(FAST.or(Flags::NOSCRIPT).or(Flags::NO_AUTH).or(Flags::ALLOW_BUSY)),
+        .flags(LOGIN_FLAGS),
     reset,
 );
 
@@ -49,7 +52,7 @@ const RESET: NodeCommand = NodeCommand::new(
 const QUIT: NodeCommand = NodeCommand::new(
     Spec::new("quit", Group::Connection, "1.0.0", "Closes the connection.")
         .arity(-1)
-        .flags(FAST.or(Flags::NOSCRIPT).or(Flags::NO_AUTH).or(Flags::ALLOW_BUSY)),
+        .flags(LOGIN_FLAGS),
     quit,
 );
 
@@ -64,15 +67,12 @@ const READONLY: NodeCommand = NodeCommand::new(
 
 /// READWRITE
 const READWRITE: NodeCommand = NodeCommand::new(
-    Spec::new("readwrite", Group::Cluster, "3.0.0", "Reverts READONLY.")
-        .categories(Categories::CONNECTION)
-        .redis_difference("Also accepted with `cluster-enabled no`.")
-        .flags(FAST),
+    READONLY.command.spec.sibling("readwrite", "3.0.0", "Reverts READONLY."),
     readwrite,
 );
 
 /// ASKING
-const ASKING: NodeCommand = NodeCommand::new(
+const ASKING: NodeCommand = NodeCommand::infallible(
     Spec::new(
         "asking",
         Group::Cluster,
@@ -85,7 +85,7 @@ const ASKING: NodeCommand = NodeCommand::new(
          `-ASK`.",
     )
     .flags(FAST),
-    asking,
+    |_, _, reply| reply.ok(),
 );
 
 fn ping(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
@@ -104,22 +104,16 @@ fn ping(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<O
     Ok(Outcome::Done)
 }
 
-fn echo(_: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    reply.bulk(&args[1]);
-    Ok(Outcome::Done)
-}
-
 fn select(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let db = options::integer(&args[1])?;
     let db = i32::try_from(db).map_err(|_| error::NOT_INT32)?;
     let db_count = cx.gateway.config.borrow().databases() as u16;
     let db = u16::try_from(db).ok().filter(|db| *db < db_count);
     cx.session.options.db.set(db.ok_or(error::DB_OUT_OF_RANGE)?);
-    reply.ok();
-    Ok(Outcome::Done)
+    reply_ok(reply)
 }
 
-fn reset(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+fn reset(cx: &NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) {
     cx.gateway.acl.assign_default_user(cx.session);
     cx.session.reset();
     cx.gateway.discard_transaction(cx.session);
@@ -129,7 +123,6 @@ fn reset(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Out
     cx.gateway.instruments.set_trace_parent(cx.session, None);
     // The writer still uses the previous protocol, but simple strings are the same in both.
     reply.simple("RESET");
-    Ok(Outcome::Done)
 }
 
 fn quit(_: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
@@ -139,17 +132,10 @@ fn quit(_: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outco
 
 fn readonly(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     cx.session.options.readonly.set(true);
-    reply.ok();
-    Ok(Outcome::Done)
+    reply_ok(reply)
 }
 
 fn readwrite(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     cx.session.options.readonly.set(false);
-    reply.ok();
-    Ok(Outcome::Done)
-}
-
-fn asking(_: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    reply.ok();
-    Ok(Outcome::Done)
+    reply_ok(reply)
 }

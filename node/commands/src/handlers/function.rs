@@ -1,7 +1,6 @@
 //! `FUNCTION` subcommands whose changes must be agreed on cluster-wide. See
 //! [`quoris_shard::functions`].
 
-use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_engine::{Args, CommandError, Result};
@@ -24,19 +23,16 @@ pub(crate) fn cluster_wide_handler(container: Option<&str>, name: &str) -> Optio
 fn change_functions(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     let mut request = Vec::new();
     encode_command(&mut request, args.from(0));
-    let (gateway, shard, session) =
-        (Rc::clone(cx.gateway), Rc::clone(&cx.server.shard), Rc::clone(cx.session));
-    Ok(Outcome::Async(Box::pin(async move {
+    cx.defer(async move |cx| {
         let spans = parse_spans(&request);
         let args = Args::new(&request, &spans);
         let admit = async |deadline| {
-            wait_for_script_end(&gateway, deadline).await?;
-            gateway.acl.check_again(&session, &request)
+            wait_for_script_end(cx.gateway, deadline).await?;
+            cx.gateway.acl.check_again(cx.session, &request)
         };
-        let dry_run = shard.change_functions(&args, admit).await?;
-        gateway.clients.reply(&session, |reply| dry_run.write_reply(reply));
-        Ok(())
-    })))
+        let dry_run = cx.server.shard.change_functions(&args, admit).await?;
+        cx.reply(|reply| dry_run.write_reply(reply))
+    })
 }
 
 /// Waits until no script is running. A running script holds the interpreter and must see a stable

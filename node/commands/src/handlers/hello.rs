@@ -1,11 +1,12 @@
 //! `HELLO`: protocol negotiation, with optional authentication and client name.
 
-use quoris_engine::spec::{Flags, Group, Spec, block, integer, string};
+use quoris_engine::spec::{Group, Spec, block, integer, string};
 use quoris_engine::{Args, CommandError, REDIS_VERSION, Result};
 use quoris_gateway::{Outcome, node_error};
 use quoris_resp::{Protocol, Writer, parse_i64};
 
 use super::authentication::authenticate;
+use super::connection::LOGIN_FLAGS;
 use crate::declare::{NodeCommand, NodeCx};
 
 pub(super) const COMMANDS: &[NodeCommand] = &[HELLO];
@@ -22,14 +23,7 @@ const HELLO: NodeCommand = NodeCommand::new(
             ],
         )
         .optional()])
-        .flags(
-            Flags::FAST
-                .or(Flags::NOSCRIPT)
-                .or(Flags::LOADING)
-                .or(Flags::STALE)
-                .or(Flags::NO_AUTH)
-                .or(Flags::ALLOW_BUSY),
-        ),
+        .flags(LOGIN_FLAGS),
     hello,
 );
 

@@ -14,7 +14,7 @@ use quoris_resp::Writer;
 use tokio::time::Instant;
 
 use super::help;
-use crate::declare::{NodeCommand, NodeCx};
+use crate::declare::{NodeCommand, NodeCx, reply_ok};
 use crate::subcommands;
 
 pub(super) const COMMANDS: &[NodeCommand] = &[HOTKEYS];
@@ -24,18 +24,17 @@ const SPECIAL_REQUEST_POLICY: &str = "request_policy:special";
 
 /// HOTKEYS subcommand
 const HOTKEYS: NodeCommand = NodeCommand::container(
-    Spec::new("hotkeys", Group::Server, "8.6.0", "A container for hot key tracking commands.")
-        .arity(-2),
-    SUBCOMMANDS,
+    Spec::new("hotkeys", Group::Server, "8.6.0", "A container for hot key tracking commands."),
+    subcommands![GET, HELP, RESET, START, STOP],
 );
 
-subcommands!(SUBCOMMANDS: 5 = [GET, HELP, RESET, START, STOP]);
+const fn subcommand_spec(name: &'static str, since: &'static str, summary: &'static str) -> Spec {
+    Spec::new(name, Group::Server, since, summary).sub_args(&[]).flags(FLAGS)
+}
 
 /// HOTKEYS GET
-const GET: NodeCommand = NodeCommand::new(
-    Spec::new("get", Group::Server, "8.6.0", "Returns the tracking results.")
-        .sub_args(&[])
-        .flags(FLAGS)
+const GET: NodeCommand = NodeCommand::infallible(
+    subcommand_spec("get", "8.6.0", "Returns the tracking results.")
         .complexity("O(K) where K is the number of keys returned")
         .tips(&["nondeterministic_output", SPECIAL_REQUEST_POLICY, "response_policy:special"]),
     get,
@@ -48,9 +47,7 @@ const HELP: NodeCommand = NodeCommand::new(help::spec("8.6.1"), |_, _, reply| {
 
 /// HOTKEYS RESET
 const RESET: NodeCommand = NodeCommand::new(
-    Spec::new("reset", Group::Server, "8.6.0", "Discards the tracking results.")
-        .sub_args(&[])
-        .flags(FLAGS)
+    subcommand_spec("reset", "8.6.0", "Discards the tracking results.")
         .tips(&[SPECIAL_REQUEST_POLICY]),
     reset,
 );
@@ -58,7 +55,7 @@ const RESET: NodeCommand = NodeCommand::new(
 /// `HOTKEYS START METRICS count [CPU] [NET] [COUNT k] [DURATION seconds] [SAMPLE ratio] [SLOTS
 /// count slot …]`
 const START: NodeCommand = NodeCommand::new(
-    Spec::new("start", Group::Server, "8.6.0", "Starts tracking hot keys.")
+    subcommand_spec("start", "8.6.0", "Starts tracking hot keys.")
         .sub_args(&[
             block(
                 "metrics",
@@ -73,16 +70,13 @@ const START: NodeCommand = NodeCommand::new(
                 .optional(),
         ])
         .arity(-2)
-        .flags(FLAGS)
         .tips(&[SPECIAL_REQUEST_POLICY]),
     start,
 );
 
 /// HOTKEYS STOP
-const STOP: NodeCommand = NodeCommand::new(
-    Spec::new("stop", Group::Server, "8.6.0", "Stops tracking hot keys and keeps the results.")
-        .sub_args(&[])
-        .flags(FLAGS)
+const STOP: NodeCommand = NodeCommand::infallible(
+    subcommand_spec("stop", "8.6.0", "Stops tracking hot keys and keeps the results.")
         .tips(&[SPECIAL_REQUEST_POLICY]),
     stop,
 );
@@ -200,18 +194,16 @@ fn start(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
     let cpu = gateway.instruments.process().cpu();
     let tracker = HotKeysTracker::new(options, Instant::now(), gateway.clock.unix_ms(), cpu);
     gateway.instruments.start_hotkeys(tracker);
-    reply.ok();
-    Ok(Outcome::Done)
+    reply_ok(reply)
 }
 
-fn stop(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+fn stop(cx: &NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) {
     cx.gateway.instruments.stop_hotkeys_if_due();
     if cx.gateway.instruments.stop_hotkeys(Instant::now()) {
         reply.ok();
     } else {
         reply.null();
     }
-    Ok(Outcome::Done)
 }
 
 fn reset(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
@@ -220,16 +212,14 @@ fn reset(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Out
         return Err(NOT_STOPPED);
     }
     cx.gateway.instruments.hotkeys.tracker.take();
-    reply.ok();
-    Ok(Outcome::Done)
+    reply_ok(reply)
 }
 
-fn get(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+fn get(cx: &NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) {
     cx.gateway.instruments.stop_hotkeys_if_due();
     let tracker = cx.gateway.instruments.hotkeys.tracker.borrow();
     let Some(tracker) = &*tracker else {
-        reply.null();
-        return Ok(Outcome::Done);
+        return reply.null();
     };
     let measure_now = || {
         let elapsed = Instant::now().saturating_duration_since(tracker.started_at);
@@ -262,7 +252,6 @@ fn get(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outco
             reply.integer(cost as i64);
         }
     }
-    Ok(Outcome::Done)
 }
 
 /// Returns the numeric fields of the `HOTKEYS GET` reply.

@@ -23,15 +23,12 @@ const fn subcommand_spec(name: &'static str, since: &'static str, summary: &'sta
 /// LATENCY subcommand
 const LATENCY: NodeCommand = NodeCommand::container(
     Spec::new("latency", Group::Server, "2.8.13", "A container for latency diagnostics commands.")
-        .arity(-2)
         .complexity("Depends on subcommand."),
-    SUBCOMMANDS,
+    subcommands![DOCTOR, GRAPH, HELP, HISTOGRAM, HISTORY, LATEST, RESET],
 );
 
-subcommands!(SUBCOMMANDS: 7 = [DOCTOR, GRAPH, HELP, HISTOGRAM, HISTORY, LATEST, RESET]);
-
 /// LATENCY DOCTOR
-const DOCTOR: NodeCommand = NodeCommand::new(
+const DOCTOR: NodeCommand = NodeCommand::infallible(
     subcommand_spec("doctor", "2.8.13", "Returns a human-readable latency report."),
     doctor,
 );
@@ -49,7 +46,7 @@ const HELP: NodeCommand = NodeCommand::new(help::spec("2.8.13"), |_, _, reply| {
 });
 
 /// `LATENCY HISTOGRAM [command ...]`
-const HISTOGRAM: NodeCommand = NodeCommand::new(
+const HISTOGRAM: NodeCommand = NodeCommand::infallible(
     subcommand_spec("histogram", "7.0.0", "Returns the latency distribution of commands.")
         .sub_args(&[string("command").optional().multiple()])
         .complexity(
@@ -59,20 +56,20 @@ const HISTOGRAM: NodeCommand = NodeCommand::new(
 );
 
 /// LATENCY HISTORY event
-const HISTORY: NodeCommand = NodeCommand::new(
+const HISTORY: NodeCommand = NodeCommand::infallible(
     subcommand_spec("history", "2.8.13", "Returns the samples of an event.")
         .sub_args(&[string("event")]),
     history,
 );
 
 /// LATENCY LATEST
-const LATEST: NodeCommand = NodeCommand::new(
+const LATEST: NodeCommand = NodeCommand::infallible(
     subcommand_spec("latest", "2.8.13", "Returns the newest sample of every event."),
     latest,
 );
 
 /// `LATENCY RESET [event ...]`
-const RESET: NodeCommand = NodeCommand::new(
+const RESET: NodeCommand = NodeCommand::infallible(
     subcommand_spec("reset", "2.8.13", "Resets the latency samples.")
         .sub_args(&[string("event").optional().multiple()])
         .tips(&["request_policy:all_nodes", "response_policy:agg_sum"]),
@@ -96,11 +93,10 @@ const HELP_LINES: &[&str] = &[
     "    If no commands are specified then all histograms are replied.",
 ];
 
-fn doctor(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+fn doctor(cx: &NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) {
     let threshold_ms = cx.gateway.config.borrow().latency_monitor_threshold();
     let report = cx.gateway.instruments.latency.borrow().report(threshold_ms);
     reply.verbatim("txt", report.as_bytes());
-    Ok(Outcome::Done)
 }
 
 fn graph(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
@@ -114,11 +110,10 @@ fn graph(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
     Ok(Outcome::Done)
 }
 
-fn history(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+fn history(cx: &NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) {
     let latency = cx.gateway.instruments.latency.borrow();
     let Some((_, series)) = latency.get(&args[2]) else {
-        reply.array(0);
-        return Ok(Outcome::Done);
+        return reply.array(0);
     };
     reply.array(series.samples().len());
     for sample in series.samples() {
@@ -126,10 +121,9 @@ fn history(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
         reply.integer(sample.at_s as i64);
         reply.integer(i64::from(sample.millis));
     }
-    Ok(Outcome::Done)
 }
 
-fn latest(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+fn latest(cx: &NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) {
     let latency = cx.gateway.instruments.latency.borrow();
     reply.array(latency.events().len());
     for (event, series) in latency.events() {
@@ -140,20 +134,18 @@ fn latest(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
         reply.integer(i64::from(last.millis));
         reply.integer(i64::from(series.millis_max));
     }
-    Ok(Outcome::Done)
 }
 
-fn reset(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+fn reset(cx: &NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) {
     let mut latency = cx.gateway.instruments.latency.borrow_mut();
     let count = match args.len() {
         2 => latency.clear(),
         _ => args.from(2).filter(|event| latency.remove(event)).count(),
     };
     reply.count(count);
-    Ok(Outcome::Done)
 }
 
-fn histogram(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+fn histogram(cx: &NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) {
     let registry = &cx.gateway.registry;
     let is_selected = |entry: &CommandEntry| {
         let is_named = |name: &str| args.find_keyword(2, name).is_some();
@@ -171,7 +163,6 @@ fn histogram(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Res
         }
     });
     reply.close_map(map_start, pairs);
-    Ok(Outcome::Done)
 }
 
 fn write_histogram(stats: &CommandStats, reply: &mut Writer<'_>) {

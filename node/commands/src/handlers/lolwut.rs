@@ -3,8 +3,7 @@
 use std::fmt::Write as _;
 
 use quoris_engine::spec::{Categories, Flags, Group, Spec, integer};
-use quoris_engine::{Args, REDIS_VERSION, Result, Rng};
-use quoris_gateway::Outcome;
+use quoris_engine::{Args, REDIS_VERSION, Rng};
 use quoris_resp::Writer;
 
 use crate::declare::{NodeCommand, NodeCx};
@@ -12,7 +11,7 @@ use crate::declare::{NodeCommand, NodeCx};
 pub(super) const COMMANDS: &[NodeCommand] = &[LOLWUT];
 
 /// `LOLWUT [VERSION version]`
-const LOLWUT: NodeCommand = NodeCommand::new(
+const LOLWUT: NodeCommand = NodeCommand::infallible(
     Spec::new("lolwut", Group::Server, "5.0.0", "Shows a picture and the version.")
         .categories(Categories::READ)
         .redis_difference("One picture, whatever the version.")
@@ -25,13 +24,12 @@ const LOLWUT: NodeCommand = NodeCommand::new(
 /// Columns and rows of the picture.
 const SIZE: (usize, usize) = (48, 12);
 
-fn lolwut(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+fn lolwut(cx: &NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) {
     let mut text = draw_voronoi(cx.server.entropy.next_u64());
     let version = env!("CARGO_PKG_VERSION");
     text.push_str("\nSlots in search of a leader. ");
     let _ = writeln!(text, "Redis ver. {REDIS_VERSION}, Quoris ver. {version}");
     reply.verbatim("txt", text.as_bytes());
-    Ok(Outcome::Done)
 }
 
 /// Draws a Voronoi diagram of three randomly placed sites.

@@ -1,12 +1,12 @@
 //! `MEMORY`: memory usage of the node and of individual keys.
 
-use quoris_engine::spec::{Flags, Group, KeyAccess, Spec, integer, key};
+use quoris_engine::spec::{Group, KeyAccess, Spec, integer, key};
 use quoris_engine::{Args, ReadCx, Result, error};
 use quoris_gateway::Outcome;
 use quoris_resp::Writer;
 
 use super::help;
-use crate::declare::{NodeCommand, NodeCx};
+use crate::declare::{NodeCommand, NodeCx, reply_ok};
 use crate::handlers::map::{Value, write_map};
 use crate::subcommands;
 
@@ -18,31 +18,27 @@ const SPECIAL_TIPS: &[&str] =
 /// MEMORY subcommand
 const MEMORY: NodeCommand = NodeCommand::container(
     Spec::new("memory", Group::Server, "4.0.0", "A container for memory diagnostics commands.")
-        .arity(-2)
         .complexity("Depends on subcommand."),
-    SUBCOMMANDS,
+    subcommands![DOCTOR, HELP, MALLOC_STATS, PURGE, STATS, USAGE],
 );
-
-subcommands!(SUBCOMMANDS: 6 = [DOCTOR, HELP, MALLOC_STATS, PURGE, STATS, USAGE]);
 
 const fn subcommand_spec(name: &'static str, summary: &'static str) -> Spec {
     Spec::new(name, Group::Server, "4.0.0", summary).sub_args(&[])
 }
 
 /// MEMORY DOCTOR
-const DOCTOR: NodeCommand = NodeCommand::new(
+const DOCTOR: NodeCommand = NodeCommand::infallible(
     subcommand_spec("doctor", "Returns a human-readable memory report.").tips(SPECIAL_TIPS),
     doctor,
 );
 
 /// MEMORY HELP
-const HELP: NodeCommand = NodeCommand::new(
-    subcommand_spec("help", "Lists the subcommands.").flags(Flags::LOADING.or(Flags::STALE)),
-    |_, _, reply| help::write_help(reply, "MEMORY", HELP_LINES),
-);
+const HELP: NodeCommand = NodeCommand::new(help::spec("4.0.0"), |_, _, reply| {
+    help::write_help(reply, "MEMORY", HELP_LINES)
+});
 
 /// MEMORY MALLOC-STATS
-const MALLOC_STATS: NodeCommand = NodeCommand::new(
+const MALLOC_STATS: NodeCommand = NodeCommand::infallible(
     subcommand_spec("malloc-stats", "Returns the allocator's statistics.")
         .redis_difference("Returns a short summary instead of jemalloc's full report.")
         .complexity("Depends on how much memory is allocated, could be slow")
@@ -59,7 +55,7 @@ const PURGE: NodeCommand = NodeCommand::new(
 );
 
 /// MEMORY STATS
-const STATS: NodeCommand = NodeCommand::new(
+const STATS: NodeCommand = NodeCommand::infallible(
     subcommand_spec("stats", "Returns details about memory usage.").tips(SPECIAL_TIPS),
     stats,
 );
@@ -105,7 +101,7 @@ fn usage(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     Ok(())
 }
 
-fn doctor(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+fn doctor(cx: &NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) {
     let memory = cx.gateway.instruments.measure_memory(cx.gateway.clock.unix_ms());
     let peak = cx.gateway.instruments.memory_peak.get();
     let mut text = String::new();
@@ -127,23 +123,20 @@ fn doctor(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
         }
     }
     reply.verbatim("txt", text.as_bytes());
-    Ok(Outcome::Done)
 }
 
-fn malloc_stats(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+fn malloc_stats(cx: &NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) {
     let report = cx.gateway.instruments.process().allocator_report();
     let report = report.as_deref().unwrap_or("Stats not supported for the current allocator");
     reply.verbatim("txt", report.as_bytes());
-    Ok(Outcome::Done)
 }
 
 fn purge(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     cx.gateway.instruments.process().purge();
-    reply.ok();
-    Ok(Outcome::Done)
+    reply_ok(reply)
 }
 
-fn stats(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+fn stats(cx: &NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) {
     let instruments = &cx.gateway.instruments;
     let memory = instruments.measure_memory(cx.gateway.clock.unix_ms());
     let (baseline, peak) = (instruments.memory_baseline.get(), instruments.memory_peak.get());
@@ -189,7 +182,6 @@ fn stats(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Out
         ("fragmentation.bytes", difference(memory.rss, memory.allocated)),
     ];
     write_map(reply, &fields);
-    Ok(Outcome::Done)
 }
 
 fn ratio_or_zero(numerator: u64, denominator: u64) -> f64 {

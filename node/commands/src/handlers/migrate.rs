@@ -73,10 +73,8 @@ fn migrate(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Ou
     cx.gateway.tasks.spawn(async move {
         let _ = sender.send(task.run().await);
     });
-    let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
-    Ok(Outcome::Async(Box::pin(async move {
+    cx.defer(async move |cx| {
         let status = receiver.await.unwrap_or(Err(node_error::OUTCOME_UNKNOWN))?;
-        gateway.clients.reply(&session, |reply| reply.simple(status));
-        Ok(())
-    })))
+        cx.reply(|reply| reply.simple(status))
+    })
 }

@@ -18,12 +18,9 @@ const UNSUPPORTED_NOTE: &str =
 /// MODULE subcommand
 const MODULE: NodeCommand = NodeCommand::container(
     Spec::new("module", Group::Server, "4.0.0", "A container for module commands.")
-        .arity(-2)
         .complexity("Depends on subcommand."),
-    SUBCOMMANDS,
+    subcommands![HELP, LIST, LOAD, LOADEX, UNLOAD],
 );
-
-subcommands!(SUBCOMMANDS: 5 = [HELP, LIST, LOAD, LOADEX, UNLOAD]);
 
 const fn subcommand_spec(name: &'static str, since: &'static str, summary: &'static str) -> Spec {
     Spec::new(name, Group::Server, since, summary).sub_args(&[])
@@ -35,13 +32,13 @@ const HELP: NodeCommand = NodeCommand::new(help::spec("5.0.0"), |_, _, reply| {
 });
 
 /// MODULE LIST
-const LIST: NodeCommand = NodeCommand::new(
+const LIST: NodeCommand = NodeCommand::infallible(
     subcommand_spec("list", "4.0.0", "Lists the loaded modules.")
         .complexity("O(N) where N is the number of loaded modules.")
         .tips(&["nondeterministic_output_order"])
         .redis_difference("Always empty.")
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT)),
-    list,
+    |_, _, reply| reply.array(0),
 );
 
 /// `MODULE LOAD path [arg …]`
@@ -87,11 +84,6 @@ const HELP_LINES: &[&str] = &[
     "UNLOAD <name>",
     "    Unload a module.",
 ];
-
-fn list(_: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    reply.array(0);
-    Ok(Outcome::Done)
-}
 
 fn reject(_: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     Err(node_error::NO_MODULES)

@@ -5,7 +5,7 @@ use quoris_engine::{Args, Result};
 use quoris_gateway::{Outcome, node_error};
 use quoris_resp::Writer;
 
-use crate::declare::{NodeCommand, NodeCx};
+use crate::declare::{NodeCommand, NodeCx, reply_ok};
 
 pub(super) const COMMANDS: &[NodeCommand] = &[MONITOR];
 
@@ -22,6 +22,5 @@ fn monitor(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<O
         return Err(node_error::MONITOR_DENIED);
     }
     cx.gateway.instruments.add_monitor(cx.session);
-    reply.ok();
-    Ok(Outcome::Done)
+    reply_ok(reply)
 }

@@ -1,7 +1,5 @@
 //! `SAVE`, `BGSAVE`, `LASTSAVE` and `BGREWRITEAOF`; see [`crate::saves`].
 
-use std::rc::Rc;
-
 use quoris_engine::spec::{Categories, Flags, Group, Spec, token};
 use quoris_engine::{Args, Result};
 use quoris_gateway::{Outcome, node_error};
@@ -40,7 +38,7 @@ const BGSAVE: NodeCommand = NodeCommand::new(
 );
 
 /// LASTSAVE
-const LASTSAVE: NodeCommand = NodeCommand::new(
+const LASTSAVE: NodeCommand = NodeCommand::infallible(
     Spec::new("lastsave", Group::Server, "1.0.0", "Returns the Unix time of the last save.")
         .tips(&["nondeterministic_output"])
         .categories(Categories::ADMIN.or(Categories::DANGEROUS))
@@ -72,12 +70,10 @@ fn save(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome>
     if cx.server.saves.job().is_some() {
         return Err(node_error::SAVE_IN_PROGRESS);
     }
-    let (server, session) = (Rc::clone(cx.server), Rc::clone(cx.session));
-    Ok(Outcome::Async(Box::pin(async move {
-        server.saves.save(scope).await?;
-        server.gateway.clients.reply(&session, |reply| reply.simple("OK"));
-        Ok(())
-    })))
+    cx.defer(async move |cx| {
+        cx.server.saves.save(scope).await?;
+        cx.reply(|reply| reply.simple("OK"))
+    })
 }
 
 fn bgsave(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
@@ -93,9 +89,8 @@ fn bgsave(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
     Ok(Outcome::Done)
 }
 
-fn lastsave(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+fn lastsave(cx: &NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) {
     reply.integer((cx.server.saves.stats(SaveKind::Save).last_success_ms / 1000) as i64);
-    Ok(Outcome::Done)
 }
 
 fn bgrewriteaof(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {

@@ -10,7 +10,7 @@ use quoris_interop::CopyScope;
 use quoris_interop::psync::{full_resync, resync};
 use quoris_resp::{Writer, parse_i64};
 
-use crate::declare::{NodeCommand, NodeCx};
+use crate::declare::{NodeCommand, NodeCx, reply_ok};
 
 pub(super) const COMMANDS: &[NodeCommand] = &[PSYNC, SYNC, REPLCONF];
 
@@ -80,6 +80,5 @@ fn replconf(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
         return Ok(Outcome::Done);
     }
     link.get_or_insert_default().configure(&args);
-    reply.ok();
-    Ok(Outcome::Done)
+    reply_ok(reply)
 }

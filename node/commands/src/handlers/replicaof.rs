@@ -1,15 +1,13 @@
 //! `REPLICAOF` and `FAILOVER`, the commands of Redis's asynchronous replication. See
 //! [`quoris_interop::upstream`].
 
-use std::rc::Rc;
-
 use quoris_engine::spec::{Arg, Flags, Group, Spec, block, integer, one_of, string, token};
 use quoris_engine::{Args, CommandError, Result, error};
 use quoris_gateway::{Outcome, node_error};
 use quoris_resp::{Writer, parse_i64};
 use tokio::task::yield_now;
 
-use crate::declare::{NodeCommand, NodeCx};
+use crate::declare::{NodeCommand, NodeCx, reply_ok};
 use crate::server::Server;
 
 pub(super) const COMMANDS: &[NodeCommand] = &[REPLICAOF, SLAVEOF, FAILOVER];
@@ -63,19 +61,18 @@ const FAILOVER: NodeCommand = NodeCommand::new(
 );
 
 fn replicaof(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    let (server, session) = (Rc::clone(cx.server), Rc::clone(cx.session));
+    let server = cx.server;
     let is_no_one = args.is_keyword(1, "no") && args.is_keyword(2, "one");
     let is_replica = server.gateway.routing.has_master();
     if is_no_one && is_replica {
-        return Ok(Outcome::Async(Box::pin(async move {
-            server.upstream.set_master(None);
+        return cx.defer(async move |cx| {
+            cx.server.upstream.set_master(None);
             // The client's next command may be a write.
-            while server.gateway.routing.has_master() && server.upstream.master().is_none() {
+            while cx.gateway.routing.has_master() && cx.server.upstream.master().is_none() {
                 yield_now().await;
             }
-            server.gateway.clients.reply(&session, |reply| reply.simple("OK"));
-            Ok(())
-        })));
+            cx.reply(|reply| reply.simple("OK"))
+        });
     }
     if !server.gateway.cluster.view.is_single_node() {
         return Err(node_error::REPLICAOF_IN_CLUSTER);
@@ -98,13 +95,12 @@ fn replicaof(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Res
         {
             return Err(node_error::LOADING);
         }
-        if !is_replica && !is_node_empty(&server) {
+        if !is_replica && !is_node_empty(server) {
             return Err(node_error::REPLICAOF_NOT_EMPTY);
         }
         server.upstream.set_master(master);
     }
-    reply.ok();
-    Ok(Outcome::Done)
+    reply_ok(reply)
 }
 
 /// Whether the node has no keys, no function libraries and no writes in flight.

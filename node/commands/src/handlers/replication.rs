@@ -6,7 +6,6 @@
 //! address and offset.
 
 use std::cell::Cell;
-use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_engine::options;
@@ -78,14 +77,12 @@ fn wait(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<O
         reply.integer(followers_with_last_write(cx.server, cx.session));
         return Ok(Outcome::Done);
     }
-    let (server, session) = (Rc::clone(cx.server), Rc::clone(cx.session));
-    Ok(Outcome::Async(Box::pin(async move {
-        unless_unblocked(&session, wait_for_followers(&server, &session, numreplicas, deadline))
-            .await?;
-        let acked = followers_with_last_write(&server, &session);
-        server.gateway.clients.reply(&session, |reply| reply.integer(acked));
-        Ok(())
-    })))
+    cx.defer(async move |cx| {
+        let wait = wait_for_followers(cx.server, cx.session, numreplicas, deadline);
+        unless_unblocked(cx.session, wait).await?;
+        let acked = followers_with_last_write(cx.server, cx.session);
+        cx.reply(|reply| reply.integer(acked))
+    })
 }
 
 fn waitaof(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
@@ -97,42 +94,36 @@ fn waitaof(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     if numlocal > 0 && cx.gateway.config.borrow().is_in_memory() {
         return Err(node_error::WAITAOF_WITHOUT_AOF);
     }
-    let (server, session) = (Rc::clone(cx.server), Rc::clone(cx.session));
-    if session.in_exec.get() {
-        let fsync_always = server.gateway.config.borrow().syncs_every_write();
-        reply.array(2);
-        reply.integer(i64::from(fsync_always));
-        reply.integer(if fsync_always { followers_with_last_write(&server, &session) } else { 0 });
+    if cx.session.in_exec.get() {
+        let fsync_always = cx.gateway.config.borrow().syncs_every_write();
+        write_synced(cx, fsync_always, fsync_always, reply);
         return Ok(Outcome::Done);
     }
-    Ok(Outcome::Async(Box::pin(async move {
+    cx.defer(async move |cx| {
         // Only with `always` does a replicated entry imply a synced one. Otherwise the followers'
         // sync progress is unknown.
-        let fsync_always = server.gateway.config.borrow().syncs_every_write();
+        let fsync_always = cx.gateway.config.borrow().syncs_every_write();
         let is_synced = Cell::new(fsync_always);
         let wait = async {
             if fsync_always {
-                return wait_for_followers(&server, &session, numreplicas, deadline).await;
+                return wait_for_followers(cx.server, cx.session, numreplicas, deadline).await;
             }
-            is_synced.set(numlocal > 0 && sync_log(&server, deadline).await);
+            is_synced.set(numlocal > 0 && sync_log(cx.server, deadline).await);
             // No follower is ever counted, so `numreplicas > 0` waits for the whole timeout, or
             // forever if there is none.
             if numreplicas > 0 || numlocal > 0 && !is_synced.get() {
                 sleep_until_deadline(deadline).await;
             }
         };
-        unless_unblocked(&session, wait).await?;
-        server.gateway.clients.reply(&session, |reply| {
-            reply.array(2);
-            reply.integer(i64::from(is_synced.get()));
-            reply.integer(if fsync_always {
-                followers_with_last_write(&server, &session)
-            } else {
-                0
-            });
-        });
-        Ok(())
-    })))
+        unless_unblocked(cx.session, wait).await?;
+        cx.reply(|reply| write_synced(cx, is_synced.get(), fsync_always, reply))
+    })
+}
+
+fn write_synced(cx: &NodeCx<'_>, is_synced: bool, fsync_always: bool, reply: &mut Writer<'_>) {
+    reply.array(2);
+    reply.integer(i64::from(is_synced));
+    reply.integer(if fsync_always { followers_with_last_write(cx.server, cx.session) } else { 0 });
 }
 
 /// Parses a timeout in milliseconds into a deadline. Zero means none.

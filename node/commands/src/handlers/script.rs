@@ -15,8 +15,8 @@ pub(crate) type NodeSubcommand = (&'static str, &'static str, Handler);
 /// Subcommands that the engine declares but the node handles, because only it knows the running
 /// script.
 pub(crate) const NODE_SUBCOMMANDS: &[NodeSubcommand] = &[
-    ("script", "kill", kill_script),
-    ("function", "kill", kill_function),
+    ("script", "kill", |cx, _, _| kill(cx, /* is_function */ false)),
+    ("function", "kill", |cx, _, _| kill(cx, /* is_function */ true)),
     ("function", "stats", function_stats),
 ];
 
@@ -28,14 +28,6 @@ const UNKILLABLE: CommandError = CommandError::fixed(
      NOSAVE command.",
 );
 
-fn kill_script(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
-    kill(cx, false)
-}
-
-fn kill_function(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
-    kill(cx, true)
-}
-
 fn kill(cx: &NodeCx<'_>, is_function: bool) -> Result<Outcome> {
     let service = &cx.gateway.service;
     let running = service.running_script().ok_or(NOT_BUSY)?;
@@ -43,15 +35,13 @@ fn kill(cx: &NodeCx<'_>, is_function: bool) -> Result<Outcome> {
         return Err(node_error::busy(running.is_function));
     }
     let stopped = Rc::clone(service).kill_script(running);
-    let (server, session) = (Rc::clone(cx.server), Rc::clone(cx.session));
-    Ok(Outcome::Async(Box::pin(async move {
+    cx.defer(async move |cx| {
         stopped.await.map_err(|error| match error {
             StopScriptError::NotRunning => NOT_BUSY,
             StopScriptError::OnlyCopy => UNKILLABLE,
         })?;
-        server.gateway.clients.reply(&session, |reply| reply.simple("OK"));
-        Ok(())
-    })))
+        cx.reply(|reply| reply.simple("OK"))
+    })
 }
 
 fn function_stats(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {

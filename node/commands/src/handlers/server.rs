@@ -23,7 +23,7 @@ pub(super) const COMMANDS: &[NodeCommand] = &[TIME, SHUTDOWN];
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// TIME
-const TIME: NodeCommand = NodeCommand::new(
+const TIME: NodeCommand = NodeCommand::infallible(
     Spec::new("time", Group::Server, "2.6.0", "Returns the time of day.")
         .tips(&["nondeterministic_output"])
         .flags(Flags::FAST.or(Flags::LOADING).or(Flags::STALE)),
@@ -54,12 +54,11 @@ const SHUTDOWN: NodeCommand = NodeCommand::new(
     shutdown,
 );
 
-fn time(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+fn time(cx: &NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) {
     let now_us = cx.gateway.clock.unix_us();
     reply.array(2);
     reply.bulk_integer((now_us / 1_000_000) as i64);
     reply.bulk_integer((now_us % 1_000_000) as i64);
-    Ok(Outcome::Done)
 }
 
 fn shutdown(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {

@@ -7,7 +7,7 @@ use quoris_gateway::observe::slowlog::CommandLog;
 use quoris_resp::{Writer, parse_i64};
 
 use super::help;
-use crate::declare::{NodeCommand, NodeCx};
+use crate::declare::{NodeCommand, NodeCx, reply_ok};
 use crate::subcommands;
 
 pub(super) const COMMANDS: &[NodeCommand] = &[SLOWLOG];
@@ -19,12 +19,9 @@ const NONDETERMINISTIC: &str = "nondeterministic_output";
 /// SLOWLOG subcommand
 const SLOWLOG: NodeCommand = NodeCommand::container(
     Spec::new("slowlog", Group::Server, "2.2.12", "A container for slow log commands.")
-        .arity(-2)
         .complexity("Depends on subcommand."),
-    SUBCOMMANDS,
+    subcommands![GET, HELP, LEN, RESET],
 );
-
-subcommands!(SUBCOMMANDS: 4 = [GET, HELP, LEN, RESET]);
 
 /// `SLOWLOG GET [count]`
 const GET: NodeCommand = NodeCommand::new(
@@ -42,12 +39,12 @@ const HELP: NodeCommand = NodeCommand::new(help::spec("6.2.0"), |_, _, reply| {
 });
 
 /// SLOWLOG LEN
-const LEN: NodeCommand = NodeCommand::new(
+const LEN: NodeCommand = NodeCommand::infallible(
     Spec::new("len", Group::Server, "2.2.12", "Returns the number of entries in the slow log.")
         .sub_args(&[])
         .flags(FLAGS)
         .tips(&[ALL_NODES, "response_policy:agg_sum", NONDETERMINISTIC]),
-    len,
+    |cx, _, reply| reply.count(cx.gateway.instruments.slowlog.borrow().len()),
 );
 
 /// SLOWLOG RESET
@@ -101,13 +98,7 @@ pub(super) fn write_entries(log: &CommandLog, count: i64, reply: &mut Writer<'_>
     }
 }
 
-fn len(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    reply.count(cx.gateway.instruments.slowlog.borrow().len());
-    Ok(Outcome::Done)
-}
-
 fn reset(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     cx.gateway.instruments.slowlog.borrow_mut().clear();
-    reply.ok();
-    Ok(Outcome::Done)
+    reply_ok(reply)
 }

@@ -7,7 +7,7 @@ use quoris_gateway::transactions::{CONDITIONS, condition_keys};
 use quoris_gateway::{Outcome, node_error};
 use quoris_resp::Writer;
 
-use crate::declare::{NodeCommand, NodeCx};
+use crate::declare::{NodeCommand, NodeCx, reply_ok};
 
 pub(super) const COMMANDS: &[NodeCommand] = &[DISCARD, EXEC, MULTI, UNWATCH, WATCH];
 
@@ -29,7 +29,7 @@ const EXEC: NodeCommand = NodeCommand::new(
         .unlisted_keys(|args| condition_keys(args).collect())
         .complexity("Depends on commands in the transaction")
         .flags(BASE_FLAGS.or(Flags::SKIP_SLOWLOG)),
-    exec,
+    |_, _, _| Err(node_error::EXEC_WITHOUT_MULTI),
 );
 
 /// MULTI
@@ -64,12 +64,7 @@ fn multi(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Out
         return Err(node_error::NESTED_MULTI);
     }
     *transaction = Some(Box::default());
-    reply.ok();
-    Ok(Outcome::Done)
-}
-
-fn exec(_: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
-    Err(node_error::EXEC_WITHOUT_MULTI)
+    reply_ok(reply)
 }
 
 fn discard(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
@@ -77,8 +72,7 @@ fn discard(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<O
         return Err(node_error::DISCARD_WITHOUT_MULTI);
     }
     cx.gateway.discard_transaction(cx.session);
-    reply.ok();
-    Ok(Outcome::Done)
+    reply_ok(reply)
 }
 
 fn watch(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
@@ -87,12 +81,10 @@ fn watch(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
     }
     cx.gateway.clients.admit_client_state(cx.session, &args)?;
     args.from(1).for_each(|key| cx.gateway.watch(cx.session, key));
-    reply.ok();
-    Ok(Outcome::Done)
+    reply_ok(reply)
 }
 
 fn unwatch(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     cx.gateway.unwatch(cx.session);
-    reply.ok();
-    Ok(Outcome::Done)
+    reply_ok(reply)
 }

@@ -14,7 +14,7 @@ use quoris_resp::Writer;
 use super::commit::{Edit, commit_change};
 use super::memory::admit_rules;
 use super::subcommand_spec;
-use crate::declare::{NodeCommand, NodeCx};
+use crate::declare::{NodeCommand, NodeCx, reply_ok};
 
 const PER_USER_COMPLEXITY: &str = "O(N). Where N is the number of configured users.";
 pub(super) const CLUSTER_WIDE_NOTE: &str =
@@ -89,18 +89,22 @@ fn setuser(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Ou
     };
     // Validate first, so that an invalid rule fails without a proposal.
     edit(cx.gateway)?;
-    Ok(commit_edit(cx, &args, edit, |_, reply| reply.ok()))
+    commit_edit(cx, &args, edit, |_, reply| reply.ok())
 }
 
 fn deluser(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     if args.from(2).any(|name| name == DEFAULT_USER) {
         return Err(DEFAULT_USER_REQUIRED);
     }
-    Ok(remove_principals(cx, PrincipalKind::User, &args))
+    remove_principals(cx, PrincipalKind::User, &args)
 }
 
 /// Removes the named users or roles. Removes nothing if one of the roles is still assigned.
-pub(super) fn remove_principals(cx: &NodeCx<'_>, kind: PrincipalKind, args: &Args<'_>) -> Outcome {
+pub(super) fn remove_principals(
+    cx: &NodeCx<'_>,
+    kind: PrincipalKind,
+    args: &Args<'_>,
+) -> Result<Outcome> {
     let names: BTreeSet<Vec<u8>> = args.from(2).map(<[u8]>::to_vec).collect();
     let edit = move |gateway: &Gateway| {
         let table = gateway.acl.acl_table();
@@ -146,10 +150,10 @@ fn load(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outco
             set: loaded,
         })
     };
-    Ok(commit_edit(cx, &args, edit, move |_, reply| {
+    commit_edit(cx, &args, edit, move |_, reply| {
         server.configured_users.on_loaded(&contents);
         reply.ok();
-    }))
+    })
 }
 
 fn save(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
@@ -164,8 +168,7 @@ fn save(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outc
         NOT_SAVED
     })?;
     cx.server.configured_users.on_saved(&cx.gateway.acl.acl_table());
-    reply.ok();
-    Ok(Outcome::Done)
+    reply_ok(reply)
 }
 
 /// Commits an edit through the topology group and then replies.
@@ -174,14 +177,12 @@ pub(super) fn commit_edit(
     args: &Args<'_>,
     edit: impl Fn(&Gateway) -> Result<Edit> + 'static,
     write_reply: impl FnOnce(&Edit, &mut Writer<'_>) + 'static,
-) -> Outcome {
-    let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
-    let shard = Rc::clone(&cx.server.shard);
+) -> Result<Outcome> {
     let mut command = Vec::new();
     quoris_resp::encode_command(&mut command, args.from(0));
-    Outcome::Async(Box::pin(async move {
-        let edit = commit_change(&gateway, &shard, (&session, &command), edit).await?;
-        gateway.clients.reply(&session, |reply| write_reply(&edit, reply));
-        Ok(())
-    }))
+    cx.defer(async move |cx| {
+        let edit =
+            commit_change(cx.gateway, &cx.server.shard, (cx.session, &command), edit).await?;
+        cx.reply(|reply| write_reply(&edit, reply))
+    })
 }

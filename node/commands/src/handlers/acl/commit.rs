@@ -139,11 +139,9 @@ async fn propose(shard: &Shard, change: &Change, deadline: Instant) -> Result<Pr
         match cluster.proposer.propose(change).await {
             Ok(()) => return Ok(ProposalResult::Committed),
             Err(ProposeError::Refused(reason)) => {
-                let is_superseded = |cluster: &Cluster| has_version(cluster, *version);
                 // The rejection may arrive before the conflicting change has been applied locally.
                 let applied =
-                    timeout_at(Instant::now() + CONFLICT_WAIT, wait_until(cluster, is_superseded))
-                        .await;
+                    wait_for_version(cluster, *version, Instant::now() + CONFLICT_WAIT).await;
                 let reason = String::from_utf8_lossy(&reason);
                 if applied.is_ok() || ReplyCode::of(&reason) == Some(ReplyCode::UserVersionConflict)
                 {
@@ -167,20 +165,8 @@ async fn propose(shard: &Shard, change: &Change, deadline: Instant) -> Result<Pr
 
 /// Waits until this node has applied `version` of the user record.
 async fn wait_for_version(cluster: &Cluster, version: u64, deadline: Instant) -> Result {
-    let applied =
-        timeout_at(deadline, wait_until(cluster, |cluster| has_version(cluster, version))).await;
-    applied.map_err(|_| node_error::ACL_OUTCOME_UNKNOWN)
-}
-
-fn has_version(cluster: &Cluster, version: u64) -> bool {
-    cluster.view.topology().user_version() >= version
-}
-
-async fn wait_until(cluster: &Cluster, condition: impl Fn(&Cluster) -> bool) {
     let mut changes = cluster.view.changes();
-    while !condition(cluster) {
-        if changes.changed().await.is_err() {
-            std::future::pending::<()>().await;
-        }
-    }
+    let applied = changes.wait_for(|()| cluster.view.topology().user_version() >= version);
+    let is_applied = matches!(timeout_at(deadline, applied).await, Ok(Ok(_)));
+    if is_applied { Ok(()) } else { Err(node_error::ACL_OUTCOME_UNKNOWN) }
 }

@@ -7,7 +7,7 @@ use quoris_gateway::Outcome;
 use quoris_resp::Writer;
 
 use super::subcommand_spec;
-use crate::declare::{NodeCommand, NodeCx};
+use crate::declare::{NodeCommand, NodeCx, reply_ok};
 use crate::handlers::map::{Value, write_map};
 
 /// `ACL LOG [count | RESET]`
@@ -29,8 +29,7 @@ fn log(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
         Some(_) if args.len() > 3 => return Err(CommandError::subcommand_syntax("ACL", &args[1])),
         Some(_) if args.is_keyword(2, "reset") => {
             cx.gateway.acl.log.reset();
-            reply.ok();
-            return Ok(Outcome::Done);
+            return reply_ok(reply);
         }
         Some(arg) => options::integer(arg)?,
         None => DEFAULT_COUNT,

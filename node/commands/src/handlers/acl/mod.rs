@@ -28,16 +28,27 @@ const ADMIN: Flags = BASE_FLAGS.or(Flags::ADMIN);
 /// ACL subcommand
 const ACL: NodeCommand = NodeCommand::container(
     Spec::new("acl", Group::Server, "6.0.0", "A container for access control list commands.")
-        .arity(-2)
         .complexity("Depends on subcommand."),
-    SUBCOMMANDS,
+    subcommands![
+        CAT,
+        change::DELUSER,
+        users::DRYRUN,
+        GENPASS,
+        users::GETUSER,
+        HELP,
+        users::LIST,
+        change::LOAD,
+        log::LOG,
+        change::SAVE,
+        change::SETUSER,
+        users::USERS,
+        users::WHOAMI,
+        roles::DELROLE,
+        roles::GETROLE,
+        roles::ROLES,
+        roles::SETROLE,
+    ],
 );
-
-subcommands!(SUBCOMMANDS: 17 = [
-    CAT, change::DELUSER, users::DRYRUN, GENPASS, users::GETUSER, HELP, users::LIST, change::LOAD,
-    log::LOG, change::SAVE, change::SETUSER, users::USERS, users::WHOAMI,
-    roles::DELROLE, roles::GETROLE, roles::ROLES, roles::SETROLE,
-]);
 
 const fn subcommand_spec(name: &'static str, summary: &'static str, args: &'static [Arg]) -> Spec {
     Spec::new(name, Group::Server, "6.0.0", summary).sub_args(args).flags(ADMIN)
@@ -63,10 +74,8 @@ const GENPASS: NodeCommand = NodeCommand::new(
 );
 
 /// ACL HELP
-const HELP: NodeCommand = NodeCommand::new(
-    subcommand_spec("help", "Lists the subcommands.", &[]).flags(Flags::LOADING.or(Flags::STALE)),
-    |_, _, reply| help::write_help(reply, "ACL", HELP_LINES),
-);
+const HELP: NodeCommand =
+    NodeCommand::new(help::spec("6.0.0"), |_, _, reply| help::write_help(reply, "ACL", HELP_LINES));
 
 const HELP_LINES: &[&str] = &[
     "CAT [<category>]",

@@ -33,7 +33,7 @@ pub(super) const SETROLE: NodeCommand = NodeCommand::new(
 );
 
 /// ACL GETROLE role
-pub(super) const GETROLE: NodeCommand = NodeCommand::new(
+pub(super) const GETROLE: NodeCommand = NodeCommand::infallible(
     subcommand_spec("getrole", "Returns a role's rules and users.", &[string("role")])
         .redis_difference("Permissions apply to all databases, so none are listed."),
     getrole,
@@ -47,12 +47,14 @@ pub(super) const DELROLE: NodeCommand = NodeCommand::new(
         &[string("role").multiple()],
     )
     .redis_difference(CLUSTER_WIDE_NOTE),
-    |cx, args, _| Ok(remove_principals(cx, PrincipalKind::Role, &args)),
+    |cx, args, _| remove_principals(cx, PrincipalKind::Role, &args),
 );
 
 /// ACL ROLES
-pub(super) const ROLES: NodeCommand =
-    NodeCommand::new(subcommand_spec("roles", "Lists the names of the roles.", &[]), roles);
+pub(super) const ROLES: NodeCommand = NodeCommand::infallible(
+    subcommand_spec("roles", "Lists the names of the roles.", &[]),
+    |cx, _, reply| write_bulk_array(cx.gateway.acl.acl_table().roles.keys(), reply),
+);
 
 fn setrole(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     admit_rules(&cx.server.shard, &args)?;
@@ -67,10 +69,10 @@ fn setrole(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Ou
             .map_err(|error| rule_error(PrincipalKind::Role, &error))?;
         Ok(Edit { set: AclTable::from_entries(None, vec![role]), ..Edit::default() })
     };
-    Ok(commit_edit(cx, &args, edit, |_, reply| reply.ok()))
+    commit_edit(cx, &args, edit, |_, reply| reply.ok())
 }
 
-fn getrole(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+fn getrole(cx: &NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) {
     let table = cx.gateway.acl.acl_table();
     if let Some(role) = table.roles.get(&args[2]) {
         reply.map(5);
@@ -80,10 +82,4 @@ fn getrole(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     } else {
         reply.null();
     }
-    Ok(Outcome::Done)
-}
-
-fn roles(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    write_bulk_array(cx.gateway.acl.acl_table().roles.keys(), reply);
-    Ok(Outcome::Done)
 }

@@ -12,7 +12,7 @@ use crate::declare::{NodeCommand, NodeCx};
 const PER_USER_COMPLEXITY: &str = "O(N). Where N is the number of configured users.";
 
 /// ACL GETUSER username
-pub(super) const GETUSER: NodeCommand = NodeCommand::new(
+pub(super) const GETUSER: NodeCommand = NodeCommand::infallible(
     subcommand_spec("getuser", "Describes a user.", &[string("username")]).complexity(
         "O(N). Where N is the number of password, command and pattern rules that the user has.",
     ),
@@ -20,22 +20,22 @@ pub(super) const GETUSER: NodeCommand = NodeCommand::new(
 );
 
 /// ACL LIST
-pub(super) const LIST: NodeCommand = NodeCommand::new(
+pub(super) const LIST: NodeCommand = NodeCommand::infallible(
     subcommand_spec("list", "Lists the users with their rules.", &[])
         .complexity(PER_USER_COMPLEXITY),
     list,
 );
 
 /// ACL USERS
-pub(super) const USERS: NodeCommand = NodeCommand::new(
+pub(super) const USERS: NodeCommand = NodeCommand::infallible(
     subcommand_spec("users", "Lists the names of the users.", &[]).complexity(PER_USER_COMPLEXITY),
-    users,
+    |cx, _, reply| write_bulk_array(cx.gateway.acl.acl_table().users.keys(), reply),
 );
 
 /// ACL WHOAMI
-pub(super) const WHOAMI: NodeCommand = NodeCommand::new(
+pub(super) const WHOAMI: NodeCommand = NodeCommand::infallible(
     subcommand_spec("whoami", "Returns the connection's user name.", &[]).flags(BASE_FLAGS),
-    whoami,
+    |cx, _, reply| reply.bulk(&cx.session.auth.user_name()),
 );
 
 /// `ACL DRYRUN username command [arg …]`
@@ -49,10 +49,9 @@ pub(super) const DRYRUN: NodeCommand = NodeCommand::new(
 /// Number of arguments before the tested command: `ACL DRYRUN username`.
 const DRYRUN_PREFIX_LEN: usize = 3;
 
-fn getuser(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+fn getuser(cx: &NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) {
     let Some(user) = cx.gateway.acl.get(&args[2]) else {
-        reply.null();
-        return Ok(Outcome::Done);
+        return reply.null();
     };
     // For a user without roles, the reply is the same as in Redis.
     let has_roles = !user.roles.is_empty();
@@ -67,7 +66,6 @@ fn getuser(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
         reply.bulk(b"roles");
         write_bulk_array(user.roles.iter(), reply);
     }
-    Ok(Outcome::Done)
 }
 
 /// Writes four map entries: `commands`, `keys`, `channels` and `selectors`.
@@ -98,19 +96,8 @@ fn write_selector(selector: &Selector, reply: &mut Writer<'_>) {
     reply.bulk(&selector.format_channels());
 }
 
-fn list(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+fn list(cx: &NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) {
     write_bulk_array(cx.gateway.acl.acl_table().lines(RuleFormat::Display).iter(), reply);
-    Ok(Outcome::Done)
-}
-
-fn users(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    write_bulk_array(cx.gateway.acl.acl_table().users.keys(), reply);
-    Ok(Outcome::Done)
-}
-
-fn whoami(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    reply.bulk(&cx.session.auth.user_name());
-    Ok(Outcome::Done)
 }
 
 fn dryrun(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {

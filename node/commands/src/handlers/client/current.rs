@@ -9,7 +9,7 @@ use quoris_gateway::trace::TraceParent;
 use quoris_resp::Writer;
 
 use super::{ADMIN, subcommand_spec};
-use crate::declare::{NodeCommand, NodeCx};
+use crate::declare::{NodeCommand, NodeCx, reply_ok};
 use crate::handlers::hello::{check_name, check_name_length, set_name};
 
 const ON_OFF: Arg = one_of("enabled", &[token("on", "ON"), token("off", "OFF")]);
@@ -23,21 +23,23 @@ pub(super) const CAPA: NodeCommand = NodeCommand::new(
 );
 
 /// CLIENT GETNAME
-pub(super) const GETNAME: NodeCommand = NodeCommand::new(
+pub(super) const GETNAME: NodeCommand = NodeCommand::infallible(
     subcommand_spec("getname", "2.6.9", "Returns the connection's name."),
     getname,
 );
 
 /// CLIENT ID
-pub(super) const ID: NodeCommand =
-    NodeCommand::new(subcommand_spec("id", "5.0.0", "Returns the connection's ID."), id);
+pub(super) const ID: NodeCommand = NodeCommand::infallible(
+    subcommand_spec("id", "5.0.0", "Returns the connection's ID."),
+    |cx, _, reply| reply.integer(cx.session.id as i64),
+);
 
 /// CLIENT IMPORT-SOURCE ON|OFF
 pub(super) const IMPORT_SOURCE: NodeCommand = NodeCommand::new(
     subcommand_spec("import-source", "8.1.0", "Marks the connection as one that imports data.")
         .sub_args(&[ON_OFF])
         .redis_difference("Always rejected: there is no import mode."),
-    import_source,
+    |_, _, _| Err(CommandError::fixed("ERR Server is not in import mode")),
 );
 
 /// CLIENT NO-EVICT ON|OFF
@@ -96,23 +98,12 @@ fn capa(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<O
     if args.find_keyword(2, "colocation").is_some() {
         cx.session.options.knows_colocation.set(true);
     }
-    reply.ok();
-    Ok(Outcome::Done)
+    reply_ok(reply)
 }
 
-fn import_source(_: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
-    Err(CommandError::fixed("ERR Server is not in import mode"))
-}
-
-fn getname(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+fn getname(cx: &NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) {
     let name = cx.session.labels.name.borrow();
     reply.bulk_or_null(Some(&name[..]).filter(|name| !name.is_empty()));
-    Ok(Outcome::Done)
-}
-
-fn id(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    reply.integer(cx.session.id as i64);
-    Ok(Outcome::Done)
 }
 
 fn parse_on_off(arg: &[u8]) -> Result<bool> {
@@ -125,14 +116,12 @@ fn parse_on_off(arg: &[u8]) -> Result<bool> {
 
 fn no_evict(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     cx.session.options.no_evict.set(parse_on_off(&args[2])?);
-    reply.ok();
-    Ok(Outcome::Done)
+    reply_ok(reply)
 }
 
 fn no_touch(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     cx.session.options.no_touch.set(parse_on_off(&args[2])?);
-    reply.ok();
-    Ok(Outcome::Done)
+    reply_ok(reply)
 }
 
 fn reply_mode(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
@@ -167,8 +156,7 @@ fn setinfo(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
         ))
     })?;
     args[3].clone_into(&mut field.borrow_mut());
-    reply.ok();
-    Ok(Outcome::Done)
+    reply_ok(reply)
 }
 
 fn set_trace_parent(cx: &mut NodeCx<'_>, text: &[u8], reply: &mut Writer<'_>) -> Result<Outcome> {
@@ -180,13 +168,11 @@ fn set_trace_parent(cx: &mut NodeCx<'_>, text: &[u8], reply: &mut Writer<'_>) ->
         )
     })?;
     cx.gateway.instruments.set_trace_parent(cx.session, parent);
-    reply.ok();
-    Ok(Outcome::Done)
+    reply_ok(reply)
 }
 
 fn setname(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     check_name(&args[2])?;
     set_name(cx, &args[2]);
-    reply.ok();
-    Ok(Outcome::Done)
+    reply_ok(reply)
 }

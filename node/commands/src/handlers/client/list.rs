@@ -4,11 +4,11 @@ use std::rc::Rc;
 
 use quoris_engine::options::Keyword;
 use quoris_engine::spec::{integer, one_of, token};
-use quoris_engine::{Args, CommandError, Result, error};
+use quoris_engine::{Args, CommandError, Result, error, options};
 use quoris_gateway::Outcome;
 use quoris_gateway::client_info::write_client_line;
 use quoris_gateway::session::Session;
-use quoris_resp::{Writer, parse_i64};
+use quoris_resp::Writer;
 
 use super::{ADMIN, ClientType, subcommand_spec};
 use crate::declare::{NodeCommand, NodeCx};
@@ -17,7 +17,7 @@ use crate::declare::{NodeCommand, NodeCx};
 pub(super) const INFO: NodeCommand = NodeCommand::new(
     subcommand_spec("info", "6.2.0", "Describes the connection.")
         .tips(&["nondeterministic_output"]),
-    info,
+    |cx, _, reply| write_client_lines(cx, &[Rc::clone(cx.session)], reply),
 );
 
 /// `CLIENT LIST [TYPE type | ID id ...]`
@@ -45,51 +45,38 @@ pub(super) const LIST: NodeCommand = NodeCommand::new(
 
 const INVALID_ID: CommandError = CommandError::fixed("ERR Invalid client ID");
 
-fn info(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    write_client_lines(cx, std::iter::once(Rc::clone(cx.session)), reply)?;
-    Ok(Outcome::Done)
-}
-
 fn list(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    let sessions = &cx.gateway.clients;
-    match args.try_get(2).map(Keyword::new).as_deref() {
-        None => write_client_lines(cx, sessions.list().into_iter(), reply)?,
+    let clients = &cx.gateway.clients;
+    let sessions = match args.try_get(2).map(Keyword::new).as_deref() {
+        None => clients.list(),
         Some(b"type") if args.len() == 4 => {
-            let client_type = ClientType::parse(&args[3])?;
-            let all = sessions.list().into_iter();
-            write_client_lines(
-                cx,
-                all.filter(|session| ClientType::from_session(session) == client_type),
-                reply,
-            )?;
+            let kind = ClientType::parse(&args[3])?;
+            clients.list().into_iter().filter(|it| ClientType::from_session(it) == kind).collect()
         }
         Some(b"id") if args.len() > 3 => {
-            let ids: Result<Vec<u64>> = args.from(3).map(parse_id).collect();
-            write_client_lines(cx, ids?.into_iter().filter_map(|id| sessions.get(id)), reply)?;
+            let ids: Result<Vec<u64>> =
+                args.from(3).map(|id| options::bounded(id, 0.., INVALID_ID)).collect();
+            ids?.into_iter().filter_map(|id| clients.get(id)).collect()
         }
         Some(_) => return Err(error::SYNTAX),
-    }
-    Ok(Outcome::Done)
-}
-
-fn parse_id(arg: &[u8]) -> Result<u64> {
-    parse_i64(arg).and_then(|id| u64::try_from(id).ok()).ok_or(INVALID_ID)
+    };
+    write_client_lines(cx, &sessions, reply)
 }
 
 fn write_client_lines(
     cx: &NodeCx<'_>,
-    sessions: impl Iterator<Item = Rc<Session>>,
+    sessions: &[Rc<Session>],
     reply: &mut Writer<'_>,
-) -> Result {
+) -> Result<Outcome> {
     let context = cx.gateway.line_context();
     let mut text = String::new();
     for session in sessions {
-        write_client_line(&session, &context, &mut text);
+        write_client_line(session, &context, &mut text);
         // The text has spare capacity, and is copied into the reply.
         if text.len() > reply.remaining() / 3 {
             return Err(error::REPLY_TOO_LARGE);
         }
     }
     reply.verbatim("txt", text.as_bytes());
-    Ok(())
+    Ok(Outcome::Done)
 }

@@ -28,33 +28,30 @@ const fn subcommand_spec(name: &'static str, since: &'static str, summary: &'sta
 /// CLIENT subcommand
 const CLIENT: NodeCommand = NodeCommand::container(
     Spec::new("client", Group::Connection, "2.4.0", "A container for client connection commands.")
-        .arity(-2)
         .complexity("Depends on subcommand."),
-    SUBCOMMANDS,
+    subcommands![
+        tracking::CACHING,
+        current::CAPA,
+        current::GETNAME,
+        tracking::GETREDIR,
+        HELP,
+        current::ID,
+        current::IMPORT_SOURCE,
+        list::INFO,
+        kill::KILL,
+        list::LIST,
+        current::NO_EVICT,
+        current::NO_TOUCH,
+        pause::PAUSE,
+        current::REPLY,
+        current::SETINFO,
+        current::SETNAME,
+        tracking::TRACKING,
+        tracking::TRACKINGINFO,
+        unblock::UNBLOCK,
+        pause::UNPAUSE,
+    ],
 );
-
-subcommands!(SUBCOMMANDS: 20 = [
-    tracking::CACHING,
-    current::CAPA,
-    current::GETNAME,
-    tracking::GETREDIR,
-    HELP,
-    current::ID,
-    current::IMPORT_SOURCE,
-    list::INFO,
-    kill::KILL,
-    list::LIST,
-    current::NO_EVICT,
-    current::NO_TOUCH,
-    pause::PAUSE,
-    current::REPLY,
-    current::SETINFO,
-    current::SETNAME,
-    tracking::TRACKING,
-    tracking::TRACKINGINFO,
-    unblock::UNBLOCK,
-    pause::UNPAUSE,
-]);
 
 /// CLIENT HELP
 const HELP: NodeCommand = NodeCommand::new(

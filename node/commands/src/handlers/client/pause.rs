@@ -10,7 +10,7 @@ use quoris_resp::{Writer, parse_i64};
 use tokio::time::Instant;
 
 use super::{ADMIN, subcommand_spec};
-use crate::declare::{NodeCommand, NodeCx};
+use crate::declare::{NodeCommand, NodeCx, reply_ok};
 
 /// About 32 years. The cap keeps the deadline from overflowing.
 const PAUSE_MAX: Duration = Duration::from_secs(1_000_000_000);
@@ -56,12 +56,10 @@ fn pause(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
     } else {
         Pause::All(deadline)
     });
-    reply.ok();
-    Ok(Outcome::Done)
+    reply_ok(reply)
 }
 
 fn unpause(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     cx.gateway.parked.unpause();
-    reply.ok();
-    Ok(Outcome::Done)
+    reply_ok(reply)
 }

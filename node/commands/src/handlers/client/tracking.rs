@@ -8,7 +8,7 @@ use quoris_gateway::session::{ClientTracking, Mode, Options};
 use quoris_resp::Writer;
 
 use super::subcommand_spec;
-use crate::declare::{NodeCommand, NodeCx};
+use crate::declare::{NodeCommand, NodeCx, reply_ok};
 
 /// CLIENT CACHING YES|NO
 pub(super) const CACHING: NodeCommand = NodeCommand::new(
@@ -22,7 +22,7 @@ pub(super) const CACHING: NodeCommand = NodeCommand::new(
 );
 
 /// CLIENT GETREDIR
-pub(super) const GETREDIR: NodeCommand = NodeCommand::new(
+pub(super) const GETREDIR: NodeCommand = NodeCommand::infallible(
     subcommand_spec(
         "getredir",
         "6.0.0",
@@ -53,7 +53,7 @@ pub(super) const TRACKING: NodeCommand = NodeCommand::new(
 );
 
 /// CLIENT TRACKINGINFO
-pub(super) const TRACKINGINFO: NodeCommand = NodeCommand::new(
+pub(super) const TRACKINGINFO: NodeCommand = NodeCommand::infallible(
     subcommand_spec(
         "trackinginfo",
         "6.2.0",
@@ -203,8 +203,7 @@ fn tracking(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
         b"off" => cx.gateway.tracking.stop(cx.session),
         _ => return Err(error::SYNTAX),
     }
-    reply.ok();
-    Ok(Outcome::Done)
+    reply_ok(reply)
 }
 
 fn caching(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
@@ -219,17 +218,15 @@ fn caching(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
         return Err(error);
     }
     state.has_caching_override = true;
-    reply.ok();
-    Ok(Outcome::Done)
+    reply_ok(reply)
 }
 
-fn getredir(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+fn getredir(cx: &NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) {
     let state = cx.session.tracking.borrow();
     reply.integer(state.as_ref().map_or(-1, |state| state.redirect as i64));
-    Ok(Outcome::Done)
 }
 
-fn trackinginfo(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+fn trackinginfo(cx: &NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) {
     let state = cx.session.tracking.borrow();
     let state = state.as_deref();
     let flags = state.map_or_else(|| vec!["off"], flags);
@@ -243,7 +240,6 @@ fn trackinginfo(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Res
     reply.array(state.map_or(0, |state| state.prefixes.len()));
     let prefixes = state.into_iter().flat_map(|state| &state.prefixes);
     prefixes.for_each(|prefix| reply.bulk(prefix));
-    Ok(Outcome::Done)
 }
 
 fn flags(state: &ClientTracking) -> Vec<&'static str> {

@@ -6,18 +6,17 @@
 //! node converts the file into commands, and `cluster-cli` sends them to the current owners of the
 //! keys.
 
-use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_engine::snapshot::RdbToCommands;
 use quoris_engine::spec::{integer, string};
-use quoris_engine::{Args, CommandError, Result, error};
+use quoris_engine::{Args, CommandError, Result, error, options};
 use quoris_gateway::Outcome;
-use quoris_resp::{Writer, parse_i64};
+use quoris_resp::Writer;
 use quoris_storage::SnapshotFile;
 use tokio::time::{Instant, sleep};
 
-use super::{admin_spec, require_cluster};
+use super::{extension_spec, failure, require_cluster};
 use crate::declare::{NodeCommand, NodeCx};
 use crate::handlers::map::{Value, write_map};
 use crate::server::Server;
@@ -50,7 +49,7 @@ enum BackupTransfer {
 
 /// CLUSTER BACKUP offset
 pub(super) const BACKUP: NodeCommand = NodeCommand::new(
-    admin_spec("backup", "7.2.0", "Takes a snapshot of the shard, for this connection to fetch.")
+    extension_spec("backup", "Takes a snapshot of the shard, for this connection to fetch.")
         .redis_difference("Not in Redis: `cluster-cli backup` sends it.")
         .sub_args(&[integer("offset")])
         .complexity("O(N) where N is the number of keys, concurrently with other commands"),
@@ -59,19 +58,15 @@ pub(super) const BACKUP: NodeCommand = NodeCommand::new(
 
 /// CLUSTER BACKUPINFO
 pub(super) const BACKUPINFO: NodeCommand = NodeCommand::new(
-    admin_spec(
-        "backupinfo",
-        "7.2.0",
-        "Returns the leader's log offset, and the users and settings.",
-    )
-    .redis_difference("Not in Redis: `cluster-cli backup` sends it.")
-    .complexity("O(N) where N is the number of users"),
+    extension_spec("backupinfo", "Returns the leader's log offset, and the users and settings.")
+        .redis_difference("Not in Redis: `cluster-cli backup` sends it.")
+        .complexity("O(N) where N is the number of users"),
     backup_info,
 );
 
 /// CLUSTER BACKUPDATA position
 pub(super) const BACKUPDATA: NodeCommand = NodeCommand::new(
-    admin_spec("backupdata", "7.2.0", "Returns a chunk of the snapshot taken by CLUSTER BACKUP.")
+    extension_spec("backupdata", "Returns a chunk of the snapshot taken by CLUSTER BACKUP.")
         .redis_difference("Not in Redis: `cluster-cli backup` sends it.")
         .sub_args(&[integer("position")])
         .complexity("O(1)"),
@@ -80,35 +75,24 @@ pub(super) const BACKUPDATA: NodeCommand = NodeCommand::new(
 
 /// CLUSTER UNPACK piece
 pub(super) const UNPACK: NodeCommand = NodeCommand::new(
-    admin_spec(
-        "unpack",
-        "7.2.0",
-        "Converts an RDB file into the commands that recreate its contents.",
-    )
-    .redis_difference("Not in Redis: `cluster-cli restore` sends it.")
-    .sub_args(&[string("piece")])
-    .complexity("O(N) where N is the number of bytes"),
+    extension_spec("unpack", "Converts an RDB file into the commands that recreate its contents.")
+        .redis_difference("Not in Redis: `cluster-cli restore` sends it.")
+        .sub_args(&[string("piece")])
+        .complexity("O(N) where N is the number of bytes"),
     unpack,
 );
-
-fn parse_u64(arg: &[u8]) -> Result<u64> {
-    let number = parse_i64(arg).and_then(|number| u64::try_from(number).ok());
-    number.ok_or(error::OUT_OF_RANGE)
-}
 
 /// A snapshot at the returned offset contains every write that was acknowledged before this
 /// command.
 fn backup_info(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     require_cluster(cx)?;
-    let (server, session) = (Rc::clone(cx.server), Rc::clone(cx.session));
-    Ok(Outcome::Async(Box::pin(async move {
-        let index = server.read_index().await.ok_or(NOT_LEADER)?;
-        let config = server.cluster_config();
+    cx.defer(async move |cx| {
+        let index = cx.server.read_index().await.ok_or(NOT_LEADER)?;
+        let config = cx.server.cluster_config();
         let fields =
             [("offset", Value::Unsigned(index.next().0)), ("config", Value::Bytes(&config))];
-        server.gateway.clients.reply(&session, |reply| write_map(reply, &fields));
-        Ok(())
-    })))
+        cx.reply(|reply| write_map(reply, &fields))
+    })
 }
 
 fn start_backup(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
@@ -117,10 +101,9 @@ fn start_backup(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Resu
     if cx.server.shard.is_recovering() {
         return Err(LAGGING);
     }
-    let offset = parse_u64(&args[2])?;
-    let (server, session) = (Rc::clone(cx.server), Rc::clone(cx.session));
-    Ok(Outcome::Async(Box::pin(async move {
-        let snapshot = snapshot_at(&server, offset).await?;
+    let offset = options::bounded(&args[2], 0_u64.., error::OUT_OF_RANGE)?;
+    cx.defer(async move |cx| {
+        let snapshot = snapshot_at(cx.server, offset).await?;
         let checksum = snapshot.checksum().map_err(|error| snapshot_read_error(&error))?;
         let meta = snapshot.meta();
         let checksum = format!("{checksum:016x}");
@@ -128,15 +111,16 @@ fn start_backup(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Resu
             ("index", Value::Unsigned(meta.index.0)),
             ("term", Value::Unsigned(meta.term.0)),
             ("bytes", Value::Unsigned(snapshot.file_bytes())),
-            ("time-ms", Value::Unsigned(server.gateway.service.now_ms())),
+            ("time-ms", Value::Unsigned(cx.gateway.service.now_ms())),
             ("crc64", Value::Text(&checksum)),
-            ("cluster", Value::Text(&server.identity.cluster_id)),
+            ("cluster", Value::Text(&cx.server.identity.cluster_id)),
             ("shard", Value::Text(&meta.group)),
         ];
-        server.gateway.clients.reply(&session, |reply| write_map(reply, &fields));
-        *session.backup_transfer.borrow_mut() = Some(Box::new(BackupTransfer::Download(snapshot)));
+        cx.reply(|reply| write_map(reply, &fields))?;
+        *cx.session.backup_transfer.borrow_mut() =
+            Some(Box::new(BackupTransfer::Download(snapshot)));
         Ok(())
-    })))
+    })
 }
 
 /// Takes a snapshot that includes at least the entries before `offset`.
@@ -159,19 +143,17 @@ fn snapshot_read_error(error: &dyn std::error::Error) -> CommandError {
 
 fn backup_data(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     require_cluster(cx)?;
-    let position = parse_u64(&args[2])?;
+    let position = options::bounded(&args[2], 0_u64.., error::OUT_OF_RANGE)?;
     let snapshot =
         match cx.session.backup_transfer.borrow().as_ref().and_then(|it| it.downcast_ref()) {
             Some(BackupTransfer::Download(snapshot)) => snapshot.clone(),
             _ => return Err(NO_BACKUP),
         };
-    let (server, session) = (Rc::clone(cx.server), Rc::clone(cx.session));
-    Ok(Outcome::Async(Box::pin(async move {
-        let chunk = server.shard.group().read_snapshot(snapshot, position, CHUNK_BYTES).await;
+    cx.defer(async move |cx| {
+        let chunk = cx.server.shard.group().read_snapshot(snapshot, position, CHUNK_BYTES).await;
         let chunk = chunk.map_err(|error| snapshot_read_error(&error))?;
-        server.gateway.clients.reply(&session, |reply| reply.bulk(&chunk));
-        Ok(())
-    })))
+        cx.reply(|reply| reply.bulk(&chunk))
+    })
 }
 
 /// An empty chunk marks the end of the file. If parts of the file were skipped, its reply ends with
@@ -190,9 +172,8 @@ fn unpack(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
     } else {
         converter.push(chunk, &mut requests)
     };
-    let count = result.map_err(|error| {
-        CommandError::text(format!("ERR byte {}: {error}", converter.position()))
-    })?;
+    let count =
+        result.map_err(|error| failure(format!("byte {}: {error}", converter.position())))?;
     let skipped = converter.skipped().summary().filter(|_| chunk.is_empty());
     if !chunk.is_empty() {
         *cx.session.backup_transfer.borrow_mut() =

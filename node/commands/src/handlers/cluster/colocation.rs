@@ -1,7 +1,5 @@
 //! `CLUSTER COLOCATE` and `CLUSTER COLOCATION`.
 
-use std::rc::Rc;
-
 use quoris_cluster::Cluster;
 use quoris_engine::spec::{integer, one_of, string, token};
 use quoris_engine::{Args, CommandError, Result, error};
@@ -10,7 +8,7 @@ use quoris_resp::Writer;
 use quoris_types::colocation::{InvalidColocation, Scope};
 use tokio::time::Instant;
 
-use super::{admin_spec, info_spec, require_cluster};
+use super::{extension_spec, failure, info_spec, require_cluster};
 use crate::declare::{NodeCommand, NodeCx};
 
 const NOT_CURRENT: CommandError = CommandError::fixed(
@@ -19,7 +17,7 @@ const NOT_CURRENT: CommandError = CommandError::fixed(
 
 /// `CLUSTER COLOCATE <ADD | REMOVE> <DB number | PREFIX prefix>`
 pub(super) const COLOCATE: NodeCommand = NodeCommand::new(
-    admin_spec("colocate", "7.2.0", "Starts to add or remove a colocation rule.")
+    extension_spec("colocate", "Starts to add or remove a colocation rule.")
         .sub_args(&[
             one_of("action", &[token("add", "ADD"), token("remove", "REMOVE")]),
             one_of("scope", &[integer("number").after("DB"), string("prefix").after("PREFIX")]),
@@ -40,7 +38,6 @@ pub(super) const COLOCATION: NodeCommand = NodeCommand::new(
 
 fn colocate(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     let cluster = require_cluster(cx)?;
-    let invalid = |error: InvalidColocation| CommandError::text(format!("ERR {error}"));
     let is_enabled = match &*args.keyword(2) {
         b"add" => true,
         b"remove" => false,
@@ -48,8 +45,8 @@ fn colocate(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<O
     };
     let value = str::from_utf8(&args[4]).unwrap_or_default();
     let scope = match &*args.keyword(3) {
-        b"db" => Scope::Database(value.parse().map_err(|_| invalid(InvalidColocation::Database))?),
-        b"prefix" => Scope::Prefix(value.parse().map_err(invalid)?),
+        b"db" => Scope::Database(value.parse().map_err(|_| failure(InvalidColocation::Database))?),
+        b"prefix" => Scope::Prefix(value.parse().map_err(failure)?),
         _ => return Err(error::SYNTAX),
     };
     let database_count = cx.gateway.config.borrow().databases() as u16;
@@ -57,13 +54,11 @@ fn colocate(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<O
         return Err(error::DB_OUT_OF_RANGE);
     }
     cx.gateway.check_membership()?;
-    let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
-    Ok(Outcome::Async(Box::pin(async move {
+    cx.defer(async move |cx| {
         let result = cluster.proposer.colocate(scope, is_enabled).await;
-        result.map_err(|reason| CommandError::text(format!("ERR {reason}")))?;
-        gateway.clients.reply(&session, |reply| reply.raw(b"+OK\r\n"));
-        Ok(())
-    })))
+        result.map_err(failure)?;
+        cx.reply(|reply| reply.simple("OK"))
+    })
 }
 
 fn colocation(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
@@ -75,15 +70,13 @@ fn colocation(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Re
     if args.len() > 3 || !args.is_keyword(2, "sync") {
         return Err(error::SYNTAX);
     }
-    let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
-    Ok(Outcome::Async(Box::pin(async move {
+    cx.defer(async move |cx| {
         let deadline = Instant::now() + cluster.peers.timing().quorum_timeout();
         if !cluster.proposer.catch_up_on_records(deadline).await {
             return Err(NOT_CURRENT);
         }
-        gateway.clients.reply(&session, |reply| write_rules(&cluster, reply));
-        Ok(())
-    })))
+        cx.reply(|reply| write_rules(&cluster, reply))
+    })
 }
 
 /// Writes the record, and whether all shards that own slots have applied it.

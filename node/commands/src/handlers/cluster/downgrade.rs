@@ -1,11 +1,11 @@
 //! `CLUSTER DOWNGRADE`: what `cluster-cli export` needs for a target with an older RDB format.
 
 use quoris_engine::spec::string;
-use quoris_engine::{Args, CommandError, Result};
+use quoris_engine::{Args, Result};
 use quoris_gateway::Outcome;
 use quoris_resp::Writer;
 
-use super::admin_spec;
+use super::{extension_spec, failure};
 use crate::declare::{NodeCommand, NodeCx};
 
 /// CLUSTER DOWNGRADE payload
@@ -13,7 +13,7 @@ use crate::declare::{NodeCommand, NodeCx};
 /// Replies with the new payload, 1 if a stream's producer IDs were dropped, and an array of hash
 /// fields alternating with their expiration times.
 pub(super) const DOWNGRADE: NodeCommand = NodeCommand::new(
-    admin_spec("downgrade", "7.2.0", "Converts a DUMP payload to the format of Redis 7.0.")
+    extension_spec("downgrade", "Converts a DUMP payload to the format of Redis 7.0.")
         .sub_args(&[string("payload")])
         .redis_difference("Not in Redis: `cluster-cli export` sends it.")
         .complexity("O(N) where N is the number of bytes"),
@@ -22,7 +22,7 @@ pub(super) const DOWNGRADE: NodeCommand = NodeCommand::new(
 
 fn downgrade(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let value = quoris_engine::downgrade(&args[2], cx.gateway.service.request_bytes_max())
-        .map_err(|error| CommandError::text(format!("ERR {error}")))?;
+        .map_err(failure)?;
     reply.array(3);
     reply.bulk(&value.payload);
     reply.integer(value.had_producers.into());

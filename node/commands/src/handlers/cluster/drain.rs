@@ -4,8 +4,8 @@ use quoris_engine::{Args, CommandError, Result};
 use quoris_gateway::Outcome;
 use quoris_resp::Writer;
 
-use super::{admin_spec, require_cluster};
-use crate::declare::{NodeCommand, NodeCx};
+use super::{extension_spec, require_cluster};
+use crate::declare::{NodeCommand, NodeCx, reply_ok};
 
 const SOLE_VOTER: CommandError = CommandError::fixed(
     "ERR This node is the only voter of its shard, so no other node can take over",
@@ -13,9 +13,8 @@ const SOLE_VOTER: CommandError = CommandError::fixed(
 
 /// CLUSTER DRAIN
 pub(super) const DRAIN: NodeCommand = NodeCommand::new(
-    admin_spec(
+    extension_spec(
         "drain",
-        "7.2.0",
         "Transfers all leadership away from this node and keeps it from being elected.",
     )
     .redis_difference("Not in Redis. Lasts until `CLUSTER UNDRAIN` or until the node stops."),
@@ -24,7 +23,7 @@ pub(super) const DRAIN: NodeCommand = NodeCommand::new(
 
 /// CLUSTER UNDRAIN
 pub(super) const UNDRAIN: NodeCommand = NodeCommand::new(
-    admin_spec("undrain", "7.2.0", "Allows this node to become a leader again.")
+    extension_spec("undrain", "Allows this node to become a leader again.")
         .redis_difference("Not in Redis."),
     undrain,
 );
@@ -35,12 +34,10 @@ fn drain(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Out
         return Err(SOLE_VOTER);
     }
     cluster.gossip.set_drained(true);
-    reply.ok();
-    Ok(Outcome::Done)
+    reply_ok(reply)
 }
 
 fn undrain(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     require_cluster(cx)?.gossip.set_drained(false);
-    reply.ok();
-    Ok(Outcome::Done)
+    reply_ok(reply)
 }

@@ -1,15 +1,14 @@
 //! `CLUSTER EVENTS` and `CLUSTER SAMPLES`: queries of this node's event log and metric history.
 
-use std::rc::Rc;
-
 use quoris_engine::spec::{Arg, Spec, integer};
 use quoris_engine::{Args, CommandError, Result, error};
 use quoris_env::event_log::{Event, Query, QueryKind, Record};
 use quoris_gateway::Outcome;
 use quoris_resp::Writer;
 
-use super::{admin_spec, require_cluster};
+use super::{extension_spec, require_cluster};
 use crate::declare::{NodeCommand, NodeCx};
+use crate::handlers::map::{Value, write_map};
 
 /// Number of records returned without `COUNT` or `SINCE`.
 const DEFAULT_COUNT: usize = 100;
@@ -24,7 +23,7 @@ const ARGUMENTS: &[Arg] = &[
 ];
 
 const fn history_spec(name: &'static str, summary: &'static str) -> Spec {
-    admin_spec(name, "7.2.0", summary)
+    extension_spec(name, summary)
         .redis_difference(
             "Not in Redis. Each node returns its own records; `cluster-cli log events` queries \
          all nodes.",
@@ -46,29 +45,24 @@ pub(super) const SAMPLES: NodeCommand = NodeCommand::new(
 fn events(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     reply_with_records(cx, QueryKind::Events, args, |record, reply| {
         let event = serde_json::from_str::<Event>(&record.json);
-        reply.map(5);
-        reply.bulk(b"id");
-        reply.bulk(format!("{}-{}", record.id.at_ms, record.id.number).as_bytes());
-        reply.bulk(b"time");
-        reply.integer(record.id.at_ms as i64);
-        reply.bulk(b"text");
+        let id = format!("{}-{}", record.id.at_ms, record.id.number);
         // A newer release may have recorded an event type that this one does not know.
         let text = event.as_ref().map_or_else(|_| record.json.clone(), ToString::to_string);
-        reply.bulk(text.as_bytes());
-        reply.bulk(b"shared");
-        reply.integer(event.is_ok_and(|event| event.is_cluster_wide()).into());
-        reply.bulk(b"json");
-        reply.bulk(record.json.as_bytes());
+        let fields = [
+            ("id", Value::Text(&id)),
+            ("time", Value::Unsigned(record.id.at_ms)),
+            ("text", Value::Text(&text)),
+            ("shared", Value::Integer(event.is_ok_and(|event| event.is_cluster_wide()).into())),
+            ("json", Value::Text(&record.json)),
+        ];
+        write_map(reply, &fields);
     })
 }
 
 fn samples(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     reply_with_records(cx, QueryKind::Samples, args, |record, reply| {
-        reply.map(2);
-        reply.bulk(b"time");
-        reply.integer(record.id.at_ms as i64);
-        reply.bulk(b"json");
-        reply.bulk(record.json.as_bytes());
+        let time = Value::Unsigned(record.id.at_ms);
+        write_map(reply, &[("time", time), ("json", Value::Text(&record.json))]);
     })
 }
 
@@ -80,16 +74,14 @@ fn reply_with_records(
 ) -> Result<Outcome> {
     require_cluster(cx)?;
     let query = parse_query(kind, &args)?;
-    let (server, session) = (Rc::clone(cx.server), Rc::clone(cx.session));
-    let pending_read = server.event_log.read(query);
-    Ok(Outcome::Async(Box::pin(async move {
+    let pending_read = cx.server.event_log.read(query);
+    cx.defer(async move |cx| {
         let records = pending_read.await.map_err(|_| EVENT_LOG_UNREADABLE)?;
-        server.gateway.clients.reply(&session, |reply| {
+        cx.reply(|reply| {
             reply.array(records.len());
             records.iter().for_each(|record| write(record, reply));
-        });
-        Ok(())
-    })))
+        })
+    })
 }
 
 fn parse_query(kind: QueryKind, args: &Args<'_>) -> Result<Query> {

@@ -10,7 +10,6 @@
 //! without one could lose acknowledged writes and could not commit anything.
 
 use std::io::ErrorKind;
-use std::rc::Rc;
 
 use quoris_cluster::{Cluster, Unfit};
 use quoris_engine::spec::{one_of, token};
@@ -20,7 +19,7 @@ use quoris_resp::Writer;
 use quoris_topology::NodeId;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{admin_spec, require_cluster};
+use super::{admin_spec, failure, require_cluster};
 use crate::declare::{NodeCommand, NodeCx};
 
 const NO_QUORUM: CommandError = CommandError::fixed(
@@ -62,22 +61,20 @@ fn failover(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<O
         Some(Err(Unfit::LostState)) => return Err(RECOVERING),
         Some(Err(Unfit::DiskFull)) => return Err(DISK_FULL),
         Some(Err(reason)) => {
-            return Err(CommandError::text(format!("ERR This node {reason} and cannot lead")));
+            return Err(failure(format!("This node {reason} and cannot lead")));
         }
     }
     let leader = cluster.leaders.leader();
     if leader.is_none() && !is_forced {
         return Err(MASTER_UNKNOWN);
     }
-    let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
-    Ok(Outcome::Async(Box::pin(async move {
+    cx.defer(async move |cx| {
         match leader {
             Some(leader) if !is_forced => request_transfer(&cluster, leader).await?,
             _ => force_failover(&cluster).await?,
         }
-        gateway.clients.reply(&session, |reply| reply.simple("OK"));
-        Ok(())
-    })))
+        cx.reply(|reply| reply.simple("OK"))
+    })
 }
 
 fn parse_force_option(args: &Args<'_>) -> Result<bool> {
@@ -118,9 +115,7 @@ async fn request_transfer(cluster: &Cluster, leader: NodeId) -> Result {
     {
         Ok(Ok(())) => Ok(()),
         Ok(Err(rejection)) if rejection.kind() == ErrorKind::PermissionDenied => {
-            Err(CommandError::text(format!(
-                "ERR The master rejected the leadership transfer: {rejection}"
-            )))
+            Err(failure(format!("The master rejected the leadership transfer: {rejection}")))
         }
         Ok(Err(error)) => {
             tracing::warn!(%leader, %error, "failed to request a leadership transfer");

@@ -19,8 +19,8 @@ use quoris_resp::Writer;
 use quoris_topology::Plan;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{admin_spec, require_cluster};
-use crate::declare::{NodeCommand, NodeCx};
+use super::{admin_spec, extension_spec, failure, require_cluster};
+use crate::declare::{NodeCommand, NodeCx, reply_ok};
 use crate::server::Server;
 
 /// Limit on how long clients are paused.
@@ -36,7 +36,7 @@ const WRITES_IN_FLIGHT: CommandError =
 
 /// CLUSTER FORM plan
 pub(super) const FORM: NodeCommand = NodeCommand::new(
-    admin_spec("form", "7.2.0", "Joins an empty node to the cluster that a plan describes.")
+    extension_spec("form", "Joins an empty node to the cluster that a plan describes.")
         .redis_difference("Not in Redis: `cluster-cli create` sends it.")
         .sub_args(&[string("plan")])
         .complexity("O(N) where N is the number of nodes in the plan"),
@@ -45,7 +45,7 @@ pub(super) const FORM: NodeCommand = NodeCommand::new(
 
 /// CLUSTER PLANKEY
 pub(super) const PLANKEY: NodeCommand = NodeCommand::new(
-    admin_spec("plankey", "7.2.0", "Returns the public key for encrypting a plan for this node.")
+    extension_spec("plankey", "Returns the public key for encrypting a plan for this node.")
         .redis_difference(
             "Not in Redis: `cluster-cli` uses it to keep the plan confidential in transit.",
         ),
@@ -61,16 +61,18 @@ pub(super) const SAVECONFIG: NodeCommand = NodeCommand::new(
 
 fn handle_form(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     let plan = require_cluster(cx)?.membership.plan_key().decode_plan(&args[2]);
-    let plan = plan.map_err(|error| CommandError::text(format!("ERR {error}")))?;
-    let (server, session) = (Rc::clone(cx.server), Rc::clone(cx.session));
-    Ok(Outcome::Async(Box::pin(async move {
-        let plan_check = bootstrap_from_plan(&server, plan).await?;
-        server.gateway.clients.reply(&session, |reply| reply.simple("OK"));
-        if plan_check == PlanCheckResult::New {
-            server.restart_after_reply(&session);
-        }
-        Ok(())
-    })))
+    let plan = plan.map_err(failure)?;
+    cx.defer(async move |cx| join(cx, plan).await)
+}
+
+/// Accepts `plan`, replies, and restarts the node if the plan is new.
+pub(super) async fn join(cx: &NodeCx<'_>, plan: Plan) -> Result {
+    let plan_check = bootstrap_from_plan(cx.server, plan).await?;
+    cx.reply(|reply| reply.simple("OK"))?;
+    if plan_check == PlanCheckResult::New {
+        cx.server.restart_after_reply(cx.session);
+    }
+    Ok(())
 }
 
 fn plan_key(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
@@ -80,16 +82,12 @@ fn plan_key(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<
 
 fn save_config(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     require_cluster(cx)?;
-    reply.ok();
-    Ok(Outcome::Done)
+    reply_ok(reply)
 }
 
 /// Accepts a plan if it is valid for this node and the node is empty. Returns whether the plan was
 /// new, in which case it takes effect at the next restart.
-pub(super) async fn bootstrap_from_plan(
-    server: &Rc<Server>,
-    plan: Plan,
-) -> Result<PlanCheckResult> {
+async fn bootstrap_from_plan(server: &Rc<Server>, plan: Plan) -> Result<PlanCheckResult> {
     let cluster = &server.gateway.cluster;
     if check_plan(cluster, &plan)? == PlanCheckResult::AlreadyAccepted {
         return Ok(PlanCheckResult::AlreadyAccepted);
@@ -125,13 +123,13 @@ async fn accept_if_empty(
         if error.is_in_doubt {
             server.stop(Exit::Failed);
         }
-        CommandError::text(format!("ERR {error}"))
+        failure(error)
     })?;
     Ok(PlanCheckResult::New)
 }
 
 fn check_plan(cluster: &Cluster, plan: &Plan) -> Result<PlanCheckResult> {
-    cluster.membership.check_plan(plan).map_err(|error| CommandError::text(format!("ERR {error}")))
+    cluster.membership.check_plan(plan).map_err(failure)
 }
 
 /// Waits until no write is in flight and the data is loaded. A node that is still loading appears

@@ -1,7 +1,6 @@
 //! `CLUSTER HEALTH`: this node's live Raft state; see [`quoris_topology::health`].
 
 use std::path::PathBuf;
-use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,11 +30,10 @@ pub(super) const HEALTH: NodeCommand = NodeCommand::new(
 
 fn health(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     let cluster = require_cluster(cx)?;
-    let (server, session) = (Rc::clone(cx.server), Rc::clone(cx.session));
-    Ok(Outcome::Async(Box::pin(async move {
-        let listing = timeout(LISTING_TIMEOUT, list_discarded_writes(&server));
+    cx.defer(async move |cx| {
+        let listing = timeout(LISTING_TIMEOUT, list_discarded_writes(cx.server));
         let (health, discarded) = tokio::join!(cluster.probe_health(), listing);
-        let mut health = with_configuration(&server, server.with_service_state(health));
+        let mut health = with_configuration(cx.server, cx.server.with_service_state(health));
         for path in discarded.ok().flatten().unwrap_or_default() {
             let name = path.file_name().unwrap_or_default().to_string_lossy();
             let list = if name.starts_with(LostWrites::ACKNOWLEDGED_PREFIX) {
@@ -46,9 +44,8 @@ fn health(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Outcom
             list.push(path.display().to_string());
         }
         let json = serde_json::to_vec(&health).expect("the health report serializes to JSON");
-        server.gateway.clients.reply(&session, |reply| reply.bulk(&json));
-        Ok(())
-    })))
+        cx.reply(|reply| reply.bulk(&json))
+    })
 }
 
 fn with_configuration(server: &Server, health: NodeHealth) -> NodeHealth {

@@ -9,21 +9,20 @@
 //! A member that lost its data restarts as a standalone node. Its former peers send it
 //! `CLUSTER CLAIM`, after which it is *claimed*: it serves no clients until it rejoins or is reset.
 
-use std::rc::Rc;
 use std::time::Duration;
 
-use quoris_cluster::{JoinState, MembershipError, PlanCheckResult, ShardChoice};
+use quoris_cluster::{JoinState, MembershipError, ShardChoice};
 use quoris_engine::spec::{integer, one_of, string, token};
 use quoris_engine::{Args, CommandError, Result, error};
-use quoris_gateway::Outcome;
+use quoris_gateway::{Outcome, host_and_port};
 use quoris_interop::Target;
 use quoris_resp::{Reply, Writer};
 use quoris_topology::{Address, Departure, NodeId, Plan, ShardId};
 use tokio::time::{Instant, sleep};
 
-use super::form::bootstrap_from_plan;
-use super::{admin_spec, require_cluster};
-use crate::declare::{NodeCommand, NodeCx};
+use super::form::join;
+use super::{admin_spec, extension_spec, failure, require_cluster};
+use crate::declare::{NodeCommand, NodeCx, reply_ok};
 use crate::server::Server;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -49,7 +48,7 @@ const ALREADY_IN_CLUSTER: CommandError = CommandError::fixed(
 /// `CLUSTER INVITE node-id host port bus-port [SHARD shard-id | NEWSHARD] [TLSPORT tls-port] [ZONE
 /// zone] [KEY public-key]`
 pub(super) const INVITE: NodeCommand = NodeCommand::new(
-    admin_spec("invite", "7.2.0", "Records a new node and returns the plan with which it joins.")
+    extension_spec("invite", "Records a new node and returns the plan with which it joins.")
         .redis_difference("Not in Redis: `cluster-cli add-node` sends it.")
         .sub_args(&[
             string("node-id"),
@@ -106,7 +105,7 @@ pub(super) const RESET: NodeCommand = NodeCommand::new(
 
 /// `CLUSTER CLAIM cluster-id [proof] [exempt-node-id]`
 pub(super) const CLAIM: NodeCommand = NodeCommand::new(
-    admin_spec("claim", "7.2.0", "Stops a standalone node from serving until it joins a cluster.")
+    extension_spec("claim", "Stops a standalone node from serving until it joins a cluster.")
         .redis_difference(
             "Not in Redis: nodes send it to the address of a member that lost its data.",
         )
@@ -120,17 +119,16 @@ pub(super) const CLAIM: NodeCommand = NodeCommand::new(
 
 fn claim(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let id = String::from_utf8_lossy(&args[2]).parse();
-    let id = id.map_err(|error| to_command_error(format!("Invalid cluster: {error}")))?;
+    let id = id.map_err(|error| failure(format!("Invalid cluster: {error}")))?;
     if args.try_get(4) != Some(cx.server.identity.node_id.as_bytes()) {
-        require_cluster(cx)?.membership.record_claim(id).map_err(to_command_error)?;
+        require_cluster(cx)?.membership.record_claim(id).map_err(failure)?;
     }
-    reply.ok();
-    Ok(Outcome::Done)
+    reply_ok(reply)
 }
 
 /// CLUSTER SUCCESSOR node-id successor-id
 pub(super) const SUCCESSOR: NodeCommand = NodeCommand::new(
-    admin_spec("successor", "7.2.0", "Records which node is to replace a member.")
+    extension_spec("successor", "Records which node is to replace a member.")
         .redis_difference(
             "Not in Redis: `cluster-cli replace-node` sends it, so that it can be rerun.",
         )
@@ -142,22 +140,19 @@ fn successor(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<
     let cluster = require_cluster(cx)?;
     let parse_node_id = |index: usize| {
         let id = String::from_utf8_lossy(&args[index]).parse::<NodeId>();
-        id.map_err(|error| to_command_error(format!("Invalid node: {error}")))
+        id.map_err(|error| failure(format!("Invalid node: {error}")))
     };
     let (node, successor) = (parse_node_id(2)?, parse_node_id(3)?);
-    let (server, session) = (Rc::clone(cx.server), Rc::clone(cx.session));
-    Ok(Outcome::Async(Box::pin(async move {
-        cluster.set_successor(node, successor).await.map_err(to_command_error)?;
-        server.gateway.clients.reply(&session, |reply| reply.simple("OK"));
-        Ok(())
-    })))
+    cx.defer(async move |cx| {
+        cluster.set_successor(node, successor).await.map_err(failure)?;
+        cx.reply(|reply| reply.simple("OK"))
+    })
 }
 
 /// CLUSTER DEPARTURES
 pub(super) const DEPARTURES: NodeCommand = NodeCommand::new(
-    admin_spec(
+    extension_spec(
         "departures",
-        "7.2.0",
         "Lists the nodes that were recently removed or are being replaced.",
     )
     .redis_difference("Not in Redis: `cluster-cli` resumes membership changes with it.")
@@ -204,27 +199,22 @@ struct InviteRequest {
 fn invite(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     let cluster = require_cluster(cx)?;
     let InviteRequest { id, address, shard_choice, key } = parse_invite(&args, cx.server)?;
-    let (server, session) = (Rc::clone(cx.server), Rc::clone(cx.session));
-    Ok(Outcome::Async(Box::pin(async move {
-        let local_ip = session.endpoint.local.ip().to_canonical().to_string();
-        let seed = server.identity.hash_seed;
+    cx.defer(async move |cx| {
+        let local_ip = cx.session.endpoint.local.ip().to_canonical().to_string();
+        let seed = cx.server.identity.hash_seed;
         let placement = shard_choice.unwrap_or(ShardChoice::Smallest);
-        let plan = cluster
-            .invite((id, address), placement, local_ip, seed)
-            .await
-            .map_err(to_command_error)?;
+        let plan =
+            cluster.invite((id, address), placement, local_ip, seed).await.map_err(failure)?;
         let text = match key {
             None => plan.to_json(),
             Some(key) => {
-                let sealed = plan.seal_for(&key, server.entropy.next_key());
-                sealed.ok_or_else(|| {
-                    to_command_error("Invalid key: expected the reply of CLUSTER PLANKEY")
-                })?
+                let sealed = plan.seal_for(&key, cx.server.entropy.next_key());
+                sealed
+                    .ok_or_else(|| failure("Invalid key: expected the reply of CLUSTER PLANKEY"))?
             }
         };
-        server.gateway.clients.reply(&session, |reply| reply.bulk(text.as_bytes()));
-        Ok(())
-    })))
+        cx.reply(|reply| reply.bulk(text.as_bytes()))
+    })
 }
 
 fn parse_invite(args: &Args<'_>, server: &Server) -> Result<InviteRequest> {
@@ -233,11 +223,9 @@ fn parse_invite(args: &Args<'_>, server: &Server) -> Result<InviteRequest> {
     let has_tls = args.find_keyword(6, "tlsport").is_some();
     let port = |index: usize| {
         let port = text(index).parse().ok().filter(|port| *port != 0 || has_tls && index == 4);
-        port.ok_or_else(|| {
-            CommandError::text(format!("ERR Invalid TCP port specified: {}", text(index)))
-        })
+        port.ok_or_else(|| failure(format!("Invalid TCP port specified: {}", text(index))))
     };
-    let id = text(2).parse().map_err(|error| to_command_error(format!("Invalid node: {error}")))?;
+    let id = text(2).parse().map_err(|error| failure(format!("Invalid node: {error}")))?;
     let mut address =
         Address { host: text(3), port: port(4)?, bus_port: port(5)?, ..Address::default() };
     let (mut shard_choice, mut key) = (None, None);
@@ -250,7 +238,7 @@ fn parse_invite(args: &Args<'_>, server: &Server) -> Result<InviteRequest> {
             b"shard" if shard_choice.is_none() => {
                 let shard = text(parser.values(1)?.start).parse();
                 shard_choice = Some(ShardChoice::Shard(
-                    shard.map_err(|error| to_command_error(format!("Invalid shard: {error}")))?,
+                    shard.map_err(|error| failure(format!("Invalid shard: {error}")))?,
                 ));
             }
             b"tlsport" if address.tls_port == 0 => {
@@ -261,12 +249,8 @@ fn parse_invite(args: &Args<'_>, server: &Server) -> Result<InviteRequest> {
             _ => return Err(error::SYNTAX),
         }
     }
-    address.check().map_err(to_command_error)?;
+    address.check().map_err(failure)?;
     Ok(InviteRequest { id, address, shard_choice, key })
-}
-
-fn to_command_error(error: impl std::fmt::Display) -> CommandError {
-    CommandError::text(format!("ERR {error}"))
 }
 
 fn meet(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
@@ -274,44 +258,36 @@ fn meet(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outco
     let text = |index: usize| String::from_utf8_lossy(&args[index]).into_owned();
     let number = |index: usize| quoris_resp::parse_i64(&args[index]);
     let Some(port) = number(3) else {
-        return Err(to_command_error(format!("Invalid TCP base port specified: {}", text(3))));
+        return Err(failure(format!("Invalid TCP base port specified: {}", text(3))));
     };
     if args.len() > 4 && number(4).is_none() {
-        return Err(to_command_error(format!("Invalid TCP bus port specified: {}", text(4))));
+        return Err(failure(format!("Invalid TCP bus port specified: {}", text(4))));
     }
     let host = text(2);
     let ip = host.parse::<std::net::IpAddr>().ok();
     let Some((ip, port)) = ip.zip(u16::try_from(port).ok().filter(|port| *port != 0)) else {
-        return Err(to_command_error(format!("Invalid node address specified: {host}:{port}")));
+        return Err(failure(format!("Invalid node address specified: {host}:{port}")));
     };
-    let (server, session) = (Rc::clone(cx.server), Rc::clone(cx.session));
     if !cluster.view.bootstrap_config().is_standalone() || !cluster.view.is_single_node() {
         let bus_port = if args.len() > 4 { number(4) } else { Some(i64::from(port) + 10_000) };
         let bus_port =
             bus_port.and_then(|port| u16::try_from(port).ok()).ok_or(ALREADY_IN_CLUSTER)?;
-        return Ok(Outcome::Async(Box::pin(async move {
-            if !server.gateway.cluster.gossip.reconnect_at((ip, bus_port).into()).await {
+        return cx.defer(async move |cx| {
+            if !cx.gateway.cluster.gossip.reconnect_at((ip, bus_port).into()).await {
                 return Err(ALREADY_IN_CLUSTER);
             }
-            server.gateway.clients.reply(&session, |reply| reply.simple("OK"));
-            Ok(())
-        })));
+            cx.reply(|reply| reply.simple("OK"))
+        });
     }
     // Check now, before the cluster records this node as a member.
     if cx.server.shard.key_count() > 0 {
         return Err(NOT_EMPTY);
     }
-    let host = if host.contains(':') { format!("[{host}]") } else { host };
-    Ok(Outcome::Async(Box::pin(async move {
-        let local_ip = session.endpoint.local.ip().to_canonical().to_string();
-        let plan = request_invitation(&server, format!("{host}:{port}"), local_ip).await?;
-        let plan_check = bootstrap_from_plan(&server, plan).await?;
-        server.gateway.clients.reply(&session, |reply| reply.simple("OK"));
-        if plan_check == PlanCheckResult::New {
-            server.restart_after_reply(&session);
-        }
-        Ok(())
-    })))
+    cx.defer(async move |cx| {
+        let local_ip = cx.session.endpoint.local.ip().to_canonical().to_string();
+        let plan = request_invitation(cx.server, host_and_port(&host, port), local_ip).await?;
+        join(cx, plan).await
+    })
 }
 
 /// Asks the member at `address` to invite this node. `local_ip` is the fallback for this node's
@@ -342,27 +318,25 @@ async fn request_invitation(server: &Server, address: String, local_ip: String) 
     let response = peer.call(&command).await?;
     let error = response.as_error().map(|text| text.trim_start_matches("ERR ").to_owned());
     match (error, response) {
-        (Some(error), _) => Err(to_command_error(error)),
+        (Some(error), _) => Err(failure(error)),
         (None, Reply::Bulk(text)) => {
-            cluster.membership.plan_key().decode_plan(&text).map_err(to_command_error)
+            cluster.membership.plan_key().decode_plan(&text).map_err(failure)
         }
-        (None, _) => Err(to_command_error("the other node did not reply with an invitation")),
+        (None, _) => Err(failure("the other node did not reply with an invitation")),
     }
 }
 
 fn forget(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     let cluster = require_cluster(cx)?;
     let text = String::from_utf8_lossy(&args[2]).into_owned();
-    let id: NodeId = text.parse().map_err(|_| to_command_error(MembershipError::Unknown(text)))?;
+    let id: NodeId = text.parse().map_err(|_| failure(MembershipError::Unknown(text)))?;
     if id == cluster.view.local_id() {
         return Err(CANNOT_FORGET_SELF);
     }
-    let (server, session) = (Rc::clone(cx.server), Rc::clone(cx.session));
-    Ok(Outcome::Async(Box::pin(async move {
-        cluster.forget(id).await.map_err(to_command_error)?;
-        server.gateway.clients.reply(&session, |reply| reply.simple("OK"));
-        Ok(())
-    })))
+    cx.defer(async move |cx| {
+        cluster.forget(id).await.map_err(failure)?;
+        cx.reply(|reply| reply.simple("OK"))
+    })
 }
 
 fn reset(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
@@ -374,9 +348,8 @@ fn reset(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
         return Err(error::SYNTAX);
     }
     if matches!(cluster.membership.join_state(), JoinState::Claimed(_)) {
-        cluster.membership.release_claim().map_err(to_command_error)?;
-        reply.ok();
-        return Ok(Outcome::Done);
+        cluster.membership.release_claim().map_err(failure)?;
+        return reply_ok(reply);
     }
     if cluster.view.bootstrap_config().is_standalone()
         && cluster.view.is_single_node()
@@ -386,30 +359,21 @@ fn reset(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
         if cx.server.shard.key_count() > 0 {
             return Err(RESET_WITH_KEYS);
         }
-        reply.ok();
-        return Ok(Outcome::Done);
+        return reply_ok(reply);
     }
-    let (server, session) = (Rc::clone(cx.server), Rc::clone(cx.session));
-    Ok(Outcome::Async(Box::pin(async move {
-        if !wait_until(cluster.peers.timing().ping_interval() * 3, || {
-            cluster.membership.is_removed()
-        })
-        .await
-        {
+    cx.defer(async move |cx| {
+        let (timing, membership) = (cluster.peers.timing(), &cluster.membership);
+        if !wait_until(timing.ping_interval() * 3, || membership.is_removed()).await {
             return Err(STILL_A_MEMBER);
         }
-        if !wait_until(cluster.peers.timing().membership_timeout(), || {
-            cluster.membership.can_reset()
-        })
-        .await
-        {
+        if !wait_until(timing.membership_timeout(), || membership.can_reset()).await {
             return Err(REMOVAL_INCOMPLETE);
         }
-        cluster.membership.schedule_reset().map_err(to_command_error)?;
-        server.gateway.clients.reply(&session, |reply| reply.simple("OK"));
-        server.restart_after_reply(&session);
+        cluster.membership.schedule_reset().map_err(failure)?;
+        cx.reply(|reply| reply.simple("OK"))?;
+        cx.server.restart_after_reply(cx.session);
         Ok(())
-    })))
+    })
 }
 
 async fn wait_until(timeout: Duration, condition: impl Fn() -> bool) -> bool {

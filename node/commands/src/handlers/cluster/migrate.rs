@@ -18,7 +18,7 @@ use quoris_topology::{Change, JobId, Migration, NodeId, SLOT_COUNT, ShardId, Slo
 use quoris_types::SlotSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{admin_spec, require_cluster};
+use super::{admin_spec, failure, require_cluster};
 use crate::declare::{NodeCommand, NodeCx};
 use crate::server::Server;
 
@@ -137,8 +137,7 @@ fn migration(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Res
     let text = String::from_utf8_lossy(&args[4]);
     let topology = cluster.view.topology();
     let known_id = text.parse().ok().filter(|id| topology.migration(*id).is_some());
-    let id: JobId =
-        known_id.ok_or_else(|| CommandError::text(format!("ERR migration {text} is not known")))?;
+    let id: JobId = known_id.ok_or_else(|| failure(format!("migration {text} is not known")))?;
     if args.is_keyword(2, "status") {
         super::migrations::write_status(&cluster, id, reply);
         Ok(Outcome::Done)
@@ -146,12 +145,10 @@ fn migration(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Res
         cancel_jobs(cx, vec![id], |reply, count| reply.integer(count as i64))
     } else if args.is_keyword(2, "pause") || args.is_keyword(2, "resume") {
         let step = if args.is_keyword(2, "pause") { Step::Pause } else { Step::Resume };
-        let (gateway, session) = (cx.gateway.clone(), cx.session.clone());
-        Ok(Outcome::Async(Box::pin(async move {
+        cx.defer(async move |cx| {
             commit_change(&cluster, &cluster.migrations.migration_step(id, step)).await?;
-            gateway.clients.reply(&session, |reply| reply.simple("OK"));
-            Ok(())
-        })))
+            cx.reply(|reply| reply.simple("OK"))
+        })
     } else {
         Err(error::SYNTAX)
     }
@@ -171,7 +168,7 @@ fn import(cx: &mut NodeCx<'_>, args: &Args<'_>) -> Result<Outcome> {
             Some(_) => continue,
             None => "slot has no owner",
         };
-        return Err(CommandError::text(format!("ERR {error}: {slot}")));
+        return Err(failure(format!("{error}: {slot}")));
     }
     let specs = build_job_specs(cx.server, &topology, &[MigrationRequest { slots, target_shard }])?;
     let [MigrationSpec { id, .. }] = specs[..] else { return Err(MANY_SOURCES) };
@@ -191,16 +188,14 @@ fn parse_ranges(args: &Args<'_>, first_index: usize) -> Result<(Vec<SlotRange>, 
         let end = number(index + 1).filter(|end| slots.contains(end) && slots.contains(&start));
         let end = end.ok_or(error::INVALID_SLOT)?;
         let range = SlotRange::new(start as u16, end as u16).map_err(|_| {
-            CommandError::text(format!(
-                "ERR Start slot number {start} is greater than end slot number {end}"
-            ))
+            failure(format!("Start slot number {start} is greater than end slot number {end}"))
         })?;
         let overlaps =
             |other: &&SlotRange| other.start() <= range.end() && range.start() <= other.end();
         if let Some(other) = ranges.iter().find(overlaps) {
             let (other, range) = (format_range(*other), format_range(range));
-            return Err(CommandError::text(format!(
-                "ERR Slot range {range} overlaps with previous range {other}"
+            return Err(failure(format!(
+                "Slot range {range} overlaps with previous range {other}"
             )));
         }
         ranges.push(range);
@@ -217,11 +212,9 @@ pub(super) fn format_range(range: SlotRange) -> String {
 /// Returns the shard of the node whose ID is `arg`.
 fn shard_of(topology: &Topology, arg: &[u8]) -> Result<ShardId> {
     let name = String::from_utf8_lossy(arg);
-    let id: NodeId =
-        name.parse().map_err(|_| CommandError::text(format!("ERR Invalid node name: {name}")))?;
+    let id: NodeId = name.parse().map_err(|_| failure(format!("Invalid node name: {name}")))?;
     let node = topology.node(id);
-    node.map(|node| node.shard)
-        .ok_or_else(|| CommandError::text(format!("ERR Unknown node name: {name}")))
+    node.map(|node| node.shard).ok_or_else(|| failure(format!("Unknown node name: {name}")))
 }
 
 /// Splits the requests into one job per request and source shard.
@@ -238,7 +231,7 @@ fn build_job_specs(
             if std::mem::replace(&mut seen[slot.index()], true) {
                 return Err(OVERLAP);
             }
-            let slot_error = |error: &str| CommandError::text(format!("ERR Slot {slot} {error}"));
+            let slot_error = |error: &str| failure(format!("Slot {slot} {error}"));
             let from = topology.shard_of(slot).ok_or_else(|| slot_error("has no node served"))?.id;
             if from == *target_shard {
                 return Err(slot_error("is already served by the target shard"));
@@ -246,20 +239,12 @@ fn build_job_specs(
             if topology.migration_of(slot).is_some_and(|job| !job.is_decided()) {
                 return Err(slot_error("is part of another migration"));
             }
-            let spec = specs[first_spec..].iter().position(|spec| spec.from == from);
-            let spec_index = spec.map_or_else(
-                || {
-                    specs.push(MigrationSpec {
-                        id: random_job_id(server),
-                        slots: Vec::new(),
-                        from,
-                        to: *target_shard,
-                    });
-                    specs.len() - 1
-                },
-                |index| first_spec + index,
-            );
-            append_slot(&mut specs[spec_index].slots, slot);
+            if !specs[first_spec..].iter().any(|spec| spec.from == from) {
+                let id = random_job_id(server);
+                specs.push(MigrationSpec { id, slots: Vec::new(), from, to: *target_shard });
+            }
+            let spec = specs.iter_mut().rfind(|spec| spec.from == from);
+            append_slot(&mut spec.expect("the source has a job").slots, slot);
         }
     }
     for spec in &specs {
@@ -301,12 +286,11 @@ fn start_jobs(
     specs: Vec<MigrationSpec>,
     write_reply: impl Fn(&mut Writer<'_>) + 'static,
 ) -> Result<Outcome> {
-    let (cluster, gateway, session) =
-        (require_cluster(cx)?, cx.gateway.clone(), cx.session.clone());
-    Ok(Outcome::Async(Box::pin(async move {
+    let cluster = require_cluster(cx)?;
+    cx.defer(async move |cx| {
         wait_until_unlocked(&cluster, &specs).await;
         let last_job_id = specs.last().map(|spec| spec.id);
-        let at_ms = gateway.clock.unix_ms();
+        let at_ms = cx.gateway.clock.unix_ms();
         commit_change(&cluster, &Change::StartMigrations { specs, at_ms }).await?;
         // Wait for the local topology to catch up, so that the client's next command sees the jobs.
         let deadline = Instant::now() + cluster.peers.timing().quorum_timeout();
@@ -315,9 +299,8 @@ fn start_jobs(
         {
             sleep(Duration::from_millis(1)).await;
         }
-        gateway.clients.reply(&session, |reply| write_reply(reply));
-        Ok(())
-    })))
+        cx.reply(write_reply)
+    })
 }
 
 /// Waits for at most the quorum timeout until earlier jobs have released the slots of `specs`. A
@@ -347,9 +330,8 @@ fn cancel_jobs(
     jobs: Vec<JobId>,
     write_reply: impl Fn(&mut Writer<'_>, usize) + 'static,
 ) -> Result<Outcome> {
-    let (cluster, gateway, session) =
-        (require_cluster(cx)?, cx.gateway.clone(), cx.session.clone());
-    Ok(Outcome::Async(Box::pin(async move {
+    let cluster = require_cluster(cx)?;
+    cx.defer(async move |cx| {
         let (mut count, is_single) = (0, jobs.len() == 1);
         for id in jobs {
             let step = Step::Cancel { reason: String::new() };
@@ -359,14 +341,13 @@ fn cancel_jobs(
                 Err(_) => {}
             }
         }
-        gateway.clients.reply(&session, |reply| write_reply(reply, count));
-        Ok(())
-    })))
+        cx.reply(|reply| write_reply(reply, count))
+    })
 }
 
 async fn commit_change(cluster: &Cluster, change: &Change) -> Result {
     cluster.proposer.commit_change(change).await.map_err(|error| match error {
-        CommitError::Refused(reason) => CommandError::text(format!("ERR {reason}")),
+        CommitError::Refused(reason) => failure(reason),
         CommitError::Unavailable => TOPOLOGY_UNAVAILABLE,
     })
 }

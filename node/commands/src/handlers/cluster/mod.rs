@@ -28,7 +28,7 @@ use std::rc::Rc;
 
 use quoris_cluster::Cluster;
 use quoris_engine::spec::{Flags, Group, Spec};
-use quoris_engine::{Args, Result};
+use quoris_engine::{Args, CommandError, Result};
 use quoris_gateway::{Outcome, node_error};
 use quoris_resp::Writer;
 
@@ -39,68 +39,66 @@ pub const COMMANDS: &[NodeCommand] = &[CLUSTER];
 
 /// `CLUSTER subcommand [argument …]`
 const CLUSTER: NodeCommand = NodeCommand::container(
-    Spec::new("cluster", Group::Cluster, "3.0.0", "A container for cluster commands.").arity(-2),
-    SUBCOMMANDS,
+    Spec::new("cluster", Group::Cluster, "3.0.0", "A container for cluster commands."),
+    subcommands![
+        views::SLOTS,
+        views::SHARDS,
+        views::NODES,
+        views::INFO,
+        views::MYID,
+        views::MYSHARDID,
+        views::REPLICAS,
+        views::SLAVES,
+        views::LINKS,
+        views::COUNT_FAILURE_REPORTS,
+        health::HEALTH,
+        events::EVENTS,
+        events::SAMPLES,
+        keys::KEYSLOT,
+        keys::COUNTKEYSINSLOT,
+        keys::GETKEYSINSLOT,
+        keys::FLUSHSLOT,
+        failover::FAILOVER,
+        drain::DRAIN,
+        drain::UNDRAIN,
+        downgrade::DOWNGRADE,
+        form::FORM,
+        form::PLANKEY,
+        form::SAVECONFIG,
+        secret::SECRET,
+        backup::BACKUP,
+        backup::BACKUPDATA,
+        backup::BACKUPINFO,
+        backup::UNPACK,
+        membership::INVITE,
+        membership::MEET,
+        membership::FORGET,
+        membership::RESET,
+        membership::CLAIM,
+        membership::SUCCESSOR,
+        membership::DEPARTURES,
+        recover::RECOVER,
+        time::RESETTIME,
+        unsupported::ADDSLOTS,
+        unsupported::ADDSLOTSRANGE,
+        unsupported::DELSLOTS,
+        unsupported::DELSLOTSRANGE,
+        unsupported::FLUSHSLOTS,
+        unsupported::SETSLOT,
+        unsupported::SET_CONFIG_EPOCH,
+        unsupported::BUMPEPOCH,
+        unsupported::REPLICATE,
+        migrate::MIGRATESLOTS,
+        migrations::GETSLOTMIGRATIONS,
+        migrate::CANCELSLOTMIGRATIONS,
+        migrate::MIGRATION,
+        slot_stats::SLOT_STATS,
+        verify::VERIFY,
+        colocation::COLOCATE,
+        colocation::COLOCATION,
+        HELP,
+    ],
 );
-
-subcommands!(SUBCOMMANDS: 56 = [
-    views::SLOTS,
-    views::SHARDS,
-    views::NODES,
-    views::INFO,
-    views::MYID,
-    views::MYSHARDID,
-    views::REPLICAS,
-    views::SLAVES,
-    views::LINKS,
-    views::COUNT_FAILURE_REPORTS,
-    health::HEALTH,
-    events::EVENTS,
-    events::SAMPLES,
-    keys::KEYSLOT,
-    keys::COUNTKEYSINSLOT,
-    keys::GETKEYSINSLOT,
-    keys::FLUSHSLOT,
-    failover::FAILOVER,
-    drain::DRAIN,
-    drain::UNDRAIN,
-    downgrade::DOWNGRADE,
-    form::FORM,
-    form::PLANKEY,
-    form::SAVECONFIG,
-    secret::SECRET,
-    backup::BACKUP,
-    backup::BACKUPDATA,
-    backup::BACKUPINFO,
-    backup::UNPACK,
-    membership::INVITE,
-    membership::MEET,
-    membership::FORGET,
-    membership::RESET,
-    membership::CLAIM,
-    membership::SUCCESSOR,
-    membership::DEPARTURES,
-    recover::RECOVER,
-    time::RESETTIME,
-    unsupported::ADDSLOTS,
-    unsupported::ADDSLOTSRANGE,
-    unsupported::DELSLOTS,
-    unsupported::DELSLOTSRANGE,
-    unsupported::FLUSHSLOTS,
-    unsupported::SETSLOT,
-    unsupported::SET_CONFIG_EPOCH,
-    unsupported::BUMPEPOCH,
-    unsupported::REPLICATE,
-    migrate::MIGRATESLOTS,
-    migrations::GETSLOTMIGRATIONS,
-    migrate::CANCELSLOTMIGRATIONS,
-    migrate::MIGRATION,
-    slot_stats::SLOT_STATS,
-    verify::VERIFY,
-    colocation::COLOCATE,
-    colocation::COLOCATION,
-    HELP,
-]);
 
 /// Declares an informational subcommand, which is available while the data is loading.
 const fn info_spec(name: &'static str, since: &'static str, summary: &'static str) -> Spec {
@@ -125,6 +123,16 @@ fn require_cluster(cx: &NodeCx<'_>) -> Result<Rc<Cluster>> {
     } else {
         Err(node_error::CLUSTER_DISABLED)
     }
+}
+
+/// The spec of an administrative subcommand that Redis does not have.
+const fn extension_spec(name: &'static str, summary: &'static str) -> Spec {
+    admin_spec(name, "7.2.0", summary)
+}
+
+/// An error reply with the code `ERR`.
+fn failure(error: impl std::fmt::Display) -> CommandError {
+    CommandError::text(format!("ERR {error}"))
 }
 
 /// CLUSTER HELP

@@ -3,7 +3,6 @@
 
 use std::fmt::Display;
 use std::io;
-use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +16,7 @@ use quoris_topology::recovery::protocol::{Envelope, GroupKind, Request, SlotActi
 use serde::Serialize;
 use tokio::time::timeout;
 
-use super::admin_spec;
+use super::{extension_spec, failure};
 use crate::background::storage_faults::is_disk_full;
 use crate::declare::{NodeCommand, NodeCx};
 use crate::server::Server;
@@ -30,7 +29,7 @@ const NOT_PENDING: CommandError = CommandError::fixed("ERR No recovery is in pro
 
 /// CLUSTER RECOVER request
 pub(super) const RECOVER: NodeCommand = NodeCommand::new(
-    admin_spec("recover", "7.2.0", "Performs one step of a disaster recovery.")
+    extension_spec("recover", "Performs one step of a disaster recovery.")
         .flags(Flags::ADMIN.or(Flags::STALE).or(Flags::LOADING).or(Flags::NOSCRIPT))
         .redis_difference("Not in Redis: `cluster-cli recover` sends it.")
         .sub_args(&[string("request")])
@@ -41,17 +40,15 @@ pub(super) const RECOVER: NodeCommand = NodeCommand::new(
 /// Available with `cluster-enabled no` too, because a standalone node can be in safe mode.
 fn recover(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     let Envelope { to, request } = serde_json::from_slice(&args[2])
-        .map_err(|error| CommandError::text(format!("ERR Invalid request: {error}")))?;
+        .map_err(|error| failure(format!("Invalid request: {error}")))?;
     let me = cx.gateway.cluster.view.local_id();
     if to.map_or(request != Request::Status, |to| to != me) {
         return Err(WRONG_NODE);
     }
-    let (server, session) = (Rc::clone(cx.server), Rc::clone(cx.session));
-    Ok(Outcome::Async(Box::pin(async move {
-        let json = handle_request(&server, &session, request).await?;
-        server.gateway.clients.reply(&session, |reply| reply.bulk(&json));
-        Ok(())
-    })))
+    cx.defer(async move |cx| {
+        let json = handle_request(cx.server, cx.session, request).await?;
+        cx.reply(|reply| reply.bulk(&json))
+    })
 }
 
 async fn handle_request(server: &Server, session: &Session, request: Request) -> Result<Vec<u8>> {
@@ -139,8 +136,4 @@ async fn save_snapshot(server: &Server) -> io::Result<()> {
 
 fn encode(result: std::result::Result<impl Serialize, impl Display>) -> Result<Vec<u8>> {
     Ok(serde_json::to_vec(&result.map_err(failure)?).expect("a reply serializes as JSON"))
-}
-
-fn failure(error: impl Display) -> CommandError {
-    CommandError::text(format!("ERR {error}"))
 }

@@ -6,8 +6,8 @@ use quoris_engine::{Args, CommandError, Result, error};
 use quoris_gateway::Outcome;
 use quoris_resp::{Writer, parse_i64};
 
-use super::{admin_spec, require_cluster};
-use crate::declare::{NodeCommand, NodeCx};
+use super::{extension_spec, failure, require_cluster};
+use crate::declare::{NodeCommand, NodeCx, reply_ok};
 
 const INVALID_VERSION: CommandError = CommandError::fixed("ERR Invalid secret version");
 const NOT_SEALED: CommandError =
@@ -15,7 +15,7 @@ const NOT_SEALED: CommandError =
 
 /// `CLUSTER SECRET STATUS | ACCEPT version sealed-secret | PRESENT version | RETIRE version`
 pub(super) const SECRET: NodeCommand = NodeCommand::new(
-    admin_spec("secret", "7.2.0", "Performs one phase of a cluster secret rotation on this node.")
+    extension_spec("secret", "Performs one phase of a cluster secret rotation on this node.")
         .redis_difference("Not in Redis: `cluster-cli rotate-secret` sends it.")
         .sub_args(&[
             one_of(
@@ -55,7 +55,6 @@ fn secret(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
     };
     let version = parse_i64(&args[3]).and_then(|version| u64::try_from(version).ok());
     let result = cluster.rotate_secret(version.ok_or(INVALID_VERSION)?, step);
-    result.map_err(|error| CommandError::text(format!("ERR {error}")))?;
-    reply.ok();
-    Ok(Outcome::Done)
+    result.map_err(failure)?;
+    reply_ok(reply)
 }

@@ -10,7 +10,7 @@ use quoris_gateway::Outcome;
 use quoris_gateway::observe::slots::ResourceUsage;
 use quoris_resp::Writer;
 
-use super::{info_spec, require_cluster};
+use super::{failure, info_spec, require_cluster};
 use crate::declare::{NodeCommand, NodeCx};
 use crate::server::Server;
 
@@ -112,8 +112,8 @@ impl SlotSelection {
         if args.is_keyword(2, "slotsrange") && args.len() == 5 {
             let (first, last) = (options::slot(&args[3])?, options::slot(&args[4])?);
             if first.number() > last.number() {
-                return Err(CommandError::text(format!(
-                    "ERR Start slot number {} is greater than end slot number {}",
+                return Err(failure(format!(
+                    "Start slot number {} is greater than end slot number {}",
                     first.number(),
                     last.number()
                 )));

@@ -3,15 +3,13 @@
 //! A shard's time is the timestamp of its log entries, which decides when keys expire and otherwise
 //! never decreases.
 
-use std::rc::Rc;
-
 use quoris_engine::{Args, CommandError, Result};
 use quoris_gateway::{Outcome, node_error};
 use quoris_resp::Writer;
 use quoris_shard::ResetTimeError;
 use tokio::time::timeout;
 
-use super::admin_spec;
+use super::extension_spec;
 use crate::declare::{NodeCommand, NodeCx};
 
 const NOT_THE_LEADER: CommandError =
@@ -24,7 +22,7 @@ const UNFINISHED: CommandError =
 
 /// CLUSTER RESETTIME
 pub(super) const RESETTIME: NodeCommand = NodeCommand::new(
-    admin_spec("resettime", "7.2.0", "Sets the shard's time back to the leader's clock.")
+    extension_spec("resettime", "Sets the shard's time back to the leader's clock.")
         .redis_difference("Not in Redis. Returns by how many milliseconds the time was set back."),
     reset_time,
 );
@@ -42,18 +40,16 @@ fn reset_time(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Ou
         // Only its master may remove expired keys.
         return Err(RESET_NOT_POSSIBLE);
     }
-    let (server, session) = (Rc::clone(cx.server), Rc::clone(cx.session));
-    Ok(Outcome::Async(Box::pin(async move {
-        let _pause = server.gateway.parked.pause_writes();
+    cx.defer(async move |cx| {
+        let _pause = cx.gateway.parked.pause_writes();
         // Expired keys that were removed by then stay removed, so a repeated command makes
         // progress.
-        let reset_timeout = server.gateway.cluster.peers.timing().quorum_timeout();
-        let rewound_ms = match timeout(reset_timeout, server.shard.reset_time()).await {
+        let reset_timeout = cx.gateway.cluster.peers.timing().quorum_timeout();
+        let rewound_ms = match timeout(reset_timeout, cx.server.shard.reset_time()).await {
             Ok(Ok(rewound_ms)) => rewound_ms,
             Ok(Err(ResetTimeError::Busy)) => return Err(RESET_NOT_POSSIBLE),
             Ok(Err(ResetTimeError::LeadershipLost)) | Err(_) => return Err(UNFINISHED),
         };
-        server.gateway.clients.reply(&session, |reply| reply.integer(rewound_ms as i64));
-        Ok(())
-    })))
+        cx.reply(|reply| reply.integer(rewound_ms as i64))
+    })
 }

@@ -6,15 +6,13 @@ use quoris_engine::{CommandError, Result};
 use quoris_gateway::Outcome;
 
 use super::{admin_spec, require_cluster};
-use crate::declare::{Handler, NodeCommand, NodeCx};
+use crate::declare::{NodeCommand, NodeCx};
 
 /// Declares subcommands that always fail: `NAME = spec => "error reply";`.
 macro_rules! unsupported_commands {
     ($($(#[$doc:meta])* $name:ident = $spec:expr => $text:literal;)*) => {
-        $($(#[$doc])* pub(super) const $name: NodeCommand = NodeCommand::new($spec, {
-            const HANDLER: Handler = |cx, _, _| reject(cx, CommandError::fixed($text));
-            HANDLER
-        });)*
+        $($(#[$doc])* pub(super) const $name: NodeCommand =
+            NodeCommand::new($spec, |cx, _, _| reject(cx, CommandError::fixed($text)));)*
     };
 }
 

@@ -4,17 +4,16 @@ use quoris_engine::{Args, CommandError, Result};
 use quoris_gateway::{Outcome, node_error};
 use quoris_resp::Writer;
 
-use super::{admin_spec, require_cluster};
-use crate::declare::{NodeCommand, NodeCx};
+use super::{extension_spec, require_cluster};
+use crate::declare::{NodeCommand, NodeCx, reply_ok};
 
 const NOT_THE_LEADER: CommandError =
     CommandError::fixed("ERR You should send CLUSTER VERIFY to a master");
 
 /// CLUSTER VERIFY
 pub(super) const VERIFY: NodeCommand = NodeCommand::new(
-    admin_spec(
+    extension_spec(
         "verify",
-        "7.2.0",
         "Verifies that the replicas of the node's shard have identical state.",
     )
     .redis_difference("Not in Redis. `CLUSTER INFO` reports the result."),
@@ -30,6 +29,5 @@ fn start_verification(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) 
         return Err(node_error::TRY_AGAIN);
     }
     cx.server.shard.propose_verification();
-    reply.ok();
-    Ok(Outcome::Done)
+    reply_ok(reply)
 }

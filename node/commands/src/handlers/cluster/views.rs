@@ -4,13 +4,13 @@ use std::rc::Rc;
 
 use quoris_cluster::Cluster;
 use quoris_engine::spec::{Arg, Flags, Spec, string};
-use quoris_engine::{Args, CommandError, Result};
+use quoris_engine::{Args, Result};
 use quoris_gateway::Outcome;
 use quoris_resp::Writer;
 use quoris_topology::NodeId;
 use quoris_topology::format::{Field, Liveness, ShardEntry, SlotsEntry, SlotsNode};
 
-use super::{info_spec, require_cluster};
+use super::{failure, info_spec, require_cluster};
 use crate::declare::{NodeCommand, NodeCx};
 
 /// Flags of the administrative views.
@@ -202,7 +202,7 @@ fn replicas(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
     let node = String::from_utf8_lossy(&args[2]);
     let lines = require_cluster(cx)?
         .with_view(cx.session.endpoint.is_encrypted, |view| view.replicas(&node));
-    let lines = lines.map_err(|error| CommandError::text(format!("ERR {error}")))?;
+    let lines = lines.map_err(failure)?;
     reply.array(lines.len());
     lines.iter().for_each(|line| reply.bulk(line.as_bytes()));
     Ok(Outcome::Done)
@@ -225,7 +225,7 @@ fn count_failure_reports(
     let text = String::from_utf8_lossy(&args[2]);
     let id: Option<NodeId> =
         text.parse().ok().filter(|id| cluster.view.topology().node(*id).is_some());
-    let id = id.ok_or_else(|| CommandError::text(format!("ERR Unknown node {text}")))?;
+    let id = id.ok_or_else(|| failure(format!("Unknown node {text}")))?;
     reply.integer((cluster.monitor.health_of(id).liveness == Liveness::Failed).into());
     Ok(Outcome::Done)
 }

@@ -48,15 +48,9 @@ fn write_arguments(arguments: &[Arg], keys: &mut KeySpecCursor, reply: &mut Writ
 
 fn write_argument(argument: &Arg, keys: &mut KeySpecCursor, reply: &mut Writer<'_>) {
     let mut flags = Vec::new();
-    if argument.optional {
-        flags.push("optional");
-    }
-    if argument.multiple {
-        flags.push("multiple");
-    }
-    if argument.repeats_token {
-        flags.push("multiple_token");
-    }
+    flags.extend(argument.optional.then_some("optional"));
+    flags.extend(argument.multiple.then_some("multiple"));
+    flags.extend(argument.repeats_token.then_some("multiple_token"));
     let (map_start, mut pairs) = (reply.open(), 2);
     for (name, text) in [("name", argument.name), ("type", kind_name(argument.kind))] {
         reply.bulk(name.as_bytes());

@@ -35,23 +35,22 @@ const fn subcommand_spec(name: &'static str, since: &'static str, summary: &'sta
 /// COMMAND
 const COMMAND: NodeCommand = NodeCommand::container(
     Spec::new("command", Group::Server, "2.8.13", "Describes all commands.")
-        .arity(-1)
         .flags(FLAGS)
         .categories(Categories::CONNECTION)
         .complexity("O(N) where N is the total number of Redis commands")
         .tips(UNORDERED),
-    SUBCOMMANDS,
+    subcommands![COUNT, DOCS, GETKEYS, GETKEYSANDFLAGS, HELP, INFO, LIST],
 )
 .with_default_handler(describe_all);
 
-subcommands!(SUBCOMMANDS: 7 = [COUNT, DOCS, GETKEYS, GETKEYSANDFLAGS, HELP, INFO, LIST]);
-
 /// COMMAND COUNT
-const COUNT: NodeCommand =
-    NodeCommand::new(subcommand_spec("count", "2.8.13", "Counts the commands."), count);
+const COUNT: NodeCommand = NodeCommand::infallible(
+    subcommand_spec("count", "2.8.13", "Counts the commands."),
+    |cx, _, reply| reply.count(commands(&cx.gateway.registry).count()),
+);
 
 /// `COMMAND DOCS [command-name ...]`
-const DOCS: NodeCommand = NodeCommand::new(
+const DOCS: NodeCommand = NodeCommand::infallible(
     subcommand_spec("docs", "7.0.0", "Returns the documentation of commands.")
         .sub_args(NAMES)
         .complexity(PER_COMMAND_COMPLEXITY)
@@ -200,11 +199,6 @@ fn describe_all(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Res
     Ok(Outcome::Done)
 }
 
-fn count(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    reply.count(commands(&cx.gateway.registry).count());
-    Ok(Outcome::Done)
-}
-
 fn describe(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     if args.len() == 2 {
         return describe_all(cx, args, reply);
@@ -222,7 +216,7 @@ fn describe(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
     Ok(Outcome::Done)
 }
 
-fn docs(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+fn docs(cx: &NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) {
     let registry = &cx.gateway.registry;
     let found: Vec<CommandRef> = match args.len() {
         2 => commands(registry).collect(),
@@ -235,7 +229,6 @@ fn docs(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<O
             break;
         }
     }
-    Ok(Outcome::Done)
 }
 
 fn getkeys(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {

@@ -17,10 +17,9 @@ mod stats;
 mod value;
 mod writer;
 
+use quoris_engine::Args;
 use quoris_engine::options::Keyword;
 use quoris_engine::spec::{Categories, Flags, Group, Spec, string};
-use quoris_engine::{Args, Result};
-use quoris_gateway::Outcome;
 use quoris_resp::Writer;
 
 use self::context::InfoContext;
@@ -31,7 +30,7 @@ use crate::declare::{NodeCommand, NodeCx};
 pub(super) const COMMANDS: &[NodeCommand] = &[INFO];
 
 /// `INFO [section ...]`
-const INFO: NodeCommand = NodeCommand::new(
+const INFO: NodeCommand = NodeCommand::infallible(
     Spec::new("info", Group::Server, "1.0.0", "Returns information and statistics about the node.")
         .redis_difference("Fields about the log and the shard begin with `quoris_`.")
         .args(&[string("section").optional().multiple()])
@@ -96,10 +95,9 @@ const SECTIONS: &[Section] = &[
     keyspace::SECTION,
 ];
 
-fn info(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+fn info(cx: &NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) {
     let section_names: Vec<&[u8]> = args.from(1).collect();
     reply.verbatim("txt", render_sections(cx, &section_names).as_bytes());
-    Ok(Outcome::Done)
 }
 
 /// Renders the sections that the arguments select, in the standard order.

@@ -15,12 +15,9 @@ use crate::subcommands;
 /// PUBSUB subcommand
 pub(super) const PUBSUB: NodeCommand = NodeCommand::container(
     pubsub_spec("pubsub", "2.8.0", "A container for pub/sub introspection commands.")
-        .arity(-2)
         .complexity("Depends on subcommand."),
-    SUBCOMMANDS,
+    subcommands![CHANNELS, HELP, NUMPAT, NUMSUB, SHARDCHANNELS, SHARDNUMSUB],
 );
-
-subcommands!(SUBCOMMANDS: 6 = [CHANNELS, HELP, NUMPAT, NUMSUB, SHARDCHANNELS, SHARDNUMSUB]);
 
 const fn subcommand_spec(name: &'static str, since: &'static str, summary: &'static str) -> Spec {
     pubsub_spec(name, since, summary).sub_args(&[]).flags(FLAGS)
@@ -42,9 +39,9 @@ const HELP: NodeCommand = NodeCommand::new(
 );
 
 /// PUBSUB NUMPAT
-const NUMPAT: NodeCommand = NodeCommand::new(
+const NUMPAT: NodeCommand = NodeCommand::infallible(
     subcommand_spec("numpat", "2.8.0", "Counts the patterns that have subscribers."),
-    numpat,
+    |cx, _, reply| reply.count(cx.gateway.pubsub.names(cx.session, Kind::Pattern, None).len()),
 );
 
 /// `PUBSUB NUMSUB [channel [channel ...]]`
@@ -111,10 +108,5 @@ fn count_subscribers(
         reply.bulk(name);
         reply.count(cx.gateway.pubsub.subscriber_count(cx.session, kind, name));
     }
-    Ok(Outcome::Done)
-}
-
-fn numpat(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    reply.count(cx.gateway.pubsub.names(cx.session, Kind::Pattern, None).len());
     Ok(Outcome::Done)
 }

@@ -1,7 +1,5 @@
 //! PUBLISH and SPUBLISH.
 
-use std::rc::Rc;
-
 use quoris_engine::spec::{Channels, Flags, string};
 use quoris_engine::{Args, Result};
 use quoris_gateway::Outcome;
@@ -19,7 +17,7 @@ pub(super) const PUBLISH: NodeCommand = NodeCommand::new(
         .channels(Channels::One)
         .complexity("O(N+M) where N is the number of clients subscribed to the receiving channel and M is the total number of subscribed patterns (by any client).")
         .flags(FLAGS.or(Flags::FAST)),
-    publish,
+    |cx, args, reply| publish(cx, Kind::Channel, args, reply),
 );
 
 /// SPUBLISH shardchannel message
@@ -32,29 +30,16 @@ pub(super) const SPUBLISH: NodeCommand = NodeCommand::new(
             "O(N) where N is the number of clients subscribed to the receiving shard channel.",
         )
         .flags(FLAGS.or(Flags::FAST)),
-    spublish,
+    |cx, args, reply| publish(cx, Kind::Shard, args, reply),
 );
 
-fn publish(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    publish_message(cx, Kind::Channel, args, reply)
-}
-
-fn spublish(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    publish_message(cx, Kind::Shard, args, reply)
-}
-
-fn publish_message(
-    cx: &NodeCx<'_>,
-    kind: Kind,
-    args: Args<'_>,
-    reply: &mut Writer<'_>,
-) -> Result<Outcome> {
+fn publish(cx: &NodeCx<'_>, kind: Kind, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     if cx.session.is_standalone() || cx.gateway.cluster.membership.is_removed() {
         // The messages of a node outside the cluster reach none of its subscribers.
         cx.gateway.check_membership()?;
     }
     if !cx.session.in_exec.get() && cx.gateway.pubsub.is_congested(kind, &args[1]) {
-        return Ok(publish_and_wait(cx, kind, args));
+        return publish_and_wait(cx, kind, args);
     }
     // Inside `EXEC` this reply is an array element, so no message may be written after it.
     // `CLIENT REPLY` would suppress such a message together with the reply.
@@ -72,16 +57,14 @@ fn publish_message(
 }
 
 /// Publishes a message, and delays the reply until the congestion has ended.
-fn publish_and_wait(cx: &NodeCx<'_>, kind: Kind, args: Args<'_>) -> Outcome {
-    let (server, session) = (Rc::clone(cx.server), Rc::clone(cx.session));
+fn publish_and_wait(cx: &NodeCx<'_>, kind: Kind, args: Args<'_>) -> Result<Outcome> {
     let (channel, payload) = (args[1].to_vec(), args[2].to_vec());
-    Outcome::Async(Box::pin(async move {
-        let pubsub = &server.gateway.pubsub;
+    cx.defer(async move |cx| {
+        let pubsub = &cx.gateway.pubsub;
         let receivers = pubsub.publish(kind, &channel, &payload, None)
-            + pubsub.remote_receiver_count(&session, kind, &channel);
+            + pubsub.remote_receiver_count(cx.session, kind, &channel);
         drop(payload);
         pubsub.wait_while_congested(kind, &channel).await;
-        server.gateway.clients.reply(&session, |reply| reply.count(receivers));
-        Ok(())
-    }))
+        cx.reply(|reply| reply.count(receivers))
+    })
 }

@@ -90,14 +90,12 @@ fn subscribe(
     let Some(announcement) = pending else { return Ok(Outcome::Pushed) };
     // Only the confirmations wait. Some clients cause a message without having read them.
     cx.session.transport.hold_output(true);
-    let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
-    Ok(Outcome::Async(Box::pin(async move {
+    cx.defer(async move |cx| {
         announcement.wait_for_acks().await;
-        session.transport.hold_output(false);
+        cx.session.transport.hold_output(false);
         // The confirmations are push messages, and the reply is empty.
-        gateway.clients.reply(&session, |_| {});
-        Ok(())
-    })))
+        cx.reply(|_| {})
+    })
 }
 
 fn unsubscribe(

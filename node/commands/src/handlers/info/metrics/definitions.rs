@@ -34,6 +34,11 @@ const fn counter(name: &'static str, help: &'static str) -> Metric {
     Metric { name, kind: Kind::Counter, help }
 }
 
+/// A metric that has the name of its `INFO` field.
+const fn same_name(metric: Metric) -> (&'static str, Metric) {
+    (metric.name, metric)
+}
+
 pub(super) const FIELDS: Fields = &[
     ("uptime_in_seconds", gauge("redis_uptime_in_seconds", "Time since the node started")),
     ("connected_clients", gauge("redis_connected_clients", "Connected clients")),
@@ -42,56 +47,32 @@ pub(super) const FIELDS: Fields = &[
     ("pubsub_clients", gauge("redis_pubsub_clients", "Clients with subscriptions")),
     ("watching_clients", gauge("redis_watching_clients", "Clients that watch keys")),
     ("tracking_clients", gauge("redis_tracking_clients", "Clients with tracking enabled")),
-    (
-        "quoris_standalone_clients",
-        gauge("quoris_standalone_clients", "Clients of the standalone port"),
-    ),
-    (
+    same_name(gauge("quoris_standalone_clients", "Clients of the standalone port")),
+    same_name(gauge(
         "quoris_forwarding_connected",
-        gauge(
-            "quoris_forwarding_connected",
-            "1 while the standalone port has a stream to the leader of every shard",
-        ),
-    ),
-    (
+        "1 while the standalone port has a stream to the leader of every shard",
+    )),
+    same_name(gauge(
         "quoris_forwarding_held_clients",
-        gauge(
-            "quoris_forwarding_held_clients",
-            "Standalone clients whose commands wait for a leader",
-        ),
-    ),
-    (
+        "Standalone clients whose commands wait for a leader",
+    )),
+    same_name(counter(
         "quoris_forwarding_requests",
-        counter(
-            "quoris_forwarding_requests",
-            "Requests forwarded to the leader, each with one or more commands",
-        ),
-    ),
-    (
-        "quoris_forwarding_streams_opened",
-        counter("quoris_forwarding_streams_opened", "Forwarding streams opened to a leader"),
-    ),
-    (
+        "Requests forwarded to the leader, each with one or more commands",
+    )),
+    same_name(counter("quoris_forwarding_streams_opened", "Forwarding streams opened to a leader")),
+    same_name(counter(
         "quoris_forwarding_recovered_requests",
-        counter(
-            "quoris_forwarding_recovered_requests",
-            "Forwarded requests that were answered from stored replies after a failure",
-        ),
-    ),
-    (
+        "Forwarded requests that were answered from stored replies after a failure",
+    )),
+    same_name(counter(
         "quoris_forwarding_failed_commands",
-        counter(
-            "quoris_forwarding_failed_commands",
-            "Forwarded commands that timed out, were stopped or lost their reply",
-        ),
-    ),
-    (
+        "Forwarded commands that timed out, were stopped or lost their reply",
+    )),
+    same_name(gauge(
         "quoris_forwarding_stored_bytes",
-        gauge(
-            "quoris_forwarding_stored_bytes",
-            "Large replies that are stored until their gateway has received them",
-        ),
-    ),
+        "Large replies that are stored until their gateway has received them",
+    )),
     ("total_connections_received", counter("redis_connections_received", "Connections accepted")),
     ("rejected_connections", counter("redis_rejected_connections", "Connections rejected")),
     ("total_commands_processed", counter("redis_commands_processed", "Commands processed")),
@@ -133,35 +114,26 @@ pub(super) const FIELDS: Fields = &[
         "aof_last_write_status",
         gauge("redis_aof_last_write_status", "0 if the log cannot be written"),
     ),
-    ("quoris_term", gauge("quoris_term", "Raft term of the shard; increases with each election")),
-    ("quoris_voters", gauge("quoris_voters", "Voting members of the shard")),
-    ("quoris_last_index", gauge("quoris_last_index", "Index of the last log entry")),
-    ("quoris_commit_index", gauge("quoris_commit_index", "Index of the last committed entry")),
-    ("quoris_applied_index", gauge("quoris_applied_index", "Index of the last applied entry")),
-    ("quoris_entries_proposed", counter("quoris_entries_proposed", "Entries proposed by the node")),
-    ("quoris_draining", gauge("quoris_draining", "1 if the node is drained of leadership")),
-    (
+    same_name(gauge("quoris_term", "Raft term of the shard; increases with each election")),
+    same_name(gauge("quoris_voters", "Voting members of the shard")),
+    same_name(gauge("quoris_last_index", "Index of the last log entry")),
+    same_name(gauge("quoris_commit_index", "Index of the last committed entry")),
+    same_name(gauge("quoris_applied_index", "Index of the last applied entry")),
+    same_name(counter("quoris_entries_proposed", "Entries proposed by the node")),
+    same_name(gauge("quoris_draining", "1 if the node is drained of leadership")),
+    same_name(gauge(
         "quoris_resumed_seconds_ago",
-        gauge(
-            "quoris_resumed_seconds_ago",
-            "Time since a shard without persistence resumed from this node",
-        ),
-    ),
-    ("quoris_replicas_diverged", gauge("quoris_replicas_diverged", "Replicas that have diverged")),
-    (
+        "Time since a shard without persistence resumed from this node",
+    )),
+    same_name(gauge("quoris_replicas_diverged", "Replicas that have diverged")),
+    same_name(gauge(
         "quoris_replicas_undecided",
-        gauge("quoris_replicas_undecided", "Replicas that differ without a quorum on any state"),
-    ),
-    ("quoris_archive_status", gauge("quoris_archive_status", "0 if the archive cannot be written")),
-    ("quoris_archive_lag", gauge("quoris_archive_lag", "Applied entries not yet archived")),
-    (
-        "quoris_disk_total_bytes",
-        gauge("quoris_disk_total_bytes", "Size of the data directory's file system"),
-    ),
-    (
-        "quoris_disk_free_bytes",
-        gauge("quoris_disk_free_bytes", "Free space for the data directory"),
-    ),
+        "Replicas that differ without a quorum on any state",
+    )),
+    same_name(gauge("quoris_archive_status", "0 if the archive cannot be written")),
+    same_name(gauge("quoris_archive_lag", "Applied entries not yet archived")),
+    same_name(gauge("quoris_disk_total_bytes", "Size of the data directory's file system")),
+    same_name(gauge("quoris_disk_free_bytes", "Free space for the data directory")),
 ];
 
 type ClusterValue = fn(&ClusterSummary) -> f64;
