@@ -52,11 +52,7 @@ fn type_error(args: &MultiValue, index: usize, function: &str, kind: &str) -> Na
 }
 
 /// Returns argument `index` (0-based) as a number. Numeric strings are converted.
-pub(crate) fn number_arg(
-    args: &MultiValue,
-    index: usize,
-    function: &str,
-) -> core::result::Result<f64, NativeError> {
+pub(crate) fn number_arg(args: &MultiValue, index: usize, function: &str) -> NativeResult<f64> {
     let found = match args.get(index) {
         Some(Value::Integer(number)) => Some(*number as f64),
         Some(Value::Number(number)) => Some(*number),
@@ -75,20 +71,12 @@ fn parse_number(text: &[u8]) -> Option<f64> {
 }
 
 /// Like [`number_arg`], but truncates the fraction.
-pub(crate) fn integer_arg(
-    args: &MultiValue,
-    index: usize,
-    function: &str,
-) -> core::result::Result<i64, NativeError> {
+pub(crate) fn integer_arg(args: &MultiValue, index: usize, function: &str) -> NativeResult<i64> {
     number_arg(args, index, function).map(|number| number as i64)
 }
 
 /// Returns argument `index` (0-based) as bytes. Numbers are converted to strings.
-pub(crate) fn string_arg(
-    args: &MultiValue,
-    index: usize,
-    function: &str,
-) -> core::result::Result<Text, NativeError> {
+pub(crate) fn string_arg(args: &MultiValue, index: usize, function: &str) -> NativeResult<Text> {
     args.get(index).and_then(text_of).ok_or_else(|| type_error(args, index, function, "string"))
 }
 

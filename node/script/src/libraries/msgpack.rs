@@ -52,9 +52,7 @@ fn encode(meter: &Meter, value: &Value, depth: usize, out: &mut Buffer) -> Nativ
             out.append(&bytes)?;
         }
         Value::Boolean(boolean) => out.append(&[if *boolean { 0xc3 } else { 0xc2 }])?,
-        Value::Integer(_) | Value::Number(_) => {
-            encode_number(as_number(value).expect("the value is a number"), out)?;
-        }
+        _ if let Some(number) = as_number(value) => encode_number(number, out)?,
         Value::Table(table) if depth < PACK_DEPTH_MAX => encode_table(meter, table, depth, out)?,
         _ => out.append(&[0xc0])?,
     }
@@ -185,13 +183,16 @@ const TOO_DEEP: &str = "stack overflow (in function mp_decode_to_lua_array)";
 const BAD_FORMAT: &str = "Bad data format in input.";
 
 fn take<'a>(rest: &mut &'a [u8], len: usize) -> NativeResult<&'a [u8]> {
-    let (bytes, tail) = rest.split_at_checked(len).ok_or(MISSING_BYTES)?;
-    *rest = tail;
-    Ok(bytes)
+    Ok(rest.split_off(..len).ok_or(MISSING_BYTES)?)
 }
 
 fn take_fixed<const N: usize>(rest: &mut &[u8]) -> NativeResult<[u8; N]> {
     Ok(take(rest, N)?.try_into().expect("take returns N bytes"))
+}
+
+/// Takes a big-endian length of `width` bytes.
+fn take_len(rest: &mut &[u8], width: usize) -> NativeResult<usize> {
+    Ok(take(rest, width)?.iter().fold(0, |len, byte| len << 8 | usize::from(*byte)))
 }
 
 fn decode(lua: &Lua, meter: &Meter, rest: &mut &[u8], depth: usize) -> NativeResult<Value> {
@@ -203,24 +204,15 @@ fn decode(lua: &Lua, meter: &Meter, rest: &mut &[u8], depth: usize) -> NativeRes
     let tag = usize::from(kind);
     Ok(match kind {
         0x00..=0x7f => Value::Number(kind.into()),
-        0x80..=0x8f => decode_map(lua, meter, rest, tag & 15, depth)?,
-        0x90..=0x9f => decode_array(lua, meter, rest, tag & 15, depth)?,
-        0xa0..=0xbf => decode_string(lua, rest, tag & 31)?,
+        0x80..=0x8f => decode_map(lua, meter, tag & 15, rest, depth)?,
+        0x90..=0x9f => decode_array(lua, meter, tag & 15, rest, depth)?,
+        0xa0..=0xbf => decode_string(lua, tag & 31, rest)?,
         0xc0 => Value::Nil,
         0xc2 => Value::Boolean(false),
         0xc3 => Value::Boolean(true),
-        0xd9 => {
-            let [len] = take_fixed(rest)?;
-            decode_string(lua, rest, len.into())?
-        }
-        0xda => {
-            let len = u16::from_be_bytes(take_fixed(rest)?);
-            decode_string(lua, rest, len.into())?
-        }
-        0xdb => {
-            let len = u32::from_be_bytes(take_fixed(rest)?);
-            decode_string(lua, rest, len as usize)?
-        }
+        0xd9 => decode_string(lua, take_len(rest, 1)?, rest)?,
+        0xda => decode_string(lua, take_len(rest, 2)?, rest)?,
+        0xdb => decode_string(lua, take_len(rest, 4)?, rest)?,
         0xca => Value::Number(f32::from_be_bytes(take_fixed(rest)?).into()),
         0xcb => Value::Number(f64::from_be_bytes(take_fixed(rest)?)),
         0xcc => Value::Number(u8::from_be_bytes(take_fixed(rest)?).into()),
@@ -231,36 +223,24 @@ fn decode(lua: &Lua, meter: &Meter, rest: &mut &[u8], depth: usize) -> NativeRes
         0xd1 => Value::Number(i16::from_be_bytes(take_fixed(rest)?).into()),
         0xd2 => Value::Number(i32::from_be_bytes(take_fixed(rest)?).into()),
         0xd3 => Value::Number(i64::from_be_bytes(take_fixed(rest)?) as f64),
-        0xdc => {
-            let len = u16::from_be_bytes(take_fixed(rest)?);
-            decode_array(lua, meter, rest, len.into(), depth)?
-        }
-        0xdd => {
-            let len = u32::from_be_bytes(take_fixed(rest)?);
-            decode_array(lua, meter, rest, len as usize, depth)?
-        }
-        0xde => {
-            let len = u16::from_be_bytes(take_fixed(rest)?);
-            decode_map(lua, meter, rest, len.into(), depth)?
-        }
-        0xdf => {
-            let len = u32::from_be_bytes(take_fixed(rest)?);
-            decode_map(lua, meter, rest, len as usize, depth)?
-        }
+        0xdc => decode_array(lua, meter, take_len(rest, 2)?, rest, depth)?,
+        0xdd => decode_array(lua, meter, take_len(rest, 4)?, rest, depth)?,
+        0xde => decode_map(lua, meter, take_len(rest, 2)?, rest, depth)?,
+        0xdf => decode_map(lua, meter, take_len(rest, 4)?, rest, depth)?,
         0xe0..=0xff => Value::Number(f64::from(kind as i8)),
         0xc1 | 0xc4..=0xc9 | 0xd4..=0xd8 => return Err(BAD_FORMAT.into()),
     })
 }
 
-fn decode_string(lua: &Lua, rest: &mut &[u8], len: usize) -> NativeResult<Value> {
+fn decode_string(lua: &Lua, len: usize, rest: &mut &[u8]) -> NativeResult<Value> {
     Ok(Value::String(lua.create_string(take(rest, len)?)?))
 }
 
 fn decode_array(
     lua: &Lua,
     meter: &Meter,
-    rest: &mut &[u8],
     len: usize,
+    rest: &mut &[u8],
     depth: usize,
 ) -> NativeResult<Value> {
     let table = lua.create_table()?;
@@ -273,8 +253,8 @@ fn decode_array(
 fn decode_map(
     lua: &Lua,
     meter: &Meter,
-    rest: &mut &[u8],
     len: usize,
+    rest: &mut &[u8],
     depth: usize,
 ) -> NativeResult<Value> {
     let table = lua.create_table()?;

@@ -8,6 +8,7 @@ use super::{NativeError, NativeFn, NativeResult, RESULTS_MAX, single_result};
 use crate::api::{bad_argument, integer_arg, number_arg, string_arg};
 use crate::buffer::Buffer;
 use crate::meter::Meter;
+use crate::replies::until_nul;
 
 pub(super) const FUNCTIONS: &[(&str, NativeFn)] =
     &[("pack", pack), ("size", size), ("unpack", unpack)];
@@ -27,8 +28,7 @@ struct Format<'f> {
 
 impl<'f> Format<'f> {
     fn new(format: &'f [u8], meter: &'f Meter) -> Self {
-        let end = format.iter().position(|byte| *byte == 0).unwrap_or(format.len());
-        Format { rest: &format[..end], meter, big_endian: false, align: 1 }
+        Format { rest: until_nul(format), meter, big_endian: false, align: 1 }
     }
 
     /// Returns the next option and the size of its item in bytes.
@@ -181,11 +181,8 @@ fn unpack(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
         }
         match option {
             _ if is_integer(option) => {
-                let value = decode_integer(
-                    &format.apply_byte_order(item.to_vec()),
-                    option.is_ascii_lowercase(),
-                );
-                results.push(Value::Number(value));
+                let bytes = format.apply_byte_order(item.to_vec());
+                results.push(Value::Number(decode_integer(&bytes, option.is_ascii_lowercase())));
             }
             b'x' => {}
             b'f' => {

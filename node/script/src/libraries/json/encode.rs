@@ -6,7 +6,7 @@ use super::{ARRAY_MARKER, DEPTH_MAX, InvalidNumbers, Settings, as_index};
 use crate::api::bad_argument;
 use crate::buffer::Buffer;
 use crate::builtins::has_metafield;
-use crate::libraries::{NativeResult, VALUE_STEPS, as_number, single_result};
+use crate::libraries::{NativeError, NativeResult, VALUE_STEPS, as_number, single_result};
 use crate::meter::Meter;
 use crate::number;
 
@@ -31,8 +31,8 @@ struct Encoder<'s> {
     out: Buffer<'s>,
 }
 
-fn cannot_serialize(type_name: &str, reason: &str) -> String {
-    format!("Cannot serialise {type_name}: {reason}")
+fn cannot_serialize(type_name: &str, reason: &str) -> NativeError {
+    format!("Cannot serialise {type_name}: {reason}").into()
 }
 
 impl Encoder<'_> {
@@ -40,38 +40,31 @@ impl Encoder<'_> {
         // Charge every value, because a table that is referenced many times is encoded each time.
         self.meter.charge(VALUE_STEPS)?;
         match value {
-            Value::String(text) => self.write_string(&text.as_bytes())?,
-            Value::Integer(_) | Value::Number(_) => {
-                self.write_number(as_number(value).expect("the value is a number"))?;
-            }
-            Value::Boolean(true) => self.out.append(b"true")?,
-            Value::Boolean(false) => self.out.append(b"false")?,
-            Value::Nil => self.out.append(b"null")?,
-            Value::LightUserData(pointer) if pointer.0.is_null() => {
-                self.out.append(b"null")?;
-            }
-            Value::Table(table) => self.write_table(table, depth + 1)?,
-            other => return Err(cannot_serialize(other.type_name(), "type not supported").into()),
+            Value::String(text) => self.write_string(&text.as_bytes()),
+            _ if let Some(number) = as_number(value) => self.write_number(number),
+            Value::Boolean(true) => self.out.append(b"true"),
+            Value::Boolean(false) => self.out.append(b"false"),
+            Value::Nil => self.out.append(b"null"),
+            Value::LightUserData(pointer) if pointer.0.is_null() => self.out.append(b"null"),
+            Value::Table(table) => self.write_table(table, depth + 1),
+            other => Err(cannot_serialize(other.type_name(), "type not supported")),
         }
-        Ok(())
     }
 
     fn write_number(&mut self, value: f64) -> NativeResult<()> {
-        if !value.is_finite() {
-            match self.settings.encode_invalid.get() {
-                InvalidNumbers::Reject => {
-                    return Err(cannot_serialize("number", "must not be NaN or Inf").into());
-                }
-                InvalidNumbers::Null => {
-                    self.out.append(b"null")?;
-                    return Ok(());
-                }
-                InvalidNumbers::Allow => {}
+        let policy = if value.is_finite() {
+            InvalidNumbers::Allow
+        } else {
+            self.settings.encode_invalid.get()
+        };
+        let precision = self.settings.precision.get() as usize;
+        match policy {
+            InvalidNumbers::Reject => Err(cannot_serialize("number", "must not be NaN or Inf")),
+            InvalidNumbers::Null => self.out.append(b"null"),
+            InvalidNumbers::Allow => {
+                self.out.append(number::format_general(value, precision).as_bytes())
             }
         }
-        let text = number::format_general(value, self.settings.precision.get() as usize);
-        self.out.append(text.as_bytes())?;
-        Ok(())
     }
 
     fn write_string(&mut self, text: &[u8]) -> NativeResult<()> {
@@ -99,20 +92,15 @@ impl Encoder<'_> {
         if depth > self.settings.encode_depth.get().min(DEPTH_MAX) {
             return Err(format!("Cannot serialise, excessive nesting ({depth})").into());
         }
-        match self.array_len(table)? {
-            Some(len) => {
-                self.out.append(b"[")?;
-                for index in 1..=len {
-                    if index > 1 {
-                        self.out.append(b",")?;
-                    }
-                    self.write_value(&table.raw_get(index)?, depth)?;
-                }
-                self.out.append(b"]")?;
-                Ok(())
+        let Some(len) = self.array_len(table)? else { return self.write_object(table, depth) };
+        self.out.append(b"[")?;
+        for index in 1..=len {
+            if index > 1 {
+                self.out.append(b",")?;
             }
-            None => self.write_object(table, depth),
+            self.write_value(&table.raw_get(index)?, depth)?;
         }
+        self.out.append(b"]")
     }
 
     /// Returns the table's length as an array, or `None` if it must be encoded as an object.
@@ -132,7 +120,7 @@ impl Encoder<'_> {
         let is_sparse = largest > (items * ratio) as f64 && largest > safe as f64;
         if ratio > 0 && is_sparse {
             if !self.settings.sparse_convert.get() {
-                return Err(cannot_serialize("table", "excessively sparse array").into());
+                return Err(cannot_serialize("table", "excessively sparse array"));
             }
             return Ok(None);
         }
@@ -141,13 +129,11 @@ impl Encoder<'_> {
 
     fn write_object(&mut self, table: &Table, depth: i64) -> NativeResult<()> {
         self.out.append(b"{")?;
-        let mut is_first = true;
-        for pair in table.pairs::<Value, Value>() {
+        for (index, pair) in table.pairs::<Value, Value>().enumerate() {
             let (key, value) = pair?;
-            if !is_first {
+            if index > 0 {
                 self.out.append(b",")?;
             }
-            is_first = false;
             match &key {
                 Value::String(text) => self.write_string(&text.as_bytes())?,
                 Value::Integer(_) | Value::Number(_) => {
@@ -157,15 +143,12 @@ impl Encoder<'_> {
                 }
                 other => {
                     let kind = other.type_name();
-                    return Err(
-                        cannot_serialize(kind, "table key must be a number or string").into()
-                    );
+                    return Err(cannot_serialize(kind, "table key must be a number or string"));
                 }
             }
             self.out.append(b":")?;
             self.write_value(&value, depth)?;
         }
-        self.out.append(b"}")?;
-        Ok(())
+        self.out.append(b"}")
     }
 }
